@@ -1,4 +1,4 @@
-//! A client whose address changes under a transfer, over real sockets.
+//! Tests over real sockets in which the client's port changes during a transfer (NAT rebinding).
 
 use std::io::{Read, Write};
 use std::net::Shutdown;
@@ -13,11 +13,11 @@ use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip};
 
 use crate::alone;
 
-/// Bytes of a transfer, and how often the port changes under it.
+/// The size of a transfer, in bytes. The client's port changes `CHANGES` times during it.
 const BYTES: usize = 32 << 20;
 const CHANGES: usize = 8;
 
-/// The client sends; between two pieces the relay forgets it.
+/// The client uploads, and the relay moves it to a new source port after each chunk.
 #[test]
 fn an_upload_survives_new_ports_without_a_lost_byte() {
     let _alone = alone();
@@ -52,7 +52,7 @@ fn an_upload_survives_new_ports_without_a_lost_byte() {
     });
 }
 
-/// The server sends; each piece is asked for, from another port than the one before.
+/// The client requests each chunk from a new source port, and the server must reply to that port.
 #[test]
 fn a_server_follows_its_client_to_every_new_port() {
     let _alone = alone();
@@ -84,8 +84,9 @@ fn a_server_follows_its_client_to_every_new_port() {
     });
 }
 
-/// The server sends without being asked, and the client only reads: when data stops in its midst the client asks, and
-/// the server sees the new port. With each algorithm, for a window that empties waits in its own way.
+/// The client only reads. When the download stalls, the client sends a probe, from which the server
+/// learns the new port. Every congestion controller is tested, because each handles the stall
+/// differently.
 #[test]
 fn a_download_survives_new_ports_of_a_client_that_only_reads() {
     let _alone = alone();
@@ -111,7 +112,8 @@ fn a_download_survives_new_ports_of_a_client_that_only_reads() {
             });
             let mut got = vec![0; BYTES];
             for (number, piece) in got.chunks_mut(BYTES / CHANGES).enumerate() {
-                // Behind the last piece nothing stops in its midst.
+                // Rebind only between chunks, because the client probes only if a transfer
+                // stalls midway.
                 if number > 0 {
                     relay.rebind();
                 }

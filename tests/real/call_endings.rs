@@ -1,4 +1,4 @@
-//! How connections of calls end, and what must not end them, with threads.
+//! Tests of how connections of the blocking RPC API close, and of events that must not close them.
 
 use std::io::{self, Read, Write};
 use std::sync::{Arc, mpsc};
@@ -22,7 +22,7 @@ const TORN: u16 = 3;
 const ENDLESS: u16 = 4;
 const HOLD: u16 = 5;
 
-/// Echoes, panics, writes without end, and holds its thread until nobody waits.
+/// A service with methods that echo, panic, stream forever, or hold their thread until cancelled.
 struct Various;
 
 struct Torn;
@@ -57,7 +57,7 @@ impl Service for Various {
     }
 }
 
-/// A server of that service, and a way to connect to it.
+/// A server of the test service, with the listener that clients connect to.
 struct Host {
     server: RpcServer,
     listener: Listener,
@@ -132,7 +132,8 @@ fn one_client_cannot_have_all_threads() {
     });
 }
 
-/// It asks for more than it takes; the writer's thread, and the transport's memory, are not its for ever.
+/// A client that requests data and never reads it must not hold the server's writer thread and
+/// buffers forever.
 #[test]
 fn who_takes_nothing_is_given_up() {
     let _alone = alone();
@@ -150,7 +151,7 @@ fn who_takes_nothing_is_given_up() {
             let len = stream.read(&mut buffer).expect("their HELLO");
             session.handle_bytes(Time::ZERO, &buffer[..len]);
         }
-        // Sixteen answers that never end are more than its receive window takes.
+        // Sixteen endless responses overflow the client's receive window.
         for _ in 0..16 {
             let call = session.call(Time::ZERO, ENDLESS, Ext::default(), Bytes::new(), None);
             call.expect("open");
@@ -223,7 +224,7 @@ fn a_server_ends_once_everybody_has_his_answer() {
                 say.send(answer).expect("the test waits");
             });
         }
-        // What was called before has arrived.
+        // Requests arrive in order, so this response proves that the earlier calls have arrived.
         assert_eq!(client.call(ECHO, "x".into()).expect("an answer"), "x");
         host.server.go_away("it ends");
         assert!(host.server.wait_idle(Duration::from_secs(30)));
@@ -235,7 +236,8 @@ fn a_server_ends_once_everybody_has_his_answer() {
     });
 }
 
-/// The server answers and is gone, while the client reads slowly and has more to say.
+/// The server responds and then resets the connection. The client's writes fail before it has read
+/// the response, which must still be delivered.
 #[test]
 fn an_answer_is_heard_though_nothing_can_be_said_any_more() {
     let _alone = alone();
@@ -248,7 +250,7 @@ fn an_answer_is_heard_though_nothing_can_be_said_any_more() {
         let client = RpcClient::over(stream, Hello::default(), ClientConfig::default());
         let client = client.expect("open");
 
-        // The callback of the first answer holds the thread that reads.
+        // The callback for the first response blocks the client's reader thread.
         let (go_on, gate) = mpsc::channel::<()>();
         let (say_first, first) = mpsc::channel();
         client.call_then(ECHO, "first".into(), &CallOptions::default(), move |_| {
@@ -281,7 +283,7 @@ fn an_answer_is_heard_though_nothing_can_be_said_any_more() {
         theirs.abort(0);
         eventually("so has the reset", || client.evidence().failure.is_some());
         for _ in 0..1_000 {
-            // Until it is known that this leads nowhere.
+            // Keep writing, so that the client's writer runs into the reset.
             let _ = client.notify(9, "x".into());
             thread::yield_now();
         }
@@ -292,7 +294,7 @@ fn an_answer_is_heard_though_nothing_can_be_said_any_more() {
     });
 }
 
-/// The attempt hangs, and the callers do not.
+/// The connection attempt hangs, but each call still returns at its deadline.
 #[test]
 fn the_time_of_a_call_is_also_that_of_connecting() {
     let (let_go, gone) = mpsc::channel::<()>();

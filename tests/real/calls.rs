@@ -1,4 +1,4 @@
-//! Calls over real sockets and threads (docs/RPC.md).
+//! Tests of the blocking RPC API over real sockets (docs/RPC.md).
 
 mod bench;
 
@@ -122,7 +122,7 @@ fn m2_a_small_call_of_another_class_passes_one_that_stands_still() {
             ClientConfig::default(),
             1,
         );
-        // Its handler reads nothing: the body fills its window and stands.
+        // The handler does not read, so this request body fills its window and stalls.
         let bulk = pool.client(Class::BULK).expect("open");
         let (mut request, _answer) = bulk
             .call_streaming(WAIT, &CallOptions::default())
@@ -139,7 +139,7 @@ fn m2_a_small_call_of_another_class_passes_one_that_stands_still() {
             );
             assert_eq!(answer.expect("an answer"), "quick");
         }
-        // And, as bodies have windows of their own, on the same connection too.
+        // Each body has its own flow-control window, so calls on the same connection proceed too.
         assert_eq!(bulk.call(ECHO, "quick".into()).expect("an answer"), "quick");
         assert_eq!(pool.connections(), 2);
         bench.let_go.send(()).expect("the handler waits");
@@ -157,14 +157,14 @@ fn m3_a_caller_that_goes_away_is_heard_by_the_handler() {
             .expect("open");
         request.finish();
         assert_eq!(client.calls(), 1);
-        // What was called before another call that is answered has left.
+        // Requests are sent in order, so this response proves that the earlier call was sent.
         assert_eq!(client.call(ECHO, "x".into()).expect("an answer"), "x");
         drop(answer);
         eventually("the handler hears it", || {
             bench.cancelled.load(Ordering::SeqCst) == 1
         });
 
-        // A caller whose time is over, and one whose connection ends.
+        // A call is also cancelled when its deadline expires, and when its connection closes.
         let maybe_executed = true;
         let sent_and_late = RpcError::Deadline { maybe_executed };
         let mut timeout = Duration::from_millis(50);
@@ -179,7 +179,7 @@ fn m3_a_caller_that_goes_away_is_heard_by_the_handler() {
                 assert_eq!(error, sent_and_late);
                 break;
             }
-            // So busy a machine that not even the request has left.
+            // The machine is so busy that the deadline expired before the request was sent.
             timeout *= 2;
         }
         eventually("the handler hears it", || {
@@ -286,7 +286,7 @@ fn who_connects_and_says_nothing_is_not_waited_for() {
             .serve_stream(listener.accept().expect("it came").0)
             .expect("threads");
         let mut said = Vec::new();
-        // The server greets, waits, and closes.
+        // The server sends its HELLO, times out waiting for ours, and closes the connection.
         let _ = silent.read_to_end(&mut said);
         assert!(said.len() > 16);
         assert_eq!(server.connections(), 0);
@@ -323,7 +323,7 @@ fn a_server_that_goes_away_answers_what_it_took_and_no_more() {
     });
 }
 
-/// A client that begins a body and says no more, and one that takes no answer: both would keep the only thread.
+/// Neither a stalled request body nor an unread response may hold the server's only thread.
 #[test]
 fn who_stands_still_does_not_keep_the_thread() {
     let _alone = alone();
@@ -342,7 +342,7 @@ fn who_stands_still_does_not_keep_the_thread() {
         assert_eq!(client.call(ECHO, "x".into()).expect("an answer"), "x");
         drop((silent, unheard));
 
-        // More than its window, and nobody reads it.
+        // This response exceeds its window, and the client never reads it.
         let (request, unread) = client
             .call_streaming(ENDLESS, &CallOptions::default())
             .expect("open");
@@ -354,7 +354,7 @@ fn who_stands_still_does_not_keep_the_thread() {
 
 const ENDLESS: u16 = 6;
 
-/// Gives bodies back, or zeros without end.
+/// A service that echoes the request body, or streams zeros forever.
 struct Copies;
 
 impl Service for Copies {
@@ -425,7 +425,8 @@ fn what_is_too_long_is_refused() {
     });
 }
 
-/// A caller that is silent from then on: no CANCEL comes, and nothing else wakes anybody.
+/// The client goes silent after its request and sends no CANCEL, so the server must detect the
+/// deadline by itself.
 #[test]
 fn a_handler_hears_of_a_deadline_from_nobody_else() {
     let _alone = alone();

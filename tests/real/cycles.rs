@@ -1,4 +1,4 @@
-//! Connect, transfer, close, many times over: nothing may be left behind.
+//! Checks that many cycles of connect, transfer and close leak no memory or file descriptors.
 
 use std::env;
 use std::io::{Read, Write};
@@ -13,11 +13,12 @@ use aqueduct_testkit::wait::watched;
 
 use crate::alone;
 
-/// Cycles through one port; another number with the environment variable `AQUEDUCT_CYCLES`.
+/// The number of cycles in the full tier. The environment variable `AQUEDUCT_CYCLES` overrides it.
 const CYCLES: usize = 100_000;
-/// An entry of TIME_WAIT and one of a spent id, with the maps around them; generous.
+/// A generous bound on the bytes that one cycle leaves behind: a TIME_WAIT record and a retired
+/// connection ID, including map overhead.
 const BYTES_A_CYCLE: u64 = 300;
-/// What allocator, stacks and buffers may take beside that, KiB.
+/// Additional growth allowed for the allocator, stacks and buffers, in KiB.
 const SLACK_KIB: u64 = 16 << 10;
 
 fn cycles() -> usize {
@@ -26,14 +27,14 @@ fn cycles() -> usize {
     })
 }
 
-/// One byte each way over every connection that comes, until one says stop.
+/// Echoes one byte on each incoming connection. Returns after a client has sent the byte 255.
 fn serve(listener: &Listener) {
     for stream in listener.incoming() {
         let mut stream = stream.expect("a connection");
         let mut byte = [0; 1];
         stream.read_exact(&mut byte).expect("its byte");
         stream.write_all(&byte).expect("open");
-        // The client closes first, so that it holds the TIME_WAIT.
+        // Wait for the client to close first, so that the client's end enters TIME_WAIT.
         assert_eq!(stream.read(&mut byte).expect("a clean end"), 0);
         if byte == [255] {
             return;
@@ -60,7 +61,7 @@ fn connecting_and_closing_through_one_port_leaves_nothing_behind() {
         here.connect(to)
             .expect("no port and no table ever runs out")
     };
-    // The first ones fill pools and tables.
+    // Warm up the buffer pools and tables before measuring.
     for _ in 0..500 {
         cycle(connect, 1);
     }
@@ -70,7 +71,7 @@ fn connecting_and_closing_through_one_port_leaves_nothing_behind() {
     }
     let grown = growth_kib(before);
     println!("{total} cycles; {before:?} became {:?}", held());
-    // TIME_WAIT is 60 s, so all of the entries may still be there; nothing else may.
+    // TIME_WAIT lasts 60 s, so the records of all cycles may remain. Nothing else may.
     let entries = u64::try_from(total).expect("a count") * BYTES_A_CYCLE / 1_024;
     assert!(
         grown < SLACK_KIB + entries,

@@ -1,4 +1,4 @@
-//! Closed streams and listeners leave the process's descriptors to the application.
+//! Checks that closed streams and listeners do not use up the process's file descriptors.
 //!
 //! Each case runs in a child process with a low descriptor limit.
 
@@ -35,7 +35,7 @@ fn with_few_descriptors(name: &str, case: fn()) {
     assert!(said.contains("ok. 1 passed"), "{said}");
 }
 
-/// Whether the application can open three quarters of its limit.
+/// Returns true if the process can still open three quarters of its descriptor limit.
 fn has_descriptors() -> bool {
     let files: Result<Vec<_>, _> = (0..LIMIT / 4 * 3)
         .map(|_| File::open("/dev/null"))
@@ -43,7 +43,8 @@ fn has_descriptors() -> bool {
     files.is_ok()
 }
 
-/// Drops `count` streams with undelivered data, which must arrive without their descriptors.
+/// Drops `count` streams with undelivered data. Checks that their descriptors are released and that
+/// the data still arrives.
 fn drop_unfinished(count: usize, config: &Config) {
     // The window is too small for the data, so every dropped stream stays unfinished.
     let narrow = config.clone().with_receive_window(4_096);

@@ -1,4 +1,5 @@
-//! Failure detection over real processes: killed, stopped, continued. The child is this test binary, run again.
+//! Tests failure detection on a child process that is killed, stopped or continued. The child is
+//! another instance of this test binary.
 
 use std::env;
 use std::io::{BufRead, BufReader};
@@ -13,11 +14,11 @@ use aqueduct_testkit::wait::each_ip;
 
 use crate::alone;
 
-/// Set for the child: where it is to listen.
+/// The environment variable that gives the child its listening address.
 const LISTEN: &str = "AQUEDUCT_TEST_BEATS_AT";
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Not a test by itself: the life of the child process.
+/// The entry point of the child process. Does nothing when run as an ordinary test.
 #[test]
 fn child() {
     let Ok(addr) = env::var(LISTEN) else { return };
@@ -33,7 +34,7 @@ fn child() {
     }
 }
 
-/// A process that beats each 100 ms, and one that watches it: this one.
+/// A child process that sends a heartbeat every 100 ms, and the monitor that watches it.
 struct Watched {
     child: Child,
     events: Receiver<PeerEvent<&'static str>>,
@@ -80,13 +81,15 @@ impl Watched {
             watched.events.recv_timeout(10 * SECOND),
             Ok(PeerEvent::Up("child"))
         );
-        // Long enough for the detector to know the usual intervals.
+        // Give the detector time to learn the normal heartbeat intervals.
         watched.settle();
         watched
     }
 
-    /// Waits until the child is up and nothing is said of it for two seconds: on a busy machine it may have to be taken for dead
-    /// before, and rightly. That nobody is without cause, the simulator shows.
+    /// Waits until the child is up and two seconds pass without an alarm.
+    ///
+    /// On a busy machine, the child may stall and be correctly reported as down in the meantime.
+    /// The simulator's tests check that there are no false alarms.
     fn settle(&self) {
         let mut is_up = true;
         for _ in 0..20 {
@@ -99,7 +102,7 @@ impl Watched {
         panic!("the child does not come to rest");
     }
 
-    /// The next event that is no mere suspicion, within this time.
+    /// Returns the next event other than `Suspect`, or `None` if no event arrives for `within`.
     fn next_alarm(&self, within: Duration) -> Option<PeerEvent<&'static str>> {
         loop {
             match self.events.recv_timeout(within) {
@@ -143,7 +146,8 @@ fn d1_a_killed_process_is_known_to_be_dead_within_a_second() {
         let mut watched = Watched::start(addr);
         let killed_at = now();
         watched.child.kill().expect("SIGKILL");
-        // Its host says so before the silence does, which would only be a path that carries nothing.
+        // The kernel reports the closed port before the heartbeats time out. A timeout alone would
+        // give `PathDead`.
         let event = watched.next_alarm(10 * SECOND);
         let after = killed_at.elapsed();
         println!("{event:?} after {after:?}");

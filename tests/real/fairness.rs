@@ -1,4 +1,4 @@
-//! Many connections over one socket: nobody's slowness is another's, and nobody is left behind.
+//! Checks that connections on a shared socket neither stall nor starve each other.
 
 use std::io::{Read, Write};
 use std::thread;
@@ -8,18 +8,18 @@ use aqueduct::{Endpoint, Listener, Stream};
 use super::alone;
 use aqueduct_testkit::wait::{byte_at, watched};
 
-/// Streams that nobody reads at the other end.
+/// The number of streams whose peer never reads.
 const SLOW: usize = 4;
-/// Streams that all send at once.
+/// The number of streams that send concurrently.
 const SENDERS: u64 = 64;
-/// Bytes that each of them sends.
+/// The number of bytes that each sender writes.
 const LENGTH: usize = 200_000;
 
 fn pattern(seed: u64, len: usize) -> Vec<u8> {
     (0..len).map(|at| byte_at(seed, at)).collect()
 }
 
-/// A client whose streams share a socket, and a listener.
+/// Returns a client endpoint, whose streams share one socket, and a listener.
 fn both() -> (Endpoint, Listener) {
     let client = Endpoint::bind("127.0.0.1:0").expect("loopback");
     (client, Listener::bind("127.0.0.1:0").expect("loopback"))
@@ -38,7 +38,7 @@ fn a_peer_that_never_reads_stalls_no_other() {
     watched(|| {
         let (client, listener) = both();
         let (slow, unread): (Vec<_>, Vec<_>) = (0..SLOW).map(|_| open(&client, &listener)).unzip();
-        // Filled until nothing more is taken: both windows are shut, and their owners go on waiting.
+        // These writers fill the peers' receive windows and their own send buffers, and then block.
         let writers: Vec<_> = slow
             .iter()
             .map(|stream| {

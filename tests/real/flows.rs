@@ -1,4 +1,5 @@
-//! Each connection is a new flow to the network, in the network namespace of its caller.
+//! Checks that each connection uses a new source port, and stays in the network namespace in which
+//! it was opened.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -16,7 +17,7 @@ use crate::alone;
 use crate::path_mtu::Link;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// More dropped streams than may keep their own socket.
+/// The number of streams to drop. It exceeds the limit on dropped streams that keep their socket.
 const DROPPED: u64 = 300;
 
 /// Runs `act` on a thread in the namespace of one host.
@@ -32,7 +33,7 @@ fn inside<T: Send>(link: &Link, host: usize, act: impl FnOnce() -> T + Send) -> 
     })
 }
 
-/// Returns the client ports of `count` connections that follow each other.
+/// Opens and closes `count` connections in sequence, and returns their client ports.
 fn ports<S>(listener: &Listener, count: usize, connect: impl Fn(SocketAddr) -> S) -> Vec<u16> {
     let address = listener.local_addr().expect("bound");
     let port = |_| {
@@ -55,7 +56,7 @@ fn no_api_repeats_a_port() {
     let listener = Listener::bind("127.0.0.1:0").expect("a free port");
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().build().expect("a runtime");
-    // Among so many random ports, about 14 would repeat.
+    // If these 900 ports were chosen at random, about 14 would repeat.
     let all = [
         ports(&listener, 300, |to| Stream::connect(to).expect("open")),
         ports(&listener, 300, |to| {
@@ -80,7 +81,7 @@ fn a_narrow_port_range_is_used_in_turn() {
         let listener = Listener::bind("127.0.0.1:700").expect("a free port");
         let connect = |to| Stream::connect_timeout(&to, TIMEOUT).expect("a port");
         let used = ports(&listener, 200, connect);
-        // A server would ignore a SYN from memcached's port.
+        // Port 11211 (memcached) is skipped, because a server would ignore a SYN from it.
         let usable = (11_200..11_300).filter(|port| !matches!(port, 11_211 | 11_250..=11_258));
         let first_round = BTreeSet::from_iter(used[..90].iter().copied());
         assert_eq!(first_round, usable.collect());
@@ -117,7 +118,8 @@ fn assert_delivered(mut server: Stream, seed: u64, len: usize) {
     assert_bytes(seed, &got);
 }
 
-/// Writes more than the window takes to many streams, drops them, and returns their other ends.
+/// Opens many streams, writes more than the receive window to each, and drops them. Returns their
+/// server ends.
 fn drop_unfinished(to: SocketAddr, accept: impl Fn() -> Stream) -> Vec<Stream> {
     let one = |seed| {
         let mut client = Stream::connect(to).expect("a listener");
@@ -181,7 +183,8 @@ fn a_bind_ignores_listeners_of_other_namespaces() {
         let client = Stream::connect("127.0.0.1:702").expect("a listener");
         (client, listener.accept().expect("a connection").0)
     };
-    // Each listener is dropped while its stream is open. The second round takes the sockets over.
+    // Each listener is dropped while its stream is open, so the second bind in each namespace
+    // reuses the first one's socket.
     let pairs = [0, 1, 1, 0].map(|host| inside(&link, host, pair));
     for (seed, (mut client, server)) in (0..).zip(pairs) {
         client.write_all(&bytes(seed, 5_000)).expect("room");
@@ -198,7 +201,7 @@ fn a_lost_address_is_not_replaced_from_elsewhere() {
     let mut client = inside(&link, 0, || Stream::connect("10.77.0.2:703").expect("open"));
     let (server, _) = listener.accept().expect("a connection");
     link.change(0, "addr del 10.77.0.1/24 dev v");
-    // This thread has a route to the server, but the stream has none.
+    // This thread's namespace has a route to the server, but the stream's namespace has none.
     inside(&link, 1, || client.write_all(&bytes(2, 500)).expect("room"));
     let briefly = Some(Duration::from_millis(100));
     server.set_read_timeout(briefly).expect("not zero");

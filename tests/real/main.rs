@@ -1,7 +1,7 @@
-//! Real sockets, real threads, real processes: what no simulation shows.
+//! Tests with real sockets, threads and processes, for behavior that the simulator cannot cover.
 //!
-//! Everything stays on loopback and ends by itself. Some tests count what the process holds, so all of them run
-//! one after the other.
+//! All traffic stays on loopback or in the tests' own network namespaces. Some tests measure the
+//! memory and descriptors of the whole process, so all tests run one at a time.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -24,7 +24,7 @@ mod shards;
 mod trace;
 mod unreachable;
 
-/// Held by the test that runs.
+/// Takes the lock that makes the tests run one at a time.
 fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)

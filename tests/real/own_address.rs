@@ -1,11 +1,12 @@
-//! A host whose own network goes away and comes back, or comes back as another, under a transfer.
+//! Tests in which a host loses its address or interface during a transfer, and then regains it or
+//! gets a new address.
 //!
-//! This needs what `path_mtu` needs, and says SKIPPED where that is missing.
+//! They have the same requirements as `path_mtu`, and print SKIPPED if those are not met.
 
 use crate::alone;
 use crate::path_mtu::{Link, download, transfer};
 
-/// The address of the client goes, and another comes: every send fails in between, and then no longer.
+/// The client's address is replaced. Sends fail until the new address is configured.
 #[test]
 fn an_upload_goes_on_from_another_address_of_this_host() {
     let _alone = alone();
@@ -21,13 +22,15 @@ fn an_upload_goes_on_from_another_address_of_this_host() {
     println!("{sizes:?}");
 }
 
-/// An upload under which `change` happens: it arrives whole, in datagrams of the size that the link takes.
+/// Applies `change` halfway through an upload. Asserts that all data arrives, and that the path MTU
+/// had been discovered before the change.
 fn assert_upload_survives(link: &Link, to: &str, change: impl FnOnce(&Link)) {
     let (sizes, _) = transfer(link, to, change);
     assert_eq!(sizes[0], 1_472);
 }
 
-/// Who only reads learns that its address has gone when data stops in its midst: the question about it cannot leave.
+/// A client that only reads detects the loss of its address when the download stalls, because
+/// sending the resulting probe fails.
 #[test]
 fn a_download_goes_on_to_another_address_of_this_host() {
     let _alone = alone();
@@ -47,7 +50,7 @@ fn a_download_goes_on_to_another_address_of_this_host() {
     }
 }
 
-/// The interface goes down, and with it every route; it comes back as it was.
+/// The interface goes down, which removes its routes, and comes back with the same address.
 #[test]
 fn an_upload_survives_an_interface_that_goes_and_comes() {
     let _alone = alone();
@@ -60,7 +63,8 @@ fn an_upload_survives_an_interface_that_goes_and_comes() {
     }
 }
 
-/// The peer's address goes and comes back: it cannot move, but it need not end.
+/// The server's address is removed and restored. A server cannot migrate, but the connection must
+/// survive the outage.
 #[test]
 fn an_upload_survives_an_address_of_the_peer_that_goes_and_comes() {
     let _alone = alone();

@@ -1,7 +1,7 @@
-//! The path MTU over real interfaces: two network namespaces with a pair of virtual Ethernet devices.
+//! Tests path MTU discovery between two network namespaces that are joined by a veth pair.
 //!
-//! This needs root, `ip` and `unshare`; where they are missing the tests say SKIPPED and why. The children
-//! are this test binary, run again inside a namespace.
+//! The tests need root and `ip`, and otherwise print SKIPPED with the reason. Each child
+//! process is another instance of this test binary, running inside a namespace.
 
 use std::env;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -15,18 +15,20 @@ use aqueduct_testkit::wait::{assert_bytes, byte_at, bytes, each_ip, eventually};
 
 use crate::alone;
 
-/// What the child is to do, and where.
+/// The environment variables that give the child its role and the server's address.
 const ROLE: &str = "AQUEDUCT_TEST_PATH_ROLE";
 const PEER: &str = "AQUEDUCT_TEST_PATH_PEER";
-/// What the writer is to find, as [`Path::to_text`] has it; nothing where that does not matter.
+/// The environment variable with the discovery results that the writer waits for, in the format of
+/// [`Path::to_text`]. It is empty if the test expects none.
 const FINDS: &str = "AQUEDUCT_TEST_PATH_FINDS";
-/// Bytes of a transfer in which the size is found, if the machine is not busy.
+/// The size of a transfer, in bytes. Discovery finishes within it unless the machine is busy.
 const BYTES: usize = 24 << 20;
-/// A writer goes on until the size is found, in pieces of so many bytes, but no more of them than this.
+/// Until discovery finishes, the writer sends extra chunks of this size, up to the limit below.
 const PIECE: usize = 256 << 10;
 const PIECES_MAX: usize = 1_024;
 
-/// What a search for the size ends with: the bytes that the path carries, and the black holes met so far.
+/// The expected result of discovery: the largest UDP payload that the path carries, and the number
+/// of black holes detected so far.
 #[derive(Clone, Copy)]
 struct Path {
     carries: u32,
@@ -34,13 +36,13 @@ struct Path {
 }
 
 impl Path {
-    /// Whether the search has come to its end.
+    /// Returns true if discovery has reached this result, to within 16 bytes.
     fn is_found(self, size: u16, holes: u64) -> bool {
         let least = self.carries - 15;
         (least..=self.carries).contains(&size.into()) && holes == self.holes
     }
 
-    /// As text, for the child.
+    /// Encodes `paths` for the child's environment.
     fn to_text(paths: &[Path]) -> String {
         let words = paths
             .iter()
@@ -59,7 +61,7 @@ impl Path {
     }
 }
 
-/// Not a test by itself: the life of a child in its namespace.
+/// The entry point of a child process. Does nothing when run as an ordinary test.
 #[test]
 fn child() {
     let Ok(role) = env::var(ROLE) else { return };
@@ -76,7 +78,7 @@ fn child() {
     }
 }
 
-/// Reads one stream to its end and compares every byte.
+/// Accepts one stream, reads it to EOF, and checks every byte.
 fn read(at: SocketAddr) {
     let listener = Listener::bind(at).expect("a free port");
     println!("listening");
@@ -87,8 +89,8 @@ fn read(at: SocketAddr) {
     println!("complete {}", got.len());
 }
 
-/// Writes in two halves, each until the size is found, says after each which size is in use, and waits between them
-/// for a line.
+/// Uploads in two halves, extending each until discovery reaches the expected result. After each
+/// half, prints the path MTU and waits for a line on stdin.
 fn write(to: SocketAddr) {
     let finds = Path::from_text(&env::var(FINDS).unwrap_or_default());
     let mut stream = Stream::connect(to).expect("somebody listens");
@@ -115,7 +117,7 @@ fn write(to: SocketAddr) {
     println!("delivered {} of {written}", delivered.is_ok());
 }
 
-/// The next `len` bytes of the stream.
+/// Writes the next `len` bytes of the test pattern.
 fn write_piece(stream: &mut Stream, written: &mut usize, len: usize) {
     let piece: Vec<u8> = (*written..*written + len)
         .map(|at| byte_at(9, at))
@@ -124,7 +126,7 @@ fn write_piece(stream: &mut Stream, written: &mut usize, len: usize) {
     *written += len;
 }
 
-/// Writes one stream to whoever comes.
+/// Accepts one stream and writes the test pattern to it.
 fn give(at: SocketAddr) {
     let listener = Listener::bind(at).expect("a free port");
     println!("listening");
@@ -134,7 +136,8 @@ fn give(at: SocketAddr) {
     println!("delivered {}", delivered.is_ok());
 }
 
-/// Only reads: says when a quarter has come, and compares every byte at the end.
+/// Downloads without ever writing. Prints a line after the first quarter, and checks every byte at
+/// the end.
 fn take(from: SocketAddr) {
     let mut stream = Stream::connect(from).expect("somebody listens");
     let mut got = vec![0; BYTES / 4];
@@ -152,13 +155,15 @@ fn run(program: &str, words: &str) -> std::io::Result<Output> {
         .output()
 }
 
-/// Two namespaces, `HOST 1` at 10.77.0.1 and fd77::1, `HOST 2` at .2 and ::2, and a link between them.
+/// Two network namespaces joined by a veth pair. Host 0 has the addresses 10.77.0.1 and fd77::1,
+/// and host 1 has 10.77.0.2 and fd77::2.
 pub(crate) struct Link {
     names: [String; 2],
 }
 
 impl Link {
-    /// A link of which the interfaces take IP packets of `mtu` bytes; `None` where that cannot be made.
+    /// Creates a link with the given interface MTU. Returns `None`, and reports the test as
+    /// skipped, if the system does not allow it.
     pub(crate) fn new(mtu: u32) -> Option<Link> {
         let names = [1, 2].map(|host| format!("aq{}h{host}", std::process::id()));
         let link = Link { names };
@@ -184,7 +189,8 @@ impl Link {
         for (host, name) in [(1, &a), (2, &b)] {
             link.ip(name, &format!("addr add 10.77.0.{host}/24 dev v"));
             link.ip(name, &format!("addr add fd77::{host}/64 dev v nodad"));
-            // A batch that is cut into datagrams only behind the device would pass whatever its MTU.
+            // Limit GSO to one segment, because a veth device forwards a whole batch regardless of
+            // its MTU.
             link.ip(name, &format!("link set v mtu {mtu} gso_max_segs 1 up"));
         }
         Some(link)
@@ -195,7 +201,7 @@ impl Link {
         &self.names[host]
     }
 
-    /// Changes something of one side.
+    /// Runs `ip` with the arguments `words` in the namespace of `host`.
     pub(crate) fn change(&self, host: usize, words: &str) {
         self.ip(&self.names[host], words);
     }
@@ -205,7 +211,7 @@ impl Link {
         assert!(output.status.success(), "{words}: {output:?}");
     }
 
-    /// Lets one side send 40 Mbit/s; whether that can be done here.
+    /// Limits the send rate of `host` to 40 Mbit/s. Returns false if `tc` fails.
     fn slow_down(&self, host: usize) -> bool {
         let name = &self.names[host];
         let shape = "tc qdisc add dev v root tbf rate 40mbit burst 16k latency 30ms";
@@ -225,7 +231,7 @@ impl Link {
         finds: &[Path],
     ) -> (Child, BufReader<std::process::ChildStdout>) {
         let this = env::current_exe().expect("this binary");
-        // Should it hang, it ends, and so does the test.
+        // `timeout` kills a hung child, so that the test cannot hang.
         let mut child = Command::new("timeout")
             .args(["50", "ip", "netns", "exec", &self.names[host]])
             .arg(this)
@@ -255,7 +261,7 @@ impl Drop for Link {
     }
 }
 
-/// Reads lines until one has `word`; what follows it.
+/// Reads lines until one contains `word`, and returns the rest of that line.
 fn hear(said: &mut impl BufRead, word: &str) -> String {
     let mut line = String::new();
     while said.read_line(&mut line).expect("text") > 0 {
@@ -267,13 +273,13 @@ fn hear(said: &mut impl BufRead, word: &str) -> String {
     panic!("the child ended and did not say {word:?}");
 }
 
-/// A transfer over `link` from host 1 to `to`; `between` is done after the first half. The sizes in use
-/// after each half, and the black holes at the end.
+/// Uploads from host 0 to the address `to` on host 1, and calls `between` after the first half.
+/// Returns the path MTU after each half, and the total number of black holes detected.
 pub(crate) fn transfer(link: &Link, to: &str, between: impl FnOnce(&Link)) -> ([u32; 2], u32) {
     search(link, to, &[], between)
 }
 
-/// As [`transfer`], but each half ends only when its search has found what it `finds`.
+/// Works like [`transfer`], but extends each half until discovery reaches the expected result.
 fn search(link: &Link, to: &str, finds: &[Path], between: impl FnOnce(&Link)) -> ([u32; 2], u32) {
     let (mut reader, mut reader_said) = link.spawn(1, "reads", to, &[]);
     hear(&mut reader_said, "listening");
@@ -301,8 +307,8 @@ fn search(link: &Link, to: &str, finds: &[Path], between: impl FnOnce(&Link)) ->
     (sizes, holes)
 }
 
-/// A download from host 1 at `from` to host 0, slow enough that `between` happens in its midst; false where no path
-/// can be made slow.
+/// Downloads from the address `from` on host 1 to host 0, at a limited rate so that `between` runs
+/// mid-transfer. Returns false if the rate cannot be limited.
 pub(crate) fn download(link: &Link, from: &str, between: impl FnOnce(&Link)) -> bool {
     if !link.slow_down(1) {
         skip("no rate can be set here");
@@ -320,7 +326,7 @@ pub(crate) fn download(link: &Link, from: &str, between: impl FnOnce(&Link)) -> 
     true
 }
 
-/// Whether `found` is what a path of this many bytes carries, to sixteen.
+/// Asserts that `found` is at most `carries`, and less than 16 bytes below it.
 fn assert_found(found: u32, carries: u32) {
     assert!(
         (carries - 15..=carries).contains(&found),
@@ -347,7 +353,8 @@ fn the_mtu_of_an_interface_is_found() {
     }
 }
 
-/// L14 and P03 on real sockets: the own interface takes less than before, and says `EMSGSIZE`.
+/// The MTU of the local interface shrinks, so sends fail with `EMSGSIZE`. This must count neither
+/// as a black hole nor as a fatal error.
 #[test]
 fn an_interface_that_shrinks_in_mid_transfer_is_no_loss_and_no_end() {
     let _alone = alone();
@@ -362,7 +369,7 @@ fn an_interface_that_shrinks_in_mid_transfer_is_no_loss_and_no_end() {
     assert_eq!(holes, 0);
 }
 
-/// The far side drops what is longer than its interface takes, and nobody says so.
+/// The peer's interface drops oversized packets without sending an ICMP error.
 #[test]
 fn a_path_that_shrinks_in_mid_transfer_goes_on_with_small_datagrams() {
     let _alone = alone();
@@ -384,7 +391,8 @@ fn loopback_is_found() {
         let client = Stream::connect(listener.local_addr().expect("bound")).expect("open");
         let (mut server, _) = listener.accept().expect("a connection");
         let reader = std::thread::spawn(move || std::io::copy(&mut server, &mut std::io::sink()));
-        // The last step needs queued data and a low RTT, which a busy machine may not have at once.
+        // The last step of discovery needs queued data and a low RTT, so it may take a while on a
+        // busy machine.
         let (block, written) = (bytes(1, 1 << 20), std::cell::Cell::new(0_u64));
         eventually("the size is found", || {
             (&client).write_all(&block).expect("open");

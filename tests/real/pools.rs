@@ -1,4 +1,4 @@
-//! Pools for threads: peers that come late, go, and come again.
+//! Tests of the blocking connection pool with servers that start late, stop, or move.
 
 use std::net::SocketAddr;
 use std::sync::mpsc;
@@ -18,7 +18,7 @@ use crate::alone;
 
 const A: Class = Class::NORMAL;
 
-/// Where the server is now, as a registry says.
+/// A resolver whose addresses the test can change, like a service registry.
 #[derive(Clone, Default)]
 struct Registry(Arc<Mutex<Vec<SocketAddr>>>);
 
@@ -28,7 +28,7 @@ impl Resolve for Registry {
     }
 }
 
-/// A server that says which one it is, until it is dropped.
+/// Starts a server that responds to every call with `name`, until the server is dropped.
 fn serve(addr: SocketAddr, name: &'static str) -> (SocketAddr, Arc<RpcServer>) {
     let answer = move |_: &CallCx, _: Bytes| Ok(Bytes::from_static(name.as_bytes()));
     let server = RpcServer::new(Hello::default(), ServerConfig::default(), answer);
@@ -121,7 +121,7 @@ fn who_waits_does_so_for_a_time_and_a_wrong_peer_for_none() {
         let error = call(&pool).expect_err("another one");
         assert!(matches!(error, RpcError::WrongPeer(_)), "{error}");
 
-        // Idle for too long: closed when somebody looks.
+        // `sweep` closes a connection that has exceeded the idle timeout.
         let idle_timeout = Some(Duration::from_millis(20));
         let config = PoolConfig {
             idle_timeout,

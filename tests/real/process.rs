@@ -1,4 +1,5 @@
-//! Processes that end: killed, by `exit`, or by a panic. The child is this test binary, run again.
+//! Tests in which the peer process is killed or exits. The child is another instance of this test
+//! binary.
 
 use std::env;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
@@ -13,11 +14,11 @@ use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually};
 
 use crate::alone;
 
-/// What the child is to do, and the address it needs for that.
+/// The environment variables that give the child its role and its address argument.
 const ROLE: &str = "AQUEDUCT_TEST_ROLE";
 const PEER: &str = "AQUEDUCT_TEST_PEER";
 
-/// Not a test by itself: the life of the child process.
+/// The entry point of the child process. Does nothing when run as an ordinary test.
 #[test]
 fn child() {
     let Ok(role) = env::var(ROLE) else { return };
@@ -38,7 +39,7 @@ fn child() {
     }
 }
 
-/// Listens on a port of `addr`, says which, and reads whatever comes.
+/// Listens on `addr`, prints the bound address, and discards all incoming data.
 fn read_for_ever(addr: SocketAddr) {
     let listener = Listener::bind(addr).expect("a free port");
     println!("listening {}", listener.local_addr().expect("bound"));
@@ -66,11 +67,11 @@ fn spawn_child(role: &str, peer: SocketAddr) -> (Child, BufReader<ChildStdout>) 
     (child, said)
 }
 
-/// A child that listens, and where.
+/// Spawns a child that discards incoming data, and returns it with its listening address.
 pub(crate) fn spawn_reader(addr: SocketAddr) -> (Child, SocketAddr) {
     let (child, said) = spawn_child("reads for ever", addr);
     for line in said.lines() {
-        // The test harness of the child talks on the same line.
+        // The child's test harness prints its own text at the start of the same line.
         if let Some((_, to)) = line.expect("text").split_once("listening ") {
             return (child, to.trim().parse().expect("an address"));
         }
@@ -100,7 +101,7 @@ fn row_25_a_killed_peer_is_noticed_within_a_second_by_whoever_sends() {
         }
         child.kill().expect("SIGKILL");
         child.wait().expect("it is gone");
-        // From here on the kernel knows that the port is closed.
+        // The port is now closed, so the kernel answers further packets with ICMP errors.
         let ended = loop {
             match reported.recv_timeout(Duration::from_secs(1)) {
                 Ok(ErrorKind::Other) => {}
@@ -139,7 +140,7 @@ fn row_25_a_killed_peer_is_noticed_by_a_silent_reader_as_soon_as_it_writes() {
 fn row_25_a_killed_client_costs_the_server_one_connection_only() {
     let _alone = alone();
     each_ip(|addr| {
-        // The child is the server of this one; a second client must not notice the first one's end.
+        // The child is the server. Aborting the first connection must not affect the second.
         let (mut child, to) = spawn_reader(addr);
         let first = Stream::connect(to).expect("the child listens");
         let mut second = Stream::connect(to).expect("the child listens");

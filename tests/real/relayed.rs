@@ -1,4 +1,5 @@
-//! Many connections at once, through a network that misbehaves.
+//! Tests through a relay that drops, duplicates, reorders and corrupts packets, and a test of the
+//! listener's backlog.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr};
@@ -63,7 +64,7 @@ fn two_hundred_connections_at_once_survive_a_lossy_relay() {
     });
 }
 
-/// Sends the stream `seed` and reads it back.
+/// Sends `len` bytes of the test pattern for `seed`, and checks the echo.
 fn echo_back(to: SocketAddr, seed: u64, len: usize) {
     let stream = Stream::connect(to).expect("the relay leads to a listener");
     let reader = stream.try_clone().expect("a clone");
@@ -117,7 +118,7 @@ fn a_stream_dropped_with_a_megabyte_unsent_arrives() {
     let _alone = alone();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
-        // Loss makes it take many round trips, all of them after the drop.
+        // With loss, delivery takes many round trips, which continue after the stream is dropped.
         let impairment = Impairments {
             loss: 0.02,
             seed: 13,
@@ -176,7 +177,7 @@ fn a_listener_that_never_accepts_holds_its_backlog_and_no_more() {
             BACKLOG + 1,
             "the backlog and, as in the kernel, one more"
         );
-        // Whoever waits was really connected: its data is there once somebody accepts.
+        // The connections in the backlog are established, so their data is readable after `accept`.
         let (mut server, _) = listener.accept().expect("one waits");
         let mut got = [0; 17];
         server

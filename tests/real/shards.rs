@@ -1,4 +1,4 @@
-//! An endpoint that several threads serve: each has a socket of its own at the same address.
+//! Tests of sharded endpoints, in which each thread has its own socket bound to the same address.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::SocketAddr;
@@ -21,7 +21,7 @@ fn sharded() -> Endpoint {
         .expect("a socket for each")
 }
 
-/// Both sides write `LEN` bytes and read as many.
+/// Writes `LEN` bytes of the pattern for `seeds.0`, while reading and checking that for `seeds.1`.
 fn exchange(mut stream: Stream, seeds: (u64, u64)) {
     let mut writer = stream.try_clone().expect("a second handle");
     thread::scope(|scope| {
@@ -32,7 +32,8 @@ fn exchange(mut stream: Stream, seeds: (u64, u64)) {
     });
 }
 
-/// Sixteen connections, all from one socket, with a server that echoes nothing but its own pattern.
+/// Opens sixteen concurrent connections from `clients` to `server`, and exchanges distinct data on
+/// each.
 fn many(clients: &Endpoint, server: &Endpoint) {
     let listener = server.listen().expect("a listener");
     let to = server.local_addr().expect("an address");
@@ -56,7 +57,8 @@ fn many(clients: &Endpoint, server: &Endpoint) {
     });
 }
 
-/// A stream whose peer has answered: until then it would take no word from a stranger.
+/// Connects and waits for an ACK. Until then, the stream would ignore a reset from an endpoint that
+/// does not know the connection.
 fn heard(clients: &Endpoint, to: SocketAddr) -> Stream {
     let mut stream = clients.connect(to).expect("connected");
     stream.write_all(b"hello").expect("written");
@@ -95,7 +97,8 @@ fn a_rendezvous_finds_its_shard() {
     });
 }
 
-/// The kernel's word that nobody listens, and a peer's that it knows no such connection, may come to any of the sockets.
+/// An ICMP port-unreachable error or a reset for an unknown connection may arrive on the socket of
+/// any shard.
 #[test]
 fn news_of_a_peer_that_is_gone_reach_the_shard_that_they_are_for() {
     let _alone = alone();
@@ -111,7 +114,7 @@ fn news_of_a_peer_that_is_gone_reach_the_shard_that_they_are_for() {
             let streams: Vec<_> = (0..8).map(|_| heard(&clients, to)).collect();
             child.kill().unwrap();
             child.wait().unwrap();
-            // It has never heard of them.
+            // The new endpoint on the same port knows none of these connections.
             let _another = is_replaced.then(|| Endpoint::bind(to).unwrap());
             for mut stream in streams {
                 let mut kind = None;
@@ -125,7 +128,8 @@ fn news_of_a_peer_that_is_gone_reach_the_shard_that_they_are_for() {
     });
 }
 
-/// The kernel fills the place of a socket that closes with another one, so none closes before all.
+/// When a socket of an `SO_REUSEPORT` group closes, the kernel gives its index to another one. All
+/// shards must therefore keep their sockets until the last stream has closed.
 #[test]
 fn streams_that_outlive_their_endpoint_keep_their_sockets() {
     let _alone = alone();
@@ -145,7 +149,7 @@ fn streams_that_outlive_their_endpoint_keep_their_sockets() {
                 exchange(theirs, (2, 1));
             });
         }
-        // Now they close, and whoever wants the address gets it.
+        // With the last stream gone, all sockets close and the address can be bound again.
         eventually("the address is free", || Endpoint::bind(to).is_ok());
     });
 }
@@ -160,7 +164,8 @@ fn a_full_backlog_is_full_for_all_shards() {
         let listener = server.listen().unwrap();
         let to = listener.local_addr().unwrap();
         let connect = || Stream::connect_timeout(&to, Duration::from_millis(50));
-        // One gets the place, and some a SYNACK of shards that do not know yet.
+        // One connection fills the backlog. A few more may get a SYNACK from shards that have not
+        // yet seen that it is full.
         let mut streams = Vec::new();
         let mut in_vain = 0;
         eventually("eight in a row wait in vain", || {

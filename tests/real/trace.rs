@@ -1,4 +1,4 @@
-//! Both ends of a transfer over loopback, each in a file of its own.
+//! Checks that each end of a loopback transfer writes its own qlog trace file.
 
 #![expect(
     clippy::unwrap_used,
@@ -21,7 +21,7 @@ fn pattern() -> Vec<u8> {
     (0..BYTES).map(|at| (at / 7 % 251) as u8).collect()
 }
 
-/// The records of a trace.
+/// Parses a trace into its JSON records.
 fn records(text: &[u8]) -> Vec<Value> {
     let records = text.split(|byte| *byte == 0x1e).skip(1);
     records
@@ -29,7 +29,7 @@ fn records(text: &[u8]) -> Vec<Value> {
         .collect()
 }
 
-/// The bytes of the stream that packets of this kind of event carry, each counted once.
+/// Returns the highest stream offset reached by the packets in the events named `name`.
 fn stream_bytes(records: &[Value], name: &str) -> u64 {
     let frames = records
         .iter()
@@ -102,7 +102,7 @@ fn both_ends_of_a_transfer_write_what_they_did() {
     assert_eq!(stream_bytes(&server, "transport:packet_received"), bytes);
     assert_eq!(last(&client, "packets_in_flight"), Some(0));
     assert!(last(&client, "congestion_window").is_some());
-    // Real time: both began now, within a day.
+    // Both reference times come from the wall clock, so they must agree to within a day.
     let reference = |records: &[Value]| {
         let common = &records[0]["trace"]["common_fields"];
         common["reference_time"].as_f64().unwrap()

@@ -1,4 +1,5 @@
-//! Routing errors name their cause, as they do for TCP. The children run in a network namespace.
+//! Checks that `connect` reports routing errors as TCP does. A child process makes the attempts
+//! inside a network namespace.
 
 use std::env;
 use std::io::ErrorKind;
@@ -17,10 +18,10 @@ const CASES: [(&str, ErrorKind); 6] = [
     // This host has no route.
     ("10.78.9.1:7000", ErrorKind::NetworkUnreachable),
     ("[fd78:9::1]:7000", ErrorKind::NetworkUnreachable),
-    // The router has none.
+    // The router has no route.
     ("10.78.1.1:7000", ErrorKind::NetworkUnreachable),
     ("[fd78:1::1]:7000", ErrorKind::NetworkUnreachable),
-    // The router prohibits it.
+    // The router has a `prohibit` route.
     ("10.78.2.1:7000", ErrorKind::HostUnreachable),
     // No host answers ARP.
     ("10.77.0.77:7000", ErrorKind::HostUnreachable),

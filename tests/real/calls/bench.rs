@@ -1,4 +1,4 @@
-//! A service that does everything, and what the tests of calls share.
+//! The service and the helpers that the blocking RPC tests share.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,7 +19,7 @@ pub(super) const SUM: u16 = 2;
 pub(super) const WAIT: u16 = 3;
 pub(super) const STREAM: u16 = 4;
 pub(super) const PANIC: u16 = 5;
-/// Echoes, sums, streams, and waits until it is let go or nobody wants its answer.
+/// A service with methods that echo, sum, stream, panic, or wait until released or cancelled.
 struct Everything {
     let_go: Mutex<Receiver<()>>,
     cancelled: Arc<AtomicUsize>,
@@ -114,7 +114,7 @@ impl Bench {
     }
 }
 
-/// Serves whoever connects, as long as the server is there; where.
+/// Accepts connections on a new thread for as long as `server` lives. Returns the bound address.
 pub(super) fn serve(addr: SocketAddr, server: &Arc<RpcServer>) -> SocketAddr {
     let listener = Listener::bind(addr).expect("a free port");
     let addr = listener.local_addr().expect("bound");
@@ -124,14 +124,14 @@ pub(super) fn serve(addr: SocketAddr, server: &Arc<RpcServer>) -> SocketAddr {
             let Some(server) = theirs.upgrade() else {
                 return;
             };
-            // One too many is closed.
+            // This fails, and closes the stream, if the server is at its connection limit.
             let _ = server.serve_stream(stream.expect("a connection"));
         }
     });
     addr
 }
 
-/// A client over a stream of its own.
+/// Connects an RPC client over a new stream.
 pub(super) fn connect(addr: SocketAddr, hello: Hello) -> Result<RpcClient, RpcError> {
     let stream = Stream::connect(addr).expect("a listener");
     RpcClient::over(stream, hello, ClientConfig::default())
