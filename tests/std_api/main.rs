@@ -1,9 +1,11 @@
-//! What a program sees of a stream, case by case, over the kernel's TCP and over aqueduct.
+//! Runs the same API tests over kernel TCP and over aqueduct.
 //!
-//! The files of `cases/` are compiled twice. In `kernel` the names `TcpStream` and `TcpListener` are those of
-//! `std::net`, in `ours` those of aqueduct: the change of one import is all that differs. So every case checks
-//! the oracle as well. Where a rule of ours differs by design the case asks `KERNEL` and states both answers
-//! (docs/SEMANTICS.md). `row_07` in a name is row 7 of the table there.
+//! The files in `cases/` are compiled twice. `TcpStream` and `TcpListener` are the types of
+//! `std::net` in the module `kernel`, and those of aqueduct in `ours`. The kernel run verifies that
+//! each case expects what TCP really does.
+//!
+//! Where aqueduct differs by design, a case branches on `KERNEL` and asserts both results. A name
+//! that starts with `row_07` refers to row 7 of the table in docs/SEMANTICS.md.
 #![expect(
     clippy::duplicate_mod,
     reason = "the cases are compiled once for each of the two"

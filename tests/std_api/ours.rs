@@ -1,4 +1,4 @@
-//! The cases over aqueduct: the same words, with other imports.
+//! Runs the cases over aqueduct, by importing its types under the names of `std::net`.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -9,20 +9,21 @@ use aqueduct::config::EndpointConfig;
 
 pub(crate) use aqueduct::{Listener as TcpListener, Stream as TcpStream};
 
-/// Whether the names above are those of the kernel's TCP.
+/// True if `TcpStream` and `TcpListener` are the types of `std::net`.
 pub(crate) const KERNEL: bool = false;
 
-/// `set_linger`, as std has it.
+/// Sets the linger time. Mirrors the helper in `kernel`.
 pub(crate) fn set_linger(stream: &TcpStream, linger: Option<Duration>) -> io::Result<()> {
     stream.set_linger(linger)
 }
 
-/// `linger`, likewise.
+/// Returns the linger time. Mirrors the helper in `kernel`.
 pub(crate) fn linger(stream: &TcpStream) -> io::Result<Option<Duration>> {
     stream.linger()
 }
 
-/// A listener with room for two connections: a backlog of 1, counted as the kernel does.
+/// Returns a listener that queues two connections. Like Linux, aqueduct queues one more than the
+/// backlog.
 pub(crate) fn listen_for_two(addr: SocketAddr) -> io::Result<TcpListener> {
     let config = EndpointConfig::default().with_backlog(1);
     Endpoint::builder()
@@ -31,12 +32,12 @@ pub(crate) fn listen_for_two(addr: SocketAddr) -> io::Result<TcpListener> {
         .listen()
 }
 
-/// An address whose host takes SYNs and never answers, for as long as the value lives.
+/// An address that drops all SYNs for as long as this value lives.
 #[derive(Debug)]
 pub(crate) struct BlackHole(UdpSocket);
 
 impl BlackHole {
-    /// A UDP socket that nobody reads.
+    /// Binds a UDP socket that is never read.
     pub(crate) fn new(addr: SocketAddr) -> Self {
         BlackHole(UdpSocket::bind(addr).expect("a free port"))
     }

@@ -1,4 +1,4 @@
-//! The peer closes, this side closes, both close.
+//! Tests of closing a stream from either end, or from both at once.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::Shutdown;
@@ -38,7 +38,7 @@ fn row_02_writes_to_a_peer_that_closed_end_in_broken_pipe_and_reads_still_in_the
         let (mut ours, peer) = pair(addr);
         drop(peer);
         assert_eq!(ours.read(&mut [0; 8]).expect("the end"), 0);
-        // The first write may be taken: only its answer tells that nobody reads.
+        // The first write may succeed, because only the reset that it triggers reveals the close.
         let mut last = ours.write(b"anybody there?");
         if KERNEL {
             assert!(last.is_ok(), "the kernel takes the first write");
@@ -74,7 +74,7 @@ fn row_21_what_was_written_before_a_drop_arrives_and_then_the_end() {
 fn row_21_a_drop_with_much_unsent_returns_at_once_and_all_of_it_arrives() {
     each_ip(|addr| {
         let (mut ours, peer) = pair(addr);
-        // As much as the buffers hold: nobody reads before the drop.
+        // Fill the buffers. The receiver does not read until after the drop.
         let written = fill(&peer, 2);
         drop(peer);
         let mut got = Vec::new();
@@ -152,14 +152,14 @@ fn row_23_no_port_waits_after_a_close() {
         let addr = listener.local_addr().expect("an address");
         for _ in 0..50 {
             let (client, mut server) = pair_with(&listener);
-            // The client goes first, and so holds the TIME_WAIT.
+            // The client closes first, so its end enters TIME_WAIT.
             drop(client);
             assert_eq!(server.read(&mut [0; 1]).expect("the end"), 0);
         }
         drop(listener);
         let mut again = TcpListener::bind(addr);
         if !KERNEL {
-            // Some round trips, in which a peer may still ask for the last acknowledgement.
+            // aqueduct may keep the port for a few round trips, in case a peer retransmits its FIN.
             eventually("the port is free", || {
                 if again.is_err() {
                     again = TcpListener::bind(addr);
@@ -183,7 +183,8 @@ fn row_23_the_passive_side_may_close_first_and_its_port_is_free_again() {
         if KERNEL {
             TcpListener::bind(addr).expect("std's listeners set SO_REUSEADDR");
         } else {
-            // Some round trips, in which the peer may still ask for the last acknowledgement.
+            // aqueduct may keep the port for a few round trips, in case the peer retransmits its
+            // FIN.
             eventually("the port is free", || TcpListener::bind(addr).is_ok());
         }
     });
@@ -203,7 +204,8 @@ fn a_clone_keeps_the_stream_open_and_the_last_one_closes_it() {
     });
 }
 
-/// Writes the stream `seed` until no more is taken; how many bytes were.
+/// Writes the test pattern for `seed` until a write would block. Returns the number of bytes
+/// written.
 fn fill(stream: &TcpStream, seed: u64) -> usize {
     let data = bytes(seed, 32 << 20);
     stream.set_nonblocking(true).expect("an open stream");

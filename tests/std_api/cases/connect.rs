@@ -1,4 +1,4 @@
-//! Connecting: to nobody, to a host that is silent, to one of several addresses.
+//! Tests of connecting to closed ports, silent hosts and lists of addresses.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -9,7 +9,7 @@ use aqueduct_testkit::wait::{each_ip, loopbacks, watched};
 use super::super::BlackHole;
 use super::{KERNEL, TcpListener, TcpStream, kind};
 
-/// An address where nobody listens: a port that was ours a moment ago.
+/// Returns an address without a listener, by binding a port and releasing it.
 fn closed_port(addr: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind(addr).expect("a free port");
     listener.local_addr().expect("an address")
@@ -28,7 +28,7 @@ fn row_11_a_closed_port_refuses() {
 #[test]
 fn row_11_a_closed_port_refuses_connect_timeout_too() {
     each_ip(|addr| {
-        // Were it not refused at once, the watchdog would end this.
+        // If the refusal were not reported promptly, the watchdog would fail the test.
         let result = TcpStream::connect_timeout(&closed_port(addr), Duration::from_secs(3600));
         assert_eq!(kind(result), ErrorKind::ConnectionRefused);
     });
@@ -113,14 +113,14 @@ fn connect_takes_what_std_takes() {
         TcpStream::connect(("127.0.0.1", port)).expect("a pair");
         TcpStream::connect(format!("127.0.0.1:{port}")).expect("a string");
         TcpStream::connect((Ipv4Addr::LOCALHOST, port)).expect("an address and a port");
-        // Resolves to ::1 first on many machines, where nobody listens.
+        // On many machines this resolves first to ::1, which has no listener.
         TcpStream::connect(("localhost", port)).expect("a name");
     });
 }
 
 #[test]
 fn the_unspecified_address_means_this_host() {
-    // What `connect(listener.local_addr())` does where the listener is bound to all addresses.
+    // Programs do this when they connect to the `local_addr()` of a wildcard listener.
     for ip in loopbacks() {
         watched(move || {
             let any: SocketAddr = if ip.is_ipv4() {
@@ -192,7 +192,7 @@ fn every_connection_of_its_own_has_an_address_of_its_own() {
 fn port_zero_is_no_port_to_connect_to() {
     each_ip(|addr| {
         let error = kind(TcpStream::connect(addr));
-        // The kernel tries, and is refused; we say what is wrong with the call.
+        // The kernel sends a SYN and is refused. aqueduct rejects the argument instead.
         let expected = if KERNEL {
             ErrorKind::ConnectionRefused
         } else {
@@ -204,7 +204,7 @@ fn port_zero_is_no_port_to_connect_to() {
 
 #[test]
 fn a_failed_connect_leaves_no_socket_behind() {
-    // On a platform without /proc there is nothing to count.
+    // Without /proc the count is `None`, and the descriptor check passes trivially.
     let count = || std::fs::read_dir("/proc/self/fd").map(Iterator::count).ok();
     each_ip(move |addr| {
         let closed = closed_port(addr);

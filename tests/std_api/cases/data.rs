@@ -1,4 +1,4 @@
-//! Bytes: every one of them, once, in order, however they are written and read.
+//! Checks that every byte arrives once and in order, with each way of reading and writing.
 
 use std::io::{BufRead, BufReader, ErrorKind, IoSlice, IoSliceMut, Read, Write};
 use std::net::Shutdown;
@@ -78,7 +78,7 @@ fn row_20_reading_into_nothing_is_zero() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         if !KERNEL {
-            // Linux waits for data even then; we answer at once.
+            // Linux blocks until data arrives, even for an empty buffer. aqueduct returns at once.
             assert_eq!(ours.read(&mut []).expect("nothing was asked for"), 0);
         }
         peer.write_all(b"x").expect("open");
@@ -127,7 +127,7 @@ fn row_24_two_readers_get_every_byte_once() {
         for reader in readers {
             reader.join().expect("no panic");
         }
-        // Which reader got what is open; that every byte was got once is not.
+        // The split between the readers is unspecified, so compare the bytes regardless of order.
         let (mut seen, mut data) = (seen.lock().expect("no panic").clone(), data);
         seen.sort_unstable();
         data.sort_unstable();
@@ -222,10 +222,11 @@ fn lines_and_copies_work_as_on_any_stream() {
 #[test]
 fn small_messages_go_back_and_forth_without_waiting_for_each_other() {
     each_ip(|addr| {
-        // Two small writes, then a read: what Nagle and delayed acknowledgements make slow.
+        // Two small writes followed by a read is the worst case for Nagle's algorithm with delayed
+        // ACKs.
         let (mut ours, mut peer) = pair(addr);
         if KERNEL {
-            // Nagle's algorithm would wait 40 ms for each delayed acknowledgement; we never wait for one.
+            // The kernel would stall 40 ms for each delayed ACK. aqueduct never waits for one.
             ours.set_nodelay(true).expect("open");
         }
         let echo = thread::spawn(move || {

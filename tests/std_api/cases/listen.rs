@@ -1,4 +1,4 @@
-//! Listeners: binding, accepting, the backlog.
+//! Tests of binding, accepting and the listener's backlog.
 
 use std::io::{ErrorKind, Read, Write};
 use std::sync::mpsc;
@@ -10,7 +10,7 @@ use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually, watched};
 use super::super::listen_for_two;
 use super::{TcpListener, TcpStream, kind, pair_with};
 
-/// Long enough for an answer on a busy machine, short enough to wait for none.
+/// A connect timeout that is long enough for a busy machine, and short enough to let expire.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 #[test]
@@ -46,7 +46,7 @@ fn row_18_a_full_backlog_drops_and_does_not_refuse() {
             ErrorKind::TimedOut,
             "the third is not answered"
         );
-        // With room again, whoever still tries gets in.
+        // Once the backlog has space again, a new attempt succeeds.
         for client in &waiting {
             let (_, from) = listener.accept().expect("one waits");
             assert_eq!(from, client.local_addr().expect("an address"));
@@ -68,7 +68,7 @@ fn a_port_is_bound_once() {
 #[test]
 fn an_address_of_another_host_is_not_available() {
     watched(|| {
-        // TEST-NET-1 of RFC 5737 is nobody's.
+        // This address is in TEST-NET-1 (RFC 5737), which is assigned to no host.
         assert_eq!(
             kind(TcpListener::bind("192.0.2.1:0")),
             ErrorKind::AddrNotAvailable
@@ -135,7 +135,7 @@ fn two_clones_accept_each_connection_once() {
         expected.sort();
         seen.sort();
         assert_eq!(seen, expected);
-        // Lets the two threads see that nobody listens to them any more.
+        // Close the channel, and wake both threads with a connection each so that they exit.
         drop(accepted);
         drop((TcpStream::connect(addr), TcpStream::connect(addr)));
     });
@@ -156,7 +156,7 @@ fn a_listener_that_may_not_block_says_so() {
         });
         let (mut server, _) = accepted.expect("just seen");
         listener.set_nonblocking(false).expect("bound");
-        // The stream does not inherit it: this read waits.
+        // The accepted stream does not inherit non-blocking mode, so this read blocks.
         let writer = thread::spawn(move || client.write_all(b"x").map(|()| client));
         server
             .read_exact(&mut [0; 1])

@@ -1,4 +1,4 @@
-//! The cases, in chapters; compiled once for the kernel's TCP and once for aqueduct.
+//! The test cases, grouped by topic. They are compiled once for kernel TCP and once for aqueduct.
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,13 +15,13 @@ mod shutdown;
 mod timeouts;
 mod traits;
 
-/// A connected pair on `addr` (port 0): the end that connected, and the end that was accepted.
+/// Binds a listener to `addr`, and returns the client and server ends of a new connection.
 fn pair(addr: SocketAddr) -> (TcpStream, TcpStream) {
     let listener = TcpListener::bind(addr).expect("a free port");
     pair_with(&listener)
 }
 
-/// A connected pair through this listener.
+/// Connects to `listener`, and returns the client and server ends.
 fn pair_with(listener: &TcpListener) -> (TcpStream, TcpStream) {
     let addr = listener
         .local_addr()
@@ -36,13 +36,14 @@ fn pair_with(listener: &TcpListener) -> (TcpStream, TcpStream) {
     (client, server)
 }
 
-/// The kind of the error that this must be.
+/// Returns the kind of the error in `result`. Panics if `result` is `Ok`.
 #[track_caller]
 fn kind<T: std::fmt::Debug>(result: io::Result<T>) -> io::ErrorKind {
     result.expect_err("an error").kind()
 }
 
-/// Waits until a reset (or another end) has arrived: `peer_addr` then knows no peer, and consumes no error.
+/// Waits until the connection is reset or closed. Polls `peer_addr`, because that does not consume
+/// the pending error.
 #[track_caller]
 fn await_reset(stream: &TcpStream) {
     aqueduct_testkit::wait::eventually("the reset arrives", || stream.peer_addr().is_err());

@@ -1,4 +1,4 @@
-//! Options: set, read back, shared by clones.
+//! Checks that socket options can be set and read back, and that clones share them.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ fn nodelay_starts_false_and_is_kept() {
 fn ttl_is_kept() {
     each_ip(|addr| {
         if addr.is_ipv6() {
-            // std's `ttl` sets IP_TTL whatever the family is.
+            // Skip IPv6, because std's `set_ttl` sets `IP_TTL` regardless of the address family.
             return;
         }
         let (ours, _peer) = pair(addr);

@@ -1,4 +1,5 @@
-//! Resets: reported once, by whichever call comes first, and never before what had arrived.
+//! Checks that a reset is reported once, by the first call that sees it, and only after the data
+//! received before it has been read.
 
 use std::io::{ErrorKind, Read, Write};
 use std::time::Duration;
@@ -8,7 +9,7 @@ use aqueduct_testkit::wait::each_ip;
 use super::super::set_linger;
 use super::{TcpListener, TcpStream, await_reset, kind, pair};
 
-/// A pair whose accepted end is closed with unread data: the other end gets a reset.
+/// Returns a stream that has been reset, because its peer was dropped with unread data.
 fn reset_pair(addr: std::net::SocketAddr) -> TcpStream {
     let (mut ours, peer) = pair(addr);
     ours.write_all(b"unread").expect("open");

@@ -1,4 +1,4 @@
-//! `shutdown` of either half, before and after.
+//! Tests of `shutdown` on the read half, the write half, and both.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::Shutdown;
@@ -51,7 +51,8 @@ fn row_07_after_shutdown_of_reading_the_peer_can_still_write() {
         ours.shutdown(Shutdown::Read).expect("open");
         let writer = thread::spawn(move || peer.write_all(&bytes(7, 8 << 20)).map(|()| peer));
         if KERNEL {
-            // Linux queues later data, and a reader still gets it: somebody must make room.
+            // Linux still queues data that arrives after the shutdown, so the writer blocks unless
+            // we read it.
             let mut got = vec![0; 8 << 20];
             let mut filled = 0;
             while filled < got.len() {
@@ -59,7 +60,8 @@ fn row_07_after_shutdown_of_reading_the_peer_can_still_write() {
             }
             assert_bytes(7, &got);
         }
-        // We throw it away and keep the window open: nobody needs to read.
+        // aqueduct discards that data and keeps the window open, so the writer finishes without a
+        // reader.
         let _peer = writer
             .join()
             .expect("no panic")
@@ -148,7 +150,8 @@ fn row_09_shutdown_of_writing_wakes_a_blocked_writer() {
                 }
             }
         });
-        // The peer never reads, so one of the writes blocks; shut down whether or not it does so yet.
+        // The peer never reads, so the writer eventually blocks. The result must be the same if the
+        // shutdown comes before that.
         began.recv().expect("the writer runs");
         ours.shutdown(Shutdown::Write).expect("open");
         assert_eq!(writer.join().expect("no panic"), ErrorKind::BrokenPipe);

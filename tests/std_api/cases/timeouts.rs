@@ -7,7 +7,7 @@ use aqueduct_testkit::wait::each_ip;
 
 use super::{kind, pair};
 
-/// A whole number of the kernel's ticks, whatever their rate is: it rounds other timeouts up.
+/// A whole number of kernel ticks at the usual tick rates. The kernel rounds other timeouts up.
 const SHORT: Duration = Duration::from_millis(40);
 
 #[test]
@@ -33,7 +33,7 @@ fn row_13_a_write_timeout_returns_what_was_moved_and_then_would_block() {
         let data = vec![7; 32 << 20];
         let mut moved = ours.write(&data).expect("some bytes fit");
         assert!(moved < data.len(), "the peer does not read");
-        // Buffers may still have drained into the peer's: go on until nothing moves.
+        // More data may have moved to the peer's buffer meanwhile, so write until a call times out.
         let error = loop {
             match ours.write(&data[moved..]) {
                 Ok(n) => moved += n,

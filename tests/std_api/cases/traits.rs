@@ -1,4 +1,4 @@
-//! What the types are, apart from what they do.
+//! Checks the traits that the stream and listener types implement.
 
 use std::fmt::Debug;
 use std::io::{Read, Write};

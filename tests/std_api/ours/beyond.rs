@@ -1,4 +1,5 @@
-//! What std does not have: typed errors, delivery that can be waited for, timeouts of the connection, aborts.
+//! Tests of features that std lacks: typed errors, waiting for delivery, connection timeouts and
+//! aborts.
 
 use std::error::Error as _;
 use std::io::{ErrorKind, Read, Write};
@@ -27,7 +28,7 @@ fn pair(addr: SocketAddr) -> (Stream, Stream) {
     (client, server)
 }
 
-/// A pair whose packets pass a relay that can be cut.
+/// Returns a client and a server stream, and the relay between them, which the test can cut.
 fn pair_behind_a_relay(addr: SocketAddr) -> (Stream, Stream, Relay) {
     let listener = Listener::bind(addr).expect("a free port");
     let relay = Relay::start(
@@ -39,7 +40,7 @@ fn pair_behind_a_relay(addr: SocketAddr) -> (Stream, Stream, Relay) {
     (client, server, relay)
 }
 
-/// The text of an error, whose source must be a typed one of this crate.
+/// Returns the message of `error`, after asserting that it wraps a `StreamError`.
 #[track_caller]
 fn text_of(error: &std::io::Error) -> String {
     let source = error.get_ref().expect("a source");
@@ -50,7 +51,7 @@ fn text_of(error: &std::io::Error) -> String {
     error.to_string()
 }
 
-/// The name of the value that was refused, from the source of the error.
+/// Returns the name of the rejected setting, from the `ConfigError` that `error` wraps.
 #[track_caller]
 fn refused_value(error: &std::io::Error) -> &'static str {
     assert_eq!(error.kind(), ErrorKind::InvalidInput);
@@ -243,7 +244,7 @@ fn nothing_is_bound_with_a_configuration_that_is_out_of_range() {
 fn row_14_keepalive_finds_a_peer_that_is_gone() {
     each_ip(|addr| {
         let (mut client, mut server, relay) = pair_behind_a_relay(addr);
-        // Until the peer is heard it is the handshake that times out.
+        // Receive data first. Until then, the handshake timeout applies instead of keep-alive.
         server.write_all(b"x").expect("open");
         client.read_exact(&mut [0; 1]).expect("the peer is heard");
         let every = Duration::from_millis(100);
@@ -319,7 +320,7 @@ fn row_22_the_exact_manner_of_the_kernel_is_an_option() {
         let (mut server, _) = listener.accept().expect("a connection");
         client.write_all(b"never read").expect("open");
         assert_eq!(server.peek(&mut [0; 16]).expect("it arrives"), 10);
-        // More than the client's window: some of it cannot have left when the reset goes.
+        // This exceeds the client's receive window, so some of it is still unsent at the reset.
         let written = server
             .write(&bytes(2, 1 << 20))
             .expect("the send buffer takes it");
@@ -574,7 +575,7 @@ fn readers_and_writers_may_run_while_the_stream_is_shut_down_and_dropped() {
         (&server).read_exact(&mut got).expect("open");
         server.shutdown(Shutdown::Both).expect("open");
         drop(server);
-        // An error if the reset of the unread data is here already.
+        // This fails if the reset caused by the server's unread data has already arrived.
         let _ = client.shutdown(Shutdown::Both);
         drop(client);
         stop.store(true, Ordering::SeqCst);
@@ -584,7 +585,7 @@ fn readers_and_writers_may_run_while_the_stream_is_shut_down_and_dropped() {
     });
 }
 
-/// One after the other, the first address would be waited for until the watchdog barks.
+/// If the addresses were tried in sequence, the first attempt would outlast the test's watchdog.
 #[test]
 fn an_address_that_is_silent_holds_up_no_other() {
     each_ip(|addr| {
@@ -600,7 +601,7 @@ fn an_address_that_is_silent_holds_up_no_other() {
         let stream = endpoint.connect(&[nobody, somebody][..]);
         assert_eq!(stream.expect("the second").peer_addr().ok(), Some(somebody));
 
-        // None at all, and none that answers.
+        // Connecting fails if the list is empty, or if no address responds.
         let none = Stream::connect(&[][..]).expect_err("no address");
         assert_eq!(none.kind(), ErrorKind::InvalidInput);
         let hasty = Config::default().with_connect_timeout(Duration::from_millis(300));

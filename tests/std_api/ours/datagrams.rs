@@ -1,4 +1,4 @@
-//! Datagrams beside the stream, over real sockets.
+//! Tests of the unreliable datagrams that share a connection with its byte stream.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr};
@@ -84,7 +84,7 @@ fn errors_of_datagrams_have_their_kinds() {
             .expect_err("no more can come");
         assert_eq!(error.kind(), ErrorKind::NotConnected);
 
-        // The client of this pair takes none.
+        // This client disables datagrams, so the server cannot send any.
         let (_client, server) = pair(addr, &Config::default().with_datagram_max(0));
         assert_eq!(server.datagram_len_max(), None);
         assert_eq!(kind_of(server.send_datagram(b"x")), ErrorKind::Unsupported);

@@ -1,4 +1,4 @@
-//! Binding an address again, sockets that the application provides, and closing with unread data.
+//! Tests of rebinding an address, application-provided sockets, and closing with unread data.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -97,7 +97,7 @@ fn the_port_of_a_dropped_client_can_be_bound() {
     each_ip(|address| {
         let listener = Listener::bind(address).expect("a free port");
         let (client, server) = pair(&listener, listener.local_addr().expect("bound"));
-        // The client needs its port until it has heard from the server.
+        // The client must keep its port until it has received a packet from the server.
         exchange(&server, &client);
         let local = client.local_addr().expect("bound");
         drop(client);
