@@ -1,4 +1,5 @@
-//! Futures that are dropped at each of their awaits: no byte and no connection is lost or doubled.
+//! Tests cancel safety: dropping a future at any await point must not lose or duplicate bytes or
+//! connections.
 
 use std::io::ErrorKind;
 use std::net::UdpSocket;
@@ -14,10 +15,11 @@ use tokio::task::yield_now;
 
 use crate::{in_each_flavor, pair, within_polls};
 
-/// More than the buffers of both sides hold, so that both have to wait.
+/// The transfer size. It exceeds the send and receive buffers, so both sides have to wait.
 const LEN: usize = 6 << 20;
 
-/// Writes `bytes`, and gives each write up after some polls.
+/// Writes `bytes`, cancelling each write that is still pending after a few polls. Returns the
+/// number of cancelled writes.
 async fn write_and_give_up(stream: &mut Stream, bytes: &[u8], mut random: Random) -> usize {
     let (mut at, mut given_up) = (0, 0);
     while at < bytes.len() {
@@ -26,7 +28,7 @@ async fn write_and_give_up(stream: &mut Stream, bytes: &[u8], mut random: Random
             Some(written) => at += written.unwrap(),
             None => {
                 given_up += 1;
-                // Sometimes nothing but readiness is waited for, and given up as well.
+                // Also wait for readiness, and cancel that wait in the same way.
                 let _ = within_polls(1 + random.below(2), stream.writable()).await;
                 yield_now().await;
             }
@@ -36,7 +38,8 @@ async fn write_and_give_up(stream: &mut Stream, bytes: &[u8], mut random: Random
     given_up
 }
 
-/// Reads to the end, and gives each read up after some polls.
+/// Reads to EOF, cancelling each read that is still pending after a few polls. Returns the data and
+/// the number of cancelled reads.
 async fn read_and_give_up(stream: &mut Stream, mut random: Random) -> (Vec<u8>, usize) {
     let (mut got, mut given_up) = (Vec::new(), 0);
     let mut buf = vec![0; 100_000];
@@ -71,7 +74,8 @@ fn reads_and_writes_that_are_given_up_lose_and_double_nothing() {
     in_each_flavor(|| async {
         for seed in [1, 2, 3] {
             let (mut client, mut server) = pair().await;
-            // However the threads run from here on: this read has to wait, as nothing was written yet.
+            // Nothing has been written yet, so at least this read is cancelled under any
+            // scheduling.
             let early = within_polls(1, server.read(&mut [0; 100])).await;
             assert!(early.is_none(), "read before anything was written");
             let writing = tokio::spawn(async move {
@@ -121,7 +125,7 @@ fn an_accept_that_is_given_up_loses_no_connection() {
 #[test]
 fn a_connect_that_is_given_up_is_over() {
     in_each_flavor(|| async {
-        // Nobody answers there.
+        // This socket never responds.
         let hole = UdpSocket::bind("127.0.0.1:0").unwrap();
         let addr = hole.local_addr().unwrap();
         for polls in 1..4 {
@@ -130,7 +134,7 @@ fn a_connect_that_is_given_up_is_over() {
                 "{polls}"
             );
         }
-        // With an answer, every number of polls is either too few or enough; what is enough works.
+        // With a real listener, each attempt is either cancelled or yields a working stream.
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         for polls in 1..4 {
@@ -141,7 +145,8 @@ fn a_connect_that_is_given_up_is_over() {
             client.write_all(b"here").await.unwrap();
             client.shutdown().await.unwrap();
             loop {
-                // Those that were given up may have come this far: they end by a reset, or with nothing.
+                // Cancelled attempts may also be accepted. Skip them: they end with a reset or
+                // without data.
                 let (mut server, _) = listener.accept().await.unwrap();
                 let mut got = Vec::new();
                 match server.read_to_end(&mut got).await {
@@ -195,7 +200,7 @@ fn waiting_for_delivery_may_be_given_up_and_begun_again() {
     });
 }
 
-/// One after the other, the first address would be waited for until the watchdog barks.
+/// If the addresses were tried in sequence, the first attempt would outlast the test's watchdog.
 #[test]
 fn an_address_that_is_silent_holds_up_no_other() {
     in_each_flavor(async || {
@@ -213,7 +218,8 @@ fn an_address_that_is_silent_holds_up_no_other() {
             .await
             .unwrap_err();
         assert_eq!(error.kind(), ErrorKind::TimedOut);
-        // Given up while two of them run: the first wakes nobody, the second begins after a quarter of a second.
+        // Cancel while two attempts are running. The second poll happens after 250 ms, when the
+        // second attempt starts.
         let also_silent = UdpSocket::bind("127.0.0.1:0").unwrap();
         let both = [nobody, also_silent.local_addr().unwrap()];
         let given_up = within_polls(2, Stream::connect_with(&both[..], &patient)).await;

@@ -1,4 +1,4 @@
-//! Datagrams beside the stream, for tasks: bytes, waiting tasks, futures that are dropped, the end.
+//! Tests of datagrams in the async API: content, wakeups, cancellation and closing.
 
 use std::io::ErrorKind;
 
@@ -34,11 +34,12 @@ fn datagrams_arrive_beside_a_stream_that_nobody_reads() {
     });
 }
 
-/// Bytes of the stream wake who waits for a datagram, and datagrams who reads: neither takes what is the other's.
+/// Stream data may wake the datagram receiver, and datagrams may wake the stream reader. Neither
+/// task may consume the other's data.
 #[test]
 fn one_task_reads_and_another_takes_datagrams() {
     in_each_flavor(async || {
-        /// Fewer than wait at most, so that a task without turns loses none.
+        /// Fewer datagrams than the receive queue holds, so none is dropped if the task runs late.
         const COUNT: usize = 100;
         let (client, server) = pair().await;
         let (mut from, to) = server.into_split();

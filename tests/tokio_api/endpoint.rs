@@ -1,4 +1,4 @@
-//! The async endpoint has the methods of the blocking one.
+//! Checks that the async endpoint offers the same operations as the blocking one.
 
 use std::io::ErrorKind;
 use std::net::UdpSocket;

@@ -1,4 +1,4 @@
-//! Connections make progress while their runtime is blocked or parked.
+//! Checks that connections make progress while their runtime is blocked or parked.
 
 use std::io::{Read, Write};
 use std::pin::{Pin, pin};

@@ -1,7 +1,7 @@
-//! The face for tasks: what becomes of futures that are dropped, of runtimes that go, and of streams that both
-//! tasks and threads use.
+//! Tests of the tokio API, including cancelled futures, dropped runtimes, and streams that are used
+//! from both tasks and threads.
 //!
-//! tokio's own tests of its TCP streams run over it, too (`tests/tokio_suite.sh`).
+//! In addition, `tests/tokio_suite.sh` runs tokio's own TCP tests over this API.
 #![expect(
     clippy::unwrap_used,
     reason = "a test ends where something unexpected happens"
@@ -25,7 +25,7 @@ use aqueduct::tokio::{Listener, Stream};
 use aqueduct_testkit::wait::watched;
 use tokio::runtime::{Builder, Runtime};
 
-/// A runtime that runs tasks on the thread that blocks, or on two workers.
+/// The kind of tokio runtime: current-thread, or multi-thread with two workers.
 #[derive(Clone, Copy, Debug)]
 enum Flavor {
     CurrentThread,
@@ -54,7 +54,7 @@ fn in_each_flavor<F: Future<Output = ()>>(case: impl Fn() -> F + Clone + Send + 
     }
 }
 
-/// Both ends of a connection.
+/// Returns the client and server ends of a new connection.
 async fn pair() -> (Stream, Stream) {
     let listener = Listener::bind("127.0.0.1:0").await.unwrap();
     let client = Stream::connect(listener.local_addr().unwrap()).await;
@@ -62,7 +62,7 @@ async fn pair() -> (Stream, Stream) {
     (client.unwrap(), server)
 }
 
-/// The future's output, if it has one within so many polls; then it is dropped.
+/// Polls `future` up to `most` times. Drops it and returns `None` if it is still pending.
 async fn within_polls<F: Future>(most: usize, future: F) -> Option<F::Output> {
     let mut future = pin!(future);
     let mut polls = 0;

@@ -1,4 +1,4 @@
-//! Streams that tasks and threads use, one after the other or at the same time.
+//! Tests that use the blocking and the async API together, in sequence or concurrently.
 
 use std::io::{Read, Write};
 use std::sync::mpsc;
@@ -40,8 +40,9 @@ fn a_stream_for_threads_becomes_one_for_tasks_and_back() {
     });
 }
 
-/// The only thread of a runtime blocks: in `connect` to a listener that the runtime serves, in a write of more than its peer has room for,
-/// and in a read of what a task has written. The kernel would do the runtime's part.
+/// The runtime's only thread makes blocking calls that depend on the runtime's own sockets: a
+/// connect to its listener, a write beyond the peer's window, and a read of a task's data. With TCP
+/// the kernel would make progress, so aqueduct must too.
 #[test]
 fn a_blocking_call_on_the_only_thread_of_a_runtime_is_answered() {
     watched(|| {
@@ -57,7 +58,7 @@ fn a_blocking_call_on_the_only_thread_of_a_runtime_is_answered() {
             server.write_all(&bytes(2, 100_000)).await.unwrap();
             client.read_exact(&mut got).unwrap();
             assert_bytes(2, &got);
-            // Beyond its time nobody waits here either.
+            // The read timeout also works on the runtime's thread.
             let patience = std::time::Duration::from_millis(5);
             client.set_read_timeout(Some(patience)).unwrap();
             let error = client.read(&mut got).unwrap_err();
@@ -66,7 +67,7 @@ fn a_blocking_call_on_the_only_thread_of_a_runtime_is_answered() {
     });
 }
 
-/// Several threads block on streams of a runtime with one thread, which does not run meanwhile.
+/// Several threads block on streams that belong to a current-thread runtime that is not running.
 #[test]
 fn threads_are_served_while_the_runtime_does_not_run() {
     watched(|| {
@@ -104,7 +105,8 @@ fn threads_are_served_while_the_runtime_does_not_run() {
     });
 }
 
-/// A thread reads, and so leads, on the shard that the runtime drives for its tasks, and both go on.
+/// A thread that blocks in `read` drives the same shard as the runtime does for its tasks. Both
+/// must make progress.
 #[test]
 fn a_thread_and_tasks_share_a_shard() {
     in_each_flavor(|| async {

@@ -1,4 +1,4 @@
-//! Host names work with executors other than tokio's.
+//! Checks that host names resolve on executors other than tokio.
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Readiness, halves, vectors and ends: what tokio's own tests leave open.
+//! Tests of readiness, split halves, vectored writes and EOF that tokio's own suite does not cover.
 
 use std::io::{ErrorKind, IoSlice};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ fn the_end_of_the_stream_shows_as_closed_for_reading() {
         let (mut client, server) = pair().await;
         client.write_all(b"last words").await.unwrap();
         client.shutdown().await.unwrap();
-        // The end may come behind the data.
+        // The FIN may arrive later than the data.
         while !server
             .ready(Interest::READABLE)
             .await
@@ -59,7 +59,7 @@ fn many_tasks_wait_for_one_stream() {
     in_each_flavor(|| async {
         let (mut client, server) = pair().await;
         let server = Arc::new(server);
-        // An accepted stream is worth one try.
+        // An accepted stream starts out as readable. A failed `try_read` clears that readiness.
         server.try_read(&mut [0; 4]).unwrap_err();
         let waiting: Vec<_> = (0..10)
             .map(|_| {
@@ -75,7 +75,8 @@ fn many_tasks_wait_for_one_stream() {
     });
 }
 
-/// A peer that says the half of something must not keep the thread of whoever looks at it in a loop.
+/// A task that peeks in a loop at an incomplete message must yield, so that a peer cannot
+/// monopolize the runtime's thread.
 #[test]
 fn who_looks_again_and_again_leaves_turns_to_others() {
     in_each_flavor(|| async {
@@ -93,7 +94,8 @@ fn who_looks_again_and_again_leaves_turns_to_others() {
     });
 }
 
-/// What a try has found too little is no reason for another one, until there is more.
+/// After its closure returns `WouldBlock`, `async_io` must not call it again until more data
+/// arrives.
 #[test]
 fn who_wants_more_than_there_is_waits_for_it() {
     in_each_flavor(|| async {
@@ -121,7 +123,7 @@ fn who_wants_more_than_there_is_waits_for_it() {
     });
 }
 
-/// There is room to write all the while.
+/// The stream is writable throughout, which must not make `async_io` retry the read in a loop.
 #[test]
 fn a_try_to_read_in_vain_is_not_repeated_because_one_could_write() {
     in_each_flavor(|| async {
@@ -165,7 +167,7 @@ fn a_forgotten_write_half_ends_nothing() {
         let (client, mut server) = pair().await;
         let (from, to) = client.into_split();
         to.forget();
-        // The reading half is all that is left: nothing has ended.
+        // Only the read half is left, and the stream is still open for writing.
         from.as_ref().try_write(b"still").unwrap();
         let mut buf = [0; 5];
         server.read_exact(&mut buf).await.unwrap();
@@ -194,7 +196,7 @@ fn several_buffers_leave_in_one_write() {
 
 #[test]
 fn a_try_finds_what_the_socket_holds_without_the_runtime() {
-    // With one thread, nothing but the tries themselves can receive.
+    // The current-thread runtime is not running, so `try_read` must receive from the socket itself.
     aqueduct_testkit::wait::watched(|| {
         let runtime = crate::FLAVORS[0].build();
         let (client, server) = runtime.block_on(pair());

@@ -1,4 +1,4 @@
-//! Runtimes come and go; streams stay.
+//! Checks that streams and listeners keep working after their runtime is dropped.
 
 use std::future::Future;
 use std::io::{Read, Write};
@@ -30,7 +30,7 @@ fn streams_outlive_the_runtime_that_they_were_opened_in() {
                 let mut got = vec![0; 100_000];
                 server.read_exact(&mut got).await.unwrap();
                 assert_bytes(1, &got);
-                // More than the buffers hold, so that somebody has to receive acknowledgements.
+                // This exceeds the buffers, so it completes only if ACKs are still being processed.
                 let writing = tokio::spawn(async move {
                     server.write_all(&bytes(2, 6 << 20)).await.unwrap();
                 });
@@ -134,7 +134,7 @@ fn hundreds_of_runtimes_one_after_another_leave_nothing_that_hangs() {
     });
 }
 
-/// Wakes a thread that is parked.
+/// A waker that unparks a thread.
 struct Unpark(Thread);
 
 impl Wake for Unpark {
@@ -143,7 +143,7 @@ impl Wake for Unpark {
     }
 }
 
-/// The smallest executor there is.
+/// Runs `future` on the current thread, without tokio.
 fn block_on<F: Future>(future: F) -> F::Output {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut future = pin!(future);

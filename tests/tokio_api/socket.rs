@@ -1,4 +1,4 @@
-//! `Socket`: its options reach the streams. tokio's own tests cover the getters.
+//! Checks that the options of a `Socket` apply to its streams. tokio's own tests cover the getters.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
