@@ -1,4 +1,4 @@
-//! A service that does everything, and what the tests ask it.
+//! The service that the async RPC tests call, and a server that runs it.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,27 +17,27 @@ pub(crate) const SUM: u16 = 2;
 pub(crate) const WAIT: u16 = 3;
 pub(crate) const STREAM: u16 = 4;
 pub(crate) const PANIC: u16 = 5;
-/// An answer that begins and says nothing.
+/// A method whose streaming response never produces data.
 pub(crate) const SILENT: u16 = 6;
-/// An answer of [`LONG_BYTES`], at once.
+/// A method that responds immediately with [`LONG_BYTES`] bytes.
 pub(crate) const LONG: u16 = 7;
 pub(crate) const LONG_BYTES: usize = 3 << 20;
 
-/// What the service and its test share.
+/// The state that the service shares with the test.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    /// Handlers of [`WAIT`], [`SILENT`] and [`LONG`] that have begun.
+    /// Gains a permit whenever a handler of [`WAIT`], [`SILENT`] or [`LONG`] starts.
     pub(crate) begun: Semaphore,
-    /// Lets one of them answer.
+    /// Releases a [`WAIT`] handler, which then responds.
     pub(crate) let_go: Notify,
-    /// Of those that heard that nobody waits.
+    /// Gains a permit whenever a [`WAIT`] handler is cancelled.
     pub(crate) cancelled: Semaphore,
-    /// Handlers that run, and the most that ever did.
+    /// The number of running handlers. The next field records its peak.
     pub(crate) running: AtomicUsize,
     pub(crate) running_most: AtomicUsize,
 }
 
-/// A source that never has anything.
+/// A reader that is always pending.
 struct Silence;
 
 impl AsyncRead for Silence {
@@ -50,7 +50,7 @@ impl AsyncRead for Silence {
     }
 }
 
-/// Echoes, sums, streams, and waits until it is let go or nobody wants its answer.
+/// A service with methods that echo, sum, stream, panic, or wait until released or cancelled.
 struct Everything {
     shared: Arc<Shared>,
     notified: mpsc::UnboundedSender<Bytes>,
@@ -114,7 +114,7 @@ impl Service for Everything {
     }
 }
 
-/// A server of that service.
+/// A server of the test service, with the state that a test observes.
 pub(crate) struct Bench {
     pub(crate) server: Arc<RpcServer>,
     pub(crate) shared: Arc<Shared>,
@@ -154,13 +154,13 @@ impl Bench {
         }
     }
 
-    /// Waits until so many handlers of [`WAIT`] have begun, since the last time.
+    /// Waits until `count` more handlers of [`WAIT`], [`SILENT`] or [`LONG`] have started.
     pub(crate) async fn begun(&self, count: u32) {
         let permits = self.shared.begun.acquire_many(count).await;
         permits.unwrap().forget();
     }
 
-    /// Waits until so many of them have heard that nobody waits.
+    /// Waits until `count` more [`WAIT`] handlers have been cancelled.
     pub(crate) async fn cancelled(&self, count: u32) {
         let permits = self.shared.cancelled.acquire_many(count).await;
         permits.unwrap().forget();

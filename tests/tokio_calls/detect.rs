@@ -1,4 +1,4 @@
-//! Heartbeats for tasks.
+//! Tests of the async heartbeat monitor.
 
 use std::net::Shutdown;
 use std::time::Duration;
@@ -25,7 +25,7 @@ async fn pair(listener: &Listener) -> (Stream, Stream) {
     (client.unwrap(), listener.accept().await.unwrap().0)
 }
 
-/// The next event of the wanted kind; a busy machine may show others before.
+/// Returns the next event that matches the predicate. Skips others, which a busy machine can cause.
 async fn heard(events: &mut Events, is_it: impl Fn(&PeerEvent<u32>) -> bool) -> PeerEvent<u32> {
     loop {
         let event = events.recv().await.unwrap();
@@ -48,10 +48,10 @@ fn a_node_goes_up_stalls_restarts_and_goes_down() {
         heard(&mut events, |event| *event == PeerEvent::Up(7)).await;
         assert!(here.level(&7).is_some() && here.level(&8).is_none());
 
-        // Its transport answers, and nothing beats any more.
+        // The peer's heartbeats stop, but its transport still sends ACKs.
         drop(there);
         heard(&mut events, |event| *event == PeerEvent::Stalled(7)).await;
-        // Another life of it, over another connection.
+        // The peer restarts with a new monitor and a new connection.
         let (again_ours, again_theirs) = pair(&listener).await;
         here.attach(7, &again_ours).unwrap();
         let (there, _events) = monitor();
@@ -93,7 +93,7 @@ fn attaching_a_closed_stream_reports_down() {
         let (closed, theirs) = pair(&listener).await;
         closed.blocking().shutdown(Shutdown::Write).unwrap();
         theirs.blocking().shutdown(Shutdown::Write).unwrap();
-        // This one fails locally, with a heartbeat still queued.
+        // The third stream is aborted locally, with a received heartbeat still queued.
         let (aborted, peer) = pair(&listener).await;
         let beat = Beat {
             interval: Duration::from_millis(20),

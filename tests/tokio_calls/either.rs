@@ -1,4 +1,5 @@
-//! Servers and pools of either API behind one blocking interface, with breakable connections.
+//! Wraps the blocking and the tokio RPC API in one blocking interface, so that a test can run over
+//! both. The test can also reset the server's connections.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock, Mutex};
@@ -30,7 +31,7 @@ pub(crate) fn each_api(case: fn(Api)) {
     }
 }
 
-/// What a handler gets.
+/// The arguments of a test handler.
 pub(crate) struct Call<'c> {
     pub(crate) body: Bytes,
     pub(crate) key: Option<IdemKey>,
@@ -162,7 +163,7 @@ impl Pool {
     }
 }
 
-/// The default settings with a short backoff.
+/// Returns the default pool configuration with a short backoff.
 pub(crate) fn short_backoff() -> PoolConfig {
     PoolConfig {
         pause_min: Duration::from_millis(2),

@@ -1,4 +1,5 @@
-//! How connections end, and what must not end them: over pipes, in a runtime whose time stands still until everybody waits.
+//! Tests of how async RPC connections close, and of events that must not close them. They use
+//! in-memory pipes and tokio's paused clock.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,7 +26,7 @@ async fn client(server: &RpcServer) -> Result<RpcClient, RpcError> {
     RpcClient::over_io(ours, Hello::default(), ClientConfig::default()).await
 }
 
-/// Panics wherever it can.
+/// A service that panics in its notification handler and in its streaming response.
 struct Clumsy;
 
 struct Torn;
@@ -100,7 +101,7 @@ async fn one_client_cannot_have_all_handlers() {
     calls.iter().for_each(|call| call.abort());
 }
 
-/// The client is dropped, and so is the pool that had it: who reads an answer reads all of it.
+/// An open response body keeps the connection alive after the client is dropped.
 #[tokio::test(start_paused = true)]
 async fn a_body_keeps_its_connection() {
     const LEN: usize = 4 << 20;
@@ -174,7 +175,7 @@ async fn a_server_ends_once_everybody_has_his_answer() {
     }
 }
 
-/// The other end of the pipe is held, and nobody reads or writes there any more.
+/// The pipes stay open but stop forwarding data, so only pings can detect the failure.
 #[tokio::test(start_paused = true)]
 async fn a_silent_peer_is_found_out_by_nobody_who_calls() {
     let bench = Bench::new();
@@ -204,7 +205,7 @@ async fn a_silent_peer_is_found_out_by_nobody_who_calls() {
         .await
         .unwrap();
     assert!(client.ping().await.unwrap() <= Duration::from_millis(2));
-    // An hour in which nobody calls.
+    // Pings keep the connection open through an hour without calls.
     tokio::time::sleep(seconds(3_600)).await;
     assert!(client.is_open() && bench.server.connections() == 1);
 
@@ -221,13 +222,13 @@ async fn a_silent_peer_is_found_out_by_nobody_who_calls() {
     );
     assert!((seconds(3)..=seconds(4)).contains(&took), "{took:?}");
     assert!(!client.is_open() && client.ping().await.is_err());
-    // The server finds out, too: half a minute is its default.
+    // The server detects the failure too, after its default of 30 s.
     tokio::time::sleep(seconds(31)).await;
     assert_eq!(bench.server.connections(), 0);
     bench.cancelled(1).await;
 }
 
-/// Nobody answers the attempt: the caller's time is over all the same.
+/// The connection attempt never completes, but the call still returns at its deadline.
 #[tokio::test(start_paused = true)]
 async fn the_time_of_a_call_is_also_that_of_connecting() {
     let never = |_| std::future::pending::<std::io::Result<Stream>>();

@@ -1,4 +1,5 @@
-//! Calls for tasks (`aqueduct::msg::tokio`): over streams of this crate, and over pipes in memory where time stands still.
+//! Tests of the async RPC API (`aqueduct::msg::tokio`), over aqueduct streams and over in-memory
+//! pipes with a paused clock.
 #![expect(
     clippy::unwrap_used,
     reason = "a test ends where something unexpected happens"

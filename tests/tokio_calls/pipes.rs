@@ -1,4 +1,5 @@
-//! Over pipes in memory, in a runtime whose time stands still until everybody waits: deadlines and bounds, to the millisecond.
+//! Tests of RPC deadlines and limits over in-memory pipes. tokio's paused clock makes the times
+//! exact to the millisecond.
 
 use std::io::ErrorKind;
 use std::sync::atomic::Ordering;
@@ -17,10 +18,10 @@ use tokio::time::Instant;
 
 use crate::bench::{Bench, ECHO, LONG, LONG_BYTES, PANIC, SILENT, STREAM, SUM, WAIT};
 
-/// What a pipe holds in each direction.
+/// The capacity of a pipe in each direction, in bytes.
 const PIPE: usize = 64 << 10;
 
-/// Milliseconds since `since`, in the runtime's time.
+/// Returns the milliseconds elapsed since `since` on tokio's clock.
 fn millis_since(since: Instant) -> u128 {
     since.elapsed().as_millis()
 }
@@ -82,9 +83,9 @@ async fn a_call_whose_future_is_dropped_is_heard_by_the_handler() {
         assert_eq!(client.calls(), 0, "given up at once");
         bench.cancelled(1).await;
     }
-    // A future that was never polled has called nobody.
+    // A future that is never polled sends no request.
     drop(client.call(WAIT, Bytes::new()));
-    // A call of which nothing had left is taken back whole: here the task that writes has had no turn.
+    // A call that is dropped before the writer task runs is never sent.
     tokio::select! {
         biased;
         _ = client.call(WAIT, Bytes::new()) => panic!("not so quick"),
@@ -110,7 +111,7 @@ async fn a_deadline_ends_the_call_on_both_sides_to_the_millisecond() {
     assert_eq!(late, Err(RpcError::Deadline { maybe_executed }));
     assert_eq!(millis_since(began), 250);
     bench.cancelled(1).await;
-    // The usual one.
+    // Without options, the default timeout of 30 s applies.
     let late = client.call(WAIT, Bytes::new()).await;
     assert_eq!(late, Err(RpcError::Deadline { maybe_executed }));
     assert_eq!(millis_since(began), 30_250);
@@ -137,7 +138,8 @@ async fn who_says_nothing_is_given_up_and_so_is_the_wrong_one() {
     let is_node = matches!(&error, RpcError::WrongPeer(Mismatch::Node { got, .. }) if got == "b");
     assert!(is_node, "{error}");
 
-    // One whose certificate, say, has another name than he gives himself.
+    // The name in the client's HELLO must match the authenticated name, such as that of a
+    // certificate.
     let named = |node: &'static str| Hello {
         node: node.into(),
         ..Hello::default()
@@ -149,7 +151,7 @@ async fn who_says_nothing_is_given_up_and_so_is_the_wrong_one() {
         assert_eq!(client.is_ok(), is_it, "{says}: {client:?}");
     }
 
-    // A client that says nothing: its connection is closed.
+    // The server closes the connection of a client that sends no HELLO.
     let (mut ours, theirs) = duplex(PIPE);
     bench.server.serve_io(theirs).unwrap();
     let mut said = Vec::new();
@@ -157,7 +159,7 @@ async fn who_says_nothing_is_given_up_and_so_is_the_wrong_one() {
     assert!(said.windows(4).any(|bytes| bytes == b"AQM1"));
 }
 
-/// An empty name would let that client call itself anybody.
+/// An empty authenticated name would let the client claim any identity.
 #[tokio::test(start_paused = true)]
 async fn a_certificate_without_a_name_or_with_too_long_a_one_proves_nobody() {
     let bench = Bench::new();
@@ -190,7 +192,7 @@ async fn a_client_with_a_hello_out_of_range_is_told_so() {
 #[tokio::test(start_paused = true)]
 async fn handlers_and_those_that_wait_for_one_are_bounded() {
     let config = ServerConfig {
-        // Two of them are for others.
+        // One connection may use only half of these handlers.
         threads: 4,
         waiting: 3,
         ..ServerConfig::default()
@@ -222,7 +224,7 @@ async fn handlers_and_those_that_wait_for_one_are_bounded() {
     }
     assert_eq!((refused, answered), (5, 5));
     assert_eq!(bench.shared.running_most.load(Ordering::SeqCst), 2);
-    // The places are free again.
+    // The handler slots are free again.
     assert_eq!(client.call(ECHO, "x".into()).await.unwrap(), "x");
 }
 
@@ -274,7 +276,7 @@ async fn long_bodies_flow_both_ways_at_once_and_hold_up_nobody() {
         request.write_all(&bytes(8, LEN)).await.unwrap();
         request.shutdown().await.unwrap();
     });
-    // Nobody reads the answer yet: its window fills, and stands.
+    // The response is not being read yet, so it fills its window and stalls.
     for _ in 0..100 {
         let small = client.call(ECHO, "quick".into()).await;
         assert_eq!(small.unwrap(), "quick");
@@ -292,7 +294,7 @@ async fn a_body_that_nobody_reads_or_ends_gives_the_call_up() {
     let bench = Bench::new();
     let client = bench.piped().await;
     let options = CallOptions::default();
-    // A client that does not go on with its body keeps no handler for longer than thirty seconds.
+    // A stalled request body holds its handler for at most 30 s.
     let (mut request, mut answer) = client.call_streaming(ECHO, &options).unwrap();
     request.send("the beginning".into()).await.unwrap();
     let began = Instant::now();
@@ -300,7 +302,7 @@ async fn a_body_that_nobody_reads_or_ends_gives_the_call_up() {
     assert!(matches!(error, RpcError::Remote(_)), "{error}");
     assert_eq!(millis_since(began), 30_000);
     assert!(request.send("more".into()).await.is_err());
-    // Nor one that says a byte now and then.
+    // The same limit applies to a client that sends one byte per second.
     let (mut request, answer) = client.call_streaming(ECHO, &options).unwrap();
     let began = Instant::now();
     while request.send("x".into()).await.is_ok() {
@@ -309,7 +311,7 @@ async fn a_body_that_nobody_reads_or_ends_gives_the_call_up() {
     assert!((30_000..32_000).contains(&millis_since(began)));
     drop(answer);
 
-    // Nor one that does not read its answer.
+    // The same limit applies to a client that does not read the response.
     let (mut request, answer) = client.call_streaming(STREAM, &options).unwrap();
     let began = Instant::now();
     let sent = request.write_all(&bytes(1, 4 << 20)).await;
@@ -317,13 +319,13 @@ async fn a_body_that_nobody_reads_or_ends_gives_the_call_up() {
     assert_eq!(millis_since(began), 30_000);
     drop(answer);
 
-    // A writer that is dropped before the end cancels.
+    // Dropping an unfinished request writer cancels the call.
     let (request, mut answer) = client.call_streaming(WAIT, &options).unwrap();
     bench.begun(1).await;
     drop(request);
     bench.cancelled(1).await;
     assert!(answer.next_piece().await.unwrap_err().maybe_executed());
-    // And so does a reader.
+    // Dropping the response reader also cancels the call.
     let (_request, answer) = client.call_streaming(WAIT, &options).unwrap();
     bench.begun(1).await;
     drop(answer);
@@ -342,7 +344,7 @@ async fn an_answer_that_says_nothing_ends_with_whoever_waited_for_it() {
         let bodies = client.call_streaming(SILENT, &CallOptions::default());
         bench.begun(1).await;
         drop(bodies);
-        // There is one place.
+        // This call succeeds only if the single handler slot has been released.
         assert_eq!(client.call(ECHO, "x".into()).await.unwrap(), "x");
     }
     let leaves = bench.piped().await;
@@ -377,8 +379,8 @@ async fn a_call_that_nobody_waits_for_any_more_is_not_begun() {
     assert_eq!(bench.shared.begun.available_permits(), 0);
 }
 
-/// Long answers wait for whoever reads them, up to a bound; beyond it each keeps one of its caller's places, and no longer than thirty
-/// seconds.
+/// The server buffers unread responses up to a limit. Beyond that, each one holds one of its
+/// client's handler slots, for at most 30 s.
 #[tokio::test(start_paused = true)]
 async fn answers_that_nobody_reads_hold_up_no_other_call_and_are_bounded() {
     let bench = Bench::new();
@@ -393,7 +395,7 @@ async fn answers_that_nobody_reads_hold_up_no_other_call_and_are_bounded() {
     };
     let few = unread(10);
     bench.begun(10).await;
-    // All of them have come as far as they get.
+    // Let all responses advance until flow control stops them.
     tokio::time::sleep(Duration::from_secs(5)).await;
     for len in [0, 10, 100_000] {
         let body = Bytes::from(bytes(1, len));
@@ -401,7 +403,7 @@ async fn answers_that_nobody_reads_hold_up_no_other_call_and_are_bounded() {
         assert!(quick.await.unwrap().unwrap() == body, "{len} bytes");
     }
 
-    // Half of the handlers are his, and each has one answer.
+    // This client may use half of the handlers, and each of those holds one unread response.
     let many = unread(200);
     tokio::time::sleep(Duration::from_secs(5)).await;
     let begun = bench.shared.begun.available_permits();
@@ -409,7 +411,7 @@ async fn answers_that_nobody_reads_hold_up_no_other_call_and_are_bounded() {
     assert!((20..=32).contains(&begun));
     assert_eq!(other.call(ECHO, "x".into()).await.unwrap(), "x");
 
-    // Whoever reads gets all of it, also what was held back for long.
+    // Every response arrives complete once it is read, including those that were delayed.
     let mut whole = 0;
     for (_, mut answer) in few.into_iter().chain(many) {
         let mut got = Vec::new();
@@ -424,7 +426,8 @@ async fn answers_that_nobody_reads_hold_up_no_other_call_and_are_bounded() {
     assert_eq!(client.call(ECHO, "x".into()).await.unwrap(), "x");
 }
 
-/// Of the uploads that come at once some have no handler yet that reads them, and one comes slowly.
+/// There are more concurrent uploads than handlers, so some are not being read. One further upload
+/// is slow.
 #[tokio::test(start_paused = true)]
 async fn uploads_that_wait_for_a_handler_hold_up_none_that_has_one() {
     const LEN: usize = 4 << 20;
@@ -449,20 +452,20 @@ async fn uploads_that_wait_for_a_handler_hold_up_none_that_has_one() {
     }
 }
 
-/// A peer that takes nothing more: the session ends by its deadline, and its task five seconds later.
+/// The peer stops reading. The session ends at its deadline, and its task exits 5 s later.
 #[tokio::test(start_paused = true)]
 async fn a_peer_that_reads_nothing_keeps_no_task() {
     let (ours, mut theirs) = duplex(1 << 10);
     let bench = Bench::new();
     bench.server.serve_io(ours).unwrap();
     let began = Instant::now();
-    // Requests whose answers nobody reads, behind a HELLO that is right.
+    // Send a valid HELLO, followed by requests whose responses are never read.
     let mut said = hello();
     for id in 0..100_u64 {
         said.extend(request(2 * id + 1, ECHO, &bytes(1, 1_000)));
     }
     theirs.write_all(&said).await.unwrap();
-    // A frame that is none: the session ends, with much to say.
+    // An invalid frame ends the session while it still has output queued.
     let _ = theirs.write_all(&[0xff; 1 << 16]).await;
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(bench.server.connections(), 0);
@@ -493,7 +496,8 @@ fn request(id: u64, method: u16, body: &[u8]) -> Vec<u8> {
     frame(1, method, id, body)
 }
 
-/// It answers and is gone, while we have more to say: the answer lies in the pipe.
+/// The server responds and disconnects. The client's next write fails, but it must still read the
+/// response from the pipe.
 #[tokio::test(start_paused = true)]
 async fn an_answer_is_heard_though_nothing_can_be_said_any_more() {
     let (ours, mut theirs) = duplex(PIPE);
@@ -514,7 +518,7 @@ async fn an_answer_is_heard_though_nothing_can_be_said_any_more() {
     assert!(client.call(ECHO, Bytes::new()).await.is_err(), "it is gone");
 }
 
-/// Whatever comes in the place of frames, a server closes, and serves the next one.
+/// The server closes each connection that sends random frames, and keeps serving other clients.
 #[tokio::test(start_paused = true)]
 async fn bytes_that_are_no_frames_end_their_own_connection_alone() {
     let bench = Bench::new();
@@ -553,7 +557,7 @@ async fn a_server_that_leaves_answers_what_it_took_and_takes_no_more() {
     bench.begun(1).await;
     bench.server.go_away("maintenance");
     let refused = loop {
-        // Until the frame has come, calls are refused over there.
+        // Until the client learns of the shutdown, it still sends calls, which the server refuses.
         match client.call(ECHO, Bytes::new()).await {
             Err(RpcError::Remote(status)) => assert_eq!(status.code, code::GOING_AWAY),
             other => break other.unwrap_err(),
@@ -564,7 +568,7 @@ async fn a_server_that_leaves_answers_what_it_took_and_takes_no_more() {
     assert!(!client.is_open());
     bench.shared.let_go.notify_one();
     assert_eq!(call.await.unwrap().unwrap(), "late");
-    // The server ends: what waits fails.
+    // After the server is dropped, calls fail without being executed.
     drop(bench);
     let error = client.call(ECHO, Bytes::new()).await.unwrap_err();
     assert!(!error.maybe_executed());
@@ -585,7 +589,7 @@ async fn connections_beyond_the_most_are_closed() {
     while bench.server.connections() > 1 {
         tokio::task::yield_now().await;
     }
-    // Its task ends with it.
+    // Retry, because the slot is free only when the closed connection's task has exited.
     let third = loop {
         let (ours, theirs) = duplex(PIPE);
         if bench.server.serve_io(theirs).is_ok() {

@@ -1,4 +1,5 @@
-//! Pools for tasks: peers that come late, go, and come again; what is repeated and what is not.
+//! Tests of the async connection pool with servers that start late, stop, or move, and of which
+//! calls it retries.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,7 +22,7 @@ use crate::streams::in_a_runtime;
 
 const A: Class = Class::NORMAL;
 
-/// Where the server is now, as a registry says.
+/// A resolver whose addresses the test can change, like a service registry.
 #[derive(Clone, Default)]
 struct Registry(Arc<Mutex<Vec<SocketAddr>>>);
 
@@ -37,7 +38,8 @@ impl Resolve for Registry {
     }
 }
 
-/// A server that can be ended with all its connections.
+/// Starts serving on a free port. Returns the address and the accept task, which the test can
+/// abort.
 async fn serve(bench: &Bench) -> (SocketAddr, JoinHandle<()>) {
     let listener = Listener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
@@ -74,7 +76,7 @@ fn calls_wait_for_a_peer_that_comes_late_and_find_it_where_it_has_moved() {
                 tokio::spawn(async move { pool.call(A, ECHO, "late".into(), &options).await })
             })
             .collect();
-        // Nobody is known under the name.
+        // The registry has no address yet, so the first attempt fails.
         while pool.state(A).last_error.is_none() {
             tokio::task::yield_now().await;
         }
@@ -88,10 +90,11 @@ fn calls_wait_for_a_peer_that_comes_late_and_find_it_where_it_has_moved() {
         let state = pool.state(A);
         assert_eq!((state.open, state.waiting, state.last_error), (1, 0, None));
 
-        // It ends, and another one begins elsewhere.
+        // Stop the server, and start another one at a new address.
         task.abort();
         drop((task.await, bench));
-        // A call before that is known might have been executed, and would not be repeated.
+        // Wait until the pool notices the close. An earlier call would count as possibly executed,
+        // and would not be retried.
         while pool.state(A).open > 0 {
             tokio::task::yield_now().await;
         }
@@ -136,7 +139,7 @@ fn who_waits_does_so_for_a_time_and_in_bounded_company() {
         }
         assert_eq!((crowded, waited), (7, 3));
         assert_eq!(pool.state(A).waiting, 0);
-        // A wrong peer does not become the right one by waiting.
+        // A wrong peer identity fails the call at once, because retrying cannot fix it.
         let bench = Bench::new();
         let (addr, _task) = serve(&bench).await;
         let expect_node = "c".into();
@@ -152,7 +155,8 @@ fn who_waits_does_so_for_a_time_and_in_bounded_company() {
     });
 }
 
-/// The pool of [`Pool::new`] says at once what has failed, to all who waited for the same attempt.
+/// A pool from [`Pool::new`] does not retry. It reports a failed connection attempt at once to all
+/// callers that were waiting for it.
 #[test]
 fn without_patience_each_failure_shows_at_once() {
     in_a_runtime(async || {
@@ -181,7 +185,7 @@ fn without_patience_each_failure_shows_at_once() {
     });
 }
 
-/// The pool may have two connections; the second address never answers.
+/// The pool may open two connections, but its second connection attempt never completes.
 #[test]
 fn a_call_shares_a_connection_rather_than_wait_for_one_that_does_not_come() {
     in_a_runtime(async || {
@@ -212,8 +216,8 @@ fn a_call_shares_a_connection_rather_than_wait_for_one_that_does_not_come() {
     });
 }
 
-/// A connection that is cut in the midst of a call: without a key the caller learns that nobody knows, with one it is repeated, and
-/// executed once.
+/// The connection breaks during two calls. The call without an idempotency key fails as possibly
+/// executed. The call with a key is retried, and is executed only once.
 #[test]
 fn only_a_call_with_a_key_is_repeated_when_nobody_knows() {
     in_a_runtime(async || {
@@ -222,7 +226,8 @@ fn only_a_call_with_a_key_is_repeated_when_nobody_knows() {
         let effects = Arc::new(AtomicUsize::new(0));
         let registry = Registry::default();
         let mut servers = Vec::new();
-        // The first server executes and is cut before it answers; the second has the same table.
+        // The first server executes the calls and is stopped before it responds. The second server
+        // shares its deduplication table.
         for is_cut in [true, false] {
             let (table, effects) = (table.clone(), effects.clone());
             let handler = move |cx: CallCx, _: Bytes| {
@@ -314,7 +319,7 @@ fn an_idle_connection_is_closed_and_a_busy_one_is_not() {
         assert_eq!((pool.connections(), pool.state(A).calls), (1, 1));
         bench.shared.let_go.notify_one();
         assert_eq!(call.await.unwrap().unwrap(), "late");
-        // Nobody asks, and it goes all the same.
+        // The pool closes the idle connection in the background, without a further call.
         while bench.server.connections() > 0 {
             tokio::task::yield_now().await;
         }

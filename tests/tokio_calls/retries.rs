@@ -24,7 +24,8 @@ use tokio::time::Instant;
 use crate::either::{Api, Call, Host, Pool, each_api, short_backoff};
 use crate::streams::in_a_runtime;
 
-/// Starts a server whose handler also gets its host, and returns the number of executions.
+/// Starts a server on `host`, and returns a counter of handler executions. The handler receives
+/// `host` as an argument.
 fn start(
     host: &Host,
     option: Option<AtMostOnceConfig>,
@@ -128,7 +129,7 @@ fn retry_gets_the_stored_response_or_error() {
     });
 }
 
-/// The slow call also must not delay the others, of which there are more than slots.
+/// The slow call must also not delay the other calls, although they outnumber the session's slots.
 #[test]
 fn retry_waits_for_the_running_execution() {
     each_api(|api| {

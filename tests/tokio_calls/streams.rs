@@ -1,4 +1,4 @@
-//! Over streams of this crate, between tasks and between tasks and threads.
+//! Tests of async RPC over aqueduct streams, including calls to and from the blocking API.
 
 use std::net::SocketAddr;
 use std::thread;
@@ -16,7 +16,7 @@ use tokio::runtime::Builder;
 
 use crate::bench::{Bench, ECHO, STREAM, WAIT};
 
-/// A server that serves in this runtime, and where.
+/// Starts a server on the current runtime, and returns it with its address.
 async fn serve() -> (Bench, SocketAddr) {
     let bench = Bench::new();
     let listener = Listener::bind("127.0.0.1:0").await.unwrap();
@@ -92,7 +92,7 @@ fn a_pool_opens_one_connection_for_each_class_over_one_socket() {
             async move { endpoint.connect(addr).await }
         };
         let pool = Pool::new(connect, Hello::default(), ClientConfig::default(), 1);
-        // Its handler reads nothing: the body fills its window and stands.
+        // The handler does not read, so this request body fills its window and stalls.
         let bulk = pool.client(Class::BULK).await.unwrap();
         let options = CallOptions::default();
         let (mut request, _answer) = bulk.call_streaming(WAIT, &options).unwrap();
@@ -117,7 +117,7 @@ fn a_client_that_goes_is_heard_by_the_handler_and_a_server_that_goes_by_the_clie
         bench.begun(1).await;
         call.abort();
         bench.cancelled(1).await;
-        // The whole connection goes, with the last who holds it.
+        // The connection closes only when the client and all its open bodies have been dropped.
         let options = CallOptions::default();
         let bodies = first.call_streaming(WAIT, &options).unwrap();
         bench.begun(1).await;
@@ -132,7 +132,7 @@ fn a_client_that_goes_is_heard_by_the_handler_and_a_server_that_goes_by_the_clie
         bench.begun(1).await;
         bench.server.go_away("it ends");
         drop(bench.server);
-        // The listener's task holds the server too; the call goes on until it is let go.
+        // The accept task still holds the server, so the call runs until the handler is released.
         bench.shared.let_go.notify_one();
         assert_eq!(call.await.unwrap().unwrap(), "late");
     });
@@ -162,7 +162,7 @@ fn calls_fail_with_the_runtime_that_carries_them() {
     });
 }
 
-/// The same frames: tasks call threads, and threads call tasks.
+/// Both APIs use the same wire format, so a client of either can call a server of the other.
 #[test]
 fn tasks_and_threads_talk_to_each_other() {
     in_a_runtime(async || {
