@@ -1,6 +1,6 @@
-//! A stream that flows allocates nothing: neither for a packet nor for a batch, on either side.
+//! Checks that a bulk transfer in steady state allocates no memory, on either side.
 //!
-//! All allocations of the process are counted, whichever thread makes them; so this file has one test.
+//! The allocator counts the allocations of all threads, so this binary has only one test.
 
 use std::alloc::System;
 use std::io::{Read, Write};
@@ -15,19 +15,22 @@ use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 static COUNTED: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 const MIB: usize = 1 << 20;
-/// What flows in one measurement.
+/// The number of bytes transferred in one measurement.
 const FLOW: usize = 64 * MIB;
-/// Measurements until the first without an allocation: windows and queues still grow in some of them.
+/// The most measurements to take while waiting for one without allocations. Early ones may
+/// allocate, because windows and queues are still growing.
 const FLOWS_MAX: usize = 100;
 
-/// The byte at a place: a period that divides no size used here.
+/// Fills `block` with the pattern, starting at stream offset `from`. The pattern's period of 251
+/// bytes divides no buffer size used here.
 fn fill(block: &mut [u8], from: usize) {
     for (at, byte) in (from..).zip(block) {
         *byte = (at % 251) as u8;
     }
 }
 
-/// Whether these are the bytes at a place, compared with a longer pattern.
+/// Returns true if `bytes` is the pattern at stream offset `from`. `pattern` must be at least one
+/// period longer than `bytes`.
 fn is_pattern(pattern: &[u8], from: usize, bytes: &[u8]) -> bool {
     let start = from % 251;
     bytes == &pattern[start..start + bytes.len()]
@@ -46,7 +49,7 @@ fn send(mut writer: Stream, stop: &AtomicBool) {
     }
 }
 
-/// How many allocations a flow makes, in all threads.
+/// Reads `FLOW` bytes, and returns the number of allocations that all threads made meanwhile.
 fn allocations(reader: &mut Stream, pattern: &[u8], space: &mut [u8], at: &mut usize) -> usize {
     let region = Region::new(COUNTED);
     let end = *at + FLOW;
@@ -61,7 +64,8 @@ fn allocations(reader: &mut Stream, pattern: &[u8], space: &mut [u8], at: &mut u
 
 #[test]
 fn a_steady_stream_allocates_nothing() {
-    // A server's datagrams need notes that a client's do not: from which of its addresses they come, for one.
+    // Test both directions, because a server's datagrams need control messages that a client's do
+    // not, such as the source address.
     let ethernet = Config::new().with_udp_payload_max(1_472);
     for (ip, config) in [
         (Ipv4Addr::LOCALHOST, Config::new()),

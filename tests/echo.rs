@@ -1,4 +1,4 @@
-//! The example `echo` as its users meet it: as processes, by what they print and return.
+//! Runs the `echo` example as child processes, and checks their output and exit codes.
 
 #![expect(
     clippy::unwrap_used,
@@ -19,7 +19,7 @@ fn start(arguments: &[&str]) -> Running {
     example_program::start("echo", &arguments)
 }
 
-/// A running server, and where it listens.
+/// Starts a server, and returns it with its listening address.
 fn server() -> (Running, String) {
     let mut server = start(&["server", "127.0.0.1:0"]);
     let line = server.line();

@@ -1,6 +1,6 @@
-//! What a hundred thousand connections cost that have nothing to say, all on one socket of each side.
+//! Measures the memory of 100,000 idle connections that share one UDP socket on each side.
 //!
-//! All memory of the process is counted, whichever thread holds it; so this file has one test.
+//! The allocator counts the memory of all threads, so this binary has only one test.
 
 use std::alloc::System;
 use std::io::{Read, Write};
@@ -16,10 +16,11 @@ use wait::eventually;
 #[global_allocator]
 static COUNTED: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// Bytes of one side of an idle connection, with its share of all tables, traces compiled in.
+/// The most bytes that one end of an idle connection may use, including its share of the endpoint's
+/// tables, with the `trace` feature enabled.
 const BYTES_MAX: usize = 1_536;
 
-/// Bytes that are allocated now, beyond those when the region began.
+/// Returns the net number of bytes allocated since `region` began.
 fn live(region: &Region<'_, System>) -> usize {
     let change = region.change();
     change
@@ -27,7 +28,7 @@ fn live(region: &Region<'_, System>) -> usize {
         .saturating_sub(change.bytes_deallocated)
 }
 
-/// Sends a byte, and waits until it is back.
+/// Sends one byte, and checks its echo.
 fn ask(mut client: &Stream, number: usize) {
     let (byte, mut got) = ([(number % 251) as u8], [0]);
     client.write_all(&byte).expect("open");
@@ -43,7 +44,7 @@ fn answer(mut server: &Stream) {
 
 #[test]
 fn a_hundred_thousand_idle_connections_cost_little() {
-    // A sixteenth fills the hash tables to the same degree.
+    // With a sixteenth of the connections, the hash tables have the same load factor.
     let connections: usize = tier(6_250, 100_000);
     let server = Endpoint::builder()
         .endpoint_config(EndpointConfig::default())
@@ -71,7 +72,7 @@ fn a_hundred_thousand_idle_connections_cost_little() {
         "{busy} bytes a side after the last byte, {} at rest",
         live(&region) / (2 * connections)
     );
-    // They are as good as new.
+    // Check that a sample of the idle connections still works.
     let some = || (0..connections).step_by(997);
     thread::scope(|scope| {
         scope.spawn(|| some().for_each(|number| answer(&servers[number])));

@@ -1,4 +1,4 @@
-//! The whole crate over real sockets of this machine: a few checks that everything is plugged together.
+//! End-to-end tests of the blocking API over loopback sockets.
 
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, UdpSocket};
@@ -20,7 +20,7 @@ fn pair() -> (Stream, Stream) {
     (client, server)
 }
 
-/// Bytes that repeat only after megabytes, so that a piece in the wrong place shows.
+/// Returns `len` bytes of a non-repeating pattern from offset `from`, which reveals misplaced data.
 fn pattern(from: u64, len: usize) -> Vec<u8> {
     (from..)
         .take(len)
@@ -138,7 +138,8 @@ fn streams_that_take_turns_all_arrive_beside_some_that_nobody_reads() {
     const STREAMS: u64 = 64;
     const BYTES: usize = 2 << 20;
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    // Its streams take the peer's buffer to be as small as their own, which a few of them fill.
+    // This endpoint's streams assume that the peer's socket buffer is as small as their own, so a
+    // few of them are enough to fill it.
     let small = EndpointConfig::new().with_socket_buffer(256 << 10);
     let clients = Endpoint::builder().endpoint_config(small);
     let clients = clients.bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
@@ -169,7 +170,8 @@ fn streams_that_take_turns_all_arrive_beside_some_that_nobody_reads() {
     });
 }
 
-/// Only Linux tells an unconnected socket which peer an ICMP error is about.
+/// Returns the error expected when an `Endpoint` connects to a closed port. Only Linux reports to
+/// an unconnected socket which peer an ICMP error concerns.
 fn closed_port_from_endpoint() -> ErrorKind {
     if cfg!(target_os = "linux") && std::env::var_os("AQUEDUCT_EMULATE").is_none() {
         ErrorKind::ConnectionRefused
@@ -258,7 +260,8 @@ fn reads_and_writes_wait_no_longer_than_asked() {
     );
 }
 
-/// Who waits serves the streams of others meanwhile, and has to let go of all of them when its time is over.
+/// A waiting thread drives the event loop for other streams too. It must hand all of them back when
+/// its wait times out.
 #[test]
 fn a_wait_that_ends_without_an_answer_stops_nobody() {
     let (done, is_done) = mpsc::channel();
@@ -474,7 +477,7 @@ fn an_endpoint_reports_what_it_left() {
 
 #[test]
 fn an_answer_comes_from_the_address_that_was_asked() {
-    // The client's socket is connected: it hears nothing from another address than the one it called.
+    // The client's UDP socket is connected, so it drops replies from any other source address.
     let listener = Listener::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
     let port = listener.local_addr().unwrap().port();
     let client = Stream::connect((Ipv4Addr::new(127, 0, 0, 5), port)).unwrap();
@@ -541,7 +544,7 @@ fn a_full_backlog_lets_nobody_in_until_somebody_is_accepted() {
         Stream::connect(address).unwrap(),
     ];
     for stream in &waiting {
-        // Open for the client; acknowledged means that the server has made its side.
+        // `connect` has returned, but only an ACK proves that the server has created its end.
         (&*stream).write_all(b"!").unwrap();
         stream.wait_delivered(Delivered::Acked, PATIENCE).unwrap();
     }
@@ -573,14 +576,15 @@ fn connects_that_fail_leave_no_socket_behind() {
             ErrorKind::ConnectionRefused
         );
     }
-    // The loop closes the last one on its own time; tests beside this one hold a few.
+    // The event loop closes sockets asynchronously, and concurrent tests hold a few of their own.
     assert!((0..1_000_000).any(|_| {
         thread::yield_now();
         sockets() < 150
     }));
 }
 
-/// Reads to the end by `read_bytes`, and compares at the end what it kept: all of it, or a piece now and then.
+/// Reads to EOF with `read_bytes`, retaining one in `every` chunks. Then checks that the retained
+/// chunks are unchanged.
 fn kept_pieces(server: &Stream, total: u64, every: usize) {
     let (mut at, mut kept) = (0, Vec::new());
     for number in 0.. {
@@ -629,7 +633,8 @@ fn pieces_that_the_application_keeps_do_not_change() {
     sender.join().expect("no panic");
 }
 
-/// What is kept counts as memory of the endpoint; when that is short, bytes are copied, and go on coming.
+/// Retained chunks count against the endpoint's memory limit. Near the limit, `read_bytes` returns
+/// copies, so the transfer continues.
 #[test]
 fn who_keeps_more_than_the_endpoint_has_gets_copies() {
     const TOTAL: u64 = 12 << 20;

@@ -1,4 +1,4 @@
-//! Streams and listeners in an event loop of one thread, on mio.
+//! Tests of streams and listeners in a single-threaded mio event loop.
 #![cfg(target_os = "linux")]
 
 use std::collections::HashMap;
@@ -10,16 +10,16 @@ use aqueduct_testkit::wait::{assert_bytes, bytes, watched};
 use mio::{Events, Interest, Poll, Token};
 
 const LISTENER: Token = Token(0);
-/// Clients of the crowd.
+/// The number of concurrent clients.
 const CLIENTS: usize = 8;
-/// More than all buffers on the way hold, so that both directions have to wait.
+/// The bytes sent in each direction. They exceed the buffers, so both writers get `WouldBlock`.
 const LEN: usize = 3 << 20;
 
 fn both() -> Interest {
     Interest::READABLE | Interest::WRITABLE
 }
 
-/// One end: what it has to send, what it has received.
+/// One end of a connection, with its progress in each direction.
 struct End {
     stream: Stream,
     seed: u64,
@@ -39,7 +39,7 @@ impl End {
         }
     }
 
-    /// Goes on in both directions until neither can.
+    /// Writes and reads until each direction is finished or would block.
     fn go_on(&mut self, all: &[u8]) {
         while self.sent < all.len() {
             match self.stream.write(&all[self.sent..]) {
@@ -110,7 +110,7 @@ fn one_thread_serves_both_ends_of_many_connections() {
 fn a_connection_that_is_refused_is_an_event_with_an_error() {
     watched(|| {
         let (mut poll, mut events) = (Poll::new().unwrap(), Events::with_capacity(4));
-        // A port that was free a moment ago, so that nobody listens there.
+        // This port was free a moment ago, so it has no listener.
         let free = UdpSocket::bind("127.0.0.1:0")
             .unwrap()
             .local_addr()
@@ -151,7 +151,7 @@ fn an_interest_can_change_and_end() {
                 .iter()
                 .all(|event| event.is_writable() && !event.is_readable())
         );
-        // What is not there yet is no event, once a read has said so.
+        // After a read returns `WouldBlock`, no readable event occurs until data arrives.
         let nothing = client.read(&mut [0; 4]).unwrap_err();
         assert_eq!(nothing.kind(), ErrorKind::WouldBlock);
         poll.registry()
@@ -177,7 +177,7 @@ fn an_interest_can_change_and_end() {
 }
 
 trait Arrived {
-    /// Waits until so many bytes are there.
+    /// Waits until `len` bytes are available to read.
     fn inner_has(&self, len: usize);
 }
 

@@ -1,4 +1,4 @@
-//! The example `plot` as its users meet it: a trace in, a picture or a clear error out.
+//! Runs the `plot` example as a child process. It must produce either a plot or a clear error.
 
 #![expect(
     clippy::unwrap_used,
@@ -17,7 +17,7 @@ use example_program::Output;
 #[allow(dead_code, reason = "this test needs only a part")]
 mod example_program;
 
-/// The trace of a simulated upload with a few losses, in this directory.
+/// Simulates an upload with 1% loss, writes its trace into `dir`, and returns the file's path.
 fn trace(dir: &Path) -> String {
     let mut sim = Sim::new(4);
     let (client, server) = (sim.add_host("client"), sim.add_host("server"));
@@ -40,7 +40,7 @@ fn plot(arguments: &[&str]) -> Output {
     example_program::start("plot", &arguments).finish()
 }
 
-/// Every element that is opened is closed, in order.
+/// Asserts that there is one `svg` root, and that all elements are closed and properly nested.
 fn assert_well_formed(svg: &str) {
     let mut open = Vec::new();
     for tag in svg.split('<').skip(1) {
@@ -90,7 +90,7 @@ fn a_trace_becomes_a_picture_of_four_panels() {
     }
     assert!(svg.len() < 400_000, "{}", svg.len());
 
-    // A part of it is another picture.
+    // Zooming into a time range produces a different plot.
     let part = dir.path().join("part.svg");
     let zoomed = ["--from", "0.1", "--to", "0.3", "--title", "the beginning"];
     let arguments = [&[trace.as_str(), "-o", part.to_str().unwrap()][..], &zoomed].concat();
@@ -129,7 +129,7 @@ fn what_is_no_trace_is_named_as_such() {
         .replace("\"0.3\"", "\"0.1\"");
     refused("old", old.as_bytes(), &[], "is qlog 0.1");
     let mut broken = whole.clone();
-    // A byte that JSON allows nowhere.
+    // The byte 0x01 is invalid anywhere in JSON.
     broken[5_000..5_400].fill(1);
     refused("broken", &broken, &[], "record");
     refused("late", &whole, &["--from", "1e6"], "no events from");
@@ -157,7 +157,8 @@ fn what_is_no_trace_is_named_as_such() {
         nowhere.stderr
     );
 
-    // Who was stopped while he wrote leaves half a record: what stands before it is drawn.
+    // A process that is killed while tracing leaves a truncated record. The records before it are
+    // still plotted.
     let cut = dir.path().join("cut");
     fs::write(&cut, &whole[..whole.len() - 17]).unwrap();
     plot(&[cut.to_str().unwrap(), "-o", out]).expect(0);

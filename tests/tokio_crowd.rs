@@ -1,6 +1,7 @@
-//! Ten thousand connections at once in one runtime, and no thread but the runtime's.
+//! Runs 10,000 concurrent connections in one tokio runtime, without any additional thread.
 //!
-//! A binary of its own: it counts what the process holds.
+//! This is a separate binary because it measures the memory, descriptors and threads of the whole
+//! process.
 #![expect(
     clippy::unwrap_used,
     reason = "a test ends where something unexpected happens"
@@ -17,13 +18,14 @@ use tokio::runtime::Builder;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-/// Handshakes under way at a time, fewer than may wait for `accept`.
+/// The number of concurrent handshakes. It is smaller than the listener's backlog.
 const OPENING: usize = 200;
-/// Echoes of each connection, all of them at the same time as the others'.
+/// The number of echoes per connection. All connections run concurrently.
 const ROUNDS: u64 = 3;
-/// Bytes of a message.
+/// The size of a message, in bytes.
 const MESSAGE: usize = 300;
-/// Resident memory for each connection, both of its ends and their tasks: a bound, more than twice what is measured (22).
+/// The limit on resident memory per connection, including both ends and their tasks. It is about
+/// twice the measured 22 KiB.
 const KIB_EACH_MAX: u64 = 48;
 
 async fn serve(listener: Listener) {
@@ -51,7 +53,8 @@ async fn crowd() {
     let listener = Listener::bind("127.0.0.1:0").await.unwrap();
     let server = listener.local_addr().unwrap();
     let serving = tokio::spawn(serve(listener));
-    // One UDP socket for all clients: ten thousand would be more descriptors than some systems grant.
+    // All clients share one UDP socket, because 10,000 would exceed the descriptor limit of some
+    // systems.
     let endpoint = Endpoint::bind("127.0.0.1:0").await.unwrap();
     let before = held();
 

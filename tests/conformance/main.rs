@@ -1,8 +1,8 @@
-//! What any stream connection must do, eleven cases for threads and the same eleven for tasks.
+//! Eleven conformance cases for stream connections, run over the blocking and the async API.
 //!
-//! Basic input and output, ping-pong, racing readers, racing writers, and time limits: on reads, on writes, past,
-//! present, future, and while the stream closes; and all methods at once. The cases are those that network stacks
-//! are usually held to; none of them asserts a time.
+//! They cover basic I/O, ping-pong, racing readers and writers, read and write timeouts, past,
+//! present and future deadlines, closing during a timed wait, and concurrent use of all methods.
+//! These are the usual conformance cases for network stacks. None of them asserts on elapsed time.
 #![expect(
     clippy::unwrap_used,
     reason = "a test ends where something unexpected happens"
@@ -11,16 +11,16 @@
 mod tasks;
 mod threads;
 
-/// Bytes that pass in the basic case: more than all buffers between the two sides hold.
+/// The number of bytes that the basic case transfers. It exceeds the send and receive buffers.
 const BASIC: usize = 8 << 20;
-/// Round trips of the ping-pong.
+/// The number of round trips in the ping-pong case.
 const ROUNDS: u64 = 500;
-/// Threads or tasks that race.
+/// The number of racing threads or tasks.
 const RACERS: usize = 10;
-/// Tries of each of them.
+/// The number of reads or writes that each racer attempts.
 const TRIES: usize = 10;
 
-/// What was carried, whoever carried which part: how many bytes, and their sum.
+/// The count and the sum of transferred bytes. Neither depends on which racer moved which bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Tally {
     bytes: u64,

@@ -1,4 +1,4 @@
-//! The eleven cases over the face for tasks, in a runtime of one thread and in one of several.
+//! The conformance cases over the async API, on a current-thread and a multi-thread runtime.
 
 use std::future::Future;
 use std::io::ErrorKind;
@@ -34,7 +34,7 @@ async fn pair() -> (Stream, Stream) {
     (client.unwrap(), listener.accept().await.unwrap().0)
 }
 
-/// Counts what comes, until the end.
+/// Spawns a task that reads until EOF and returns the tally of the data.
 fn count(mut from: impl AsyncRead + Unpin + Send + 'static) -> JoinHandle<Tally> {
     tokio::spawn(async move {
         let mut tally = Tally::default();
@@ -203,7 +203,7 @@ fn a_limit_in_the_past_stops_what_would_wait() {
         let past = Instant::now() - Duration::from_millis(5);
         let mut buf = [0; 7];
         timeout_at(past, server.read(&mut buf)).await.unwrap_err();
-        // What need not wait is done all the same.
+        // An operation that does not block succeeds even after the deadline.
         timeout_at(past, client.write_all(b"in time"))
             .await
             .unwrap()
@@ -213,7 +213,8 @@ fn a_limit_in_the_past_stops_what_would_wait() {
     });
 }
 
-/// Both directions blocked, with this limit: both come back. Then the limit goes, and all is as before.
+/// Checks that a blocked read and a blocked write both time out after `limit`, and that the stream
+/// still works afterwards.
 async fn both_directions_come_back(limit: Duration) {
     let (client, mut server) = pair().await;
     let (mut from, mut to) = client.into_split();

@@ -1,4 +1,4 @@
-//! The eleven cases over the blocking face.
+//! The conformance cases over the blocking API.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::Shutdown;
@@ -23,7 +23,7 @@ fn is_timeout(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut)
 }
 
-/// Writes the stream `seed` in pieces of all sizes.
+/// Writes the test pattern for `seed` in chunks of random size, then shuts down the write half.
 fn write_in_pieces(stream: &mut Stream, seed: u64) {
     let mut random = Random::new(seed);
     let all = bytes(seed, BASIC);
@@ -35,7 +35,7 @@ fn write_in_pieces(stream: &mut Stream, seed: u64) {
     stream.shutdown(Shutdown::Write).unwrap();
 }
 
-/// Counts what comes, until the end.
+/// Spawns a thread that reads until EOF and returns the tally of the data.
 fn count(mut stream: Stream) -> JoinHandle<Tally> {
     thread::spawn(move || {
         let mut tally = Tally::default();
@@ -207,7 +207,7 @@ fn a_time_that_is_over_at_once_stops_what_would_wait() {
         let instant = Some(Duration::from_nanos(1));
         server.set_read_timeout(instant).unwrap();
         assert!(is_timeout(&server.read(&mut [0; 8]).unwrap_err()));
-        // What need not wait is done all the same.
+        // An operation that does not block succeeds despite the timeout.
         client.set_write_timeout(instant).unwrap();
         client.write_all(b"in time").unwrap();
         server.set_read_timeout(None).unwrap();
@@ -215,7 +215,8 @@ fn a_time_that_is_over_at_once_stops_what_would_wait() {
     });
 }
 
-/// Both directions blocked, with this limit: both come back. Then the limit goes, and all is as before.
+/// Checks that a blocked read and a blocked write both time out after `limit`, and that the stream
+/// still works afterwards.
 fn both_directions_come_back(limit: Duration) {
     let (mut client, mut server) = pair();
     client.set_write_timeout(Some(limit)).unwrap();
@@ -275,7 +276,7 @@ fn closing_ends_what_waits_with_a_limit() {
                 }
             }
         });
-        // Whether they wait already or come later makes no difference.
+        // The result is the same whether the calls are already blocked or start after the shutdown.
         client.shutdown(Shutdown::Both).unwrap();
         assert_eq!(reading.join().unwrap().unwrap(), 0);
         assert_eq!(writing.join().unwrap().kind(), ErrorKind::BrokenPipe);

@@ -49,7 +49,8 @@ struct End {
     received: usize,
     /// Unread bytes that both transports hold.
     queued: usize,
-    /// Bytes behind those that came after `shutdown(Read)`. Only the kernel has to keep them.
+    /// Bytes that arrived after `shutdown(Read)`, behind the queued ones. Only the kernel has to
+    /// keep them.
     late: Vec<u8>,
 }
 
@@ -93,7 +94,7 @@ impl End {
 
 pub(crate) struct Connection {
     ends: [End; 2],
-    /// Selects the bytes that are written.
+    /// The seed of the data pattern that this connection writes.
     pattern: u64,
     is_reset: bool,
 }

@@ -36,7 +36,7 @@ const DECLARED: [(Difference, &str, &str); 4] = [
     ),
 ];
 
-/// What a run has compared.
+/// Counts the sequences, results and declared differences of a run.
 #[derive(Default)]
 pub(crate) struct Counts {
     pub(crate) sequences: u64,

@@ -22,7 +22,8 @@ mod operations;
 mod sequence;
 mod sockets;
 
-/// Sequences mostly wait for timers, so many run at once. They stay below 1,024 descriptors.
+/// Sequences mostly wait for timers, so many run at once. This many threads stay below the usual
+/// limit of 1,024 file descriptors.
 const THREADS: usize = 16;
 
 /// The calls of one sequence and their results.

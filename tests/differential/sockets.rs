@@ -14,7 +14,7 @@ use socket2::{Domain, SockRef, Type};
 
 use crate::operations::BYTES_MAX;
 
-/// The longest wait for something that must happen.
+/// The timeout for an event that the test expects to occur.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 
 /// The result of a call, in a form that can be compared.
@@ -22,7 +22,7 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 pub(crate) enum Outcome {
     Done,
     Written(usize),
-    /// No bytes stands for `Ok(0)`.
+    /// The bytes that were read. An empty vector stands for `Ok(0)`.
     Data(Vec<u8>),
     Error(ErrorKind),
 }

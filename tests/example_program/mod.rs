@@ -1,4 +1,4 @@
-//! An example's program as a process that a test starts, watches and ends.
+//! Runs an example as a child process that a test can observe and stop.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read};
@@ -9,20 +9,21 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-/// Far longer than any test takes: a program that hangs is killed, and fails its test.
+/// A timeout far longer than any test takes. A program that exceeds it is killed, and its test
+/// fails.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// A started program; it is killed if the test ends before it.
+/// A running child process. Dropping this kills it.
 pub(crate) struct Running {
     child: Child,
     lines: Receiver<String>,
     stderr: Option<JoinHandle<String>>,
 }
 
-/// What a program that has ended left behind.
+/// The exit code and the output of a finished process.
 #[derive(Debug)]
 pub(crate) struct Output {
-    /// The exit code; that of a program that was killed is -1.
+    /// The exit code, or -1 if a signal killed the process.
     pub(crate) code: i32,
     pub(crate) stdout: String,
     pub(crate) stderr: String,
@@ -33,8 +34,8 @@ pub(crate) fn start(example: &str, arguments: &[String]) -> Running {
     Running::start(Command::new(program(example)).args(arguments))
 }
 
-/// Starts `example` so that files in `directory` cannot grow beyond a megabyte: on a small
-/// file system of its own where the system lets us make one, else under a limit of file sizes.
+/// Starts `example` so that files in `directory` cannot grow beyond a megabyte. Mounts a small
+/// tmpfs if the system allows it, and otherwise sets a file size limit.
 #[cfg(unix)]
 pub(crate) fn start_with_full_disk(
     example: &str,
@@ -99,12 +100,12 @@ impl Running {
         }
     }
 
-    /// The next line that it prints.
+    /// Returns the next line of the process's stdout.
     pub(crate) fn line(&mut self) -> String {
         match self.lines.recv_timeout(PATIENCE) {
             Ok(line) => line,
             Err(error) => {
-                // It ends here, or never would.
+                // Kill the process, so that its stderr reaches EOF.
                 let _ = self.child.kill();
                 panic!(
                     "no line: {error}: {}",
@@ -114,7 +115,7 @@ impl Running {
         }
     }
 
-    /// Waits for its end.
+    /// Waits for the process to exit, and returns its remaining output.
     pub(crate) fn finish(mut self) -> Output {
         let mut stdout = String::new();
         loop {
@@ -136,13 +137,13 @@ impl Running {
         }
     }
 
-    /// Ends it as `kill -9` does.
+    /// Kills the process, as `kill -9` does.
     pub(crate) fn kill(mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
 
-    /// Ends it as Ctrl-C does.
+    /// Sends SIGINT to the process, as Ctrl-C does.
     #[cfg(unix)]
     pub(crate) fn interrupt(&self) {
         let pid = self.child.id().to_string();
@@ -158,26 +159,26 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It has ended already, or the test has failed.
+        // Ignore errors: the process has usually exited already, unless the test has failed.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
 impl Output {
-    /// Asserts how it ended.
+    /// Asserts the exit code.
     pub(crate) fn expect(&self, code: i32) {
         assert_eq!(self.code, code, "{self:?}");
     }
 
-    /// Asserts how it ended, and that it said why.
+    /// Asserts the exit code, and that stderr contains `reason`.
     pub(crate) fn expect_error(&self, code: i32, reason: &str) {
         self.expect(code);
         assert!(self.stderr.contains(reason), "{self:?}");
     }
 }
 
-/// Returns when `file` is there and has bytes.
+/// Waits until `file` exists and is not empty.
 pub(crate) fn wait_for_bytes(file: &Path) {
     let begin = now();
     while !file.metadata().is_ok_and(|metadata| metadata.len() > 0) {
@@ -188,16 +189,16 @@ pub(crate) fn wait_for_bytes(file: &Path) {
 
 fn read_all(mut stderr: ChildStderr) -> String {
     let mut text = String::new();
-    // What is not UTF-8 is no message of ours.
+    // Ignore invalid UTF-8, which the examples never print.
     let _ = stderr.read_to_string(&mut text);
     text
 }
 
-/// The example beside this test, built now if cargo runs us: `cargo test --test` alone would leave
-/// an old one there, or none.
+/// Returns the path of the example's executable. Under cargo, builds it first, because `cargo test
+/// --test` does not build examples.
 fn program(example: &str) -> PathBuf {
     static BUILT: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    // target/PROFILE/deps/TEST-HASH
+    // The test executable is at target/PROFILE/deps/TEST-HASH.
     let test = std::env::current_exe().unwrap();
     let directory = test.parent().and_then(Path::parent).unwrap();
     let mut built = BUILT.lock().unwrap();

@@ -14,11 +14,11 @@ use aqueduct_testkit::wait::bytes;
 use tokio::io::AsyncWriteExt;
 use tokio::runtime::{Builder, Runtime};
 
-/// Fits into the send buffer.
+/// A transfer size that fits into the send buffer.
 pub(crate) const BYTES: usize = 900_000;
-/// More than a receiver buffers for an exiting peer.
+/// A transfer size larger than a receiver will buffer for an exiting peer.
 pub(crate) const MANY_BYTES: usize = 5_000_000;
-/// The exit status of the children that are blocked.
+/// The exit status of the children in `BLOCKED`.
 pub(crate) const STATUS: i32 = 3;
 
 pub(crate) const RETURNS: &str = "returns from main";
@@ -29,7 +29,7 @@ pub(crate) const TIMES_OUT: &str = "has a user timeout of two seconds";
 pub(crate) const LIMITS_TO_A_SECOND: &str = "limits the drain to a second";
 pub(crate) const DISABLES_THE_DRAIN: &str = "disables the drain";
 
-/// What a child does, given its parent's address.
+/// The main function of a child. Its argument is the parent's address.
 type Role = fn(String);
 
 /// Children whose data must arrive.
@@ -99,7 +99,7 @@ pub(crate) const ROLES: [(&str, Role); 16] = [
     }),
 ];
 
-/// Children that exit while a lock of the library is held for good.
+/// Children that exit while one of the library's locks is held and will never be released.
 pub(crate) const BLOCKED: [(&str, Role); 3] = [
     ("exits from a panic hook in a callback", |peer| {
         panic::set_hook(Box::new(|_| exit(STATUS)));

@@ -1,4 +1,4 @@
-//! What happens to streams when a process exits or forks.
+//! Tests what happens to streams when a process exits or forks.
 //!
 //! A test harness would put other threads between `main` and the code under test. This binary is
 //! therefore its own harness, and runs itself as each child.
@@ -20,10 +20,10 @@ use crate::children::{BLOCKED, BYTES, MANY_BYTES, ROLES};
 
 const ROLE: &str = "AQUEDUCT_TEST_ROLE";
 const PEER: &str = "AQUEDUCT_TEST_PEER";
-/// The receive window of the parent. Most data is therefore unsent when the child exits.
+/// The parent's receive window. It is small, so most data is still unsent when the child exits.
 const WINDOW: u32 = 50_000;
 
-/// Tests of the exit's time limits. They mostly wait, so they run in parallel.
+/// Tests of the timeouts that apply at exit. They mostly wait, so they run in parallel.
 const LIMITS: [(&str, fn()); 7] = [
     (
         "a_slow_reader_gets_everything",
@@ -145,7 +145,8 @@ fn a_held_lock_blocks_only_its_shard(role: &str) {
     assert_rest_arrives(stream, Vec::new(), BYTES);
 }
 
-/// It reads too little to open the window, for longer than the exit waits in silence.
+/// The parent reads too slowly to reopen its window, and does so for longer than the ten seconds
+/// after which the child would print a notice.
 fn a_slow_reader_gets_everything() {
     let (child, mut stream) = start(children::WRITES_MUCH);
     let mut got = vec![0; 12];
@@ -167,7 +168,7 @@ fn a_paused_reader_gets_everything(seconds: u64) {
     let (mut child, stream) = start(children::WRITES_MUCH);
     let notice = next_line(&mut child);
     assert!(notice.starts_with("aqueduct: waiting up to 6"), "{notice}");
-    // The notice comes after ten seconds.
+    // The child printed the notice after ten seconds, so only the rest of the pause remains.
     pause(Duration::from_secs(seconds - 10));
     assert_rest_arrives(stream, Vec::new(), MANY_BYTES);
     assert_eq!(finish(child), "");

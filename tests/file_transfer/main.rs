@@ -1,7 +1,7 @@
-//! The example `file_transfer` as its users meet it: as processes, by what they print, leave on the
-//! disk and return, in success and in every failure that its help lists.
+//! Runs the `file_transfer` example as child processes, and checks their output, files and exit
+//! codes. Covers success and every failure that its help lists.
 //!
-//! Where a peer has to misbehave, the test plays it itself, with the example's own frames.
+//! Where a peer must misbehave, the test acts as that peer, using the example's own frame types.
 
 #![expect(
     clippy::unwrap_used,
@@ -33,7 +33,7 @@ fn start(arguments: &[String]) -> Running {
     example_program::start(EXAMPLE, arguments)
 }
 
-/// A directory with a place for what is sent and one for what arrives.
+/// A temporary directory with one subdirectory for source files and one for received files.
 struct Place {
     root: tempfile::TempDir,
 }
@@ -52,7 +52,7 @@ impl Place {
         path
     }
 
-    /// A file that is longer than any test waits for, and takes no room on the disk.
+    /// Creates a sparse file of 8 GiB, which is too large to finish transferring during a test.
     fn endless_source(&self) -> PathBuf {
         let path = self.source("endless", b"");
         fs::OpenOptions::new()
@@ -76,7 +76,7 @@ impl Place {
         self.inbox().join(name).exists()
     }
 
-    /// The name of the partial file of `name`, which must be at most 100 bytes long.
+    /// Returns the name of the partial file for `name`, which must be at most 100 bytes long.
     fn partial(name: &str) -> String {
         let hash = sha256(name.as_bytes()).to_string();
         format!("{name}.{}.file_transfer-v1.part", &hash[..16])
@@ -96,7 +96,7 @@ fn receive_into(directory: &Path) -> Vec<String> {
         .to_vec()
 }
 
-/// A running `receive`.
+/// A running `file_transfer receive` process.
 struct Receiver {
     process: Running,
     address: String,
@@ -114,7 +114,7 @@ impl Receiver {
         }
     }
 
-    /// A sender that this test plays: connected, and past the greeting.
+    /// Connects and sends the preface, so that the test can act as the sender.
     fn played_sender(&self) -> Stream {
         let mut stream = Stream::connect(&self.address).unwrap();
         stream.write_all(&PREFACE).unwrap();
@@ -130,7 +130,7 @@ fn send(files: &[&Path], options: &[&str], address: &str) -> Running {
     start(&arguments)
 }
 
-/// Bytes that no shift of themselves equals.
+/// Returns pseudo-random bytes, which reveal misplaced data.
 fn content(length: usize) -> Vec<u8> {
     let mut state = 1_u32;
     let mut next = || {
@@ -146,7 +146,8 @@ fn sha256(bytes: &[u8]) -> Digest {
     hasher.digest()
 }
 
-/// Offers a file and starts it where the receiver says.
+/// Offers a file, and returns the reply. If the receiver accepts, also sends `Start` with the
+/// offset that it proposed.
 fn offer(mut stream: &Stream, name: &str, size: usize) -> Frame {
     let size = u64::try_from(size).unwrap();
     Frame::Offer {
@@ -421,7 +422,7 @@ fn a_name_that_does_not_resolve_is_reported() {
 fn a_port_where_nobody_listens_is_reported() {
     let place = Place::new();
     let path = place.source("a", b"a");
-    // The port was free a moment ago, and the kernel does not give it out again soon.
+    // The port was free a moment ago, and the kernel is unlikely to reuse it this soon.
     let free = Listener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     send(&[&path], &[], &free.to_string())
         .finish()
@@ -437,7 +438,7 @@ fn a_receiver_that_is_killed_ends_the_sender() {
     receiver.process.kill();
     let output = sender.finish();
     output.expect_error(8, "connection lost during endless");
-    // The cause, not what a write says that comes after it.
+    // The message must name the original error, not the error of a later write.
     assert!(
         !output.stderr.contains("takes no more data"),
         "{}",
@@ -445,7 +446,8 @@ fn a_receiver_that_is_killed_ends_the_sender() {
     );
 }
 
-/// Takes 60 s. The library's default timeout is longer than `finish` waits.
+/// This test takes 60 s. It relies on the example's own timeouts, because the library's default is
+/// longer than `finish` waits.
 #[test]
 fn a_path_that_fails_silently_ends_both_sides() {
     let place = Place::new();
@@ -487,7 +489,8 @@ fn a_resumed_send_waits_until_the_receiver_notices_that_the_one_before_was_kille
     let part = place.inbox().join(Place::partial("endless"));
     example_program::wait_for_bytes(&part);
     killed.kill();
-    // An end, far enough behind all that may still be in the receiver's buffers.
+    // Truncate the source so that the transfer can finish, leaving a margin for data that is still
+    // in the receiver's buffers.
     let size = part.metadata().unwrap().len() + (64 << 20);
     let source = fs::OpenOptions::new().write(true).open(&path).unwrap();
     source.set_len(size).unwrap();
@@ -579,7 +582,7 @@ fn a_wrong_digest_is_reported_by_the_receiver_and_nothing_is_kept() {
     assert_eq!(fs::read_dir(place.inbox()).unwrap().count(), 0);
 }
 
-/// Plays a receiver that takes a file of 4 bytes and then answers `reply`.
+/// Acts as a receiver that accepts a 4-byte file and then sends `reply`.
 fn play_receiver(listener: &Listener, reply: &Frame) {
     let (stream, _) = listener.accept().unwrap();
     let mut preface = [0; PREFACE.len()];
@@ -618,7 +621,7 @@ fn play_receiver(listener: &Listener, reply: &Frame) {
         }
     );
     reply.write(&mut &stream).unwrap();
-    // Waits for the sender to have read it and gone.
+    // Wait until the sender has read the reply and closed the connection.
     let _ = (&stream).read(&mut [0]);
 }
 
