@@ -63,7 +63,7 @@ fn allocations(reader: &mut Stream, pattern: &[u8], space: &mut [u8], at: &mut u
 }
 
 #[test]
-fn a_steady_stream_allocates_nothing() {
+fn steady_state_transfer_does_not_allocate() {
     // Test both directions, because a server's datagrams need control messages that a client's do
     // not, such as the source address.
     let ethernet = Config::new().with_udp_payload_max(1_472);

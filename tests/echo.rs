@@ -29,7 +29,7 @@ fn server() -> (Running, String) {
 }
 
 #[test]
-fn many_clients_at_once_get_their_own_bytes_back() {
+fn concurrent_clients_get_their_own_echo() {
     let (_server, address) = server();
     let clients: Vec<_> = [("1", "1"), ("64", "40"), ("1000", "20"), ("64KiB", "10")]
         .into_iter()
@@ -55,7 +55,7 @@ fn many_clients_at_once_get_their_own_bytes_back() {
 }
 
 #[test]
-fn the_server_sends_back_everything_and_then_ends() {
+fn server_echoes_all_data_before_eof() {
     let (_server, address) = server();
     let mut stream = Stream::connect(&address).unwrap();
     stream.write_all(b"aqueduct").unwrap();
@@ -66,7 +66,7 @@ fn the_server_sends_back_everything_and_then_ends() {
 }
 
 #[test]
-fn a_client_notices_when_something_else_comes_back() {
+fn client_detects_a_corrupt_echo() {
     let listener = Listener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let client = start(&["client", &address, "--size", "4"]);
@@ -79,14 +79,14 @@ fn a_client_notices_when_something_else_comes_back() {
 }
 
 #[test]
-fn a_client_without_a_server_says_so() {
+fn client_reports_a_failed_connect() {
     let free = Listener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let client = start(&["client", &free.to_string()]);
     client.finish().expect_error(1, "cannot connect to");
 }
 
 #[test]
-fn a_client_whose_server_is_killed_ends_with_an_error() {
+fn client_fails_when_the_server_is_killed() {
     let (server, address) = server();
     let mut client = start(&[
         "client",
@@ -103,7 +103,7 @@ fn a_client_whose_server_is_killed_ends_with_an_error() {
 
 #[cfg(unix)]
 #[test]
-fn ctrl_c_ends_a_client_with_its_summary_and_a_server_in_order() {
+fn ctrl_c_stops_client_and_server_cleanly() {
     let (server, address) = server();
     let mut client = start(&["client", &address, "--interval", "1000s"]);
     assert!(client.line().contains("seq=1 "));

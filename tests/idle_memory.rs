@@ -43,7 +43,7 @@ fn answer(mut server: &Stream) {
 }
 
 #[test]
-fn a_hundred_thousand_idle_connections_cost_little() {
+fn idle_connections_stay_within_their_memory_limit() {
     // With a sixteenth of the connections, the hash tables have the same load factor.
     let connections: usize = tier(6_250, 100_000);
     let server = Endpoint::builder()

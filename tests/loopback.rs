@@ -29,7 +29,7 @@ fn pattern(from: u64, len: usize) -> Vec<u8> {
 }
 
 #[test]
-fn what_is_written_comes_back_and_the_end_after_it() {
+fn echoed_data_is_followed_by_eof() {
     let (mut client, mut server) = pair();
     let echo = thread::spawn(move || {
         let mut all = Vec::new();
@@ -47,7 +47,7 @@ fn what_is_written_comes_back_and_the_end_after_it() {
 }
 
 #[test]
-fn sixty_four_mebibytes_arrive_as_they_were_sent() {
+fn large_transfer_arrives_intact() {
     const TOTAL: usize = 64 << 20;
     let (mut client, mut server) = pair();
     let writer = thread::spawn(move || {
@@ -82,7 +82,7 @@ fn sixty_four_mebibytes_arrive_as_they_were_sent() {
 }
 
 #[test]
-fn both_directions_and_many_streams_at_once() {
+fn concurrent_streams_transfer_in_both_directions() {
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let address = listener.local_addr().unwrap();
     let server = thread::spawn(move || {
@@ -134,7 +134,7 @@ fn both_directions_and_many_streams_at_once() {
 }
 
 #[test]
-fn streams_that_take_turns_all_arrive_beside_some_that_nobody_reads() {
+fn unread_streams_do_not_block_competing_streams() {
     const STREAMS: u64 = 64;
     const BYTES: usize = 2 << 20;
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
@@ -181,7 +181,7 @@ fn closed_port_from_endpoint() -> ErrorKind {
 }
 
 #[test]
-fn a_closed_port_refuses_at_once_and_says_who() {
+fn connection_refused_error_names_the_peer() {
     let free = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))
         .unwrap()
         .local_addr()
@@ -212,7 +212,7 @@ fn a_closed_port_refuses_at_once_and_says_who() {
 }
 
 #[test]
-fn a_silent_address_times_out() {
+fn connect_to_a_silent_address_times_out() {
     let black_hole = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let address = black_hole.local_addr().unwrap();
     let error = Stream::connect_timeout(&address, Duration::from_millis(50)).unwrap_err();
@@ -222,7 +222,7 @@ fn a_silent_address_times_out() {
 }
 
 #[test]
-fn reads_and_writes_wait_no_longer_than_asked() {
+fn reads_and_writes_honor_their_timeouts() {
     let (client, _server) = pair();
     client
         .set_read_timeout(Some(Duration::from_millis(20)))
@@ -263,7 +263,7 @@ fn reads_and_writes_wait_no_longer_than_asked() {
 /// A waiting thread drives the event loop for other streams too. It must hand all of them back when
 /// its wait times out.
 #[test]
-fn a_wait_that_ends_without_an_answer_stops_nobody() {
+fn timed_out_wait_does_not_stall_other_streams() {
     let (done, is_done) = mpsc::channel();
     thread::spawn(move || {
         let open = || {
@@ -288,7 +288,7 @@ fn a_wait_that_ends_without_an_answer_stops_nobody() {
 }
 
 #[test]
-fn peek_leaves_the_bytes_and_vectors_are_taken_as_one() {
+fn peek_and_vectored_io_preserve_the_data() {
     let (mut client, mut server) = pair();
     let parts = [
         IoSlice::new(b"one "),
@@ -307,7 +307,7 @@ fn peek_leaves_the_bytes_and_vectors_are_taken_as_one() {
 }
 
 #[test]
-fn a_reset_is_told_once_then_the_stream_is_over() {
+fn reset_is_reported_once_and_closes_the_stream() {
     let (client, server) = pair();
     server.abort(300);
     let mut buf = [0; 8];
@@ -333,7 +333,7 @@ fn a_reset_is_told_once_then_the_stream_is_over() {
 }
 
 #[test]
-fn a_dropped_listener_resets_what_it_has_not_accepted() {
+fn dropping_a_listener_resets_unaccepted_connections() {
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let address = listener.local_addr().unwrap();
     let client = Stream::connect(address).unwrap();
@@ -351,7 +351,7 @@ fn a_dropped_listener_resets_what_it_has_not_accepted() {
 }
 
 #[test]
-fn dropping_a_stream_delivers_what_it_holds() {
+fn dropped_stream_delivers_its_buffered_data() {
     let (mut client, mut server) = pair();
     let sent = pattern(7, 700_000);
     client.write_all(&sent).unwrap();
@@ -362,7 +362,7 @@ fn dropping_a_stream_delivers_what_it_holds() {
 }
 
 #[test]
-fn close_waits_for_delivery_and_says_what_is_missing() {
+fn close_reports_acked_and_undelivered_bytes() {
     let (mut client, server) = pair();
     client.write_all(b"all of it").unwrap();
     let closed = client.close(PATIENCE).unwrap();
@@ -382,7 +382,7 @@ fn close_waits_for_delivery_and_says_what_is_missing() {
 }
 
 #[test]
-fn nobody_waits_for_a_report_that_cannot_come_after_an_orderly_end() {
+fn waiting_for_peer_read_fails_after_clean_close() {
     let (mut near, far) = pair();
     near.write_all(&pattern(0, 100)).unwrap();
     near.shutdown(Shutdown::Write).unwrap();
@@ -404,7 +404,7 @@ fn nobody_waits_for_a_report_that_cannot_come_after_an_orderly_end() {
 }
 
 #[test]
-fn two_who_meet_make_one_stream() {
+fn rendezvous_opens_a_single_stream() {
     let one = Endpoint::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let two = Endpoint::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let (to_one, to_two) = (one.local_addr().unwrap(), two.local_addr().unwrap());
@@ -421,7 +421,7 @@ fn two_who_meet_make_one_stream() {
 }
 
 #[test]
-fn a_port_is_free_again_when_its_streams_are_over() {
+fn port_is_reusable_after_its_streams_close() {
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let address = listener.local_addr().unwrap();
     assert_eq!(
@@ -442,7 +442,7 @@ fn a_port_is_free_again_when_its_streams_are_over() {
 }
 
 #[test]
-fn a_blocking_write_takes_all_that_it_is_given() {
+fn blocking_write_accepts_the_whole_buffer() {
     const BYTES: usize = 12 << 20;
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let stream = Stream::connect(listener.local_addr().unwrap()).unwrap();
@@ -463,7 +463,7 @@ fn a_blocking_write_takes_all_that_it_is_given() {
 }
 
 #[test]
-fn an_endpoint_reports_what_it_left() {
+fn endpoint_close_counts_aborted_streams() {
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let endpoint = Endpoint::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let stream = endpoint.connect(listener.local_addr().unwrap()).unwrap();
@@ -476,7 +476,7 @@ fn an_endpoint_reports_what_it_left() {
 }
 
 #[test]
-fn an_answer_comes_from_the_address_that_was_asked() {
+fn wildcard_listener_replies_from_the_contacted_address() {
     // The client's UDP socket is connected, so it drops replies from any other source address.
     let listener = Listener::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -488,7 +488,7 @@ fn an_answer_comes_from_the_address_that_was_asked() {
 }
 
 #[test]
-fn an_endpoint_calls_the_other_family_if_its_socket_can() {
+fn only_dual_stack_endpoint_connects_across_families() {
     let closed = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let nobody = closed.local_addr().unwrap();
     drop(closed);
@@ -508,7 +508,7 @@ fn an_endpoint_calls_the_other_family_if_its_socket_can() {
 }
 
 #[test]
-fn ipv6_carries_streams_and_an_open_listener_takes_both_families() {
+fn dual_stack_listener_serves_ipv4_and_ipv6() {
     let Ok(listener) = Listener::bind((Ipv6Addr::UNSPECIFIED, 0)) else {
         return aqueduct_testkit::skip("IPv6 is unavailable");
     };
@@ -532,7 +532,7 @@ fn ipv6_carries_streams_and_an_open_listener_takes_both_families() {
 }
 
 #[test]
-fn a_full_backlog_lets_nobody_in_until_somebody_is_accepted() {
+fn full_backlog_blocks_connects_until_an_accept() {
     let server = Endpoint::builder()
         .endpoint_config(EndpointConfig::default().with_backlog(1))
         .bind((Ipv4Addr::LOCALHOST, 0))
@@ -558,7 +558,7 @@ fn a_full_backlog_lets_nobody_in_until_somebody_is_accepted() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn connects_that_fail_leave_no_socket_behind() {
+fn failed_connects_leak_no_sockets() {
     let sockets = || {
         let links = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
         links
@@ -624,7 +624,7 @@ fn sends_by_bytes(client: Stream, total: u64) -> thread::JoinHandle<()> {
 }
 
 #[test]
-fn pieces_that_the_application_keeps_do_not_change() {
+fn retained_chunks_are_not_overwritten() {
     const TOTAL: u64 = 16 << 20;
     let (client, server) = pair();
     let sender = sends_by_bytes(client, TOTAL);
@@ -636,7 +636,7 @@ fn pieces_that_the_application_keeps_do_not_change() {
 /// Retained chunks count against the endpoint's memory limit. Near the limit, `read_bytes` returns
 /// copies, so the transfer continues.
 #[test]
-fn who_keeps_more_than_the_endpoint_has_gets_copies() {
+fn retaining_chunks_beyond_memory_limit_does_not_stall() {
     const TOTAL: u64 = 12 << 20;
     let server = Endpoint::builder()
         .endpoint_config(EndpointConfig::default().with_memory(4 << 20))

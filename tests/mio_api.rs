@@ -107,7 +107,7 @@ fn one_thread_serves_both_ends_of_many_connections() {
 }
 
 #[test]
-fn a_connection_that_is_refused_is_an_event_with_an_error() {
+fn refused_connect_raises_an_event_and_an_error() {
     watched(|| {
         let (mut poll, mut events) = (Poll::new().unwrap(), Events::with_capacity(4));
         // This port was free a moment ago, so it has no listener.
@@ -135,7 +135,7 @@ fn a_connection_that_is_refused_is_an_event_with_an_error() {
 }
 
 #[test]
-fn an_interest_can_change_and_end() {
+fn reregister_and_deregister_change_the_events() {
     watched(|| {
         let (mut poll, mut events) = (Poll::new().unwrap(), Events::with_capacity(4));
         let listener = aqueduct::Listener::bind("127.0.0.1:0").unwrap();

@@ -57,7 +57,7 @@ fn assert_well_formed(svg: &str) {
 }
 
 #[test]
-fn a_trace_becomes_a_picture_of_four_panels() {
+fn trace_is_plotted_as_four_panels() {
     let dir = tempfile::tempdir().unwrap();
     let trace = trace(&dir.path().join("traces"));
     let picture = dir.path().join("out.svg");
@@ -101,7 +101,7 @@ fn a_trace_becomes_a_picture_of_four_panels() {
 }
 
 #[test]
-fn what_is_no_trace_is_named_as_such() {
+fn invalid_input_gets_a_clear_error() {
     let dir = tempfile::tempdir().unwrap();
     let whole = fs::read(trace(&dir.path().join("traces"))).unwrap();
     let out = dir.path().join("out.svg");

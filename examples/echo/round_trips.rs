@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn the_summary_of_nothing_says_so() {
+    fn empty_summary_reports_no_responses() {
         assert!(
             RoundTrips::default()
                 .summary("a:1")
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn the_summary_has_the_order_that_it_names() {
+    fn summary_values_match_their_labels() {
         let mut round_trips = RoundTrips::default();
         for micros in [3_000, 1_000, 2_000] {
             round_trips.add(Duration::from_micros(micros));

@@ -49,7 +49,7 @@ fn count(mut from: impl AsyncRead + Unpin + Send + 'static) -> JoinHandle<Tally>
 }
 
 #[test]
-fn basic_input_and_output() {
+fn bidirectional_transfer_arrives_intact() {
     in_each_flavor(|| async {
         let (client, server) = pair().await;
         let ends = [(client, 1), (server, 2)].map(|(stream, seed)| {
@@ -96,7 +96,7 @@ fn ping_pong() {
 }
 
 #[test]
-fn racing_readers_share_what_comes() {
+fn racing_readers_receive_each_byte_once() {
     in_each_flavor(|| async {
         let (mut client, server) = pair().await;
         let sent = bytes(3, 1 << 20);
@@ -133,7 +133,7 @@ fn racing_readers_share_what_comes() {
 }
 
 #[test]
-fn racing_writers_lose_nothing_that_was_taken() {
+fn racing_writers_lose_no_accepted_bytes() {
     in_each_flavor(|| async {
         let (client, server) = pair().await;
         let counting = count(server);
@@ -166,7 +166,7 @@ fn racing_writers_lose_nothing_that_was_taken() {
 }
 
 #[test]
-fn a_read_timeout_takes_nothing() {
+fn read_timeout_consumes_no_data() {
     in_each_flavor(|| async {
         let (mut client, mut server) = pair().await;
         for round in 0..3 {
@@ -180,7 +180,7 @@ fn a_read_timeout_takes_nothing() {
 }
 
 #[test]
-fn a_write_timeout_loses_nothing_that_was_taken() {
+fn write_timeout_loses_no_accepted_bytes() {
     in_each_flavor(|| async {
         let (mut client, server) = pair().await;
         let chunk = bytes(4, 100_000);
@@ -197,7 +197,7 @@ fn a_write_timeout_loses_nothing_that_was_taken() {
 }
 
 #[test]
-fn a_limit_in_the_past_stops_what_would_wait() {
+fn past_deadline_fails_only_calls_that_would_block() {
     in_each_flavor(|| async {
         let (mut client, mut server) = pair().await;
         let past = Instant::now() - Duration::from_millis(5);
@@ -238,17 +238,17 @@ async fn both_directions_come_back(limit: Duration) {
 }
 
 #[test]
-fn a_present_limit_ends_both_directions() {
+fn immediate_timeout_unblocks_reads_and_writes() {
     in_each_flavor(|| both_directions_come_back(Duration::ZERO));
 }
 
 #[test]
-fn a_future_limit_ends_both_directions() {
+fn later_timeout_unblocks_reads_and_writes() {
     in_each_flavor(|| both_directions_come_back(Duration::from_millis(100)));
 }
 
 #[test]
-fn closing_ends_what_waits_with_a_limit() {
+fn closing_unblocks_calls_before_their_timeout() {
     in_each_flavor(|| async {
         let (client, _server) = pair().await;
         let limit = Duration::from_secs(50);
@@ -270,7 +270,7 @@ fn closing_ends_what_waits_with_a_limit() {
 }
 
 #[test]
-fn all_methods_at_once() {
+fn all_methods_can_run_concurrently() {
     in_each_flavor(|| async {
         let (client, server) = pair().await;
         let (mut from, mut to) = server.into_split();

@@ -50,7 +50,7 @@ fn count(mut stream: Stream) -> JoinHandle<Tally> {
 }
 
 #[test]
-fn basic_input_and_output() {
+fn bidirectional_transfer_arrives_intact() {
     watched(|| {
         let (client, server) = pair();
         let ends = [(client, 1), (server, 2)].map(|(mut stream, seed)| {
@@ -93,7 +93,7 @@ fn ping_pong() {
 }
 
 #[test]
-fn racing_readers_share_what_comes() {
+fn racing_readers_receive_each_byte_once() {
     watched(|| {
         let (mut client, server) = pair();
         let sent = bytes(3, 1 << 20);
@@ -127,7 +127,7 @@ fn racing_readers_share_what_comes() {
 }
 
 #[test]
-fn racing_writers_lose_nothing_that_was_taken() {
+fn racing_writers_lose_no_accepted_bytes() {
     watched(|| {
         let (client, server) = pair();
         let counting = count(server);
@@ -157,7 +157,7 @@ fn racing_writers_lose_nothing_that_was_taken() {
 }
 
 #[test]
-fn a_read_timeout_takes_nothing() {
+fn read_timeout_consumes_no_data() {
     watched(|| {
         let (mut client, mut server) = pair();
         server.set_read_timeout(Some(SHORT)).unwrap();
@@ -176,7 +176,7 @@ fn a_read_timeout_takes_nothing() {
 }
 
 #[test]
-fn a_write_timeout_loses_nothing_that_was_taken() {
+fn write_timeout_loses_no_accepted_bytes() {
     watched(|| {
         let (mut client, server) = pair();
         client.set_write_timeout(Some(SHORT)).unwrap();
@@ -199,7 +199,7 @@ fn a_write_timeout_loses_nothing_that_was_taken() {
 }
 
 #[test]
-fn a_time_that_is_over_at_once_stops_what_would_wait() {
+fn tiny_timeout_fails_only_calls_that_would_block() {
     watched(|| {
         let (mut client, mut server) = pair();
         let zero = server.set_read_timeout(Some(Duration::ZERO)).unwrap_err();
@@ -247,17 +247,17 @@ fn both_directions_come_back(limit: Duration) {
 }
 
 #[test]
-fn a_present_limit_ends_both_directions() {
+fn immediate_timeout_unblocks_reads_and_writes() {
     watched(|| both_directions_come_back(Duration::from_nanos(1)));
 }
 
 #[test]
-fn a_future_limit_ends_both_directions() {
+fn later_timeout_unblocks_reads_and_writes() {
     watched(|| both_directions_come_back(Duration::from_millis(100)));
 }
 
 #[test]
-fn closing_ends_what_waits_with_a_limit() {
+fn closing_unblocks_calls_before_their_timeout() {
     watched(|| {
         let (client, _server) = pair();
         client
@@ -284,7 +284,7 @@ fn closing_ends_what_waits_with_a_limit() {
 }
 
 #[test]
-fn all_methods_at_once() {
+fn all_methods_can_run_concurrently() {
     watched(|| {
         let (client, mut server) = pair();
         let echo = thread::spawn(move || {

@@ -84,7 +84,7 @@ impl fmt::Display for Counts {
 }
 
 #[test]
-fn every_difference_is_a_row_of_the_manual() {
+fn every_declared_difference_is_documented() {
     let manual = include_str!("../../docs/SEMANTICS.md");
     let (_, rest) = manual.split_once("\n## 3. ").expect("section 3");
     let (section, _) = rest.split_once("\n## 4. ").expect("section 4");

@@ -108,7 +108,7 @@ fn work(run: &Mutex<Run>) {
 }
 
 #[test]
-fn random_sequences_give_the_same_results_as_kernel_tcp() {
+fn random_call_sequences_match_kernel_tcp() {
     let replay = env::var("AQUEDUCT_SEED").ok();
     let replay = replay.map(|seed| seed.parse::<u64>().expect("AQUEDUCT_SEED is a number"));
     let seeds = replay.map_or(0..tier(400, 100_000), |seed| seed..seed + 1);

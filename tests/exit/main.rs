@@ -26,32 +26,38 @@ const WINDOW: u32 = 50_000;
 /// Tests of the timeouts that apply at exit. They mostly wait, so they run in parallel.
 const LIMITS: [(&str, fn()); 7] = [
     (
-        "a_slow_reader_gets_everything",
-        a_slow_reader_gets_everything,
+        "slow_reader_receives_all_data",
+        slow_reader_receives_all_data,
     ),
     (
         "a_busy_reader_does_not_delay_the_exit",
         a_busy_reader_does_not_delay_the_exit,
     ),
-    ("a_paused_reader_gets_everything", || {
-        a_paused_reader_gets_everything(12)
+    ("paused_reader_receives_all_data", || {
+        paused_reader_receives_all_data(12)
     }),
     (
         "a_failure_during_the_exit_is_reported",
         a_failure_during_the_exit_is_reported,
     ),
-    ("an_explicit_limit_applies", an_explicit_limit_applies),
-    ("a_limit_of_zero_is_silent", a_limit_of_zero_is_silent),
     (
-        "a_reading_thread_gets_an_error",
-        a_reading_thread_gets_an_error,
+        "explicit_drain_timeout_is_applied",
+        explicit_drain_timeout_is_applied,
+    ),
+    (
+        "zero_drain_timeout_exits_silently",
+        zero_drain_timeout_exits_silently,
+    ),
+    (
+        "exit_fails_reads_on_other_threads",
+        exit_fails_reads_on_other_threads,
     ),
 ];
 
 /// Tests that wait for over a minute, and so run only in the full tier.
 const SLOW: [(&str, fn()); 2] = [
     ("a_reader_may_pause_for_a_minute", || {
-        a_paused_reader_gets_everything(60)
+        paused_reader_receives_all_data(60)
     }),
     ("a_stalled_reader_is_reported", a_stalled_reader_is_reported),
 ];
@@ -147,7 +153,7 @@ fn a_held_lock_blocks_only_its_shard(role: &str) {
 
 /// The parent reads too slowly to reopen its window, and does so for longer than the ten seconds
 /// after which the child would print a notice.
-fn a_slow_reader_gets_everything() {
+fn slow_reader_receives_all_data() {
     let (child, mut stream) = start(children::WRITES_MUCH);
     let mut got = vec![0; 12];
     for byte in got.chunks_mut(1) {
@@ -164,7 +170,7 @@ fn a_busy_reader_does_not_delay_the_exit() {
     assert_rest_arrives(stream, Vec::new(), BYTES);
 }
 
-fn a_paused_reader_gets_everything(seconds: u64) {
+fn paused_reader_receives_all_data(seconds: u64) {
     let (mut child, stream) = start(children::WRITES_MUCH);
     let notice = next_line(&mut child);
     assert!(notice.starts_with("aqueduct: waiting up to 6"), "{notice}");
@@ -197,18 +203,18 @@ fn a_failure_during_the_exit_is_reported() {
     assert_reported(child, stream, 2..9);
 }
 
-fn an_explicit_limit_applies() {
+fn explicit_drain_timeout_is_applied() {
     let (child, stream) = start(children::LIMITS_TO_A_SECOND);
     assert_reported(child, stream, 1..9);
 }
 
-fn a_limit_of_zero_is_silent() {
+fn zero_drain_timeout_exits_silently() {
     let (child, stream) = start(children::DISABLES_THE_DRAIN);
     assert_eq!(finish(child), "");
     assert!(stream.info().bytes_received <= u64::from(WINDOW));
 }
 
-fn a_reading_thread_gets_an_error() {
+fn exit_fails_reads_on_other_threads() {
     let (mut child, stream) = start(children::KEEPS_READING);
     assert_eq!(next_line(&mut child), "Err(ConnectionAborted)\n");
     assert_rest_arrives(stream, Vec::new(), MANY_BYTES);

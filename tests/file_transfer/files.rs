@@ -48,7 +48,7 @@ fn an_unrelated_dot_part_file_is_kept() {
 }
 
 #[test]
-fn a_dot_part_that_is_not_a_regular_file_is_ignored() {
+fn special_file_named_dot_part_is_ignored() {
     let makers: [fn(&Path); 4] = [
         make_fifo,
         |path| fs::create_dir(path).unwrap(),
@@ -69,7 +69,7 @@ fn a_dot_part_that_is_not_a_regular_file_is_ignored() {
 }
 
 #[test]
-fn a_partial_file_of_release_0_1_0_resumes_in_place_and_only_on_request() {
+fn legacy_partial_file_resumes_only_on_request() {
     let whole = content(600_000);
     for length in [1, 300_000, whole.len()] {
         let place = Place::new();
@@ -87,7 +87,7 @@ fn a_partial_file_of_release_0_1_0_resumes_in_place_and_only_on_request() {
 }
 
 #[test]
-fn a_hard_link_to_a_partial_file_keeps_its_content() {
+fn hard_link_to_partial_file_is_not_modified() {
     let whole = content(600_000);
     for name in ["f.part".to_owned(), Place::partial("f")] {
         for (linked, resumes) in [(&whole[..300_000], true), (b"precious", false)] {
@@ -102,7 +102,7 @@ fn a_hard_link_to_a_partial_file_keeps_its_content() {
 }
 
 #[test]
-fn a_read_only_prefix_is_copied() {
+fn read_only_partial_file_is_copied_to_resume() {
     let place = Place::new();
     let legacy = place.inbox().join("f.part");
     fs::write(&legacy, "ab").unwrap();
@@ -113,7 +113,7 @@ fn a_read_only_prefix_is_copied() {
 }
 
 #[test]
-fn a_dot_part_file_is_restored_if_the_digest_is_wrong() {
+fn digest_mismatch_restores_the_dot_part_file() {
     let place = Place::new();
     fs::write(place.inbox().join("f.part"), "precious").unwrap();
     let receiver = place.receiver(&["--once"]);
@@ -223,7 +223,7 @@ fn a_name_that_is_not_utf_8_arrives_unchanged() {
 }
 
 #[test]
-fn a_name_too_long_for_release_0_1_0_keeps_its_exit_code() {
+fn name_too_long_for_old_receiver_is_reported() {
     let place = Place::new();
     let listener = Listener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();

@@ -175,7 +175,7 @@ fn data(mut stream: &Stream, bytes: &[u8]) {
 }
 
 #[test]
-fn without_arguments_a_random_file_is_sent_and_verified() {
+fn demo_sends_and_verifies_a_random_file() {
     let output = start(&["--size", "3MiB", "--seed", "5"].map(String::from)).finish();
     output.expect(0);
     let last = output.stdout.lines().last().unwrap();
@@ -189,7 +189,7 @@ fn without_arguments_a_random_file_is_sent_and_verified() {
 }
 
 #[test]
-fn a_bad_network_in_between_costs_time_and_no_byte() {
+fn demo_verifies_over_an_impaired_network() {
     let faults = "--loss 0.05 --delay 2ms --reorder 0.1 --duplicate 0.02 --corrupt 0.01 --seed 7";
     let mut arguments = vec!["--size".to_owned(), "2MiB".to_owned()];
     arguments.extend(faults.split(' ').map(String::from));
@@ -210,7 +210,7 @@ fn a_bad_network_in_between_costs_time_and_no_byte() {
 }
 
 #[test]
-fn several_files_keep_their_names_and_their_bytes() {
+fn several_files_keep_their_names_and_content() {
     let place = Place::new();
     let receiver = place.receiver(&["--once"]);
     let files = [
@@ -265,7 +265,7 @@ fn two_senders_are_served_at_the_same_time() {
 }
 
 #[test]
-fn a_file_that_exists_is_refused_without_force_and_replaced_with_it() {
+fn existing_file_is_replaced_only_with_force() {
     let place = Place::new();
     fs::write(place.inbox().join("a"), "old").unwrap();
     let path = place.source("a", b"new");
@@ -285,7 +285,7 @@ fn a_file_that_exists_is_refused_without_force_and_replaced_with_it() {
 }
 
 #[test]
-fn a_broken_transfer_leaves_a_part_and_resume_sends_only_the_rest() {
+fn interrupted_transfer_resumes_from_the_partial_file() {
     let place = Place::new();
     let (whole, half) = (content(2_000_000), 1_000_000);
     let receiver = place.receiver(&["--once"]);
@@ -317,7 +317,7 @@ fn a_broken_transfer_leaves_a_part_and_resume_sends_only_the_rest() {
 }
 
 #[test]
-fn a_part_of_another_file_is_noticed_and_sent_anew() {
+fn mismatched_partial_file_restarts_the_transfer() {
     let place = Place::new();
     fs::write(place.inbox().join(Place::partial("a")), "something else").unwrap();
     let receiver = place.receiver(&["--once"]);
@@ -334,7 +334,7 @@ fn a_part_of_another_file_is_noticed_and_sent_anew() {
 }
 
 #[test]
-fn no_name_of_a_sender_leaves_the_directory() {
+fn file_names_cannot_escape_the_directory() {
     let place = Place::new();
     let receiver = place.receiver(&[]);
     let mut names = vec!["../evil", "/evil", "..", "a/../../evil", "nul\0"];
@@ -354,7 +354,7 @@ fn no_name_of_a_sender_leaves_the_directory() {
 }
 
 #[test]
-fn a_missing_file_is_reported_before_anybody_is_asked() {
+fn missing_file_is_reported_before_connecting() {
     let place = Place::new();
     let output = send(&[&place.root.path().join("missing")], &[], "127.0.0.1:9").finish();
     output.expect_error(3, "missing");
@@ -363,7 +363,7 @@ fn a_missing_file_is_reported_before_anybody_is_asked() {
 }
 
 #[test]
-fn two_files_of_one_name_are_reported_before_anybody_is_asked() {
+fn duplicate_names_are_reported_before_connecting() {
     let place = Place::new();
     let one = place.source("a", b"one");
     let two = place.inbox().join("a");
@@ -374,7 +374,7 @@ fn two_files_of_one_name_are_reported_before_anybody_is_asked() {
 }
 
 #[test]
-fn a_directory_that_takes_no_files_is_reported_at_once() {
+fn unwritable_directory_is_reported_at_startup() {
     let place = Place::new();
     let file = place.source("file", b"");
     for directory in [place.root.path().join("missing"), file] {
@@ -386,7 +386,7 @@ fn a_directory_that_takes_no_files_is_reported_at_once() {
 
 #[cfg(unix)]
 #[test]
-fn a_full_disk_ends_both_sides_and_keeps_what_arrived() {
+fn full_disk_fails_sender_and_receiver() {
     let place = Place::new();
     let mut arguments = receive_into(&place.inbox());
     arguments.push("--once".to_owned());
@@ -407,7 +407,7 @@ fn a_full_disk_ends_both_sides_and_keeps_what_arrived() {
 }
 
 #[test]
-fn a_name_that_does_not_resolve_is_reported() {
+fn unresolvable_host_is_reported() {
     let place = Place::new();
     let path = place.source("a", b"a");
     send(&[&path], &[], "no.such.host.invalid:9")
@@ -419,7 +419,7 @@ fn a_name_that_does_not_resolve_is_reported() {
 }
 
 #[test]
-fn a_port_where_nobody_listens_is_reported() {
+fn closed_port_is_reported() {
     let place = Place::new();
     let path = place.source("a", b"a");
     // The port was free a moment ago, and the kernel is unlikely to reuse it this soon.
@@ -430,7 +430,7 @@ fn a_port_where_nobody_listens_is_reported() {
 }
 
 #[test]
-fn a_receiver_that_is_killed_ends_the_sender() {
+fn sender_fails_when_the_receiver_is_killed() {
     let place = Place::new();
     let receiver = place.receiver(&[]);
     let sender = send(&[&place.endless_source()], &[], &receiver.address);
@@ -449,7 +449,7 @@ fn a_receiver_that_is_killed_ends_the_sender() {
 /// This test takes 60 s. It relies on the example's own timeouts, because the library's default is
 /// longer than `finish` waits.
 #[test]
-fn a_path_that_fails_silently_ends_both_sides() {
+fn black_hole_times_out_sender_and_receiver() {
     let place = Place::new();
     let receiver = place.receiver(&["--once"]);
     let relay = Relay::start(receiver.address.parse().unwrap(), Impairments::default());
@@ -467,7 +467,7 @@ fn a_path_that_fails_silently_ends_both_sides() {
 }
 
 #[test]
-fn a_sender_that_is_killed_ends_its_transfer_and_leaves_the_part() {
+fn killed_sender_leaves_a_partial_file() {
     let place = Place::new();
     let receiver = place.receiver(&["--once"]);
     let sender = send(&[&place.endless_source()], &[], &receiver.address);
@@ -481,7 +481,7 @@ fn a_sender_that_is_killed_ends_its_transfer_and_leaves_the_part() {
 }
 
 #[test]
-fn a_resumed_send_waits_until_the_receiver_notices_that_the_one_before_was_killed() {
+fn resume_waits_until_killed_sender_is_detected() {
     let place = Place::new();
     let receiver = place.receiver(&[]);
     let path = place.endless_source();
@@ -505,7 +505,7 @@ fn a_resumed_send_waits_until_the_receiver_notices_that_the_one_before_was_kille
 }
 
 #[test]
-fn a_sender_does_not_wait_for_another_one_for_ever() {
+fn waiting_for_a_competing_sender_times_out() {
     let place = Place::new();
     let receiver = place.receiver(&[]);
     let other = receiver.played_sender();
@@ -520,7 +520,7 @@ fn a_sender_does_not_wait_for_another_one_for_ever() {
 
 #[cfg(unix)]
 #[test]
-fn ctrl_c_ends_a_sender_and_the_receiver_keeps_the_part() {
+fn ctrl_c_on_sender_keeps_the_partial_file() {
     let place = Place::new();
     let receiver = place.receiver(&["--once"]);
     let sender = send(&[&place.endless_source()], &[], &receiver.address);
@@ -535,7 +535,7 @@ fn ctrl_c_ends_a_sender_and_the_receiver_keeps_the_part() {
 
 #[cfg(unix)]
 #[test]
-fn ctrl_c_ends_a_receiver_that_waits_and_one_that_receives() {
+fn ctrl_c_stops_idle_and_busy_receivers() {
     let place = Place::new();
     let receiver = place.receiver(&[]);
     receiver.process.interrupt();
@@ -552,7 +552,7 @@ fn ctrl_c_ends_a_receiver_that_waits_and_one_that_receives() {
 }
 
 #[test]
-fn a_wrong_digest_is_reported_by_the_receiver_and_nothing_is_kept() {
+fn receiver_discards_a_file_with_wrong_digest() {
     let place = Place::new();
     let receiver = place.receiver(&["--once"]);
     let stream = receiver.played_sender();
@@ -626,7 +626,7 @@ fn play_receiver(listener: &Listener, reply: &Frame) {
 }
 
 #[test]
-fn a_wrong_digest_is_reported_by_the_sender() {
+fn sender_reports_a_digest_mismatch() {
     let place = Place::new();
     let path = place.source("a", b"abcd");
     let text = "the digest does not match".to_owned();
@@ -649,7 +649,7 @@ fn a_wrong_digest_is_reported_by_the_sender() {
 }
 
 #[test]
-fn a_peer_that_speaks_something_else_is_turned_away() {
+fn receiver_rejects_protocol_violations() {
     let place = Place::new();
     for nonsense in [&b"GET / HTTP/1.1\r\n\r\n"[..], b"aqfile\x00\x02......"] {
         let receiver = place.receiver(&["--once"]);
@@ -716,7 +716,7 @@ fn a_sender_cannot_send_more_than_it_offered() {
 }
 
 #[test]
-fn arguments_that_mean_nothing_are_refused() {
+fn invalid_arguments_exit_with_code_2() {
     for arguments in [
         &["--loss", "1.5"][..],
         &["--size", "much"],

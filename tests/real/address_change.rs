@@ -19,7 +19,7 @@ const CHANGES: usize = 8;
 
 /// The client uploads, and the relay moves it to a new source port after each chunk.
 #[test]
-fn an_upload_survives_new_ports_without_a_lost_byte() {
+fn upload_survives_nat_rebinding() {
     let _alone = alone();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
@@ -54,7 +54,7 @@ fn an_upload_survives_new_ports_without_a_lost_byte() {
 
 /// The client requests each chunk from a new source port, and the server must reply to that port.
 #[test]
-fn a_server_follows_its_client_to_every_new_port() {
+fn server_replies_to_each_new_client_port() {
     let _alone = alone();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
@@ -88,7 +88,7 @@ fn a_server_follows_its_client_to_every_new_port() {
 /// learns the new port. Every congestion controller is tested, because each handles the stall
 /// differently.
 #[test]
-fn a_download_survives_new_ports_of_a_client_that_only_reads() {
+fn download_survives_rebinding_of_a_silent_client() {
     let _alone = alone();
     each_ip(|addr| {
         for congestion in [

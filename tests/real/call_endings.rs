@@ -92,7 +92,7 @@ fn one_thread() -> ServerConfig {
 }
 
 #[test]
-fn who_panics_costs_no_thread_and_no_connection() {
+fn panics_kill_neither_worker_nor_connection() {
     let _alone = alone();
     each_ip(|addr| {
         let host = Host::new(addr, one_thread());
@@ -115,7 +115,7 @@ fn who_panics_costs_no_thread_and_no_connection() {
 }
 
 #[test]
-fn one_client_cannot_have_all_threads() {
+fn one_client_cannot_occupy_all_threads() {
     let _alone = alone();
     each_ip(|addr| {
         let config = ServerConfig {
@@ -135,7 +135,7 @@ fn one_client_cannot_have_all_threads() {
 /// A client that requests data and never reads it must not hold the server's writer thread and
 /// buffers forever.
 #[test]
-fn who_takes_nothing_is_given_up() {
+fn client_that_never_reads_is_disconnected() {
     let _alone = alone();
     each_ip(|addr| {
         let config = ServerConfig {
@@ -170,7 +170,7 @@ fn say(session: &mut Session, stream: &mut Stream) {
 }
 
 #[test]
-fn a_body_keeps_its_connection() {
+fn open_body_keeps_its_connection_alive() {
     let _alone = alone();
     each_ip(|addr| {
         let host = Host::new(addr, one_thread());
@@ -196,7 +196,7 @@ fn a_body_keeps_its_connection() {
 }
 
 #[test]
-fn a_server_that_leaves_turns_newcomers_away_and_says_why() {
+fn draining_server_rejects_new_clients_with_its_reason() {
     let _alone = alone();
     each_ip(|addr| {
         let host = Host::new(addr, one_thread());
@@ -211,7 +211,7 @@ fn a_server_that_leaves_turns_newcomers_away_and_says_why() {
 }
 
 #[test]
-fn a_server_ends_once_everybody_has_his_answer() {
+fn draining_server_is_idle_after_all_responses() {
     let _alone = alone();
     each_ip(|addr| {
         let host = Host::new(addr, one_thread());
@@ -239,7 +239,7 @@ fn a_server_ends_once_everybody_has_his_answer() {
 /// The server responds and then resets the connection. The client's writes fail before it has read
 /// the response, which must still be delivered.
 #[test]
-fn an_answer_is_heard_though_nothing_can_be_said_any_more() {
+fn response_is_delivered_after_writes_fail() {
     let _alone = alone();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
@@ -296,7 +296,7 @@ fn an_answer_is_heard_though_nothing_can_be_said_any_more() {
 
 /// The connection attempt hangs, but each call still returns at its deadline.
 #[test]
-fn the_time_of_a_call_is_also_that_of_connecting() {
+fn call_timeout_includes_the_connect_time() {
     let (let_go, gone) = mpsc::channel::<()>();
     let gone = Arc::new(std::sync::Mutex::new(gone));
     let hello = Hello::default();

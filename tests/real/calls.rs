@@ -65,7 +65,7 @@ fn calls_carry_bytes_and_values_both_ways() {
 }
 
 #[test]
-fn callbacks_get_the_answers_of_many_calls_at_once() {
+fn concurrent_calls_each_invoke_their_callback() {
     let _alone = alone();
     each_ip(|addr| {
         let bench = Bench::start(addr);
@@ -86,7 +86,7 @@ fn callbacks_get_the_answers_of_many_calls_at_once() {
 }
 
 #[test]
-fn long_bodies_flow_both_ways_at_once() {
+fn large_bodies_stream_in_both_directions() {
     let _alone = alone();
     each_ip(|addr| {
         let bench = Bench::start(addr);
@@ -110,7 +110,7 @@ fn long_bodies_flow_both_ways_at_once() {
 }
 
 #[test]
-fn m2_a_small_call_of_another_class_passes_one_that_stands_still() {
+fn stalled_bulk_call_does_not_block_small_calls() {
     let _alone = alone();
     each_ip(|addr| {
         let bench = Bench::start(addr);
@@ -147,7 +147,7 @@ fn m2_a_small_call_of_another_class_passes_one_that_stands_still() {
 }
 
 #[test]
-fn m3_a_caller_that_goes_away_is_heard_by_the_handler() {
+fn abandoned_call_cancels_its_handler() {
     let _alone = alone();
     each_ip(|addr| {
         let bench = Bench::start(addr);
@@ -208,7 +208,7 @@ fn m3_a_caller_that_goes_away_is_heard_by_the_handler() {
 }
 
 #[test]
-fn a_handler_that_panics_answers_and_serves_on() {
+fn server_keeps_serving_after_a_handler_panics() {
     let _alone = alone();
     each_ip(|addr| {
         let bench = Bench::start(addr);
@@ -221,7 +221,7 @@ fn a_handler_that_panics_answers_and_serves_on() {
 }
 
 #[test]
-fn m5_the_wrong_peer_is_refused() {
+fn wrong_node_cluster_or_version_is_rejected() {
     let _alone = alone();
     each_ip(|addr| {
         let hello = Hello {
@@ -271,7 +271,7 @@ fn m5_the_wrong_peer_is_refused() {
 }
 
 #[test]
-fn who_connects_and_says_nothing_is_not_waited_for() {
+fn client_that_sends_no_hello_is_disconnected() {
     let _alone = alone();
     each_ip(|addr| {
         let config = ServerConfig {
@@ -294,7 +294,7 @@ fn who_connects_and_says_nothing_is_not_waited_for() {
 }
 
 #[test]
-fn a_server_that_goes_away_answers_what_it_took_and_no_more() {
+fn go_away_completes_only_accepted_calls() {
     let _alone = alone();
     each_ip(|addr| {
         let bench = Bench::start(addr);
@@ -325,7 +325,7 @@ fn a_server_that_goes_away_answers_what_it_took_and_no_more() {
 
 /// Neither a stalled request body nor an unread response may hold the server's only thread.
 #[test]
-fn who_stands_still_does_not_keep_the_thread() {
+fn stalled_body_releases_the_handler_thread() {
     let _alone = alone();
     each_ip(|addr| {
         let config = ServerConfig {
@@ -371,7 +371,7 @@ impl Service for Copies {
 }
 
 #[test]
-fn a_connection_too_many_is_closed_and_the_others_are_served() {
+fn connection_over_the_limit_is_closed() {
     let _alone = alone();
     each_ip(|addr| {
         let config = ServerConfig {
@@ -392,7 +392,7 @@ fn a_connection_too_many_is_closed_and_the_others_are_served() {
 }
 
 #[test]
-fn what_is_too_long_is_refused() {
+fn oversized_requests_and_responses_are_rejected() {
     let _alone = alone();
     each_ip(|addr| {
         let config = ServerConfig {
@@ -428,7 +428,7 @@ fn what_is_too_long_is_refused() {
 /// The client goes silent after its request and sends no CANCEL, so the server must detect the
 /// deadline by itself.
 #[test]
-fn a_handler_hears_of_a_deadline_from_nobody_else() {
+fn server_enforces_the_deadline_without_a_cancel() {
     let _alone = alone();
     each_ip(|addr| {
         let bench = Bench::start(addr);

@@ -51,7 +51,7 @@ fn cycle(connect: impl Fn() -> Stream, byte: u8) {
 }
 
 #[test]
-fn connecting_and_closing_through_one_port_leaves_nothing_behind() {
+fn connection_churn_leaks_no_memory_or_descriptors() {
     let _alone = alone();
     let here = Endpoint::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
@@ -90,7 +90,7 @@ fn connecting_and_closing_through_one_port_leaves_nothing_behind() {
 }
 
 #[test]
-fn streams_with_a_socket_of_their_own_give_it_back() {
+fn closed_streams_release_their_sockets() {
     let _alone = alone();
     watched(|| {
         let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");

@@ -119,29 +119,26 @@ fn dropped_listeners_do_not_accumulate() {
 }
 
 #[test]
-fn listeners_dropped_before_their_streams_do_not_accumulate() {
-    with_few_descriptors(
-        "listeners_dropped_before_their_streams_do_not_accumulate",
-        || {
-            let (mut clients, mut servers) = (Vec::new(), Vec::new());
-            for seed in 0..LIMIT as u64 / 10 {
-                let listener = Listener::bind("127.0.0.1:0").expect("descriptors");
-                let address = listener.local_addr().expect("bound");
-                clients.push((seed, Stream::connect(address).expect("a listener")));
-                let (mut server, _) = listener.accept().expect("a connection");
-                server.write_all(&bytes(seed, 20_000)).expect("room");
-                servers.push(server);
-            }
-            assert!(!has_descriptors());
-            // No later bind prompts a cleanup, and the clients stay open.
-            drop(servers);
-            eventually("the sockets are closed", has_descriptors);
-            for (seed, client) in &mut clients {
-                let mut got = Vec::new();
-                client.read_to_end(&mut got).expect("a clean end");
-                assert_eq!(got.len(), 20_000);
-                assert_bytes(*seed, &got);
-            }
-        },
-    );
+fn dropped_listener_closes_with_its_last_stream() {
+    with_few_descriptors("dropped_listener_closes_with_its_last_stream", || {
+        let (mut clients, mut servers) = (Vec::new(), Vec::new());
+        for seed in 0..LIMIT as u64 / 10 {
+            let listener = Listener::bind("127.0.0.1:0").expect("descriptors");
+            let address = listener.local_addr().expect("bound");
+            clients.push((seed, Stream::connect(address).expect("a listener")));
+            let (mut server, _) = listener.accept().expect("a connection");
+            server.write_all(&bytes(seed, 20_000)).expect("room");
+            servers.push(server);
+        }
+        assert!(!has_descriptors());
+        // No later bind prompts a cleanup, and the clients stay open.
+        drop(servers);
+        eventually("the sockets are closed", has_descriptors);
+        for (seed, client) in &mut clients {
+            let mut got = Vec::new();
+            client.read_to_end(&mut got).expect("a clean end");
+            assert_eq!(got.len(), 20_000);
+            assert_bytes(*seed, &got);
+        }
+    });
 }

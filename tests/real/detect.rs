@@ -140,7 +140,7 @@ fn now() -> Instant {
 }
 
 #[test]
-fn d1_a_killed_process_is_known_to_be_dead_within_a_second() {
+fn killed_process_is_detected_within_a_second() {
     let _alone = alone();
     each_ip(|addr| {
         let mut watched = Watched::start(addr);
@@ -158,7 +158,7 @@ fn d1_a_killed_process_is_known_to_be_dead_within_a_second() {
 
 #[cfg(unix)]
 #[test]
-fn d2_a_stopped_process_is_down_and_a_continued_one_is_up() {
+fn stopped_process_is_down_until_continued() {
     let _alone = alone();
     each_ip(|addr| {
         let watched = Watched::start(addr);

@@ -33,7 +33,7 @@ fn open(client: &Endpoint, listener: &Listener) -> (Stream, Stream) {
 }
 
 #[test]
-fn a_peer_that_never_reads_stalls_no_other() {
+fn unread_stream_does_not_stall_others() {
     let _alone = alone();
     watched(|| {
         let (client, listener) = both();
@@ -75,7 +75,7 @@ fn a_peer_that_never_reads_stalls_no_other() {
 }
 
 #[test]
-fn all_who_send_at_once_come_to_their_end() {
+fn all_concurrent_senders_finish() {
     let _alone = alone();
     watched(|| {
         let (client, listener) = both();

@@ -51,7 +51,7 @@ fn distinct(ports: &[u16]) -> usize {
 }
 
 #[test]
-fn no_api_repeats_a_port() {
+fn consecutive_connections_use_distinct_ports() {
     let _alone = alone();
     let listener = Listener::bind("127.0.0.1:0").expect("a free port");
     let mut runtime = tokio::runtime::Builder::new_current_thread();
@@ -71,7 +71,7 @@ fn no_api_repeats_a_port() {
 }
 
 #[test]
-fn a_narrow_port_range_is_used_in_turn() {
+fn narrow_port_range_is_exhausted_before_reuse() {
     let _alone = alone();
     let Some(link) = Link::new(1_500) else { return };
     inside(&link, 0, || {
@@ -194,7 +194,7 @@ fn a_bind_ignores_listeners_of_other_namespaces() {
 }
 
 #[test]
-fn a_lost_address_is_not_replaced_from_elsewhere() {
+fn stream_never_migrates_to_another_namespace() {
     let _alone = alone();
     let Some(link) = Link::new(1_500) else { return };
     let listener = inside(&link, 1, || Listener::bind("10.77.0.2:703").expect("free"));

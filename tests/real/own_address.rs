@@ -8,7 +8,7 @@ use crate::path_mtu::{Link, download, transfer};
 
 /// The client's address is replaced. Sends fail until the new address is configured.
 #[test]
-fn an_upload_goes_on_from_another_address_of_this_host() {
+fn upload_survives_a_local_address_change() {
     let _alone = alone();
     let Some(link) = Link::new(1_500) else { return };
     assert_upload_survives(&link, "10.77.0.2:700", |link| {
@@ -32,7 +32,7 @@ fn assert_upload_survives(link: &Link, to: &str, change: impl FnOnce(&Link)) {
 /// A client that only reads detects the loss of its address when the download stalls, because
 /// sending the resulting probe fails.
 #[test]
-fn a_download_goes_on_to_another_address_of_this_host() {
+fn download_survives_a_local_address_change() {
     let _alone = alone();
     for (from, old, new) in [
         ("10.77.0.2:700", "10.77.0.1/24", "10.77.0.3/24"),
@@ -52,7 +52,7 @@ fn a_download_goes_on_to_another_address_of_this_host() {
 
 /// The interface goes down, which removes its routes, and comes back with the same address.
 #[test]
-fn an_upload_survives_an_interface_that_goes_and_comes() {
+fn upload_survives_an_interface_flap() {
     let _alone = alone();
     for host in [0, 1] {
         let Some(link) = Link::new(1_500) else { return };
@@ -66,7 +66,7 @@ fn an_upload_survives_an_interface_that_goes_and_comes() {
 /// The server's address is removed and restored. A server cannot migrate, but the connection must
 /// survive the outage.
 #[test]
-fn an_upload_survives_an_address_of_the_peer_that_goes_and_comes() {
+fn upload_survives_temporary_loss_of_peer_address() {
     let _alone = alone();
     let Some(link) = Link::new(1_500) else { return };
     assert_upload_survives(&link, "10.77.0.2:700", |link| {

@@ -335,7 +335,7 @@ fn assert_found(found: u32, carries: u32) {
 }
 
 #[test]
-fn the_mtu_of_an_interface_is_found() {
+fn discovery_finds_the_interface_mtu() {
     let _alone = alone();
     for mtu in [1_280, 1_500, 9_000] {
         let Some(link) = Link::new(mtu) else { return };
@@ -356,7 +356,7 @@ fn the_mtu_of_an_interface_is_found() {
 /// The MTU of the local interface shrinks, so sends fail with `EMSGSIZE`. This must count neither
 /// as a black hole nor as a fatal error.
 #[test]
-fn an_interface_that_shrinks_in_mid_transfer_is_no_loss_and_no_end() {
+fn transfer_adapts_to_a_smaller_local_mtu() {
     let _alone = alone();
     let Some(link) = Link::new(9_000) else { return };
     let finds = [(8_972, 0), (1_372, 0)].map(|(carries, holes)| Path { carries, holes });
@@ -371,7 +371,7 @@ fn an_interface_that_shrinks_in_mid_transfer_is_no_loss_and_no_end() {
 
 /// The peer's interface drops oversized packets without sending an ICMP error.
 #[test]
-fn a_path_that_shrinks_in_mid_transfer_goes_on_with_small_datagrams() {
+fn mtu_black_hole_falls_back_to_small_datagrams() {
     let _alone = alone();
     let Some(link) = Link::new(1_500) else { return };
     let finds = [(1_472, 0), (1_200, 1)].map(|(carries, holes)| Path { carries, holes });
@@ -384,7 +384,7 @@ fn a_path_that_shrinks_in_mid_transfer_goes_on_with_small_datagrams() {
 }
 
 #[test]
-fn loopback_is_found() {
+fn discovery_finds_the_loopback_mtu() {
     let _alone = alone();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");

@@ -63,7 +63,7 @@ fn call(pool: &Pool) -> Result<Bytes, RpcError> {
 }
 
 #[test]
-fn calls_wait_for_a_peer_that_comes_late_and_find_it_where_it_has_moved() {
+fn pool_reaches_a_late_or_moved_server() {
     let _alone = alone();
     each_ip(|addr| {
         let registry = Registry::default();
@@ -99,7 +99,7 @@ fn calls_wait_for_a_peer_that_comes_late_and_find_it_where_it_has_moved() {
 }
 
 #[test]
-fn who_waits_does_so_for_a_time_and_a_wrong_peer_for_none() {
+fn pool_enforces_timeouts_and_peer_identity() {
     let _alone = alone();
     each_ip(|addr| {
         let config = PoolConfig {

@@ -80,7 +80,7 @@ pub(crate) fn spawn_reader(addr: SocketAddr) -> (Child, SocketAddr) {
 }
 
 #[test]
-fn row_25_a_killed_peer_is_noticed_within_a_second_by_whoever_sends() {
+fn row_25_sender_detects_killed_peer_within_a_second() {
     let _alone = alone();
     each_ip(|addr| {
         let (mut child, to) = spawn_reader(addr);
@@ -115,7 +115,7 @@ fn row_25_a_killed_peer_is_noticed_within_a_second_by_whoever_sends() {
 }
 
 #[test]
-fn row_25_a_killed_peer_is_noticed_by_a_silent_reader_as_soon_as_it_writes() {
+fn row_25_idle_stream_detects_killed_peer_on_write() {
     let _alone = alone();
     each_ip(|addr| {
         let (mut child, to) = spawn_reader(addr);
@@ -137,7 +137,7 @@ fn row_25_a_killed_peer_is_noticed_by_a_silent_reader_as_soon_as_it_writes() {
 }
 
 #[test]
-fn row_25_a_killed_client_costs_the_server_one_connection_only() {
+fn row_25_aborted_client_does_not_affect_other_connections() {
     let _alone = alone();
     each_ip(|addr| {
         // The child is the server. Aborting the first connection must not affect the second.
@@ -156,7 +156,7 @@ fn row_25_a_killed_client_costs_the_server_one_connection_only() {
 }
 
 #[test]
-fn row_21_a_process_that_drains_before_its_exit_loses_nothing() {
+fn row_21_drain_before_exit_delivers_all_data() {
     let _alone = alone();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");

@@ -17,7 +17,7 @@ const LOOPBACK: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
 #[test]
-fn two_hundred_connections_at_once_survive_a_lossy_relay() {
+fn concurrent_connections_survive_a_lossy_relay() {
     let _alone = alone();
     watched(|| {
         const CONNECTIONS: u64 = 200;
@@ -87,7 +87,7 @@ fn echo_back(to: SocketAddr, seed: u64, len: usize) {
 }
 
 #[test]
-fn a_megabyte_passes_a_bad_network_in_both_families() {
+fn transfer_survives_impairments_over_ipv4_and_ipv6() {
     let _alone = alone();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
@@ -114,7 +114,7 @@ fn a_megabyte_passes_a_bad_network_in_both_families() {
 }
 
 #[test]
-fn a_stream_dropped_with_a_megabyte_unsent_arrives() {
+fn dropped_stream_delivers_unsent_data_despite_loss() {
     let _alone = alone();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
@@ -143,7 +143,7 @@ fn a_stream_dropped_with_a_megabyte_unsent_arrives() {
 }
 
 #[test]
-fn a_listener_that_never_accepts_holds_its_backlog_and_no_more() {
+fn backlog_bounds_unaccepted_connections() {
     let _alone = alone();
     watched(|| {
         const BACKLOG: usize = 64;

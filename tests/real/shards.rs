@@ -67,7 +67,7 @@ fn heard(clients: &Endpoint, to: SocketAddr) -> Stream {
 }
 
 #[test]
-fn streams_of_several_shards_carry_what_is_theirs() {
+fn sharded_endpoints_keep_streams_separate() {
     let _alone = alone();
     watched(|| {
         let one = Endpoint::bind("127.0.0.1:0").unwrap();
@@ -80,7 +80,7 @@ fn streams_of_several_shards_carry_what_is_theirs() {
 }
 
 #[test]
-fn a_rendezvous_finds_its_shard() {
+fn rendezvous_works_between_sharded_endpoints() {
     let _alone = alone();
     watched(|| {
         let (one, other) = (sharded(), sharded());
@@ -100,7 +100,7 @@ fn a_rendezvous_finds_its_shard() {
 /// An ICMP port-unreachable error or a reset for an unknown connection may arrive on the socket of
 /// any shard.
 #[test]
-fn news_of_a_peer_that_is_gone_reach_the_shard_that_they_are_for() {
+fn icmp_errors_and_resets_reach_the_owning_shard() {
     let _alone = alone();
     watched(|| {
         let clients = sharded();
@@ -155,7 +155,7 @@ fn streams_that_outlive_their_endpoint_keep_their_sockets() {
 }
 
 #[test]
-fn a_full_backlog_is_full_for_all_shards() {
+fn backlog_limit_is_shared_by_all_shards() {
     let _alone = alone();
     watched(|| {
         let builder = Endpoint::builder().shards(4);
@@ -180,7 +180,7 @@ fn a_full_backlog_is_full_for_all_shards() {
 }
 
 #[test]
-fn nobody_else_gets_the_address() {
+fn sharded_address_cannot_be_bound_twice() {
     let _alone = alone();
     let endpoint = sharded();
     let at = endpoint.local_addr().unwrap();

@@ -48,7 +48,7 @@ fn last(records: &[Value], field: &str) -> Option<u64> {
 }
 
 #[test]
-fn both_ends_of_a_transfer_write_what_they_did() {
+fn both_ends_write_a_complete_trace() {
     let _alone = alone();
     let dir = tempfile::tempdir().unwrap();
     let traces = dir.path().join("traces");

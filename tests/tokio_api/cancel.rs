@@ -70,7 +70,7 @@ async fn read_and_give_up(stream: &mut Stream, mut random: Random) -> (Vec<u8>, 
 }
 
 #[test]
-fn reads_and_writes_that_are_given_up_lose_and_double_nothing() {
+fn reads_and_writes_are_cancel_safe() {
     in_each_flavor(|| async {
         for seed in [1, 2, 3] {
             let (mut client, mut server) = pair().await;
@@ -92,7 +92,7 @@ fn reads_and_writes_that_are_given_up_lose_and_double_nothing() {
 }
 
 #[test]
-fn an_accept_that_is_given_up_loses_no_connection() {
+fn cancelled_accept_loses_no_connection() {
     in_each_flavor(|| async {
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
@@ -123,7 +123,7 @@ fn an_accept_that_is_given_up_loses_no_connection() {
 }
 
 #[test]
-fn a_connect_that_is_given_up_is_over() {
+fn cancelled_connect_leaves_no_open_connection() {
     in_each_flavor(|| async {
         // This socket never responds.
         let hole = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -162,7 +162,7 @@ fn a_connect_that_is_given_up_is_over() {
 }
 
 #[test]
-fn a_close_that_is_given_up_still_delivers() {
+fn cancelled_close_still_delivers_the_data() {
     in_each_flavor(|| async {
         for polls in 1..3 {
             let (mut client, mut server) = pair().await;
@@ -184,7 +184,7 @@ fn a_close_that_is_given_up_still_delivers() {
 }
 
 #[test]
-fn waiting_for_delivery_may_be_given_up_and_begun_again() {
+fn wait_delivered_can_be_cancelled_and_retried() {
     in_each_flavor(|| async {
         let (mut client, mut server) = pair().await;
         client.write_all(&bytes(6, 100_000)).await.unwrap();
@@ -202,7 +202,7 @@ fn waiting_for_delivery_may_be_given_up_and_begun_again() {
 
 /// If the addresses were tried in sequence, the first attempt would outlast the test's watchdog.
 #[test]
-fn an_address_that_is_silent_holds_up_no_other() {
+fn silent_address_does_not_block_the_next() {
     in_each_flavor(async || {
         let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
         let nobody = silent.local_addr().unwrap();

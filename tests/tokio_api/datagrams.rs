@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::{in_each_flavor, pair, within_polls};
 
 #[test]
-fn datagrams_arrive_beside_a_stream_that_nobody_reads() {
+fn datagrams_arrive_while_stream_data_is_unread() {
     in_each_flavor(async || {
         let (mut client, mut server) = pair().await;
         client.write_all(&bytes(1, 100_000)).await.unwrap();
@@ -37,7 +37,7 @@ fn datagrams_arrive_beside_a_stream_that_nobody_reads() {
 /// Stream data may wake the datagram receiver, and datagrams may wake the stream reader. Neither
 /// task may consume the other's data.
 #[test]
-fn one_task_reads_and_another_takes_datagrams() {
+fn separate_tasks_receive_stream_data_and_datagrams() {
     in_each_flavor(async || {
         /// Fewer datagrams than the receive queue holds, so none is dropped if the task runs late.
         const COUNT: usize = 100;
@@ -73,7 +73,7 @@ fn one_task_reads_and_another_takes_datagrams() {
 }
 
 #[test]
-fn a_future_that_is_dropped_has_taken_no_datagram() {
+fn recv_datagram_is_cancel_safe() {
     in_each_flavor(async || {
         let (client, server) = pair().await;
         let mut random = Random::new(7);
@@ -93,7 +93,7 @@ fn a_future_that_is_dropped_has_taken_no_datagram() {
 }
 
 #[test]
-fn who_waits_for_a_datagram_hears_that_none_can_come() {
+fn pending_recv_datagram_fails_when_peer_closes() {
     in_each_flavor(async || {
         let (client, server) = pair().await;
         let waiting = tokio::spawn(async move { server.recv_datagram(&mut [0; 9]).await });

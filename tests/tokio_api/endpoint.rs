@@ -17,7 +17,7 @@ async fn exchange(one: &mut Stream, other: &mut Stream) {
 }
 
 #[test]
-fn endpoints_on_given_sockets_meet_in_a_simultaneous_open() {
+fn simultaneous_open_works_on_provided_sockets() {
     in_each_flavor(|| async {
         let sockets = [(); 2].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
         let [a, b] = sockets.each_ref().map(|it| it.local_addr().unwrap());
@@ -41,7 +41,7 @@ fn endpoints_on_given_sockets_meet_in_a_simultaneous_open() {
 }
 
 #[test]
-fn a_listener_accepts_on_a_given_socket() {
+fn listener_accepts_on_a_provided_socket() {
     in_each_flavor(|| async {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap();
@@ -52,7 +52,7 @@ fn a_listener_accepts_on_a_given_socket() {
 }
 
 #[test]
-fn wait_idle_and_close_wait_for_connections_up_to_their_timeout() {
+fn wait_idle_and_close_honor_their_timeouts() {
     in_each_flavor(|| async {
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -78,7 +78,7 @@ fn wait_idle_and_close_wait_for_connections_up_to_their_timeout() {
 }
 
 #[test]
-fn a_dropped_listener_is_bound_again_while_its_stream_lives() {
+fn address_can_be_rebound_while_a_stream_lives() {
     in_each_flavor(|| async {
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

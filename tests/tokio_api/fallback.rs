@@ -86,7 +86,7 @@ fn replace_waker(on_drop: impl Fn() + Send + 'static, mut poll: impl FnMut(&mut 
 }
 
 #[test]
-fn the_destructor_of_a_replaced_waker_may_use_the_stream() {
+fn waker_destructor_may_use_the_stream() {
     for flavor in FLAVORS {
         watched(move || {
             let runtime = flavor.build();
@@ -105,7 +105,7 @@ fn the_destructor_of_a_replaced_waker_may_use_the_stream() {
 }
 
 #[test]
-fn the_destructor_of_a_replaced_waker_may_use_the_listener() {
+fn waker_destructor_may_use_the_listener() {
     watched(|| {
         let blocking = aqueduct::Listener::bind("127.0.0.1:0").unwrap();
         let listener = Listener::from_std(blocking.try_clone().unwrap()).unwrap();
@@ -118,7 +118,7 @@ fn the_destructor_of_a_replaced_waker_may_use_the_listener() {
 }
 
 #[test]
-fn receiving_datagrams_in_a_loop_lets_other_tasks_run() {
+fn recv_datagram_loop_yields_to_other_tasks() {
     watched(|| {
         Flavor::CurrentThread.build().block_on(async {
             let (client, server) = pair().await;

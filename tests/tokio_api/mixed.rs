@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::{FLAVORS, in_each_flavor, pair};
 
 #[test]
-fn a_stream_for_threads_becomes_one_for_tasks_and_back() {
+fn stream_converts_between_blocking_and_async() {
     in_each_flavor(|| async {
         let listener = aqueduct::Listener::bind("127.0.0.1:0").unwrap();
         let addr = listener.local_addr().unwrap();
@@ -44,7 +44,7 @@ fn a_stream_for_threads_becomes_one_for_tasks_and_back() {
 /// connect to its listener, a write beyond the peer's window, and a read of a task's data. With TCP
 /// the kernel would make progress, so aqueduct must too.
 #[test]
-fn a_blocking_call_on_the_only_thread_of_a_runtime_is_answered() {
+fn blocking_calls_complete_on_the_runtime_thread() {
     watched(|| {
         FLAVORS[0].build().block_on(async {
             let listener = Listener::bind("127.0.0.1:0").await.unwrap();
@@ -69,7 +69,7 @@ fn a_blocking_call_on_the_only_thread_of_a_runtime_is_answered() {
 
 /// Several threads block on streams that belong to a current-thread runtime that is not running.
 #[test]
-fn threads_are_served_while_the_runtime_does_not_run() {
+fn blocking_streams_progress_while_runtime_is_idle() {
     watched(|| {
         let runtime = FLAVORS[0].build();
         let pairs: Vec<_> = runtime.block_on(async {
@@ -139,7 +139,7 @@ fn a_thread_and_tasks_share_a_shard() {
 }
 
 #[test]
-fn a_listener_for_tasks_becomes_one_for_threads() {
+fn async_listener_converts_to_blocking() {
     watched(|| {
         let runtime = FLAVORS[0].build();
         let listener = runtime.block_on(Listener::bind("127.0.0.1:0")).unwrap();

@@ -30,7 +30,7 @@ fn block_on<F: Future>(future: F) -> F::Output {
 }
 
 #[test]
-fn every_entry_point_resolves_without_a_runtime() {
+fn host_names_resolve_without_a_runtime() {
     watched(|| {
         block_on(async {
             let listener = Listener::bind("localhost:0").await.unwrap();

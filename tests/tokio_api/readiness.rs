@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
 use crate::{in_each_flavor, pair};
 
 #[test]
-fn the_end_of_the_stream_shows_as_closed_for_reading() {
+fn eof_sets_read_closed_readiness() {
     in_each_flavor(|| async {
         let (mut client, server) = pair().await;
         client.write_all(b"last words").await.unwrap();
@@ -34,7 +34,7 @@ fn the_end_of_the_stream_shows_as_closed_for_reading() {
 }
 
 #[test]
-fn a_reset_shows_in_every_direction_and_is_reported_once() {
+fn reset_closes_both_directions_and_errors_once() {
     in_each_flavor(|| async {
         let (mut client, server) = pair().await;
         server.abort(300);
@@ -55,7 +55,7 @@ fn a_reset_shows_in_every_direction_and_is_reported_once() {
 }
 
 #[test]
-fn many_tasks_wait_for_one_stream() {
+fn data_wakes_all_tasks_waiting_for_readability() {
     in_each_flavor(|| async {
         let (mut client, server) = pair().await;
         let server = Arc::new(server);
@@ -78,7 +78,7 @@ fn many_tasks_wait_for_one_stream() {
 /// A task that peeks in a loop at an incomplete message must yield, so that a peer cannot
 /// monopolize the runtime's thread.
 #[test]
-fn who_looks_again_and_again_leaves_turns_to_others() {
+fn peek_and_datagram_loops_yield_to_the_runtime() {
     in_each_flavor(|| async {
         let (mut client, server) = pair().await;
         client.write_all(b"half").await.unwrap();
@@ -97,7 +97,7 @@ fn who_looks_again_and_again_leaves_turns_to_others() {
 /// After its closure returns `WouldBlock`, `async_io` must not call it again until more data
 /// arrives.
 #[test]
-fn who_wants_more_than_there_is_waits_for_it() {
+fn async_io_retries_only_after_more_data() {
     in_each_flavor(|| async {
         let (mut client, server) = pair().await;
         let (server, tries) = (Arc::new(server), Arc::new(AtomicUsize::new(0)));
@@ -125,7 +125,7 @@ fn who_wants_more_than_there_is_waits_for_it() {
 
 /// The stream is writable throughout, which must not make `async_io` retry the read in a loop.
 #[test]
-fn a_try_to_read_in_vain_is_not_repeated_because_one_could_write() {
+fn writability_does_not_make_async_io_spin() {
     in_each_flavor(|| async {
         let (_client, server) = pair().await;
         let tries = AtomicUsize::new(0);
@@ -142,7 +142,7 @@ fn a_try_to_read_in_vain_is_not_repeated_because_one_could_write() {
 }
 
 #[test]
-fn owned_halves_work_in_different_tasks_and_end_apart() {
+fn owned_halves_close_independently() {
     in_each_flavor(|| async {
         let (client, mut server) = pair().await;
         let (mut from, mut to) = client.into_split();
@@ -162,7 +162,7 @@ fn owned_halves_work_in_different_tasks_and_end_apart() {
 }
 
 #[test]
-fn a_forgotten_write_half_ends_nothing() {
+fn forgetting_the_write_half_sends_no_fin() {
     in_each_flavor(|| async {
         let (client, mut server) = pair().await;
         let (from, to) = client.into_split();
@@ -178,7 +178,7 @@ fn a_forgotten_write_half_ends_nothing() {
 }
 
 #[test]
-fn several_buffers_leave_in_one_write() {
+fn write_vectored_sends_all_buffers() {
     in_each_flavor(|| async {
         let (mut client, mut server) = pair().await;
         assert!(Stream::is_write_vectored(&client));
@@ -195,7 +195,7 @@ fn several_buffers_leave_in_one_write() {
 }
 
 #[test]
-fn a_try_finds_what_the_socket_holds_without_the_runtime() {
+fn try_read_works_while_runtime_is_idle() {
     // The current-thread runtime is not running, so `try_read` must receive from the socket itself.
     aqueduct_testkit::wait::watched(|| {
         let runtime = crate::FLAVORS[0].build();

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use crate::{FLAVORS, pair};
 
 #[test]
-fn streams_outlive_the_runtime_that_they_were_opened_in() {
+fn streams_outlive_their_runtime() {
     for (first, second) in [(0, 1), (1, 0), (0, 0)] {
         watched(move || {
             let runtime = FLAVORS[first].build();
@@ -45,7 +45,7 @@ fn streams_outlive_the_runtime_that_they_were_opened_in() {
 }
 
 #[test]
-fn a_task_that_waits_is_served_when_the_streams_runtime_goes() {
+fn pending_read_survives_drop_of_original_runtime() {
     for flavor in FLAVORS {
         watched(move || {
             let first = flavor.build();
@@ -77,7 +77,7 @@ fn a_task_that_waits_is_served_when_the_streams_runtime_goes() {
 }
 
 #[test]
-fn what_was_written_is_delivered_though_stream_and_runtime_have_gone() {
+fn data_is_delivered_after_stream_and_runtime_drop() {
     for flavor in FLAVORS {
         watched(move || {
             let listener = aqueduct::Listener::bind("127.0.0.1:0").unwrap();
@@ -121,7 +121,7 @@ fn a_listener_outlives_its_runtime() {
 }
 
 #[test]
-fn hundreds_of_runtimes_one_after_another_leave_nothing_that_hangs() {
+fn many_short_lived_runtimes_do_not_hang() {
     watched(|| {
         for round in 0..200_usize {
             let runtime = FLAVORS[round % 2].build();
@@ -156,7 +156,7 @@ fn block_on<F: Future>(future: F) -> F::Output {
 }
 
 #[test]
-fn other_executors_do_as_well() {
+fn streams_work_on_other_executors() {
     watched(|| {
         let listener = block_on(Listener::bind("127.0.0.1:0")).unwrap();
         let addr = listener.local_addr().unwrap();

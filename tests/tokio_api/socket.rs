@@ -25,7 +25,7 @@ fn bound(addr: SocketAddr) -> Socket {
 }
 
 #[test]
-fn both_ends_inherit_the_options() {
+fn streams_inherit_the_socket_options() {
     in_each_flavor(|| async {
         let [server, client] = [(); 2].map(|()| {
             let socket = bound(any_port());
@@ -129,7 +129,7 @@ fn a_dropped_listeners_address_can_be_bound() {
 }
 
 #[test]
-fn misuse_is_invalid_input() {
+fn socket_misuse_fails_with_invalid_input() {
     in_each_flavor(|| async {
         let v6 = "[::1]:9".parse().unwrap();
         let new = || Socket::new_v4().unwrap();
@@ -156,7 +156,7 @@ fn misuse_is_invalid_input() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn sockets_do_not_repeat_a_port() {
+fn consecutive_sockets_get_distinct_ports() {
     let (mut ports, count) = (std::collections::BTreeSet::new(), 600);
     for _ in 0..count {
         ports.insert(bound(any_port()).local_addr().unwrap().port());

@@ -37,7 +37,7 @@ async fn heard(events: &mut Events, is_it: impl Fn(&PeerEvent<u32>) -> bool) -> 
 }
 
 #[test]
-fn a_node_goes_up_stalls_restarts_and_goes_down() {
+fn monitor_reports_up_stalled_restarted_and_down() {
     in_a_runtime(async || {
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
         let (ours, theirs) = pair(&listener).await;
@@ -67,7 +67,7 @@ fn a_node_goes_up_stalls_restarts_and_goes_down() {
 }
 
 #[test]
-fn a_monitor_that_is_dropped_keeps_no_stream_open() {
+fn dropping_a_monitor_releases_its_streams() {
     in_a_runtime(async || {
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
         let (ours, theirs) = pair(&listener).await;

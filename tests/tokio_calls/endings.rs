@@ -58,7 +58,7 @@ impl Service for Clumsy {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_panics_leaves_the_place_to_those_who_wait() {
+async fn panic_frees_the_slot_for_waiting_calls() {
     let config = ServerConfig {
         threads: 1,
         ..ServerConfig::default()
@@ -78,7 +78,7 @@ async fn who_panics_leaves_the_place_to_those_who_wait() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_client_cannot_have_all_handlers() {
+async fn one_client_cannot_occupy_all_handlers() {
     let config = ServerConfig {
         threads: 8,
         waiting: 10,
@@ -103,7 +103,7 @@ async fn one_client_cannot_have_all_handlers() {
 
 /// An open response body keeps the connection alive after the client is dropped.
 #[tokio::test(start_paused = true)]
-async fn a_body_keeps_its_connection() {
+async fn open_body_keeps_its_connection_alive() {
     const LEN: usize = 4 << 20;
     let bench = Bench::new();
     let client = client(&bench.server).await.unwrap();
@@ -128,7 +128,7 @@ async fn a_body_keeps_its_connection() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_arrives_although_its_sender_leaves_at_once() {
+async fn notification_arrives_after_its_client_is_dropped() {
     let mut bench = Bench::new();
     for number in 0..20_u8 {
         let client = client(&bench.server).await.unwrap();
@@ -139,7 +139,7 @@ async fn a_message_arrives_although_its_sender_leaves_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_leaves_turns_newcomers_away_and_says_why() {
+async fn draining_server_rejects_new_clients_with_its_reason() {
     let bench = Bench::new();
     let before = client(&bench.server).await.unwrap();
     bench.server.go_away("maintenance");
@@ -154,7 +154,7 @@ async fn a_server_that_leaves_turns_newcomers_away_and_says_why() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_ends_once_everybody_has_his_answer() {
+async fn draining_server_is_idle_after_all_responses() {
     let bench = Bench::new();
     let client = client(&bench.server).await.unwrap();
     let calls: Vec<_> = (0..3)
@@ -177,7 +177,7 @@ async fn a_server_ends_once_everybody_has_his_answer() {
 
 /// The pipes stay open but stop forwarding data, so only pings can detect the failure.
 #[tokio::test(start_paused = true)]
-async fn a_silent_peer_is_found_out_by_nobody_who_calls() {
+async fn pings_detect_a_silent_peer() {
     let bench = Bench::new();
     let (ours, mut cut) = duplex(PIPE);
     let (theirs, mut far) = duplex(PIPE);
@@ -230,7 +230,7 @@ async fn a_silent_peer_is_found_out_by_nobody_who_calls() {
 
 /// The connection attempt never completes, but the call still returns at its deadline.
 #[tokio::test(start_paused = true)]
-async fn the_time_of_a_call_is_also_that_of_connecting() {
+async fn call_timeout_includes_the_connect_time() {
     let never = |_| std::future::pending::<std::io::Result<Stream>>();
     let hello = Hello::default();
     let pools = [

@@ -71,7 +71,7 @@ async fn calls_carry_bytes_and_values_both_ways() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_whose_future_is_dropped_is_heard_by_the_handler() {
+async fn dropping_a_call_future_cancels_its_handler() {
     let bench = Bench::new();
     let client = bench.piped().await;
     for _ in 0..3 {
@@ -97,7 +97,7 @@ async fn a_call_whose_future_is_dropped_is_heard_by_the_handler() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deadline_ends_the_call_on_both_sides_to_the_millisecond() {
+async fn deadline_ends_the_call_on_both_sides() {
     let bench = Bench::new();
     let client = bench.piped().await;
     let began = Instant::now();
@@ -119,7 +119,7 @@ async fn a_deadline_ends_the_call_on_both_sides_to_the_millisecond() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_says_nothing_is_given_up_and_so_is_the_wrong_one() {
+async fn handshake_rejects_silent_and_wrong_peers() {
     let (ours, _silent) = duplex(PIPE);
     let began = Instant::now();
     let error = over(ours, Hello::default()).await.unwrap_err();
@@ -161,7 +161,7 @@ async fn who_says_nothing_is_given_up_and_so_is_the_wrong_one() {
 
 /// An empty authenticated name would let the client claim any identity.
 #[tokio::test(start_paused = true)]
-async fn a_certificate_without_a_name_or_with_too_long_a_one_proves_nobody() {
+async fn empty_or_overlong_authenticated_name_is_rejected() {
     let bench = Bench::new();
     for node in [Bytes::new(), vec![b'n'; NAME_BYTES_MAX + 1].into()] {
         let (ours, theirs) = duplex(PIPE);
@@ -180,7 +180,7 @@ async fn a_certificate_without_a_name_or_with_too_long_a_one_proves_nobody() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_with_a_hello_out_of_range_is_told_so() {
+async fn invalid_hello_fails_on_the_client() {
     let hello = Hello {
         max_frame: 0,
         ..Hello::default()
@@ -190,7 +190,7 @@ async fn a_client_with_a_hello_out_of_range_is_told_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn handlers_and_those_that_wait_for_one_are_bounded() {
+async fn running_and_queued_calls_are_bounded() {
     let config = ServerConfig {
         // One connection may use only half of these handlers.
         threads: 4,
@@ -229,7 +229,7 @@ async fn handlers_and_those_that_wait_for_one_are_bounded() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_beyond_the_most_are_refused_here() {
+async fn client_rejects_calls_over_its_limit() {
     let bench = Bench::new();
     let client = bench.piped().await;
     let calls: Vec<_> = (0..CALLS_MAX)
@@ -250,7 +250,7 @@ async fn calls_beyond_the_most_are_refused_here() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_that_panics_answers_and_leaves_its_place() {
+async fn handler_panic_returns_error_and_frees_its_slot() {
     let config = ServerConfig {
         threads: 1,
         ..ServerConfig::default()
@@ -266,7 +266,7 @@ async fn a_handler_that_panics_answers_and_leaves_its_place() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn long_bodies_flow_both_ways_at_once_and_hold_up_nobody() {
+async fn large_bodies_do_not_block_small_calls() {
     const LEN: usize = 8 << 20;
     let bench = Bench::new();
     let client = bench.piped().await;
@@ -290,7 +290,7 @@ async fn long_bodies_flow_both_ways_at_once_and_hold_up_nobody() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_body_that_nobody_reads_or_ends_gives_the_call_up() {
+async fn stalled_or_dropped_body_ends_the_call() {
     let bench = Bench::new();
     let client = bench.piped().await;
     let options = CallOptions::default();
@@ -333,7 +333,7 @@ async fn a_body_that_nobody_reads_or_ends_gives_the_call_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_that_says_nothing_ends_with_whoever_waited_for_it() {
+async fn dropping_a_stalled_response_frees_its_handler() {
     let config = ServerConfig {
         threads: 1,
         ..ServerConfig::default()
@@ -355,7 +355,7 @@ async fn an_answer_that_says_nothing_ends_with_whoever_waited_for_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_nobody_waits_for_any_more_is_not_begun() {
+async fn expired_queued_call_is_never_started() {
     let config = ServerConfig {
         threads: 1,
         ..ServerConfig::default()
@@ -382,7 +382,7 @@ async fn a_call_that_nobody_waits_for_any_more_is_not_begun() {
 /// The server buffers unread responses up to a limit. Beyond that, each one holds one of its
 /// client's handler slots, for at most 30 s.
 #[tokio::test(start_paused = true)]
-async fn answers_that_nobody_reads_hold_up_no_other_call_and_are_bounded() {
+async fn unread_responses_are_bounded_and_block_no_calls() {
     let bench = Bench::new();
     let (client, other) = (bench.piped().await, bench.piped().await);
     let options = CallOptions {
@@ -429,7 +429,7 @@ async fn answers_that_nobody_reads_hold_up_no_other_call_and_are_bounded() {
 /// There are more concurrent uploads than handlers, so some are not being read. One further upload
 /// is slow.
 #[tokio::test(start_paused = true)]
-async fn uploads_that_wait_for_a_handler_hold_up_none_that_has_one() {
+async fn queued_uploads_do_not_block_running_ones() {
     const LEN: usize = 4 << 20;
     let bench = Bench::new();
     let client = bench.piped().await;
@@ -454,7 +454,7 @@ async fn uploads_that_wait_for_a_handler_hold_up_none_that_has_one() {
 
 /// The peer stops reading. The session ends at its deadline, and its task exits 5 s later.
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_reads_nothing_keeps_no_task() {
+async fn connection_task_exits_although_peer_never_reads() {
     let (ours, mut theirs) = duplex(1 << 10);
     let bench = Bench::new();
     bench.server.serve_io(ours).unwrap();
@@ -499,7 +499,7 @@ fn request(id: u64, method: u16, body: &[u8]) -> Vec<u8> {
 /// The server responds and disconnects. The client's next write fails, but it must still read the
 /// response from the pipe.
 #[tokio::test(start_paused = true)]
-async fn an_answer_is_heard_though_nothing_can_be_said_any_more() {
+async fn response_is_delivered_after_writes_fail() {
     let (ours, mut theirs) = duplex(PIPE);
     theirs.write_all(&hello()).await.unwrap();
     let client = over(ours, Hello::default()).await.unwrap();
@@ -520,7 +520,7 @@ async fn an_answer_is_heard_though_nothing_can_be_said_any_more() {
 
 /// The server closes each connection that sends random frames, and keeps serving other clients.
 #[tokio::test(start_paused = true)]
-async fn bytes_that_are_no_frames_end_their_own_connection_alone() {
+async fn invalid_frames_close_only_their_own_connection() {
     let bench = Bench::new();
     for seed in 0..200 {
         println!("seed {seed}");
@@ -549,7 +549,7 @@ async fn bytes_that_are_no_frames_end_their_own_connection_alone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_leaves_answers_what_it_took_and_takes_no_more() {
+async fn go_away_completes_only_accepted_calls() {
     let bench = Bench::new();
     let client = bench.piped().await;
     let theirs = client.clone();
@@ -575,7 +575,7 @@ async fn a_server_that_leaves_answers_what_it_took_and_takes_no_more() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn connections_beyond_the_most_are_closed() {
+async fn connections_over_the_limit_are_closed() {
     let config = ServerConfig {
         connections: 2,
         ..ServerConfig::default()

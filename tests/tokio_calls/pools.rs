@@ -60,7 +60,7 @@ fn hasty() -> PoolConfig {
 }
 
 #[test]
-fn calls_wait_for_a_peer_that_comes_late_and_find_it_where_it_has_moved() {
+fn pool_reaches_a_late_or_moved_server() {
     in_a_runtime(async || {
         let registry = Registry::default();
         let pool = Pool::to(
@@ -109,7 +109,7 @@ fn calls_wait_for_a_peer_that_comes_late_and_find_it_where_it_has_moved() {
 }
 
 #[test]
-fn who_waits_does_so_for_a_time_and_in_bounded_company() {
+fn pool_bounds_wait_time_and_waiter_count() {
     in_a_runtime(async || {
         let config = PoolConfig {
             wait: Duration::from_millis(50),
@@ -158,7 +158,7 @@ fn who_waits_does_so_for_a_time_and_in_bounded_company() {
 /// A pool from [`Pool::new`] does not retry. It reports a failed connection attempt at once to all
 /// callers that were waiting for it.
 #[test]
-fn without_patience_each_failure_shows_at_once() {
+fn basic_pool_reports_connect_failures_immediately() {
     in_a_runtime(async || {
         let attempts = Arc::new(AtomicUsize::new(0));
         let count = attempts.clone();
@@ -187,7 +187,7 @@ fn without_patience_each_failure_shows_at_once() {
 
 /// The pool may open two connections, but its second connection attempt never completes.
 #[test]
-fn a_call_shares_a_connection_rather_than_wait_for_one_that_does_not_come() {
+fn calls_share_a_connection_while_another_connect_hangs() {
     in_a_runtime(async || {
         let bench = Bench::new();
         let (addr, _task) = serve(&bench).await;
@@ -219,7 +219,7 @@ fn a_call_shares_a_connection_rather_than_wait_for_one_that_does_not_come() {
 /// The connection breaks during two calls. The call without an idempotency key fails as possibly
 /// executed. The call with a key is retried, and is executed only once.
 #[test]
-fn only_a_call_with_a_key_is_repeated_when_nobody_knows() {
+fn only_keyed_calls_are_retried_after_unknown_outcome() {
     in_a_runtime(async || {
         let table = Arc::new(Mutex::new(DedupTable::default()));
         assert!(table.lock().unwrap().open(7));
@@ -303,7 +303,7 @@ async fn execute(
 }
 
 #[test]
-fn an_idle_connection_is_closed_and_a_busy_one_is_not() {
+fn idle_timeout_closes_only_idle_connections() {
     in_a_runtime(async || {
         let bench = Bench::new();
         let (addr, _task) = serve(&bench).await;

@@ -65,7 +65,7 @@ fn assert_expired(result: Result<Bytes, RpcError>) {
 }
 
 #[test]
-fn only_explicit_repeats_end_retries_early() {
+fn retry_count_is_unlimited_unless_configured() {
     each_api(|api| {
         let (host, attempts) = (Host::new(api, &Config::default()), AtomicUsize::new(0));
         let executions = start(&host, None, move |_, call| {
@@ -271,7 +271,7 @@ fn evicted_response_fails_the_retry() {
 }
 
 #[test]
-fn keys_of_the_caller_are_rejected() {
+fn caller_supplied_idempotency_keys_are_rejected() {
     each_api(|api| {
         let (host, pool) = host_and_pool(api);
         let executions = start(&host, enabled(), |_, call| Ok(call.body));
@@ -291,7 +291,7 @@ fn keys_of_the_caller_are_rejected() {
 }
 
 #[test]
-fn another_client_cannot_use_a_key() {
+fn idempotency_key_is_bound_to_its_client() {
     each_api(|api| {
         let [server, owner, other] = [(); 3].map(|()| PrivateKey::generate().unwrap());
         let security = Security::new(&server, [owner.public_key(), other.public_key()]);

@@ -39,7 +39,7 @@ pub(crate) fn in_a_runtime(case: impl AsyncFnOnce() + Send + 'static) {
 }
 
 #[test]
-fn two_hundred_calls_at_once_over_one_stream_and_their_bytes() {
+fn concurrent_calls_on_one_stream_echo_correctly() {
     in_a_runtime(async || {
         let (_bench, addr) = serve().await;
         let client = client(addr).await;
@@ -63,7 +63,7 @@ fn two_hundred_calls_at_once_over_one_stream_and_their_bytes() {
 }
 
 #[test]
-fn a_long_body_flows_through_a_handler() {
+fn large_body_streams_through_a_handler() {
     in_a_runtime(async || {
         const LEN: usize = 12 << 20;
         let (_bench, addr) = serve().await;
@@ -83,7 +83,7 @@ fn a_long_body_flows_through_a_handler() {
 }
 
 #[test]
-fn a_pool_opens_one_connection_for_each_class_over_one_socket() {
+fn pool_opens_one_connection_per_class() {
     in_a_runtime(async || {
         let (bench, addr) = serve().await;
         let endpoint = Endpoint::bind("127.0.0.1:0").await.unwrap();
@@ -108,7 +108,7 @@ fn a_pool_opens_one_connection_for_each_class_over_one_socket() {
 }
 
 #[test]
-fn a_client_that_goes_is_heard_by_the_handler_and_a_server_that_goes_by_the_client() {
+fn client_drop_cancels_calls_but_go_away_does_not() {
     in_a_runtime(async || {
         let (bench, addr) = serve().await;
         let first = client(addr).await;
@@ -139,7 +139,7 @@ fn a_client_that_goes_is_heard_by_the_handler_and_a_server_that_goes_by_the_clie
 }
 
 #[test]
-fn calls_fail_with_the_runtime_that_carries_them() {
+fn calls_fail_when_their_runtime_shuts_down() {
     watched(|| {
         let here = Builder::new_current_thread().enable_all().build().unwrap();
         let mut there = Builder::new_multi_thread();
@@ -164,7 +164,7 @@ fn calls_fail_with_the_runtime_that_carries_them() {
 
 /// Both APIs use the same wire format, so a client of either can call a server of the other.
 #[test]
-fn tasks_and_threads_talk_to_each_other() {
+fn async_and_blocking_rpc_interoperate() {
     in_a_runtime(async || {
         let shout = |_: &CallCx, body: Bytes| Ok(body.to_ascii_uppercase().into());
         let server = RpcServer::new(Hello::default(), ServerConfig::default(), shout);

@@ -210,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn g2_every_way_of_asking_gets_every_answer() -> Result<(), Error> {
+    fn every_http_configuration_gets_all_responses() -> Result<(), Error> {
         tokio::runtime::Runtime::new()?.block_on(async {
             for version in [Version::Http1, Version::Http2] {
                 for connections in [1, SEVERAL] {

@@ -52,7 +52,7 @@ where
 }
 
 #[test]
-fn g1_an_axum_server_serves_a_hyper_client() {
+fn axum_server_serves_a_hyper_client() {
     through_relay(|listener, addr| {
         let serve = async { Ok(http::serve(listener).await?) };
         (serve, http::call(addr))
@@ -60,7 +60,7 @@ fn g1_an_axum_server_serves_a_hyper_client() {
 }
 
 #[test]
-fn g3_a_client_that_has_shut_its_writing_side_still_gets_its_answer() {
+fn half_closed_http_client_gets_its_response() {
     through_relay(|listener, addr| {
         let serve = async move { http::serve_half_closed(&listener).await };
         (serve, http::call_half_closed(addr))
@@ -68,12 +68,12 @@ fn g3_a_client_that_has_shut_its_writing_side_still_gets_its_answer() {
 }
 
 #[test]
-fn g1_a_tonic_server_answers_once_and_with_a_stream() {
+fn tonic_serves_unary_and_streaming_calls() {
     through_relay(|listener, addr| (grpc::serve(listener), grpc::call(addr)));
 }
 
 #[test]
-fn g1_rustls_encrypts_there_and_back() {
+fn async_rustls_echoes_a_message() {
     through_relay(|listener, addr| {
         let identity = tls::Identity::new().expect("a certificate");
         let certificate = identity.certificate.clone();
@@ -83,7 +83,7 @@ fn g1_rustls_encrypts_there_and_back() {
 }
 
 #[test]
-fn g1_every_websocket_message_comes_back() {
+fn websocket_echoes_every_message() {
     through_relay(|listener, addr| {
         let serve = async move { websocket::serve(&listener).await };
         (serve, websocket::call(addr))
@@ -91,7 +91,7 @@ fn g1_every_websocket_message_comes_back() {
 }
 
 #[test]
-fn g1_rustls_without_tokio_encrypts_there_and_back() {
+fn blocking_rustls_echoes_a_message() {
     for loss in LOSSES {
         let listener = aqueduct::Listener::bind("127.0.0.1:0").expect("a socket");
         let relay = relay(listener.local_addr().expect("an address"), loss);
@@ -107,7 +107,7 @@ fn g1_rustls_without_tokio_encrypts_there_and_back() {
 }
 
 #[test]
-fn g1_every_call_of_tarpc_has_its_answer() {
+fn every_tarpc_call_gets_its_response() {
     through_relay(|listener, addr| {
         let serve = async move { rpc::serve(&listener).await };
         (serve, rpc::call(addr))

@@ -10,7 +10,7 @@ use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually};
 use super::{KERNEL, TcpListener, TcpStream, kind, pair, pair_with};
 
 #[test]
-fn row_01_after_a_clean_close_reads_answer_the_end_for_ever() {
+fn row_01_reads_keep_returning_eof_after_close() {
     each_ip(|addr| {
         let (mut ours, peer) = pair(addr);
         drop(peer);
@@ -21,7 +21,7 @@ fn row_01_after_a_clean_close_reads_answer_the_end_for_ever() {
 }
 
 #[test]
-fn row_01_the_end_comes_after_every_byte() {
+fn row_01_eof_follows_all_data() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         let sent = thread::spawn(move || peer.write_all(&bytes(1, 300_000)));
@@ -33,7 +33,7 @@ fn row_01_the_end_comes_after_every_byte() {
 }
 
 #[test]
-fn row_02_writes_to_a_peer_that_closed_end_in_broken_pipe_and_reads_still_in_the_end() {
+fn row_02_writing_to_closed_peer_gives_broken_pipe() {
     each_ip(|addr| {
         let (mut ours, peer) = pair(addr);
         drop(peer);
@@ -58,7 +58,7 @@ fn row_02_writes_to_a_peer_that_closed_end_in_broken_pipe_and_reads_still_in_the
 }
 
 #[test]
-fn row_21_what_was_written_before_a_drop_arrives_and_then_the_end() {
+fn row_21_drop_delivers_written_data_before_eof() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         peer.write_all(b"last words")
@@ -71,7 +71,7 @@ fn row_21_what_was_written_before_a_drop_arrives_and_then_the_end() {
 }
 
 #[test]
-fn row_21_a_drop_with_much_unsent_returns_at_once_and_all_of_it_arrives() {
+fn row_21_drop_delivers_full_buffers_without_blocking() {
     each_ip(|addr| {
         let (mut ours, peer) = pair(addr);
         // Fill the buffers. The receiver does not read until after the drop.
@@ -97,7 +97,7 @@ fn row_22_a_drop_with_unread_data_resets() {
 }
 
 #[test]
-fn row_22_the_reset_does_not_overtake_what_was_sent_before_it() {
+fn row_22_reset_does_not_overtake_sent_data() {
     each_ip(|addr| {
         let (mut ours, peer) = pair(addr);
         ours.write_all(b"never read").expect("a small write");
@@ -146,7 +146,7 @@ fn row_23_a_simultaneous_close_delivers_both_directions() {
 }
 
 #[test]
-fn row_23_no_port_waits_after_a_close() {
+fn row_23_port_is_reusable_after_clients_close_first() {
     each_ip(|addr| {
         let listener = TcpListener::bind(addr).expect("a free port");
         let addr = listener.local_addr().expect("an address");
@@ -172,7 +172,7 @@ fn row_23_no_port_waits_after_a_close() {
 }
 
 #[test]
-fn row_23_the_passive_side_may_close_first_and_its_port_is_free_again() {
+fn row_23_port_is_reusable_after_server_closes_first() {
     each_ip(|addr| {
         let listener = TcpListener::bind(addr).expect("a free port");
         let addr = listener.local_addr().expect("an address");
@@ -191,7 +191,7 @@ fn row_23_the_passive_side_may_close_first_and_its_port_is_free_again() {
 }
 
 #[test]
-fn a_clone_keeps_the_stream_open_and_the_last_one_closes_it() {
+fn stream_closes_when_its_last_clone_drops() {
     each_ip(|addr| {
         let (mut ours, peer) = pair(addr);
         let mut clone = peer.try_clone().expect("a clone");

@@ -44,7 +44,7 @@ fn row_12_a_silent_host_times_out() {
 }
 
 #[test]
-fn a_timeout_of_zero_is_no_timeout() {
+fn zero_connect_timeout_is_invalid_input() {
     each_ip(|addr| {
         let listener = TcpListener::bind(addr).expect("a free port");
         let addr = listener.local_addr().expect("an address");
@@ -54,7 +54,7 @@ fn a_timeout_of_zero_is_no_timeout() {
 }
 
 #[test]
-fn row_12_the_shortest_timeout_is_a_timeout() {
+fn row_12_tiny_connect_timeout_times_out() {
     each_ip(|addr| {
         let hole = BlackHole::new(addr);
         for timeout in [Duration::from_nanos(1), Duration::from_micros(500)] {
@@ -65,7 +65,7 @@ fn row_12_the_shortest_timeout_is_a_timeout() {
 }
 
 #[test]
-fn a_listener_is_reached_within_the_longest_timeout() {
+fn connect_timeout_accepts_duration_max() {
     each_ip(|addr| {
         let listener = TcpListener::bind(addr).expect("a free port");
         let addr = listener.local_addr().expect("an address");
@@ -75,7 +75,7 @@ fn a_listener_is_reached_within_the_longest_timeout() {
 }
 
 #[test]
-fn a_listener_is_reached_within_a_timeout() {
+fn connect_timeout_reaches_a_listener() {
     each_ip(|addr| {
         let listener = TcpListener::bind(addr).expect("a free port");
         let addr = listener.local_addr().expect("an address");
@@ -86,7 +86,7 @@ fn a_listener_is_reached_within_a_timeout() {
 }
 
 #[test]
-fn connect_tries_every_address_and_reports_the_last_error() {
+fn connect_tries_every_address_before_failing() {
     each_ip(|addr| {
         let listener = TcpListener::bind(addr).expect("a free port");
         let good = listener.local_addr().expect("an address");
@@ -106,7 +106,7 @@ fn connect_tries_every_address_and_reports_the_last_error() {
 }
 
 #[test]
-fn connect_takes_what_std_takes() {
+fn connect_accepts_the_address_types_of_std() {
     watched(|| {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let port = listener.local_addr().expect("an address").port();
@@ -119,7 +119,7 @@ fn connect_takes_what_std_takes() {
 }
 
 #[test]
-fn the_unspecified_address_means_this_host() {
+fn connect_to_unspecified_address_reaches_localhost() {
     // Programs do this when they connect to the `local_addr()` of a wildcard listener.
     for ip in loopbacks() {
         watched(move || {
@@ -142,7 +142,7 @@ fn the_unspecified_address_means_this_host() {
 }
 
 #[test]
-fn a_listener_on_all_ipv6_addresses_takes_ipv4_too() {
+fn ipv6_wildcard_listener_accepts_ipv4() {
     if loopbacks().len() < 2 {
         return;
     }
@@ -165,7 +165,7 @@ fn a_listener_on_all_ipv6_addresses_takes_ipv4_too() {
 }
 
 #[test]
-fn every_connection_of_its_own_has_an_address_of_its_own() {
+fn each_client_has_a_distinct_local_address() {
     each_ip(|addr| {
         let listener = TcpListener::bind(addr).expect("a free port");
         let addr = listener.local_addr().expect("an address");
@@ -189,7 +189,7 @@ fn every_connection_of_its_own_has_an_address_of_its_own() {
 }
 
 #[test]
-fn port_zero_is_no_port_to_connect_to() {
+fn connect_to_port_zero_fails() {
     each_ip(|addr| {
         let error = kind(TcpStream::connect(addr));
         // The kernel sends a SYN and is refused. aqueduct rejects the argument instead.

@@ -10,7 +10,7 @@ use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually};
 use super::{KERNEL, TcpListener, TcpStream, kind, pair};
 
 #[test]
-fn row_19_an_idle_stream_takes_writes_and_has_nothing_to_read() {
+fn row_19_idle_stream_is_writable_but_not_readable() {
     each_ip(|addr| {
         let (mut ours, _peer) = pair(addr);
         ours.set_nonblocking(true).expect("open");
@@ -21,7 +21,7 @@ fn row_19_an_idle_stream_takes_writes_and_has_nothing_to_read() {
 }
 
 #[test]
-fn row_19_after_a_fin_reads_do_not_block_and_writes_are_taken() {
+fn row_19_stream_is_readable_and_writable_after_fin() {
     each_ip(|addr| {
         let (mut ours, peer) = pair(addr);
         peer.shutdown(Shutdown::Write).expect("open");
@@ -33,7 +33,7 @@ fn row_19_after_a_fin_reads_do_not_block_and_writes_are_taken() {
 }
 
 #[test]
-fn row_19_full_buffers_block_writes_and_a_reader_makes_room() {
+fn row_19_full_buffers_block_writes_until_peer_reads() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         ours.set_nonblocking(true).expect("open");
@@ -53,7 +53,7 @@ fn row_19_full_buffers_block_writes_and_a_reader_makes_room() {
 }
 
 #[test]
-fn row_20_peek_leaves_the_data_where_it_is() {
+fn row_20_peek_does_not_consume_data() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         peer.write_all(b"peeked").expect("open");
@@ -74,7 +74,7 @@ fn row_20_peek_leaves_the_data_where_it_is() {
 }
 
 #[test]
-fn row_20_reading_into_nothing_is_zero() {
+fn row_20_read_into_empty_buffer_returns_zero() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         if !KERNEL {
@@ -89,7 +89,7 @@ fn row_20_reading_into_nothing_is_zero() {
 }
 
 #[test]
-fn row_20_writing_nothing_is_zero() {
+fn row_20_empty_write_returns_zero() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         assert_eq!(ours.write(&[]).expect("open"), 0);
@@ -136,7 +136,7 @@ fn row_24_two_readers_get_every_byte_once() {
 }
 
 #[test]
-fn row_24_two_writers_do_not_mix_within_a_call_that_fits() {
+fn row_24_small_concurrent_writes_do_not_interleave() {
     each_ip(|addr| {
         const RECORD: usize = 100;
         let (ours, mut peer) = pair(addr);
@@ -192,7 +192,7 @@ fn vectored_calls_use_every_slice() {
 }
 
 #[test]
-fn references_read_and_write_too() {
+fn shared_references_can_read_and_write() {
     each_ip(|addr| {
         let (ours, peer) = pair(addr);
         (&ours).write_all(b"by reference").expect("open");
@@ -204,7 +204,7 @@ fn references_read_and_write_too() {
 }
 
 #[test]
-fn lines_and_copies_work_as_on_any_stream() {
+fn buf_reader_and_io_copy_work() {
     each_ip(|addr| {
         let (ours, peer) = pair(addr);
         let echo = thread::spawn(move || std::io::copy(&mut &peer, &mut &peer).expect("no error"));
@@ -220,7 +220,7 @@ fn lines_and_copies_work_as_on_any_stream() {
 }
 
 #[test]
-fn small_messages_go_back_and_forth_without_waiting_for_each_other() {
+fn write_write_read_pattern_does_not_stall() {
     each_ip(|addr| {
         // Two small writes followed by a read is the worst case for Nagle's algorithm with delayed
         // ACKs.
@@ -249,7 +249,7 @@ fn small_messages_go_back_and_forth_without_waiting_for_each_other() {
 }
 
 #[test]
-fn both_directions_carry_much_at_once() {
+fn large_transfers_run_in_both_directions() {
     each_ip(|addr| {
         let (client, server) = pair(addr);
         let directions = [(client, 1, 2), (server, 2, 1)].map(|(stream, mine, theirs)| {

@@ -14,7 +14,7 @@ use super::{TcpListener, TcpStream, kind, pair_with};
 const PATIENCE: Duration = Duration::from_secs(1);
 
 #[test]
-fn row_16_a_connection_whose_client_has_gone_is_accepted_with_its_data() {
+fn row_16_closed_connection_is_accepted_with_its_data() {
     each_ip(|addr| {
         let listener = TcpListener::bind(addr).expect("a free port");
         let mut client = TcpStream::connect(listener.local_addr().expect("an address"))
@@ -32,7 +32,7 @@ fn row_16_a_connection_whose_client_has_gone_is_accepted_with_its_data() {
 }
 
 #[test]
-fn row_18_a_full_backlog_drops_and_does_not_refuse() {
+fn row_18_full_backlog_drops_syns_without_refusing() {
     each_ip(|addr| {
         let listener = listen_for_two(addr).expect("a free port");
         let addr = listener.local_addr().expect("an address");
@@ -56,7 +56,7 @@ fn row_18_a_full_backlog_drops_and_does_not_refuse() {
 }
 
 #[test]
-fn a_port_is_bound_once() {
+fn second_bind_fails_with_addr_in_use() {
     each_ip(|addr| {
         let listener = TcpListener::bind(addr).expect("a free port");
         let taken = listener.local_addr().expect("an address");
@@ -66,7 +66,7 @@ fn a_port_is_bound_once() {
 }
 
 #[test]
-fn an_address_of_another_host_is_not_available() {
+fn binding_a_nonlocal_address_fails() {
     watched(|| {
         // This address is in TEST-NET-1 (RFC 5737), which is assigned to no host.
         assert_eq!(
@@ -142,7 +142,7 @@ fn two_clones_accept_each_connection_once() {
 }
 
 #[test]
-fn a_listener_that_may_not_block_says_so() {
+fn nonblocking_accept_returns_would_block() {
     each_ip(|addr| {
         let listener = TcpListener::bind(addr).expect("a free port");
         listener.set_nonblocking(true).expect("bound");
@@ -183,7 +183,7 @@ fn a_stream_outlives_its_listener() {
 }
 
 #[test]
-fn a_listener_has_no_error_to_report() {
+fn new_listener_has_no_pending_error() {
     each_ip(|addr| {
         let listener = TcpListener::bind(addr).expect("a free port");
         assert!(listener.take_error().expect("asking works").is_none());

@@ -8,7 +8,7 @@ use super::super::{linger, set_linger};
 use super::{TcpListener, pair};
 
 #[test]
-fn nodelay_starts_false_and_is_kept() {
+fn nodelay_defaults_to_false_and_can_be_set() {
     each_ip(|addr| {
         let (ours, _peer) = pair(addr);
         assert!(!ours.nodelay().expect("open"));
@@ -20,7 +20,7 @@ fn nodelay_starts_false_and_is_kept() {
 }
 
 #[test]
-fn ttl_is_kept() {
+fn ttl_reads_back_as_set() {
     each_ip(|addr| {
         if addr.is_ipv6() {
             // Skip IPv6, because std's `set_ttl` sets `IP_TTL` regardless of the address family.
@@ -36,7 +36,7 @@ fn ttl_is_kept() {
 }
 
 #[test]
-fn linger_starts_as_none_and_is_kept() {
+fn linger_defaults_to_none_and_can_be_set() {
     each_ip(|addr| {
         let (ours, _peer) = pair(addr);
         assert_eq!(linger(&ours).expect("open"), None);
@@ -48,7 +48,7 @@ fn linger_starts_as_none_and_is_kept() {
 }
 
 #[test]
-fn a_healthy_stream_has_no_error_to_report() {
+fn healthy_stream_has_no_pending_error() {
     each_ip(|addr| {
         let (ours, _peer) = pair(addr);
         assert!(ours.take_error().expect("asking works").is_none());
@@ -56,7 +56,7 @@ fn a_healthy_stream_has_no_error_to_report() {
 }
 
 #[test]
-fn clones_name_the_same_ends() {
+fn clones_share_addresses_and_options() {
     each_ip(|addr| {
         let (ours, peer) = pair(addr);
         let clone = ours.try_clone().expect("a clone");

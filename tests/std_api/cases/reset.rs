@@ -20,7 +20,7 @@ fn reset_pair(addr: std::net::SocketAddr) -> TcpStream {
 }
 
 #[test]
-fn row_03_a_reset_is_read_once_then_the_end_and_writes_break() {
+fn row_03_read_reports_reset_once_then_eof() {
     each_ip(|addr| {
         let mut ours = reset_pair(addr);
         assert_eq!(kind(ours.read(&mut [0; 8])), ErrorKind::ConnectionReset);
@@ -32,7 +32,7 @@ fn row_03_a_reset_is_read_once_then_the_end_and_writes_break() {
 }
 
 #[test]
-fn row_04_a_reset_is_written_once_then_broken_pipe_and_reads_end() {
+fn row_04_write_reports_reset_once_then_broken_pipe() {
     each_ip(|addr| {
         let mut ours = reset_pair(addr);
         assert_eq!(kind(ours.write(b"x")), ErrorKind::ConnectionReset);
@@ -44,7 +44,7 @@ fn row_04_a_reset_is_written_once_then_broken_pipe_and_reads_end() {
 }
 
 #[test]
-fn row_04_take_error_takes_the_reset() {
+fn row_04_take_error_consumes_the_reset() {
     each_ip(|addr| {
         let mut ours = reset_pair(addr);
         let error = ours
@@ -62,7 +62,7 @@ fn row_04_take_error_takes_the_reset() {
 }
 
 #[test]
-fn row_04_peek_takes_the_reset_too() {
+fn row_04_peek_consumes_the_reset_error() {
     each_ip(|addr| {
         let mut ours = reset_pair(addr);
         assert_eq!(kind(ours.peek(&mut [0; 8])), ErrorKind::ConnectionReset);
@@ -71,7 +71,7 @@ fn row_04_peek_takes_the_reset_too() {
 }
 
 #[test]
-fn row_04_clones_share_the_one_report() {
+fn row_04_reset_is_reported_to_one_clone_only() {
     each_ip(|addr| {
         let mut ours = reset_pair(addr);
         let mut clone = ours.try_clone().expect("a clone");
@@ -84,7 +84,7 @@ fn row_04_clones_share_the_one_report() {
 }
 
 #[test]
-fn row_05_what_arrived_before_the_reset_is_read_first() {
+fn row_05_data_received_before_reset_is_readable() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         ours.write_all(b"unread").expect("open");
@@ -102,7 +102,7 @@ fn row_05_what_arrived_before_the_reset_is_read_first() {
 }
 
 #[test]
-fn row_06_linger_zero_resets_after_what_arrived() {
+fn row_06_zero_linger_resets_after_received_data() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         peer.write_all(b"arrived").expect("open");
@@ -131,7 +131,7 @@ fn row_06_linger_waits_for_the_delivery() {
 }
 
 #[test]
-fn row_15_a_listener_that_goes_resets_whom_it_never_accepted() {
+fn row_15_dropped_listener_resets_unaccepted_connections() {
     each_ip(|addr| {
         let listener = TcpListener::bind(addr).expect("a free port");
         let addr = listener.local_addr().expect("an address");

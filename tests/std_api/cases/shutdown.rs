@@ -10,7 +10,7 @@ use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip};
 use super::{KERNEL, await_reset, kind, pair};
 
 #[test]
-fn row_07_shutdown_of_reading_answers_the_end_at_once() {
+fn row_07_read_shutdown_returns_eof_immediately() {
     each_ip(|addr| {
         let (mut ours, _peer) = pair(addr);
         ours.shutdown(Shutdown::Read).expect("open");
@@ -21,7 +21,7 @@ fn row_07_shutdown_of_reading_answers_the_end_at_once() {
 }
 
 #[test]
-fn row_07_shutdown_of_reading_wakes_blocked_readers() {
+fn row_07_read_shutdown_wakes_blocked_readers() {
     each_ip(|addr| {
         let (ours, _peer) = pair(addr);
         let (ready, began) = mpsc::channel();
@@ -45,7 +45,7 @@ fn row_07_shutdown_of_reading_wakes_blocked_readers() {
 }
 
 #[test]
-fn row_07_after_shutdown_of_reading_the_peer_can_still_write() {
+fn row_07_peer_can_write_after_read_shutdown() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         ours.shutdown(Shutdown::Read).expect("open");
@@ -71,7 +71,7 @@ fn row_07_after_shutdown_of_reading_the_peer_can_still_write() {
 }
 
 #[test]
-fn row_08_shutdown_of_reading_leaves_what_is_queued_readable() {
+fn row_08_read_shutdown_keeps_queued_data_readable() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         peer.write_all(b"queued").expect("taken");
@@ -85,7 +85,7 @@ fn row_08_shutdown_of_reading_leaves_what_is_queued_readable() {
 }
 
 #[test]
-fn row_09_after_shutdown_of_writing_every_write_is_a_broken_pipe() {
+fn row_09_write_after_shutdown_gives_broken_pipe() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         ours.write_all(b"before").expect("open");
@@ -105,7 +105,7 @@ fn row_09_after_shutdown_of_writing_every_write_is_a_broken_pipe() {
 }
 
 #[test]
-fn row_09_after_shutdown_of_writing_the_peer_can_still_send() {
+fn row_09_peer_can_send_after_write_shutdown() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         ours.shutdown(Shutdown::Write).expect("open");
@@ -120,7 +120,7 @@ fn row_09_after_shutdown_of_writing_the_peer_can_still_send() {
 }
 
 #[test]
-fn row_09_shutdown_twice_is_no_error() {
+fn row_09_repeated_shutdown_succeeds() {
     each_ip(|addr| {
         let (ours, _peer) = pair(addr);
         for how in [
@@ -136,7 +136,7 @@ fn row_09_shutdown_twice_is_no_error() {
 }
 
 #[test]
-fn row_09_shutdown_of_writing_wakes_a_blocked_writer() {
+fn row_09_write_shutdown_wakes_a_blocked_writer() {
     each_ip(|addr| {
         let (ours, _peer) = pair(addr);
         let mut clone = ours.try_clone().expect("a clone");
@@ -159,7 +159,7 @@ fn row_09_shutdown_of_writing_wakes_a_blocked_writer() {
 }
 
 #[test]
-fn row_09_shutdown_of_both_ends_both_directions() {
+fn row_09_shutdown_both_closes_both_directions() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         ours.shutdown(Shutdown::Both).expect("open");
@@ -170,7 +170,7 @@ fn row_09_shutdown_of_both_ends_both_directions() {
 }
 
 #[test]
-fn row_10_after_a_reset_there_is_no_connection_to_shut_down() {
+fn row_10_shutdown_after_reset_gives_not_connected() {
     each_ip(|addr| {
         let (ours, peer) = pair(addr);
         let local = ours.local_addr().expect("an address");

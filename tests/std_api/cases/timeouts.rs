@@ -11,7 +11,7 @@ use super::{kind, pair};
 const SHORT: Duration = Duration::from_millis(40);
 
 #[test]
-fn row_13_a_read_timeout_is_would_block_and_the_stream_lives_on() {
+fn row_13_read_timeout_leaves_the_stream_usable() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         ours.set_read_timeout(Some(SHORT)).expect("open");
@@ -26,7 +26,7 @@ fn row_13_a_read_timeout_is_would_block_and_the_stream_lives_on() {
 }
 
 #[test]
-fn row_13_a_write_timeout_returns_what_was_moved_and_then_would_block() {
+fn row_13_write_timeout_returns_partial_count_then_would_block() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         ours.set_write_timeout(Some(SHORT)).expect("open");
@@ -49,7 +49,7 @@ fn row_13_a_write_timeout_returns_what_was_moved_and_then_would_block() {
 }
 
 #[test]
-fn timeouts_are_kept_as_they_were_set_and_zero_is_refused() {
+fn timeouts_read_back_and_zero_is_rejected() {
     each_ip(|addr| {
         let (ours, _peer) = pair(addr);
         assert_eq!(ours.read_timeout().expect("open"), None);
@@ -82,7 +82,7 @@ fn clones_share_their_timeouts() {
 }
 
 #[test]
-fn a_timeout_does_not_end_a_read_that_finds_data() {
+fn read_with_timeout_returns_available_data() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         ours.set_read_timeout(Some(Duration::from_secs(3600)))

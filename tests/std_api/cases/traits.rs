@@ -12,7 +12,7 @@ fn is_thread_safe<T: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe + Debug + 
 fn reads_and_writes<T: Read + Write>() {}
 
 #[test]
-fn the_types_may_go_everywhere() {
+fn types_are_send_sync_and_unwind_safe() {
     is_thread_safe::<TcpStream>();
     is_thread_safe::<TcpListener>();
     reads_and_writes::<TcpStream>();
@@ -33,7 +33,7 @@ fn a_stream_serves_as_a_trait_object() {
 }
 
 #[test]
-fn debug_names_both_ends() {
+fn debug_output_shows_both_addresses() {
     each_ip(|addr| {
         let (ours, peer) = pair(addr);
         let text = format!("{ours:?}");

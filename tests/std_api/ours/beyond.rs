@@ -61,7 +61,7 @@ fn refused_value(error: &std::io::Error) -> &'static str {
 }
 
 #[test]
-fn a_refusal_says_who_refused_and_why() {
+fn refusal_error_names_peer_and_cause() {
     each_ip(|addr| {
         let closed = Listener::bind(addr)
             .and_then(|gone| gone.local_addr())
@@ -77,7 +77,7 @@ fn a_refusal_says_who_refused_and_why() {
 }
 
 #[test]
-fn a_silent_host_is_named_with_what_was_tried_and_what_to_check() {
+fn connect_timeout_error_names_peer_and_gives_hints() {
     each_ip(|addr| {
         let hole = BlackHole::new(addr);
         let config = Config::default().with_connect_timeout(Duration::from_millis(500));
@@ -91,7 +91,7 @@ fn a_silent_host_is_named_with_what_was_tried_and_what_to_check() {
 }
 
 #[test]
-fn row_03_a_reset_says_who_and_with_which_code() {
+fn row_03_reset_error_names_peer_and_code() {
     each_ip(|addr| {
         let (mut client, server) = pair(addr);
         server.abort(4_711);
@@ -109,7 +109,7 @@ fn row_03_a_reset_says_who_and_with_which_code() {
 }
 
 #[test]
-fn a_code_of_the_protocol_is_sent_as_an_abort() {
+fn reserved_abort_code_is_sent_as_zero() {
     each_ip(|addr| {
         let (mut client, server) = pair(addr);
         server.abort(3);
@@ -122,7 +122,7 @@ fn a_code_of_the_protocol_is_sent_as_an_abort() {
 }
 
 #[test]
-fn an_abort_wakes_whoever_waits_on_this_side() {
+fn abort_wakes_a_blocked_local_reader() {
     each_ip(|addr| {
         let (client, _server) = pair(addr);
         let reader = client.try_clone().expect("a clone");
@@ -167,7 +167,7 @@ fn row_14_a_peer_that_acknowledges_nothing_times_out() {
 }
 
 #[test]
-fn options_that_no_configuration_takes_are_refused() {
+fn out_of_range_stream_options_are_rejected() {
     each_ip(|addr| {
         let (client, _server) = pair(addr);
         let ms = Duration::from_millis(1);
@@ -203,7 +203,7 @@ fn options_that_no_configuration_takes_are_refused() {
 }
 
 #[test]
-fn nodelay_of_a_new_stream_is_that_of_its_configuration() {
+fn new_stream_inherits_nodelay_from_config() {
     each_ip(|addr| {
         for nodelay in [false, true] {
             let config = Config::default().with_nodelay(nodelay);
@@ -224,7 +224,7 @@ fn nodelay_of_a_new_stream_is_that_of_its_configuration() {
 }
 
 #[test]
-fn nothing_is_bound_with_a_configuration_that_is_out_of_range() {
+fn bind_rejects_an_out_of_range_config() {
     each_ip(|addr| {
         let bad = Config::default().with_udp_payload_max(100);
         let error = Listener::bind_with(addr, &bad).expect_err("too small");
@@ -241,7 +241,7 @@ fn nothing_is_bound_with_a_configuration_that_is_out_of_range() {
 }
 
 #[test]
-fn row_14_keepalive_finds_a_peer_that_is_gone() {
+fn row_14_keepalive_detects_an_unreachable_peer() {
     each_ip(|addr| {
         let (mut client, mut server, relay) = pair_behind_a_relay(addr);
         // Receive data first. Until then, the handshake timeout applies instead of keep-alive.
@@ -262,7 +262,7 @@ fn row_14_keepalive_finds_a_peer_that_is_gone() {
 }
 
 #[test]
-fn an_endpoint_counts_what_went_nowhere() {
+fn endpoint_counts_dropped_malformed_packets() {
     each_ip(|addr| {
         let endpoint = Endpoint::bind(addr).expect("a port");
         let noise = UdpSocket::bind(addr).expect("a port");
@@ -279,7 +279,7 @@ fn an_endpoint_counts_what_went_nowhere() {
 }
 
 #[test]
-fn a_cut_that_heals_costs_nothing_but_time() {
+fn temporary_outage_loses_no_data() {
     each_ip(|addr| {
         let (mut client, mut server, relay) = pair_behind_a_relay(addr);
         client.write_all(b"before").expect("open");
@@ -299,7 +299,7 @@ fn a_cut_that_heals_costs_nothing_but_time() {
 }
 
 #[test]
-fn the_defaults_are_those_of_the_documentation() {
+fn config_defaults_match_the_documentation() {
     let config = Config::default();
     assert_eq!(config.connect_timeout(), Duration::from_secs(20));
     assert_eq!(config.user_timeout(), Some(Duration::from_secs(900)));
@@ -311,7 +311,7 @@ fn the_defaults_are_those_of_the_documentation() {
 }
 
 #[test]
-fn row_22_the_exact_manner_of_the_kernel_is_an_option() {
+fn row_22_abort_on_unread_resets_immediately() {
     each_ip(|addr| {
         let config = Config::default().with_abort_on_unread(true);
         let listener = Listener::bind_with(addr, &config).expect("a free port");
@@ -334,7 +334,7 @@ fn row_22_the_exact_manner_of_the_kernel_is_an_option() {
 }
 
 #[test]
-fn delivery_can_be_waited_for() {
+fn wait_delivered_distinguishes_acked_from_read() {
     each_ip(|addr| {
         let (mut client, mut server) = pair(addr);
         client.write_all(b"hello").expect("open");
@@ -358,7 +358,7 @@ fn delivery_can_be_waited_for() {
 }
 
 #[test]
-fn close_says_what_was_delivered() {
+fn close_returns_the_acked_byte_count() {
     each_ip(|addr| {
         let (mut client, mut server) = pair(addr);
         client.write_all(b"hello").expect("open");
@@ -371,7 +371,7 @@ fn close_says_what_was_delivered() {
 }
 
 #[test]
-fn close_gives_up_when_its_time_is_over_and_the_rest_still_arrives() {
+fn delivery_continues_after_close_times_out() {
     each_ip(|addr| {
         let (client, mut server) = pair(addr);
         client.set_nonblocking(true).expect("open");
@@ -415,7 +415,7 @@ fn close_reports_a_reset() {
 }
 
 #[test]
-fn shared_buffers_go_in_and_out() {
+fn write_bytes_and_read_bytes_round_trip() {
     each_ip(|addr| {
         let (client, server) = pair(addr);
         let data = Bytes::from(bytes(4, 3_000));
@@ -468,7 +468,7 @@ fn one_endpoint_carries_many_streams_over_one_port() {
 }
 
 #[test]
-fn an_endpoint_has_one_listener() {
+fn endpoint_rejects_a_second_listener() {
     watched(|| {
         let endpoint = Endpoint::bind("127.0.0.1:0").expect("a port");
         let _listener = endpoint.listen().expect("the first");
@@ -494,7 +494,7 @@ fn row_11_an_endpoint_without_a_listener_refuses() {
 }
 
 #[test]
-fn row_23_two_that_call_each_other_meet_in_one_stream() {
+fn row_23_simultaneous_open_yields_one_stream() {
     each_ip(|addr| {
         let (one, two) = (
             Endpoint::bind(addr).expect("a port"),
@@ -551,7 +551,7 @@ fn drain_waits_for_what_was_written() {
 }
 
 #[test]
-fn readers_and_writers_may_run_while_the_stream_is_shut_down_and_dropped() {
+fn io_can_race_with_shutdown_and_drop() {
     each_ip(|addr| {
         let (client, server) = pair(addr);
         let stop = Arc::new(AtomicBool::new(false));
@@ -587,7 +587,7 @@ fn readers_and_writers_may_run_while_the_stream_is_shut_down_and_dropped() {
 
 /// If the addresses were tried in sequence, the first attempt would outlast the test's watchdog.
 #[test]
-fn an_address_that_is_silent_holds_up_no_other() {
+fn silent_address_does_not_block_the_next() {
     each_ip(|addr| {
         let silent = std::net::UdpSocket::bind(addr).expect("a free port");
         let nobody = silent.local_addr().expect("bound");

@@ -17,7 +17,7 @@ fn pair(addr: SocketAddr, config: &Config) -> (Stream, Stream) {
 }
 
 #[test]
-fn datagrams_arrive_beside_a_stream_that_nobody_reads() {
+fn datagrams_arrive_while_stream_data_is_unread() {
     each_ip(|addr| {
         let (mut client, mut server) = pair(addr, &Config::default());
         client.write_all(&bytes(1, 100_000)).expect("open");
@@ -39,7 +39,7 @@ fn datagrams_arrive_beside_a_stream_that_nobody_reads() {
 }
 
 #[test]
-fn a_buffer_that_is_too_small_cuts_the_datagram_off() {
+fn short_buffer_truncates_the_datagram() {
     each_ip(|addr| {
         let (client, server) = pair(addr, &Config::default());
         client.send_datagram(b"twelve bytes").expect("open");
@@ -52,7 +52,7 @@ fn a_buffer_that_is_too_small_cuts_the_datagram_off() {
 }
 
 #[test]
-fn errors_of_datagrams_have_their_kinds() {
+fn datagram_errors_have_the_expected_kinds() {
     each_ip(|addr| {
         let (client, server) = pair(addr, &Config::default());
         let kind_of = |result: std::io::Result<()>| result.expect_err("refused").kind();
@@ -92,7 +92,7 @@ fn errors_of_datagrams_have_their_kinds() {
 }
 
 #[test]
-fn datagrams_that_nobody_takes_are_counted() {
+fn datagram_queue_overflow_is_counted() {
     each_ip(|addr| {
         let (client, server) = pair(addr, &Config::default());
         let mut sent = 0;

@@ -26,7 +26,7 @@ fn exchange(mut one: &Stream, mut other: &Stream) {
 }
 
 #[test]
-fn an_address_is_bound_again_while_streams_of_earlier_listeners_live() {
+fn address_can_be_rebound_while_old_streams_live() {
     each_ip(|mut address| {
         let mut pairs = Vec::new();
         for _ in 0..5 {
@@ -45,7 +45,7 @@ fn an_address_is_bound_again_while_streams_of_earlier_listeners_live() {
 }
 
 #[test]
-fn binding_again_keeps_the_undelivered_data_of_dropped_streams() {
+fn rebinding_keeps_undelivered_data_of_dropped_streams() {
     each_ip(|address| {
         let listener = Listener::bind(address).expect("a free port");
         let address = listener.local_addr().expect("bound");
@@ -62,7 +62,7 @@ fn binding_again_keeps_the_undelivered_data_of_dropped_streams() {
 }
 
 #[test]
-fn the_port_of_closed_streams_is_free_for_another_address() {
+fn wildcard_bind_succeeds_once_old_streams_close() {
     watched(|| {
         let listener = Listener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("bound");
@@ -106,7 +106,7 @@ fn the_port_of_a_dropped_client_can_be_bound() {
 }
 
 #[test]
-fn a_listener_and_an_endpoint_use_given_sockets() {
+fn listener_and_endpoint_use_provided_sockets() {
     each_ip(|address| {
         let [one, other] = [(); 2].map(|()| UdpSocket::bind(address).expect("a free port"));
         let (to, from) = (
@@ -123,7 +123,7 @@ fn a_listener_and_an_endpoint_use_given_sockets() {
 }
 
 #[test]
-fn a_given_socket_keeps_its_options() {
+fn provided_socket_keeps_its_options() {
     watched(|| {
         let socket = UdpSocket::bind("127.0.0.1:0").expect("a free port");
         let (address, view) = (
@@ -142,7 +142,7 @@ fn a_given_socket_keeps_its_options() {
 }
 
 #[test]
-fn a_socket_that_cannot_serve_is_rejected() {
+fn unsuitable_provided_socket_is_rejected() {
     let unbound = Socket::new(Domain::IPV4, Type::DGRAM, None).expect("a socket");
     let tcp = Socket::from(std::net::TcpListener::bind("127.0.0.1:0").expect("a free port"));
     for socket in [unbound, tcp] {
