@@ -12,14 +12,14 @@ use aqueduct::{Config, Listener, Stream};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 
 #[global_allocator]
-static COUNTED: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 const MIB: usize = 1 << 20;
 /// The number of bytes transferred in one measurement.
-const FLOW: usize = 64 * MIB;
+const MEASURED_BYTES: usize = 64 * MIB;
 /// The most measurements to take while waiting for one without allocations. Early ones may
 /// allocate, because windows and queues are still growing.
-const FLOWS_MAX: usize = 100;
+const MEASUREMENTS_MAX: usize = 100;
 
 /// Fills `block` with the pattern, starting at stream offset `from`. The pattern's period of 251
 /// bytes divides no buffer size used here.
@@ -49,13 +49,13 @@ fn send(mut writer: Stream, stop: &AtomicBool) {
     }
 }
 
-/// Reads `FLOW` bytes, and returns the number of allocations that all threads made meanwhile.
-fn allocations(reader: &mut Stream, pattern: &[u8], space: &mut [u8], at: &mut usize) -> usize {
-    let region = Region::new(COUNTED);
-    let end = *at + FLOW;
+/// Reads `MEASURED_BYTES` bytes, and returns the number of allocations that all threads made meanwhile.
+fn allocations(reader: &mut Stream, pattern: &[u8], buffer: &mut [u8], at: &mut usize) -> usize {
+    let region = Region::new(ALLOCATOR);
+    let end = *at + MEASURED_BYTES;
     while *at < end {
-        let len = reader.read(space).expect("open");
-        assert!(is_pattern(pattern, *at, &space[..len]), "other bytes");
+        let len = reader.read(buffer).expect("open");
+        assert!(is_pattern(pattern, *at, &buffer[..len]), "wrong bytes");
         *at += len;
     }
     let change = region.change();
@@ -80,28 +80,35 @@ fn steady_state_transfer_does_not_allocate() {
             (client, listener.accept().expect("a client").0)
         };
         let (client, server) = open();
-        becomes_steady(client, server);
+        assert_reaches_steady_state(client, server);
         let (client, server) = open();
-        becomes_steady(server, client);
+        assert_reaches_steady_state(server, client);
     }
 }
 
-fn becomes_steady(writer: Stream, mut reader: Stream) {
+fn assert_reaches_steady_state(writer: Stream, mut reader: Stream) {
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| send(writer, &stop));
         let mut pattern = vec![0; 256 * 1_024 + 251];
         fill(&mut pattern, 0);
-        let (mut space, mut at) = (vec![0; 256 * 1_024], 0);
-        let mut counts = Vec::with_capacity(FLOWS_MAX);
-        let steady = (0..FLOWS_MAX).any(|_| {
-            let count = allocations(&mut reader, &pattern, &mut space, &mut at);
+        let (mut buffer, mut at) = (vec![0; 256 * 1_024], 0);
+        let mut counts = Vec::with_capacity(MEASUREMENTS_MAX);
+        let steady = (0..MEASUREMENTS_MAX).any(|_| {
+            let count = allocations(&mut reader, &pattern, &mut buffer, &mut at);
             counts.push(count);
             count == 0
         });
         stop.store(true, Ordering::Relaxed);
-        while reader.read(&mut space).expect("open") > 0 {}
-        println!("allocations in each {} MiB: {counts:?}", FLOW / MIB);
-        assert!(steady, "allocations in each {} MiB: {counts:?}", FLOW / MIB);
+        while reader.read(&mut buffer).expect("open") > 0 {}
+        println!(
+            "allocations in each {} MiB: {counts:?}",
+            MEASURED_BYTES / MIB
+        );
+        assert!(
+            steady,
+            "allocations in each {} MiB: {counts:?}",
+            MEASURED_BYTES / MIB
+        );
     });
 }

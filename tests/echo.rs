@@ -1,9 +1,6 @@
 //! Runs the `echo` example as child processes, and checks their output and exit codes.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test ends where something unexpected happens"
-)]
+#![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
 
 use std::io::{Read, Write};
 use std::net::Shutdown;
@@ -11,7 +8,7 @@ use std::net::Shutdown;
 use aqueduct::{Listener, Stream};
 use example_program::Running;
 
-#[allow(dead_code, reason = "this test needs only a part")]
+#[allow(dead_code, reason = "this test uses only some of the helpers")]
 mod example_program;
 
 fn start(arguments: &[&str]) -> Running {
@@ -42,12 +39,12 @@ fn concurrent_clients_get_their_own_echo() {
     for (client, count) in clients {
         let output = client.finish();
         output.expect(0);
-        let answers = output
+        let responses = output
             .stdout
             .lines()
             .filter(|line| line.contains(" time="))
             .count();
-        assert_eq!(answers.to_string(), count);
+        assert_eq!(responses.to_string(), count);
         let summary = format!("{count} round trips, all intact");
         assert!(output.stdout.contains(&summary), "{output:?}");
         assert!(output.stdout.contains("min/p50/p99/max = "), "{output:?}");
@@ -60,9 +57,9 @@ fn server_echoes_all_data_before_eof() {
     let mut stream = Stream::connect(&address).unwrap();
     stream.write_all(b"aqueduct").unwrap();
     stream.shutdown(Shutdown::Write).unwrap();
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).unwrap();
-    assert_eq!(answer, b"aqueduct");
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).unwrap();
+    assert_eq!(response, b"aqueduct");
 }
 
 #[test]

@@ -14,14 +14,14 @@ use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 use wait::eventually;
 
 #[global_allocator]
-static COUNTED: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 /// The most bytes that one end of an idle connection may use, including its share of the endpoint's
 /// tables, with the `trace` feature enabled.
 const BYTES_MAX: usize = 1_536;
 
 /// Returns the net number of bytes allocated since `region` began.
-fn live(region: &Region<'_, System>) -> usize {
+fn live_bytes(region: &Region<'_, System>) -> usize {
     let change = region.change();
     change
         .bytes_allocated
@@ -29,14 +29,14 @@ fn live(region: &Region<'_, System>) -> usize {
 }
 
 /// Sends one byte, and checks its echo.
-fn ask(mut client: &Stream, number: usize) {
+fn send_and_check_echo(mut client: &Stream, number: usize) {
     let (byte, mut got) = ([(number % 251) as u8], [0]);
     client.write_all(&byte).expect("open");
     client.read_exact(&mut got).expect("open");
     assert_eq!(got, byte);
 }
 
-fn answer(mut server: &Stream) {
+fn echo_byte(mut server: &Stream) {
     let mut got = [0];
     server.read_exact(&mut got).expect("open");
     server.write_all(&got).expect("open");
@@ -53,29 +53,29 @@ fn idle_connections_stay_within_their_memory_limit() {
     let address = server.local_addr().expect("bound");
     let listener = server.listen().expect("one listener");
     let client = Endpoint::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
-    let region = Region::new(COUNTED);
+    let region = Region::new(ALLOCATOR);
     let serving = thread::spawn(move || {
         let accepted = (0..connections).map(|_| listener.accept().expect("a client").0);
-        accepted.inspect(answer).collect::<Vec<_>>()
+        accepted.inspect(echo_byte).collect::<Vec<_>>()
     });
     let mut clients = Vec::with_capacity(connections);
     for number in 0..connections {
         clients.push(client.connect(address).expect("a listener"));
-        ask(&clients[number], number);
+        send_and_check_echo(&clients[number], number);
     }
     let servers = serving.join().expect("no panic");
-    let busy = live(&region) / (2 * connections);
-    eventually("they give back what they do not need", || {
-        live(&region) / (2 * connections) <= BYTES_MAX
+    let busy = live_bytes(&region) / (2 * connections);
+    eventually("idle connections release their buffers", || {
+        live_bytes(&region) / (2 * connections) <= BYTES_MAX
     });
     println!(
         "{busy} bytes a side after the last byte, {} at rest",
-        live(&region) / (2 * connections)
+        live_bytes(&region) / (2 * connections)
     );
     // Check that a sample of the idle connections still works.
-    let some = || (0..connections).step_by(997);
+    let sample = || (0..connections).step_by(997);
     thread::scope(|scope| {
-        scope.spawn(|| some().for_each(|number| answer(&servers[number])));
-        some().for_each(|number| ask(&clients[number], number));
+        scope.spawn(|| sample().for_each(|number| echo_byte(&servers[number])));
+        sample().for_each(|number| send_and_check_echo(&clients[number], number));
     });
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use aqueduct::config::EndpointConfig;
 use aqueduct::{CloseError, Delivered, Endpoint, Listener, Stream, StreamError};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn pair() -> (Stream, Stream) {
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
@@ -55,7 +55,7 @@ fn large_transfer_arrives_intact() {
         for _ in 0..TOTAL / block.len() {
             client.write_all(&block).unwrap();
         }
-        client.close(PATIENCE).unwrap()
+        client.close(TIMEOUT).unwrap()
     });
     let block = pattern(0, 1 << 20);
     let mut buf = vec![0; 256 << 10];
@@ -128,8 +128,8 @@ fn concurrent_streams_transfer_in_both_directions() {
     }
     assert_eq!(server.join().unwrap(), 8 << 20);
     assert!(
-        shared.wait_idle(PATIENCE),
-        "the endpoint's streams are over"
+        shared.wait_idle(TIMEOUT),
+        "the endpoint's streams are closed"
     );
 }
 
@@ -145,7 +145,7 @@ fn unread_streams_do_not_block_competing_streams() {
     let clients = clients.bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let receive = |(number, mut server): (u64, Stream)| {
         let mut all = Vec::new();
-        server.set_read_timeout(Some(PATIENCE)).unwrap();
+        server.set_read_timeout(Some(TIMEOUT)).unwrap();
         server.read_to_end(&mut all).unwrap();
         assert!(all == pattern(number << 32, BYTES), "stream {number}");
     };
@@ -280,11 +280,13 @@ fn timed_out_wait_does_not_stall_other_streams() {
             let _ = clients[0].wait_delivered(Delivered::Acked, Duration::from_micros(200));
         }
         for client in clients {
-            client.close(PATIENCE).unwrap();
+            client.close(TIMEOUT).unwrap();
         }
         done.send(()).unwrap();
     });
-    is_done.recv_timeout(3 * PATIENCE).expect("both go on");
+    is_done
+        .recv_timeout(3 * TIMEOUT)
+        .expect("both streams make progress");
 }
 
 #[test]
@@ -296,7 +298,7 @@ fn peek_and_vectored_io_preserve_the_data() {
         IoSlice::new(b"two"),
     ];
     assert_eq!(client.write_vectored(&parts).unwrap(), 7);
-    client.wait_delivered(Delivered::Acked, PATIENCE).unwrap();
+    client.wait_delivered(Delivered::Acked, TIMEOUT).unwrap();
     let mut buf = [0; 7];
     assert_eq!(server.peek(&mut buf).unwrap(), 7);
     let (mut a, mut b) = ([0; 3], [0; 9]);
@@ -338,7 +340,7 @@ fn dropping_a_listener_resets_unaccepted_connections() {
     let address = listener.local_addr().unwrap();
     let client = Stream::connect(address).unwrap();
     (&client).write_all(b"hello?").unwrap();
-    client.wait_delivered(Delivered::Acked, PATIENCE).unwrap();
+    client.wait_delivered(Delivered::Acked, TIMEOUT).unwrap();
     drop(listener);
     assert_eq!(
         (&client).read(&mut [0; 1]).unwrap_err().kind(),
@@ -365,7 +367,7 @@ fn dropped_stream_delivers_its_buffered_data() {
 fn close_reports_acked_and_undelivered_bytes() {
     let (mut client, server) = pair();
     client.write_all(b"all of it").unwrap();
-    let closed = client.close(PATIENCE).unwrap();
+    let closed = client.close(TIMEOUT).unwrap();
     assert_eq!(closed.acked, 9);
     drop(server);
 
@@ -383,23 +385,20 @@ fn close_reports_acked_and_undelivered_bytes() {
 
 #[test]
 fn waiting_for_peer_read_fails_after_clean_close() {
-    let (mut near, far) = pair();
-    near.write_all(&pattern(0, 100)).unwrap();
-    near.shutdown(Shutdown::Write).unwrap();
-    far.shutdown(Shutdown::Write).unwrap();
-    assert_eq!(
-        near.read(&mut [0; 8]).unwrap(),
-        0,
-        "the end of the other side"
-    );
-    let error = near
+    let (mut local, remote) = pair();
+    local.write_all(&pattern(0, 100)).unwrap();
+    local.shutdown(Shutdown::Write).unwrap();
+    remote.shutdown(Shutdown::Write).unwrap();
+    assert_eq!(local.read(&mut [0; 8]).unwrap(), 0, "EOF from the peer");
+    let error = local
         .wait_delivered(Delivered::Read, Duration::from_secs(60))
         .expect_err("the other side has not read");
     assert_eq!(error.kind(), ErrorKind::NotConnected, "{error}");
-    near.wait_delivered(Delivered::Acked, Duration::from_secs(60))
+    local
+        .wait_delivered(Delivered::Acked, Duration::from_secs(60))
         .unwrap();
     let mut got = Vec::new();
-    (&far).read_to_end(&mut got).unwrap();
+    (&remote).read_to_end(&mut got).unwrap();
     assert_eq!(got, pattern(0, 100));
 }
 
@@ -429,7 +428,7 @@ fn port_is_reusable_after_its_streams_close() {
         ErrorKind::AddrInUse
     );
     drop(listener);
-    let again = Listener::bind(address).expect("nobody had come");
+    let again = Listener::bind(address).expect("the port is free");
     assert_eq!(again.local_addr().unwrap(), address);
     let stream = Stream::connect(address).unwrap();
     drop(again.accept().unwrap());
@@ -459,7 +458,7 @@ fn blocking_write_accepts_the_whole_buffer() {
     let parts = [IoSlice::new(two), IoSlice::new(&[]), IoSlice::new(three)];
     assert_eq!((&stream).write_vectored(&parts).unwrap(), other.len());
     drop(stream);
-    assert!(reader.join().unwrap() == data, "other bytes");
+    assert!(reader.join().unwrap() == data, "wrong bytes");
 }
 
 #[test]
@@ -490,7 +489,7 @@ fn wildcard_listener_replies_from_the_contacted_address() {
 #[test]
 fn only_dual_stack_endpoint_connects_across_families() {
     let closed = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let nobody = closed.local_addr().unwrap();
+    let closed_addr = closed.local_addr().unwrap();
     drop(closed);
     let ipv4 = Endpoint::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
     let error = ipv4.connect((Ipv6Addr::LOCALHOST, 7_000)).unwrap_err();
@@ -498,7 +497,7 @@ fn only_dual_stack_endpoint_connects_across_families() {
     let Ok(both) = Endpoint::bind((Ipv6Addr::UNSPECIFIED, 0)) else {
         return aqueduct_testkit::skip("IPv6 is unavailable");
     };
-    let error = both.connect(nobody).unwrap_err();
+    let error = both.connect(closed_addr).unwrap_err();
     assert_eq!(error.kind(), closed_port_from_endpoint(), "{error}");
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let client = both.connect(listener.local_addr().unwrap()).unwrap();
@@ -546,7 +545,7 @@ fn full_backlog_blocks_connects_until_an_accept() {
     for stream in &waiting {
         // `connect` has returned, but only an ACK proves that the server has created its end.
         (&*stream).write_all(b"!").unwrap();
-        stream.wait_delivered(Delivered::Acked, PATIENCE).unwrap();
+        stream.wait_delivered(Delivered::Acked, TIMEOUT).unwrap();
     }
     let late = Stream::connect_timeout(&address, Duration::from_millis(50)).unwrap_err();
     assert_eq!(late.kind(), ErrorKind::TimedOut);
@@ -585,30 +584,30 @@ fn failed_connects_leak_no_sockets() {
 
 /// Reads to EOF with `read_bytes`, retaining one in `every` chunks. Then checks that the retained
 /// chunks are unchanged.
-fn kept_pieces(server: &Stream, total: u64, every: usize) {
+fn read_and_retain_chunks(server: &Stream, total: u64, every: usize) {
     let (mut at, mut kept) = (0, Vec::new());
     for number in 0.. {
-        let piece = server.read_bytes(1 << 20).expect("open");
-        if piece.is_empty() {
+        let chunk = server.read_bytes(1 << 20).expect("open");
+        if chunk.is_empty() {
             break;
         }
-        assert!(piece == pattern(at, piece.len()), "other bytes at {at}");
-        let len = piece.len() as u64;
+        assert!(chunk == pattern(at, chunk.len()), "wrong bytes at {at}");
+        let len = chunk.len() as u64;
         if number % every == 0 {
-            kept.push((at, piece));
+            kept.push((at, chunk));
         }
         at += len;
     }
     assert_eq!(at, total);
-    for (at, piece) in kept {
+    for (at, chunk) in kept {
         assert!(
-            piece == pattern(at, piece.len()),
+            chunk == pattern(at, chunk.len()),
             "bytes that were kept changed"
         );
     }
 }
 
-fn sends_by_bytes(client: Stream, total: u64) -> thread::JoinHandle<()> {
+fn spawn_bytes_writer(client: Stream, total: u64) -> thread::JoinHandle<()> {
     thread::spawn(move || {
         let mut at = 0;
         while at < total {
@@ -619,7 +618,7 @@ fn sends_by_bytes(client: Stream, total: u64) -> thread::JoinHandle<()> {
                 bytes::Buf::advance(&mut block, taken);
             }
         }
-        client.close(PATIENCE).expect("delivered");
+        client.close(TIMEOUT).expect("delivered");
     })
 }
 
@@ -627,8 +626,8 @@ fn sends_by_bytes(client: Stream, total: u64) -> thread::JoinHandle<()> {
 fn retained_chunks_are_not_overwritten() {
     const TOTAL: u64 = 16 << 20;
     let (client, server) = pair();
-    let sender = sends_by_bytes(client, TOTAL);
-    kept_pieces(&server, TOTAL, 7);
+    let sender = spawn_bytes_writer(client, TOTAL);
+    read_and_retain_chunks(&server, TOTAL, 7);
     drop(server);
     sender.join().expect("no panic");
 }
@@ -646,8 +645,8 @@ fn retaining_chunks_beyond_memory_limit_does_not_stall() {
     let listener = server.listen().expect("one listener");
     let client = Stream::connect(address).expect("a listener");
     let (server, _) = listener.accept().expect("a client");
-    let sender = sends_by_bytes(client, TOTAL);
-    kept_pieces(&server, TOTAL, 1);
+    let sender = spawn_bytes_writer(client, TOTAL);
+    read_and_retain_chunks(&server, TOTAL, 1);
     drop(server);
     sender.join().expect("no panic");
 }

@@ -40,7 +40,7 @@ impl End {
     }
 
     /// Writes and reads until each direction is finished or would block.
-    fn go_on(&mut self, all: &[u8]) {
+    fn drive(&mut self, all: &[u8]) {
         while self.sent < all.len() {
             match self.stream.write(&all[self.sent..]) {
                 Ok(len) => self.sent += len,
@@ -87,7 +87,7 @@ fn one_thread_serves_both_ends_of_many_connections() {
                 if event.token() != LISTENER {
                     let end = ends.get_mut(&event.token()).unwrap();
                     let all = &sent[usize::from(end.seed == 2)];
-                    end.go_on(all);
+                    end.drive(all);
                     continue;
                 }
                 while let Ok((mut stream, _)) = listener.accept() {
@@ -169,20 +169,20 @@ fn reregister_and_deregister_change_the_events() {
         assert_eq!(&buf, b"news");
         poll.registry().deregister(&mut client).unwrap();
         server.write_all(b"more").unwrap();
-        client.inner_has(4);
+        client.wait_for_bytes(4);
         poll.poll(&mut events, Some(std::time::Duration::ZERO))
             .unwrap();
         assert!(events.is_empty());
     });
 }
 
-trait Arrived {
+trait WaitForBytes {
     /// Waits until `len` bytes are available to read.
-    fn inner_has(&self, len: usize);
+    fn wait_for_bytes(&self, len: usize);
 }
 
-impl Arrived for Stream {
-    fn inner_has(&self, len: usize) {
+impl WaitForBytes for Stream {
+    fn wait_for_bytes(&self, len: usize) {
         aqueduct_testkit::wait::eventually("bytes arrive", || {
             self.peek(&mut [0; 8]).is_ok_and(|seen| seen == len)
         });

@@ -1,9 +1,6 @@
 //! Runs the `plot` example as a child process. It must produce either a plot or a clear error.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test ends where something unexpected happens"
-)]
+#![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +11,7 @@ use aqueduct::sim::{Link, Loss, Sim, apps};
 use aqueduct::trace::Traces;
 use example_program::Output;
 
-#[allow(dead_code, reason = "this test needs only a part")]
+#[allow(dead_code, reason = "this test uses only some of the helpers")]
 mod example_program;
 
 /// Simulates an upload with 1% loss, writes its trace into `dir`, and returns the file's path.
@@ -60,10 +57,10 @@ fn assert_well_formed(svg: &str) {
 fn trace_is_plotted_as_four_panels() {
     let dir = tempfile::tempdir().unwrap();
     let trace = trace(&dir.path().join("traces"));
-    let picture = dir.path().join("out.svg");
-    let output = plot(&[&trace, "-o", picture.to_str().unwrap()]);
+    let svg_path = dir.path().join("out.svg");
+    let output = plot(&[&trace, "-o", svg_path.to_str().unwrap()]);
     output.expect(0);
-    let svg = fs::read_to_string(&picture).unwrap();
+    let svg = fs::read_to_string(&svg_path).unwrap();
     println!("{} bytes of SVG: {}", svg.len(), output.stdout);
     assert_well_formed(&svg);
     let labels = [
@@ -85,8 +82,8 @@ fn trace_is_plotted_as_four_panels() {
         "pacing",
     ];
     for label in labels {
-        let stands = svg.lines().any(|line| line.trim() == label);
-        assert!(stands, "no label {label}");
+        let is_present = svg.lines().any(|line| line.trim() == label);
+        assert!(is_present, "no label {label}");
     }
     assert!(svg.len() < 400_000, "{}", svg.len());
 
@@ -117,7 +114,7 @@ fn invalid_input_gets_a_clear_error() {
             "{name}: {}",
             output.stderr
         );
-        assert!(!Path::new(out).exists(), "{name}: no picture");
+        assert!(!Path::new(out).exists(), "{name}: no plot is written");
     };
     refused("empty", b"", &[], "is empty");
     refused("text", b"not a trace at all", &[], "is not a trace");

@@ -3,13 +3,10 @@
 //! They cover basic I/O, ping-pong, racing readers and writers, read and write timeouts, past,
 //! present and future deadlines, closing during a timed wait, and concurrent use of all methods.
 //! These are the usual conformance cases for network stacks. None of them asserts on elapsed time.
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test ends where something unexpected happens"
-)]
+#![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
 
-mod tasks;
-mod threads;
+mod asynchronous;
+mod blocking;
 
 /// The number of bytes that the basic case transfers. It exceeds the send and receive buffers.
 const BASIC: usize = 8 << 20;

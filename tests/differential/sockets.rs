@@ -149,13 +149,13 @@ fn is_read_closed(stream: &TcpStream) -> io::Result<bool> {
 /// Polls `condition` until it holds. Returns false at the deadline.
 pub(crate) fn wait_until(mut condition: impl FnMut() -> bool) -> bool {
     let start = now();
-    let mut pause = Duration::from_micros(100);
+    let mut backoff = Duration::from_micros(100);
     while !condition() {
         if start.elapsed() > DEADLINE {
             return condition();
         }
-        thread::park_timeout(pause);
-        pause = (pause * 2).min(Duration::from_millis(4));
+        thread::park_timeout(backoff);
+        backoff = (backoff * 2).min(Duration::from_millis(4));
     }
     true
 }

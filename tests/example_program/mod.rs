@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 /// A timeout far longer than any test takes. A program that exceeds it is killed, and its test
 /// fails.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A running child process. Dropping this kills it.
 pub(crate) struct Running {
@@ -102,7 +102,7 @@ impl Running {
 
     /// Returns the next line of the process's stdout.
     pub(crate) fn line(&mut self) -> String {
-        match self.lines.recv_timeout(PATIENCE) {
+        match self.lines.recv_timeout(TIMEOUT) {
             Ok(line) => line,
             Err(error) => {
                 // Kill the process, so that its stderr reaches EOF.
@@ -119,12 +119,15 @@ impl Running {
     pub(crate) fn finish(mut self) -> Output {
         let mut stdout = String::new();
         loop {
-            match self.lines.recv_timeout(PATIENCE) {
+            match self.lines.recv_timeout(TIMEOUT) {
                 Ok(line) => stdout.extend([&line, "\n"]),
                 Err(RecvTimeoutError::Disconnected) => break,
                 Err(RecvTimeoutError::Timeout) => {
                     let _ = self.child.kill();
-                    panic!("it hangs: {}", self.stderr.take().unwrap().join().unwrap());
+                    panic!(
+                        "the process hangs: {}",
+                        self.stderr.take().unwrap().join().unwrap()
+                    );
                 }
             }
         }
@@ -182,7 +185,7 @@ impl Output {
 pub(crate) fn wait_for_bytes(file: &Path) {
     let begin = now();
     while !file.metadata().is_ok_and(|metadata| metadata.len() > 0) {
-        assert!(begin.elapsed() < PATIENCE, "{} stays empty", file.display());
+        assert!(begin.elapsed() < TIMEOUT, "{} stays empty", file.display());
         thread::yield_now();
     }
 }
@@ -234,10 +237,7 @@ fn build(cargo: &Path, example: &str, directory: &Path) {
     assert!(status.unwrap().success(), "{example} does not build");
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a bound on waiting needs a clock"
-)]
+#[expect(clippy::disallowed_methods, reason = "a timeout needs a clock")]
 fn now() -> Instant {
     Instant::now()
 }

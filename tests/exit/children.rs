@@ -116,7 +116,7 @@ pub(crate) const BLOCKED: [(&str, Role); 3] = [
     }),
 ];
 
-pub(crate) fn play(role: &str, peer: String) {
+pub(crate) fn run_role(role: &str, peer: String) {
     let mut config = Config::new().with_send_buffer(MANY_BYTES);
     match role {
         LIMITS_TO_A_SECOND => set_exit_drain(Duration::from_secs(1)),
@@ -130,7 +130,9 @@ pub(crate) fn play(role: &str, peer: String) {
         }
     }
     let mut stream = Stream::connect_with(peer, &config).expect("the parent listens");
-    stream.write_all(&bytes(1, MANY_BYTES)).expect("room");
+    stream
+        .write_all(&bytes(1, MANY_BYTES))
+        .expect("buffer space");
 }
 
 /// Writes to the parent, and then runs `callback` in another event loop, under its shard's lock.
@@ -158,7 +160,7 @@ fn keep_reading() {
     let listener = Listener::bind("127.0.0.1:0").expect("a free port");
     let mut sender = connect(listener.local_addr().expect("bound").to_string());
     let (mut upload, _) = listener.accept().expect("a connection");
-    sender.write_all(&bytes(2, 200_000)).expect("room");
+    sender.write_all(&bytes(2, 200_000)).expect("buffer space");
     sender.close(Duration::from_secs(30)).expect("delivered");
     thread::spawn(move || {
         while matches!(upload.read(&mut [0]), Ok(1)) {
@@ -173,7 +175,7 @@ fn connect(peer: String) -> Stream {
 }
 
 fn write(mut stream: &Stream) {
-    stream.write_all(&bytes(1, BYTES)).expect("room");
+    stream.write_all(&bytes(1, BYTES)).expect("buffer space");
 }
 
 fn send(peer: String) -> Stream {
@@ -185,7 +187,10 @@ fn send(peer: String) -> Stream {
 async fn send_async(peer: String) -> aqueduct::tokio::Stream {
     let stream = aqueduct::tokio::Stream::connect(peer).await;
     let mut stream = stream.expect("the parent listens");
-    stream.write_all(&bytes(1, BYTES)).await.expect("room");
+    stream
+        .write_all(&bytes(1, BYTES))
+        .await
+        .expect("buffer space");
     stream
 }
 
@@ -198,13 +203,17 @@ fn in_a_thread<T: Send>(act: impl FnOnce() -> T + Send) -> T {
 }
 
 fn in_a_fork(act: impl FnOnce()) {
-    match fork::fork().expect("room for another process") {
+    match fork::fork().expect("fork succeeds") {
         fork::Fork::Child => {
             act();
             exit(0)
         }
         fork::Fork::Parent(child) => {
-            assert_eq!(fork::waitpid(child).expect("it ends"), 0, "the fork failed");
+            assert_eq!(
+                fork::waitpid(child).expect("the process exits"),
+                0,
+                "the fork failed"
+            );
         }
     }
 }

@@ -64,7 +64,7 @@ const SLOW: [(&str, fn()); 2] = [
 
 fn main() {
     if let Ok(role) = env::var(ROLE) {
-        return children::play(&role, env::var(PEER).expect("set with the role"));
+        return children::run_role(&role, env::var(PEER).expect("set with the role"));
     }
     let limits = LIMITS.map(|(name, test)| (name, thread::spawn(move || watched(test))));
     let slow = SLOW.into_iter().take(tier(0, SLOW.len()));
@@ -104,21 +104,21 @@ fn start(role: &str) -> (Child, Stream) {
     (child, listener.accept().expect("the child connects").0)
 }
 
-fn pause(time: Duration) {
+fn sleep_for(time: Duration) {
     let (_sender, never) = mpsc::channel::<()>();
     let _ = never.recv_timeout(time);
 }
 
 /// Waits for a successful exit, and returns the child's stderr.
 fn finish(child: Child) -> String {
-    let output = child.wait_with_output().expect("it ends");
-    let said = String::from_utf8(output.stderr).expect("text");
-    assert!(output.status.success(), "{}: {said}", output.status);
-    said
+    let output = child.wait_with_output().expect("the process exits");
+    let stderr_text = String::from_utf8(output.stderr).expect("text");
+    assert!(output.status.success(), "{}: {stderr_text}", output.status);
+    stderr_text
 }
 
 fn assert_rest_arrives(mut stream: Stream, mut got: Vec<u8>, len: usize) {
-    stream.read_to_end(&mut got).expect("a clean end");
+    stream.read_to_end(&mut got).expect("a clean EOF");
     assert_eq!(got.len(), len);
     assert_bytes(1, &got);
 }
@@ -133,10 +133,10 @@ fn next_line(child: &mut Child) -> String {
 
 fn everything_arrives_from_a_child_that(role: &str) {
     let (mut child, stream) = start(role);
-    pause(Duration::from_millis(100));
+    sleep_for(Duration::from_millis(100));
     assert_rest_arrives(stream, Vec::new(), BYTES);
     if role == children::PANICS {
-        assert_eq!(child.wait().expect("it ends").code(), Some(101));
+        assert_eq!(child.wait().expect("the process exits").code(), Some(101));
     } else {
         assert_eq!(finish(child), "", "{role}");
     }
@@ -144,10 +144,14 @@ fn everything_arrives_from_a_child_that(role: &str) {
 
 fn a_held_lock_blocks_only_its_shard(role: &str) {
     let (child, stream) = start(role);
-    let output = child.wait_with_output().expect("it ends");
+    let output = child.wait_with_output().expect("the process exits");
     assert_eq!(output.status.code(), Some(children::STATUS), "{role}");
-    let said = "aqueduct: exiting without closing the streams of a blocked event loop\n";
-    assert_eq!(String::from_utf8_lossy(&output.stderr), said, "{role}");
+    let stderr_text = "aqueduct: exiting without closing the streams of a blocked event loop\n";
+    assert_eq!(
+        String::from_utf8_lossy(&output.stderr),
+        stderr_text,
+        "{role}"
+    );
     assert_rest_arrives(stream, Vec::new(), BYTES);
 }
 
@@ -158,7 +162,7 @@ fn slow_reader_receives_all_data() {
     let mut got = vec![0; 12];
     for byte in got.chunks_mut(1) {
         stream.read_exact(byte).expect("a byte");
-        pause(Duration::from_secs(1));
+        sleep_for(Duration::from_secs(1));
     }
     assert_rest_arrives(stream, got, MANY_BYTES);
     assert_eq!(finish(child), "");
@@ -175,20 +179,22 @@ fn paused_reader_receives_all_data(seconds: u64) {
     let notice = next_line(&mut child);
     assert!(notice.starts_with("aqueduct: waiting up to 6"), "{notice}");
     // The child printed the notice after ten seconds, so only the rest of the pause remains.
-    pause(Duration::from_secs(seconds - 10));
+    sleep_for(Duration::from_secs(seconds - 10));
     assert_rest_arrives(stream, Vec::new(), MANY_BYTES);
     assert_eq!(finish(child), "");
 }
 
 fn assert_reported(child: Child, mut stream: Stream, seconds: std::ops::Range<u64>) {
-    let said = finish(child);
+    let stderr_text = finish(child);
     let waited = stream.info().time_sending;
     let mut got = Vec::new();
-    let error = stream.read_to_end(&mut got).expect_err("not a clean end");
+    let error = stream
+        .read_to_end(&mut got)
+        .expect_err("an error instead of EOF");
     assert_eq!(error.kind(), ErrorKind::ConnectionReset);
     let (missing, local) = (MANY_BYTES - got.len(), stream.local_addr().expect("bound"));
     let line = format!("aqueduct: exiting with {missing} bytes undelivered to {local}\n");
-    assert_eq!(said, line);
+    assert_eq!(stderr_text, line);
     assert!(seconds.contains(&waited.as_secs()), "{waited:?}");
 }
 

@@ -11,7 +11,7 @@ use std::process::Command;
 use crate::Listener;
 use crate::example_program::Output;
 use crate::protocol::{Frame, PREFACE, Problem};
-use crate::{Place, content, data, offer, send, sha256};
+use crate::{TestDirs, content, data, offer, send, sha256};
 
 const RESUMED: &str = "resumed after";
 
@@ -19,17 +19,17 @@ fn make_fifo(path: &Path) {
     assert!(Command::new("mkfifo").arg(path).status().unwrap().success());
 }
 
-fn entries(place: &Place) -> usize {
-    fs::read_dir(place.inbox()).unwrap().count()
+fn entries(dirs: &TestDirs) -> usize {
+    fs::read_dir(dirs.inbox()).unwrap().count()
 }
 
 /// Transfers `bytes` as the file `f`, checks the result, and returns the sender's output.
-fn transfer(place: &Place, bytes: &[u8], options: &[&str]) -> Output {
-    let receiver = place.receiver(&["--once", "--force"]);
-    let output = send(&[&place.source("f", bytes)], options, &receiver.address).finish();
+fn transfer(dirs: &TestDirs, bytes: &[u8], options: &[&str]) -> Output {
+    let receiver = dirs.receiver(&["--once", "--force"]);
+    let output = send(&[&dirs.source("f", bytes)], options, &receiver.address).finish();
     output.expect(0);
     receiver.process.finish().expect(0);
-    assert_eq!(place.arrived("f"), bytes);
+    assert_eq!(dirs.received("f"), bytes);
     output
 }
 
@@ -37,12 +37,12 @@ fn transfer(place: &Place, bytes: &[u8], options: &[&str]) -> Output {
 fn an_unrelated_dot_part_file_is_kept() {
     for options in [&[][..], &["--resume"]] {
         for other in ["", "precious", "longer than the file that is offered"] {
-            let place = Place::new();
-            fs::write(place.inbox().join("f.part"), other).unwrap();
-            let output = transfer(&place, b"the new content", options);
+            let dirs = TestDirs::new();
+            fs::write(dirs.inbox().join("f.part"), other).unwrap();
+            let output = transfer(&dirs, b"the new content", options);
             assert!(!output.stdout.contains(RESUMED), "{output:?}");
-            assert_eq!(place.arrived("f.part"), other.as_bytes(), "{options:?}");
-            assert_eq!(entries(&place), 2);
+            assert_eq!(dirs.received("f.part"), other.as_bytes(), "{options:?}");
+            assert_eq!(entries(&dirs), 2);
         }
     }
 }
@@ -56,15 +56,15 @@ fn special_file_named_dot_part_is_ignored() {
         |path| symlink("missing", path).unwrap(),
     ];
     for make in makers {
-        let place = Place::new();
-        let prefix = place.source("prefix", b"ab");
-        let path = place.inbox().join("f.part");
+        let dirs = TestDirs::new();
+        let prefix = dirs.source("prefix", b"ab");
+        let path = dirs.inbox().join("f.part");
         make(&path);
         let inode = path.symlink_metadata().unwrap().ino();
-        transfer(&place, b"abcd", &["--resume"]);
+        transfer(&dirs, b"abcd", &["--resume"]);
         assert_eq!(path.symlink_metadata().unwrap().ino(), inode);
         assert_eq!(fs::read(prefix).unwrap(), b"ab");
-        assert_eq!(entries(&place), 2);
+        assert_eq!(entries(&dirs), 2);
     }
 }
 
@@ -72,29 +72,29 @@ fn special_file_named_dot_part_is_ignored() {
 fn legacy_partial_file_resumes_only_on_request() {
     let whole = content(600_000);
     for length in [1, 300_000, whole.len()] {
-        let place = Place::new();
-        let legacy = place.inbox().join("f.part");
+        let dirs = TestDirs::new();
+        let legacy = dirs.inbox().join("f.part");
         fs::write(&legacy, &whole[..length]).unwrap();
         let inode = legacy.metadata().unwrap().ino();
-        transfer(&place, &whole, &[]);
-        assert_eq!(place.arrived("f.part"), whole[..length]);
+        transfer(&dirs, &whole, &[]);
+        assert_eq!(dirs.received("f.part"), whole[..length]);
 
-        let output = transfer(&place, &whole, &["--resume"]);
+        let output = transfer(&dirs, &whole, &["--resume"]);
         assert!(output.stdout.contains(RESUMED), "{output:?}");
-        assert_eq!(place.inbox().join("f").metadata().unwrap().ino(), inode);
-        assert_eq!(entries(&place), 1);
+        assert_eq!(dirs.inbox().join("f").metadata().unwrap().ino(), inode);
+        assert_eq!(entries(&dirs), 1);
     }
 }
 
 #[test]
 fn hard_link_to_partial_file_is_not_modified() {
     let whole = content(600_000);
-    for name in ["f.part".to_owned(), Place::partial("f")] {
+    for name in ["f.part".to_owned(), TestDirs::partial("f")] {
         for (linked, resumes) in [(&whole[..300_000], true), (b"precious", false)] {
-            let place = Place::new();
-            let backup = place.source("backup", linked);
-            fs::hard_link(&backup, place.inbox().join(&name)).unwrap();
-            let output = transfer(&place, &whole, &["--resume"]);
+            let dirs = TestDirs::new();
+            let backup = dirs.source("backup", linked);
+            fs::hard_link(&backup, dirs.inbox().join(&name)).unwrap();
+            let output = transfer(&dirs, &whole, &["--resume"]);
             assert_eq!(output.stdout.contains(RESUMED), resumes, "{output:?}");
             assert!(fs::read(backup).unwrap() == linked, "{name}");
         }
@@ -103,21 +103,21 @@ fn hard_link_to_partial_file_is_not_modified() {
 
 #[test]
 fn read_only_partial_file_is_copied_to_resume() {
-    let place = Place::new();
-    let legacy = place.inbox().join("f.part");
+    let dirs = TestDirs::new();
+    let legacy = dirs.inbox().join("f.part");
     fs::write(&legacy, "ab").unwrap();
     fs::set_permissions(&legacy, fs::Permissions::from_mode(0o444)).unwrap();
-    let output = transfer(&place, b"abcd", &["--resume"]);
+    let output = transfer(&dirs, b"abcd", &["--resume"]);
     assert!(output.stdout.contains(RESUMED), "{output:?}");
-    assert_eq!(place.arrived("f.part"), b"ab");
+    assert_eq!(dirs.received("f.part"), b"ab");
 }
 
 #[test]
 fn digest_mismatch_restores_the_dot_part_file() {
-    let place = Place::new();
-    fs::write(place.inbox().join("f.part"), "precious").unwrap();
-    let receiver = place.receiver(&["--once"]);
-    let stream = receiver.played_sender();
+    let dirs = TestDirs::new();
+    fs::write(dirs.inbox().join("f.part"), "precious").unwrap();
+    let receiver = dirs.receiver(&["--once"]);
+    let stream = receiver.fake_sender();
     assert!(matches!(
         offer(&stream, "f", 12),
         Frame::Part { length: 8, .. }
@@ -131,18 +131,18 @@ fn digest_mismatch_restores_the_dot_part_file() {
     ));
     drop(stream);
     receiver.process.finish().expect(9);
-    assert_eq!(place.arrived("f.part"), b"precious");
-    assert_eq!(entries(&place), 1);
+    assert_eq!(dirs.received("f.part"), b"precious");
+    assert_eq!(entries(&dirs), 1);
 }
 
 #[test]
 fn the_sender_refuses_special_files_without_waiting() {
-    let place = Place::new();
-    let (fifo, link) = (place.inbox().join("fifo"), place.inbox().join("link"));
+    let dirs = TestDirs::new();
+    let (fifo, link) = (dirs.inbox().join("fifo"), dirs.inbox().join("link"));
     make_fifo(&fifo);
     symlink(&fifo, &link).unwrap();
-    let receiver = place.receiver(&[]);
-    for path in [&fifo, &link, Path::new("/dev/null"), &place.inbox()] {
+    let receiver = dirs.receiver(&[]);
+    for path in [&fifo, &link, Path::new("/dev/null"), &dirs.inbox()] {
         let output = send(&[path], &[], &receiver.address).finish();
         output.expect_error(3, "not a plain file");
     }
@@ -150,8 +150,8 @@ fn the_sender_refuses_special_files_without_waiting() {
 
 #[test]
 fn the_sender_refuses_a_file_that_becomes_a_fifo() {
-    let place = Place::new();
-    let (first, second) = (place.source("first", b""), place.source("second", b""));
+    let dirs = TestDirs::new();
+    let (first, second) = (dirs.source("first", b""), dirs.source("second", b""));
     let listener = Listener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let sender = send(&[&first, &second], &[], &address);
@@ -170,7 +170,7 @@ fn the_sender_refuses_a_file_that_becomes_a_fifo() {
 
 #[test]
 fn names_that_are_legal_on_unix_arrive_unchanged() {
-    let place = Place::new();
+    let dirs = TestDirs::new();
     let long = ["1", "2"].map(|end| "n".repeat(254) + end);
     let mut names = vec![
         "a.part",
@@ -181,25 +181,25 @@ fn names_that_are_legal_on_unix_arrive_unchanged() {
         "space ",
     ];
     names.extend(["..\\up", "C:", "why?", &long[0], &long[1]]);
-    let source = |name: &&str| place.source(name, name.as_bytes());
+    let source = |name: &&str| dirs.source(name, name.as_bytes());
     let paths: Vec<_> = names.iter().map(source).collect();
     let paths: Vec<_> = paths.iter().map(PathBuf::as_path).collect();
-    let receiver = place.receiver(&["--once"]);
+    let receiver = dirs.receiver(&["--once"]);
     send(&paths, &["--resume"], &receiver.address)
         .finish()
         .expect(0);
     for name in &names {
-        assert_eq!(place.arrived(name), name.as_bytes());
+        assert_eq!(dirs.received(name), name.as_bytes());
     }
-    assert_eq!(entries(&place), names.len());
+    assert_eq!(entries(&dirs), names.len());
 }
 
 #[cfg(target_os = "linux")]
 #[test]
 fn a_name_that_is_not_utf_8_arrives_unchanged() {
-    let place = Place::new();
-    let receiver = place.receiver(&["--once"]);
-    let mut stream = receiver.played_sender();
+    let dirs = TestDirs::new();
+    let receiver = dirs.receiver(&["--once"]);
+    let mut stream = receiver.fake_sender();
     let (name, digest) = (b"caf\xe9", sha256(b""));
     let offered = Frame::Offer {
         size: 0,
@@ -219,15 +219,15 @@ fn a_name_that_is_not_utf_8_arrives_unchanged() {
     drop(stream);
     let output = receiver.process.finish();
     assert!(output.stdout.contains(r"received caf\xe9 "), "{output:?}");
-    assert!(place.inbox().join(OsStr::from_bytes(name)).is_file());
+    assert!(dirs.inbox().join(OsStr::from_bytes(name)).is_file());
 }
 
 #[test]
 fn name_too_long_for_old_receiver_is_reported() {
-    let place = Place::new();
+    let dirs = TestDirs::new();
     let listener = Listener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let sender = send(&[&place.source(&"n".repeat(251), b"")], &[], &address);
+    let sender = send(&[&dirs.source(&"n".repeat(251), b"")], &[], &address);
     let (mut stream, _) = listener.accept().unwrap();
     stream.read_exact(&mut [0; PREFACE.len()]).unwrap();
     let reply = Frame::Failed {
@@ -240,16 +240,16 @@ fn name_too_long_for_old_receiver_is_reported() {
 
 #[test]
 fn control_characters_in_names_are_printed_as_escapes() {
-    let place = Place::new();
+    let dirs = TestDirs::new();
     let name = "a\x1b[2J\r\u{9b}\nverified: forged";
-    let path = place.source(name, b"content");
-    let receiver = place.receiver(&[]);
+    let path = dirs.source(name, b"content");
+    let receiver = dirs.receiver(&[]);
     let run = |path: &Path| send(&[path], &[], &receiver.address).finish();
     let mut outputs = vec![run(&path), run(&path), run(&path.with_extension("missing"))];
     outputs.push(run(Path::new("--a\u{9b}\r")));
     receiver.process.interrupt();
     outputs.push(receiver.process.finish());
-    assert_eq!(place.arrived(name), b"content");
+    assert_eq!(dirs.received(name), b"content");
     for (output, code) in outputs.iter().zip([0, 10, 3, 2, 130]) {
         output.expect(code);
         let text = format!("{}{}", output.stdout, output.stderr);

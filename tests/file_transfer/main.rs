@@ -3,10 +3,7 @@
 //!
 //! Where a peer must misbehave, the test acts as that peer, using the example's own frame types.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test ends where something unexpected happens"
-)]
+#![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
 
 use std::fs;
 use std::io::{Read, Write};
@@ -34,16 +31,16 @@ fn start(arguments: &[String]) -> Running {
 }
 
 /// A temporary directory with one subdirectory for source files and one for received files.
-struct Place {
+struct TestDirs {
     root: tempfile::TempDir,
 }
 
-impl Place {
-    fn new() -> Place {
+impl TestDirs {
+    fn new() -> TestDirs {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir(root.path().join("from")).unwrap();
         fs::create_dir(root.path().join("into")).unwrap();
-        Place { root }
+        TestDirs { root }
     }
 
     fn source(&self, name: &str, content: &[u8]) -> PathBuf {
@@ -53,7 +50,7 @@ impl Place {
     }
 
     /// Creates a sparse file of 8 GiB, which is too large to finish transferring during a test.
-    fn endless_source(&self) -> PathBuf {
+    fn huge_source(&self) -> PathBuf {
         let path = self.source("endless", b"");
         fs::OpenOptions::new()
             .write(true)
@@ -68,7 +65,7 @@ impl Place {
         self.root.path().join("into")
     }
 
-    fn arrived(&self, name: &str) -> Vec<u8> {
+    fn received(&self, name: &str) -> Vec<u8> {
         fs::read(self.inbox().join(name)).unwrap()
     }
 
@@ -115,7 +112,7 @@ impl Receiver {
     }
 
     /// Connects and sends the preface, so that the test can act as the sender.
-    fn played_sender(&self) -> Stream {
+    fn fake_sender(&self) -> Stream {
         let mut stream = Stream::connect(&self.address).unwrap();
         stream.write_all(&PREFACE).unwrap();
         stream
@@ -211,15 +208,15 @@ fn demo_verifies_over_an_impaired_network() {
 
 #[test]
 fn several_files_keep_their_names_and_content() {
-    let place = Place::new();
-    let receiver = place.receiver(&["--once"]);
+    let dirs = TestDirs::new();
+    let receiver = dirs.receiver(&["--once"]);
     let files = [
         ("empty", 0),
         ("one", 1),
         ("größe.bin", 262_145),
         ("two words", 3_000_000),
     ];
-    let paths = files.map(|(name, length)| place.source(name, &content(length)));
+    let paths = files.map(|(name, length)| dirs.source(name, &content(length)));
     let output = send(
         &paths.each_ref().map(PathBuf::as_path),
         &[],
@@ -228,7 +225,7 @@ fn several_files_keep_their_names_and_content() {
     .finish();
     output.expect(0);
     for (name, length) in files {
-        assert_eq!(place.arrived(name), content(length), "{name}");
+        assert_eq!(dirs.received(name), content(length), "{name}");
         let digest = sha256(&content(length));
         let line = format!("verified: sha256 {digest} {length} bytes in ");
         assert!(output.stdout.contains(&line), "{}", output.stdout);
@@ -236,19 +233,19 @@ fn several_files_keep_their_names_and_content() {
     let output = receiver.process.finish();
     output.expect(0);
     assert_eq!(output.stdout.matches("verified: ").count(), files.len());
-    assert_eq!(fs::read_dir(place.inbox()).unwrap().count(), files.len());
+    assert_eq!(fs::read_dir(dirs.inbox()).unwrap().count(), files.len());
 }
 
 #[test]
 fn two_senders_are_served_at_the_same_time() {
-    let place = Place::new();
-    let receiver = place.receiver(&[]);
-    let waiting = receiver.played_sender();
+    let dirs = TestDirs::new();
+    let receiver = dirs.receiver(&[]);
+    let waiting = receiver.fake_sender();
     assert!(matches!(
         offer(&waiting, "waiting", 4),
         Frame::Part { length: 0, .. }
     ));
-    let path = place.source("quick", b"quick");
+    let path = dirs.source("quick", b"quick");
     send(&[&path], &[], &receiver.address).finish().expect(0);
     data(&waiting, b"wait");
     Frame::End {
@@ -260,36 +257,36 @@ fn two_senders_are_served_at_the_same_time() {
         Frame::read(&mut &waiting).unwrap(),
         Frame::Verified { .. }
     ));
-    assert_eq!(place.arrived("quick"), b"quick");
-    assert_eq!(place.arrived("waiting"), b"wait");
+    assert_eq!(dirs.received("quick"), b"quick");
+    assert_eq!(dirs.received("waiting"), b"wait");
 }
 
 #[test]
 fn existing_file_is_replaced_only_with_force() {
-    let place = Place::new();
-    fs::write(place.inbox().join("a"), "old").unwrap();
-    let path = place.source("a", b"new");
-    let receiver = place.receiver(&["--once"]);
+    let dirs = TestDirs::new();
+    fs::write(dirs.inbox().join("a"), "old").unwrap();
+    let path = dirs.source("a", b"new");
+    let receiver = dirs.receiver(&["--once"]);
     let output = send(&[&path], &[], &receiver.address).finish();
     output.expect_error(10, "a exists already");
     receiver
         .process
         .finish()
         .expect_error(10, "a exists already");
-    assert_eq!(place.arrived("a"), b"old");
+    assert_eq!(dirs.received("a"), b"old");
 
-    let receiver = place.receiver(&["--once", "--force"]);
+    let receiver = dirs.receiver(&["--once", "--force"]);
     send(&[&path], &[], &receiver.address).finish().expect(0);
     receiver.process.finish().expect(0);
-    assert_eq!(place.arrived("a"), b"new");
+    assert_eq!(dirs.received("a"), b"new");
 }
 
 #[test]
 fn interrupted_transfer_resumes_from_the_partial_file() {
-    let place = Place::new();
+    let dirs = TestDirs::new();
     let (whole, half) = (content(2_000_000), 1_000_000);
-    let receiver = place.receiver(&["--once"]);
-    let stream = receiver.played_sender();
+    let receiver = dirs.receiver(&["--once"]);
+    let stream = receiver.fake_sender();
     offer(&stream, "a", whole.len());
     whole[..half]
         .chunks(100_000)
@@ -299,11 +296,11 @@ fn interrupted_transfer_resumes_from_the_partial_file() {
         .process
         .finish()
         .expect_error(8, "connection lost during a");
-    assert!(!place.has("a"));
-    assert_eq!(place.arrived(&Place::partial("a")), whole[..half]);
+    assert!(!dirs.has("a"));
+    assert_eq!(dirs.received(&TestDirs::partial("a")), whole[..half]);
 
-    let receiver = place.receiver(&["--once"]);
-    let path = place.source("a", &whole);
+    let receiver = dirs.receiver(&["--once"]);
+    let path = dirs.source("a", &whole);
     let output = send(&[&path], &["--resume"], &receiver.address).finish();
     output.expect(0);
     assert!(
@@ -312,16 +309,16 @@ fn interrupted_transfer_resumes_from_the_partial_file() {
         output.stdout
     );
     receiver.process.finish().expect(0);
-    assert_eq!(place.arrived("a"), whole);
-    assert!(!place.has(&Place::partial("a")));
+    assert_eq!(dirs.received("a"), whole);
+    assert!(!dirs.has(&TestDirs::partial("a")));
 }
 
 #[test]
 fn mismatched_partial_file_restarts_the_transfer() {
-    let place = Place::new();
-    fs::write(place.inbox().join(Place::partial("a")), "something else").unwrap();
-    let receiver = place.receiver(&["--once"]);
-    let path = place.source("a", &content(300_000));
+    let dirs = TestDirs::new();
+    fs::write(dirs.inbox().join(TestDirs::partial("a")), "something else").unwrap();
+    let receiver = dirs.receiver(&["--once"]);
+    let path = dirs.source("a", &content(300_000));
     let output = send(&[&path], &["--resume"], &receiver.address).finish();
     output.expect(0);
     assert!(
@@ -330,43 +327,43 @@ fn mismatched_partial_file_restarts_the_transfer() {
         output.stdout
     );
     receiver.process.finish().expect(0);
-    assert_eq!(place.arrived("a"), content(300_000));
+    assert_eq!(dirs.received("a"), content(300_000));
 }
 
 #[test]
 fn file_names_cannot_escape_the_directory() {
-    let place = Place::new();
-    let receiver = place.receiver(&[]);
+    let dirs = TestDirs::new();
+    let receiver = dirs.receiver(&[]);
     let mut names = vec!["../evil", "/evil", "..", "a/../../evil", "nul\0"];
     if cfg!(windows) {
         names.extend(["C:evil", "..\\evil"]);
     }
     for name in names {
-        let stream = receiver.played_sender();
+        let stream = receiver.fake_sender();
         let reply = offer(&stream, name, 4);
         let Frame::Failed { problem, text } = reply else {
             panic!("{name:?} was taken: {reply:?}")
         };
         assert_eq!(problem, Problem::BadName, "{name:?}: {text}");
     }
-    assert_eq!(fs::read_dir(place.inbox()).unwrap().count(), 0);
-    assert_eq!(fs::read_dir(place.root.path()).unwrap().count(), 2);
+    assert_eq!(fs::read_dir(dirs.inbox()).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(dirs.root.path()).unwrap().count(), 2);
 }
 
 #[test]
 fn missing_file_is_reported_before_connecting() {
-    let place = Place::new();
-    let output = send(&[&place.root.path().join("missing")], &[], "127.0.0.1:9").finish();
+    let dirs = TestDirs::new();
+    let output = send(&[&dirs.root.path().join("missing")], &[], "127.0.0.1:9").finish();
     output.expect_error(3, "missing");
-    let output = send(&[place.root.path()], &[], "127.0.0.1:9").finish();
+    let output = send(&[dirs.root.path()], &[], "127.0.0.1:9").finish();
     output.expect_error(3, "not a plain file");
 }
 
 #[test]
 fn duplicate_names_are_reported_before_connecting() {
-    let place = Place::new();
-    let one = place.source("a", b"one");
-    let two = place.inbox().join("a");
+    let dirs = TestDirs::new();
+    let one = dirs.source("a", b"one");
+    let two = dirs.inbox().join("a");
     fs::write(&two, "two").unwrap();
     send(&[&one, &two], &[], "127.0.0.1:9")
         .finish()
@@ -375,9 +372,9 @@ fn duplicate_names_are_reported_before_connecting() {
 
 #[test]
 fn unwritable_directory_is_reported_at_startup() {
-    let place = Place::new();
-    let file = place.source("file", b"");
-    for directory in [place.root.path().join("missing"), file] {
+    let dirs = TestDirs::new();
+    let file = dirs.source("file", b"");
+    for directory in [dirs.root.path().join("missing"), file] {
         start(&receive_into(&directory))
             .finish()
             .expect_error(4, "cannot write into");
@@ -387,15 +384,15 @@ fn unwritable_directory_is_reported_at_startup() {
 #[cfg(unix)]
 #[test]
 fn full_disk_fails_sender_and_receiver() {
-    let place = Place::new();
-    let mut arguments = receive_into(&place.inbox());
+    let dirs = TestDirs::new();
+    let mut arguments = receive_into(&dirs.inbox());
     arguments.push("--once".to_owned());
     let receiver = Receiver::start(example_program::start_with_full_disk(
         EXAMPLE,
-        &place.inbox(),
+        &dirs.inbox(),
         &arguments,
     ));
-    let path = place.source("big", &content(8_000_000));
+    let path = dirs.source("big", &content(8_000_000));
     send(&[&path], &[], &receiver.address)
         .finish()
         .expect_error(5, "the disk is full");
@@ -403,13 +400,13 @@ fn full_disk_fails_sender_and_receiver() {
         .process
         .finish()
         .expect_error(5, "the disk is full");
-    assert!(!place.has("big"));
+    assert!(!dirs.has("big"));
 }
 
 #[test]
 fn unresolvable_host_is_reported() {
-    let place = Place::new();
-    let path = place.source("a", b"a");
+    let dirs = TestDirs::new();
+    let path = dirs.source("a", b"a");
     send(&[&path], &[], "no.such.host.invalid:9")
         .finish()
         .expect_error(6, "cannot resolve");
@@ -420,8 +417,8 @@ fn unresolvable_host_is_reported() {
 
 #[test]
 fn closed_port_is_reported() {
-    let place = Place::new();
-    let path = place.source("a", b"a");
+    let dirs = TestDirs::new();
+    let path = dirs.source("a", b"a");
     // The port was free a moment ago, and the kernel is unlikely to reuse it this soon.
     let free = Listener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     send(&[&path], &[], &free.to_string())
@@ -431,10 +428,10 @@ fn closed_port_is_reported() {
 
 #[test]
 fn sender_fails_when_the_receiver_is_killed() {
-    let place = Place::new();
-    let receiver = place.receiver(&[]);
-    let sender = send(&[&place.endless_source()], &[], &receiver.address);
-    example_program::wait_for_bytes(&place.inbox().join(Place::partial("endless")));
+    let dirs = TestDirs::new();
+    let receiver = dirs.receiver(&[]);
+    let sender = send(&[&dirs.huge_source()], &[], &receiver.address);
+    example_program::wait_for_bytes(&dirs.inbox().join(TestDirs::partial("endless")));
     receiver.process.kill();
     let output = sender.finish();
     output.expect_error(8, "connection lost during endless");
@@ -450,12 +447,12 @@ fn sender_fails_when_the_receiver_is_killed() {
 /// longer than `finish` waits.
 #[test]
 fn black_hole_times_out_sender_and_receiver() {
-    let place = Place::new();
-    let receiver = place.receiver(&["--once"]);
+    let dirs = TestDirs::new();
+    let receiver = dirs.receiver(&["--once"]);
     let relay = Relay::start(receiver.address.parse().unwrap(), Impairments::default());
     let address = relay.local_addr().to_string();
-    let sender = send(&[&place.endless_source()], &[], &address);
-    example_program::wait_for_bytes(&place.inbox().join(Place::partial("endless")));
+    let sender = send(&[&dirs.huge_source()], &[], &address);
+    example_program::wait_for_bytes(&dirs.inbox().join(TestDirs::partial("endless")));
     relay.cut(true);
     sender
         .finish()
@@ -468,25 +465,25 @@ fn black_hole_times_out_sender_and_receiver() {
 
 #[test]
 fn killed_sender_leaves_a_partial_file() {
-    let place = Place::new();
-    let receiver = place.receiver(&["--once"]);
-    let sender = send(&[&place.endless_source()], &[], &receiver.address);
-    example_program::wait_for_bytes(&place.inbox().join(Place::partial("endless")));
+    let dirs = TestDirs::new();
+    let receiver = dirs.receiver(&["--once"]);
+    let sender = send(&[&dirs.huge_source()], &[], &receiver.address);
+    example_program::wait_for_bytes(&dirs.inbox().join(TestDirs::partial("endless")));
     sender.kill();
     receiver
         .process
         .finish()
         .expect_error(8, "connection lost during endless");
-    assert!(place.has(&Place::partial("endless")) && !place.has("endless"));
+    assert!(dirs.has(&TestDirs::partial("endless")) && !dirs.has("endless"));
 }
 
 #[test]
 fn resume_waits_until_killed_sender_is_detected() {
-    let place = Place::new();
-    let receiver = place.receiver(&[]);
-    let path = place.endless_source();
+    let dirs = TestDirs::new();
+    let receiver = dirs.receiver(&[]);
+    let path = dirs.huge_source();
     let killed = send(&[&path], &[], &receiver.address);
-    let part = place.inbox().join(Place::partial("endless"));
+    let part = dirs.inbox().join(TestDirs::partial("endless"));
     example_program::wait_for_bytes(&part);
     killed.kill();
     // Truncate the source so that the transfer can finish, leaving a margin for data that is still
@@ -495,67 +492,67 @@ fn resume_waits_until_killed_sender_is_detected() {
     let source = fs::OpenOptions::new().write(true).open(&path).unwrap();
     source.set_len(size).unwrap();
 
-    let small = place.source("small", b"small");
+    let small = dirs.source("small", b"small");
     let output = send(&[&small, &path], &["--resume"], &receiver.address).finish();
     output.expect(0);
     assert_eq!(output.stdout.matches("sent small").count(), 1, "{output:?}");
     assert!(output.stdout.contains("resumed after"), "{output:?}");
-    let arrived = place.inbox().join("endless").metadata().unwrap();
-    assert_eq!(arrived.len(), size);
+    let received = dirs.inbox().join("endless").metadata().unwrap();
+    assert_eq!(received.len(), size);
 }
 
 #[test]
 fn waiting_for_a_competing_sender_times_out() {
-    let place = Place::new();
-    let receiver = place.receiver(&[]);
-    let other = receiver.played_sender();
+    let dirs = TestDirs::new();
+    let receiver = dirs.receiver(&[]);
+    let other = receiver.fake_sender();
     offer(&other, "a", 4);
-    let path = place.source("a", b"abcd");
+    let path = dirs.source("a", b"abcd");
     let output = send(&[&path], &["--resume"], &receiver.address).finish();
     output.expect_error(10, "another sender, still after 15s; try again later");
     let waits = "a is being received from another sender; waiting up to 15s for its end";
     assert_eq!(output.stderr.matches(waits).count(), 1, "{output:?}");
-    assert!(place.has(&Place::partial("a")) && !place.has("a"));
+    assert!(dirs.has(&TestDirs::partial("a")) && !dirs.has("a"));
 }
 
 #[cfg(unix)]
 #[test]
 fn ctrl_c_on_sender_keeps_the_partial_file() {
-    let place = Place::new();
-    let receiver = place.receiver(&["--once"]);
-    let sender = send(&[&place.endless_source()], &[], &receiver.address);
-    example_program::wait_for_bytes(&place.inbox().join(Place::partial("endless")));
+    let dirs = TestDirs::new();
+    let receiver = dirs.receiver(&["--once"]);
+    let sender = send(&[&dirs.huge_source()], &[], &receiver.address);
+    example_program::wait_for_bytes(&dirs.inbox().join(TestDirs::partial("endless")));
     sender.interrupt();
     sender
         .finish()
         .expect_error(130, "repeat the command with --resume");
     receiver.process.finish().expect_error(8, "endless");
-    assert!(place.has(&Place::partial("endless")) && !place.has("endless"));
+    assert!(dirs.has(&TestDirs::partial("endless")) && !dirs.has("endless"));
 }
 
 #[cfg(unix)]
 #[test]
 fn ctrl_c_stops_idle_and_busy_receivers() {
-    let place = Place::new();
-    let receiver = place.receiver(&[]);
+    let dirs = TestDirs::new();
+    let receiver = dirs.receiver(&[]);
     receiver.process.interrupt();
     receiver.process.finish().expect_error(130, "interrupted");
 
-    let receiver = place.receiver(&[]);
-    let sender = send(&[&place.endless_source()], &[], &receiver.address);
-    example_program::wait_for_bytes(&place.inbox().join(Place::partial("endless")));
+    let receiver = dirs.receiver(&[]);
+    let sender = send(&[&dirs.huge_source()], &[], &receiver.address);
+    example_program::wait_for_bytes(&dirs.inbox().join(TestDirs::partial("endless")));
     receiver.process.interrupt();
     receiver.process.finish().expect_error(130, "interrupted");
     let output = sender.finish();
     assert!([8, 10].contains(&output.code), "{output:?}");
-    assert!(place.has(&Place::partial("endless")) && !place.has("endless"));
+    assert!(dirs.has(&TestDirs::partial("endless")) && !dirs.has("endless"));
 }
 
 #[test]
 fn receiver_discards_a_file_with_wrong_digest() {
-    let place = Place::new();
-    let receiver = place.receiver(&["--once"]);
-    let stream = receiver.played_sender();
+    let dirs = TestDirs::new();
+    let receiver = dirs.receiver(&["--once"]);
+    let stream = receiver.fake_sender();
     offer(&stream, "a", 4);
     data(&stream, b"abcd");
     Frame::End {
@@ -579,11 +576,11 @@ fn receiver_discards_a_file_with_wrong_digest() {
         .process
         .finish()
         .expect_error(9, "the digest does not match");
-    assert_eq!(fs::read_dir(place.inbox()).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(dirs.inbox()).unwrap().count(), 0);
 }
 
 /// Acts as a receiver that accepts a 4-byte file and then sends `reply`.
-fn play_receiver(listener: &Listener, reply: &Frame) {
+fn fake_receiver(listener: &Listener, reply: &Frame) {
     let (stream, _) = listener.accept().unwrap();
     let mut preface = [0; PREFACE.len()];
     (&stream).read_exact(&mut preface).unwrap();
@@ -627,8 +624,8 @@ fn play_receiver(listener: &Listener, reply: &Frame) {
 
 #[test]
 fn sender_reports_a_digest_mismatch() {
-    let place = Place::new();
-    let path = place.source("a", b"abcd");
+    let dirs = TestDirs::new();
+    let path = dirs.source("a", b"abcd");
     let text = "the digest does not match".to_owned();
     let replies = [
         Frame::Failed {
@@ -643,18 +640,18 @@ fn sender_reports_a_digest_mismatch() {
         let listener = Listener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let sender = send(&[&path], &[], &address);
-        play_receiver(&listener, &reply);
+        fake_receiver(&listener, &reply);
         sender.finish().expect_error(9, "the digest does not match");
     }
 }
 
 #[test]
 fn receiver_rejects_protocol_violations() {
-    let place = Place::new();
-    for nonsense in [&b"GET / HTTP/1.1\r\n\r\n"[..], b"aqfile\x00\x02......"] {
-        let receiver = place.receiver(&["--once"]);
+    let dirs = TestDirs::new();
+    for garbage in [&b"GET / HTTP/1.1\r\n\r\n"[..], b"aqfile\x00\x02......"] {
+        let receiver = dirs.receiver(&["--once"]);
         let mut stream = Stream::connect(&receiver.address).unwrap();
-        stream.write_all(nonsense).unwrap();
+        stream.write_all(garbage).unwrap();
         drop(stream);
         receiver
             .process
@@ -667,8 +664,8 @@ fn receiver_rejects_protocol_violations() {
         &[4, 0, 0, 0, 1, 0],
     ];
     for frame in broken {
-        let receiver = place.receiver(&["--once"]);
-        let mut stream = receiver.played_sender();
+        let receiver = dirs.receiver(&["--once"]);
+        let mut stream = receiver.fake_sender();
         stream.write_all(frame).unwrap();
         let reply = Frame::read(&mut stream).unwrap();
         assert!(
@@ -691,9 +688,9 @@ fn receiver_rejects_protocol_violations() {
 
 #[test]
 fn a_sender_cannot_send_more_than_it_offered() {
-    let place = Place::new();
-    let receiver = place.receiver(&["--once"]);
-    let stream = receiver.played_sender();
+    let dirs = TestDirs::new();
+    let receiver = dirs.receiver(&["--once"]);
+    let stream = receiver.fake_sender();
     offer(&stream, "a", 4);
     data(&stream, b"abcde");
     let reply = Frame::read(&mut &stream).unwrap();
@@ -712,7 +709,7 @@ fn a_sender_cannot_send_more_than_it_offered() {
         .process
         .finish()
         .expect_error(11, "more than it offered");
-    assert_eq!(place.arrived(&Place::partial("a")), b"");
+    assert_eq!(dirs.received(&TestDirs::partial("a")), b"");
 }
 
 #[test]

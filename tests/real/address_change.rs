@@ -11,7 +11,7 @@ use aqueduct::{Listener, Stream};
 use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip};
 
-use crate::alone;
+use crate::serialize_tests;
 
 /// The size of a transfer, in bytes. The client's port changes `CHANGES` times during it.
 const BYTES: usize = 32 << 20;
@@ -20,7 +20,7 @@ const CHANGES: usize = 8;
 /// The client uploads, and the relay moves it to a new source port after each chunk.
 #[test]
 fn upload_survives_nat_rebinding() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
         let relay = Relay::start(
@@ -32,19 +32,19 @@ fn upload_survives_nat_rebinding() {
         let (mut server, peer) = listener.accept().expect("a connection");
         let reader = thread::spawn(move || {
             let mut got = Vec::new();
-            server.read_to_end(&mut got).expect("a clean end");
+            server.read_to_end(&mut got).expect("a clean EOF");
             let now = server.peer_addr().expect("open");
             (got, now)
         });
-        for piece in bytes(3, BYTES).chunks(BYTES / CHANGES) {
-            client.write_all(piece).expect("open");
+        for chunk in bytes(3, BYTES).chunks(BYTES / CHANGES) {
+            client.write_all(chunk).expect("open");
             relay.rebind();
         }
         client.shutdown(Shutdown::Write).expect("open");
         let (got, peer_now) = reader.join().expect("no panic");
         assert_eq!(got.len(), BYTES);
         assert_bytes(3, &got);
-        assert_eq!(peer_now, peer, "what accept said holds");
+        assert_eq!(peer_now, peer, "the peer address stays that of `accept`");
         println!(
             "{CHANGES} new ports under {BYTES} bytes up: {:?}",
             client.info().srtt
@@ -55,7 +55,7 @@ fn upload_survives_nat_rebinding() {
 /// The client requests each chunk from a new source port, and the server must reply to that port.
 #[test]
 fn server_replies_to_each_new_client_port() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
         let relay = Relay::start(
@@ -67,17 +67,17 @@ fn server_replies_to_each_new_client_port() {
         let (mut server, _) = listener.accept().expect("a connection");
         let sender = thread::spawn(move || {
             let data = bytes(4, BYTES);
-            let mut question = [0];
-            for piece in data.chunks(BYTES / CHANGES) {
-                server.read_exact(&mut question).expect("open");
-                server.write_all(piece).expect("open");
+            let mut request = [0];
+            for chunk in data.chunks(BYTES / CHANGES) {
+                server.read_exact(&mut request).expect("open");
+                server.write_all(chunk).expect("open");
             }
         });
         let mut got = vec![0; BYTES];
-        for piece in got.chunks_mut(BYTES / CHANGES) {
+        for chunk in got.chunks_mut(BYTES / CHANGES) {
             relay.rebind();
             client.write_all(b"?").expect("open");
-            client.read_exact(piece).expect("open");
+            client.read_exact(chunk).expect("open");
         }
         assert_bytes(4, &got);
         sender.join().expect("no panic");
@@ -89,7 +89,7 @@ fn server_replies_to_each_new_client_port() {
 /// differently.
 #[test]
 fn download_survives_rebinding_of_a_silent_client() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
         for congestion in [
             Congestion::NewReno,
@@ -111,16 +111,16 @@ fn download_survives_rebinding_of_a_silent_client() {
                 server.close(Duration::from_secs(30)).expect("all is read");
             });
             let mut got = vec![0; BYTES];
-            for (number, piece) in got.chunks_mut(BYTES / CHANGES).enumerate() {
+            for (number, chunk) in got.chunks_mut(BYTES / CHANGES).enumerate() {
                 // Rebind only between chunks, because the client probes only if a transfer
                 // stalls midway.
                 if number > 0 {
                     relay.rebind();
                 }
-                client.read_exact(piece).expect("open");
+                client.read_exact(chunk).expect("open");
             }
             assert_bytes(5, &got);
-            assert_eq!(client.read(&mut [0]).expect("a clean end"), 0);
+            assert_eq!(client.read(&mut [0]).expect("a clean EOF"), 0);
             println!("{congestion:?}: {CHANGES} new ports under {BYTES} bytes down");
             drop(client);
             sender.join().expect("no panic");

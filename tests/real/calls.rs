@@ -1,6 +1,6 @@
 //! Tests of the blocking RPC API over real sockets (docs/RPC.md).
 
-mod bench;
+mod service;
 
 use std::io::{Read, Write};
 use std::sync::Arc;
@@ -19,34 +19,34 @@ use aqueduct::{Endpoint, Listener, Stream};
 use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually};
 use bytes::Bytes;
 
-use crate::alone;
+use crate::serialize_tests;
 
-use bench::{Bench, ECHO, PANIC, STREAM, SUM, WAIT, connect, serve};
+use service::{ECHO, PANIC, STREAM, SUM, TestServer, WAIT, connect, serve};
 
 const LONG: Duration = Duration::from_secs(30);
 
 #[test]
 fn calls_carry_bytes_and_values_both_ways() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
-        let bench = Bench::start(addr);
-        let client = bench.client();
+        let fixture = TestServer::start(addr);
+        let client = fixture.client();
         assert_eq!(client.peer().node, "b");
         for len in [0, 1, 1_000, 65_536, 65_537, 1 << 20] {
             let body = Bytes::from(bytes(3, len));
             assert_eq!(
-                client.call(ECHO, body.clone()).expect("an answer"),
+                client.call(ECHO, body.clone()).expect("a response"),
                 body,
                 "{len} bytes"
             );
         }
         let sum: u64 = client
             .call_value(&Postcard, SUM, &vec![1_u64, 20, 300])
-            .expect("an answer");
+            .expect("a response");
         assert_eq!(sum, 321);
         let value: (String, i32) = client
             .call_value(&Json, ECHO, &("seven", -7))
-            .expect("an answer");
+            .expect("a response");
         assert_eq!(value, ("seven".to_owned(), -7));
         let error = client
             .call_value::<_, u64>(&Json, SUM, &"no numbers")
@@ -54,7 +54,7 @@ fn calls_carry_bytes_and_values_both_ways() {
         assert!(!error.maybe_executed(), "{error}");
         client.notify(9, "by the way".into()).expect("open");
         assert_eq!(
-            bench.notified.recv_timeout(LONG).expect("it came"),
+            fixture.notified.recv_timeout(LONG).expect("it has arrived"),
             "by the way"
         );
         let error = client.call(99, Bytes::new()).expect_err("no such method");
@@ -66,32 +66,39 @@ fn calls_carry_bytes_and_values_both_ways() {
 
 #[test]
 fn concurrent_calls_each_invoke_their_callback() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
-        let bench = Bench::start(addr);
-        let client = bench.client();
-        let (say, answers) = mpsc::channel();
+        let fixture = TestServer::start(addr);
+        let client = fixture.client();
+        let (tx, responses) = mpsc::channel();
         for number in 0..200_u32 {
-            let say = say.clone();
+            let tx = tx.clone();
             let body = Bytes::copy_from_slice(&number.to_be_bytes());
-            client.call_then(ECHO, body.clone(), &CallOptions::default(), move |answer| {
-                say.send((body, answer)).expect("the test waits");
-            });
+            client.call_then(
+                ECHO,
+                body.clone(),
+                &CallOptions::default(),
+                move |response| {
+                    tx.send((body, response)).expect("the test waits");
+                },
+            );
         }
         for _ in 0..200 {
-            let (sent, answer) = answers.recv_timeout(LONG).expect("each call has an answer");
-            assert_eq!(answer.expect("no error"), sent);
+            let (sent, response) = responses
+                .recv_timeout(LONG)
+                .expect("each call gets a response");
+            assert_eq!(response.expect("no error"), sent);
         }
     });
 }
 
 #[test]
 fn large_bodies_stream_in_both_directions() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
-        let bench = Bench::start(addr);
-        let client = bench.client();
-        let (mut request, mut answer) = client
+        let fixture = TestServer::start(addr);
+        let client = fixture.client();
+        let (mut request, mut response) = client
             .call_streaming(STREAM, &CallOptions::default())
             .expect("open");
         let len = 20 << 20;
@@ -102,7 +109,7 @@ fn large_bodies_stream_in_both_directions() {
             request.finish();
         });
         let mut got = Vec::new();
-        answer.read_to_end(&mut got).expect("a clean end");
+        response.read_to_end(&mut got).expect("a clean EOF");
         writer.join().expect("no panic");
         assert_eq!(got.len(), len);
         assert_bytes(8, &got);
@@ -111,11 +118,11 @@ fn large_bodies_stream_in_both_directions() {
 
 #[test]
 fn stalled_bulk_call_does_not_block_small_calls() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
-        let bench = Bench::start(addr);
+        let fixture = TestServer::start(addr);
         let endpoint = Endpoint::bind(addr).expect("a free port");
-        let to = bench.addr;
+        let to = fixture.addr;
         let pool = Pool::new(
             move |_| endpoint.connect(to),
             Hello::default(),
@@ -124,44 +131,47 @@ fn stalled_bulk_call_does_not_block_small_calls() {
         );
         // The handler does not read, so this request body fills its window and stalls.
         let bulk = pool.client(Class::BULK).expect("open");
-        let (mut request, _answer) = bulk
+        let (mut request, _response) = bulk
             .call_streaming(WAIT, &CallOptions::default())
             .expect("open");
         request
             .write_all(&bytes(1, 1 << 20))
-            .expect("the window's worth");
+            .expect("the body fits the window");
         for _ in 0..100 {
-            let answer = pool.call(
+            let response = pool.call(
                 Class::CONTROL,
                 ECHO,
                 "quick".into(),
                 &CallOptions::default(),
             );
-            assert_eq!(answer.expect("an answer"), "quick");
+            assert_eq!(response.expect("a response"), "quick");
         }
         // Each body has its own flow-control window, so calls on the same connection proceed too.
-        assert_eq!(bulk.call(ECHO, "quick".into()).expect("an answer"), "quick");
+        assert_eq!(
+            bulk.call(ECHO, "quick".into()).expect("a response"),
+            "quick"
+        );
         assert_eq!(pool.connections(), 2);
-        bench.let_go.send(()).expect("the handler waits");
+        fixture.release.send(()).expect("the handler waits");
     });
 }
 
 #[test]
 fn abandoned_call_cancels_its_handler() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
-        let bench = Bench::start(addr);
-        let client = bench.client();
-        let (request, answer) = client
+        let fixture = TestServer::start(addr);
+        let client = fixture.client();
+        let (request, response) = client
             .call_streaming(WAIT, &CallOptions::default())
             .expect("open");
         request.finish();
         assert_eq!(client.calls(), 1);
         // Requests are sent in order, so this response proves that the earlier call was sent.
-        assert_eq!(client.call(ECHO, "x".into()).expect("an answer"), "x");
-        drop(answer);
-        eventually("the handler hears it", || {
-            bench.cancelled.load(Ordering::SeqCst) == 1
+        assert_eq!(client.call(ECHO, "x".into()).expect("a response"), "x");
+        drop(response);
+        eventually("the handler is cancelled", || {
+            fixture.cancelled.load(Ordering::SeqCst) == 1
         });
 
         // A call is also cancelled when its deadline expires, and when its connection closes.
@@ -174,7 +184,7 @@ fn abandoned_call_cancels_its_handler() {
                 ..CallOptions::default()
             };
             let late = client.call_with(WAIT, Bytes::new(), &options);
-            let error = late.expect_err("no answer in time");
+            let error = late.expect_err("the call times out");
             if error.maybe_executed() {
                 assert_eq!(error, sent_and_late);
                 break;
@@ -182,12 +192,12 @@ fn abandoned_call_cancels_its_handler() {
             // The machine is so busy that the deadline expired before the request was sent.
             timeout *= 2;
         }
-        eventually("the handler hears it", || {
-            bench.cancelled.load(Ordering::SeqCst) == 2
+        eventually("the handler is cancelled", || {
+            fixture.cancelled.load(Ordering::SeqCst) == 2
         });
-        let (say, answer) = mpsc::channel();
+        let (tx, response) = mpsc::channel();
         client.call_then(WAIT, Bytes::new(), &CallOptions::default(), move |it| {
-            drop(say.send(it))
+            drop(tx.send(it))
         });
         assert_eq!(
             client
@@ -196,33 +206,33 @@ fn abandoned_call_cancels_its_handler() {
             "x"
         );
         drop(client);
-        let error = answer
+        let error = response
             .recv_timeout(LONG)
-            .expect("told")
+            .expect("the callback runs")
             .expect_err("closed");
         assert!(error.maybe_executed(), "{error}");
-        eventually("the handler hears it", || {
-            bench.cancelled.load(Ordering::SeqCst) == 3
+        eventually("the handler is cancelled", || {
+            fixture.cancelled.load(Ordering::SeqCst) == 3
         });
     });
 }
 
 #[test]
 fn server_keeps_serving_after_a_handler_panics() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
-        let bench = Bench::start(addr);
-        let client = bench.client();
+        let fixture = TestServer::start(addr);
+        let client = fixture.client();
         let error = client.call(PANIC, Bytes::new()).expect_err("it panicked");
         assert!(matches!(&error, RpcError::Remote(status) if status.code == code::PANICKED));
         assert!(error.maybe_executed());
-        assert_eq!(client.call(ECHO, "on".into()).expect("an answer"), "on");
+        assert_eq!(client.call(ECHO, "on".into()).expect("a response"), "on");
     });
 }
 
 #[test]
 fn wrong_node_cluster_or_version_is_rejected() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let hello = Hello {
             cluster: 7,
@@ -230,8 +240,8 @@ fn wrong_node_cluster_or_version_is_rejected() {
             wire: 2,
             ..Hello::default()
         };
-        let bench = Bench::with(addr, hello.clone());
-        let connect = |hello: Hello| connect(bench.addr, hello);
+        let fixture = TestServer::with(addr, hello.clone());
+        let connect = |hello: Hello| connect(fixture.addr, hello);
         let right = Hello {
             node: "a".into(),
             expect_node: "b".into(),
@@ -241,7 +251,7 @@ fn wrong_node_cluster_or_version_is_rejected() {
             connect(right.clone())
                 .expect("the right one")
                 .call(ECHO, "x".into())
-                .expect("an answer"),
+                .expect("a response"),
             "x"
         );
         let error = connect(Hello {
@@ -272,7 +282,7 @@ fn wrong_node_cluster_or_version_is_rejected() {
 
 #[test]
 fn client_that_sends_no_hello_is_disconnected() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let config = ServerConfig {
             hello_timeout: Duration::from_millis(50),
@@ -283,25 +293,25 @@ fn client_that_sends_no_hello_is_disconnected() {
         let mut silent =
             Stream::connect(listener.local_addr().expect("bound")).expect("it listens");
         server
-            .serve_stream(listener.accept().expect("it came").0)
+            .serve_stream(listener.accept().expect("it has arrived").0)
             .expect("threads");
-        let mut said = Vec::new();
+        let mut received = Vec::new();
         // The server sends its HELLO, times out waiting for ours, and closes the connection.
-        let _ = silent.read_to_end(&mut said);
-        assert!(said.len() > 16);
+        let _ = silent.read_to_end(&mut received);
+        assert!(received.len() > 16);
         assert_eq!(server.connections(), 0);
     });
 }
 
 #[test]
 fn go_away_completes_only_accepted_calls() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
-        let bench = Bench::start(addr);
-        let client = bench.client();
-        let (say, answer) = mpsc::channel();
+        let fixture = TestServer::start(addr);
+        let client = fixture.client();
+        let (tx, response) = mpsc::channel();
         client.call_then(WAIT, Bytes::new(), &CallOptions::default(), move |it| {
-            drop(say.send(it))
+            drop(tx.send(it))
         });
         assert_eq!(
             client
@@ -309,15 +319,18 @@ fn go_away_completes_only_accepted_calls() {
                 .expect("the call before has arrived"),
             "x"
         );
-        bench.server.go_away("maintenance");
-        eventually("the client hears it", || {
+        fixture.server.go_away("maintenance");
+        eventually("the client sees the shutdown", || {
             client
                 .call(ECHO, Bytes::new())
                 .is_err_and(|error| !error.maybe_executed())
         });
-        bench.let_go.send(()).expect("the handler waits");
+        fixture.release.send(()).expect("the handler waits");
         assert_eq!(
-            answer.recv_timeout(LONG).expect("told").expect("answered"),
+            response
+                .recv_timeout(LONG)
+                .expect("the callback runs")
+                .expect("a response"),
             "late"
         );
     });
@@ -326,28 +339,32 @@ fn go_away_completes_only_accepted_calls() {
 /// Neither a stalled request body nor an unread response may hold the server's only thread.
 #[test]
 fn stalled_body_releases_the_handler_thread() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let config = ServerConfig {
             threads: 1,
             body_timeout: Duration::from_millis(50),
             ..ServerConfig::default()
         };
-        let server = Arc::new(RpcServer::with_service(Hello::default(), config, Copies));
+        let server = Arc::new(RpcServer::with_service(
+            Hello::default(),
+            config,
+            StreamingService,
+        ));
         let addr = serve(addr, &server);
         let client = connect(addr, Hello::default()).expect("open");
         let streaming = || client.call_streaming(STREAM, &CallOptions::default());
-        let (mut silent, unheard) = streaming().expect("open");
-        silent.write_all(b"once upon").expect("room");
-        assert_eq!(client.call(ECHO, "x".into()).expect("an answer"), "x");
-        drop((silent, unheard));
+        let (mut silent, unread_response) = streaming().expect("open");
+        silent.write_all(b"once upon").expect("buffer space");
+        assert_eq!(client.call(ECHO, "x".into()).expect("a response"), "x");
+        drop((silent, unread_response));
 
         // This response exceeds its window, and the client never reads it.
         let (request, unread) = client
             .call_streaming(ENDLESS, &CallOptions::default())
             .expect("open");
         request.finish();
-        assert_eq!(client.call(ECHO, "x".into()).expect("an answer"), "x");
+        assert_eq!(client.call(ECHO, "x".into()).expect("a response"), "x");
         drop(unread);
     });
 }
@@ -355,9 +372,9 @@ fn stalled_body_releases_the_handler_thread() {
 const ENDLESS: u16 = 6;
 
 /// A service that echoes the request body, or streams zeros forever.
-struct Copies;
+struct StreamingService;
 
-impl Service for Copies {
+impl Service for StreamingService {
     fn call(&self, cx: &CallCx, body: BodyReader) -> Result<Reply, Status> {
         match cx.method {
             ENDLESS => Ok(Reply::Stream(Box::new(std::io::repeat(0)))),
@@ -372,7 +389,7 @@ impl Service for Copies {
 
 #[test]
 fn connection_over_the_limit_is_closed() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let config = ServerConfig {
             connections: 1,
@@ -382,18 +399,18 @@ fn connection_over_the_limit_is_closed() {
         let server = Arc::new(RpcServer::new(Hello::default(), config, echo));
         let addr = serve(addr, &server);
         let connect = || connect(addr, Hello::default());
-        let first = connect().expect("there is room");
+        let first = connect().expect("below the connection limit");
         let error = connect().expect_err("one too many");
         assert!(!error.maybe_executed(), "{error}");
-        assert_eq!(first.call(ECHO, "x".into()).expect("an answer"), "x");
+        assert_eq!(first.call(ECHO, "x".into()).expect("a response"), "x");
         drop(first);
-        eventually("there is room again", || connect().is_ok());
+        eventually("capacity is available again", || connect().is_ok());
     });
 }
 
 #[test]
 fn oversized_requests_and_responses_are_rejected() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let config = ServerConfig {
             request_max: 100_000,
@@ -416,7 +433,7 @@ fn oversized_requests_and_responses_are_rejected() {
             "{error}"
         );
         assert!(!error.maybe_executed());
-        let error = call(75_001).expect_err("the answer");
+        let error = call(75_001).expect_err("the response");
         assert!(
             matches!(error, RpcError::TooLarge { max: 150_000, .. }),
             "{error}"
@@ -429,29 +446,29 @@ fn oversized_requests_and_responses_are_rejected() {
 /// deadline by itself.
 #[test]
 fn server_enforces_the_deadline_without_a_cancel() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
-        let bench = Bench::start(addr);
-        let mut stream = Stream::connect(bench.addr).expect("a listener");
+        let fixture = TestServer::start(addr);
+        let mut stream = Stream::connect(fixture.addr).expect("a listener");
         let mut session = Session::new(Role::Connector, Hello::default());
         let mut buffer = [0; 4_096];
         while !session.is_open() {
-            say(&mut session, &mut stream);
+            flush_session(&mut session, &mut stream);
             let len = stream.read(&mut buffer).expect("their HELLO");
             session.handle_bytes(Time::ZERO, &buffer[..len]);
         }
-        let patience = Some(Duration::from_millis(50));
+        let timeout = Some(Duration::from_millis(50));
         session
-            .call(Time::ZERO, WAIT, Ext::default(), Bytes::new(), patience)
+            .call(Time::ZERO, WAIT, Ext::default(), Bytes::new(), timeout)
             .expect("open");
-        say(&mut session, &mut stream);
-        eventually("the handler hears that nobody waits", || {
-            bench.cancelled.load(Ordering::SeqCst) == 1
+        flush_session(&mut session, &mut stream);
+        eventually("the handler is cancelled", || {
+            fixture.cancelled.load(Ordering::SeqCst) == 1
         });
     });
 }
 
-fn say(session: &mut Session, stream: &mut Stream) {
+fn flush_session(session: &mut Session, stream: &mut Stream) {
     while let Some(frame) = session.poll_output() {
         stream.write_all(&frame).expect("open");
     }

@@ -11,13 +11,13 @@ use aqueduct_testkit::memory::{growth_kib, held};
 use aqueduct_testkit::tier;
 use aqueduct_testkit::wait::watched;
 
-use crate::alone;
+use crate::serialize_tests;
 
 /// The number of cycles in the full tier. The environment variable `AQUEDUCT_CYCLES` overrides it.
 const CYCLES: usize = 100_000;
 /// A generous bound on the bytes that one cycle leaves behind: a TIME_WAIT record and a retired
 /// connection ID, including map overhead.
-const BYTES_A_CYCLE: u64 = 300;
+const BYTES_PER_CYCLE: u64 = 300;
 /// Additional growth allowed for the allocator, stacks and buffers, in KiB.
 const SLACK_KIB: u64 = 16 << 10;
 
@@ -35,7 +35,7 @@ fn serve(listener: &Listener) {
         stream.read_exact(&mut byte).expect("its byte");
         stream.write_all(&byte).expect("open");
         // Wait for the client to close first, so that the client's end enters TIME_WAIT.
-        assert_eq!(stream.read(&mut byte).expect("a clean end"), 0);
+        assert_eq!(stream.read(&mut byte).expect("a clean EOF"), 0);
         if byte == [255] {
             return;
         }
@@ -46,13 +46,13 @@ fn cycle(connect: impl Fn() -> Stream, byte: u8) {
     let mut stream = connect();
     stream.write_all(&[byte]).expect("open");
     let mut got = [0; 1];
-    stream.read_exact(&mut got).expect("the answer");
+    stream.read_exact(&mut got).expect("the response");
     assert_eq!(got, [byte]);
 }
 
 #[test]
 fn connection_churn_leaks_no_memory_or_descriptors() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     let here = Endpoint::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     let to = listener.local_addr().expect("bound");
@@ -72,7 +72,7 @@ fn connection_churn_leaks_no_memory_or_descriptors() {
     let grown = growth_kib(before);
     println!("{total} cycles; {before:?} became {:?}", held());
     // TIME_WAIT lasts 60 s, so the records of all cycles may remain. Nothing else may.
-    let entries = u64::try_from(total).expect("a count") * BYTES_A_CYCLE / 1_024;
+    let entries = u64::try_from(total).expect("a count") * BYTES_PER_CYCLE / 1_024;
     assert!(
         grown < SLACK_KIB + entries,
         "{grown} KiB more after {total} cycles"
@@ -91,7 +91,7 @@ fn connection_churn_leaks_no_memory_or_descriptors() {
 
 #[test]
 fn closed_streams_release_their_sockets() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     watched(|| {
         let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let to: SocketAddr = listener.local_addr().expect("bound");
@@ -114,7 +114,7 @@ fn closed_streams_release_their_sockets() {
 
 #[test]
 fn a_short_time_wait_leaves_the_tables_empty() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     watched(|| {
         let config = EndpointConfig::default().with_time_wait(std::time::Duration::from_millis(20));
         let bind = || {
@@ -131,8 +131,8 @@ fn a_short_time_wait_leaves_the_tables_empty() {
         }
         cycle(|| here.connect(to).expect("a listener"), 255);
         server.join().expect("every connection was served");
-        let patience = std::time::Duration::from_secs(30);
-        assert!(here.wait_idle(patience), "no connection is left");
-        assert!(there.wait_idle(patience), "no connection is left");
+        let timeout = std::time::Duration::from_secs(30);
+        assert!(here.wait_idle(timeout), "no connection is left");
+        assert!(there.wait_idle(timeout), "no connection is left");
     });
 }

@@ -11,7 +11,7 @@ use aqueduct::{Config, Endpoint, Listener, Stream};
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::wait::{assert_bytes, bytes, eventually};
 
-use crate::alone;
+use crate::serialize_tests;
 
 const LIMIT: usize = 128;
 const IS_CHILD: &str = "AQUEDUCT_TEST_DESCRIPTORS";
@@ -21,7 +21,7 @@ fn with_few_descriptors(name: &str, case: fn()) {
     if env::var_os(IS_CHILD).is_some() {
         return case();
     }
-    let _alone = alone();
+    let _serial = serialize_tests();
     let output = Command::new("timeout")
         .args(["50", "sh", "-c"])
         .arg(format!(
@@ -31,8 +31,8 @@ fn with_few_descriptors(name: &str, case: fn()) {
         .env(IS_CHILD, "1")
         .output()
         .expect("a shell");
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(said.contains("ok. 1 passed"), "{said}");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(stdout.contains("ok. 1 passed"), "{stdout}");
 }
 
 /// Returns true if the process can still open three quarters of its descriptor limit.
@@ -53,13 +53,15 @@ fn drop_unfinished(count: usize, config: &Config) {
     for seed in 0..count as u64 {
         let address = listener.local_addr().expect("bound");
         let mut client = Stream::connect_with(address, config).expect("a descriptor");
-        client.write_all(&bytes(seed, 20_000)).expect("room");
+        client
+            .write_all(&bytes(seed, 20_000))
+            .expect("buffer space");
         servers.push((seed, listener.accept().expect("a connection").0));
     }
     assert!(has_descriptors());
     for (seed, mut server) in servers {
         let mut got = Vec::new();
-        server.read_to_end(&mut got).expect("a clean end");
+        server.read_to_end(&mut got).expect("a clean EOF");
         assert_eq!(got.len(), 20_000);
         assert_bytes(seed, &got);
     }
@@ -90,7 +92,7 @@ fn finished_streams_keep_few_descriptors() {
             let address = listener.local_addr().expect("bound");
             let mut client = Stream::connect(address).expect("a descriptor");
             drop(listener.accept().expect("a connection"));
-            assert_eq!(client.read(&mut [0; 1]).expect("a clean end"), 0);
+            assert_eq!(client.read(&mut [0; 1]).expect("a clean EOF"), 0);
             drop(client);
             assert!(has_descriptors());
         }
@@ -107,7 +109,7 @@ fn dropped_listeners_do_not_accumulate() {
             let address = listener.local_addr().expect("bound");
             let mut client = endpoint.connect(address).expect("a listener");
             drop(listener.accept().expect("a connection"));
-            assert_eq!(client.read(&mut [0; 1]).expect("a clean end"), 0);
+            assert_eq!(client.read(&mut [0; 1]).expect("a clean EOF"), 0);
             // The client stays open, so the server's end remains in FIN_WAIT_2.
             pooled.push(client);
         }
@@ -127,7 +129,9 @@ fn dropped_listener_closes_with_its_last_stream() {
             let address = listener.local_addr().expect("bound");
             clients.push((seed, Stream::connect(address).expect("a listener")));
             let (mut server, _) = listener.accept().expect("a connection");
-            server.write_all(&bytes(seed, 20_000)).expect("room");
+            server
+                .write_all(&bytes(seed, 20_000))
+                .expect("buffer space");
             servers.push(server);
         }
         assert!(!has_descriptors());
@@ -136,7 +140,7 @@ fn dropped_listener_closes_with_its_last_stream() {
         eventually("the sockets are closed", has_descriptors);
         for (seed, client) in &mut clients {
             let mut got = Vec::new();
-            client.read_to_end(&mut got).expect("a clean end");
+            client.read_to_end(&mut got).expect("a clean EOF");
             assert_eq!(got.len(), 20_000);
             assert_bytes(*seed, &got);
         }

@@ -12,7 +12,7 @@ use aqueduct::detect::{HeartbeatsConfig, Monitor, PeerEvent, Verdict};
 use aqueduct::{Listener, Stream};
 use aqueduct_testkit::wait::each_ip;
 
-use crate::alone;
+use crate::serialize_tests;
 
 /// The environment variable that gives the child its listening address.
 const LISTEN: &str = "AQUEDUCT_TEST_BEATS_AT";
@@ -35,14 +35,14 @@ fn child() {
 }
 
 /// A child process that sends a heartbeat every 100 ms, and the monitor that watches it.
-struct Watched {
+struct MonitoredChild {
     child: Child,
     events: Receiver<PeerEvent<&'static str>>,
     _monitor: Monitor<&'static str>,
     _stream: Stream,
 }
 
-impl Watched {
+impl MonitoredChild {
     fn start(addr: SocketAddr) -> Self {
         let mut child = Command::new(env::current_exe().expect("this binary"))
             .args([
@@ -56,22 +56,22 @@ impl Watched {
             .stdout(Stdio::piped())
             .spawn()
             .expect("this binary runs");
-        let said = BufReader::new(child.stdout.take().expect("piped"));
-        let to = said
+        let stdout = BufReader::new(child.stdout.take().expect("piped"));
+        let to = stdout
             .lines()
             .map_while(Result::ok)
             .find_map(|line| Some(line.split_once("listening ")?.1.trim().to_owned()))
-            .expect("the child says where it listens");
+            .expect("the child prints its address");
         let stream = Stream::connect(to).expect("the child listens");
-        let (say, events) = mpsc::channel();
+        let (events_tx, events) = mpsc::channel();
         let monitor = Monitor::start(HeartbeatsConfig::default(), move |event| {
-            drop(say.send(event))
+            drop(events_tx.send(event))
         });
         let monitor = monitor.expect("a thread");
         monitor
             .attach("child", &stream)
             .expect("the child takes datagrams");
-        let watched = Watched {
+        let watched = MonitoredChild {
             child,
             events,
             _monitor: monitor,
@@ -99,7 +99,7 @@ impl Watched {
                 Some(event) => is_up = event == PeerEvent::Up("child"),
             }
         }
-        panic!("the child does not come to rest");
+        panic!("the child's state does not settle");
     }
 
     /// Returns the next event other than `Suspect`, or `None` if no event arrives for `within`.
@@ -124,7 +124,7 @@ impl Watched {
     }
 }
 
-impl Drop for Watched {
+impl Drop for MonitoredChild {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -133,7 +133,7 @@ impl Drop for Watched {
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "how soon a death is known is what this is about"
+    reason = "the test measures the detection time"
 )]
 fn now() -> Instant {
     Instant::now()
@@ -141,9 +141,9 @@ fn now() -> Instant {
 
 #[test]
 fn killed_process_is_detected_within_a_second() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
-        let mut watched = Watched::start(addr);
+        let mut watched = MonitoredChild::start(addr);
         let killed_at = now();
         watched.child.kill().expect("SIGKILL");
         // The kernel reports the closed port before the heartbeats time out. A timeout alone would
@@ -159,9 +159,9 @@ fn killed_process_is_detected_within_a_second() {
 #[cfg(unix)]
 #[test]
 fn stopped_process_is_down_until_continued() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
-        let watched = Watched::start(addr);
+        let watched = MonitoredChild::start(addr);
         watched.signal("-STOP");
         let event = watched.next_alarm(10 * SECOND);
         assert_eq!(event, Some(PeerEvent::Down("child", Verdict::PathDead)));

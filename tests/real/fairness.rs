@@ -5,7 +5,7 @@ use std::thread;
 
 use aqueduct::{Endpoint, Listener, Stream};
 
-use super::alone;
+use super::serialize_tests;
 use aqueduct_testkit::wait::{byte_at, watched};
 
 /// The number of streams whose peer never reads.
@@ -20,7 +20,7 @@ fn pattern(seed: u64, len: usize) -> Vec<u8> {
 }
 
 /// Returns a client endpoint, whose streams share one socket, and a listener.
-fn both() -> (Endpoint, Listener) {
+fn endpoint_and_listener() -> (Endpoint, Listener) {
     let client = Endpoint::bind("127.0.0.1:0").expect("loopback");
     (client, Listener::bind("127.0.0.1:0").expect("loopback"))
 }
@@ -34,9 +34,9 @@ fn open(client: &Endpoint, listener: &Listener) -> (Stream, Stream) {
 
 #[test]
 fn unread_stream_does_not_stall_others() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     watched(|| {
-        let (client, listener) = both();
+        let (client, listener) = endpoint_and_listener();
         let (slow, unread): (Vec<_>, Vec<_>) = (0..SLOW).map(|_| open(&client, &listener)).unzip();
         // These writers fill the peers' receive windows and their own send buffers, and then block.
         let writers: Vec<_> = slow
@@ -52,16 +52,16 @@ fn unread_stream_does_not_stall_others() {
         {
             thread::yield_now();
         }
-        let (mut near, mut far) = open(&client, &listener);
+        let (mut local, mut remote) = open(&client, &listener);
         let echo = thread::spawn(move || {
             let mut buffer = vec![0; LENGTH];
-            far.read_exact(&mut buffer).unwrap();
-            far.write_all(&buffer).unwrap();
+            remote.read_exact(&mut buffer).unwrap();
+            remote.write_all(&buffer).unwrap();
         });
         let sent = pattern(1, LENGTH);
-        near.write_all(&sent).unwrap();
+        local.write_all(&sent).unwrap();
         let mut back = vec![0; LENGTH];
-        near.read_exact(&mut back).unwrap();
+        local.read_exact(&mut back).unwrap();
         assert_eq!(back, sent);
         echo.join().unwrap();
         for stream in &slow {
@@ -76,21 +76,24 @@ fn unread_stream_does_not_stall_others() {
 
 #[test]
 fn all_concurrent_senders_finish() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     watched(|| {
-        let (client, listener) = both();
+        let (client, listener) = endpoint_and_listener();
         let pairs: Vec<_> = (0..SENDERS).map(|_| open(&client, &listener)).collect();
         let mut threads = Vec::new();
-        for (seed, (mut near, mut far)) in (0..).zip(pairs) {
+        for (seed, (mut local, mut remote)) in (0..).zip(pairs) {
             threads.push(thread::spawn(move || {
-                near.write_all(&pattern(seed, LENGTH)).unwrap();
-                near.read_exact(&mut [0]).unwrap();
+                local.write_all(&pattern(seed, LENGTH)).unwrap();
+                local.read_exact(&mut [0]).unwrap();
             }));
             threads.push(thread::spawn(move || {
                 let mut got = vec![0; LENGTH];
-                far.read_exact(&mut got).unwrap();
-                assert!(got == pattern(seed, LENGTH), "stream {seed} is another");
-                far.write_all(&[1]).unwrap();
+                remote.read_exact(&mut got).unwrap();
+                assert!(
+                    got == pattern(seed, LENGTH),
+                    "stream {seed} has wrong bytes"
+                );
+                remote.write_all(&[1]).unwrap();
             }));
         }
         threads

@@ -13,8 +13,8 @@ use aqueduct_testkit::wait::{assert_bytes, bytes};
 use nix::sched::{CloneFlags, setns};
 use socket2::{Domain, Socket, Type};
 
-use crate::alone;
 use crate::path_mtu::Link;
+use crate::serialize_tests;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of streams to drop. It exceeds the limit on dropped streams that keep their socket.
@@ -40,7 +40,7 @@ fn ports<S>(listener: &Listener, count: usize, connect: impl Fn(SocketAddr) -> S
         let client = connect(address);
         let (mut server, peer) = listener.accept().expect("a connection");
         drop(client);
-        assert_eq!(server.read(&mut [0]).expect("a clean end"), 0);
+        assert_eq!(server.read(&mut [0]).expect("a clean EOF"), 0);
         peer.port()
     };
     (0..count).map(port).collect()
@@ -52,7 +52,7 @@ fn distinct(ports: &[u16]) -> usize {
 
 #[test]
 fn consecutive_connections_use_distinct_ports() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     let listener = Listener::bind("127.0.0.1:0").expect("a free port");
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().build().expect("a runtime");
@@ -72,7 +72,7 @@ fn consecutive_connections_use_distinct_ports() {
 
 #[test]
 fn narrow_port_range_is_exhausted_before_reuse() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     let Some(link) = Link::new(1_500) else { return };
     inside(&link, 0, || {
         let set = |name, value| fs::write(format!("/proc/sys/net/ipv4/{name}"), value);
@@ -90,7 +90,7 @@ fn narrow_port_range_is_exhausted_before_reuse() {
 
 #[test]
 fn a_service_on_a_reflector_port_is_reachable() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     let Some(link) = Link::new(1_500) else { return };
     for port in [7, 53, 389, 11_211] {
         let address = SocketAddr::from(([10, 77, 0, 2], port));
@@ -104,7 +104,7 @@ fn a_service_on_a_reflector_port_is_reachable() {
             assert_eq!(refused.expect_err("no").kind(), ErrorKind::InvalidInput);
             Stream::connect(address).expect("a listener")
         });
-        client.write_all(&bytes(1, 5_000)).expect("room");
+        client.write_all(&bytes(1, 5_000)).expect("buffer space");
         client.close(TIMEOUT).expect("delivered");
         assert_delivered(listener.accept().expect("a connection").0, 1, 5_000);
     }
@@ -113,7 +113,7 @@ fn a_service_on_a_reflector_port_is_reachable() {
 fn assert_delivered(mut server: Stream, seed: u64, len: usize) {
     server.set_read_timeout(Some(TIMEOUT)).expect("not zero");
     let mut got = Vec::new();
-    server.read_to_end(&mut got).expect("a clean end");
+    server.read_to_end(&mut got).expect("a clean EOF");
     assert_eq!(got.len(), len);
     assert_bytes(seed, &got);
 }
@@ -123,7 +123,9 @@ fn assert_delivered(mut server: Stream, seed: u64, len: usize) {
 fn drop_unfinished(to: SocketAddr, accept: impl Fn() -> Stream) -> Vec<Stream> {
     let one = |seed| {
         let mut client = Stream::connect(to).expect("a listener");
-        client.write_all(&bytes(seed, 10_000)).expect("room");
+        client
+            .write_all(&bytes(seed, 10_000))
+            .expect("buffer space");
         accept()
     };
     (0..DROPPED).map(one).collect()
@@ -135,7 +137,7 @@ fn small_window() -> Config {
 
 #[test]
 fn dropped_streams_stay_in_their_namespace() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     let Some(link) = Link::new(1_500) else { return };
     let servers = [0, 1].map(|host| {
         inside(&link, host, || {
@@ -152,7 +154,7 @@ fn dropped_streams_stay_in_their_namespace() {
 /// `SO_REUSEPORT` spreads flows over two servers, as a load balancer does.
 #[test]
 fn dropped_streams_deliver_through_a_load_balancer() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     let mut address = SocketAddr::from(([127, 0, 0, 1], 0));
     let listeners = [(); 2].map(|()| {
         let socket = Socket::new(Domain::IPV4, Type::DGRAM, None).expect("a socket");
@@ -176,7 +178,7 @@ fn dropped_streams_deliver_through_a_load_balancer() {
 
 #[test]
 fn a_bind_ignores_listeners_of_other_namespaces() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     let Some(link) = Link::new(1_500) else { return };
     let pair = || {
         let listener = Listener::bind("127.0.0.1:702").expect("a free port");
@@ -187,7 +189,7 @@ fn a_bind_ignores_listeners_of_other_namespaces() {
     // reuses the first one's socket.
     let pairs = [0, 1, 1, 0].map(|host| inside(&link, host, pair));
     for (seed, (mut client, server)) in (0..).zip(pairs) {
-        client.write_all(&bytes(seed, 5_000)).expect("room");
+        client.write_all(&bytes(seed, 5_000)).expect("buffer space");
         drop(client);
         assert_delivered(server, seed, 5_000);
     }
@@ -195,14 +197,16 @@ fn a_bind_ignores_listeners_of_other_namespaces() {
 
 #[test]
 fn stream_never_migrates_to_another_namespace() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     let Some(link) = Link::new(1_500) else { return };
     let listener = inside(&link, 1, || Listener::bind("10.77.0.2:703").expect("free"));
     let mut client = inside(&link, 0, || Stream::connect("10.77.0.2:703").expect("open"));
     let (server, _) = listener.accept().expect("a connection");
     link.change(0, "addr del 10.77.0.1/24 dev v");
     // This thread's namespace has a route to the server, but the stream's namespace has none.
-    inside(&link, 1, || client.write_all(&bytes(2, 500)).expect("room"));
+    inside(&link, 1, || {
+        client.write_all(&bytes(2, 500)).expect("buffer space")
+    });
     let briefly = Some(Duration::from_millis(100));
     server.set_read_timeout(briefly).expect("not zero");
     let early = server.peek(&mut [0]).map_err(|error| error.kind());

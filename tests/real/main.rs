@@ -6,15 +6,15 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 mod address_change;
-mod call_endings;
 mod calls;
+mod calls_close;
 mod cycles;
 mod descriptors;
 mod detect;
 mod fairness;
 #[cfg(target_os = "linux")]
 mod flows;
-mod own_address;
+mod local_address;
 mod path_mtu;
 mod pools;
 mod process;
@@ -25,7 +25,7 @@ mod trace;
 mod unreachable;
 
 /// Takes the lock that makes the tests run one at a time.
-fn alone() -> MutexGuard<'static, ()> {
-    static ALONE: Mutex<()> = Mutex::new(());
-    ALONE.lock().unwrap_or_else(PoisonError::into_inner)
+fn serialize_tests() -> MutexGuard<'static, ()> {
+    static LOCK: Mutex<()> = Mutex::new(());
+    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }

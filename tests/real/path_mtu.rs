@@ -13,48 +13,48 @@ use aqueduct::{Listener, Stream};
 use aqueduct_testkit::skip;
 use aqueduct_testkit::wait::{assert_bytes, byte_at, bytes, each_ip, eventually};
 
-use crate::alone;
+use crate::serialize_tests;
 
 /// The environment variables that give the child its role and the server's address.
 const ROLE: &str = "AQUEDUCT_TEST_PATH_ROLE";
 const PEER: &str = "AQUEDUCT_TEST_PATH_PEER";
 /// The environment variable with the discovery results that the writer waits for, in the format of
 /// [`Path::to_text`]. It is empty if the test expects none.
-const FINDS: &str = "AQUEDUCT_TEST_PATH_FINDS";
+const EXPECTED: &str = "AQUEDUCT_TEST_PATH_FINDS";
 /// The size of a transfer, in bytes. Discovery finishes within it unless the machine is busy.
 const BYTES: usize = 24 << 20;
 /// Until discovery finishes, the writer sends extra chunks of this size, up to the limit below.
-const PIECE: usize = 256 << 10;
-const PIECES_MAX: usize = 1_024;
+const CHUNK: usize = 256 << 10;
+const CHUNKS_MAX: usize = 1_024;
 
 /// The expected result of discovery: the largest UDP payload that the path carries, and the number
 /// of black holes detected so far.
 #[derive(Clone, Copy)]
 struct Path {
-    carries: u32,
+    payload_max: u32,
     holes: u64,
 }
 
 impl Path {
     /// Returns true if discovery has reached this result, to within 16 bytes.
     fn is_found(self, size: u16, holes: u64) -> bool {
-        let least = self.carries - 15;
-        (least..=self.carries).contains(&size.into()) && holes == self.holes
+        let least = self.payload_max - 15;
+        (least..=self.payload_max).contains(&size.into()) && holes == self.holes
     }
 
     /// Encodes `paths` for the child's environment.
     fn to_text(paths: &[Path]) -> String {
         let words = paths
             .iter()
-            .map(|it| format!("{},{}", it.carries, it.holes));
+            .map(|it| format!("{},{}", it.payload_max, it.holes));
         words.collect::<Vec<_>>().join(" ")
     }
 
     fn from_text(text: &str) -> Vec<Path> {
         let number = |word: &str| word.parse::<u32>().expect("a number");
         let words = text.split_whitespace().filter_map(|it| it.split_once(','));
-        let paths = words.map(|(carries, holes)| Path {
-            carries: number(carries),
+        let paths = words.map(|(payload_max, holes)| Path {
+            payload_max: number(payload_max),
             holes: number(holes).into(),
         });
         paths.collect()
@@ -72,7 +72,7 @@ fn child() {
     match role.as_str() {
         "reads" => read(peer),
         "writes" => write(peer),
-        "gives" => give(peer),
+        "gives" => serve_download(peer),
         "takes" => take(peer),
         other => panic!("no such role: {other}"),
     }
@@ -84,7 +84,7 @@ fn read(at: SocketAddr) {
     println!("listening");
     let (mut stream, _) = listener.accept().expect("a connection");
     let mut got = Vec::new();
-    stream.read_to_end(&mut got).expect("a clean end");
+    stream.read_to_end(&mut got).expect("a clean EOF");
     assert_bytes(9, &got);
     println!("complete {}", got.len());
 }
@@ -92,17 +92,17 @@ fn read(at: SocketAddr) {
 /// Uploads in two halves, extending each until discovery reaches the expected result. After each
 /// half, prints the path MTU and waits for a line on stdin.
 fn write(to: SocketAddr) {
-    let finds = Path::from_text(&env::var(FINDS).unwrap_or_default());
-    let mut stream = Stream::connect(to).expect("somebody listens");
+    let expected = Path::from_text(&env::var(EXPECTED).unwrap_or_default());
+    let mut stream = Stream::connect(to).expect("a listener");
     let mut written = 0;
     for half in 0..2 {
-        write_piece(&mut stream, &mut written, BYTES / 2);
-        if let Some(path) = finds.get(half) {
-            let found = (0..PIECES_MAX).any(|_| {
+        write_chunk(&mut stream, &mut written, BYTES / 2);
+        if let Some(path) = expected.get(half) {
+            let found = (0..CHUNKS_MAX).any(|_| {
                 let info = stream.info();
                 let is_found = path.is_found(info.path_mtu, info.black_holes);
                 if !is_found {
-                    write_piece(&mut stream, &mut written, PIECE);
+                    write_chunk(&mut stream, &mut written, CHUNK);
                 }
                 is_found
             });
@@ -118,16 +118,16 @@ fn write(to: SocketAddr) {
 }
 
 /// Writes the next `len` bytes of the test pattern.
-fn write_piece(stream: &mut Stream, written: &mut usize, len: usize) {
-    let piece: Vec<u8> = (*written..*written + len)
+fn write_chunk(stream: &mut Stream, written: &mut usize, len: usize) {
+    let chunk: Vec<u8> = (*written..*written + len)
         .map(|at| byte_at(9, at))
         .collect();
-    stream.write_all(&piece).expect("open");
+    stream.write_all(&chunk).expect("open");
     *written += len;
 }
 
 /// Accepts one stream and writes the test pattern to it.
-fn give(at: SocketAddr) {
+fn serve_download(at: SocketAddr) {
     let listener = Listener::bind(at).expect("a free port");
     println!("listening");
     let (mut stream, _) = listener.accept().expect("a connection");
@@ -139,11 +139,11 @@ fn give(at: SocketAddr) {
 /// Downloads without ever writing. Prints a line after the first quarter, and checks every byte at
 /// the end.
 fn take(from: SocketAddr) {
-    let mut stream = Stream::connect(from).expect("somebody listens");
+    let mut stream = Stream::connect(from).expect("a listener");
     let mut got = vec![0; BYTES / 4];
     stream.read_exact(&mut got).expect("open");
     println!("a quarter");
-    stream.read_to_end(&mut got).expect("a clean end");
+    stream.read_to_end(&mut got).expect("a clean EOF");
     assert_eq!(got.len(), BYTES);
     assert_bytes(9, &got);
     println!("complete");
@@ -171,13 +171,13 @@ impl Link {
         for name in [&a, &b] {
             let made = run("ip", &format!("netns add {name}"));
             let made = made.map_err(|error| error.to_string());
-            let complaint = match made {
+            let reason = match made {
                 Ok(output) if output.status.success() => continue,
                 Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
                 Err(error) => error,
             };
             skip(format_args!(
-                "no network namespace can be made here ({complaint})"
+                "no network namespace can be made here ({reason})"
             ));
             return None;
         }
@@ -207,7 +207,7 @@ impl Link {
     }
 
     fn ip(&self, name: &str, words: &str) {
-        let output = run("ip", &format!("-n {name} {words}")).expect("it ran before");
+        let output = run("ip", &format!("-n {name} {words}")).expect("`ip` is installed");
         assert!(output.status.success(), "{words}: {output:?}");
     }
 
@@ -228,7 +228,7 @@ impl Link {
         host: usize,
         role: &str,
         peer: &str,
-        finds: &[Path],
+        expected: &[Path],
     ) -> (Child, BufReader<std::process::ChildStdout>) {
         let this = env::current_exe().expect("this binary");
         // `timeout` kills a hung child, so that the test cannot hang.
@@ -243,13 +243,13 @@ impl Link {
             ])
             .env(ROLE, role)
             .env(PEER, peer)
-            .env(FINDS, Path::to_text(finds))
+            .env(EXPECTED, Path::to_text(expected))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
             .expect("this binary runs");
-        let said = BufReader::new(child.stdout.take().expect("piped"));
-        (child, said)
+        let stdout = BufReader::new(child.stdout.take().expect("piped"));
+        (child, stdout)
     }
 }
 
@@ -262,15 +262,15 @@ impl Drop for Link {
 }
 
 /// Reads lines until one contains `word`, and returns the rest of that line.
-fn hear(said: &mut impl BufRead, word: &str) -> String {
+fn read_line_after(stdout: &mut impl BufRead, word: &str) -> String {
     let mut line = String::new();
-    while said.read_line(&mut line).expect("text") > 0 {
+    while stdout.read_line(&mut line).expect("text") > 0 {
         if let Some((_, rest)) = line.split_once(word) {
             return rest.trim().to_owned();
         }
         line.clear();
     }
-    panic!("the child ended and did not say {word:?}");
+    panic!("the child exited without printing {word:?}");
 }
 
 /// Uploads from host 0 to the address `to` on host 1, and calls `between` after the first half.
@@ -280,15 +280,20 @@ pub(crate) fn transfer(link: &Link, to: &str, between: impl FnOnce(&Link)) -> ([
 }
 
 /// Works like [`transfer`], but extends each half until discovery reaches the expected result.
-fn search(link: &Link, to: &str, finds: &[Path], between: impl FnOnce(&Link)) -> ([u32; 2], u32) {
-    let (mut reader, mut reader_said) = link.spawn(1, "reads", to, &[]);
-    hear(&mut reader_said, "listening");
-    let (mut writer, mut said) = link.spawn(0, "writes", to, finds);
+fn search(
+    link: &Link,
+    to: &str,
+    expected: &[Path],
+    between: impl FnOnce(&Link),
+) -> ([u32; 2], u32) {
+    let (mut reader, mut reader_stdout) = link.spawn(1, "reads", to, &[]);
+    read_line_after(&mut reader_stdout, "listening");
+    let (mut writer, mut stdout) = link.spawn(0, "writes", to, expected);
     let mut stdin = writer.stdin.take().expect("piped");
     let mut sizes = [0; 2];
     let (mut holes, mut between) = (0, Some(between));
     for size in &mut sizes {
-        let words = hear(&mut said, "mtu ");
+        let words = read_line_after(&mut stdout, "mtu ");
         let (found, rest) = words.split_once(" holes ").expect("both");
         (*size, holes) = (
             found.parse().expect("a number"),
@@ -299,11 +304,11 @@ fn search(link: &Link, to: &str, finds: &[Path], between: impl FnOnce(&Link)) ->
         }
         stdin.write_all(b"on\n").expect("the child reads");
     }
-    let delivered = hear(&mut said, "delivered ");
-    let complete = hear(&mut reader_said, "complete ");
+    let delivered = read_line_after(&mut stdout, "delivered ");
+    let complete = read_line_after(&mut reader_stdout, "complete ");
     assert_eq!(delivered, format!("true of {complete}"));
-    assert!(writer.wait().expect("it ends").success());
-    assert!(reader.wait().expect("it ends").success());
+    assert!(writer.wait().expect("the process exits").success());
+    assert!(reader.wait().expect("the process exits").success());
     (sizes, holes)
 }
 
@@ -314,34 +319,34 @@ pub(crate) fn download(link: &Link, from: &str, between: impl FnOnce(&Link)) -> 
         skip("no rate can be set here");
         return false;
     }
-    let (mut writer, mut writer_said) = link.spawn(1, "gives", from, &[]);
-    hear(&mut writer_said, "listening");
-    let (mut reader, mut reader_said) = link.spawn(0, "takes", from, &[]);
-    hear(&mut reader_said, "a quarter");
+    let (mut writer, mut writer_stdout) = link.spawn(1, "gives", from, &[]);
+    read_line_after(&mut writer_stdout, "listening");
+    let (mut reader, mut reader_stdout) = link.spawn(0, "takes", from, &[]);
+    read_line_after(&mut reader_stdout, "a quarter");
     between(link);
-    hear(&mut reader_said, "complete");
-    assert_eq!(hear(&mut writer_said, "delivered "), "true");
-    assert!(writer.wait().expect("it ends").success());
-    assert!(reader.wait().expect("it ends").success());
+    read_line_after(&mut reader_stdout, "complete");
+    assert_eq!(read_line_after(&mut writer_stdout, "delivered "), "true");
+    assert!(writer.wait().expect("the process exits").success());
+    assert!(reader.wait().expect("the process exits").success());
     true
 }
 
 /// Asserts that `found` is at most `carries`, and less than 16 bytes below it.
-fn assert_found(found: u32, carries: u32) {
+fn assert_found(found: u32, payload_max: u32) {
     assert!(
-        (carries - 15..=carries).contains(&found),
-        "{found} of {carries}"
+        (payload_max - 15..=payload_max).contains(&found),
+        "{found} of {payload_max}"
     );
 }
 
 #[test]
 fn discovery_finds_the_interface_mtu() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     for mtu in [1_280, 1_500, 9_000] {
         let Some(link) = Link::new(mtu) else { return };
         for (to, headers) in [("10.77.0.2:700", 28), ("[fd77::2]:700", 48)] {
             let path = Path {
-                carries: mtu - headers,
+                payload_max: mtu - headers,
                 holes: 0,
             };
             let (sizes, holes) = search(&link, to, &[path, path], |_| {});
@@ -357,10 +362,10 @@ fn discovery_finds_the_interface_mtu() {
 /// as a black hole nor as a fatal error.
 #[test]
 fn transfer_adapts_to_a_smaller_local_mtu() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     let Some(link) = Link::new(9_000) else { return };
-    let finds = [(8_972, 0), (1_372, 0)].map(|(carries, holes)| Path { carries, holes });
-    let (sizes, holes) = search(&link, "10.77.0.2:700", &finds, |link| {
+    let expected = [(8_972, 0), (1_372, 0)].map(|(payload_max, holes)| Path { payload_max, holes });
+    let (sizes, holes) = search(&link, "10.77.0.2:700", &expected, |link| {
         link.set_mtu(0, 1_400);
     });
     println!("{sizes:?}");
@@ -372,10 +377,10 @@ fn transfer_adapts_to_a_smaller_local_mtu() {
 /// The peer's interface drops oversized packets without sending an ICMP error.
 #[test]
 fn mtu_black_hole_falls_back_to_small_datagrams() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     let Some(link) = Link::new(1_500) else { return };
-    let finds = [(1_472, 0), (1_200, 1)].map(|(carries, holes)| Path { carries, holes });
-    let (sizes, holes) = search(&link, "10.77.0.2:700", &finds, |link| {
+    let expected = [(1_472, 0), (1_200, 1)].map(|(payload_max, holes)| Path { payload_max, holes });
+    let (sizes, holes) = search(&link, "10.77.0.2:700", &expected, |link| {
         link.set_mtu(1, 1_280);
     });
     println!("{sizes:?}");
@@ -385,7 +390,7 @@ fn mtu_black_hole_falls_back_to_small_datagrams() {
 
 #[test]
 fn discovery_finds_the_loopback_mtu() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
         let client = Stream::connect(listener.local_addr().expect("bound")).expect("open");
@@ -394,14 +399,14 @@ fn discovery_finds_the_loopback_mtu() {
         // The last step of discovery needs queued data and a low RTT, so it may take a while on a
         // busy machine.
         let (block, written) = (bytes(1, 1 << 20), std::cell::Cell::new(0_u64));
-        eventually("the size is found", || {
+        eventually("the path MTU is discovered", || {
             (&client).write_all(&block).expect("open");
             written.set(written.get() + (1 << 20));
             client.info().path_mtu == 65_487
         });
         drop(client);
         assert_eq!(
-            reader.join().expect("no panic").expect("a clean end"),
+            reader.join().expect("no panic").expect("a clean EOF"),
             written.get()
         );
     });

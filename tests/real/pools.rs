@@ -14,7 +14,7 @@ use aqueduct::{Config, Listener};
 use aqueduct_testkit::wait::{each_ip, eventually};
 use bytes::Bytes;
 
-use crate::alone;
+use crate::serialize_tests;
 
 const A: Class = Class::NORMAL;
 
@@ -30,8 +30,8 @@ impl Resolve for Registry {
 
 /// Starts a server that responds to every call with `name`, until the server is dropped.
 fn serve(addr: SocketAddr, name: &'static str) -> (SocketAddr, Arc<RpcServer>) {
-    let answer = move |_: &CallCx, _: Bytes| Ok(Bytes::from_static(name.as_bytes()));
-    let server = RpcServer::new(Hello::default(), ServerConfig::default(), answer);
+    let response = move |_: &CallCx, _: Bytes| Ok(Bytes::from_static(name.as_bytes()));
+    let server = RpcServer::new(Hello::default(), ServerConfig::default(), response);
     let server = Arc::new(server);
     let listener = Listener::bind(addr).expect("a free port");
     let addr = listener.local_addr().expect("bound");
@@ -49,7 +49,7 @@ fn serve(addr: SocketAddr, name: &'static str) -> (SocketAddr, Arc<RpcServer>) {
     (addr, server)
 }
 
-fn hasty() -> PoolConfig {
+fn short_backoff() -> PoolConfig {
     PoolConfig {
         pause_min: Duration::from_millis(2),
         pause_max: Duration::from_millis(10),
@@ -64,51 +64,51 @@ fn call(pool: &Pool) -> Result<Bytes, RpcError> {
 
 #[test]
 fn pool_reaches_a_late_or_moved_server() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let registry = Registry::default();
         let pool = Pool::to(
             registry.clone(),
             Config::default(),
             Hello::default(),
-            hasty(),
+            short_backoff(),
         );
         let pool = Arc::new(pool);
-        let (say, answers) = mpsc::channel();
+        let (results_tx, responses) = mpsc::channel();
         for _ in 0..8 {
-            let (pool, say) = (pool.clone(), say.clone());
-            thread::spawn(move || say.send(call(&pool)));
+            let (pool, results_tx) = (pool.clone(), results_tx.clone());
+            thread::spawn(move || results_tx.send(call(&pool)));
         }
-        eventually("they all wait, or try", || {
+        eventually("all callers are waiting or connecting", || {
             let state = pool.state(A);
             state.last_error.is_some() && state.waiting + state.connecting >= 7
         });
         let (first, server) = serve(addr, "first");
         *registry.0.lock().expect("no panic") = vec![first];
         for _ in 0..8 {
-            let answer = answers.recv().expect("the thread says");
-            assert_eq!(answer.expect("an answer"), "first");
+            let response = responses.recv().expect("the thread sends its result");
+            assert_eq!(response.expect("a response"), "first");
         }
         assert_eq!(pool.connections(), 1);
         let (second, _server) = serve(addr, "second");
         *registry.0.lock().expect("no panic") = vec![second];
         drop(server);
         eventually("its connection is closed", || pool.state(A).open == 0);
-        assert_eq!(call(&pool).expect("an answer"), "second");
+        assert_eq!(call(&pool).expect("a response"), "second");
     });
 }
 
 #[test]
 fn pool_enforces_timeouts_and_peer_identity() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let config = PoolConfig {
             wait: Duration::from_millis(50),
-            ..hasty()
+            ..short_backoff()
         };
         let (stream, hello) = (Config::default(), Hello::default());
         let pool = Pool::to(Registry::default(), stream.clone(), hello.clone(), config);
-        let error = call(&pool).expect_err("nobody is there");
+        let error = call(&pool).expect_err("no server");
         assert!(matches!(error, RpcError::NotSent(_)), "{error}");
 
         let (there, _server) = serve(addr, "there");
@@ -117,7 +117,7 @@ fn pool_enforces_timeouts_and_peer_identity() {
             expect_node,
             ..hello.clone()
         };
-        let pool = Pool::to(there, stream.clone(), wanted, hasty());
+        let pool = Pool::to(there, stream.clone(), wanted, short_backoff());
         let error = call(&pool).expect_err("another one");
         assert!(matches!(error, RpcError::WrongPeer(_)), "{error}");
 
@@ -125,11 +125,11 @@ fn pool_enforces_timeouts_and_peer_identity() {
         let idle_timeout = Some(Duration::from_millis(20));
         let config = PoolConfig {
             idle_timeout,
-            ..hasty()
+            ..short_backoff()
         };
         let pool = Pool::to(there, stream, hello, config);
-        assert_eq!(call(&pool).expect("an answer"), "there");
-        eventually("it is swept", || {
+        assert_eq!(call(&pool).expect("a response"), "there");
+        eventually("the idle connection is closed", || {
             pool.sweep().is_none() && pool.connections() == 0
         });
     });

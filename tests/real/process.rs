@@ -12,7 +12,7 @@ use std::time::Duration;
 use aqueduct::{Listener, Stream, drain};
 use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually};
 
-use crate::alone;
+use crate::serialize_tests;
 
 /// The environment variables that give the child its role and its address argument.
 const ROLE: &str = "AQUEDUCT_TEST_ROLE";
@@ -63,25 +63,25 @@ fn spawn_child(role: &str, peer: SocketAddr) -> (Child, BufReader<ChildStdout>) 
         .stdout(Stdio::piped())
         .spawn()
         .expect("this binary runs");
-    let said = BufReader::new(child.stdout.take().expect("piped"));
-    (child, said)
+    let stdout = BufReader::new(child.stdout.take().expect("piped"));
+    (child, stdout)
 }
 
 /// Spawns a child that discards incoming data, and returns it with its listening address.
 pub(crate) fn spawn_reader(addr: SocketAddr) -> (Child, SocketAddr) {
-    let (child, said) = spawn_child("reads for ever", addr);
-    for line in said.lines() {
+    let (child, stdout) = spawn_child("reads for ever", addr);
+    for line in stdout.lines() {
         // The child's test harness prints its own text at the start of the same line.
         if let Some((_, to)) = line.expect("text").split_once("listening ") {
             return (child, to.trim().parse().expect("an address"));
         }
     }
-    panic!("the child did not say where it listens");
+    panic!("the child did not print its address");
 }
 
 #[test]
 fn row_25_sender_detects_killed_peer_within_a_second() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let (mut child, to) = spawn_reader(addr);
         let mut stream = Stream::connect(to).expect("the child listens");
@@ -116,7 +116,7 @@ fn row_25_sender_detects_killed_peer_within_a_second() {
 
 #[test]
 fn row_25_idle_stream_detects_killed_peer_on_write() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let (mut child, to) = spawn_reader(addr);
         let mut stream = Stream::connect(to).expect("the child listens");
@@ -124,7 +124,7 @@ fn row_25_idle_stream_detects_killed_peer_on_write() {
         child.kill().expect("SIGKILL");
         child.wait().expect("it is gone");
         let mut kind = None;
-        eventually("a write or its answer fails", || {
+        eventually("a write fails", || {
             kind = stream
                 .write(b"still there?")
                 .err()
@@ -132,13 +132,18 @@ fn row_25_idle_stream_detects_killed_peer_on_write() {
             kind.is_some()
         });
         assert_eq!(kind, Some(ErrorKind::ConnectionReset));
-        assert_eq!(stream.read(&mut [0; 1]).expect("said once"), 0);
+        assert_eq!(
+            stream
+                .read(&mut [0; 1])
+                .expect("the error is reported only once"),
+            0
+        );
     });
 }
 
 #[test]
 fn row_25_aborted_client_does_not_affect_other_connections() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
         // The child is the server. Aborting the first connection must not affect the second.
         let (mut child, to) = spawn_reader(addr);
@@ -157,19 +162,19 @@ fn row_25_aborted_client_does_not_affect_other_connections() {
 
 #[test]
 fn row_21_drain_before_exit_delivers_all_data() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
         let to = listener.local_addr().expect("bound");
-        let (mut child, _said) = spawn_child("writes, drops, drains and exits", to);
+        let (mut child, _stdout) = spawn_child("writes, drops, drains and exits", to);
         let (mut stream, _) = listener.accept().expect("the child connects");
         let mut got = Vec::new();
-        stream.read_to_end(&mut got).expect("a clean end");
+        stream.read_to_end(&mut got).expect("a clean EOF");
         assert_eq!(got.len(), 1 << 20);
         assert_bytes(3, &got);
         assert!(
-            child.wait().expect("it ends").success(),
-            "the child ended well"
+            child.wait().expect("the process exits").success(),
+            "the child exited successfully"
         );
     });
 }

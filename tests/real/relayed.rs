@@ -11,14 +11,14 @@ use aqueduct::{Endpoint, Listener, Stream};
 use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually, watched};
 
-use crate::alone;
+use crate::serialize_tests;
 
 const LOOPBACK: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
 #[test]
 fn concurrent_connections_survive_a_lossy_relay() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     watched(|| {
         const CONNECTIONS: u64 = 200;
         const BYTES: usize = 20_000;
@@ -60,7 +60,7 @@ fn concurrent_connections_survive_a_lossy_relay() {
         assert_eq!(echoed, CONNECTIONS * BYTES as u64);
         let (carried, lost) = (relay.counts().passed, relay.counts().lost);
         println!("{CONNECTIONS} connections, {carried} datagrams carried, {lost} lost on purpose");
-        assert!(lost > 0, "the relay was no good: it lost nothing");
+        assert!(lost > 0, "the relay dropped no packets");
     });
 }
 
@@ -88,7 +88,7 @@ fn echo_back(to: SocketAddr, seed: u64, len: usize) {
 
 #[test]
 fn transfer_survives_impairments_over_ipv4_and_ipv6() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
         let impairment = Impairments {
@@ -106,7 +106,7 @@ fn transfer_survives_impairments_over_ipv4_and_ipv6() {
         let (mut server, _) = listener.accept().expect("a connection");
         let sender = thread::spawn(move || client.write_all(&bytes(1, 1 << 20)));
         let mut got = Vec::new();
-        server.read_to_end(&mut got).expect("a clean end");
+        server.read_to_end(&mut got).expect("a clean EOF");
         assert_eq!(got.len(), 1 << 20);
         assert_bytes(1, &got);
         sender.join().expect("no panic").expect("open");
@@ -115,7 +115,7 @@ fn transfer_survives_impairments_over_ipv4_and_ipv6() {
 
 #[test]
 fn dropped_stream_delivers_unsent_data_despite_loss() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
         // With loss, delivery takes many round trips, which continue after the stream is dropped.
@@ -136,7 +136,7 @@ fn dropped_stream_delivers_unsent_data_despite_loss() {
         });
         drop(client);
         let mut got = Vec::new();
-        server.read_to_end(&mut got).expect("a clean end");
+        server.read_to_end(&mut got).expect("a clean EOF");
         assert_eq!(got.len(), 1 << 20);
         assert_bytes(2, &got);
     });
@@ -144,7 +144,7 @@ fn dropped_stream_delivers_unsent_data_despite_loss() {
 
 #[test]
 fn backlog_bounds_unaccepted_connections() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     watched(|| {
         const BACKLOG: usize = 64;
         let config = EndpointConfig::default().with_backlog(BACKLOG);
@@ -154,13 +154,13 @@ fn backlog_bounds_unaccepted_connections() {
             .expect("a port");
         let listener = there.listen().expect("the first");
         let to = there.local_addr().expect("bound");
-        let patience = Config::default().with_connect_timeout(Duration::from_secs(1));
+        let short_timeout = Config::default().with_connect_timeout(Duration::from_secs(1));
         let here = Endpoint::builder()
-            .config(patience)
+            .config(short_timeout)
             .bind(LOOPBACK)
             .expect("a port");
-        let (mut waiting, mut turned_away) = (Vec::new(), 0);
-        while turned_away < 3 && waiting.len() < 2 * BACKLOG {
+        let (mut waiting, mut timed_out) = (Vec::new(), 0);
+        while timed_out < 3 && waiting.len() < 2 * BACKLOG {
             match here.connect(to) {
                 Ok(mut stream) => {
                     stream.write_all(b"is anybody there?").expect("open");
@@ -168,7 +168,7 @@ fn backlog_bounds_unaccepted_connections() {
                 }
                 Err(error) => {
                     assert_eq!(error.kind(), ErrorKind::TimedOut, "dropped, not refused");
-                    turned_away += 1;
+                    timed_out += 1;
                 }
             }
         }
@@ -184,6 +184,6 @@ fn backlog_bounds_unaccepted_connections() {
             .read_exact(&mut got)
             .expect("its data waited with it");
         assert_eq!(&got, b"is anybody there?");
-        here.connect(to).expect("there is room for one more");
+        here.connect(to).expect("the backlog has space again");
     });
 }

@@ -9,8 +9,8 @@ use aqueduct::config::EndpointConfig;
 use aqueduct::{Endpoint, Stream};
 use aqueduct_testkit::wait::{assert_bytes, bytes, eventually, watched};
 
-use crate::alone;
 use crate::process::spawn_reader;
+use crate::serialize_tests;
 
 const LEN: usize = 300_000;
 
@@ -34,7 +34,7 @@ fn exchange(mut stream: Stream, seeds: (u64, u64)) {
 
 /// Opens sixteen concurrent connections from `clients` to `server`, and exchanges distinct data on
 /// each.
-fn many(clients: &Endpoint, server: &Endpoint) {
+fn exchange_on_many_streams(clients: &Endpoint, server: &Endpoint) {
     let listener = server.listen().expect("a listener");
     let to = server.local_addr().expect("an address");
     thread::scope(|scope| {
@@ -59,7 +59,7 @@ fn many(clients: &Endpoint, server: &Endpoint) {
 
 /// Connects and waits for an ACK. Until then, the stream would ignore a reset from an endpoint that
 /// does not know the connection.
-fn heard(clients: &Endpoint, to: SocketAddr) -> Stream {
+fn connect_and_await_ack(clients: &Endpoint, to: SocketAddr) -> Stream {
     let mut stream = clients.connect(to).expect("connected");
     stream.write_all(b"hello").expect("written");
     eventually("it is acknowledged", || stream.info().bytes_acked > 0);
@@ -68,12 +68,12 @@ fn heard(clients: &Endpoint, to: SocketAddr) -> Stream {
 
 #[test]
 fn sharded_endpoints_keep_streams_separate() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     watched(|| {
         let one = Endpoint::bind("127.0.0.1:0").unwrap();
-        many(&one, &sharded());
-        many(&sharded(), &one);
-        many(&sharded(), &sharded());
+        exchange_on_many_streams(&one, &sharded());
+        exchange_on_many_streams(&sharded(), &one);
+        exchange_on_many_streams(&sharded(), &sharded());
         let report = one.close(Duration::from_secs(30));
         assert_eq!(report.aborted, 0);
     });
@@ -81,7 +81,7 @@ fn sharded_endpoints_keep_streams_separate() {
 
 #[test]
 fn rendezvous_works_between_sharded_endpoints() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     watched(|| {
         let (one, other) = (sharded(), sharded());
         let at = [&one, &other].map(|endpoint| endpoint.local_addr().unwrap());
@@ -101,7 +101,7 @@ fn rendezvous_works_between_sharded_endpoints() {
 /// any shard.
 #[test]
 fn icmp_errors_and_resets_reach_the_owning_shard() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     watched(|| {
         let clients = sharded();
         let closed = Endpoint::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
@@ -111,14 +111,16 @@ fn icmp_errors_and_resets_reach_the_owning_shard() {
         }
         for is_replaced in [false, true] {
             let (mut child, to) = spawn_reader("127.0.0.1:0".parse().unwrap());
-            let streams: Vec<_> = (0..8).map(|_| heard(&clients, to)).collect();
+            let streams: Vec<_> = (0..8)
+                .map(|_| connect_and_await_ack(&clients, to))
+                .collect();
             child.kill().unwrap();
             child.wait().unwrap();
             // The new endpoint on the same port knows none of these connections.
             let _another = is_replaced.then(|| Endpoint::bind(to).unwrap());
             for mut stream in streams {
                 let mut kind = None;
-                eventually("a write or its answer fails", || {
+                eventually("a write fails", || {
                     kind = stream.write(b"still there?").err().map(|it| it.kind());
                     kind.is_some()
                 });
@@ -132,7 +134,7 @@ fn icmp_errors_and_resets_reach_the_owning_shard() {
 /// shards must therefore keep their sockets until the last stream has closed.
 #[test]
 fn streams_that_outlive_their_endpoint_keep_their_sockets() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     watched(|| {
         let (one, server) = (Endpoint::bind("127.0.0.1:0").unwrap(), sharded());
         let listener = server.listen().unwrap();
@@ -156,7 +158,7 @@ fn streams_that_outlive_their_endpoint_keep_their_sockets() {
 
 #[test]
 fn backlog_limit_is_shared_by_all_shards() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     watched(|| {
         let builder = Endpoint::builder().shards(4);
         let limits = EndpointConfig::new().with_shards(4).with_backlog(1);
@@ -167,21 +169,21 @@ fn backlog_limit_is_shared_by_all_shards() {
         // One connection fills the backlog. A few more may get a SYNACK from shards that have not
         // yet seen that it is full.
         let mut streams = Vec::new();
-        let mut in_vain = 0;
-        eventually("eight in a row wait in vain", || {
+        let mut timeouts = 0;
+        eventually("eight consecutive connects time out", || {
             let stream = connect().ok();
-            in_vain = if stream.is_some() { 0 } else { in_vain + 1 };
+            timeouts = if stream.is_some() { 0 } else { timeouts + 1 };
             streams.extend(stream);
-            in_vain == 8
+            timeouts == 8
         });
         listener.accept().unwrap();
-        eventually("there is room again", || connect().is_ok());
+        eventually("capacity is available again", || connect().is_ok());
     });
 }
 
 #[test]
 fn sharded_address_cannot_be_bound_twice() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     let endpoint = sharded();
     let at = endpoint.local_addr().unwrap();
     let plain = Endpoint::bind(at).unwrap_err();

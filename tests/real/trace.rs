@@ -1,9 +1,6 @@
 //! Checks that each end of a loopback transfer writes its own qlog trace file.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test ends where something unexpected happens"
-)]
+#![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
 
 use std::fs;
 use std::io::{Read, Write};
@@ -13,7 +10,7 @@ use std::time::Duration;
 use aqueduct::{Config, Endpoint};
 use serde_json::Value;
 
-use crate::alone;
+use crate::serialize_tests;
 
 const BYTES: usize = 3_000_000;
 
@@ -42,14 +39,15 @@ fn stream_bytes(records: &[Value], name: &str) -> u64 {
 }
 
 fn last(records: &[Value], field: &str) -> Option<u64> {
-    let told = records.iter().rev();
-    told.filter(|record| record["name"] == "recovery:metrics_updated")
+    let newest_first = records.iter().rev();
+    newest_first
+        .filter(|record| record["name"] == "recovery:metrics_updated")
         .find_map(|record| record["data"][field].as_u64())
 }
 
 #[test]
 fn both_ends_write_a_complete_trace() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     let dir = tempfile::tempdir().unwrap();
     let traces = dir.path().join("traces");
     let bind = || {

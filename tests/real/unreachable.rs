@@ -7,8 +7,8 @@ use std::process::Command;
 
 use aqueduct::{Endpoint, Stream};
 
-use crate::alone;
 use crate::path_mtu::Link;
+use crate::serialize_tests;
 
 const IS_CHILD: &str = "AQUEDUCT_TEST_UNREACHABLE";
 const NAME: &str = "unreachable::a_connect_fails_with_the_routing_error";
@@ -32,7 +32,7 @@ fn a_connect_fails_with_the_routing_error() {
     if env::var_os(IS_CHILD).is_some() {
         return connect_to_each();
     }
-    let _alone = alone();
+    let _serial = serialize_tests();
     let Some(link) = Link::new(1_500) else { return };
     let in_host = |host: usize| {
         let mut command = Command::new("timeout");
@@ -57,8 +57,8 @@ fn a_connect_fails_with_the_routing_error() {
         .env(IS_CHILD, "1")
         .output()
         .expect("this binary runs");
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(said.contains("ok. 1 passed"), "{said}");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(stdout.contains("ok. 1 passed"), "{stdout}");
 }
 
 fn connect_to_each() {

@@ -8,7 +8,7 @@
 //! that starts with `row_07` refers to row 7 of the table in docs/SEMANTICS.md.
 #![expect(
     clippy::duplicate_mod,
-    reason = "the cases are compiled once for each of the two"
+    reason = "the cases are compiled once per transport"
 )]
 
 mod kernel;

@@ -47,8 +47,8 @@ impl BlackHole {
     }
 }
 
-mod beyond;
 mod datagrams;
+mod extensions;
 mod sockets;
 
 #[path = "cases/mod.rs"]

@@ -20,14 +20,14 @@ const LEN: usize = 6 << 20;
 
 /// Writes `bytes`, cancelling each write that is still pending after a few polls. Returns the
 /// number of cancelled writes.
-async fn write_and_give_up(stream: &mut Stream, bytes: &[u8], mut random: Random) -> usize {
-    let (mut at, mut given_up) = (0, 0);
+async fn write_with_cancellation(stream: &mut Stream, bytes: &[u8], mut random: Random) -> usize {
+    let (mut at, mut cancelled) = (0, 0);
     while at < bytes.len() {
         let to = bytes.len().min(at + 1 + random.below(90_000));
         match within_polls(1 + random.below(3), stream.write(&bytes[at..to])).await {
             Some(written) => at += written.unwrap(),
             None => {
-                given_up += 1;
+                cancelled += 1;
                 // Also wait for readiness, and cancel that wait in the same way.
                 let _ = within_polls(1 + random.below(2), stream.writable()).await;
                 yield_now().await;
@@ -35,13 +35,13 @@ async fn write_and_give_up(stream: &mut Stream, bytes: &[u8], mut random: Random
         }
     }
     stream.shutdown().await.unwrap();
-    given_up
+    cancelled
 }
 
 /// Reads to EOF, cancelling each read that is still pending after a few polls. Returns the data and
 /// the number of cancelled reads.
-async fn read_and_give_up(stream: &mut Stream, mut random: Random) -> (Vec<u8>, usize) {
-    let (mut got, mut given_up) = (Vec::new(), 0);
+async fn read_with_cancellation(stream: &mut Stream, mut random: Random) -> (Vec<u8>, usize) {
+    let (mut got, mut cancelled) = (Vec::new(), 0);
     let mut buf = vec![0; 100_000];
     loop {
         let len = 1 + random.below(buf.len());
@@ -58,10 +58,10 @@ async fn read_and_give_up(stream: &mut Stream, mut random: Random) -> (Vec<u8>, 
             continue;
         }
         match within_polls(polls, stream.read(&mut buf[..len])).await {
-            Some(Ok(0)) => return (got, given_up),
+            Some(Ok(0)) => return (got, cancelled),
             Some(len) => got.extend(&buf[..len.unwrap()]),
             None => {
-                given_up += 1;
+                cancelled += 1;
                 let _ = within_polls(polls, stream.readable()).await;
                 yield_now().await;
             }
@@ -80,13 +80,13 @@ fn reads_and_writes_are_cancel_safe() {
             assert!(early.is_none(), "read before anything was written");
             let writing = tokio::spawn(async move {
                 let bytes = bytes(seed, LEN);
-                write_and_give_up(&mut client, &bytes, Random::new(seed)).await
+                write_with_cancellation(&mut client, &bytes, Random::new(seed)).await
             });
-            let (got, reads) = read_and_give_up(&mut server, Random::new(seed + 100)).await;
+            let (got, reads) = read_with_cancellation(&mut server, Random::new(seed + 100)).await;
             let writes = writing.await.unwrap();
             assert_eq!(got.len(), LEN);
             assert_bytes(seed, &got);
-            println!("given up: {writes} writes, {reads} reads");
+            println!("cancelled: {writes} writes, {reads} reads");
         }
     });
 }
@@ -205,25 +205,27 @@ fn wait_delivered_can_be_cancelled_and_retried() {
 fn silent_address_does_not_block_the_next() {
     in_each_flavor(async || {
         let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let nobody = silent.local_addr().unwrap();
+        let silent_addr = silent.local_addr().unwrap();
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
-        let somebody = listener.local_addr().unwrap();
-        let patient = Config::default().with_connect_timeout(Duration::from_secs(600));
-        let both = [nobody, somebody];
-        let stream = Stream::connect_with(&both[..], &patient).await.unwrap();
-        assert_eq!(stream.peer_addr().unwrap(), somebody);
-        let hasty = Config::default().with_connect_timeout(Duration::from_millis(300));
-        let neither = [nobody, nobody];
-        let error = Stream::connect_with(&neither[..], &hasty)
+        let listening_addr = listener.local_addr().unwrap();
+        let long_timeout = Config::default().with_connect_timeout(Duration::from_secs(600));
+        let both = [silent_addr, listening_addr];
+        let stream = Stream::connect_with(&both[..], &long_timeout)
+            .await
+            .unwrap();
+        assert_eq!(stream.peer_addr().unwrap(), listening_addr);
+        let short_timeout = Config::default().with_connect_timeout(Duration::from_millis(300));
+        let neither = [silent_addr, silent_addr];
+        let error = Stream::connect_with(&neither[..], &short_timeout)
             .await
             .unwrap_err();
         assert_eq!(error.kind(), ErrorKind::TimedOut);
         // Cancel while two attempts are running. The second poll happens after 250 ms, when the
         // second attempt starts.
         let also_silent = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let both = [nobody, also_silent.local_addr().unwrap()];
-        let given_up = within_polls(2, Stream::connect_with(&both[..], &patient)).await;
-        assert!(given_up.is_none());
+        let both = [silent_addr, also_silent.local_addr().unwrap()];
+        let cancelled = within_polls(2, Stream::connect_with(&both[..], &long_timeout)).await;
+        assert!(cancelled.is_none());
         let mut datagram = [0; 2_000];
         assert!(also_silent.recv(&mut datagram).unwrap() > 0);
     });

@@ -2,10 +2,7 @@
 //! from both tasks and threads.
 //!
 //! In addition, `tests/tokio_suite.sh` runs tokio's own TCP tests over this API.
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test ends where something unexpected happens"
-)]
+#![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
 
 mod cancel;
 mod datagrams;

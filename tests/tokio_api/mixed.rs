@@ -59,8 +59,8 @@ fn blocking_calls_complete_on_the_runtime_thread() {
             client.read_exact(&mut got).unwrap();
             assert_bytes(2, &got);
             // The read timeout also works on the runtime's thread.
-            let patience = std::time::Duration::from_millis(5);
-            client.set_read_timeout(Some(patience)).unwrap();
+            let timeout = std::time::Duration::from_millis(5);
+            client.set_read_timeout(Some(timeout)).unwrap();
             let error = client.read(&mut got).unwrap_err();
             assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock);
         });
@@ -114,13 +114,13 @@ fn a_thread_and_tasks_share_a_shard() {
         let (one, mut other) = pair().await;
         let mut one = one.into_std().unwrap();
         one.set_nonblocking(false).unwrap();
-        let (tell, told) = mpsc::channel();
+        let (echoed_tx, echoed) = mpsc::channel();
         let thread = thread::spawn(move || {
             for _ in 0..200 {
                 let mut buf = [0; 3];
                 one.read_exact(&mut buf).unwrap();
                 one.write_all(&buf).unwrap();
-                tell.send(buf).unwrap();
+                echoed_tx.send(buf).unwrap();
             }
         });
         for round in 0..200_u8 {
@@ -132,7 +132,7 @@ fn a_thread_and_tasks_share_a_shard() {
             let mut buf = [0; 3];
             other.read_exact(&mut buf).await.unwrap();
             assert_eq!(buf, [round; 3]);
-            assert_eq!(told.recv().unwrap(), buf);
+            assert_eq!(echoed.recv().unwrap(), buf);
         }
         thread.join().unwrap();
     });

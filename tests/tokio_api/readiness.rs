@@ -82,14 +82,14 @@ fn peek_and_datagram_loops_yield_to_the_runtime() {
     in_each_flavor(|| async {
         let (mut client, server) = pair().await;
         client.write_all(b"half").await.unwrap();
-        let look = async { while server.peek(&mut [0; 8]).await.unwrap() < 8 {} };
-        let late = tokio::time::timeout(Duration::from_millis(20), look).await;
+        let peek_loop = async { while server.peek(&mut [0; 8]).await.unwrap() < 8 {} };
+        let late = tokio::time::timeout(Duration::from_millis(20), peek_loop).await;
         late.unwrap_err();
         for _ in 0..1_000 {
             client.send_datagram(b"x").unwrap();
         }
-        let take = async { while server.recv_datagram(&mut [0; 8]).await.is_ok() {} };
-        let late = tokio::time::timeout(Duration::from_millis(20), take).await;
+        let datagram_loop = async { while server.recv_datagram(&mut [0; 8]).await.is_ok() {} };
+        let late = tokio::time::timeout(Duration::from_millis(20), datagram_loop).await;
         late.unwrap_err();
     });
 }

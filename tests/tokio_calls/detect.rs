@@ -15,8 +15,8 @@ type Events = UnboundedReceiver<PeerEvent<u32>>;
 
 fn monitor() -> (Monitor<u32>, Events) {
     let config = HeartbeatsConfig::for_interval(Duration::from_millis(20));
-    let (said, events) = unbounded_channel();
-    let monitor = Monitor::start(config, move |event| drop(said.send(event)));
+    let (events_tx, events) = unbounded_channel();
+    let monitor = Monitor::start(config, move |event| drop(events_tx.send(event)));
     (monitor.unwrap(), events)
 }
 
@@ -26,11 +26,14 @@ async fn pair(listener: &Listener) -> (Stream, Stream) {
 }
 
 /// Returns the next event that matches the predicate. Skips others, which a busy machine can cause.
-async fn heard(events: &mut Events, is_it: impl Fn(&PeerEvent<u32>) -> bool) -> PeerEvent<u32> {
+async fn wait_for_event(
+    events: &mut Events,
+    is_wanted: impl Fn(&PeerEvent<u32>) -> bool,
+) -> PeerEvent<u32> {
     loop {
         let event = events.recv().await.unwrap();
         println!("{event:?}");
-        if is_it(&event) {
+        if is_wanted(&event) {
             return event;
         }
     }
@@ -45,22 +48,22 @@ fn monitor_reports_up_stalled_restarted_and_down() {
         here.attach(7, &ours).unwrap();
         let (there, _events) = monitor();
         there.attach(1, &theirs).unwrap();
-        heard(&mut events, |event| *event == PeerEvent::Up(7)).await;
+        wait_for_event(&mut events, |event| *event == PeerEvent::Up(7)).await;
         assert!(here.level(&7).is_some() && here.level(&8).is_none());
 
         // The peer's heartbeats stop, but its transport still sends ACKs.
         drop(there);
-        heard(&mut events, |event| *event == PeerEvent::Stalled(7)).await;
+        wait_for_event(&mut events, |event| *event == PeerEvent::Stalled(7)).await;
         // The peer restarts with a new monitor and a new connection.
         let (again_ours, again_theirs) = pair(&listener).await;
         here.attach(7, &again_ours).unwrap();
         let (there, _events) = monitor();
         there.attach(1, &again_theirs).unwrap();
-        heard(&mut events, |event| *event == PeerEvent::Restarted(7)).await;
+        wait_for_event(&mut events, |event| *event == PeerEvent::Restarted(7)).await;
 
         drop((there, again_theirs));
         let down = PeerEvent::Down(7, Verdict::ProcessDead);
-        heard(&mut events, |event| *event == down).await;
+        wait_for_event(&mut events, |event| *event == down).await;
         here.detach(&7);
         assert_eq!(here.level(&7), None);
     });
@@ -117,8 +120,8 @@ fn attaching_a_closed_stream_reports_down() {
             let (task, mut task_events) = monitor();
             task.attach(7, &stream).unwrap();
             assert_eq!(task_events.recv().await, Some(PeerEvent::Down(7, verdict)));
-            let (said, mut events) = unbounded_channel();
-            let on_event = move |event| drop(said.send(event));
+            let (events_tx, mut events) = unbounded_channel();
+            let on_event = move |event| drop(events_tx.send(event));
             let thread = aqueduct::detect::Monitor::start(HeartbeatsConfig::default(), on_event);
             let thread = thread.unwrap();
             thread.attach(7, stream.blocking()).unwrap();

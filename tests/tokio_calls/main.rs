@@ -1,15 +1,12 @@
 //! Tests of the async RPC API (`aqueduct::msg::tokio`), over aqueduct streams and over in-memory
 //! pipes with a paused clock.
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test ends where something unexpected happens"
-)]
+#![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
 
-mod bench;
+mod both_apis;
+mod close;
 mod detect;
-mod either;
-mod endings;
 mod pipes;
 mod pools;
 mod retries;
+mod service;
 mod streams;

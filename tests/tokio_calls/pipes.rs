@@ -16,7 +16,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::Instant;
 
-use crate::bench::{Bench, ECHO, LONG, LONG_BYTES, PANIC, SILENT, STREAM, SUM, WAIT};
+use crate::service::{ECHO, LONG, LONG_BYTES, PANIC, SILENT, STREAM, SUM, TestServer, WAIT};
 
 /// The capacity of a pipe in each direction, in bytes.
 const PIPE: usize = 64 << 10;
@@ -26,7 +26,7 @@ fn millis_since(since: Instant) -> u128 {
     since.elapsed().as_millis()
 }
 
-impl Bench {
+impl TestServer {
     async fn piped(&self) -> RpcClient {
         let (ours, theirs) = duplex(PIPE);
         self.server.serve_io(theirs).unwrap();
@@ -40,13 +40,13 @@ async fn over(pipe: DuplexStream, hello: Hello) -> Result<RpcClient, RpcError> {
 
 #[tokio::test(start_paused = true)]
 async fn calls_carry_bytes_and_values_both_ways() {
-    let mut bench = Bench::new();
-    let client = bench.piped().await;
+    let mut fixture = TestServer::new();
+    let client = fixture.piped().await;
     assert_eq!(client.peer().node, "b");
     for len in [0, 1, 1_000, 65_536, 65_537, 1 << 20] {
         let body = Bytes::from(bytes(3, len));
-        let answer = client.call(ECHO, body.clone()).await.unwrap();
-        assert!(answer == body, "{len} bytes");
+        let response = client.call(ECHO, body.clone()).await.unwrap();
+        assert!(response == body, "{len} bytes");
     }
     let numbers = vec![1_u64, 20, 300];
     let sum: u64 = client.call_value(&Postcard, SUM, &numbers).await.unwrap();
@@ -57,49 +57,46 @@ async fn calls_carry_bytes_and_values_both_ways() {
     let error = client.call_value::<_, u64>(&Json, SUM, &"no numbers").await;
     assert!(!error.unwrap_err().maybe_executed());
     client.notify(9, "by the way".into()).unwrap();
-    assert_eq!(bench.notified.recv().await.unwrap(), "by the way");
+    assert_eq!(fixture.notified.recv().await.unwrap(), "by the way");
     let error = client.call(99, Bytes::new()).await.unwrap_err();
     let is_unknown =
         |error: &RpcError| matches!(error, RpcError::Remote(it) if it.code == code::UNKNOWN_METHOD);
     assert!(is_unknown(&error) && !error.maybe_executed());
     let health = client.health();
     assert!(health.is_open && health.leaves.is_none() && health.calls == 0);
-    assert_eq!(
-        health.evidence, None,
-        "a pipe knows nothing of its other end"
-    );
+    assert_eq!(health.evidence, None, "a pipe has no transport evidence");
 }
 
 #[tokio::test(start_paused = true)]
 async fn dropping_a_call_future_cancels_its_handler() {
-    let bench = Bench::new();
-    let client = bench.piped().await;
+    let fixture = TestServer::new();
+    let client = fixture.piped().await;
     for _ in 0..3 {
         let call = client.call(WAIT, Bytes::new());
         tokio::select! {
-            _ = call => panic!("nobody lets it go"),
-            () = bench.begun(1) => {}
+            _ = call => panic!("the handler was not released"),
+            () = fixture.begun(1) => {}
         }
-        assert_eq!(client.calls(), 0, "given up at once");
-        bench.cancelled(1).await;
+        assert_eq!(client.calls(), 0, "cancelled at once");
+        fixture.cancelled(1).await;
     }
     // A future that is never polled sends no request.
     drop(client.call(WAIT, Bytes::new()));
     // A call that is dropped before the writer task runs is never sent.
     tokio::select! {
         biased;
-        _ = client.call(WAIT, Bytes::new()) => panic!("not so quick"),
+        _ = client.call(WAIT, Bytes::new()) => panic!("the call cannot have completed"),
         () = std::future::ready(()) => {}
     }
     assert_eq!(client.call(ECHO, "x".into()).await.unwrap(), "x");
-    assert_eq!(bench.shared.begun.available_permits(), 0);
-    assert_eq!(bench.shared.running.load(Ordering::SeqCst), 0);
+    assert_eq!(fixture.shared.begun.available_permits(), 0);
+    assert_eq!(fixture.shared.running.load(Ordering::SeqCst), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn deadline_ends_the_call_on_both_sides() {
-    let bench = Bench::new();
-    let client = bench.piped().await;
+    let fixture = TestServer::new();
+    let client = fixture.piped().await;
     let began = Instant::now();
     let timeout = Some(Duration::from_millis(250));
     let options = CallOptions {
@@ -110,12 +107,12 @@ async fn deadline_ends_the_call_on_both_sides() {
     let maybe_executed = true;
     assert_eq!(late, Err(RpcError::Deadline { maybe_executed }));
     assert_eq!(millis_since(began), 250);
-    bench.cancelled(1).await;
+    fixture.cancelled(1).await;
     // Without options, the default timeout of 30 s applies.
     let late = client.call(WAIT, Bytes::new()).await;
     assert_eq!(late, Err(RpcError::Deadline { maybe_executed }));
     assert_eq!(millis_since(began), 30_250);
-    bench.cancelled(1).await;
+    fixture.cancelled(1).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -126,9 +123,9 @@ async fn handshake_rejects_silent_and_wrong_peers() {
     assert!(matches!(error, RpcError::NotSent(_)), "{error}");
     assert_eq!(millis_since(began), 10_000);
 
-    let bench = Bench::new();
+    let fixture = TestServer::new();
     let (ours, theirs) = duplex(PIPE);
-    bench.server.serve_io(theirs).unwrap();
+    fixture.server.serve_io(theirs).unwrap();
     let expect_node = "c".into();
     let wanted = Hello {
         expect_node,
@@ -144,34 +141,34 @@ async fn handshake_rejects_silent_and_wrong_peers() {
         node: node.into(),
         ..Hello::default()
     };
-    for (says, is_it) in [("mallory", false), ("alice", true)] {
+    for (claimed, is_accepted) in [("mallory", false), ("alice", true)] {
         let (ours, theirs) = duplex(PIPE);
-        bench.server.serve_io_of("alice".into(), theirs).unwrap();
-        let client = over(ours, named(says)).await;
-        assert_eq!(client.is_ok(), is_it, "{says}: {client:?}");
+        fixture.server.serve_io_of("alice".into(), theirs).unwrap();
+        let client = over(ours, named(claimed)).await;
+        assert_eq!(client.is_ok(), is_accepted, "{claimed}: {client:?}");
     }
 
     // The server closes the connection of a client that sends no HELLO.
     let (mut ours, theirs) = duplex(PIPE);
-    bench.server.serve_io(theirs).unwrap();
-    let mut said = Vec::new();
-    ours.read_to_end(&mut said).await.unwrap();
-    assert!(said.windows(4).any(|bytes| bytes == b"AQM1"));
+    fixture.server.serve_io(theirs).unwrap();
+    let mut wire_bytes = Vec::new();
+    ours.read_to_end(&mut wire_bytes).await.unwrap();
+    assert!(wire_bytes.windows(4).any(|bytes| bytes == b"AQM1"));
 }
 
 /// An empty authenticated name would let the client claim any identity.
 #[tokio::test(start_paused = true)]
 async fn empty_or_overlong_authenticated_name_is_rejected() {
-    let bench = Bench::new();
+    let fixture = TestServer::new();
     for node in [Bytes::new(), vec![b'n'; NAME_BYTES_MAX + 1].into()] {
         let (ours, theirs) = duplex(PIPE);
-        let error = bench.server.serve_io_of(node, theirs).unwrap_err();
+        let error = fixture.server.serve_io_of(node, theirs).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidInput);
         assert!(over(ours, Hello::default()).await.is_err(), "it is closed");
     }
     let (ours, theirs) = duplex(PIPE);
     let node = Bytes::from(vec![b'n'; NAME_BYTES_MAX]);
-    bench.server.serve_io_of(node.clone(), theirs).unwrap();
+    fixture.server.serve_io_of(node.clone(), theirs).unwrap();
     let hello = Hello {
         node,
         ..Hello::default()
@@ -197,8 +194,8 @@ async fn running_and_queued_calls_are_bounded() {
         waiting: 3,
         ..ServerConfig::default()
     };
-    let bench = Bench::with(Hello::default(), config);
-    let client = bench.piped().await;
+    let fixture = TestServer::with(Hello::default(), config);
+    let client = fixture.piped().await;
     let calls: Vec<_> = (0..10)
         .map(|_| {
             let client = client.clone();
@@ -206,11 +203,11 @@ async fn running_and_queued_calls_are_bounded() {
         })
         .collect();
     let (mut refused, mut answered) = (0, 0);
-    bench.begun(2).await;
+    fixture.begun(2).await;
     for call in calls {
         match call.await.unwrap() {
-            Ok(answer) => {
-                assert_eq!(answer, "late");
+            Ok(response) => {
+                assert_eq!(response, "late");
                 answered += 1;
             }
             Err(RpcError::Remote(status)) => {
@@ -220,25 +217,25 @@ async fn running_and_queued_calls_are_bounded() {
             Err(RpcError::Deadline { .. }) => answered += 1,
             Err(error) => panic!("{error}"),
         }
-        bench.shared.let_go.notify_waiters();
+        fixture.shared.release.notify_waiters();
     }
     assert_eq!((refused, answered), (5, 5));
-    assert_eq!(bench.shared.running_most.load(Ordering::SeqCst), 2);
+    assert_eq!(fixture.shared.running_peak.load(Ordering::SeqCst), 2);
     // The handler slots are free again.
     assert_eq!(client.call(ECHO, "x".into()).await.unwrap(), "x");
 }
 
 #[tokio::test(start_paused = true)]
 async fn client_rejects_calls_over_its_limit() {
-    let bench = Bench::new();
-    let client = bench.piped().await;
+    let fixture = TestServer::new();
+    let client = fixture.piped().await;
     let calls: Vec<_> = (0..CALLS_MAX)
         .map(|_| {
             let client = client.clone();
             tokio::spawn(async move { client.call(WAIT, Bytes::new()).await })
         })
         .collect();
-    bench.begun(32).await;
+    fixture.begun(32).await;
     assert_eq!(client.calls(), CALLS_MAX);
     let error = client.call(ECHO, Bytes::new()).await.unwrap_err();
     assert_eq!(error, RpcError::Overloaded);
@@ -255,8 +252,8 @@ async fn handler_panic_returns_error_and_frees_its_slot() {
         threads: 1,
         ..ServerConfig::default()
     };
-    let bench = Bench::with(Hello::default(), config);
-    let client = bench.piped().await;
+    let fixture = TestServer::with(Hello::default(), config);
+    let client = fixture.piped().await;
     for _ in 0..3 {
         let error = client.call(PANIC, Bytes::new()).await.unwrap_err();
         let is_panic = matches!(&error, RpcError::Remote(it) if it.code == code::PANICKED);
@@ -268,10 +265,10 @@ async fn handler_panic_returns_error_and_frees_its_slot() {
 #[tokio::test(start_paused = true)]
 async fn large_bodies_do_not_block_small_calls() {
     const LEN: usize = 8 << 20;
-    let bench = Bench::new();
-    let client = bench.piped().await;
+    let fixture = TestServer::new();
+    let client = fixture.piped().await;
     let options = CallOptions::default();
-    let (mut request, mut answer) = client.call_streaming(STREAM, &options).unwrap();
+    let (mut request, mut response) = client.call_streaming(STREAM, &options).unwrap();
     let writer = tokio::spawn(async move {
         request.write_all(&bytes(8, LEN)).await.unwrap();
         request.shutdown().await.unwrap();
@@ -283,7 +280,7 @@ async fn large_bodies_do_not_block_small_calls() {
     }
     assert!(!writer.is_finished());
     let mut got = Vec::new();
-    answer.read_to_end(&mut got).await.unwrap();
+    response.read_to_end(&mut got).await.unwrap();
     writer.await.unwrap();
     assert_eq!(got.len(), LEN);
     assert_bytes(8, &got);
@@ -291,45 +288,45 @@ async fn large_bodies_do_not_block_small_calls() {
 
 #[tokio::test(start_paused = true)]
 async fn stalled_or_dropped_body_ends_the_call() {
-    let bench = Bench::new();
-    let client = bench.piped().await;
+    let fixture = TestServer::new();
+    let client = fixture.piped().await;
     let options = CallOptions::default();
     // A stalled request body holds its handler for at most 30 s.
-    let (mut request, mut answer) = client.call_streaming(ECHO, &options).unwrap();
+    let (mut request, mut response) = client.call_streaming(ECHO, &options).unwrap();
     request.send("the beginning".into()).await.unwrap();
     let began = Instant::now();
-    let error = answer.next_piece().await.unwrap_err();
+    let error = response.next_piece().await.unwrap_err();
     assert!(matches!(error, RpcError::Remote(_)), "{error}");
     assert_eq!(millis_since(began), 30_000);
     assert!(request.send("more".into()).await.is_err());
     // The same limit applies to a client that sends one byte per second.
-    let (mut request, answer) = client.call_streaming(ECHO, &options).unwrap();
+    let (mut request, response) = client.call_streaming(ECHO, &options).unwrap();
     let began = Instant::now();
     while request.send("x".into()).await.is_ok() {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     assert!((30_000..32_000).contains(&millis_since(began)));
-    drop(answer);
+    drop(response);
 
     // The same limit applies to a client that does not read the response.
-    let (mut request, answer) = client.call_streaming(STREAM, &options).unwrap();
+    let (mut request, response) = client.call_streaming(STREAM, &options).unwrap();
     let began = Instant::now();
     let sent = request.write_all(&bytes(1, 4 << 20)).await;
-    assert!(sent.is_err() && bench.shared.running.load(Ordering::SeqCst) == 0);
+    assert!(sent.is_err() && fixture.shared.running.load(Ordering::SeqCst) == 0);
     assert_eq!(millis_since(began), 30_000);
-    drop(answer);
+    drop(response);
 
     // Dropping an unfinished request writer cancels the call.
-    let (request, mut answer) = client.call_streaming(WAIT, &options).unwrap();
-    bench.begun(1).await;
+    let (request, mut response) = client.call_streaming(WAIT, &options).unwrap();
+    fixture.begun(1).await;
     drop(request);
-    bench.cancelled(1).await;
-    assert!(answer.next_piece().await.unwrap_err().maybe_executed());
+    fixture.cancelled(1).await;
+    assert!(response.next_piece().await.unwrap_err().maybe_executed());
     // Dropping the response reader also cancels the call.
-    let (_request, answer) = client.call_streaming(WAIT, &options).unwrap();
-    bench.begun(1).await;
-    drop(answer);
-    bench.cancelled(1).await;
+    let (_request, response) = client.call_streaming(WAIT, &options).unwrap();
+    fixture.begun(1).await;
+    drop(response);
+    fixture.cancelled(1).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -338,19 +335,19 @@ async fn dropping_a_stalled_response_frees_its_handler() {
         threads: 1,
         ..ServerConfig::default()
     };
-    let bench = Bench::with(Hello::default(), config);
-    let client = bench.piped().await;
+    let fixture = TestServer::with(Hello::default(), config);
+    let client = fixture.piped().await;
     for _ in 0..3 {
         let bodies = client.call_streaming(SILENT, &CallOptions::default());
-        bench.begun(1).await;
+        fixture.begun(1).await;
         drop(bodies);
         // This call succeeds only if the single handler slot has been released.
         assert_eq!(client.call(ECHO, "x".into()).await.unwrap(), "x");
     }
-    let leaves = bench.piped().await;
-    let bodies = leaves.call_streaming(SILENT, &CallOptions::default());
-    bench.begun(1).await;
-    drop((leaves, bodies));
+    let departing = fixture.piped().await;
+    let bodies = departing.call_streaming(SILENT, &CallOptions::default());
+    fixture.begun(1).await;
+    drop((departing, bodies));
     assert_eq!(client.call(ECHO, "x".into()).await.unwrap(), "x");
 }
 
@@ -360,11 +357,11 @@ async fn expired_queued_call_is_never_started() {
         threads: 1,
         ..ServerConfig::default()
     };
-    let bench = Bench::with(Hello::default(), config);
-    let client = bench.piped().await;
+    let fixture = TestServer::with(Hello::default(), config);
+    let client = fixture.piped().await;
     let theirs = client.clone();
     let first = tokio::spawn(async move { theirs.call(WAIT, Bytes::new()).await });
-    bench.begun(1).await;
+    fixture.begun(1).await;
     let options = CallOptions {
         timeout: Some(Duration::from_millis(50)),
         ..CallOptions::default()
@@ -373,18 +370,18 @@ async fn expired_queued_call_is_never_started() {
         let late = client.call_with(WAIT, Bytes::new(), &options).await;
         assert!(matches!(late, Err(RpcError::Deadline { .. })), "{late:?}");
     }
-    bench.shared.let_go.notify_one();
+    fixture.shared.release.notify_one();
     assert_eq!(first.await.unwrap().unwrap(), "late");
     assert_eq!(client.call(ECHO, "x".into()).await.unwrap(), "x");
-    assert_eq!(bench.shared.begun.available_permits(), 0);
+    assert_eq!(fixture.shared.begun.available_permits(), 0);
 }
 
 /// The server buffers unread responses up to a limit. Beyond that, each one holds one of its
 /// client's handler slots, for at most 30 s.
 #[tokio::test(start_paused = true)]
 async fn unread_responses_are_bounded_and_block_no_calls() {
-    let bench = Bench::new();
-    let (client, other) = (bench.piped().await, bench.piped().await);
+    let fixture = TestServer::new();
+    let (client, other) = (fixture.piped().await, fixture.piped().await);
     let options = CallOptions {
         timeout: None,
         ..CallOptions::default()
@@ -394,7 +391,7 @@ async fn unread_responses_are_bounded_and_block_no_calls() {
         (0..count).map(begin).collect::<Vec<_>>()
     };
     let few = unread(10);
-    bench.begun(10).await;
+    fixture.begun(10).await;
     // Let all responses advance until flow control stops them.
     tokio::time::sleep(Duration::from_secs(5)).await;
     for len in [0, 10, 100_000] {
@@ -406,16 +403,16 @@ async fn unread_responses_are_bounded_and_block_no_calls() {
     // This client may use half of the handlers, and each of those holds one unread response.
     let many = unread(200);
     tokio::time::sleep(Duration::from_secs(5)).await;
-    let begun = bench.shared.begun.available_permits();
+    let begun = fixture.shared.begun.available_permits();
     println!("{begun} of 200 have begun");
     assert!((20..=32).contains(&begun));
     assert_eq!(other.call(ECHO, "x".into()).await.unwrap(), "x");
 
     // Every response arrives complete once it is read, including those that were delayed.
     let mut whole = 0;
-    for (_, mut answer) in few.into_iter().chain(many) {
+    for (_, mut response) in few.into_iter().chain(many) {
         let mut got = Vec::new();
-        if answer.read_to_end(&mut got).await.is_ok() {
+        if response.read_to_end(&mut got).await.is_ok() {
             assert_eq!(got.len(), LONG_BYTES);
             assert_bytes(7, &got);
             whole += 1;
@@ -431,17 +428,17 @@ async fn unread_responses_are_bounded_and_block_no_calls() {
 #[tokio::test(start_paused = true)]
 async fn queued_uploads_do_not_block_running_ones() {
     const LEN: usize = 4 << 20;
-    let bench = Bench::new();
-    let client = bench.piped().await;
+    let fixture = TestServer::new();
+    let client = fixture.piped().await;
     let options = CallOptions::default();
-    let (mut slow, _answer) = client.call_streaming(STREAM, &options).unwrap();
+    let (mut slow, _response) = client.call_streaming(STREAM, &options).unwrap();
     let uploads: Vec<_> = (0..100)
         .map(|seed| {
             let client = client.clone();
             tokio::spawn(async move {
-                let answer = client.call(ECHO, bytes(seed, LEN).into()).await.unwrap();
-                assert_eq!(answer.len(), LEN);
-                assert_bytes(seed, &answer);
+                let response = client.call(ECHO, bytes(seed, LEN).into()).await.unwrap();
+                assert_eq!(response.len(), LEN);
+                assert_bytes(seed, &response);
             })
         })
         .collect();
@@ -456,19 +453,19 @@ async fn queued_uploads_do_not_block_running_ones() {
 #[tokio::test(start_paused = true)]
 async fn connection_task_exits_although_peer_never_reads() {
     let (ours, mut theirs) = duplex(1 << 10);
-    let bench = Bench::new();
-    bench.server.serve_io(ours).unwrap();
+    let fixture = TestServer::new();
+    fixture.server.serve_io(ours).unwrap();
     let began = Instant::now();
     // Send a valid HELLO, followed by requests whose responses are never read.
-    let mut said = hello();
+    let mut wire_bytes = hello();
     for id in 0..100_u64 {
-        said.extend(request(2 * id + 1, ECHO, &bytes(1, 1_000)));
+        wire_bytes.extend(request(2 * id + 1, ECHO, &bytes(1, 1_000)));
     }
-    theirs.write_all(&said).await.unwrap();
+    theirs.write_all(&wire_bytes).await.unwrap();
     // An invalid frame ends the session while it still has output queued.
     let _ = theirs.write_all(&[0xff; 1 << 16]).await;
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert_eq!(bench.server.connections(), 0);
+    assert_eq!(fixture.server.connections(), 0);
     assert!(theirs.write_all(&[0; 1 << 16]).await.is_err(), "closed");
     assert!(millis_since(began) >= 60_000);
 }
@@ -507,9 +504,9 @@ async fn response_is_delivered_after_writes_fail() {
         let client = client.clone();
         async move { client.call(ECHO, "question".into()).await }
     });
-    let mut heard = Vec::new();
-    while !heard.ends_with(b"question") {
-        theirs.read_buf(&mut heard).await.unwrap();
+    let mut received = Vec::new();
+    while !received.ends_with(b"question") {
+        theirs.read_buf(&mut received).await.unwrap();
     }
     theirs.write_all(&frame(2, 0, 1, b"answer")).await.unwrap();
     drop(theirs);
@@ -521,41 +518,41 @@ async fn response_is_delivered_after_writes_fail() {
 /// The server closes each connection that sends random frames, and keeps serving other clients.
 #[tokio::test(start_paused = true)]
 async fn invalid_frames_close_only_their_own_connection() {
-    let bench = Bench::new();
+    let fixture = TestServer::new();
     for seed in 0..200 {
         println!("seed {seed}");
         let mut random = Random::new(seed);
         let (ours, mut theirs) = duplex(PIPE);
-        bench.server.serve_io(ours).unwrap();
-        let mut said = hello();
+        fixture.server.serve_io(ours).unwrap();
+        let mut wire_bytes = hello();
         if random.below(4) == 0 {
-            said.clear();
+            wire_bytes.clear();
         }
         for _ in 0..random.below(200) {
             let kind = u8::try_from(random.below(14)).unwrap();
             let (method, id) = (random.below(7), random.below(40));
             let body = bytes(seed, random.below(400));
             let (method, id) = (u16::try_from(method).unwrap(), u64::try_from(id).unwrap());
-            said.extend(frame(kind, method, id, &body));
+            wire_bytes.extend(frame(kind, method, id, &body));
         }
-        let _ = theirs.write_all(&said).await;
+        let _ = theirs.write_all(&wire_bytes).await;
         let _ = theirs.shutdown().await;
-        let mut answer = Vec::new();
-        theirs.read_to_end(&mut answer).await.unwrap();
+        let mut response = Vec::new();
+        theirs.read_to_end(&mut response).await.unwrap();
     }
-    let client = bench.piped().await;
+    let client = fixture.piped().await;
     assert_eq!(client.call(ECHO, "x".into()).await.unwrap(), "x");
-    assert_eq!(bench.server.connections(), 1);
+    assert_eq!(fixture.server.connections(), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn go_away_completes_only_accepted_calls() {
-    let bench = Bench::new();
-    let client = bench.piped().await;
+    let fixture = TestServer::new();
+    let client = fixture.piped().await;
     let theirs = client.clone();
     let call = tokio::spawn(async move { theirs.call(WAIT, Bytes::new()).await });
-    bench.begun(1).await;
-    bench.server.go_away("maintenance");
+    fixture.begun(1).await;
+    fixture.server.go_away("maintenance");
     let refused = loop {
         // Until the client learns of the shutdown, it still sends calls, which the server refuses.
         match client.call(ECHO, Bytes::new()).await {
@@ -566,10 +563,10 @@ async fn go_away_completes_only_accepted_calls() {
     assert_eq!(refused, RpcError::Closed("maintenance".into()));
     assert_eq!(client.health().leaves.as_deref(), Some("maintenance"));
     assert!(!client.is_open());
-    bench.shared.let_go.notify_one();
+    fixture.shared.release.notify_one();
     assert_eq!(call.await.unwrap().unwrap(), "late");
     // After the server is dropped, calls fail without being executed.
-    drop(bench);
+    drop(fixture);
     let error = client.call(ECHO, Bytes::new()).await.unwrap_err();
     assert!(!error.maybe_executed());
 }
@@ -580,19 +577,19 @@ async fn connections_over_the_limit_are_closed() {
         connections: 2,
         ..ServerConfig::default()
     };
-    let bench = Bench::with(Hello::default(), config);
-    let (first, second) = (bench.piped().await, bench.piped().await);
+    let fixture = TestServer::with(Hello::default(), config);
+    let (first, second) = (fixture.piped().await, fixture.piped().await);
     let (mut ours, theirs) = duplex(PIPE);
-    assert!(bench.server.serve_io(theirs).is_err());
+    assert!(fixture.server.serve_io(theirs).is_err());
     assert_eq!(ours.read(&mut [0; 8]).await.unwrap(), 0);
     drop(first);
-    while bench.server.connections() > 1 {
+    while fixture.server.connections() > 1 {
         tokio::task::yield_now().await;
     }
     // Retry, because the slot is free only when the closed connection's task has exited.
     let third = loop {
         let (ours, theirs) = duplex(PIPE);
-        if bench.server.serve_io(theirs).is_ok() {
+        if fixture.server.serve_io(theirs).is_ok() {
             break over(ours, Hello::default()).await.unwrap();
         }
         tokio::task::yield_now().await;

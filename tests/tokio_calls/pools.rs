@@ -17,7 +17,7 @@ use aqueduct::tokio::{Listener, Stream};
 use bytes::Bytes;
 use tokio::task::JoinHandle;
 
-use crate::bench::{Bench, ECHO, WAIT};
+use crate::service::{ECHO, TestServer, WAIT};
 use crate::streams::in_a_runtime;
 
 const A: Class = Class::NORMAL;
@@ -40,17 +40,17 @@ impl Resolve for Registry {
 
 /// Starts serving on a free port. Returns the address and the accept task, which the test can
 /// abort.
-async fn serve(bench: &Bench) -> (SocketAddr, JoinHandle<()>) {
+async fn serve(fixture: &TestServer) -> (SocketAddr, JoinHandle<()>) {
     let listener = Listener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
-    let server = bench.server.clone();
+    let server = fixture.server.clone();
     let task = tokio::spawn(async move {
         let _ = server.serve(&listener).await;
     });
     (addr, task)
 }
 
-fn hasty() -> PoolConfig {
+fn short_backoff() -> PoolConfig {
     PoolConfig {
         pause_min: Duration::from_millis(2),
         pause_max: Duration::from_millis(10),
@@ -67,7 +67,7 @@ fn pool_reaches_a_late_or_moved_server() {
             registry.clone(),
             Config::default(),
             Hello::default(),
-            hasty(),
+            short_backoff(),
         );
         let calls: Vec<_> = (0..20)
             .map(|_| {
@@ -81,8 +81,8 @@ fn pool_reaches_a_late_or_moved_server() {
             tokio::task::yield_now().await;
         }
         assert_eq!((pool.state(A).waiting, pool.connections()), (20, 0));
-        let bench = Bench::new();
-        let (addr, task) = serve(&bench).await;
+        let fixture = TestServer::new();
+        let (addr, task) = serve(&fixture).await;
         registry.set(addr);
         for call in calls {
             assert_eq!(call.await.unwrap().unwrap(), "late");
@@ -92,19 +92,19 @@ fn pool_reaches_a_late_or_moved_server() {
 
         // Stop the server, and start another one at a new address.
         task.abort();
-        drop((task.await, bench));
+        drop((task.await, fixture));
         // Wait until the pool notices the close. An earlier call would count as possibly executed,
         // and would not be retried.
         while pool.state(A).open > 0 {
             tokio::task::yield_now().await;
         }
-        let bench = Bench::new();
-        let (addr, _task) = serve(&bench).await;
+        let fixture = TestServer::new();
+        let (addr, _task) = serve(&fixture).await;
         registry.set(addr);
-        let answer = pool
+        let response = pool
             .call(A, ECHO, "again".into(), &CallOptions::default())
             .await;
-        assert_eq!(answer.unwrap(), "again");
+        assert_eq!(response.unwrap(), "again");
     });
 }
 
@@ -114,7 +114,7 @@ fn pool_bounds_wait_time_and_waiter_count() {
         let config = PoolConfig {
             wait: Duration::from_millis(50),
             waiting: 3,
-            ..hasty()
+            ..short_backoff()
         };
         let pool = Pool::to(
             Registry::default(),
@@ -129,25 +129,25 @@ fn pool_bounds_wait_time_and_waiter_count() {
                 tokio::spawn(async move { pool.call(A, ECHO, "x".into(), &options).await })
             })
             .collect();
-        let (mut crowded, mut waited) = (0, 0);
+        let (mut overloaded, mut waited) = (0, 0);
         for call in calls {
             match call.await.unwrap().unwrap_err() {
-                RpcError::Overloaded => crowded += 1,
+                RpcError::Overloaded => overloaded += 1,
                 RpcError::NotSent(_) => waited += 1,
                 error => panic!("{error}"),
             }
         }
-        assert_eq!((crowded, waited), (7, 3));
+        assert_eq!((overloaded, waited), (7, 3));
         assert_eq!(pool.state(A).waiting, 0);
         // A wrong peer identity fails the call at once, because retrying cannot fix it.
-        let bench = Bench::new();
-        let (addr, _task) = serve(&bench).await;
+        let fixture = TestServer::new();
+        let (addr, _task) = serve(&fixture).await;
         let expect_node = "c".into();
         let wanted = Hello {
             expect_node,
             ..Hello::default()
         };
-        let pool = Pool::to(addr, Config::default(), wanted, hasty());
+        let pool = Pool::to(addr, Config::default(), wanted, short_backoff());
         let error = pool
             .call(A, ECHO, "x".into(), &CallOptions::default())
             .await;
@@ -189,8 +189,8 @@ fn basic_pool_reports_connect_failures_immediately() {
 #[test]
 fn calls_share_a_connection_while_another_connect_hangs() {
     in_a_runtime(async || {
-        let bench = Bench::new();
-        let (addr, _task) = serve(&bench).await;
+        let fixture = TestServer::new();
+        let (addr, _task) = serve(&fixture).await;
         let attempts = Arc::new(AtomicUsize::new(0));
         let connect = move |_| {
             let attempt = attempts.fetch_add(1, Ordering::SeqCst);
@@ -206,12 +206,12 @@ fn calls_share_a_connection_while_another_connect_hangs() {
         let options = CallOptions::default();
         let busy = options.clone();
         let first = tokio::spawn(async move { theirs.call(A, WAIT, "".into(), &busy).await });
-        bench.begun(1).await;
+        fixture.begun(1).await;
         for _ in 0..10 {
-            let answer = pool.call(A, ECHO, "x".into(), &options).await;
-            assert_eq!(answer.unwrap(), "x");
+            let response = pool.call(A, ECHO, "x".into(), &options).await;
+            assert_eq!(response.unwrap(), "x");
         }
-        bench.shared.let_go.notify_one();
+        fixture.shared.release.notify_one();
         assert_eq!(first.await.unwrap().unwrap(), "late");
     });
 }
@@ -247,7 +247,7 @@ fn only_keyed_calls_are_retried_after_unknown_outcome() {
             registry.clone(),
             Config::default(),
             Hello::default(),
-            hasty(),
+            short_backoff(),
         );
         let begin = |idem| {
             let (pool, options) = (
@@ -273,7 +273,11 @@ fn only_keyed_calls_are_retried_after_unknown_outcome() {
         let error = keyless.await.unwrap().unwrap_err();
         assert!(error.maybe_executed(), "{error}");
         assert_eq!(keyed.await.unwrap().unwrap(), "done 1");
-        assert_eq!(effects.load(Ordering::SeqCst), 2, "the repetition had none");
+        assert_eq!(
+            effects.load(Ordering::SeqCst),
+            2,
+            "the retry was not executed"
+        );
     });
 }
 
@@ -286,47 +290,47 @@ async fn execute(
     let seen = cx.ext.idem.map(|key| table.lock().unwrap().begin(&key));
     match seen {
         None | Some(Seen::New) => {}
-        Some(Seen::Done(answer)) => return Ok(answer),
+        Some(Seen::Done(response)) => return Ok(response),
         Some(Seen::Running) => return Err(Status::refused(code::IN_PROGRESS, "it runs")),
         Some(seen) => panic!("{seen:?}"),
     }
     effects.fetch_add(1, Ordering::SeqCst);
     let seq = cx.ext.idem.map_or(0, |key| key.seq);
-    let answer = Bytes::from(format!("done {seq}"));
+    let response = Bytes::from(format!("done {seq}"));
     if let Some(key) = cx.ext.idem {
-        table.lock().unwrap().finish(&key, answer.to_vec());
+        table.lock().unwrap().finish(&key, response.to_vec());
     }
     if is_cut {
         cx.cancelled().await;
     }
-    Ok(answer)
+    Ok(response)
 }
 
 #[test]
 fn idle_timeout_closes_only_idle_connections() {
     in_a_runtime(async || {
-        let bench = Bench::new();
-        let (addr, _task) = serve(&bench).await;
+        let fixture = TestServer::new();
+        let (addr, _task) = serve(&fixture).await;
         let config = PoolConfig {
             idle_timeout: Some(Duration::from_millis(30)),
-            ..hasty()
+            ..short_backoff()
         };
         let pool = Pool::to(addr, Config::default(), Hello::default(), config);
         let (theirs, options) = (pool.clone(), CallOptions::default());
         let call = tokio::spawn(async move { theirs.call(A, WAIT, Bytes::new(), &options).await });
-        bench.begun(1).await;
+        fixture.begun(1).await;
         tokio::time::sleep(Duration::from_millis(120)).await;
         assert_eq!((pool.connections(), pool.state(A).calls), (1, 1));
-        bench.shared.let_go.notify_one();
+        fixture.shared.release.notify_one();
         assert_eq!(call.await.unwrap().unwrap(), "late");
         // The pool closes the idle connection in the background, without a further call.
-        while bench.server.connections() > 0 {
+        while fixture.server.connections() > 0 {
             tokio::task::yield_now().await;
         }
         assert_eq!(pool.connections(), 0);
-        let answer = pool
+        let response = pool
             .call(A, ECHO, "back".into(), &CallOptions::default())
             .await;
-        assert_eq!(answer.unwrap(), "back");
+        assert_eq!(response.unwrap(), "back");
     });
 }

@@ -21,7 +21,7 @@ use aqueduct_testkit::wait::{bytes, eventually};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::either::{Api, Call, Host, Pool, each_api, short_backoff};
+use crate::both_apis::{Api, Call, Host, Pool, each_api, short_backoff};
 use crate::streams::in_a_runtime;
 
 /// Starts a server on `host`, and returns a counter of handler executions. The handler receives

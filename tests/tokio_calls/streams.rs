@@ -14,16 +14,16 @@ use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Builder;
 
-use crate::bench::{Bench, ECHO, STREAM, WAIT};
+use crate::service::{ECHO, STREAM, TestServer, WAIT};
 
 /// Starts a server on the current runtime, and returns it with its address.
-async fn serve() -> (Bench, SocketAddr) {
-    let bench = Bench::new();
+async fn serve() -> (TestServer, SocketAddr) {
+    let fixture = TestServer::new();
     let listener = Listener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
-    let server = bench.server.clone();
+    let server = fixture.server.clone();
     tokio::spawn(async move { server.serve(&listener).await });
-    (bench, addr)
+    (fixture, addr)
 }
 
 async fn client(addr: SocketAddr) -> RpcClient {
@@ -41,16 +41,16 @@ pub(crate) fn in_a_runtime(case: impl AsyncFnOnce() + Send + 'static) {
 #[test]
 fn concurrent_calls_on_one_stream_echo_correctly() {
     in_a_runtime(async || {
-        let (_bench, addr) = serve().await;
+        let (_fixture, addr) = serve().await;
         let client = client(addr).await;
         let calls: Vec<_> = (0..200_u64)
             .map(|seed| {
                 let client = client.clone();
                 tokio::spawn(async move {
                     let len = usize::try_from(seed * 997 % 90_000).unwrap();
-                    let answer = client.call(ECHO, bytes(seed, len).into()).await.unwrap();
-                    assert_eq!(answer.len(), len);
-                    assert_bytes(seed, &answer);
+                    let response = client.call(ECHO, bytes(seed, len).into()).await.unwrap();
+                    assert_eq!(response.len(), len);
+                    assert_bytes(seed, &response);
                 })
             })
             .collect();
@@ -66,16 +66,16 @@ fn concurrent_calls_on_one_stream_echo_correctly() {
 fn large_body_streams_through_a_handler() {
     in_a_runtime(async || {
         const LEN: usize = 12 << 20;
-        let (_bench, addr) = serve().await;
+        let (_fixture, addr) = serve().await;
         let client = client(addr).await;
         let options = CallOptions::default();
-        let (mut request, mut answer) = client.call_streaming(STREAM, &options).unwrap();
+        let (mut request, mut response) = client.call_streaming(STREAM, &options).unwrap();
         let writer = tokio::spawn(async move {
             request.write_all(&bytes(8, LEN)).await.unwrap();
             request.finish();
         });
         let mut got = Vec::new();
-        answer.read_to_end(&mut got).await.unwrap();
+        response.read_to_end(&mut got).await.unwrap();
         writer.await.unwrap();
         assert_eq!(got.len(), LEN);
         assert_bytes(8, &got);
@@ -85,7 +85,7 @@ fn large_body_streams_through_a_handler() {
 #[test]
 fn pool_opens_one_connection_per_class() {
     in_a_runtime(async || {
-        let (bench, addr) = serve().await;
+        let (fixture, addr) = serve().await;
         let endpoint = Endpoint::bind("127.0.0.1:0").await.unwrap();
         let connect = move |_| {
             let endpoint = endpoint.clone();
@@ -95,45 +95,45 @@ fn pool_opens_one_connection_per_class() {
         // The handler does not read, so this request body fills its window and stalls.
         let bulk = pool.client(Class::BULK).await.unwrap();
         let options = CallOptions::default();
-        let (mut request, _answer) = bulk.call_streaming(WAIT, &options).unwrap();
+        let (mut request, _response) = bulk.call_streaming(WAIT, &options).unwrap();
         request.write_all(&bytes(1, 1 << 20)).await.unwrap();
         for _ in 0..100 {
-            let answer = pool.call(Class::CONTROL, ECHO, "quick".into(), &options);
-            assert_eq!(answer.await.unwrap(), "quick");
+            let response = pool.call(Class::CONTROL, ECHO, "quick".into(), &options);
+            assert_eq!(response.await.unwrap(), "quick");
         }
         assert_eq!(bulk.call(ECHO, "quick".into()).await.unwrap(), "quick");
         assert_eq!(pool.connections(), 2);
-        bench.shared.let_go.notify_one();
+        fixture.shared.release.notify_one();
     });
 }
 
 #[test]
 fn client_drop_cancels_calls_but_go_away_does_not() {
     in_a_runtime(async || {
-        let (bench, addr) = serve().await;
+        let (fixture, addr) = serve().await;
         let first = client(addr).await;
         let theirs = first.clone();
         let call = tokio::spawn(async move { theirs.call(WAIT, Bytes::new()).await });
-        bench.begun(1).await;
+        fixture.begun(1).await;
         call.abort();
-        bench.cancelled(1).await;
+        fixture.cancelled(1).await;
         // The connection closes only when the client and all its open bodies have been dropped.
         let options = CallOptions::default();
         let bodies = first.call_streaming(WAIT, &options).unwrap();
-        bench.begun(1).await;
+        fixture.begun(1).await;
         drop(first);
-        assert_eq!(bench.server.connections(), 1);
+        assert_eq!(fixture.server.connections(), 1);
         drop(bodies);
-        bench.cancelled(1).await;
+        fixture.cancelled(1).await;
 
         let second = client(addr).await;
         let theirs = second.clone();
         let call = tokio::spawn(async move { theirs.call(WAIT, Bytes::new()).await });
-        bench.begun(1).await;
-        bench.server.go_away("it ends");
-        drop(bench.server);
+        fixture.begun(1).await;
+        fixture.server.go_away("it ends");
+        drop(fixture.server);
         // The accept task still holds the server, so the call runs until the handler is released.
-        bench.shared.let_go.notify_one();
+        fixture.shared.release.notify_one();
         assert_eq!(call.await.unwrap().unwrap(), "late");
     });
 }
@@ -145,11 +145,11 @@ fn calls_fail_when_their_runtime_shuts_down() {
         let mut there = Builder::new_multi_thread();
         let there = there.worker_threads(1).enable_all().build().unwrap();
         here.block_on(async {
-            let (bench, addr) = serve().await;
+            let (fixture, addr) = serve().await;
             let client = there.spawn(client(addr)).await.unwrap();
             let theirs = client.clone();
             let call = tokio::spawn(async move { theirs.call(WAIT, Bytes::new()).await });
-            bench.begun(1).await;
+            fixture.begun(1).await;
             there.shutdown_background();
             let error = call.await.unwrap().unwrap_err();
             assert!(matches!(error, RpcError::Unknown(_)), "{error}");
@@ -157,7 +157,7 @@ fn calls_fail_when_their_runtime_shuts_down() {
             let error = client.call(ECHO, Bytes::new()).await.unwrap_err();
             assert!(!error.maybe_executed());
             // The peer hears it, too: the stream was closed.
-            bench.cancelled(1).await;
+            fixture.cancelled(1).await;
         });
     });
 }
@@ -174,7 +174,7 @@ fn async_and_blocking_rpc_interoperate() {
         let ours = client(addr).await;
         assert_eq!(ours.call(1, "hello".into()).await.unwrap(), "HELLO");
 
-        let (_bench, addr) = serve().await;
+        let (_fixture, addr) = serve().await;
         let theirs = tokio::task::spawn_blocking(move || {
             let stream = aqueduct::Stream::connect(addr).unwrap();
             let client = msg::RpcClient::over(stream, Hello::default(), ClientConfig::default());
@@ -183,8 +183,8 @@ fn async_and_blocking_rpc_interoperate() {
                 .call(ECHO, bytes(5, 300_000).into())
                 .unwrap()
         });
-        let answer = theirs.await.unwrap();
-        assert_eq!(answer.len(), 300_000);
-        assert_bytes(5, &answer);
+        let response = theirs.await.unwrap();
+        assert_eq!(response.len(), 300_000);
+        assert_bytes(5, &response);
     });
 }

@@ -15,7 +15,7 @@ fn row_01_reads_keep_returning_eof_after_close() {
         let (mut ours, peer) = pair(addr);
         drop(peer);
         for _ in 0..10 {
-            assert_eq!(ours.read(&mut [0; 8]).expect("the end is no error"), 0);
+            assert_eq!(ours.read(&mut [0; 8]).expect("EOF"), 0);
         }
     });
 }
@@ -26,9 +26,9 @@ fn row_01_eof_follows_all_data() {
         let (mut ours, mut peer) = pair(addr);
         let sent = thread::spawn(move || peer.write_all(&bytes(1, 300_000)));
         let mut got = Vec::new();
-        assert_eq!(ours.read_to_end(&mut got).expect("a clean end"), 300_000);
+        assert_eq!(ours.read_to_end(&mut got).expect("a clean EOF"), 300_000);
         assert_bytes(1, &got);
-        sent.join().expect("no panic").expect("all was taken");
+        sent.join().expect("no panic").expect("the write succeeds");
     });
 }
 
@@ -37,7 +37,7 @@ fn row_02_writing_to_closed_peer_gives_broken_pipe() {
     each_ip(|addr| {
         let (mut ours, peer) = pair(addr);
         drop(peer);
-        assert_eq!(ours.read(&mut [0; 8]).expect("the end"), 0);
+        assert_eq!(ours.read(&mut [0; 8]).expect("EOF"), 0);
         // The first write may succeed, because only the reset that it triggers reveals the close.
         let mut last = ours.write(b"anybody there?");
         if KERNEL {
@@ -53,7 +53,7 @@ fn row_02_writing_to_closed_peer_gives_broken_pipe() {
             ErrorKind::BrokenPipe,
             "not once, but always"
         );
-        assert_eq!(ours.read(&mut [0; 8]).expect("still the end"), 0);
+        assert_eq!(ours.read(&mut [0; 8]).expect("still EOF"), 0);
     });
 }
 
@@ -65,7 +65,7 @@ fn row_21_drop_delivers_written_data_before_eof() {
             .expect("a small write is taken at once");
         drop(peer);
         let mut got = String::new();
-        ours.read_to_string(&mut got).expect("a clean end");
+        ours.read_to_string(&mut got).expect("a clean EOF");
         assert_eq!(got, "last words");
     });
 }
@@ -78,7 +78,7 @@ fn row_21_drop_delivers_full_buffers_without_blocking() {
         let written = fill(&peer, 2);
         drop(peer);
         let mut got = Vec::new();
-        ours.read_to_end(&mut got).expect("a clean end");
+        ours.read_to_end(&mut got).expect("a clean EOF");
         assert_eq!(got.len(), written);
         assert_bytes(2, &got);
     });
@@ -92,7 +92,11 @@ fn row_22_a_drop_with_unread_data_resets() {
         assert_eq!(peer.peek(&mut [0; 32]).expect("it arrives"), 10);
         drop(peer);
         assert_eq!(kind(ours.read(&mut [0; 8])), ErrorKind::ConnectionReset);
-        assert_eq!(ours.read(&mut [0; 8]).expect("the error was said once"), 0);
+        assert_eq!(
+            ours.read(&mut [0; 8])
+                .expect("the error is reported only once"),
+            0
+        );
     });
 }
 
@@ -108,7 +112,7 @@ fn row_22_reset_does_not_overtake_sent_data() {
         assert_eq!(kind(ours.read_to_end(&mut got)), ErrorKind::ConnectionReset);
         assert_bytes(3, &got);
         if KERNEL {
-            assert!(got.len() < written, "the kernel throws its send queue away");
+            assert!(got.len() < written, "the kernel discards its send queue");
         } else {
             assert_eq!(
                 got.len(),
@@ -129,11 +133,13 @@ fn row_23_a_simultaneous_close_delivers_both_directions() {
             .map(|(mut stream, mine, theirs)| {
                 let gate = Arc::clone(&gate);
                 thread::spawn(move || {
-                    stream.write_all(&bytes(mine, 50_000)).expect("taken");
+                    stream
+                        .write_all(&bytes(mine, 50_000))
+                        .expect("the write succeeds");
                     gate.wait();
                     stream.shutdown(Shutdown::Write).expect("open");
                     let mut got = Vec::new();
-                    stream.read_to_end(&mut got).expect("a clean end");
+                    stream.read_to_end(&mut got).expect("a clean EOF");
                     assert_eq!(got.len(), 50_000);
                     assert_bytes(theirs, &got);
                 })
@@ -154,7 +160,7 @@ fn row_23_port_is_reusable_after_clients_close_first() {
             let (client, mut server) = pair_with(&listener);
             // The client closes first, so its end enters TIME_WAIT.
             drop(client);
-            assert_eq!(server.read(&mut [0; 1]).expect("the end"), 0);
+            assert_eq!(server.read(&mut [0; 1]).expect("EOF"), 0);
         }
         drop(listener);
         let mut again = TcpListener::bind(addr);
@@ -178,7 +184,7 @@ fn row_23_port_is_reusable_after_server_closes_first() {
         let addr = listener.local_addr().expect("an address");
         let (mut client, server) = pair_with(&listener);
         drop(server);
-        assert_eq!(client.read(&mut [0; 1]).expect("the end"), 0);
+        assert_eq!(client.read(&mut [0; 1]).expect("EOF"), 0);
         drop((client, listener));
         if KERNEL {
             TcpListener::bind(addr).expect("std's listeners set SO_REUSEADDR");
@@ -200,7 +206,7 @@ fn stream_closes_when_its_last_clone_drops() {
         let mut got = [0; 1];
         ours.read_exact(&mut got).expect("still open");
         drop(clone);
-        assert_eq!(ours.read(&mut got).expect("now the end"), 0);
+        assert_eq!(ours.read(&mut got).expect("EOF"), 0);
     });
 }
 

@@ -25,9 +25,9 @@ fn row_19_stream_is_readable_and_writable_after_fin() {
     each_ip(|addr| {
         let (mut ours, peer) = pair(addr);
         peer.shutdown(Shutdown::Write).expect("open");
-        assert_eq!(ours.peek(&mut [0; 8]).expect("the end"), 0);
+        assert_eq!(ours.peek(&mut [0; 8]).expect("EOF"), 0);
         ours.set_nonblocking(true).expect("open");
-        assert_eq!(ours.read(&mut [0; 8]).expect("the end"), 0);
+        assert_eq!(ours.read(&mut [0; 8]).expect("EOF"), 0);
         assert_eq!(ours.write(b"room").expect("open in this direction"), 4);
     });
 }
@@ -46,9 +46,8 @@ fn row_19_full_buffers_block_writes_until_peer_reads() {
         };
         assert_eq!(error.kind(), ErrorKind::WouldBlock);
         let mut got = vec![0; written];
-        peer.read_exact(&mut got)
-            .expect("all that was taken arrives");
-        eventually("there is room again", || ours.write(b"x").is_ok());
+        peer.read_exact(&mut got).expect("all written data arrives");
+        eventually("capacity is available again", || ours.write(b"x").is_ok());
     });
 }
 
@@ -68,8 +67,8 @@ fn row_20_peek_does_not_consume_data() {
         let mut got = [0; 16];
         assert_eq!(ours.read(&mut got).expect("data"), 6);
         drop(peer);
-        assert_eq!(ours.peek(&mut got).expect("the end"), 0);
-        assert_eq!(ours.read(&mut got).expect("the end"), 0);
+        assert_eq!(ours.peek(&mut got).expect("EOF"), 0);
+        assert_eq!(ours.read(&mut got).expect("EOF"), 0);
     });
 }
 
@@ -79,11 +78,11 @@ fn row_20_read_into_empty_buffer_returns_zero() {
         let (mut ours, mut peer) = pair(addr);
         if !KERNEL {
             // Linux blocks until data arrives, even for an empty buffer. aqueduct returns at once.
-            assert_eq!(ours.read(&mut []).expect("nothing was asked for"), 0);
+            assert_eq!(ours.read(&mut []).expect("an empty buffer"), 0);
         }
         peer.write_all(b"x").expect("open");
         assert_eq!(ours.peek(&mut [0; 1]).expect("data"), 1);
-        assert_eq!(ours.read(&mut []).expect("nothing was asked for"), 0);
+        assert_eq!(ours.read(&mut []).expect("an empty buffer"), 0);
         assert_eq!(ours.read(&mut [0; 8]).expect("the data is still there"), 1);
     });
 }
@@ -141,11 +140,11 @@ fn row_24_small_concurrent_writes_do_not_interleave() {
         const RECORD: usize = 100;
         let (ours, mut peer) = pair(addr);
         let writers: Vec<_> = (1..=2_u8)
-            .map(|who| {
+            .map(|writer_id| {
                 let mut clone = ours.try_clone().expect("a clone");
                 thread::spawn(move || {
                     for _ in 0..500 {
-                        assert_eq!(clone.write(&[who; RECORD]).expect("open"), RECORD);
+                        assert_eq!(clone.write(&[writer_id; RECORD]).expect("open"), RECORD);
                     }
                 })
             })
@@ -162,7 +161,7 @@ fn row_24_small_concurrent_writes_do_not_interleave() {
             counts[usize::from(record[0])] += 1;
         }
         assert_eq!(counts, [0, 500, 500]);
-        assert_eq!(peer.read(&mut record).expect("the end"), 0);
+        assert_eq!(peer.read(&mut record).expect("EOF"), 0);
         for writer in writers {
             writer.join().expect("no panic");
         }
@@ -213,7 +212,7 @@ fn buf_reader_and_io_copy_work() {
         let lines: Vec<_> = BufReader::new(&ours)
             .lines()
             .collect::<Result<_, _>>()
-            .expect("a clean end");
+            .expect("a clean EOF");
         assert_eq!(lines, ["one", "two"]);
         assert_eq!(echo.join().expect("no panic"), 8);
     });
@@ -257,7 +256,7 @@ fn large_transfers_run_in_both_directions() {
                 let reader = stream.try_clone().expect("a clone");
                 let reader = thread::spawn(move || {
                     let mut got = Vec::new();
-                    (&reader).read_to_end(&mut got).expect("a clean end");
+                    (&reader).read_to_end(&mut got).expect("a clean EOF");
                     assert_eq!(got.len(), 5 << 20);
                     assert_bytes(theirs, &got);
                 });
@@ -287,7 +286,7 @@ fn every_chunk_size_arrives_whole() {
             });
             let (mut server, _) = listener.accept().expect("a connection");
             let mut got = Vec::new();
-            server.read_to_end(&mut got).expect("a clean end");
+            server.read_to_end(&mut got).expect("a clean EOF");
             assert_eq!(got.len(), total);
             assert_bytes(chunk, &got);
             sender.join().expect("no panic");

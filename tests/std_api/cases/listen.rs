@@ -11,7 +11,7 @@ use super::super::listen_for_two;
 use super::{TcpListener, TcpStream, kind, pair_with};
 
 /// A connect timeout that is long enough for a busy machine, and short enough to let expire.
-const PATIENCE: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[test]
 fn row_16_closed_connection_is_accepted_with_its_data() {
@@ -25,7 +25,7 @@ fn row_16_closed_connection_is_accepted_with_its_data() {
         let (mut server, from) = listener.accept().expect("it waits in the backlog");
         assert_eq!(from, local);
         let mut got = Vec::new();
-        server.read_to_end(&mut got).expect("a clean end");
+        server.read_to_end(&mut got).expect("a clean EOF");
         assert_eq!(got.len(), 20_000);
         assert_bytes(16, &got);
     });
@@ -36,7 +36,7 @@ fn row_18_full_backlog_drops_syns_without_refusing() {
     each_ip(|addr| {
         let listener = listen_for_two(addr).expect("a free port");
         let addr = listener.local_addr().expect("an address");
-        let connect = || TcpStream::connect_timeout(&addr, PATIENCE);
+        let connect = || TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT);
         let waiting = [
             connect().expect("the first"),
             connect().expect("the second"),
@@ -44,7 +44,7 @@ fn row_18_full_backlog_drops_syns_without_refusing() {
         assert_eq!(
             kind(connect()),
             ErrorKind::TimedOut,
-            "the third is not answered"
+            "the third SYN is dropped"
         );
         // Once the backlog has space again, a new attempt succeeds.
         for client in &waiting {
@@ -85,7 +85,7 @@ fn incoming_yields_one_connection_after_another() {
             (0..5_u8).for_each(|n| {
                 let mut client = TcpStream::connect(addr).expect("a connection");
                 client.write_all(&[n]).expect("open");
-                assert_eq!(client.read(&mut [0; 1]).expect("the end"), 0);
+                assert_eq!(client.read(&mut [0; 1]).expect("EOF"), 0);
             });
         });
         let mut seen = Vec::new();
@@ -186,6 +186,11 @@ fn a_stream_outlives_its_listener() {
 fn new_listener_has_no_pending_error() {
     each_ip(|addr| {
         let listener = TcpListener::bind(addr).expect("a free port");
-        assert!(listener.take_error().expect("asking works").is_none());
+        assert!(
+            listener
+                .take_error()
+                .expect("`take_error` succeeds")
+                .is_none()
+        );
     });
 }

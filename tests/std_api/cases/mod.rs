@@ -31,7 +31,7 @@ fn pair_with(listener: &TcpListener) -> (TcpStream, TcpStream) {
     assert_eq!(
         from,
         client.local_addr().expect("an address"),
-        "accept says who connected"
+        "`accept` returns the client's address"
     );
     (client, server)
 }

@@ -51,7 +51,7 @@ fn linger_defaults_to_none_and_can_be_set() {
 fn healthy_stream_has_no_pending_error() {
     each_ip(|addr| {
         let (ours, _peer) = pair(addr);
-        assert!(ours.take_error().expect("asking works").is_none());
+        assert!(ours.take_error().expect("`take_error` succeeds").is_none());
     });
 }
 

@@ -25,7 +25,11 @@ fn row_03_read_reports_reset_once_then_eof() {
         let mut ours = reset_pair(addr);
         assert_eq!(kind(ours.read(&mut [0; 8])), ErrorKind::ConnectionReset);
         for _ in 0..3 {
-            assert_eq!(ours.read(&mut [0; 8]).expect("said once"), 0);
+            assert_eq!(
+                ours.read(&mut [0; 8])
+                    .expect("the error is reported only once"),
+                0
+            );
             assert_eq!(kind(ours.write(b"x")), ErrorKind::BrokenPipe);
         }
     });
@@ -38,7 +42,11 @@ fn row_04_write_reports_reset_once_then_broken_pipe() {
         assert_eq!(kind(ours.write(b"x")), ErrorKind::ConnectionReset);
         for _ in 0..3 {
             assert_eq!(kind(ours.write(b"x")), ErrorKind::BrokenPipe);
-            assert_eq!(ours.read(&mut [0; 8]).expect("said once"), 0);
+            assert_eq!(
+                ours.read(&mut [0; 8])
+                    .expect("the error is reported only once"),
+                0
+            );
         }
     });
 }
@@ -49,14 +57,18 @@ fn row_04_take_error_consumes_the_reset() {
         let mut ours = reset_pair(addr);
         let error = ours
             .take_error()
-            .expect("asking works")
+            .expect("`take_error` succeeds")
             .expect("an error is pending");
         assert_eq!(error.kind(), ErrorKind::ConnectionReset);
         assert!(
-            ours.take_error().expect("asking works").is_none(),
+            ours.take_error().expect("`take_error` succeeds").is_none(),
             "taken once"
         );
-        assert_eq!(ours.read(&mut [0; 8]).expect("said already"), 0);
+        assert_eq!(
+            ours.read(&mut [0; 8])
+                .expect("the error was already reported"),
+            0
+        );
         assert_eq!(kind(ours.write(b"x")), ErrorKind::BrokenPipe);
     });
 }
@@ -66,7 +78,11 @@ fn row_04_peek_consumes_the_reset_error() {
     each_ip(|addr| {
         let mut ours = reset_pair(addr);
         assert_eq!(kind(ours.peek(&mut [0; 8])), ErrorKind::ConnectionReset);
-        assert_eq!(ours.read(&mut [0; 8]).expect("said already"), 0);
+        assert_eq!(
+            ours.read(&mut [0; 8])
+                .expect("the error was already reported"),
+            0
+        );
     });
 }
 
@@ -77,7 +93,8 @@ fn row_04_reset_is_reported_to_one_clone_only() {
         let mut clone = ours.try_clone().expect("a clone");
         assert_eq!(kind(clone.read(&mut [0; 8])), ErrorKind::ConnectionReset);
         assert_eq!(
-            ours.read(&mut [0; 8]).expect("said already, to the clone"),
+            ours.read(&mut [0; 8])
+                .expect("the error was already reported to the clone"),
             0
         );
     });
@@ -97,7 +114,11 @@ fn row_05_data_received_before_reset_is_readable() {
         ours.read_exact(&mut got).expect("it had arrived");
         assert_eq!(&got, b"answer");
         assert_eq!(kind(ours.read(&mut got)), ErrorKind::ConnectionReset);
-        assert_eq!(ours.read(&mut got).expect("said once"), 0);
+        assert_eq!(
+            ours.read(&mut got)
+                .expect("the error is reported only once"),
+            0
+        );
     });
 }
 
@@ -125,7 +146,7 @@ fn row_06_linger_waits_for_the_delivery() {
         peer.write_all(b"delivered").expect("open");
         drop(peer);
         let mut got = String::new();
-        ours.read_to_string(&mut got).expect("a clean end");
+        ours.read_to_string(&mut got).expect("a clean EOF");
         assert_eq!(got, "delivered");
     });
 }
@@ -139,7 +160,12 @@ fn row_15_dropped_listener_resets_unaccepted_connections() {
         drop(listener);
         await_reset(&client);
         assert_eq!(kind(client.read(&mut [0; 8])), ErrorKind::ConnectionReset);
-        assert_eq!(client.read(&mut [0; 8]).expect("said once"), 0);
+        assert_eq!(
+            client
+                .read(&mut [0; 8])
+                .expect("the error is reported only once"),
+            0
+        );
         assert_eq!(kind(client.write(b"x")), ErrorKind::BrokenPipe);
     });
 }
@@ -154,6 +180,11 @@ fn row_17_a_connection_that_was_reset_is_still_accepted() {
         drop(client);
         let (mut server, _) = listener.accept().expect("it waits in the backlog");
         assert_eq!(kind(server.read(&mut [0; 8])), ErrorKind::ConnectionReset);
-        assert_eq!(server.read(&mut [0; 8]).expect("said once"), 0);
+        assert_eq!(
+            server
+                .read(&mut [0; 8])
+                .expect("the error is reported only once"),
+            0
+        );
     });
 }

@@ -14,8 +14,8 @@ fn row_07_read_shutdown_returns_eof_immediately() {
     each_ip(|addr| {
         let (mut ours, _peer) = pair(addr);
         ours.shutdown(Shutdown::Read).expect("open");
-        assert_eq!(ours.read(&mut [0; 8]).expect("the end"), 0);
-        assert_eq!(ours.peek(&mut [0; 8]).expect("the end"), 0);
+        assert_eq!(ours.read(&mut [0; 8]).expect("EOF"), 0);
+        assert_eq!(ours.peek(&mut [0; 8]).expect("EOF"), 0);
         ours.write_all(b"the other half is open").expect("open");
     });
 }
@@ -29,8 +29,8 @@ fn row_07_read_shutdown_wakes_blocked_readers() {
             .map(|_| {
                 let (mut clone, ready) = (ours.try_clone().expect("a clone"), ready.clone());
                 thread::spawn(move || {
-                    ready.send(()).expect("somebody waits");
-                    clone.read(&mut [0; 8]).expect("the end")
+                    ready.send(()).expect("the test waits");
+                    clone.read(&mut [0; 8]).expect("EOF")
                 })
             })
             .collect();
@@ -66,7 +66,7 @@ fn row_07_peer_can_write_after_read_shutdown() {
             .join()
             .expect("no panic")
             .expect("the window stays open");
-        assert_eq!(ours.read(&mut [0; 8]).expect("the end"), 0);
+        assert_eq!(ours.read(&mut [0; 8]).expect("EOF"), 0);
     });
 }
 
@@ -74,13 +74,13 @@ fn row_07_peer_can_write_after_read_shutdown() {
 fn row_08_read_shutdown_keeps_queued_data_readable() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
-        peer.write_all(b"queued").expect("taken");
+        peer.write_all(b"queued").expect("the write succeeds");
         assert_eq!(ours.peek(&mut [0; 16]).expect("it arrives"), 6);
         ours.shutdown(Shutdown::Read).expect("open");
         let mut got = [0; 6];
         ours.read_exact(&mut got).expect("it was there before");
         assert_eq!(&got, b"queued");
-        assert_eq!(ours.read(&mut got).expect("the end"), 0);
+        assert_eq!(ours.read(&mut got).expect("EOF"), 0);
     });
 }
 
@@ -99,7 +99,7 @@ fn row_09_write_after_shutdown_gives_broken_pipe() {
         ours.write_all(b"")
             .expect("std's loop never calls write for an empty slice");
         let mut got = String::new();
-        peer.read_to_string(&mut got).expect("a clean end");
+        peer.read_to_string(&mut got).expect("a clean EOF");
         assert_eq!(got, "before");
     });
 }
@@ -109,13 +109,16 @@ fn row_09_peer_can_send_after_write_shutdown() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         ours.shutdown(Shutdown::Write).expect("open");
-        assert_eq!(peer.read(&mut [0; 8]).expect("the end"), 0);
+        assert_eq!(peer.read(&mut [0; 8]).expect("EOF"), 0);
         let writer = thread::spawn(move || peer.write_all(&bytes(9, 1 << 20)));
         let mut got = Vec::new();
-        ours.read_to_end(&mut got).expect("a clean end");
+        ours.read_to_end(&mut got).expect("a clean EOF");
         assert_eq!(got.len(), 1 << 20);
         assert_bytes(9, &got);
-        writer.join().expect("no panic").expect("all was taken");
+        writer
+            .join()
+            .expect("no panic")
+            .expect("the write succeeds");
     });
 }
 
@@ -163,9 +166,9 @@ fn row_09_shutdown_both_closes_both_directions() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         ours.shutdown(Shutdown::Both).expect("open");
-        assert_eq!(ours.read(&mut [0; 8]).expect("the end"), 0);
+        assert_eq!(ours.read(&mut [0; 8]).expect("EOF"), 0);
         assert_eq!(kind(ours.write(b"x")), ErrorKind::BrokenPipe);
-        assert_eq!(peer.read(&mut [0; 8]).expect("the end"), 0);
+        assert_eq!(peer.read(&mut [0; 8]).expect("EOF"), 0);
     });
 }
 

@@ -43,8 +43,8 @@ fn row_13_write_timeout_returns_partial_count_then_would_block() {
         assert_eq!(error.kind(), ErrorKind::WouldBlock);
         drop(ours);
         let mut got = Vec::new();
-        peer.read_to_end(&mut got).expect("a clean end");
-        assert_eq!(got.len(), moved, "exactly what the writes said");
+        peer.read_to_end(&mut got).expect("a clean EOF");
+        assert_eq!(got.len(), moved, "exactly the bytes that were written");
     });
 }
 

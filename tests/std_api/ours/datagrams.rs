@@ -27,12 +27,15 @@ fn datagrams_arrive_while_stream_data_is_unread() {
             server.send_datagram(&[number, 1]).expect("open");
             let len = server.recv_datagram(&mut buf).expect("loopback loses none");
             assert_eq!(&buf[..len], [number; 900]);
-            assert_eq!(client.recv_datagram(&mut buf).expect("likewise"), 2);
+            assert_eq!(
+                client.recv_datagram(&mut buf).expect("loopback loses none"),
+                2
+            );
             assert_eq!(buf[0], number);
         }
         client.shutdown(Shutdown::Write).expect("open");
         let mut stream = Vec::new();
-        server.read_to_end(&mut stream).expect("a clean end");
+        server.read_to_end(&mut stream).expect("a clean EOF");
         assert_eq!(stream.len(), 100_000);
         assert_bytes(1, &stream);
     });
@@ -66,7 +69,9 @@ fn datagram_errors_have_the_expected_kinds() {
         server
             .set_read_timeout(Some(Duration::from_millis(1)))
             .expect("not zero");
-        let error = server.recv_datagram(&mut [0; 9]).expect_err("nothing came");
+        let error = server
+            .recv_datagram(&mut [0; 9])
+            .expect_err("no datagram was sent");
         assert_eq!(
             error.kind(),
             if cfg!(windows) {

@@ -50,12 +50,12 @@ fn rebinding_keeps_undelivered_data_of_dropped_streams() {
         let listener = Listener::bind(address).expect("a free port");
         let address = listener.local_addr().expect("bound");
         let (mut client, mut server) = pair(&listener, address);
-        server.write_all(&bytes(1, 900_000)).expect("room");
+        server.write_all(&bytes(1, 900_000)).expect("buffer space");
         drop((server, listener));
         let listener = Listener::bind(address).expect("its last listener is gone");
         pair(&listener, address);
         let mut got = Vec::new();
-        client.read_to_end(&mut got).expect("a clean end");
+        client.read_to_end(&mut got).expect("a clean EOF");
         assert_eq!(got.len(), 900_000);
         assert_bytes(1, &got);
     });
@@ -85,7 +85,7 @@ fn binding_again_lets_a_half_closed_peer_finish() {
         let address = listener.local_addr().expect("bound");
         let (mut client, server) = pair(&listener, address);
         server.close(LONG).expect("acknowledged");
-        assert_eq!(client.read(&mut [0]).expect("a clean end"), 0);
+        assert_eq!(client.read(&mut [0]).expect("a clean EOF"), 0);
         drop(listener);
         let _listener = Listener::bind(address).expect("its listener is gone");
         client.close(LONG).expect("the FIN is acknowledged");
@@ -182,7 +182,7 @@ fn close_leaves_unread_data_to_a_clone() {
         server.peek(&mut [0; 1]).expect("it arrives");
         let mut clone = server.try_clone().expect("a handle");
         server.close(LONG).expect("acknowledged");
-        assert_eq!(client.read(&mut [0; 1]).expect("a clean end"), 0);
+        assert_eq!(client.read(&mut [0; 1]).expect("a clean EOF"), 0);
         let mut got = [0; 5];
         clone.read_exact(&mut got).expect("still readable");
         assert_eq!(&got, b"later");

@@ -35,7 +35,7 @@ async fn pair() -> (Stream, Stream) {
 }
 
 /// Spawns a task that reads until EOF and returns the tally of the data.
-fn count(mut from: impl AsyncRead + Unpin + Send + 'static) -> JoinHandle<Tally> {
+fn spawn_tally(mut from: impl AsyncRead + Unpin + Send + 'static) -> JoinHandle<Tally> {
     tokio::spawn(async move {
         let mut tally = Tally::default();
         let mut buf = vec![0; 64 << 10];
@@ -81,7 +81,7 @@ fn bidirectional_transfer_arrives_intact() {
 fn ping_pong() {
     in_each_flavor(|| async {
         let (mut client, mut server) = pair().await;
-        let answering = tokio::spawn(async move {
+        let responder = tokio::spawn(async move {
             for round in 0..ROUNDS {
                 assert_eq!(server.read_u64().await.unwrap(), 2 * round);
                 server.write_u64(2 * round + 1).await.unwrap();
@@ -91,7 +91,7 @@ fn ping_pong() {
             client.write_u64(2 * round).await.unwrap();
             assert_eq!(client.read_u64().await.unwrap(), 2 * round + 1);
         }
-        answering.await.unwrap();
+        responder.await.unwrap();
     });
 }
 
@@ -125,8 +125,8 @@ fn racing_readers_receive_each_byte_once() {
         for racer in racing {
             raced = raced.with(racer.await.unwrap());
         }
-        let server = Arc::into_inner(server).expect("the racers have gone");
-        let rest = count(server);
+        let server = Arc::into_inner(server).expect("the racers have finished");
+        let rest = spawn_tally(server);
         writing.await.unwrap();
         assert_eq!(raced.with(rest.await.unwrap()), expected);
     });
@@ -136,7 +136,7 @@ fn racing_readers_receive_each_byte_once() {
 fn racing_writers_lose_no_accepted_bytes() {
     in_each_flavor(|| async {
         let (client, server) = pair().await;
-        let counting = count(server);
+        let counting = spawn_tally(server);
         let client = Arc::new(client);
         let racing: Vec<_> = (0_u64..)
             .take(RACERS)
@@ -184,15 +184,15 @@ fn write_timeout_loses_no_accepted_bytes() {
     in_each_flavor(|| async {
         let (mut client, server) = pair().await;
         let chunk = bytes(4, 100_000);
-        let mut taken = Tally::default();
+        let mut accepted = Tally::default();
         while let Ok(len) = timeout(SHORT * 20, client.write(&chunk)).await {
-            taken.add(&chunk[..len.unwrap()]);
+            accepted.add(&chunk[..len.unwrap()]);
         }
-        let counting = count(server);
+        let counting = spawn_tally(server);
         client.write_all(&chunk).await.unwrap();
-        taken.add(&chunk);
+        accepted.add(&chunk);
         drop(client);
-        assert_eq!(counting.await.unwrap(), taken);
+        assert_eq!(counting.await.unwrap(), accepted);
     });
 }
 
@@ -215,20 +215,20 @@ fn past_deadline_fails_only_calls_that_would_block() {
 
 /// Checks that a blocked read and a blocked write both time out after `limit`, and that the stream
 /// still works afterwards.
-async fn both_directions_come_back(limit: Duration) {
+async fn assert_both_directions_time_out(limit: Duration) {
     let (client, mut server) = pair().await;
     let (mut from, mut to) = client.into_split();
     let writing = tokio::spawn(async move {
-        let mut taken = 0;
+        let mut accepted = 0;
         while let Ok(len) = timeout(limit, to.write(&[7; 100_000])).await {
-            taken += len.unwrap();
+            accepted += len.unwrap();
         }
-        (taken, to)
+        (accepted, to)
     });
     timeout(limit, from.read(&mut [0; 8])).await.unwrap_err();
-    let (taken, _to) = writing.await.unwrap();
+    let (accepted, _to) = writing.await.unwrap();
     let reading = tokio::spawn(async move {
-        let mut got = vec![0; taken];
+        let mut got = vec![0; accepted];
         server.read_exact(&mut got).await.unwrap();
         assert!(got.iter().all(|byte| *byte == 7));
         server.write_all(b"got it").await.unwrap();
@@ -239,12 +239,12 @@ async fn both_directions_come_back(limit: Duration) {
 
 #[test]
 fn immediate_timeout_unblocks_reads_and_writes() {
-    in_each_flavor(|| both_directions_come_back(Duration::ZERO));
+    in_each_flavor(|| assert_both_directions_time_out(Duration::ZERO));
 }
 
 #[test]
 fn later_timeout_unblocks_reads_and_writes() {
-    in_each_flavor(|| both_directions_come_back(Duration::from_millis(100)));
+    in_each_flavor(|| assert_both_directions_time_out(Duration::from_millis(100)));
 }
 
 #[test]

@@ -20,13 +20,13 @@ pub(super) const WAIT: u16 = 3;
 pub(super) const STREAM: u16 = 4;
 pub(super) const PANIC: u16 = 5;
 /// A service with methods that echo, sum, stream, panic, or wait until released or cancelled.
-struct Everything {
-    let_go: Mutex<Receiver<()>>,
+struct TestService {
+    release: Mutex<Receiver<()>>,
     cancelled: Arc<AtomicUsize>,
     notified: Sender<Bytes>,
 }
 
-impl Service for Everything {
+impl Service for TestService {
     fn call(&self, cx: &CallCx, body: BodyReader) -> Result<Reply, Status> {
         let whole = |body: BodyReader| {
             body.read_whole(1 << 20)
@@ -41,12 +41,12 @@ impl Service for Everything {
             }
             WAIT => {
                 while !cx.is_cancelled() {
-                    let let_go = self
-                        .let_go
+                    let release = self
+                        .release
                         .lock()
                         .expect("no panic")
                         .recv_timeout(Duration::from_millis(5));
-                    if let_go.is_ok() {
+                    if release.is_ok() {
                         return Ok(Reply::Whole("late".into()));
                     }
                 }
@@ -67,17 +67,17 @@ impl Service for Everything {
     }
 }
 
-pub(super) struct Bench {
+pub(super) struct TestServer {
     pub(super) server: Arc<RpcServer>,
     pub(super) addr: SocketAddr,
-    pub(super) let_go: Sender<()>,
+    pub(super) release: Sender<()>,
     pub(super) cancelled: Arc<AtomicUsize>,
     pub(super) notified: Receiver<Bytes>,
 }
 
-impl Bench {
+impl TestServer {
     pub(super) fn start(addr: SocketAddr) -> Self {
-        Bench::with(
+        TestServer::with(
             addr,
             Hello {
                 node: "b".into(),
@@ -87,12 +87,12 @@ impl Bench {
     }
 
     pub(super) fn with(addr: SocketAddr, hello: Hello) -> Self {
-        let ((let_go, gone), (say, notified)) = (mpsc::channel(), mpsc::channel());
+        let ((release, released), (notify_tx, notified)) = (mpsc::channel(), mpsc::channel());
         let cancelled = Arc::new(AtomicUsize::new(0));
-        let service = Everything {
-            let_go: Mutex::new(gone),
+        let service = TestService {
+            release: Mutex::new(released),
             cancelled: cancelled.clone(),
-            notified: say,
+            notified: notify_tx,
         };
         let server = Arc::new(RpcServer::with_service(
             hello,
@@ -100,17 +100,17 @@ impl Bench {
             service,
         ));
         let addr = serve(addr, &server);
-        Bench {
+        TestServer {
             server,
             addr,
-            let_go,
+            release,
             cancelled,
             notified,
         }
     }
 
     pub(super) fn client(&self) -> RpcClient {
-        connect(self.addr, Hello::default()).expect("it is the one")
+        connect(self.addr, Hello::default()).expect("the handshake succeeds")
     }
 }
 

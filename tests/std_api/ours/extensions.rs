@@ -53,7 +53,7 @@ fn text_of(error: &std::io::Error) -> String {
 
 /// Returns the name of the rejected setting, from the `ConfigError` that `error` wraps.
 #[track_caller]
-fn refused_value(error: &std::io::Error) -> &'static str {
+fn rejected_setting(error: &std::io::Error) -> &'static str {
     assert_eq!(error.kind(), ErrorKind::InvalidInput);
     let source = error.get_ref().expect("a source");
     let source = source.downcast_ref::<ConfigError>();
@@ -66,12 +66,15 @@ fn refusal_error_names_peer_and_cause() {
         let closed = Listener::bind(addr)
             .and_then(|gone| gone.local_addr())
             .expect("an address");
-        let error = Stream::connect(closed).expect_err("nobody listens");
+        let error = Stream::connect(closed).expect_err("no listener");
         let text = text_of(&error);
-        assert!(text.contains(&closed.to_string()), "whom: {text}");
+        assert!(
+            text.contains(&closed.to_string()),
+            "no peer address in: {text}"
+        );
         assert!(
             text.contains("refused") && text.contains("no listener"),
-            "what: {text}"
+            "no cause in: {text}"
         );
     });
 }
@@ -84,7 +87,10 @@ fn connect_timeout_error_names_peer_and_gives_hints() {
         let error = Stream::connect_with(hole.addr(), &config).expect_err("silence");
         assert_eq!(error.kind(), ErrorKind::TimedOut);
         let text = text_of(&error);
-        assert!(text.contains(&hole.addr().to_string()), "whom: {text}");
+        assert!(
+            text.contains(&hole.addr().to_string()),
+            "no peer address in: {text}"
+        );
         assert!(text.contains("SYN"), "what was tried: {text}");
         assert!(text.contains("UDP"), "what to check: {text}");
     });
@@ -100,7 +106,7 @@ fn row_03_reset_error_names_peer_and_code() {
         let text = text_of(&error);
         assert!(
             text.contains(&server.local_addr().expect("bound").to_string()),
-            "whom: {text}"
+            "no peer address in: {text}"
         );
         assert!(text.contains("4711"), "the code: {text}");
         assert_eq!(client.info().reset_code, Some(4_711));
@@ -155,14 +161,19 @@ fn row_14_a_peer_that_acknowledges_nothing_times_out() {
         let text = text_of(&error);
         assert!(
             text.contains(&relay.local_addr().to_string()),
-            "whom: {text}"
+            "no peer address in: {text}"
         );
-        assert!(text.contains("user timeout"), "what: {text}");
+        assert!(text.contains("user timeout"), "no cause in: {text}");
         assert_eq!(
-            client.write(b"x").expect_err("over").kind(),
+            client.write(b"x").expect_err("the stream is closed").kind(),
             ErrorKind::BrokenPipe
         );
-        assert_eq!(client.read(&mut [0; 1]).expect("said once"), 0);
+        assert_eq!(
+            client
+                .read(&mut [0; 1])
+                .expect("the error is reported only once"),
+            0
+        );
     });
 }
 
@@ -185,13 +196,13 @@ fn out_of_range_stream_options_are_rejected() {
             probes(beyond, ms, 1),
         ] {
             let error = client.set_keepalive(Some(bad)).expect_err("out of range");
-            assert_eq!(refused_value(&error), "keepalive", "{bad:?}");
+            assert_eq!(rejected_setting(&error), "keepalive", "{bad:?}");
         }
         for bad in [Duration::ZERO, Duration::from_micros(999), beyond] {
             let error = client
                 .set_user_timeout(Some(bad))
                 .expect_err("out of range");
-            assert_eq!(refused_value(&error), "user_timeout", "{bad:?}");
+            assert_eq!(rejected_setting(&error), "user_timeout", "{bad:?}");
         }
         for good in [Some(probes(year, year, 1)), None] {
             client.set_keepalive(good).expect("in range");
@@ -228,15 +239,18 @@ fn bind_rejects_an_out_of_range_config() {
     each_ip(|addr| {
         let bad = Config::default().with_udp_payload_max(100);
         let error = Listener::bind_with(addr, &bad).expect_err("too small");
-        assert_eq!(refused_value(&error), "udp_payload_max");
+        assert_eq!(rejected_setting(&error), "udp_payload_max");
         let error = Endpoint::builder().config(bad).bind(addr);
         assert_eq!(
-            refused_value(&error.expect_err("too small")),
+            rejected_setting(&error.expect_err("too small")),
             "udp_payload_max"
         );
         let none = EndpointConfig::default().with_backlog(0);
         let error = Endpoint::builder().endpoint_config(none).bind(addr);
-        assert_eq!(refused_value(&error.expect_err("no room")), "backlog");
+        assert_eq!(
+            rejected_setting(&error.expect_err("a backlog of zero")),
+            "backlog"
+        );
     });
 }
 
@@ -246,7 +260,9 @@ fn row_14_keepalive_detects_an_unreachable_peer() {
         let (mut client, mut server, relay) = pair_behind_a_relay(addr);
         // Receive data first. Until then, the handshake timeout applies instead of keep-alive.
         server.write_all(b"x").expect("open");
-        client.read_exact(&mut [0; 1]).expect("the peer is heard");
+        client
+            .read_exact(&mut [0; 1])
+            .expect("the peer's data arrives");
         let every = Duration::from_millis(100);
         let keepalive = Keepalive {
             idle: every,
@@ -255,7 +271,9 @@ fn row_14_keepalive_detects_an_unreachable_peer() {
         };
         client.set_keepalive(Some(keepalive)).expect("open");
         relay.cut(true);
-        let error = client.read(&mut [0; 1]).expect_err("nobody answers");
+        let error = client
+            .read(&mut [0; 1])
+            .expect_err("the peer does not respond");
         assert_eq!(error.kind(), ErrorKind::TimedOut);
         assert!(text_of(&error).contains("keep-alive"), "{error}");
     });
@@ -292,7 +310,7 @@ fn temporary_outage_loses_no_data() {
         relay.cut(false);
         drop(client);
         let mut got = Vec::new();
-        server.read_to_end(&mut got).expect("a clean end");
+        server.read_to_end(&mut got).expect("a clean EOF");
         assert_eq!(got.len(), 100_000);
         assert_bytes(1, &got);
     });
@@ -344,7 +362,7 @@ fn wait_delivered_distinguishes_acked_from_read() {
         let soon = Duration::from_millis(50);
         let error = client
             .wait_delivered(Delivered::Read, soon)
-            .expect_err("nobody has read it");
+            .expect_err("the peer has not read the data");
         assert_eq!(error.kind(), ErrorKind::TimedOut);
         server.read_exact(&mut [0; 5]).expect("it is there");
         client
@@ -365,7 +383,7 @@ fn close_returns_the_acked_byte_count() {
         let closed = client.close(LONG).expect("all is acknowledged");
         assert_eq!(closed.acked, 5);
         let mut got = String::new();
-        server.read_to_string(&mut got).expect("a clean end");
+        server.read_to_string(&mut got).expect("a clean EOF");
         assert_eq!(got, "hello");
     });
 }
@@ -384,7 +402,7 @@ fn delivery_continues_after_close_times_out() {
         let soon = Duration::from_millis(50);
         match client
             .close(soon)
-            .expect_err("nobody reads, and the window is smaller")
+            .expect_err("the unread data exceeds the window")
         {
             CloseError::TimedOut { acked, written, .. } => {
                 assert!(acked < written && written == taken as u64);
@@ -392,7 +410,7 @@ fn delivery_continues_after_close_times_out() {
             other => panic!("another error: {other}"),
         }
         let mut got = Vec::new();
-        server.read_to_end(&mut got).expect("a clean end");
+        server.read_to_end(&mut got).expect("a clean EOF");
         assert_eq!(got.len(), taken);
         assert_bytes(3, &got);
     });
@@ -422,13 +440,13 @@ fn write_bytes_and_read_bytes_round_trip() {
         assert_eq!(client.write_bytes(data.clone()).expect("open"), 3_000);
         let mut got = Vec::new();
         while got.len() < 3_000 {
-            let piece = server.read_bytes(1_000).expect("open");
-            assert!(!piece.is_empty() && piece.len() <= 1_000);
-            got.extend_from_slice(&piece);
+            let chunk = server.read_bytes(1_000).expect("open");
+            assert!(!chunk.is_empty() && chunk.len() <= 1_000);
+            got.extend_from_slice(&chunk);
         }
         assert_eq!(got, data);
         drop(client);
-        assert!(server.read_bytes(1_000).expect("the end").is_empty());
+        assert!(server.read_bytes(1_000).expect("EOF").is_empty());
     });
 }
 
@@ -461,7 +479,7 @@ fn one_endpoint_carries_many_streams_over_one_port() {
         seen.sort_unstable();
         assert_eq!(seen, (0..20).collect::<Vec<u8>>());
         drop(streams);
-        assert!(here.wait_idle(LONG), "all are over");
+        assert!(here.wait_idle(LONG), "all streams are closed");
         let report = here.close(LONG);
         assert_eq!(report.aborted, 0);
     });
@@ -488,7 +506,7 @@ fn row_11_an_endpoint_without_a_listener_refuses() {
         );
         let error = here
             .connect(there.local_addr().expect("bound"))
-            .expect_err("nobody listens");
+            .expect_err("no listener");
         assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
     });
 }
@@ -507,7 +525,7 @@ fn row_23_simultaneous_open_yields_one_stream() {
         let other = thread::spawn(move || {
             let mut stream = two
                 .connect_rendezvous(to_one, 77)
-                .expect("the other calls too");
+                .expect("the peer connects too");
             stream.write_all(b"from two").expect("open");
             let mut got = [0; 8];
             stream.read_exact(&mut got).expect("open");
@@ -515,7 +533,7 @@ fn row_23_simultaneous_open_yields_one_stream() {
         });
         let mut stream = one
             .connect_rendezvous(to_two, 77)
-            .expect("the other calls too");
+            .expect("the peer connects too");
         stream.write_all(b"from one").expect("open");
         let mut got = [0; 8];
         stream.read_exact(&mut got).expect("open");
@@ -590,22 +608,32 @@ fn io_can_race_with_shutdown_and_drop() {
 fn silent_address_does_not_block_the_next() {
     each_ip(|addr| {
         let silent = std::net::UdpSocket::bind(addr).expect("a free port");
-        let nobody = silent.local_addr().expect("bound");
+        let silent_addr = silent.local_addr().expect("bound");
         let listener = Listener::bind(addr).expect("a free port");
-        let somebody = listener.local_addr().expect("bound");
-        let patient = Config::default().with_connect_timeout(Duration::from_secs(600));
-        let stream = Stream::connect_with(&[nobody, nobody, somebody][..], &patient);
-        assert_eq!(stream.expect("the second").peer_addr().ok(), Some(somebody));
-        let builder = aqueduct::Endpoint::builder().config(patient.clone());
+        let listening_addr = listener.local_addr().expect("bound");
+        let long_timeout = Config::default().with_connect_timeout(Duration::from_secs(600));
+        let stream = Stream::connect_with(
+            &[silent_addr, silent_addr, listening_addr][..],
+            &long_timeout,
+        );
+        assert_eq!(
+            stream.expect("the second").peer_addr().ok(),
+            Some(listening_addr)
+        );
+        let builder = aqueduct::Endpoint::builder().config(long_timeout.clone());
         let endpoint = builder.bind(addr).expect("a free port");
-        let stream = endpoint.connect(&[nobody, somebody][..]);
-        assert_eq!(stream.expect("the second").peer_addr().ok(), Some(somebody));
+        let stream = endpoint.connect(&[silent_addr, listening_addr][..]);
+        assert_eq!(
+            stream.expect("the second").peer_addr().ok(),
+            Some(listening_addr)
+        );
 
         // Connecting fails if the list is empty, or if no address responds.
         let none = Stream::connect(&[][..]).expect_err("no address");
         assert_eq!(none.kind(), ErrorKind::InvalidInput);
-        let hasty = Config::default().with_connect_timeout(Duration::from_millis(300));
-        let error = Stream::connect_with(&[nobody, nobody][..], &hasty).expect_err("silence");
+        let short_timeout = Config::default().with_connect_timeout(Duration::from_millis(300));
+        let error = Stream::connect_with(&[silent_addr, silent_addr][..], &short_timeout)
+            .expect_err("silence");
         assert_eq!(error.kind(), ErrorKind::TimedOut);
     });
 }

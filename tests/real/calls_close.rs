@@ -14,30 +14,30 @@ use aqueduct::{Listener, Stream};
 use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually};
 use bytes::Bytes;
 
-use crate::alone;
+use crate::serialize_tests;
 
 const ECHO: u16 = 1;
 const MIRROR: u16 = 2;
-const TORN: u16 = 3;
+const PANIC_IN_BODY: u16 = 3;
 const ENDLESS: u16 = 4;
 const HOLD: u16 = 5;
 
 /// A service with methods that echo, panic, stream forever, or hold their thread until cancelled.
-struct Various;
+struct TestService;
 
-struct Torn;
+struct PanickingBody;
 
-impl Read for Torn {
+impl Read for PanickingBody {
     fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
         panic!("this body is meant to panic")
     }
 }
 
-impl Service for Various {
+impl Service for TestService {
     fn call(&self, cx: &CallCx, body: BodyReader) -> Result<Reply, Status> {
         match cx.method {
             MIRROR => Ok(Reply::Stream(Box::new(body))),
-            TORN => Ok(Reply::Stream(Box::new(Torn))),
+            PANIC_IN_BODY => Ok(Reply::Stream(Box::new(PanickingBody))),
             ENDLESS => Ok(Reply::Stream(Box::new(io::repeat(0)))),
             HOLD => {
                 while !cx.is_cancelled() {
@@ -66,7 +66,7 @@ struct Host {
 impl Host {
     fn new(addr: std::net::SocketAddr, config: ServerConfig) -> Self {
         Host {
-            server: RpcServer::with_service(Hello::default(), config, Various),
+            server: RpcServer::with_service(Hello::default(), config, TestService),
             listener: Listener::bind(addr).expect("a free port"),
         }
     }
@@ -74,7 +74,7 @@ impl Host {
     fn stream(&self) -> Stream {
         let addr = self.listener.local_addr().expect("bound");
         let stream = Stream::connect(addr).expect("it listens");
-        let (theirs, _) = self.listener.accept().expect("it came");
+        let (theirs, _) = self.listener.accept().expect("it has arrived");
         self.server.serve_stream(theirs).expect("threads");
         stream
     }
@@ -93,30 +93,32 @@ fn one_thread() -> ServerConfig {
 
 #[test]
 fn panics_kill_neither_worker_nor_connection() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let host = Host::new(addr, one_thread());
         let client = host.client().expect("open");
         for _ in 0..3 {
             client.notify(1, Bytes::new()).expect("open");
-            let error = client.call(TORN, Bytes::new()).expect_err("it panicked");
+            let error = client
+                .call(PANIC_IN_BODY, Bytes::new())
+                .expect_err("it panicked");
             let is_panic = matches!(&error, RpcError::Remote(it) if it.code == code::PANICKED);
             assert!(is_panic && error.maybe_executed(), "{error}");
-            let (say, said) = mpsc::channel();
-            client.call_then(ECHO, "x".into(), &CallOptions::default(), move |answer| {
-                say.send(answer).expect("the test waits");
+            let (tx, received) = mpsc::channel();
+            client.call_then(ECHO, "x".into(), &CallOptions::default(), move |response| {
+                tx.send(response).expect("the test waits");
                 panic!("this callback is meant to panic");
             });
-            let answer = said.recv().expect("called").expect("an answer");
-            assert_eq!(answer, "x");
+            let response = received.recv().expect("called").expect("a response");
+            assert_eq!(response, "x");
         }
-        assert_eq!(client.call(ECHO, "on".into()).expect("an answer"), "on");
+        assert_eq!(client.call(ECHO, "on".into()).expect("a response"), "on");
     });
 }
 
 #[test]
 fn one_client_cannot_occupy_all_threads() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let config = ServerConfig {
             threads: 4,
@@ -128,7 +130,7 @@ fn one_client_cannot_occupy_all_threads() {
             greedy.call_then(HOLD, Bytes::new(), &CallOptions::default(), drop);
         }
         let modest = host.client().expect("open");
-        assert_eq!(modest.call(ECHO, "x".into()).expect("an answer"), "x");
+        assert_eq!(modest.call(ECHO, "x".into()).expect("a response"), "x");
     });
 }
 
@@ -136,7 +138,7 @@ fn one_client_cannot_occupy_all_threads() {
 /// buffers forever.
 #[test]
 fn client_that_never_reads_is_disconnected() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let config = ServerConfig {
             body_timeout: Duration::from_millis(50),
@@ -147,7 +149,7 @@ fn client_that_never_reads_is_disconnected() {
         let mut session = Session::new(Role::Connector, Hello::default());
         let mut buffer = [0; 4_096];
         while !session.is_open() {
-            say(&mut session, &mut stream);
+            flush_session(&mut session, &mut stream);
             let len = stream.read(&mut buffer).expect("their HELLO");
             session.handle_bytes(Time::ZERO, &buffer[..len]);
         }
@@ -156,14 +158,14 @@ fn client_that_never_reads_is_disconnected() {
             let call = session.call(Time::ZERO, ENDLESS, Ext::default(), Bytes::new(), None);
             call.expect("open");
         }
-        say(&mut session, &mut stream);
-        eventually("the server gives it up", || {
+        flush_session(&mut session, &mut stream);
+        eventually("the server disconnects the client", || {
             stream.failure().is_some() && host.server.connections() == 0
         });
     });
 }
 
-fn say(session: &mut Session, stream: &mut Stream) {
+fn flush_session(session: &mut Session, stream: &mut Stream) {
     while let Some(frame) = session.poll_output() {
         stream.write_all(&frame).expect("open");
     }
@@ -171,12 +173,12 @@ fn say(session: &mut Session, stream: &mut Stream) {
 
 #[test]
 fn open_body_keeps_its_connection_alive() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let host = Host::new(addr, one_thread());
         let client = host.client().expect("open");
         let options = CallOptions::default();
-        let (mut request, mut answer) = client.call_streaming(MIRROR, &options).expect("open");
+        let (mut request, mut response) = client.call_streaming(MIRROR, &options).expect("open");
         drop(client);
         let len = 4 << 20;
         let writer = thread::spawn(move || {
@@ -186,52 +188,62 @@ fn open_body_keeps_its_connection_alive() {
             request.finish();
         });
         let mut got = Vec::new();
-        answer.read_to_end(&mut got).expect("a clean end");
+        response.read_to_end(&mut got).expect("a clean EOF");
         writer.join().expect("no panic");
         assert_eq!(got.len(), len);
         assert_bytes(8, &got);
-        drop(answer);
+        drop(response);
         eventually("it is closed", || host.server.connections() == 0);
     });
 }
 
 #[test]
 fn draining_server_rejects_new_clients_with_its_reason() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let host = Host::new(addr, one_thread());
         let before = host.client().expect("open");
-        assert!(before.ping().expect("it lives") < Duration::from_secs(10));
+        assert!(before.ping().expect("the server responds") < Duration::from_secs(10));
         host.server.go_away("maintenance");
-        let error = host.client().expect_err("it leaves");
+        let error = host.client().expect_err("the server is draining");
         assert_eq!(error, RpcError::Closed("maintenance".into()));
-        eventually("the other one hears it", || !before.is_open());
-        assert!(host.server.wait_idle(Duration::ZERO), "nobody has called");
+        eventually("the existing client sees the shutdown", || {
+            !before.is_open()
+        });
+        assert!(host.server.wait_idle(Duration::ZERO), "no call is running");
     });
 }
 
 #[test]
 fn draining_server_is_idle_after_all_responses() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let host = Host::new(addr, one_thread());
         let client = host.client().expect("open");
-        let (say, answers) = mpsc::channel();
+        let (tx, responses) = mpsc::channel();
         let sent = Bytes::from(bytes(3, 1 << 20));
         for _ in 0..5 {
-            let say = say.clone();
-            client.call_then(ECHO, sent.clone(), &CallOptions::default(), move |answer| {
-                say.send(answer).expect("the test waits");
-            });
+            let tx = tx.clone();
+            client.call_then(
+                ECHO,
+                sent.clone(),
+                &CallOptions::default(),
+                move |response| {
+                    tx.send(response).expect("the test waits");
+                },
+            );
         }
         // Requests arrive in order, so this response proves that the earlier calls have arrived.
-        assert_eq!(client.call(ECHO, "x".into()).expect("an answer"), "x");
+        assert_eq!(client.call(ECHO, "x".into()).expect("a response"), "x");
         host.server.go_away("it ends");
         assert!(host.server.wait_idle(Duration::from_secs(30)));
         drop(host);
         for _ in 0..5 {
-            let answer = answers.recv().expect("told").expect("an answer");
-            assert!(answer == sent);
+            let response = responses
+                .recv()
+                .expect("the callback runs")
+                .expect("a response");
+            assert!(response == sent);
         }
     });
 }
@@ -240,30 +252,30 @@ fn draining_server_is_idle_after_all_responses() {
 /// the response, which must still be delivered.
 #[test]
 fn response_is_delivered_after_writes_fail() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
         let stream = Stream::connect(listener.local_addr().expect("bound")).expect("it listens");
-        let (mut theirs, _) = listener.accept().expect("it came");
+        let (mut theirs, _) = listener.accept().expect("it has arrived");
         let mut session = Session::new(Role::Acceptor, Hello::default());
-        say(&mut session, &mut theirs);
+        flush_session(&mut session, &mut theirs);
         let client = RpcClient::over(stream, Hello::default(), ClientConfig::default());
         let client = client.expect("open");
 
         // The callback for the first response blocks the client's reader thread.
-        let (go_on, gate) = mpsc::channel::<()>();
-        let (say_first, first) = mpsc::channel();
+        let (open_gate, gate) = mpsc::channel::<()>();
+        let (first_tx, first) = mpsc::channel();
         client.call_then(ECHO, "first".into(), &CallOptions::default(), move |_| {
-            say_first.send(()).expect("the test waits");
+            first_tx.send(()).expect("the test waits");
             let _ = gate.recv();
         });
-        let (say_second, second) = mpsc::channel();
+        let (second_tx, second) = mpsc::channel();
         client.call_then(
             ECHO,
             "second".into(),
             &CallOptions::default(),
-            move |answer| {
-                say_second.send(answer).expect("the test waits");
+            move |response| {
+                second_tx.send(response).expect("the test waits");
             },
         );
         let mut buffer = [0; 4_096];
@@ -272,48 +284,53 @@ fn response_is_delivered_after_writes_fail() {
             session.handle_bytes(Time::ZERO, &buffer[..len]);
         }
         session.respond(1, Ext::default(), Bytes::new());
-        say(&mut session, &mut theirs);
+        flush_session(&mut session, &mut theirs);
         first.recv().expect("called");
         session.respond(3, Ext::default(), "answer".into());
-        say(&mut session, &mut theirs);
+        flush_session(&mut session, &mut theirs);
         eventually("it has arrived", || {
             let info = theirs.info();
             info.bytes_acked == info.bytes_written
         });
         theirs.abort(0);
-        eventually("so has the reset", || client.evidence().failure.is_some());
+        eventually("the reset has arrived", || {
+            client.evidence().failure.is_some()
+        });
         for _ in 0..1_000 {
             // Keep writing, so that the client's writer runs into the reset.
             let _ = client.notify(9, "x".into());
             thread::yield_now();
         }
-        drop(go_on);
-        let answer = second.recv().expect("told").expect("an answer");
-        assert_eq!(answer, "answer");
-        eventually("the client knows", || !client.is_open());
+        drop(open_gate);
+        let response = second
+            .recv()
+            .expect("the callback runs")
+            .expect("a response");
+        assert_eq!(response, "answer");
+        eventually("the client sees the close", || !client.is_open());
     });
 }
 
 /// The connection attempt hangs, but each call still returns at its deadline.
 #[test]
 fn call_timeout_includes_the_connect_time() {
-    let (let_go, gone) = mpsc::channel::<()>();
-    let gone = Arc::new(std::sync::Mutex::new(gone));
+    let (release, released) = mpsc::channel::<()>();
+    let released = Arc::new(std::sync::Mutex::new(released));
     let hello = Hello::default();
-    let hangs = |gone: Arc<std::sync::Mutex<mpsc::Receiver<()>>>| {
+    let hangs = |released: Arc<std::sync::Mutex<mpsc::Receiver<()>>>| {
         move |_| {
-            let _ = gone.lock().expect("no panic").recv();
+            let _ = released.lock().expect("no panic").recv();
             Err(io::ErrorKind::TimedOut.into())
         }
     };
     let pools = [
         Pool::new(
-            hangs(gone.clone()),
+            hangs(released.clone()),
             hello.clone(),
             ClientConfig::default(),
             1,
         ),
-        Pool::with(hangs(gone), hello, PoolConfig::default()),
+        Pool::with(hangs(released), hello, PoolConfig::default()),
     ];
     let options = CallOptions {
         timeout: Some(Duration::from_millis(20)),
@@ -321,8 +338,12 @@ fn call_timeout_includes_the_connect_time() {
     };
     for pool in &pools {
         let call = pool.call(Class::NORMAL, 1, Bytes::new(), &options);
-        assert!(!call.expect_err("nobody answers").maybe_executed());
+        assert!(
+            !call
+                .expect_err("the peer does not respond")
+                .maybe_executed()
+        );
         assert_eq!(pool.state(Class::NORMAL).connecting, 1);
     }
-    drop(let_go);
+    drop(release);
 }

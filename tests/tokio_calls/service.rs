@@ -29,18 +29,18 @@ pub(crate) struct Shared {
     /// Gains a permit whenever a handler of [`WAIT`], [`SILENT`] or [`LONG`] starts.
     pub(crate) begun: Semaphore,
     /// Releases a [`WAIT`] handler, which then responds.
-    pub(crate) let_go: Notify,
+    pub(crate) release: Notify,
     /// Gains a permit whenever a [`WAIT`] handler is cancelled.
     pub(crate) cancelled: Semaphore,
     /// The number of running handlers. The next field records its peak.
     pub(crate) running: AtomicUsize,
-    pub(crate) running_most: AtomicUsize,
+    pub(crate) running_peak: AtomicUsize,
 }
 
 /// A reader that is always pending.
-struct Silence;
+struct PendingReader;
 
-impl AsyncRead for Silence {
+impl AsyncRead for PendingReader {
     fn poll_read(
         self: Pin<&mut Self>,
         _: &mut Context<'_>,
@@ -51,16 +51,16 @@ impl AsyncRead for Silence {
 }
 
 /// A service with methods that echo, sum, stream, panic, or wait until released or cancelled.
-struct Everything {
+struct TestService {
     shared: Arc<Shared>,
     notified: mpsc::UnboundedSender<Bytes>,
 }
 
-impl Everything {
+impl TestService {
     async fn wait(&self, cx: &CallCx) -> Result<Reply, Status> {
         self.shared.begun.add_permits(1);
         tokio::select! {
-            () = self.shared.let_go.notified() => Ok(Reply::Whole("late".into())),
+            () = self.shared.release.notified() => Ok(Reply::Whole("late".into())),
             () = cx.cancelled() => {
                 assert!(cx.is_cancelled());
                 self.shared.cancelled.add_permits(1);
@@ -69,7 +69,7 @@ impl Everything {
         }
     }
 
-    async fn answer(&self, cx: CallCx, body: BodyReader) -> Result<Reply, Status> {
+    async fn respond(&self, cx: CallCx, body: BodyReader) -> Result<Reply, Status> {
         let whole = async |body: BodyReader| {
             let body = body.read_whole(4 << 20).await;
             body.map_err(|error| Status::refused(code::TOO_LARGE, error.to_string()))
@@ -86,7 +86,7 @@ impl Everything {
             PANIC => panic!("this handler is meant to panic"),
             SILENT => {
                 self.shared.begun.add_permits(1);
-                Ok(Reply::stream(Silence))
+                Ok(Reply::stream(PendingReader))
             }
             LONG => {
                 self.shared.begun.add_permits(1);
@@ -100,11 +100,11 @@ impl Everything {
     }
 }
 
-impl Service for Everything {
+impl Service for TestService {
     async fn call(&self, cx: CallCx, body: BodyReader) -> Result<Reply, Status> {
         let now = self.shared.running.fetch_add(1, Ordering::SeqCst) + 1;
-        self.shared.running_most.fetch_max(now, Ordering::SeqCst);
-        let reply = self.answer(cx, body).await;
+        self.shared.running_peak.fetch_max(now, Ordering::SeqCst);
+        let reply = self.respond(cx, body).await;
         self.shared.running.fetch_sub(1, Ordering::SeqCst);
         reply
     }
@@ -115,16 +115,16 @@ impl Service for Everything {
 }
 
 /// A server of the test service, with the state that a test observes.
-pub(crate) struct Bench {
+pub(crate) struct TestServer {
     pub(crate) server: Arc<RpcServer>,
     pub(crate) shared: Arc<Shared>,
     pub(crate) notified: mpsc::UnboundedReceiver<Bytes>,
 }
 
-impl Bench {
+impl TestServer {
     pub(crate) fn new() -> Self {
         let node = "b".into();
-        Bench::with(
+        TestServer::with(
             Hello {
                 node,
                 ..Hello::default()
@@ -136,18 +136,18 @@ impl Bench {
     pub(crate) fn with(hello: Hello, config: ServerConfig) -> Self {
         let shared = Arc::new(Shared {
             begun: Semaphore::new(0),
-            let_go: Notify::new(),
+            release: Notify::new(),
             cancelled: Semaphore::new(0),
             running: AtomicUsize::new(0),
-            running_most: AtomicUsize::new(0),
+            running_peak: AtomicUsize::new(0),
         });
-        let (say, notified) = mpsc::unbounded_channel();
-        let service = Everything {
+        let (notify_tx, notified) = mpsc::unbounded_channel();
+        let service = TestService {
             shared: shared.clone(),
-            notified: say,
+            notified: notify_tx,
         };
         let server = Arc::new(RpcServer::with_service(hello, config, service));
-        Bench {
+        TestServer {
             server,
             shared,
             notified,

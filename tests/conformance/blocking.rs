@@ -24,7 +24,7 @@ fn is_timeout(error: &io::Error) -> bool {
 }
 
 /// Writes the test pattern for `seed` in chunks of random size, then shuts down the write half.
-fn write_in_pieces(stream: &mut Stream, seed: u64) {
+fn write_in_chunks(stream: &mut Stream, seed: u64) {
     let mut random = Random::new(seed);
     let all = bytes(seed, BASIC);
     let mut at = 0;
@@ -36,7 +36,7 @@ fn write_in_pieces(stream: &mut Stream, seed: u64) {
 }
 
 /// Spawns a thread that reads until EOF and returns the tally of the data.
-fn count(mut stream: Stream) -> JoinHandle<Tally> {
+fn spawn_tally(mut stream: Stream) -> JoinHandle<Tally> {
     thread::spawn(move || {
         let mut tally = Tally::default();
         let mut buf = vec![0; 64 << 10];
@@ -55,7 +55,7 @@ fn bidirectional_transfer_arrives_intact() {
         let (client, server) = pair();
         let ends = [(client, 1), (server, 2)].map(|(mut stream, seed)| {
             let mut writer = stream.try_clone().unwrap();
-            let writing = thread::spawn(move || write_in_pieces(&mut writer, seed));
+            let writing = thread::spawn(move || write_in_chunks(&mut writer, seed));
             thread::spawn(move || {
                 let mut got = Vec::new();
                 stream.read_to_end(&mut got).unwrap();
@@ -74,7 +74,7 @@ fn bidirectional_transfer_arrives_intact() {
 fn ping_pong() {
     watched(|| {
         let (mut client, mut server) = pair();
-        let answering = thread::spawn(move || {
+        let responder = thread::spawn(move || {
             for round in 0..ROUNDS {
                 let mut buf = [0; 8];
                 server.read_exact(&mut buf).unwrap();
@@ -88,7 +88,7 @@ fn ping_pong() {
             client.read_exact(&mut buf).unwrap();
             assert_eq!(u64::from_be_bytes(buf), 2 * round + 1);
         }
-        answering.join().unwrap();
+        responder.join().unwrap();
     });
 }
 
@@ -120,7 +120,7 @@ fn racing_readers_receive_each_byte_once() {
         let raced = racing.into_iter().map(|racer| racer.join().unwrap());
         let raced = raced.fold(Tally::default(), Tally::with);
         server.set_read_timeout(None).unwrap();
-        let rest = count(server);
+        let rest = spawn_tally(server);
         writing.join().unwrap();
         assert_eq!(raced.with(rest.join().unwrap()), expected);
     });
@@ -130,7 +130,7 @@ fn racing_readers_receive_each_byte_once() {
 fn racing_writers_lose_no_accepted_bytes() {
     watched(|| {
         let (client, server) = pair();
-        let counting = count(server);
+        let counting = spawn_tally(server);
         client.set_write_timeout(Some(SHORT)).unwrap();
         let racing: Vec<_> = (0_u64..)
             .take(RACERS)
@@ -181,20 +181,20 @@ fn write_timeout_loses_no_accepted_bytes() {
         let (mut client, server) = pair();
         client.set_write_timeout(Some(SHORT)).unwrap();
         let chunk = bytes(4, 100_000);
-        let mut taken = Tally::default();
+        let mut accepted = Tally::default();
         let error = loop {
             match client.write(&chunk) {
-                Ok(len) => taken.add(&chunk[..len]),
+                Ok(len) => accepted.add(&chunk[..len]),
                 Err(error) => break error,
             }
         };
         assert!(is_timeout(&error), "{error}");
-        let counting = count(server);
+        let counting = spawn_tally(server);
         client.set_write_timeout(None).unwrap();
         client.write_all(&chunk).unwrap();
-        taken.add(&chunk);
+        accepted.add(&chunk);
         drop(client);
-        assert_eq!(counting.join().unwrap(), taken);
+        assert_eq!(counting.join().unwrap(), accepted);
     });
 }
 
@@ -217,27 +217,27 @@ fn tiny_timeout_fails_only_calls_that_would_block() {
 
 /// Checks that a blocked read and a blocked write both time out after `limit`, and that the stream
 /// still works afterwards.
-fn both_directions_come_back(limit: Duration) {
+fn assert_both_directions_time_out(limit: Duration) {
     let (mut client, mut server) = pair();
     client.set_write_timeout(Some(limit)).unwrap();
     client.set_read_timeout(Some(limit)).unwrap();
     let mut writer = client.try_clone().unwrap();
     let writing = thread::spawn(move || {
-        let mut taken = 0;
+        let mut accepted = 0;
         loop {
             match writer.write(&[7; 100_000]) {
-                Ok(len) => taken += len,
-                Err(error) => return (taken, error),
+                Ok(len) => accepted += len,
+                Err(error) => return (accepted, error),
             }
         }
     });
     assert!(is_timeout(&client.read(&mut [0; 8]).unwrap_err()));
-    let (taken, error) = writing.join().unwrap();
+    let (accepted, error) = writing.join().unwrap();
     assert!(is_timeout(&error), "{error}");
     client.set_write_timeout(None).unwrap();
     client.set_read_timeout(None).unwrap();
     let reading = thread::spawn(move || {
-        let mut got = vec![0; taken];
+        let mut got = vec![0; accepted];
         server.read_exact(&mut got).unwrap();
         assert!(got.iter().all(|byte| *byte == 7));
         server.write_all(b"got it").unwrap();
@@ -248,12 +248,12 @@ fn both_directions_come_back(limit: Duration) {
 
 #[test]
 fn immediate_timeout_unblocks_reads_and_writes() {
-    watched(|| both_directions_come_back(Duration::from_nanos(1)));
+    watched(|| assert_both_directions_time_out(Duration::from_nanos(1)));
 }
 
 #[test]
 fn later_timeout_unblocks_reads_and_writes() {
-    watched(|| both_directions_come_back(Duration::from_millis(100)));
+    watched(|| assert_both_directions_time_out(Duration::from_millis(100)));
 }
 
 #[test]

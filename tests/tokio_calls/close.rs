@@ -16,7 +16,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf, duplex};
 use tokio::time::Instant;
 
-use crate::bench::{Bench, ECHO, STREAM, WAIT};
+use crate::service::{ECHO, STREAM, TestServer, WAIT};
 
 const PIPE: usize = 64 << 10;
 
@@ -27,11 +27,11 @@ async fn client(server: &RpcServer) -> Result<RpcClient, RpcError> {
 }
 
 /// A service that panics in its notification handler and in its streaming response.
-struct Clumsy;
+struct PanickingService;
 
-struct Torn;
+struct PanickingBody;
 
-impl AsyncRead for Torn {
+impl AsyncRead for PanickingBody {
     fn poll_read(
         self: std::pin::Pin<&mut Self>,
         _: &mut std::task::Context<'_>,
@@ -41,10 +41,10 @@ impl AsyncRead for Torn {
     }
 }
 
-impl Service for Clumsy {
+impl Service for PanickingService {
     async fn call(&self, cx: CallCx, body: BodyReader) -> Result<Reply, Status> {
         if cx.method == STREAM {
-            return Ok(Reply::stream(Torn));
+            return Ok(Reply::stream(PanickingBody));
         }
         body.read_whole(100)
             .await
@@ -63,7 +63,7 @@ async fn panic_frees_the_slot_for_waiting_calls() {
         threads: 1,
         ..ServerConfig::default()
     };
-    let server = RpcServer::with_service(Hello::default(), config, Clumsy);
+    let server = RpcServer::with_service(Hello::default(), config, PanickingService);
     let client = client(&server).await.unwrap();
     for _ in 0..5 {
         client.notify(1, Bytes::new()).unwrap();
@@ -84,20 +84,20 @@ async fn one_client_cannot_occupy_all_handlers() {
         waiting: 10,
         ..ServerConfig::default()
     };
-    let bench = Bench::with(Hello::default(), config);
-    let greedy = client(&bench.server).await.unwrap();
+    let fixture = TestServer::with(Hello::default(), config);
+    let greedy = client(&fixture.server).await.unwrap();
     let calls: Vec<_> = (0..100)
         .map(|_| {
             let greedy = greedy.clone();
             tokio::spawn(async move { greedy.call(WAIT, Bytes::new()).await })
         })
         .collect();
-    bench.begun(4).await;
-    let modest = client(&bench.server).await.unwrap();
+    fixture.begun(4).await;
+    let modest = client(&fixture.server).await.unwrap();
     for _ in 0..20 {
         assert_eq!(modest.call(ECHO, "x".into()).await.unwrap(), "x");
     }
-    assert_eq!(bench.shared.running_most.load(Ordering::SeqCst), 5);
+    assert_eq!(fixture.shared.running_peak.load(Ordering::SeqCst), 5);
     calls.iter().for_each(|call| call.abort());
 }
 
@@ -105,9 +105,9 @@ async fn one_client_cannot_occupy_all_handlers() {
 #[tokio::test(start_paused = true)]
 async fn open_body_keeps_its_connection_alive() {
     const LEN: usize = 4 << 20;
-    let bench = Bench::new();
-    let client = client(&bench.server).await.unwrap();
-    let (mut request, mut answer) = client
+    let fixture = TestServer::new();
+    let client = client(&fixture.server).await.unwrap();
+    let (mut request, mut response) = client
         .call_streaming(STREAM, &CallOptions::default())
         .unwrap();
     drop(client);
@@ -116,60 +116,60 @@ async fn open_body_keeps_its_connection_alive() {
         request.finish();
     });
     let mut got = Vec::new();
-    answer.read_to_end(&mut got).await.unwrap();
+    response.read_to_end(&mut got).await.unwrap();
     writer.await.unwrap();
     assert_eq!(got.len(), LEN);
     assert_bytes(8, &got);
-    assert_eq!(bench.server.connections(), 1);
-    drop(answer);
-    while bench.server.connections() > 0 {
+    assert_eq!(fixture.server.connections(), 1);
+    drop(response);
+    while fixture.server.connections() > 0 {
         tokio::task::yield_now().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn notification_arrives_after_its_client_is_dropped() {
-    let mut bench = Bench::new();
+    let mut fixture = TestServer::new();
     for number in 0..20_u8 {
-        let client = client(&bench.server).await.unwrap();
+        let client = client(&fixture.server).await.unwrap();
         client.notify(1, vec![number].into()).unwrap();
         drop(client);
-        assert_eq!(bench.notified.recv().await.unwrap(), vec![number]);
+        assert_eq!(fixture.notified.recv().await.unwrap(), vec![number]);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn draining_server_rejects_new_clients_with_its_reason() {
-    let bench = Bench::new();
-    let before = client(&bench.server).await.unwrap();
-    bench.server.go_away("maintenance");
+    let fixture = TestServer::new();
+    let before = client(&fixture.server).await.unwrap();
+    fixture.server.go_away("maintenance");
     for _ in 0..3 {
-        let error = client(&bench.server).await.unwrap_err();
+        let error = client(&fixture.server).await.unwrap_err();
         assert_eq!(error, RpcError::Closed("maintenance".into()));
     }
     drop(before);
-    while bench.server.connections() > 0 {
+    while fixture.server.connections() > 0 {
         tokio::task::yield_now().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn draining_server_is_idle_after_all_responses() {
-    let bench = Bench::new();
-    let client = client(&bench.server).await.unwrap();
+    let fixture = TestServer::new();
+    let client = client(&fixture.server).await.unwrap();
     let calls: Vec<_> = (0..3)
         .map(|_| {
             let client = client.clone();
             tokio::spawn(async move { client.call(WAIT, Bytes::new()).await })
         })
         .collect();
-    bench.begun(3).await;
-    bench.server.go_away("it ends");
-    let early = tokio::time::timeout(Duration::from_secs(1), bench.server.idle());
-    assert!(early.await.is_err(), "they run");
-    bench.shared.let_go.notify_waiters();
-    bench.server.idle().await;
-    drop(bench);
+    fixture.begun(3).await;
+    fixture.server.go_away("it ends");
+    let early = tokio::time::timeout(Duration::from_secs(1), fixture.server.idle());
+    assert!(early.await.is_err(), "calls are still running");
+    fixture.shared.release.notify_waiters();
+    fixture.server.idle().await;
+    drop(fixture);
     for call in calls {
         assert_eq!(call.await.unwrap().unwrap(), "late");
     }
@@ -178,10 +178,10 @@ async fn draining_server_is_idle_after_all_responses() {
 /// The pipes stay open but stop forwarding data, so only pings can detect the failure.
 #[tokio::test(start_paused = true)]
 async fn pings_detect_a_silent_peer() {
-    let bench = Bench::new();
+    let fixture = TestServer::new();
     let (ours, mut cut) = duplex(PIPE);
     let (theirs, mut far) = duplex(PIPE);
-    bench.server.serve_io(theirs).unwrap();
+    fixture.server.serve_io(theirs).unwrap();
     let cut_now = Arc::new(tokio::sync::Notify::new());
     let cutter = cut_now.clone();
     tokio::spawn(async move {
@@ -207,11 +207,11 @@ async fn pings_detect_a_silent_peer() {
     assert!(client.ping().await.unwrap() <= Duration::from_millis(2));
     // Pings keep the connection open through an hour without calls.
     tokio::time::sleep(seconds(3_600)).await;
-    assert!(client.is_open() && bench.server.connections() == 1);
+    assert!(client.is_open() && fixture.server.connections() == 1);
 
     let theirs = client.clone();
     let call = tokio::spawn(async move { theirs.call(WAIT, Bytes::new()).await });
-    bench.begun(1).await;
+    fixture.begun(1).await;
     cut_now.notify_one();
     let began = Instant::now();
     let error = call.await.unwrap().unwrap_err();
@@ -224,8 +224,8 @@ async fn pings_detect_a_silent_peer() {
     assert!(!client.is_open() && client.ping().await.is_err());
     // The server detects the failure too, after its default of 30 s.
     tokio::time::sleep(seconds(31)).await;
-    assert_eq!(bench.server.connections(), 0);
-    bench.cancelled(1).await;
+    assert_eq!(fixture.server.connections(), 0);
+    fixture.cancelled(1).await;
 }
 
 /// The connection attempt never completes, but the call still returns at its deadline.

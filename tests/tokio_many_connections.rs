@@ -2,10 +2,7 @@
 //!
 //! This is a separate binary because it measures the memory, descriptors and threads of the whole
 //! process.
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test ends where something unexpected happens"
-)]
+#![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
 
 use std::sync::Arc;
 
@@ -19,7 +16,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 /// The number of concurrent handshakes. It is smaller than the listener's backlog.
-const OPENING: usize = 200;
+const HANDSHAKES_MAX: usize = 200;
 /// The number of echoes per connection. All connections run concurrently.
 const ROUNDS: u64 = 3;
 /// The size of a message, in bytes.
@@ -48,8 +45,8 @@ async fn echo(stream: &mut Stream, seed: u64) {
     }
 }
 
-async fn crowd() {
-    let crowd: usize = tier(2_500, 10_000);
+async fn run_connections() {
+    let connections: usize = tier(2_500, 10_000);
     let listener = Listener::bind("127.0.0.1:0").await.unwrap();
     let server = listener.local_addr().unwrap();
     let serving = tokio::spawn(serve(listener));
@@ -58,17 +55,17 @@ async fn crowd() {
     let endpoint = Endpoint::bind("127.0.0.1:0").await.unwrap();
     let before = held();
 
-    let opening = Arc::new(Semaphore::new(OPENING));
+    let opening = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     let mut connecting = JoinSet::new();
-    for _ in 0..crowd {
+    for _ in 0..connections {
         let (endpoint, opening) = (endpoint.clone(), opening.clone());
         connecting.spawn(async move {
-            let _turn = opening.acquire().await.unwrap();
+            let _permit = opening.acquire().await.unwrap();
             endpoint.connect(server).await.unwrap()
         });
     }
     let streams = connecting.join_all().await;
-    assert_eq!(streams.len(), crowd);
+    assert_eq!(streams.len(), connections);
 
     let mut echoing = JoinSet::new();
     for (seed, mut stream) in (0..).zip(streams) {
@@ -79,9 +76,9 @@ async fn crowd() {
     }
     let streams = echoing.join_all().await;
     let after = held();
-    let each = growth_kib(before) / crowd as u64;
+    let each = growth_kib(before) / connections as u64;
     println!(
-        "{crowd} connections, {ROUNDS} echoes of {MESSAGE} bytes each: {each} KiB for each, both ends"
+        "{connections} connections, {ROUNDS} echoes of {MESSAGE} bytes each: {each} KiB for each, both ends"
     );
     assert!(each <= KIB_EACH_MAX, "{each} KiB for each connection");
     if let Some((before, after)) = before.zip(after) {
@@ -97,5 +94,5 @@ async fn crowd() {
 fn ten_thousand_connections_echo_in_one_runtime() {
     let mut builder = Builder::new_multi_thread();
     let runtime = builder.worker_threads(2).enable_all().build().unwrap();
-    runtime.block_on(crowd());
+    runtime.block_on(run_connections());
 }
