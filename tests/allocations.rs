@@ -1,6 +1,6 @@
-//! A stream that flows allocates nothing: neither for a packet nor for a batch, on either side.
+//! Checks that a bulk transfer in steady state allocates no memory, on either side.
 //!
-//! All allocations of the process are counted, whichever thread makes them; so this file has one test.
+//! The allocator counts the allocations of all threads, so this binary has only one test.
 
 use std::alloc::System;
 use std::io::{Read, Write};
@@ -12,22 +12,25 @@ use aqueduct::{Config, Listener, Stream};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 
 #[global_allocator]
-static COUNTED: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 const MIB: usize = 1 << 20;
-/// What flows in one measurement.
-const FLOW: usize = 64 * MIB;
-/// Measurements until the first without an allocation: windows and queues still grow in some of them.
-const FLOWS_MAX: usize = 100;
+/// The number of bytes transferred in one measurement.
+const MEASURED_BYTES: usize = 64 * MIB;
+/// The most measurements to take while waiting for one without allocations. Early ones may
+/// allocate, because windows and queues are still growing.
+const MEASUREMENTS_MAX: usize = 100;
 
-/// The byte at a place: a period that divides no size used here.
+/// Fills `block` with the pattern, starting at stream offset `from`. The pattern's period of 251
+/// bytes divides no buffer size used here.
 fn fill(block: &mut [u8], from: usize) {
     for (at, byte) in (from..).zip(block) {
         *byte = (at % 251) as u8;
     }
 }
 
-/// Whether these are the bytes at a place, compared with a longer pattern.
+/// Returns true if `bytes` is the pattern at stream offset `from`. `pattern` must be at least one
+/// period longer than `bytes`.
 fn is_pattern(pattern: &[u8], from: usize, bytes: &[u8]) -> bool {
     let start = from % 251;
     bytes == &pattern[start..start + bytes.len()]
@@ -46,13 +49,13 @@ fn send(mut writer: Stream, stop: &AtomicBool) {
     }
 }
 
-/// How many allocations a flow makes, in all threads.
-fn allocations(reader: &mut Stream, pattern: &[u8], space: &mut [u8], at: &mut usize) -> usize {
-    let region = Region::new(COUNTED);
-    let end = *at + FLOW;
+/// Reads `MEASURED_BYTES` bytes, and returns the number of allocations that all threads made meanwhile.
+fn allocations(reader: &mut Stream, pattern: &[u8], buffer: &mut [u8], at: &mut usize) -> usize {
+    let region = Region::new(ALLOCATOR);
+    let end = *at + MEASURED_BYTES;
     while *at < end {
-        let len = reader.read(space).expect("open");
-        assert!(is_pattern(pattern, *at, &space[..len]), "other bytes");
+        let len = reader.read(buffer).expect("open");
+        assert!(is_pattern(pattern, *at, &buffer[..len]), "wrong bytes");
         *at += len;
     }
     let change = region.change();
@@ -60,8 +63,9 @@ fn allocations(reader: &mut Stream, pattern: &[u8], space: &mut [u8], at: &mut u
 }
 
 #[test]
-fn a_steady_stream_allocates_nothing() {
-    // A server's datagrams need notes that a client's do not: from which of its addresses they come, for one.
+fn steady_state_transfer_does_not_allocate() {
+    // Test both directions, because a server's datagrams need control messages that a client's do
+    // not, such as the source address.
     let ethernet = Config::new().with_udp_payload_max(1_472);
     for (ip, config) in [
         (Ipv4Addr::LOCALHOST, Config::new()),
@@ -76,28 +80,35 @@ fn a_steady_stream_allocates_nothing() {
             (client, listener.accept().expect("a client").0)
         };
         let (client, server) = open();
-        becomes_steady(client, server);
+        assert_reaches_steady_state(client, server);
         let (client, server) = open();
-        becomes_steady(server, client);
+        assert_reaches_steady_state(server, client);
     }
 }
 
-fn becomes_steady(writer: Stream, mut reader: Stream) {
+fn assert_reaches_steady_state(writer: Stream, mut reader: Stream) {
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| send(writer, &stop));
         let mut pattern = vec![0; 256 * 1_024 + 251];
         fill(&mut pattern, 0);
-        let (mut space, mut at) = (vec![0; 256 * 1_024], 0);
-        let mut counts = Vec::with_capacity(FLOWS_MAX);
-        let steady = (0..FLOWS_MAX).any(|_| {
-            let count = allocations(&mut reader, &pattern, &mut space, &mut at);
+        let (mut buffer, mut at) = (vec![0; 256 * 1_024], 0);
+        let mut counts = Vec::with_capacity(MEASUREMENTS_MAX);
+        let steady = (0..MEASUREMENTS_MAX).any(|_| {
+            let count = allocations(&mut reader, &pattern, &mut buffer, &mut at);
             counts.push(count);
             count == 0
         });
         stop.store(true, Ordering::Relaxed);
-        while reader.read(&mut space).expect("open") > 0 {}
-        println!("allocations in each {} MiB: {counts:?}", FLOW / MIB);
-        assert!(steady, "allocations in each {} MiB: {counts:?}", FLOW / MIB);
+        while reader.read(&mut buffer).expect("open") > 0 {}
+        println!(
+            "allocations in each {} MiB: {counts:?}",
+            MEASURED_BYTES / MIB
+        );
+        assert!(
+            steady,
+            "allocations in each {} MiB: {counts:?}",
+            MEASURED_BYTES / MIB
+        );
     });
 }

@@ -1,9 +1,6 @@
-//! The example `echo` as its users meet it: as processes, by what they print and return.
+//! Runs the `echo` example as child processes, and checks their output and exit codes.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test ends where something unexpected happens"
-)]
+#![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
 
 use std::io::{Read, Write};
 use std::net::Shutdown;
@@ -11,7 +8,7 @@ use std::net::Shutdown;
 use aqueduct::{Listener, Stream};
 use example_program::Running;
 
-#[allow(dead_code, reason = "this test needs only a part")]
+#[allow(dead_code, reason = "this test uses only some of the helpers")]
 mod example_program;
 
 fn start(arguments: &[&str]) -> Running {
@@ -19,7 +16,7 @@ fn start(arguments: &[&str]) -> Running {
     example_program::start("echo", &arguments)
 }
 
-/// A running server, and where it listens.
+/// Starts a server, and returns it with its listening address.
 fn server() -> (Running, String) {
     let mut server = start(&["server", "127.0.0.1:0"]);
     let line = server.line();
@@ -29,7 +26,7 @@ fn server() -> (Running, String) {
 }
 
 #[test]
-fn many_clients_at_once_get_their_own_bytes_back() {
+fn concurrent_clients_get_their_own_echo() {
     let (_server, address) = server();
     let clients: Vec<_> = [("1", "1"), ("64", "40"), ("1000", "20"), ("64KiB", "10")]
         .into_iter()
@@ -42,12 +39,12 @@ fn many_clients_at_once_get_their_own_bytes_back() {
     for (client, count) in clients {
         let output = client.finish();
         output.expect(0);
-        let answers = output
+        let responses = output
             .stdout
             .lines()
             .filter(|line| line.contains(" time="))
             .count();
-        assert_eq!(answers.to_string(), count);
+        assert_eq!(responses.to_string(), count);
         let summary = format!("{count} round trips, all intact");
         assert!(output.stdout.contains(&summary), "{output:?}");
         assert!(output.stdout.contains("min/p50/p99/max = "), "{output:?}");
@@ -55,18 +52,18 @@ fn many_clients_at_once_get_their_own_bytes_back() {
 }
 
 #[test]
-fn the_server_sends_back_everything_and_then_ends() {
+fn server_echoes_all_data_before_eof() {
     let (_server, address) = server();
     let mut stream = Stream::connect(&address).unwrap();
     stream.write_all(b"aqueduct").unwrap();
     stream.shutdown(Shutdown::Write).unwrap();
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).unwrap();
-    assert_eq!(answer, b"aqueduct");
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).unwrap();
+    assert_eq!(response, b"aqueduct");
 }
 
 #[test]
-fn a_client_notices_when_something_else_comes_back() {
+fn client_detects_a_corrupt_echo() {
     let listener = Listener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let client = start(&["client", &address, "--size", "4"]);
@@ -79,14 +76,14 @@ fn a_client_notices_when_something_else_comes_back() {
 }
 
 #[test]
-fn a_client_without_a_server_says_so() {
+fn client_reports_a_failed_connect() {
     let free = Listener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let client = start(&["client", &free.to_string()]);
     client.finish().expect_error(1, "cannot connect to");
 }
 
 #[test]
-fn a_client_whose_server_is_killed_ends_with_an_error() {
+fn client_fails_when_the_server_is_killed() {
     let (server, address) = server();
     let mut client = start(&[
         "client",
@@ -103,7 +100,7 @@ fn a_client_whose_server_is_killed_ends_with_an_error() {
 
 #[cfg(unix)]
 #[test]
-fn ctrl_c_ends_a_client_with_its_summary_and_a_server_in_order() {
+fn ctrl_c_stops_client_and_server_cleanly() {
     let (server, address) = server();
     let mut client = start(&["client", &address, "--interval", "1000s"]);
     assert!(client.line().contains("seq=1 "));

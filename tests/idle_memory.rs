@@ -1,6 +1,6 @@
-//! What a hundred thousand connections cost that have nothing to say, all on one socket of each side.
+//! Measures the memory of 100,000 idle connections that share one UDP socket on each side.
 //!
-//! All memory of the process is counted, whichever thread holds it; so this file has one test.
+//! The allocator counts the memory of all threads, so this binary has only one test.
 
 use std::alloc::System;
 use std::io::{Read, Write};
@@ -14,36 +14,37 @@ use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 use wait::eventually;
 
 #[global_allocator]
-static COUNTED: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// Bytes of one side of an idle connection, with its share of all tables, traces compiled in.
+/// The most bytes that one end of an idle connection may use, including its share of the endpoint's
+/// tables, with the `trace` feature enabled.
 const BYTES_MAX: usize = 1_536;
 
-/// Bytes that are allocated now, beyond those when the region began.
-fn live(region: &Region<'_, System>) -> usize {
+/// Returns the net number of bytes allocated since `region` began.
+fn live_bytes(region: &Region<'_, System>) -> usize {
     let change = region.change();
     change
         .bytes_allocated
         .saturating_sub(change.bytes_deallocated)
 }
 
-/// Sends a byte, and waits until it is back.
-fn ask(mut client: &Stream, number: usize) {
+/// Sends one byte, and checks its echo.
+fn send_and_check_echo(mut client: &Stream, number: usize) {
     let (byte, mut got) = ([(number % 251) as u8], [0]);
     client.write_all(&byte).expect("open");
     client.read_exact(&mut got).expect("open");
     assert_eq!(got, byte);
 }
 
-fn answer(mut server: &Stream) {
+fn echo_byte(mut server: &Stream) {
     let mut got = [0];
     server.read_exact(&mut got).expect("open");
     server.write_all(&got).expect("open");
 }
 
 #[test]
-fn a_hundred_thousand_idle_connections_cost_little() {
-    // A sixteenth fills the hash tables to the same degree.
+fn idle_connections_stay_within_their_memory_limit() {
+    // With a sixteenth of the connections, the hash tables have the same load factor.
     let connections: usize = tier(6_250, 100_000);
     let server = Endpoint::builder()
         .endpoint_config(EndpointConfig::default())
@@ -52,29 +53,29 @@ fn a_hundred_thousand_idle_connections_cost_little() {
     let address = server.local_addr().expect("bound");
     let listener = server.listen().expect("one listener");
     let client = Endpoint::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
-    let region = Region::new(COUNTED);
+    let region = Region::new(ALLOCATOR);
     let serving = thread::spawn(move || {
         let accepted = (0..connections).map(|_| listener.accept().expect("a client").0);
-        accepted.inspect(answer).collect::<Vec<_>>()
+        accepted.inspect(echo_byte).collect::<Vec<_>>()
     });
     let mut clients = Vec::with_capacity(connections);
     for number in 0..connections {
         clients.push(client.connect(address).expect("a listener"));
-        ask(&clients[number], number);
+        send_and_check_echo(&clients[number], number);
     }
     let servers = serving.join().expect("no panic");
-    let busy = live(&region) / (2 * connections);
-    eventually("they give back what they do not need", || {
-        live(&region) / (2 * connections) <= BYTES_MAX
+    let busy = live_bytes(&region) / (2 * connections);
+    eventually("idle connections release their buffers", || {
+        live_bytes(&region) / (2 * connections) <= BYTES_MAX
     });
     println!(
         "{busy} bytes a side after the last byte, {} at rest",
-        live(&region) / (2 * connections)
+        live_bytes(&region) / (2 * connections)
     );
-    // They are as good as new.
-    let some = || (0..connections).step_by(997);
+    // Check that a sample of the idle connections still works.
+    let sample = || (0..connections).step_by(997);
     thread::scope(|scope| {
-        scope.spawn(|| some().for_each(|number| answer(&servers[number])));
-        some().for_each(|number| ask(&clients[number], number));
+        scope.spawn(|| sample().for_each(|number| echo_byte(&servers[number])));
+        sample().for_each(|number| send_and_check_echo(&clients[number], number));
     });
 }

@@ -1,4 +1,4 @@
-//! The whole crate over real sockets of this machine: a few checks that everything is plugged together.
+//! End-to-end tests of the blocking API over loopback sockets.
 
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, UdpSocket};
@@ -9,7 +9,7 @@ use std::time::Duration;
 use aqueduct::config::EndpointConfig;
 use aqueduct::{CloseError, Delivered, Endpoint, Listener, Stream, StreamError};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn pair() -> (Stream, Stream) {
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
@@ -20,7 +20,7 @@ fn pair() -> (Stream, Stream) {
     (client, server)
 }
 
-/// Bytes that repeat only after megabytes, so that a piece in the wrong place shows.
+/// Returns `len` bytes of a non-repeating pattern from offset `from`, which reveals misplaced data.
 fn pattern(from: u64, len: usize) -> Vec<u8> {
     (from..)
         .take(len)
@@ -29,7 +29,7 @@ fn pattern(from: u64, len: usize) -> Vec<u8> {
 }
 
 #[test]
-fn what_is_written_comes_back_and_the_end_after_it() {
+fn echoed_data_is_followed_by_eof() {
     let (mut client, mut server) = pair();
     let echo = thread::spawn(move || {
         let mut all = Vec::new();
@@ -47,7 +47,7 @@ fn what_is_written_comes_back_and_the_end_after_it() {
 }
 
 #[test]
-fn sixty_four_mebibytes_arrive_as_they_were_sent() {
+fn large_transfer_arrives_intact() {
     const TOTAL: usize = 64 << 20;
     let (mut client, mut server) = pair();
     let writer = thread::spawn(move || {
@@ -55,7 +55,7 @@ fn sixty_four_mebibytes_arrive_as_they_were_sent() {
         for _ in 0..TOTAL / block.len() {
             client.write_all(&block).unwrap();
         }
-        client.close(PATIENCE).unwrap()
+        client.close(TIMEOUT).unwrap()
     });
     let block = pattern(0, 1 << 20);
     let mut buf = vec![0; 256 << 10];
@@ -82,7 +82,7 @@ fn sixty_four_mebibytes_arrive_as_they_were_sent() {
 }
 
 #[test]
-fn both_directions_and_many_streams_at_once() {
+fn concurrent_streams_transfer_in_both_directions() {
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let address = listener.local_addr().unwrap();
     let server = thread::spawn(move || {
@@ -128,23 +128,24 @@ fn both_directions_and_many_streams_at_once() {
     }
     assert_eq!(server.join().unwrap(), 8 << 20);
     assert!(
-        shared.wait_idle(PATIENCE),
-        "the endpoint's streams are over"
+        shared.wait_idle(TIMEOUT),
+        "the endpoint's streams are closed"
     );
 }
 
 #[test]
-fn streams_that_take_turns_all_arrive_beside_some_that_nobody_reads() {
+fn unread_streams_do_not_block_competing_streams() {
     const STREAMS: u64 = 64;
     const BYTES: usize = 2 << 20;
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    // Its streams take the peer's buffer to be as small as their own, which a few of them fill.
+    // This endpoint's streams assume that the peer's socket buffer is as small as their own, so a
+    // few of them are enough to fill it.
     let small = EndpointConfig::new().with_socket_buffer(256 << 10);
     let clients = Endpoint::builder().endpoint_config(small);
     let clients = clients.bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let receive = |(number, mut server): (u64, Stream)| {
         let mut all = Vec::new();
-        server.set_read_timeout(Some(PATIENCE)).unwrap();
+        server.set_read_timeout(Some(TIMEOUT)).unwrap();
         server.read_to_end(&mut all).unwrap();
         assert!(all == pattern(number << 32, BYTES), "stream {number}");
     };
@@ -169,7 +170,8 @@ fn streams_that_take_turns_all_arrive_beside_some_that_nobody_reads() {
     });
 }
 
-/// Only Linux tells an unconnected socket which peer an ICMP error is about.
+/// Returns the error expected when an `Endpoint` connects to a closed port. Only Linux reports to
+/// an unconnected socket which peer an ICMP error concerns.
 fn closed_port_from_endpoint() -> ErrorKind {
     if cfg!(target_os = "linux") && std::env::var_os("AQUEDUCT_EMULATE").is_none() {
         ErrorKind::ConnectionRefused
@@ -179,7 +181,7 @@ fn closed_port_from_endpoint() -> ErrorKind {
 }
 
 #[test]
-fn a_closed_port_refuses_at_once_and_says_who() {
+fn connection_refused_error_names_the_peer() {
     let free = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))
         .unwrap()
         .local_addr()
@@ -210,7 +212,7 @@ fn a_closed_port_refuses_at_once_and_says_who() {
 }
 
 #[test]
-fn a_silent_address_times_out() {
+fn connect_to_a_silent_address_times_out() {
     let black_hole = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let address = black_hole.local_addr().unwrap();
     let error = Stream::connect_timeout(&address, Duration::from_millis(50)).unwrap_err();
@@ -220,7 +222,7 @@ fn a_silent_address_times_out() {
 }
 
 #[test]
-fn reads_and_writes_wait_no_longer_than_asked() {
+fn reads_and_writes_honor_their_timeouts() {
     let (client, _server) = pair();
     client
         .set_read_timeout(Some(Duration::from_millis(20)))
@@ -258,9 +260,10 @@ fn reads_and_writes_wait_no_longer_than_asked() {
     );
 }
 
-/// Who waits serves the streams of others meanwhile, and has to let go of all of them when its time is over.
+/// A waiting thread drives the event loop for other streams too. It must hand all of them back when
+/// its wait times out.
 #[test]
-fn a_wait_that_ends_without_an_answer_stops_nobody() {
+fn timed_out_wait_does_not_stall_other_streams() {
     let (done, is_done) = mpsc::channel();
     thread::spawn(move || {
         let open = || {
@@ -277,15 +280,17 @@ fn a_wait_that_ends_without_an_answer_stops_nobody() {
             let _ = clients[0].wait_delivered(Delivered::Acked, Duration::from_micros(200));
         }
         for client in clients {
-            client.close(PATIENCE).unwrap();
+            client.close(TIMEOUT).unwrap();
         }
         done.send(()).unwrap();
     });
-    is_done.recv_timeout(3 * PATIENCE).expect("both go on");
+    is_done
+        .recv_timeout(3 * TIMEOUT)
+        .expect("both streams make progress");
 }
 
 #[test]
-fn peek_leaves_the_bytes_and_vectors_are_taken_as_one() {
+fn peek_and_vectored_io_preserve_the_data() {
     let (mut client, mut server) = pair();
     let parts = [
         IoSlice::new(b"one "),
@@ -293,7 +298,7 @@ fn peek_leaves_the_bytes_and_vectors_are_taken_as_one() {
         IoSlice::new(b"two"),
     ];
     assert_eq!(client.write_vectored(&parts).unwrap(), 7);
-    client.wait_delivered(Delivered::Acked, PATIENCE).unwrap();
+    client.wait_delivered(Delivered::Acked, TIMEOUT).unwrap();
     let mut buf = [0; 7];
     assert_eq!(server.peek(&mut buf).unwrap(), 7);
     let (mut a, mut b) = ([0; 3], [0; 9]);
@@ -304,7 +309,7 @@ fn peek_leaves_the_bytes_and_vectors_are_taken_as_one() {
 }
 
 #[test]
-fn a_reset_is_told_once_then_the_stream_is_over() {
+fn reset_is_reported_once_and_closes_the_stream() {
     let (client, server) = pair();
     server.abort(300);
     let mut buf = [0; 8];
@@ -330,12 +335,12 @@ fn a_reset_is_told_once_then_the_stream_is_over() {
 }
 
 #[test]
-fn a_dropped_listener_resets_what_it_has_not_accepted() {
+fn dropping_a_listener_resets_unaccepted_connections() {
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let address = listener.local_addr().unwrap();
     let client = Stream::connect(address).unwrap();
     (&client).write_all(b"hello?").unwrap();
-    client.wait_delivered(Delivered::Acked, PATIENCE).unwrap();
+    client.wait_delivered(Delivered::Acked, TIMEOUT).unwrap();
     drop(listener);
     assert_eq!(
         (&client).read(&mut [0; 1]).unwrap_err().kind(),
@@ -348,7 +353,7 @@ fn a_dropped_listener_resets_what_it_has_not_accepted() {
 }
 
 #[test]
-fn dropping_a_stream_delivers_what_it_holds() {
+fn dropped_stream_delivers_its_buffered_data() {
     let (mut client, mut server) = pair();
     let sent = pattern(7, 700_000);
     client.write_all(&sent).unwrap();
@@ -359,10 +364,10 @@ fn dropping_a_stream_delivers_what_it_holds() {
 }
 
 #[test]
-fn close_waits_for_delivery_and_says_what_is_missing() {
+fn close_reports_acked_and_undelivered_bytes() {
     let (mut client, server) = pair();
     client.write_all(b"all of it").unwrap();
-    let closed = client.close(PATIENCE).unwrap();
+    let closed = client.close(TIMEOUT).unwrap();
     assert_eq!(closed.acked, 9);
     drop(server);
 
@@ -379,29 +384,26 @@ fn close_waits_for_delivery_and_says_what_is_missing() {
 }
 
 #[test]
-fn nobody_waits_for_a_report_that_cannot_come_after_an_orderly_end() {
-    let (mut near, far) = pair();
-    near.write_all(&pattern(0, 100)).unwrap();
-    near.shutdown(Shutdown::Write).unwrap();
-    far.shutdown(Shutdown::Write).unwrap();
-    assert_eq!(
-        near.read(&mut [0; 8]).unwrap(),
-        0,
-        "the end of the other side"
-    );
-    let error = near
+fn waiting_for_peer_read_fails_after_clean_close() {
+    let (mut local, remote) = pair();
+    local.write_all(&pattern(0, 100)).unwrap();
+    local.shutdown(Shutdown::Write).unwrap();
+    remote.shutdown(Shutdown::Write).unwrap();
+    assert_eq!(local.read(&mut [0; 8]).unwrap(), 0, "EOF from the peer");
+    let error = local
         .wait_delivered(Delivered::Read, Duration::from_secs(60))
         .expect_err("the other side has not read");
     assert_eq!(error.kind(), ErrorKind::NotConnected, "{error}");
-    near.wait_delivered(Delivered::Acked, Duration::from_secs(60))
+    local
+        .wait_delivered(Delivered::Acked, Duration::from_secs(60))
         .unwrap();
     let mut got = Vec::new();
-    (&far).read_to_end(&mut got).unwrap();
+    (&remote).read_to_end(&mut got).unwrap();
     assert_eq!(got, pattern(0, 100));
 }
 
 #[test]
-fn two_who_meet_make_one_stream() {
+fn rendezvous_opens_a_single_stream() {
     let one = Endpoint::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let two = Endpoint::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let (to_one, to_two) = (one.local_addr().unwrap(), two.local_addr().unwrap());
@@ -418,7 +420,7 @@ fn two_who_meet_make_one_stream() {
 }
 
 #[test]
-fn a_port_is_free_again_when_its_streams_are_over() {
+fn port_is_reusable_after_its_streams_close() {
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let address = listener.local_addr().unwrap();
     assert_eq!(
@@ -426,7 +428,7 @@ fn a_port_is_free_again_when_its_streams_are_over() {
         ErrorKind::AddrInUse
     );
     drop(listener);
-    let again = Listener::bind(address).expect("nobody had come");
+    let again = Listener::bind(address).expect("the port is free");
     assert_eq!(again.local_addr().unwrap(), address);
     let stream = Stream::connect(address).unwrap();
     drop(again.accept().unwrap());
@@ -439,7 +441,7 @@ fn a_port_is_free_again_when_its_streams_are_over() {
 }
 
 #[test]
-fn a_blocking_write_takes_all_that_it_is_given() {
+fn blocking_write_accepts_the_whole_buffer() {
     const BYTES: usize = 12 << 20;
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let stream = Stream::connect(listener.local_addr().unwrap()).unwrap();
@@ -456,11 +458,11 @@ fn a_blocking_write_takes_all_that_it_is_given() {
     let parts = [IoSlice::new(two), IoSlice::new(&[]), IoSlice::new(three)];
     assert_eq!((&stream).write_vectored(&parts).unwrap(), other.len());
     drop(stream);
-    assert!(reader.join().unwrap() == data, "other bytes");
+    assert!(reader.join().unwrap() == data, "wrong bytes");
 }
 
 #[test]
-fn an_endpoint_reports_what_it_left() {
+fn endpoint_close_counts_aborted_streams() {
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let endpoint = Endpoint::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let stream = endpoint.connect(listener.local_addr().unwrap()).unwrap();
@@ -473,8 +475,8 @@ fn an_endpoint_reports_what_it_left() {
 }
 
 #[test]
-fn an_answer_comes_from_the_address_that_was_asked() {
-    // The client's socket is connected: it hears nothing from another address than the one it called.
+fn wildcard_listener_replies_from_the_contacted_address() {
+    // The client's UDP socket is connected, so it drops replies from any other source address.
     let listener = Listener::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
     let port = listener.local_addr().unwrap().port();
     let client = Stream::connect((Ipv4Addr::new(127, 0, 0, 5), port)).unwrap();
@@ -485,9 +487,9 @@ fn an_answer_comes_from_the_address_that_was_asked() {
 }
 
 #[test]
-fn an_endpoint_calls_the_other_family_if_its_socket_can() {
+fn only_dual_stack_endpoint_connects_across_families() {
     let closed = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let nobody = closed.local_addr().unwrap();
+    let closed_addr = closed.local_addr().unwrap();
     drop(closed);
     let ipv4 = Endpoint::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
     let error = ipv4.connect((Ipv6Addr::LOCALHOST, 7_000)).unwrap_err();
@@ -495,7 +497,7 @@ fn an_endpoint_calls_the_other_family_if_its_socket_can() {
     let Ok(both) = Endpoint::bind((Ipv6Addr::UNSPECIFIED, 0)) else {
         return aqueduct_testkit::skip("IPv6 is unavailable");
     };
-    let error = both.connect(nobody).unwrap_err();
+    let error = both.connect(closed_addr).unwrap_err();
     assert_eq!(error.kind(), closed_port_from_endpoint(), "{error}");
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let client = both.connect(listener.local_addr().unwrap()).unwrap();
@@ -505,7 +507,7 @@ fn an_endpoint_calls_the_other_family_if_its_socket_can() {
 }
 
 #[test]
-fn ipv6_carries_streams_and_an_open_listener_takes_both_families() {
+fn dual_stack_listener_serves_ipv4_and_ipv6() {
     let Ok(listener) = Listener::bind((Ipv6Addr::UNSPECIFIED, 0)) else {
         return aqueduct_testkit::skip("IPv6 is unavailable");
     };
@@ -529,7 +531,7 @@ fn ipv6_carries_streams_and_an_open_listener_takes_both_families() {
 }
 
 #[test]
-fn a_full_backlog_lets_nobody_in_until_somebody_is_accepted() {
+fn full_backlog_blocks_connects_until_an_accept() {
     let server = Endpoint::builder()
         .endpoint_config(EndpointConfig::default().with_backlog(1))
         .bind((Ipv4Addr::LOCALHOST, 0))
@@ -541,9 +543,9 @@ fn a_full_backlog_lets_nobody_in_until_somebody_is_accepted() {
         Stream::connect(address).unwrap(),
     ];
     for stream in &waiting {
-        // Open for the client; acknowledged means that the server has made its side.
+        // `connect` has returned, but only an ACK proves that the server has created its end.
         (&*stream).write_all(b"!").unwrap();
-        stream.wait_delivered(Delivered::Acked, PATIENCE).unwrap();
+        stream.wait_delivered(Delivered::Acked, TIMEOUT).unwrap();
     }
     let late = Stream::connect_timeout(&address, Duration::from_millis(50)).unwrap_err();
     assert_eq!(late.kind(), ErrorKind::TimedOut);
@@ -555,7 +557,7 @@ fn a_full_backlog_lets_nobody_in_until_somebody_is_accepted() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn connects_that_fail_leave_no_socket_behind() {
+fn failed_connects_leak_no_sockets() {
     let sockets = || {
         let links = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
         links
@@ -573,38 +575,39 @@ fn connects_that_fail_leave_no_socket_behind() {
             ErrorKind::ConnectionRefused
         );
     }
-    // The loop closes the last one on its own time; tests beside this one hold a few.
+    // The event loop closes sockets asynchronously, and concurrent tests hold a few of their own.
     assert!((0..1_000_000).any(|_| {
         thread::yield_now();
         sockets() < 150
     }));
 }
 
-/// Reads to the end by `read_bytes`, and compares at the end what it kept: all of it, or a piece now and then.
-fn kept_pieces(server: &Stream, total: u64, every: usize) {
+/// Reads to EOF with `read_bytes`, retaining one in `every` chunks. Then checks that the retained
+/// chunks are unchanged.
+fn read_and_retain_chunks(server: &Stream, total: u64, every: usize) {
     let (mut at, mut kept) = (0, Vec::new());
     for number in 0.. {
-        let piece = server.read_bytes(1 << 20).expect("open");
-        if piece.is_empty() {
+        let chunk = server.read_bytes(1 << 20).expect("open");
+        if chunk.is_empty() {
             break;
         }
-        assert!(piece == pattern(at, piece.len()), "other bytes at {at}");
-        let len = piece.len() as u64;
+        assert!(chunk == pattern(at, chunk.len()), "wrong bytes at {at}");
+        let len = chunk.len() as u64;
         if number % every == 0 {
-            kept.push((at, piece));
+            kept.push((at, chunk));
         }
         at += len;
     }
     assert_eq!(at, total);
-    for (at, piece) in kept {
+    for (at, chunk) in kept {
         assert!(
-            piece == pattern(at, piece.len()),
+            chunk == pattern(at, chunk.len()),
             "bytes that were kept changed"
         );
     }
 }
 
-fn sends_by_bytes(client: Stream, total: u64) -> thread::JoinHandle<()> {
+fn spawn_bytes_writer(client: Stream, total: u64) -> thread::JoinHandle<()> {
     thread::spawn(move || {
         let mut at = 0;
         while at < total {
@@ -615,23 +618,24 @@ fn sends_by_bytes(client: Stream, total: u64) -> thread::JoinHandle<()> {
                 bytes::Buf::advance(&mut block, taken);
             }
         }
-        client.close(PATIENCE).expect("delivered");
+        client.close(TIMEOUT).expect("delivered");
     })
 }
 
 #[test]
-fn pieces_that_the_application_keeps_do_not_change() {
+fn retained_chunks_are_not_overwritten() {
     const TOTAL: u64 = 16 << 20;
     let (client, server) = pair();
-    let sender = sends_by_bytes(client, TOTAL);
-    kept_pieces(&server, TOTAL, 7);
+    let sender = spawn_bytes_writer(client, TOTAL);
+    read_and_retain_chunks(&server, TOTAL, 7);
     drop(server);
     sender.join().expect("no panic");
 }
 
-/// What is kept counts as memory of the endpoint; when that is short, bytes are copied, and go on coming.
+/// Retained chunks count against the endpoint's memory limit. Near the limit, `read_bytes` returns
+/// copies, so the transfer continues.
 #[test]
-fn who_keeps_more_than_the_endpoint_has_gets_copies() {
+fn retaining_chunks_beyond_memory_limit_does_not_stall() {
     const TOTAL: u64 = 12 << 20;
     let server = Endpoint::builder()
         .endpoint_config(EndpointConfig::default().with_memory(4 << 20))
@@ -641,8 +645,8 @@ fn who_keeps_more_than_the_endpoint_has_gets_copies() {
     let listener = server.listen().expect("one listener");
     let client = Stream::connect(address).expect("a listener");
     let (server, _) = listener.accept().expect("a client");
-    let sender = sends_by_bytes(client, TOTAL);
-    kept_pieces(&server, TOTAL, 1);
+    let sender = spawn_bytes_writer(client, TOTAL);
+    read_and_retain_chunks(&server, TOTAL, 1);
     drop(server);
     sender.join().expect("no panic");
 }

@@ -36,7 +36,7 @@ const DECLARED: [(Difference, &str, &str); 4] = [
     ),
 ];
 
-/// What a run has compared.
+/// Counts the sequences, results and declared differences of a run.
 #[derive(Default)]
 pub(crate) struct Counts {
     pub(crate) sequences: u64,
@@ -84,7 +84,7 @@ impl fmt::Display for Counts {
 }
 
 #[test]
-fn every_difference_is_a_row_of_the_manual() {
+fn every_declared_difference_is_documented() {
     let manual = include_str!("../../docs/SEMANTICS.md");
     let (_, rest) = manual.split_once("\n## 3. ").expect("section 3");
     let (section, _) = rest.split_once("\n## 4. ").expect("section 4");

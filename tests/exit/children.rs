@@ -14,11 +14,11 @@ use aqueduct_testkit::wait::bytes;
 use tokio::io::AsyncWriteExt;
 use tokio::runtime::{Builder, Runtime};
 
-/// Fits into the send buffer.
+/// A transfer size that fits into the send buffer.
 pub(crate) const BYTES: usize = 900_000;
-/// More than a receiver buffers for an exiting peer.
+/// A transfer size larger than a receiver will buffer for an exiting peer.
 pub(crate) const MANY_BYTES: usize = 5_000_000;
-/// The exit status of the children that are blocked.
+/// The exit status of the children in `BLOCKED`.
 pub(crate) const STATUS: i32 = 3;
 
 pub(crate) const RETURNS: &str = "returns from main";
@@ -29,7 +29,7 @@ pub(crate) const TIMES_OUT: &str = "has a user timeout of two seconds";
 pub(crate) const LIMITS_TO_A_SECOND: &str = "limits the drain to a second";
 pub(crate) const DISABLES_THE_DRAIN: &str = "disables the drain";
 
-/// What a child does, given its parent's address.
+/// The main function of a child. Its argument is the parent's address.
 type Role = fn(String);
 
 /// Children whose data must arrive.
@@ -99,7 +99,7 @@ pub(crate) const ROLES: [(&str, Role); 16] = [
     }),
 ];
 
-/// Children that exit while a lock of the library is held for good.
+/// Children that exit while one of the library's locks is held and will never be released.
 pub(crate) const BLOCKED: [(&str, Role); 3] = [
     ("exits from a panic hook in a callback", |peer| {
         panic::set_hook(Box::new(|_| exit(STATUS)));
@@ -116,7 +116,7 @@ pub(crate) const BLOCKED: [(&str, Role); 3] = [
     }),
 ];
 
-pub(crate) fn play(role: &str, peer: String) {
+pub(crate) fn run_role(role: &str, peer: String) {
     let mut config = Config::new().with_send_buffer(MANY_BYTES);
     match role {
         LIMITS_TO_A_SECOND => set_exit_drain(Duration::from_secs(1)),
@@ -130,7 +130,9 @@ pub(crate) fn play(role: &str, peer: String) {
         }
     }
     let mut stream = Stream::connect_with(peer, &config).expect("the parent listens");
-    stream.write_all(&bytes(1, MANY_BYTES)).expect("room");
+    stream
+        .write_all(&bytes(1, MANY_BYTES))
+        .expect("buffer space");
 }
 
 /// Writes to the parent, and then runs `callback` in another event loop, under its shard's lock.
@@ -158,7 +160,7 @@ fn keep_reading() {
     let listener = Listener::bind("127.0.0.1:0").expect("a free port");
     let mut sender = connect(listener.local_addr().expect("bound").to_string());
     let (mut upload, _) = listener.accept().expect("a connection");
-    sender.write_all(&bytes(2, 200_000)).expect("room");
+    sender.write_all(&bytes(2, 200_000)).expect("buffer space");
     sender.close(Duration::from_secs(30)).expect("delivered");
     thread::spawn(move || {
         while matches!(upload.read(&mut [0]), Ok(1)) {
@@ -173,7 +175,7 @@ fn connect(peer: String) -> Stream {
 }
 
 fn write(mut stream: &Stream) {
-    stream.write_all(&bytes(1, BYTES)).expect("room");
+    stream.write_all(&bytes(1, BYTES)).expect("buffer space");
 }
 
 fn send(peer: String) -> Stream {
@@ -185,7 +187,10 @@ fn send(peer: String) -> Stream {
 async fn send_async(peer: String) -> aqueduct::tokio::Stream {
     let stream = aqueduct::tokio::Stream::connect(peer).await;
     let mut stream = stream.expect("the parent listens");
-    stream.write_all(&bytes(1, BYTES)).await.expect("room");
+    stream
+        .write_all(&bytes(1, BYTES))
+        .await
+        .expect("buffer space");
     stream
 }
 
@@ -198,13 +203,17 @@ fn in_a_thread<T: Send>(act: impl FnOnce() -> T + Send) -> T {
 }
 
 fn in_a_fork(act: impl FnOnce()) {
-    match fork::fork().expect("room for another process") {
+    match fork::fork().expect("fork succeeds") {
         fork::Fork::Child => {
             act();
             exit(0)
         }
         fork::Fork::Parent(child) => {
-            assert_eq!(fork::waitpid(child).expect("it ends"), 0, "the fork failed");
+            assert_eq!(
+                fork::waitpid(child).expect("the process exits"),
+                0,
+                "the fork failed"
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What happens to streams when a process exits or forks.
+//! Tests what happens to streams when a process exits or forks.
 //!
 //! A test harness would put other threads between `main` and the code under test. This binary is
 //! therefore its own harness, and runs itself as each child.
@@ -20,45 +20,51 @@ use crate::children::{BLOCKED, BYTES, MANY_BYTES, ROLES};
 
 const ROLE: &str = "AQUEDUCT_TEST_ROLE";
 const PEER: &str = "AQUEDUCT_TEST_PEER";
-/// The receive window of the parent. Most data is therefore unsent when the child exits.
+/// The parent's receive window. It is small, so most data is still unsent when the child exits.
 const WINDOW: u32 = 50_000;
 
-/// Tests of the exit's time limits. They mostly wait, so they run in parallel.
+/// Tests of the timeouts that apply at exit. They mostly wait, so they run in parallel.
 const LIMITS: [(&str, fn()); 7] = [
     (
-        "a_slow_reader_gets_everything",
-        a_slow_reader_gets_everything,
+        "slow_reader_receives_all_data",
+        slow_reader_receives_all_data,
     ),
     (
         "a_busy_reader_does_not_delay_the_exit",
         a_busy_reader_does_not_delay_the_exit,
     ),
-    ("a_paused_reader_gets_everything", || {
-        a_paused_reader_gets_everything(12)
+    ("paused_reader_receives_all_data", || {
+        paused_reader_receives_all_data(12)
     }),
     (
         "a_failure_during_the_exit_is_reported",
         a_failure_during_the_exit_is_reported,
     ),
-    ("an_explicit_limit_applies", an_explicit_limit_applies),
-    ("a_limit_of_zero_is_silent", a_limit_of_zero_is_silent),
     (
-        "a_reading_thread_gets_an_error",
-        a_reading_thread_gets_an_error,
+        "explicit_drain_timeout_is_applied",
+        explicit_drain_timeout_is_applied,
+    ),
+    (
+        "zero_drain_timeout_exits_silently",
+        zero_drain_timeout_exits_silently,
+    ),
+    (
+        "exit_fails_reads_on_other_threads",
+        exit_fails_reads_on_other_threads,
     ),
 ];
 
 /// Tests that wait for over a minute, and so run only in the full tier.
 const SLOW: [(&str, fn()); 2] = [
     ("a_reader_may_pause_for_a_minute", || {
-        a_paused_reader_gets_everything(60)
+        paused_reader_receives_all_data(60)
     }),
     ("a_stalled_reader_is_reported", a_stalled_reader_is_reported),
 ];
 
 fn main() {
     if let Ok(role) = env::var(ROLE) {
-        return children::play(&role, env::var(PEER).expect("set with the role"));
+        return children::run_role(&role, env::var(PEER).expect("set with the role"));
     }
     let limits = LIMITS.map(|(name, test)| (name, thread::spawn(move || watched(test))));
     let slow = SLOW.into_iter().take(tier(0, SLOW.len()));
@@ -98,21 +104,21 @@ fn start(role: &str) -> (Child, Stream) {
     (child, listener.accept().expect("the child connects").0)
 }
 
-fn pause(time: Duration) {
+fn sleep_for(time: Duration) {
     let (_sender, never) = mpsc::channel::<()>();
     let _ = never.recv_timeout(time);
 }
 
 /// Waits for a successful exit, and returns the child's stderr.
 fn finish(child: Child) -> String {
-    let output = child.wait_with_output().expect("it ends");
-    let said = String::from_utf8(output.stderr).expect("text");
-    assert!(output.status.success(), "{}: {said}", output.status);
-    said
+    let output = child.wait_with_output().expect("the process exits");
+    let stderr_text = String::from_utf8(output.stderr).expect("text");
+    assert!(output.status.success(), "{}: {stderr_text}", output.status);
+    stderr_text
 }
 
 fn assert_rest_arrives(mut stream: Stream, mut got: Vec<u8>, len: usize) {
-    stream.read_to_end(&mut got).expect("a clean end");
+    stream.read_to_end(&mut got).expect("a clean EOF");
     assert_eq!(got.len(), len);
     assert_bytes(1, &got);
 }
@@ -127,10 +133,10 @@ fn next_line(child: &mut Child) -> String {
 
 fn everything_arrives_from_a_child_that(role: &str) {
     let (mut child, stream) = start(role);
-    pause(Duration::from_millis(100));
+    sleep_for(Duration::from_millis(100));
     assert_rest_arrives(stream, Vec::new(), BYTES);
     if role == children::PANICS {
-        assert_eq!(child.wait().expect("it ends").code(), Some(101));
+        assert_eq!(child.wait().expect("the process exits").code(), Some(101));
     } else {
         assert_eq!(finish(child), "", "{role}");
     }
@@ -138,20 +144,25 @@ fn everything_arrives_from_a_child_that(role: &str) {
 
 fn a_held_lock_blocks_only_its_shard(role: &str) {
     let (child, stream) = start(role);
-    let output = child.wait_with_output().expect("it ends");
+    let output = child.wait_with_output().expect("the process exits");
     assert_eq!(output.status.code(), Some(children::STATUS), "{role}");
-    let said = "aqueduct: exiting without closing the streams of a blocked event loop\n";
-    assert_eq!(String::from_utf8_lossy(&output.stderr), said, "{role}");
+    let stderr_text = "aqueduct: exiting without closing the streams of a blocked event loop\n";
+    assert_eq!(
+        String::from_utf8_lossy(&output.stderr),
+        stderr_text,
+        "{role}"
+    );
     assert_rest_arrives(stream, Vec::new(), BYTES);
 }
 
-/// It reads too little to open the window, for longer than the exit waits in silence.
-fn a_slow_reader_gets_everything() {
+/// The parent reads too slowly to reopen its window, and does so for longer than the ten seconds
+/// after which the child would print a notice.
+fn slow_reader_receives_all_data() {
     let (child, mut stream) = start(children::WRITES_MUCH);
     let mut got = vec![0; 12];
     for byte in got.chunks_mut(1) {
         stream.read_exact(byte).expect("a byte");
-        pause(Duration::from_secs(1));
+        sleep_for(Duration::from_secs(1));
     }
     assert_rest_arrives(stream, got, MANY_BYTES);
     assert_eq!(finish(child), "");
@@ -163,25 +174,27 @@ fn a_busy_reader_does_not_delay_the_exit() {
     assert_rest_arrives(stream, Vec::new(), BYTES);
 }
 
-fn a_paused_reader_gets_everything(seconds: u64) {
+fn paused_reader_receives_all_data(seconds: u64) {
     let (mut child, stream) = start(children::WRITES_MUCH);
     let notice = next_line(&mut child);
     assert!(notice.starts_with("aqueduct: waiting up to 6"), "{notice}");
-    // The notice comes after ten seconds.
-    pause(Duration::from_secs(seconds - 10));
+    // The child printed the notice after ten seconds, so only the rest of the pause remains.
+    sleep_for(Duration::from_secs(seconds - 10));
     assert_rest_arrives(stream, Vec::new(), MANY_BYTES);
     assert_eq!(finish(child), "");
 }
 
 fn assert_reported(child: Child, mut stream: Stream, seconds: std::ops::Range<u64>) {
-    let said = finish(child);
+    let stderr_text = finish(child);
     let waited = stream.info().time_sending;
     let mut got = Vec::new();
-    let error = stream.read_to_end(&mut got).expect_err("not a clean end");
+    let error = stream
+        .read_to_end(&mut got)
+        .expect_err("an error instead of EOF");
     assert_eq!(error.kind(), ErrorKind::ConnectionReset);
     let (missing, local) = (MANY_BYTES - got.len(), stream.local_addr().expect("bound"));
     let line = format!("aqueduct: exiting with {missing} bytes undelivered to {local}\n");
-    assert_eq!(said, line);
+    assert_eq!(stderr_text, line);
     assert!(seconds.contains(&waited.as_secs()), "{waited:?}");
 }
 
@@ -196,18 +209,18 @@ fn a_failure_during_the_exit_is_reported() {
     assert_reported(child, stream, 2..9);
 }
 
-fn an_explicit_limit_applies() {
+fn explicit_drain_timeout_is_applied() {
     let (child, stream) = start(children::LIMITS_TO_A_SECOND);
     assert_reported(child, stream, 1..9);
 }
 
-fn a_limit_of_zero_is_silent() {
+fn zero_drain_timeout_exits_silently() {
     let (child, stream) = start(children::DISABLES_THE_DRAIN);
     assert_eq!(finish(child), "");
     assert!(stream.info().bytes_received <= u64::from(WINDOW));
 }
 
-fn a_reading_thread_gets_an_error() {
+fn exit_fails_reads_on_other_threads() {
     let (mut child, stream) = start(children::KEEPS_READING);
     assert_eq!(next_line(&mut child), "Err(ConnectionAborted)\n");
     assert_rest_arrives(stream, Vec::new(), MANY_BYTES);

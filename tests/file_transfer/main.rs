@@ -1,12 +1,9 @@
-//! The example `file_transfer` as its users meet it: as processes, by what they print, leave on the
-//! disk and return, in success and in every failure that its help lists.
+//! Runs the `file_transfer` example as child processes, and checks their output, files and exit
+//! codes. Covers success and every failure that its help lists.
 //!
-//! Where a peer has to misbehave, the test plays it itself, with the example's own frames.
+//! Where a peer must misbehave, the test acts as that peer, using the example's own frame types.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test ends where something unexpected happens"
-)]
+#![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
 
 use std::fs;
 use std::io::{Read, Write};
@@ -33,17 +30,17 @@ fn start(arguments: &[String]) -> Running {
     example_program::start(EXAMPLE, arguments)
 }
 
-/// A directory with a place for what is sent and one for what arrives.
-struct Place {
+/// A temporary directory with one subdirectory for source files and one for received files.
+struct TestDirs {
     root: tempfile::TempDir,
 }
 
-impl Place {
-    fn new() -> Place {
+impl TestDirs {
+    fn new() -> TestDirs {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir(root.path().join("from")).unwrap();
         fs::create_dir(root.path().join("into")).unwrap();
-        Place { root }
+        TestDirs { root }
     }
 
     fn source(&self, name: &str, content: &[u8]) -> PathBuf {
@@ -52,8 +49,8 @@ impl Place {
         path
     }
 
-    /// A file that is longer than any test waits for, and takes no room on the disk.
-    fn endless_source(&self) -> PathBuf {
+    /// Creates a sparse file of 8 GiB, which is too large to finish transferring during a test.
+    fn huge_source(&self) -> PathBuf {
         let path = self.source("endless", b"");
         fs::OpenOptions::new()
             .write(true)
@@ -68,7 +65,7 @@ impl Place {
         self.root.path().join("into")
     }
 
-    fn arrived(&self, name: &str) -> Vec<u8> {
+    fn received(&self, name: &str) -> Vec<u8> {
         fs::read(self.inbox().join(name)).unwrap()
     }
 
@@ -76,7 +73,7 @@ impl Place {
         self.inbox().join(name).exists()
     }
 
-    /// The name of the partial file of `name`, which must be at most 100 bytes long.
+    /// Returns the name of the partial file for `name`, which must be at most 100 bytes long.
     fn partial(name: &str) -> String {
         let hash = sha256(name.as_bytes()).to_string();
         format!("{name}.{}.file_transfer-v1.part", &hash[..16])
@@ -96,7 +93,7 @@ fn receive_into(directory: &Path) -> Vec<String> {
         .to_vec()
 }
 
-/// A running `receive`.
+/// A running `file_transfer receive` process.
 struct Receiver {
     process: Running,
     address: String,
@@ -114,8 +111,8 @@ impl Receiver {
         }
     }
 
-    /// A sender that this test plays: connected, and past the greeting.
-    fn played_sender(&self) -> Stream {
+    /// Connects and sends the preface, so that the test can act as the sender.
+    fn fake_sender(&self) -> Stream {
         let mut stream = Stream::connect(&self.address).unwrap();
         stream.write_all(&PREFACE).unwrap();
         stream
@@ -130,7 +127,7 @@ fn send(files: &[&Path], options: &[&str], address: &str) -> Running {
     start(&arguments)
 }
 
-/// Bytes that no shift of themselves equals.
+/// Returns pseudo-random bytes, which reveal misplaced data.
 fn content(length: usize) -> Vec<u8> {
     let mut state = 1_u32;
     let mut next = || {
@@ -146,7 +143,8 @@ fn sha256(bytes: &[u8]) -> Digest {
     hasher.digest()
 }
 
-/// Offers a file and starts it where the receiver says.
+/// Offers a file, and returns the reply. If the receiver accepts, also sends `Start` with the
+/// offset that it proposed.
 fn offer(mut stream: &Stream, name: &str, size: usize) -> Frame {
     let size = u64::try_from(size).unwrap();
     Frame::Offer {
@@ -174,7 +172,7 @@ fn data(mut stream: &Stream, bytes: &[u8]) {
 }
 
 #[test]
-fn without_arguments_a_random_file_is_sent_and_verified() {
+fn demo_sends_and_verifies_a_random_file() {
     let output = start(&["--size", "3MiB", "--seed", "5"].map(String::from)).finish();
     output.expect(0);
     let last = output.stdout.lines().last().unwrap();
@@ -188,7 +186,7 @@ fn without_arguments_a_random_file_is_sent_and_verified() {
 }
 
 #[test]
-fn a_bad_network_in_between_costs_time_and_no_byte() {
+fn demo_verifies_over_an_impaired_network() {
     let faults = "--loss 0.05 --delay 2ms --reorder 0.1 --duplicate 0.02 --corrupt 0.01 --seed 7";
     let mut arguments = vec!["--size".to_owned(), "2MiB".to_owned()];
     arguments.extend(faults.split(' ').map(String::from));
@@ -209,16 +207,16 @@ fn a_bad_network_in_between_costs_time_and_no_byte() {
 }
 
 #[test]
-fn several_files_keep_their_names_and_their_bytes() {
-    let place = Place::new();
-    let receiver = place.receiver(&["--once"]);
+fn several_files_keep_their_names_and_content() {
+    let dirs = TestDirs::new();
+    let receiver = dirs.receiver(&["--once"]);
     let files = [
         ("empty", 0),
         ("one", 1),
         ("größe.bin", 262_145),
         ("two words", 3_000_000),
     ];
-    let paths = files.map(|(name, length)| place.source(name, &content(length)));
+    let paths = files.map(|(name, length)| dirs.source(name, &content(length)));
     let output = send(
         &paths.each_ref().map(PathBuf::as_path),
         &[],
@@ -227,7 +225,7 @@ fn several_files_keep_their_names_and_their_bytes() {
     .finish();
     output.expect(0);
     for (name, length) in files {
-        assert_eq!(place.arrived(name), content(length), "{name}");
+        assert_eq!(dirs.received(name), content(length), "{name}");
         let digest = sha256(&content(length));
         let line = format!("verified: sha256 {digest} {length} bytes in ");
         assert!(output.stdout.contains(&line), "{}", output.stdout);
@@ -235,19 +233,19 @@ fn several_files_keep_their_names_and_their_bytes() {
     let output = receiver.process.finish();
     output.expect(0);
     assert_eq!(output.stdout.matches("verified: ").count(), files.len());
-    assert_eq!(fs::read_dir(place.inbox()).unwrap().count(), files.len());
+    assert_eq!(fs::read_dir(dirs.inbox()).unwrap().count(), files.len());
 }
 
 #[test]
 fn two_senders_are_served_at_the_same_time() {
-    let place = Place::new();
-    let receiver = place.receiver(&[]);
-    let waiting = receiver.played_sender();
+    let dirs = TestDirs::new();
+    let receiver = dirs.receiver(&[]);
+    let waiting = receiver.fake_sender();
     assert!(matches!(
         offer(&waiting, "waiting", 4),
         Frame::Part { length: 0, .. }
     ));
-    let path = place.source("quick", b"quick");
+    let path = dirs.source("quick", b"quick");
     send(&[&path], &[], &receiver.address).finish().expect(0);
     data(&waiting, b"wait");
     Frame::End {
@@ -259,36 +257,36 @@ fn two_senders_are_served_at_the_same_time() {
         Frame::read(&mut &waiting).unwrap(),
         Frame::Verified { .. }
     ));
-    assert_eq!(place.arrived("quick"), b"quick");
-    assert_eq!(place.arrived("waiting"), b"wait");
+    assert_eq!(dirs.received("quick"), b"quick");
+    assert_eq!(dirs.received("waiting"), b"wait");
 }
 
 #[test]
-fn a_file_that_exists_is_refused_without_force_and_replaced_with_it() {
-    let place = Place::new();
-    fs::write(place.inbox().join("a"), "old").unwrap();
-    let path = place.source("a", b"new");
-    let receiver = place.receiver(&["--once"]);
+fn existing_file_is_replaced_only_with_force() {
+    let dirs = TestDirs::new();
+    fs::write(dirs.inbox().join("a"), "old").unwrap();
+    let path = dirs.source("a", b"new");
+    let receiver = dirs.receiver(&["--once"]);
     let output = send(&[&path], &[], &receiver.address).finish();
     output.expect_error(10, "a exists already");
     receiver
         .process
         .finish()
         .expect_error(10, "a exists already");
-    assert_eq!(place.arrived("a"), b"old");
+    assert_eq!(dirs.received("a"), b"old");
 
-    let receiver = place.receiver(&["--once", "--force"]);
+    let receiver = dirs.receiver(&["--once", "--force"]);
     send(&[&path], &[], &receiver.address).finish().expect(0);
     receiver.process.finish().expect(0);
-    assert_eq!(place.arrived("a"), b"new");
+    assert_eq!(dirs.received("a"), b"new");
 }
 
 #[test]
-fn a_broken_transfer_leaves_a_part_and_resume_sends_only_the_rest() {
-    let place = Place::new();
+fn interrupted_transfer_resumes_from_the_partial_file() {
+    let dirs = TestDirs::new();
     let (whole, half) = (content(2_000_000), 1_000_000);
-    let receiver = place.receiver(&["--once"]);
-    let stream = receiver.played_sender();
+    let receiver = dirs.receiver(&["--once"]);
+    let stream = receiver.fake_sender();
     offer(&stream, "a", whole.len());
     whole[..half]
         .chunks(100_000)
@@ -298,11 +296,11 @@ fn a_broken_transfer_leaves_a_part_and_resume_sends_only_the_rest() {
         .process
         .finish()
         .expect_error(8, "connection lost during a");
-    assert!(!place.has("a"));
-    assert_eq!(place.arrived(&Place::partial("a")), whole[..half]);
+    assert!(!dirs.has("a"));
+    assert_eq!(dirs.received(&TestDirs::partial("a")), whole[..half]);
 
-    let receiver = place.receiver(&["--once"]);
-    let path = place.source("a", &whole);
+    let receiver = dirs.receiver(&["--once"]);
+    let path = dirs.source("a", &whole);
     let output = send(&[&path], &["--resume"], &receiver.address).finish();
     output.expect(0);
     assert!(
@@ -311,16 +309,16 @@ fn a_broken_transfer_leaves_a_part_and_resume_sends_only_the_rest() {
         output.stdout
     );
     receiver.process.finish().expect(0);
-    assert_eq!(place.arrived("a"), whole);
-    assert!(!place.has(&Place::partial("a")));
+    assert_eq!(dirs.received("a"), whole);
+    assert!(!dirs.has(&TestDirs::partial("a")));
 }
 
 #[test]
-fn a_part_of_another_file_is_noticed_and_sent_anew() {
-    let place = Place::new();
-    fs::write(place.inbox().join(Place::partial("a")), "something else").unwrap();
-    let receiver = place.receiver(&["--once"]);
-    let path = place.source("a", &content(300_000));
+fn mismatched_partial_file_restarts_the_transfer() {
+    let dirs = TestDirs::new();
+    fs::write(dirs.inbox().join(TestDirs::partial("a")), "something else").unwrap();
+    let receiver = dirs.receiver(&["--once"]);
+    let path = dirs.source("a", &content(300_000));
     let output = send(&[&path], &["--resume"], &receiver.address).finish();
     output.expect(0);
     assert!(
@@ -329,43 +327,43 @@ fn a_part_of_another_file_is_noticed_and_sent_anew() {
         output.stdout
     );
     receiver.process.finish().expect(0);
-    assert_eq!(place.arrived("a"), content(300_000));
+    assert_eq!(dirs.received("a"), content(300_000));
 }
 
 #[test]
-fn no_name_of_a_sender_leaves_the_directory() {
-    let place = Place::new();
-    let receiver = place.receiver(&[]);
+fn file_names_cannot_escape_the_directory() {
+    let dirs = TestDirs::new();
+    let receiver = dirs.receiver(&[]);
     let mut names = vec!["../evil", "/evil", "..", "a/../../evil", "nul\0"];
     if cfg!(windows) {
         names.extend(["C:evil", "..\\evil"]);
     }
     for name in names {
-        let stream = receiver.played_sender();
+        let stream = receiver.fake_sender();
         let reply = offer(&stream, name, 4);
         let Frame::Failed { problem, text } = reply else {
             panic!("{name:?} was taken: {reply:?}")
         };
         assert_eq!(problem, Problem::BadName, "{name:?}: {text}");
     }
-    assert_eq!(fs::read_dir(place.inbox()).unwrap().count(), 0);
-    assert_eq!(fs::read_dir(place.root.path()).unwrap().count(), 2);
+    assert_eq!(fs::read_dir(dirs.inbox()).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(dirs.root.path()).unwrap().count(), 2);
 }
 
 #[test]
-fn a_missing_file_is_reported_before_anybody_is_asked() {
-    let place = Place::new();
-    let output = send(&[&place.root.path().join("missing")], &[], "127.0.0.1:9").finish();
+fn missing_file_is_reported_before_connecting() {
+    let dirs = TestDirs::new();
+    let output = send(&[&dirs.root.path().join("missing")], &[], "127.0.0.1:9").finish();
     output.expect_error(3, "missing");
-    let output = send(&[place.root.path()], &[], "127.0.0.1:9").finish();
+    let output = send(&[dirs.root.path()], &[], "127.0.0.1:9").finish();
     output.expect_error(3, "not a plain file");
 }
 
 #[test]
-fn two_files_of_one_name_are_reported_before_anybody_is_asked() {
-    let place = Place::new();
-    let one = place.source("a", b"one");
-    let two = place.inbox().join("a");
+fn duplicate_names_are_reported_before_connecting() {
+    let dirs = TestDirs::new();
+    let one = dirs.source("a", b"one");
+    let two = dirs.inbox().join("a");
     fs::write(&two, "two").unwrap();
     send(&[&one, &two], &[], "127.0.0.1:9")
         .finish()
@@ -373,10 +371,10 @@ fn two_files_of_one_name_are_reported_before_anybody_is_asked() {
 }
 
 #[test]
-fn a_directory_that_takes_no_files_is_reported_at_once() {
-    let place = Place::new();
-    let file = place.source("file", b"");
-    for directory in [place.root.path().join("missing"), file] {
+fn unwritable_directory_is_reported_at_startup() {
+    let dirs = TestDirs::new();
+    let file = dirs.source("file", b"");
+    for directory in [dirs.root.path().join("missing"), file] {
         start(&receive_into(&directory))
             .finish()
             .expect_error(4, "cannot write into");
@@ -385,16 +383,16 @@ fn a_directory_that_takes_no_files_is_reported_at_once() {
 
 #[cfg(unix)]
 #[test]
-fn a_full_disk_ends_both_sides_and_keeps_what_arrived() {
-    let place = Place::new();
-    let mut arguments = receive_into(&place.inbox());
+fn full_disk_fails_sender_and_receiver() {
+    let dirs = TestDirs::new();
+    let mut arguments = receive_into(&dirs.inbox());
     arguments.push("--once".to_owned());
     let receiver = Receiver::start(example_program::start_with_full_disk(
         EXAMPLE,
-        &place.inbox(),
+        &dirs.inbox(),
         &arguments,
     ));
-    let path = place.source("big", &content(8_000_000));
+    let path = dirs.source("big", &content(8_000_000));
     send(&[&path], &[], &receiver.address)
         .finish()
         .expect_error(5, "the disk is full");
@@ -402,13 +400,13 @@ fn a_full_disk_ends_both_sides_and_keeps_what_arrived() {
         .process
         .finish()
         .expect_error(5, "the disk is full");
-    assert!(!place.has("big"));
+    assert!(!dirs.has("big"));
 }
 
 #[test]
-fn a_name_that_does_not_resolve_is_reported() {
-    let place = Place::new();
-    let path = place.source("a", b"a");
+fn unresolvable_host_is_reported() {
+    let dirs = TestDirs::new();
+    let path = dirs.source("a", b"a");
     send(&[&path], &[], "no.such.host.invalid:9")
         .finish()
         .expect_error(6, "cannot resolve");
@@ -418,10 +416,10 @@ fn a_name_that_does_not_resolve_is_reported() {
 }
 
 #[test]
-fn a_port_where_nobody_listens_is_reported() {
-    let place = Place::new();
-    let path = place.source("a", b"a");
-    // The port was free a moment ago, and the kernel does not give it out again soon.
+fn closed_port_is_reported() {
+    let dirs = TestDirs::new();
+    let path = dirs.source("a", b"a");
+    // The port was free a moment ago, and the kernel is unlikely to reuse it this soon.
     let free = Listener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     send(&[&path], &[], &free.to_string())
         .finish()
@@ -429,15 +427,15 @@ fn a_port_where_nobody_listens_is_reported() {
 }
 
 #[test]
-fn a_receiver_that_is_killed_ends_the_sender() {
-    let place = Place::new();
-    let receiver = place.receiver(&[]);
-    let sender = send(&[&place.endless_source()], &[], &receiver.address);
-    example_program::wait_for_bytes(&place.inbox().join(Place::partial("endless")));
+fn sender_fails_when_the_receiver_is_killed() {
+    let dirs = TestDirs::new();
+    let receiver = dirs.receiver(&[]);
+    let sender = send(&[&dirs.huge_source()], &[], &receiver.address);
+    example_program::wait_for_bytes(&dirs.inbox().join(TestDirs::partial("endless")));
     receiver.process.kill();
     let output = sender.finish();
     output.expect_error(8, "connection lost during endless");
-    // The cause, not what a write says that comes after it.
+    // The message must name the original error, not the error of a later write.
     assert!(
         !output.stderr.contains("takes no more data"),
         "{}",
@@ -445,15 +443,16 @@ fn a_receiver_that_is_killed_ends_the_sender() {
     );
 }
 
-/// Takes 60 s. The library's default timeout is longer than `finish` waits.
+/// This test takes 60 s. It relies on the example's own timeouts, because the library's default is
+/// longer than `finish` waits.
 #[test]
-fn a_path_that_fails_silently_ends_both_sides() {
-    let place = Place::new();
-    let receiver = place.receiver(&["--once"]);
+fn black_hole_times_out_sender_and_receiver() {
+    let dirs = TestDirs::new();
+    let receiver = dirs.receiver(&["--once"]);
     let relay = Relay::start(receiver.address.parse().unwrap(), Impairments::default());
     let address = relay.local_addr().to_string();
-    let sender = send(&[&place.endless_source()], &[], &address);
-    example_program::wait_for_bytes(&place.inbox().join(Place::partial("endless")));
+    let sender = send(&[&dirs.huge_source()], &[], &address);
+    example_program::wait_for_bytes(&dirs.inbox().join(TestDirs::partial("endless")));
     relay.cut(true);
     sender
         .finish()
@@ -465,94 +464,95 @@ fn a_path_that_fails_silently_ends_both_sides() {
 }
 
 #[test]
-fn a_sender_that_is_killed_ends_its_transfer_and_leaves_the_part() {
-    let place = Place::new();
-    let receiver = place.receiver(&["--once"]);
-    let sender = send(&[&place.endless_source()], &[], &receiver.address);
-    example_program::wait_for_bytes(&place.inbox().join(Place::partial("endless")));
+fn killed_sender_leaves_a_partial_file() {
+    let dirs = TestDirs::new();
+    let receiver = dirs.receiver(&["--once"]);
+    let sender = send(&[&dirs.huge_source()], &[], &receiver.address);
+    example_program::wait_for_bytes(&dirs.inbox().join(TestDirs::partial("endless")));
     sender.kill();
     receiver
         .process
         .finish()
         .expect_error(8, "connection lost during endless");
-    assert!(place.has(&Place::partial("endless")) && !place.has("endless"));
+    assert!(dirs.has(&TestDirs::partial("endless")) && !dirs.has("endless"));
 }
 
 #[test]
-fn a_resumed_send_waits_until_the_receiver_notices_that_the_one_before_was_killed() {
-    let place = Place::new();
-    let receiver = place.receiver(&[]);
-    let path = place.endless_source();
+fn resume_waits_until_killed_sender_is_detected() {
+    let dirs = TestDirs::new();
+    let receiver = dirs.receiver(&[]);
+    let path = dirs.huge_source();
     let killed = send(&[&path], &[], &receiver.address);
-    let part = place.inbox().join(Place::partial("endless"));
+    let part = dirs.inbox().join(TestDirs::partial("endless"));
     example_program::wait_for_bytes(&part);
     killed.kill();
-    // An end, far enough behind all that may still be in the receiver's buffers.
+    // Truncate the source so that the transfer can finish, leaving a margin for data that is still
+    // in the receiver's buffers.
     let size = part.metadata().unwrap().len() + (64 << 20);
     let source = fs::OpenOptions::new().write(true).open(&path).unwrap();
     source.set_len(size).unwrap();
 
-    let small = place.source("small", b"small");
+    let small = dirs.source("small", b"small");
     let output = send(&[&small, &path], &["--resume"], &receiver.address).finish();
     output.expect(0);
     assert_eq!(output.stdout.matches("sent small").count(), 1, "{output:?}");
     assert!(output.stdout.contains("resumed after"), "{output:?}");
-    let arrived = place.inbox().join("endless").metadata().unwrap();
-    assert_eq!(arrived.len(), size);
+    let received = dirs.inbox().join("endless").metadata().unwrap();
+    assert_eq!(received.len(), size);
 }
 
 #[test]
-fn a_sender_does_not_wait_for_another_one_for_ever() {
-    let place = Place::new();
-    let receiver = place.receiver(&[]);
-    let other = receiver.played_sender();
+fn waiting_for_a_competing_sender_times_out() {
+    let dirs = TestDirs::new();
+    let receiver = dirs.receiver(&[]);
+    let other = receiver.fake_sender();
     offer(&other, "a", 4);
-    let path = place.source("a", b"abcd");
+    let path = dirs.source("a", b"abcd");
     let output = send(&[&path], &["--resume"], &receiver.address).finish();
     output.expect_error(10, "another sender, still after 15s; try again later");
     let waits = "a is being received from another sender; waiting up to 15s for its end";
     assert_eq!(output.stderr.matches(waits).count(), 1, "{output:?}");
-    assert!(place.has(&Place::partial("a")) && !place.has("a"));
+    assert!(dirs.has(&TestDirs::partial("a")) && !dirs.has("a"));
 }
 
 #[cfg(unix)]
 #[test]
-fn ctrl_c_ends_a_sender_and_the_receiver_keeps_the_part() {
-    let place = Place::new();
-    let receiver = place.receiver(&["--once"]);
-    let sender = send(&[&place.endless_source()], &[], &receiver.address);
-    example_program::wait_for_bytes(&place.inbox().join(Place::partial("endless")));
+fn ctrl_c_on_sender_keeps_the_partial_file() {
+    let dirs = TestDirs::new();
+    let receiver = dirs.receiver(&["--once"]);
+    let sender = send(&[&dirs.huge_source()], &[], &receiver.address);
+    example_program::wait_for_bytes(&dirs.inbox().join(TestDirs::partial("endless")));
     sender.interrupt();
     sender
         .finish()
         .expect_error(130, "repeat the command with --resume");
     receiver.process.finish().expect_error(8, "endless");
-    assert!(place.has(&Place::partial("endless")) && !place.has("endless"));
+    assert!(dirs.has(&TestDirs::partial("endless")) && !dirs.has("endless"));
 }
 
 #[cfg(unix)]
 #[test]
-fn ctrl_c_ends_a_receiver_that_waits_and_one_that_receives() {
-    let place = Place::new();
-    let receiver = place.receiver(&[]);
+fn ctrl_c_stops_idle_and_busy_receivers() {
+    let dirs = TestDirs::new();
+    let receiver = dirs.receiver(&[]);
     receiver.process.interrupt();
     receiver.process.finish().expect_error(130, "interrupted");
 
-    let receiver = place.receiver(&[]);
-    let sender = send(&[&place.endless_source()], &[], &receiver.address);
-    example_program::wait_for_bytes(&place.inbox().join(Place::partial("endless")));
+    let receiver = dirs.receiver(&[]);
+    let sender = send(&[&dirs.huge_source()], &[], &receiver.address);
+    example_program::wait_for_bytes(&dirs.inbox().join(TestDirs::partial("endless")));
     receiver.process.interrupt();
     receiver.process.finish().expect_error(130, "interrupted");
     let output = sender.finish();
     assert!([8, 10].contains(&output.code), "{output:?}");
-    assert!(place.has(&Place::partial("endless")) && !place.has("endless"));
+    assert!(dirs.has(&TestDirs::partial("endless")) && !dirs.has("endless"));
 }
 
 #[test]
-fn a_wrong_digest_is_reported_by_the_receiver_and_nothing_is_kept() {
-    let place = Place::new();
-    let receiver = place.receiver(&["--once"]);
-    let stream = receiver.played_sender();
+fn receiver_discards_a_file_with_wrong_digest() {
+    let dirs = TestDirs::new();
+    let receiver = dirs.receiver(&["--once"]);
+    let stream = receiver.fake_sender();
     offer(&stream, "a", 4);
     data(&stream, b"abcd");
     Frame::End {
@@ -576,11 +576,11 @@ fn a_wrong_digest_is_reported_by_the_receiver_and_nothing_is_kept() {
         .process
         .finish()
         .expect_error(9, "the digest does not match");
-    assert_eq!(fs::read_dir(place.inbox()).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(dirs.inbox()).unwrap().count(), 0);
 }
 
-/// Plays a receiver that takes a file of 4 bytes and then answers `reply`.
-fn play_receiver(listener: &Listener, reply: &Frame) {
+/// Acts as a receiver that accepts a 4-byte file and then sends `reply`.
+fn fake_receiver(listener: &Listener, reply: &Frame) {
     let (stream, _) = listener.accept().unwrap();
     let mut preface = [0; PREFACE.len()];
     (&stream).read_exact(&mut preface).unwrap();
@@ -618,14 +618,14 @@ fn play_receiver(listener: &Listener, reply: &Frame) {
         }
     );
     reply.write(&mut &stream).unwrap();
-    // Waits for the sender to have read it and gone.
+    // Wait until the sender has read the reply and closed the connection.
     let _ = (&stream).read(&mut [0]);
 }
 
 #[test]
-fn a_wrong_digest_is_reported_by_the_sender() {
-    let place = Place::new();
-    let path = place.source("a", b"abcd");
+fn sender_reports_a_digest_mismatch() {
+    let dirs = TestDirs::new();
+    let path = dirs.source("a", b"abcd");
     let text = "the digest does not match".to_owned();
     let replies = [
         Frame::Failed {
@@ -640,18 +640,18 @@ fn a_wrong_digest_is_reported_by_the_sender() {
         let listener = Listener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let sender = send(&[&path], &[], &address);
-        play_receiver(&listener, &reply);
+        fake_receiver(&listener, &reply);
         sender.finish().expect_error(9, "the digest does not match");
     }
 }
 
 #[test]
-fn a_peer_that_speaks_something_else_is_turned_away() {
-    let place = Place::new();
-    for nonsense in [&b"GET / HTTP/1.1\r\n\r\n"[..], b"aqfile\x00\x02......"] {
-        let receiver = place.receiver(&["--once"]);
+fn receiver_rejects_protocol_violations() {
+    let dirs = TestDirs::new();
+    for garbage in [&b"GET / HTTP/1.1\r\n\r\n"[..], b"aqfile\x00\x02......"] {
+        let receiver = dirs.receiver(&["--once"]);
         let mut stream = Stream::connect(&receiver.address).unwrap();
-        stream.write_all(nonsense).unwrap();
+        stream.write_all(garbage).unwrap();
         drop(stream);
         receiver
             .process
@@ -664,8 +664,8 @@ fn a_peer_that_speaks_something_else_is_turned_away() {
         &[4, 0, 0, 0, 1, 0],
     ];
     for frame in broken {
-        let receiver = place.receiver(&["--once"]);
-        let mut stream = receiver.played_sender();
+        let receiver = dirs.receiver(&["--once"]);
+        let mut stream = receiver.fake_sender();
         stream.write_all(frame).unwrap();
         let reply = Frame::read(&mut stream).unwrap();
         assert!(
@@ -688,9 +688,9 @@ fn a_peer_that_speaks_something_else_is_turned_away() {
 
 #[test]
 fn a_sender_cannot_send_more_than_it_offered() {
-    let place = Place::new();
-    let receiver = place.receiver(&["--once"]);
-    let stream = receiver.played_sender();
+    let dirs = TestDirs::new();
+    let receiver = dirs.receiver(&["--once"]);
+    let stream = receiver.fake_sender();
     offer(&stream, "a", 4);
     data(&stream, b"abcde");
     let reply = Frame::read(&mut &stream).unwrap();
@@ -709,11 +709,11 @@ fn a_sender_cannot_send_more_than_it_offered() {
         .process
         .finish()
         .expect_error(11, "more than it offered");
-    assert_eq!(place.arrived(&Place::partial("a")), b"");
+    assert_eq!(dirs.received(&TestDirs::partial("a")), b"");
 }
 
 #[test]
-fn arguments_that_mean_nothing_are_refused() {
+fn invalid_arguments_exit_with_code_2() {
     for arguments in [
         &["--loss", "1.5"][..],
         &["--size", "much"],

@@ -1,4 +1,4 @@
-//! Connect, transfer, close, many times over: nothing may be left behind.
+//! Checks that many cycles of connect, transfer and close leak no memory or file descriptors.
 
 use std::env;
 use std::io::{Read, Write};
@@ -11,13 +11,14 @@ use aqueduct_testkit::memory::{growth_kib, held};
 use aqueduct_testkit::tier;
 use aqueduct_testkit::wait::watched;
 
-use crate::alone;
+use crate::serialize_tests;
 
-/// Cycles through one port; another number with the environment variable `AQUEDUCT_CYCLES`.
+/// The number of cycles in the full tier. The environment variable `AQUEDUCT_CYCLES` overrides it.
 const CYCLES: usize = 100_000;
-/// An entry of TIME_WAIT and one of a spent id, with the maps around them; generous.
-const BYTES_A_CYCLE: u64 = 300;
-/// What allocator, stacks and buffers may take beside that, KiB.
+/// A generous bound on the bytes that one cycle leaves behind: a TIME_WAIT record and a retired
+/// connection ID, including map overhead.
+const BYTES_PER_CYCLE: u64 = 300;
+/// Additional growth allowed for the allocator, stacks and buffers, in KiB.
 const SLACK_KIB: u64 = 16 << 10;
 
 fn cycles() -> usize {
@@ -26,15 +27,15 @@ fn cycles() -> usize {
     })
 }
 
-/// One byte each way over every connection that comes, until one says stop.
+/// Echoes one byte on each incoming connection. Returns after a client has sent the byte 255.
 fn serve(listener: &Listener) {
     for stream in listener.incoming() {
         let mut stream = stream.expect("a connection");
         let mut byte = [0; 1];
         stream.read_exact(&mut byte).expect("its byte");
         stream.write_all(&byte).expect("open");
-        // The client closes first, so that it holds the TIME_WAIT.
-        assert_eq!(stream.read(&mut byte).expect("a clean end"), 0);
+        // Wait for the client to close first, so that the client's end enters TIME_WAIT.
+        assert_eq!(stream.read(&mut byte).expect("a clean EOF"), 0);
         if byte == [255] {
             return;
         }
@@ -45,13 +46,13 @@ fn cycle(connect: impl Fn() -> Stream, byte: u8) {
     let mut stream = connect();
     stream.write_all(&[byte]).expect("open");
     let mut got = [0; 1];
-    stream.read_exact(&mut got).expect("the answer");
+    stream.read_exact(&mut got).expect("the response");
     assert_eq!(got, [byte]);
 }
 
 #[test]
-fn connecting_and_closing_through_one_port_leaves_nothing_behind() {
-    let _alone = alone();
+fn connection_churn_leaks_no_memory_or_descriptors() {
+    let _serial = serialize_tests();
     let here = Endpoint::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     let to = listener.local_addr().expect("bound");
@@ -60,7 +61,7 @@ fn connecting_and_closing_through_one_port_leaves_nothing_behind() {
         here.connect(to)
             .expect("no port and no table ever runs out")
     };
-    // The first ones fill pools and tables.
+    // Warm up the buffer pools and tables before measuring.
     for _ in 0..500 {
         cycle(connect, 1);
     }
@@ -70,8 +71,8 @@ fn connecting_and_closing_through_one_port_leaves_nothing_behind() {
     }
     let grown = growth_kib(before);
     println!("{total} cycles; {before:?} became {:?}", held());
-    // TIME_WAIT is 60 s, so all of the entries may still be there; nothing else may.
-    let entries = u64::try_from(total).expect("a count") * BYTES_A_CYCLE / 1_024;
+    // TIME_WAIT lasts 60 s, so the records of all cycles may remain. Nothing else may.
+    let entries = u64::try_from(total).expect("a count") * BYTES_PER_CYCLE / 1_024;
     assert!(
         grown < SLACK_KIB + entries,
         "{grown} KiB more after {total} cycles"
@@ -89,8 +90,8 @@ fn connecting_and_closing_through_one_port_leaves_nothing_behind() {
 }
 
 #[test]
-fn streams_with_a_socket_of_their_own_give_it_back() {
-    let _alone = alone();
+fn closed_streams_release_their_sockets() {
+    let _serial = serialize_tests();
     watched(|| {
         let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let to: SocketAddr = listener.local_addr().expect("bound");
@@ -113,7 +114,7 @@ fn streams_with_a_socket_of_their_own_give_it_back() {
 
 #[test]
 fn a_short_time_wait_leaves_the_tables_empty() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     watched(|| {
         let config = EndpointConfig::default().with_time_wait(std::time::Duration::from_millis(20));
         let bind = || {
@@ -130,8 +131,8 @@ fn a_short_time_wait_leaves_the_tables_empty() {
         }
         cycle(|| here.connect(to).expect("a listener"), 255);
         server.join().expect("every connection was served");
-        let patience = std::time::Duration::from_secs(30);
-        assert!(here.wait_idle(patience), "no connection is left");
-        assert!(there.wait_idle(patience), "no connection is left");
+        let timeout = std::time::Duration::from_secs(30);
+        assert!(here.wait_idle(timeout), "no connection is left");
+        assert!(there.wait_idle(timeout), "no connection is left");
     });
 }

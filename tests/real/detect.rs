@@ -1,4 +1,5 @@
-//! Failure detection over real processes: killed, stopped, continued. The child is this test binary, run again.
+//! Tests failure detection on a child process that is killed, stopped or continued. The child is
+//! another instance of this test binary.
 
 use std::env;
 use std::io::{BufRead, BufReader};
@@ -11,13 +12,13 @@ use aqueduct::detect::{HeartbeatsConfig, Monitor, PeerEvent, Verdict};
 use aqueduct::{Listener, Stream};
 use aqueduct_testkit::wait::each_ip;
 
-use crate::alone;
+use crate::serialize_tests;
 
-/// Set for the child: where it is to listen.
+/// The environment variable that gives the child its listening address.
 const LISTEN: &str = "AQUEDUCT_TEST_BEATS_AT";
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Not a test by itself: the life of the child process.
+/// The entry point of the child process. Does nothing when run as an ordinary test.
 #[test]
 fn child() {
     let Ok(addr) = env::var(LISTEN) else { return };
@@ -33,15 +34,15 @@ fn child() {
     }
 }
 
-/// A process that beats each 100 ms, and one that watches it: this one.
-struct Watched {
+/// A child process that sends a heartbeat every 100 ms, and the monitor that watches it.
+struct MonitoredChild {
     child: Child,
     events: Receiver<PeerEvent<&'static str>>,
     _monitor: Monitor<&'static str>,
     _stream: Stream,
 }
 
-impl Watched {
+impl MonitoredChild {
     fn start(addr: SocketAddr) -> Self {
         let mut child = Command::new(env::current_exe().expect("this binary"))
             .args([
@@ -55,22 +56,22 @@ impl Watched {
             .stdout(Stdio::piped())
             .spawn()
             .expect("this binary runs");
-        let said = BufReader::new(child.stdout.take().expect("piped"));
-        let to = said
+        let stdout = BufReader::new(child.stdout.take().expect("piped"));
+        let to = stdout
             .lines()
             .map_while(Result::ok)
             .find_map(|line| Some(line.split_once("listening ")?.1.trim().to_owned()))
-            .expect("the child says where it listens");
+            .expect("the child prints its address");
         let stream = Stream::connect(to).expect("the child listens");
-        let (say, events) = mpsc::channel();
+        let (events_tx, events) = mpsc::channel();
         let monitor = Monitor::start(HeartbeatsConfig::default(), move |event| {
-            drop(say.send(event))
+            drop(events_tx.send(event))
         });
         let monitor = monitor.expect("a thread");
         monitor
             .attach("child", &stream)
             .expect("the child takes datagrams");
-        let watched = Watched {
+        let watched = MonitoredChild {
             child,
             events,
             _monitor: monitor,
@@ -80,13 +81,15 @@ impl Watched {
             watched.events.recv_timeout(10 * SECOND),
             Ok(PeerEvent::Up("child"))
         );
-        // Long enough for the detector to know the usual intervals.
+        // Give the detector time to learn the normal heartbeat intervals.
         watched.settle();
         watched
     }
 
-    /// Waits until the child is up and nothing is said of it for two seconds: on a busy machine it may have to be taken for dead
-    /// before, and rightly. That nobody is without cause, the simulator shows.
+    /// Waits until the child is up and two seconds pass without an alarm.
+    ///
+    /// On a busy machine, the child may stall and be correctly reported as down in the meantime.
+    /// The simulator's tests check that there are no false alarms.
     fn settle(&self) {
         let mut is_up = true;
         for _ in 0..20 {
@@ -96,10 +99,10 @@ impl Watched {
                 Some(event) => is_up = event == PeerEvent::Up("child"),
             }
         }
-        panic!("the child does not come to rest");
+        panic!("the child's state does not settle");
     }
 
-    /// The next event that is no mere suspicion, within this time.
+    /// Returns the next event other than `Suspect`, or `None` if no event arrives for `within`.
     fn next_alarm(&self, within: Duration) -> Option<PeerEvent<&'static str>> {
         loop {
             match self.events.recv_timeout(within) {
@@ -121,7 +124,7 @@ impl Watched {
     }
 }
 
-impl Drop for Watched {
+impl Drop for MonitoredChild {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -130,20 +133,21 @@ impl Drop for Watched {
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "how soon a death is known is what this is about"
+    reason = "the test measures the detection time"
 )]
 fn now() -> Instant {
     Instant::now()
 }
 
 #[test]
-fn d1_a_killed_process_is_known_to_be_dead_within_a_second() {
-    let _alone = alone();
+fn killed_process_is_detected_within_a_second() {
+    let _serial = serialize_tests();
     each_ip(|addr| {
-        let mut watched = Watched::start(addr);
+        let mut watched = MonitoredChild::start(addr);
         let killed_at = now();
         watched.child.kill().expect("SIGKILL");
-        // Its host says so before the silence does, which would only be a path that carries nothing.
+        // The kernel reports the closed port before the heartbeats time out. A timeout alone would
+        // give `PathDead`.
         let event = watched.next_alarm(10 * SECOND);
         let after = killed_at.elapsed();
         println!("{event:?} after {after:?}");
@@ -154,10 +158,10 @@ fn d1_a_killed_process_is_known_to_be_dead_within_a_second() {
 
 #[cfg(unix)]
 #[test]
-fn d2_a_stopped_process_is_down_and_a_continued_one_is_up() {
-    let _alone = alone();
+fn stopped_process_is_down_until_continued() {
+    let _serial = serialize_tests();
     each_ip(|addr| {
-        let watched = Watched::start(addr);
+        let watched = MonitoredChild::start(addr);
         watched.signal("-STOP");
         let event = watched.next_alarm(10 * SECOND);
         assert_eq!(event, Some(PeerEvent::Down("child", Verdict::PathDead)));

@@ -1,26 +1,26 @@
-//! Many connections over one socket: nobody's slowness is another's, and nobody is left behind.
+//! Checks that connections on a shared socket neither stall nor starve each other.
 
 use std::io::{Read, Write};
 use std::thread;
 
 use aqueduct::{Endpoint, Listener, Stream};
 
-use super::alone;
+use super::serialize_tests;
 use aqueduct_testkit::wait::{byte_at, watched};
 
-/// Streams that nobody reads at the other end.
+/// The number of streams whose peer never reads.
 const SLOW: usize = 4;
-/// Streams that all send at once.
+/// The number of streams that send concurrently.
 const SENDERS: u64 = 64;
-/// Bytes that each of them sends.
+/// The number of bytes that each sender writes.
 const LENGTH: usize = 200_000;
 
 fn pattern(seed: u64, len: usize) -> Vec<u8> {
     (0..len).map(|at| byte_at(seed, at)).collect()
 }
 
-/// A client whose streams share a socket, and a listener.
-fn both() -> (Endpoint, Listener) {
+/// Returns a client endpoint, whose streams share one socket, and a listener.
+fn endpoint_and_listener() -> (Endpoint, Listener) {
     let client = Endpoint::bind("127.0.0.1:0").expect("loopback");
     (client, Listener::bind("127.0.0.1:0").expect("loopback"))
 }
@@ -33,12 +33,12 @@ fn open(client: &Endpoint, listener: &Listener) -> (Stream, Stream) {
 }
 
 #[test]
-fn a_peer_that_never_reads_stalls_no_other() {
-    let _alone = alone();
+fn unread_stream_does_not_stall_others() {
+    let _serial = serialize_tests();
     watched(|| {
-        let (client, listener) = both();
+        let (client, listener) = endpoint_and_listener();
         let (slow, unread): (Vec<_>, Vec<_>) = (0..SLOW).map(|_| open(&client, &listener)).unzip();
-        // Filled until nothing more is taken: both windows are shut, and their owners go on waiting.
+        // These writers fill the peers' receive windows and their own send buffers, and then block.
         let writers: Vec<_> = slow
             .iter()
             .map(|stream| {
@@ -52,16 +52,16 @@ fn a_peer_that_never_reads_stalls_no_other() {
         {
             thread::yield_now();
         }
-        let (mut near, mut far) = open(&client, &listener);
+        let (mut local, mut remote) = open(&client, &listener);
         let echo = thread::spawn(move || {
             let mut buffer = vec![0; LENGTH];
-            far.read_exact(&mut buffer).unwrap();
-            far.write_all(&buffer).unwrap();
+            remote.read_exact(&mut buffer).unwrap();
+            remote.write_all(&buffer).unwrap();
         });
         let sent = pattern(1, LENGTH);
-        near.write_all(&sent).unwrap();
+        local.write_all(&sent).unwrap();
         let mut back = vec![0; LENGTH];
-        near.read_exact(&mut back).unwrap();
+        local.read_exact(&mut back).unwrap();
         assert_eq!(back, sent);
         echo.join().unwrap();
         for stream in &slow {
@@ -75,22 +75,25 @@ fn a_peer_that_never_reads_stalls_no_other() {
 }
 
 #[test]
-fn all_who_send_at_once_come_to_their_end() {
-    let _alone = alone();
+fn all_concurrent_senders_finish() {
+    let _serial = serialize_tests();
     watched(|| {
-        let (client, listener) = both();
+        let (client, listener) = endpoint_and_listener();
         let pairs: Vec<_> = (0..SENDERS).map(|_| open(&client, &listener)).collect();
         let mut threads = Vec::new();
-        for (seed, (mut near, mut far)) in (0..).zip(pairs) {
+        for (seed, (mut local, mut remote)) in (0..).zip(pairs) {
             threads.push(thread::spawn(move || {
-                near.write_all(&pattern(seed, LENGTH)).unwrap();
-                near.read_exact(&mut [0]).unwrap();
+                local.write_all(&pattern(seed, LENGTH)).unwrap();
+                local.read_exact(&mut [0]).unwrap();
             }));
             threads.push(thread::spawn(move || {
                 let mut got = vec![0; LENGTH];
-                far.read_exact(&mut got).unwrap();
-                assert!(got == pattern(seed, LENGTH), "stream {seed} is another");
-                far.write_all(&[1]).unwrap();
+                remote.read_exact(&mut got).unwrap();
+                assert!(
+                    got == pattern(seed, LENGTH),
+                    "stream {seed} has wrong bytes"
+                );
+                remote.write_all(&[1]).unwrap();
             }));
         }
         threads

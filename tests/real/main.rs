@@ -1,20 +1,20 @@
-//! Real sockets, real threads, real processes: what no simulation shows.
+//! Tests with real sockets, threads and processes, for behavior that the simulator cannot cover.
 //!
-//! Everything stays on loopback and ends by itself. Some tests count what the process holds, so all of them run
-//! one after the other.
+//! All traffic stays on loopback or in the tests' own network namespaces. Some tests measure the
+//! memory and descriptors of the whole process, so all tests run one at a time.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 mod address_change;
-mod call_endings;
 mod calls;
+mod calls_close;
 mod cycles;
 mod descriptors;
 mod detect;
 mod fairness;
 #[cfg(target_os = "linux")]
 mod flows;
-mod own_address;
+mod local_address;
 mod path_mtu;
 mod pools;
 mod process;
@@ -24,8 +24,8 @@ mod shards;
 mod trace;
 mod unreachable;
 
-/// Held by the test that runs.
-fn alone() -> MutexGuard<'static, ()> {
-    static ALONE: Mutex<()> = Mutex::new(());
-    ALONE.lock().unwrap_or_else(PoisonError::into_inner)
+/// Takes the lock that makes the tests run one at a time.
+fn serialize_tests() -> MutexGuard<'static, ()> {
+    static LOCK: Mutex<()> = Mutex::new(());
+    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,7 +1,7 @@
-//! The path MTU over real interfaces: two network namespaces with a pair of virtual Ethernet devices.
+//! Tests path MTU discovery between two network namespaces that are joined by a veth pair.
 //!
-//! This needs root, `ip` and `unshare`; where they are missing the tests say SKIPPED and why. The children
-//! are this test binary, run again inside a namespace.
+//! The tests need root and `ip`, and otherwise print SKIPPED with the reason. Each child
+//! process is another instance of this test binary, running inside a namespace.
 
 use std::env;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -13,53 +13,55 @@ use aqueduct::{Listener, Stream};
 use aqueduct_testkit::skip;
 use aqueduct_testkit::wait::{assert_bytes, byte_at, bytes, each_ip, eventually};
 
-use crate::alone;
+use crate::serialize_tests;
 
-/// What the child is to do, and where.
+/// The environment variables that give the child its role and the server's address.
 const ROLE: &str = "AQUEDUCT_TEST_PATH_ROLE";
 const PEER: &str = "AQUEDUCT_TEST_PATH_PEER";
-/// What the writer is to find, as [`Path::to_text`] has it; nothing where that does not matter.
-const FINDS: &str = "AQUEDUCT_TEST_PATH_FINDS";
-/// Bytes of a transfer in which the size is found, if the machine is not busy.
+/// The environment variable with the discovery results that the writer waits for, in the format of
+/// [`Path::to_text`]. It is empty if the test expects none.
+const EXPECTED: &str = "AQUEDUCT_TEST_PATH_FINDS";
+/// The size of a transfer, in bytes. Discovery finishes within it unless the machine is busy.
 const BYTES: usize = 24 << 20;
-/// A writer goes on until the size is found, in pieces of so many bytes, but no more of them than this.
-const PIECE: usize = 256 << 10;
-const PIECES_MAX: usize = 1_024;
+/// Until discovery finishes, the writer sends extra chunks of this size, up to the limit below.
+const CHUNK: usize = 256 << 10;
+const CHUNKS_MAX: usize = 1_024;
 
-/// What a search for the size ends with: the bytes that the path carries, and the black holes met so far.
+/// The expected result of discovery: the largest UDP payload that the path carries, and the number
+/// of black holes detected so far.
 #[derive(Clone, Copy)]
 struct Path {
-    carries: u32,
+    payload_max: u32,
     holes: u64,
 }
 
 impl Path {
-    /// Whether the search has come to its end.
+    /// Returns true if discovery has reached this result, to within 16 bytes.
     fn is_found(self, size: u16, holes: u64) -> bool {
-        let least = self.carries - 15;
-        (least..=self.carries).contains(&size.into()) && holes == self.holes
+        let least = self.payload_max - 15;
+        (least..=self.payload_max).contains(&size.into()) && holes == self.holes
     }
 
-    /// As text, for the child.
+    /// Encodes `paths` for the child's environment.
     fn to_text(paths: &[Path]) -> String {
         let words = paths
             .iter()
-            .map(|it| format!("{},{}", it.carries, it.holes));
+            .map(|it| format!("{},{}", it.payload_max, it.holes));
         words.collect::<Vec<_>>().join(" ")
     }
 
     fn from_text(text: &str) -> Vec<Path> {
         let number = |word: &str| word.parse::<u32>().expect("a number");
         let words = text.split_whitespace().filter_map(|it| it.split_once(','));
-        let paths = words.map(|(carries, holes)| Path {
-            carries: number(carries),
+        let paths = words.map(|(payload_max, holes)| Path {
+            payload_max: number(payload_max),
             holes: number(holes).into(),
         });
         paths.collect()
     }
 }
 
-/// Not a test by itself: the life of a child in its namespace.
+/// The entry point of a child process. Does nothing when run as an ordinary test.
 #[test]
 fn child() {
     let Ok(role) = env::var(ROLE) else { return };
@@ -70,37 +72,37 @@ fn child() {
     match role.as_str() {
         "reads" => read(peer),
         "writes" => write(peer),
-        "gives" => give(peer),
+        "gives" => serve_download(peer),
         "takes" => take(peer),
         other => panic!("no such role: {other}"),
     }
 }
 
-/// Reads one stream to its end and compares every byte.
+/// Accepts one stream, reads it to EOF, and checks every byte.
 fn read(at: SocketAddr) {
     let listener = Listener::bind(at).expect("a free port");
     println!("listening");
     let (mut stream, _) = listener.accept().expect("a connection");
     let mut got = Vec::new();
-    stream.read_to_end(&mut got).expect("a clean end");
+    stream.read_to_end(&mut got).expect("a clean EOF");
     assert_bytes(9, &got);
     println!("complete {}", got.len());
 }
 
-/// Writes in two halves, each until the size is found, says after each which size is in use, and waits between them
-/// for a line.
+/// Uploads in two halves, extending each until discovery reaches the expected result. After each
+/// half, prints the path MTU and waits for a line on stdin.
 fn write(to: SocketAddr) {
-    let finds = Path::from_text(&env::var(FINDS).unwrap_or_default());
-    let mut stream = Stream::connect(to).expect("somebody listens");
+    let expected = Path::from_text(&env::var(EXPECTED).unwrap_or_default());
+    let mut stream = Stream::connect(to).expect("a listener");
     let mut written = 0;
     for half in 0..2 {
-        write_piece(&mut stream, &mut written, BYTES / 2);
-        if let Some(path) = finds.get(half) {
-            let found = (0..PIECES_MAX).any(|_| {
+        write_chunk(&mut stream, &mut written, BYTES / 2);
+        if let Some(path) = expected.get(half) {
+            let found = (0..CHUNKS_MAX).any(|_| {
                 let info = stream.info();
                 let is_found = path.is_found(info.path_mtu, info.black_holes);
                 if !is_found {
-                    write_piece(&mut stream, &mut written, PIECE);
+                    write_chunk(&mut stream, &mut written, CHUNK);
                 }
                 is_found
             });
@@ -115,17 +117,17 @@ fn write(to: SocketAddr) {
     println!("delivered {} of {written}", delivered.is_ok());
 }
 
-/// The next `len` bytes of the stream.
-fn write_piece(stream: &mut Stream, written: &mut usize, len: usize) {
-    let piece: Vec<u8> = (*written..*written + len)
+/// Writes the next `len` bytes of the test pattern.
+fn write_chunk(stream: &mut Stream, written: &mut usize, len: usize) {
+    let chunk: Vec<u8> = (*written..*written + len)
         .map(|at| byte_at(9, at))
         .collect();
-    stream.write_all(&piece).expect("open");
+    stream.write_all(&chunk).expect("open");
     *written += len;
 }
 
-/// Writes one stream to whoever comes.
-fn give(at: SocketAddr) {
+/// Accepts one stream and writes the test pattern to it.
+fn serve_download(at: SocketAddr) {
     let listener = Listener::bind(at).expect("a free port");
     println!("listening");
     let (mut stream, _) = listener.accept().expect("a connection");
@@ -134,13 +136,14 @@ fn give(at: SocketAddr) {
     println!("delivered {}", delivered.is_ok());
 }
 
-/// Only reads: says when a quarter has come, and compares every byte at the end.
+/// Downloads without ever writing. Prints a line after the first quarter, and checks every byte at
+/// the end.
 fn take(from: SocketAddr) {
-    let mut stream = Stream::connect(from).expect("somebody listens");
+    let mut stream = Stream::connect(from).expect("a listener");
     let mut got = vec![0; BYTES / 4];
     stream.read_exact(&mut got).expect("open");
     println!("a quarter");
-    stream.read_to_end(&mut got).expect("a clean end");
+    stream.read_to_end(&mut got).expect("a clean EOF");
     assert_eq!(got.len(), BYTES);
     assert_bytes(9, &got);
     println!("complete");
@@ -152,13 +155,15 @@ fn run(program: &str, words: &str) -> std::io::Result<Output> {
         .output()
 }
 
-/// Two namespaces, `HOST 1` at 10.77.0.1 and fd77::1, `HOST 2` at .2 and ::2, and a link between them.
+/// Two network namespaces joined by a veth pair. Host 0 has the addresses 10.77.0.1 and fd77::1,
+/// and host 1 has 10.77.0.2 and fd77::2.
 pub(crate) struct Link {
     names: [String; 2],
 }
 
 impl Link {
-    /// A link of which the interfaces take IP packets of `mtu` bytes; `None` where that cannot be made.
+    /// Creates a link with the given interface MTU. Returns `None`, and reports the test as
+    /// skipped, if the system does not allow it.
     pub(crate) fn new(mtu: u32) -> Option<Link> {
         let names = [1, 2].map(|host| format!("aq{}h{host}", std::process::id()));
         let link = Link { names };
@@ -166,13 +171,13 @@ impl Link {
         for name in [&a, &b] {
             let made = run("ip", &format!("netns add {name}"));
             let made = made.map_err(|error| error.to_string());
-            let complaint = match made {
+            let reason = match made {
                 Ok(output) if output.status.success() => continue,
                 Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
                 Err(error) => error,
             };
             skip(format_args!(
-                "no network namespace can be made here ({complaint})"
+                "no network namespace can be made here ({reason})"
             ));
             return None;
         }
@@ -184,7 +189,8 @@ impl Link {
         for (host, name) in [(1, &a), (2, &b)] {
             link.ip(name, &format!("addr add 10.77.0.{host}/24 dev v"));
             link.ip(name, &format!("addr add fd77::{host}/64 dev v nodad"));
-            // A batch that is cut into datagrams only behind the device would pass whatever its MTU.
+            // Limit GSO to one segment, because a veth device forwards a whole batch regardless of
+            // its MTU.
             link.ip(name, &format!("link set v mtu {mtu} gso_max_segs 1 up"));
         }
         Some(link)
@@ -195,17 +201,17 @@ impl Link {
         &self.names[host]
     }
 
-    /// Changes something of one side.
+    /// Runs `ip` with the arguments `words` in the namespace of `host`.
     pub(crate) fn change(&self, host: usize, words: &str) {
         self.ip(&self.names[host], words);
     }
 
     fn ip(&self, name: &str, words: &str) {
-        let output = run("ip", &format!("-n {name} {words}")).expect("it ran before");
+        let output = run("ip", &format!("-n {name} {words}")).expect("`ip` is installed");
         assert!(output.status.success(), "{words}: {output:?}");
     }
 
-    /// Lets one side send 40 Mbit/s; whether that can be done here.
+    /// Limits the send rate of `host` to 40 Mbit/s. Returns false if `tc` fails.
     fn slow_down(&self, host: usize) -> bool {
         let name = &self.names[host];
         let shape = "tc qdisc add dev v root tbf rate 40mbit burst 16k latency 30ms";
@@ -222,10 +228,10 @@ impl Link {
         host: usize,
         role: &str,
         peer: &str,
-        finds: &[Path],
+        expected: &[Path],
     ) -> (Child, BufReader<std::process::ChildStdout>) {
         let this = env::current_exe().expect("this binary");
-        // Should it hang, it ends, and so does the test.
+        // `timeout` kills a hung child, so that the test cannot hang.
         let mut child = Command::new("timeout")
             .args(["50", "ip", "netns", "exec", &self.names[host]])
             .arg(this)
@@ -237,13 +243,13 @@ impl Link {
             ])
             .env(ROLE, role)
             .env(PEER, peer)
-            .env(FINDS, Path::to_text(finds))
+            .env(EXPECTED, Path::to_text(expected))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
             .expect("this binary runs");
-        let said = BufReader::new(child.stdout.take().expect("piped"));
-        (child, said)
+        let stdout = BufReader::new(child.stdout.take().expect("piped"));
+        (child, stdout)
     }
 }
 
@@ -255,34 +261,39 @@ impl Drop for Link {
     }
 }
 
-/// Reads lines until one has `word`; what follows it.
-fn hear(said: &mut impl BufRead, word: &str) -> String {
+/// Reads lines until one contains `word`, and returns the rest of that line.
+fn read_line_after(stdout: &mut impl BufRead, word: &str) -> String {
     let mut line = String::new();
-    while said.read_line(&mut line).expect("text") > 0 {
+    while stdout.read_line(&mut line).expect("text") > 0 {
         if let Some((_, rest)) = line.split_once(word) {
             return rest.trim().to_owned();
         }
         line.clear();
     }
-    panic!("the child ended and did not say {word:?}");
+    panic!("the child exited without printing {word:?}");
 }
 
-/// A transfer over `link` from host 1 to `to`; `between` is done after the first half. The sizes in use
-/// after each half, and the black holes at the end.
+/// Uploads from host 0 to the address `to` on host 1, and calls `between` after the first half.
+/// Returns the path MTU after each half, and the total number of black holes detected.
 pub(crate) fn transfer(link: &Link, to: &str, between: impl FnOnce(&Link)) -> ([u32; 2], u32) {
     search(link, to, &[], between)
 }
 
-/// As [`transfer`], but each half ends only when its search has found what it `finds`.
-fn search(link: &Link, to: &str, finds: &[Path], between: impl FnOnce(&Link)) -> ([u32; 2], u32) {
-    let (mut reader, mut reader_said) = link.spawn(1, "reads", to, &[]);
-    hear(&mut reader_said, "listening");
-    let (mut writer, mut said) = link.spawn(0, "writes", to, finds);
+/// Works like [`transfer`], but extends each half until discovery reaches the expected result.
+fn search(
+    link: &Link,
+    to: &str,
+    expected: &[Path],
+    between: impl FnOnce(&Link),
+) -> ([u32; 2], u32) {
+    let (mut reader, mut reader_stdout) = link.spawn(1, "reads", to, &[]);
+    read_line_after(&mut reader_stdout, "listening");
+    let (mut writer, mut stdout) = link.spawn(0, "writes", to, expected);
     let mut stdin = writer.stdin.take().expect("piped");
     let mut sizes = [0; 2];
     let (mut holes, mut between) = (0, Some(between));
     for size in &mut sizes {
-        let words = hear(&mut said, "mtu ");
+        let words = read_line_after(&mut stdout, "mtu ");
         let (found, rest) = words.split_once(" holes ").expect("both");
         (*size, holes) = (
             found.parse().expect("a number"),
@@ -293,49 +304,49 @@ fn search(link: &Link, to: &str, finds: &[Path], between: impl FnOnce(&Link)) ->
         }
         stdin.write_all(b"on\n").expect("the child reads");
     }
-    let delivered = hear(&mut said, "delivered ");
-    let complete = hear(&mut reader_said, "complete ");
+    let delivered = read_line_after(&mut stdout, "delivered ");
+    let complete = read_line_after(&mut reader_stdout, "complete ");
     assert_eq!(delivered, format!("true of {complete}"));
-    assert!(writer.wait().expect("it ends").success());
-    assert!(reader.wait().expect("it ends").success());
+    assert!(writer.wait().expect("the process exits").success());
+    assert!(reader.wait().expect("the process exits").success());
     (sizes, holes)
 }
 
-/// A download from host 1 at `from` to host 0, slow enough that `between` happens in its midst; false where no path
-/// can be made slow.
+/// Downloads from the address `from` on host 1 to host 0, at a limited rate so that `between` runs
+/// mid-transfer. Returns false if the rate cannot be limited.
 pub(crate) fn download(link: &Link, from: &str, between: impl FnOnce(&Link)) -> bool {
     if !link.slow_down(1) {
         skip("no rate can be set here");
         return false;
     }
-    let (mut writer, mut writer_said) = link.spawn(1, "gives", from, &[]);
-    hear(&mut writer_said, "listening");
-    let (mut reader, mut reader_said) = link.spawn(0, "takes", from, &[]);
-    hear(&mut reader_said, "a quarter");
+    let (mut writer, mut writer_stdout) = link.spawn(1, "gives", from, &[]);
+    read_line_after(&mut writer_stdout, "listening");
+    let (mut reader, mut reader_stdout) = link.spawn(0, "takes", from, &[]);
+    read_line_after(&mut reader_stdout, "a quarter");
     between(link);
-    hear(&mut reader_said, "complete");
-    assert_eq!(hear(&mut writer_said, "delivered "), "true");
-    assert!(writer.wait().expect("it ends").success());
-    assert!(reader.wait().expect("it ends").success());
+    read_line_after(&mut reader_stdout, "complete");
+    assert_eq!(read_line_after(&mut writer_stdout, "delivered "), "true");
+    assert!(writer.wait().expect("the process exits").success());
+    assert!(reader.wait().expect("the process exits").success());
     true
 }
 
-/// Whether `found` is what a path of this many bytes carries, to sixteen.
-fn assert_found(found: u32, carries: u32) {
+/// Asserts that `found` is at most `carries`, and less than 16 bytes below it.
+fn assert_found(found: u32, payload_max: u32) {
     assert!(
-        (carries - 15..=carries).contains(&found),
-        "{found} of {carries}"
+        (payload_max - 15..=payload_max).contains(&found),
+        "{found} of {payload_max}"
     );
 }
 
 #[test]
-fn the_mtu_of_an_interface_is_found() {
-    let _alone = alone();
+fn discovery_finds_the_interface_mtu() {
+    let _serial = serialize_tests();
     for mtu in [1_280, 1_500, 9_000] {
         let Some(link) = Link::new(mtu) else { return };
         for (to, headers) in [("10.77.0.2:700", 28), ("[fd77::2]:700", 48)] {
             let path = Path {
-                carries: mtu - headers,
+                payload_max: mtu - headers,
                 holes: 0,
             };
             let (sizes, holes) = search(&link, to, &[path, path], |_| {});
@@ -347,13 +358,14 @@ fn the_mtu_of_an_interface_is_found() {
     }
 }
 
-/// L14 and P03 on real sockets: the own interface takes less than before, and says `EMSGSIZE`.
+/// The MTU of the local interface shrinks, so sends fail with `EMSGSIZE`. This must count neither
+/// as a black hole nor as a fatal error.
 #[test]
-fn an_interface_that_shrinks_in_mid_transfer_is_no_loss_and_no_end() {
-    let _alone = alone();
+fn transfer_adapts_to_a_smaller_local_mtu() {
+    let _serial = serialize_tests();
     let Some(link) = Link::new(9_000) else { return };
-    let finds = [(8_972, 0), (1_372, 0)].map(|(carries, holes)| Path { carries, holes });
-    let (sizes, holes) = search(&link, "10.77.0.2:700", &finds, |link| {
+    let expected = [(8_972, 0), (1_372, 0)].map(|(payload_max, holes)| Path { payload_max, holes });
+    let (sizes, holes) = search(&link, "10.77.0.2:700", &expected, |link| {
         link.set_mtu(0, 1_400);
     });
     println!("{sizes:?}");
@@ -362,13 +374,13 @@ fn an_interface_that_shrinks_in_mid_transfer_is_no_loss_and_no_end() {
     assert_eq!(holes, 0);
 }
 
-/// The far side drops what is longer than its interface takes, and nobody says so.
+/// The peer's interface drops oversized packets without sending an ICMP error.
 #[test]
-fn a_path_that_shrinks_in_mid_transfer_goes_on_with_small_datagrams() {
-    let _alone = alone();
+fn mtu_black_hole_falls_back_to_small_datagrams() {
+    let _serial = serialize_tests();
     let Some(link) = Link::new(1_500) else { return };
-    let finds = [(1_472, 0), (1_200, 1)].map(|(carries, holes)| Path { carries, holes });
-    let (sizes, holes) = search(&link, "10.77.0.2:700", &finds, |link| {
+    let expected = [(1_472, 0), (1_200, 1)].map(|(payload_max, holes)| Path { payload_max, holes });
+    let (sizes, holes) = search(&link, "10.77.0.2:700", &expected, |link| {
         link.set_mtu(1, 1_280);
     });
     println!("{sizes:?}");
@@ -377,23 +389,24 @@ fn a_path_that_shrinks_in_mid_transfer_goes_on_with_small_datagrams() {
 }
 
 #[test]
-fn loopback_is_found() {
-    let _alone = alone();
+fn discovery_finds_the_loopback_mtu() {
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
         let client = Stream::connect(listener.local_addr().expect("bound")).expect("open");
         let (mut server, _) = listener.accept().expect("a connection");
         let reader = std::thread::spawn(move || std::io::copy(&mut server, &mut std::io::sink()));
-        // The last step needs queued data and a low RTT, which a busy machine may not have at once.
+        // The last step of discovery needs queued data and a low RTT, so it may take a while on a
+        // busy machine.
         let (block, written) = (bytes(1, 1 << 20), std::cell::Cell::new(0_u64));
-        eventually("the size is found", || {
+        eventually("the path MTU is discovered", || {
             (&client).write_all(&block).expect("open");
             written.set(written.get() + (1 << 20));
             client.info().path_mtu == 65_487
         });
         drop(client);
         assert_eq!(
-            reader.join().expect("no panic").expect("a clean end"),
+            reader.join().expect("no panic").expect("a clean EOF"),
             written.get()
         );
     });

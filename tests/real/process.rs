@@ -1,4 +1,5 @@
-//! Processes that end: killed, by `exit`, or by a panic. The child is this test binary, run again.
+//! Tests in which the peer process is killed or exits. The child is another instance of this test
+//! binary.
 
 use std::env;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
@@ -11,13 +12,13 @@ use std::time::Duration;
 use aqueduct::{Listener, Stream, drain};
 use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually};
 
-use crate::alone;
+use crate::serialize_tests;
 
-/// What the child is to do, and the address it needs for that.
+/// The environment variables that give the child its role and its address argument.
 const ROLE: &str = "AQUEDUCT_TEST_ROLE";
 const PEER: &str = "AQUEDUCT_TEST_PEER";
 
-/// Not a test by itself: the life of the child process.
+/// The entry point of the child process. Does nothing when run as an ordinary test.
 #[test]
 fn child() {
     let Ok(role) = env::var(ROLE) else { return };
@@ -38,7 +39,7 @@ fn child() {
     }
 }
 
-/// Listens on a port of `addr`, says which, and reads whatever comes.
+/// Listens on `addr`, prints the bound address, and discards all incoming data.
 fn read_for_ever(addr: SocketAddr) {
     let listener = Listener::bind(addr).expect("a free port");
     println!("listening {}", listener.local_addr().expect("bound"));
@@ -62,25 +63,25 @@ fn spawn_child(role: &str, peer: SocketAddr) -> (Child, BufReader<ChildStdout>) 
         .stdout(Stdio::piped())
         .spawn()
         .expect("this binary runs");
-    let said = BufReader::new(child.stdout.take().expect("piped"));
-    (child, said)
+    let stdout = BufReader::new(child.stdout.take().expect("piped"));
+    (child, stdout)
 }
 
-/// A child that listens, and where.
+/// Spawns a child that discards incoming data, and returns it with its listening address.
 pub(crate) fn spawn_reader(addr: SocketAddr) -> (Child, SocketAddr) {
-    let (child, said) = spawn_child("reads for ever", addr);
-    for line in said.lines() {
-        // The test harness of the child talks on the same line.
+    let (child, stdout) = spawn_child("reads for ever", addr);
+    for line in stdout.lines() {
+        // The child's test harness prints its own text at the start of the same line.
         if let Some((_, to)) = line.expect("text").split_once("listening ") {
             return (child, to.trim().parse().expect("an address"));
         }
     }
-    panic!("the child did not say where it listens");
+    panic!("the child did not print its address");
 }
 
 #[test]
-fn row_25_a_killed_peer_is_noticed_within_a_second_by_whoever_sends() {
-    let _alone = alone();
+fn row_25_sender_detects_killed_peer_within_a_second() {
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let (mut child, to) = spawn_reader(addr);
         let mut stream = Stream::connect(to).expect("the child listens");
@@ -100,7 +101,7 @@ fn row_25_a_killed_peer_is_noticed_within_a_second_by_whoever_sends() {
         }
         child.kill().expect("SIGKILL");
         child.wait().expect("it is gone");
-        // From here on the kernel knows that the port is closed.
+        // The port is now closed, so the kernel answers further packets with ICMP errors.
         let ended = loop {
             match reported.recv_timeout(Duration::from_secs(1)) {
                 Ok(ErrorKind::Other) => {}
@@ -114,8 +115,8 @@ fn row_25_a_killed_peer_is_noticed_within_a_second_by_whoever_sends() {
 }
 
 #[test]
-fn row_25_a_killed_peer_is_noticed_by_a_silent_reader_as_soon_as_it_writes() {
-    let _alone = alone();
+fn row_25_idle_stream_detects_killed_peer_on_write() {
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let (mut child, to) = spawn_reader(addr);
         let mut stream = Stream::connect(to).expect("the child listens");
@@ -123,7 +124,7 @@ fn row_25_a_killed_peer_is_noticed_by_a_silent_reader_as_soon_as_it_writes() {
         child.kill().expect("SIGKILL");
         child.wait().expect("it is gone");
         let mut kind = None;
-        eventually("a write or its answer fails", || {
+        eventually("a write fails", || {
             kind = stream
                 .write(b"still there?")
                 .err()
@@ -131,15 +132,20 @@ fn row_25_a_killed_peer_is_noticed_by_a_silent_reader_as_soon_as_it_writes() {
             kind.is_some()
         });
         assert_eq!(kind, Some(ErrorKind::ConnectionReset));
-        assert_eq!(stream.read(&mut [0; 1]).expect("said once"), 0);
+        assert_eq!(
+            stream
+                .read(&mut [0; 1])
+                .expect("the error is reported only once"),
+            0
+        );
     });
 }
 
 #[test]
-fn row_25_a_killed_client_costs_the_server_one_connection_only() {
-    let _alone = alone();
+fn row_25_aborted_client_does_not_affect_other_connections() {
+    let _serial = serialize_tests();
     each_ip(|addr| {
-        // The child is the server of this one; a second client must not notice the first one's end.
+        // The child is the server. Aborting the first connection must not affect the second.
         let (mut child, to) = spawn_reader(addr);
         let first = Stream::connect(to).expect("the child listens");
         let mut second = Stream::connect(to).expect("the child listens");
@@ -155,20 +161,20 @@ fn row_25_a_killed_client_costs_the_server_one_connection_only() {
 }
 
 #[test]
-fn row_21_a_process_that_drains_before_its_exit_loses_nothing() {
-    let _alone = alone();
+fn row_21_drain_before_exit_delivers_all_data() {
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
         let to = listener.local_addr().expect("bound");
-        let (mut child, _said) = spawn_child("writes, drops, drains and exits", to);
+        let (mut child, _stdout) = spawn_child("writes, drops, drains and exits", to);
         let (mut stream, _) = listener.accept().expect("the child connects");
         let mut got = Vec::new();
-        stream.read_to_end(&mut got).expect("a clean end");
+        stream.read_to_end(&mut got).expect("a clean EOF");
         assert_eq!(got.len(), 1 << 20);
         assert_bytes(3, &got);
         assert!(
-            child.wait().expect("it ends").success(),
-            "the child ended well"
+            child.wait().expect("the process exits").success(),
+            "the child exited successfully"
         );
     });
 }

@@ -1,4 +1,5 @@
-//! Many connections at once, through a network that misbehaves.
+//! Tests through a relay that drops, duplicates, reorders and corrupts packets, and a test of the
+//! listener's backlog.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr};
@@ -10,14 +11,14 @@ use aqueduct::{Endpoint, Listener, Stream};
 use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually, watched};
 
-use crate::alone;
+use crate::serialize_tests;
 
 const LOOPBACK: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
 #[test]
-fn two_hundred_connections_at_once_survive_a_lossy_relay() {
-    let _alone = alone();
+fn concurrent_connections_survive_a_lossy_relay() {
+    let _serial = serialize_tests();
     watched(|| {
         const CONNECTIONS: u64 = 200;
         const BYTES: usize = 20_000;
@@ -59,11 +60,11 @@ fn two_hundred_connections_at_once_survive_a_lossy_relay() {
         assert_eq!(echoed, CONNECTIONS * BYTES as u64);
         let (carried, lost) = (relay.counts().passed, relay.counts().lost);
         println!("{CONNECTIONS} connections, {carried} datagrams carried, {lost} lost on purpose");
-        assert!(lost > 0, "the relay was no good: it lost nothing");
+        assert!(lost > 0, "the relay dropped no packets");
     });
 }
 
-/// Sends the stream `seed` and reads it back.
+/// Sends `len` bytes of the test pattern for `seed`, and checks the echo.
 fn echo_back(to: SocketAddr, seed: u64, len: usize) {
     let stream = Stream::connect(to).expect("the relay leads to a listener");
     let reader = stream.try_clone().expect("a clone");
@@ -86,8 +87,8 @@ fn echo_back(to: SocketAddr, seed: u64, len: usize) {
 }
 
 #[test]
-fn a_megabyte_passes_a_bad_network_in_both_families() {
-    let _alone = alone();
+fn transfer_survives_impairments_over_ipv4_and_ipv6() {
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
         let impairment = Impairments {
@@ -105,7 +106,7 @@ fn a_megabyte_passes_a_bad_network_in_both_families() {
         let (mut server, _) = listener.accept().expect("a connection");
         let sender = thread::spawn(move || client.write_all(&bytes(1, 1 << 20)));
         let mut got = Vec::new();
-        server.read_to_end(&mut got).expect("a clean end");
+        server.read_to_end(&mut got).expect("a clean EOF");
         assert_eq!(got.len(), 1 << 20);
         assert_bytes(1, &got);
         sender.join().expect("no panic").expect("open");
@@ -113,11 +114,11 @@ fn a_megabyte_passes_a_bad_network_in_both_families() {
 }
 
 #[test]
-fn a_stream_dropped_with_a_megabyte_unsent_arrives() {
-    let _alone = alone();
+fn dropped_stream_delivers_unsent_data_despite_loss() {
+    let _serial = serialize_tests();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
-        // Loss makes it take many round trips, all of them after the drop.
+        // With loss, delivery takes many round trips, which continue after the stream is dropped.
         let impairment = Impairments {
             loss: 0.02,
             seed: 13,
@@ -135,15 +136,15 @@ fn a_stream_dropped_with_a_megabyte_unsent_arrives() {
         });
         drop(client);
         let mut got = Vec::new();
-        server.read_to_end(&mut got).expect("a clean end");
+        server.read_to_end(&mut got).expect("a clean EOF");
         assert_eq!(got.len(), 1 << 20);
         assert_bytes(2, &got);
     });
 }
 
 #[test]
-fn a_listener_that_never_accepts_holds_its_backlog_and_no_more() {
-    let _alone = alone();
+fn backlog_bounds_unaccepted_connections() {
+    let _serial = serialize_tests();
     watched(|| {
         const BACKLOG: usize = 64;
         let config = EndpointConfig::default().with_backlog(BACKLOG);
@@ -153,13 +154,13 @@ fn a_listener_that_never_accepts_holds_its_backlog_and_no_more() {
             .expect("a port");
         let listener = there.listen().expect("the first");
         let to = there.local_addr().expect("bound");
-        let patience = Config::default().with_connect_timeout(Duration::from_secs(1));
+        let short_timeout = Config::default().with_connect_timeout(Duration::from_secs(1));
         let here = Endpoint::builder()
-            .config(patience)
+            .config(short_timeout)
             .bind(LOOPBACK)
             .expect("a port");
-        let (mut waiting, mut turned_away) = (Vec::new(), 0);
-        while turned_away < 3 && waiting.len() < 2 * BACKLOG {
+        let (mut waiting, mut timed_out) = (Vec::new(), 0);
+        while timed_out < 3 && waiting.len() < 2 * BACKLOG {
             match here.connect(to) {
                 Ok(mut stream) => {
                     stream.write_all(b"is anybody there?").expect("open");
@@ -167,7 +168,7 @@ fn a_listener_that_never_accepts_holds_its_backlog_and_no_more() {
                 }
                 Err(error) => {
                     assert_eq!(error.kind(), ErrorKind::TimedOut, "dropped, not refused");
-                    turned_away += 1;
+                    timed_out += 1;
                 }
             }
         }
@@ -176,13 +177,13 @@ fn a_listener_that_never_accepts_holds_its_backlog_and_no_more() {
             BACKLOG + 1,
             "the backlog and, as in the kernel, one more"
         );
-        // Whoever waits was really connected: its data is there once somebody accepts.
+        // The connections in the backlog are established, so their data is readable after `accept`.
         let (mut server, _) = listener.accept().expect("one waits");
         let mut got = [0; 17];
         server
             .read_exact(&mut got)
             .expect("its data waited with it");
         assert_eq!(&got, b"is anybody there?");
-        here.connect(to).expect("there is room for one more");
+        here.connect(to).expect("the backlog has space again");
     });
 }

@@ -1,4 +1,4 @@
-//! An endpoint that several threads serve: each has a socket of its own at the same address.
+//! Tests of sharded endpoints, in which each thread has its own socket bound to the same address.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::SocketAddr;
@@ -9,8 +9,8 @@ use aqueduct::config::EndpointConfig;
 use aqueduct::{Endpoint, Stream};
 use aqueduct_testkit::wait::{assert_bytes, bytes, eventually, watched};
 
-use crate::alone;
 use crate::process::spawn_reader;
+use crate::serialize_tests;
 
 const LEN: usize = 300_000;
 
@@ -21,7 +21,7 @@ fn sharded() -> Endpoint {
         .expect("a socket for each")
 }
 
-/// Both sides write `LEN` bytes and read as many.
+/// Writes `LEN` bytes of the pattern for `seeds.0`, while reading and checking that for `seeds.1`.
 fn exchange(mut stream: Stream, seeds: (u64, u64)) {
     let mut writer = stream.try_clone().expect("a second handle");
     thread::scope(|scope| {
@@ -32,8 +32,9 @@ fn exchange(mut stream: Stream, seeds: (u64, u64)) {
     });
 }
 
-/// Sixteen connections, all from one socket, with a server that echoes nothing but its own pattern.
-fn many(clients: &Endpoint, server: &Endpoint) {
+/// Opens sixteen concurrent connections from `clients` to `server`, and exchanges distinct data on
+/// each.
+fn exchange_on_many_streams(clients: &Endpoint, server: &Endpoint) {
     let listener = server.listen().expect("a listener");
     let to = server.local_addr().expect("an address");
     thread::scope(|scope| {
@@ -56,8 +57,9 @@ fn many(clients: &Endpoint, server: &Endpoint) {
     });
 }
 
-/// A stream whose peer has answered: until then it would take no word from a stranger.
-fn heard(clients: &Endpoint, to: SocketAddr) -> Stream {
+/// Connects and waits for an ACK. Until then, the stream would ignore a reset from an endpoint that
+/// does not know the connection.
+fn connect_and_await_ack(clients: &Endpoint, to: SocketAddr) -> Stream {
     let mut stream = clients.connect(to).expect("connected");
     stream.write_all(b"hello").expect("written");
     eventually("it is acknowledged", || stream.info().bytes_acked > 0);
@@ -65,21 +67,21 @@ fn heard(clients: &Endpoint, to: SocketAddr) -> Stream {
 }
 
 #[test]
-fn streams_of_several_shards_carry_what_is_theirs() {
-    let _alone = alone();
+fn sharded_endpoints_keep_streams_separate() {
+    let _serial = serialize_tests();
     watched(|| {
         let one = Endpoint::bind("127.0.0.1:0").unwrap();
-        many(&one, &sharded());
-        many(&sharded(), &one);
-        many(&sharded(), &sharded());
+        exchange_on_many_streams(&one, &sharded());
+        exchange_on_many_streams(&sharded(), &one);
+        exchange_on_many_streams(&sharded(), &sharded());
         let report = one.close(Duration::from_secs(30));
         assert_eq!(report.aborted, 0);
     });
 }
 
 #[test]
-fn a_rendezvous_finds_its_shard() {
-    let _alone = alone();
+fn rendezvous_works_between_sharded_endpoints() {
+    let _serial = serialize_tests();
     watched(|| {
         let (one, other) = (sharded(), sharded());
         let at = [&one, &other].map(|endpoint| endpoint.local_addr().unwrap());
@@ -95,10 +97,11 @@ fn a_rendezvous_finds_its_shard() {
     });
 }
 
-/// The kernel's word that nobody listens, and a peer's that it knows no such connection, may come to any of the sockets.
+/// An ICMP port-unreachable error or a reset for an unknown connection may arrive on the socket of
+/// any shard.
 #[test]
-fn news_of_a_peer_that_is_gone_reach_the_shard_that_they_are_for() {
-    let _alone = alone();
+fn icmp_errors_and_resets_reach_the_owning_shard() {
+    let _serial = serialize_tests();
     watched(|| {
         let clients = sharded();
         let closed = Endpoint::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
@@ -108,14 +111,16 @@ fn news_of_a_peer_that_is_gone_reach_the_shard_that_they_are_for() {
         }
         for is_replaced in [false, true] {
             let (mut child, to) = spawn_reader("127.0.0.1:0".parse().unwrap());
-            let streams: Vec<_> = (0..8).map(|_| heard(&clients, to)).collect();
+            let streams: Vec<_> = (0..8)
+                .map(|_| connect_and_await_ack(&clients, to))
+                .collect();
             child.kill().unwrap();
             child.wait().unwrap();
-            // It has never heard of them.
+            // The new endpoint on the same port knows none of these connections.
             let _another = is_replaced.then(|| Endpoint::bind(to).unwrap());
             for mut stream in streams {
                 let mut kind = None;
-                eventually("a write or its answer fails", || {
+                eventually("a write fails", || {
                     kind = stream.write(b"still there?").err().map(|it| it.kind());
                     kind.is_some()
                 });
@@ -125,10 +130,11 @@ fn news_of_a_peer_that_is_gone_reach_the_shard_that_they_are_for() {
     });
 }
 
-/// The kernel fills the place of a socket that closes with another one, so none closes before all.
+/// When a socket of an `SO_REUSEPORT` group closes, the kernel gives its index to another one. All
+/// shards must therefore keep their sockets until the last stream has closed.
 #[test]
 fn streams_that_outlive_their_endpoint_keep_their_sockets() {
-    let _alone = alone();
+    let _serial = serialize_tests();
     watched(|| {
         let (one, server) = (Endpoint::bind("127.0.0.1:0").unwrap(), sharded());
         let listener = server.listen().unwrap();
@@ -145,14 +151,14 @@ fn streams_that_outlive_their_endpoint_keep_their_sockets() {
                 exchange(theirs, (2, 1));
             });
         }
-        // Now they close, and whoever wants the address gets it.
+        // With the last stream gone, all sockets close and the address can be bound again.
         eventually("the address is free", || Endpoint::bind(to).is_ok());
     });
 }
 
 #[test]
-fn a_full_backlog_is_full_for_all_shards() {
-    let _alone = alone();
+fn backlog_limit_is_shared_by_all_shards() {
+    let _serial = serialize_tests();
     watched(|| {
         let builder = Endpoint::builder().shards(4);
         let limits = EndpointConfig::new().with_shards(4).with_backlog(1);
@@ -160,23 +166,24 @@ fn a_full_backlog_is_full_for_all_shards() {
         let listener = server.listen().unwrap();
         let to = listener.local_addr().unwrap();
         let connect = || Stream::connect_timeout(&to, Duration::from_millis(50));
-        // One gets the place, and some a SYNACK of shards that do not know yet.
+        // One connection fills the backlog. A few more may get a SYNACK from shards that have not
+        // yet seen that it is full.
         let mut streams = Vec::new();
-        let mut in_vain = 0;
-        eventually("eight in a row wait in vain", || {
+        let mut timeouts = 0;
+        eventually("eight consecutive connects time out", || {
             let stream = connect().ok();
-            in_vain = if stream.is_some() { 0 } else { in_vain + 1 };
+            timeouts = if stream.is_some() { 0 } else { timeouts + 1 };
             streams.extend(stream);
-            in_vain == 8
+            timeouts == 8
         });
         listener.accept().unwrap();
-        eventually("there is room again", || connect().is_ok());
+        eventually("capacity is available again", || connect().is_ok());
     });
 }
 
 #[test]
-fn nobody_else_gets_the_address() {
-    let _alone = alone();
+fn sharded_address_cannot_be_bound_twice() {
+    let _serial = serialize_tests();
     let endpoint = sharded();
     let at = endpoint.local_addr().unwrap();
     let plain = Endpoint::bind(at).unwrap_err();

@@ -1,9 +1,6 @@
-//! Both ends of a transfer over loopback, each in a file of its own.
+//! Checks that each end of a loopback transfer writes its own qlog trace file.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test ends where something unexpected happens"
-)]
+#![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
 
 use std::fs;
 use std::io::{Read, Write};
@@ -13,7 +10,7 @@ use std::time::Duration;
 use aqueduct::{Config, Endpoint};
 use serde_json::Value;
 
-use crate::alone;
+use crate::serialize_tests;
 
 const BYTES: usize = 3_000_000;
 
@@ -21,7 +18,7 @@ fn pattern() -> Vec<u8> {
     (0..BYTES).map(|at| (at / 7 % 251) as u8).collect()
 }
 
-/// The records of a trace.
+/// Parses a trace into its JSON records.
 fn records(text: &[u8]) -> Vec<Value> {
     let records = text.split(|byte| *byte == 0x1e).skip(1);
     records
@@ -29,7 +26,7 @@ fn records(text: &[u8]) -> Vec<Value> {
         .collect()
 }
 
-/// The bytes of the stream that packets of this kind of event carry, each counted once.
+/// Returns the highest stream offset reached by the packets in the events named `name`.
 fn stream_bytes(records: &[Value], name: &str) -> u64 {
     let frames = records
         .iter()
@@ -42,14 +39,15 @@ fn stream_bytes(records: &[Value], name: &str) -> u64 {
 }
 
 fn last(records: &[Value], field: &str) -> Option<u64> {
-    let told = records.iter().rev();
-    told.filter(|record| record["name"] == "recovery:metrics_updated")
+    let newest_first = records.iter().rev();
+    newest_first
+        .filter(|record| record["name"] == "recovery:metrics_updated")
         .find_map(|record| record["data"][field].as_u64())
 }
 
 #[test]
-fn both_ends_of_a_transfer_write_what_they_did() {
-    let _alone = alone();
+fn both_ends_write_a_complete_trace() {
+    let _serial = serialize_tests();
     let dir = tempfile::tempdir().unwrap();
     let traces = dir.path().join("traces");
     let bind = || {
@@ -102,7 +100,7 @@ fn both_ends_of_a_transfer_write_what_they_did() {
     assert_eq!(stream_bytes(&server, "transport:packet_received"), bytes);
     assert_eq!(last(&client, "packets_in_flight"), Some(0));
     assert!(last(&client, "congestion_window").is_some());
-    // Real time: both began now, within a day.
+    // Both reference times come from the wall clock, so they must agree to within a day.
     let reference = |records: &[Value]| {
         let common = &records[0]["trace"]["common_fields"];
         common["reference_time"].as_f64().unwrap()

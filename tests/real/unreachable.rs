@@ -1,4 +1,5 @@
-//! Routing errors name their cause, as they do for TCP. The children run in a network namespace.
+//! Checks that `connect` reports routing errors as TCP does. A child process makes the attempts
+//! inside a network namespace.
 
 use std::env;
 use std::io::ErrorKind;
@@ -6,8 +7,8 @@ use std::process::Command;
 
 use aqueduct::{Endpoint, Stream};
 
-use crate::alone;
 use crate::path_mtu::Link;
+use crate::serialize_tests;
 
 const IS_CHILD: &str = "AQUEDUCT_TEST_UNREACHABLE";
 const NAME: &str = "unreachable::a_connect_fails_with_the_routing_error";
@@ -17,10 +18,10 @@ const CASES: [(&str, ErrorKind); 6] = [
     // This host has no route.
     ("10.78.9.1:7000", ErrorKind::NetworkUnreachable),
     ("[fd78:9::1]:7000", ErrorKind::NetworkUnreachable),
-    // The router has none.
+    // The router has no route.
     ("10.78.1.1:7000", ErrorKind::NetworkUnreachable),
     ("[fd78:1::1]:7000", ErrorKind::NetworkUnreachable),
-    // The router prohibits it.
+    // The router has a `prohibit` route.
     ("10.78.2.1:7000", ErrorKind::HostUnreachable),
     // No host answers ARP.
     ("10.77.0.77:7000", ErrorKind::HostUnreachable),
@@ -31,7 +32,7 @@ fn a_connect_fails_with_the_routing_error() {
     if env::var_os(IS_CHILD).is_some() {
         return connect_to_each();
     }
-    let _alone = alone();
+    let _serial = serialize_tests();
     let Some(link) = Link::new(1_500) else { return };
     let in_host = |host: usize| {
         let mut command = Command::new("timeout");
@@ -56,8 +57,8 @@ fn a_connect_fails_with_the_routing_error() {
         .env(IS_CHILD, "1")
         .output()
         .expect("this binary runs");
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(said.contains("ok. 1 passed"), "{said}");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(stdout.contains("ok. 1 passed"), "{stdout}");
 }
 
 fn connect_to_each() {

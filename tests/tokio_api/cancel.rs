@@ -1,4 +1,5 @@
-//! Futures that are dropped at each of their awaits: no byte and no connection is lost or doubled.
+//! Tests cancel safety: dropping a future at any await point must not lose or duplicate bytes or
+//! connections.
 
 use std::io::ErrorKind;
 use std::net::UdpSocket;
@@ -14,31 +15,33 @@ use tokio::task::yield_now;
 
 use crate::{in_each_flavor, pair, within_polls};
 
-/// More than the buffers of both sides hold, so that both have to wait.
+/// The transfer size. It exceeds the send and receive buffers, so both sides have to wait.
 const LEN: usize = 6 << 20;
 
-/// Writes `bytes`, and gives each write up after some polls.
-async fn write_and_give_up(stream: &mut Stream, bytes: &[u8], mut random: Random) -> usize {
-    let (mut at, mut given_up) = (0, 0);
+/// Writes `bytes`, cancelling each write that is still pending after a few polls. Returns the
+/// number of cancelled writes.
+async fn write_with_cancellation(stream: &mut Stream, bytes: &[u8], mut random: Random) -> usize {
+    let (mut at, mut cancelled) = (0, 0);
     while at < bytes.len() {
         let to = bytes.len().min(at + 1 + random.below(90_000));
         match within_polls(1 + random.below(3), stream.write(&bytes[at..to])).await {
             Some(written) => at += written.unwrap(),
             None => {
-                given_up += 1;
-                // Sometimes nothing but readiness is waited for, and given up as well.
+                cancelled += 1;
+                // Also wait for readiness, and cancel that wait in the same way.
                 let _ = within_polls(1 + random.below(2), stream.writable()).await;
                 yield_now().await;
             }
         }
     }
     stream.shutdown().await.unwrap();
-    given_up
+    cancelled
 }
 
-/// Reads to the end, and gives each read up after some polls.
-async fn read_and_give_up(stream: &mut Stream, mut random: Random) -> (Vec<u8>, usize) {
-    let (mut got, mut given_up) = (Vec::new(), 0);
+/// Reads to EOF, cancelling each read that is still pending after a few polls. Returns the data and
+/// the number of cancelled reads.
+async fn read_with_cancellation(stream: &mut Stream, mut random: Random) -> (Vec<u8>, usize) {
+    let (mut got, mut cancelled) = (Vec::new(), 0);
     let mut buf = vec![0; 100_000];
     loop {
         let len = 1 + random.below(buf.len());
@@ -55,10 +58,10 @@ async fn read_and_give_up(stream: &mut Stream, mut random: Random) -> (Vec<u8>, 
             continue;
         }
         match within_polls(polls, stream.read(&mut buf[..len])).await {
-            Some(Ok(0)) => return (got, given_up),
+            Some(Ok(0)) => return (got, cancelled),
             Some(len) => got.extend(&buf[..len.unwrap()]),
             None => {
-                given_up += 1;
+                cancelled += 1;
                 let _ = within_polls(polls, stream.readable()).await;
                 yield_now().await;
             }
@@ -67,28 +70,29 @@ async fn read_and_give_up(stream: &mut Stream, mut random: Random) -> (Vec<u8>, 
 }
 
 #[test]
-fn reads_and_writes_that_are_given_up_lose_and_double_nothing() {
+fn reads_and_writes_are_cancel_safe() {
     in_each_flavor(|| async {
         for seed in [1, 2, 3] {
             let (mut client, mut server) = pair().await;
-            // However the threads run from here on: this read has to wait, as nothing was written yet.
+            // Nothing has been written yet, so at least this read is cancelled under any
+            // scheduling.
             let early = within_polls(1, server.read(&mut [0; 100])).await;
             assert!(early.is_none(), "read before anything was written");
             let writing = tokio::spawn(async move {
                 let bytes = bytes(seed, LEN);
-                write_and_give_up(&mut client, &bytes, Random::new(seed)).await
+                write_with_cancellation(&mut client, &bytes, Random::new(seed)).await
             });
-            let (got, reads) = read_and_give_up(&mut server, Random::new(seed + 100)).await;
+            let (got, reads) = read_with_cancellation(&mut server, Random::new(seed + 100)).await;
             let writes = writing.await.unwrap();
             assert_eq!(got.len(), LEN);
             assert_bytes(seed, &got);
-            println!("given up: {writes} writes, {reads} reads");
+            println!("cancelled: {writes} writes, {reads} reads");
         }
     });
 }
 
 #[test]
-fn an_accept_that_is_given_up_loses_no_connection() {
+fn cancelled_accept_loses_no_connection() {
     in_each_flavor(|| async {
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
@@ -119,9 +123,9 @@ fn an_accept_that_is_given_up_loses_no_connection() {
 }
 
 #[test]
-fn a_connect_that_is_given_up_is_over() {
+fn cancelled_connect_leaves_no_open_connection() {
     in_each_flavor(|| async {
-        // Nobody answers there.
+        // This socket never responds.
         let hole = UdpSocket::bind("127.0.0.1:0").unwrap();
         let addr = hole.local_addr().unwrap();
         for polls in 1..4 {
@@ -130,7 +134,7 @@ fn a_connect_that_is_given_up_is_over() {
                 "{polls}"
             );
         }
-        // With an answer, every number of polls is either too few or enough; what is enough works.
+        // With a real listener, each attempt is either cancelled or yields a working stream.
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         for polls in 1..4 {
@@ -141,7 +145,8 @@ fn a_connect_that_is_given_up_is_over() {
             client.write_all(b"here").await.unwrap();
             client.shutdown().await.unwrap();
             loop {
-                // Those that were given up may have come this far: they end by a reset, or with nothing.
+                // Cancelled attempts may also be accepted. Skip them: they end with a reset or
+                // without data.
                 let (mut server, _) = listener.accept().await.unwrap();
                 let mut got = Vec::new();
                 match server.read_to_end(&mut got).await {
@@ -157,7 +162,7 @@ fn a_connect_that_is_given_up_is_over() {
 }
 
 #[test]
-fn a_close_that_is_given_up_still_delivers() {
+fn cancelled_close_still_delivers_the_data() {
     in_each_flavor(|| async {
         for polls in 1..3 {
             let (mut client, mut server) = pair().await;
@@ -179,7 +184,7 @@ fn a_close_that_is_given_up_still_delivers() {
 }
 
 #[test]
-fn waiting_for_delivery_may_be_given_up_and_begun_again() {
+fn wait_delivered_can_be_cancelled_and_retried() {
     in_each_flavor(|| async {
         let (mut client, mut server) = pair().await;
         client.write_all(&bytes(6, 100_000)).await.unwrap();
@@ -195,29 +200,32 @@ fn waiting_for_delivery_may_be_given_up_and_begun_again() {
     });
 }
 
-/// One after the other, the first address would be waited for until the watchdog barks.
+/// If the addresses were tried in sequence, the first attempt would outlast the test's watchdog.
 #[test]
-fn an_address_that_is_silent_holds_up_no_other() {
+fn silent_address_does_not_block_the_next() {
     in_each_flavor(async || {
         let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let nobody = silent.local_addr().unwrap();
+        let silent_addr = silent.local_addr().unwrap();
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
-        let somebody = listener.local_addr().unwrap();
-        let patient = Config::default().with_connect_timeout(Duration::from_secs(600));
-        let both = [nobody, somebody];
-        let stream = Stream::connect_with(&both[..], &patient).await.unwrap();
-        assert_eq!(stream.peer_addr().unwrap(), somebody);
-        let hasty = Config::default().with_connect_timeout(Duration::from_millis(300));
-        let neither = [nobody, nobody];
-        let error = Stream::connect_with(&neither[..], &hasty)
+        let listening_addr = listener.local_addr().unwrap();
+        let long_timeout = Config::default().with_connect_timeout(Duration::from_secs(600));
+        let both = [silent_addr, listening_addr];
+        let stream = Stream::connect_with(&both[..], &long_timeout)
+            .await
+            .unwrap();
+        assert_eq!(stream.peer_addr().unwrap(), listening_addr);
+        let short_timeout = Config::default().with_connect_timeout(Duration::from_millis(300));
+        let neither = [silent_addr, silent_addr];
+        let error = Stream::connect_with(&neither[..], &short_timeout)
             .await
             .unwrap_err();
         assert_eq!(error.kind(), ErrorKind::TimedOut);
-        // Given up while two of them run: the first wakes nobody, the second begins after a quarter of a second.
+        // Cancel while two attempts are running. The second poll happens after 250 ms, when the
+        // second attempt starts.
         let also_silent = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let both = [nobody, also_silent.local_addr().unwrap()];
-        let given_up = within_polls(2, Stream::connect_with(&both[..], &patient)).await;
-        assert!(given_up.is_none());
+        let both = [silent_addr, also_silent.local_addr().unwrap()];
+        let cancelled = within_polls(2, Stream::connect_with(&both[..], &long_timeout)).await;
+        assert!(cancelled.is_none());
         let mut datagram = [0; 2_000];
         assert!(also_silent.recv(&mut datagram).unwrap() > 0);
     });

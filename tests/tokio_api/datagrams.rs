@@ -1,4 +1,4 @@
-//! Datagrams beside the stream, for tasks: bytes, waiting tasks, futures that are dropped, the end.
+//! Tests of datagrams in the async API: content, wakeups, cancellation and closing.
 
 use std::io::ErrorKind;
 
@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::{in_each_flavor, pair, within_polls};
 
 #[test]
-fn datagrams_arrive_beside_a_stream_that_nobody_reads() {
+fn datagrams_arrive_while_stream_data_is_unread() {
     in_each_flavor(async || {
         let (mut client, mut server) = pair().await;
         client.write_all(&bytes(1, 100_000)).await.unwrap();
@@ -34,11 +34,12 @@ fn datagrams_arrive_beside_a_stream_that_nobody_reads() {
     });
 }
 
-/// Bytes of the stream wake who waits for a datagram, and datagrams who reads: neither takes what is the other's.
+/// Stream data may wake the datagram receiver, and datagrams may wake the stream reader. Neither
+/// task may consume the other's data.
 #[test]
-fn one_task_reads_and_another_takes_datagrams() {
+fn separate_tasks_receive_stream_data_and_datagrams() {
     in_each_flavor(async || {
-        /// Fewer than wait at most, so that a task without turns loses none.
+        /// Fewer datagrams than the receive queue holds, so none is dropped if the task runs late.
         const COUNT: usize = 100;
         let (client, server) = pair().await;
         let (mut from, to) = server.into_split();
@@ -72,7 +73,7 @@ fn one_task_reads_and_another_takes_datagrams() {
 }
 
 #[test]
-fn a_future_that_is_dropped_has_taken_no_datagram() {
+fn recv_datagram_is_cancel_safe() {
     in_each_flavor(async || {
         let (client, server) = pair().await;
         let mut random = Random::new(7);
@@ -92,7 +93,7 @@ fn a_future_that_is_dropped_has_taken_no_datagram() {
 }
 
 #[test]
-fn who_waits_for_a_datagram_hears_that_none_can_come() {
+fn pending_recv_datagram_fails_when_peer_closes() {
     in_each_flavor(async || {
         let (client, server) = pair().await;
         let waiting = tokio::spawn(async move { server.recv_datagram(&mut [0; 9]).await });

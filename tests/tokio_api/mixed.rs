@@ -1,4 +1,4 @@
-//! Streams that tasks and threads use, one after the other or at the same time.
+//! Tests that use the blocking and the async API together, in sequence or concurrently.
 
 use std::io::{Read, Write};
 use std::sync::mpsc;
@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::{FLAVORS, in_each_flavor, pair};
 
 #[test]
-fn a_stream_for_threads_becomes_one_for_tasks_and_back() {
+fn stream_converts_between_blocking_and_async() {
     in_each_flavor(|| async {
         let listener = aqueduct::Listener::bind("127.0.0.1:0").unwrap();
         let addr = listener.local_addr().unwrap();
@@ -40,10 +40,11 @@ fn a_stream_for_threads_becomes_one_for_tasks_and_back() {
     });
 }
 
-/// The only thread of a runtime blocks: in `connect` to a listener that the runtime serves, in a write of more than its peer has room for,
-/// and in a read of what a task has written. The kernel would do the runtime's part.
+/// The runtime's only thread makes blocking calls that depend on the runtime's own sockets: a
+/// connect to its listener, a write beyond the peer's window, and a read of a task's data. With TCP
+/// the kernel would make progress, so aqueduct must too.
 #[test]
-fn a_blocking_call_on_the_only_thread_of_a_runtime_is_answered() {
+fn blocking_calls_complete_on_the_runtime_thread() {
     watched(|| {
         FLAVORS[0].build().block_on(async {
             let listener = Listener::bind("127.0.0.1:0").await.unwrap();
@@ -57,18 +58,18 @@ fn a_blocking_call_on_the_only_thread_of_a_runtime_is_answered() {
             server.write_all(&bytes(2, 100_000)).await.unwrap();
             client.read_exact(&mut got).unwrap();
             assert_bytes(2, &got);
-            // Beyond its time nobody waits here either.
-            let patience = std::time::Duration::from_millis(5);
-            client.set_read_timeout(Some(patience)).unwrap();
+            // The read timeout also works on the runtime's thread.
+            let timeout = std::time::Duration::from_millis(5);
+            client.set_read_timeout(Some(timeout)).unwrap();
             let error = client.read(&mut got).unwrap_err();
             assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock);
         });
     });
 }
 
-/// Several threads block on streams of a runtime with one thread, which does not run meanwhile.
+/// Several threads block on streams that belong to a current-thread runtime that is not running.
 #[test]
-fn threads_are_served_while_the_runtime_does_not_run() {
+fn blocking_streams_progress_while_runtime_is_idle() {
     watched(|| {
         let runtime = FLAVORS[0].build();
         let pairs: Vec<_> = runtime.block_on(async {
@@ -104,7 +105,8 @@ fn threads_are_served_while_the_runtime_does_not_run() {
     });
 }
 
-/// A thread reads, and so leads, on the shard that the runtime drives for its tasks, and both go on.
+/// A thread that blocks in `read` drives the same shard as the runtime does for its tasks. Both
+/// must make progress.
 #[test]
 fn a_thread_and_tasks_share_a_shard() {
     in_each_flavor(|| async {
@@ -112,13 +114,13 @@ fn a_thread_and_tasks_share_a_shard() {
         let (one, mut other) = pair().await;
         let mut one = one.into_std().unwrap();
         one.set_nonblocking(false).unwrap();
-        let (tell, told) = mpsc::channel();
+        let (echoed_tx, echoed) = mpsc::channel();
         let thread = thread::spawn(move || {
             for _ in 0..200 {
                 let mut buf = [0; 3];
                 one.read_exact(&mut buf).unwrap();
                 one.write_all(&buf).unwrap();
-                tell.send(buf).unwrap();
+                echoed_tx.send(buf).unwrap();
             }
         });
         for round in 0..200_u8 {
@@ -130,14 +132,14 @@ fn a_thread_and_tasks_share_a_shard() {
             let mut buf = [0; 3];
             other.read_exact(&mut buf).await.unwrap();
             assert_eq!(buf, [round; 3]);
-            assert_eq!(told.recv().unwrap(), buf);
+            assert_eq!(echoed.recv().unwrap(), buf);
         }
         thread.join().unwrap();
     });
 }
 
 #[test]
-fn a_listener_for_tasks_becomes_one_for_threads() {
+fn async_listener_converts_to_blocking() {
     watched(|| {
         let runtime = FLAVORS[0].build();
         let listener = runtime.block_on(Listener::bind("127.0.0.1:0")).unwrap();

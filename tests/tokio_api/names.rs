@@ -1,4 +1,4 @@
-//! Host names work with executors other than tokio's.
+//! Checks that host names resolve on executors other than tokio.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ fn block_on<F: Future>(future: F) -> F::Output {
 }
 
 #[test]
-fn every_entry_point_resolves_without_a_runtime() {
+fn host_names_resolve_without_a_runtime() {
     watched(|| {
         block_on(async {
             let listener = Listener::bind("localhost:0").await.unwrap();

@@ -1,4 +1,4 @@
-//! Readiness, halves, vectors and ends: what tokio's own tests leave open.
+//! Tests of readiness, split halves, vectored writes and EOF that tokio's own suite does not cover.
 
 use std::io::{ErrorKind, IoSlice};
 use std::sync::Arc;
@@ -11,12 +11,12 @@ use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
 use crate::{in_each_flavor, pair};
 
 #[test]
-fn the_end_of_the_stream_shows_as_closed_for_reading() {
+fn eof_sets_read_closed_readiness() {
     in_each_flavor(|| async {
         let (mut client, server) = pair().await;
         client.write_all(b"last words").await.unwrap();
         client.shutdown().await.unwrap();
-        // The end may come behind the data.
+        // The FIN may arrive later than the data.
         while !server
             .ready(Interest::READABLE)
             .await
@@ -34,7 +34,7 @@ fn the_end_of_the_stream_shows_as_closed_for_reading() {
 }
 
 #[test]
-fn a_reset_shows_in_every_direction_and_is_reported_once() {
+fn reset_closes_both_directions_and_errors_once() {
     in_each_flavor(|| async {
         let (mut client, server) = pair().await;
         server.abort(300);
@@ -55,11 +55,11 @@ fn a_reset_shows_in_every_direction_and_is_reported_once() {
 }
 
 #[test]
-fn many_tasks_wait_for_one_stream() {
+fn data_wakes_all_tasks_waiting_for_readability() {
     in_each_flavor(|| async {
         let (mut client, server) = pair().await;
         let server = Arc::new(server);
-        // An accepted stream is worth one try.
+        // An accepted stream starts out as readable. A failed `try_read` clears that readiness.
         server.try_read(&mut [0; 4]).unwrap_err();
         let waiting: Vec<_> = (0..10)
             .map(|_| {
@@ -75,27 +75,29 @@ fn many_tasks_wait_for_one_stream() {
     });
 }
 
-/// A peer that says the half of something must not keep the thread of whoever looks at it in a loop.
+/// A task that peeks in a loop at an incomplete message must yield, so that a peer cannot
+/// monopolize the runtime's thread.
 #[test]
-fn who_looks_again_and_again_leaves_turns_to_others() {
+fn peek_and_datagram_loops_yield_to_the_runtime() {
     in_each_flavor(|| async {
         let (mut client, server) = pair().await;
         client.write_all(b"half").await.unwrap();
-        let look = async { while server.peek(&mut [0; 8]).await.unwrap() < 8 {} };
-        let late = tokio::time::timeout(Duration::from_millis(20), look).await;
+        let peek_loop = async { while server.peek(&mut [0; 8]).await.unwrap() < 8 {} };
+        let late = tokio::time::timeout(Duration::from_millis(20), peek_loop).await;
         late.unwrap_err();
         for _ in 0..1_000 {
             client.send_datagram(b"x").unwrap();
         }
-        let take = async { while server.recv_datagram(&mut [0; 8]).await.is_ok() {} };
-        let late = tokio::time::timeout(Duration::from_millis(20), take).await;
+        let datagram_loop = async { while server.recv_datagram(&mut [0; 8]).await.is_ok() {} };
+        let late = tokio::time::timeout(Duration::from_millis(20), datagram_loop).await;
         late.unwrap_err();
     });
 }
 
-/// What a try has found too little is no reason for another one, until there is more.
+/// After its closure returns `WouldBlock`, `async_io` must not call it again until more data
+/// arrives.
 #[test]
-fn who_wants_more_than_there_is_waits_for_it() {
+fn async_io_retries_only_after_more_data() {
     in_each_flavor(|| async {
         let (mut client, server) = pair().await;
         let (server, tries) = (Arc::new(server), Arc::new(AtomicUsize::new(0)));
@@ -121,9 +123,9 @@ fn who_wants_more_than_there_is_waits_for_it() {
     });
 }
 
-/// There is room to write all the while.
+/// The stream is writable throughout, which must not make `async_io` retry the read in a loop.
 #[test]
-fn a_try_to_read_in_vain_is_not_repeated_because_one_could_write() {
+fn writability_does_not_make_async_io_spin() {
     in_each_flavor(|| async {
         let (_client, server) = pair().await;
         let tries = AtomicUsize::new(0);
@@ -140,7 +142,7 @@ fn a_try_to_read_in_vain_is_not_repeated_because_one_could_write() {
 }
 
 #[test]
-fn owned_halves_work_in_different_tasks_and_end_apart() {
+fn owned_halves_close_independently() {
     in_each_flavor(|| async {
         let (client, mut server) = pair().await;
         let (mut from, mut to) = client.into_split();
@@ -160,12 +162,12 @@ fn owned_halves_work_in_different_tasks_and_end_apart() {
 }
 
 #[test]
-fn a_forgotten_write_half_ends_nothing() {
+fn forgetting_the_write_half_sends_no_fin() {
     in_each_flavor(|| async {
         let (client, mut server) = pair().await;
         let (from, to) = client.into_split();
         to.forget();
-        // The reading half is all that is left: nothing has ended.
+        // Only the read half is left, and the stream is still open for writing.
         from.as_ref().try_write(b"still").unwrap();
         let mut buf = [0; 5];
         server.read_exact(&mut buf).await.unwrap();
@@ -176,7 +178,7 @@ fn a_forgotten_write_half_ends_nothing() {
 }
 
 #[test]
-fn several_buffers_leave_in_one_write() {
+fn write_vectored_sends_all_buffers() {
     in_each_flavor(|| async {
         let (mut client, mut server) = pair().await;
         assert!(Stream::is_write_vectored(&client));
@@ -193,8 +195,8 @@ fn several_buffers_leave_in_one_write() {
 }
 
 #[test]
-fn a_try_finds_what_the_socket_holds_without_the_runtime() {
-    // With one thread, nothing but the tries themselves can receive.
+fn try_read_works_while_runtime_is_idle() {
+    // The current-thread runtime is not running, so `try_read` must receive from the socket itself.
     aqueduct_testkit::wait::watched(|| {
         let runtime = crate::FLAVORS[0].build();
         let (client, server) = runtime.block_on(pair());

@@ -1,4 +1,5 @@
-//! Pools for tasks: peers that come late, go, and come again; what is repeated and what is not.
+//! Tests of the async connection pool with servers that start late, stop, or move, and of which
+//! calls it retries.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,12 +17,12 @@ use aqueduct::tokio::{Listener, Stream};
 use bytes::Bytes;
 use tokio::task::JoinHandle;
 
-use crate::bench::{Bench, ECHO, WAIT};
+use crate::service::{ECHO, TestServer, WAIT};
 use crate::streams::in_a_runtime;
 
 const A: Class = Class::NORMAL;
 
-/// Where the server is now, as a registry says.
+/// A resolver whose addresses the test can change, like a service registry.
 #[derive(Clone, Default)]
 struct Registry(Arc<Mutex<Vec<SocketAddr>>>);
 
@@ -37,18 +38,19 @@ impl Resolve for Registry {
     }
 }
 
-/// A server that can be ended with all its connections.
-async fn serve(bench: &Bench) -> (SocketAddr, JoinHandle<()>) {
+/// Starts serving on a free port. Returns the address and the accept task, which the test can
+/// abort.
+async fn serve(fixture: &TestServer) -> (SocketAddr, JoinHandle<()>) {
     let listener = Listener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
-    let server = bench.server.clone();
+    let server = fixture.server.clone();
     let task = tokio::spawn(async move {
         let _ = server.serve(&listener).await;
     });
     (addr, task)
 }
 
-fn hasty() -> PoolConfig {
+fn short_backoff() -> PoolConfig {
     PoolConfig {
         pause_min: Duration::from_millis(2),
         pause_max: Duration::from_millis(10),
@@ -58,14 +60,14 @@ fn hasty() -> PoolConfig {
 }
 
 #[test]
-fn calls_wait_for_a_peer_that_comes_late_and_find_it_where_it_has_moved() {
+fn pool_reaches_a_late_or_moved_server() {
     in_a_runtime(async || {
         let registry = Registry::default();
         let pool = Pool::to(
             registry.clone(),
             Config::default(),
             Hello::default(),
-            hasty(),
+            short_backoff(),
         );
         let calls: Vec<_> = (0..20)
             .map(|_| {
@@ -74,13 +76,13 @@ fn calls_wait_for_a_peer_that_comes_late_and_find_it_where_it_has_moved() {
                 tokio::spawn(async move { pool.call(A, ECHO, "late".into(), &options).await })
             })
             .collect();
-        // Nobody is known under the name.
+        // The registry has no address yet, so the first attempt fails.
         while pool.state(A).last_error.is_none() {
             tokio::task::yield_now().await;
         }
         assert_eq!((pool.state(A).waiting, pool.connections()), (20, 0));
-        let bench = Bench::new();
-        let (addr, task) = serve(&bench).await;
+        let fixture = TestServer::new();
+        let (addr, task) = serve(&fixture).await;
         registry.set(addr);
         for call in calls {
             assert_eq!(call.await.unwrap().unwrap(), "late");
@@ -88,30 +90,31 @@ fn calls_wait_for_a_peer_that_comes_late_and_find_it_where_it_has_moved() {
         let state = pool.state(A);
         assert_eq!((state.open, state.waiting, state.last_error), (1, 0, None));
 
-        // It ends, and another one begins elsewhere.
+        // Stop the server, and start another one at a new address.
         task.abort();
-        drop((task.await, bench));
-        // A call before that is known might have been executed, and would not be repeated.
+        drop((task.await, fixture));
+        // Wait until the pool notices the close. An earlier call would count as possibly executed,
+        // and would not be retried.
         while pool.state(A).open > 0 {
             tokio::task::yield_now().await;
         }
-        let bench = Bench::new();
-        let (addr, _task) = serve(&bench).await;
+        let fixture = TestServer::new();
+        let (addr, _task) = serve(&fixture).await;
         registry.set(addr);
-        let answer = pool
+        let response = pool
             .call(A, ECHO, "again".into(), &CallOptions::default())
             .await;
-        assert_eq!(answer.unwrap(), "again");
+        assert_eq!(response.unwrap(), "again");
     });
 }
 
 #[test]
-fn who_waits_does_so_for_a_time_and_in_bounded_company() {
+fn pool_bounds_wait_time_and_waiter_count() {
     in_a_runtime(async || {
         let config = PoolConfig {
             wait: Duration::from_millis(50),
             waiting: 3,
-            ..hasty()
+            ..short_backoff()
         };
         let pool = Pool::to(
             Registry::default(),
@@ -126,25 +129,25 @@ fn who_waits_does_so_for_a_time_and_in_bounded_company() {
                 tokio::spawn(async move { pool.call(A, ECHO, "x".into(), &options).await })
             })
             .collect();
-        let (mut crowded, mut waited) = (0, 0);
+        let (mut overloaded, mut waited) = (0, 0);
         for call in calls {
             match call.await.unwrap().unwrap_err() {
-                RpcError::Overloaded => crowded += 1,
+                RpcError::Overloaded => overloaded += 1,
                 RpcError::NotSent(_) => waited += 1,
                 error => panic!("{error}"),
             }
         }
-        assert_eq!((crowded, waited), (7, 3));
+        assert_eq!((overloaded, waited), (7, 3));
         assert_eq!(pool.state(A).waiting, 0);
-        // A wrong peer does not become the right one by waiting.
-        let bench = Bench::new();
-        let (addr, _task) = serve(&bench).await;
+        // A wrong peer identity fails the call at once, because retrying cannot fix it.
+        let fixture = TestServer::new();
+        let (addr, _task) = serve(&fixture).await;
         let expect_node = "c".into();
         let wanted = Hello {
             expect_node,
             ..Hello::default()
         };
-        let pool = Pool::to(addr, Config::default(), wanted, hasty());
+        let pool = Pool::to(addr, Config::default(), wanted, short_backoff());
         let error = pool
             .call(A, ECHO, "x".into(), &CallOptions::default())
             .await;
@@ -152,9 +155,10 @@ fn who_waits_does_so_for_a_time_and_in_bounded_company() {
     });
 }
 
-/// The pool of [`Pool::new`] says at once what has failed, to all who waited for the same attempt.
+/// A pool from [`Pool::new`] does not retry. It reports a failed connection attempt at once to all
+/// callers that were waiting for it.
 #[test]
-fn without_patience_each_failure_shows_at_once() {
+fn basic_pool_reports_connect_failures_immediately() {
     in_a_runtime(async || {
         let attempts = Arc::new(AtomicUsize::new(0));
         let count = attempts.clone();
@@ -181,12 +185,12 @@ fn without_patience_each_failure_shows_at_once() {
     });
 }
 
-/// The pool may have two connections; the second address never answers.
+/// The pool may open two connections, but its second connection attempt never completes.
 #[test]
-fn a_call_shares_a_connection_rather_than_wait_for_one_that_does_not_come() {
+fn calls_share_a_connection_while_another_connect_hangs() {
     in_a_runtime(async || {
-        let bench = Bench::new();
-        let (addr, _task) = serve(&bench).await;
+        let fixture = TestServer::new();
+        let (addr, _task) = serve(&fixture).await;
         let attempts = Arc::new(AtomicUsize::new(0));
         let connect = move |_| {
             let attempt = attempts.fetch_add(1, Ordering::SeqCst);
@@ -202,27 +206,28 @@ fn a_call_shares_a_connection_rather_than_wait_for_one_that_does_not_come() {
         let options = CallOptions::default();
         let busy = options.clone();
         let first = tokio::spawn(async move { theirs.call(A, WAIT, "".into(), &busy).await });
-        bench.begun(1).await;
+        fixture.begun(1).await;
         for _ in 0..10 {
-            let answer = pool.call(A, ECHO, "x".into(), &options).await;
-            assert_eq!(answer.unwrap(), "x");
+            let response = pool.call(A, ECHO, "x".into(), &options).await;
+            assert_eq!(response.unwrap(), "x");
         }
-        bench.shared.let_go.notify_one();
+        fixture.shared.release.notify_one();
         assert_eq!(first.await.unwrap().unwrap(), "late");
     });
 }
 
-/// A connection that is cut in the midst of a call: without a key the caller learns that nobody knows, with one it is repeated, and
-/// executed once.
+/// The connection breaks during two calls. The call without an idempotency key fails as possibly
+/// executed. The call with a key is retried, and is executed only once.
 #[test]
-fn only_a_call_with_a_key_is_repeated_when_nobody_knows() {
+fn only_keyed_calls_are_retried_after_unknown_outcome() {
     in_a_runtime(async || {
         let table = Arc::new(Mutex::new(DedupTable::default()));
         assert!(table.lock().unwrap().open(7));
         let effects = Arc::new(AtomicUsize::new(0));
         let registry = Registry::default();
         let mut servers = Vec::new();
-        // The first server executes and is cut before it answers; the second has the same table.
+        // The first server executes the calls and is stopped before it responds. The second server
+        // shares its deduplication table.
         for is_cut in [true, false] {
             let (table, effects) = (table.clone(), effects.clone());
             let handler = move |cx: CallCx, _: Bytes| {
@@ -242,7 +247,7 @@ fn only_a_call_with_a_key_is_repeated_when_nobody_knows() {
             registry.clone(),
             Config::default(),
             Hello::default(),
-            hasty(),
+            short_backoff(),
         );
         let begin = |idem| {
             let (pool, options) = (
@@ -268,7 +273,11 @@ fn only_a_call_with_a_key_is_repeated_when_nobody_knows() {
         let error = keyless.await.unwrap().unwrap_err();
         assert!(error.maybe_executed(), "{error}");
         assert_eq!(keyed.await.unwrap().unwrap(), "done 1");
-        assert_eq!(effects.load(Ordering::SeqCst), 2, "the repetition had none");
+        assert_eq!(
+            effects.load(Ordering::SeqCst),
+            2,
+            "the retry was not executed"
+        );
     });
 }
 
@@ -281,47 +290,47 @@ async fn execute(
     let seen = cx.ext.idem.map(|key| table.lock().unwrap().begin(&key));
     match seen {
         None | Some(Seen::New) => {}
-        Some(Seen::Done(answer)) => return Ok(answer),
+        Some(Seen::Done(response)) => return Ok(response),
         Some(Seen::Running) => return Err(Status::refused(code::IN_PROGRESS, "it runs")),
         Some(seen) => panic!("{seen:?}"),
     }
     effects.fetch_add(1, Ordering::SeqCst);
     let seq = cx.ext.idem.map_or(0, |key| key.seq);
-    let answer = Bytes::from(format!("done {seq}"));
+    let response = Bytes::from(format!("done {seq}"));
     if let Some(key) = cx.ext.idem {
-        table.lock().unwrap().finish(&key, answer.to_vec());
+        table.lock().unwrap().finish(&key, response.to_vec());
     }
     if is_cut {
         cx.cancelled().await;
     }
-    Ok(answer)
+    Ok(response)
 }
 
 #[test]
-fn an_idle_connection_is_closed_and_a_busy_one_is_not() {
+fn idle_timeout_closes_only_idle_connections() {
     in_a_runtime(async || {
-        let bench = Bench::new();
-        let (addr, _task) = serve(&bench).await;
+        let fixture = TestServer::new();
+        let (addr, _task) = serve(&fixture).await;
         let config = PoolConfig {
             idle_timeout: Some(Duration::from_millis(30)),
-            ..hasty()
+            ..short_backoff()
         };
         let pool = Pool::to(addr, Config::default(), Hello::default(), config);
         let (theirs, options) = (pool.clone(), CallOptions::default());
         let call = tokio::spawn(async move { theirs.call(A, WAIT, Bytes::new(), &options).await });
-        bench.begun(1).await;
+        fixture.begun(1).await;
         tokio::time::sleep(Duration::from_millis(120)).await;
         assert_eq!((pool.connections(), pool.state(A).calls), (1, 1));
-        bench.shared.let_go.notify_one();
+        fixture.shared.release.notify_one();
         assert_eq!(call.await.unwrap().unwrap(), "late");
-        // Nobody asks, and it goes all the same.
-        while bench.server.connections() > 0 {
+        // The pool closes the idle connection in the background, without a further call.
+        while fixture.server.connections() > 0 {
             tokio::task::yield_now().await;
         }
         assert_eq!(pool.connections(), 0);
-        let answer = pool
+        let response = pool
             .call(A, ECHO, "back".into(), &CallOptions::default())
             .await;
-        assert_eq!(answer.unwrap(), "back");
+        assert_eq!(response.unwrap(), "back");
     });
 }

@@ -21,10 +21,11 @@ use aqueduct_testkit::wait::{bytes, eventually};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::either::{Api, Call, Host, Pool, each_api, short_backoff};
+use crate::both_apis::{Api, Call, Host, Pool, each_api, short_backoff};
 use crate::streams::in_a_runtime;
 
-/// Starts a server whose handler also gets its host, and returns the number of executions.
+/// Starts a server on `host`, and returns a counter of handler executions. The handler receives
+/// `host` as an argument.
 fn start(
     host: &Host,
     option: Option<AtMostOnceConfig>,
@@ -64,7 +65,7 @@ fn assert_expired(result: Result<Bytes, RpcError>) {
 }
 
 #[test]
-fn only_explicit_repeats_end_retries_early() {
+fn retry_count_is_unlimited_unless_configured() {
     each_api(|api| {
         let (host, attempts) = (Host::new(api, &Config::default()), AtomicUsize::new(0));
         let executions = start(&host, None, move |_, call| {
@@ -128,7 +129,7 @@ fn retry_gets_the_stored_response_or_error() {
     });
 }
 
-/// The slow call also must not delay the others, of which there are more than slots.
+/// The slow call must also not delay the other calls, although they outnumber the session's slots.
 #[test]
 fn retry_waits_for_the_running_execution() {
     each_api(|api| {
@@ -270,7 +271,7 @@ fn evicted_response_fails_the_retry() {
 }
 
 #[test]
-fn keys_of_the_caller_are_rejected() {
+fn caller_supplied_idempotency_keys_are_rejected() {
     each_api(|api| {
         let (host, pool) = host_and_pool(api);
         let executions = start(&host, enabled(), |_, call| Ok(call.body));
@@ -290,7 +291,7 @@ fn keys_of_the_caller_are_rejected() {
 }
 
 #[test]
-fn another_client_cannot_use_a_key() {
+fn idempotency_key_is_bound_to_its_client() {
     each_api(|api| {
         let [server, owner, other] = [(); 3].map(|()| PrivateKey::generate().unwrap());
         let security = Security::new(&server, [owner.public_key(), other.public_key()]);

@@ -1,4 +1,5 @@
-//! The programs through a relay, without loss and with 5 % of it. (G2 is the example `head_of_line`.)
+//! Runs each example through a relay, without packet loss and with 5% loss. The `head_of_line`
+//! example contains its own test.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -11,13 +12,13 @@ use aqueduct_ecosystem::{Error, grpc, http, rpc, tls, tls_blocking, websocket};
 use aqueduct_testkit::relay::{Impairments, Relay};
 use tokio::runtime::Runtime;
 
-/// No program takes longer: it hangs.
+/// A client that takes longer than this is considered hung.
 const WATCHDOG: Duration = Duration::from_secs(60);
 
-/// Parts of all packets that are lost, each way, by the dice of a seed.
+/// The packet loss rates to test. Each applies in both directions.
 const LOSSES: [f64; 2] = [0.0, 0.05];
 
-/// A relay towards `server` that loses this part of all packets.
+/// Starts a relay to `server` that drops the fraction `loss` of all packets.
 fn relay(server: SocketAddr, loss: f64) -> Relay {
     let impairment = Impairments {
         loss,
@@ -27,7 +28,7 @@ fn relay(server: SocketAddr, loss: f64) -> Relay {
     Relay::start(server, impairment)
 }
 
-/// A listener, a relay towards it, and the client's program.
+/// Runs the server and the client that `program` returns through a relay, once per loss rate.
 fn through_relay<F, G>(program: impl Fn(Listener, SocketAddr) -> (F, G))
 where
     F: Future<Output = Result<(), Error>> + Send + 'static,
@@ -51,7 +52,7 @@ where
 }
 
 #[test]
-fn g1_an_axum_server_serves_a_hyper_client() {
+fn axum_server_serves_a_hyper_client() {
     through_relay(|listener, addr| {
         let serve = async { Ok(http::serve(listener).await?) };
         (serve, http::call(addr))
@@ -59,7 +60,7 @@ fn g1_an_axum_server_serves_a_hyper_client() {
 }
 
 #[test]
-fn g3_a_client_that_has_shut_its_writing_side_still_gets_its_answer() {
+fn half_closed_http_client_gets_its_response() {
     through_relay(|listener, addr| {
         let serve = async move { http::serve_half_closed(&listener).await };
         (serve, http::call_half_closed(addr))
@@ -67,12 +68,12 @@ fn g3_a_client_that_has_shut_its_writing_side_still_gets_its_answer() {
 }
 
 #[test]
-fn g1_a_tonic_server_answers_once_and_with_a_stream() {
+fn tonic_serves_unary_and_streaming_calls() {
     through_relay(|listener, addr| (grpc::serve(listener), grpc::call(addr)));
 }
 
 #[test]
-fn g1_rustls_encrypts_there_and_back() {
+fn async_rustls_echoes_a_message() {
     through_relay(|listener, addr| {
         let identity = tls::Identity::new().expect("a certificate");
         let certificate = identity.certificate.clone();
@@ -82,7 +83,7 @@ fn g1_rustls_encrypts_there_and_back() {
 }
 
 #[test]
-fn g1_every_websocket_message_comes_back() {
+fn websocket_echoes_every_message() {
     through_relay(|listener, addr| {
         let serve = async move { websocket::serve(&listener).await };
         (serve, websocket::call(addr))
@@ -90,7 +91,7 @@ fn g1_every_websocket_message_comes_back() {
 }
 
 #[test]
-fn g1_rustls_without_tokio_encrypts_there_and_back() {
+fn blocking_rustls_echoes_a_message() {
     for loss in LOSSES {
         let listener = aqueduct::Listener::bind("127.0.0.1:0").expect("a socket");
         let relay = relay(listener.local_addr().expect("an address"), loss);
@@ -106,7 +107,7 @@ fn g1_rustls_without_tokio_encrypts_there_and_back() {
 }
 
 #[test]
-fn g1_every_call_of_tarpc_has_its_answer() {
+fn every_tarpc_call_gets_its_response() {
     through_relay(|listener, addr| {
         let serve = async move { rpc::serve(&listener).await };
         (serve, rpc::call(addr))

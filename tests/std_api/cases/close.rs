@@ -1,4 +1,4 @@
-//! The peer closes, this side closes, both close.
+//! Tests of closing a stream from either end, or from both at once.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::Shutdown;
@@ -10,35 +10,35 @@ use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually};
 use super::{KERNEL, TcpListener, TcpStream, kind, pair, pair_with};
 
 #[test]
-fn row_01_after_a_clean_close_reads_answer_the_end_for_ever() {
+fn row_01_reads_keep_returning_eof_after_close() {
     each_ip(|addr| {
         let (mut ours, peer) = pair(addr);
         drop(peer);
         for _ in 0..10 {
-            assert_eq!(ours.read(&mut [0; 8]).expect("the end is no error"), 0);
+            assert_eq!(ours.read(&mut [0; 8]).expect("EOF"), 0);
         }
     });
 }
 
 #[test]
-fn row_01_the_end_comes_after_every_byte() {
+fn row_01_eof_follows_all_data() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         let sent = thread::spawn(move || peer.write_all(&bytes(1, 300_000)));
         let mut got = Vec::new();
-        assert_eq!(ours.read_to_end(&mut got).expect("a clean end"), 300_000);
+        assert_eq!(ours.read_to_end(&mut got).expect("a clean EOF"), 300_000);
         assert_bytes(1, &got);
-        sent.join().expect("no panic").expect("all was taken");
+        sent.join().expect("no panic").expect("the write succeeds");
     });
 }
 
 #[test]
-fn row_02_writes_to_a_peer_that_closed_end_in_broken_pipe_and_reads_still_in_the_end() {
+fn row_02_writing_to_closed_peer_gives_broken_pipe() {
     each_ip(|addr| {
         let (mut ours, peer) = pair(addr);
         drop(peer);
-        assert_eq!(ours.read(&mut [0; 8]).expect("the end"), 0);
-        // The first write may be taken: only its answer tells that nobody reads.
+        assert_eq!(ours.read(&mut [0; 8]).expect("EOF"), 0);
+        // The first write may succeed, because only the reset that it triggers reveals the close.
         let mut last = ours.write(b"anybody there?");
         if KERNEL {
             assert!(last.is_ok(), "the kernel takes the first write");
@@ -53,32 +53,32 @@ fn row_02_writes_to_a_peer_that_closed_end_in_broken_pipe_and_reads_still_in_the
             ErrorKind::BrokenPipe,
             "not once, but always"
         );
-        assert_eq!(ours.read(&mut [0; 8]).expect("still the end"), 0);
+        assert_eq!(ours.read(&mut [0; 8]).expect("still EOF"), 0);
     });
 }
 
 #[test]
-fn row_21_what_was_written_before_a_drop_arrives_and_then_the_end() {
+fn row_21_drop_delivers_written_data_before_eof() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         peer.write_all(b"last words")
             .expect("a small write is taken at once");
         drop(peer);
         let mut got = String::new();
-        ours.read_to_string(&mut got).expect("a clean end");
+        ours.read_to_string(&mut got).expect("a clean EOF");
         assert_eq!(got, "last words");
     });
 }
 
 #[test]
-fn row_21_a_drop_with_much_unsent_returns_at_once_and_all_of_it_arrives() {
+fn row_21_drop_delivers_full_buffers_without_blocking() {
     each_ip(|addr| {
         let (mut ours, peer) = pair(addr);
-        // As much as the buffers hold: nobody reads before the drop.
+        // Fill the buffers. The receiver does not read until after the drop.
         let written = fill(&peer, 2);
         drop(peer);
         let mut got = Vec::new();
-        ours.read_to_end(&mut got).expect("a clean end");
+        ours.read_to_end(&mut got).expect("a clean EOF");
         assert_eq!(got.len(), written);
         assert_bytes(2, &got);
     });
@@ -92,12 +92,16 @@ fn row_22_a_drop_with_unread_data_resets() {
         assert_eq!(peer.peek(&mut [0; 32]).expect("it arrives"), 10);
         drop(peer);
         assert_eq!(kind(ours.read(&mut [0; 8])), ErrorKind::ConnectionReset);
-        assert_eq!(ours.read(&mut [0; 8]).expect("the error was said once"), 0);
+        assert_eq!(
+            ours.read(&mut [0; 8])
+                .expect("the error is reported only once"),
+            0
+        );
     });
 }
 
 #[test]
-fn row_22_the_reset_does_not_overtake_what_was_sent_before_it() {
+fn row_22_reset_does_not_overtake_sent_data() {
     each_ip(|addr| {
         let (mut ours, peer) = pair(addr);
         ours.write_all(b"never read").expect("a small write");
@@ -108,7 +112,7 @@ fn row_22_the_reset_does_not_overtake_what_was_sent_before_it() {
         assert_eq!(kind(ours.read_to_end(&mut got)), ErrorKind::ConnectionReset);
         assert_bytes(3, &got);
         if KERNEL {
-            assert!(got.len() < written, "the kernel throws its send queue away");
+            assert!(got.len() < written, "the kernel discards its send queue");
         } else {
             assert_eq!(
                 got.len(),
@@ -129,11 +133,13 @@ fn row_23_a_simultaneous_close_delivers_both_directions() {
             .map(|(mut stream, mine, theirs)| {
                 let gate = Arc::clone(&gate);
                 thread::spawn(move || {
-                    stream.write_all(&bytes(mine, 50_000)).expect("taken");
+                    stream
+                        .write_all(&bytes(mine, 50_000))
+                        .expect("the write succeeds");
                     gate.wait();
                     stream.shutdown(Shutdown::Write).expect("open");
                     let mut got = Vec::new();
-                    stream.read_to_end(&mut got).expect("a clean end");
+                    stream.read_to_end(&mut got).expect("a clean EOF");
                     assert_eq!(got.len(), 50_000);
                     assert_bytes(theirs, &got);
                 })
@@ -146,20 +152,20 @@ fn row_23_a_simultaneous_close_delivers_both_directions() {
 }
 
 #[test]
-fn row_23_no_port_waits_after_a_close() {
+fn row_23_port_is_reusable_after_clients_close_first() {
     each_ip(|addr| {
         let listener = TcpListener::bind(addr).expect("a free port");
         let addr = listener.local_addr().expect("an address");
         for _ in 0..50 {
             let (client, mut server) = pair_with(&listener);
-            // The client goes first, and so holds the TIME_WAIT.
+            // The client closes first, so its end enters TIME_WAIT.
             drop(client);
-            assert_eq!(server.read(&mut [0; 1]).expect("the end"), 0);
+            assert_eq!(server.read(&mut [0; 1]).expect("EOF"), 0);
         }
         drop(listener);
         let mut again = TcpListener::bind(addr);
         if !KERNEL {
-            // Some round trips, in which a peer may still ask for the last acknowledgement.
+            // aqueduct may keep the port for a few round trips, in case a peer retransmits its FIN.
             eventually("the port is free", || {
                 if again.is_err() {
                     again = TcpListener::bind(addr);
@@ -172,25 +178,26 @@ fn row_23_no_port_waits_after_a_close() {
 }
 
 #[test]
-fn row_23_the_passive_side_may_close_first_and_its_port_is_free_again() {
+fn row_23_port_is_reusable_after_server_closes_first() {
     each_ip(|addr| {
         let listener = TcpListener::bind(addr).expect("a free port");
         let addr = listener.local_addr().expect("an address");
         let (mut client, server) = pair_with(&listener);
         drop(server);
-        assert_eq!(client.read(&mut [0; 1]).expect("the end"), 0);
+        assert_eq!(client.read(&mut [0; 1]).expect("EOF"), 0);
         drop((client, listener));
         if KERNEL {
             TcpListener::bind(addr).expect("std's listeners set SO_REUSEADDR");
         } else {
-            // Some round trips, in which the peer may still ask for the last acknowledgement.
+            // aqueduct may keep the port for a few round trips, in case the peer retransmits its
+            // FIN.
             eventually("the port is free", || TcpListener::bind(addr).is_ok());
         }
     });
 }
 
 #[test]
-fn a_clone_keeps_the_stream_open_and_the_last_one_closes_it() {
+fn stream_closes_when_its_last_clone_drops() {
     each_ip(|addr| {
         let (mut ours, peer) = pair(addr);
         let mut clone = peer.try_clone().expect("a clone");
@@ -199,11 +206,12 @@ fn a_clone_keeps_the_stream_open_and_the_last_one_closes_it() {
         let mut got = [0; 1];
         ours.read_exact(&mut got).expect("still open");
         drop(clone);
-        assert_eq!(ours.read(&mut got).expect("now the end"), 0);
+        assert_eq!(ours.read(&mut got).expect("EOF"), 0);
     });
 }
 
-/// Writes the stream `seed` until no more is taken; how many bytes were.
+/// Writes the test pattern for `seed` until a write would block. Returns the number of bytes
+/// written.
 fn fill(stream: &TcpStream, seed: u64) -> usize {
     let data = bytes(seed, 32 << 20);
     stream.set_nonblocking(true).expect("an open stream");

@@ -1,4 +1,4 @@
-//! Bytes: every one of them, once, in order, however they are written and read.
+//! Checks that every byte arrives once and in order, with each way of reading and writing.
 
 use std::io::{BufRead, BufReader, ErrorKind, IoSlice, IoSliceMut, Read, Write};
 use std::net::Shutdown;
@@ -10,7 +10,7 @@ use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually};
 use super::{KERNEL, TcpListener, TcpStream, kind, pair};
 
 #[test]
-fn row_19_an_idle_stream_takes_writes_and_has_nothing_to_read() {
+fn row_19_idle_stream_is_writable_but_not_readable() {
     each_ip(|addr| {
         let (mut ours, _peer) = pair(addr);
         ours.set_nonblocking(true).expect("open");
@@ -21,19 +21,19 @@ fn row_19_an_idle_stream_takes_writes_and_has_nothing_to_read() {
 }
 
 #[test]
-fn row_19_after_a_fin_reads_do_not_block_and_writes_are_taken() {
+fn row_19_stream_is_readable_and_writable_after_fin() {
     each_ip(|addr| {
         let (mut ours, peer) = pair(addr);
         peer.shutdown(Shutdown::Write).expect("open");
-        assert_eq!(ours.peek(&mut [0; 8]).expect("the end"), 0);
+        assert_eq!(ours.peek(&mut [0; 8]).expect("EOF"), 0);
         ours.set_nonblocking(true).expect("open");
-        assert_eq!(ours.read(&mut [0; 8]).expect("the end"), 0);
+        assert_eq!(ours.read(&mut [0; 8]).expect("EOF"), 0);
         assert_eq!(ours.write(b"room").expect("open in this direction"), 4);
     });
 }
 
 #[test]
-fn row_19_full_buffers_block_writes_and_a_reader_makes_room() {
+fn row_19_full_buffers_block_writes_until_peer_reads() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         ours.set_nonblocking(true).expect("open");
@@ -46,14 +46,13 @@ fn row_19_full_buffers_block_writes_and_a_reader_makes_room() {
         };
         assert_eq!(error.kind(), ErrorKind::WouldBlock);
         let mut got = vec![0; written];
-        peer.read_exact(&mut got)
-            .expect("all that was taken arrives");
-        eventually("there is room again", || ours.write(b"x").is_ok());
+        peer.read_exact(&mut got).expect("all written data arrives");
+        eventually("capacity is available again", || ours.write(b"x").is_ok());
     });
 }
 
 #[test]
-fn row_20_peek_leaves_the_data_where_it_is() {
+fn row_20_peek_does_not_consume_data() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         peer.write_all(b"peeked").expect("open");
@@ -68,28 +67,28 @@ fn row_20_peek_leaves_the_data_where_it_is() {
         let mut got = [0; 16];
         assert_eq!(ours.read(&mut got).expect("data"), 6);
         drop(peer);
-        assert_eq!(ours.peek(&mut got).expect("the end"), 0);
-        assert_eq!(ours.read(&mut got).expect("the end"), 0);
+        assert_eq!(ours.peek(&mut got).expect("EOF"), 0);
+        assert_eq!(ours.read(&mut got).expect("EOF"), 0);
     });
 }
 
 #[test]
-fn row_20_reading_into_nothing_is_zero() {
+fn row_20_read_into_empty_buffer_returns_zero() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         if !KERNEL {
-            // Linux waits for data even then; we answer at once.
-            assert_eq!(ours.read(&mut []).expect("nothing was asked for"), 0);
+            // Linux blocks until data arrives, even for an empty buffer. aqueduct returns at once.
+            assert_eq!(ours.read(&mut []).expect("an empty buffer"), 0);
         }
         peer.write_all(b"x").expect("open");
         assert_eq!(ours.peek(&mut [0; 1]).expect("data"), 1);
-        assert_eq!(ours.read(&mut []).expect("nothing was asked for"), 0);
+        assert_eq!(ours.read(&mut []).expect("an empty buffer"), 0);
         assert_eq!(ours.read(&mut [0; 8]).expect("the data is still there"), 1);
     });
 }
 
 #[test]
-fn row_20_writing_nothing_is_zero() {
+fn row_20_empty_write_returns_zero() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         assert_eq!(ours.write(&[]).expect("open"), 0);
@@ -127,7 +126,7 @@ fn row_24_two_readers_get_every_byte_once() {
         for reader in readers {
             reader.join().expect("no panic");
         }
-        // Which reader got what is open; that every byte was got once is not.
+        // The split between the readers is unspecified, so compare the bytes regardless of order.
         let (mut seen, mut data) = (seen.lock().expect("no panic").clone(), data);
         seen.sort_unstable();
         data.sort_unstable();
@@ -136,16 +135,16 @@ fn row_24_two_readers_get_every_byte_once() {
 }
 
 #[test]
-fn row_24_two_writers_do_not_mix_within_a_call_that_fits() {
+fn row_24_small_concurrent_writes_do_not_interleave() {
     each_ip(|addr| {
         const RECORD: usize = 100;
         let (ours, mut peer) = pair(addr);
         let writers: Vec<_> = (1..=2_u8)
-            .map(|who| {
+            .map(|writer_id| {
                 let mut clone = ours.try_clone().expect("a clone");
                 thread::spawn(move || {
                     for _ in 0..500 {
-                        assert_eq!(clone.write(&[who; RECORD]).expect("open"), RECORD);
+                        assert_eq!(clone.write(&[writer_id; RECORD]).expect("open"), RECORD);
                     }
                 })
             })
@@ -162,7 +161,7 @@ fn row_24_two_writers_do_not_mix_within_a_call_that_fits() {
             counts[usize::from(record[0])] += 1;
         }
         assert_eq!(counts, [0, 500, 500]);
-        assert_eq!(peer.read(&mut record).expect("the end"), 0);
+        assert_eq!(peer.read(&mut record).expect("EOF"), 0);
         for writer in writers {
             writer.join().expect("no panic");
         }
@@ -192,7 +191,7 @@ fn vectored_calls_use_every_slice() {
 }
 
 #[test]
-fn references_read_and_write_too() {
+fn shared_references_can_read_and_write() {
     each_ip(|addr| {
         let (ours, peer) = pair(addr);
         (&ours).write_all(b"by reference").expect("open");
@@ -204,7 +203,7 @@ fn references_read_and_write_too() {
 }
 
 #[test]
-fn lines_and_copies_work_as_on_any_stream() {
+fn buf_reader_and_io_copy_work() {
     each_ip(|addr| {
         let (ours, peer) = pair(addr);
         let echo = thread::spawn(move || std::io::copy(&mut &peer, &mut &peer).expect("no error"));
@@ -213,19 +212,20 @@ fn lines_and_copies_work_as_on_any_stream() {
         let lines: Vec<_> = BufReader::new(&ours)
             .lines()
             .collect::<Result<_, _>>()
-            .expect("a clean end");
+            .expect("a clean EOF");
         assert_eq!(lines, ["one", "two"]);
         assert_eq!(echo.join().expect("no panic"), 8);
     });
 }
 
 #[test]
-fn small_messages_go_back_and_forth_without_waiting_for_each_other() {
+fn write_write_read_pattern_does_not_stall() {
     each_ip(|addr| {
-        // Two small writes, then a read: what Nagle and delayed acknowledgements make slow.
+        // Two small writes followed by a read is the worst case for Nagle's algorithm with delayed
+        // ACKs.
         let (mut ours, mut peer) = pair(addr);
         if KERNEL {
-            // Nagle's algorithm would wait 40 ms for each delayed acknowledgement; we never wait for one.
+            // The kernel would stall 40 ms for each delayed ACK. aqueduct never waits for one.
             ours.set_nodelay(true).expect("open");
         }
         let echo = thread::spawn(move || {
@@ -248,7 +248,7 @@ fn small_messages_go_back_and_forth_without_waiting_for_each_other() {
 }
 
 #[test]
-fn both_directions_carry_much_at_once() {
+fn large_transfers_run_in_both_directions() {
     each_ip(|addr| {
         let (client, server) = pair(addr);
         let directions = [(client, 1, 2), (server, 2, 1)].map(|(stream, mine, theirs)| {
@@ -256,7 +256,7 @@ fn both_directions_carry_much_at_once() {
                 let reader = stream.try_clone().expect("a clone");
                 let reader = thread::spawn(move || {
                     let mut got = Vec::new();
-                    (&reader).read_to_end(&mut got).expect("a clean end");
+                    (&reader).read_to_end(&mut got).expect("a clean EOF");
                     assert_eq!(got.len(), 5 << 20);
                     assert_bytes(theirs, &got);
                 });
@@ -286,7 +286,7 @@ fn every_chunk_size_arrives_whole() {
             });
             let (mut server, _) = listener.accept().expect("a connection");
             let mut got = Vec::new();
-            server.read_to_end(&mut got).expect("a clean end");
+            server.read_to_end(&mut got).expect("a clean EOF");
             assert_eq!(got.len(), total);
             assert_bytes(chunk, &got);
             sender.join().expect("no panic");

@@ -1,4 +1,4 @@
-//! Listeners: binding, accepting, the backlog.
+//! Tests of binding, accepting and the listener's backlog.
 
 use std::io::{ErrorKind, Read, Write};
 use std::sync::mpsc;
@@ -10,11 +10,11 @@ use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually, watched};
 use super::super::listen_for_two;
 use super::{TcpListener, TcpStream, kind, pair_with};
 
-/// Long enough for an answer on a busy machine, short enough to wait for none.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// A connect timeout that is long enough for a busy machine, and short enough to let expire.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[test]
-fn row_16_a_connection_whose_client_has_gone_is_accepted_with_its_data() {
+fn row_16_closed_connection_is_accepted_with_its_data() {
     each_ip(|addr| {
         let listener = TcpListener::bind(addr).expect("a free port");
         let mut client = TcpStream::connect(listener.local_addr().expect("an address"))
@@ -25,18 +25,18 @@ fn row_16_a_connection_whose_client_has_gone_is_accepted_with_its_data() {
         let (mut server, from) = listener.accept().expect("it waits in the backlog");
         assert_eq!(from, local);
         let mut got = Vec::new();
-        server.read_to_end(&mut got).expect("a clean end");
+        server.read_to_end(&mut got).expect("a clean EOF");
         assert_eq!(got.len(), 20_000);
         assert_bytes(16, &got);
     });
 }
 
 #[test]
-fn row_18_a_full_backlog_drops_and_does_not_refuse() {
+fn row_18_full_backlog_drops_syns_without_refusing() {
     each_ip(|addr| {
         let listener = listen_for_two(addr).expect("a free port");
         let addr = listener.local_addr().expect("an address");
-        let connect = || TcpStream::connect_timeout(&addr, PATIENCE);
+        let connect = || TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT);
         let waiting = [
             connect().expect("the first"),
             connect().expect("the second"),
@@ -44,9 +44,9 @@ fn row_18_a_full_backlog_drops_and_does_not_refuse() {
         assert_eq!(
             kind(connect()),
             ErrorKind::TimedOut,
-            "the third is not answered"
+            "the third SYN is dropped"
         );
-        // With room again, whoever still tries gets in.
+        // Once the backlog has space again, a new attempt succeeds.
         for client in &waiting {
             let (_, from) = listener.accept().expect("one waits");
             assert_eq!(from, client.local_addr().expect("an address"));
@@ -56,7 +56,7 @@ fn row_18_a_full_backlog_drops_and_does_not_refuse() {
 }
 
 #[test]
-fn a_port_is_bound_once() {
+fn second_bind_fails_with_addr_in_use() {
     each_ip(|addr| {
         let listener = TcpListener::bind(addr).expect("a free port");
         let taken = listener.local_addr().expect("an address");
@@ -66,9 +66,9 @@ fn a_port_is_bound_once() {
 }
 
 #[test]
-fn an_address_of_another_host_is_not_available() {
+fn binding_a_nonlocal_address_fails() {
     watched(|| {
-        // TEST-NET-1 of RFC 5737 is nobody's.
+        // This address is in TEST-NET-1 (RFC 5737), which is assigned to no host.
         assert_eq!(
             kind(TcpListener::bind("192.0.2.1:0")),
             ErrorKind::AddrNotAvailable
@@ -85,7 +85,7 @@ fn incoming_yields_one_connection_after_another() {
             (0..5_u8).for_each(|n| {
                 let mut client = TcpStream::connect(addr).expect("a connection");
                 client.write_all(&[n]).expect("open");
-                assert_eq!(client.read(&mut [0; 1]).expect("the end"), 0);
+                assert_eq!(client.read(&mut [0; 1]).expect("EOF"), 0);
             });
         });
         let mut seen = Vec::new();
@@ -135,14 +135,14 @@ fn two_clones_accept_each_connection_once() {
         expected.sort();
         seen.sort();
         assert_eq!(seen, expected);
-        // Lets the two threads see that nobody listens to them any more.
+        // Close the channel, and wake both threads with a connection each so that they exit.
         drop(accepted);
         drop((TcpStream::connect(addr), TcpStream::connect(addr)));
     });
 }
 
 #[test]
-fn a_listener_that_may_not_block_says_so() {
+fn nonblocking_accept_returns_would_block() {
     each_ip(|addr| {
         let listener = TcpListener::bind(addr).expect("a free port");
         listener.set_nonblocking(true).expect("bound");
@@ -156,7 +156,7 @@ fn a_listener_that_may_not_block_says_so() {
         });
         let (mut server, _) = accepted.expect("just seen");
         listener.set_nonblocking(false).expect("bound");
-        // The stream does not inherit it: this read waits.
+        // The accepted stream does not inherit non-blocking mode, so this read blocks.
         let writer = thread::spawn(move || client.write_all(b"x").map(|()| client));
         server
             .read_exact(&mut [0; 1])
@@ -183,9 +183,14 @@ fn a_stream_outlives_its_listener() {
 }
 
 #[test]
-fn a_listener_has_no_error_to_report() {
+fn new_listener_has_no_pending_error() {
     each_ip(|addr| {
         let listener = TcpListener::bind(addr).expect("a free port");
-        assert!(listener.take_error().expect("asking works").is_none());
+        assert!(
+            listener
+                .take_error()
+                .expect("`take_error` succeeds")
+                .is_none()
+        );
     });
 }

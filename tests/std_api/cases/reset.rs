@@ -1,4 +1,5 @@
-//! Resets: reported once, by whichever call comes first, and never before what had arrived.
+//! Checks that a reset is reported once, by the first call that sees it, and only after the data
+//! received before it has been read.
 
 use std::io::{ErrorKind, Read, Write};
 use std::time::Duration;
@@ -8,7 +9,7 @@ use aqueduct_testkit::wait::each_ip;
 use super::super::set_linger;
 use super::{TcpListener, TcpStream, await_reset, kind, pair};
 
-/// A pair whose accepted end is closed with unread data: the other end gets a reset.
+/// Returns a stream that has been reset, because its peer was dropped with unread data.
 fn reset_pair(addr: std::net::SocketAddr) -> TcpStream {
     let (mut ours, peer) = pair(addr);
     ours.write_all(b"unread").expect("open");
@@ -19,71 +20,88 @@ fn reset_pair(addr: std::net::SocketAddr) -> TcpStream {
 }
 
 #[test]
-fn row_03_a_reset_is_read_once_then_the_end_and_writes_break() {
+fn row_03_read_reports_reset_once_then_eof() {
     each_ip(|addr| {
         let mut ours = reset_pair(addr);
         assert_eq!(kind(ours.read(&mut [0; 8])), ErrorKind::ConnectionReset);
         for _ in 0..3 {
-            assert_eq!(ours.read(&mut [0; 8]).expect("said once"), 0);
+            assert_eq!(
+                ours.read(&mut [0; 8])
+                    .expect("the error is reported only once"),
+                0
+            );
             assert_eq!(kind(ours.write(b"x")), ErrorKind::BrokenPipe);
         }
     });
 }
 
 #[test]
-fn row_04_a_reset_is_written_once_then_broken_pipe_and_reads_end() {
+fn row_04_write_reports_reset_once_then_broken_pipe() {
     each_ip(|addr| {
         let mut ours = reset_pair(addr);
         assert_eq!(kind(ours.write(b"x")), ErrorKind::ConnectionReset);
         for _ in 0..3 {
             assert_eq!(kind(ours.write(b"x")), ErrorKind::BrokenPipe);
-            assert_eq!(ours.read(&mut [0; 8]).expect("said once"), 0);
+            assert_eq!(
+                ours.read(&mut [0; 8])
+                    .expect("the error is reported only once"),
+                0
+            );
         }
     });
 }
 
 #[test]
-fn row_04_take_error_takes_the_reset() {
+fn row_04_take_error_consumes_the_reset() {
     each_ip(|addr| {
         let mut ours = reset_pair(addr);
         let error = ours
             .take_error()
-            .expect("asking works")
+            .expect("`take_error` succeeds")
             .expect("an error is pending");
         assert_eq!(error.kind(), ErrorKind::ConnectionReset);
         assert!(
-            ours.take_error().expect("asking works").is_none(),
+            ours.take_error().expect("`take_error` succeeds").is_none(),
             "taken once"
         );
-        assert_eq!(ours.read(&mut [0; 8]).expect("said already"), 0);
+        assert_eq!(
+            ours.read(&mut [0; 8])
+                .expect("the error was already reported"),
+            0
+        );
         assert_eq!(kind(ours.write(b"x")), ErrorKind::BrokenPipe);
     });
 }
 
 #[test]
-fn row_04_peek_takes_the_reset_too() {
+fn row_04_peek_consumes_the_reset_error() {
     each_ip(|addr| {
         let mut ours = reset_pair(addr);
         assert_eq!(kind(ours.peek(&mut [0; 8])), ErrorKind::ConnectionReset);
-        assert_eq!(ours.read(&mut [0; 8]).expect("said already"), 0);
-    });
-}
-
-#[test]
-fn row_04_clones_share_the_one_report() {
-    each_ip(|addr| {
-        let mut ours = reset_pair(addr);
-        let mut clone = ours.try_clone().expect("a clone");
-        assert_eq!(kind(clone.read(&mut [0; 8])), ErrorKind::ConnectionReset);
         assert_eq!(
-            ours.read(&mut [0; 8]).expect("said already, to the clone"),
+            ours.read(&mut [0; 8])
+                .expect("the error was already reported"),
             0
         );
     });
 }
 
 #[test]
-fn row_05_what_arrived_before_the_reset_is_read_first() {
+fn row_04_reset_is_reported_to_one_clone_only() {
+    each_ip(|addr| {
+        let mut ours = reset_pair(addr);
+        let mut clone = ours.try_clone().expect("a clone");
+        assert_eq!(kind(clone.read(&mut [0; 8])), ErrorKind::ConnectionReset);
+        assert_eq!(
+            ours.read(&mut [0; 8])
+                .expect("the error was already reported to the clone"),
+            0
+        );
+    });
+}
+
+#[test]
+fn row_05_data_received_before_reset_is_readable() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         ours.write_all(b"unread").expect("open");
@@ -96,12 +114,16 @@ fn row_05_what_arrived_before_the_reset_is_read_first() {
         ours.read_exact(&mut got).expect("it had arrived");
         assert_eq!(&got, b"answer");
         assert_eq!(kind(ours.read(&mut got)), ErrorKind::ConnectionReset);
-        assert_eq!(ours.read(&mut got).expect("said once"), 0);
+        assert_eq!(
+            ours.read(&mut got)
+                .expect("the error is reported only once"),
+            0
+        );
     });
 }
 
 #[test]
-fn row_06_linger_zero_resets_after_what_arrived() {
+fn row_06_zero_linger_resets_after_received_data() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         peer.write_all(b"arrived").expect("open");
@@ -124,13 +146,13 @@ fn row_06_linger_waits_for_the_delivery() {
         peer.write_all(b"delivered").expect("open");
         drop(peer);
         let mut got = String::new();
-        ours.read_to_string(&mut got).expect("a clean end");
+        ours.read_to_string(&mut got).expect("a clean EOF");
         assert_eq!(got, "delivered");
     });
 }
 
 #[test]
-fn row_15_a_listener_that_goes_resets_whom_it_never_accepted() {
+fn row_15_dropped_listener_resets_unaccepted_connections() {
     each_ip(|addr| {
         let listener = TcpListener::bind(addr).expect("a free port");
         let addr = listener.local_addr().expect("an address");
@@ -138,7 +160,12 @@ fn row_15_a_listener_that_goes_resets_whom_it_never_accepted() {
         drop(listener);
         await_reset(&client);
         assert_eq!(kind(client.read(&mut [0; 8])), ErrorKind::ConnectionReset);
-        assert_eq!(client.read(&mut [0; 8]).expect("said once"), 0);
+        assert_eq!(
+            client
+                .read(&mut [0; 8])
+                .expect("the error is reported only once"),
+            0
+        );
         assert_eq!(kind(client.write(b"x")), ErrorKind::BrokenPipe);
     });
 }
@@ -153,6 +180,11 @@ fn row_17_a_connection_that_was_reset_is_still_accepted() {
         drop(client);
         let (mut server, _) = listener.accept().expect("it waits in the backlog");
         assert_eq!(kind(server.read(&mut [0; 8])), ErrorKind::ConnectionReset);
-        assert_eq!(server.read(&mut [0; 8]).expect("said once"), 0);
+        assert_eq!(
+            server
+                .read(&mut [0; 8])
+                .expect("the error is reported only once"),
+            0
+        );
     });
 }

@@ -1,4 +1,4 @@
-//! `shutdown` of either half, before and after.
+//! Tests of `shutdown` on the read half, the write half, and both.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::Shutdown;
@@ -10,18 +10,18 @@ use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip};
 use super::{KERNEL, await_reset, kind, pair};
 
 #[test]
-fn row_07_shutdown_of_reading_answers_the_end_at_once() {
+fn row_07_read_shutdown_returns_eof_immediately() {
     each_ip(|addr| {
         let (mut ours, _peer) = pair(addr);
         ours.shutdown(Shutdown::Read).expect("open");
-        assert_eq!(ours.read(&mut [0; 8]).expect("the end"), 0);
-        assert_eq!(ours.peek(&mut [0; 8]).expect("the end"), 0);
+        assert_eq!(ours.read(&mut [0; 8]).expect("EOF"), 0);
+        assert_eq!(ours.peek(&mut [0; 8]).expect("EOF"), 0);
         ours.write_all(b"the other half is open").expect("open");
     });
 }
 
 #[test]
-fn row_07_shutdown_of_reading_wakes_blocked_readers() {
+fn row_07_read_shutdown_wakes_blocked_readers() {
     each_ip(|addr| {
         let (ours, _peer) = pair(addr);
         let (ready, began) = mpsc::channel();
@@ -29,8 +29,8 @@ fn row_07_shutdown_of_reading_wakes_blocked_readers() {
             .map(|_| {
                 let (mut clone, ready) = (ours.try_clone().expect("a clone"), ready.clone());
                 thread::spawn(move || {
-                    ready.send(()).expect("somebody waits");
-                    clone.read(&mut [0; 8]).expect("the end")
+                    ready.send(()).expect("the test waits");
+                    clone.read(&mut [0; 8]).expect("EOF")
                 })
             })
             .collect();
@@ -45,13 +45,14 @@ fn row_07_shutdown_of_reading_wakes_blocked_readers() {
 }
 
 #[test]
-fn row_07_after_shutdown_of_reading_the_peer_can_still_write() {
+fn row_07_peer_can_write_after_read_shutdown() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         ours.shutdown(Shutdown::Read).expect("open");
         let writer = thread::spawn(move || peer.write_all(&bytes(7, 8 << 20)).map(|()| peer));
         if KERNEL {
-            // Linux queues later data, and a reader still gets it: somebody must make room.
+            // Linux still queues data that arrives after the shutdown, so the writer blocks unless
+            // we read it.
             let mut got = vec![0; 8 << 20];
             let mut filled = 0;
             while filled < got.len() {
@@ -59,31 +60,32 @@ fn row_07_after_shutdown_of_reading_the_peer_can_still_write() {
             }
             assert_bytes(7, &got);
         }
-        // We throw it away and keep the window open: nobody needs to read.
+        // aqueduct discards that data and keeps the window open, so the writer finishes without a
+        // reader.
         let _peer = writer
             .join()
             .expect("no panic")
             .expect("the window stays open");
-        assert_eq!(ours.read(&mut [0; 8]).expect("the end"), 0);
+        assert_eq!(ours.read(&mut [0; 8]).expect("EOF"), 0);
     });
 }
 
 #[test]
-fn row_08_shutdown_of_reading_leaves_what_is_queued_readable() {
+fn row_08_read_shutdown_keeps_queued_data_readable() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
-        peer.write_all(b"queued").expect("taken");
+        peer.write_all(b"queued").expect("the write succeeds");
         assert_eq!(ours.peek(&mut [0; 16]).expect("it arrives"), 6);
         ours.shutdown(Shutdown::Read).expect("open");
         let mut got = [0; 6];
         ours.read_exact(&mut got).expect("it was there before");
         assert_eq!(&got, b"queued");
-        assert_eq!(ours.read(&mut got).expect("the end"), 0);
+        assert_eq!(ours.read(&mut got).expect("EOF"), 0);
     });
 }
 
 #[test]
-fn row_09_after_shutdown_of_writing_every_write_is_a_broken_pipe() {
+fn row_09_write_after_shutdown_gives_broken_pipe() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         ours.write_all(b"before").expect("open");
@@ -97,28 +99,31 @@ fn row_09_after_shutdown_of_writing_every_write_is_a_broken_pipe() {
         ours.write_all(b"")
             .expect("std's loop never calls write for an empty slice");
         let mut got = String::new();
-        peer.read_to_string(&mut got).expect("a clean end");
+        peer.read_to_string(&mut got).expect("a clean EOF");
         assert_eq!(got, "before");
     });
 }
 
 #[test]
-fn row_09_after_shutdown_of_writing_the_peer_can_still_send() {
+fn row_09_peer_can_send_after_write_shutdown() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         ours.shutdown(Shutdown::Write).expect("open");
-        assert_eq!(peer.read(&mut [0; 8]).expect("the end"), 0);
+        assert_eq!(peer.read(&mut [0; 8]).expect("EOF"), 0);
         let writer = thread::spawn(move || peer.write_all(&bytes(9, 1 << 20)));
         let mut got = Vec::new();
-        ours.read_to_end(&mut got).expect("a clean end");
+        ours.read_to_end(&mut got).expect("a clean EOF");
         assert_eq!(got.len(), 1 << 20);
         assert_bytes(9, &got);
-        writer.join().expect("no panic").expect("all was taken");
+        writer
+            .join()
+            .expect("no panic")
+            .expect("the write succeeds");
     });
 }
 
 #[test]
-fn row_09_shutdown_twice_is_no_error() {
+fn row_09_repeated_shutdown_succeeds() {
     each_ip(|addr| {
         let (ours, _peer) = pair(addr);
         for how in [
@@ -134,7 +139,7 @@ fn row_09_shutdown_twice_is_no_error() {
 }
 
 #[test]
-fn row_09_shutdown_of_writing_wakes_a_blocked_writer() {
+fn row_09_write_shutdown_wakes_a_blocked_writer() {
     each_ip(|addr| {
         let (ours, _peer) = pair(addr);
         let mut clone = ours.try_clone().expect("a clone");
@@ -148,7 +153,8 @@ fn row_09_shutdown_of_writing_wakes_a_blocked_writer() {
                 }
             }
         });
-        // The peer never reads, so one of the writes blocks; shut down whether or not it does so yet.
+        // The peer never reads, so the writer eventually blocks. The result must be the same if the
+        // shutdown comes before that.
         began.recv().expect("the writer runs");
         ours.shutdown(Shutdown::Write).expect("open");
         assert_eq!(writer.join().expect("no panic"), ErrorKind::BrokenPipe);
@@ -156,18 +162,18 @@ fn row_09_shutdown_of_writing_wakes_a_blocked_writer() {
 }
 
 #[test]
-fn row_09_shutdown_of_both_ends_both_directions() {
+fn row_09_shutdown_both_closes_both_directions() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         ours.shutdown(Shutdown::Both).expect("open");
-        assert_eq!(ours.read(&mut [0; 8]).expect("the end"), 0);
+        assert_eq!(ours.read(&mut [0; 8]).expect("EOF"), 0);
         assert_eq!(kind(ours.write(b"x")), ErrorKind::BrokenPipe);
-        assert_eq!(peer.read(&mut [0; 8]).expect("the end"), 0);
+        assert_eq!(peer.read(&mut [0; 8]).expect("EOF"), 0);
     });
 }
 
 #[test]
-fn row_10_after_a_reset_there_is_no_connection_to_shut_down() {
+fn row_10_shutdown_after_reset_gives_not_connected() {
     each_ip(|addr| {
         let (ours, peer) = pair(addr);
         let local = ours.local_addr().expect("an address");

@@ -1,4 +1,4 @@
-//! Datagrams beside the stream, over real sockets.
+//! Tests of the unreliable datagrams that share a connection with its byte stream.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr};
@@ -17,7 +17,7 @@ fn pair(addr: SocketAddr, config: &Config) -> (Stream, Stream) {
 }
 
 #[test]
-fn datagrams_arrive_beside_a_stream_that_nobody_reads() {
+fn datagrams_arrive_while_stream_data_is_unread() {
     each_ip(|addr| {
         let (mut client, mut server) = pair(addr, &Config::default());
         client.write_all(&bytes(1, 100_000)).expect("open");
@@ -27,19 +27,22 @@ fn datagrams_arrive_beside_a_stream_that_nobody_reads() {
             server.send_datagram(&[number, 1]).expect("open");
             let len = server.recv_datagram(&mut buf).expect("loopback loses none");
             assert_eq!(&buf[..len], [number; 900]);
-            assert_eq!(client.recv_datagram(&mut buf).expect("likewise"), 2);
+            assert_eq!(
+                client.recv_datagram(&mut buf).expect("loopback loses none"),
+                2
+            );
             assert_eq!(buf[0], number);
         }
         client.shutdown(Shutdown::Write).expect("open");
         let mut stream = Vec::new();
-        server.read_to_end(&mut stream).expect("a clean end");
+        server.read_to_end(&mut stream).expect("a clean EOF");
         assert_eq!(stream.len(), 100_000);
         assert_bytes(1, &stream);
     });
 }
 
 #[test]
-fn a_buffer_that_is_too_small_cuts_the_datagram_off() {
+fn short_buffer_truncates_the_datagram() {
     each_ip(|addr| {
         let (client, server) = pair(addr, &Config::default());
         client.send_datagram(b"twelve bytes").expect("open");
@@ -52,7 +55,7 @@ fn a_buffer_that_is_too_small_cuts_the_datagram_off() {
 }
 
 #[test]
-fn errors_of_datagrams_have_their_kinds() {
+fn datagram_errors_have_the_expected_kinds() {
     each_ip(|addr| {
         let (client, server) = pair(addr, &Config::default());
         let kind_of = |result: std::io::Result<()>| result.expect_err("refused").kind();
@@ -66,7 +69,9 @@ fn errors_of_datagrams_have_their_kinds() {
         server
             .set_read_timeout(Some(Duration::from_millis(1)))
             .expect("not zero");
-        let error = server.recv_datagram(&mut [0; 9]).expect_err("nothing came");
+        let error = server
+            .recv_datagram(&mut [0; 9])
+            .expect_err("no datagram was sent");
         assert_eq!(
             error.kind(),
             if cfg!(windows) {
@@ -84,7 +89,7 @@ fn errors_of_datagrams_have_their_kinds() {
             .expect_err("no more can come");
         assert_eq!(error.kind(), ErrorKind::NotConnected);
 
-        // The client of this pair takes none.
+        // This client disables datagrams, so the server cannot send any.
         let (_client, server) = pair(addr, &Config::default().with_datagram_max(0));
         assert_eq!(server.datagram_len_max(), None);
         assert_eq!(kind_of(server.send_datagram(b"x")), ErrorKind::Unsupported);
@@ -92,7 +97,7 @@ fn errors_of_datagrams_have_their_kinds() {
 }
 
 #[test]
-fn datagrams_that_nobody_takes_are_counted() {
+fn datagram_queue_overflow_is_counted() {
     each_ip(|addr| {
         let (client, server) = pair(addr, &Config::default());
         let mut sent = 0;

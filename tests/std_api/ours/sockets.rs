@@ -1,4 +1,4 @@
-//! Binding an address again, sockets that the application provides, and closing with unread data.
+//! Tests of rebinding an address, application-provided sockets, and closing with unread data.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -26,7 +26,7 @@ fn exchange(mut one: &Stream, mut other: &Stream) {
 }
 
 #[test]
-fn an_address_is_bound_again_while_streams_of_earlier_listeners_live() {
+fn address_can_be_rebound_while_old_streams_live() {
     each_ip(|mut address| {
         let mut pairs = Vec::new();
         for _ in 0..5 {
@@ -45,24 +45,24 @@ fn an_address_is_bound_again_while_streams_of_earlier_listeners_live() {
 }
 
 #[test]
-fn binding_again_keeps_the_undelivered_data_of_dropped_streams() {
+fn rebinding_keeps_undelivered_data_of_dropped_streams() {
     each_ip(|address| {
         let listener = Listener::bind(address).expect("a free port");
         let address = listener.local_addr().expect("bound");
         let (mut client, mut server) = pair(&listener, address);
-        server.write_all(&bytes(1, 900_000)).expect("room");
+        server.write_all(&bytes(1, 900_000)).expect("buffer space");
         drop((server, listener));
         let listener = Listener::bind(address).expect("its last listener is gone");
         pair(&listener, address);
         let mut got = Vec::new();
-        client.read_to_end(&mut got).expect("a clean end");
+        client.read_to_end(&mut got).expect("a clean EOF");
         assert_eq!(got.len(), 900_000);
         assert_bytes(1, &got);
     });
 }
 
 #[test]
-fn the_port_of_closed_streams_is_free_for_another_address() {
+fn wildcard_bind_succeeds_once_old_streams_close() {
     watched(|| {
         let listener = Listener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("bound");
@@ -85,7 +85,7 @@ fn binding_again_lets_a_half_closed_peer_finish() {
         let address = listener.local_addr().expect("bound");
         let (mut client, server) = pair(&listener, address);
         server.close(LONG).expect("acknowledged");
-        assert_eq!(client.read(&mut [0]).expect("a clean end"), 0);
+        assert_eq!(client.read(&mut [0]).expect("a clean EOF"), 0);
         drop(listener);
         let _listener = Listener::bind(address).expect("its listener is gone");
         client.close(LONG).expect("the FIN is acknowledged");
@@ -97,7 +97,7 @@ fn the_port_of_a_dropped_client_can_be_bound() {
     each_ip(|address| {
         let listener = Listener::bind(address).expect("a free port");
         let (client, server) = pair(&listener, listener.local_addr().expect("bound"));
-        // The client needs its port until it has heard from the server.
+        // The client must keep its port until it has received a packet from the server.
         exchange(&server, &client);
         let local = client.local_addr().expect("bound");
         drop(client);
@@ -106,7 +106,7 @@ fn the_port_of_a_dropped_client_can_be_bound() {
 }
 
 #[test]
-fn a_listener_and_an_endpoint_use_given_sockets() {
+fn listener_and_endpoint_use_provided_sockets() {
     each_ip(|address| {
         let [one, other] = [(); 2].map(|()| UdpSocket::bind(address).expect("a free port"));
         let (to, from) = (
@@ -123,7 +123,7 @@ fn a_listener_and_an_endpoint_use_given_sockets() {
 }
 
 #[test]
-fn a_given_socket_keeps_its_options() {
+fn provided_socket_keeps_its_options() {
     watched(|| {
         let socket = UdpSocket::bind("127.0.0.1:0").expect("a free port");
         let (address, view) = (
@@ -142,7 +142,7 @@ fn a_given_socket_keeps_its_options() {
 }
 
 #[test]
-fn a_socket_that_cannot_serve_is_rejected() {
+fn unsuitable_provided_socket_is_rejected() {
     let unbound = Socket::new(Domain::IPV4, Type::DGRAM, None).expect("a socket");
     let tcp = Socket::from(std::net::TcpListener::bind("127.0.0.1:0").expect("a free port"));
     for socket in [unbound, tcp] {
@@ -182,7 +182,7 @@ fn close_leaves_unread_data_to_a_clone() {
         server.peek(&mut [0; 1]).expect("it arrives");
         let mut clone = server.try_clone().expect("a handle");
         server.close(LONG).expect("acknowledged");
-        assert_eq!(client.read(&mut [0; 1]).expect("a clean end"), 0);
+        assert_eq!(client.read(&mut [0; 1]).expect("a clean EOF"), 0);
         let mut got = [0; 5];
         clone.read_exact(&mut got).expect("still readable");
         assert_eq!(&got, b"later");

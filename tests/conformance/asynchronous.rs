@@ -1,4 +1,4 @@
-//! The eleven cases over the face for tasks, in a runtime of one thread and in one of several.
+//! The conformance cases over the async API, on a current-thread and a multi-thread runtime.
 
 use std::future::Future;
 use std::io::ErrorKind;
@@ -34,8 +34,8 @@ async fn pair() -> (Stream, Stream) {
     (client.unwrap(), listener.accept().await.unwrap().0)
 }
 
-/// Counts what comes, until the end.
-fn count(mut from: impl AsyncRead + Unpin + Send + 'static) -> JoinHandle<Tally> {
+/// Spawns a task that reads until EOF and returns the tally of the data.
+fn spawn_tally(mut from: impl AsyncRead + Unpin + Send + 'static) -> JoinHandle<Tally> {
     tokio::spawn(async move {
         let mut tally = Tally::default();
         let mut buf = vec![0; 64 << 10];
@@ -49,7 +49,7 @@ fn count(mut from: impl AsyncRead + Unpin + Send + 'static) -> JoinHandle<Tally>
 }
 
 #[test]
-fn basic_input_and_output() {
+fn bidirectional_transfer_arrives_intact() {
     in_each_flavor(|| async {
         let (client, server) = pair().await;
         let ends = [(client, 1), (server, 2)].map(|(stream, seed)| {
@@ -81,7 +81,7 @@ fn basic_input_and_output() {
 fn ping_pong() {
     in_each_flavor(|| async {
         let (mut client, mut server) = pair().await;
-        let answering = tokio::spawn(async move {
+        let responder = tokio::spawn(async move {
             for round in 0..ROUNDS {
                 assert_eq!(server.read_u64().await.unwrap(), 2 * round);
                 server.write_u64(2 * round + 1).await.unwrap();
@@ -91,12 +91,12 @@ fn ping_pong() {
             client.write_u64(2 * round).await.unwrap();
             assert_eq!(client.read_u64().await.unwrap(), 2 * round + 1);
         }
-        answering.await.unwrap();
+        responder.await.unwrap();
     });
 }
 
 #[test]
-fn racing_readers_share_what_comes() {
+fn racing_readers_receive_each_byte_once() {
     in_each_flavor(|| async {
         let (mut client, server) = pair().await;
         let sent = bytes(3, 1 << 20);
@@ -125,18 +125,18 @@ fn racing_readers_share_what_comes() {
         for racer in racing {
             raced = raced.with(racer.await.unwrap());
         }
-        let server = Arc::into_inner(server).expect("the racers have gone");
-        let rest = count(server);
+        let server = Arc::into_inner(server).expect("the racers have finished");
+        let rest = spawn_tally(server);
         writing.await.unwrap();
         assert_eq!(raced.with(rest.await.unwrap()), expected);
     });
 }
 
 #[test]
-fn racing_writers_lose_nothing_that_was_taken() {
+fn racing_writers_lose_no_accepted_bytes() {
     in_each_flavor(|| async {
         let (client, server) = pair().await;
-        let counting = count(server);
+        let counting = spawn_tally(server);
         let client = Arc::new(client);
         let racing: Vec<_> = (0_u64..)
             .take(RACERS)
@@ -166,7 +166,7 @@ fn racing_writers_lose_nothing_that_was_taken() {
 }
 
 #[test]
-fn a_read_timeout_takes_nothing() {
+fn read_timeout_consumes_no_data() {
     in_each_flavor(|| async {
         let (mut client, mut server) = pair().await;
         for round in 0..3 {
@@ -180,30 +180,30 @@ fn a_read_timeout_takes_nothing() {
 }
 
 #[test]
-fn a_write_timeout_loses_nothing_that_was_taken() {
+fn write_timeout_loses_no_accepted_bytes() {
     in_each_flavor(|| async {
         let (mut client, server) = pair().await;
         let chunk = bytes(4, 100_000);
-        let mut taken = Tally::default();
+        let mut accepted = Tally::default();
         while let Ok(len) = timeout(SHORT * 20, client.write(&chunk)).await {
-            taken.add(&chunk[..len.unwrap()]);
+            accepted.add(&chunk[..len.unwrap()]);
         }
-        let counting = count(server);
+        let counting = spawn_tally(server);
         client.write_all(&chunk).await.unwrap();
-        taken.add(&chunk);
+        accepted.add(&chunk);
         drop(client);
-        assert_eq!(counting.await.unwrap(), taken);
+        assert_eq!(counting.await.unwrap(), accepted);
     });
 }
 
 #[test]
-fn a_limit_in_the_past_stops_what_would_wait() {
+fn past_deadline_fails_only_calls_that_would_block() {
     in_each_flavor(|| async {
         let (mut client, mut server) = pair().await;
         let past = Instant::now() - Duration::from_millis(5);
         let mut buf = [0; 7];
         timeout_at(past, server.read(&mut buf)).await.unwrap_err();
-        // What need not wait is done all the same.
+        // An operation that does not block succeeds even after the deadline.
         timeout_at(past, client.write_all(b"in time"))
             .await
             .unwrap()
@@ -213,21 +213,22 @@ fn a_limit_in_the_past_stops_what_would_wait() {
     });
 }
 
-/// Both directions blocked, with this limit: both come back. Then the limit goes, and all is as before.
-async fn both_directions_come_back(limit: Duration) {
+/// Checks that a blocked read and a blocked write both time out after `limit`, and that the stream
+/// still works afterwards.
+async fn assert_both_directions_time_out(limit: Duration) {
     let (client, mut server) = pair().await;
     let (mut from, mut to) = client.into_split();
     let writing = tokio::spawn(async move {
-        let mut taken = 0;
+        let mut accepted = 0;
         while let Ok(len) = timeout(limit, to.write(&[7; 100_000])).await {
-            taken += len.unwrap();
+            accepted += len.unwrap();
         }
-        (taken, to)
+        (accepted, to)
     });
     timeout(limit, from.read(&mut [0; 8])).await.unwrap_err();
-    let (taken, _to) = writing.await.unwrap();
+    let (accepted, _to) = writing.await.unwrap();
     let reading = tokio::spawn(async move {
-        let mut got = vec![0; taken];
+        let mut got = vec![0; accepted];
         server.read_exact(&mut got).await.unwrap();
         assert!(got.iter().all(|byte| *byte == 7));
         server.write_all(b"got it").await.unwrap();
@@ -237,17 +238,17 @@ async fn both_directions_come_back(limit: Duration) {
 }
 
 #[test]
-fn a_present_limit_ends_both_directions() {
-    in_each_flavor(|| both_directions_come_back(Duration::ZERO));
+fn immediate_timeout_unblocks_reads_and_writes() {
+    in_each_flavor(|| assert_both_directions_time_out(Duration::ZERO));
 }
 
 #[test]
-fn a_future_limit_ends_both_directions() {
-    in_each_flavor(|| both_directions_come_back(Duration::from_millis(100)));
+fn later_timeout_unblocks_reads_and_writes() {
+    in_each_flavor(|| assert_both_directions_time_out(Duration::from_millis(100)));
 }
 
 #[test]
-fn closing_ends_what_waits_with_a_limit() {
+fn closing_unblocks_calls_before_their_timeout() {
     in_each_flavor(|| async {
         let (client, _server) = pair().await;
         let limit = Duration::from_secs(50);
@@ -269,7 +270,7 @@ fn closing_ends_what_waits_with_a_limit() {
 }
 
 #[test]
-fn all_methods_at_once() {
+fn all_methods_can_run_concurrently() {
     in_each_flavor(|| async {
         let (client, server) = pair().await;
         let (mut from, mut to) = server.into_split();

@@ -1,4 +1,5 @@
-//! What std does not have: typed errors, delivery that can be waited for, timeouts of the connection, aborts.
+//! Tests of features that std lacks: typed errors, waiting for delivery, connection timeouts and
+//! aborts.
 
 use std::error::Error as _;
 use std::io::{ErrorKind, Read, Write};
@@ -27,7 +28,7 @@ fn pair(addr: SocketAddr) -> (Stream, Stream) {
     (client, server)
 }
 
-/// A pair whose packets pass a relay that can be cut.
+/// Returns a client and a server stream, and the relay between them, which the test can cut.
 fn pair_behind_a_relay(addr: SocketAddr) -> (Stream, Stream, Relay) {
     let listener = Listener::bind(addr).expect("a free port");
     let relay = Relay::start(
@@ -39,7 +40,7 @@ fn pair_behind_a_relay(addr: SocketAddr) -> (Stream, Stream, Relay) {
     (client, server, relay)
 }
 
-/// The text of an error, whose source must be a typed one of this crate.
+/// Returns the message of `error`, after asserting that it wraps a `StreamError`.
 #[track_caller]
 fn text_of(error: &std::io::Error) -> String {
     let source = error.get_ref().expect("a source");
@@ -50,9 +51,9 @@ fn text_of(error: &std::io::Error) -> String {
     error.to_string()
 }
 
-/// The name of the value that was refused, from the source of the error.
+/// Returns the name of the rejected setting, from the `ConfigError` that `error` wraps.
 #[track_caller]
-fn refused_value(error: &std::io::Error) -> &'static str {
+fn rejected_setting(error: &std::io::Error) -> &'static str {
     assert_eq!(error.kind(), ErrorKind::InvalidInput);
     let source = error.get_ref().expect("a source");
     let source = source.downcast_ref::<ConfigError>();
@@ -60,37 +61,43 @@ fn refused_value(error: &std::io::Error) -> &'static str {
 }
 
 #[test]
-fn a_refusal_says_who_refused_and_why() {
+fn refusal_error_names_peer_and_cause() {
     each_ip(|addr| {
         let closed = Listener::bind(addr)
             .and_then(|gone| gone.local_addr())
             .expect("an address");
-        let error = Stream::connect(closed).expect_err("nobody listens");
+        let error = Stream::connect(closed).expect_err("no listener");
         let text = text_of(&error);
-        assert!(text.contains(&closed.to_string()), "whom: {text}");
+        assert!(
+            text.contains(&closed.to_string()),
+            "no peer address in: {text}"
+        );
         assert!(
             text.contains("refused") && text.contains("no listener"),
-            "what: {text}"
+            "no cause in: {text}"
         );
     });
 }
 
 #[test]
-fn a_silent_host_is_named_with_what_was_tried_and_what_to_check() {
+fn connect_timeout_error_names_peer_and_gives_hints() {
     each_ip(|addr| {
         let hole = BlackHole::new(addr);
         let config = Config::default().with_connect_timeout(Duration::from_millis(500));
         let error = Stream::connect_with(hole.addr(), &config).expect_err("silence");
         assert_eq!(error.kind(), ErrorKind::TimedOut);
         let text = text_of(&error);
-        assert!(text.contains(&hole.addr().to_string()), "whom: {text}");
+        assert!(
+            text.contains(&hole.addr().to_string()),
+            "no peer address in: {text}"
+        );
         assert!(text.contains("SYN"), "what was tried: {text}");
         assert!(text.contains("UDP"), "what to check: {text}");
     });
 }
 
 #[test]
-fn row_03_a_reset_says_who_and_with_which_code() {
+fn row_03_reset_error_names_peer_and_code() {
     each_ip(|addr| {
         let (mut client, server) = pair(addr);
         server.abort(4_711);
@@ -99,7 +106,7 @@ fn row_03_a_reset_says_who_and_with_which_code() {
         let text = text_of(&error);
         assert!(
             text.contains(&server.local_addr().expect("bound").to_string()),
-            "whom: {text}"
+            "no peer address in: {text}"
         );
         assert!(text.contains("4711"), "the code: {text}");
         assert_eq!(client.info().reset_code, Some(4_711));
@@ -108,7 +115,7 @@ fn row_03_a_reset_says_who_and_with_which_code() {
 }
 
 #[test]
-fn a_code_of_the_protocol_is_sent_as_an_abort() {
+fn reserved_abort_code_is_sent_as_zero() {
     each_ip(|addr| {
         let (mut client, server) = pair(addr);
         server.abort(3);
@@ -121,7 +128,7 @@ fn a_code_of_the_protocol_is_sent_as_an_abort() {
 }
 
 #[test]
-fn an_abort_wakes_whoever_waits_on_this_side() {
+fn abort_wakes_a_blocked_local_reader() {
     each_ip(|addr| {
         let (client, _server) = pair(addr);
         let reader = client.try_clone().expect("a clone");
@@ -154,19 +161,24 @@ fn row_14_a_peer_that_acknowledges_nothing_times_out() {
         let text = text_of(&error);
         assert!(
             text.contains(&relay.local_addr().to_string()),
-            "whom: {text}"
+            "no peer address in: {text}"
         );
-        assert!(text.contains("user timeout"), "what: {text}");
+        assert!(text.contains("user timeout"), "no cause in: {text}");
         assert_eq!(
-            client.write(b"x").expect_err("over").kind(),
+            client.write(b"x").expect_err("the stream is closed").kind(),
             ErrorKind::BrokenPipe
         );
-        assert_eq!(client.read(&mut [0; 1]).expect("said once"), 0);
+        assert_eq!(
+            client
+                .read(&mut [0; 1])
+                .expect("the error is reported only once"),
+            0
+        );
     });
 }
 
 #[test]
-fn options_that_no_configuration_takes_are_refused() {
+fn out_of_range_stream_options_are_rejected() {
     each_ip(|addr| {
         let (client, _server) = pair(addr);
         let ms = Duration::from_millis(1);
@@ -184,13 +196,13 @@ fn options_that_no_configuration_takes_are_refused() {
             probes(beyond, ms, 1),
         ] {
             let error = client.set_keepalive(Some(bad)).expect_err("out of range");
-            assert_eq!(refused_value(&error), "keepalive", "{bad:?}");
+            assert_eq!(rejected_setting(&error), "keepalive", "{bad:?}");
         }
         for bad in [Duration::ZERO, Duration::from_micros(999), beyond] {
             let error = client
                 .set_user_timeout(Some(bad))
                 .expect_err("out of range");
-            assert_eq!(refused_value(&error), "user_timeout", "{bad:?}");
+            assert_eq!(rejected_setting(&error), "user_timeout", "{bad:?}");
         }
         for good in [Some(probes(year, year, 1)), None] {
             client.set_keepalive(good).expect("in range");
@@ -202,7 +214,7 @@ fn options_that_no_configuration_takes_are_refused() {
 }
 
 #[test]
-fn nodelay_of_a_new_stream_is_that_of_its_configuration() {
+fn new_stream_inherits_nodelay_from_config() {
     each_ip(|addr| {
         for nodelay in [false, true] {
             let config = Config::default().with_nodelay(nodelay);
@@ -223,29 +235,34 @@ fn nodelay_of_a_new_stream_is_that_of_its_configuration() {
 }
 
 #[test]
-fn nothing_is_bound_with_a_configuration_that_is_out_of_range() {
+fn bind_rejects_an_out_of_range_config() {
     each_ip(|addr| {
         let bad = Config::default().with_udp_payload_max(100);
         let error = Listener::bind_with(addr, &bad).expect_err("too small");
-        assert_eq!(refused_value(&error), "udp_payload_max");
+        assert_eq!(rejected_setting(&error), "udp_payload_max");
         let error = Endpoint::builder().config(bad).bind(addr);
         assert_eq!(
-            refused_value(&error.expect_err("too small")),
+            rejected_setting(&error.expect_err("too small")),
             "udp_payload_max"
         );
         let none = EndpointConfig::default().with_backlog(0);
         let error = Endpoint::builder().endpoint_config(none).bind(addr);
-        assert_eq!(refused_value(&error.expect_err("no room")), "backlog");
+        assert_eq!(
+            rejected_setting(&error.expect_err("a backlog of zero")),
+            "backlog"
+        );
     });
 }
 
 #[test]
-fn row_14_keepalive_finds_a_peer_that_is_gone() {
+fn row_14_keepalive_detects_an_unreachable_peer() {
     each_ip(|addr| {
         let (mut client, mut server, relay) = pair_behind_a_relay(addr);
-        // Until the peer is heard it is the handshake that times out.
+        // Receive data first. Until then, the handshake timeout applies instead of keep-alive.
         server.write_all(b"x").expect("open");
-        client.read_exact(&mut [0; 1]).expect("the peer is heard");
+        client
+            .read_exact(&mut [0; 1])
+            .expect("the peer's data arrives");
         let every = Duration::from_millis(100);
         let keepalive = Keepalive {
             idle: every,
@@ -254,14 +271,16 @@ fn row_14_keepalive_finds_a_peer_that_is_gone() {
         };
         client.set_keepalive(Some(keepalive)).expect("open");
         relay.cut(true);
-        let error = client.read(&mut [0; 1]).expect_err("nobody answers");
+        let error = client
+            .read(&mut [0; 1])
+            .expect_err("the peer does not respond");
         assert_eq!(error.kind(), ErrorKind::TimedOut);
         assert!(text_of(&error).contains("keep-alive"), "{error}");
     });
 }
 
 #[test]
-fn an_endpoint_counts_what_went_nowhere() {
+fn endpoint_counts_dropped_malformed_packets() {
     each_ip(|addr| {
         let endpoint = Endpoint::bind(addr).expect("a port");
         let noise = UdpSocket::bind(addr).expect("a port");
@@ -278,7 +297,7 @@ fn an_endpoint_counts_what_went_nowhere() {
 }
 
 #[test]
-fn a_cut_that_heals_costs_nothing_but_time() {
+fn temporary_outage_loses_no_data() {
     each_ip(|addr| {
         let (mut client, mut server, relay) = pair_behind_a_relay(addr);
         client.write_all(b"before").expect("open");
@@ -291,14 +310,14 @@ fn a_cut_that_heals_costs_nothing_but_time() {
         relay.cut(false);
         drop(client);
         let mut got = Vec::new();
-        server.read_to_end(&mut got).expect("a clean end");
+        server.read_to_end(&mut got).expect("a clean EOF");
         assert_eq!(got.len(), 100_000);
         assert_bytes(1, &got);
     });
 }
 
 #[test]
-fn the_defaults_are_those_of_the_documentation() {
+fn config_defaults_match_the_documentation() {
     let config = Config::default();
     assert_eq!(config.connect_timeout(), Duration::from_secs(20));
     assert_eq!(config.user_timeout(), Some(Duration::from_secs(900)));
@@ -310,7 +329,7 @@ fn the_defaults_are_those_of_the_documentation() {
 }
 
 #[test]
-fn row_22_the_exact_manner_of_the_kernel_is_an_option() {
+fn row_22_abort_on_unread_resets_immediately() {
     each_ip(|addr| {
         let config = Config::default().with_abort_on_unread(true);
         let listener = Listener::bind_with(addr, &config).expect("a free port");
@@ -319,7 +338,7 @@ fn row_22_the_exact_manner_of_the_kernel_is_an_option() {
         let (mut server, _) = listener.accept().expect("a connection");
         client.write_all(b"never read").expect("open");
         assert_eq!(server.peek(&mut [0; 16]).expect("it arrives"), 10);
-        // More than the client's window: some of it cannot have left when the reset goes.
+        // This exceeds the client's receive window, so some of it is still unsent at the reset.
         let written = server
             .write(&bytes(2, 1 << 20))
             .expect("the send buffer takes it");
@@ -333,7 +352,7 @@ fn row_22_the_exact_manner_of_the_kernel_is_an_option() {
 }
 
 #[test]
-fn delivery_can_be_waited_for() {
+fn wait_delivered_distinguishes_acked_from_read() {
     each_ip(|addr| {
         let (mut client, mut server) = pair(addr);
         client.write_all(b"hello").expect("open");
@@ -343,7 +362,7 @@ fn delivery_can_be_waited_for() {
         let soon = Duration::from_millis(50);
         let error = client
             .wait_delivered(Delivered::Read, soon)
-            .expect_err("nobody has read it");
+            .expect_err("the peer has not read the data");
         assert_eq!(error.kind(), ErrorKind::TimedOut);
         server.read_exact(&mut [0; 5]).expect("it is there");
         client
@@ -357,20 +376,20 @@ fn delivery_can_be_waited_for() {
 }
 
 #[test]
-fn close_says_what_was_delivered() {
+fn close_returns_the_acked_byte_count() {
     each_ip(|addr| {
         let (mut client, mut server) = pair(addr);
         client.write_all(b"hello").expect("open");
         let closed = client.close(LONG).expect("all is acknowledged");
         assert_eq!(closed.acked, 5);
         let mut got = String::new();
-        server.read_to_string(&mut got).expect("a clean end");
+        server.read_to_string(&mut got).expect("a clean EOF");
         assert_eq!(got, "hello");
     });
 }
 
 #[test]
-fn close_gives_up_when_its_time_is_over_and_the_rest_still_arrives() {
+fn delivery_continues_after_close_times_out() {
     each_ip(|addr| {
         let (client, mut server) = pair(addr);
         client.set_nonblocking(true).expect("open");
@@ -383,7 +402,7 @@ fn close_gives_up_when_its_time_is_over_and_the_rest_still_arrives() {
         let soon = Duration::from_millis(50);
         match client
             .close(soon)
-            .expect_err("nobody reads, and the window is smaller")
+            .expect_err("the unread data exceeds the window")
         {
             CloseError::TimedOut { acked, written, .. } => {
                 assert!(acked < written && written == taken as u64);
@@ -391,7 +410,7 @@ fn close_gives_up_when_its_time_is_over_and_the_rest_still_arrives() {
             other => panic!("another error: {other}"),
         }
         let mut got = Vec::new();
-        server.read_to_end(&mut got).expect("a clean end");
+        server.read_to_end(&mut got).expect("a clean EOF");
         assert_eq!(got.len(), taken);
         assert_bytes(3, &got);
     });
@@ -414,20 +433,20 @@ fn close_reports_a_reset() {
 }
 
 #[test]
-fn shared_buffers_go_in_and_out() {
+fn write_bytes_and_read_bytes_round_trip() {
     each_ip(|addr| {
         let (client, server) = pair(addr);
         let data = Bytes::from(bytes(4, 3_000));
         assert_eq!(client.write_bytes(data.clone()).expect("open"), 3_000);
         let mut got = Vec::new();
         while got.len() < 3_000 {
-            let piece = server.read_bytes(1_000).expect("open");
-            assert!(!piece.is_empty() && piece.len() <= 1_000);
-            got.extend_from_slice(&piece);
+            let chunk = server.read_bytes(1_000).expect("open");
+            assert!(!chunk.is_empty() && chunk.len() <= 1_000);
+            got.extend_from_slice(&chunk);
         }
         assert_eq!(got, data);
         drop(client);
-        assert!(server.read_bytes(1_000).expect("the end").is_empty());
+        assert!(server.read_bytes(1_000).expect("EOF").is_empty());
     });
 }
 
@@ -460,14 +479,14 @@ fn one_endpoint_carries_many_streams_over_one_port() {
         seen.sort_unstable();
         assert_eq!(seen, (0..20).collect::<Vec<u8>>());
         drop(streams);
-        assert!(here.wait_idle(LONG), "all are over");
+        assert!(here.wait_idle(LONG), "all streams are closed");
         let report = here.close(LONG);
         assert_eq!(report.aborted, 0);
     });
 }
 
 #[test]
-fn an_endpoint_has_one_listener() {
+fn endpoint_rejects_a_second_listener() {
     watched(|| {
         let endpoint = Endpoint::bind("127.0.0.1:0").expect("a port");
         let _listener = endpoint.listen().expect("the first");
@@ -487,13 +506,13 @@ fn row_11_an_endpoint_without_a_listener_refuses() {
         );
         let error = here
             .connect(there.local_addr().expect("bound"))
-            .expect_err("nobody listens");
+            .expect_err("no listener");
         assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
     });
 }
 
 #[test]
-fn row_23_two_that_call_each_other_meet_in_one_stream() {
+fn row_23_simultaneous_open_yields_one_stream() {
     each_ip(|addr| {
         let (one, two) = (
             Endpoint::bind(addr).expect("a port"),
@@ -506,7 +525,7 @@ fn row_23_two_that_call_each_other_meet_in_one_stream() {
         let other = thread::spawn(move || {
             let mut stream = two
                 .connect_rendezvous(to_one, 77)
-                .expect("the other calls too");
+                .expect("the peer connects too");
             stream.write_all(b"from two").expect("open");
             let mut got = [0; 8];
             stream.read_exact(&mut got).expect("open");
@@ -514,7 +533,7 @@ fn row_23_two_that_call_each_other_meet_in_one_stream() {
         });
         let mut stream = one
             .connect_rendezvous(to_two, 77)
-            .expect("the other calls too");
+            .expect("the peer connects too");
         stream.write_all(b"from one").expect("open");
         let mut got = [0; 8];
         stream.read_exact(&mut got).expect("open");
@@ -550,7 +569,7 @@ fn drain_waits_for_what_was_written() {
 }
 
 #[test]
-fn readers_and_writers_may_run_while_the_stream_is_shut_down_and_dropped() {
+fn io_can_race_with_shutdown_and_drop() {
     each_ip(|addr| {
         let (client, server) = pair(addr);
         let stop = Arc::new(AtomicBool::new(false));
@@ -574,7 +593,7 @@ fn readers_and_writers_may_run_while_the_stream_is_shut_down_and_dropped() {
         (&server).read_exact(&mut got).expect("open");
         server.shutdown(Shutdown::Both).expect("open");
         drop(server);
-        // An error if the reset of the unread data is here already.
+        // This fails if the reset caused by the server's unread data has already arrived.
         let _ = client.shutdown(Shutdown::Both);
         drop(client);
         stop.store(true, Ordering::SeqCst);
@@ -584,27 +603,37 @@ fn readers_and_writers_may_run_while_the_stream_is_shut_down_and_dropped() {
     });
 }
 
-/// One after the other, the first address would be waited for until the watchdog barks.
+/// If the addresses were tried in sequence, the first attempt would outlast the test's watchdog.
 #[test]
-fn an_address_that_is_silent_holds_up_no_other() {
+fn silent_address_does_not_block_the_next() {
     each_ip(|addr| {
         let silent = std::net::UdpSocket::bind(addr).expect("a free port");
-        let nobody = silent.local_addr().expect("bound");
+        let silent_addr = silent.local_addr().expect("bound");
         let listener = Listener::bind(addr).expect("a free port");
-        let somebody = listener.local_addr().expect("bound");
-        let patient = Config::default().with_connect_timeout(Duration::from_secs(600));
-        let stream = Stream::connect_with(&[nobody, nobody, somebody][..], &patient);
-        assert_eq!(stream.expect("the second").peer_addr().ok(), Some(somebody));
-        let builder = aqueduct::Endpoint::builder().config(patient.clone());
+        let listening_addr = listener.local_addr().expect("bound");
+        let long_timeout = Config::default().with_connect_timeout(Duration::from_secs(600));
+        let stream = Stream::connect_with(
+            &[silent_addr, silent_addr, listening_addr][..],
+            &long_timeout,
+        );
+        assert_eq!(
+            stream.expect("the second").peer_addr().ok(),
+            Some(listening_addr)
+        );
+        let builder = aqueduct::Endpoint::builder().config(long_timeout.clone());
         let endpoint = builder.bind(addr).expect("a free port");
-        let stream = endpoint.connect(&[nobody, somebody][..]);
-        assert_eq!(stream.expect("the second").peer_addr().ok(), Some(somebody));
+        let stream = endpoint.connect(&[silent_addr, listening_addr][..]);
+        assert_eq!(
+            stream.expect("the second").peer_addr().ok(),
+            Some(listening_addr)
+        );
 
-        // None at all, and none that answers.
+        // Connecting fails if the list is empty, or if no address responds.
         let none = Stream::connect(&[][..]).expect_err("no address");
         assert_eq!(none.kind(), ErrorKind::InvalidInput);
-        let hasty = Config::default().with_connect_timeout(Duration::from_millis(300));
-        let error = Stream::connect_with(&[nobody, nobody][..], &hasty).expect_err("silence");
+        let short_timeout = Config::default().with_connect_timeout(Duration::from_millis(300));
+        let error = Stream::connect_with(&[silent_addr, silent_addr][..], &short_timeout)
+            .expect_err("silence");
         assert_eq!(error.kind(), ErrorKind::TimedOut);
     });
 }

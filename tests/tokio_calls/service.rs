@@ -1,4 +1,4 @@
-//! A service that does everything, and what the tests ask it.
+//! The service that the async RPC tests call, and a server that runs it.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,30 +17,30 @@ pub(crate) const SUM: u16 = 2;
 pub(crate) const WAIT: u16 = 3;
 pub(crate) const STREAM: u16 = 4;
 pub(crate) const PANIC: u16 = 5;
-/// An answer that begins and says nothing.
+/// A method whose streaming response never produces data.
 pub(crate) const SILENT: u16 = 6;
-/// An answer of [`LONG_BYTES`], at once.
+/// A method that responds immediately with [`LONG_BYTES`] bytes.
 pub(crate) const LONG: u16 = 7;
 pub(crate) const LONG_BYTES: usize = 3 << 20;
 
-/// What the service and its test share.
+/// The state that the service shares with the test.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    /// Handlers of [`WAIT`], [`SILENT`] and [`LONG`] that have begun.
+    /// Gains a permit whenever a handler of [`WAIT`], [`SILENT`] or [`LONG`] starts.
     pub(crate) begun: Semaphore,
-    /// Lets one of them answer.
-    pub(crate) let_go: Notify,
-    /// Of those that heard that nobody waits.
+    /// Releases a [`WAIT`] handler, which then responds.
+    pub(crate) release: Notify,
+    /// Gains a permit whenever a [`WAIT`] handler is cancelled.
     pub(crate) cancelled: Semaphore,
-    /// Handlers that run, and the most that ever did.
+    /// The number of running handlers. The next field records its peak.
     pub(crate) running: AtomicUsize,
-    pub(crate) running_most: AtomicUsize,
+    pub(crate) running_peak: AtomicUsize,
 }
 
-/// A source that never has anything.
-struct Silence;
+/// A reader that is always pending.
+struct PendingReader;
 
-impl AsyncRead for Silence {
+impl AsyncRead for PendingReader {
     fn poll_read(
         self: Pin<&mut Self>,
         _: &mut Context<'_>,
@@ -50,17 +50,17 @@ impl AsyncRead for Silence {
     }
 }
 
-/// Echoes, sums, streams, and waits until it is let go or nobody wants its answer.
-struct Everything {
+/// A service with methods that echo, sum, stream, panic, or wait until released or cancelled.
+struct TestService {
     shared: Arc<Shared>,
     notified: mpsc::UnboundedSender<Bytes>,
 }
 
-impl Everything {
+impl TestService {
     async fn wait(&self, cx: &CallCx) -> Result<Reply, Status> {
         self.shared.begun.add_permits(1);
         tokio::select! {
-            () = self.shared.let_go.notified() => Ok(Reply::Whole("late".into())),
+            () = self.shared.release.notified() => Ok(Reply::Whole("late".into())),
             () = cx.cancelled() => {
                 assert!(cx.is_cancelled());
                 self.shared.cancelled.add_permits(1);
@@ -69,7 +69,7 @@ impl Everything {
         }
     }
 
-    async fn answer(&self, cx: CallCx, body: BodyReader) -> Result<Reply, Status> {
+    async fn respond(&self, cx: CallCx, body: BodyReader) -> Result<Reply, Status> {
         let whole = async |body: BodyReader| {
             let body = body.read_whole(4 << 20).await;
             body.map_err(|error| Status::refused(code::TOO_LARGE, error.to_string()))
@@ -86,7 +86,7 @@ impl Everything {
             PANIC => panic!("this handler is meant to panic"),
             SILENT => {
                 self.shared.begun.add_permits(1);
-                Ok(Reply::stream(Silence))
+                Ok(Reply::stream(PendingReader))
             }
             LONG => {
                 self.shared.begun.add_permits(1);
@@ -100,11 +100,11 @@ impl Everything {
     }
 }
 
-impl Service for Everything {
+impl Service for TestService {
     async fn call(&self, cx: CallCx, body: BodyReader) -> Result<Reply, Status> {
         let now = self.shared.running.fetch_add(1, Ordering::SeqCst) + 1;
-        self.shared.running_most.fetch_max(now, Ordering::SeqCst);
-        let reply = self.answer(cx, body).await;
+        self.shared.running_peak.fetch_max(now, Ordering::SeqCst);
+        let reply = self.respond(cx, body).await;
         self.shared.running.fetch_sub(1, Ordering::SeqCst);
         reply
     }
@@ -114,17 +114,17 @@ impl Service for Everything {
     }
 }
 
-/// A server of that service.
-pub(crate) struct Bench {
+/// A server of the test service, with the state that a test observes.
+pub(crate) struct TestServer {
     pub(crate) server: Arc<RpcServer>,
     pub(crate) shared: Arc<Shared>,
     pub(crate) notified: mpsc::UnboundedReceiver<Bytes>,
 }
 
-impl Bench {
+impl TestServer {
     pub(crate) fn new() -> Self {
         let node = "b".into();
-        Bench::with(
+        TestServer::with(
             Hello {
                 node,
                 ..Hello::default()
@@ -136,31 +136,31 @@ impl Bench {
     pub(crate) fn with(hello: Hello, config: ServerConfig) -> Self {
         let shared = Arc::new(Shared {
             begun: Semaphore::new(0),
-            let_go: Notify::new(),
+            release: Notify::new(),
             cancelled: Semaphore::new(0),
             running: AtomicUsize::new(0),
-            running_most: AtomicUsize::new(0),
+            running_peak: AtomicUsize::new(0),
         });
-        let (say, notified) = mpsc::unbounded_channel();
-        let service = Everything {
+        let (notify_tx, notified) = mpsc::unbounded_channel();
+        let service = TestService {
             shared: shared.clone(),
-            notified: say,
+            notified: notify_tx,
         };
         let server = Arc::new(RpcServer::with_service(hello, config, service));
-        Bench {
+        TestServer {
             server,
             shared,
             notified,
         }
     }
 
-    /// Waits until so many handlers of [`WAIT`] have begun, since the last time.
+    /// Waits until `count` more handlers of [`WAIT`], [`SILENT`] or [`LONG`] have started.
     pub(crate) async fn begun(&self, count: u32) {
         let permits = self.shared.begun.acquire_many(count).await;
         permits.unwrap().forget();
     }
 
-    /// Waits until so many of them have heard that nobody waits.
+    /// Waits until `count` more [`WAIT`] handlers have been cancelled.
     pub(crate) async fn cancelled(&self, count: u32) {
         let permits = self.shared.cancelled.acquire_many(count).await;
         permits.unwrap().forget();

@@ -1,4 +1,4 @@
-//! The eleven cases over the blocking face.
+//! The conformance cases over the blocking API.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::Shutdown;
@@ -23,8 +23,8 @@ fn is_timeout(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut)
 }
 
-/// Writes the stream `seed` in pieces of all sizes.
-fn write_in_pieces(stream: &mut Stream, seed: u64) {
+/// Writes the test pattern for `seed` in chunks of random size, then shuts down the write half.
+fn write_in_chunks(stream: &mut Stream, seed: u64) {
     let mut random = Random::new(seed);
     let all = bytes(seed, BASIC);
     let mut at = 0;
@@ -35,8 +35,8 @@ fn write_in_pieces(stream: &mut Stream, seed: u64) {
     stream.shutdown(Shutdown::Write).unwrap();
 }
 
-/// Counts what comes, until the end.
-fn count(mut stream: Stream) -> JoinHandle<Tally> {
+/// Spawns a thread that reads until EOF and returns the tally of the data.
+fn spawn_tally(mut stream: Stream) -> JoinHandle<Tally> {
     thread::spawn(move || {
         let mut tally = Tally::default();
         let mut buf = vec![0; 64 << 10];
@@ -50,12 +50,12 @@ fn count(mut stream: Stream) -> JoinHandle<Tally> {
 }
 
 #[test]
-fn basic_input_and_output() {
+fn bidirectional_transfer_arrives_intact() {
     watched(|| {
         let (client, server) = pair();
         let ends = [(client, 1), (server, 2)].map(|(mut stream, seed)| {
             let mut writer = stream.try_clone().unwrap();
-            let writing = thread::spawn(move || write_in_pieces(&mut writer, seed));
+            let writing = thread::spawn(move || write_in_chunks(&mut writer, seed));
             thread::spawn(move || {
                 let mut got = Vec::new();
                 stream.read_to_end(&mut got).unwrap();
@@ -74,7 +74,7 @@ fn basic_input_and_output() {
 fn ping_pong() {
     watched(|| {
         let (mut client, mut server) = pair();
-        let answering = thread::spawn(move || {
+        let responder = thread::spawn(move || {
             for round in 0..ROUNDS {
                 let mut buf = [0; 8];
                 server.read_exact(&mut buf).unwrap();
@@ -88,12 +88,12 @@ fn ping_pong() {
             client.read_exact(&mut buf).unwrap();
             assert_eq!(u64::from_be_bytes(buf), 2 * round + 1);
         }
-        answering.join().unwrap();
+        responder.join().unwrap();
     });
 }
 
 #[test]
-fn racing_readers_share_what_comes() {
+fn racing_readers_receive_each_byte_once() {
     watched(|| {
         let (mut client, server) = pair();
         let sent = bytes(3, 1 << 20);
@@ -120,17 +120,17 @@ fn racing_readers_share_what_comes() {
         let raced = racing.into_iter().map(|racer| racer.join().unwrap());
         let raced = raced.fold(Tally::default(), Tally::with);
         server.set_read_timeout(None).unwrap();
-        let rest = count(server);
+        let rest = spawn_tally(server);
         writing.join().unwrap();
         assert_eq!(raced.with(rest.join().unwrap()), expected);
     });
 }
 
 #[test]
-fn racing_writers_lose_nothing_that_was_taken() {
+fn racing_writers_lose_no_accepted_bytes() {
     watched(|| {
         let (client, server) = pair();
-        let counting = count(server);
+        let counting = spawn_tally(server);
         client.set_write_timeout(Some(SHORT)).unwrap();
         let racing: Vec<_> = (0_u64..)
             .take(RACERS)
@@ -157,7 +157,7 @@ fn racing_writers_lose_nothing_that_was_taken() {
 }
 
 #[test]
-fn a_read_timeout_takes_nothing() {
+fn read_timeout_consumes_no_data() {
     watched(|| {
         let (mut client, mut server) = pair();
         server.set_read_timeout(Some(SHORT)).unwrap();
@@ -176,30 +176,30 @@ fn a_read_timeout_takes_nothing() {
 }
 
 #[test]
-fn a_write_timeout_loses_nothing_that_was_taken() {
+fn write_timeout_loses_no_accepted_bytes() {
     watched(|| {
         let (mut client, server) = pair();
         client.set_write_timeout(Some(SHORT)).unwrap();
         let chunk = bytes(4, 100_000);
-        let mut taken = Tally::default();
+        let mut accepted = Tally::default();
         let error = loop {
             match client.write(&chunk) {
-                Ok(len) => taken.add(&chunk[..len]),
+                Ok(len) => accepted.add(&chunk[..len]),
                 Err(error) => break error,
             }
         };
         assert!(is_timeout(&error), "{error}");
-        let counting = count(server);
+        let counting = spawn_tally(server);
         client.set_write_timeout(None).unwrap();
         client.write_all(&chunk).unwrap();
-        taken.add(&chunk);
+        accepted.add(&chunk);
         drop(client);
-        assert_eq!(counting.join().unwrap(), taken);
+        assert_eq!(counting.join().unwrap(), accepted);
     });
 }
 
 #[test]
-fn a_time_that_is_over_at_once_stops_what_would_wait() {
+fn tiny_timeout_fails_only_calls_that_would_block() {
     watched(|| {
         let (mut client, mut server) = pair();
         let zero = server.set_read_timeout(Some(Duration::ZERO)).unwrap_err();
@@ -207,7 +207,7 @@ fn a_time_that_is_over_at_once_stops_what_would_wait() {
         let instant = Some(Duration::from_nanos(1));
         server.set_read_timeout(instant).unwrap();
         assert!(is_timeout(&server.read(&mut [0; 8]).unwrap_err()));
-        // What need not wait is done all the same.
+        // An operation that does not block succeeds despite the timeout.
         client.set_write_timeout(instant).unwrap();
         client.write_all(b"in time").unwrap();
         server.set_read_timeout(None).unwrap();
@@ -215,28 +215,29 @@ fn a_time_that_is_over_at_once_stops_what_would_wait() {
     });
 }
 
-/// Both directions blocked, with this limit: both come back. Then the limit goes, and all is as before.
-fn both_directions_come_back(limit: Duration) {
+/// Checks that a blocked read and a blocked write both time out after `limit`, and that the stream
+/// still works afterwards.
+fn assert_both_directions_time_out(limit: Duration) {
     let (mut client, mut server) = pair();
     client.set_write_timeout(Some(limit)).unwrap();
     client.set_read_timeout(Some(limit)).unwrap();
     let mut writer = client.try_clone().unwrap();
     let writing = thread::spawn(move || {
-        let mut taken = 0;
+        let mut accepted = 0;
         loop {
             match writer.write(&[7; 100_000]) {
-                Ok(len) => taken += len,
-                Err(error) => return (taken, error),
+                Ok(len) => accepted += len,
+                Err(error) => return (accepted, error),
             }
         }
     });
     assert!(is_timeout(&client.read(&mut [0; 8]).unwrap_err()));
-    let (taken, error) = writing.join().unwrap();
+    let (accepted, error) = writing.join().unwrap();
     assert!(is_timeout(&error), "{error}");
     client.set_write_timeout(None).unwrap();
     client.set_read_timeout(None).unwrap();
     let reading = thread::spawn(move || {
-        let mut got = vec![0; taken];
+        let mut got = vec![0; accepted];
         server.read_exact(&mut got).unwrap();
         assert!(got.iter().all(|byte| *byte == 7));
         server.write_all(b"got it").unwrap();
@@ -246,17 +247,17 @@ fn both_directions_come_back(limit: Duration) {
 }
 
 #[test]
-fn a_present_limit_ends_both_directions() {
-    watched(|| both_directions_come_back(Duration::from_nanos(1)));
+fn immediate_timeout_unblocks_reads_and_writes() {
+    watched(|| assert_both_directions_time_out(Duration::from_nanos(1)));
 }
 
 #[test]
-fn a_future_limit_ends_both_directions() {
-    watched(|| both_directions_come_back(Duration::from_millis(100)));
+fn later_timeout_unblocks_reads_and_writes() {
+    watched(|| assert_both_directions_time_out(Duration::from_millis(100)));
 }
 
 #[test]
-fn closing_ends_what_waits_with_a_limit() {
+fn closing_unblocks_calls_before_their_timeout() {
     watched(|| {
         let (client, _server) = pair();
         client
@@ -275,7 +276,7 @@ fn closing_ends_what_waits_with_a_limit() {
                 }
             }
         });
-        // Whether they wait already or come later makes no difference.
+        // The result is the same whether the calls are already blocked or start after the shutdown.
         client.shutdown(Shutdown::Both).unwrap();
         assert_eq!(reading.join().unwrap().unwrap(), 0);
         assert_eq!(writing.join().unwrap().kind(), ErrorKind::BrokenPipe);
@@ -283,7 +284,7 @@ fn closing_ends_what_waits_with_a_limit() {
 }
 
 #[test]
-fn all_methods_at_once() {
+fn all_methods_can_run_concurrently() {
     watched(|| {
         let (client, mut server) = pair();
         let echo = thread::spawn(move || {

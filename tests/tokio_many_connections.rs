@@ -1,10 +1,8 @@
-//! Ten thousand connections at once in one runtime, and no thread but the runtime's.
+//! Runs 10,000 concurrent connections in one tokio runtime, without any additional thread.
 //!
-//! A binary of its own: it counts what the process holds.
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test ends where something unexpected happens"
-)]
+//! This is a separate binary because it measures the memory, descriptors and threads of the whole
+//! process.
+#![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
 
 use std::sync::Arc;
 
@@ -17,13 +15,14 @@ use tokio::runtime::Builder;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-/// Handshakes under way at a time, fewer than may wait for `accept`.
-const OPENING: usize = 200;
-/// Echoes of each connection, all of them at the same time as the others'.
+/// The number of concurrent handshakes. It is smaller than the listener's backlog.
+const HANDSHAKES_MAX: usize = 200;
+/// The number of echoes per connection. All connections run concurrently.
 const ROUNDS: u64 = 3;
-/// Bytes of a message.
+/// The size of a message, in bytes.
 const MESSAGE: usize = 300;
-/// Resident memory for each connection, both of its ends and their tasks: a bound, more than twice what is measured (22).
+/// The limit on resident memory per connection, including both ends and their tasks. It is about
+/// twice the measured 22 KiB.
 const KIB_EACH_MAX: u64 = 48;
 
 async fn serve(listener: Listener) {
@@ -46,26 +45,27 @@ async fn echo(stream: &mut Stream, seed: u64) {
     }
 }
 
-async fn crowd() {
-    let crowd: usize = tier(2_500, 10_000);
+async fn run_connections() {
+    let connections: usize = tier(2_500, 10_000);
     let listener = Listener::bind("127.0.0.1:0").await.unwrap();
     let server = listener.local_addr().unwrap();
     let serving = tokio::spawn(serve(listener));
-    // One UDP socket for all clients: ten thousand would be more descriptors than some systems grant.
+    // All clients share one UDP socket, because 10,000 would exceed the descriptor limit of some
+    // systems.
     let endpoint = Endpoint::bind("127.0.0.1:0").await.unwrap();
     let before = held();
 
-    let opening = Arc::new(Semaphore::new(OPENING));
+    let opening = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     let mut connecting = JoinSet::new();
-    for _ in 0..crowd {
+    for _ in 0..connections {
         let (endpoint, opening) = (endpoint.clone(), opening.clone());
         connecting.spawn(async move {
-            let _turn = opening.acquire().await.unwrap();
+            let _permit = opening.acquire().await.unwrap();
             endpoint.connect(server).await.unwrap()
         });
     }
     let streams = connecting.join_all().await;
-    assert_eq!(streams.len(), crowd);
+    assert_eq!(streams.len(), connections);
 
     let mut echoing = JoinSet::new();
     for (seed, mut stream) in (0..).zip(streams) {
@@ -76,9 +76,9 @@ async fn crowd() {
     }
     let streams = echoing.join_all().await;
     let after = held();
-    let each = growth_kib(before) / crowd as u64;
+    let each = growth_kib(before) / connections as u64;
     println!(
-        "{crowd} connections, {ROUNDS} echoes of {MESSAGE} bytes each: {each} KiB for each, both ends"
+        "{connections} connections, {ROUNDS} echoes of {MESSAGE} bytes each: {each} KiB for each, both ends"
     );
     assert!(each <= KIB_EACH_MAX, "{each} KiB for each connection");
     if let Some((before, after)) = before.zip(after) {
@@ -94,5 +94,5 @@ async fn crowd() {
 fn ten_thousand_connections_echo_in_one_runtime() {
     let mut builder = Builder::new_multi_thread();
     let runtime = builder.worker_threads(2).enable_all().build().unwrap();
-    runtime.block_on(crowd());
+    runtime.block_on(run_connections());
 }
