@@ -380,6 +380,8 @@ fn replay_needs_same_node_and_whole_response() {
 /// The server still considers the first connection open when the retry arrives.
 #[test]
 fn retry_succeeds_after_a_black_hole() {
+    // The connections in the black hole would delay the exit of this test program.
+    aqueduct::set_exit_drain(Duration::ZERO);
     each_api(|api| {
         let host = Host::new(api, &Config::default());
         let relay = Arc::new(Relay::start(host.address, Impairments::default()));
