@@ -1,4 +1,4 @@
-//! What the holder of each key may do, on a secure endpoint.
+//! Maps peer keys to roles, and roles to the RPC methods that they may call on a secure endpoint.
 
 use aqueduct_proto::crypto::PeerKey;
 use aqueduct_rpc::msg::{Codec, Postcard};
@@ -10,15 +10,15 @@ use super::protocol::{
 /// The roles of the keys that a node's secure endpoint trusts.
 ///
 /// A trusted key that is not listed here may read and write all data, and nothing else. A key in
-/// several lists has the highest of their roles. Where a rustls configuration admits clients without
-/// a certificate, these may do nothing.
+/// several lists has the highest of their roles. If a rustls configuration admits clients without a
+/// certificate, those clients may do nothing.
 ///
 /// A node on a plaintext endpoint does not start unless all lists are empty.
 #[derive(Clone, Default, Debug)]
 #[non_exhaustive]
 pub struct Access {
-    /// The key of each node, including this one. Only it can vote and replicate under that ID. An ID
-    /// may have several keys, for rotation.
+    /// The key of each node, including this one. Only a peer with that key can vote and replicate
+    /// under that ID. An ID may have several keys, for rotation.
     pub nodes: Vec<(u64, PeerKey)>,
     /// The keys that may also change the membership and take backups, as the nodes' keys may.
     pub admins: Vec<PeerKey>,
@@ -26,7 +26,7 @@ pub struct Access {
     pub readers: Vec<PeerKey>,
 }
 
-/// Each role may do all that the ones before it may.
+/// A caller's permissions. Each role includes those of the roles listed before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Role {
     Anonymous,
@@ -36,7 +36,7 @@ pub(super) enum Role {
 }
 
 impl Access {
-    /// Returns why a caller may not use a method that needs this role.
+    /// Returns the reason to reject a caller, or `None` if the caller has at least the needed role.
     pub(super) fn refusal(&self, caller: Option<&PeerKey>, needed: Role) -> Option<&'static str> {
         match (self.role(caller), needed) {
             (role, _) if role >= needed => None,
@@ -46,13 +46,13 @@ impl Access {
         }
     }
 
-    /// Returns whether a peer with this key may speak for the node that its HELLO names.
+    /// Returns whether a peer with this key may act as the node that its HELLO frame names.
     pub(super) fn is_key_of(&self, name: &[u8], key: Option<PeerKey>) -> bool {
         let claim = Postcard.decode(name).ok().zip(key);
         self.is_empty() || claim.is_some_and(|claim| self.nodes.contains(&claim))
     }
 
-    /// A running node has no roles if and only if its endpoint is plaintext.
+    /// Returns true if no key is listed. On a running node, this means a plaintext endpoint.
     pub(super) fn is_empty(&self) -> bool {
         self.nodes.is_empty() && self.admins.is_empty() && self.readers.is_empty()
     }
@@ -70,7 +70,8 @@ impl Access {
 }
 
 impl Role {
-    /// Returns the lowest role that may call a method. No caller reaches a method without one.
+    /// Returns the lowest role that may call a method, or `None` for an unknown method, which is
+    /// rejected for every caller.
     pub(super) fn needed_for(method: u16) -> Option<Role> {
         match method {
             READ | READ_INDEX | WATCH | STATUS | REPORT | LEADER => Some(Role::Reader),

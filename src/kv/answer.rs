@@ -1,4 +1,4 @@
-//! [`Answer`]: what the state machine says to a command, and what has changed.
+//! The state machine's responses to commands ([`Answer`]) and its changes ([`Change`]).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -73,7 +73,7 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// What it costs to keep, in bytes.
+    /// Returns the size in bytes that this response counts toward the limits on cached responses.
     pub(super) fn cost(&self) -> usize {
         let carried = match self {
             Answer::NotExpected {
@@ -90,7 +90,7 @@ impl Answer {
     }
 }
 
-/// What an answer costs beside the value that it carries, in bytes.
+/// The bytes that each cached response counts in addition to the value that it carries.
 const RESULT_OVERHEAD: usize = 64;
 
 /// The result of one operation in a transaction.

@@ -134,7 +134,7 @@ impl Draft {
 
 impl Drop for Draft {
     fn drop(&mut self) {
-        // After `publish` there is no such file.
+        // After `publish`, the temporary file no longer exists and this fails harmlessly.
         let _ = fs::remove_file(&self.path);
     }
 }

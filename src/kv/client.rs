@@ -1,4 +1,4 @@
-//! [`KvClient`]: asks whoever leads, as often as it takes, and has it done once.
+//! [`KvClient`], which finds the leader and retries requests, with each write applied at most once.
 
 mod addresses;
 mod ask;
@@ -26,7 +26,8 @@ use ask::{Nodes, Who};
 pub use lease::{Lease, LockGuard};
 use places::Places;
 
-/// How often a session says that it is in use: it lives for [`SESSION_TTL`](super::SESSION_TTL).
+/// The interval between session renewals. A session that is not renewed expires after
+/// [`SESSION_TTL`](super::SESSION_TTL).
 const SESSION_BEAT: Duration = Duration::from_secs(15);
 
 /// Settings for a [`KvClient`].
@@ -37,13 +38,14 @@ pub struct ClientConfig {
     pub cluster: u128,
     /// The total timeout of a call, including retries. Default 10 s.
     pub timeout: Duration,
-    /// The timeout of one attempt. Default 1 s. Early attempts that any node can serve get as
-    /// little as a quarter. It doubles within a call whenever a node uses it up.
+    /// The timeout of one attempt. Default 1 s. The first attempts of a read, which any node can
+    /// serve, get as little as a quarter of it. It doubles within a call whenever an attempt times
+    /// out.
     pub attempt: Duration,
     /// The node to try first for reads and watches. The default is the last known leader. Every
     /// node can serve linearizable reads.
     pub near: Option<String>,
-    /// The settings of its connections, such as secure mode.
+    /// The settings of the client's connections, such as secure mode.
     pub transport: aqueduct_proto::Config,
 }
 
@@ -122,9 +124,9 @@ struct ClientShared {
     nodes: Nodes,
     client: u128,
     places: Arc<Places>,
-    /// How long one node has for an answer.
+    /// The timeout of one attempt.
     attempt: Duration,
-    /// The last entry of the log that this session knows of.
+    /// The highest log index that this session has seen.
     seen: AtomicU64,
     beat: Mutex<Option<JoinHandle<()>>>,
 }
@@ -353,10 +355,11 @@ impl KvClient {
             after,
             wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
         };
-        // It may wait for as long as it says, and for an answer as any other call.
+        // The timeout covers the long poll plus the time that any other attempt gets.
         let attempt = wait + self.shared.attempt;
         let mut watched = nodes.ask(WATCH, &watch, Who::Watcher, attempt).await?;
-        // A node that has restarted or installed a snapshot remembers less than the others.
+        // A node that has restarted or installed a snapshot retains fewer events, so try the other
+        // nodes before reporting `Compacted`.
         let at_once = Watch {
             wait_ms: 0,
             ..watch
@@ -405,7 +408,8 @@ impl KvClient {
         }
     }
 
-    /// Says now and then that the session is in use, and learns who the members are, as long as anybody has it.
+    /// Spawns a task that periodically renews the session and refreshes the member list, until the
+    /// last clone of the client is dropped.
     fn keep_session(&self) {
         let weak = Arc::downgrade(&self.shared);
         let task = tokio::spawn(async move {
@@ -416,7 +420,7 @@ impl KvClient {
                 match shared.renew(renew).await {
                     Ok(false) => return tracing::debug!("the session has expired"),
                     Ok(true) => {
-                        // Briefly: the next beat matters more.
+                        // Use a short timeout, so that the refresh does not delay the next renewal.
                         let syncing = shared.nodes.sync_members();
                         let _ = tokio::time::timeout(SESSION_BEAT / 5, syncing).await;
                     }
@@ -438,7 +442,8 @@ impl ClientShared {
         self.seen.fetch_max(index, Ordering::Relaxed);
     }
 
-    /// Has a request executed, as often as it takes. Whatever is answered was so when the log was as far as the session now knows.
+    /// Sends a request to the leader, with retries. Advances the session's token to the response's
+    /// log index, so that later sequential reads see at least the state that the response reflects.
     async fn write(&self, request: &Request) -> Result<Answer, KvError> {
         let asked = self.nodes.ask(WRITE, request, Who::Leader, self.attempt);
         let Written { index, answer } = asked.await?;
@@ -459,14 +464,14 @@ fn unexpected(answer: Answer) -> KvError {
     }
 }
 
-/// A number that nobody else has, not 0.
+/// Returns a random, nonzero session ID.
 fn random() -> Option<u128> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).ok()?;
     Some(u128::from_be_bytes(bytes).max(1))
 }
 
-/// What one call came to, for those that are repeated.
+/// Returns true if the failed call was certainly not executed.
 fn is_certain(error: &RpcError) -> bool {
     !error.maybe_executed()
 }

@@ -1,17 +1,22 @@
-//! [`LeaseClock`]: when leases and sessions have run out, as the leader sees it.
+//! [`LeaseClock`], which tracks the deadlines of leases and sessions on the leader.
 //!
-//! Deadlines are in no log and in no snapshot, but in the memory of whoever leads. A new leader does not know when the old one last
-//! heard of a lease, so it gives each its full time again: a lease may end late, never early.
+//! Deadlines exist only in the leader's memory, not in the log or in snapshots. A new leader does
+//! not know when each lease was last renewed, so it restarts every TTL. A lease may therefore
+//! expire late, but never early.
 //!
 //! ```text
 //!   leader of term 4   |---- lease 7: 10 s ------x  (dies after 8 s)
-//!   leader of term 5                               |---- lease 7: 10 s ----|> LeaseRevoke { id: 7, term: 5 }
+//!   leader of term 5                               |---- lease 7: 10 s ----|> revoked in term 5
 //! ```
 //!
-//! Three rules keep a leader from ending what is not its own any more. A revocation carries the term in which the deadline was
-//! kept, and is void in the log of another term. A renewal counts only after a majority has confirmed that this node still leads
-//! ([`begin_renewal`](LeaseClock::begin_renewal), then [`renew`](LeaseClock::renew)): a client that hears of a renewal must be able to rely on it.
-//! And what has run out is not renewed, since its revocation may be under way.
+//! Three rules keep this safe across leader changes:
+//!
+//! * An expiry command carries the term in which the deadline was tracked, and has no effect if it
+//!   is appended in another term.
+//! * A renewal takes effect only after a majority has confirmed that this node is still the leader
+//!   ([`begin_renewal`](LeaseClock::begin_renewal), then [`renew`](LeaseClock::renew)), so the
+//!   client can rely on it.
+//! * An expired lease is not renewed, because its revocation may already be in flight.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,12 +27,13 @@ use super::answer::Change;
 use super::command::Cmd;
 use super::state::StateMachine;
 
-/// The silence after which a session expires.
+/// The time without activity after which a session expires.
 pub const SESSION_TTL: Duration = Duration::from_secs(60);
-/// When to propose an end again that has not come about: far longer than a commit takes, far shorter than anyone would miss.
+/// The delay before an expiry that was not applied is proposed again. It is much longer than a
+/// commit takes, yet short enough not to matter to clients.
 const PROPOSE_AGAIN: Duration = Duration::from_secs(1);
 
-/// Something that expires unless it is renewed.
+/// The ID of a lease or a session, both of which expire unless they are renewed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Tenancy {
     /// The lease with this ID.
@@ -51,7 +57,7 @@ pub struct NotHeld;
 #[derive(Clone, Copy, Debug)]
 struct Entry {
     ttl: Duration,
-    /// When it runs out; then, when to propose its end again.
+    /// The deadline or, once that has passed, the time to propose the expiry again.
     at: Time,
     is_over: bool,
 }
@@ -128,7 +134,7 @@ impl LeaseClock {
                 Some(_) => self.start(now, Tenancy::Session(client), SESSION_TTL),
                 None => self.stop(Tenancy::Session(client)),
             },
-            // Who is answered is there.
+            // Executing a command counts as activity of its session.
             Change::Result { client, .. } => {
                 self.start(now, Tenancy::Session(client), SESSION_TTL);
             }
@@ -139,7 +145,7 @@ impl LeaseClock {
     /// Starts a renewal. Complete it with [`renew`](Self::renew) after confirming leadership.
     ///
     /// # Errors
-    /// If it has expired or this node is not the leader.
+    /// If the lease or session has expired, or this node is not the leader.
     pub fn begin_renewal(&self, tenancy: Tenancy) -> Result<Renewal, NotHeld> {
         let term = self.term.ok_or(NotHeld)?;
         let entry = self.entries.get(&tenancy).ok_or(NotHeld)?;
@@ -150,7 +156,7 @@ impl LeaseClock {
     /// Completes a renewal and returns the TTL.
     ///
     /// # Errors
-    /// If it has expired or the term has changed.
+    /// If the lease or session has expired, or the term has changed.
     pub fn renew(&mut self, now: Time, renewal: Renewal) -> Result<Duration, NotHeld> {
         if self.begin_renewal(renewal.tenancy)? != renewal {
             return Err(NotHeld);

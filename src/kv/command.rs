@@ -1,4 +1,4 @@
-//! [`Cmd`]: what the log carries.
+//! The commands ([`Cmd`]) that the Raft log carries.
 
 use std::collections::BTreeSet;
 
@@ -76,7 +76,7 @@ pub enum Cmd {
     Txn(Txn),
     /// Creates a lease. Its ID is this command's revision, so IDs are never reused.
     LeaseGrant {
-        /// How long it lives without being renewed, in milliseconds.
+        /// The time after which the lease expires unless it is renewed, in milliseconds.
         ttl_ms: u64,
     },
     /// Ends a lease and deletes its records.
@@ -119,8 +119,10 @@ impl Cmd {
     }
 }
 
-/// What commands of one entry of the log have in common is their revision. So no two of them may be about the same key, or have to do
-/// with a lease: revisions tell versions of a record apart, and those who hold something.
+/// Detects conflicts between commands that are batched into one log entry.
+///
+/// Such commands share a revision. Revisions identify record versions, leases and lock holders, so
+/// no two commands of a batch may touch the same key or both involve leases.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Together {
     keys: BTreeSet<Bytes>,
@@ -128,7 +130,7 @@ pub(super) struct Together {
 }
 
 impl Together {
-    /// Adds a command, if it may have the same revision as those before.
+    /// Adds a command and returns true, unless it conflicts with an earlier one.
     pub(super) fn add(&mut self, cmd: &Cmd) -> bool {
         let (keys, has_lease) = cmd.touches();
         let is_fine =
@@ -142,7 +144,7 @@ impl Together {
 }
 
 impl Cmd {
-    /// Bytes of the keys and values that it carries.
+    /// Returns the total size of the command's keys and values in bytes.
     pub(super) fn bytes(&self) -> usize {
         let expected = |expect: &Expect| expect.value().unwrap_or_default().len();
         match self {
@@ -166,8 +168,8 @@ impl Cmd {
         }
     }
 
-    /// The keys that it may write, and whether it grants a lease or binds a record to one. What ends with a lease does not count: there
-    /// is no version of it to be told apart.
+    /// Returns the keys that the command may write, and whether it grants a lease or attaches a key
+    /// to one. Keys that a revocation deletes do not count, because they get no new version.
     fn touches(&self) -> (Vec<&Bytes>, bool) {
         match self {
             Cmd::Put { key, lease, .. } | Cmd::Cas { key, lease, .. } => {

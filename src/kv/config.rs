@@ -32,10 +32,10 @@ pub struct NodeConfig {
     /// to its own size. Default 16 MiB.
     pub snapshot_after_bytes: u64,
     /// New addresses of members, for when too many have moved to change them online. The node uses
-    /// them at once, and stores them in the membership when it leads. Empty by default.
+    /// them at once, and stores them in the membership when it is the leader. Empty by default.
     pub moved: BTreeMap<u64, String>,
-    /// The roles of the keys. A secure endpoint requires at least those of the nodes, and a
-    /// plaintext one allows none.
+    /// The roles of peer keys. A secure endpoint requires at least the nodes' keys, and a plaintext
+    /// endpoint allows none.
     pub access: Access,
 }
 
@@ -86,7 +86,7 @@ pub enum NodeError {
     /// Raft failed to start or has stopped.
     #[error("raft: {0}")]
     Raft(String),
-    /// The node's data is not what the cluster knows, so the node has stopped.
+    /// The node has stopped because its data does not match what the cluster has recorded for it.
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// The log is missing, or does not belong to the state next to it. Replace the member.

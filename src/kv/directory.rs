@@ -9,7 +9,7 @@ use super::machine::{KvStore, KvTypes};
 
 pub(super) const LOG: &str = "log.redb";
 pub(super) const STATE: &str = "state";
-/// Exists while a restore writes the other files.
+/// A marker file that exists while a restore writes the other files.
 pub(super) const UNFINISHED: &str = "restore.unfinished";
 
 pub(super) fn open(config: &NodeConfig) -> Result<(KvStore, RedbLog<KvTypes>), NodeError> {
@@ -18,7 +18,7 @@ pub(super) fn open(config: &NodeConfig) -> Result<(KvStore, RedbLog<KvTypes>), N
     }
     let me = PeerIdentity::of(config.cluster, &config.id)?;
     let log = config.folder.join(LOG);
-    // An existing log comes first, so that another node's directory gets no new files.
+    // Open an existing log first, so that no files are created in another node's directory.
     let existing = log
         .try_exists()?
         .then(|| RedbLog::open(&log, &me))

@@ -1,15 +1,16 @@
-//! The state on disk: what is in memory, table by table, in one file of redb.
+//! Persists the in-memory state in the tables of one redb file.
 //!
 //! | table | key | value |
 //! |---|---|---|
-//! | `records` | key | record, by postcard |
-//! | `leases` | number | time to live, ms |
-//! | `sessions` | client | acknowledged below |
-//! | `results` | client, sequence number | answer, by postcard |
+//! | `records` | key | record, encoded with postcard |
+//! | `leases` | lease ID | TTL in milliseconds |
+//! | `sessions` | session ID | `ack_below` |
+//! | `results` | session ID, sequence number | response, encoded with postcard |
 //! | `meta` | a name | `format`, `owner`, `directory`, `limits`, `applied`, `engine`, `summary` |
 //!
-//! Changes are committed without waiting for the disk: after a crash the file is as it was at the last durable commit, and what is
-//! missing comes from the log again. Before a log is purged a snapshot is built, and with it comes a durable commit.
+//! Most commits are not synced. After a crash, the file is as of the last durable commit, and the
+//! missing entries are replayed from the log. The log is purged only after a snapshot is built,
+//! which includes a durable commit.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -41,7 +42,7 @@ const RESULTS: TableDefinition<'static, (u128, u64), &'static [u8]> =
     TableDefinition::new("results");
 const META: TableDefinition<'static, &'static str, &'static [u8]> = TableDefinition::new("meta");
 
-/// The format of the file. One without the `format` record has the same tables.
+/// The file's format version. A file without the `format` record has the same tables.
 const VERSION: u16 = 1;
 /// Unused space that is not worth a compaction.
 const SLACK_BYTES: u64 = 16 << 20;
@@ -54,7 +55,7 @@ const LIMITS: &str = "limits";
 const APPLIED: &str = "applied";
 const ENGINE: &str = "engine";
 
-/// Bytes that redb keeps of the file: all of the state is in memory anyway.
+/// The size of redb's cache. It can be small, because the whole state is in memory anyway.
 const CACHE_BYTES: usize = 16 << 20;
 
 /// An error from opening a store.
@@ -98,7 +99,7 @@ pub enum StoreError {
     },
 }
 
-/// redb has an error for each step, and one for all of them.
+/// Converts redb's per-operation error types to [`StoreError::Database`].
 macro_rules! from_redb {
     ($($error:ident),*) => {$(
         impl From<redb::$error> for StoreError {
@@ -119,8 +120,9 @@ from_redb!(
     TransactionError
 );
 
-/// Opens the file if each of its pages is as it was written: what is in it becomes the state, and goes to others in snapshots. A damaged
-/// tree may also show as a panic of redb's.
+/// Opens the database and verifies the checksum of every page, because its content becomes the
+/// state and reaches other nodes in snapshots. A corrupt B-tree may also make redb panic, which is
+/// reported as corruption.
 fn open_whole(
     create: impl FnOnce(&redb::Builder) -> Result<Database, redb::DatabaseError>,
 ) -> Result<Database, StoreError> {
@@ -146,11 +148,11 @@ fn open_whole(
     }
 }
 
-/// The tables.
+/// The state database.
 #[derive(Debug)]
 pub(super) struct Disk {
     db: Database,
-    /// The same file, to have it written without holding up who commits.
+    /// A second handle to the file, to sync it without blocking commits.
     file: Option<File>,
     has_failed: Cell<bool>,
 }
@@ -166,7 +168,7 @@ impl Disk {
         })
     }
 
-    /// The same on what is no file.
+    /// Opens or creates the database on a custom storage backend.
     pub(super) fn open_backend(backend: impl StorageBackend) -> Result<Self, StoreError> {
         let db = open_whole(|builder| builder.create_with_backend(backend))?;
         Ok(Disk {
@@ -176,7 +178,7 @@ impl Disk {
         })
     }
 
-    /// What is in it; a new one gets its owner, and an empty state.
+    /// Loads the state. A new database is initialized with its owner and an empty state.
     pub(super) fn state(
         &self,
         owner: &PeerIdentity,
@@ -277,7 +279,7 @@ impl Disk {
         is_whole.then_some(state).ok_or_else(|| damaged("tables"))
     }
 
-    /// Commits changes. With a summary the commit is durable; without one it does not wait for the disk.
+    /// Commits changes. The commit is durable only if `summary` is given.
     pub(super) fn save(
         &self,
         changes: &[Change],
@@ -285,7 +287,8 @@ impl Disk {
         engine: &Bytes,
         summary: Option<&Summary>,
     ) -> Result<(), StoreError> {
-        // The caller has forgotten these changes, so no later ones may follow without them.
+        // The caller has discarded these changes, so after a failed write any later commit would
+        // leave a gap.
         if self.has_failed.replace(true) {
             return Err(io::Error::other("an earlier write to `state.redb` failed").into());
         }
@@ -317,7 +320,8 @@ impl Disk {
         // redb rounds each value up to a power of two, and grows the file by doubling.
         if metadata.is_some_and(|file| file.len() > 6 * live + SLACK_BYTES) {
             match self.db.compact() {
-                // A backup is reading it. The next snapshot tries again.
+                // Compaction fails while a backup reads the database. The next snapshot tries
+                // again.
                 Ok(_) | Err(redb::CompactionError::TransactionInProgress) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -325,7 +329,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Puts a state in the place of what is here; it is on the disk afterwards.
+    /// Durably replaces the stored state.
     pub(super) fn replace(&self, state: &StateMachine) -> Result<(), StoreError> {
         let transaction = self.db.begin_write()?;
         transaction.delete_table(RECORDS)?;
@@ -357,7 +361,7 @@ impl Disk {
         Ok(())
     }
 
-    /// The state as it is now, whatever is committed while it is read.
+    /// Returns a view of the current state, which later commits do not affect.
     pub(super) fn copy(&self) -> Result<DiskCopy, StoreError> {
         let transaction = self.db.begin_read()?;
         let meta = transaction.open_table(META)?;
@@ -375,10 +379,10 @@ impl Disk {
     }
 }
 
-/// A state that stands still.
+/// A consistent, read-only view of the stored state.
 pub(super) struct DiskCopy {
     transaction: ReadTransaction,
-    /// Index and term.
+    /// The index and term of the last applied entry.
     place: (u64, u64),
     pub(super) engine: Bytes,
 }
@@ -391,7 +395,7 @@ impl DiskCopy {
         Position { index, term }
     }
 
-    /// Writes it as a snapshot.
+    /// Writes the state as a snapshot, and returns its size in bytes.
     pub(super) fn write(&self, limits: &Limits, out: &mut impl Write) -> Result<u64, StoreError> {
         let mut writer = SnapshotWriter::new(out, self.applied(), limits, &self.engine)?;
         self.each_lease(|id, ttl_ms| Ok(writer.lease(id, ttl_ms)?))?;
@@ -475,7 +479,7 @@ fn save_changes(transaction: &WriteTransaction, changes: &[Change]) -> Result<()
                     None => leases.remove(id)?,
                 };
             }
-            // The responses that remain follow as changes of their own.
+            // Remove all cached responses. Those that remain follow as separate changes.
             Change::Session { client, ack_below } => {
                 match ack_below {
                     Some(ack_below) => sessions.insert(client, ack_below)?,

@@ -1,4 +1,4 @@
-//! [`EventLog`]: what has changed lately; [`Watchers`]: those who want to know.
+//! Recent changes to keys ([`EventLog`]), and the watches that wait for them ([`Watchers`]).
 
 mod summary;
 
@@ -13,11 +13,11 @@ use tokio::sync::futures::Notified;
 pub(super) use self::summary::Summary;
 use super::answer::{Change, Versioned};
 
-/// Events that a node keeps.
+/// The maximum number of events that a node keeps.
 const EVENTS_MAX: usize = 8_192;
-/// Bytes of their keys and values.
+/// The maximum total size of the kept events, in bytes.
 const BYTES_MAX: usize = 16 << 20;
-/// Bytes of one answer; one event always, however long.
+/// The size in bytes after which a watch response is cut. It always includes one whole revision.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
 /// A key was written or deleted.
@@ -41,11 +41,12 @@ pub enum Watched {
         /// The revision to continue from.
         upto: u64,
     },
-    /// The prefix may have had events that the node no longer has. Read the current state and watch from its revision.
+    /// The prefix may have had events that the node no longer has. Read the current state and watch
+    /// from its revision.
     Compacted,
 }
 
-/// The latest events of a node, a bounded number.
+/// A bounded log of a node's most recent events.
 #[derive(Clone, Debug, Default)]
 pub(super) struct EventLog {
     events: VecDeque<Event>,
@@ -58,7 +59,7 @@ pub(super) struct EventLog {
 }
 
 impl EventLog {
-    /// A node that knows of nothing before this revision.
+    /// Creates a log that has no information about changes up to this revision.
     pub(super) fn since(rev: u64) -> Self {
         EventLog::resume(rev, Summary::since(rev))
     }
@@ -79,8 +80,8 @@ impl EventLog {
         self.summary
     }
 
-    /// Returns true once for each half of the log that is replaced. Waiting watchers should then
-    /// advance their revision, so that they need not rely on the summary.
+    /// Returns true each time that half the log's capacity has been filled with new events. Waiting
+    /// watchers should then advance their revision, so that they need not rely on the summary.
     pub(super) fn take_turnover(&mut self) -> bool {
         let is_due = self.turnover.0 >= EVENTS_MAX / 2 || self.turnover.1 >= BYTES_MAX / 2;
         if is_due {
@@ -111,7 +112,8 @@ impl EventLog {
         }
     }
 
-    /// What keys with this prefix did after the revision `after`; the state is at `applied`.
+    /// Returns the events under `prefix` after the revision `after`. `applied` is the state's
+    /// current revision.
     pub(super) fn after(&self, prefix: &[u8], after: u64, applied: u64) -> Watched {
         if after < self.forgotten && !self.summary.is_quiet(prefix, after) {
             return Watched::Compacted;
@@ -119,7 +121,7 @@ impl EventLog {
         let first = self.events.partition_point(|event| event.rev <= after);
         let (mut events, mut bytes) = (Vec::<Event>::new(), 0);
         for event in self.events.range(first..) {
-            // All of one revision, or nothing of it: who goes on behind it has lost nothing.
+            // Never split a revision, because the client continues with the next one.
             let is_begun = events.last().is_some_and(|last| last.rev == event.rev);
             if bytes > ANSWER_BYTES_MAX && !is_begun {
                 let upto = event.rev - 1;
@@ -142,13 +144,13 @@ impl Event {
     }
 }
 
-/// Those who wait for events, each woken by those of its prefix alone.
+/// The registry of waiting watches. An event wakes only the watches whose prefix matches its key.
 #[derive(Debug, Default)]
 pub(super) struct Watchers {
     waiting: Mutex<BTreeMap<Bytes, Arc<Notify>>>,
 }
 
-/// Somebody who waits for events of a prefix.
+/// A subscription to the events under one prefix.
 #[derive(Debug)]
 pub(super) struct Watcher {
     watchers: Arc<Watchers>,
@@ -166,7 +168,7 @@ impl Watchers {
         }
     }
 
-    /// Something happened to this key.
+    /// Wakes the watches whose prefix matches this key.
     pub(super) fn on_event(&self, key: &[u8]) {
         let waiting = self.lock();
         if waiting.is_empty() {
@@ -191,7 +193,8 @@ impl Watchers {
 }
 
 impl Watcher {
-    /// Resolves when something happens after this call, whenever it is polled.
+    /// Returns a future that completes at the first event after this call, even if it is polled
+    /// later.
     pub(super) fn event(&self) -> Notified<'_> {
         self.notify.notified()
     }
@@ -200,7 +203,7 @@ impl Watcher {
 impl Drop for Watcher {
     fn drop(&mut self) {
         let mut waiting = self.watchers.lock();
-        // The map has one, and this is one.
+        // Two references are the map's and this one, so no other watch uses the prefix.
         if Arc::strong_count(&self.notify) == 2 {
             waiting.remove(&self.prefix);
         }

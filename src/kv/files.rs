@@ -1,4 +1,4 @@
-//! The snapshot files of a node: one that counts, and those that are being written.
+//! Manages a node's snapshot files: the current snapshot, and temporary files being written.
 
 use std::fs::{self, File};
 use std::io;
@@ -9,18 +9,19 @@ use std::sync::{Mutex, PoisonError};
 pub(super) const CURRENT: &str = "current.snap";
 const UNFINISHED: &str = "unfinished-";
 
-/// A folder with snapshots.
+/// A directory of snapshot files.
 #[derive(Debug)]
 pub(super) struct Files {
     folder: PathBuf,
     next: AtomicU64,
-    /// The index of the snapshot that counts: an older one, built meanwhile, does not take its place.
+    /// The log index of the current snapshot. An older snapshot that finishes later does not
+    /// replace it.
     published: Mutex<u64>,
-    /// Somebody has read the one that counts, and it is not what was written.
+    /// A reader has found the current snapshot to be corrupt.
     is_damaged: AtomicBool,
 }
 
-/// A file that does not count. Dropped without being published, it is removed.
+/// A temporary snapshot file. It is removed on drop unless it has been published.
 #[derive(Debug)]
 pub(super) struct Unfinished {
     path: PathBuf,
@@ -29,13 +30,13 @@ pub(super) struct Unfinished {
 
 impl Drop for Unfinished {
     fn drop(&mut self) {
-        // One that was published has no such name any more; what stays is removed at the next start.
+        // A published file no longer has this name. Any leftover is removed at the next start.
         let _ = fs::remove_file(&self.path);
     }
 }
 
 impl Files {
-    /// Opens the folder, and removes what was not finished when the node ended.
+    /// Opens the directory, and removes temporary files left by an earlier run.
     pub(super) fn open(folder: &Path) -> io::Result<Self> {
         fs::create_dir_all(folder)?;
         for entry in fs::read_dir(folder)? {
@@ -53,7 +54,7 @@ impl Files {
         })
     }
 
-    /// A new file, empty, that does not count yet.
+    /// Creates an empty temporary file.
     pub(super) fn begin(&self) -> io::Result<Unfinished> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let path = self.folder.join(format!("{UNFINISHED}{number}"));
@@ -67,7 +68,8 @@ impl Files {
         Ok(Unfinished { path, file })
     }
 
-    /// From now on this file, of this index, counts: it is on the disk whole, or the one before is. A newer one keeps its place.
+    /// Atomically and durably makes this file the current snapshot, unless the current one has a
+    /// higher index.
     pub(super) fn publish(&self, unfinished: &Unfinished, index: u64) -> io::Result<()> {
         unfinished.file.sync_all()?;
         let mut published = self
@@ -81,13 +83,13 @@ impl Files {
         *published = index;
         self.is_damaged.store(false, Ordering::Relaxed);
         if cfg!(unix) {
-            // The name is on the disk too.
+            // Sync the directory, so that the rename is durable.
             File::open(&self.folder)?.sync_all()?;
         }
         Ok(())
     }
 
-    /// The snapshot that counts.
+    /// Opens the current snapshot, if there is one.
     pub(super) fn current(&self) -> io::Result<Option<File>> {
         match File::open(self.folder.join(CURRENT)) {
             Ok(file) => Ok(Some(file)),
@@ -96,7 +98,7 @@ impl Files {
         }
     }
 
-    /// The one that counts has this index: it was published in an earlier life of the node.
+    /// Records the index of a snapshot that an earlier run of the node published.
     pub(super) fn on_found(&self, index: u64) {
         let mut published = self
             .published
@@ -105,12 +107,12 @@ impl Files {
         *published = index.max(*published);
     }
 
-    /// The one that counts does not any more.
+    /// Deletes the current snapshot.
     pub(super) fn discard(&self) -> io::Result<()> {
         fs::remove_file(self.folder.join(CURRENT))
     }
 
-    /// The one that counts is not as it was written: the next that is wanted has to be a new one.
+    /// Marks the current snapshot as corrupt, so that the next request for it builds a new one.
     pub(super) fn on_damage(&self) {
         self.is_damaged.store(true, Ordering::Relaxed);
     }

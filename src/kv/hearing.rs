@@ -1,4 +1,4 @@
-//! Whether a node is cut off from what happens: no leader speaks to it, or it leads and no quorum answers.
+//! Detects that a node is partitioned: a follower hears from no leader, or a leader from no quorum.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use super::machine::KvTypes;
 
-/// Keeps `is_cut_off` up to date until Raft stops; then it is so for good.
+/// Keeps `is_cut_off` up to date until Raft stops, and then sets it to true permanently.
 pub(super) async fn run(
     raft: Raft<KvTypes>,
     net: RaftNet<KvTypes>,
@@ -16,7 +16,7 @@ pub(super) async fn run(
 ) {
     let config = raft.config();
     let heartbeat = Duration::from_millis(config.heartbeat_interval);
-    // By then another leader has been elected, if there can be one.
+    // Within this time the other nodes elect a new leader, if they can.
     let patience = Duration::from_millis(config.election_timeout_max) * 2;
     while let Ok(quiet) = quiet_for(&raft).await {
         let is = quiet > patience + net.timeout_extension();

@@ -1,4 +1,4 @@
-//! [`LeaseView`]: whether a lease is still held, as its holder sees it.
+//! [`LeaseView`], with which a holder decides whether its lease is still valid.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use aqueduct_proto::time::Time;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeaseView {
     ttl: Duration,
-    /// When the last request was sent that was answered.
+    /// The time at which the last confirmed grant or renewal request was sent.
     sent_at: Time,
     is_over: bool,
 }

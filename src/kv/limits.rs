@@ -1,4 +1,4 @@
-//! [`Limits`]: how much a client may send, and how much the store keeps.
+//! [`Limits`] on the size of requests and of the stored data.
 
 use std::time::Duration;
 
@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::answer::Refusal;
 use super::command::{Cmd, Op, Txn};
 
-/// What a record costs beside its key and value, in bytes: many empty records are not free either.
+/// The bytes that each record counts in addition to its key and value, so that the number of tiny
+/// records is bounded too.
 pub(super) const RECORD_OVERHEAD: usize = 64;
 
 /// Limits on requests and stored data, with their defaults.
@@ -146,5 +147,6 @@ impl Limits {
     }
 }
 
-/// What an engine may leave in a snapshot, in bytes: a position and a membership of hundreds of nodes are far less.
+/// The maximum size in bytes of the consensus engine's metadata in a snapshot. A log position and a
+/// membership of hundreds of nodes need far less.
 pub(super) const ENGINE_BYTES_MAX: usize = 1 << 20;

@@ -1,4 +1,4 @@
-//! [`KvStore`]: the state machine as openraft asks for one, in memory and on disk.
+//! [`KvStore`], which implements openraft's state machine traits in memory and on disk.
 
 mod dirty;
 mod open;
@@ -35,9 +35,9 @@ use super::snapshot::read_snapshot_head;
 use super::state::{Position, StateMachine};
 use super::transfer::SnapshotFile;
 
-/// Ends that are proposed together before anything else is looked at.
+/// The maximum number of expiries that are proposed in one batch.
 const EXPIRED_MAX: usize = 512;
-/// How long to wait where no deadline is known: the first one wakes whoever waits.
+/// The longest sleep of the expiry task. A new, earlier deadline wakes the task sooner.
 const NO_DEADLINE: Duration = Duration::from_secs(60);
 
 openraft::declare_raft_types!(
@@ -54,7 +54,7 @@ openraft::declare_raft_types!(
 /// A node's state machine for openraft, held in memory and persisted with redb. Clones share it.
 ///
 /// After a crash, the state is that of the last complete snapshot or later, and openraft replays
-/// the log from there. A corrupt snapshot never changes the state; its owner builds a new one.
+/// the log from there. A corrupt snapshot never changes the state; its sender builds a new one.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_kv as kv, aqueduct_raft as raft}; }
@@ -79,11 +79,12 @@ struct Shared {
     /// Declared after `disk`, so that it is dropped after the file is closed.
     applied: watch::Sender<u64>,
     watchers: Arc<Watchers>,
-    /// A deadline is earlier than the earliest one was.
+    /// Notified when the earliest lease or session deadline moves earlier.
     sooner: Notify,
 }
 
-/// The state, what openraft calls its place, and what follows from the changes alone: deadlines, events.
+/// The state, openraft's metadata, and the data derived from changes: deadlines, events and unsaved
+/// items.
 struct Current {
     state: StateMachine,
     engine: Engine,
@@ -92,7 +93,7 @@ struct Current {
     dirty: Dirty,
 }
 
-/// What a snapshot carries for openraft.
+/// The openraft metadata that is stored with the state and in snapshots.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Engine {
     last: Option<LogId<u64>>,
@@ -102,7 +103,7 @@ struct Engine {
 type Outcome<T> = Result<T, StorageError<u64>>;
 
 impl KvStore {
-    /// The bounds of the store.
+    /// Returns the store's limits.
     pub(super) fn limits(&self) -> &Limits {
         &self.shared.limits
     }
@@ -128,7 +129,7 @@ impl KvStore {
     }
 }
 
-/// For the node that the store belongs to.
+/// Methods for the node that owns the store.
 impl KvStore {
     /// Returns a future that completes once all clones are dropped and the file is closed.
     pub(super) fn closed(&self) -> impl Future<Output = ()> + use<> {
@@ -136,7 +137,8 @@ impl KvStore {
         async move { _ = applied.wait_for(|_| false).await }
     }
 
-    /// This node leads in this term, or does not: what has run out if it does.
+    /// Sets the term in which this node is the leader (`None` if it is not), and returns the expiry
+    /// commands that are due.
     pub(super) fn lead(&self, term: Option<u64>) -> Vec<Cmd> {
         let now = system_clock::boot();
         let current = &mut *self.shared.current();
@@ -150,14 +152,15 @@ impl KvStore {
         expired.take(EXPIRED_MAX).collect()
     }
 
-    /// How long nothing runs out.
+    /// Returns the time until the next lease or session expires, at most [`NO_DEADLINE`].
     pub(super) fn until_expiry(&self) -> Duration {
         let now = system_clock::boot();
         let next = self.shared.current().leases.poll_timeout();
         next.map_or(NO_DEADLINE, |next| next - now).min(NO_DEADLINE)
     }
 
-    /// Waits until something runs out sooner than [`until_expiry`](Self::until_expiry) said, for one who waits.
+    /// Waits until a deadline is set that is earlier than [`until_expiry`](Self::until_expiry)
+    /// reported. Only one task may wait.
     pub(super) async fn sooner(&self) {
         self.shared.sooner.notified().await;
     }
@@ -166,14 +169,14 @@ impl KvStore {
         self.shared.current().leases.begin_renewal(tenancy)
     }
 
-    /// Whether it is renewed.
+    /// Completes a renewal, and returns whether it succeeded.
     pub(super) fn renew(&self, renewal: Renewal) -> bool {
         let now = system_clock::boot();
         self.shared.current().leases.renew(now, renewal).is_ok()
     }
 
-    /// Whether what [`begin_renewal`](Self::begin_renewal) refused may be renewed after all: it exists, and either no deadline is kept
-    /// here yet, or one that has not run out.
+    /// Returns whether retrying a failed renewal may succeed: the lease or session exists, and
+    /// either this node tracks no deadlines or its deadline has not passed.
     pub(super) fn may_renew(&self, tenancy: Tenancy) -> bool {
         let current = self.shared.current();
         let exists = match tenancy {
@@ -184,7 +187,7 @@ impl KvStore {
         exists && (leases.term().is_none() || leases.begin_renewal(tenancy).is_ok())
     }
 
-    /// Somebody who waits for events of this prefix.
+    /// Subscribes to the events under a prefix.
     pub(super) fn watcher(&self, prefix: &Bytes) -> Watcher {
         self.shared.watchers.watch(prefix)
     }
@@ -239,24 +242,24 @@ impl Shared {
         Ok(answers)
     }
 
-    /// Puts a state that came with a snapshot, which counts already, in the place of the one that is here.
+    /// Replaces the state with that of a received snapshot, which must already be published.
     fn install(&self, state: StateMachine) -> Result<(), StoreError> {
         let engine = Engine::read(state.engine())?;
         let disk = self.disk();
         disk.replace(&state)?;
         let applied = state.applied();
-        // Who leads installs nothing: no deadline is lost.
+        // A leader never installs a snapshot, so this discards no deadlines.
         let installed = Current::new(state, engine);
         let before = std::mem::replace(&mut *self.current(), installed);
         drop(disk);
         self.applied.send_replace(applied.index);
         self.watchers.wake_all();
-        // A large one takes its time to go: nobody waits for that.
+        // Freeing a large state is slow, so do it after releasing the locks.
         drop(before);
         Ok(())
     }
 
-    /// The snapshot that counts; where that is damaged, one built anew.
+    /// Returns the current snapshot, or builds a new one if it is corrupt.
     fn published(&self) -> Result<Option<Snapshot<KvTypes>>, StoreError> {
         let Some(mut file) = self.files.current()? else {
             return Ok(None);
@@ -270,7 +273,7 @@ impl Shared {
         Ok(Some(snapshot))
     }
 
-    /// What openraft knows of the snapshot in this file, and that.
+    /// Wraps a snapshot file and its metadata for openraft.
     fn snapshot(&self, engine: Engine, file: File) -> Result<Snapshot<KvTypes>, StoreError> {
         let file = SnapshotFile::to_send(file, Arc::clone(&self.files), self.limits)?;
         Ok(Snapshot {
@@ -342,7 +345,7 @@ impl Engine {
         Ok(bytes.into())
     }
 
-    /// What openraft calls a snapshot of this place.
+    /// Returns openraft's metadata for a snapshot at this position.
     fn meta(self) -> SnapshotMeta<u64, BasicNode> {
         let index = self.last.map(|last| last.index);
         let term = self.last.map(|last| last.leader_id.term);
@@ -358,7 +361,7 @@ fn apply_failed(error: StoreError) -> StorageError<u64> {
     StorageIOError::write_state_machine(AnyError::new(&error)).into()
 }
 
-/// Runs what waits for the disk where it holds up no task.
+/// Runs disk I/O on tokio's blocking thread pool.
 async fn on_disk<T: Send + 'static>(
     shared: &Arc<Shared>,
     work: impl FnOnce(&Shared) -> Result<T, StoreError> + Send + 'static,
@@ -421,7 +424,7 @@ impl RaftStateMachine<KvTypes> for KvStore {
         };
         let mut snapshot = snapshot;
         if !snapshot.is_written() {
-            // Another store's own: it has to come here first.
+            // The file belongs to another store, so copy it into this store's directory first.
             let mut copy = self.begin_receiving_snapshot().await?;
             let copied = tokio::io::copy(&mut snapshot, &mut copy).await;
             copied.map_err(|error| unreadable(&error))?;

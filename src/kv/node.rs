@@ -1,4 +1,4 @@
-//! [`KvNode`]: one node of a cluster, with everything that it is made of.
+//! [`KvNode`], which assembles a node from Raft, the store, the RPC service and background tasks.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,12 +28,14 @@ use super::{directory, hearing, moves, purge};
 const INITIALIZE_WAIT: Duration = Duration::from_secs(1);
 /// How long `shutdown` waits for the last tasks to release the files.
 const CLOSE_WAIT: Duration = Duration::from_secs(5);
-/// Connections at once: one from each session that there may be, as many from clients without one, and those of other nodes.
+/// The connection limit: one per session at the default limit, as many again for clients without a
+/// session, and those of other nodes.
 const CONNECTIONS_MAX: usize = 8_192 + 1_024;
 
-/// How long the ends of leases may take before the deadlines are looked at again.
+/// How long to wait for proposed expiries to be applied before checking the deadlines again.
 const PROPOSAL_MAX: Duration = Duration::from_secs(1);
-/// Leases that run out within so long of each other end in one entry of the log: each may end late, and none early.
+/// Leases that expire within this interval share one log entry. That is safe because a lease may
+/// expire late.
 const ENDS_TOGETHER: Duration = Duration::from_millis(50);
 
 /// A running node of the key-value store.
@@ -127,13 +129,13 @@ impl KvNode {
         self.shared.report()
     }
 
-    /// Returns the status of the connections to another node, or `None` before the first call to it.
+    /// Returns the status of the connections to another node, or `None` before the first call.
     pub fn peer_health(&self, id: u64) -> Option<PeerHealth> {
         self.shared.net.peer_health(&id)
     }
 
-    /// Returns how much longer than its profile the node waits, because of a slow disk or a long
-    /// path.
+    /// Returns how much the node has extended its profile's timeouts, because of a slow disk or a
+    /// long path.
     pub fn timeout_extension(&self) -> Duration {
         self.shared.net.timeout_extension()
     }
@@ -149,7 +151,8 @@ impl KvNode {
         self.shared.failure().unwrap_or_else(|| raft("stopped"))
     }
 
-    /// Makes another voter the leader if this node leads, and returns its ID.
+    /// Transfers leadership to another voter if this node is the leader, and returns that voter's
+    /// ID.
     ///
     /// Writes wait meanwhile. See [`RaftNet::hand_over`].
     ///
@@ -198,7 +201,8 @@ impl fmt::Debug for KvNode {
     }
 }
 
-/// [`start`], compiled here: the code of an `async fn` belongs to the program that awaits it, and each would compile all of Raft again.
+/// Boxes [`start`] so that it is compiled in this crate. An `async fn` is compiled in each crate
+/// that awaits it, and every application would compile all of Raft again.
 fn started(
     endpoint: Endpoint,
     config: NodeConfig,
@@ -227,7 +231,7 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
         net.override_address(*id, Some(address.clone()));
     }
     let mut times = config.profile.config("kv").map_err(raft)?;
-    // openraft adds an index to it.
+    // openraft adds a log index to this value, which must not overflow.
     let snapshot_after = config.snapshot_after.min(u64::MAX / 2);
     times.snapshot_policy = SnapshotPolicy::LogsSinceLast(snapshot_after);
     times.max_in_snapshot_log_to_keep = u64::MAX;
@@ -277,7 +281,8 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
     Ok(KvNode { shared, tasks })
 }
 
-/// Tells limits from others. With others a node would take from the log what the rest refuses, or refuse what it takes.
+/// Returns a fingerprint of the limits, which peers compare. Nodes with different limits would
+/// disagree on which commands succeed.
 fn mark(limits: &Limits) -> Result<String, CodecError> {
     let bytes = Postcard.encode(limits)?;
     Ok(format!("limits {:08x}", crc32c::crc32c(&bytes)))
@@ -297,15 +302,16 @@ async fn serve(shared: Arc<NodeShared>, raft: RaftService<KvTypes>, listener: Li
     }
 }
 
-/// Another number on each node.
+/// Returns a random seed for the election timer.
 fn chance() -> u64 {
     let mut bytes = [0; 8];
-    // Without chance the pauses are in step, which is slower and no harm.
+    // Without randomness, nodes time out together. That slows elections but is safe.
     let _ = getrandom::fill(&mut bytes);
     u64::from_ne_bytes(bytes)
 }
 
-/// Keeps the deadlines while this node leads: gives all leases their full time when it begins, proposes the end of what has run out.
+/// Tracks deadlines while this node is the leader: restarts every TTL on election, and proposes the
+/// expiry of leases and sessions.
 async fn lead(shared: Arc<NodeShared>) {
     let mut metrics = shared.raft.server_metrics();
     loop {
@@ -319,14 +325,15 @@ async fn lead(shared: Arc<NodeShared>) {
             let end = Request::without_session(cmd);
             ends.push(shared.proposer.submit(end).await);
         }
-        // What has not come about by then is proposed again; it is void once another leads.
+        // An expiry that is not applied in time is proposed again. It has no effect under a new
+        // leader.
         let _ = tokio::time::timeout(PROPOSAL_MAX, async {
             for end in ends {
                 let _ = end.await;
             }
         })
         .await;
-        // Also where the next have run out while these ended.
+        // Always add the batching delay, even if more leases expired while these were proposed.
         let due = shared.store.until_expiry() + ENDS_TOGETHER;
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() { return },

@@ -1,7 +1,8 @@
-//! [`Proposer`]: commands that wait at the same moment go into one entry of the log.
+//! [`Proposer`], which batches concurrent commands into one log entry.
 //!
-//! openraft 0.9 takes one entry after the other to the disk, so as many writes are done in a second as the disk syncs, unless several
-//! share an entry. Nobody waits for company: an entry leaves as soon as there is a place for it, with whatever has come by then.
+//! openraft 0.9 syncs entries to disk one at a time, so without batching the write rate would equal
+//! the disk's sync rate. No delay is added to fill a batch: an entry is proposed as soon as the
+//! previous one completes, with the commands that have queued up by then.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,17 +17,20 @@ use super::protocol::{Outcome, WriteOutcome, Written};
 use openraft::BasicNode;
 use openraft::error::ChangeMembershipError;
 
-/// So long an entry holds up the next one. openraft writes to its disk and listens to the others in turn: of two at once each takes as
-/// long as both. One that is not agreed on for want of a majority holds up nobody for ever.
+/// The longest that one entry delays the next.
+///
+/// openraft alternates between disk writes and replication responses, so two concurrent entries
+/// each take as long as both together. The limit keeps an entry that cannot commit without a
+/// majority from blocking the queue forever.
 const ALONE: Duration = Duration::from_secs(1);
-/// Commands that wait for an entry; further ones wait to wait.
+/// The capacity of the command queue. Further callers wait for space.
 const WAITING_MAX: usize = 1_024;
-/// Commands of one entry.
+/// The maximum number of commands in one entry.
 const COMMANDS_MAX: usize = 1_024;
-/// Bytes of keys and values in one entry, beyond which no further command joins.
+/// The limit in bytes on the keys and values in one entry. A single command may exceed it.
 const BYTES_MAX: usize = 256 << 10;
 
-/// A handle: clones are the same queue, which ends with the last of them.
+/// A handle to the proposal queue. Its task ends when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub(super) struct Proposer {
     queue: mpsc::Sender<Proposal>,
@@ -45,20 +49,20 @@ impl Proposer {
         Proposer { queue }
     }
 
-    /// Has a command executed, and waits for its answer.
+    /// Proposes a command and waits for its response.
     ///
     /// # Cancel safety
-    /// It may be executed all the same.
+    /// The command may be executed even if the call is cancelled.
     pub(super) async fn execute(&self, request: Request) -> WriteOutcome {
         let answer = self.submit(request).await;
         let ended = || Outcome::Failed("the node is shutting down".into());
         answer.await.unwrap_or_else(|_| ended())
     }
 
-    /// Has a command executed; the answer comes later.
+    /// Queues a command, and returns a receiver for its response.
     pub(super) async fn submit(&self, request: Request) -> oneshot::Receiver<WriteOutcome> {
         let (done, answer) = oneshot::channel();
-        // Once the queue has ended the answer says so.
+        // If the queue is closed, `done` is dropped and the receiver gets an error.
         let _ = self.queue.send(Proposal { request, done }).await;
         answer
     }
@@ -102,7 +106,7 @@ async fn run(raft: Raft<KvTypes>, mut waiting: mpsc::Receiver<Proposal>) {
                 Ok(Ok(written)) => {
                     let index = written.log_id.index;
                     for (done, answer) in done.into_iter().zip(written.data) {
-                        // Who has gone away does not want to know.
+                        // The caller may have stopped waiting.
                         let _ = done.send(Outcome::Done(Written { index, answer }));
                     }
                 }
@@ -122,7 +126,8 @@ fn refuse(
     }
 }
 
-/// What goes with the first one, and the one after that, if it may not.
+/// Builds a batch from `first` and the queued commands. Also returns the command that did not fit,
+/// if any, which starts the next batch.
 fn gather(
     first: Proposal,
     waiting: &mut mpsc::Receiver<Proposal>,
@@ -144,8 +149,8 @@ fn gather(
     (gathered, None)
 }
 
-/// What came of a write that this node began while it led. Also one whose entry was taken back may be done: another node may still
-/// have it, and lead next.
+/// Converts the error of a write that this node proposed as the leader. A write whose entry was
+/// truncated here may still be applied, because another node may have the entry and be elected.
 pub(super) fn write_failed<T>(
     error: &RaftError<u64, ClientWriteError<u64, BasicNode>>,
 ) -> Outcome<T> {
@@ -154,7 +159,7 @@ pub(super) fn write_failed<T>(
             let leader = forward.leader_node.as_ref();
             Outcome::Superseded(leader.map(|leader| leader.addr.clone()))
         }
-        // The change before is not over: to be asked again.
+        // The previous membership change is still in progress, so the client should retry.
         RaftError::APIError(ClientWriteError::ChangeMembershipError(
             error @ ChangeMembershipError::InProgress(_),
         )) => Outcome::Failed(error.to_string()),

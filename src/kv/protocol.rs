@@ -1,4 +1,5 @@
-//! What clients and nodes say to each other, by postcard, over [`aqueduct_rpc::msg`].
+//! The RPC methods and postcard-encoded messages between clients and nodes, which are sent over
+//! [`aqueduct_rpc::msg`].
 
 use std::time::Duration;
 
@@ -7,60 +8,63 @@ use serde::{Deserialize, Serialize};
 
 use super::answer::{Answer, Versioned};
 
-/// A [`Request`](super::Request); [`Outcome`] of [`Written`].
+/// Takes a [`Request`](super::Request), and returns an [`Outcome`] of [`Written`].
 pub(super) const WRITE: u16 = 0x0200;
-/// A [`Read`]; [`Outcome`] of a [`Found`].
+/// Takes a [`Read`], and returns an [`Outcome`] of [`Found`].
 pub(super) const READ: u16 = 0x0201;
-/// Nothing; [`Outcome`] of the index that a linearizable read waits for. Of the leader.
+/// Returns an [`Outcome`] of the log index that a linearizable read must wait for. Only the leader
+/// serves it.
 pub(super) const READ_INDEX: u16 = 0x0202;
-/// A [`Renew`]; [`Outcome`] of whether it is renewed.
+/// Takes a [`Renew`], and returns an [`Outcome`] of whether the renewal succeeded.
 pub(super) const RENEW: u16 = 0x0203;
-/// A [`Watch`]; [`Outcome`] of [`Watched`](super::Watched).
+/// Takes a [`Watch`], and returns an [`Outcome`] of [`Watched`](super::Watched).
 pub(super) const WATCH: u16 = 0x0204;
-/// Nothing; [`Outcome`] of a [`Status`].
+/// Returns an [`Outcome`] of [`NodeStatus`].
 pub(super) const STATUS: u16 = 0x0205;
-/// A [`Change`]; [`Outcome`] of nothing.
+/// Takes a [`Members`] change, and returns an empty [`Outcome`].
 pub(super) const MEMBERS: u16 = 0x0206;
-/// An address, or none; [`Outcome`] of the address of the leader, as soon as it is known and another one.
+/// Takes an optional address to exclude. Returns an [`Outcome`] of the leader's address, as soon as
+/// a leader at another address is known.
 pub(super) const LEADER: u16 = 0x0207;
-/// No request body; [`Outcome`] of a [`NodeReport`].
+/// Returns an [`Outcome`] of [`NodeReport`].
 pub(super) const REPORT: u16 = 0x0208;
-/// A [`Consistency`]; the bytes of a backup file, streamed.
+/// Takes a [`Consistency`], and streams the bytes of a backup file.
 pub(super) const BACKUP: u16 = 0x0209;
-/// The status code with which a node refuses a backup to a caller's role.
+/// The status code with which a node refuses a backup to a caller that is no administrator.
 pub(super) const NOT_ADMINISTRATOR: u16 = 257;
 
-/// Bytes of a request: the greatest transaction, and its comparisons.
+/// The maximum request size in bytes, which fits the largest transaction with its comparisons.
 pub(super) const REQUEST_BYTES_MAX: usize = 4 << 20;
-/// Bytes of an answer: what a read or a watch gives at most, and one record more.
+/// The maximum response size in bytes, which fits the largest read or watch page plus one record.
 pub(super) const ANSWER_BYTES_MAX: usize = 8 << 20;
-/// Records of one answer to a read of a range.
+/// The maximum number of records in one page of a range read.
 pub(super) const RANGE_RECORDS_MAX: usize = 1_024;
-/// Bytes of their values; one record always, however long.
+/// The size in bytes after which a page is cut. A page always has room for one record of any size.
 pub(super) const RANGE_BYTES_MAX: usize = 1 << 20;
-/// How long a watch waits for something to happen, milliseconds.
+/// The longest that a watch waits for an event, in milliseconds.
 pub(super) const WATCH_MS_MAX: u64 = 10_000;
 
-/// What a node answers, or why not.
+/// A node's response to a request, or the reason why it did not serve the request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum Outcome<T> {
     Done(T),
-    /// Nothing was done. Ask the leader: the node at this address, if it is known.
+    /// The request was not executed. Retry at the leader, whose address is included if it is known.
     NotLeader(Option<String>),
-    /// Nothing was done: it leads, or believes so, but reaches no majority.
+    /// The request was not executed, because the node cannot reach a majority.
     NoQuorum,
-    /// Something else; nothing is known of what was done.
+    /// Another error occurred. The request may have been executed.
     Failed(String),
-    /// It led when it began, and does not any more. Whether it is done is up to whoever leads now.
+    /// The node lost leadership after it proposed the request. The new leader may still commit it.
     Superseded(Option<String>),
-    /// Nothing was done, and nobody would do it.
+    /// The request was not executed, and every node would reject it.
     Invalid(String),
 }
 
-/// What came of a command.
+/// The result of a command.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Written {
-    /// The entry of the log that this was said in: whoever has applied it knows what the client knows.
+    /// The index of the log entry that produced the response. A node that has applied it is at
+    /// least as current as the client.
     pub(super) index: u64,
     pub(super) answer: Answer,
 }
@@ -76,7 +80,7 @@ pub enum Consistency {
     Eventual,
 }
 
-/// What to read.
+/// A read request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Read {
     pub(super) consistency: Consistency,
@@ -86,7 +90,7 @@ pub(super) struct Read {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum Query {
     Key(Bytes),
-    /// Records whose keys begin so, behind a key.
+    /// The records whose keys start with `prefix`, starting after the key `after`.
     Range {
         prefix: Bytes,
         after: Option<Bytes>,
@@ -104,7 +108,7 @@ pub struct Found {
     pub has_more: bool,
 }
 
-/// Leases and sessions that are still in use.
+/// A request to renew a lease or a session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum Renew {
     Lease(u64),
@@ -118,16 +122,16 @@ pub(super) struct Watch {
     pub(super) wait_ms: u64,
 }
 
-/// A change of the cluster.
+/// A membership change request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum Members {
-    /// A node that gets the log, but does not vote.
+    /// Adds a node that receives the log but does not vote.
     AddLearner { id: u64, addr: String },
-    /// These vote; they are learners before. Voters that are not named leave.
+    /// Sets the voters, which must already be members. Unlisted voters are removed.
     Change { voters: Vec<u64> },
-    /// A node that does not vote leaves.
+    /// Removes a non-voting node.
     RemoveLearner { id: u64 },
-    /// A voter or learner has moved.
+    /// Changes the address of a voter or learner.
     SetAddress { id: u64, addr: String },
 }
 
@@ -168,7 +172,7 @@ pub struct NodeReport {
     pub last_log_term: u64,
     /// The random ID that the cluster got when it was created, restored or recovered.
     pub founding_id: Option<u128>,
-    /// Whether the node hears a leader or, as the leader, a majority.
+    /// Whether the node is in contact with a leader or, as the leader, with a majority.
     pub is_serving: bool,
     /// Why the node has stopped, if it has.
     pub failure: Option<String>,
@@ -192,7 +196,7 @@ pub struct NodeReport {
 pub struct PeerProblem {
     /// The member's ID.
     pub id: u64,
-    /// Whether the member is running, but its data is not what the cluster knows.
+    /// Whether the member is running, but its data does not match the cluster's record of it.
     pub is_refused: bool,
     /// The cause. It may contain text from the member.
     pub text: String,

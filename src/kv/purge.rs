@@ -2,8 +2,8 @@
 //! size of the state.
 //!
 //! A follower that receives a snapshot needs all entries after it, however long the transfer takes.
-//! With fewer it would need the next snapshot at once. So within limits, nothing is purged that a
-//! reachable follower lacks. An unreachable one gets a snapshot when it returns.
+//! Otherwise it would need the next snapshot at once. So, within limits, no entry that a reachable
+//! follower lacks is purged. An unreachable follower gets a snapshot when it returns.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +12,12 @@ use openraft::{LogId, LogIdOptionExt};
 
 use super::shared::NodeShared;
 
-/// The log that is kept for a slow follower, in snapshot intervals.
+/// The most log that is kept for a slow follower, in snapshot intervals.
 const SNAPSHOTS_MAX: u64 = 64;
-/// The same in bytes, unless the state is so large that its transfer needs more.
+/// The most log that is kept for a slow follower, in bytes. A large state raises this limit,
+/// because its transfer takes longer.
 const FOLLOWER_BYTES: u64 = 128 << 20;
-/// The log that is kept before a snapshot, for a follower that misses a few entries.
+/// The bytes of log that are kept before a snapshot, for a follower that misses a few entries.
 const KEPT_BYTES: u64 = 4 << 20;
 /// A follower that has been silent for longer is unreachable.
 const SILENCE: Duration = Duration::from_secs(5);
@@ -27,7 +28,7 @@ pub(super) async fn run(shared: Arc<NodeShared>, every: u64, snapshot_after_byte
     let (log, metrics) = (&shared.log, shared.raft.data_metrics());
     // The largest that the state has been since the last snapshot.
     let mut peak = 0;
-    // Stands in for the peak before this start.
+    // The peak before this start is unknown, so the snapshot's size serves as an estimate.
     let mut inherited = shared.store.snapshot_bytes();
     let mut snapshot_before = metrics.borrow().snapshot;
     while !shared.has_stopped() {
@@ -39,7 +40,7 @@ pub(super) async fn run(shared: Arc<NodeShared>, every: u64, snapshot_after_byte
         }
         peak = peak.max(state);
         let newer = log.bytes_from(data.snapshot.next_index());
-        // A snapshot costs as much as the state is large, so a large state gets fewer.
+        // A snapshot's cost grows with the state, so a large state is snapshotted less often.
         let is_due = newer > snapshot_after_bytes.max(state)
             || peak.max(inherited) > (2 * state).saturating_add(snapshot_after_bytes);
         if is_due && data.last_applied > data.snapshot {
@@ -64,15 +65,16 @@ fn index(id: Option<LogId<u64>>) -> u64 {
     id.map_or(0, |id| id.index)
 }
 
-/// Whether anything came from a node recently.
+/// Returns whether a node has responded recently and has not been refused.
 pub(super) fn answers(shared: &NodeShared, id: u64) -> bool {
     let health = shared.net.peer_health(&id).unwrap_or_default();
     let heard = [health.control, health.log, health.snapshot].map(|class| class.since_heard);
     !health.is_refused && heard.into_iter().flatten().any(|since| since < SILENCE)
 }
 
-/// Returns the last entry to purge. The byte limits ask to purge up to `usual`, and up to `least`
-/// even if a follower is `behind`.
+/// Returns the last entry to purge. `behind` is the last index of the slowest reachable follower.
+/// The byte limits call for purging up to `usual`, and up to `least` even if that follower still
+/// needs the entries.
 fn upto(snapshot: u64, every: u64, behind: Option<u64>, [usual, least]: [u64; 2]) -> Option<u64> {
     let usual = usual.max(snapshot.saturating_sub(every));
     let least = least.max(snapshot.saturating_sub(every.saturating_mul(SNAPSHOTS_MAX)));

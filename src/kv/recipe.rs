@@ -1,11 +1,12 @@
-//! [`Mutex`]: a lock, or the leadership of a group, as commands.
+//! [`Mutex`], which builds locks and leader elections from store commands.
 //!
-//! Whoever wants it writes a record that is bound to his lease. The revisions of these records are a queue: who has the least one has
-//! the lock, and to lose the lease is to lose the place. Each one who waits watches the record before his own, so that an end wakes one
-//! and not all. The revision is the fencing token: of two holders the later has the greater one.
+//! Each contender writes a record that is attached to its lease. The records' revisions form a
+//! queue: the lowest one holds the lock, and a contender that loses its lease leaves the queue.
+//! Each waiter watches its predecessor's record, so a release wakes only one waiter. The revision
+//! is the fencing token, so a later holder has a greater token.
 //!
 //! ```text
-//!   lock/backup/0000000000000011 = host-3, revision 40      has it, token 40
+//!   lock/backup/0000000000000011 = host-3, revision 40      holds the lock, token 40
 //!   lock/backup/0000000000000010 = host-1, revision 43      waits for the one above
 //!   lock/backup/0000000000000017 = host-2, revision 51      waits for the one above
 //! ```
@@ -15,7 +16,7 @@ use bytes::Bytes;
 use super::answer::{Answer, Versioned};
 use super::command::{Cmd, Compare, Expect, Op, Txn};
 
-/// Digits of a lease's number at the end of a key.
+/// The number of hexadecimal digits of the lease ID at the end of a key.
 const LEASE_DIGITS: usize = 16;
 
 /// Builds the commands of one contender for a named lock.
@@ -43,19 +44,19 @@ pub struct Mutex {
 /// A contender's position in a lock's queue.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Turn {
-    /// It holds the lock.
+    /// The contender holds the lock.
     Held {
         /// The fencing token, for a [`Gate`](super::fence::Gate).
         token: u64,
     },
-    /// It must wait. Watch the key until it is deleted, then check again.
+    /// The contender must wait. Watch the key until it is deleted, then check again.
     Behind {
         /// The predecessor's key.
         key: Bytes,
         /// The predecessor's name.
         owner: Bytes,
     },
-    /// Its entry was deleted with its lease.
+    /// The contender's entry was deleted with its lease.
     Lost,
 }
 
@@ -118,7 +119,7 @@ impl Mutex {
     /// Determines this contender's position from the whole queue, read at revision `place` or
     /// later.
     pub fn turn(&self, place: u64, queue: &[(Bytes, Versioned)]) -> Turn {
-        // A lock whose name begins with this one's has longer keys.
+        // The length check excludes the keys of other locks whose names start with this prefix.
         let members = queue
             .iter()
             .filter(|(key, _)| key.len() == self.key.len() && key.starts_with(&self.queue));

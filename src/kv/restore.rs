@@ -19,7 +19,7 @@ use super::machine::{KvStore, KvTypes, members_of, rebase};
 use super::snapshot::write_snapshot;
 use super::state::{Position, StateMachine};
 
-/// The copy of the data that lets an interrupted recovery be repeated.
+/// The name of the temporary backup that lets an interrupted recovery be repeated.
 const SAVED: &str = "recovery.backup";
 /// The year 2020, in microseconds since the Unix epoch.
 const CLOCK_MIN: u64 = 1_577_836_800_000_000;
@@ -154,7 +154,8 @@ fn load(path: &Path, config: &NodeConfig) -> Result<Backup, RestoreError> {
     })
 }
 
-/// Returns the state after all entries of the log. Uncommitted ones may have been acknowledged.
+/// Returns the state after applying all entries of the log. Entries that this node does not know to
+/// be committed may still have been acknowledged.
 async fn salvage(config: &NodeConfig) -> Result<Backup, RestoreError> {
     let no_data = || RestoreError::NoData(config.folder.clone());
     if !config.folder.join(LOG).exists() {

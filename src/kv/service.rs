@@ -1,4 +1,4 @@
-//! [`KvService`]: what clients and other nodes ask of a node.
+//! [`KvService`], the RPC service that handles requests from clients and other nodes.
 
 mod backups;
 mod members;
@@ -28,29 +28,31 @@ use super::protocol::{
 };
 use super::shared::{Leader, NodeShared};
 
-/// How long a node waits for itself or the leader, if its caller does not say how long he does.
+/// The timeout of a request whose caller has set no deadline.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// The longest that a caller can ask for: longer than any watch waits.
+/// The upper limit on a caller's timeout. It exceeds the longest wait of a watch.
 const PATIENCE_MAX: Duration = Duration::from_secs(15);
 
-/// Handlers at once, each a task; those that watch wait in one.
+/// The maximum number of concurrent handler tasks. Each waiting watch occupies one.
 pub(super) const HANDLERS_MAX: usize = 4_096;
-/// Of those, how many clients may have. What is left is for Raft: without it there would be no leader, and nobody to serve clients.
+/// The number of handlers that clients may occupy. The rest are reserved for Raft, so that client
+/// load cannot cost the cluster its leader.
 const CLIENTS_MAX: usize = 3_072;
-/// Of their requests that are longer than 64 KiB so many are held at once; others wait, and hold little more than that.
+/// The number of client requests over 64 KiB that are processed at once. Others wait, with little
+/// more than 64 KiB buffered each.
 const LONG_MAX: usize = 64;
-/// And how many may ask what a read has to wait for, as nodes do for their clients.
+/// The number of handlers for read-index requests, which followers send on behalf of their clients.
 const READERS_MAX: usize = 512;
 
-/// Answers Raft's calls and those of the store.
+/// Serves both Raft's RPCs and the store's.
 pub(super) struct KvService {
     node: Arc<NodeShared>,
     raft: RaftService<KvTypes>,
-    /// To the nodes that have led.
+    /// Cached connections to current and former leaders, by address.
     leaders: Mutex<BTreeMap<String, RpcClient>>,
-    /// One place, for who changes the members.
+    /// A single permit that serializes membership changes.
     changes: Arc<Semaphore>,
-    /// One backup at a time bounds the disk space that they take.
+    /// A single permit that serializes backups, to bound their disk use.
     backups: Arc<Semaphore>,
     clients: Semaphore,
     long: Semaphore,
@@ -107,7 +109,7 @@ impl KvService {
         }
     }
 
-    /// One of the places for calls like this, if there is one.
+    /// Takes a concurrency permit for this method, or fails with `OVERLOADED`.
     fn place(&self, method: u16) -> Result<SemaphorePermit<'_>, Status> {
         let places = match method {
             READ_INDEX => &self.readers,
@@ -132,7 +134,7 @@ impl KvService {
         }
     }
 
-    /// This node does not lead, or has no majority: nothing is begun.
+    /// Returns the rejection to send, unless this node is the leader and has a quorum.
     fn refuse<T>(&self) -> Option<Outcome<T>> {
         match self.node.leader() {
             Leader::Here if self.node.net.has_quorum() => None,
@@ -144,7 +146,7 @@ impl KvService {
     }
 
     async fn write(&self, request: Request) -> WriteOutcome {
-        // What the state machine would refuse, whatever its state, does not get into the log.
+        // Keep commands out of the log that the state machine would refuse in any state.
         if let Err(refusal) = self.node.store.limits().check(&request.cmd) {
             let answer = Answer::Refused(refusal);
             return Outcome::Done(Written { index: 0, answer });
@@ -156,8 +158,10 @@ impl KvService {
         }
     }
 
-    /// Whether it is renewed. Both answers are certain: they are given after a majority has confirmed that this node leads, and after
-    /// everything is applied that was agreed on by then, a revocation or the grant itself.
+    /// Renews a lease or session, and returns whether that succeeded.
+    ///
+    /// Both results are definitive. They are returned only after a majority has confirmed this
+    /// leader and all entries committed by then are applied, including any grant or revocation.
     async fn renew(&self, renew: Renew) -> Outcome<bool> {
         if let Some(refused) = self.refuse() {
             return refused;
@@ -176,11 +180,12 @@ impl KvService {
     }
 }
 
-/// What came of a renewal, once a majority has confirmed that this node led when it began.
+/// Completes a renewal after a majority has confirmed that this node was the leader when it began.
 fn renewed(store: &KvStore, tenancy: Tenancy, renewal: Result<Renewal, NotHeld>) -> Outcome<bool> {
     match renewal {
         Ok(renewal) if store.renew(renewal) => Outcome::Done(true),
-        // It has come about meanwhile, or this node has just begun to lead, or does no more: to be asked again.
+        // The grant was applied only meanwhile, or leadership has just changed. The client should
+        // retry.
         _ if store.may_renew(tenancy) => Outcome::NotLeader(None),
         _ => Outcome::Done(false),
     }
@@ -221,7 +226,7 @@ mod tests {
     use crate::limits::Limits;
     use aqueduct_raft::PeerIdentity;
 
-    /// A lock was reported lost whose lease lived on.
+    /// A refusal would make the client report a lock as lost while its lease is still valid.
     #[tokio::test]
     async fn a_renewal_is_not_refused_because_another_node_leads_now() {
         let folder = tempfile::tempdir().expect("a folder");

@@ -1,31 +1,31 @@
-//! Sessions: which commands were executed, and what was answered.
+//! Client sessions, which cache responses so that a retried command is executed only once.
 //!
-//! The answers are part of the replicated state, so that whoever repeats a command at another leader, or after a snapshot, gets the
-//! answer of the first time. A session is forgotten only by a command of the log; never to make room, since a forgotten session
-//! would turn a late repetition into a second effect.
+//! The responses are part of the replicated state, so a retry gets the original response from a new
+//! leader or after a snapshot too. Only a command in the log removes a session. Sessions are never
+//! evicted to free space, because their late retries could no longer be recognized.
 
 use std::collections::BTreeMap;
 
 use super::answer::{Answer, Change, Refusal};
 use super::limits::Limits;
 
-/// All sessions.
+/// The table of open sessions.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Sessions {
     open: BTreeMap<u128, Session>,
-    /// Of the answers of all.
+    /// The total size in bytes of the cached responses of all sessions.
     bytes: usize,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Session {
-    /// The client has all answers below.
+    /// The client has received all responses below this sequence number.
     ack_below: u64,
     results: BTreeMap<u64, Answer>,
     bytes: usize,
 }
 
-/// What is known of a command.
+/// The result of looking up a command in its session.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Seen {
     New,
@@ -69,7 +69,7 @@ impl Sessions {
         true
     }
 
-    /// A command comes: whether it is to be executed.
+    /// Processes a command's acknowledgement, and decides whether the command is to be executed.
     pub(super) fn begin(
         &mut self,
         limits: &Limits,
@@ -79,7 +79,7 @@ impl Sessions {
         let Some(session) = self.open.get_mut(&client) else {
             return Seen::Refused(Refusal::SessionExpired);
         };
-        // A command cannot acknowledge its own answer.
+        // A command cannot acknowledge its own response.
         let freed = session.acknowledge(ack_below.min(seq));
         if let Some(freed) = freed {
             self.bytes -= freed;
@@ -106,12 +106,13 @@ impl Sessions {
             self.close(client, changes);
             return Seen::Refused(Refusal::SessionExpired);
         }
-        // Kept as any answer is: who repeats the command once there is room must not see it done after he was told that it was not.
+        // Cache the refusal like any response. Otherwise a retry could be executed once there is
+        // space, after the client was told that the command was refused.
         self.finish((client, seq), &Answer::Refused(refusal), changes);
         Seen::Refused(refusal)
     }
 
-    /// A command that was new was executed.
+    /// Caches the response to a newly executed command.
     pub(super) fn finish(
         &mut self,
         (client, seq): (u128, u64),
@@ -143,12 +144,12 @@ impl Sessions {
         self.open.keys().copied()
     }
 
-    /// Each session with what it has acknowledged, in ascending order.
+    /// Returns the sessions in ascending order of their IDs.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u128, &Session)> {
         self.open.iter().map(|(client, session)| (*client, session))
     }
 
-    /// A session as a snapshot has it. False if it is there.
+    /// Inserts a session without checking the limits. Returns false if it already existed.
     pub(super) fn insert(&mut self, client: u128, ack_below: u64) -> bool {
         let session = Session {
             ack_below,
@@ -157,7 +158,8 @@ impl Sessions {
         self.open.insert(client, session).is_none()
     }
 
-    /// An answer as a snapshot has it. False if the session is not there, or has it, or would have acknowledged it.
+    /// Caches a response. Returns false if the session does not exist, or the response is already
+    /// cached or acknowledged.
     pub(super) fn insert_result(&mut self, client: u128, seq: u64, answer: Answer) -> bool {
         let Some(session) = self.open.get_mut(&client) else {
             return false;
@@ -174,7 +176,8 @@ impl Sessions {
 }
 
 impl Session {
-    /// Forgets what the client has. How many bytes that frees; `None` if it says nothing new.
+    /// Discards acknowledged responses and returns the bytes freed, or `None` if the
+    /// acknowledgement is not new.
     fn acknowledge(&mut self, below: u64) -> Option<usize> {
         if below <= self.ack_below {
             return None;

@@ -10,11 +10,11 @@ use super::machine::{KvStore, KvTypes};
 use super::proposer::Proposer;
 use super::protocol::{NodeReport, NodeStatus, PeerProblem};
 
-/// What the node's tasks and handlers share.
+/// The state that a node's tasks and RPC handlers share.
 pub(super) struct NodeShared {
     pub(super) id: u64,
     pub(super) access: Access,
-    /// For connections to the leader.
+    /// The transport settings for connections to the leader.
     pub(super) transport: aqueduct_proto::Config,
     pub(super) raft: Raft<KvTypes>,
     pub(super) store: KvStore,
@@ -22,13 +22,13 @@ pub(super) struct NodeShared {
     pub(super) net: RaftNet<KvTypes>,
     pub(super) reads: ReadBatcher<KvTypes>,
     pub(super) proposer: Proposer,
-    /// Others may decide what this node does not get to know.
+    /// True while the node is partitioned, so that the cluster may commit entries that it misses.
     pub(super) is_cut_off: watch::Receiver<bool>,
     /// Held exclusively during a leadership transfer, so that the successor can catch up.
     pub(super) writes: RwLock<()>,
 }
 
-/// Who leads, as a node sees it.
+/// A node's view of which node is the leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Leader {
     Here,
@@ -37,7 +37,8 @@ pub(super) enum Leader {
 }
 
 impl NodeShared {
-    /// Whether Raft has ended for good, as after a failed disk. openraft's news of the server then stay as they were.
+    /// Returns whether Raft has stopped permanently, for example after a disk failure. openraft's
+    /// server metrics then keep their last values.
     pub(super) fn has_stopped(&self) -> bool {
         self.raft.server_metrics().has_changed().is_err()
     }
@@ -88,7 +89,7 @@ impl NodeShared {
         let status = self.status();
         let last_log = self.raft.data_metrics().borrow().last_log;
         let is_cut_off = *self.is_cut_off.borrow();
-        // A follower with a leader calls nobody, so what it last found is outdated.
+        // A follower that has a leader contacts no other node, so its peer health is outdated.
         let is_calling = is_cut_off || status.leader == Some(self.id);
         let peers = status.nodes.iter().filter(|_| is_calling);
         let problems = peers.filter_map(|(id, _)| {
@@ -117,7 +118,7 @@ impl NodeShared {
         }
     }
 
-    /// Who is in the cluster, as far as it knows.
+    /// Returns the latest membership that this node knows.
     pub(super) fn members(&self) -> Membership<u64, BasicNode> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow();
@@ -139,7 +140,7 @@ impl NodeShared {
         node.map_or(Leader::Unknown, |node| Leader::At(node.addr.clone()))
     }
 
-    /// The address of whoever leads, this node if it does and reaches a majority.
+    /// Returns the leader's address, or `None` if it is unknown or this node is partitioned.
     pub(super) fn leader_address(&self) -> Option<String> {
         match self.leader() {
             Leader::At(address) => (!*self.is_cut_off.borrow()).then_some(address),

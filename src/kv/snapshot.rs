@@ -1,15 +1,16 @@
-//! A snapshot: the whole state in one file, and nothing else.
+//! The snapshot file format, which holds the whole state.
 //!
 //! ```text
 //!   "AQKV" | version u16 | 0 u16 | index u64 | term u64        network byte order
-//!   item*                                                      leases, records, sessions each with its answers; ascending
+//!   item*                                                      leases, records, sessions
 //!   0 u8 | items u64 | crc32c u32                              of everything before it
 //!
-//!   item = kind u8 | length u32 | postcard(..)                 1 bounds  2 engine  3 lease  4 record  5 session  6 answer
+//!   item = kind u8 | length u32 | postcard(..)
+//!   kind = 1 limits, 2 engine, 3 lease, 4 record, 5 session, 6 response (after its session)
 //! ```
 //!
-//! Everything stands in one order only, so equal states are equal bytes. A reader takes nothing on trust: every length has a bound,
-//! every item its place, and the state is handed out only when the checksum holds.
+//! Items are in ascending order, so equal states have equal bytes. The reader checks every length
+//! and the order of all items, and returns the state only if the checksum matches.
 
 use std::io::{self, BufReader, Read, Write};
 use std::ops::Bound;
@@ -34,9 +35,9 @@ const RECORD: u8 = 4;
 const SESSION: u8 = 5;
 const RESULT: u8 = 6;
 
-/// Bytes of the checksum that ends a snapshot.
+/// The size in bytes of the checksum that ends a snapshot.
 pub(super) const CRC_BYTES: u64 = 4;
-/// What postcard adds to keys, values and numbers of an item, in bytes; generous.
+/// A generous bound on the bytes that an encoded item needs in addition to its keys and values.
 const ITEM_OVERHEAD: usize = 4 << 10;
 
 /// An error from reading a snapshot. The state is unchanged.
@@ -100,7 +101,7 @@ pub enum SnapshotError {
 ///
 /// # Errors
 ///
-/// Those of `out`.
+/// Any error from writing to `out`.
 pub fn write_snapshot(state: &StateMachine, out: &mut impl Write) -> io::Result<u64> {
     let (store, sessions) = state.parts();
     let mut writer = SnapshotWriter::new(out, state.applied(), state.limits(), state.engine())?;
@@ -256,7 +257,7 @@ pub fn read_snapshot_head(
 
 /// Checks a snapshot's framing and checksum without loading it, and returns its position.
 pub(super) fn verify_snapshot(input: &mut impl Read) -> Result<Position, SnapshotError> {
-    /// Above any item: a request has at most 4 MiB.
+    /// Exceeds the size of any item, because a request has at most 4 MiB.
     const ITEM_BYTES_MAX: usize = 64 << 20;
     let mut reader = Reader::new(input);
     let applied = reader.head()?;
@@ -354,11 +355,11 @@ impl<R: Read> Reader<R> {
     }
 }
 
-/// Puts items into a state, each where it belongs.
+/// Builds a state from snapshot items, and checks their order and consistency.
 struct Loader {
     limits: Limits,
     state: StateMachine,
-    /// The last item: nothing may stand before what is smaller.
+    /// The sort key of the last item. The next item's must be greater.
     last: Place,
 }
 
@@ -369,7 +370,7 @@ enum Place {
     Engine,
     Lease(u64),
     Record(Bytes),
-    /// An answer is behind its session, which has none.
+    /// A session (`None`) sorts before its responses (`Some` sequence number).
     Session(u128, Option<u64>),
 }
 

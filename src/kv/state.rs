@@ -1,7 +1,8 @@
-//! [`StateMachine`]: the same log, the same state, on every node.
+//! [`StateMachine`], which derives the same state from the same log on every node.
 //!
-//! No clock, no chance, no I/O: what a command does follows from the state, the command, and its place in the log (index and term).
-//! Deadlines of leases are not in here; that one has run out is the leader's word, and comes as a command.
+//! It uses no clock, randomness or I/O. A command's effect depends only on the state, the command
+//! and its log position. The leader tracks lease deadlines elsewhere, and proposes each expiry as a
+//! command.
 
 mod store;
 
@@ -59,7 +60,7 @@ pub struct StateMachine {
     applied: Position,
     store: Store,
     sessions: Sessions,
-    /// What the engine that drives the log wants kept beside the state: its own name of the position, the membership.
+    /// Opaque metadata of the consensus engine: its log ID and the membership.
     engine: Bytes,
 }
 
@@ -222,7 +223,7 @@ impl StateMachine {
         self.applied = applied;
     }
 
-    /// The invariants of its parts.
+    /// Asserts the invariants of the records and leases.
     #[cfg(test)]
     pub(super) fn check_invariants(&self) {
         self.store.check_invariants();
@@ -242,7 +243,7 @@ impl StateMachine {
         }
     }
 
-    /// All of a command, or nothing.
+    /// Executes a command atomically. A refused command changes nothing.
     fn execute(&mut self, cmd: &Cmd, changes: &mut Vec<Change>) -> Answer {
         let result = self.limits.check(cmd);
         match result.and_then(|()| self.attempt(cmd, changes)) {
@@ -372,7 +373,7 @@ impl StateMachine {
     }
 
     fn revoke(&mut self, id: u64, term: Option<u64>, changes: &mut Vec<Change>) -> Answer {
-        // A deadline of another term was another leader's: this one has given all leases their full time again.
+        // Ignore an expiry from another term, because the current leader has restarted every TTL.
         let is_void = term.is_some_and(|term| term != self.applied.term);
         let ended = !is_void && self.store.revoke(id);
         if ended {

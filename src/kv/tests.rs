@@ -1,4 +1,4 @@
-//! The state machine: each command, each bound, each effect once, the same state everywhere.
+//! Tests of the state machine: commands, limits, exactly-once execution and determinism.
 
 mod bounds;
 mod commands;
@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use super::*;
 
-/// A state, and a log that grows by one entry a command.
+/// A state machine with a simulated log, which grows by one entry per command.
 #[derive(Clone)]
 struct Log {
     state: StateMachine,
@@ -23,7 +23,7 @@ struct Log {
     seq: u64,
 }
 
-/// The session of commands whose session does not matter.
+/// The session that tests use by default.
 const CLIENT: u128 = 0xc0ffee;
 
 impl Log {
@@ -55,7 +55,7 @@ impl Log {
         self.request(&Request::without_session(cmd))
     }
 
-    /// The next command of the session, whose client has all answers so far.
+    /// Applies the default session's next command, and acknowledges all earlier responses.
     fn run(&mut self, cmd: Cmd) -> Applied {
         self.seq += 1;
         let seq = self.seq;

@@ -1,8 +1,9 @@
-//! [`SnapshotFile`]: a snapshot on its way from one node to another.
+//! [`SnapshotFile`], a snapshot that is being sent to or received from another node.
 //!
-//! openraft purges the log as soon as it is told of a snapshot, and has it installed later. So by then what has come must be on the
-//! disk, whole and under its name: that is what closing the file does (`shutdown`), and [`RaftService`](aqueduct_raft::RaftService)
-//! closes it first. A node that ends in between starts from the snapshot; one to which something damaged was sent has lost nothing.
+//! openraft purges the log as soon as it learns of a snapshot, and installs the snapshot later. So
+//! a received file must be verified and durable before then. Closing the file (`shutdown`) does
+//! that, and [`RaftService`](aqueduct_raft::RaftService) closes it first. A node that crashes in
+//! between restarts from the snapshot, and one that receives a corrupt snapshot loses nothing.
 
 use std::fmt;
 use std::fs::File;
@@ -29,18 +30,18 @@ pub struct SnapshotFile {
 }
 
 enum Stage {
-    /// It is read, to be sent.
+    /// The file is being read for sending.
     Sent(Sum),
-    /// It is written, as it comes.
+    /// The file is being received. `None` after it has been rejected.
     Comes(Option<Unfinished>),
-    /// It is read and checked, and gets its name.
+    /// The received file is being verified and published.
     Closes(JoinHandle<Result<StateMachine, StoreError>>),
-    /// It is on the disk and counts; this is what it says.
+    /// The file is durable and published, and contains this state.
     Here(Box<StateMachine>),
 }
 
 impl SnapshotFile {
-    /// One that counts, to be read from its beginning.
+    /// Wraps a published snapshot, to be read from its start.
     pub(super) fn to_send(mut file: File, files: Arc<Files>, limits: Limits) -> io::Result<Self> {
         file.rewind()?;
         let sum = Sum::new(file.metadata()?.len());
@@ -52,7 +53,7 @@ impl SnapshotFile {
         })
     }
 
-    /// A new one, to be written.
+    /// Creates an empty temporary file to receive a snapshot.
     pub(super) fn to_receive(files: Arc<Files>, limits: Limits) -> io::Result<Self> {
         let unfinished = files.begin()?;
         let file = tokio::fs::File::from_std(unfinished.file.try_clone()?);
@@ -64,12 +65,12 @@ impl SnapshotFile {
         })
     }
 
-    /// Whether it was made to be written, here, and not to be read.
+    /// Returns whether this file was created for receiving rather than for sending.
     pub(super) fn is_written(&self) -> bool {
         !matches!(self.stage, Stage::Sent(_))
     }
 
-    /// The state that has come with it; closes it if nobody has yet.
+    /// Closes the file if necessary, and returns the state that it contains.
     pub(super) async fn into_state(mut self) -> io::Result<StateMachine> {
         self.shutdown().await?;
         match self.stage {
@@ -79,7 +80,7 @@ impl SnapshotFile {
     }
 }
 
-/// Reads and checks all that has come; then it counts.
+/// Loads and verifies a received snapshot, and then publishes it.
 fn close(
     mut unfinished: Unfinished,
     files: &Files,
@@ -92,7 +93,8 @@ fn close(
 }
 
 impl AsyncRead for SnapshotFile {
-    /// What is found damaged on the way ends there, or is refused by the receiver, who checks it: the next one is built anew.
+    /// Reads the file while verifying its checksum. Corruption or a read error marks the snapshot
+    /// for rebuilding, and the receiver's own check rejects this transfer.
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -154,7 +156,8 @@ impl AsyncWrite for SnapshotFile {
         Pin::new(&mut self.file).poll_flush(cx)
     }
 
-    /// Has it checked, and on the disk under its name. An error says what is wrong with it; the snapshot before counts on.
+    /// Verifies the received file and publishes it durably. After an error, the previous snapshot
+    /// remains current.
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
         loop {
@@ -192,7 +195,7 @@ impl fmt::Debug for SnapshotFile {
     }
 }
 
-/// Whether a snapshot is as it was written.
+/// Returns whether a snapshot file's checksum matches.
 pub(super) fn is_whole(file: &mut File) -> io::Result<bool> {
     let mut sum = Sum::new(file.metadata()?.len());
     let mut buffer = vec![0; 1 << 20];
@@ -207,11 +210,12 @@ pub(super) fn is_whole(file: &mut File) -> io::Result<bool> {
     }
 }
 
-/// The checksum of a file that is read from its beginning to its end.
+/// Verifies a snapshot's checksum while the file is read sequentially.
 struct Sum {
-    /// Bytes of the whole file.
+    /// The file's length in bytes.
     len: u64,
-    /// Bytes to come before the sum that stands at the end; `None`: it is not read in order, and nothing can be said.
+    /// The bytes that remain before the trailing checksum. `None` after a seek elsewhere than to
+    /// the start, which prevents verification.
     left: Option<u64>,
     crc: u32,
     said: Vec<u8>,
@@ -234,7 +238,7 @@ impl Sum {
         }
     }
 
-    /// These bytes come next, with none the end. False if that shows that the file is damaged.
+    /// Processes the next bytes; an empty slice means EOF. Returns false if the file is corrupt.
     fn add(&mut self, bytes: &[u8]) -> bool {
         let Some(left) = self.left else {
             return true;

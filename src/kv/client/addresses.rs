@@ -1,15 +1,16 @@
-//! [`Addresses`]: the nodes that a client knows of, and whose turn it is.
+//! The node addresses that a client knows, and the order in which it tries them.
 
 use std::collections::VecDeque;
 
-/// Addresses that it has learned, at most.
+/// The maximum number of addresses that are kept in addition to the seeds.
 const LEARNED_MAX: usize = 64;
 
-/// Those that it was told of at first, for ever; members; and leaders that others have named.
+/// The seed addresses, which are never removed, and the addresses learned from member lists and
+/// leader redirects.
 #[derive(Debug)]
 pub(super) struct Addresses {
     seeds: Vec<String>,
-    /// All of them, in the order in which they are asked.
+    /// All addresses, in the order in which they are tried.
     turns: VecDeque<String>,
 }
 
@@ -19,7 +20,7 @@ impl Addresses {
         Addresses { seeds, turns }
     }
 
-    /// Whom to ask now.
+    /// Returns the address to try next.
     pub(super) fn current(&self) -> Option<String> {
         self.turns.front().cloned()
     }
@@ -33,18 +34,20 @@ impl Addresses {
         others.cloned().collect()
     }
 
-    /// This node was of no use: ask the one that was named, or the next.
+    /// Moves on after a failure at `address`: to `next` if that is given, or else to the following
+    /// address.
     pub(super) fn turn_from(&mut self, address: &str, next: Option<String>) {
         if let Some(next) = next {
             let at = self.add(&next);
             self.turns.rotate_left(at);
         } else if self.turns.front().is_some_and(|current| current == address) {
-            // Another call may have found a better one meanwhile.
+            // Rotate only in this case, because a concurrent call may already have moved on.
             self.turns.rotate_left(1);
         }
     }
 
-    /// Knows this one, too, if need be in place of another that it has learned; how many are asked before it.
+    /// Adds an address if it is new, and returns its position. If the list is full, this evicts
+    /// another learned address.
     pub(super) fn add(&mut self, address: &str) -> usize {
         if let Some(at) = self.turns.iter().position(|known| known == address) {
             return at;
@@ -58,7 +61,7 @@ impl Addresses {
         self.turns.len() - 1
     }
 
-    /// Forgets what it has learned of nodes that have left.
+    /// Removes the learned addresses that no longer belong to members.
     pub(super) fn retain(&mut self, is_member: impl Fn(&str) -> bool) {
         self.turns
             .retain(|it| self.seeds.contains(it) || is_member(it));

@@ -1,8 +1,9 @@
-//! [`Nodes`]: whom to ask next.
+//! Routes a client's requests to the nodes of a cluster, and retries them.
 //!
-//! What any node can answer goes from one to the next until one does. What only the leader can goes to whoever led last. If no answer
-//! comes from there for a while, all others are asked who leads now; they say so as soon as they know another one, so a failover takes
-//! the client no longer than the cluster.
+//! A request that any node can serve is tried at one node after another. A request for the leader
+//! goes to the last known leader. If that node is slow to respond, the client asks all other nodes
+//! for a new leader. They respond as soon as they know one, so the client fails over as fast as the
+//! cluster does.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -27,14 +28,15 @@ use super::addresses::Addresses;
 use super::{ClientConfig, KvError, is_certain};
 use crate::protocol::{ANSWER_BYTES_MAX, LEADER, NodeStatus, Outcome, REQUEST_BYTES_MAX, STATUS};
 
-/// The pause after a second try that came to nothing, doubled each time up to the second.
+/// The backoff after the second failed attempt. It doubles each time, up to the maximum below.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(160);
-/// A near node that did not answer is asked again after this.
+/// How long the preferred node ([`ClientConfig::near`]) is skipped after a failed attempt.
 const NEAR_PAUSE: Duration = Duration::from_secs(5);
-/// So long the leader has for itself, at least, before the others are asked who leads; on a long path four times what it usually takes.
+/// The minimum time to wait for the leader's response before asking the other nodes for a new
+/// leader. The client waits four times the usual latency if that is longer.
 const DOUBT: Duration = Duration::from_millis(100);
-/// A node that is silent is asked by the transport whether it is there; after two seconds it is not.
+/// Keep-alive settings that detect a dead node after two seconds of silence.
 const KEEPALIVE: Keepalive = Keepalive {
     idle: Duration::from_secs(1),
     interval: Duration::from_millis(250),
@@ -42,18 +44,18 @@ const KEEPALIVE: Keepalive = Keepalive {
 };
 const NOBODY: &str = "no node address is known";
 
-/// Who can do what is asked.
+/// The kind of node that can serve a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Who {
-    /// Any node; it has no effect.
+    /// Any node. The request has no side effects.
     Any,
-    /// Any node, which may wait long until there is something to say.
+    /// Any node. The request is a long poll, so a late response is normal.
     Watcher,
-    /// The leader; it may have an effect.
+    /// Only the leader. The request may have side effects.
     Leader,
 }
 
-/// The nodes of a cluster as a client knows them. A handle.
+/// A client's connections to the nodes of a cluster. Clones share them.
 #[derive(Clone, Debug)]
 pub(super) struct Nodes {
     shared: Arc<Shared>,
@@ -71,24 +73,24 @@ struct Shared {
 #[derive(Debug)]
 struct Known {
     addresses: Addresses,
-    /// How long the leader takes for an answer, smoothed.
+    /// The smoothed latency of requests to the leader.
     usual: Duration,
     open: BTreeMap<String, RpcClient>,
-    /// The near node did not answer: until then others are asked.
+    /// The time until which the preferred node is skipped, after a failed attempt there.
     without_near: Time,
 }
 
-/// The time that a try has.
+/// The time limits of one attempt.
 #[derive(Clone, Copy, Debug)]
 struct Wait {
-    /// For each of its steps: to connect, to be answered, to hear of another leader.
+    /// The timeout of each step: connecting, waiting for the response, and finding a new leader.
     step: Duration,
-    /// Of the whole call.
+    /// The deadline of the whole call.
     end: Time,
 }
 
 impl Wait {
-    /// For a step that begins now.
+    /// Returns the timeout of a step that starts now.
     fn left(self, now: Time) -> Duration {
         self.step.min(self.end - now)
     }
@@ -111,13 +113,13 @@ enum Cause {
     Key,
 }
 
-/// Why a try came to nothing.
+/// A failed attempt.
 struct Failed {
     why: String,
     cause: Cause,
-    /// Nothing was done.
+    /// The request was certainly not executed.
     is_certain: bool,
-    /// Whom to ask instead: somebody has named the leader.
+    /// The address to try next, if a node has reported who the leader is.
     next: Option<String>,
 }
 
@@ -140,7 +142,7 @@ impl Nodes {
         }
     }
 
-    /// How long a call goes on.
+    /// Returns the total timeout of a call, including retries.
     pub(super) fn patience(&self) -> Duration {
         self.shared.config.timeout
     }
@@ -159,8 +161,8 @@ impl Nodes {
         })
     }
 
-    /// Asks until somebody answers, or the time is over. A single node has `attempt` for it,
-    /// which doubles whenever a node uses it up, because the cluster may be that slow.
+    /// Sends a request, and retries until a node serves it or the call times out. `attempt` limits
+    /// each attempt, and doubles whenever one times out, because the cluster may be that slow.
     pub(super) async fn ask<Q: Serialize, A: DeserializeOwned>(
         &self,
         method: u16,
@@ -194,7 +196,8 @@ impl Nodes {
                 });
             };
             tried += 1;
-            // The first ones are short where another node is as good: one that has just died says nothing.
+            // If any node can serve the request, the first attempts are short, because a node that
+            // has just crashed sends no error.
             let step = match who {
                 Who::Any => (attempt / 4 * tried).min(attempt),
                 Who::Watcher | Who::Leader => attempt,
@@ -208,7 +211,7 @@ impl Nodes {
                 Err(failed) => failed,
             };
             tracing::debug!(address, why = failed.why, "asking another node");
-            // A node gives up on a read after three quarters of the time.
+            // A node times out a read after three quarters of the attempt's time.
             if who != Who::Watcher && self.shared.clock.now() - begun >= attempt / 4 * 3 {
                 attempt = attempt.saturating_mul(2).min(self.patience()).max(attempt);
             }
@@ -231,7 +234,8 @@ impl Nodes {
         }
     }
 
-    /// Asks one after the other who the members are, until one answers that leads: any other may have left long ago.
+    /// Fetches the member list from one node after another until the leader responds. Any other
+    /// node may have been removed long ago, and have an outdated list.
     pub(super) async fn sync_members(&self) -> Result<(), KvError> {
         let wait = self.shared.wait(self.shared.config.attempt);
         let (mut tried, mut outcome) = (0, Err(NOBODY.to_owned()));
@@ -252,7 +256,8 @@ impl Nodes {
         outcome.map_err(|why| KvError::Unavailable { tried, why })
     }
 
-    /// Takes note of the members that a node names. Whether it leads: only then it is believed that there are no others.
+    /// Adds the members that a node reports, and returns whether that node is the leader. Only the
+    /// leader's list is trusted to remove addresses.
     fn learn(&self, status: &NodeStatus) -> bool {
         let members = || status.nodes.iter().map(|(_, address)| address);
         let known = &mut self.shared.known().addresses;
@@ -266,13 +271,13 @@ impl Nodes {
         leads
     }
 
-    /// The near node, unless it has just been of no use.
+    /// Returns the preferred node, unless an attempt there has recently failed.
     fn near(&self) -> Option<String> {
         let near = self.shared.config.near.clone();
         near.filter(|_| self.shared.known().without_near <= self.shared.clock.now())
     }
 
-    /// Asks a node for what only it knows.
+    /// Sends a request to one specific node, without retries.
     pub(super) async fn ask_only<A: DeserializeOwned>(
         &self,
         address: &str,
@@ -288,7 +293,7 @@ impl Nodes {
         })
     }
 
-    /// One try.
+    /// Makes one attempt. The outer error may be retried; the inner result is final.
     async fn ask_one<A: DeserializeOwned>(
         &self,
         address: &str,
@@ -317,7 +322,8 @@ impl Nodes {
             Err(CallError::Key(_)) => Cause::Key,
             Err(CallError::Rpc(_)) => Cause::NoResponse,
         };
-        // Who does not lead may be the next who does; who is away, or alone, is to be left.
+        // A node that is not the leader now may be elected next, so the search for a leader
+        // includes it. A node that is unreachable or has no quorum is excluded.
         let but = match outcome {
             Ok(Outcome::NotLeader(_) | Outcome::Superseded(_)) => "",
             _ => address,
@@ -368,7 +374,8 @@ impl Nodes {
         })
     }
 
-    /// Who leads instead of this one, once it has had its time for an answer; for ever if nobody does.
+    /// Gives the node at `address` time to respond, and then looks for a different leader. Never
+    /// completes if there is none.
     async fn doubt(&self, address: &str) -> String {
         let usual = self.shared.known().usual;
         tokio::time::sleep(DOUBT.max(usual * 4)).await;
@@ -378,7 +385,8 @@ impl Nodes {
         }
     }
 
-    /// Who leads instead of this one (none: whoever does), as soon as any of the others knows it; `None` if none of them can say.
+    /// Asks all other nodes for a leader whose address is not `than`, and returns the first one
+    /// reported. An empty string excludes no node. Returns `None` if all the requests fail.
     async fn other_leader(&self, than: &str) -> Option<String> {
         let question = Postcard.encode(&Some(than)).ok()?;
         let mut asked = JoinSet::new();
@@ -403,7 +411,7 @@ impl Nodes {
 }
 
 impl Shared {
-    /// For a call that begins now.
+    /// Returns the time limits of a call that starts now.
     fn wait(&self, step: Duration) -> Wait {
         let end = self.clock.now() + self.config.timeout;
         Wait { step, end }

@@ -22,8 +22,8 @@ impl KvClient {
     /// limits the search for a node, not the transfer. See [`restore`](crate::restore).
     ///
     /// # Errors
-    /// An error of the file system, or one that wraps [`KvError::Unavailable`], or [`KvError::Invalid`]
-    /// if the client's key may not take backups.
+    /// An error of the file system, or one that wraps [`KvError::Unavailable`], or
+    /// [`KvError::Invalid`] if the client's key may not take backups.
     ///
     /// # Cancel safety
     /// Cancelling leaves either the old file or the complete new one.
@@ -63,7 +63,8 @@ impl KvClient {
         Err(io::Error::other(KvError::Unavailable { tried, why }))
     }
 
-    /// The outer error is a local one. After the inner one, another node may succeed.
+    /// Downloads a backup from one node. The outer error is a local I/O error. After the inner
+    /// error, another node may succeed.
     async fn download(
         &self,
         address: &str,
@@ -77,7 +78,7 @@ impl KvClient {
         let started = async {
             let client = self.shared.nodes.connect(address).await?;
             let (mut writer, reader) = client.call_streaming(BACKUP, &CallOptions::default())?;
-            // A failure shows in the response too.
+            // If sending fails, reading the response reports the error too.
             let _ = writer.send(request).await;
             writer.finish();
             Ok::<_, RpcError>(reader)

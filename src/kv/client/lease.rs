@@ -1,4 +1,4 @@
-//! [`Lease`] and [`LockGuard`]: what ends if its holder does.
+//! Client-side leases ([`Lease`]) and locks ([`LockGuard`]), which expire if their holder dies.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::lease::LeaseView;
 use crate::protocol::{Consistency, Renew};
 use crate::recipe::{Mutex as Recipe, Turn};
 
-/// How soon a lease notices that the system has been asleep.
+/// The interval at which the renewal task checks the clock, to detect a system suspend.
 const CLOCK_CHECK: Duration = Duration::from_millis(500);
 
 /// A lease that is renewed until it is dropped.
@@ -121,7 +121,7 @@ impl KvClient {
         })
     }
 
-    /// Takes a place in the queue, and waits for its turn.
+    /// Joins the lock's queue, waits until it holds the lock, and returns the fencing token.
     async fn turn(&self, recipe: &Recipe) -> Result<u64, KvError> {
         let answer = self.execute(recipe.acquire()).await?;
         let place = recipe.place(&answer).ok_or_else(|| unexpected(answer))?;
@@ -135,15 +135,18 @@ impl KvClient {
         }
     }
 
-    /// All who want it, as it was at some time since this one did, and at which revision.
+    /// Reads the lock's queue, no older than this session's own entry. Also returns the revision of
+    /// the first page.
     async fn queue(&self, recipe: &Recipe) -> Result<(Vec<(Bytes, Versioned)>, u64), KvError> {
         let (mut queue, mut at) = (Vec::<(Bytes, Versioned)>::new(), None);
         loop {
             let after = queue.last().map(|(key, _)| key.clone());
-            // No page is older than the first, whichever node gives it.
+            // A sequential read ensures that no page is older than the first, whichever node serves
+            // it.
             let seen = Consistency::Sequential(self.token());
             let found = self.range(recipe.queue().clone(), after, seen).await?;
-            // Whoever goes while the rest is read is seen by who watches from the beginning.
+            // A watch from the first page's revision also sees deletions made while later pages are
+            // read.
             let at = *at.get_or_insert(found.applied_index);
             queue.extend(found.records);
             if !found.has_more {
@@ -152,7 +155,7 @@ impl KvClient {
         }
     }
 
-    /// Waits until the record at this key is gone, or may be.
+    /// Waits until the key is deleted, or until the watch fails and the key may have been deleted.
     async fn gone(&self, key: Bytes, mut since: u64) -> Result<(), KvError> {
         loop {
             match self.watch(key.clone(), since).await {
@@ -163,7 +166,8 @@ impl KvClient {
                     }
                     since = upto;
                 }
-                // Forgotten, or asked of nodes that are away: look at what is there now.
+                // The events are compacted or no node is reachable, so the caller must read the
+                // queue again.
                 Err(KvError::Compacted | KvError::Unavailable { .. }) => return Ok(()),
                 Err(error) => return Err(error),
             }
@@ -189,7 +193,7 @@ impl Lease {
     /// This method is cancel safe.
     pub async fn lost(&self) {
         let mut is_lost = self.is_lost.clone();
-        // The sender ends when the lease is lost, or with this value.
+        // An error means that the renewal task has ended, so the lease is lost in that case too.
         let _ = is_lost.wait_for(|is_lost| *is_lost).await;
     }
 

@@ -1,4 +1,4 @@
-//! The cluster itself: who is in it, and changes of that.
+//! Client methods for node status and membership changes.
 
 use super::ask::Who;
 use super::{KvClient, KvError};

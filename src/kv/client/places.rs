@@ -1,14 +1,16 @@
-//! [`Places`]: the numbers of a session's commands, and which of them may still be repeated.
+//! Assigns sequence numbers to a session's commands, and limits how many are outstanding.
 //!
-//! The cluster keeps the answer of each command until the client says that it needs it no more. So a number is given back whatever
-//! comes of its command, also if nobody waits for it any more; and no command begins that is too far ahead of the oldest one.
+//! The cluster caches each response until the client acknowledges it. A sequence number is
+//! therefore released however its command ends, even by cancellation. A new command waits while it
+//! would be too far ahead of the oldest outstanding one.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-/// How far ahead of the oldest command without an answer the newest may be: less than the answers that a session keeps.
+/// The maximum span of sequence numbers from the oldest outstanding command to the newest. It is
+/// below the number of responses that a session caches by default.
 const WINDOW: u64 = 200;
 
 #[derive(Debug, Default)]
@@ -23,17 +25,17 @@ struct State {
     open: BTreeSet<u64>,
 }
 
-/// The place of one command in its session.
+/// The sequence number of one command. Dropping it lets the cluster discard the response.
 #[derive(Debug)]
 pub(super) struct Place {
     places: Arc<Places>,
     pub(super) seq: u64,
-    /// All commands below have their answers, or nobody wants them.
+    /// All commands below this number have completed or were cancelled.
     pub(super) ack_below: u64,
 }
 
 impl Places {
-    /// The next place; waits for it while an old command has no answer.
+    /// Returns the next sequence number, waiting while the window is full.
     pub(super) async fn take(self: &Arc<Self>) -> Place {
         loop {
             let freed = self.freed.notified();

@@ -59,7 +59,8 @@ impl Summary {
         known.is_prefix |= touch.is_prefix;
     }
 
-    /// Merges the half of all neighbors that have the most in common.
+    /// Shrinks the summary by merging adjacent keys whose common prefix has at least the median
+    /// length.
     fn coarsen(&mut self) {
         let touches: Vec<_> = std::mem::take(&mut self.touches).into_iter().collect();
         let mut lengths: Vec<_> = touches

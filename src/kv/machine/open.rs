@@ -1,4 +1,4 @@
-//! How a [`KvStore`] begins: with what its file has, or with its snapshot if that is newer.
+//! Opens a [`KvStore`] from its state file, or from its snapshot if that is newer.
 
 use std::io::Seek;
 use std::path::Path;
@@ -29,7 +29,8 @@ impl KvStore {
     ) -> Result<Self, StoreError> {
         let folder = folder.as_ref();
         create_directory(folder)?;
-        // First, as it fails where another process has the folder, whose unfinished files are not ours to remove.
+        // Open the database first. That fails if another process uses the directory, whose
+        // temporary files must then not be removed.
         let disk = Disk::open(&folder.join("state.redb"))?;
         KvStore::on(disk, folder, owner, limits)
     }
@@ -81,8 +82,10 @@ impl KvStore {
     }
 }
 
-/// The snapshot in the folder, if the state has been left behind by it: the node ended while it was installed. One that is damaged is
-/// removed: the state is what counts then, and whoever has the log sees whether it is enough.
+/// Loads the snapshot if it is newer than the state, as after a crash during its installation.
+///
+/// A corrupt snapshot is removed. The state is used then, and the node later checks that the log
+/// continues from it.
 fn newer_snapshot(files: &Files, state: &StateMachine) -> Result<Option<StateMachine>, StoreError> {
     let Some(mut file) = files.current()? else {
         return Ok(None);

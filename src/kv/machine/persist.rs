@@ -11,12 +11,12 @@ use crate::files::Unfinished;
 
 /// The size of a batch for the state file.
 const BATCH_BYTES: usize = 2 << 20;
-/// With this much unwritten, applying entries waits for a snapshot or compaction to release the
+/// The unsaved bytes at which applying entries blocks until a snapshot or compaction releases the
 /// file.
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
 
 impl Shared {
-    /// Lock this before `current`.
+    /// Locks the database. To avoid deadlock, take this lock before `current`.
     pub(super) fn disk(&self) -> MutexGuard<'_, Disk> {
         self.disk.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -43,7 +43,7 @@ impl Shared {
 
     /// Builds a snapshot while entries continue to be applied.
     pub(super) fn build(&self) -> Result<Snapshot<KvTypes>, StoreError> {
-        // Most of the file reaches the disk here, without the lock.
+        // Sync most of the file without the lock, so that the durable commit below is short.
         let file = self.disk().file()?;
         file.map_or(Ok(()), |file| file.sync_data())?;
         let copy = {

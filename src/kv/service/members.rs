@@ -1,4 +1,4 @@
-//! Changes of the members: only what the cluster survives gets into the log.
+//! Validates and proposes membership changes. A change that would stall the cluster is rejected.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,16 +13,18 @@ use crate::proposer::write_failed;
 use crate::protocol::{Members, Outcome};
 use crate::purge::answers;
 
-/// Bytes of a member's address, at most: a name has up to 253 (RFC 1035 s2.3.4), and a port follows.
+/// The maximum length of a member's address in bytes: a host name of up to 253 (RFC 1035, section
+/// 2.3.4), and a port.
 const ADDR_BYTES_MAX: usize = 260;
-/// Members, learners included.
+/// The maximum number of members, including learners.
 const MEMBERS_MAX: usize = 256;
-/// A node that was just added has so long to answer for the first time.
+/// How long a newly added node has to respond for the first time.
 const GREETING: Duration = Duration::from_secs(2);
-/// How often to look whether it has.
+/// The interval at which a node's reachability is polled.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
-/// The right to change the members. One request at a time has it, so that what it has checked still holds when it proposes.
+/// The exclusive right to change the membership, which keeps a request's checks valid until it
+/// proposes the change.
 type Permit = Arc<OwnedSemaphorePermit>;
 
 impl KvService {
@@ -34,7 +36,7 @@ impl KvService {
             return Outcome::Failed("another membership change is in progress".to_owned());
         };
         if self.node.members().get_node(&self.node.id).is_none() {
-            // It has left, and leads a moment longer: openraft takes no change from it.
+            // A removed leader remains the leader briefly, but openraft accepts no change from it.
             return Outcome::NotLeader(None);
         }
         if let Some(excess) = excess(&members, self.node.members().nodes().count()) {
@@ -54,7 +56,7 @@ impl KvService {
 
     async fn add_learner(&self, permit: &Permit, id: u64, addr: String) -> Result<(), Outcome<()>> {
         let members = self.node.members();
-        // A refused learner starts over too.
+        // A learner whose data was refused is also removed and added again.
         let is_refused = self
             .node
             .net
@@ -70,7 +72,7 @@ impl KvService {
                 );
                 return Err(Outcome::Invalid(what));
             }
-            // openraft would keep the old address.
+            // Remove the learner first, because openraft would keep the old address.
             self.change(permit, ChangeMembers::RemoveNodes([id].into()))
                 .await?;
         }
@@ -118,7 +120,8 @@ impl KvService {
                 "{addr} is the address of node {other}"
             )));
         }
-        // The new address applies before it is committed, and it may be wrong.
+        // The new address applies before it is committed and may be wrong, so the other voters must
+        // form a majority.
         for voters in members.get_joint_config() {
             let is_away = |voter| voter != node.id && (voter == id || !answers(node, voter));
             if let Some(away) = still_missing(voters, is_away, timeout).await {
@@ -174,8 +177,9 @@ impl KvService {
         Ok(())
     }
 
-    /// Refuses to go on from an unfinished change that leaves this leader out, to other voters without it: it would be no member after the
-    /// first entry, and could not propose the second.
+    /// Rejects a different change that excludes this leader while an unfinished change already
+    /// excludes it. The leader would be no member after the first entry, and could not propose the
+    /// second.
     fn check_unfinished(&self, voters: &BTreeSet<u64>) -> Result<(), Outcome<()>> {
         match self.node.members().get_joint_config().as_slice() {
             [_, next] if next != voters && !next.contains(&self.node.id) => {
@@ -187,8 +191,10 @@ impl KvService {
         }
     }
 
-    /// Refuses unless the others can elect without this leader. It may end when it alone has the entry that leaves it out: then openraft
-    /// does not let it stand any more, nor vote for those who lack that entry (Ongaro's thesis, section 4.2.2).
+    /// Rejects the removal of this leader unless the other voters can elect a leader without it.
+    ///
+    /// It may crash while only it has the entry that removes it. openraft then lets it neither
+    /// campaign nor vote for nodes that lack that entry (Ongaro's thesis, section 4.2.2).
     async fn check_leaving(&self, patience: Duration) -> Result<(), Outcome<()>> {
         let (node, id) = (&self.node, self.node.id);
         for voters in node.members().get_joint_config() {
@@ -211,8 +217,9 @@ impl KvService {
             .await
     }
 
-    /// Has one change agreed on, also if nobody waits for it any more: one of voters is two entries, and openraft has its caller's future
-    /// propose the second.
+    /// Commits one change in a separate task, so that it completes even if the request is
+    /// cancelled. A change of voters takes two entries, and openraft proposes the second from the
+    /// caller's future.
     async fn change(
         &self,
         permit: &Permit,
@@ -226,29 +233,30 @@ impl KvService {
                 changed = raft.change_membership(change, false) => {
                     changed.map(drop).map_err(|error| write_failed(&error))
                 }
-                // Its sender ends with the node, whose Raft this task must not keep.
+                // The sender is dropped when the node stops. This task must then release its Raft
+                // handle.
                 _ = hearing.wait_for(|_| false) => Err(stopped()),
             }
         });
         changing.await.unwrap_or_else(|_| Err(stopped()))
     }
 
-    /// Those voters that are silent, if there is no majority without them. openraft would begin the change all the same, and it could
-    /// neither be agreed on nor taken back.
+    /// Returns the unreachable voters if the others are no majority. openraft would start such a
+    /// change anyway, and could then neither commit nor undo it.
     async fn silent_majority(
         &self,
         voters: &BTreeSet<u64>,
         patience: Duration,
     ) -> Option<Vec<u64>> {
         let (node, members) = (&self.node, self.node.members());
-        // Who is no member is openraft's to refuse.
+        // openraft itself rejects voters that are not members.
         let is_silent =
             |id: u64| id != node.id && members.get_node(&id).is_some() && !answers(node, id);
         still_missing(voters, is_silent, patience).await
     }
 }
 
-/// Who is [`missing`] after a time to answer in.
+/// Returns the result of [`missing`] after giving the nodes time to respond.
 async fn still_missing(
     voters: &BTreeSet<u64>,
     is_silent: impl Fn(u64) -> bool + Copy,
@@ -270,8 +278,8 @@ fn missing(voters: &BTreeSet<u64>, is_silent: impl Fn(u64) -> bool) -> Option<Ve
     (!silent.is_empty() && silent.len() * 2 >= voters.len()).then_some(silent)
 }
 
-/// What is too much about a change of members. Every node applies it, and every snapshot carries them all: what is too
-/// large for that must not get into the log.
+/// Returns the size limit that a membership change exceeds, if any. Every snapshot carries the
+/// whole membership, so one that is too large must not enter the log.
 fn excess(members: &Members, nodes: usize) -> Option<String> {
     match members {
         Members::AddLearner { addr, .. } | Members::SetAddress { addr, .. }
@@ -297,7 +305,7 @@ fn excess(members: &Members, nodes: usize) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// An address of megabytes was agreed on, and then no node could apply it, nor start again.
+    /// If an address of several megabytes were committed, no node could apply it or restart.
     #[test]
     fn a_change_of_members_that_no_snapshot_could_carry_is_refused() {
         let learner = |len: usize| Members::AddLearner {
@@ -320,7 +328,8 @@ mod tests {
                 "{members:?} of {nodes}"
             );
         }
-        // With all of them in a joint configuration, twice.
+        // The largest membership, with two voter sets during a change, fits in a snapshot's
+        // metadata.
         const { assert!(MEMBERS_MAX * (ADDR_BYTES_MAX + 64) < 1 << 20) };
     }
 

@@ -1,4 +1,4 @@
-//! Reading and watching: what any node can answer, and how it finds out what it has to wait for.
+//! Serves reads and watches, which any node can do, and fetches the read index from the leader.
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -16,9 +16,9 @@ use crate::protocol::{
 };
 use crate::shared::Leader;
 
-/// How long a leader has to say what a read has to wait for, before it is asked again or another one, at least.
+/// The minimum timeout of a read-index request to the leader.
 const LEADER_PATIENCE_MIN: Duration = Duration::from_millis(500);
-/// Before a leader that could not say it is asked again.
+/// The delay before a failed read-index request is retried.
 const PAUSE: Duration = Duration::from_millis(20);
 
 impl KvService {
@@ -41,7 +41,8 @@ impl KvService {
         }
         match consistency {
             Consistency::Linearizable => {
-                // Early enough for the answer to say why there is none.
+                // Time out before the client does, so that the response can report the missing
+                // quorum.
                 let confirmed = self.confirmed_index();
                 match tokio::time::timeout(timeout * 3 / 4, confirmed).await {
                     Ok(Outcome::Done(index)) => self.node.store.wait_applied(index).await,
@@ -85,7 +86,8 @@ impl KvService {
         })
     }
 
-    /// What must be applied before a read that began now, from whoever leads; waits until somebody does.
+    /// Returns the log index that must be applied before a read that starts now. Asks the leader,
+    /// and waits for an election if there is none.
     async fn confirmed_index(&self) -> Outcome<u64> {
         let mut changes = self.node.raft.server_metrics();
         loop {
@@ -118,7 +120,7 @@ impl KvService {
                 // Another cluster's leader may have taken over the address.
                 return Err(RpcError::NotSent("the node there is not admitted".into()));
             }
-            // It takes two round trips, and three behind another read's.
+            // The request takes two round trips, or three if it queues behind another read.
             let srtt = client.health().evidence.and_then(|it| it.srtt);
             let options = CallOptions {
                 timeout: Some(timeout + srtt.unwrap_or_default() * 4),
@@ -170,7 +172,8 @@ impl KvService {
         }
     }
 
-    /// Where the leader is, as soon as that is another address than this one: where a client got no answer.
+    /// Waits for a leader whose address is not `except`, and returns its address. A client passes
+    /// the address at which it got no response.
     pub(super) async fn leader(&self, except: Option<String>) -> Outcome<String> {
         let mut changes = self.node.raft.server_metrics();
         let mut is_cut_off = self.node.is_cut_off.clone();
@@ -192,8 +195,8 @@ impl KvService {
         }
     }
 
-    /// Waits for events after a revision, and returns some time in any case: with how far nothing has happened. Where others may know of
-    /// events, and this node does not hear them, it says so.
+    /// Waits for events after a revision. On timeout, returns the revision up to which there were
+    /// none. A partitioned node may miss events, so it returns `NoQuorum` instead.
     pub(super) async fn watch(&self, watch: Watch) -> Outcome<Watched> {
         if self.node.has_stopped() {
             return stopped();
@@ -202,7 +205,7 @@ impl KvService {
         tokio::select! {
             biased;
             watched = self.events(watch) => Outcome::Done(watched),
-            // Or the node ends.
+            // This also completes when the node stops.
             _ = is_cut_off.wait_for(|is| *is) => Outcome::NoQuorum,
         }
     }
@@ -214,7 +217,7 @@ impl KvService {
         let watched = tokio::time::timeout(wait, async {
             let watcher = store.watcher(&watch.prefix);
             loop {
-                // From here on nothing is missed.
+                // Subscribe before checking, so that no event is missed in between.
                 let event = watcher.event();
                 match store.events_after(&watch.prefix, seen) {
                     Watched::Events { events, upto } if events.is_empty() => seen = upto,
@@ -228,7 +231,8 @@ impl KvService {
     }
 }
 
-/// What this node has is as old as its end, and nobody knows how old that is.
+/// Returns the error of a stopped node, which serves nothing because its data may be arbitrarily
+/// stale.
 pub(super) fn stopped<T>() -> Outcome<T> {
     Outcome::Failed("the node has stopped".into())
 }

@@ -1,4 +1,4 @@
-//! Records and leases, and what a command did to them until it is certain that all of it can be done.
+//! The tables of records and leases, with an undo journal that makes each command atomic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -8,15 +8,16 @@ use bytes::Bytes;
 use crate::answer::{Change, Refusal, Versioned};
 use crate::limits::{Limits, RECORD_OVERHEAD};
 
-/// Records by key, leases by number.
+/// Records by key, and leases by ID.
 ///
-/// Invariant: a lease lists exactly the keys whose records name it, and `bytes` is what all records cost.
+/// Invariant: a lease lists exactly the keys whose records refer to it, and `bytes` is the total
+/// cost of all records.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Store {
     records: BTreeMap<Bytes, Versioned>,
     leases: BTreeMap<u64, Lease>,
     bytes: usize,
-    /// What was there before, since the last [`commit`](Store::commit).
+    /// The previous record of each key that changed since the last [`commit`](Store::commit).
     journal: Vec<(Bytes, Option<Versioned>)>,
 }
 
@@ -26,7 +27,7 @@ struct Lease {
     keys: BTreeSet<Bytes>,
 }
 
-/// What is to be written.
+/// The arguments of a write.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Write<'a> {
     pub(crate) key: &'a Bytes,
@@ -41,7 +42,7 @@ impl Store {
         self.records.get(key)
     }
 
-    /// Records in the order of their keys, from a key on.
+    /// Returns the records in key order, starting at a bound.
     pub(crate) fn records_from(
         &self,
         from: Bound<Bytes>,
@@ -57,7 +58,7 @@ impl Store {
         self.bytes
     }
 
-    /// Number and time to live, in milliseconds, of every lease.
+    /// Returns the ID and TTL in milliseconds of every lease.
     pub(crate) fn leases(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         self.leases.iter().map(|(id, lease)| (*id, lease.ttl_ms))
     }
@@ -91,7 +92,7 @@ impl Store {
             return Err(Refusal::StoreFull);
         }
         let record = Versioned {
-            // What is kept is a copy: the command may be a part of a much larger buffer.
+            // Copy the value, because it may be a slice that would keep a much larger buffer alive.
             value: Bytes::copy_from_slice(write.value),
             create_rev: before.map_or(write.rev, |before| before.create_rev),
             mod_rev: write.rev,
@@ -102,7 +103,7 @@ impl Store {
         Ok(())
     }
 
-    /// Deletes a record. Whether there was one.
+    /// Deletes a record, and returns whether it existed.
     pub(super) fn delete(&mut self, key: &Bytes) -> Result<bool, Refusal> {
         match self.records.get(key) {
             None => Ok(false),
@@ -115,7 +116,7 @@ impl Store {
     }
 
     pub(super) fn grant(&mut self, limits: &Limits, id: u64, ttl_ms: u64) -> Result<(), Refusal> {
-        // A revision is the number of one lease: an entry should grant no second one.
+        // A lease's ID is its revision, so one log entry can grant only one lease.
         if self.leases.len() >= limits.leases || self.leases.contains_key(&id) {
             return Err(Refusal::Leases);
         }
@@ -123,7 +124,7 @@ impl Store {
         Ok(())
     }
 
-    /// Ends a lease and deletes its records. Whether there was one.
+    /// Ends a lease and deletes its records. Returns whether the lease existed.
     pub(super) fn revoke(&mut self, id: u64) -> bool {
         for key in self.lease_keys(id) {
             self.set(key, None);
@@ -131,7 +132,7 @@ impl Store {
         self.leases.remove(&id).is_some()
     }
 
-    /// What was done since the last time stays.
+    /// Clears the journal, and appends one change for each modified key.
     pub(super) fn commit(&mut self, changes: &mut Vec<Change>) {
         let journal = std::mem::take(&mut self.journal);
         let mut seen = BTreeSet::new();
@@ -143,7 +144,7 @@ impl Store {
         }
     }
 
-    /// What was done to records since the last [`commit`](Store::commit) is undone.
+    /// Undoes all changes to records since the last [`commit`](Store::commit).
     pub(super) fn roll_back(&mut self) {
         let journal = std::mem::take(&mut self.journal);
         for (key, before) in journal.into_iter().rev() {
@@ -152,13 +153,13 @@ impl Store {
         self.journal.clear();
     }
 
-    /// A lease as a snapshot has it. False if it is there.
+    /// Inserts a lease without checking the limits. Returns false if it already existed.
     pub(crate) fn insert_lease(&mut self, id: u64, ttl_ms: u64) -> bool {
         let keys = BTreeSet::new();
         self.leases.insert(id, Lease { ttl_ms, keys }).is_none()
     }
 
-    /// A record as a snapshot has it. False if its lease is not there.
+    /// Inserts a record that was loaded from disk. Returns false if its lease does not exist.
     pub(crate) fn insert_record(&mut self, key: Bytes, record: Versioned) -> bool {
         let has_lease = record.lease.is_none_or(|id| self.leases.contains_key(&id));
         if has_lease {
@@ -189,7 +190,8 @@ impl Store {
         self.journal.push((key, before));
     }
 
-    /// A record is not there any more; the key has `lease` now.
+    /// Updates the size and the lease's key list for a replaced or deleted record. `lease` is the
+    /// key's new lease.
     fn forget(&mut self, key: &Bytes, before: Option<&Versioned>, lease: Option<u64>) {
         let Some(before) = before else { return };
         self.bytes -= cost(key, &before.value);
@@ -199,7 +201,7 @@ impl Store {
         }
     }
 
-    /// The invariant that is promised above.
+    /// Asserts the invariant that is documented on [`Store`].
     #[cfg(test)]
     pub(crate) fn check_invariants(&self) {
         let bytes: usize = self

@@ -1,4 +1,4 @@
-//! Every bound, one below and one beyond.
+//! Tests each limit at its boundary and just beyond it.
 
 use super::*;
 
@@ -265,7 +265,7 @@ fn sessions_have_a_bound_and_none_is_forgotten_for_it() {
     assert_eq!(log.state.sessions().collect::<Vec<_>>(), [2, CLIENT]);
 }
 
-/// The answer to the deletion of what is not there: 64 bytes, as [`Limits::session_bytes`] counts.
+/// Deletes a missing key. The response counts 64 bytes toward [`Limits::session_bytes`].
 fn ask(log: &mut Log, (client, seq, ack_below): (u128, u64, u64)) -> Answer {
     let cmd = delete("nil");
     log.request(&Request {

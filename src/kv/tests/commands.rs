@@ -1,4 +1,4 @@
-//! What each command does.
+//! Tests the effect and response of each command.
 
 use super::*;
 
@@ -246,7 +246,7 @@ fn the_end_of_a_lease_takes_its_records() {
     assert_eq!(log.refusal(put_with("a", "x", one)), Some(Refusal::NoLease));
 }
 
-/// The deadline of one term means nothing in another: its leader gave every lease its full time again.
+/// A deadline is valid only in its term, because each new leader restarts every TTL.
 #[test]
 fn a_revocation_of_another_term_is_void() {
     let mut log = Log::new();

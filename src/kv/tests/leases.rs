@@ -1,4 +1,5 @@
-//! Leases: never early, not much too late, and what they protect (K4, K5, K6).
+//! Tests that leases expire neither early nor much too late, and tests locks and fencing (scenarios
+//! K4, K5 and K6 in CONTRIBUTING.md).
 
 use aqueduct_proto::time::Time;
 use aqueduct_testkit::tier;
@@ -23,7 +24,7 @@ fn k4_a_lease_never_ends_early() {
     assert!(ended > tier(50, 1_000), "leases do end: {ended} did");
 }
 
-/// The rules are needed, each of them: without it one of the same seeds shows what goes wrong.
+/// Disables each safety rule in turn, and requires a failure with at least one seed.
 #[test]
 fn k4_each_rule_is_needed() {
     for broken in [
@@ -94,7 +95,7 @@ fn k4_a_lease_ends_within_twice_its_time_and_a_failover() {
         begin + TTL,
         "on time where nothing fails"
     );
-    // The leader dies in the last moment.
+    // The leader crashes just before the lease would expire.
     let elected = begin + TTL + failover;
     let mut new = LeaseClock::new();
     new.lead(elected, 2, &log.state);
@@ -198,7 +199,7 @@ fn k5_a_holder_that_was_paused_is_fenced() {
     );
     store.check(token).expect("the only one").push("one");
 
-    // The holder is paused here; its lease ends.
+    // The first holder is paused from here on, and its lease expires.
     let second = log.grant(10_000);
     let two = Mutex::lock("job", "two", second);
     let Turn::Behind { key, owner } = turn(&mut log, &two) else {
@@ -216,7 +217,7 @@ fn k5_a_holder_that_was_paused_is_fenced() {
     assert!(later > token);
     store.check(later).expect("greater").push("two");
 
-    // It resumes, and believes that it has the lock.
+    // The first holder resumes, and still believes that it has the lock.
     assert!(store.check(token).is_err());
     let write = Op::Put {
         key: "result".into(),
@@ -239,14 +240,14 @@ fn k5_a_holder_that_was_paused_is_fenced() {
     ));
 }
 
-/// The records of all who want a lock.
+/// Returns the records of all contenders for a lock.
 pub(super) fn queue(state: &StateMachine, mutex: &Mutex) -> Vec<(Bytes, Versioned)> {
     let records = state.range(mutex.queue(), None);
     let records = records.map(|(key, record)| (key.clone(), record.clone()));
     records.collect()
 }
 
-/// Whoever comes first has it first, whatever their leases are, and a lock of a longer name is another one.
+/// The order of arrival decides, not the lease ID. A lock with a longer name is independent.
 #[test]
 fn those_who_wait_get_a_lock_in_their_order() {
     let mut log = Log::new();

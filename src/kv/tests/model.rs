@@ -1,5 +1,5 @@
-//! The state machine against a twin that is as simple as can be: lists, searched from the front, and a copy of everything before
-//! each command, to go back to.
+//! Compares the state machine with a simple reference model, which searches lists linearly and
+//! rolls back by restoring a full copy.
 
 use aqueduct_testkit::tier;
 use proptest::collection::vec;
@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// A client, the least number it may repeat, and the answers that are kept.
+/// A session's ID, its `ack_below`, and its cached responses.
 type Session = (u128, u64, Vec<(u64, Answer)>);
 
 #[derive(Clone)]
@@ -17,7 +17,6 @@ struct Model {
     at: Position,
     records: Vec<(Bytes, Versioned)>,
     leases: Vec<(u64, u64)>,
-    /// Number, acknowledged below, answers.
     sessions: Vec<Session>,
 }
 
@@ -99,7 +98,7 @@ impl Model {
         answer
     }
 
-    /// What a refused command had changed is as it was before.
+    /// Executes a command, and restores the previous state if it is refused.
     fn attempt(&mut self, cmd: &Cmd) -> Answer {
         let before = self.clone();
         self.execute(cmd).unwrap_or_else(|refusal| {
@@ -317,7 +316,7 @@ fn value() -> impl Strategy<Value = Bytes> {
     (0..9_usize).prop_map(|length| Bytes::from(vec![b'v'; length]))
 }
 
-/// A lease that may be there: leases are numbered by the log, which is short.
+/// Generates a lease ID that may exist. IDs are log indexes, and the log is short.
 fn lease() -> impl Strategy<Value = Option<u64>> {
     option::weighted(0.4, 1..60_u64)
 }
@@ -391,8 +390,8 @@ fn limits() -> Limits {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier(75, 600)))]
 
-    /// Every answer, and the state after every command; out of a snapshot now and then. A second node, which never sees a
-    /// snapshot, has the same state, down to the bytes.
+    /// Compares every response and state with the model, and sometimes reloads the state from a
+    /// snapshot. A second state machine that never reloads must end with identical bytes.
     #[test]
     fn the_state_machine_is_its_model(steps in vec((request(), 0..20_u8), 1..80)) {
         let mut model = Model::new(limits());
@@ -424,7 +423,7 @@ proptest! {
         prop_assert_eq!(snapshot_of(&state), snapshot_of(&other));
     }
 
-    /// Whoever follows the changes has the state: what is kept on disk is what is in memory.
+    /// Replaying the reported changes reproduces the state, so the disk matches memory.
     #[test]
     fn the_changes_are_all_that_changes(steps in vec(request(), 1..80)) {
         let mut state = StateMachine::new(limits());
@@ -437,7 +436,7 @@ proptest! {
         prop_assert_eq!(copy.snapshot(&state), snapshot_of(&state));
     }
 
-    /// Whatever the bytes are, reading them is no harm.
+    /// Reading random bytes as a snapshot returns an error and does not panic.
     #[test]
     fn noise_is_no_snapshot(noise in vec(any::<u8>(), 0..200), keep in 0..60_usize) {
         let mut file = snapshot_of(&StateMachine::new(limits()));
@@ -447,7 +446,7 @@ proptest! {
     }
 }
 
-/// The state as tables, made of changes alone.
+/// Tables that are built only from reported changes, as on disk.
 #[derive(Default)]
 struct Copy {
     records: std::collections::BTreeMap<Bytes, Versioned>,

@@ -1,4 +1,4 @@
-//! Each command has its effect once.
+//! Tests that each command takes effect exactly once.
 
 use super::*;
 
@@ -18,7 +18,7 @@ fn a_repetition_gets_the_first_answer_and_has_no_effect() {
     let first = log.request(&swap);
     assert_eq!(first.answer, Answer::Written { rev: 2 });
     log.request(&request(CLIENT, 2, 1, delete("a")));
-    // In a later term, and out of a snapshot.
+    // Retry in a later term, on a state that was loaded from a snapshot.
     log.at.term = 7;
     log.state =
         read_snapshot(&mut snapshot_of(&log.state).as_slice(), &Limits::default()).expect("whole");
@@ -27,7 +27,7 @@ fn a_repetition_gets_the_first_answer_and_has_no_effect() {
     assert_eq!(log.value(b"a"), None, "it was not written a second time");
 }
 
-/// A refusal is an answer too: whoever repeats the command must not see it done after it was refused.
+/// Refusals are cached too, so that a retry cannot execute a command that was reported as refused.
 #[test]
 fn a_repetition_of_what_was_refused_is_refused() {
     let mut log = Log::new();
@@ -65,7 +65,7 @@ fn what_was_acknowledged_is_forgotten_and_stale() {
         Answer::Written { rev: 5 }
     ));
     assert_eq!(log.value(b"a"), None);
-    // Nobody can say that he has the answer of a command that he is just sending.
+    // A command cannot acknowledge its own response.
     let eager = request(CLIENT, 6, 100, put("a", "eager"));
     assert_eq!(log.request(&eager).answer, Answer::Written { rev: 11 });
     assert_eq!(log.request(&eager).answer, Answer::Written { rev: 11 });

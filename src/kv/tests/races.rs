@@ -1,11 +1,12 @@
-//! Many clients at one key, their commands in any order, some twice (K2, K3).
+//! Tests many clients that race for one key, with reordered and duplicated commands (scenarios K2
+//! and K3 in CONTRIBUTING.md).
 
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::tier;
 
 use super::*;
 
-/// The commands of clients 1, 2, ... in some order, each up to three times.
+/// Assigns the commands to clients 1, 2 and so on, and shuffles one to three copies of each.
 fn shuffled(random: &mut Random, commands: impl Iterator<Item = Cmd>) -> Vec<Request> {
     let mut requests = Vec::new();
     for (client, cmd) in (1..).zip(commands) {
@@ -71,7 +72,7 @@ fn k2_of_a_hundred_that_swap_one_wins() {
     }
 }
 
-/// A register that is written once, as one would define it: the first value stays; a write of another fails.
+/// The specification of a write-once register: the first value stays, and writing another fails.
 #[derive(Default)]
 struct WriteOnceRegister(Option<Bytes>);
 
@@ -119,7 +120,7 @@ fn k3_a_write_once_register_is_what_its_definition_says() {
             };
             assert_eq!(ours, spec.write(value.clone()), "seed {seed}");
             assert_eq!(log.value(b"r"), spec.read(), "seed {seed}");
-            // What others try in between changes nothing.
+            // Other kinds of writes in between must change nothing.
             log.answer(
                 [put("r", "x"), delete("r"), cas("r", Expect::Exists, None)][random.below(3)]
                     .clone(),

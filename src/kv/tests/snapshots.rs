@@ -1,4 +1,4 @@
-//! Snapshots: the same state, or an error that says what is wrong.
+//! Tests that reading a snapshot returns either the original state or a specific error.
 
 use super::*;
 
@@ -105,7 +105,8 @@ fn what_is_wrong_has_a_name() {
     assert!(matches!(refused, SnapshotError::Limits { found } if *found == Limits::default()));
 }
 
-/// Items that are whole each by itself, with the right checksum: in the wrong place, twice, or more than there may be.
+/// The items are well-formed and the checksum matches, but they are misordered, duplicated or
+/// inconsistent.
 #[test]
 fn a_state_that_cannot_be_is_refused() {
     let record = |lease| Versioned {

@@ -1,7 +1,8 @@
-//! A cluster in virtual time, as far as leases are concerned: three nodes whose clocks run at different rates, who are paused, lose
-//! the leadership without noticing and apply entries late; clients with clocks of their own, who are paused too, over a slow network.
+//! Simulates leases and locks in virtual time.
 //!
-//! Consensus itself is taken as given: there is one log, and only who really leads appends to it, in the term of now.
+//! Three nodes have drifting clocks, are paused, lose leadership without noticing and apply entries
+//! late. Clients have drifting clocks and pauses too, and use a slow network. Consensus is assumed:
+//! there is one log, and only the true leader appends to it, in the current term.
 
 use aqueduct_proto::time::Time;
 use aqueduct_testkit::random::Random;
@@ -11,22 +12,22 @@ use crate::tests::leases::queue;
 
 use super::*;
 
-/// Milliseconds of a step, of a lease, of a run.
+/// The durations of a simulation step, a lease and a run, in milliseconds.
 const STEP: u64 = 10;
 const TTL: u64 = 2_000;
 const RUN: u64 = 60_000;
 
-/// Rules that can be left out, to see that the others do not hide it.
+/// A safety rule to disable, to check that the simulation detects its absence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Broken {
     Nothing,
-    /// Revocations do not say in which term the deadline was kept.
+    /// Expiry commands do not carry the leader's term.
     Terms,
-    /// Renewals are confirmed without asking a majority.
+    /// Renewals succeed without confirmation by a majority.
     Confirmation,
-    /// A holder believes in its lease for all of its time, from when it heard of the renewal.
+    /// A holder counts the full TTL, from when it received the renewal's response.
     View,
-    /// What is protected takes every token.
+    /// The protected resource accepts every fencing token.
     Fence,
 }
 
@@ -51,13 +52,13 @@ impl Clock {
 struct Node {
     clock: Clock,
     leases: LeaseClock,
-    /// The node's own copy, which may be behind.
+    /// The node's copy of the state, which may lag behind the log.
     state: StateMachine,
     applied: usize,
     paused_until: u64,
-    /// Proposals, and when they get to the log: whatever happens in between, the node does not take them back.
+    /// Pending proposals with the times at which they reach the log. They are never withdrawn.
     proposals: Vec<(u64, Cmd)>,
-    /// The term it leads in, and when it notices that it does, or does not.
+    /// Pending leadership changes: when the node notices each, and its term if it is the leader.
     notices: Vec<(u64, Option<u64>)>,
 }
 
@@ -66,14 +67,14 @@ struct Holder {
     paused_until: u64,
     lease: Option<(u64, LeaseView)>,
     token: Option<u64>,
-    /// When it next does something.
+    /// The time of the holder's next action.
     next: u64,
     renews_at: Time,
     contact: usize,
     seq: u64,
 }
 
-/// A renewal under way.
+/// A message in flight.
 enum Message {
     Request {
         node: usize,
@@ -94,7 +95,7 @@ enum Message {
         sent_at: Time,
         is_renewed: bool,
     },
-    /// What a holder writes to what the lock protects, on its way.
+    /// A holder's write to the resource that the lock protects.
     Write { holder: usize, token: u64 },
 }
 
@@ -110,18 +111,18 @@ pub(super) struct World {
     nodes: Vec<Node>,
     holders: Vec<Holder>,
     messages: Vec<(u64, Message)>,
-    /// What the lock protects: who wrote, with which token.
+    /// The protected resource, which records the holder and token of each write.
     store: FencedStore<Vec<(usize, u64)>>,
     pub(super) ended: usize,
     pub(super) fenced: usize,
 }
 
-/// What two clients compete for.
+/// Returns one holder's recipe for the election in which all holders compete.
 fn lock(holder: usize, lease: u64) -> Mutex {
     Mutex::leadership("group", format!("candidate {holder}"), lease)
 }
 
-/// Takes out what is due.
+/// Removes and returns the items that are due.
 fn due<T>(queue: &mut Vec<(u64, T)>, now: u64) -> Vec<T> {
     let (due, later) = std::mem::take(queue)
         .into_iter()
@@ -178,7 +179,7 @@ impl World {
         world
     }
 
-    /// Runs for a minute. What went wrong.
+    /// Runs for a minute of virtual time, and returns the first violation as an error.
     pub(super) fn run(&mut self) -> Result<(), String> {
         while self.now < RUN {
             self.now += STEP;
@@ -207,7 +208,7 @@ impl World {
         self.random.below(count) == 0
     }
 
-    /// Now nobody leads; or somebody does, in a new term. Who led notices late.
+    /// Deposes the leader, which notices late. If there is none, elects one in a new term.
     fn change_leader(&mut self) {
         let late = self.now + self.ms(3_000);
         if let Some(old) = self.leader.take() {
@@ -220,7 +221,7 @@ impl World {
         self.leader = Some(leader);
         let soon = self.now + self.ms(200);
         let term = self.term;
-        // What it has not noticed of an earlier term is of no interest any more.
+        // Discard the node's pending notices from earlier terms.
         self.nodes[leader].notices = vec![(soon, Some(term))];
         self.next_leader = self.now + 500 + self.ms(12_000);
     }
@@ -323,7 +324,7 @@ impl World {
                 else {
                     return;
                 };
-                // A majority is asked at this moment, and its answer is under way for a while.
+                // Leadership is checked now, but the majority's confirmation arrives after a delay.
                 let leads =
                     self.leader == Some(node) && self.nodes[node].leases.term() == Some(self.term);
                 if leads || self.broken == Broken::Confirmation {
@@ -401,7 +402,8 @@ impl World {
             Some((lease, view)) => {
                 self.renew(at, lease, view, local);
                 match self.holders[at].token {
-                    // What is on the way to a write takes any time: the check of the view does not protect it.
+                    // A write can be delayed arbitrarily, so checking the lease first would not
+                    // protect it.
                     Some(token) => {
                         self.send(Message::Write { holder: at, token });
                     }
@@ -443,7 +445,7 @@ impl World {
         let Some(place) = answer.and_then(|answer| mutex.place(&answer)) else {
             return;
         };
-        // Any node does that has applied what the holder knows of.
+        // Any node can serve the read once it has applied the holder's own entry.
         let node = &self.nodes[self.random.below(self.nodes.len())];
         if node.state.applied().index < place {
             return;
@@ -458,7 +460,7 @@ impl World {
             return;
         }
         self.holders[at].renews_at = local + Duration::from_millis(TTL / 8);
-        // It goes on with whoever answered last: it cannot know better.
+        // The holder keeps using the same node until a renewal is overdue.
         if local >= view.renew_at() {
             self.holders[at].contact = self.random.below(self.nodes.len());
         }
@@ -470,7 +472,8 @@ impl World {
         });
     }
 
-    /// Whoever believes in its lease has it, and with it what is bound to it.
+    /// Checks that a holder that considers its lease valid really has the lease, and the lock too
+    /// if it has a token.
     fn check(&self, at: usize) -> Result<(), String> {
         let holder = &self.holders[at];
         let local = holder.clock.at(self.now);
@@ -491,7 +494,7 @@ impl World {
         }
     }
 
-    /// Every token that the store has taken is of one candidate.
+    /// Returns the holders that wrote with each accepted token. There must be only one per token.
     pub(super) fn owners(
         &self,
     ) -> std::collections::BTreeMap<u64, std::collections::BTreeSet<usize>> {
