@@ -1,4 +1,4 @@
-//! What a client may rely on, whatever it and others do.
+//! Tests the client's guarantees under cancellation, oversized requests, contention and timeouts.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use aqueduct_kv::{ClientConfig, Cmd, Consistency, Expect, KvClient, KvError};
 use crate::cluster::{CLUSTER, Cluster, run};
 use crate::members::nowhere;
 
-/// A session has room for 256 answers that were not acknowledged.
+/// A session caches 256 unacknowledged responses, and this test cancels more writes than that.
 #[test]
 fn writes_that_nobody_waits_for_take_no_room_in_the_session() {
     run(async {
@@ -17,7 +17,7 @@ fn writes_that_nobody_waits_for_take_no_room_in_the_session() {
         let leader = cluster.leader().await;
         let store = cluster.nodes[&leader].store();
         for number in 0..600 {
-            // Done, and dropped before it is answered.
+            // Cancel the write after it is applied, but before its response arrives.
             tokio::select! {
                 biased;
                 () = store.wait_applied(store.applied_index() + 1) => {}
@@ -28,7 +28,7 @@ fn writes_that_nobody_waits_for_take_no_room_in_the_session() {
     });
 }
 
-/// Deletions with keys of megabytes went into one entry, which no node took: nothing was ever agreed on again.
+/// An entry with oversized keys could not be replicated, and would block the log forever.
 #[test]
 fn what_is_too_large_is_refused_before_it_gets_into_the_log() {
     run(async {
@@ -74,7 +74,7 @@ fn whatever_an_answer_shows_the_session_has_seen() {
     });
 }
 
-/// Who waits for a lock writes nothing meanwhile, whatever happens to keys of similar names.
+/// A waiting contender writes nothing, even while keys with similar names change.
 #[test]
 fn those_who_wait_for_a_lock_leave_the_log_alone() {
     run(async {
@@ -119,7 +119,7 @@ fn many_leases_that_end_at_once_take_few_entries() {
     });
 }
 
-/// Watches wait for long, each in a handler: they must leave some to those that keep the cluster together.
+/// Each waiting watch occupies a handler, but enough handlers must remain for Raft's RPCs.
 #[test]
 fn clients_that_watch_do_not_hold_up_the_nodes() {
     run(async {
@@ -146,7 +146,8 @@ fn clients_that_watch_do_not_hold_up_the_nodes() {
     });
 }
 
-/// In virtual time. Connecting, asking and looking for another leader each had all the time that was left.
+/// Connecting, waiting for a response and finding a new leader must share one deadline. The test
+/// runs in virtual time.
 #[tokio::test(start_paused = true)]
 async fn a_call_ends_when_its_time_is_over() {
     let ((_one, first), (_other, second)) = (nowhere(), nowhere());

@@ -1,4 +1,4 @@
-//! Three nodes on loopback, in one process: what clients are told while nodes end and come back.
+//! Runs a cluster on loopback in one process, and tests what clients see while nodes restart.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,7 +24,7 @@ use crate::judges::is_linearizable;
 use crate::register::{Call, Reply};
 
 pub(crate) const CLUSTER: u128 = 0xA9;
-/// No step takes longer; nothing is asserted about how long it takes.
+/// A generous timeout for any one step. The tests do not assert how long steps take.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(crate) struct Cluster {
@@ -71,7 +71,7 @@ impl Cluster {
 
     pub(crate) fn config(&self, id: u64) -> NodeConfig {
         let mut config = NodeConfig::new(CLUSTER, id, self.path(id));
-        // For a machine that has other things to do.
+        // Use timeouts that tolerate a busy machine.
         config.profile = RaftProfile::from_measured(Duration::ZERO, Duration::from_millis(60));
         config.snapshot_after = 50;
         config
@@ -121,7 +121,7 @@ impl Cluster {
         self.client_near(None).await
     }
 
-    /// A client that reads at this node, while it answers.
+    /// Connects a client that prefers this node for reads.
     pub(crate) async fn client_near(&self, id: Option<u64>) -> KvClient {
         let mut config = ClientConfig::new(CLUSTER);
         config.near = id.map(|id| self.addresses[&id].to_string());
@@ -172,7 +172,7 @@ async fn bind(address: Option<SocketAddr>) -> Endpoint {
     let Some(address) = address else {
         return Endpoint::bind("127.0.0.1:0").await.unwrap();
     };
-    // What the node that stopped had open goes within some turns of the runtime.
+    // A stopped node's socket closes only after the runtime has dropped its tasks, so retry.
     for _ in 0..2_000 {
         match Endpoint::bind(address).await {
             Ok(endpoint) => return endpoint,
@@ -259,7 +259,8 @@ fn a_watch_sees_every_event_once_and_in_order() {
     });
 }
 
-/// K1 within one process, K8, R5, R18: clients read and write a few keys at all nodes, while the leader ends again and again.
+/// Clients read and write a few keys at all nodes while the leader is stopped repeatedly. This also
+/// covers scenarios R5 and R18 in CONTRIBUTING.md.
 #[test]
 fn k1_k8_what_clients_see_is_linearizable_while_leaders_end() {
     const SEED: u64 = 7;
@@ -269,7 +270,7 @@ fn k1_k8_what_clients_see_is_linearizable_while_leaders_end() {
         let ends = Arc::new(AtomicBool::new(false));
         let mut clients = Vec::new();
         for number in 0..4 {
-            // One at each node, and one where it wrote last.
+            // One client reads at each node, and one at the last known leader.
             let client = cluster.client_near((number > 0).then_some(number)).await;
             let work = work(client, recorder.clone(), Arc::clone(&ends), SEED + number);
             clients.push(tokio::spawn(work));
@@ -278,7 +279,7 @@ fn k1_k8_what_clients_see_is_linearizable_while_leaders_end() {
             let leader = cluster.leader().await;
             cluster.stop_node(leader).await;
             cluster.leader().await;
-            // Something is written by the new one.
+            // Make the new leader commit a write.
             let other = cluster.client().await;
             other.put("between", "x").await.unwrap();
             cluster.start_node(leader).await;
@@ -299,7 +300,8 @@ fn k1_k8_what_clients_see_is_linearizable_while_leaders_end() {
     });
 }
 
-/// What one client does until it is told to end: how many operations. Keys are used for a while, so that histories stay short.
+/// Runs random operations until `ends` is set, and returns their number. It moves on to new keys
+/// regularly, so that histories stay short.
 pub(crate) async fn work(
     client: KvClient,
     recorder: Recorder,
@@ -333,7 +335,7 @@ fn number(value: &Bytes) -> u64 {
     std::str::from_utf8(value).unwrap().parse().unwrap()
 }
 
-/// `None`: nobody knows what came of it.
+/// Executes a call, and returns `None` if its outcome is unknown.
 async fn execute(client: &KvClient, key: &str, call: &Call) -> Option<Reply> {
     let key = Bytes::copy_from_slice(key.as_bytes());
     let text = |value: u64| Bytes::from(value.to_string());
@@ -357,7 +359,8 @@ async fn execute(client: &KvClient, key: &str, call: &Call) -> Option<Reply> {
     }
 }
 
-/// K7: without a majority a linearizable read fails within its deadline, and an eventual one says how old its answer is.
+/// Without a majority, a linearizable read fails within its deadline, and an eventual read reports
+/// the index that it reflects.
 #[test]
 fn k7_a_minority_answers_what_is_old_and_says_so() {
     run(async {
@@ -378,7 +381,7 @@ fn k7_a_minority_answers_what_is_old_and_says_so() {
         ));
         let later = config.timeout + Duration::from_secs(1);
         let alone = KvClient::without_session(vec![address], config).unwrap();
-        // Timers of one runtime fire in their order, however late.
+        // Timers of one runtime fire in order, so this holds on a slow machine too.
         let strict = tokio::time::timeout(later, alone.find("a", Consistency::Linearizable));
         let strict = strict.await.expect("it ends by its own deadline");
         assert!(
@@ -427,7 +430,8 @@ fn a_lock_goes_from_holder_to_holder_with_greater_tokens() {
     });
 }
 
-/// Who ends without a word loses the leadership when the lease runs out, whoever leads the cluster then.
+/// A group's leader that disappears is replaced when its lease expires, even across a Raft
+/// failover.
 #[test]
 fn a_leadership_ends_with_its_lease() {
     run(async {
@@ -449,7 +453,8 @@ fn a_leadership_ends_with_its_lease() {
     });
 }
 
-/// R12 in part: a learner catches up, votes, and the cluster goes on without one of the first.
+/// A learner catches up and is promoted, and an original voter is removed (part of scenario R12 in
+/// CONTRIBUTING.md).
 #[test]
 fn a_learner_becomes_a_voter_and_another_leaves() {
     run(async {

@@ -1,4 +1,4 @@
-//! The judges, judged: histories made by hand, and many made by chance.
+//! Tests the linearizability checkers on handwritten and random histories.
 
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::tier;
@@ -7,7 +7,7 @@ use crate::history::{History, Recorder, Timed};
 use crate::judges::is_linearizable;
 use crate::register::{Call, Operation, Register, Reply};
 
-/// `(called, returned, call, reply)`; returned 0: open.
+/// Builds a history from `(called, returned, call, reply)`. A `returned` of 0 means no response.
 fn history(operations: &[(u64, u64, Call, Option<Reply>)]) -> History {
     let timed = operations
         .iter()
@@ -183,7 +183,7 @@ fn what_cannot_be_ordered_is_not() {
     }
 }
 
-/// A call by chance, of few values, so that they meet.
+/// Returns a random call. It uses few values, so that calls often conflict.
 fn some_call(random: &mut Random) -> Call {
     let value = |random: &mut Random| u64::try_from(random.below(3)).unwrap();
     let maybe = |random: &mut Random| random.happens(0.7).then(|| value(random));
@@ -200,8 +200,8 @@ fn some_call(random: &mut Random) -> Call {
     }
 }
 
-/// What clients of a register see that does each call at one moment between call and answer: linearizable by its making. Some
-/// answers get lost.
+/// Generates a history that is linearizable by construction: each call takes effect at one instant
+/// between its invocation and its response. Some responses are lost.
 fn made(random: &mut Random, clients: usize, operations: usize) -> History {
     let recorder = Recorder::default();
     let mut register = Register::default();
@@ -243,7 +243,8 @@ fn what_an_atomic_register_does_is_linearizable() {
     }
 }
 
-/// One answer of a good history is altered: whatever that makes of it, the judges agree, and often enough it is not linearizable.
+/// Alters one response of a linearizable history. The checkers must agree on every result, and must
+/// reject a good share of them.
 #[test]
 fn the_judges_agree_on_altered_histories() {
     let mut wrong = 0;

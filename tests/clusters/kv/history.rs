@@ -1,23 +1,24 @@
-//! [`Recorder`]: who asked what, when, and what he was told.
+//! [`Recorder`], which records the clients' calls and responses for the linearizability checkers.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::register::{Call, Operation, Reply};
 
-/// An operation and its time: from before it was sent to after its answer had come. A later event has a greater number.
+/// An operation with logical timestamps from before it was sent and after its response arrived.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Timed {
     pub(crate) operation: Operation,
     pub(crate) called: u64,
-    /// `None`: it may take effect at any time later, or never.
+    /// `None` if no response arrived. The operation may then take effect at any later time, or
+    /// never.
     pub(crate) returned: Option<u64>,
 }
 
 /// The operations of one key.
 pub(crate) type History = Vec<Timed>;
 
-/// Clients tell it what they do, from any thread; clones are the same recorder.
+/// Records operations from any thread. Clones share the same histories.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Recorder {
     inner: Arc<Mutex<Inner>>,
@@ -29,7 +30,7 @@ struct Inner {
     keys: BTreeMap<String, History>,
 }
 
-/// An operation under way. Dropped, it stays open: nobody knows what has become of it.
+/// An operation in flight. If it is dropped, its outcome is recorded as unknown.
 #[derive(Debug)]
 pub(crate) struct Open {
     recorder: Recorder,
@@ -38,7 +39,7 @@ pub(crate) struct Open {
 }
 
 impl Recorder {
-    /// Before the call is sent.
+    /// Records the start of a call. Call this before sending it.
     pub(crate) fn call(&self, key: &str, call: Call) -> Open {
         let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         inner.now += 1;
@@ -57,7 +58,7 @@ impl Recorder {
         }
     }
 
-    /// What was recorded so far, by key.
+    /// Returns the history of each key so far.
     pub(crate) fn histories(&self) -> BTreeMap<String, History> {
         let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         inner.keys.clone()
@@ -65,7 +66,7 @@ impl Recorder {
 }
 
 impl Open {
-    /// After the answer has come.
+    /// Records the response. Call this after receiving it.
     pub(crate) fn reply(self, reply: Reply) {
         let inner = &self.recorder.inner;
         let mut inner = inner.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,4 +1,5 @@
-//! Is there an order of all operations, each at some moment between its call and its answer, in which every answer is right?
+//! Linearizability checkers. A history is linearizable if each operation can be assigned an instant
+//! between its call and its response, such that all responses are correct in that order.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -9,10 +10,10 @@ use todc_utils::specifications::Specification;
 use crate::history::{History, Timed};
 use crate::register::{Operation, Register};
 
-/// Asks all three judges.
+/// Returns whether a history is linearizable, according to all checkers.
 ///
 /// # Panics
-/// If they do not agree: one of them is wrong.
+/// If the checkers disagree, which means that one has a bug.
 pub(crate) fn is_linearizable(history: &History) -> bool {
     let ours = by_states(history);
     let theirs = [by_porcupine(history), by_todc(history)];
@@ -34,7 +35,7 @@ impl porcupine_rs::Model for Register {
     }
 }
 
-/// By `porcupine-rs`; what is open is answered at the end.
+/// Checks with `porcupine-rs`. Operations without a response are treated as returning at the end.
 fn by_porcupine(history: &History) -> bool {
     let time = |at: u64| i64::try_from(at).unwrap();
     let operations = history.iter().map(|timed| porcupine_rs::Operation {
@@ -61,7 +62,8 @@ impl Specification for Register {
     }
 }
 
-/// Call and answer of each operation, in the order of their times; what is open is answered at the end.
+/// Returns all calls and responses in time order, as `(time, operation index, is_call)`. Operations
+/// without a response return at the end.
 fn events(history: &History) -> Vec<(u64, usize, bool)> {
     let mut events = Vec::new();
     for (
@@ -78,7 +80,7 @@ fn events(history: &History) -> Vec<(u64, usize, bool)> {
     events
 }
 
-/// By `todc-utils`: depth first, one order after the other. To it every operation is a process of its own.
+/// Checks with the depth-first search of `todc-utils`. Each operation is a separate process.
 fn by_todc(history: &History) -> bool {
     if history.is_empty() {
         return true;
@@ -95,10 +97,10 @@ fn by_todc(history: &History) -> bool {
     WGLChecker::<Register>::is_linearizable(Actions::from_actions(actions.collect()))
 }
 
-/// A state that is possible at a moment, and which of the operations that are open have taken effect in it.
+/// A possible state of the register, with the pending operations that have taken effect in it.
 type Possible = (Register, BTreeSet<usize>);
 
-/// By our own: forward through the events, with all that is possible at each.
+/// Checks in one pass over the events, tracking the set of all possible states.
 fn by_states(history: &History) -> bool {
     let mut possible = HashSet::from([(Register::default(), BTreeSet::new())]);
     let mut open = BTreeSet::new();
@@ -106,7 +108,7 @@ fn by_states(history: &History) -> bool {
         if is_call {
             open.insert(at);
         } else if history[at].returned.is_some() {
-            // It must have taken effect by now: wherever it has not, let it, and whatever else before it.
+            // The operation must have taken effect by now, possibly after other pending ones.
             possible = close(history, &possible, &open, at);
             open.remove(&at);
         }
@@ -117,7 +119,8 @@ fn by_states(history: &History) -> bool {
     true
 }
 
-/// All that is possible in which `must` has taken effect.
+/// Returns all states that are reachable by applying pending operations until `must` has taken
+/// effect.
 fn close(
     history: &History,
     possible: &HashSet<Possible>,

@@ -1,7 +1,7 @@
-//! The replicated store: openraft's storage suite, clusters on loopback and in virtual time, and the judges of what their clients saw.
+//! Tests of the replicated store: openraft's storage suite, and clusters on loopback, in separate
+//! processes and in virtual time.
 //!
-//! Histories have three judges, which must agree: `porcupine-rs` and `todc-utils`, each with the search of Wing, Gong and Lowe, and a
-//! checker of our own that goes through the history once with all states that are possible.
+//! Independent checkers must agree that each client history is linearizable.
 #![expect(
     clippy::unwrap_used,
     reason = "a test ends where something unexpected happens"
@@ -32,7 +32,7 @@ fn identity(node: u64) -> PeerIdentity {
     PeerIdentity::of(0xA9_u128 << 100, &node).unwrap()
 }
 
-/// Runs a future on a runtime of its own.
+/// Runs a future on a new single-threaded runtime.
 fn block_on<F: Future>(future: F) -> F::Output {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

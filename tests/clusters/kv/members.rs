@@ -1,4 +1,4 @@
-//! Changes of the members that are mistakes, and nodes that have no part in the cluster any more.
+//! Tests invalid membership changes, and nodes that have been removed or have stopped.
 
 use std::net::UdpSocket;
 use std::time::Duration;
@@ -8,27 +8,27 @@ use openraft::{BasicNode, RaftMetrics};
 
 use crate::cluster::{CLUSTER, Cluster, PATIENCE, run};
 
-/// An address at which nobody answers as long as the socket is there.
+/// Returns a socket that never responds, and its address.
 pub(crate) fn nowhere() -> (UdpSocket, String) {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = socket.local_addr().unwrap().to_string();
     (socket, address)
 }
 
-/// Who is in the cluster, by what its leader says.
+/// Returns the members that the leader reports.
 async fn members(cluster: &Cluster) -> Vec<(u64, String)> {
     let leader = cluster.leader().await;
     cluster.nodes[&leader].status().nodes
 }
 
-/// A client that asks these, the first one first.
+/// Creates a read-only client that tries these addresses in order.
 fn reader(seeds: Vec<String>) -> KvClient {
     let mut config = ClientConfig::new(CLUSTER);
     config.timeout = Duration::from_secs(10);
     KvClient::without_session(seeds, config).unwrap()
 }
 
-/// With them nothing would ever be agreed on again, not even to leave them out.
+/// With these voters, nothing could ever be committed again, not even their removal.
 #[test]
 fn voters_of_whom_most_are_silent_are_refused_and_the_cluster_goes_on() {
     run(async {
@@ -44,7 +44,7 @@ fn voters_of_whom_most_are_silent_are_refused_and_the_cluster_goes_on() {
             "{refused:?}"
         );
         client.put("a", "1").await.unwrap();
-        // One of three may be away.
+        // One of three voters may be unreachable.
         client.change_membership(vec![1, 2, 4]).await.unwrap();
         client.put("a", "2").await.unwrap();
     });
@@ -67,7 +67,7 @@ fn a_learner_can_be_corrected_and_removed() {
         let moved = client.add_learner(1, &wrong).await;
         assert!(matches!(moved, Err(KvError::Invalid(_))), "{moved:?}");
 
-        // Who is to vote later is still there after a change of the voters.
+        // A learner remains a member when the voters change.
         client.change_membership(vec![1, 2, 3]).await.unwrap();
         assert_eq!(members(&cluster).await.len(), 4);
         let voter = client.remove_learner(1).await;
@@ -80,7 +80,7 @@ fn a_learner_can_be_corrected_and_removed() {
     });
 }
 
-/// It would take what the others refuse, or refuse what they take.
+/// A node with other limits would disagree with the rest on which commands succeed.
 #[test]
 fn a_node_with_other_limits_gets_no_log() {
     run(async {
@@ -121,7 +121,7 @@ fn who_watches_at_a_node_that_has_left_hears_of_events_elsewhere() {
     });
 }
 
-/// As after a disk that has failed: the process goes on, and its Raft does not.
+/// Raft stops while the process keeps running, as after a disk failure.
 #[test]
 fn a_node_whose_raft_has_stopped_says_so_and_answers_nothing() {
     run(async {
@@ -146,7 +146,8 @@ fn a_node_whose_raft_has_stopped_says_so_and_answers_nothing() {
     });
 }
 
-/// A cluster in which one node votes, and so leads for good, and node 4 learns. Which one votes.
+/// Starts a cluster whose only voter is the permanent leader, with node 4 as a learner. Also
+/// returns a client and the voter's ID.
 async fn one_voter_and_a_learner() -> (Cluster, KvClient, u64) {
     let mut cluster = Cluster::start().await;
     let client = cluster.client().await;
@@ -160,7 +161,8 @@ async fn one_voter_and_a_learner() -> (Cluster, KvClient, u64) {
     (cluster, client, voter)
 }
 
-/// If it ended in the midst of that nobody would ever lead again (`sim::members`).
+/// Otherwise a crash of the leader during the change would prevent all elections, as `sim::members`
+/// shows.
 #[test]
 fn a_leader_leaves_only_where_the_others_can_elect_without_it() {
     run(async {
@@ -181,7 +183,8 @@ fn a_leader_leaves_only_where_the_others_can_elect_without_it() {
     });
 }
 
-/// A change is two entries: after the first alone both the old and the new voters are needed.
+/// A change takes two entries. If it stopped after the first, both the old and the new voters would
+/// remain required.
 #[test]
 fn a_change_of_voters_that_nobody_waits_for_is_finished() {
     run(async {
@@ -197,12 +200,13 @@ fn a_change_of_voters_that_nobody_waits_for_is_finished() {
             changed = client.change_membership(vec![voter, 4]) => panic!("{changed:?}"),
             begun = wait.metrics(is_joint, "it has begun") => drop(begun.unwrap()),
         }
-        // Behind the word that nobody waits, on the same connection.
+        // This request follows the cancellation on the same connection, so its response shows that
+        // the node has seen the cancellation.
         let address = cluster.addresses[&voter].to_string();
         let answered = async { while client.status(&address).await.is_err() {} };
         tokio::time::timeout(PATIENCE, answered).await.unwrap();
         drop(go_on);
-        // Who is deposed, on a busy machine, finishes nothing.
+        // On a busy machine the leader may be deposed, and then it cannot finish the change.
         let finished = wait.metrics(
             |now| !is_joint(now) || now.current_term > term,
             "it is finished",
@@ -211,7 +215,8 @@ fn a_change_of_voters_that_nobody_waits_for_is_finished() {
     });
 }
 
-/// openraft's leader was no member after the first entry of the second change, and failed an assertion with the next.
+/// After the first entry of the second change the leader would be no member, and openraft would
+/// fail an assertion on the next entry.
 #[test]
 fn a_leader_that_has_half_left_begins_no_other_change_without_itself() {
     run(async {
@@ -220,7 +225,7 @@ fn a_leader_that_has_half_left_begins_no_other_change_without_itself() {
         let leader = &cluster.nodes[&cluster.leader().await];
         let before = leader.status();
         let stay: Vec<u64> = (1..=3).filter(|id| *id != before.id).collect();
-        // Polled once, it proposes the first entry alone.
+        // Polling the change once proposes only its first entry.
         tokio::select! {
             biased;
             _ = leader.raft().change_membership(stay.clone(), false) => {}
@@ -229,7 +234,7 @@ fn a_leader_that_has_half_left_begins_no_other_change_without_itself() {
         client.put("a", "1").await.unwrap();
         let is_unfinished = is_joint(&leader.raft().metrics().borrow());
         let refused = client.change_membership(vec![stay[0]]).await;
-        // On a busy machine another may lead by now.
+        // On a busy machine, another node may be the leader by now.
         if is_unfinished && leader.status().term == before.term {
             assert!(matches!(refused, Err(KvError::Invalid(_))), "{refused:?}");
             client.change_membership(stay).await.unwrap();

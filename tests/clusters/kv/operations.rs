@@ -1,4 +1,4 @@
-//! Routine operation: restarts, moves, long watches and disk use.
+//! Tests routine operation: restarts, address changes, long watches and disk use.
 
 use std::fs;
 use std::path::Path;
@@ -51,7 +51,7 @@ fn one_address_changes_online_and_all_of_them_on_a_restart() {
         cluster.settle(&client).await;
 
         cluster.stop_all().await;
-        // Another loopback address keeps the ports, which are free now.
+        // Move to another loopback address, and reuse the ports, which are free now.
         cluster
             .addresses
             .values_mut()

@@ -1,7 +1,8 @@
-//! Nodes as processes of their own, which are killed, stopped, cut off and replaced while clients work.
+//! Tests nodes in separate processes that are killed, paused, partitioned and replaced under load.
 //!
-//! `KV_ROUNDS=100 cargo test --release --test kv r4 -- --nocapture` kills a hundred leaders and prints how long nobody was served;
-//! `KV_FAST=1` does it with the times of `RaftProfile::fast`. `KV_SOAK=3600 cargo test --release --test kv r22 -- --nocapture` works for an hour.
+//! * `KV_ROUNDS=100 cargo test --release --test kv r4 -- --nocapture` kills a hundred leaders and
+//!   prints how long the cluster was unavailable. `KV_FAST=1` selects `RaftProfile::fast`.
+//! * `KV_SOAK=3600 cargo test --release --test kv r22 -- --nocapture` runs the load for an hour.
 
 mod load;
 mod nodes;
@@ -26,12 +27,12 @@ use crate::judges::is_linearizable;
 
 const ROUNDS: &str = "KV_ROUNDS";
 const SOAK: &str = "KV_SOAK";
-/// Writes that are acknowledged between two ends of leaders.
+/// The number of acknowledged writes between two leader kills.
 const WRITES_BETWEEN: usize = 200;
-/// Writes that show that the cluster works.
+/// The number of writes that show that the cluster works.
 const SOME: usize = 20;
 
-/// Runs a test that would wait for ever for a cluster that does not recover.
+/// Runs a test with a timeout, because it would hang if the cluster did not recover.
 fn run(test: impl Future<Output = ()>) {
     let limited = async { tokio::time::timeout(4 * PATIENCE, test).await };
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -82,7 +83,7 @@ fn r5_r6_all_are_killed_at_once_and_then_one_after_the_other() {
     }
 }
 
-/// The leader is not heard; it hears nobody; it reaches one of the other four alone.
+/// In turn, the leader cannot send, cannot receive, and reaches only one of the other four nodes.
 #[test]
 fn r8_r10_r20_five_go_on_when_links_of_the_leader_fail_and_it_catches_up() {
     run(async {
@@ -107,7 +108,7 @@ fn r8_r10_r20_five_go_on_when_links_of_the_leader_fail_and_it_catches_up() {
     });
 }
 
-/// The clients were told of none of those that are left.
+/// At the end, none of the clients' seed addresses belongs to a member.
 #[test]
 fn r12_all_three_are_replaced_one_by_one_under_load() {
     run(async {
@@ -155,7 +156,8 @@ fn k2_of_a_hundred_that_swap_one_wins_and_none_at_the_next_leader() {
     });
 }
 
-/// It has slept through an election, and does not know. Asked alone, it has the newest value or none.
+/// The leader is paused during an election and does not know of it. A client that contacts only
+/// this node must get the newest value or an error.
 #[test]
 fn r11_a_stopped_leader_that_goes_on_answers_nothing_stale() {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
@@ -178,7 +180,8 @@ fn r11_a_stopped_leader_that_goes_on_answers_nothing_stale() {
     });
 }
 
-/// R7, K7 with real sockets: the leader alone on its side answers what is old and says so, or nothing; the others go on without it.
+/// The isolated leader serves eventual reads but no linearizable ones, while the other nodes
+/// continue. This also covers scenario K7 in CONTRIBUTING.md with real sockets.
 #[test]
 fn r7_a_leader_that_is_cut_off_is_replaced_and_what_was_acknowledged_stays() {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
@@ -216,7 +219,7 @@ fn r7_a_leader_that_is_cut_off_is_replaced_and_what_was_acknowledged_stays() {
     });
 }
 
-/// Memory that a process has resident, KiB.
+/// Returns a process's resident memory in KiB.
 fn resident(process: &Child) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", process.id())).unwrap();
     let line = status.lines().find(|line| line.starts_with("VmRSS:"));
@@ -235,7 +238,8 @@ async fn overwrite(client: KvClient, ends: Arc<AtomicBool>) -> usize {
     written
 }
 
-/// Snapshots are taken and logs purged all the while: what a node holds in the second half is what it held in the first.
+/// Snapshots and log purges run throughout. Each node's peak memory in the second half must be
+/// close to that in the first.
 #[test]
 #[cfg(target_os = "linux")]
 fn r22_memory_stays_flat_under_load() {

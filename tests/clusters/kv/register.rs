@@ -1,12 +1,13 @@
-//! What one key does, as one would define it: the specification that histories are judged by.
+//! The sequential specification of one key, against which histories are checked.
 
-/// What a client asks of a key.
+/// An operation that a client requests on a key.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Call {
     Get,
     Put(u64),
     Delete,
-    /// `None`: nothing must be there, or nothing shall.
+    /// Compare-and-swap. An `expect` of `None` requires an absent key, and a `value` of `None`
+    /// deletes it.
     Swap {
         expect: Option<u64>,
         value: Option<u64>,
@@ -14,24 +15,24 @@ pub(crate) enum Call {
     WriteOnce(u64),
 }
 
-/// What it was told.
+/// The response to a call.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Reply {
-    /// What is there.
+    /// The value that was read.
     Value(Option<u64>),
     Done,
-    /// It was not done: this is there.
+    /// The write was rejected, and this is the current value.
     Not(Option<u64>),
 }
 
-/// A call with its reply; `None` if nobody knows whether it was done.
+/// A call with its reply, which is `None` if the outcome is unknown.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Operation {
     pub(crate) call: Call,
     pub(crate) reply: Option<Reply>,
 }
 
-/// What is at the key.
+/// The state of one key.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Register {
     value: Option<u64>,
@@ -39,7 +40,7 @@ pub(crate) struct Register {
 }
 
 impl Register {
-    /// Does a call: what is there then, and what is to be told.
+    /// Executes a call, and returns the new state and the reply.
     pub(crate) fn execute(self, call: &Call) -> (Register, Reply) {
         let with = |value| Register { value, ..self };
         match *call {
@@ -58,7 +59,7 @@ impl Register {
         }
     }
 
-    /// The register after an operation, if it could have taken place here.
+    /// Returns the state after an operation, or `None` if its reply is impossible in this state.
     pub(crate) fn step(self, operation: &Operation) -> Option<Register> {
         let (after, reply) = self.execute(&operation.call);
         let fits = operation.reply.as_ref().is_none_or(|told| *told == reply);

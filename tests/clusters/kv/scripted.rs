@@ -1,4 +1,5 @@
-//! Clients and nodes whose other side is a script: for what a cluster on loopback hardly ever does.
+//! Tests clients and nodes against scripted peers, for cases that a loopback cluster rarely
+//! produces.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use crate::cluster::{CLUSTER, PATIENCE, run};
 const WRITE: u16 = 0x0200;
 const READ: u16 = 0x0201;
 
-/// Answers calls so; its address.
+/// Starts a server that responds with `script`, and returns its address.
 async fn serve(script: fn(&CallCx, &[u8]) -> Bytes) -> String {
     let listener = Listener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -50,7 +51,7 @@ fn client_of(address: String) -> KvClient {
     KvClient::without_session(vec![address], config).unwrap()
 }
 
-/// The first word of node 1, which leads at this address, to node 2.
+/// Builds the first `AppendEntries` request from node 1, the leader, to node 2.
 fn first_append(leader: &str, follower: &str) -> AppendEntriesRequest<KvTypes> {
     let nodes = BTreeMap::from([(1, BasicNode::new(leader)), (2, BasicNode::new(follower))]);
     let payload = EntryPayload::Membership(Membership::new(vec![[1].into()], nodes));
@@ -63,7 +64,7 @@ fn first_append(leader: &str, follower: &str) -> AppendEntriesRequest<KvTypes> {
     }
 }
 
-/// That takes one round trip to the leader, and one from there to a majority.
+/// Confirming a read takes one round trip to the leader, and another from there to a majority.
 #[test]
 fn a_far_leader_has_the_time_to_confirm_a_read() {
     const RTT: Duration = Duration::from_millis(300);
@@ -85,7 +86,7 @@ fn a_far_leader_has_the_time_to_confirm_a_read() {
     });
 }
 
-/// The record of who has this lease, and this place in the queue.
+/// Returns the record of a contender with this lease and queue position.
 fn waiter(lease: u64, place: u64) -> (Bytes, Versioned) {
     let record = Versioned {
         value: Bytes::new(),
@@ -97,7 +98,8 @@ fn waiter(lease: u64, place: u64) -> (Bytes, Versioned) {
     (Mutex::lock("job", "", lease).key().clone(), record)
 }
 
-/// A queue of two pages, whose holder goes at revision 15. The first page is of revision 20, the second as old as it may be.
+/// Serves a lock queue of two pages, whose holder is deleted at revision 15. The first page is as
+/// of revision 20, and the second is as stale as the request allows.
 fn page(read: &[u8]) -> Found {
     let (consistency, _range, _prefix, after): (_, u8, Bytes, Option<Bytes>) =
         Postcard.decode(read).unwrap();

@@ -1,16 +1,20 @@
-//! The simulated cluster: nodes of the replicated store in one process and in virtual time, whose messages get lost, whose disks forget,
-//! and whose power goes; clients who write down what they see; and rules that are checked at every step.
+//! Simulates a store cluster in one process and in virtual time, with message loss, lost disk
+//! writes and power failures. Clients record their histories, and Raft's invariants are checked at
+//! every step.
 //!
-//! What runs is the product: openraft with `RedbLog` and `KvStore` on disks in memory, snapshots in a folder, `ReadBatcher`, `QuorumGuard`. What is
-//! the tests' own is the network, at the level of messages ([`net`]). The transport has a simulator to itself, in which its streams
-//! keep their promises under worse than this; with it below, a second here would cost a hundred, and show nothing that messages do not.
-//! `RaftNet` and `KvClient` are tested over real sockets.
+//! The nodes run production code: openraft with `RedbLog` and `KvStore` on in-memory disks,
+//! snapshots in a directory, `ReadBatcher` and `QuorumGuard`. The network is simulated at the level
+//! of messages ([`net`]). The transport has its own simulator with harsher faults; including it
+//! here would be a hundred times slower and find nothing new. `RaftNet` and `KvClient` are tested
+//! over real sockets.
 //!
-//! A run has two phases. In the first everything fails that may (`faults`), and nothing wrong may happen; in the second nothing
-//! fails, and everything must go on: soon, with all that was acknowledged, the same on every node.
+//! A run has two phases. The first injects all kinds of faults (`faults`) and checks safety. The
+//! second has no faults and checks liveness: the cluster must recover soon, with every acknowledged
+//! write and the same state on every node.
 //!
-//! Everything follows from the seed that a failure prints: `CLUSTER_SEED=17 cargo test --test kv r19` runs it again, with
-//! `RUST_LOG=openraft=info` and `-- --nocapture` as openraft tells it, and `CLUSTER_SEEDS=2000` runs so many.
+//! A run is determined by its seed, which a failure prints. To replay one, run `CLUSTER_SEED=17
+//! cargo test --test kv r19`, and add `RUST_LOG=openraft=info` and `-- --nocapture` for openraft's
+//! log. `CLUSTER_SEEDS=2000` sets the number of seeds.
 
 mod client;
 mod elections;
@@ -40,23 +44,24 @@ use crate::history::Recorder;
 use crate::judges::is_linearizable;
 use crate::register::Call;
 
-/// How long everything fails that may.
+/// The duration of the phase with faults.
 const SAFETY: Duration = Duration::from_secs(8);
-/// Operations of a client after which it goes on with other keys: long histories take long to judge.
+/// The number of operations after which a client moves on to new keys, because long histories are
+/// slow to check.
 const OPERATIONS_OF_A_KEY: usize = 12;
 const SEEDS: u64 = 50;
 
-/// What is broken on purpose, to see that it shows.
+/// A bug that is injected on purpose, to check that the simulation detects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Broken {
     Nothing,
-    /// Nodes answer before what they say is on the disk.
+    /// Nodes respond before their writes are durable.
     Sync,
-    /// A swap by revision does not look at the revision.
+    /// Compare-and-swap ignores the expected revision.
     Swap,
 }
 
-/// What a run has come to.
+/// The statistics of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Report {
     operations: usize,
@@ -66,12 +71,12 @@ struct Report {
     trace: u32,
 }
 
-/// After a partition has healed everybody is served within this time.
+/// Returns the time within which the cluster must serve clients again after the faults end.
 fn recovery() -> Duration {
     profile().election_max * 3 + Duration::from_secs(2)
 }
 
-/// Says how to run it again when a run panics, wherever.
+/// Prints the seed if the run panics, so that it can be replayed.
 struct Replay(u64);
 
 impl Drop for Replay {
@@ -82,7 +87,7 @@ impl Drop for Replay {
     }
 }
 
-/// Runs a future in virtual time: it passes when nobody has anything to do.
+/// Runs a future in virtual time, which advances whenever all tasks are idle.
 fn virtually<F: Future>(future: F) -> F::Output {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
@@ -92,7 +97,7 @@ fn virtually<F: Future>(future: F) -> F::Output {
     runtime.block_on(future)
 }
 
-/// What clients share.
+/// The state that the simulated clients share.
 #[derive(Clone, Default)]
 struct Work {
     recorder: Recorder,
@@ -100,13 +105,13 @@ struct Work {
     values: Arc<AtomicU64>,
 }
 
-/// What a client does until it is told to end: how many operations.
+/// Runs random operations until the workload is stopped, and returns their number.
 async fn work(mut client: Client, world: World, work: Work) -> Result<usize, String> {
     let mut done = 0;
     while !work.ends.load(Ordering::Relaxed) {
         let key = format!("k{}-{}", world.below(2), done / OPERATIONS_OF_A_KEY);
         let once = format!("once-{}", done / OPERATIONS_OF_A_KEY);
-        // No value is written twice, so that a history says who wrote what.
+        // No value is written twice, so each value in a history identifies its write.
         let value = work.values.fetch_add(1, Ordering::Relaxed);
         match world.below(12) {
             0 | 1 => client.call(&work.recorder, &key, Call::Put(value)).await,
@@ -128,13 +133,13 @@ async fn work(mut client: Client, world: World, work: Work) -> Result<usize, Str
     Ok(done)
 }
 
-/// One run: first safety, then liveness.
+/// Runs one seed: the safety phase, and then the liveness phase.
 async fn run(seed: u64, nodes: u64, broken: Broken) -> Result<Report, String> {
     let faults = async |world: &World| fail(world, nodes, SAFETY).await;
     run_under(faults, seed, nodes, broken).await
 }
 
-/// A run under these faults, which say how many nodes they have killed.
+/// Runs one seed with a custom fault injector, which returns the number of nodes that it killed.
 async fn run_under(
     faults: impl AsyncFnOnce(&World) -> Result<usize, String>,
     seed: u64,
@@ -152,7 +157,7 @@ async fn run_under(
     let kills = faults(&world).await?;
 
     world.heal().await;
-    // One time for all of it: a leader, an answer, and the same state everywhere.
+    // One deadline covers electing a leader, serving a client and converging on one state.
     let end = Instant::now() + recovery();
     let all: Vec<_> = (1..=nodes).collect();
     world.leader(&all, end - Instant::now()).await?;
@@ -163,7 +168,7 @@ async fn run_under(
     while let Some(client) = clients.join_next().await {
         operations += client.map_err(|error| error.to_string())??;
     }
-    // What was acknowledged is there, by the last word of every history.
+    // End every history with a read, which exposes any lost acknowledged write.
     for key in shared.recorder.histories().into_keys() {
         last.call(&shared.recorder, &key, Call::Get).await;
         last.read(&key, Fresh::Eventual).await;
@@ -185,7 +190,7 @@ async fn run_under(
     })
 }
 
-/// Three or five nodes.
+/// Returns the cluster size for a seed: three or five nodes.
 fn nodes_of(seed: u64) -> u64 {
     3 + seed % 2 * 2
 }
@@ -199,7 +204,7 @@ fn from_environment(name: &str) -> Option<u64> {
     )
 }
 
-/// Prints what RUST_LOG asks for: `openraft=info`, say.
+/// Enables the logging that `RUST_LOG` selects, for example `openraft=info`.
 fn tell() {
     use tracing_subscriber::{filter::Targets, prelude::*};
     let wanted = std::env::var("RUST_LOG").unwrap_or("error".into());
@@ -207,14 +212,14 @@ fn tell() {
     let printer = tracing_subscriber::fmt::layer()
         .without_time()
         .with_test_writer();
-    // Another test may have been first.
+    // Another test may already have installed a subscriber.
     let _ = tracing_subscriber::registry()
         .with(printer)
         .with(wanted)
         .try_init();
 }
 
-/// The seeds that the environment asks for, or so many.
+/// Returns the seeds that the environment selects, or else the first `count`.
 pub(crate) fn seeds(count: u64) -> Range<u64> {
     match from_environment("CLUSTER_SEED") {
         Some(seed) => {
@@ -225,7 +230,7 @@ pub(crate) fn seeds(count: u64) -> Range<u64> {
     }
 }
 
-/// R3, R5, R16, R18, R19, R20, K8 under whatever comes.
+/// This also covers scenarios R3, R5, R16, R18 and K8 in CONTRIBUTING.md under random faults.
 #[test]
 fn r19_r20_seeds_of_all_faults_are_safe_and_then_live() {
     for seed in seeds(tier(2, SEEDS)) {
@@ -244,7 +249,7 @@ fn a_seed_replays() {
     }
 }
 
-/// The mutation check: what each rule prevents is found, within 200 seeds.
+/// A mutation test: each injected bug must be detected within 200 seeds.
 #[test]
 fn each_rule_is_needed() {
     for broken in [Broken::Sync, Broken::Swap] {

@@ -1,4 +1,4 @@
-//! The state machine on disk, with the log beside it (R1), and when a node ends in the midst of things.
+//! Tests the persistent state machine: openraft's storage suite, snapshots, crashes and corruption.
 
 use std::fs;
 use std::path::Path;
@@ -43,7 +43,8 @@ fn entry(index: u64, payload: EntryPayload<KvTypes>) -> Entry<KvTypes> {
 
 const CLIENT: u128 = 7;
 
-/// The entry of this index: the first ones are what a cluster begins with, the others write `key-N` with a content of their own.
+/// Returns the entry at this index. The first three initialize a cluster and open a session, and
+/// each later one writes a unique value to `key-N`.
 fn numbered(index: u64) -> Entry<KvTypes> {
     let payload = match index {
         0 => {
@@ -86,7 +87,7 @@ fn assert_applied(store: &KvStore, last: u64) {
     });
 }
 
-/// Two nodes with the same folder.
+/// This happens if two nodes are given the same directory.
 #[test]
 fn a_state_that_somebody_has_open_is_not_opened_again() {
     let folder = tempfile::tempdir().unwrap();
@@ -113,7 +114,8 @@ fn what_is_applied_is_answered_and_read() {
     });
 }
 
-/// After a crash the state is as at a durable commit, never torn: whatever is missing, the log brings it again.
+/// After a crash, the state is that of a durable commit and is never torn. Replaying the log
+/// restores the rest.
 #[test]
 fn after_a_crash_the_state_is_as_at_its_snapshot_or_later() {
     let folder = tempfile::tempdir().unwrap();
@@ -123,7 +125,7 @@ fn after_a_crash_the_state_is_as_at_its_snapshot_or_later() {
         store.apply((0..=20).map(numbered)).await.unwrap();
         store.build_snapshot().await.unwrap();
         store.apply((21..=40).map(numbered)).await.unwrap();
-        // What the disk holds at this moment, as after `kill -9`.
+        // Copy the files as SIGKILL would leave them.
         copy_folder(&folder.path().join("state"), &crashed.path().join("state"));
         assert_applied(&store, 40);
 
@@ -182,7 +184,8 @@ fn a_snapshot_brings_another_node_to_the_same_state() {
     });
 }
 
-/// One that a leader of the past sends late, after a restart: the log before the newer one is purged.
+/// A former leader's snapshot arrives late, after a restart. Accepting it would lose data, because
+/// the log before the newer snapshot is purged.
 #[test]
 fn an_older_snapshot_does_not_take_the_place_of_a_newer_one() {
     let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -228,7 +231,7 @@ fn a_damaged_snapshot_is_not_installed() {
     });
 }
 
-/// A node that ended after a snapshot had come, and before its state was replaced.
+/// The node crashed after it received a snapshot, but before it replaced its state.
 #[test]
 fn a_snapshot_that_is_newer_than_the_state_counts() {
     let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -250,7 +253,7 @@ fn a_snapshot_that_is_newer_than_the_state_counts() {
     });
 }
 
-/// Sends what a store has as its snapshot to another one, as nodes do: `false` if that refuses it.
+/// Sends one store's snapshot to another, as nodes do. Returns false if the receiver rejects it.
 async fn send(from: &mut KvStore, to: &mut KvStore) -> bool {
     let mut snapshot = from.get_current_snapshot().await.unwrap().unwrap();
     let mut receiving = to.begin_receiving_snapshot().await.unwrap();
@@ -261,7 +264,8 @@ async fn send(from: &mut KvStore, to: &mut KvStore) -> bool {
         && to.install_snapshot(&snapshot.meta, receiving).await.is_ok()
 }
 
-/// openraft lets go the log before a snapshot when it is told of it, and installs it later: what is there by then must be enough.
+/// openraft purges the log when it learns of a snapshot, and installs the snapshot later. So the
+/// received file alone must be enough to restart.
 #[test]
 fn a_node_that_ends_before_a_snapshot_is_installed_has_it() {
     let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -281,7 +285,8 @@ fn a_node_that_ends_before_a_snapshot_is_installed_has_it() {
     });
 }
 
-/// The sender finds it out by reading, at the latest: the first try may fail, the second has a new file.
+/// The sender detects the corruption at the latest while reading the file. The first transfer may
+/// fail, but the second uses a new file.
 #[test]
 fn a_damaged_snapshot_is_made_again_from_the_state() {
     for damaged in [0, 30, 400, -1] {
@@ -323,7 +328,8 @@ fn a_node_starts_with_a_damaged_snapshot_if_its_state_is_whole() {
     });
 }
 
-/// What is read from the file becomes the state, and goes to other nodes in snapshots.
+/// Corruption must be detected, because the file's content becomes the state and reaches other
+/// nodes in snapshots.
 #[test]
 fn no_flipped_bit_of_the_state_is_taken_for_content() {
     let folder = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! Data directories of other releases.
+//! Tests that data directories written by other releases open correctly or are refused.
 //!
 //! `fixtures/0fa8c88` was written by that release with `single-term-leader`, and the process ended
 //! without closing it. The snapshot ends at revision 39, and the log at 53.

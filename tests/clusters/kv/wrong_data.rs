@@ -1,4 +1,4 @@
-//! Nodes that return with missing, older or foreign data.
+//! Tests nodes that restart with missing, older or foreign data.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -102,7 +102,7 @@ fn a_cluster_founded_again_by_emptied_nodes_stops_when_the_survivor_returns() {
             fs::remove_dir_all(cluster.path(id)).unwrap();
             cluster.start_node(id).await;
         }
-        // This skips the wait for node 3.
+        // Calling openraft directly skips the wait for node 3.
         let nodes = cluster
             .members()
             .into_iter()
@@ -147,8 +147,8 @@ enum Fault {
     Foreign,
 }
 
-/// Any number of nodes but one return with wrong data while clients work. Each is refused, and then
-/// gets its own directory back or is replaced.
+/// Restarts up to all but one of the nodes with wrong data while clients run. Each is refused, and
+/// then gets its own directory back or is replaced.
 async fn survive_wrong_data(seed: u64) {
     let mut random = Random::new(seed);
     let count = 3 + seed % 2 * 2;
@@ -165,7 +165,8 @@ async fn survive_wrong_data(seed: u64) {
     ));
     for round in 0..3 {
         let fault = [Fault::Empty, Fault::Older, Fault::Foreign][round];
-        // Only a cluster with a leader can tell which of two foundings is the right one.
+        // Only a cluster that still has a leader can tell which of two founding IDs is the right
+        // one.
         let most = if let Fault::Foreign = fault {
             count / 2
         } else {

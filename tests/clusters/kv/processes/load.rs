@@ -1,4 +1,4 @@
-//! [`Load`]: clients that work while a test does harm, and the verdict on what they saw.
+//! [`Load`], which runs clients while a test injects faults, and then verifies what they saw.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -13,9 +13,10 @@ use crate::cluster::work;
 use crate::history::Recorder;
 use crate::judges::is_linearizable;
 
-/// One client writes record after record; two write, swap and read the same few keys.
+/// Three clients: one writes new records in sequence, and two write, swap and read a few shared
+/// keys.
 pub(super) struct Load {
-    /// The first one.
+    /// The client that writes new records.
     pub(super) client: KvClient,
     others: [KvClient; 2],
     acknowledged: Acknowledged,
@@ -45,7 +46,7 @@ impl Load {
         }
     }
 
-    /// What each client does by itself after some seconds.
+    /// Refreshes each client's member list now, instead of waiting for the periodic refresh.
     pub(super) async fn sync_members(&self) {
         for client in self.others.iter().chain([&self.client]) {
             client.sync_members().await.unwrap();
@@ -56,7 +57,7 @@ impl Load {
         self.acknowledged.lock().unwrap().len()
     }
 
-    /// Waits until so many more writes are acknowledged.
+    /// Waits until `more` further writes are acknowledged.
     pub(super) async fn go_on(&mut self, more: usize) {
         let wanted = self.written() + more;
         while self.written() < wanted {
@@ -65,14 +66,15 @@ impl Load {
         }
     }
 
-    /// The longest time between two acknowledged writes around a moment.
+    /// Returns the longest gap between two acknowledged writes that ends after `around`.
     pub(super) fn gap(&self, around: Instant) -> Duration {
         let times = self.acknowledged.lock().unwrap();
         let gaps = times.windows(2).filter(|pair| pair[1] > around);
         gaps.map(|pair| pair[1] - pair[0]).max().unwrap()
     }
 
-    /// Ends it: no acknowledged write is lost, and every history is linearizable.
+    /// Stops the clients, and asserts that no acknowledged write is lost and that every history is
+    /// linearizable.
     pub(super) async fn judge(mut self) {
         self.ends.store(true, Ordering::Relaxed);
         std::mem::take(&mut self.tasks).join_all().await;
@@ -86,7 +88,7 @@ impl Load {
     }
 }
 
-/// When each write was acknowledged; the number of one is its key.
+/// The time at which each write was acknowledged. A write's index determines its key.
 type Acknowledged = Arc<Mutex<Vec<Instant>>>;
 
 /// Writes one record after the other, as fast as they are acknowledged.
@@ -101,7 +103,7 @@ async fn write(client: KvClient, acknowledged: Acknowledged, ends: Arc<AtomicBoo
     }
 }
 
-/// Every acknowledged write is there.
+/// Asserts that every acknowledged write is in the store.
 async fn verify(client: &KvClient, written: usize) {
     let (mut found, mut after) = (0, None);
     loop {

@@ -1,4 +1,4 @@
-//! [`Processes`]: a cluster of which each node is this test binary, run again.
+//! [`Processes`], a cluster whose nodes are child processes that run this test binary.
 
 use std::env;
 use std::io::Read;
@@ -15,11 +15,12 @@ use tempfile::TempDir;
 
 use crate::cluster::{CLUSTER, PATIENCE};
 
-/// What a child is to be: its number, its folder, where it listens, and the addresses by which all are known.
+/// The environment variable with a child's node ID, directory and listen address, followed by the
+/// addresses of all members.
 const NODE: &str = "AQUEDUCT_TEST_NODE";
 const FAST: &str = "KV_FAST";
 
-/// Not a test by itself: the life of a node.
+/// The entry point of a node's child process. It does nothing in a normal test run.
 #[test]
 fn child() {
     let Ok(node) = env::var(NODE) else { return };
@@ -28,7 +29,7 @@ fn child() {
     let folder = words.next().unwrap().to_owned();
     let listen = words.next().unwrap().to_owned();
     let addresses: Vec<String> = words.map(str::to_owned).collect();
-    // It ends with whoever has started it, however that ends.
+    // Exit when the parent does, which closes standard input even if it is killed.
     std::thread::spawn(|| {
         let _ = std::io::stdin().read_to_end(&mut Vec::new());
         std::process::exit(1);
@@ -51,12 +52,12 @@ fn child() {
     });
 }
 
-/// Nodes that are processes, each at one less than its number; they are killed if the test ends before them.
+/// The node processes, indexed by node ID minus one. They are killed on drop.
 pub(super) struct Processes {
     folders: TempDir,
-    /// Where they listen.
+    /// The addresses on which the nodes listen.
     pub(super) listen: Vec<SocketAddr>,
-    /// By what they are known.
+    /// The addresses that peers and clients use, which may be those of relays.
     pub(super) addresses: Vec<String>,
     pub(super) nodes: Vec<Child>,
     relays: Vec<Relay>,
@@ -69,7 +70,7 @@ impl Processes {
         Processes::launch_all(listen, addresses, Vec::new())
     }
 
-    /// Nodes that hear each other, and their clients, only by relays.
+    /// Starts nodes that peers and clients reach only through relays, whose links can be cut.
     pub(super) fn behind_relays(count: usize, cuts: &Cuts) -> Self {
         let listen = free_addresses(count);
         let (mut addresses, mut relays) = (Vec::new(), Vec::new());
@@ -94,7 +95,7 @@ impl Processes {
         processes
     }
 
-    /// One more, of which the cluster does not know yet.
+    /// Starts another node, which is not yet a member.
     pub(super) fn add(&mut self) {
         let address = free_addresses(1)[0];
         self.listen.push(address);
@@ -102,12 +103,12 @@ impl Processes {
         self.nodes.push(self.launch(self.nodes.len()));
     }
 
-    /// One that was killed comes back.
+    /// Restarts a node that was killed.
     pub(super) fn restart(&mut self, at: usize) {
         self.nodes[at] = self.launch(at);
     }
 
-    /// Waits until one has applied all that this client knows of.
+    /// Waits until a node has applied everything that this client has seen.
     pub(super) async fn catches_up(&self, at: usize, client: &KvClient) {
         let known = client.token();
         loop {
@@ -151,7 +152,7 @@ impl Processes {
             .unwrap()
     }
 
-    /// Which of them leads and is answered by a majority.
+    /// Waits for a leader that has a quorum, and returns its index.
     pub(super) async fn leader(&self, client: &KvClient) -> usize {
         loop {
             for (at, address) in self.addresses.iter().enumerate() {
@@ -176,16 +177,17 @@ impl Processes {
         );
     }
 
-    /// `kill -9`.
+    /// Kills a node with SIGKILL, and waits for it to exit.
     pub(super) fn kill(&mut self, at: usize) {
         self.nodes[at].kill().unwrap();
         self.nodes[at].wait().unwrap();
     }
 }
 
-/// Ports that nobody has: below those that the system gives to whoever asks for any, so that a node finds its own again.
+/// Returns free addresses with ports below the ephemeral range, so that a restarted node can bind
+/// its port again.
 fn free_addresses(count: usize) -> Vec<SocketAddr> {
-    /// No port is looked at twice in this process.
+    /// Counts the ports tried, so that this process never uses one twice.
     static TRIED: AtomicU16 = AtomicU16::new(0);
     let first = 20_000 + u16::try_from(std::process::id() % 100).unwrap() * 100;
     let ports = std::iter::repeat_with(|| first + TRIED.fetch_add(1, Ordering::Relaxed));

@@ -1,7 +1,7 @@
-//! [`Client`]: a session with the simulated cluster, and what it may expect of it.
+//! [`Client`], a session with the simulated cluster.
 //!
-//! It asks as `KvClient` does: one node after the other, the same write in the same place of its session until it is answered. What a
-//! node answers is what the product's service answers.
+//! Like `KvClient`, it tries one node after another, and retries a write with the same sequence
+//! number until it gets a response. The nodes respond as the production service does.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,23 +15,23 @@ use super::world::{Node, World};
 use crate::history::Recorder;
 use crate::register::{Call, Reply};
 
-/// For one node to answer.
+/// The timeout of one attempt.
 const ATTEMPT: Duration = Duration::from_millis(400);
-/// Between two attempts.
+/// The delay between two attempts.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Clients are at the wires under their session's number and this.
+/// The offset that is added to a client's number to form its network and session ID.
 const CLIENTS: u64 = 1_000;
 
-/// How fresh what is read must be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fresh {
     Linearizable,
-    /// Not older than what this session has seen.
+    /// Sees at least this log index.
     Sequential(u64),
     Eventual,
 }
 
-/// What a node had at a key, and when.
+/// A key's record at a node, with that node's applied index.
 #[derive(Clone, Debug)]
 pub(crate) struct Found {
     pub(crate) record: Option<Versioned>,
@@ -41,19 +41,19 @@ pub(crate) struct Found {
 pub(crate) struct Client {
     number: u64,
     world: World,
-    /// Whom it asks next.
+    /// The node to try next.
     contact: u64,
     seq: u64,
-    /// The greatest revision that it has seen.
+    /// The highest revision that the client has seen.
     seen: u64,
-    /// What it has last seen at a key: revision and value.
+    /// The last revision and value that the client has seen for each key.
     last: BTreeMap<String, (u64, u64)>,
-    /// What it has asked for last.
+    /// The most recent write request, for retries.
     asked: Request,
 }
 
 impl Node {
-    /// Does a write, if it leads; `None`: not, or nobody knows.
+    /// Executes a write. Returns `None` if this node is not the leader or the outcome is unknown.
     async fn write(&self, world: &World, request: Request) -> Option<Answer> {
         if !self.has_quorum(world.begin()) {
             return None;
@@ -62,7 +62,7 @@ impl Node {
         written.data.into_iter().next()
     }
 
-    /// Reads, whether it leads or not.
+    /// Serves a read, as the leader or as a follower.
     pub(crate) async fn read(&self, world: &World, key: &str, fresh: Fresh) -> Option<Found> {
         let index = match fresh {
             Fresh::Linearizable => self.read_index(world).await?,
@@ -78,7 +78,7 @@ impl Node {
         }))
     }
 
-    /// What the leader says must be applied before a read that begins now.
+    /// Asks the leader for the index that must be applied before a read that starts now.
     async fn read_index(&self, world: &World) -> Option<u64> {
         let leader = self.raft.metrics().borrow().current_leader?;
         let mut leads = self.clone();
@@ -115,7 +115,7 @@ impl Client {
         client
     }
 
-    /// Asks a node, and waits a while.
+    /// Makes one attempt at the current node, and picks a random node for the next if it fails.
     async fn ask<T, F: Future<Output = Option<T>>>(
         &mut self,
         ask: impl FnOnce(Node) -> F,
@@ -124,7 +124,7 @@ impl Client {
         let asked = timeout(ATTEMPT, async {
             world.travel(self.number, to).await;
             let node = world.node(to)?;
-            // What a node does ends with it.
+            // Run the handler as a task of the node, so that a crash or pause stops it.
             let answer = node.life.clone().run(ask(node)).await?;
             world.travel(to, self.number).await;
             Some(answer)
@@ -140,7 +140,7 @@ impl Client {
         answer
     }
 
-    /// Asks for the last write, once more, until somebody answers.
+    /// Sends the most recent write again, and retries until a node responds.
     pub(crate) async fn again(&mut self) -> Answer {
         loop {
             let (world, request) = (self.world.clone(), self.asked.clone());
@@ -151,7 +151,7 @@ impl Client {
         }
     }
 
-    /// Does a command once, however often it takes.
+    /// Executes a command exactly once, with as many retries as needed.
     pub(crate) async fn execute(&mut self, cmd: Cmd) -> Answer {
         self.begin(cmd);
         let answer = self.again().await;
@@ -162,7 +162,7 @@ impl Client {
         answer
     }
 
-    /// The next place of the session is for this command.
+    /// Assigns the session's next sequence number to this command.
     fn begin(&mut self, cmd: Cmd) {
         self.seq += 1;
         self.asked = Request {
@@ -173,7 +173,8 @@ impl Client {
         };
     }
 
-    /// Sends a command to all that run, many times at once, and goes on until somebody answers. All answers, of which there is one.
+    /// Sends many concurrent copies of a command to all running nodes, and retries until one
+    /// responds. Returns all responses, at least one.
     pub(crate) async fn storm(&mut self, cmd: Cmd, copies: usize) -> Vec<Answer> {
         self.begin(cmd);
         let mut storm = JoinSet::new();
@@ -200,7 +201,7 @@ impl Client {
         }
     }
 
-    /// Reads what is not older than what this session knows: never from before that.
+    /// Makes a sequential read, and fails if the result is older than what this session has seen.
     pub(crate) async fn read_in_session(&mut self, key: &str) -> Result<(), String> {
         let seen = self.seen;
         let found = self.read(key, Fresh::Sequential(seen)).await;
@@ -227,14 +228,15 @@ impl Client {
         Some(value)
     }
 
-    /// Does a call, and records it.
+    /// Executes a call and records it.
     pub(crate) async fn call(&mut self, recorder: &Recorder, key: &str, call: Call) {
         let open = recorder.call(key, call.clone());
         let reply = self.reply(key, &call).await;
         open.reply(reply);
     }
 
-    /// Swaps what it has last seen at the key, by its revision; values are never used twice, so that is to swap the value.
+    /// Swaps a key on the revision that the client last saw. Values are unique, so this is recorded
+    /// as a swap on the value.
     pub(crate) async fn swap(&mut self, recorder: &Recorder, key: &str, value: u64) {
         let Some((rev, seen)) = self.last.get(key).copied() else {
             return self.call(recorder, key, Call::Get).await;
@@ -296,7 +298,7 @@ impl Client {
         self.told(key, value, answer)
     }
 
-    /// An answer in the words of the register.
+    /// Converts the store's response to the register's reply.
     fn told(&mut self, key: &str, written: Option<u64>, answer: Answer) -> Reply {
         match answer {
             Answer::Written { rev } => {

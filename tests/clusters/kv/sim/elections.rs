@@ -1,4 +1,4 @@
-//! How soon a leader is replaced, and who is not: with the times of `RaftProfile::lan`, in virtual time.
+//! Tests failover time and leader stability with `RaftProfile::lan`, in virtual time.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use super::rows::{healed, leader, others, put, row};
 use super::world::{World, profile};
 
-/// How long it takes until somebody else leads.
+/// Returns how long it takes until a node other than `dead` is the leader.
 async fn replaced(world: &World, dead: u64) -> Duration {
     let begin = Instant::now();
     loop {
@@ -23,7 +23,7 @@ async fn replaced(world: &World, dead: u64) -> Duration {
     }
 }
 
-/// The lease, a turn for each of the others, and what messages need.
+/// The bound is the leader's lease, plus one election slot per other node, plus message delays.
 #[test]
 fn r4_a_leader_that_ends_is_replaced_as_soon_as_its_lease_is_over() {
     for nodes in [3_u32, 5] {
@@ -33,7 +33,8 @@ fn r4_a_leader_that_ends_is_replaced_as_soon_as_its_lease_is_over() {
             for round in 0..10 {
                 put(&mut client, round).await?;
                 let leads = leader(&world).await?.id;
-                // One that is gone is known to be; of one that is cut off nobody knows, and nobody waits for its answers.
+                // Requests to a crashed leader fail at once, and those to a partitioned one time
+                // out. Neither may delay the election.
                 if round % 2 == 0 {
                     world.kill(leads, 0);
                 } else {
@@ -50,7 +51,8 @@ fn r4_a_leader_that_ends_is_replaced_as_soon_as_its_lease_is_over() {
     }
 }
 
-/// openraft 0.9 alone has it campaign with a higher term, which ends the leader's.
+/// Without pre-vote, openraft 0.9 lets the returning node campaign with a higher term, which
+/// deposes the leader.
 #[test]
 fn r7_who_comes_back_from_a_partition_deposes_nobody() {
     row(5, async |world, mut client| {

@@ -1,4 +1,4 @@
-//! What goes wrong, by chance.
+//! Injects random faults into the simulated cluster.
 
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ use tokio::time::Instant;
 use super::net::Weather;
 use super::world::World;
 
-/// Between two faults, milliseconds.
+/// The maximum time between two faults, in milliseconds.
 const PAUSE_MS_MAX: usize = 500;
-/// Changes of its disk after which a node ends: a commit has some ten.
+/// The maximum number of disk operations before a scheduled crash. A commit takes about ten.
 const STEPS_MAX: usize = 60;
 
-/// Lets everything fail that may, for so long. How many nodes were killed.
+/// Injects all kinds of faults for `time`, and returns the number of nodes killed.
 pub(crate) async fn fail(world: &World, nodes: u64, time: Duration) -> Result<usize, String> {
     let end = Instant::now() + time;
     let mut kills = 0;
@@ -23,7 +23,7 @@ pub(crate) async fn fail(world: &World, nodes: u64, time: Duration) -> Result<us
         one(world, nodes);
         for id in world.bury() {
             kills += 1;
-            // Some come back at once, as under a supervisor; others stay away for a while.
+            // Some nodes restart at once, as under a supervisor, and others stay down for a while.
             if world.below(3) > 0 {
                 world.start(id).await;
             }
@@ -41,7 +41,7 @@ fn some(world: &World, nodes: u64) -> u64 {
     1 + u64::try_from(world.below(usize::try_from(nodes).unwrap())).unwrap()
 }
 
-/// One that believes that it leads, or any.
+/// Returns a node that considers itself the leader, or else a random one.
 fn leader(world: &World, nodes: u64) -> u64 {
     let running = world.nodes();
     let leads = running
@@ -83,7 +83,7 @@ fn one(world: &World, nodes: u64) {
     }
 }
 
-/// Two sides that do not hear each other.
+/// Partitions the nodes into two random groups.
 fn split(world: &World, nodes: u64) {
     let sides: Vec<_> = (1..=nodes).map(|id| (id, world.below(2))).collect();
     for (a, side) in &sides {

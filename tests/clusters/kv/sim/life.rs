@@ -1,7 +1,8 @@
-//! [`Life`]: a node's process from its start to its end; and [`Virtual`], the runtime in which openraft runs.
+//! Simulated node processes ([`Life`]), and the runtime in which openraft runs ([`Virtual`]).
 //!
-//! A task belongs to the node whose task has started it. Where the power goes, all tasks of the node end where they stand, as with
-//! `kill -9`; while a node is paused none of them runs, as after SIGSTOP, and time goes on.
+//! A spawned task belongs to the same node as the task that spawned it. A power failure ends all
+//! tasks of a node at once, like SIGKILL. While a node is paused, as by SIGSTOP, none of its tasks
+//! run but time passes.
 
 use std::cell::{Cell, RefCell};
 use std::pin::{Pin, pin};
@@ -18,17 +19,17 @@ use tokio::task::unconstrained;
 use crate::faulty_disk::FaultyDisk;
 
 thread_local! {
-    /// The node whose task runs.
+    /// The process whose task is being polled.
     static CURRENT: RefCell<Option<Life>> = const { RefCell::new(None) };
-    /// Where openraft's chance stands.
+    /// The state of the random generator that openraft uses.
     static CHANCE: Cell<Random> = const { Cell::new(Random::quiet(0)) };
 }
 
-/// A handle: clones are the same life. It lasts as long as the disk has power.
+/// A handle to a node's simulated process, which runs until its disk loses power.
 #[derive(Clone, Debug)]
 pub(crate) struct Life {
     disk: FaultyDisk,
-    /// Who waits for the end of a pause; `None` while there is none.
+    /// The wakers of the tasks that wait for the process to resume. `None` unless it is paused.
     pause: Arc<Mutex<Option<Vec<Waker>>>>,
 }
 
@@ -51,7 +52,7 @@ impl Life {
         waiting.into_iter().flatten().for_each(Waker::wake);
     }
 
-    /// Does something as this node.
+    /// Wraps a future so that it runs as a task of this process.
     pub(crate) fn run<F: Future>(&self, future: F) -> Task<F> {
         Task {
             life: Some(self.clone()),
@@ -60,7 +61,7 @@ impl Life {
     }
 }
 
-/// A future that runs while its node does. One whose node has ended never has a result.
+/// A future that is polled only while its process runs. It never completes after a crash.
 pub(crate) struct Task<F> {
     life: Option<Life>,
     future: Option<Pin<Box<F>>>,
@@ -90,7 +91,8 @@ impl<F: Future> Future for Task<F> {
     }
 }
 
-/// Waits on this thread for what others do: in virtual time that takes none, and everything happens in the same order each time.
+/// Blocks this thread on a future that other threads complete. This takes no virtual time, and
+/// keeps the order of events deterministic.
 pub(crate) fn at_once<F: Future>(future: F) -> F::Output {
     struct Unpark(Thread);
     impl Wake for Unpark {
@@ -109,11 +111,11 @@ pub(crate) fn at_once<F: Future>(future: F) -> F::Output {
     }
 }
 
-/// tokio's runtime, with tasks that belong to nodes, and chance that has a seed.
+/// tokio's runtime, extended with tasks that belong to processes and with seeded randomness.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Virtual;
 
-/// Chance of the thread that is asked: SplitMix64.
+/// A handle to this thread's seeded SplitMix64 generator.
 pub(crate) struct Chance;
 
 impl Chance {

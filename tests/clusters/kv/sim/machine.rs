@@ -1,4 +1,5 @@
-//! [`Machine`]: the product's store as the state machine of a simulated node, watched.
+//! [`Machine`], which wraps `KvStore` as a simulated node's state machine and checks each entry
+//! that it applies.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,7 +19,7 @@ use crate::faulty_disk::FaultyDisk;
 use crate::identity;
 
 openraft::declare_raft_types!(
-    /// The store's types, in virtual time.
+    /// The store's openraft type configuration, with the simulated runtime.
     pub(crate) Types:
         D = Vec<Request>,
         R = Vec<Answer>,
@@ -30,7 +31,7 @@ openraft::declare_raft_types!(
 
 type Outcome<T> = Result<T, StorageError<u64>>;
 
-/// A handle, as the store is one.
+/// A simulated node's state machine. Clones share the store.
 #[derive(Clone, Debug)]
 pub(crate) struct Machine {
     pub(crate) store: KvStore,
@@ -40,7 +41,7 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// Opens the state on the disk, and the snapshots in the folder.
+    /// Opens the store, with its state on `disk` and its snapshots in a directory.
     pub(crate) fn open(
         node: u64,
         disk: FaultyDisk,
@@ -58,7 +59,8 @@ impl Machine {
         }
     }
 
-    /// The entry as this machine understands it.
+    /// Converts an entry to the store's type, and injects the compare-and-swap bug if it is
+    /// enabled.
     fn understand(&self, entry: Entry<Types>) -> Entry<KvTypes> {
         let payload = match entry.payload {
             EntryPayload::Blank => EntryPayload::Blank,
@@ -78,7 +80,7 @@ impl Machine {
     }
 }
 
-/// What a process that ends here leaves in its folder, in another one.
+/// Copies a node's snapshot directory, as a crash at this moment would leave it.
 pub(crate) fn copy_folder(from: &Path, to: PathBuf) -> PathBuf {
     fs::create_dir_all(&to).unwrap();
     for file in fs::read_dir(from).unwrap() {
@@ -88,19 +90,19 @@ pub(crate) fn copy_folder(from: &Path, to: PathBuf) -> PathBuf {
     to
 }
 
-/// What a snapshot carries.
+/// Reads a whole snapshot file.
 pub(crate) fn content(mut file: SnapshotFile) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     at_once(file.read_to_end(&mut bytes)).ok()?;
     Some(bytes)
 }
 
-/// Writes what has come.
+/// Appends received bytes to a snapshot file.
 pub(crate) fn fill(file: &mut SnapshotFile, bytes: &[u8]) -> Option<()> {
     at_once(file.write_all(bytes)).ok()
 }
 
-/// Closes the file, so that it is on the disk.
+/// Closes a received snapshot file, which verifies it and makes it durable.
 pub(crate) fn close(file: &mut SnapshotFile) -> Option<()> {
     at_once(file.shutdown()).ok()
 }

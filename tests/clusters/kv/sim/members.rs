@@ -1,4 +1,4 @@
-//! Changes of the members while things fail: what clients see of them, and when a leader can leave.
+//! Tests membership changes under faults: what clients see, and when a leader can be removed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,17 +13,18 @@ use super::world::{Node, World, profile};
 use super::{Broken, SAFETY, recovery, run_under, seeds, virtually};
 
 const NODES: u64 = 5;
-/// Between two changes.
+/// The delay between two membership changes.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Of those who believe that they lead, the last that was elected.
+/// Returns the node with the highest term among those that consider themselves the leader.
 fn latest_leader(world: &World) -> Option<Node> {
     let leads = |node: &Node| node.raft.metrics().borrow().state.is_leader();
     let leaders = world.nodes().into_iter().filter(leads);
     leaders.max_by_key(|node| node.raft.metrics().borrow().current_term)
 }
 
-/// Whether a leader is a member until it has proposed all of this change. openraft asserts that, and the store sees to it.
+/// Returns whether the leader stays a member until it has proposed both entries of this change.
+/// openraft asserts this, and the store's service checks it.
 fn stays_for_both_entries(leader: &RaftMetrics<u64, BasicNode>, voters: &BTreeSet<u64>) -> bool {
     let members = leader.membership_config.membership();
     let next = members.get_joint_config().last().unwrap();
@@ -31,7 +32,8 @@ fn stays_for_both_entries(leader: &RaftMetrics<u64, BasicNode>, voters: &BTreeSe
     stays && members.get_node(&leader.id).is_some()
 }
 
-/// Tries once to make these the voters, of whom some may have left before. Whether that is known to be done.
+/// Tries once to set the voters, first adding any that were removed. Returns true if the change is
+/// known to have succeeded.
 async fn change(world: &World, voters: BTreeSet<u64>) -> bool {
     let Some(Node { raft, life, .. }) = latest_leader(world) else {
         return false;
@@ -50,7 +52,7 @@ async fn change(world: &World, voters: BTreeSet<u64>) -> bool {
     timeout(profile().election_max * 2, changing).await == Ok(true)
 }
 
-/// Has three or four nodes vote, others each time, for ever; counts how often that was done.
+/// Keeps changing the voters to three or four random nodes, and counts the successful changes.
 async fn shuffle(world: &World, changes: &mut usize) -> ! {
     loop {
         sleep(PAUSE).await;
@@ -60,7 +62,8 @@ async fn shuffle(world: &World, changes: &mut usize) -> ! {
     }
 }
 
-/// Everything fails that may while the voters change; then all vote again. How many nodes were killed.
+/// Injects faults while the voters change, and then makes all nodes voters again. Returns the
+/// number of nodes killed.
 async fn fail_and_shuffle(world: &World, changes: &mut usize) -> Result<usize, String> {
     let kills = tokio::select! {
         biased;
@@ -92,8 +95,9 @@ fn r12_histories_are_linearizable_while_voters_change_under_all_faults() {
     assert!(changes > 0, "the voters have changed");
 }
 
-/// Why the store does not let the leader of two leave: with the last entry of the change it stands no more, and votes for nobody who lacks
-/// that. Should openraft come to elect somebody here, the refusal can go.
+/// Shows why the store refuses to remove the leader of two voters. Once it has the change's last
+/// entry, it no longer campaigns, and does not vote for a node that lacks that entry. If openraft
+/// ever elects a leader here, the refusal can be dropped.
 #[test]
 fn r12_a_leader_that_ends_as_it_leaves_is_replaced_only_if_the_others_are_a_majority() {
     for nodes in [2, 3] {

@@ -1,7 +1,8 @@
-//! [`Wires`]: messages between nodes and clients that are late, doubled, or lost; and [`Peer`], what openraft talks to.
+//! A simulated network ([`Wires`]) that delays, duplicates and drops messages, and openraft's
+//! connection to a node ([`Peer`]).
 //!
-//! A call that is not answered within three quarters of its time is unreachable, as over a real net (`RaftPeer`), and a leader without
-//! a quorum falls silent by the same guard.
+//! As in production (`RaftPeer`), a call that gets no response within three quarters of its timeout
+//! reports the peer as unreachable, and `QuorumGuard` silences a leader that has no quorum.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -25,21 +26,21 @@ use tokio::time::{Instant, sleep, timeout};
 use super::machine::{Types, close, content, fill};
 use super::world::{Node, World, profile};
 
-/// Between attempts to reach a node that does not answer.
+/// The backoff between attempts to reach an unresponsive node.
 const PAUSE: Duration = Duration::from_millis(50);
-/// A whole snapshot has so long.
+/// The timeout of a whole snapshot transfer.
 const SNAPSHOT: Duration = Duration::from_secs(2);
-/// How late the second copy of a message may come: after connections, leaders and terms have changed.
+/// The maximum delay of a duplicate in milliseconds, long enough for leaders and terms to change.
 const COPY_MS_MAX: usize = 10_000;
 
-/// What happens to messages.
+/// The network's loss, duplication and delay.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Weather {
-    /// The share that is lost.
+    /// The fraction of messages that are lost.
     pub(crate) loss: f64,
-    /// The share that comes a second time, up to ten seconds later.
+    /// The fraction of messages that arrive a second time, up to ten seconds later.
     pub(crate) copies: f64,
-    /// The longest way, milliseconds.
+    /// The maximum one-way delay in milliseconds.
     pub(crate) delay_ms: usize,
 }
 
@@ -55,17 +56,17 @@ impl Weather {
 pub(crate) struct Wires {
     pub(crate) random: Random,
     pub(crate) weather: Weather,
-    /// From whom nothing comes to whom.
+    /// The `(from, to)` links that drop all messages.
     pub(crate) cuts: BTreeSet<(u64, u64)>,
-    /// Whether nodes stand for election by themselves, or only where they are told to.
+    /// Whether nodes start elections by themselves, or only when a test triggers one.
     pub(crate) campaigns: bool,
-    /// The last index of which entries are carried.
+    /// Log entries above this index are not delivered.
     pub(crate) entries_to: u64,
-    /// Who ends when half of the next snapshot has come.
+    /// The side that crashes halfway through the next snapshot transfer.
     pub(crate) ends_midway: Option<End>,
 }
 
-/// One of the two between whom a snapshot travels.
+/// One side of a snapshot transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum End {
     Sender,
@@ -73,12 +74,13 @@ pub(crate) enum End {
 }
 
 impl Wires {
-    /// Nothing goes between these two any more.
+    /// Cuts the link between two nodes in both directions.
     pub(crate) fn cut(&mut self, a: u64, b: u64) {
         self.cuts.extend([(a, b), (b, a)]);
     }
 
-    /// When a message arrives, and its copy.
+    /// Draws the delays of a message (`None` if it is lost) and of its duplicate (`None` if there
+    /// is none).
     fn fate(&mut self, from: u64, to: u64) -> (Option<Duration>, Option<Duration>) {
         let ms = |ms: usize| Duration::from_millis(u64::try_from(ms).unwrap());
         let delay = ms(self.random.below(self.weather.delay_ms + 1));
@@ -90,7 +92,8 @@ impl Wires {
 }
 
 impl World {
-    /// Takes a message over; never comes back if it is lost. When its copy comes after that.
+    /// Waits for a message to arrive, or forever if it is lost. Returns how much later a duplicate
+    /// arrives, if there is one.
     pub(crate) async fn travel(&self, from: u64, to: u64) -> Option<Duration> {
         let (first, copy) = self.wires().fate(from, to);
         match first {
@@ -101,7 +104,7 @@ impl World {
     }
 }
 
-/// What openraft makes connections with.
+/// openraft's connection factory.
 #[derive(Clone)]
 pub(crate) struct Net {
     pub(crate) me: u64,
@@ -154,7 +157,7 @@ impl Electorate<Types> for Net {
     }
 }
 
-/// Whether a quorum lets this node speak as a leader.
+/// Returns whether the quorum guard lets this node send requests as the leader.
 pub(crate) fn may_speak(guard: &Mutex<QuorumGuard>, begin: Instant, node: &Node) -> bool {
     let since = node.raft.data_metrics().borrow().millis_since_quorum_ack;
     let now = Time::ZERO + begin.elapsed();
@@ -167,7 +170,8 @@ fn unreachable(why: &str) -> Unreachable {
 }
 
 impl Peer {
-    /// There, the node's answer, and back again, within this time.
+    /// Delivers a request, runs its handler on the target and returns the response, within a
+    /// timeout.
     async fn call<T, F: Future<Output = Option<T>> + Send + 'static>(
         &self,
         patience: Duration,
@@ -176,7 +180,7 @@ impl Peer {
         let trip = async {
             let copy = self.world.travel(self.me, self.target).await;
             let node = self.world.node(self.target)?;
-            // It answers as long as it runs: what it does while its power goes, nobody hears.
+            // The handler runs as a task of the target, so a crash prevents the response.
             let answer = node.life.clone().run(ask(node));
             if let Some(later) = copy {
                 let (world, target) = (self.world.clone(), self.target);
@@ -201,8 +205,10 @@ impl Peer {
 
 type Rpc<T, E = RaftError<u64>> = Result<T, RPCError<u64, BasicNode, E>>;
 
-/// Whether the entries are those that the leader of this request has behind `prev_log_id`. openraft 0.9 reads them later than it decides
-/// to send them: by then they may be purged, or this node leads no more and its log is another's.
+/// Returns whether the entries follow `prev_log_id` in the log of the request's leader.
+///
+/// openraft 0.9 reads entries some time after it decides to send them. By then they may have been
+/// purged, or replaced by a new leader's.
 fn is_of_its_leader(rpc: &AppendEntriesRequest<Types>) -> bool {
     let Some(first) = rpc.entries.first().map(|entry| entry.log_id) else {
         return true;

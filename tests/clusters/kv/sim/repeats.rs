@@ -1,4 +1,4 @@
-//! Writes that are sent more than once are done once, whoever has ended in between.
+//! Tests that a retried write is applied once, even if nodes crash between the attempts.
 
 use aqueduct_kv::{Answer, Cmd, Expect};
 
@@ -6,10 +6,11 @@ use super::client::Client;
 use super::recovery;
 use super::rows::{all, by_themselves, elect, healed, leader, others, put, row};
 
-/// How often each write is sent at the same time.
+/// The number of concurrent copies of each write.
 const COPIES: usize = 30;
 
-/// Adds one to what is there: what is done twice would be refused the second time, or leave another number.
+/// Returns a compare-and-swap that increments the value. A second execution would get a different
+/// response.
 fn count_from(value: u64) -> Cmd {
     Cmd::Cas {
         key: "row".into(),
@@ -24,7 +25,7 @@ fn m6_a_storm_of_repetitions_has_each_effect_once_also_after_restarts() {
     row(3, async |world, mut client| {
         put(&mut client, 0).await?;
         for round in 0..6 {
-            // The leader ends in the midst of one of the writes that the storm makes.
+            // The leader crashes in the middle of one of the disk writes that the copies cause.
             let leads = leader(&world).await?.id;
             world.kill(leads, round);
             let value = 2 * u64::try_from(round).unwrap();
@@ -32,7 +33,7 @@ fn m6_a_storm_of_repetitions_has_each_effect_once_also_after_restarts() {
             let first = answers[0].clone();
             assert!(matches!(first, Answer::Written { .. }), "{first:?}");
             assert!(answers.iter().all(|answer| *answer == first), "{answers:?}");
-            // Nobody has it in memory any more.
+            // Restart all nodes, so that the cached response must come from disk.
             all(&world).into_iter().for_each(|id| world.kill(id, 0));
             world.heal().await;
             assert_eq!(client.again().await, first);
@@ -42,7 +43,7 @@ fn m6_a_storm_of_repetitions_has_each_effect_once_also_after_restarts() {
     });
 }
 
-/// What was done is not done again by a leader that knows of it from a snapshot alone.
+/// The new leader knows of the write only from a snapshot, and must not execute it again.
 #[test]
 fn r18_a_write_that_is_repeated_after_snapshot_and_election_is_done_once() {
     row(3, async |world, mut client| {

@@ -1,4 +1,4 @@
-//! One scenario after the other, by the names of the design's rows, each with several seeds.
+//! The Raft scenarios that CONTRIBUTING.md lists, each run with several seeds.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ type Done = Result<(), String>;
 pub(super) fn row<F: Future<Output = Done>>(nodes: u64, scenario: impl Fn(World, Client) -> F) {
     let wanted = from_environment("CLUSTER_SEED");
     for seed in wanted.map_or(0..3, |seed| seed..seed + 1) {
-        // Shown if something fails, by whatever way.
+        // The test harness shows this output on any kind of failure.
         println!("CLUSTER_SEED={seed}");
         let run = async {
             let world = World::new(seed, nodes, Broken::Nothing).await;
@@ -30,7 +30,7 @@ pub(super) fn row<F: Future<Output = Done>>(nodes: u64, scenario: impl Fn(World,
     }
 }
 
-/// Writes, and fails if that takes longer than a failover.
+/// Writes a value, and fails if that takes longer than a failover.
 pub(super) async fn put(client: &mut Client, value: u64) -> Done {
     put_at(client, "row", value).await
 }
@@ -47,7 +47,7 @@ async fn put_at(client: &mut Client, key: &'static str, value: u64) -> Done {
     is_written.then_some(()).ok_or(format!("{answer:?}"))
 }
 
-/// What is there is this.
+/// Fails unless a linearizable read returns this value.
 async fn expect(client: &mut Client, value: u64) -> Done {
     let found = timeout(recovery(), client.read("row", Fresh::Linearizable)).await;
     let found = found.map_err(|_| "nobody answers a read")?;
@@ -73,7 +73,8 @@ pub(super) async fn leader(world: &World) -> Result<Node, String> {
     world.leader(&all(world), recovery()).await
 }
 
-/// Everything works again, with this as the last value; then the same on all nodes.
+/// Ends all faults, and checks that `value` is the last one written, that writes succeed and that
+/// all nodes converge.
 pub(super) async fn healed(world: &World, client: &mut Client, value: u64) -> Done {
     world.heal().await;
     leader(world).await?;
@@ -141,7 +142,7 @@ fn r7_a_majority_goes_on_whichever_side_the_leader_is_on() {
             .filter(|id| !minority.contains(id))
             .collect();
         let new = world.leader(&majority, recovery()).await?;
-        // On the other side one can have an answer that is old, or none.
+        // The minority may serve a stale eventual read, but no linearizable one.
         let strict = old.read(&world, "row", Fresh::Linearizable);
         if let Ok(Some(found)) = timeout(recovery(), strict).await {
             return Err(format!("a minority answers {found:?}"));
@@ -181,15 +182,16 @@ fn r8_links_that_carry_one_way_only_stop_nobody_for_long() {
     });
 }
 
-/// Lets nodes campaign by themselves, or only when they are told to.
+/// Sets whether nodes start elections by themselves, or only when a test triggers one.
 pub(super) fn by_themselves(world: &World, campaigns: bool) {
     world.wires().campaigns = campaigns;
 }
 
-/// Makes a node the leader of those that hear it.
+/// Makes a node the leader of the nodes that it can reach.
 pub(super) async fn elect(world: &World, id: u64) -> Done {
     let node = world.node(id).ok_or("it does not run")?;
-    // Leases run out first; and who is behind in terms learns of it by trying.
+    // Wait for the leader leases to expire. A node with an old term learns the current one from a
+    // failed attempt, so try several times.
     for _ in 0..4 {
         world.pass(profile().election_max * 3).await?;
         node.raft.trigger().elect().await.unwrap();
@@ -205,7 +207,8 @@ fn last_log(world: &World, id: u64) -> Option<u64> {
     world.node(id)?.raft.metrics().borrow().last_log_index
 }
 
-/// Figure 8 of the Raft paper: S1's entry of an old term gets to a majority in a later term, and is overwritten by S5 all the same.
+/// Figure 8 of the Raft paper: S1's entry from an old term reaches a majority in a later term, and
+/// S5 still overwrites it.
 #[test]
 fn r9_an_entry_of_an_old_term_is_not_committed_by_counting() {
     row(5, async |world, mut client| {
@@ -217,12 +220,13 @@ fn r9_an_entry_of_an_old_term_is_not_committed_by_counting() {
             return Err("five nodes".into());
         };
         let index = last_log(&world, s1.id).map(|last| last + 1);
-        // (a) S1 leads, and its entry gets to S2 alone.
+        // (a) S1 is the leader, and its entry reaches only S2.
         world.split_off(&[s1.id, s2]);
         let write = Request::without_session(Cmd::SessionOpen { client: 8 });
         let written = timeout(profile().election_max, s1.raft.client_write(vec![write])).await;
         assert!(written.is_err() && last_log(&world, s2) == index);
-        // (b) S5 leads without S1 and S2, and writes another entry at this index, which nobody else gets.
+        // (b) S5 is elected without S1 and S2, and writes another entry at this index, which
+        // reaches no other node.
         world.kill(s1.id, 0);
         world.bury();
         world.wires().entries_to = index.unwrap() - 1;
@@ -230,7 +234,8 @@ fn r9_an_entry_of_an_old_term_is_not_committed_by_counting() {
         assert_eq!(last_log(&world, s5), index);
         world.kill(s5, 0);
         world.bury();
-        // (c) S1 leads again; its old entry gets to all that run, and nothing of its new term.
+        // (c) S1 is elected again. Its old entry reaches all running nodes, but no entry of its new
+        // term does.
         world.wires().cuts.clear();
         world.wires().entries_to = index.unwrap();
         world.start(s1.id).await;
@@ -241,7 +246,7 @@ fn r9_an_entry_of_an_old_term_is_not_committed_by_counting() {
         }
         let applied = world.node(s1.id).unwrap().machine.store.applied_index();
         assert!(Some(applied) < index, "and not committed");
-        // (d) S5 leads, and its own entry is the one that counts.
+        // (d) S5 is elected again, and commits its own entry.
         world.kill(s1.id, 0);
         world.bury();
         world.start(s5).await;
@@ -260,7 +265,7 @@ fn r9_an_entry_of_an_old_term_is_not_committed_by_counting() {
     });
 }
 
-/// Everybody hears the leader, and nobody else: no reason for an election.
+/// Each follower reaches only the leader, which must not cause an election.
 #[test]
 fn r10_a_leader_that_all_hear_stays_though_they_do_not_hear_each_other() {
     row(5, async |world, mut client| {
@@ -277,7 +282,8 @@ fn r10_a_leader_that_all_hear_stays_though_they_do_not_hear_each_other() {
     });
 }
 
-/// Who hears a quorum lacks an entry, and who has it hears no quorum. Raft elects nobody then, and must be whole afterwards.
+/// The only node that reaches a quorum lacks an entry, so no election can succeed. The cluster must
+/// recover once the links do.
 #[test]
 fn r10_an_election_that_nobody_can_win_harms_nothing() {
     row(5, async |world, mut client| {
@@ -297,7 +303,8 @@ fn r10_an_election_that_nobody_can_win_harms_nothing() {
     });
 }
 
-/// The old leader reaches one other node, which hears the rest too: that one has to stop believing in it.
+/// The old leader reaches only one follower, which also reaches the other nodes. That follower must
+/// stop following it.
 #[test]
 fn r10_an_old_leader_behind_a_bridge_is_replaced_within_four_leases() {
     row(5, async |world, mut client| {
@@ -337,7 +344,7 @@ fn r11_a_leader_that_was_stopped_for_five_seconds_answers_nothing_stale() {
         put(&mut client, 2).await?;
         world.pass(Duration::from_secs(5)).await?;
         old.life.resume();
-        // Its own word, before anybody else has told it anything.
+        // Read at the old leader before it has heard from any other node.
         let strict = old.read(&world, "row", Fresh::Linearizable);
         if let Ok(Some(found)) = timeout(recovery(), strict).await {
             assert_eq!(value_of(&found.record), Some(2));
@@ -346,7 +353,7 @@ fn r11_a_leader_that_was_stopped_for_five_seconds_answers_nothing_stale() {
     });
 }
 
-/// Makes these the voters, whoever leads; they are learners before.
+/// Sets the voters, which must already be members, retrying at whichever node is the leader.
 async fn change(world: &World, voters: &[u64]) -> Done {
     let voters: std::collections::BTreeSet<_> = voters.iter().copied().collect();
     for _ in 0..100 {
@@ -362,7 +369,7 @@ async fn change(world: &World, voters: &[u64]) -> Done {
     Err(format!("{voters:?} do not become the voters"))
 }
 
-/// Whoever leads, even if some do not know.
+/// Waits for any node that considers itself the leader, even if the others disagree.
 async fn leader_of_any(world: &World) -> Result<Node, String> {
     for _ in 0..500 {
         let leads = |node: &Node| node.raft.metrics().borrow().state.is_leader();
@@ -400,7 +407,7 @@ fn r12_all_three_nodes_are_replaced_one_by_one_while_writes_go_on() {
                     put(&mut client, id * 100 + value).await?;
                 }
                 add(&world, id).await?;
-                // The leader, as long as it is one of the first.
+                // Remove the leader if it is one of the original nodes.
                 let leads = leader_of_any(&world).await?.id;
                 let leaves = voters.iter().position(|voter| *voter == leads);
                 voters.remove(leaves.filter(|_| leads <= 3).unwrap_or(0));
@@ -424,7 +431,7 @@ fn r12_all_three_nodes_are_replaced_one_by_one_while_writes_go_on() {
     });
 }
 
-/// Between the joint configuration and the new one the leader ends, at every of many places.
+/// The leader crashes at many different points between the joint configuration and the final one.
 #[test]
 fn r12_a_crash_in_the_midst_of_a_change_of_members_leaves_a_cluster_that_can_go_on() {
     row(3, async |world, mut client| {
@@ -505,7 +512,7 @@ fn r16_copies_of_ten_seconds_ago_change_nothing() {
     });
 }
 
-/// The longest failure: nobody hears anybody for a minute.
+/// All nodes are isolated from each other for a minute.
 #[test]
 fn r20_r21_after_a_minute_of_silence_everything_works_again_soon() {
     row(5, async |world, mut client| {

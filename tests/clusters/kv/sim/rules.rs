@@ -1,12 +1,12 @@
-//! [`Rules`]: what Raft promises, checked whenever something happens that could break it.
+//! [`Rules`], which checks Raft's safety invariants at every event that could violate one.
 //!
-//! | rule | checked |
+//! | Invariant | Checked |
 //! |---|---|
-//! | one leader to a leader id (R3) | at every look at the nodes |
-//! | entries of one log id are the same everywhere, and follow the same entry | at every append that is sent |
-//! | what is applied at an index is the same everywhere, for ever | at every entry that is applied |
-//! | a node's vote never goes back, over restarts too | at every vote that it answers |
-//! | a node's applied index never goes back while it runs | at every look |
+//! | Each leader ID has one leader | Whenever node metrics are polled |
+//! | Entries with the same log ID have the same content and predecessor | At every append |
+//! | All nodes apply the same entry at each index | At every applied entry |
+//! | A node's vote never decreases, even across restarts | At every vote response |
+//! | A running node's applied index never decreases | Whenever node metrics are polled |
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -19,22 +19,23 @@ use openraft::{BasicNode, CommittedLeaderId, Entry, LogId, RaftMetrics, ServerSt
 
 use super::machine::Types;
 
-/// A handle: clones check against the same past.
+/// The invariant checker. Clones share the recorded observations.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rules(Arc<Mutex<Past>>);
 
 #[derive(Debug, Default)]
 struct Past {
-    /// Who led under a leader id: a term, or where openraft has several leaders in one, a term and a node.
+    /// The leader of each leader ID. The ID is a term, or a term and a node if openraft allows
+    /// several leaders per term.
     leaders: BTreeMap<CommittedLeaderId<u64>, u64>,
-    /// What an entry follows, and what it is.
+    /// The predecessor and content of each entry.
     entries: BTreeMap<LogId<u64>, (Option<LogId<u64>>, Bytes)>,
     committed: BTreeMap<u64, Bytes>,
     votes: BTreeMap<u64, Vote<u64>>,
     applied: BTreeMap<u64, Option<LogId<u64>>>,
-    /// The first that was broken.
+    /// The first violation.
     broken: Option<String>,
-    /// Of all that was applied, in its order.
+    /// A checksum of all applied entries, in order.
     trace: u32,
 }
 
@@ -47,17 +48,18 @@ impl Rules {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What was broken first.
+    /// Returns the first violation as an error.
     pub(crate) fn check(&self) -> Result<(), String> {
         self.past().broken.clone().map_or(Ok(()), Err)
     }
 
-    /// How many elections were won.
+    /// Returns the number of elections won.
     pub(crate) fn leaders(&self) -> usize {
         self.past().leaders.len()
     }
 
-    /// A sum of everything that was applied, where and in which order: equal runs have equal ones.
+    /// Returns a checksum of which node applied which entry, in order. Identical runs have the same
+    /// checksum.
     pub(crate) fn trace(&self) -> u32 {
         self.past().trace
     }
@@ -100,7 +102,7 @@ impl Rules {
         }
     }
 
-    /// A node begins with what its disk has kept.
+    /// Resets a node's applied index on restart, because it resumes from what is on its disk.
     pub(crate) fn on_start(&self, node: u64) {
         self.past().applied.remove(&node);
     }

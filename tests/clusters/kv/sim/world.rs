@@ -1,4 +1,4 @@
-//! [`World`]: nodes, the wires between them, and what is done to both.
+//! [`World`], the simulated nodes and network, with the operations that tests apply to them.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -20,13 +20,13 @@ use super::rules::Rules;
 use crate::faulty_disk::{Faults, FaultyDisk};
 use crate::identity;
 
-/// Entries after which a node builds a snapshot, and entries that it keeps behind it.
+/// The number of entries between snapshots, and the number that are kept before a snapshot.
 const SNAPSHOT_AFTER: u64 = 60;
 const KEPT: u64 = 10;
-/// Syncs by which the disks are late where the log is broken: two commits.
+/// The number of syncs by which the disk lags under [`Broken::Sync`], which equals two commits.
 const SYNCS_LATE: usize = 4;
 
-/// A handle: clones are the same world.
+/// A handle to the simulated cluster. Clones share it.
 #[derive(Clone)]
 pub(crate) struct World(Arc<Shared>);
 
@@ -37,11 +37,11 @@ struct Shared {
     folders: TempDir,
     wires: Mutex<Wires>,
     nodes: Mutex<BTreeMap<u64, Node>>,
-    /// What the nodes that do not run have left.
+    /// The storage of the nodes that have crashed.
     remains: Mutex<BTreeMap<u64, Remains>>,
 }
 
-/// A node that runs, or did until just now.
+/// A node that is running, or has just crashed.
 #[derive(Clone)]
 pub(crate) struct Node {
     pub(crate) id: u64,
@@ -55,7 +55,7 @@ pub(crate) struct Node {
     folder: PathBuf,
 }
 
-/// What a node that has ended left: the disks of its log and of its state, and the folder of its snapshots.
+/// A crashed node's log disk, state disk and snapshot directory.
 struct Remains {
     disk: FaultyDisk,
     state: FaultyDisk,
@@ -75,7 +75,7 @@ fn config() -> Arc<Config> {
 }
 
 impl World {
-    /// Nodes 1 to `count` that are a cluster, in fair weather.
+    /// Creates a cluster of nodes 1 to `count` on a fault-free network.
     pub(crate) async fn new(seed: u64, count: u64, broken: Broken) -> Self {
         Chance::begin(seed);
         let world = World(Arc::new(Shared {
@@ -121,25 +121,25 @@ impl World {
         self.0.wires.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A number below `end`.
+    /// Returns a random number below `end`.
     pub(crate) fn below(&self, end: usize) -> usize {
         self.wires().random.below(end)
     }
 
-    /// The node, if it runs.
+    /// Returns the node if it is running.
     pub(crate) fn node(&self, id: u64) -> Option<Node> {
         let nodes = self.0.nodes.lock().unwrap();
         nodes.get(&id).filter(|node| !node.life.is_over()).cloned()
     }
 
-    /// All that run.
+    /// Returns all running nodes.
     pub(crate) fn nodes(&self) -> Vec<Node> {
         let nodes = self.0.nodes.lock().unwrap();
         let running = nodes.values().filter(|node| !node.life.is_over());
         running.cloned().collect()
     }
 
-    /// Starts a node with what it had, or anew.
+    /// Starts a node with the storage that its crash left, or else with empty storage.
     pub(crate) async fn start(&self, id: u64) {
         let remains = self.0.remains.lock().unwrap().remove(&id);
         let Remains {
@@ -203,14 +203,14 @@ impl World {
         path.join(format!("{id}-{number:x}"))
     }
 
-    /// Ends a node now, or in the midst of one of its next writes.
+    /// Crashes a node after `after` more disk operations, or at once if that is 0.
     pub(crate) fn kill(&self, id: u64, after: usize) {
         if let Some(node) = self.node(id) {
             node.disk.lose_power(after);
         }
     }
 
-    /// These hear each other, and nobody else.
+    /// Partitions these nodes from all others.
     pub(crate) fn split_off(&self, side: &[u64]) {
         for node in self.nodes() {
             if !side.contains(&node.id) {
@@ -219,7 +219,7 @@ impl World {
         }
     }
 
-    /// Buries those that have ended, so that they can be started again. Who they are.
+    /// Saves the storage of crashed nodes, so that they can be restarted, and returns their IDs.
     pub(crate) fn bury(&self) -> Vec<u64> {
         let nodes = std::mem::take(&mut *self.0.nodes.lock().unwrap());
         let (over, running) = nodes.into_iter().partition(|(_, node)| node.life.is_over());
@@ -239,18 +239,18 @@ impl World {
         over.into_keys().collect()
     }
 
-    /// Who has ended and was not started again.
+    /// Returns the nodes that have crashed and were not restarted.
     pub(crate) fn absent(&self) -> Vec<u64> {
         self.0.remains.lock().unwrap().keys().copied().collect()
     }
 
-    /// Checks the rules.
+    /// Checks Raft's invariants.
     pub(crate) fn look(&self) -> Result<(), String> {
         self.elections();
         self.rules().check()
     }
 
-    /// How many elections were won so far.
+    /// Returns the number of elections won so far.
     pub(crate) fn elections(&self) -> usize {
         for node in self.nodes() {
             self.rules().look(&node.raft.metrics().borrow());
@@ -258,7 +258,7 @@ impl World {
         self.rules().leaders()
     }
 
-    /// Lets time pass, and looks on.
+    /// Advances time while checking the invariants.
     pub(crate) async fn pass(&self, time: Duration) -> Result<(), String> {
         let end = Instant::now() + time;
         while Instant::now() < end {
@@ -268,7 +268,7 @@ impl World {
         Ok(())
     }
 
-    /// Everybody runs, and hears everybody.
+    /// Ends all network faults, and resumes or restarts every node.
     pub(crate) async fn heal(&self) {
         {
             let mut wires = self.wires();
@@ -286,7 +286,7 @@ impl World {
         }
     }
 
-    /// The leader that all of these follow; waits for it, so long at most.
+    /// Waits at most `within` for all these nodes to agree on a leader, and returns it.
     pub(crate) async fn leader(&self, of: &[u64], within: Duration) -> Result<Node, String> {
         let agreed = async {
             loop {
@@ -313,7 +313,8 @@ impl World {
         agreed.map_err(|_| format!("{of:?} do not agree on a leader within {within:?}"))
     }
 
-    /// All that run have applied the same; waits for it, so long at most.
+    /// Waits at most `within` for all running nodes to apply the same log, and compares their
+    /// states.
     pub(crate) async fn converged(&self, within: Duration) -> Result<(), String> {
         let equal = async {
             loop {
@@ -349,14 +350,14 @@ fn state(node: &Node) -> aqueduct_kv::StateMachine {
 }
 
 impl Node {
-    /// Whether a quorum answers it, or it does not lead.
+    /// Returns false if this node is a leader that has lost its quorum.
     pub(crate) fn has_quorum(&self, begin: Instant) -> bool {
         may_speak(&self.guard, begin, self);
         self.guard.lock().unwrap().has_quorum()
     }
 }
 
-/// In memory where the system has a place for that: a simulated disk needs no real one.
+/// Creates a temporary directory, in memory if possible, because the simulation needs no real disk.
 fn folders() -> TempDir {
     let memory = std::path::Path::new("/dev/shm");
     tempfile::tempdir_in(memory).unwrap_or_else(|_| tempfile::tempdir().unwrap())

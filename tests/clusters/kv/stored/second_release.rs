@@ -1,5 +1,5 @@
-//! Three nodes of caf9491 that were killed, and their backup. The keys below `early/` are in each
-//! node's snapshot, and the others in its log.
+//! Tests the data of three killed nodes of release caf9491, and their backup. The keys under
+//! `early/` are in each node's snapshot, and the others are in its log.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -18,7 +18,7 @@ async fn endpoint() -> Endpoint {
     Endpoint::bind("127.0.0.1:0").await.unwrap()
 }
 
-/// Starts the three nodes at new addresses, and returns those too.
+/// Starts the three nodes at new addresses, and returns the nodes and their addresses.
 async fn start(archive: &Archive) -> (Vec<KvNode>, Vec<String>) {
     let endpoints = [endpoint().await, endpoint().await, endpoint().await];
     let addresses = endpoints
@@ -63,7 +63,7 @@ fn assert_whole(state: &StateMachine, archive: &Archive) {
 fn the_store_opens_whole() {
     run(async {
         let archive = Archive::unpack("store");
-        // Either file and the log are enough.
+        // The log plus either the state file or the snapshot is enough to start.
         fs::remove_file(archive.path("2/state/state.redb")).unwrap();
         fs::remove_file(archive.path("3/state/current.snap")).unwrap();
         for _ in 0..2 {
