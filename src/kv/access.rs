@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_needs_the_key_of_its_name() {
+    fn node_id_requires_its_own_key() {
         let [one, two] = [b"one", b"two"].map(|it| PeerKey::from_der(it));
         let access = Access {
             nodes: vec![(1, one.clone()), (2, two.clone())],

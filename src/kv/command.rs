@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_revision_must_tell_apart_does_not_share_one() {
+    fn conflicting_commands_are_not_batched_together() {
         let grant = Cmd::LeaseGrant { ttl_ms: 1_000 };
         let revoke = Cmd::LeaseRevoke { id: 7, term: None };
         let txn = |key| {

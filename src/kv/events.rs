@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_watcher_is_woken_by_its_prefix_alone() {
+    async fn watcher_wakes_only_for_its_prefix() {
         use std::future::Future;
         use std::pin::pin;
         use std::task::{Context, Waker};
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watcher_sees_what_came_after_and_nothing_else() {
+    fn watch_returns_only_later_matching_events() {
         let mut log = EventLog::since(10);
         for rev in 11..=20 {
             log.on_change(rev, &change(format!("{}/{rev}", rev % 2), 1));
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn events_have_a_bound_and_what_is_forgotten_is_said() {
+    fn event_log_is_bounded_and_reports_compaction() {
         let mut log = EventLog::since(0);
         let many = u64::try_from(EVENTS_MAX).expect("small") + 5;
         for rev in 1..=many {
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_is_not_cut() {
+    fn watch_response_never_splits_a_revision() {
         let mut log = EventLog::since(0);
         for _ in 0..3 {
             log.on_change(1, &change("k".into(), 1 << 20));

@@ -90,7 +90,7 @@ mod tests {
     use super::upto;
 
     #[test]
-    fn entries_are_kept_for_a_reachable_follower_within_limits() {
+    fn purge_keeps_entries_for_reachable_followers() {
         for (snapshot, behind, by_bytes, expected) in [
             (30_000, None, [0, 0], Some(20_000)),
             (30_000, Some(29_990), [0, 0], Some(20_000)),

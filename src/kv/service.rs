@@ -228,7 +228,7 @@ mod tests {
 
     /// A refusal would make the client report a lock as lost while its lease is still valid.
     #[tokio::test]
-    async fn a_renewal_is_not_refused_because_another_node_leads_now() {
+    async fn renewal_is_retried_after_leadership_loss() {
         let folder = tempfile::tempdir().expect("a folder");
         let me = PeerIdentity::of(7, &1_u64).expect("it has an encoding");
         let store = KvStore::open(folder.path(), &me, Limits::default());

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_come_and_go_and_seeds_stay() {
+    fn learned_addresses_are_removed_but_seeds_stay() {
         let mut known = Addresses::new(vec!["a".into(), "b".into()]);
         known.add("c");
         known.turn_from("a", Some("d".into()));
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_is_named_is_asked_however_many_were_before() {
+    fn redirect_is_followed_when_list_is_full() {
         let mut known = Addresses::new(vec!["seed".into()]);
         for leader in (0..3 * LEARNED_MAX).map(|number| number.to_string()) {
             known.turn_from("", Some(leader.clone()));

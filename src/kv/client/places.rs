@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_is_given_back_whatever_becomes_of_it() {
+    fn dropping_a_ticket_advances_the_acknowledgement() {
         let places = Arc::new(Places::default());
         let take = || places.try_take().expect("there is room");
         let (first, second) = (take(), take());
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_runs_away_from_the_oldest() {
+    fn oldest_outstanding_command_limits_the_window() {
         let places = Arc::new(Places::default());
         let oldest = places.try_take().expect("there is room");
         while places.try_take().is_some() {}

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bounded_summary_hides_no_change_and_keeps_quiet_prefixes_apart() {
+    fn bounded_summary_distinguishes_changed_and_unchanged_prefixes() {
         let mut random = Random::new(1);
         let mut summary = Summary::since(5);
         summary.add("app/config/color".into(), 6);

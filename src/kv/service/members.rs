@@ -307,7 +307,7 @@ mod tests {
 
     /// If an address of several megabytes were committed, no node could apply it or restart.
     #[test]
-    fn a_change_of_members_that_no_snapshot_could_carry_is_refused() {
+    fn oversized_membership_change_is_refused() {
         let learner = |len: usize| Members::AddLearner {
             id: 9,
             addr: "x".repeat(len),
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn voters_are_silent_that_leave_no_majority() {
+    fn unreachable_voters_are_reported_without_a_majority() {
         let silent = |voters: &[u64], silent: &[u64]| {
             missing(&voters.iter().copied().collect(), |id| silent.contains(&id))
         };

@@ -24,7 +24,7 @@ fn key(length: usize) -> Bytes {
 }
 
 #[test]
-fn keys_have_a_bound() {
+fn key_length_is_limited() {
     let mut log = Log::with(tiny());
     let wrong = Some(Refusal::KeyLength);
     for (length, refusal) in [(0, wrong), (1, None), (4, None), (5, wrong)] {
@@ -63,7 +63,7 @@ fn keys_have_a_bound() {
 }
 
 #[test]
-fn values_have_a_bound() {
+fn value_length_is_limited() {
     let mut log = Log::with(tiny());
     for (value, refusal) in [
         ("12345678", None),
@@ -90,7 +90,7 @@ fn values_have_a_bound() {
 }
 
 #[test]
-fn transactions_have_a_bound() {
+fn transaction_size_is_limited() {
     let mut log = Log::with(tiny());
     let get = || Op::Get { key: "a".into() };
     let compare = || Compare {
@@ -143,7 +143,7 @@ fn transactions_have_a_bound() {
 }
 
 #[test]
-fn what_a_transaction_reads_has_a_bound() {
+fn bytes_read_by_a_transaction_are_limited() {
     let mut log = Log::with(tiny());
     log.answer(put("a", "12345678"));
     for (reads, refusal) in [(2, None), (3, Some(Refusal::AnswerLength))] {
@@ -159,7 +159,7 @@ fn what_a_transaction_reads_has_a_bound() {
 }
 
 #[test]
-fn a_full_store_takes_nothing_until_something_is_deleted() {
+fn full_store_refuses_growth_until_a_delete() {
     let mut log = Log::with(tiny());
     for key in ["a", "b", "c"] {
         assert_eq!(log.refusal(put(key, "12345678")), None);
@@ -199,7 +199,7 @@ fn a_full_store_takes_nothing_until_something_is_deleted() {
 }
 
 #[test]
-fn leases_and_their_records_have_a_bound() {
+fn lease_ttl_count_and_keys_are_limited() {
     let mut log = Log::with(tiny());
     let limits = *log.state.limits();
     for ttl_ms in [
@@ -240,7 +240,7 @@ fn leases_and_their_records_have_a_bound() {
 }
 
 #[test]
-fn sessions_have_a_bound_and_none_is_forgotten_for_it() {
+fn session_limit_refuses_instead_of_evicting() {
     let mut log = Log::with(tiny());
     let open = |client| Cmd::SessionOpen { client };
     assert_eq!(
@@ -282,7 +282,7 @@ fn is_done(answer: &Answer) -> bool {
 }
 
 #[test]
-fn the_answers_of_a_session_have_a_bound() {
+fn cached_responses_per_session_are_limited() {
     let mut log = Log::with(tiny());
     for seq in 1..=3 {
         assert!(is_done(&ask(&mut log, (CLIENT, seq, 1))));
@@ -306,7 +306,7 @@ fn the_answers_of_a_session_have_a_bound() {
 }
 
 #[test]
-fn a_session_that_acknowledges_nothing_ends() {
+fn session_that_never_acknowledges_is_closed() {
     let mut log = Log::with(tiny());
     let answers: Vec<_> = (1..=7).map(|seq| ask(&mut log, (CLIENT, seq, 1))).collect();
     let full = Answer::Refused(Refusal::SessionFull);
@@ -317,7 +317,7 @@ fn a_session_that_acknowledges_nothing_ends() {
 }
 
 #[test]
-fn the_bytes_of_the_answers_of_a_session_have_a_bound() {
+fn cached_bytes_per_session_are_limited() {
     let mut log = Log::with(tiny());
     log.answer(put("a", "12345678"));
     let then = vec![Op::Get { key: "a".into() }; 2];
@@ -338,7 +338,7 @@ fn the_bytes_of_the_answers_of_a_session_have_a_bound() {
 }
 
 #[test]
-fn the_answers_of_all_sessions_have_a_bound() {
+fn cached_bytes_of_all_sessions_are_limited() {
     let mut log = Log::with(Limits {
         sessions: 3,
         ..tiny()

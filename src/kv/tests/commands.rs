@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_put_is_there_with_its_revisions() {
+fn put_and_delete_track_revisions() {
     let mut log = Log::new();
     assert_eq!(log.answer(put("a", "1")), Answer::Written { rev: 2 });
     assert_eq!(log.answer(put("a", "2")), Answer::Written { rev: 3 });
@@ -36,7 +36,7 @@ fn a_put_is_there_with_its_revisions() {
 }
 
 #[test]
-fn changes_say_what_is_different() {
+fn only_modified_records_are_reported_as_changes() {
     let mut log = Log::new();
     let changes = log.run(put("a", "1")).changes;
     let record = log.state.record(b"a").cloned();
@@ -59,7 +59,7 @@ fn changes_say_what_is_different() {
 }
 
 #[test]
-fn a_swap_needs_what_it_expects() {
+fn cas_applies_only_if_its_condition_holds() {
     let mut log = Log::new();
     let not_expected = |log: &Log| Answer::NotExpected {
         current: log.state.record(b"a").cloned(),
@@ -103,7 +103,7 @@ fn a_swap_needs_what_it_expects() {
 }
 
 #[test]
-fn what_was_written_once_stays_for_ever() {
+fn write_once_key_is_immutable() {
     let mut log = Log::new();
     assert!(matches!(
         log.answer(write_once("a", "1")),
@@ -150,7 +150,7 @@ fn what_was_written_once_stays_for_ever() {
 }
 
 #[test]
-fn a_transaction_does_one_branch_in_its_order() {
+fn transaction_runs_one_branch_in_order() {
     let mut log = Log::new();
     log.answer(put("a", "1"));
     let operations = |value: &'static str| {
@@ -201,7 +201,7 @@ fn a_transaction_does_one_branch_in_its_order() {
 }
 
 #[test]
-fn the_end_of_a_lease_takes_its_records() {
+fn revoking_a_lease_deletes_its_keys() {
     let mut log = Log::new();
     let (one, two) = (log.grant(1_000), log.grant(1_000));
     assert_ne!(one, two);
@@ -248,7 +248,7 @@ fn the_end_of_a_lease_takes_its_records() {
 
 /// A deadline is valid only in its term, because each new leader restarts every TTL.
 #[test]
-fn a_revocation_of_another_term_is_void() {
+fn expiry_from_another_term_is_ignored() {
     let mut log = Log::new();
     let lease = log.grant(1_000);
     log.answer(put_with("a", "x", lease));
@@ -290,7 +290,7 @@ fn a_revocation_of_another_term_is_void() {
 }
 
 #[test]
-fn a_range_begins_behind_what_was_seen() {
+fn range_resumes_after_the_given_key() {
     let mut log = Log::new();
     for key in ["a", "b/1", "b/2", "b/3", "c"] {
         log.answer(put(key, "x"));
@@ -315,7 +315,7 @@ fn a_range_begins_behind_what_was_seen() {
 
 #[test]
 #[should_panic(expected = "applied after")]
-fn an_entry_is_not_applied_twice() {
+fn applying_an_entry_twice_panics() {
     let mut log = Log::new();
     log.state.skip(log.at);
 }

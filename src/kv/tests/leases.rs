@@ -12,7 +12,7 @@ use super::*;
 const SEEDS: u64 = 200;
 
 #[test]
-fn k4_a_lease_never_ends_early() {
+fn k4_lease_never_expires_early() {
     let mut ended = 0;
     for seed in 0..tier(10, SEEDS) {
         let mut world = World::new(seed, Broken::Nothing);
@@ -45,7 +45,7 @@ fn k4_each_rule_is_needed() {
 }
 
 #[test]
-fn k6_at_most_one_candidate_has_a_valid_token() {
+fn k6_each_fencing_token_has_one_holder() {
     let mut fenced = 0;
     for seed in 0..tier(10, SEEDS) {
         let mut world = World::new(1_000 + seed, Broken::Nothing);
@@ -83,7 +83,7 @@ fn ends(clock: &mut LeaseClock, lease: u64, from: Time) -> Time {
 }
 
 #[test]
-fn k4_a_lease_ends_within_twice_its_time_and_a_failover() {
+fn k4_lease_expires_within_two_ttls_plus_failover() {
     let (log, lease) = with_lease();
     let (begin, failover) = (Time::from_millis(500), Duration::from_secs(1));
     let mut old = LeaseClock::new();
@@ -103,7 +103,7 @@ fn k4_a_lease_ends_within_twice_its_time_and_a_failover() {
 }
 
 #[test]
-fn who_does_not_lead_renews_and_ends_nothing() {
+fn follower_neither_renews_nor_expires_leases() {
     let (log, lease) = with_lease();
     let mut clock = LeaseClock::new();
     let late = Time::from_millis(1_000_000);
@@ -133,7 +133,7 @@ fn who_does_not_lead_renews_and_ends_nothing() {
 }
 
 #[test]
-fn what_has_run_out_is_not_renewed_and_its_end_is_proposed_again() {
+fn expired_lease_refuses_renewal_and_retries_revocation() {
     let (mut log, lease) = with_lease();
     let mut clock = LeaseClock::new();
     clock.lead(Time::ZERO, 1, &log.state);
@@ -159,7 +159,7 @@ fn what_has_run_out_is_not_renewed_and_its_end_is_proposed_again() {
 }
 
 #[test]
-fn a_session_of_which_nothing_is_heard_expires() {
+fn idle_session_expires() {
     let mut log = Log::new();
     let mut clock = LeaseClock::new();
     clock.lead(Time::ZERO, 1, &log.state);
@@ -181,7 +181,7 @@ fn a_session_of_which_nothing_is_heard_expires() {
 }
 
 #[test]
-fn k5_a_holder_that_was_paused_is_fenced() {
+fn k5_paused_lock_holder_is_fenced() {
     let (mut log, first) = with_lease();
     let mut store = FencedStore::new(Vec::new());
     let one = Mutex::lock("job", "one", first);
@@ -249,7 +249,7 @@ pub(super) fn queue(state: &StateMachine, mutex: &Mutex) -> Vec<(Bytes, Versione
 
 /// The order of arrival decides, not the lease ID. A lock with a longer name is independent.
 #[test]
-fn those_who_wait_get_a_lock_in_their_order() {
+fn waiters_acquire_the_lock_in_fifo_order() {
     let mut log = Log::new();
     let leases: Vec<_> = (0..4).map(|_| log.grant(10_000)).collect();
     let other = Mutex::lock("job/0000000000000001", "other", leases[0]);

@@ -393,7 +393,7 @@ proptest! {
     /// Compares every response and state with the model, and sometimes reloads the state from a
     /// snapshot. A second state machine that never reloads must end with identical bytes.
     #[test]
-    fn the_state_machine_is_its_model(steps in vec((request(), 0..20_u8), 1..80)) {
+    fn state_machine_matches_reference_model(steps in vec((request(), 0..20_u8), 1..80)) {
         let mut model = Model::new(limits());
         let mut state = StateMachine::new(limits());
         let mut other = StateMachine::new(limits());
@@ -425,7 +425,7 @@ proptest! {
 
     /// Replaying the reported changes reproduces the state, so the disk matches memory.
     #[test]
-    fn the_changes_are_all_that_changes(steps in vec(request(), 1..80)) {
+    fn replaying_changes_reproduces_the_state(steps in vec(request(), 1..80)) {
         let mut state = StateMachine::new(limits());
         let mut copy = Copy::default();
         for (index, request) in (1..).zip(steps) {
@@ -438,7 +438,7 @@ proptest! {
 
     /// Reading random bytes as a snapshot returns an error and does not panic.
     #[test]
-    fn noise_is_no_snapshot(noise in vec(any::<u8>(), 0..200), keep in 0..60_usize) {
+    fn random_bytes_are_rejected_as_a_snapshot(noise in vec(any::<u8>(), 0..200), keep in 0..60_usize) {
         let mut file = snapshot_of(&StateMachine::new(limits()));
         file.truncate(keep);
         file.extend(noise);

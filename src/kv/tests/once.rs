@@ -12,7 +12,7 @@ fn request(client: u128, seq: u64, ack_below: u64, cmd: Cmd) -> Request {
 }
 
 #[test]
-fn a_repetition_gets_the_first_answer_and_has_no_effect() {
+fn retry_returns_cached_response_without_effect() {
     let mut log = Log::new();
     let swap = request(CLIENT, 1, 1, cas("a", Expect::Absent, Some("1")));
     let first = log.request(&swap);
@@ -29,7 +29,7 @@ fn a_repetition_gets_the_first_answer_and_has_no_effect() {
 
 /// Refusals are cached too, so that a retry cannot execute a command that was reported as refused.
 #[test]
-fn a_repetition_of_what_was_refused_is_refused() {
+fn retry_of_refused_command_is_refused() {
     let mut log = Log::new();
     let put = request(CLIENT, 1, 1, put_with("a", "x", 3));
     assert_eq!(log.request(&put).answer, Answer::Refused(Refusal::NoLease));
@@ -43,7 +43,7 @@ fn a_repetition_of_what_was_refused_is_refused() {
 }
 
 #[test]
-fn what_was_acknowledged_is_forgotten_and_stale() {
+fn duplicate_of_acknowledged_command_is_stale() {
     let mut log = Log::new();
     for seq in 1..=4 {
         log.request(&request(CLIENT, seq, 1, put("a", "x")));
@@ -72,7 +72,7 @@ fn what_was_acknowledged_is_forgotten_and_stale() {
 }
 
 #[test]
-fn commands_of_a_session_may_come_in_any_order() {
+fn session_accepts_commands_out_of_order() {
     let mut log = Log::new();
     for seq in [3, 1, 2] {
         assert!(matches!(
@@ -89,7 +89,7 @@ fn commands_of_a_session_may_come_in_any_order() {
 }
 
 #[test]
-fn without_a_session_only_what_is_harmless_is_done() {
+fn non_idempotent_commands_require_a_session() {
     let mut log = Log::new();
     let expired = Answer::Refused(Refusal::SessionExpired);
     for cmd in [

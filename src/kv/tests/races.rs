@@ -29,7 +29,7 @@ fn value(client: u128) -> Bytes {
 }
 
 #[test]
-fn k2_of_a_hundred_that_swap_one_wins() {
+fn k2_exactly_one_concurrent_cas_succeeds() {
     for seed in 0..tier(20, 200) {
         let mut random = Random::new(seed);
         let mut log = Log::new();
@@ -93,7 +93,7 @@ impl WriteOnceRegister {
 }
 
 #[test]
-fn k3_a_write_once_register_is_what_its_definition_says() {
+fn k3_write_once_matches_its_specification() {
     for seed in 0..tier(30, 300) {
         let mut random = Random::new(seed);
         let mut log = Log::new();

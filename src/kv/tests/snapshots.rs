@@ -28,7 +28,7 @@ fn read(file: &[u8]) -> Result<StateMachine, SnapshotError> {
 }
 
 #[test]
-fn a_snapshot_is_the_same_state() {
+fn snapshot_round_trip_preserves_state() {
     let state = small().state;
     let file = snapshot_of(&state);
     let restored = read(&file).expect("just written");
@@ -40,7 +40,7 @@ fn a_snapshot_is_the_same_state() {
 }
 
 #[test]
-fn a_snapshot_cut_anywhere_is_truncated() {
+fn snapshot_truncation_is_detected_at_any_length() {
     let file = snapshot_of(&small().state);
     for length in 0..file.len() {
         match read(&file[..length]) {
@@ -53,7 +53,7 @@ fn a_snapshot_cut_anywhere_is_truncated() {
 }
 
 #[test]
-fn a_flipped_bit_anywhere_is_found() {
+fn any_flipped_snapshot_bit_is_detected() {
     let file = snapshot_of(&small().state);
     for at in 0..file.len() {
         for bit in 0..8 {
@@ -69,7 +69,7 @@ fn a_flipped_bit_anywhere_is_found() {
 }
 
 #[test]
-fn what_is_wrong_has_a_name() {
+fn each_snapshot_defect_has_a_specific_error() {
     let file = snapshot_of(&small().state);
     let with = |at: usize, bytes: &[u8]| {
         let mut changed = file.clone();
@@ -108,7 +108,7 @@ fn what_is_wrong_has_a_name() {
 /// The items are well-formed and the checksum matches, but they are misordered, duplicated or
 /// inconsistent.
 #[test]
-fn a_state_that_cannot_be_is_refused() {
+fn misordered_or_inconsistent_snapshot_is_refused() {
     let record = |lease| Versioned {
         value: "x".into(),
         create_rev: 1,
@@ -166,7 +166,7 @@ fn a_state_that_cannot_be_is_refused() {
 }
 
 #[test]
-fn more_than_the_limits_allow_is_refused() {
+fn snapshot_that_exceeds_limits_is_refused() {
     let limits = Limits {
         leases: 1,
         sessions: 1,

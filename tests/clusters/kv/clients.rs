@@ -9,7 +9,7 @@ use crate::members::nowhere;
 
 /// A session caches 256 unacknowledged responses, and this test cancels more writes than that.
 #[test]
-fn writes_that_nobody_waits_for_take_no_room_in_the_session() {
+fn cancelled_writes_do_not_fill_the_session() {
     run(async {
         let cluster = Cluster::start().await;
         let client = cluster.client().await;
@@ -30,7 +30,7 @@ fn writes_that_nobody_waits_for_take_no_room_in_the_session() {
 
 /// An entry with oversized keys could not be replicated, and would block the log forever.
 #[test]
-fn what_is_too_large_is_refused_before_it_gets_into_the_log() {
+fn oversized_commands_never_enter_the_log() {
     run(async {
         let cluster = Cluster::start().await;
         let client = cluster.client().await;
@@ -47,7 +47,7 @@ fn what_is_too_large_is_refused_before_it_gets_into_the_log() {
 }
 
 #[test]
-fn whatever_an_answer_shows_the_session_has_seen() {
+fn every_response_advances_the_session_token() {
     run(async {
         let cluster = Cluster::start().await;
         let (one, other) = (cluster.client().await, cluster.client().await);
@@ -76,7 +76,7 @@ fn whatever_an_answer_shows_the_session_has_seen() {
 
 /// A waiting contender writes nothing, even while keys with similar names change.
 #[test]
-fn those_who_wait_for_a_lock_leave_the_log_alone() {
+fn lock_waiters_append_no_log_entries() {
     run(async {
         let cluster = Cluster::start().await;
         let (holder, waiter) = (cluster.client().await, cluster.client().await);
@@ -98,7 +98,7 @@ fn those_who_wait_for_a_lock_leave_the_log_alone() {
 }
 
 #[test]
-fn many_leases_that_end_at_once_take_few_entries() {
+fn simultaneous_lease_expiries_share_log_entries() {
     const LEASES: u64 = 300;
     run(async {
         let cluster = Cluster::start().await;
@@ -121,7 +121,7 @@ fn many_leases_that_end_at_once_take_few_entries() {
 
 /// Each waiting watch occupies a handler, but enough handlers must remain for Raft's RPCs.
 #[test]
-fn clients_that_watch_do_not_hold_up_the_nodes() {
+fn many_watches_do_not_starve_raft() {
     run(async {
         let cluster = Cluster::start().await;
         let mut watching = tokio::task::JoinSet::new();
@@ -149,7 +149,7 @@ fn clients_that_watch_do_not_hold_up_the_nodes() {
 /// Connecting, waiting for a response and finding a new leader must share one deadline. The test
 /// runs in virtual time.
 #[tokio::test(start_paused = true)]
-async fn a_call_ends_when_its_time_is_over() {
+async fn call_ends_at_its_total_timeout() {
     let ((_one, first), (_other, second)) = (nowhere(), nowhere());
     let mut config = ClientConfig::new(CLUSTER);
     config.timeout = config.attempt;
@@ -163,7 +163,7 @@ async fn a_call_ends_when_its_time_is_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_asks_silent_nodes_for_the_members_ends_at_his_timeout() {
+async fn member_refresh_times_out_on_silent_nodes() {
     let silent = [(); 8].map(|()| std::net::UdpSocket::bind("127.0.0.1:0").unwrap());
     let seeds = silent.iter().map(|it| it.local_addr().unwrap().to_string());
     let mut config = ClientConfig::new(CLUSTER);

@@ -198,7 +198,7 @@ pub(crate) fn run<F: Future<Output = ()> + Send + 'static>(test: F) {
 }
 
 #[test]
-fn every_command_does_what_it_says() {
+fn basic_commands_work_on_a_cluster() {
     run(async {
         let cluster = Cluster::start().await;
         let client = cluster.client().await;
@@ -230,7 +230,7 @@ fn every_command_does_what_it_says() {
 }
 
 #[test]
-fn a_watch_sees_every_event_once_and_in_order() {
+fn watch_sees_every_event_once_in_order() {
     run(async {
         let cluster = Cluster::start().await;
         let (writer, watcher) = (cluster.client().await, cluster.client().await);
@@ -262,7 +262,7 @@ fn a_watch_sees_every_event_once_and_in_order() {
 /// Clients read and write a few keys at all nodes while the leader is stopped repeatedly. This also
 /// covers scenarios R5 and R18 in CONTRIBUTING.md.
 #[test]
-fn k1_k8_what_clients_see_is_linearizable_while_leaders_end() {
+fn k1_k8_histories_are_linearizable_across_failovers() {
     const SEED: u64 = 7;
     run(async {
         let mut cluster = Cluster::start().await;
@@ -362,7 +362,7 @@ async fn execute(client: &KvClient, key: &str, call: &Call) -> Option<Reply> {
 /// Without a majority, a linearizable read fails within its deadline, and an eventual read reports
 /// the index that it reflects.
 #[test]
-fn k7_a_minority_answers_what_is_old_and_says_so() {
+fn k7_minority_serves_only_eventual_reads() {
     run(async {
         let mut cluster = Cluster::start().await;
         let client = cluster.client().await;
@@ -398,7 +398,7 @@ fn k7_a_minority_answers_what_is_old_and_says_so() {
 }
 
 #[test]
-fn a_lock_goes_from_holder_to_holder_with_greater_tokens() {
+fn successive_lock_holders_get_increasing_tokens() {
     run(async {
         let cluster = Cluster::start().await;
         let ttl = Duration::from_secs(20);
@@ -433,7 +433,7 @@ fn a_lock_goes_from_holder_to_holder_with_greater_tokens() {
 /// A group's leader that disappears is replaced when its lease expires, even across a Raft
 /// failover.
 #[test]
-fn a_leadership_ends_with_its_lease() {
+fn group_leadership_ends_when_its_lease_expires() {
     run(async {
         let mut cluster = Cluster::start().await;
         let (first, second) = (cluster.client().await, cluster.client().await);
@@ -456,7 +456,7 @@ fn a_leadership_ends_with_its_lease() {
 /// A learner catches up and is promoted, and an original voter is removed (part of scenario R12 in
 /// CONTRIBUTING.md).
 #[test]
-fn a_learner_becomes_a_voter_and_another_leaves() {
+fn promoted_learner_replaces_a_voter() {
     run(async {
         let mut cluster = Cluster::start().await;
         let client = cluster.client().await;

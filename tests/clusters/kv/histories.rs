@@ -43,7 +43,7 @@ fn at(
 }
 
 #[test]
-fn what_can_be_ordered_is_linearizable() {
+fn checkers_accept_linearizable_histories() {
     let open_put = (Call::Put(7), None);
     let good = [
         ("nothing", vec![]),
@@ -109,7 +109,7 @@ fn what_can_be_ordered_is_linearizable() {
 }
 
 #[test]
-fn what_is_open_explains_what_another_saw() {
+fn unanswered_write_may_take_effect() {
     let open_swap = Call::Swap {
         expect: Some(1),
         value: None,
@@ -123,7 +123,7 @@ fn what_is_open_explains_what_another_saw() {
 }
 
 #[test]
-fn what_cannot_be_ordered_is_not() {
+fn checkers_reject_non_linearizable_histories() {
     for (what, operations) in [
         (
             "a value that nobody wrote",
@@ -234,7 +234,7 @@ fn made(random: &mut Random, clients: usize, operations: usize) -> History {
 }
 
 #[test]
-fn what_an_atomic_register_does_is_linearizable() {
+fn atomic_register_histories_are_linearizable() {
     for seed in 0..tier(30, 300) {
         let mut random = Random::new(seed);
         let clients = 2 + random.below(4);
@@ -246,7 +246,7 @@ fn what_an_atomic_register_does_is_linearizable() {
 /// Alters one response of a linearizable history. The checkers must agree on every result, and must
 /// reject a good share of them.
 #[test]
-fn the_judges_agree_on_altered_histories() {
+fn checkers_agree_on_altered_histories() {
     let mut wrong = 0;
     for seed in 0..500 {
         let mut random = Random::new(seed);

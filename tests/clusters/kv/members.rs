@@ -30,7 +30,7 @@ fn reader(seeds: Vec<String>) -> KvClient {
 
 /// With these voters, nothing could ever be committed again, not even their removal.
 #[test]
-fn voters_of_whom_most_are_silent_are_refused_and_the_cluster_goes_on() {
+fn mostly_unreachable_voter_set_is_refused() {
     run(async {
         let cluster = Cluster::start().await;
         let client = cluster.client().await;
@@ -51,7 +51,7 @@ fn voters_of_whom_most_are_silent_are_refused_and_the_cluster_goes_on() {
 }
 
 #[test]
-fn a_learner_can_be_corrected_and_removed() {
+fn learner_can_be_readdressed_and_removed() {
     run(async {
         let mut cluster = Cluster::start().await;
         let client = cluster.client().await;
@@ -82,7 +82,7 @@ fn a_learner_can_be_corrected_and_removed() {
 
 /// A node with other limits would disagree with the rest on which commands succeed.
 #[test]
-fn a_node_with_other_limits_gets_no_log() {
+fn node_with_different_limits_receives_no_entries() {
     run(async {
         let mut cluster = Cluster::start().await;
         let client = cluster.client().await;
@@ -98,7 +98,7 @@ fn a_node_with_other_limits_gets_no_log() {
 }
 
 #[test]
-fn who_watches_at_a_node_that_has_left_hears_of_events_elsewhere() {
+fn watch_fails_over_from_a_removed_node() {
     run(async {
         let cluster = Cluster::start().await;
         let client = cluster.client().await;
@@ -123,7 +123,7 @@ fn who_watches_at_a_node_that_has_left_hears_of_events_elsewhere() {
 
 /// Raft stops while the process keeps running, as after a disk failure.
 #[test]
-fn a_node_whose_raft_has_stopped_says_so_and_answers_nothing() {
+fn node_with_stopped_raft_serves_no_reads() {
     run(async {
         let cluster = Cluster::start().await;
         let client = cluster.client().await;
@@ -164,7 +164,7 @@ async fn one_voter_and_a_learner() -> (Cluster, KvClient, u64) {
 /// Otherwise a crash of the leader during the change would prevent all elections, as `sim::members`
 /// shows.
 #[test]
-fn a_leader_leaves_only_where_the_others_can_elect_without_it() {
+fn removing_the_leader_requires_a_remaining_majority() {
     run(async {
         let (mut cluster, client, voter) = one_voter_and_a_learner().await;
         let refused = client.change_membership(vec![4]).await;
@@ -186,7 +186,7 @@ fn a_leader_leaves_only_where_the_others_can_elect_without_it() {
 /// A change takes two entries. If it stopped after the first, both the old and the new voters would
 /// remain required.
 #[test]
-fn a_change_of_voters_that_nobody_waits_for_is_finished() {
+fn cancelled_membership_change_still_completes() {
     run(async {
         let (cluster, client, voter) = one_voter_and_a_learner().await;
         let (go_on, held) = std::sync::mpsc::channel::<()>();
@@ -218,7 +218,7 @@ fn a_change_of_voters_that_nobody_waits_for_is_finished() {
 /// After the first entry of the second change the leader would be no member, and openraft would
 /// fail an assertion on the next entry.
 #[test]
-fn a_leader_that_has_half_left_begins_no_other_change_without_itself() {
+fn unfinished_leader_removal_blocks_a_different_change() {
     run(async {
         let cluster = Cluster::start().await;
         let client = cluster.client().await;

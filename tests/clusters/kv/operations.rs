@@ -9,7 +9,7 @@ use aqueduct_testkit::tier;
 use crate::cluster::{Cluster, run, until, value};
 
 #[test]
-fn a_leader_that_shuts_down_leaves_a_successor() {
+fn leader_transfers_leadership_on_shutdown() {
     run(async {
         let mut cluster = Cluster::start().await;
         let client = cluster.client().await;
@@ -37,7 +37,7 @@ fn a_leader_that_shuts_down_leaves_a_successor() {
 }
 
 #[test]
-fn one_address_changes_online_and_all_of_them_on_a_restart() {
+fn addresses_change_online_or_on_restart() {
     run(async {
         let mut cluster = Cluster::start().await;
         let client = cluster.client().await;
@@ -81,7 +81,7 @@ fn one_address_changes_online_and_all_of_them_on_a_restart() {
 }
 
 #[test]
-fn a_watch_that_missed_nothing_survives_unrelated_writes_and_restarts() {
+fn idle_watch_survives_unrelated_writes_and_restarts() {
     run(async {
         let mut cluster = Cluster::of(1).await;
         let client = cluster.client().await;
@@ -119,7 +119,7 @@ fn a_watch_that_missed_nothing_survives_unrelated_writes_and_restarts() {
 }
 
 #[test]
-fn a_watch_finds_its_events_at_a_node_that_has_not_restarted() {
+fn watch_finds_compacted_events_at_another_node() {
     run(async {
         let mut cluster = Cluster::start().await;
         let client = cluster.client().await;
@@ -147,7 +147,7 @@ fn bytes_in(path: &Path) -> u64 {
 }
 
 #[test]
-fn disk_use_follows_the_data_under_overwrites_and_deletes() {
+fn overwrites_and_deletes_free_disk_space() {
     const MIB: u64 = 1 << 20;
     run(async {
         let mut cluster = Cluster::empty();

@@ -40,7 +40,7 @@ fn run(test: impl Future<Output = ()>) {
 }
 
 #[test]
-fn r4_k1_leaders_are_killed_under_load_and_nothing_that_was_acknowledged_is_lost() {
+fn r4_k1_killing_leaders_loses_no_acknowledged_write() {
     let rounds = env::var(ROUNDS).map_or(2, |rounds| rounds.parse().unwrap());
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let mut processes = Processes::start(3);
@@ -63,7 +63,7 @@ fn r4_k1_leaders_are_killed_under_load_and_nothing_that_was_acknowledged_is_lost
 }
 
 #[test]
-fn r5_r6_all_are_killed_at_once_and_then_one_after_the_other() {
+fn r5_r6_cluster_survives_full_and_rolling_restarts() {
     for count in [3, 5] {
         run(async {
             let mut processes = Processes::start(count);
@@ -85,7 +85,7 @@ fn r5_r6_all_are_killed_at_once_and_then_one_after_the_other() {
 
 /// In turn, the leader cannot send, cannot receive, and reaches only one of the other four nodes.
 #[test]
-fn r8_r10_r20_five_go_on_when_links_of_the_leader_fail_and_it_catches_up() {
+fn r8_r10_r20_cluster_survives_leader_link_failures() {
     run(async {
         let cuts = Cuts::default();
         let processes = Processes::behind_relays(5, &cuts);
@@ -110,7 +110,7 @@ fn r8_r10_r20_five_go_on_when_links_of_the_leader_fail_and_it_catches_up() {
 
 /// At the end, none of the clients' seed addresses belongs to a member.
 #[test]
-fn r12_all_three_are_replaced_one_by_one_under_load() {
+fn r12_all_processes_are_replaced_under_load() {
     run(async {
         let mut processes = Processes::start(3);
         let mut load = Load::begin(&processes).await;
@@ -131,7 +131,7 @@ fn r12_all_three_are_replaced_one_by_one_under_load() {
 }
 
 #[test]
-fn k2_of_a_hundred_that_swap_one_wins_and_none_at_the_next_leader() {
+fn k2_exactly_one_cas_succeeds_across_failover() {
     run(async {
         let mut processes = Processes::start(3);
         let mut clients = Vec::new();
@@ -159,7 +159,7 @@ fn k2_of_a_hundred_that_swap_one_wins_and_none_at_the_next_leader() {
 /// The leader is paused during an election and does not know of it. A client that contacts only
 /// this node must get the newest value or an error.
 #[test]
-fn r11_a_stopped_leader_that_goes_on_answers_nothing_stale() {
+fn r11_resumed_leader_process_serves_no_stale_read() {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let processes = Processes::start(3);
         let client = processes.client().await;
@@ -183,7 +183,7 @@ fn r11_a_stopped_leader_that_goes_on_answers_nothing_stale() {
 /// The isolated leader serves eventual reads but no linearizable ones, while the other nodes
 /// continue. This also covers scenario K7 in CONTRIBUTING.md with real sockets.
 #[test]
-fn r7_a_leader_that_is_cut_off_is_replaced_and_what_was_acknowledged_stays() {
+fn r7_partitioned_leader_is_replaced_without_data_loss() {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let cuts = Cuts::default();
         let processes = Processes::behind_relays(3, &cuts);

@@ -11,7 +11,7 @@ use crate::cluster::{Cluster, run, value};
 const TTL: Duration = Duration::from_secs(600);
 
 #[test]
-fn a_restored_cluster_has_the_data_and_never_reuses_a_revision() {
+fn restore_keeps_data_and_never_reuses_revisions() {
     run(async {
         let mut cluster = Cluster::start().await;
         let client = cluster.client().await;
@@ -72,7 +72,7 @@ fn a_restored_cluster_has_the_data_and_never_reuses_a_revision() {
 }
 
 #[test]
-fn a_damaged_backup_is_refused_before_anything_is_written() {
+fn corrupt_backup_is_refused_before_any_write() {
     run(async {
         let cluster = Cluster::of(1).await;
         let client = cluster.client().await;
@@ -115,7 +115,7 @@ fn a_damaged_backup_is_refused_before_anything_is_written() {
 }
 
 #[test]
-fn one_survivor_recovers_everything_that_it_received() {
+fn recovery_keeps_all_entries_of_the_survivor() {
     run(async {
         let mut cluster = Cluster::start().await;
         let client = cluster.client().await;
@@ -161,7 +161,7 @@ fn one_survivor_recovers_everything_that_it_received() {
 }
 
 #[test]
-fn an_interrupted_recovery_is_refused_until_it_is_repeated() {
+fn interrupted_recovery_blocks_startup_until_repeated() {
     run(async {
         let mut cluster = Cluster::of(1).await;
         let client = cluster.client().await;

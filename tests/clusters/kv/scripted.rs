@@ -66,7 +66,7 @@ fn first_append(leader: &str, follower: &str) -> AppendEntriesRequest<KvTypes> {
 
 /// Confirming a read takes one round trip to the leader, and another from there to a majority.
 #[test]
-fn a_far_leader_has_the_time_to_confirm_a_read() {
+fn read_index_timeout_allows_for_high_rtt() {
     const RTT: Duration = Duration::from_millis(300);
     run(async {
         let leader = serve(|cx, _| match cx.time_left() {
@@ -116,7 +116,7 @@ fn page(read: &[u8]) -> Found {
 }
 
 #[test]
-fn who_reads_a_long_queue_at_two_nodes_waits_for_nobody_who_has_gone() {
+fn paged_lock_queue_omits_departed_holders() {
     run(async {
         let nodes = serve(|cx, body| match cx.method {
             WRITE => match Postcard.decode::<Request>(body).unwrap().cmd {

@@ -232,7 +232,7 @@ pub(crate) fn seeds(count: u64) -> Range<u64> {
 
 /// This also covers scenarios R3, R5, R16, R18 and K8 in CONTRIBUTING.md under random faults.
 #[test]
-fn r19_r20_seeds_of_all_faults_are_safe_and_then_live() {
+fn r19_r20_random_faults_preserve_safety_and_liveness() {
     for seed in seeds(tier(2, SEEDS)) {
         match virtually(run(seed, nodes_of(seed), Broken::Nothing)) {
             Ok(report) => println!("{report:?}"),
@@ -242,7 +242,7 @@ fn r19_r20_seeds_of_all_faults_are_safe_and_then_live() {
 }
 
 #[test]
-fn a_seed_replays() {
+fn same_seed_reproduces_the_cluster_run() {
     for seed in 2..tier(3, 4) {
         let run = || virtually(run(seed, nodes_of(seed), Broken::Nothing));
         assert_eq!(run(), run(), "CLUSTER_SEED={seed}");

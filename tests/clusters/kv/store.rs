@@ -89,7 +89,7 @@ fn assert_applied(store: &KvStore, last: u64) {
 
 /// This happens if two nodes are given the same directory.
 #[test]
-fn a_state_that_somebody_has_open_is_not_opened_again() {
+fn store_cannot_be_opened_twice() {
     let folder = tempfile::tempdir().unwrap();
     let _first = open(folder.path()).unwrap();
     let refused = open(folder.path()).unwrap_err().to_string();
@@ -97,7 +97,7 @@ fn a_state_that_somebody_has_open_is_not_opened_again() {
 }
 
 #[test]
-fn what_is_applied_is_answered_and_read() {
+fn applied_entries_return_responses_and_are_readable() {
     let folder = tempfile::tempdir().unwrap();
     block_on(async {
         let mut store = open(folder.path()).unwrap();
@@ -117,7 +117,7 @@ fn what_is_applied_is_answered_and_read() {
 /// After a crash, the state is that of a durable commit and is never torn. Replaying the log
 /// restores the rest.
 #[test]
-fn after_a_crash_the_state_is_as_at_its_snapshot_or_later() {
+fn crash_preserves_state_up_to_last_snapshot() {
     let folder = tempfile::tempdir().unwrap();
     let crashed = tempfile::tempdir().unwrap();
     block_on(async {
@@ -148,7 +148,7 @@ fn copy_folder(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_snapshot_brings_another_node_to_the_same_state() {
+fn installed_snapshot_reproduces_the_senders_state() {
     let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     block_on(async {
         let mut store = open(one.path()).unwrap();
@@ -187,7 +187,7 @@ fn a_snapshot_brings_another_node_to_the_same_state() {
 /// A former leader's snapshot arrives late, after a restart. Accepting it would lose data, because
 /// the log before the newer snapshot is purged.
 #[test]
-fn an_older_snapshot_does_not_take_the_place_of_a_newer_one() {
+fn older_snapshot_never_replaces_a_newer_one() {
     let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     block_on(async {
         let mut behind = open(one.path()).unwrap();
@@ -209,7 +209,7 @@ fn an_older_snapshot_does_not_take_the_place_of_a_newer_one() {
 }
 
 #[test]
-fn a_damaged_snapshot_is_not_installed() {
+fn corrupt_snapshot_is_not_installed() {
     let folder = tempfile::tempdir().unwrap();
     block_on(async {
         let mut store = open(folder.path()).unwrap();
@@ -233,7 +233,7 @@ fn a_damaged_snapshot_is_not_installed() {
 
 /// The node crashed after it received a snapshot, but before it replaced its state.
 #[test]
-fn a_snapshot_that_is_newer_than_the_state_counts() {
+fn open_loads_a_snapshot_newer_than_the_state() {
     let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     block_on(async {
         let mut ahead = open(one.path()).unwrap();
@@ -267,7 +267,7 @@ async fn send(from: &mut KvStore, to: &mut KvStore) -> bool {
 /// openraft purges the log when it learns of a snapshot, and installs the snapshot later. So the
 /// received file alone must be enough to restart.
 #[test]
-fn a_node_that_ends_before_a_snapshot_is_installed_has_it() {
+fn received_snapshot_survives_crash_before_install() {
     let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     block_on(async {
         let mut ahead = open(one.path()).unwrap();
@@ -288,7 +288,7 @@ fn a_node_that_ends_before_a_snapshot_is_installed_has_it() {
 /// The sender detects the corruption at the latest while reading the file. The first transfer may
 /// fail, but the second uses a new file.
 #[test]
-fn a_damaged_snapshot_is_made_again_from_the_state() {
+fn corrupt_snapshot_is_rebuilt_from_the_state() {
     for damaged in [0, 30, 400, -1] {
         let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         block_on(async {
@@ -313,7 +313,7 @@ fn a_damaged_snapshot_is_made_again_from_the_state() {
 }
 
 #[test]
-fn a_node_starts_with_a_damaged_snapshot_if_its_state_is_whole() {
+fn intact_state_opens_despite_corrupt_snapshot() {
     let folder = tempfile::tempdir().unwrap();
     block_on(async {
         let mut store = open(folder.path()).unwrap();
@@ -331,7 +331,7 @@ fn a_node_starts_with_a_damaged_snapshot_if_its_state_is_whole() {
 /// Corruption must be detected, because the file's content becomes the state and reaches other
 /// nodes in snapshots.
 #[test]
-fn no_flipped_bit_of_the_state_is_taken_for_content() {
+fn state_file_bit_flips_never_yield_wrong_data() {
     let folder = tempfile::tempdir().unwrap();
     let whole = block_on(async {
         let mut store = open(folder.path()).unwrap();
@@ -358,7 +358,7 @@ fn no_flipped_bit_of_the_state_is_taken_for_content() {
 }
 
 #[test]
-fn the_store_of_another_is_refused() {
+fn store_with_other_owner_or_limits_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     drop(open(folder.path()).unwrap());
     let state = folder.path().join("state");

@@ -25,7 +25,7 @@ fn with_fixture() -> Cluster {
 
 #[test]
 #[cfg(feature = "single-term-leader")]
-fn the_directory_of_the_first_release_opens_whole() {
+fn first_release_directory_opens_with_all_data() {
     for removed in [None, Some("state.redb"), Some("current.snap")] {
         run(async move {
             let mut cluster = with_fixture();
@@ -62,7 +62,7 @@ fn the_directory_of_the_first_release_opens_whole() {
 }
 
 #[test]
-fn a_state_file_of_a_newer_release_is_refused() {
+fn state_file_of_newer_release_is_refused() {
     run(async {
         let mut cluster = with_fixture();
         std::fs::remove_file(cluster.path("1/log.redb")).unwrap();

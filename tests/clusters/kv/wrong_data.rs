@@ -68,7 +68,7 @@ impl Cluster {
 }
 
 #[test]
-fn an_emptied_voter_does_not_elect_a_node_that_lacks_a_write() {
+fn wiped_voter_cannot_elect_a_stale_node() {
     run(async {
         let mut cluster = Cluster::start().await;
         let client = cluster.client().await;
@@ -93,7 +93,7 @@ fn an_emptied_voter_does_not_elect_a_node_that_lacks_a_write() {
 }
 
 #[test]
-fn a_cluster_founded_again_by_emptied_nodes_stops_when_the_survivor_returns() {
+fn reinitialized_cluster_stops_when_original_node_returns() {
     run(async {
         let mut cluster = Cluster::start().await;
         cluster.settle(&cluster.client().await).await;
@@ -124,7 +124,7 @@ fn a_cluster_founded_again_by_emptied_nodes_stops_when_the_survivor_returns() {
 }
 
 #[test]
-fn a_directory_with_only_some_of_its_files_does_not_start() {
+fn missing_or_mismatched_log_prevents_startup() {
     run(async {
         let (mut cluster, mut other) = tokio::join!(Cluster::of(1), Cluster::of(1));
         for cluster in [&mut cluster, &mut other] {
@@ -234,7 +234,7 @@ async fn survive_wrong_data(seed: u64) {
 }
 
 #[test]
-fn histories_stay_linearizable_while_nodes_return_with_wrong_data() {
+fn restarts_with_wrong_data_preserve_linearizability() {
     for seed in crate::sim::seeds(tier(1, 20)) {
         run(survive_wrong_data(seed));
     }

@@ -25,7 +25,7 @@ async fn replaced(world: &World, dead: u64) -> Duration {
 
 /// The bound is the leader's lease, plus one election slot per other node, plus message delays.
 #[test]
-fn r4_a_leader_that_ends_is_replaced_as_soon_as_its_lease_is_over() {
+fn r4_failover_follows_leader_lease_expiry_promptly() {
     for nodes in [3_u32, 5] {
         row(nodes.into(), async |world, mut client| {
             let turns = profile().heartbeat / 2 * (nodes - 1);
@@ -54,7 +54,7 @@ fn r4_a_leader_that_ends_is_replaced_as_soon_as_its_lease_is_over() {
 /// Without pre-vote, openraft 0.9 lets the returning node campaign with a higher term, which
 /// deposes the leader.
 #[test]
-fn r7_who_comes_back_from_a_partition_deposes_nobody() {
+fn r7_rejoining_node_does_not_depose_the_leader() {
     row(5, async |world, mut client| {
         put(&mut client, 1).await?;
         let leads = leader(&world).await?;

@@ -83,7 +83,7 @@ async fn fail_and_shuffle(world: &World, changes: &mut usize) -> Result<usize, S
 }
 
 #[test]
-fn r12_histories_are_linearizable_while_voters_change_under_all_faults() {
+fn r12_membership_changes_under_faults_stay_linearizable() {
     let mut changes = 0;
     for seed in seeds(tier(2, 8)) {
         let faults = async |world: &World| fail_and_shuffle(world, &mut changes).await;
@@ -99,7 +99,7 @@ fn r12_histories_are_linearizable_while_voters_change_under_all_faults() {
 /// entry, it no longer campaigns, and does not vote for a node that lacks that entry. If openraft
 /// ever elects a leader here, the refusal can be dropped.
 #[test]
-fn r12_a_leader_that_ends_as_it_leaves_is_replaced_only_if_the_others_are_a_majority() {
+fn r12_crash_during_leader_removal_needs_remaining_majority() {
     for nodes in [2, 3] {
         row(nodes, async |world, _| {
             let leads = leader(&world).await?;

@@ -21,7 +21,7 @@ fn count_from(value: u64) -> Cmd {
 }
 
 #[test]
-fn m6_a_storm_of_repetitions_has_each_effect_once_also_after_restarts() {
+fn concurrent_retries_apply_once_across_restarts() {
     row(3, async |world, mut client| {
         put(&mut client, 0).await?;
         for round in 0..6 {
@@ -45,7 +45,7 @@ fn m6_a_storm_of_repetitions_has_each_effect_once_also_after_restarts() {
 
 /// The new leader knows of the write only from a snapshot, and must not execute it again.
 #[test]
-fn r18_a_write_that_is_repeated_after_snapshot_and_election_is_done_once() {
+fn r18_retry_after_snapshot_and_election_applies_once() {
     row(3, async |world, mut client| {
         let mut other = Client::open(&world, 1).await;
         put(&mut client, 1).await?;

@@ -84,7 +84,7 @@ pub(super) async fn healed(world: &World, client: &mut Client, value: u64) -> Do
 }
 
 #[test]
-fn r3_whoever_campaigns_at_the_same_time_one_leads() {
+fn r3_concurrent_campaigns_elect_one_leader() {
     row(5, async |world, mut client| {
         for round in 0..30 {
             for node in world.nodes() {
@@ -104,7 +104,7 @@ fn r3_whoever_campaigns_at_the_same_time_one_leads() {
 }
 
 #[test]
-fn r5_all_nodes_lose_power_and_nothing_that_was_acknowledged_is_lost() {
+fn r5_acknowledged_writes_survive_total_power_loss() {
     row(3, async |world, mut client| {
         for round in 0..5 {
             put(&mut client, round * 2).await?;
@@ -116,7 +116,7 @@ fn r5_all_nodes_lose_power_and_nothing_that_was_acknowledged_is_lost() {
 }
 
 #[test]
-fn r6_nodes_restart_one_after_the_other_and_writes_go_on() {
+fn r6_writes_continue_during_rolling_restart() {
     row(3, async |world, mut client| {
         for round in 0..9 {
             world.kill(1 + round % 3, 0);
@@ -130,7 +130,7 @@ fn r6_nodes_restart_one_after_the_other_and_writes_go_on() {
 }
 
 #[test]
-fn r7_a_majority_goes_on_whichever_side_the_leader_is_on() {
+fn r7_majority_side_of_a_partition_stays_available() {
     row(5, async |world, mut client| {
         put(&mut client, 1).await?;
         let old = leader(&world).await?;
@@ -163,7 +163,7 @@ fn r7_a_majority_goes_on_whichever_side_the_leader_is_on() {
 }
 
 #[test]
-fn r8_links_that_carry_one_way_only_stop_nobody_for_long() {
+fn r8_writes_continue_despite_one_way_links() {
     row(3, async |world, mut client| {
         for (round, to_leader) in (0..).zip([true, false, true, false]) {
             let leads = leader(&world).await?.id;
@@ -210,7 +210,7 @@ fn last_log(world: &World, id: u64) -> Option<u64> {
 /// Figure 8 of the Raft paper: S1's entry from an old term reaches a majority in a later term, and
 /// S5 still overwrites it.
 #[test]
-fn r9_an_entry_of_an_old_term_is_not_committed_by_counting() {
+fn r9_replication_alone_commits_no_old_term_entry() {
     row(5, async |world, mut client| {
         put(&mut client, 1).await?;
         let s1 = leader(&world).await?;
@@ -267,7 +267,7 @@ fn r9_an_entry_of_an_old_term_is_not_committed_by_counting() {
 
 /// Each follower reaches only the leader, which must not cause an election.
 #[test]
-fn r10_a_leader_that_all_hear_stays_though_they_do_not_hear_each_other() {
+fn r10_leader_stays_when_followers_are_mutually_partitioned() {
     row(5, async |world, mut client| {
         let leads = leader(&world).await?.id;
         let leaves = others(&world, leads);
@@ -285,7 +285,7 @@ fn r10_a_leader_that_all_hear_stays_though_they_do_not_hear_each_other() {
 /// The only node that reaches a quorum lacks an entry, so no election can succeed. The cluster must
 /// recover once the links do.
 #[test]
-fn r10_an_election_that_nobody_can_win_harms_nothing() {
+fn r10_cluster_recovers_after_unwinnable_elections() {
     row(5, async |world, mut client| {
         let leads = leader(&world).await?.id;
         let others = others(&world, leads);
@@ -306,7 +306,7 @@ fn r10_an_election_that_nobody_can_win_harms_nothing() {
 /// The old leader reaches only one follower, which also reaches the other nodes. That follower must
 /// stop following it.
 #[test]
-fn r10_an_old_leader_behind_a_bridge_is_replaced_within_four_leases() {
+fn r10_leader_reaching_one_follower_is_replaced() {
     row(5, async |world, mut client| {
         let old = leader(&world).await?.id;
         let mut others = others(&world, old);
@@ -321,7 +321,7 @@ fn r10_an_old_leader_behind_a_bridge_is_replaced_within_four_leases() {
 }
 
 #[test]
-fn r10_in_a_chain_leadership_changes_once_at_most() {
+fn r10_one_cut_link_causes_at_most_one_election() {
     row(3, async |world, mut client| {
         let leads = leader(&world).await?.id;
         let others = others(&world, leads);
@@ -336,7 +336,7 @@ fn r10_in_a_chain_leadership_changes_once_at_most() {
 }
 
 #[test]
-fn r11_a_leader_that_was_stopped_for_five_seconds_answers_nothing_stale() {
+fn r11_paused_leader_serves_no_stale_read() {
     row(3, async |world, mut client| {
         put(&mut client, 1).await?;
         let old = leader(&world).await?;
@@ -391,7 +391,7 @@ async fn add(world: &World, id: u64) -> Done {
 }
 
 #[test]
-fn r12_all_three_nodes_are_replaced_one_by_one_while_writes_go_on() {
+fn r12_writes_continue_while_all_nodes_are_replaced() {
     row(3, async |world, mut client| {
         let mut voters = vec![1, 2, 3];
         let mut other = Client::open(&world, 1).await;
@@ -433,7 +433,7 @@ fn r12_all_three_nodes_are_replaced_one_by_one_while_writes_go_on() {
 
 /// The leader crashes at many different points between the joint configuration and the final one.
 #[test]
-fn r12_a_crash_in_the_midst_of_a_change_of_members_leaves_a_cluster_that_can_go_on() {
+fn r12_cluster_survives_crash_during_membership_change() {
     row(3, async |world, mut client| {
         add(&world, 4).await?;
         for round in 0..12_u64 {
@@ -460,7 +460,7 @@ async fn change_back(world: &World, client: &mut Client, round: u64) -> Done {
 }
 
 #[test]
-fn r13_a_follower_whose_log_was_purged_gets_a_snapshot_whoever_ends_meanwhile() {
+fn r13_lagging_follower_gets_snapshot_despite_crashes() {
     row(3, async |world, mut client| {
         for round in 0..tier(4, 8_u64) {
             let leads = leader(&world).await?.id;
@@ -491,7 +491,7 @@ fn r13_a_follower_whose_log_was_purged_gets_a_snapshot_whoever_ends_meanwhile() 
 }
 
 #[test]
-fn r16_copies_of_ten_seconds_ago_change_nothing() {
+fn r16_delayed_duplicates_have_no_effect() {
     row(3, async |world, mut client| {
         world.wires().weather = Weather {
             loss: 0.05,
@@ -514,7 +514,7 @@ fn r16_copies_of_ten_seconds_ago_change_nothing() {
 
 /// All nodes are isolated from each other for a minute.
 #[test]
-fn r20_r21_after_a_minute_of_silence_everything_works_again_soon() {
+fn r20_r21_cluster_recovers_from_long_total_partition() {
     row(5, async |world, mut client| {
         put(&mut client, 1).await?;
         for id in all(&world) {

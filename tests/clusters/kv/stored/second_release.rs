@@ -60,7 +60,7 @@ fn assert_whole(state: &StateMachine, archive: &Archive) {
 }
 
 #[test]
-fn the_store_opens_whole() {
+fn second_release_store_opens_with_all_data() {
     run(async {
         let archive = Archive::unpack("store");
         // The log plus either the state file or the snapshot is enough to start.
@@ -92,7 +92,7 @@ fn the_store_opens_whole() {
 }
 
 #[test]
-fn the_ledger_still_refuses_an_emptied_node() {
+fn emptied_node_is_refused_after_upgrade() {
     run(async {
         let archive = Archive::unpack("store");
         fs::remove_dir_all(archive.path(3)).unwrap();
@@ -105,7 +105,7 @@ fn the_ledger_still_refuses_an_emptied_node() {
 }
 
 #[test]
-fn the_receipt_still_refuses_an_older_log() {
+fn rolled_back_log_is_refused_after_upgrade() {
     run(async {
         let archive = Archive::unpack("store");
         fs::rename(archive.path("earlier-log.redb"), archive.path("1/log.redb")).unwrap();
@@ -118,7 +118,7 @@ fn the_receipt_still_refuses_an_older_log() {
 }
 
 #[test]
-fn the_backup_restores_whole() {
+fn second_release_backup_restores_all_data() {
     run(async {
         let archive = Archive::unpack("backup");
         let path = archive.path("backup");
