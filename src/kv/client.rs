@@ -1,11 +1,11 @@
 //! [`KvClient`], which finds the leader and retries requests, with each write applied at most once.
 
 mod addresses;
-mod ask;
 mod backup;
 mod lease;
 mod members;
-mod places;
+mod router;
+mod sequence;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -22,13 +22,13 @@ use super::events::Watched;
 use super::protocol::{
     Consistency, Found, Query, READ, RENEW, Read, Renew, WATCH, WRITE, Watch, Written,
 };
-use ask::{Nodes, Who};
 pub use lease::{Lease, LockGuard};
-use places::Places;
+use router::{Router, Target};
+use sequence::SequenceWindow;
 
 /// The interval between session renewals. A session that is not renewed expires after
 /// [`SESSION_TTL`](super::SESSION_TTL).
-const SESSION_BEAT: Duration = Duration::from_secs(15);
+const SESSION_RENEWAL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Settings for a [`KvClient`].
 #[derive(Clone, Debug)]
@@ -121,21 +121,24 @@ pub struct KvClient {
 
 #[derive(Debug)]
 struct ClientShared {
-    nodes: Nodes,
+    router: Router,
     client: u128,
-    places: Arc<Places>,
+    window: Arc<SequenceWindow>,
     /// The timeout of one attempt.
     attempt: Duration,
     /// The highest log index that this session has seen.
     seen: AtomicU64,
-    beat: Mutex<Option<JoinHandle<()>>>,
+    renewal_task: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Drop for ClientShared {
     fn drop(&mut self) {
-        let beat = self.beat.get_mut().unwrap_or_else(PoisonError::into_inner);
-        if let Some(beat) = beat.take() {
-            beat.abort();
+        let renewal_task = self
+            .renewal_task
+            .get_mut()
+            .unwrap_or_else(PoisonError::into_inner);
+        if let Some(renewal_task) = renewal_task.take() {
+            renewal_task.abort();
         }
     }
 }
@@ -156,7 +159,7 @@ impl KvClient {
             Answer::Opened => {}
             other => return Err(unexpected(other)),
         }
-        this.keep_session();
+        this.spawn_session_renewal();
         Ok(this)
     }
 
@@ -169,12 +172,12 @@ impl KvClient {
         let client = random().ok_or(KvError::Nonsense)?;
         let attempt = config.attempt;
         let shared = Arc::new(ClientShared {
-            nodes: Nodes::new(seeds, config, wire_version::<u64>()),
+            router: Router::new(seeds, config, wire_version::<u64>()),
             client,
             attempt,
-            places: Arc::default(),
+            window: Arc::default(),
             seen: AtomicU64::new(0),
-            beat: Mutex::default(),
+            renewal_task: Mutex::default(),
         });
         Ok(KvClient { shared })
     }
@@ -269,11 +272,11 @@ impl KvClient {
     /// # Cancel safety
     /// As [`KvClient::put`].
     pub async fn execute(&self, cmd: Cmd) -> Result<Answer, KvError> {
-        let place = self.shared.places.take().await;
+        let ticket = self.shared.window.take().await;
         let request = Request {
             client: self.shared.client,
-            seq: place.seq,
-            ack_below: place.ack_below,
+            seq: ticket.seq,
+            ack_below: ticket.ack_below,
             cmd,
         };
         match self.shared.write(&request).await? {
@@ -348,8 +351,8 @@ impl KvClient {
         prefix: impl Into<Bytes>,
         after: u64,
     ) -> Result<(Vec<super::Event>, u64), KvError> {
-        let nodes = &self.shared.nodes;
-        let wait = nodes.patience() / 2;
+        let router = &self.shared.router;
+        let wait = router.timeout() / 2;
         let watch = Watch {
             prefix: prefix.into(),
             after,
@@ -357,26 +360,28 @@ impl KvClient {
         };
         // The timeout covers the long poll plus the time that any other attempt gets.
         let attempt = wait + self.shared.attempt;
-        let mut watched = nodes.ask(WATCH, &watch, Who::Watcher, attempt).await?;
+        let mut watched = router
+            .request(WATCH, &watch, Target::Watcher, attempt)
+            .await?;
         // A node that has restarted or installed a snapshot retains fewer events, so try the other
         // nodes before reporting `Compacted`.
-        let at_once = Watch {
+        let without_wait = Watch {
             wait_ms: 0,
             ..watch
         };
-        let mut others = nodes.addresses().into_iter();
+        let mut others = router.addresses().into_iter();
         let (events, upto) = loop {
             if let Watched::Events { events, upto } = watched {
                 break (events, upto);
             }
             let address = others.next().ok_or(KvError::Compacted)?;
-            watched = match nodes.ask_only(&address, WATCH, &at_once).await {
+            watched = match router.request_at(&address, WATCH, &without_wait).await {
                 Ok(watched @ Watched::Events { upto, .. }) if upto > after => watched,
                 _ => Watched::Compacted,
             };
         };
         if upto > after {
-            self.shared.see(upto);
+            self.shared.advance_token(upto);
         }
         Ok((events, upto))
     }
@@ -395,9 +400,11 @@ impl KvClient {
 
     async fn read(&self, read: Read) -> Result<Found, KvError> {
         let shared = &self.shared;
-        let asked = shared.nodes.ask(READ, &read, Who::Any, shared.attempt);
-        let found: Found = asked.await?;
-        shared.see(found.applied_index);
+        let pending = shared
+            .router
+            .request(READ, &read, Target::Any, shared.attempt);
+        let found: Found = pending.await?;
+        shared.advance_token(found.applied_index);
         Ok(found)
     }
 
@@ -410,50 +417,54 @@ impl KvClient {
 
     /// Spawns a task that periodically renews the session and refreshes the member list, until the
     /// last clone of the client is dropped.
-    fn keep_session(&self) {
+    fn spawn_session_renewal(&self) {
         let weak = Arc::downgrade(&self.shared);
         let task = tokio::spawn(async move {
             loop {
-                tokio::time::sleep(SESSION_BEAT).await;
+                tokio::time::sleep(SESSION_RENEWAL_INTERVAL).await;
                 let Some(shared) = weak.upgrade() else { return };
                 let renew = Renew::Session(shared.client);
                 match shared.renew(renew).await {
                     Ok(false) => return tracing::debug!("the session has expired"),
                     Ok(true) => {
                         // Use a short timeout, so that the refresh does not delay the next renewal.
-                        let syncing = shared.nodes.sync_members();
-                        let _ = tokio::time::timeout(SESSION_BEAT / 5, syncing).await;
+                        let syncing = shared.router.sync_members();
+                        let _ = tokio::time::timeout(SESSION_RENEWAL_INTERVAL / 5, syncing).await;
                     }
                     Err(_) => {}
                 }
             }
         });
-        let mut beat = self
+        let mut renewal_task = self
             .shared
-            .beat
+            .renewal_task
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        *beat = Some(task);
+        *renewal_task = Some(task);
     }
 }
 
 impl ClientShared {
-    fn see(&self, index: u64) {
+    fn advance_token(&self, index: u64) {
         self.seen.fetch_max(index, Ordering::Relaxed);
     }
 
     /// Sends a request to the leader, with retries. Advances the session's token to the response's
     /// log index, so that later sequential reads see at least the state that the response reflects.
     async fn write(&self, request: &Request) -> Result<Answer, KvError> {
-        let asked = self.nodes.ask(WRITE, request, Who::Leader, self.attempt);
-        let Written { index, answer } = asked.await?;
-        self.see(index);
+        let pending = self
+            .router
+            .request(WRITE, request, Target::Leader, self.attempt);
+        let Written { index, answer } = pending.await?;
+        self.advance_token(index);
         Ok(answer)
     }
 
     async fn renew(&self, renew: Renew) -> Result<bool, KvError> {
-        let asked = self.nodes.ask(RENEW, &renew, Who::Leader, self.attempt);
-        asked.await
+        let pending = self
+            .router
+            .request(RENEW, &renew, Target::Leader, self.attempt);
+        pending.await
     }
 }
 
@@ -472,6 +483,6 @@ fn random() -> Option<u128> {
 }
 
 /// Returns true if the failed call was certainly not executed.
-fn is_certain(error: &RpcError) -> bool {
+fn is_unexecuted(error: &RpcError) -> bool {
     !error.maybe_executed()
 }

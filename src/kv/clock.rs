@@ -31,7 +31,7 @@ use super::state::StateMachine;
 pub const SESSION_TTL: Duration = Duration::from_secs(60);
 /// The delay before an expiry that was not applied is proposed again. It is much longer than a
 /// commit takes, yet short enough not to matter to clients.
-const PROPOSE_AGAIN: Duration = Duration::from_secs(1);
+const EXPIRY_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The ID of a lease or a session, both of which expire unless they are renewed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -59,7 +59,7 @@ struct Entry {
     ttl: Duration,
     /// The deadline or, once that has passed, the time to propose the expiry again.
     at: Time,
-    is_over: bool,
+    is_expired: bool,
 }
 
 /// The lease and session deadlines that a leader tracks.
@@ -150,7 +150,7 @@ impl LeaseClock {
         let term = self.term.ok_or(NotHeld)?;
         let entry = self.entries.get(&tenancy).ok_or(NotHeld)?;
         let renewal = Renewal { tenancy, term };
-        (!entry.is_over).then_some(renewal).ok_or(NotHeld)
+        (!entry.is_expired).then_some(renewal).ok_or(NotHeld)
     }
 
     /// Completes a renewal and returns the TTL.
@@ -176,9 +176,9 @@ impl LeaseClock {
             return None;
         }
         let entry = self.entries.get_mut(&tenancy)?;
-        entry.is_over = true;
+        entry.is_expired = true;
         self.due.remove(&(at, tenancy));
-        entry.at = now + PROPOSE_AGAIN;
+        entry.at = now + EXPIRY_RETRY_DELAY;
         self.due.insert((entry.at, tenancy));
         Some(match tenancy {
             Tenancy::Lease(id) => Cmd::LeaseRevoke {
@@ -198,7 +198,7 @@ impl LeaseClock {
         let entry = Entry {
             ttl,
             at: now + ttl,
-            is_over: false,
+            is_expired: false,
         };
         self.stop(tenancy);
         self.entries.insert(tenancy, entry);

@@ -124,22 +124,22 @@ impl Cmd {
 /// Such commands share a revision. Revisions identify record versions, leases and lock holders, so
 /// no two commands of a batch may touch the same key or both involve leases.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Together {
+pub(super) struct ConflictSet {
     keys: BTreeSet<Bytes>,
     has_lease: bool,
 }
 
-impl Together {
+impl ConflictSet {
     /// Adds a command and returns true, unless it conflicts with an earlier one.
     pub(super) fn add(&mut self, cmd: &Cmd) -> bool {
         let (keys, has_lease) = cmd.touches();
-        let is_fine =
+        let is_allowed =
             !(has_lease && self.has_lease) && keys.iter().all(|key| !self.keys.contains(*key));
-        if is_fine {
+        if is_allowed {
             self.keys.extend(keys.into_iter().cloned());
             self.has_lease |= has_lease;
         }
-        is_fine
+        is_allowed
     }
 }
 
@@ -299,8 +299,8 @@ mod tests {
                 ..Txn::default()
             })
         };
-        let mut together = Together::default();
-        for (cmd, is_fine) in [
+        let mut conflicts = ConflictSet::default();
+        for (cmd, is_allowed) in [
             (put("a", None), true),
             (put("b", None), true),
             (put("a", None), false),
@@ -314,7 +314,7 @@ mod tests {
             (revoke.clone(), true),
             (revoke, true),
         ] {
-            assert_eq!(together.add(&cmd), is_fine, "{cmd:?}");
+            assert_eq!(conflicts.add(&cmd), is_allowed, "{cmd:?}");
         }
     }
 }

@@ -123,7 +123,7 @@ from_redb!(
 /// Opens the database and verifies the checksum of every page, because its content becomes the
 /// state and reaches other nodes in snapshots. A corrupt B-tree may also make redb panic, which is
 /// reported as corruption.
-fn open_whole(
+fn open_verified(
     create: impl FnOnce(&redb::Builder) -> Result<Database, redb::DatabaseError>,
 ) -> Result<Database, StoreError> {
     let mut builder = redb::Builder::new();
@@ -162,7 +162,7 @@ impl Disk {
     pub(super) fn open(path: &Path) -> Result<Self, StoreError> {
         begin_database(path)?;
         Ok(Disk {
-            db: open_whole(|builder| builder.create(path))?,
+            db: open_verified(|builder| builder.create(path))?,
             file: Some(File::options().write(true).open(path)?),
             has_failed: Cell::new(false),
         })
@@ -170,7 +170,7 @@ impl Disk {
 
     /// Opens or creates the database on a custom storage backend.
     pub(super) fn open_backend(backend: impl StorageBackend) -> Result<Self, StoreError> {
-        let db = open_whole(|builder| builder.create_with_backend(backend))?;
+        let db = open_verified(|builder| builder.create_with_backend(backend))?;
         Ok(Disk {
             db,
             file: None,
@@ -239,7 +239,7 @@ impl Disk {
             meta.insert(OWNER, owner)?;
             meta.insert(LIMITS, encode(limits)?.as_slice())?;
         }
-        save_place(&transaction, Position::default(), &Bytes::new())?;
+        save_position(&transaction, Position::default(), &Bytes::new())?;
         open_all(&transaction)?;
         transaction.commit()?;
         Ok(())
@@ -256,27 +256,27 @@ impl Disk {
     fn load(&self, limits: &Limits) -> Result<StateMachine, StoreError> {
         let copy = self.copy()?;
         let mut state = StateMachine::new(*limits);
-        let (index, term) = copy.place;
+        let (index, term) = copy.position;
         state.set_applied(Position { index, term });
         state.set_engine(copy.engine.clone());
         let (store, sessions) = state.parts_mut();
-        let mut is_whole = true;
+        let mut is_intact = true;
         copy.each_lease(|id, ttl_ms| {
-            is_whole &= store.insert_lease(id, ttl_ms);
+            is_intact &= store.insert_lease(id, ttl_ms);
             Ok(())
         })?;
         copy.each_record(|key, record| {
-            is_whole &= store.insert_record(key, record);
+            is_intact &= store.insert_record(key, record);
             Ok(())
         })?;
         copy.each_session(|client, ack_below| {
-            is_whole &= sessions.insert(client, ack_below);
+            is_intact &= sessions.insert(client, ack_below);
             copy.each_result(client, |seq, answer| {
-                is_whole &= sessions.insert_result(client, seq, answer);
+                is_intact &= sessions.insert_result(client, seq, answer);
                 Ok(())
             })
         })?;
-        is_whole.then_some(state).ok_or_else(|| damaged("tables"))
+        is_intact.then_some(state).ok_or_else(|| damaged("tables"))
     }
 
     /// Commits changes. The commit is durable only if `summary` is given.
@@ -303,7 +303,7 @@ impl Disk {
             None => transaction.set_durability(Durability::None)?,
         }
         save_changes(&transaction, changes)?;
-        save_place(&transaction, applied, engine)?;
+        save_position(&transaction, applied, engine)?;
         transaction.commit()?;
         self.has_failed.set(false);
         Ok(())
@@ -356,42 +356,42 @@ impl Disk {
                 }
             }
         }
-        save_place(&transaction, state.applied(), state.engine())?;
+        save_position(&transaction, state.applied(), state.engine())?;
         transaction.commit()?;
         Ok(())
     }
 
     /// Returns a view of the current state, which later commits do not affect.
-    pub(super) fn copy(&self) -> Result<DiskCopy, StoreError> {
+    pub(super) fn copy(&self) -> Result<ReadView, StoreError> {
         let transaction = self.db.begin_read()?;
         let meta = transaction.open_table(META)?;
         let value = |name: &str| -> Result<Vec<u8>, StoreError> {
             let found = meta.get(name)?.ok_or_else(|| damaged(name))?;
             Ok(found.value().to_vec())
         };
-        let place = decode(&value(APPLIED)?)?;
+        let position = decode(&value(APPLIED)?)?;
         let engine = value(ENGINE)?.into();
-        Ok(DiskCopy {
+        Ok(ReadView {
             transaction,
-            place,
+            position,
             engine,
         })
     }
 }
 
 /// A consistent, read-only view of the stored state.
-pub(super) struct DiskCopy {
+pub(super) struct ReadView {
     transaction: ReadTransaction,
     /// The index and term of the last applied entry.
-    place: (u64, u64),
+    position: (u64, u64),
     pub(super) engine: Bytes,
 }
 
 type Each = Result<(), StoreError>;
 
-impl DiskCopy {
+impl ReadView {
     pub(super) fn applied(&self) -> Position {
-        let (index, term) = self.place;
+        let (index, term) = self.position;
         Position { index, term }
     }
 
@@ -449,7 +449,7 @@ fn open_all(transaction: &WriteTransaction) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn save_place(
+fn save_position(
     transaction: &WriteTransaction,
     applied: Position,
     engine: &Bytes,

@@ -18,7 +18,7 @@ const EVENTS_MAX: usize = 8_192;
 /// The maximum total size of the kept events, in bytes.
 const BYTES_MAX: usize = 16 << 20;
 /// The size in bytes after which a watch response is cut. It always includes one whole revision.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// A key was written or deleted.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -52,7 +52,7 @@ pub(super) struct EventLog {
     events: VecDeque<Event>,
     bytes: usize,
     /// Changes up to this revision are only in the summary.
-    forgotten: u64,
+    compacted_rev: u64,
     summary: Summary,
     /// The number and size of the events since all watchers were last woken.
     turnover: (usize, usize),
@@ -67,7 +67,7 @@ impl EventLog {
     /// Continues from a summary of all changes up to `rev`.
     pub(super) fn resume(rev: u64, summary: Summary) -> Self {
         EventLog {
-            forgotten: rev,
+            compacted_rev: rev,
             summary,
             ..EventLog::default()
         }
@@ -107,7 +107,7 @@ impl EventLog {
                 return;
             };
             self.bytes -= oldest.cost();
-            self.forgotten = oldest.rev;
+            self.compacted_rev = oldest.rev;
             self.summary.add(oldest.key, oldest.rev);
         }
     }
@@ -115,15 +115,15 @@ impl EventLog {
     /// Returns the events under `prefix` after the revision `after`. `applied` is the state's
     /// current revision.
     pub(super) fn after(&self, prefix: &[u8], after: u64, applied: u64) -> Watched {
-        if after < self.forgotten && !self.summary.is_quiet(prefix, after) {
+        if after < self.compacted_rev && !self.summary.is_unchanged(prefix, after) {
             return Watched::Compacted;
         }
         let first = self.events.partition_point(|event| event.rev <= after);
         let (mut events, mut bytes) = (Vec::<Event>::new(), 0);
         for event in self.events.range(first..) {
             // Never split a revision, because the client continues with the next one.
-            let is_begun = events.last().is_some_and(|last| last.rev == event.rev);
-            if bytes > ANSWER_BYTES_MAX && !is_begun {
+            let is_same_rev = events.last().is_some_and(|last| last.rev == event.rev);
+            if bytes > RESPONSE_BYTES_MAX && !is_same_rev {
                 let upto = event.rev - 1;
                 return Watched::Events { events, upto };
             }
@@ -256,7 +256,7 @@ mod tests {
             Watched::Events { events, upto } => {
                 (events.iter().map(|event| event.rev).collect(), upto)
             }
-            Watched::Compacted => panic!("it is remembered"),
+            Watched::Compacted => panic!("the events were compacted"),
         }
     }
 
@@ -274,7 +274,7 @@ mod tests {
         assert_eq!(
             revs(log.after(b"", 30, 25)),
             (vec![], 30),
-            "of a node that is behind"
+            "a lagging node keeps the requested revision"
         );
         assert_eq!(log.after(b"", 9, 25), Watched::Compacted);
     }
@@ -286,7 +286,7 @@ mod tests {
         for rev in 1..=many {
             log.on_change(rev, &change("k".into(), 1));
         }
-        assert_eq!((log.events.len(), log.forgotten), (EVENTS_MAX, 5));
+        assert_eq!((log.events.len(), log.compacted_rev), (EVENTS_MAX, 5));
         assert_eq!(log.after(b"", 4, many), Watched::Compacted);
         let mut log = EventLog::since(0);
         for rev in 1..=40 {
@@ -297,11 +297,11 @@ mod tests {
             "{}",
             log.events.len()
         );
-        let first = log.forgotten;
+        let first = log.compacted_rev;
         assert_eq!(
             revs(log.after(b"", first, 40)),
             (vec![first + 1], first + 1),
-            "an answer has a bound"
+            "the response size is limited"
         );
     }
 

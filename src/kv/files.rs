@@ -11,53 +11,53 @@ const UNFINISHED: &str = "unfinished-";
 
 /// A directory of snapshot files.
 #[derive(Debug)]
-pub(super) struct Files {
-    folder: PathBuf,
+pub(super) struct SnapshotDir {
+    directory: PathBuf,
     next: AtomicU64,
     /// The log index of the current snapshot. An older snapshot that finishes later does not
     /// replace it.
     published: Mutex<u64>,
     /// A reader has found the current snapshot to be corrupt.
-    is_damaged: AtomicBool,
+    is_corrupt: AtomicBool,
 }
 
 /// A temporary snapshot file. It is removed on drop unless it has been published.
 #[derive(Debug)]
-pub(super) struct Unfinished {
+pub(super) struct TempFile {
     path: PathBuf,
     pub(super) file: File,
 }
 
-impl Drop for Unfinished {
+impl Drop for TempFile {
     fn drop(&mut self) {
         // A published file no longer has this name. Any leftover is removed at the next start.
         let _ = fs::remove_file(&self.path);
     }
 }
 
-impl Files {
+impl SnapshotDir {
     /// Opens the directory, and removes temporary files left by an earlier run.
-    pub(super) fn open(folder: &Path) -> io::Result<Self> {
-        fs::create_dir_all(folder)?;
-        for entry in fs::read_dir(folder)? {
+    pub(super) fn open(directory: &Path) -> io::Result<Self> {
+        fs::create_dir_all(directory)?;
+        for entry in fs::read_dir(directory)? {
             let entry = entry?;
             let name = entry.file_name();
             if name.to_string_lossy().starts_with(UNFINISHED) {
                 fs::remove_file(entry.path())?;
             }
         }
-        Ok(Files {
-            folder: folder.to_owned(),
+        Ok(SnapshotDir {
+            directory: directory.to_owned(),
             next: AtomicU64::new(0),
             published: Mutex::new(0),
-            is_damaged: AtomicBool::new(false),
+            is_corrupt: AtomicBool::new(false),
         })
     }
 
     /// Creates an empty temporary file.
-    pub(super) fn begin(&self) -> io::Result<Unfinished> {
+    pub(super) fn begin(&self) -> io::Result<TempFile> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let path = self.folder.join(format!("{UNFINISHED}{number}"));
+        let path = self.directory.join(format!("{UNFINISHED}{number}"));
         let mut options = File::options();
         let file = options
             .read(true)
@@ -65,12 +65,12 @@ impl Files {
             .create(true)
             .truncate(true)
             .open(&path)?;
-        Ok(Unfinished { path, file })
+        Ok(TempFile { path, file })
     }
 
     /// Atomically and durably makes this file the current snapshot, unless the current one has a
     /// higher index.
-    pub(super) fn publish(&self, unfinished: &Unfinished, index: u64) -> io::Result<()> {
+    pub(super) fn publish(&self, unfinished: &TempFile, index: u64) -> io::Result<()> {
         unfinished.file.sync_all()?;
         let mut published = self
             .published
@@ -79,19 +79,19 @@ impl Files {
         if index < *published {
             return Ok(());
         }
-        fs::rename(&unfinished.path, self.folder.join(CURRENT))?;
+        fs::rename(&unfinished.path, self.directory.join(CURRENT))?;
         *published = index;
-        self.is_damaged.store(false, Ordering::Relaxed);
+        self.is_corrupt.store(false, Ordering::Relaxed);
         if cfg!(unix) {
             // Sync the directory, so that the rename is durable.
-            File::open(&self.folder)?.sync_all()?;
+            File::open(&self.directory)?.sync_all()?;
         }
         Ok(())
     }
 
     /// Opens the current snapshot, if there is one.
     pub(super) fn current(&self) -> io::Result<Option<File>> {
-        match File::open(self.folder.join(CURRENT)) {
+        match File::open(self.directory.join(CURRENT)) {
             Ok(file) => Ok(Some(file)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
@@ -109,15 +109,15 @@ impl Files {
 
     /// Deletes the current snapshot.
     pub(super) fn discard(&self) -> io::Result<()> {
-        fs::remove_file(self.folder.join(CURRENT))
+        fs::remove_file(self.directory.join(CURRENT))
     }
 
     /// Marks the current snapshot as corrupt, so that the next request for it builds a new one.
-    pub(super) fn on_damage(&self) {
-        self.is_damaged.store(true, Ordering::Relaxed);
+    pub(super) fn mark_corrupt(&self) {
+        self.is_corrupt.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn is_damaged(&self) -> bool {
-        self.is_damaged.load(Ordering::Relaxed)
+    pub(super) fn is_corrupt(&self) -> bool {
+        self.is_corrupt.load(Ordering::Relaxed)
     }
 }

@@ -26,7 +26,7 @@ pub struct LeaseView {
     ttl: Duration,
     /// The time at which the last confirmed grant or renewal request was sent.
     sent_at: Time,
-    is_over: bool,
+    is_lost: bool,
 }
 
 impl LeaseView {
@@ -35,25 +35,25 @@ impl LeaseView {
         LeaseView {
             ttl,
             sent_at,
-            is_over: false,
+            is_lost: false,
         }
     }
 
     /// Records a confirmed renewal that was sent at `sent_at`. It cannot revive a lease that has
     /// expired locally.
     pub fn on_renewed(&mut self, now: Time, sent_at: Time) {
-        self.is_over |= now >= self.lost_at();
+        self.is_lost |= now >= self.lost_at();
         self.sent_at = self.sent_at.max(sent_at);
     }
 
     /// Records that the cluster reported the lease lost.
     pub fn on_lost(&mut self) {
-        self.is_over = true;
+        self.is_lost = true;
     }
 
     /// Returns whether the lease is held at `now`. A lost lease is never held again.
     pub fn is_held(&self, now: Time) -> bool {
-        !self.is_over && now < self.lost_at()
+        !self.is_lost && now < self.lost_at()
     }
 
     /// Returns when the lease expires locally unless it is renewed.

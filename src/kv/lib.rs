@@ -24,6 +24,7 @@
 )]
 
 mod access;
+mod address_change;
 #[cfg_attr(not(test), warn(clippy::as_conversions))]
 mod answer;
 mod backup;
@@ -37,13 +38,12 @@ mod disk;
 mod events;
 pub mod fence;
 mod files;
-mod hearing;
 mod lease;
 #[cfg_attr(not(test), warn(clippy::as_conversions))]
 mod limits;
 mod machine;
-mod moves;
 mod node;
+mod partition;
 mod proposer;
 mod protocol;
 mod purge;

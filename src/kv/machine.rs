@@ -29,7 +29,7 @@ use super::clock::{LeaseClock, NotHeld, Renewal, Tenancy};
 use super::command::{Cmd, Request};
 use super::disk::{Disk, StoreError};
 use super::events::{EventLog, Watched, Watcher, Watchers};
-use super::files::Files;
+use super::files::SnapshotDir;
 use super::limits::Limits;
 use super::snapshot::read_snapshot_head;
 use super::state::{Position, StateMachine};
@@ -75,12 +75,12 @@ struct Shared {
     limits: Limits,
     state: Mutex<Current>,
     disk: Mutex<Disk>,
-    files: Arc<Files>,
+    files: Arc<SnapshotDir>,
     /// Declared after `disk`, so that it is dropped after the file is closed.
     applied: watch::Sender<u64>,
     watchers: Arc<Watchers>,
     /// Notified when the earliest lease or session deadline moves earlier.
-    sooner: Notify,
+    earlier_deadline: Notify,
 }
 
 /// The state, openraft's metadata, and the data derived from changes: deadlines, events and unsaved
@@ -109,8 +109,8 @@ impl KvStore {
     }
 
     /// Runs a closure on the current state. It blocks the application of entries, so keep it brief.
-    pub fn read<T>(&self, look: impl FnOnce(&StateMachine) -> T) -> T {
-        look(&self.shared.current().state)
+    pub fn read<T>(&self, f: impl FnOnce(&StateMachine) -> T) -> T {
+        f(&self.shared.current().state)
     }
 
     /// Returns the index of the last applied entry.
@@ -139,7 +139,7 @@ impl KvStore {
 
     /// Sets the term in which this node is the leader (`None` if it is not), and returns the expiry
     /// commands that are due.
-    pub(super) fn lead(&self, term: Option<u64>) -> Vec<Cmd> {
+    pub(super) fn update_leadership(&self, term: Option<u64>) -> Vec<Cmd> {
         let now = system_clock::boot();
         let current = &mut *self.shared.current();
         if current.leases.term() != term {
@@ -161,8 +161,8 @@ impl KvStore {
 
     /// Waits until a deadline is set that is earlier than [`until_expiry`](Self::until_expiry)
     /// reported. Only one task may wait.
-    pub(super) async fn sooner(&self) {
-        self.shared.sooner.notified().await;
+    pub(super) async fn earlier_deadline(&self) {
+        self.shared.earlier_deadline.notified().await;
     }
 
     pub(super) fn begin_renewal(&self, tenancy: Tenancy) -> Result<Renewal, NotHeld> {
@@ -215,12 +215,12 @@ impl Shared {
         for entry in entries {
             let begin = changes.len();
             answers.push(current.apply(entry, &mut changes));
-            current.note(now, &changes[begin..]);
+            current.record_changes(now, &changes[begin..]);
         }
         let engine = current.engine.write().map_err(apply_failed)?;
         current.state.set_engine(engine);
         let applied = current.state.applied();
-        let is_sooner = match (due, current.leases.poll_timeout()) {
+        let is_earlier = match (due, current.leases.poll_timeout()) {
             (Some(before), Some(now)) => now < before,
             (before, now) => before.is_none() && now.is_some(),
         };
@@ -231,8 +231,8 @@ impl Shared {
             self.watchers.wake_all();
         }
         self.applied.send_replace(applied.index);
-        if is_sooner {
-            self.sooner.notify_one();
+        if is_earlier {
+            self.earlier_deadline.notify_one();
         }
         for change in &changes {
             if let Change::Record { key, .. } = change {
@@ -267,7 +267,7 @@ impl Shared {
         let head = read_snapshot_head(&mut file, &self.limits).map_err(StoreError::from);
         let engine = head.and_then(|(_, engine)| Engine::read(&engine));
         let snapshot = match engine {
-            Ok(engine) if !self.files.is_damaged() => self.snapshot(engine, file)?,
+            Ok(engine) if !self.files.is_corrupt() => self.snapshot(engine, file)?,
             _ => self.build()?,
         };
         Ok(Some(snapshot))
@@ -295,7 +295,7 @@ impl Current {
         }
     }
 
-    fn note(&mut self, now: Time, changes: &[Change]) {
+    fn record_changes(&mut self, now: Time, changes: &[Change]) {
         let rev = self.state.applied().index;
         for change in changes {
             self.leases.on_change(now, change);
@@ -362,7 +362,7 @@ fn apply_failed(error: StoreError) -> StorageError<u64> {
 }
 
 /// Runs disk I/O on tokio's blocking thread pool.
-async fn on_disk<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     shared: &Arc<Shared>,
     work: impl FnOnce(&Shared) -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, AnyError> {
@@ -376,7 +376,7 @@ async fn on_disk<T: Send + 'static>(
 
 impl RaftSnapshotBuilder<KvTypes> for KvStore {
     async fn build_snapshot(&mut self) -> Outcome<Snapshot<KvTypes>> {
-        let built = on_disk(&self.shared, Shared::build).await;
+        let built = run_blocking(&self.shared, Shared::build).await;
         built.map_err(|error| StorageIOError::write_snapshot(None, error).into())
     }
 }
@@ -408,7 +408,7 @@ impl RaftStateMachine<KvTypes> for KvStore {
             let files = Arc::clone(&shared.files);
             Ok(SnapshotFile::to_receive(files, shared.limits)?)
         };
-        let file = on_disk(&self.shared, begin).await;
+        let file = run_blocking(&self.shared, begin).await;
         let file = file.map_err(|error| StorageIOError::write_snapshot(None, error))?;
         Ok(Box::new(file))
     }
@@ -423,7 +423,7 @@ impl RaftStateMachine<KvTypes> for KvStore {
             StorageIOError::read_snapshot(signature, AnyError::new(error))
         };
         let mut snapshot = snapshot;
-        if !snapshot.is_written() {
+        if !snapshot.is_incoming() {
             // The file belongs to another store, so copy it into this store's directory first.
             let mut copy = self.begin_receiving_snapshot().await?;
             let copied = tokio::io::copy(&mut snapshot, &mut copy).await;
@@ -432,12 +432,12 @@ impl RaftStateMachine<KvTypes> for KvStore {
         }
         let state = snapshot.into_state().await;
         let state = state.map_err(|error| unreadable(&error))?;
-        let installed = on_disk(&self.shared, move |shared| shared.install(state)).await;
+        let installed = run_blocking(&self.shared, move |shared| shared.install(state)).await;
         installed.map_err(|error| StorageIOError::write_state_machine(error).into())
     }
 
     async fn get_current_snapshot(&mut self) -> Outcome<Option<Snapshot<KvTypes>>> {
-        let published = on_disk(&self.shared, Shared::published).await;
+        let published = run_blocking(&self.shared, Shared::published).await;
         published.map_err(|error| StorageIOError::read_snapshot(None, error).into())
     }
 }

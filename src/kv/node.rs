@@ -22,7 +22,7 @@ use super::proposer::Proposer;
 use super::protocol::{NodeReport, NodeStatus, REQUEST_BYTES_MAX};
 use super::service::{HANDLERS_MAX, KvService};
 use super::shared::NodeShared;
-use super::{directory, hearing, moves, purge};
+use super::{address_change, directory, partition, purge};
 
 /// After this time, `initialize` returns and continues in the background.
 const INITIALIZE_WAIT: Duration = Duration::from_secs(1);
@@ -33,10 +33,10 @@ const CLOSE_WAIT: Duration = Duration::from_secs(5);
 const CONNECTIONS_MAX: usize = 8_192 + 1_024;
 
 /// How long to wait for proposed expiries to be applied before checking the deadlines again.
-const PROPOSAL_MAX: Duration = Duration::from_secs(1);
+const EXPIRY_PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Leases that expire within this interval share one log entry. That is safe because a lease may
 /// expire late.
-const ENDS_TOGETHER: Duration = Duration::from_millis(50);
+const EXPIRY_BATCH_DELAY: Duration = Duration::from_millis(50);
 
 /// A running node of the key-value store.
 ///
@@ -77,7 +77,7 @@ impl KvNode {
     /// # Cancel safety
     /// Cancelling leaves nothing running, and the directory can be used again.
     pub async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<Self, NodeError> {
-        started(endpoint, config).await
+        start_boxed(endpoint, config).await
     }
 
     /// Creates a cluster of these nodes. Call it on one node.
@@ -203,7 +203,7 @@ impl fmt::Debug for KvNode {
 
 /// Boxes [`start`] so that it is compiled in this crate. An `async fn` is compiled in each crate
 /// that awaits it, and every application would compile all of Raft again.
-fn started(
+fn start_boxed(
     endpoint: Endpoint,
     config: NodeConfig,
 ) -> Pin<Box<dyn Future<Output = Result<KvNode, NodeError>> + Send>> {
@@ -222,7 +222,7 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
         .node_keys(config.access.nodes.clone())
         .log(&log)
         .profile(&config.profile);
-    let net = net.alike(mark(&config.limits)?).build()?;
+    let net = net.alike(limits_fingerprint(&config.limits)?).build()?;
     if !store.bind(net.directory_id().await?.unwrap_or_default())? {
         return Err(NodeError::Mismatched);
     }
@@ -230,15 +230,15 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
     for (id, address) in &config.moved {
         net.override_address(*id, Some(address.clone()));
     }
-    let mut times = config.profile.config("kv").map_err(raft)?;
+    let mut raft_config = config.profile.config("kv").map_err(raft)?;
     // openraft adds a log index to this value, which must not overflow.
     let snapshot_after = config.snapshot_after.min(u64::MAX / 2);
-    times.snapshot_policy = SnapshotPolicy::LogsSinceLast(snapshot_after);
-    times.max_in_snapshot_log_to_keep = u64::MAX;
+    raft_config.snapshot_policy = SnapshotPolicy::LogsSinceLast(snapshot_after);
+    raft_config.max_in_snapshot_log_to_keep = u64::MAX;
     let machine = store.clone();
     let raft = Raft::new(
         config.id,
-        Arc::new(times),
+        Arc::new(raft_config),
         net.clone(),
         log.clone(),
         machine,
@@ -247,7 +247,7 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
     .map_err(raft_failed)?;
     let reads = net.read_batcher(raft.clone());
     let proposer = Proposer::start(raft.clone());
-    let (cut_off, is_cut_off) = watch::channel(false);
+    let (partitioned, is_partitioned) = watch::channel(false);
     let shared = Arc::new(NodeShared {
         id: config.id,
         access: config.access,
@@ -258,32 +258,36 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
         net,
         reads,
         proposer,
-        is_cut_off,
+        is_partitioned,
         writes: tokio::sync::RwLock::new(()),
     });
     let mut tasks = JoinSet::new();
     let service = shared.net.service(shared.raft.clone());
     tasks.spawn(serve(Arc::clone(&shared), service, listener));
-    tasks.spawn(lead(Arc::clone(&shared)));
-    tasks.spawn(hearing::run(
+    tasks.spawn(expire_leases(Arc::clone(&shared)));
+    tasks.spawn(partition::run(
         shared.raft.clone(),
         shared.net.clone(),
-        cut_off,
+        partitioned,
     ));
-    tasks.spawn(elections(shared.raft.clone(), shared.net.clone(), chance()));
+    tasks.spawn(elections(
+        shared.raft.clone(),
+        shared.net.clone(),
+        random_seed(),
+    ));
     tasks.spawn(purge::run(
         Arc::clone(&shared),
         config.snapshot_after,
         config.snapshot_after_bytes,
     ));
-    tasks.spawn(moves::run(Arc::clone(&shared), config.moved));
+    tasks.spawn(address_change::run(Arc::clone(&shared), config.moved));
     let tasks = Mutex::new(tasks);
     Ok(KvNode { shared, tasks })
 }
 
 /// Returns a fingerprint of the limits, which peers compare. Nodes with different limits would
 /// disagree on which commands succeed.
-fn mark(limits: &Limits) -> Result<String, CodecError> {
+fn limits_fingerprint(limits: &Limits) -> Result<String, CodecError> {
     let bytes = Postcard.encode(limits)?;
     Ok(format!("limits {:08x}", crc32c::crc32c(&bytes)))
 }
@@ -303,7 +307,7 @@ async fn serve(shared: Arc<NodeShared>, raft: RaftService<KvTypes>, listener: Li
 }
 
 /// Returns a random seed for the election timer.
-fn chance() -> u64 {
+fn random_seed() -> u64 {
     let mut bytes = [0; 8];
     // Without randomness, nodes time out together. That slows elections but is safe.
     let _ = getrandom::fill(&mut bytes);
@@ -312,7 +316,7 @@ fn chance() -> u64 {
 
 /// Tracks deadlines while this node is the leader: restarts every TTL on election, and proposes the
 /// expiry of leases and sessions.
-async fn lead(shared: Arc<NodeShared>) {
+async fn expire_leases(shared: Arc<NodeShared>) {
     let mut metrics = shared.raft.server_metrics();
     loop {
         let (state, term) = {
@@ -320,25 +324,25 @@ async fn lead(shared: Arc<NodeShared>) {
             (metrics.state, metrics.vote.leader_id().get_term())
         };
         let leads = (state == ServerState::Leader).then_some(term);
-        let mut ends = Vec::new();
-        for cmd in shared.store.lead(leads) {
-            let end = Request::without_session(cmd);
-            ends.push(shared.proposer.submit(end).await);
+        let mut expiries = Vec::new();
+        for cmd in shared.store.update_leadership(leads) {
+            let expiry = Request::without_session(cmd);
+            expiries.push(shared.proposer.submit(expiry).await);
         }
         // An expiry that is not applied in time is proposed again. It has no effect under a new
         // leader.
-        let _ = tokio::time::timeout(PROPOSAL_MAX, async {
-            for end in ends {
-                let _ = end.await;
+        let _ = tokio::time::timeout(EXPIRY_PROPOSAL_TIMEOUT, async {
+            for expiry in expiries {
+                let _ = expiry.await;
             }
         })
         .await;
         // Always add the batching delay, even if more leases expired while these were proposed.
-        let due = shared.store.until_expiry() + ENDS_TOGETHER;
+        let due = shared.store.until_expiry() + EXPIRY_BATCH_DELAY;
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(due) => {}
-            () = shared.store.sooner() => {}
+            () = shared.store.earlier_deadline() => {}
         }
     }
 }

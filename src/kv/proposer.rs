@@ -11,7 +11,7 @@ use openraft::Raft;
 use openraft::error::{ClientWriteError, Fatal, RaftError};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use super::command::{Request, Together};
+use super::command::{ConflictSet, Request};
 use super::machine::KvTypes;
 use super::protocol::{Outcome, WriteOutcome, Written};
 use openraft::BasicNode;
@@ -22,9 +22,9 @@ use openraft::error::ChangeMembershipError;
 /// openraft alternates between disk writes and replication responses, so two concurrent entries
 /// each take as long as both together. The limit keeps an entry that cannot commit without a
 /// majority from blocking the queue forever.
-const ALONE: Duration = Duration::from_secs(1);
+const ENTRY_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The capacity of the command queue. Further callers wait for space.
-const WAITING_MAX: usize = 1_024;
+const QUEUE_CAPACITY: usize = 1_024;
 /// The maximum number of commands in one entry.
 const COMMANDS_MAX: usize = 1_024;
 /// The limit in bytes on the keys and values in one entry. A single command may exceed it.
@@ -44,7 +44,7 @@ struct Proposal {
 
 impl Proposer {
     pub(super) fn start(raft: Raft<KvTypes>) -> Self {
-        let (queue, waiting) = mpsc::channel(WAITING_MAX);
+        let (queue, waiting) = mpsc::channel(QUEUE_CAPACITY);
         tokio::spawn(run(raft, waiting));
         Proposer { queue }
     }
@@ -69,22 +69,22 @@ impl Proposer {
 }
 
 async fn run(raft: Raft<KvTypes>, mut waiting: mpsc::Receiver<Proposal>) {
-    let places = Arc::new(Semaphore::new(1));
-    let mut left = None;
+    let in_flight = Arc::new(Semaphore::new(1));
+    let mut deferred = None;
     loop {
-        let first = match left.take() {
-            Some(left) => left,
+        let first = match deferred.take() {
+            Some(deferred) => deferred,
             None => match waiting.recv().await {
                 Some(first) => first,
                 None => return,
             },
         };
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else {
+        let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else {
             return;
         };
-        let together;
-        (together, left) = gather(first, &mut waiting);
-        let (requests, done): (Vec<_>, Vec<_>) = together
+        let batch;
+        (batch, deferred) = next_batch(first, &mut waiting);
+        let (requests, done): (Vec<_>, Vec<_>) = batch
             .into_iter()
             .map(|proposal| (proposal.request, proposal.done))
             .unzip();
@@ -92,9 +92,9 @@ async fn run(raft: Raft<KvTypes>, mut waiting: mpsc::Receiver<Proposal>) {
         tokio::spawn(async move {
             let written = match written {
                 Ok(mut written) => {
-                    let soon = tokio::time::timeout(ALONE, &mut written).await;
-                    drop(place);
-                    let written = match soon {
+                    let in_time = tokio::time::timeout(ENTRY_WAIT_MAX, &mut written).await;
+                    drop(permit);
+                    let written = match in_time {
                         Ok(written) => written,
                         Err(_) => written.await,
                     };
@@ -128,25 +128,25 @@ fn refuse(
 
 /// Builds a batch from `first` and the queued commands. Also returns the command that did not fit,
 /// if any, which starts the next batch.
-fn gather(
+fn next_batch(
     first: Proposal,
     waiting: &mut mpsc::Receiver<Proposal>,
 ) -> (Vec<Proposal>, Option<Proposal>) {
-    let mut together = Together::default();
-    together.add(&first.request.cmd);
+    let mut conflicts = ConflictSet::default();
+    conflicts.add(&first.request.cmd);
     let mut bytes = first.request.cmd.bytes();
-    let mut gathered = vec![first];
-    while gathered.len() < COMMANDS_MAX && bytes < BYTES_MAX {
+    let mut batch = vec![first];
+    while batch.len() < COMMANDS_MAX && bytes < BYTES_MAX {
         let Ok(next) = waiting.try_recv() else {
             break;
         };
         bytes += next.request.cmd.bytes();
-        if bytes > BYTES_MAX || !together.add(&next.request.cmd) {
-            return (gathered, Some(next));
+        if bytes > BYTES_MAX || !conflicts.add(&next.request.cmd) {
+            return (batch, Some(next));
         }
-        gathered.push(next);
+        batch.push(next);
     }
-    (gathered, None)
+    (batch, None)
 }
 
 /// Converts the error of a write that this node proposed as the leader. A write whose entry was

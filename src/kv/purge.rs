@@ -50,7 +50,7 @@ pub(super) async fn run(shared: Arc<NodeShared>, every: u64, snapshot_after_byte
             continue;
         };
         let followers = data.replication.unwrap_or_default().into_iter();
-        let followers = followers.filter(|(id, _)| *id != shared.id && answers(&shared, *id));
+        let followers = followers.filter(|(id, _)| *id != shared.id && is_reachable(&shared, *id));
         let behind = followers.map(|(_, matched)| index(matched)).min();
         let by_bytes = [newer + KEPT_BYTES, FOLLOWER_BYTES.max(4 * state)];
         let by_bytes = by_bytes.map(|bytes| log.first_within(bytes).saturating_sub(1));
@@ -66,7 +66,7 @@ fn index(id: Option<LogId<u64>>) -> u64 {
 }
 
 /// Returns whether a node has responded recently and has not been refused.
-pub(super) fn answers(shared: &NodeShared, id: u64) -> bool {
+pub(super) fn is_reachable(shared: &NodeShared, id: u64) -> bool {
     let health = shared.net.peer_health(&id).unwrap_or_default();
     let heard = [health.control, health.log, health.snapshot].map(|class| class.since_heard);
     !health.is_refused && heard.into_iter().flatten().any(|since| since < SILENCE)

@@ -266,9 +266,9 @@ fn successor(source: Position) -> Option<Position> {
     })
 }
 
-fn write_state(state: &StateMachine, folder: &Path) -> io::Result<()> {
-    create_directory(folder)?;
-    let path = folder.join(CURRENT);
+fn write_state(state: &StateMachine, directory: &Path) -> io::Result<()> {
+    create_directory(directory)?;
+    let path = directory.join(CURRENT);
     let file = File::create(&path)?;
     write_snapshot(state, &mut BufWriter::new(&file))?;
     file.sync_all()?;

@@ -29,9 +29,9 @@ use super::protocol::{
 use super::shared::{Leader, NodeShared};
 
 /// The timeout of a request whose caller has set no deadline.
-const PATIENCE: Duration = Duration::from_secs(5);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The upper limit on a caller's timeout. It exceeds the longest wait of a watch.
-const PATIENCE_MAX: Duration = Duration::from_secs(15);
+const TIMEOUT_MAX: Duration = Duration::from_secs(15);
 
 /// The maximum number of concurrent handler tasks. Each waiting watch occupies one.
 pub(super) const HANDLERS_MAX: usize = 4_096;
@@ -40,7 +40,7 @@ pub(super) const HANDLERS_MAX: usize = 4_096;
 const CLIENTS_MAX: usize = 3_072;
 /// The number of client requests over 64 KiB that are processed at once. Others wait, with little
 /// more than 64 KiB buffered each.
-const LONG_MAX: usize = 64;
+const LARGE_REQUESTS_MAX: usize = 64;
 /// The number of handlers for read-index requests, which followers send on behalf of their clients.
 const READERS_MAX: usize = 512;
 
@@ -55,7 +55,7 @@ pub(super) struct KvService {
     /// A single permit that serializes backups, to bound their disk use.
     backups: Arc<Semaphore>,
     clients: Semaphore,
-    long: Semaphore,
+    large_requests: Semaphore,
     readers: Semaphore,
 }
 
@@ -72,25 +72,25 @@ impl Service for KvService {
             Some(why) => return encode(&Outcome::<()>::Invalid(why.into())).map(Reply::Whole),
             None => {}
         }
-        let _place = self.place(cx.method)?;
+        let _permit = self.try_permit(cx.method)?;
         if cx.method == BACKUP {
             return self.backup(body).await;
         }
-        let patience = cx.time_left().unwrap_or(PATIENCE).min(PATIENCE_MAX);
+        let timeout = cx.time_left().unwrap_or(DEFAULT_TIMEOUT).min(TIMEOUT_MAX);
         let answered = async {
             // The semaphore is never closed.
-            let _place = match body.is_here() {
+            let _permit = match body.is_here() {
                 true => None,
-                false => self.long.acquire().await.ok(),
+                false => self.large_requests.acquire().await.ok(),
             };
             let body = body.read_whole(REQUEST_BYTES_MAX).await;
             let body = body.map_err(|error| Status::refused(code::TOO_LARGE, error.to_string()))?;
-            self.answer(cx.method, &body, patience).await
+            self.dispatch(cx.method, &body, timeout).await
         };
         tokio::select! {
             answer = answered => answer.map(Reply::Whole),
             () = cx.cancelled() => Err(Status::new(code::DEADLINE, "the client cancelled the request")),
-            () = tokio::time::sleep(patience) => Err(Status::new(code::DEADLINE, "the request timed out")),
+            () = tokio::time::sleep(timeout) => Err(Status::new(code::DEADLINE, "the request timed out")),
         }
     }
 }
@@ -104,31 +104,31 @@ impl KvService {
             changes: Arc::new(Semaphore::new(1)),
             backups: Arc::new(Semaphore::new(1)),
             clients: Semaphore::new(CLIENTS_MAX),
-            long: Semaphore::new(LONG_MAX),
+            large_requests: Semaphore::new(LARGE_REQUESTS_MAX),
             readers: Semaphore::new(READERS_MAX),
         }
     }
 
     /// Takes a concurrency permit for this method, or fails with `OVERLOADED`.
-    fn place(&self, method: u16) -> Result<SemaphorePermit<'_>, Status> {
-        let places = match method {
+    fn try_permit(&self, method: u16) -> Result<SemaphorePermit<'_>, Status> {
+        let permits = match method {
             READ_INDEX => &self.readers,
             _ => &self.clients,
         };
         let full = |_| Status::refused(code::OVERLOADED, "too many concurrent client requests");
-        places.try_acquire().map_err(full)
+        permits.try_acquire().map_err(full)
     }
 
-    async fn answer(&self, method: u16, body: &[u8], patience: Duration) -> Result<Bytes, Status> {
+    async fn dispatch(&self, method: u16, body: &[u8], timeout: Duration) -> Result<Bytes, Status> {
         match method {
             WRITE => encode(&self.write(decode(body)?).await),
-            READ => encode(&self.read(decode(body)?, patience).await),
+            READ => encode(&self.read(decode(body)?, timeout).await),
             READ_INDEX => encode(&self.read_index().await),
             RENEW => encode(&self.renew(decode(body)?).await),
             WATCH => encode(&self.watch(decode(body)?).await),
             STATUS => encode(&Outcome::Done(self.node.status())),
             REPORT => encode(&Outcome::Done(self.node.report())),
-            MEMBERS => encode(&self.change_members(decode(body)?, patience).await),
+            MEMBERS => encode(&self.change_members(decode(body)?, timeout).await),
             LEADER => encode(&self.leader(decode(body)?).await),
             _ => Err(unknown_method()),
         }
@@ -139,7 +139,7 @@ impl KvService {
         match self.node.leader() {
             Leader::Here if self.node.net.has_quorum() => None,
             Leader::Here => Some(Outcome::NoQuorum),
-            Leader::At(_) if *self.node.is_cut_off.borrow() => Some(Outcome::NoQuorum),
+            Leader::At(_) if *self.node.is_partitioned.borrow() => Some(Outcome::NoQuorum),
             Leader::At(address) => Some(Outcome::NotLeader(Some(address))),
             Leader::Unknown => Some(Outcome::NotLeader(None)),
         }
@@ -176,12 +176,16 @@ impl KvService {
             Ok(read) => store.wait_applied(read.map_or(0, |read| read.index)).await,
             Err(error) => return read_failed(&error),
         }
-        renewed(store, tenancy, renewal)
+        finish_renewal(store, tenancy, renewal)
     }
 }
 
 /// Completes a renewal after a majority has confirmed that this node was the leader when it began.
-fn renewed(store: &KvStore, tenancy: Tenancy, renewal: Result<Renewal, NotHeld>) -> Outcome<bool> {
+fn finish_renewal(
+    store: &KvStore,
+    tenancy: Tenancy,
+    renewal: Result<Renewal, NotHeld>,
+) -> Outcome<bool> {
     match renewal {
         Ok(renewal) if store.renew(renewal) => Outcome::Done(true),
         // The grant was applied only meanwhile, or leadership has just changed. The client should
@@ -229,9 +233,9 @@ mod tests {
     /// A refusal would make the client report a lock as lost while its lease is still valid.
     #[tokio::test]
     async fn renewal_is_retried_after_leadership_loss() {
-        let folder = tempfile::tempdir().expect("a folder");
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let me = PeerIdentity::of(7, &1_u64).expect("it has an encoding");
-        let store = KvStore::open(folder.path(), &me, Limits::default());
+        let store = KvStore::open(directory.path(), &me, Limits::default());
         let mut store = store.expect("it opens");
         let open = Request::without_session(Cmd::SessionOpen { client: 7 });
         let entry = Entry {
@@ -239,15 +243,22 @@ mod tests {
             payload: EntryPayload::Normal(vec![open]),
         };
         store.apply([entry]).await.expect("it is applied");
-        let (there, gone) = (Tenancy::Session(7), Tenancy::Session(8));
-        store.lead(Some(1));
-        let renewals = [there, there, gone].map(|tenancy| store.begin_renewal(tenancy));
-        assert_eq!(renewed(&store, there, renewals[0]), Outcome::Done(true));
-        store.lead(None);
+        let (open_session, missing_session) = (Tenancy::Session(7), Tenancy::Session(8));
+        store.update_leadership(Some(1));
+        let renewals = [open_session, open_session, missing_session]
+            .map(|tenancy| store.begin_renewal(tenancy));
         assert_eq!(
-            renewed(&store, there, renewals[1]),
+            finish_renewal(&store, open_session, renewals[0]),
+            Outcome::Done(true)
+        );
+        store.update_leadership(None);
+        assert_eq!(
+            finish_renewal(&store, open_session, renewals[1]),
             Outcome::NotLeader(None)
         );
-        assert_eq!(renewed(&store, gone, renewals[2]), Outcome::Done(false));
+        assert_eq!(
+            finish_renewal(&store, missing_session, renewals[2]),
+            Outcome::Done(false)
+        );
     }
 }

@@ -140,7 +140,7 @@ impl Sessions {
         self.open.contains_key(&client)
     }
 
-    pub(super) fn numbers(&self) -> impl Iterator<Item = u128> + '_ {
+    pub(super) fn ids(&self) -> impl Iterator<Item = u128> + '_ {
         self.open.keys().copied()
     }
 

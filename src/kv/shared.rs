@@ -23,7 +23,7 @@ pub(super) struct NodeShared {
     pub(super) reads: ReadBatcher<KvTypes>,
     pub(super) proposer: Proposer,
     /// True while the node is partitioned, so that the cluster may commit entries that it misses.
-    pub(super) is_cut_off: watch::Receiver<bool>,
+    pub(super) is_partitioned: watch::Receiver<bool>,
     /// Held exclusively during a leadership transfer, so that the successor can catch up.
     pub(super) writes: RwLock<()>,
 }
@@ -88,9 +88,9 @@ impl NodeShared {
     pub(super) fn report(&self) -> NodeReport {
         let status = self.status();
         let last_log = self.raft.data_metrics().borrow().last_log;
-        let is_cut_off = *self.is_cut_off.borrow();
+        let is_partitioned = *self.is_partitioned.borrow();
         // A follower that has a leader contacts no other node, so its peer health is outdated.
-        let is_calling = is_cut_off || status.leader == Some(self.id);
+        let is_calling = is_partitioned || status.leader == Some(self.id);
         let peers = status.nodes.iter().filter(|_| is_calling);
         let problems = peers.filter_map(|(id, _)| {
             let health = self.net.peer_health(id)?;
@@ -107,7 +107,7 @@ impl NodeShared {
             problems: problems.collect(),
             last_log_term: last_log.map_or(0, |id| id.leader_id.term),
             founding_id: self.net.founding_id(),
-            is_serving: !is_cut_off && status.leader.is_some() && status.has_quorum,
+            is_serving: !is_partitioned && status.leader.is_some() && status.has_quorum,
             failure: self.failure().map(|error| error.to_string()),
             state_bytes: self.state_bytes(),
             log_bytes: self.log.bytes_from(0),
@@ -143,7 +143,7 @@ impl NodeShared {
     /// Returns the leader's address, or `None` if it is unknown or this node is partitioned.
     pub(super) fn leader_address(&self) -> Option<String> {
         match self.leader() {
-            Leader::At(address) => (!*self.is_cut_off.borrow()).then_some(address),
+            Leader::At(address) => (!*self.is_partitioned.borrow()).then_some(address),
             Leader::Here if self.net.has_quorum() => {
                 let metrics = self.raft.server_metrics();
                 let metrics = metrics.borrow();

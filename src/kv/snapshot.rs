@@ -360,11 +360,11 @@ struct Loader {
     limits: Limits,
     state: StateMachine,
     /// The sort key of the last item. The next item's must be greater.
-    last: Place,
+    last: SortKey,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Place {
+enum SortKey {
     Head,
     Limits,
     Engine,
@@ -381,7 +381,7 @@ impl Loader {
         Loader {
             limits,
             state,
-            last: Place::Head,
+            last: SortKey::Head,
         }
     }
 
@@ -404,7 +404,7 @@ impl Loader {
             LIMITS => self.take_limits(body, at)?,
             ENGINE => {
                 self.state.set_engine(decode(body).map_err(damaged)?);
-                self.last = Place::Engine;
+                self.last = SortKey::Engine;
                 true
             }
             LEASE => self.take_lease(decode(body).map_err(damaged)?),
@@ -422,7 +422,7 @@ impl Loader {
 
     fn take_limits(&mut self, body: &[u8], at: u64) -> Result<bool, SnapshotError> {
         let found: Limits = decode(body).map_err(|what| SnapshotError::Damaged { at, what })?;
-        self.last = Place::Limits;
+        self.last = SortKey::Limits;
         if found != self.limits {
             let found = Box::new(found);
             return Err(SnapshotError::Limits { found });
@@ -431,34 +431,34 @@ impl Loader {
     }
 
     fn take_lease(&mut self, (id, ttl_ms): (u64, u64)) -> bool {
-        self.last = Place::Lease(id);
+        self.last = SortKey::Lease(id);
         let (store, _) = self.state.parts_mut();
         store.insert_lease(id, ttl_ms) && store.lease_count() <= self.limits.leases
     }
 
     fn take_record(&mut self, (key, record): (Bytes, Versioned)) -> bool {
-        self.last = Place::Record(key.clone());
+        self.last = SortKey::Record(key.clone());
         let (store, _) = self.state.parts_mut();
         store.insert_record(key, record) && store.bytes() <= self.limits.store_bytes
     }
 
     fn take_session(&mut self, (client, ack_below): (u128, u64)) -> bool {
-        self.last = Place::Session(client, None);
+        self.last = SortKey::Session(client, None);
         let (_, sessions) = self.state.parts_mut();
         sessions.insert(client, ack_below) && sessions.len() <= self.limits.sessions
     }
 
     fn take_result(&mut self, (seq, answer): (u64, Answer)) -> bool {
-        let Place::Session(client, _) = self.last else {
+        let SortKey::Session(client, _) = self.last else {
             return false;
         };
-        self.last = Place::Session(client, Some(seq));
+        self.last = SortKey::Session(client, Some(seq));
         let (_, sessions) = self.state.parts_mut();
         sessions.insert_result(client, seq, answer)
     }
 
     fn finish(self) -> Result<StateMachine, &'static str> {
-        if self.last < Place::Engine {
+        if self.last < SortKey::Engine {
             return Err("missing header items");
         }
         Ok(self.state)

@@ -181,7 +181,7 @@ impl StateMachine {
 
     /// Returns an iterator over the IDs of all sessions.
     pub fn sessions(&self) -> impl Iterator<Item = u128> + '_ {
-        self.sessions.numbers()
+        self.sessions.ids()
     }
 
     /// Returns whether this session is open.
@@ -206,7 +206,7 @@ impl StateMachine {
     pub fn set_engine(&mut self, engine: Bytes) {
         assert!(
             engine.len() <= ENGINE_BYTES_MAX,
-            "the engine leaves too much"
+            "the engine metadata exceeds 1 MiB"
         );
         self.engine = engine;
     }
@@ -231,8 +231,8 @@ impl StateMachine {
 
     fn execute_in_session(&mut self, request: &Request, changes: &mut Vec<Change>) -> Answer {
         let Request { client, seq, .. } = *request;
-        let place = (client, seq, request.ack_below);
-        match self.sessions.begin(&self.limits, place, changes) {
+        let key = (client, seq, request.ack_below);
+        match self.sessions.begin(&self.limits, key, changes) {
             Seen::Answered(answer) => answer,
             Seen::Refused(refusal) => Answer::Refused(refusal),
             Seen::New => {
@@ -374,8 +374,8 @@ impl StateMachine {
 
     fn revoke(&mut self, id: u64, term: Option<u64>, changes: &mut Vec<Change>) -> Answer {
         // Ignore an expiry from another term, because the current leader has restarted every TTL.
-        let is_void = term.is_some_and(|term| term != self.applied.term);
-        let ended = !is_void && self.store.revoke(id);
+        let is_stale = term.is_some_and(|term| term != self.applied.term);
+        let ended = !is_stale && self.store.revoke(id);
         if ended {
             changes.push(Change::Lease { id, ttl_ms: None });
         }

@@ -2,12 +2,12 @@
 
 mod bounds;
 mod commands;
+mod exactly_once;
+mod lease_sim;
 mod leases;
 mod model;
-mod once;
 mod races;
 mod snapshots;
-mod world;
 
 use std::time::Duration;
 
@@ -143,7 +143,7 @@ fn write_once(key: &'static str, value: &'static str) -> Cmd {
 
 fn snapshot_of(state: &StateMachine) -> Vec<u8> {
     let mut file = Vec::new();
-    let bytes = write_snapshot(state, &mut file).expect("a Vec takes everything");
+    let bytes = write_snapshot(state, &mut file).expect("writing to a Vec cannot fail");
     assert_eq!(bytes, u64::try_from(file.len()).expect("small"));
     file
 }

@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::task::JoinHandle;
 
 use super::disk::StoreError;
-use super::files::{Files, Unfinished};
+use super::files::{SnapshotDir, TempFile};
 use super::limits::Limits;
 use super::snapshot::{CRC_BYTES, read_snapshot};
 use super::state::StateMachine;
@@ -24,57 +24,61 @@ use super::state::StateMachine;
 /// A snapshot file, which openraft passes between the store and the network.
 pub struct SnapshotFile {
     file: tokio::fs::File,
-    files: Arc<Files>,
+    files: Arc<SnapshotDir>,
     limits: Limits,
     stage: Stage,
 }
 
 enum Stage {
     /// The file is being read for sending.
-    Sent(Sum),
+    Sending(Checksum),
     /// The file is being received. `None` after it has been rejected.
-    Comes(Option<Unfinished>),
+    Receiving(Option<TempFile>),
     /// The received file is being verified and published.
-    Closes(JoinHandle<Result<StateMachine, StoreError>>),
+    Verifying(JoinHandle<Result<StateMachine, StoreError>>),
     /// The file is durable and published, and contains this state.
-    Here(Box<StateMachine>),
+    Published(Box<StateMachine>),
 }
 
 impl SnapshotFile {
     /// Wraps a published snapshot, to be read from its start.
-    pub(super) fn to_send(mut file: File, files: Arc<Files>, limits: Limits) -> io::Result<Self> {
+    pub(super) fn to_send(
+        mut file: File,
+        files: Arc<SnapshotDir>,
+        limits: Limits,
+    ) -> io::Result<Self> {
         file.rewind()?;
-        let sum = Sum::new(file.metadata()?.len());
+        let sum = Checksum::new(file.metadata()?.len());
         Ok(SnapshotFile {
             file: tokio::fs::File::from_std(file),
             files,
             limits,
-            stage: Stage::Sent(sum),
+            stage: Stage::Sending(sum),
         })
     }
 
     /// Creates an empty temporary file to receive a snapshot.
-    pub(super) fn to_receive(files: Arc<Files>, limits: Limits) -> io::Result<Self> {
+    pub(super) fn to_receive(files: Arc<SnapshotDir>, limits: Limits) -> io::Result<Self> {
         let unfinished = files.begin()?;
         let file = tokio::fs::File::from_std(unfinished.file.try_clone()?);
         Ok(SnapshotFile {
             file,
             files,
             limits,
-            stage: Stage::Comes(Some(unfinished)),
+            stage: Stage::Receiving(Some(unfinished)),
         })
     }
 
     /// Returns whether this file was created for receiving rather than for sending.
-    pub(super) fn is_written(&self) -> bool {
-        !matches!(self.stage, Stage::Sent(_))
+    pub(super) fn is_incoming(&self) -> bool {
+        !matches!(self.stage, Stage::Sending(_))
     }
 
     /// Closes the file if necessary, and returns the state that it contains.
     pub(super) async fn into_state(mut self) -> io::Result<StateMachine> {
         self.shutdown().await?;
         match self.stage {
-            Stage::Here(state) => Ok(*state),
+            Stage::Published(state) => Ok(*state),
             _ => Err(io::Error::other("nothing was written to this snapshot")),
         }
     }
@@ -82,8 +86,8 @@ impl SnapshotFile {
 
 /// Loads and verifies a received snapshot, and then publishes it.
 fn close(
-    mut unfinished: Unfinished,
-    files: &Files,
+    mut unfinished: TempFile,
+    files: &SnapshotDir,
     limits: &Limits,
 ) -> Result<StateMachine, StoreError> {
     unfinished.file.rewind()?;
@@ -106,11 +110,11 @@ impl AsyncRead for SnapshotFile {
         }
         let begin = buffer.filled().len();
         let read = ready!(Pin::new(&mut this.file).poll_read(cx, buffer));
-        if let Stage::Sent(sum) = &mut this.stage {
-            let is_right = read.is_ok() && sum.add(&buffer.filled()[begin..]);
-            if !is_right {
+        if let Stage::Sending(sum) = &mut this.stage {
+            let is_valid = read.is_ok() && sum.add(&buffer.filled()[begin..]);
+            if !is_valid {
                 tracing::warn!("the snapshot is damaged: another one will be built");
-                this.files.on_damage();
+                this.files.mark_corrupt();
             }
             return Poll::Ready(Ok(()));
         }
@@ -120,7 +124,7 @@ impl AsyncRead for SnapshotFile {
 
 impl AsyncSeek for SnapshotFile {
     fn start_seek(mut self: Pin<&mut Self>, to: SeekFrom) -> io::Result<()> {
-        if let Stage::Sent(sum) = &mut self.stage {
+        if let Stage::Sending(sum) = &mut self.stage {
             sum.on_seek(to);
         }
         Pin::new(&mut self.file).start_seek(to)
@@ -162,22 +166,22 @@ impl AsyncWrite for SnapshotFile {
         let this = &mut *self;
         loop {
             this.stage = match &mut this.stage {
-                Stage::Sent(_) | Stage::Here(_) => return Poll::Ready(Ok(())),
-                Stage::Comes(unfinished) => {
+                Stage::Sending(_) | Stage::Published(_) => return Poll::Ready(Ok(())),
+                Stage::Receiving(unfinished) => {
                     ready!(Pin::new(&mut this.file).poll_flush(cx))?;
                     let Some(unfinished) = unfinished.take() else {
                         return Poll::Ready(Err(io::Error::other("the snapshot was refused")));
                     };
                     let (files, limits) = (Arc::clone(&this.files), this.limits);
                     let close = move || close(unfinished, &files, &limits);
-                    Stage::Closes(tokio::task::spawn_blocking(close))
+                    Stage::Verifying(tokio::task::spawn_blocking(close))
                 }
-                Stage::Closes(closing) => {
+                Stage::Verifying(closing) => {
                     let closed = ready!(Pin::new(closing).poll(cx)).map_err(io::Error::other);
                     match closed.and_then(|closed| closed.map_err(io::Error::other)) {
-                        Ok(state) => Stage::Here(Box::new(state)),
+                        Ok(state) => Stage::Published(Box::new(state)),
                         Err(error) => {
-                            this.stage = Stage::Comes(None);
+                            this.stage = Stage::Receiving(None);
                             return Poll::Ready(Err(error));
                         }
                     }
@@ -196,43 +200,43 @@ impl fmt::Debug for SnapshotFile {
 }
 
 /// Returns whether a snapshot file's checksum matches.
-pub(super) fn is_whole(file: &mut File) -> io::Result<bool> {
-    let mut sum = Sum::new(file.metadata()?.len());
+pub(super) fn is_intact(file: &mut File) -> io::Result<bool> {
+    let mut sum = Checksum::new(file.metadata()?.len());
     let mut buffer = vec![0; 1 << 20];
     file.rewind()?;
     loop {
         let len = file.read(&mut buffer)?;
-        let is_right = sum.add(&buffer[..len]);
-        if len == 0 || !is_right {
+        let is_valid = sum.add(&buffer[..len]);
+        if len == 0 || !is_valid {
             file.rewind()?;
-            return Ok(is_right);
+            return Ok(is_valid);
         }
     }
 }
 
 /// Verifies a snapshot's checksum while the file is read sequentially.
-struct Sum {
+struct Checksum {
     /// The file's length in bytes.
     len: u64,
     /// The bytes that remain before the trailing checksum. `None` after a seek elsewhere than to
     /// the start, which prevents verification.
     left: Option<u64>,
     crc: u32,
-    said: Vec<u8>,
+    stored: Vec<u8>,
 }
 
-impl Sum {
+impl Checksum {
     fn new(len: u64) -> Self {
-        Sum {
+        Checksum {
             len,
             left: Some(len.saturating_sub(CRC_BYTES)),
             crc: 0,
-            said: Vec::new(),
+            stored: Vec::new(),
         }
     }
 
     fn on_seek(&mut self, to: SeekFrom) {
-        *self = Sum::new(self.len);
+        *self = Checksum::new(self.len);
         if to != SeekFrom::Start(0) {
             self.left = None;
         }
@@ -244,13 +248,13 @@ impl Sum {
             return true;
         };
         let before = usize::try_from(left).unwrap_or(usize::MAX);
-        let (before, said) = bytes.split_at(before.min(bytes.len()));
+        let (before, stored) = bytes.split_at(before.min(bytes.len()));
         self.crc = crc32c::crc32c_append(self.crc, before);
-        self.said.extend_from_slice(said);
+        self.stored.extend_from_slice(stored);
         self.left = Some(left - u64::try_from(before.len()).unwrap_or(left));
-        match self.said.len() {
+        match self.stored.len() {
             0..4 => !bytes.is_empty(),
-            _ => self.said == self.crc.to_be_bytes(),
+            _ => self.stored == self.crc.to_be_bytes(),
         }
     }
 }

@@ -12,7 +12,7 @@ use super::{KvClient, KvError};
 use crate::backup::Draft;
 use crate::protocol::{BACKUP, Consistency, NOT_ADMINISTRATOR};
 
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 impl KvClient {
     /// Writes a backup of the running cluster to a file, and returns its revision.
@@ -32,11 +32,11 @@ impl KvClient {
         path: impl AsRef<Path>,
         consistency: Consistency,
     ) -> io::Result<u64> {
-        let (nodes, clock) = (&self.shared.nodes, TaskClock::start());
-        let end = clock.now() + nodes.patience();
+        let (router, clock) = (&self.shared.router, TaskClock::start());
+        let end = clock.now() + router.timeout();
         let mut draft = Draft::create(path.as_ref())?;
         let (mut tried, mut why) = (0, Vec::new());
-        for address in nodes.addresses().iter().cycle() {
+        for address in router.addresses().iter().cycle() {
             tried += 1;
             let mut result = self.download(address, &mut draft, consistency).await?;
             if result.is_ok() {
@@ -57,7 +57,7 @@ impl KvClient {
             if clock.now() >= end {
                 break;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         let why = why.join("; ");
         Err(io::Error::other(KvError::Unavailable { tried, why }))
@@ -76,7 +76,7 @@ impl KvClient {
         let mut file = tokio::fs::File::from_std(draft.file.try_clone()?);
         let request = Postcard.encode(&consistency).map_err(io::Error::other)?;
         let started = async {
-            let client = self.shared.nodes.connect(address).await?;
+            let client = self.shared.router.connect(address).await?;
             let (mut writer, reader) = client.call_streaming(BACKUP, &CallOptions::default())?;
             // If sending fails, reading the response reports the error too.
             let _ = writer.send(request).await;
@@ -89,7 +89,7 @@ impl KvClient {
         };
         loop {
             match reader.next_piece().await {
-                Ok(Some(piece)) => file.write_all(&piece).await?,
+                Ok(Some(chunk)) => file.write_all(&chunk).await?,
                 Err(RpcError::Remote(status)) if status.code == NOT_ADMINISTRATOR => {
                     let refusal = KvError::Invalid(status.text);
                     return Err(io::Error::new(io::ErrorKind::PermissionDenied, refusal));

@@ -55,7 +55,7 @@ impl KvClient {
         let view = Arc::new(Mutex::new(LeaseView::new(ttl, sent_at)));
         let (lost, is_lost) = watch::channel(false);
         let shared = Arc::clone(&self.shared);
-        let task = tokio::spawn(keep(shared, id, Arc::clone(&view), lost));
+        let task = tokio::spawn(renew_until_lost(shared, id, Arc::clone(&view), lost));
         Ok(Lease {
             id,
             client: self.clone(),
@@ -111,7 +111,7 @@ impl KvClient {
 
     async fn acquire(&self, recipe: Recipe, lease: Lease) -> Result<LockGuard, KvError> {
         let token = tokio::select! {
-            token = self.turn(&recipe) => token?,
+            token = self.wait_for_lock(&recipe) => token?,
             () = lease.lost() => return Err(KvError::NotHeld),
         };
         Ok(LockGuard {
@@ -122,14 +122,14 @@ impl KvClient {
     }
 
     /// Joins the lock's queue, waits until it holds the lock, and returns the fencing token.
-    async fn turn(&self, recipe: &Recipe) -> Result<u64, KvError> {
+    async fn wait_for_lock(&self, recipe: &Recipe) -> Result<u64, KvError> {
         let answer = self.execute(recipe.acquire()).await?;
-        let place = recipe.place(&answer).ok_or_else(|| unexpected(answer))?;
+        let position = recipe.place(&answer).ok_or_else(|| unexpected(answer))?;
         loop {
             let (queue, at) = self.queue(recipe).await?;
-            match recipe.turn(place, &queue) {
+            match recipe.turn(position, &queue) {
                 Turn::Held { token } => return Ok(token),
-                Turn::Behind { key, .. } => self.gone(key, at).await?,
+                Turn::Behind { key, .. } => self.wait_for_deletion(key, at).await?,
                 Turn::Lost => return Err(KvError::NotHeld),
             }
         }
@@ -156,7 +156,7 @@ impl KvClient {
     }
 
     /// Waits until the key is deleted, or until the watch fails and the key may have been deleted.
-    async fn gone(&self, key: Bytes, mut since: u64) -> Result<(), KvError> {
+    async fn wait_for_deletion(&self, key: Bytes, mut since: u64) -> Result<(), KvError> {
         loop {
             match self.watch(key.clone(), since).await {
                 Ok((events, upto)) => {
@@ -216,16 +216,16 @@ impl Lease {
 }
 
 /// Renews a lease until it is lost.
-async fn keep(
+async fn renew_until_lost(
     shared: Arc<ClientShared>,
     id: u64,
     view: Arc<Mutex<LeaseView>>,
     lost: watch::Sender<bool>,
 ) {
-    let look = || *view.lock().unwrap_or_else(PoisonError::into_inner);
-    while look().is_held(boot()) {
+    let current_view = || *view.lock().unwrap_or_else(PoisonError::into_inner);
+    while current_view().is_held(boot()) {
         // tokio's timers stop while the system sleeps, and the lease's clock does not.
-        let until_renewal = look().renew_at() - boot();
+        let until_renewal = current_view().renew_at() - boot();
         if !until_renewal.is_zero() {
             tokio::time::sleep(until_renewal.min(CLOCK_CHECK)).await;
             continue;
@@ -233,7 +233,7 @@ async fn keep(
         let sent_at = boot();
         let renew = Renew::Lease(id);
         let renewal = shared.renew(renew);
-        let left = look().lost_at() - sent_at;
+        let left = current_view().lost_at() - sent_at;
         let renewed = tokio::time::timeout(left, renewal).await;
         let mut view = view.lock().unwrap_or_else(PoisonError::into_inner);
         match renewed {

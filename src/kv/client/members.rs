@@ -1,6 +1,6 @@
 //! Client methods for node status and membership changes.
 
-use super::ask::Who;
+use super::router::Target;
 use super::{KvClient, KvError};
 use crate::protocol::{MEMBERS, Members, NodeReport, NodeStatus, REPORT, STATUS};
 
@@ -13,7 +13,7 @@ impl KvClient {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn sync_members(&self) -> Result<(), KvError> {
-        self.shared.nodes.sync_members().await
+        self.shared.router.sync_members().await
     }
 
     /// Returns the status of the node at an address.
@@ -21,7 +21,7 @@ impl KvClient {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn status(&self, address: &str) -> Result<NodeStatus, KvError> {
-        self.shared.nodes.ask_only(address, STATUS, &()).await
+        self.shared.router.request_at(address, STATUS, &()).await
     }
 
     /// Returns the status of the node at an address, with details for operators.
@@ -29,7 +29,7 @@ impl KvClient {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn report(&self, address: &str) -> Result<NodeReport, KvError> {
-        self.shared.nodes.ask_only(address, REPORT, &()).await
+        self.shared.router.request_at(address, REPORT, &()).await
     }
 
     /// Changes the address of a voter or learner.
@@ -82,8 +82,10 @@ impl KvClient {
     }
 
     async fn change_members(&self, change: Members) -> Result<(), KvError> {
-        let nodes = &self.shared.nodes;
-        let patience = nodes.patience();
-        nodes.ask(MEMBERS, &change, Who::Leader, patience).await
+        let router = &self.shared.router;
+        let timeout = router.timeout();
+        router
+            .request(MEMBERS, &change, Target::Leader, timeout)
+            .await
     }
 }

@@ -45,7 +45,7 @@ impl Summary {
     }
 
     /// Returns true only if no key with this prefix changed after the revision.
-    pub(super) fn is_quiet(&self, prefix: &[u8], after: u64) -> bool {
+    pub(super) fn is_unchanged(&self, prefix: &[u8], after: u64) -> bool {
         let may_match = |(key, touch): (&Bytes, &Touch)| {
             touch.rev > after
                 && (key.starts_with(prefix) || touch.is_prefix && prefix.starts_with(key))
@@ -110,10 +110,13 @@ mod tests {
         }
         for (key, rev) in written.iter().step_by(97) {
             for len in [0, 5, 11, key.len()] {
-                assert!(!summary.is_quiet(&key.as_bytes()[..len], rev - 1), "{key}");
+                assert!(
+                    !summary.is_unchanged(&key.as_bytes()[..len], rev - 1),
+                    "{key}"
+                );
             }
         }
-        for (prefix, after, is_quiet) in [
+        for (prefix, after, is_unchanged) in [
             ("app/config/", 6, true),
             ("app/config/", 5, false),
             ("app/config/colors", 5, true),
@@ -121,8 +124,8 @@ mod tests {
             ("app/locks/", 4, false),
         ] {
             assert_eq!(
-                summary.is_quiet(prefix.as_bytes(), after),
-                is_quiet,
+                summary.is_unchanged(prefix.as_bytes(), after),
+                is_unchanged,
                 "{prefix} {after}"
             );
         }

@@ -11,11 +11,11 @@ use tokio::sync::{Notify, watch};
 use super::{Current, Engine, KvStore, Shared};
 use crate::disk::{Disk, StoreError};
 use crate::events::EventLog;
-use crate::files::Files;
+use crate::files::SnapshotDir;
 use crate::limits::Limits;
 use crate::snapshot::{read_snapshot, read_snapshot_head};
 use crate::state::StateMachine;
-use crate::transfer::is_whole;
+use crate::transfer::is_intact;
 
 impl KvStore {
     /// Opens or creates the store in a directory.
@@ -23,16 +23,16 @@ impl KvStore {
     /// # Errors
     /// [`StoreError`] if the data is corrupt or belongs to another node.
     pub fn open(
-        folder: impl AsRef<Path>,
+        directory: impl AsRef<Path>,
         owner: &PeerIdentity,
         limits: Limits,
     ) -> Result<Self, StoreError> {
-        let folder = folder.as_ref();
-        create_directory(folder)?;
+        let directory = directory.as_ref();
+        create_directory(directory)?;
         // Open the database first. That fails if another process uses the directory, whose
         // temporary files must then not be removed.
-        let disk = Disk::open(&folder.join("state.redb"))?;
-        KvStore::on(disk, folder, owner, limits)
+        let disk = Disk::open(&directory.join("state.redb"))?;
+        KvStore::on(disk, directory, owner, limits)
     }
 
     /// Like [`KvStore::open`], with the state on a custom redb backend. The directory holds only
@@ -42,22 +42,27 @@ impl KvStore {
     /// As [`KvStore::open`].
     pub fn open_backend(
         backend: impl StorageBackend,
-        folder: impl AsRef<Path>,
+        directory: impl AsRef<Path>,
         owner: &PeerIdentity,
         limits: Limits,
     ) -> Result<Self, StoreError> {
-        create_directory(folder.as_ref())?;
-        KvStore::on(Disk::open_backend(backend)?, folder.as_ref(), owner, limits)
+        create_directory(directory.as_ref())?;
+        KvStore::on(
+            Disk::open_backend(backend)?,
+            directory.as_ref(),
+            owner,
+            limits,
+        )
     }
 
     fn on(
         disk: Disk,
-        folder: &Path,
+        directory: &Path,
         owner: &PeerIdentity,
         limits: Limits,
     ) -> Result<Self, StoreError> {
         let mut state = disk.state(owner, &limits)?;
-        let files = Arc::new(Files::open(folder)?);
+        let files = Arc::new(SnapshotDir::open(directory)?);
         if let Some(newer) = newer_snapshot(&files, &state)? {
             disk.replace(&newer)?;
             state = newer;
@@ -76,7 +81,7 @@ impl KvStore {
             files,
             applied,
             watchers: Arc::default(),
-            sooner: Notify::new(),
+            earlier_deadline: Notify::new(),
         });
         Ok(KvStore { shared })
     }
@@ -86,11 +91,14 @@ impl KvStore {
 ///
 /// A corrupt snapshot is removed. The state is used then, and the node later checks that the log
 /// continues from it.
-fn newer_snapshot(files: &Files, state: &StateMachine) -> Result<Option<StateMachine>, StoreError> {
+fn newer_snapshot(
+    files: &SnapshotDir,
+    state: &StateMachine,
+) -> Result<Option<StateMachine>, StoreError> {
     let Some(mut file) = files.current()? else {
         return Ok(None);
     };
-    if !is_whole(&mut file)? {
+    if !is_intact(&mut file)? {
         tracing::warn!("removed a corrupt snapshot");
         files.discard()?;
         return Ok(None);

@@ -5,9 +5,9 @@ use std::sync::{MutexGuard, PoisonError};
 
 use openraft::storage::Snapshot;
 
-use super::{Engine, KvStore, KvTypes, Shared, on_disk};
+use super::{Engine, KvStore, KvTypes, Shared, run_blocking};
 use crate::disk::{Disk, StoreError};
-use crate::files::Unfinished;
+use crate::files::TempFile;
 
 /// The size of a batch for the state file.
 const BATCH_BYTES: usize = 2 << 20;
@@ -74,8 +74,8 @@ impl Drop for Shared {
 
 impl KvStore {
     /// Writes `header` and a snapshot of the current state to a temporary file.
-    pub(crate) async fn export(&self, header: Vec<u8>) -> Result<Unfinished, String> {
-        let exported = on_disk(&self.shared, move |shared| {
+    pub(crate) async fn export(&self, header: Vec<u8>) -> Result<TempFile, String> {
+        let exported = run_blocking(&self.shared, move |shared| {
             let copy = {
                 let disk = shared.disk();
                 shared.flush(&disk, false)?;

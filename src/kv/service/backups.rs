@@ -10,9 +10,9 @@ use aqueduct_rpc::msg::{Status, code};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{KvService, PATIENCE, decode};
+use super::{DEFAULT_TIMEOUT, KvService, decode};
 use crate::backup::header;
-use crate::files::Unfinished;
+use crate::files::TempFile;
 use crate::protocol::{Consistency, Outcome};
 
 /// The request holds only a [`Consistency`].
@@ -25,7 +25,9 @@ impl KvService {
         let consistency: Consistency = decode(&body.map_err(|error| failed(&error))?)?;
         let permit = Arc::clone(&self.backups).try_acquire_owned();
         let permit = permit.map_err(|_| failed(&"another backup is in progress"))?;
-        let current = tokio::time::timeout(PATIENCE, self.catch_up(consistency, PATIENCE)).await;
+        let current =
+            tokio::time::timeout(DEFAULT_TIMEOUT, self.catch_up(consistency, DEFAULT_TIMEOUT))
+                .await;
         match current {
             Ok(Outcome::Done(())) => {}
             Ok(Outcome::Failed(why)) => return Err(failed(&why)),
@@ -43,12 +45,12 @@ impl KvService {
 /// A temporary file, which is removed when the stream ends.
 struct Export {
     file: tokio::fs::File,
-    _unfinished: Unfinished,
+    _unfinished: TempFile,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Export {
-    fn new(mut unfinished: Unfinished, permit: OwnedSemaphorePermit) -> io::Result<Self> {
+    fn new(mut unfinished: TempFile, permit: OwnedSemaphorePermit) -> io::Result<Self> {
         unfinished.file.rewind()?;
         Ok(Export {
             file: unfinished.file.try_clone()?.into(),

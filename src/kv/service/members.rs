@@ -11,7 +11,7 @@ use super::KvService;
 use super::reads::stopped;
 use crate::proposer::write_failed;
 use crate::protocol::{Members, Outcome};
-use crate::purge::answers;
+use crate::purge::is_reachable;
 
 /// The maximum length of a member's address in bytes: a host name of up to 253 (RFC 1035, section
 /// 2.3.4), and a port.
@@ -19,16 +19,16 @@ const ADDR_BYTES_MAX: usize = 260;
 /// The maximum number of members, including learners.
 const MEMBERS_MAX: usize = 256;
 /// How long a newly added node has to respond for the first time.
-const GREETING: Duration = Duration::from_secs(2);
+const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval at which a node's reachability is polled.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The exclusive right to change the membership, which keeps a request's checks valid until it
 /// proposes the change.
 type Permit = Arc<OwnedSemaphorePermit>;
 
 impl KvService {
-    pub(super) async fn change_members(&self, members: Members, patience: Duration) -> Outcome<()> {
+    pub(super) async fn change_members(&self, members: Members, timeout: Duration) -> Outcome<()> {
         if let Some(refused) = self.refuse() {
             return refused;
         }
@@ -39,17 +39,18 @@ impl KvService {
             // A removed leader remains the leader briefly, but openraft accepts no change from it.
             return Outcome::NotLeader(None);
         }
-        if let Some(excess) = excess(&members, self.node.members().nodes().count()) {
-            return Outcome::Invalid(excess);
+        if let Some(exceeded_limit) = exceeded_limit(&members, self.node.members().nodes().count())
+        {
+            return Outcome::Invalid(exceeded_limit);
         }
         let changed = match members {
             Members::AddLearner { id, addr } => self.add_learner(&permit, id, addr).await,
             Members::Change { voters } => {
                 let voters = voters.into_iter().collect();
-                self.change_voters(&permit, voters, patience).await
+                self.change_voters(&permit, voters, timeout).await
             }
             Members::RemoveLearner { id } => self.remove_learner(&permit, id).await,
-            Members::SetAddress { id, addr } => self.set_address(&permit, id, addr, patience).await,
+            Members::SetAddress { id, addr } => self.set_address(&permit, id, addr, timeout).await,
         };
         changed.map_or_else(|failed| failed, Outcome::Done)
     }
@@ -123,10 +124,11 @@ impl KvService {
         // The new address applies before it is committed and may be wrong, so the other voters must
         // form a majority.
         for voters in members.get_joint_config() {
-            let is_away = |voter| voter != node.id && (voter == id || !answers(node, voter));
-            if let Some(away) = still_missing(voters, is_away, timeout).await {
+            let is_unavailable =
+                |voter| voter != node.id && (voter == id || !is_reachable(node, voter));
+            if let Some(unavailable) = still_missing(voters, is_unavailable, timeout).await {
                 return Err(Outcome::Invalid(format!(
-                    "without {away:?}, voters {voters:?} have no majority; restart the nodes with their new addresses instead"
+                    "without {unavailable:?}, voters {voters:?} have no majority; restart the nodes with their new addresses instead"
                 )));
             }
         }
@@ -141,17 +143,17 @@ impl KvService {
         &self,
         permit: &Permit,
         voters: BTreeSet<u64>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(), Outcome<()>> {
-        if let Some(silent) = self.silent_majority(&voters, patience).await {
+        if let Some(silent) = self.silent_majority(&voters, timeout).await {
             return Err(Outcome::Invalid(format!(
                 "nodes {silent:?} are unreachable, and the rest are not a majority of {voters:?}"
             )));
         }
-        self.check_caught_up(&voters, patience).await?;
+        self.check_caught_up(&voters, timeout).await?;
         if !voters.contains(&self.node.id) {
             self.check_unfinished(&voters)?;
-            self.check_leaving(patience).await?;
+            self.check_leader_removal(timeout).await?;
         }
         self.change(permit, ChangeMembers::ReplaceAllVoters(voters))
             .await
@@ -195,13 +197,13 @@ impl KvService {
     ///
     /// It may crash while only it has the entry that removes it. openraft then lets it neither
     /// campaign nor vote for nodes that lack that entry (Ongaro's thesis, section 4.2.2).
-    async fn check_leaving(&self, patience: Duration) -> Result<(), Outcome<()>> {
+    async fn check_leader_removal(&self, timeout: Duration) -> Result<(), Outcome<()>> {
         let (node, id) = (&self.node, self.node.id);
         for voters in node.members().get_joint_config() {
-            let is_away = |voter| voter == id || !answers(node, voter);
-            if let Some(away) = still_missing(voters, is_away, patience).await {
+            let is_unavailable = |voter| voter == id || !is_reachable(node, voter);
+            if let Some(unavailable) = still_missing(voters, is_unavailable, timeout).await {
                 return Err(Outcome::Invalid(format!(
-                    "cannot remove leader {id}: without {away:?}, voters {voters:?} have no majority to elect another; first add voters or remove unreachable ones"
+                    "cannot remove leader {id}: without {unavailable:?}, voters {voters:?} have no majority to elect another; first add voters or remove unreachable ones"
                 )));
             }
         }
@@ -225,7 +227,7 @@ impl KvService {
         permit: &Permit,
         change: ChangeMembers<u64, BasicNode>,
     ) -> Result<(), Outcome<()>> {
-        let (raft, mut hearing) = (self.node.raft.clone(), self.node.is_cut_off.clone());
+        let (raft, mut is_partitioned) = (self.node.raft.clone(), self.node.is_partitioned.clone());
         let permit = permit.clone();
         let changing = tokio::spawn(async move {
             let _permit = permit;
@@ -235,7 +237,7 @@ impl KvService {
                 }
                 // The sender is dropped when the node stops. This task must then release its Raft
                 // handle.
-                _ = hearing.wait_for(|_| false) => Err(stopped()),
+                _ = is_partitioned.wait_for(|_| false) => Err(stopped()),
             }
         });
         changing.await.unwrap_or_else(|_| Err(stopped()))
@@ -243,16 +245,12 @@ impl KvService {
 
     /// Returns the unreachable voters if the others are no majority. openraft would start such a
     /// change anyway, and could then neither commit nor undo it.
-    async fn silent_majority(
-        &self,
-        voters: &BTreeSet<u64>,
-        patience: Duration,
-    ) -> Option<Vec<u64>> {
+    async fn silent_majority(&self, voters: &BTreeSet<u64>, timeout: Duration) -> Option<Vec<u64>> {
         let (node, members) = (&self.node, self.node.members());
         // openraft itself rejects voters that are not members.
         let is_silent =
-            |id: u64| id != node.id && members.get_node(&id).is_some() && !answers(node, id);
-        still_missing(voters, is_silent, patience).await
+            |id: u64| id != node.id && members.get_node(&id).is_some() && !is_reachable(node, id);
+        still_missing(voters, is_silent, timeout).await
     }
 }
 
@@ -260,15 +258,15 @@ impl KvService {
 async fn still_missing(
     voters: &BTreeSet<u64>,
     is_silent: impl Fn(u64) -> bool + Copy,
-    patience: Duration,
+    timeout: Duration,
 ) -> Option<Vec<u64>> {
     let silent = || missing(voters, is_silent);
-    let all_is_well = async {
+    let has_majority = async {
         while silent().is_some() {
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    let _ = tokio::time::timeout(GREETING.min(patience / 2), all_is_well).await;
+    let _ = tokio::time::timeout(FIRST_RESPONSE_TIMEOUT.min(timeout / 2), has_majority).await;
     silent()
 }
 
@@ -280,7 +278,7 @@ fn missing(voters: &BTreeSet<u64>, is_silent: impl Fn(u64) -> bool) -> Option<Ve
 
 /// Returns the size limit that a membership change exceeds, if any. Every snapshot carries the
 /// whole membership, so one that is too large must not enter the log.
-fn excess(members: &Members, nodes: usize) -> Option<String> {
+fn exceeded_limit(members: &Members, nodes: usize) -> Option<String> {
     match members {
         Members::AddLearner { addr, .. } | Members::SetAddress { addr, .. }
             if addr.len() > ADDR_BYTES_MAX =>
@@ -315,7 +313,7 @@ mod tests {
         let voters = |count: u64| Members::Change {
             voters: (0..count).collect(),
         };
-        for (members, nodes, is_fine) in [
+        for (members, nodes, is_allowed) in [
             (learner(ADDR_BYTES_MAX), MEMBERS_MAX - 1, true),
             (learner(ADDR_BYTES_MAX + 1), 3, false),
             (learner(14), MEMBERS_MAX, false),
@@ -323,8 +321,8 @@ mod tests {
             (voters(257), MEMBERS_MAX, false),
         ] {
             assert_eq!(
-                excess(&members, nodes).is_none(),
-                is_fine,
+                exceeded_limit(&members, nodes).is_none(),
+                is_allowed,
                 "{members:?} of {nodes}"
             );
         }

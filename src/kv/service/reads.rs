@@ -17,13 +17,13 @@ use crate::protocol::{
 use crate::shared::Leader;
 
 /// The minimum timeout of a read-index request to the leader.
-const LEADER_PATIENCE_MIN: Duration = Duration::from_millis(500);
+const READ_INDEX_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// The delay before a failed read-index request is retried.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 impl KvService {
-    pub(super) async fn read(&self, read: Read, patience: Duration) -> Outcome<Found> {
-        match self.catch_up(read.consistency, patience).await {
+    pub(super) async fn read(&self, read: Read, timeout: Duration) -> Outcome<Found> {
+        match self.catch_up(read.consistency, timeout).await {
             Outcome::Done(()) => Outcome::Done(self.find(&read.query)),
             Outcome::Failed(why) => Outcome::Failed(why),
             _ => Outcome::NoQuorum,
@@ -95,14 +95,14 @@ impl KvService {
             let confirmed = async {
                 match self.node.leader() {
                     Leader::Here => self.read_index().await,
-                    Leader::At(address) => self.ask_leader(&address).await,
+                    Leader::At(address) => self.request_read_index(&address).await,
                     Leader::Unknown => std::future::pending().await,
                 }
             };
             tokio::select! {
                 confirmed = confirmed => match confirmed {
                     Outcome::Done(_) | Outcome::Failed(_) => return confirmed,
-                    _ => tokio::time::sleep(PAUSE).await,
+                    _ => tokio::time::sleep(RETRY_DELAY).await,
                 },
                 changed = changes.changed() => if changed.is_err() {
                     return stopped();
@@ -111,10 +111,10 @@ impl KvService {
         }
     }
 
-    async fn ask_leader(&self, address: &str) -> Outcome<u64> {
+    async fn request_read_index(&self, address: &str) -> Outcome<u64> {
         let lease = Duration::from_millis(self.node.raft.config().election_timeout_max);
-        let timeout = lease.max(LEADER_PATIENCE_MIN) + self.node.net.timeout_extension();
-        let asked = async {
+        let timeout = lease.max(READ_INDEX_TIMEOUT_MIN) + self.node.net.timeout_extension();
+        let request = async {
             let client = self.leader_client(address).await?;
             if !self.node.net.admits(&client.peer()) {
                 // Another cluster's leader may have taken over the address.
@@ -128,7 +128,7 @@ impl KvService {
             };
             client.call_with(READ_INDEX, Bytes::new(), &options).await
         };
-        match asked.await {
+        match request.await {
             Ok(body) => decode(&body).unwrap_or_else(|status: Status| Outcome::Failed(status.text)),
             Err(error) => {
                 tracing::debug!(%error, "the leader does not answer");
@@ -176,10 +176,10 @@ impl KvService {
     /// the address at which it got no response.
     pub(super) async fn leader(&self, except: Option<String>) -> Outcome<String> {
         let mut changes = self.node.raft.server_metrics();
-        let mut is_cut_off = self.node.is_cut_off.clone();
+        let mut is_partitioned = self.node.is_partitioned.clone();
         loop {
             changes.mark_unchanged();
-            is_cut_off.mark_unchanged();
+            is_partitioned.mark_unchanged();
             if let Some(address) = self.node.leader_address() {
                 if Some(&address) != except.as_ref() {
                     return Outcome::Done(address);
@@ -187,7 +187,7 @@ impl KvService {
             }
             let changed = tokio::select! {
                 changed = changes.changed() => changed,
-                changed = is_cut_off.changed() => changed,
+                changed = is_partitioned.changed() => changed,
             };
             if changed.is_err() {
                 return stopped();
@@ -201,12 +201,12 @@ impl KvService {
         if self.node.has_stopped() {
             return stopped();
         }
-        let mut is_cut_off = self.node.is_cut_off.clone();
+        let mut is_partitioned = self.node.is_partitioned.clone();
         tokio::select! {
             biased;
             watched = self.events(watch) => Outcome::Done(watched),
             // This also completes when the node stops.
-            _ = is_cut_off.wait_for(|is| *is) => Outcome::NoQuorum,
+            _ = is_partitioned.wait_for(|is| *is) => Outcome::NoQuorum,
         }
     }
 

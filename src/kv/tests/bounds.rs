@@ -121,7 +121,7 @@ fn transaction_size_is_limited() {
                 ..Txn::default()
             })),
             refusal,
-            "also if it is not done"
+            "the branch that does not run counts too"
         );
     }
     let write = |value: &'static str| Op::Put {
@@ -137,7 +137,7 @@ fn transaction_size_is_limited() {
                 ..Txn::default()
             })),
             refusal,
-            "bytes of all"
+            "the total size is limited"
         );
     }
 }
@@ -170,7 +170,7 @@ fn full_store_refuses_growth_until_a_delete() {
     assert_eq!(
         log.refusal(put("a", "87654321")),
         None,
-        "in the place of another"
+        "an overwrite needs no more space"
     );
     let swap = |first, second| {
         Cmd::Txn(Txn {
@@ -233,7 +233,7 @@ fn lease_ttl_count_and_keys_are_limited() {
     assert_eq!(
         log.refusal(put_with("a", "y", one)),
         None,
-        "one that it has already"
+        "the key is already attached"
     );
     log.answer(put("b", "x"));
     assert_eq!(log.refusal(put_with("c", "x", one)), None);
@@ -252,7 +252,7 @@ fn session_limit_refuses_instead_of_evicting() {
         log.run_bare(open(2)).answer,
         Answer::Refused(Refusal::Sessions)
     );
-    assert_eq!(log.run_bare(open(1)).answer, Answer::Opened, "it is");
+    assert_eq!(log.run_bare(open(1)).answer, Answer::Opened, "already open");
     assert_eq!(
         log.run_bare(Cmd::SessionClose { client: 1 }).answer,
         Answer::Closed { ended: true }
@@ -266,7 +266,7 @@ fn session_limit_refuses_instead_of_evicting() {
 }
 
 /// Deletes a missing key. The response counts 64 bytes toward [`Limits::session_bytes`].
-fn ask(log: &mut Log, (client, seq, ack_below): (u128, u64, u64)) -> Answer {
+fn delete_missing(log: &mut Log, (client, seq, ack_below): (u128, u64, u64)) -> Answer {
     let cmd = delete("nil");
     log.request(&Request {
         client,
@@ -285,7 +285,7 @@ fn is_done(answer: &Answer) -> bool {
 fn cached_responses_per_session_are_limited() {
     let mut log = Log::with(tiny());
     for seq in 1..=3 {
-        assert!(is_done(&ask(&mut log, (CLIENT, seq, 1))));
+        assert!(is_done(&delete_missing(&mut log, (CLIENT, seq, 1))));
     }
     let full = Answer::Refused(Refusal::SessionFull);
     let put = Request {
@@ -296,10 +296,10 @@ fn cached_responses_per_session_are_limited() {
     };
     assert_eq!(log.request(&put).answer, full);
     assert_eq!(log.value(b"a"), None);
-    assert!(is_done(&ask(&mut log, (CLIENT, 3, 1))), "known");
+    assert!(is_done(&delete_missing(&mut log, (CLIENT, 3, 1))), "known");
     assert!(
-        is_done(&ask(&mut log, (CLIENT, 5, 3))),
-        "there is room for one again"
+        is_done(&delete_missing(&mut log, (CLIENT, 5, 3))),
+        "the acknowledgement frees space"
     );
     assert_eq!(log.request(&put).answer, full, "refused once and for all");
     assert_eq!(log.value(b"a"), None);
@@ -308,7 +308,9 @@ fn cached_responses_per_session_are_limited() {
 #[test]
 fn session_that_never_acknowledges_is_closed() {
     let mut log = Log::with(tiny());
-    let answers: Vec<_> = (1..=7).map(|seq| ask(&mut log, (CLIENT, seq, 1))).collect();
+    let answers: Vec<_> = (1..=7)
+        .map(|seq| delete_missing(&mut log, (CLIENT, seq, 1)))
+        .collect();
     let full = Answer::Refused(Refusal::SessionFull);
     assert!(answers[..3].iter().all(is_done));
     assert!(answers[3..6].iter().all(|answer| *answer == full));
@@ -333,8 +335,8 @@ fn cached_bytes_per_session_are_limited() {
     };
     assert!(is_done(&log.request(&reads).answer));
     let full = Answer::Refused(Refusal::SessionFull);
-    assert_eq!(ask(&mut log, (CLIENT, 3, 2)), full, "208 of 200");
-    assert!(is_done(&ask(&mut log, (CLIENT, 4, 4))));
+    assert_eq!(delete_missing(&mut log, (CLIENT, 3, 2)), full, "208 of 200");
+    assert!(is_done(&delete_missing(&mut log, (CLIENT, 4, 4))));
 }
 
 #[test]
@@ -346,16 +348,23 @@ fn cached_bytes_of_all_sessions_are_limited() {
     for client in [1, 2] {
         log.run_bare(Cmd::SessionOpen { client });
         for seq in 1..=3 {
-            assert!(is_done(&ask(&mut log, (client, seq, 1))));
+            assert!(is_done(&delete_missing(&mut log, (client, seq, 1))));
         }
     }
-    assert!(is_done(&ask(&mut log, (CLIENT, 1, 1))), "384 of 400");
-    let full = Answer::Refused(Refusal::ResultsFull);
-    assert_eq!(ask(&mut log, (CLIENT, 2, 1)), full, "448 of 400");
-    log.run_bare(Cmd::SessionClose { client: 1 });
-    assert_eq!(ask(&mut log, (CLIENT, 2, 1)), full, "for good");
     assert!(
-        is_done(&ask(&mut log, (CLIENT, 3, 1))),
-        "with a session its answers go"
+        is_done(&delete_missing(&mut log, (CLIENT, 1, 1))),
+        "384 of 400"
+    );
+    let full = Answer::Refused(Refusal::ResultsFull);
+    assert_eq!(delete_missing(&mut log, (CLIENT, 2, 1)), full, "448 of 400");
+    log.run_bare(Cmd::SessionClose { client: 1 });
+    assert_eq!(
+        delete_missing(&mut log, (CLIENT, 2, 1)),
+        full,
+        "the refusal is cached"
+    );
+    assert!(
+        is_done(&delete_missing(&mut log, (CLIENT, 3, 1))),
+        "closing a session frees its responses"
     );
 }

@@ -145,7 +145,7 @@ fn write_once_key_is_immutable() {
     assert_eq!(
         log.answer(write_once("c", "2")),
         Answer::Already(current),
-        "whatever was there counts"
+        "any existing record blocks the write"
     );
 }
 
@@ -306,7 +306,7 @@ fn range_resumes_after_the_given_key() {
     assert_eq!(
         keys("b/", Some("a")),
         ["b/1", "b/2", "b/3"],
-        "what lies before the prefix says nothing"
+        "a key before the prefix skips nothing"
     );
     assert_eq!(keys("b/", Some("c")), [""; 0]);
     assert_eq!(keys("", None).len(), 5);

@@ -6,7 +6,7 @@ use aqueduct_testkit::tier;
 
 use crate::fence::FencedStore;
 
-use super::world::{Broken, World};
+use super::lease_sim::{LeaseSim, Mutation};
 use super::*;
 
 const SEEDS: u64 = 200;
@@ -15,32 +15,32 @@ const SEEDS: u64 = 200;
 fn k4_lease_never_expires_early() {
     let mut ended = 0;
     for seed in 0..tier(10, SEEDS) {
-        let mut world = World::new(seed, Broken::Nothing);
-        world
-            .run()
+        let mut sim = LeaseSim::new(seed, Mutation::Nothing);
+        sim.run()
             .unwrap_or_else(|what| panic!("seed {seed}: {what}"));
-        ended += world.ended;
+        ended += sim.ended;
     }
-    assert!(ended > tier(50, 1_000), "leases do end: {ended} did");
+    assert!(ended > tier(50, 1_000), "only {ended} leases expired");
 }
 
 /// Disables each safety rule in turn, and requires a failure with at least one seed.
 #[test]
 fn k4_each_rule_is_needed() {
-    for broken in [
-        Broken::Terms,
-        Broken::Confirmation,
-        Broken::View,
-        Broken::Fence,
+    for mutation in [
+        Mutation::Terms,
+        Mutation::Confirmation,
+        Mutation::View,
+        Mutation::Fence,
     ] {
         let found = (0..SEEDS).find_map(|seed| {
-            World::new(seed, broken)
+            LeaseSim::new(seed, mutation)
                 .run()
                 .err()
                 .map(|what| (seed, what))
         });
-        let (seed, what) = found.unwrap_or_else(|| panic!("without {broken:?} nothing goes wrong"));
-        println!("without {broken:?}, seed {seed}: {what}");
+        let (seed, what) =
+            found.unwrap_or_else(|| panic!("without {mutation:?} nothing goes wrong"));
+        println!("without {mutation:?}, seed {seed}: {what}");
     }
 }
 
@@ -48,19 +48,18 @@ fn k4_each_rule_is_needed() {
 fn k6_each_fencing_token_has_one_holder() {
     let mut fenced = 0;
     for seed in 0..tier(10, SEEDS) {
-        let mut world = World::new(1_000 + seed, Broken::Nothing);
-        world
-            .run()
+        let mut sim = LeaseSim::new(1_000 + seed, Mutation::Nothing);
+        sim.run()
             .unwrap_or_else(|what| panic!("seed {}: {what}", 1_000 + seed));
-        let owners = world.owners();
+        let owners = sim.owners();
         assert!(
             owners.values().all(|owners| owners.len() == 1),
             "seed {}: {owners:?}",
             1_000 + seed
         );
-        fenced += world.fenced;
+        fenced += sim.fenced;
     }
-    assert!(fenced > tier(5, 100), "late writes do come: {fenced} did");
+    assert!(fenced > tier(5, 100), "only {fenced} writes were fenced");
 }
 
 const TTL: Duration = Duration::from_secs(10);
@@ -71,7 +70,7 @@ fn with_lease() -> (Log, u64) {
     (log, lease)
 }
 
-fn ends(clock: &mut LeaseClock, lease: u64, from: Time) -> Time {
+fn expiry_time(clock: &mut LeaseClock, lease: u64, from: Time) -> Time {
     let mut now = from;
     loop {
         now = now.max(clock.poll_timeout().expect("it runs out"));
@@ -91,7 +90,7 @@ fn k4_lease_expires_within_two_ttls_plus_failover() {
     let renewal = old.begin_renewal(Tenancy::Lease(lease)).expect("held");
     old.renew(begin, renewal).expect("held");
     assert_eq!(
-        ends(&mut old.clone(), lease, begin),
+        expiry_time(&mut old.clone(), lease, begin),
         begin + TTL,
         "on time where nothing fails"
     );
@@ -99,7 +98,10 @@ fn k4_lease_expires_within_two_ttls_plus_failover() {
     let elected = begin + TTL + failover;
     let mut new = LeaseClock::new();
     new.lead(elected, 2, &log.state);
-    assert_eq!(ends(&mut new, lease, elected), begin + TTL * 2 + failover);
+    assert_eq!(
+        expiry_time(&mut new, lease, elected),
+        begin + TTL * 2 + failover
+    );
 }
 
 #[test]
@@ -170,7 +172,7 @@ fn idle_session_expires() {
     assert_eq!(
         clock.poll_expired(Time::ZERO + SESSION_TTL),
         None,
-        "a command is a sign of life"
+        "a command renews the session"
     );
     let expire = Cmd::SessionExpire {
         client: CLIENT,
@@ -195,7 +197,7 @@ fn k5_paused_lock_holder_is_fenced() {
     assert_eq!(
         turn(&mut log, &one),
         Turn::Held { token },
-        "who asks again has it"
+        "acquiring again is idempotent"
     );
     store.check(token).expect("the only one").push("one");
 
@@ -268,7 +270,7 @@ fn waiters_acquire_the_lock_in_fifo_order() {
         for pair in waiting[at..].windows(2) {
             let (before, (mutex, place)) = (&pair[0].0, &pair[1]);
             let Turn::Behind { key, .. } = mutex.turn(*place, &queue(&log.state, mutex)) else {
-                panic!("somebody has it")
+                panic!("the lock must be held")
             };
             assert_eq!(key, *before.key(), "each watches the one before");
         }

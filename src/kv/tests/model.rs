@@ -427,7 +427,7 @@ proptest! {
     #[test]
     fn replaying_changes_reproduces_the_state(steps in vec(request(), 1..80)) {
         let mut state = StateMachine::new(limits());
-        let mut copy = Copy::default();
+        let mut copy = Tables::default();
         for (index, request) in (1..).zip(steps) {
             for change in state.apply(Position { index, term: 1 }, &request).changes {
                 copy.follow(change);
@@ -448,14 +448,14 @@ proptest! {
 
 /// Tables that are built only from reported changes, as on disk.
 #[derive(Default)]
-struct Copy {
+struct Tables {
     records: std::collections::BTreeMap<Bytes, Versioned>,
     leases: std::collections::BTreeMap<u64, u64>,
     sessions: std::collections::BTreeMap<u128, u64>,
     results: std::collections::BTreeMap<(u128, u64), Answer>,
 }
 
-impl Copy {
+impl Tables {
     fn follow(&mut self, change: Change) {
         match change {
             Change::Record {

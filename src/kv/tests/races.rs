@@ -57,7 +57,7 @@ fn k2_exactly_one_concurrent_cas_succeeds() {
                     let winner = winners
                         .first()
                         .copied()
-                        .expect("who was not expected was late");
+                        .expect("a failed swap follows the winner");
                     assert_eq!(current.value, value(winner), "seed {seed}");
                 }
                 other => panic!("seed {seed}: {other:?}"),

@@ -160,7 +160,9 @@ fn misordered_or_inconsistent_snapshot_is_refused() {
             SnapshotWriter::new(&mut file, applied, &limits, &Bytes::new()).expect("a Vec");
         items(&mut writer, record(None)).expect("a Vec");
         writer.finish().expect("a Vec");
-        let error = read(&file).expect_err("no state is so").to_string();
+        let error = read(&file)
+            .expect_err("the snapshot is invalid")
+            .to_string();
         assert!(error.contains(what), "{at}: {error}");
     }
 }

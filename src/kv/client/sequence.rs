@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 const WINDOW: u64 = 200;
 
 #[derive(Debug, Default)]
-pub(super) struct Places {
+pub(super) struct SequenceWindow {
     state: Mutex<State>,
     freed: Notify,
 }
@@ -27,26 +27,26 @@ struct State {
 
 /// The sequence number of one command. Dropping it lets the cluster discard the response.
 #[derive(Debug)]
-pub(super) struct Place {
-    places: Arc<Places>,
+pub(super) struct Ticket {
+    window: Arc<SequenceWindow>,
     pub(super) seq: u64,
     /// All commands below this number have completed or were cancelled.
     pub(super) ack_below: u64,
 }
 
-impl Places {
+impl SequenceWindow {
     /// Returns the next sequence number, waiting while the window is full.
-    pub(super) async fn take(self: &Arc<Self>) -> Place {
+    pub(super) async fn take(self: &Arc<Self>) -> Ticket {
         loop {
             let freed = self.freed.notified();
-            if let Some(place) = self.try_take() {
-                return place;
+            if let Some(ticket) = self.try_take() {
+                return ticket;
             }
             freed.await;
         }
     }
 
-    fn try_take(self: &Arc<Self>) -> Option<Place> {
+    fn try_take(self: &Arc<Self>) -> Option<Ticket> {
         let mut state = self.lock();
         let seq = state.last + 1;
         let ack_below = state.open.first().copied().unwrap_or(seq);
@@ -55,8 +55,8 @@ impl Places {
         }
         state.last = seq;
         state.open.insert(seq);
-        Some(Place {
-            places: Arc::clone(self),
+        Some(Ticket {
+            window: Arc::clone(self),
             seq,
             ack_below,
         })
@@ -67,10 +67,10 @@ impl Places {
     }
 }
 
-impl Drop for Place {
+impl Drop for Ticket {
     fn drop(&mut self) {
-        self.places.lock().open.remove(&self.seq);
-        self.places.freed.notify_waiters();
+        self.window.lock().open.remove(&self.seq);
+        self.window.freed.notify_waiters();
     }
 }
 
@@ -80,8 +80,8 @@ mod tests {
 
     #[test]
     fn dropping_a_ticket_advances_the_acknowledgement() {
-        let places = Arc::new(Places::default());
-        let take = || places.try_take().expect("there is room");
+        let window = Arc::new(SequenceWindow::default());
+        let take = || window.try_take().expect("the window is not full");
         let (first, second) = (take(), take());
         assert_eq!((first.seq, second.seq, second.ack_below), (1, 2, 1));
         drop(second);
@@ -92,11 +92,11 @@ mod tests {
 
     #[test]
     fn oldest_outstanding_command_limits_the_window() {
-        let places = Arc::new(Places::default());
-        let oldest = places.try_take().expect("there is room");
-        while places.try_take().is_some() {}
-        assert_eq!(places.lock().last, WINDOW);
+        let window = Arc::new(SequenceWindow::default());
+        let oldest = window.try_take().expect("the window is not full");
+        while window.try_take().is_some() {}
+        assert_eq!(window.lock().last, WINDOW);
         drop(oldest);
-        assert!(places.try_take().is_some());
+        assert!(window.try_take().is_some());
     }
 }

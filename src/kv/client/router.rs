@@ -25,28 +25,28 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 
 use super::addresses::Addresses;
-use super::{ClientConfig, KvError, is_certain};
+use super::{ClientConfig, KvError, is_unexecuted};
 use crate::protocol::{ANSWER_BYTES_MAX, LEADER, NodeStatus, Outcome, REQUEST_BYTES_MAX, STATUS};
 
 /// The backoff after the second failed attempt. It doubles each time, up to the maximum below.
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_millis(160);
+const BACKOFF_MIN: Duration = Duration::from_millis(10);
+const BACKOFF_MAX: Duration = Duration::from_millis(160);
 /// How long the preferred node ([`ClientConfig::near`]) is skipped after a failed attempt.
-const NEAR_PAUSE: Duration = Duration::from_secs(5);
+const PREFERRED_NODE_BACKOFF: Duration = Duration::from_secs(5);
 /// The minimum time to wait for the leader's response before asking the other nodes for a new
 /// leader. The client waits four times the usual latency if that is longer.
-const DOUBT: Duration = Duration::from_millis(100);
+const LEADER_SEARCH_DELAY_MIN: Duration = Duration::from_millis(100);
 /// Keep-alive settings that detect a dead node after two seconds of silence.
 const KEEPALIVE: Keepalive = Keepalive {
     idle: Duration::from_secs(1),
     interval: Duration::from_millis(250),
     count: 4,
 };
-const NOBODY: &str = "no node address is known";
+const NO_ADDRESS: &str = "no node address is known";
 
 /// The kind of node that can serve a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Who {
+pub(super) enum Target {
     /// Any node. The request has no side effects.
     Any,
     /// Any node. The request is a long poll, so a late response is normal.
@@ -57,7 +57,7 @@ pub(super) enum Who {
 
 /// A client's connections to the nodes of a cluster. Clones share them.
 #[derive(Clone, Debug)]
-pub(super) struct Nodes {
+pub(super) struct Router {
     shared: Arc<Shared>,
 }
 
@@ -67,29 +67,29 @@ struct Shared {
     /// The message version that the nodes expect.
     wire: AtomicU16,
     clock: TaskClock,
-    known: Mutex<Known>,
+    known: Mutex<RouteState>,
 }
 
 #[derive(Debug)]
-struct Known {
+struct RouteState {
     addresses: Addresses,
     /// The smoothed latency of requests to the leader.
-    usual: Duration,
+    latency: Duration,
     open: BTreeMap<String, RpcClient>,
     /// The time until which the preferred node is skipped, after a failed attempt there.
-    without_near: Time,
+    skip_preferred_until: Time,
 }
 
 /// The time limits of one attempt.
 #[derive(Clone, Copy, Debug)]
-struct Wait {
+struct Deadline {
     /// The timeout of each step: connecting, waiting for the response, and finding a new leader.
     step: Duration,
     /// The deadline of the whole call.
     end: Time,
 }
 
-impl Wait {
+impl Deadline {
     /// Returns the timeout of a step that starts now.
     fn left(self, now: Time) -> Duration {
         self.step.min(self.end - now)
@@ -114,22 +114,22 @@ enum Cause {
 }
 
 /// A failed attempt.
-struct Failed {
+struct AttemptError {
     why: String,
     cause: Cause,
     /// The request was certainly not executed.
-    is_certain: bool,
+    is_unexecuted: bool,
     /// The address to try next, if a node has reported who the leader is.
     next: Option<String>,
 }
 
-impl Nodes {
+impl Router {
     pub(super) fn new(addresses: Vec<String>, config: ClientConfig, wire: u16) -> Self {
-        let known = Mutex::new(Known {
+        let known = Mutex::new(RouteState {
             addresses: Addresses::new(addresses),
-            usual: Duration::ZERO,
+            latency: Duration::ZERO,
             open: BTreeMap::new(),
-            without_near: Time::ZERO,
+            skip_preferred_until: Time::ZERO,
         });
         let shared = Shared {
             config,
@@ -137,13 +137,13 @@ impl Nodes {
             clock: TaskClock::start(),
             known,
         };
-        Nodes {
+        Router {
             shared: Arc::new(shared),
         }
     }
 
     /// Returns the total timeout of a call, including retries.
-    pub(super) fn patience(&self) -> Duration {
+    pub(super) fn timeout(&self) -> Duration {
         self.shared.config.timeout
     }
 
@@ -163,14 +163,14 @@ impl Nodes {
 
     /// Sends a request, and retries until a node serves it or the call times out. `attempt` limits
     /// each attempt, and doubles whenever one times out, because the cluster may be that slow.
-    pub(super) async fn ask<Q: Serialize, A: DeserializeOwned>(
+    pub(super) async fn request<Q: Serialize, A: DeserializeOwned>(
         &self,
         method: u16,
-        question: &Q,
-        who: Who,
+        request: &Q,
+        target: Target,
         mut attempt: Duration,
     ) -> Result<A, KvError> {
-        let body = Postcard.encode(question).map_err(|_| KvError::Nonsense)?;
+        let body = Postcard.encode(request).map_err(|_| KvError::Nonsense)?;
         if body.len() > REQUEST_BYTES_MAX {
             let what = format!(
                 "the request has {} bytes; the limit is {REQUEST_BYTES_MAX}",
@@ -178,18 +178,20 @@ impl Nodes {
             );
             return Err(KvError::Invalid(what));
         }
-        let end = self.shared.clock.now() + self.patience();
+        let end = self.shared.clock.now() + self.timeout();
         let mut is_unknown = false;
-        let (mut tried, mut why) = (0, NOBODY.to_owned());
+        let (mut tried, mut why) = (0, NO_ADDRESS.to_owned());
         let (mut cause, mut untrusted) = (Cause::NoResponse, BTreeSet::new());
-        let mut pause = Duration::ZERO;
+        let mut backoff = Duration::ZERO;
         loop {
             let left = end - self.shared.clock.now();
-            let near = self.near().filter(|_| tried == 0 && who != Who::Leader);
+            let near = self
+                .preferred_node()
+                .filter(|_| tried == 0 && target != Target::Leader);
             let address = near.or_else(|| self.shared.known().addresses.current());
-            let is_hopeless =
+            let all_untrusted =
                 !untrusted.is_empty() && self.addresses().iter().all(|it| untrusted.contains(it));
-            let Some(address) = address.filter(|_| !left.is_zero() && !is_hopeless) else {
+            let Some(address) = address.filter(|_| !left.is_zero() && !all_untrusted) else {
                 return Err(match is_unknown {
                     true => KvError::Unknown,
                     false => KvError::Unavailable { tried, why },
@@ -198,13 +200,13 @@ impl Nodes {
             tried += 1;
             // If any node can serve the request, the first attempts are short, because a node that
             // has just crashed sends no error.
-            let step = match who {
-                Who::Any => (attempt / 4 * tried).min(attempt),
-                Who::Watcher | Who::Leader => attempt,
+            let step = match target {
+                Target::Any => (attempt / 4 * tried).min(attempt),
+                Target::Watcher | Target::Leader => attempt,
             };
-            let (wait, begun) = (Wait { step, end }, self.shared.clock.now());
+            let (wait, begun) = (Deadline { step, end }, self.shared.clock.now());
             let failed = match self
-                .ask_one(&address, method, body.clone(), who, wait)
+                .try_once(&address, method, body.clone(), target, wait)
                 .await
             {
                 Ok(answer) => return answer,
@@ -212,25 +214,26 @@ impl Nodes {
             };
             tracing::debug!(address, why = failed.why, "asking another node");
             // A node times out a read after three quarters of the attempt's time.
-            if who != Who::Watcher && self.shared.clock.now() - begun >= attempt / 4 * 3 {
-                attempt = attempt.saturating_mul(2).min(self.patience()).max(attempt);
+            if target != Target::Watcher && self.shared.clock.now() - begun >= attempt / 4 * 3 {
+                attempt = attempt.saturating_mul(2).min(self.timeout()).max(attempt);
             }
-            is_unknown |= who == Who::Leader && !failed.is_certain;
+            is_unknown |= target == Target::Leader && !failed.is_unexecuted;
             if failed.cause >= cause {
                 (cause, why) = (failed.cause, failed.why);
             }
             if failed.cause == Cause::Key {
                 untrusted.insert(address.clone());
             }
-            if who != Who::Leader && self.shared.config.near.as_ref() == Some(&address) {
-                self.shared.known().without_near = self.shared.clock.now() + NEAR_PAUSE;
+            if target != Target::Leader && self.shared.config.near.as_ref() == Some(&address) {
+                self.shared.known().skip_preferred_until =
+                    self.shared.clock.now() + PREFERRED_NODE_BACKOFF;
             }
             self.shared
                 .known()
                 .addresses
-                .turn_from(&address, failed.next);
-            tokio::time::sleep(pause.min(end - self.shared.clock.now())).await;
-            pause = (pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
+                .fail_over(&address, failed.next);
+            tokio::time::sleep(backoff.min(end - self.shared.clock.now())).await;
+            backoff = (backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
         }
     }
 
@@ -238,15 +241,15 @@ impl Nodes {
     /// node may have been removed long ago, and have an outdated list.
     pub(super) async fn sync_members(&self) -> Result<(), KvError> {
         let wait = self.shared.wait(self.shared.config.attempt);
-        let (mut tried, mut outcome) = (0, Err(NOBODY.to_owned()));
+        let (mut tried, mut outcome) = (0, Err(NO_ADDRESS.to_owned()));
         let all = self.shared.known().addresses.all();
         for address in all {
             if self.shared.clock.now() >= wait.end {
                 break;
             }
             tried += 1;
-            let asked = self.ask_one(&address, STATUS, Bytes::new(), Who::Any, wait);
-            match asked.await {
+            let pending = self.try_once(&address, STATUS, Bytes::new(), Target::Any, wait);
+            match pending.await {
                 Ok(Ok(status)) if self.learn(&status) => return Ok(()),
                 Ok(Ok(_)) => outcome = Ok(()),
                 Ok(Err(error)) => return Err(error),
@@ -272,21 +275,21 @@ impl Nodes {
     }
 
     /// Returns the preferred node, unless an attempt there has recently failed.
-    fn near(&self) -> Option<String> {
+    fn preferred_node(&self) -> Option<String> {
         let near = self.shared.config.near.clone();
-        near.filter(|_| self.shared.known().without_near <= self.shared.clock.now())
+        near.filter(|_| self.shared.known().skip_preferred_until <= self.shared.clock.now())
     }
 
     /// Sends a request to one specific node, without retries.
-    pub(super) async fn ask_only<A: DeserializeOwned>(
+    pub(super) async fn request_at<A: DeserializeOwned>(
         &self,
         address: &str,
         method: u16,
-        question: &impl Serialize,
+        request: &impl Serialize,
     ) -> Result<A, KvError> {
-        let body = Postcard.encode(question).map_err(|_| KvError::Nonsense)?;
+        let body = Postcard.encode(request).map_err(|_| KvError::Nonsense)?;
         let wait = self.shared.wait(self.shared.config.attempt);
-        let answer = self.ask_one(address, method, body, Who::Any, wait);
+        let answer = self.try_once(address, method, body, Target::Any, wait);
         answer.await.unwrap_or_else(|failed| {
             let (tried, why) = (1, failed.why);
             Err(KvError::Unavailable { tried, why })
@@ -294,25 +297,25 @@ impl Nodes {
     }
 
     /// Makes one attempt. The outer error may be retried; the inner result is final.
-    async fn ask_one<A: DeserializeOwned>(
+    async fn try_once<A: DeserializeOwned>(
         &self,
         address: &str,
         method: u16,
         body: Bytes,
-        who: Who,
-        wait: Wait,
-    ) -> Result<Result<A, KvError>, Failed> {
+        target: Target,
+        wait: Deadline,
+    ) -> Result<Result<A, KvError>, AttemptError> {
         let begun = self.shared.clock.now();
         let call = self.shared.call(address, method, body, wait);
-        let outcome = match who {
-            Who::Any | Who::Watcher => call.await,
-            Who::Leader => tokio::select! {
+        let outcome = match target {
+            Target::Any | Target::Watcher => call.await,
+            Target::Leader => tokio::select! {
                 biased;
                 outcome = call => outcome,
-                leader = self.doubt(address) => return Err(Failed {
+                leader = self.find_leader_after_delay(address) => return Err(AttemptError {
                     why: format!("{address} does not answer, and {leader} leads now"),
                     cause: Cause::NoResponse,
-                    is_certain: false,
+                    is_unexecuted: false,
                     next: Some(leader),
                 }),
             },
@@ -324,16 +327,16 @@ impl Nodes {
         };
         // A node that is not the leader now may be elected next, so the search for a leader
         // includes it. A node that is unreachable or has no quorum is excluded.
-        let but = match outcome {
+        let excluded = match outcome {
             Ok(Outcome::NotLeader(_) | Outcome::Superseded(_)) => "",
             _ => address,
         };
-        let (why, is_certain, next) = match outcome {
+        let (why, is_unexecuted, next) = match outcome {
             Ok(Outcome::Done(answer)) => {
-                if who == Who::Leader {
+                if target == Target::Leader {
                     let took = self.shared.clock.now() - begun;
                     let mut known = self.shared.known();
-                    known.usual = (known.usual * 7 + took) / 8;
+                    known.latency = (known.latency * 7 + took) / 8;
                 }
                 return Ok(Ok(answer));
             }
@@ -354,54 +357,54 @@ impl Nodes {
                 if !matches!(error, RpcError::Remote(_)) {
                     self.shared.known().open.remove(address);
                 }
-                (format!("{address}: {error}"), is_certain(&error), None)
+                (format!("{address}: {error}"), is_unexecuted(&error), None)
             }
         };
         let next = match next {
-            None if who == Who::Leader => {
-                let seeking = self.other_leader(but);
+            None if target == Target::Leader => {
+                let seeking = self.other_leader(excluded);
                 let left = wait.left(self.shared.clock.now());
                 let sought = tokio::time::timeout(left, seeking).await;
                 sought.ok().flatten()
             }
             next => next,
         };
-        Err(Failed {
+        Err(AttemptError {
             why,
             cause,
-            is_certain,
+            is_unexecuted,
             next,
         })
     }
 
     /// Gives the node at `address` time to respond, and then looks for a different leader. Never
     /// completes if there is none.
-    async fn doubt(&self, address: &str) -> String {
-        let usual = self.shared.known().usual;
-        tokio::time::sleep(DOUBT.max(usual * 4)).await;
+    async fn find_leader_after_delay(&self, address: &str) -> String {
+        let latency = self.shared.known().latency;
+        tokio::time::sleep(LEADER_SEARCH_DELAY_MIN.max(latency * 4)).await;
         match self.other_leader(address).await {
             Some(leader) => leader,
             None => std::future::pending().await,
         }
     }
 
-    /// Asks all other nodes for a leader whose address is not `than`, and returns the first one
+    /// Asks all other nodes for a leader whose address is not `except`, and returns the first one
     /// reported. An empty string excludes no node. Returns `None` if all the requests fail.
-    async fn other_leader(&self, than: &str) -> Option<String> {
-        let question = Postcard.encode(&Some(than)).ok()?;
-        let mut asked = JoinSet::new();
-        for address in self.shared.known().addresses.others(than) {
-            let (shared, question) = (Arc::clone(&self.shared), question.clone());
-            asked.spawn(async move {
+    async fn other_leader(&self, except: &str) -> Option<String> {
+        let request = Postcard.encode(&Some(except)).ok()?;
+        let mut pending = JoinSet::new();
+        for address in self.shared.known().addresses.others(except) {
+            let (shared, request) = (Arc::clone(&self.shared), request.clone());
+            pending.spawn(async move {
                 let wait = shared.wait(shared.config.timeout);
-                let answer = shared.call(&address, LEADER, question, wait).await;
+                let answer = shared.call(&address, LEADER, request, wait).await;
                 match answer {
                     Ok(Outcome::Done(leader)) => Some(leader),
                     _ => None,
                 }
             });
         }
-        while let Some(answer) = asked.join_next().await {
+        while let Some(answer) = pending.join_next().await {
             if let Ok(Some(leader)) = answer {
                 return Some(leader);
             }
@@ -412,9 +415,9 @@ impl Nodes {
 
 impl Shared {
     /// Returns the time limits of a call that starts now.
-    fn wait(&self, step: Duration) -> Wait {
+    fn wait(&self, step: Duration) -> Deadline {
         let end = self.clock.now() + self.config.timeout;
-        Wait { step, end }
+        Deadline { step, end }
     }
 
     async fn call<A: DeserializeOwned>(
@@ -422,7 +425,7 @@ impl Shared {
         address: &str,
         method: u16,
         body: Bytes,
-        wait: Wait,
+        wait: Deadline,
     ) -> Result<Outcome<A>, CallError> {
         let client = self
             .connect_within(address, wait.left(self.clock.now()))
@@ -489,7 +492,7 @@ impl Shared {
         })
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, RouteState> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -19,7 +19,7 @@ const RUN: u64 = 60_000;
 
 /// A safety rule to disable, to check that the simulation detects its absence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Broken {
+pub(super) enum Mutation {
     Nothing,
     /// Expiry commands do not carry the leader's term.
     Terms,
@@ -99,9 +99,9 @@ enum Message {
     Write { holder: usize, token: u64 },
 }
 
-pub(super) struct World {
+pub(super) struct LeaseSim {
     random: Random,
-    broken: Broken,
+    mutation: Mutation,
     now: u64,
     term: u64,
     leader: Option<usize>,
@@ -132,8 +132,8 @@ fn due<T>(queue: &mut Vec<(u64, T)>, now: u64) -> Vec<T> {
     due.into_iter().map(|(_, what)| what).collect()
 }
 
-impl World {
-    pub(super) fn new(seed: u64, broken: Broken) -> Self {
+impl LeaseSim {
+    pub(super) fn new(seed: u64, mutation: Mutation) -> Self {
         let mut random = Random::new(seed);
         let node = |random: &mut Random| Node {
             clock: Clock::new(random),
@@ -156,9 +156,9 @@ impl World {
             seq: 0,
         };
         let holders = (0..3).map(|_| holder(&mut random)).collect();
-        let mut world = World {
+        let mut sim = LeaseSim {
             random,
-            broken,
+            mutation,
             now: 0,
             term: 0,
             leader: None,
@@ -172,11 +172,11 @@ impl World {
             ended: 0,
             fenced: 0,
         };
-        world.change_leader();
+        sim.change_leader();
         for client in 1..=3 {
-            world.commit(Request::without_session(Cmd::SessionOpen { client }));
+            sim.commit(Request::without_session(Cmd::SessionOpen { client }));
         }
-        world
+        sim
     }
 
     /// Runs for a minute of virtual time, and returns the first violation as an error.
@@ -277,7 +277,7 @@ impl World {
     fn propose(&mut self, at: usize) {
         let now = self.now;
         for mut cmd in due(&mut self.nodes[at].proposals, now) {
-            if let (Broken::Terms, Cmd::LeaseRevoke { term, .. }) = (self.broken, &mut cmd) {
+            if let (Mutation::Terms, Cmd::LeaseRevoke { term, .. }) = (self.mutation, &mut cmd) {
                 *term = None;
             }
             let expires_session = matches!(cmd, Cmd::SessionExpire { .. });
@@ -327,7 +327,7 @@ impl World {
                 // Leadership is checked now, but the majority's confirmation arrives after a delay.
                 let leads =
                     self.leader == Some(node) && self.nodes[node].leases.term() == Some(self.term);
-                if leads || self.broken == Broken::Confirmation {
+                if leads || self.mutation == Mutation::Confirmation {
                     self.send(Message::Confirmed {
                         node,
                         holder,
@@ -364,8 +364,8 @@ impl World {
                 let local = holder.clock.at(self.now);
                 let view = holder.lease.as_mut().filter(|(id, _)| *id == lease);
                 match view {
-                    Some((_, view)) if is_renewed => match self.broken {
-                        Broken::View => {
+                    Some((_, view)) if is_renewed => match self.mutation {
+                        Mutation::View => {
                             *view = LeaseView::new(Duration::from_millis(TTL * 10 / 9), local)
                         }
                         _ => view.on_renewed(local, sent_at),
@@ -374,8 +374,8 @@ impl World {
                     None => {}
                 }
             }
-            Message::Write { holder, token } => match self.broken {
-                Broken::Fence => {
+            Message::Write { holder, token } => match self.mutation {
+                Mutation::Fence => {
                     self.store = FencedStore::new(
                         [self.store.inner().as_slice(), &[(holder, token)]].concat(),
                     )

@@ -8,20 +8,20 @@ use tokio::sync::watch;
 
 use super::machine::KvTypes;
 
-/// Keeps `is_cut_off` up to date until Raft stops, and then sets it to true permanently.
+/// Keeps `is_partitioned` up to date until Raft stops, and then sets it to true permanently.
 pub(super) async fn run(
     raft: Raft<KvTypes>,
     net: RaftNet<KvTypes>,
-    is_cut_off: watch::Sender<bool>,
+    is_partitioned: watch::Sender<bool>,
 ) {
     let config = raft.config();
     let heartbeat = Duration::from_millis(config.heartbeat_interval);
     // Within this time the other nodes elect a new leader, if they can.
-    let patience = Duration::from_millis(config.election_timeout_max) * 2;
+    let timeout = Duration::from_millis(config.election_timeout_max) * 2;
     while let Ok(quiet) = quiet_for(&raft).await {
-        let is = quiet > patience + net.timeout_extension();
-        is_cut_off.send_if_modified(|was| std::mem::replace(was, is) != is);
-        tokio::time::sleep(patience.saturating_sub(quiet).max(heartbeat)).await;
+        let is = quiet > timeout + net.timeout_extension();
+        is_partitioned.send_if_modified(|was| std::mem::replace(was, is) != is);
+        tokio::time::sleep(timeout.saturating_sub(quiet).max(heartbeat)).await;
     }
-    is_cut_off.send_replace(true);
+    is_partitioned.send_replace(true);
 }
