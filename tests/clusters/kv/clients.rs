@@ -5,7 +5,7 @@ use std::time::Duration;
 use aqueduct_kv::{ClientConfig, Cmd, Consistency, Expect, KvClient, KvError};
 
 use crate::cluster::{CLUSTER, Cluster, run};
-use crate::members::nowhere;
+use crate::members::silent_socket;
 
 /// A session caches 256 unacknowledged responses, and this test cancels more writes than that.
 #[test]
@@ -58,7 +58,10 @@ fn every_response_advances_the_session_token() {
         other.delete("a").await.unwrap();
         let deleted = other.token();
         let refused = one.cas("a", Expect::Exists, None).await.unwrap();
-        assert!(refused.is_err() && one.token() >= deleted, "nothing, since");
+        assert!(
+            refused.is_err() && one.token() >= deleted,
+            "the token covers the delete"
+        );
 
         let rev = other.put("a", "2").await.unwrap();
         let (events, _) = one.watch("a", deleted).await.unwrap();
@@ -150,7 +153,7 @@ fn many_watches_do_not_starve_raft() {
 /// runs in virtual time.
 #[tokio::test(start_paused = true)]
 async fn call_ends_at_its_total_timeout() {
-    let ((_one, first), (_other, second)) = (nowhere(), nowhere());
+    let ((_one, first), (_other, second)) = (silent_socket(), silent_socket());
     let mut config = ClientConfig::new(CLUSTER);
     config.timeout = config.attempt;
     let end = tokio::time::Instant::now() + config.timeout + Duration::from_millis(10);

@@ -20,15 +20,15 @@ use bytes::Bytes;
 use tempfile::TempDir;
 
 use crate::history::Recorder;
-use crate::judges::is_linearizable;
+use crate::linearizability::is_linearizable;
 use crate::register::{Call, Reply};
 
 pub(crate) const CLUSTER: u128 = 0xA9;
 /// A generous timeout for any one step. The tests do not assert how long steps take.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Cluster {
-    folders: TempDir,
+    directories: TempDir,
     pub(crate) nodes: BTreeMap<u64, KvNode>,
     pub(crate) addresses: BTreeMap<u64, SocketAddr>,
 }
@@ -36,7 +36,7 @@ pub(crate) struct Cluster {
 impl Cluster {
     pub(crate) fn empty() -> Self {
         Cluster {
-            folders: tempfile::tempdir().unwrap(),
+            directories: tempfile::tempdir().unwrap(),
             nodes: BTreeMap::new(),
             addresses: BTreeMap::new(),
         }
@@ -66,7 +66,7 @@ impl Cluster {
     }
 
     pub(crate) fn path(&self, name: impl ToString) -> PathBuf {
-        self.folders.path().join(name.to_string())
+        self.directories.path().join(name.to_string())
     }
 
     pub(crate) fn config(&self, id: u64) -> NodeConfig {
@@ -125,7 +125,7 @@ impl Cluster {
     pub(crate) async fn client_near(&self, id: Option<u64>) -> KvClient {
         let mut config = ClientConfig::new(CLUSTER);
         config.near = id.map(|id| self.addresses[&id].to_string());
-        config.timeout = PATIENCE;
+        config.timeout = STEP_TIMEOUT;
         let seeds = self.addresses.values().map(ToString::to_string).collect();
         KvClient::connect(seeds, config).await.unwrap()
     }
@@ -182,7 +182,7 @@ async fn bind(address: Option<SocketAddr>) -> Endpoint {
             Err(error) => panic!("{error}"),
         }
     }
-    panic!("the address is not let go");
+    panic!("the address is still in use");
 }
 
 pub(crate) fn run<F: Future<Output = ()> + Send + 'static>(test: F) {
@@ -192,7 +192,7 @@ pub(crate) fn run<F: Future<Output = ()> + Send + 'static>(test: F) {
         .build()
         .unwrap();
     runtime.block_on(async {
-        let within = tokio::time::timeout(PATIENCE * 3, tokio::spawn(test));
+        let within = tokio::time::timeout(STEP_TIMEOUT * 3, tokio::spawn(test));
         within.await.expect("in time").unwrap();
     });
 }
@@ -267,12 +267,12 @@ fn k1_k8_histories_are_linearizable_across_failovers() {
     run(async {
         let mut cluster = Cluster::start().await;
         let recorder = Recorder::default();
-        let ends = Arc::new(AtomicBool::new(false));
+        let stop = Arc::new(AtomicBool::new(false));
         let mut clients = Vec::new();
         for number in 0..4 {
             // One client reads at each node, and one at the last known leader.
             let client = cluster.client_near((number > 0).then_some(number)).await;
-            let work = work(client, recorder.clone(), Arc::clone(&ends), SEED + number);
+            let work = work(client, recorder.clone(), Arc::clone(&stop), SEED + number);
             clients.push(tokio::spawn(work));
         }
         for _ in 0..3 {
@@ -284,7 +284,7 @@ fn k1_k8_histories_are_linearizable_across_failovers() {
             other.put("between", "x").await.unwrap();
             cluster.start_node(leader).await;
         }
-        ends.store(true, Ordering::Relaxed);
+        stop.store(true, Ordering::Relaxed);
         let mut operations = 0;
         for client in clients {
             operations += client.await.unwrap();
@@ -300,17 +300,17 @@ fn k1_k8_histories_are_linearizable_across_failovers() {
     });
 }
 
-/// Runs random operations until `ends` is set, and returns their number. It moves on to new keys
+/// Runs random operations until `stop` is set, and returns their number. It moves on to new keys
 /// regularly, so that histories stay short.
 pub(crate) async fn work(
     client: KvClient,
     recorder: Recorder,
-    ends: Arc<AtomicBool>,
+    stop: Arc<AtomicBool>,
     seed: u64,
 ) -> usize {
     let mut random = Random::new(seed);
     let mut done = 0;
-    while !ends.load(Ordering::Relaxed) {
+    while !stop.load(Ordering::Relaxed) {
         let key = format!("k{}-{}", random.below(2), done / 25);
         let value = u64::try_from(random.below(5)).unwrap();
         let call = match random.below(4) {

@@ -4,7 +4,7 @@ use aqueduct_testkit::random::Random;
 use aqueduct_testkit::tier;
 
 use crate::history::{History, Recorder, Timed};
-use crate::judges::is_linearizable;
+use crate::linearizability::is_linearizable;
 use crate::register::{Call, Operation, Register, Reply};
 
 /// Builds a history from `(called, returned, call, reply)`. A `returned` of 0 means no response.
@@ -76,7 +76,7 @@ fn checkers_accept_linearizable_histories() {
             ],
         ),
         (
-            "what is open takes effect late",
+            "an unanswered write takes effect late",
             vec![
                 at(1, 0, open_put.clone()),
                 at(2, 3, got(None)),
@@ -184,7 +184,7 @@ fn checkers_reject_non_linearizable_histories() {
 }
 
 /// Returns a random call. It uses few values, so that calls often conflict.
-fn some_call(random: &mut Random) -> Call {
+fn random_call(random: &mut Random) -> Call {
     let value = |random: &mut Random| u64::try_from(random.below(3)).unwrap();
     let maybe = |random: &mut Random| random.happens(0.7).then(|| value(random));
     match random.below(9) {
@@ -202,29 +202,29 @@ fn some_call(random: &mut Random) -> Call {
 
 /// Generates a history that is linearizable by construction: each call takes effect at one instant
 /// between its invocation and its response. Some responses are lost.
-fn made(random: &mut Random, clients: usize, operations: usize) -> History {
+fn random_history(random: &mut Random, clients: usize, operations: usize) -> History {
     let recorder = Recorder::default();
     let mut register = Register::default();
-    let mut under_way = Vec::new();
+    let mut in_flight = Vec::new();
     let mut begun = 0;
-    while begun < operations || !under_way.is_empty() {
-        if begun < operations && under_way.len() < clients && random.happens(0.5) {
-            let call = some_call(random);
-            under_way.push((recorder.call("key", call.clone()), call, None));
+    while begun < operations || !in_flight.is_empty() {
+        if begun < operations && in_flight.len() < clients && random.happens(0.5) {
+            let call = random_call(random);
+            in_flight.push((recorder.call("key", call.clone()), call, None));
             begun += 1;
             continue;
         }
-        if under_way.is_empty() {
+        if in_flight.is_empty() {
             continue;
         }
-        let at = random.below(under_way.len());
-        if under_way[at].2.is_none() && random.happens(0.9) {
-            let (after, reply) = register.execute(&under_way[at].1);
+        let at = random.below(in_flight.len());
+        if in_flight[at].2.is_none() && random.happens(0.9) {
+            let (after, reply) = register.execute(&in_flight[at].1);
             register = after;
-            under_way[at].2 = Some(reply);
+            in_flight[at].2 = Some(reply);
             continue;
         }
-        let (open, _, reply) = under_way.swap_remove(at);
+        let (open, _, reply) = in_flight.swap_remove(at);
         match reply {
             Some(reply) if !random.happens(0.05) => open.reply(reply),
             _ => drop(open),
@@ -238,7 +238,7 @@ fn atomic_register_histories_are_linearizable() {
     for seed in 0..tier(30, 300) {
         let mut random = Random::new(seed);
         let clients = 2 + random.below(4);
-        let history = made(&mut random, clients, 30);
+        let history = random_history(&mut random, clients, 30);
         assert!(is_linearizable(&history), "seed {seed}: {history:#?}");
     }
 }
@@ -250,7 +250,7 @@ fn checkers_agree_on_altered_histories() {
     let mut wrong = 0;
     for seed in 0..500 {
         let mut random = Random::new(seed);
-        let mut history = made(&mut random, 4, 16);
+        let mut history = random_history(&mut random, 4, 16);
         let at = random.below(history.len());
         if let Some(reply) = &mut history[at].operation.reply {
             let value = random

@@ -14,7 +14,7 @@ mod cluster;
 mod faulty_disk;
 mod histories;
 mod history;
-mod judges;
+mod linearizability;
 mod members;
 mod operations;
 mod processes;

@@ -6,10 +6,10 @@ use std::time::Duration;
 use aqueduct_kv::{ClientConfig, Consistency, KvClient, KvError, Limits};
 use openraft::{BasicNode, RaftMetrics};
 
-use crate::cluster::{CLUSTER, Cluster, PATIENCE, run};
+use crate::cluster::{CLUSTER, Cluster, STEP_TIMEOUT, run};
 
 /// Returns a socket that never responds, and its address.
-pub(crate) fn nowhere() -> (UdpSocket, String) {
+pub(crate) fn silent_socket() -> (UdpSocket, String) {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = socket.local_addr().unwrap().to_string();
     (socket, address)
@@ -34,7 +34,7 @@ fn mostly_unreachable_voter_set_is_refused() {
     run(async {
         let cluster = Cluster::start().await;
         let client = cluster.client().await;
-        let (_nobody, address) = nowhere();
+        let (_socket, address) = silent_socket();
         for id in [4, 5] {
             client.add_learner(id, &address).await.unwrap();
         }
@@ -55,7 +55,7 @@ fn learner_can_be_readdressed_and_removed() {
     run(async {
         let mut cluster = Cluster::start().await;
         let client = cluster.client().await;
-        let (_nobody, wrong) = nowhere();
+        let (_socket, wrong) = silent_socket();
         client.add_learner(4, &wrong).await.unwrap();
         cluster.start_node(4).await;
         let right = cluster.addresses[&4].to_string();
@@ -117,7 +117,7 @@ fn watch_fails_over_from_a_removed_node() {
             }
             at = upto;
         }
-        panic!("the event does not come");
+        panic!("the event never arrived");
     });
 }
 
@@ -189,13 +189,13 @@ fn removing_the_leader_requires_a_remaining_majority() {
 fn cancelled_membership_change_still_completes() {
     run(async {
         let (cluster, client, voter) = one_voter_and_a_learner().await;
-        let (go_on, held) = std::sync::mpsc::channel::<()>();
+        let (release, held) = std::sync::mpsc::channel::<()>();
         let hold = move || _ = held.recv();
         cluster.nodes[&4]
             .raft()
             .external_request(|_| tokio::task::block_in_place(hold));
         let leader = &cluster.nodes[&voter];
-        let (term, wait) = (leader.status().term, leader.raft().wait(Some(PATIENCE)));
+        let (term, wait) = (leader.status().term, leader.raft().wait(Some(STEP_TIMEOUT)));
         tokio::select! {
             changed = client.change_membership(vec![voter, 4]) => panic!("{changed:?}"),
             begun = wait.metrics(is_joint, "it has begun") => drop(begun.unwrap()),
@@ -204,8 +204,8 @@ fn cancelled_membership_change_still_completes() {
         // the node has seen the cancellation.
         let address = cluster.addresses[&voter].to_string();
         let answered = async { while client.status(&address).await.is_err() {} };
-        tokio::time::timeout(PATIENCE, answered).await.unwrap();
-        drop(go_on);
+        tokio::time::timeout(STEP_TIMEOUT, answered).await.unwrap();
+        drop(release);
         // On a busy machine the leader may be deposed, and then it cannot finish the change.
         let finished = wait.metrics(
             |now| !is_joint(now) || now.current_term > term,

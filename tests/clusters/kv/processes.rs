@@ -21,20 +21,20 @@ use tokio::time::Instant;
 
 use self::load::Load;
 use self::nodes::Processes;
-use crate::cluster::{CLUSTER, PATIENCE, work};
+use crate::cluster::{CLUSTER, STEP_TIMEOUT, work};
 use crate::history::Recorder;
-use crate::judges::is_linearizable;
+use crate::linearizability::is_linearizable;
 
 const ROUNDS: &str = "KV_ROUNDS";
 const SOAK: &str = "KV_SOAK";
 /// The number of acknowledged writes between two leader kills.
 const WRITES_BETWEEN: usize = 200;
 /// The number of writes that show that the cluster works.
-const SOME: usize = 20;
+const FEW_WRITES: usize = 20;
 
 /// Runs a test with a timeout, because it would hang if the cluster did not recover.
 fn run(test: impl Future<Output = ()>) {
-    let limited = async { tokio::time::timeout(4 * PATIENCE, test).await };
+    let limited = async { tokio::time::timeout(4 * STEP_TIMEOUT, test).await };
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(limited).expect("the cluster recovers");
 }
@@ -47,18 +47,18 @@ fn r4_k1_killing_leaders_loses_no_acknowledged_write() {
         let mut load = Load::begin(&processes).await;
         let mut gaps = Vec::new();
         for _ in 0..rounds {
-            load.go_on(WRITES_BETWEEN).await;
+            load.wait_for_writes(WRITES_BETWEEN).await;
             let leads = processes.leader(&load.client).await;
             let killed = Instant::now();
             processes.kill(leads);
-            load.go_on(SOME).await;
+            load.wait_for_writes(FEW_WRITES).await;
             gaps.push(load.gap(killed));
             processes.restart(leads);
         }
-        load.judge().await;
+        load.stop_and_verify().await;
         gaps.sort_unstable();
         let [p50, p99] = [50, 99].map(|at| gaps[(gaps.len() * at).div_ceil(100).max(1) - 1]);
-        println!("{rounds} leaders killed, nobody was served for: p50 {p50:.3?}, p99 {p99:.3?}");
+        println!("{rounds} leaders killed, unavailable for: p50 {p50:.3?}, p99 {p99:.3?}");
     });
 }
 
@@ -68,17 +68,17 @@ fn r5_r6_cluster_survives_full_and_rolling_restarts() {
         run(async {
             let mut processes = Processes::start(count);
             let mut load = Load::begin(&processes).await;
-            load.go_on(SOME).await;
+            load.wait_for_writes(FEW_WRITES).await;
             (0..count).for_each(|at| processes.kill(at));
             (0..count).for_each(|at| processes.restart(at));
-            load.go_on(SOME).await;
+            load.wait_for_writes(FEW_WRITES).await;
             for at in 0..count {
                 processes.kill(at);
-                load.go_on(SOME).await;
+                load.wait_for_writes(FEW_WRITES).await;
                 processes.restart(at);
-                processes.catches_up(at, &load.client).await;
+                processes.wait_caught_up(at, &load.client).await;
             }
-            load.judge().await;
+            load.stop_and_verify().await;
         });
     }
 }
@@ -100,11 +100,11 @@ fn r8_r10_r20_cluster_survives_leader_link_failures() {
                 "deaf" => cuts.one_way(&others, &leader),
                 _ => cuts.between(&leader, &others[1..]),
             }
-            load.go_on(SOME).await;
+            load.wait_for_writes(FEW_WRITES).await;
             cuts.heal();
-            processes.catches_up(leads, &load.client).await;
+            processes.wait_caught_up(leads, &load.client).await;
         }
-        load.judge().await;
+        load.stop_and_verify().await;
     });
 }
 
@@ -119,14 +119,14 @@ fn r12_all_processes_are_replaced_under_load() {
             processes.add();
             let address = &processes.addresses[old + 3];
             client.add_learner(new, address).await.unwrap();
-            processes.catches_up(old + 3, &load.client).await;
+            processes.wait_caught_up(old + 3, &load.client).await;
             load.sync_members().await;
             let voters = (new - 2..=new).collect();
             client.change_membership(voters).await.unwrap();
             processes.kill(old);
-            load.go_on(SOME).await;
+            load.wait_for_writes(FEW_WRITES).await;
         }
-        load.judge().await;
+        load.stop_and_verify().await;
     });
 }
 
@@ -138,9 +138,9 @@ fn k2_exactly_one_cas_succeeds_across_failover() {
         for _ in 0..100 {
             clients.push(processes.client().await);
         }
-        let judge = clients[0].clone();
-        judge.put("prize", "nobody").await.unwrap();
-        let leads = processes.leader(&judge).await;
+        let observer = clients[0].clone();
+        observer.put("prize", "nobody").await.unwrap();
+        let leads = processes.leader(&observer).await;
         let swap = async |(number, client): (usize, KvClient)| {
             let expect = Expect::Value("nobody".into());
             let swapped = client.cas("prize", expect, Some(number.to_string().into()));
@@ -151,7 +151,10 @@ fn k2_exactly_one_cas_succeeds_across_failover() {
         processes.kill(leads);
         winners.extend(racing.join_all().await.into_iter().flatten());
         assert_eq!(winners.len(), 1, "{winners:?}");
-        let prize = judge.get("prize", Consistency::Linearizable).await.unwrap();
+        let prize = observer
+            .get("prize", Consistency::Linearizable)
+            .await
+            .unwrap();
         assert_eq!(prize.unwrap().value, winners[0].to_string());
     });
 }
@@ -167,15 +170,15 @@ fn r11_resumed_leader_process_serves_no_stale_read() {
         let leads = processes.leader(&client).await;
         let mut config = ClientConfig::new(CLUSTER);
         config.timeout = Duration::from_secs(5);
-        let alone = vec![processes.addresses[leads].clone()];
-        let alone = KvClient::without_session(alone, config).unwrap();
-        alone.get("a", Consistency::Linearizable).await.unwrap();
+        let isolated = vec![processes.addresses[leads].clone()];
+        let isolated = KvClient::without_session(isolated, config).unwrap();
+        isolated.get("a", Consistency::Linearizable).await.unwrap();
         processes.signal(leads, "-STOP");
         client.put("a", "new").await.unwrap();
         processes.signal(leads, "-CONT");
-        match alone.get("a", Consistency::Linearizable).await {
+        match isolated.get("a", Consistency::Linearizable).await {
             Ok(found) => assert_eq!(found.unwrap().value, "new"),
-            Err(error) => println!("it says so: {error}"),
+            Err(error) => println!("the read failed: {error}"),
         }
     });
 }
@@ -188,15 +191,15 @@ fn r7_partitioned_leader_is_replaced_without_data_loss() {
         let cuts = Cuts::default();
         let processes = Processes::behind_relays(3, &cuts);
         let client = processes.client().await;
-        let (recorder, ends) = (Recorder::default(), Arc::new(AtomicBool::new(false)));
-        let working = work(processes.client().await, recorder.clone(), ends.clone(), 7);
+        let (recorder, stop) = (Recorder::default(), Arc::new(AtomicBool::new(false)));
+        let working = work(processes.client().await, recorder.clone(), stop.clone(), 7);
         let working = tokio::spawn(working);
         for round in 0..3 {
             client.put("round", round.to_string()).await.unwrap();
             let leads = processes.leader(&client).await;
             let mut others = processes.listen.clone();
-            let alone = others.remove(leads);
-            cuts.between(&[alone], &others);
+            let isolated = others.remove(leads);
+            cuts.between(&[isolated], &others);
             let next = format!("{round}, without it");
             client.put("round", next.clone()).await.unwrap();
             let mut config = ClientConfig::new(CLUSTER);
@@ -211,7 +214,7 @@ fn r7_partitioned_leader_is_replaced_without_data_loss() {
             let found = client.get("round", Consistency::Linearizable).await;
             assert_eq!(found.unwrap().unwrap().value, next);
         }
-        ends.store(true, Ordering::Relaxed);
+        stop.store(true, Ordering::Relaxed);
         working.await.unwrap();
         for (key, history) in &recorder.histories() {
             assert!(is_linearizable(history), "{key}: {history:#?}");
@@ -228,9 +231,9 @@ fn resident(process: &Child) -> u64 {
 }
 
 /// Overwrites a thousand records again and again.
-async fn overwrite(client: KvClient, ends: Arc<AtomicBool>) -> usize {
+async fn overwrite(client: KvClient, stop: Arc<AtomicBool>) -> usize {
     let mut written = 0;
-    while !ends.load(Ordering::Relaxed) {
+    while !stop.load(Ordering::Relaxed) {
         let key = format!("soak/{}", written % 1_000);
         client.put(key, vec![b'x'; 100]).await.unwrap();
         written += 1;
@@ -248,10 +251,10 @@ fn r22_memory_stays_flat_under_load() {
         .unwrap()
         .block_on(async move {
             let processes = Processes::start(3);
-            let ends = Arc::new(AtomicBool::new(false));
+            let stop = Arc::new(AtomicBool::new(false));
             let mut clients = JoinSet::new();
             for _ in 0..8 {
-                clients.spawn(overwrite(processes.client().await, ends.clone()));
+                clients.spawn(overwrite(processes.client().await, stop.clone()));
             }
             let mut most = [[0_u64; 3]; 2];
             for tenth in 0..10 {
@@ -263,7 +266,7 @@ fn r22_memory_stays_flat_under_load() {
                     .zip(now)
                     .for_each(|(most, now)| *most = now.max(*most));
             }
-            ends.store(true, Ordering::Relaxed);
+            stop.store(true, Ordering::Relaxed);
             let written: usize = clients.join_all().await.into_iter().sum();
             println!("{written} writes");
             for (first, second) in most[0].iter().zip(most[1]) {

@@ -17,7 +17,7 @@ use openraft::raft::AppendEntriesRequest;
 use openraft::testing::log_id;
 use openraft::{BasicNode, Entry, EntryPayload, Membership, Vote};
 
-use crate::cluster::{CLUSTER, PATIENCE, run};
+use crate::cluster::{CLUSTER, STEP_TIMEOUT, run};
 
 const WRITE: u16 = 0x0200;
 const READ: u16 = 0x0201;
@@ -47,7 +47,7 @@ fn invalid(why: &str) -> Bytes {
 
 fn client_of(address: String) -> KvClient {
     let mut config = ClientConfig::new(CLUSTER);
-    config.timeout = PATIENCE;
+    config.timeout = STEP_TIMEOUT;
     KvClient::without_session(vec![address], config).unwrap()
 }
 
@@ -73,8 +73,8 @@ fn read_index_timeout_allows_for_high_rtt() {
             Some(left) if left < RTT * 2 => invalid("the answer would be late"),
             _ => done(0_u64),
         });
-        let folder = tempfile::tempdir().unwrap();
-        let mut config = NodeConfig::new(CLUSTER, 2, folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let mut config = NodeConfig::new(CLUSTER, 2, directory.path());
         config.profile = RaftProfile::wan(RTT);
         let endpoint = Endpoint::bind("127.0.0.1:0").await.unwrap();
         let address = endpoint.local_addr().unwrap().to_string();
@@ -126,7 +126,7 @@ fn paged_lock_queue_omits_departed_holders() {
             READ => done(page(body)),
             _ => invalid("nothing happens after revision 20"),
         });
-        let held = client_of(nodes.await).lock("job", PATIENCE * 10).await;
+        let held = client_of(nodes.await).lock("job", STEP_TIMEOUT * 10).await;
         assert_eq!(held.unwrap().token(), 10);
     });
 }

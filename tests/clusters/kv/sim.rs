@@ -19,13 +19,13 @@
 mod client;
 mod elections;
 mod faults;
-mod life;
+mod invariants;
 mod machine;
 mod members;
 mod net;
-mod repeats;
-mod rows;
-mod rules;
+mod process;
+mod retries;
+mod scenarios;
 mod world;
 
 use std::ops::Range;
@@ -37,15 +37,15 @@ use aqueduct_testkit::tier;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use self::client::{Client, Fresh};
-use self::faults::fail;
+use self::client::{Client, ReadLevel};
+use self::faults::inject_faults;
 use self::world::{World, profile};
 use crate::history::Recorder;
-use crate::judges::is_linearizable;
+use crate::linearizability::is_linearizable;
 use crate::register::Call;
 
 /// The duration of the phase with faults.
-const SAFETY: Duration = Duration::from_secs(8);
+const FAULT_PHASE: Duration = Duration::from_secs(8);
 /// The number of operations after which a client moves on to new keys, because long histories are
 /// slow to check.
 const OPERATIONS_OF_A_KEY: usize = 12;
@@ -53,7 +53,7 @@ const SEEDS: u64 = 50;
 
 /// A bug that is injected on purpose, to check that the simulation detects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Broken {
+pub(crate) enum Mutation {
     Nothing,
     /// Nodes respond before their writes are durable.
     Sync,
@@ -88,7 +88,7 @@ impl Drop for Replay {
 }
 
 /// Runs a future in virtual time, which advances whenever all tasks are idle.
-fn virtually<F: Future>(future: F) -> F::Output {
+fn in_virtual_time<F: Future>(future: F) -> F::Output {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
@@ -101,14 +101,14 @@ fn virtually<F: Future>(future: F) -> F::Output {
 #[derive(Clone, Default)]
 struct Work {
     recorder: Recorder,
-    ends: Arc<AtomicBool>,
+    stop: Arc<AtomicBool>,
     values: Arc<AtomicU64>,
 }
 
 /// Runs random operations until the workload is stopped, and returns their number.
 async fn work(mut client: Client, world: World, work: Work) -> Result<usize, String> {
     let mut done = 0;
-    while !work.ends.load(Ordering::Relaxed) {
+    while !work.stop.load(Ordering::Relaxed) {
         let key = format!("k{}-{}", world.below(2), done / OPERATIONS_OF_A_KEY);
         let once = format!("once-{}", done / OPERATIONS_OF_A_KEY);
         // No value is written twice, so each value in a history identifies its write.
@@ -134,9 +134,9 @@ async fn work(mut client: Client, world: World, work: Work) -> Result<usize, Str
 }
 
 /// Runs one seed: the safety phase, and then the liveness phase.
-async fn run(seed: u64, nodes: u64, broken: Broken) -> Result<Report, String> {
-    let faults = async |world: &World| fail(world, nodes, SAFETY).await;
-    run_under(faults, seed, nodes, broken).await
+async fn run(seed: u64, nodes: u64, mutation: Mutation) -> Result<Report, String> {
+    let faults = async |world: &World| inject_faults(world, nodes, FAULT_PHASE).await;
+    run_under(faults, seed, nodes, mutation).await
 }
 
 /// Runs one seed with a custom fault injector, which returns the number of nodes that it killed.
@@ -144,10 +144,10 @@ async fn run_under(
     faults: impl AsyncFnOnce(&World) -> Result<usize, String>,
     seed: u64,
     nodes: u64,
-    broken: Broken,
+    mutation: Mutation,
 ) -> Result<Report, String> {
     let _replay = Replay(seed);
-    let world = World::new(seed, nodes, broken).await;
+    let world = World::new(seed, nodes, mutation).await;
     let shared = Work::default();
     let mut clients = JoinSet::new();
     for number in 0..4 {
@@ -162,8 +162,8 @@ async fn run_under(
     let all: Vec<_> = (1..=nodes).collect();
     world.leader(&all, end - Instant::now()).await?;
     let served = timeout_at(end, Client::open(&world, 9)).await;
-    let mut last = served.map_err(|_| "nobody is served after the end of all faults")?;
-    shared.ends.store(true, Ordering::Relaxed);
+    let mut last = served.map_err(|_| "no client is served after the faults end")?;
+    shared.stop.store(true, Ordering::Relaxed);
     let mut operations = 0;
     while let Some(client) = clients.join_next().await {
         operations += client.map_err(|error| error.to_string())??;
@@ -171,10 +171,10 @@ async fn run_under(
     // End every history with a read, which exposes any lost acknowledged write.
     for key in shared.recorder.histories().into_keys() {
         last.call(&shared.recorder, &key, Call::Get).await;
-        last.read(&key, Fresh::Eventual).await;
+        last.read(&key, ReadLevel::Eventual).await;
     }
     world.converged(end - Instant::now()).await?;
-    world.look()?;
+    world.check_invariants()?;
     let histories = shared.recorder.histories();
     for (key, history) in &histories {
         if !is_linearizable(history) {
@@ -184,9 +184,9 @@ async fn run_under(
     Ok(Report {
         operations,
         keys: histories.len(),
-        leaders: world.rules().leaders(),
+        leaders: world.invariants().leaders(),
         kills,
-        trace: world.rules().trace(),
+        trace: world.invariants().trace(),
     })
 }
 
@@ -205,7 +205,7 @@ fn from_environment(name: &str) -> Option<u64> {
 }
 
 /// Enables the logging that `RUST_LOG` selects, for example `openraft=info`.
-fn tell() {
+fn init_logging() {
     use tracing_subscriber::{filter::Targets, prelude::*};
     let wanted = std::env::var("RUST_LOG").unwrap_or("error".into());
     let wanted: Targets = wanted.parse().expect("RUST_LOG lists targets and levels");
@@ -223,7 +223,7 @@ fn tell() {
 pub(crate) fn seeds(count: u64) -> Range<u64> {
     match from_environment("CLUSTER_SEED") {
         Some(seed) => {
-            tell();
+            init_logging();
             seed..seed + 1
         }
         None => 0..from_environment("CLUSTER_SEEDS").unwrap_or(count),
@@ -234,7 +234,7 @@ pub(crate) fn seeds(count: u64) -> Range<u64> {
 #[test]
 fn r19_r20_random_faults_preserve_safety_and_liveness() {
     for seed in seeds(tier(2, SEEDS)) {
-        match virtually(run(seed, nodes_of(seed), Broken::Nothing)) {
+        match in_virtual_time(run(seed, nodes_of(seed), Mutation::Nothing)) {
             Ok(report) => println!("{report:?}"),
             Err(what) => panic!("CLUSTER_SEED={seed}: {what}"),
         }
@@ -244,7 +244,7 @@ fn r19_r20_random_faults_preserve_safety_and_liveness() {
 #[test]
 fn same_seed_reproduces_the_cluster_run() {
     for seed in 2..tier(3, 4) {
-        let run = || virtually(run(seed, nodes_of(seed), Broken::Nothing));
+        let run = || in_virtual_time(run(seed, nodes_of(seed), Mutation::Nothing));
         assert_eq!(run(), run(), "CLUSTER_SEED={seed}");
     }
 }
@@ -252,13 +252,13 @@ fn same_seed_reproduces_the_cluster_run() {
 /// A mutation test: each injected bug must be detected within 200 seeds.
 #[test]
 fn each_rule_is_needed() {
-    for broken in [Broken::Sync, Broken::Swap] {
+    for mutation in [Mutation::Sync, Mutation::Swap] {
         let found = (0..200).find_map(|seed| {
-            let run = virtually(run(seed, nodes_of(seed), broken));
+            let run = in_virtual_time(run(seed, nodes_of(seed), mutation));
             run.err().map(|what| (seed, what))
         });
-        let (seed, what) = found.unwrap_or_else(|| panic!("{broken:?} does not show"));
+        let (seed, what) = found.unwrap_or_else(|| panic!("{mutation:?} was not detected"));
         let what = what.lines().next().unwrap_or_default();
-        println!("{broken:?} shows with seed {seed}: {what}");
+        println!("{mutation:?} shows with seed {seed}: {what}");
     }
 }

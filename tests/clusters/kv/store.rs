@@ -14,24 +14,24 @@ use tokio::io::AsyncWriteExt;
 
 use crate::{block_on, identity};
 
-struct InFolder;
+struct TempStoreBuilder;
 
-impl StoreBuilder<KvTypes, RedbLog<KvTypes>, KvStore, TempDir> for InFolder {
+impl StoreBuilder<KvTypes, RedbLog<KvTypes>, KvStore, TempDir> for TempStoreBuilder {
     async fn build(&self) -> Result<(TempDir, RedbLog<KvTypes>, KvStore), StorageError<u64>> {
-        let folder = tempfile::tempdir().unwrap();
-        let log = RedbLog::open(folder.path().join("log.redb"), &identity(1)).unwrap();
-        let store = open(folder.path()).unwrap();
-        Ok((folder, log, store))
+        let directory = tempfile::tempdir().unwrap();
+        let log = RedbLog::open(directory.path().join("log.redb"), &identity(1)).unwrap();
+        let store = open(directory.path()).unwrap();
+        Ok((directory, log, store))
     }
 }
 
-fn open(folder: &Path) -> Result<KvStore, StoreError> {
-    KvStore::open(folder.join("state"), &identity(1), Limits::default())
+fn open(directory: &Path) -> Result<KvStore, StoreError> {
+    KvStore::open(directory.join("state"), &identity(1), Limits::default())
 }
 
 #[test]
 fn r1_openrafts_storage_suite_passes() {
-    Suite::test_all(InFolder).unwrap();
+    Suite::test_all(TempStoreBuilder).unwrap();
 }
 
 fn entry(index: u64, payload: EntryPayload<KvTypes>) -> Entry<KvTypes> {
@@ -90,17 +90,17 @@ fn assert_applied(store: &KvStore, last: u64) {
 /// This happens if two nodes are given the same directory.
 #[test]
 fn store_cannot_be_opened_twice() {
-    let folder = tempfile::tempdir().unwrap();
-    let _first = open(folder.path()).unwrap();
-    let refused = open(folder.path()).unwrap_err().to_string();
+    let directory = tempfile::tempdir().unwrap();
+    let _first = open(directory.path()).unwrap();
+    let refused = open(directory.path()).unwrap_err().to_string();
     assert!(refused.contains("is already open"), "{refused}");
 }
 
 #[test]
 fn applied_entries_return_responses_and_are_readable() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     block_on(async {
-        let mut store = open(folder.path()).unwrap();
+        let mut store = open(directory.path()).unwrap();
         let waiting = store.clone();
         let waiter = tokio::spawn(async move { waiting.wait_applied(30).await });
         let answers = store.apply((0..=30).map(numbered)).await.unwrap();
@@ -118,15 +118,18 @@ fn applied_entries_return_responses_and_are_readable() {
 /// restores the rest.
 #[test]
 fn crash_preserves_state_up_to_last_snapshot() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let crashed = tempfile::tempdir().unwrap();
     block_on(async {
-        let mut store = open(folder.path()).unwrap();
+        let mut store = open(directory.path()).unwrap();
         store.apply((0..=20).map(numbered)).await.unwrap();
         store.build_snapshot().await.unwrap();
         store.apply((21..=40).map(numbered)).await.unwrap();
         // Copy the files as SIGKILL would leave them.
-        copy_folder(&folder.path().join("state"), &crashed.path().join("state"));
+        copy_directory(
+            &directory.path().join("state"),
+            &crashed.path().join("state"),
+        );
         assert_applied(&store, 40);
 
         let mut again = open(crashed.path()).unwrap();
@@ -139,7 +142,7 @@ fn crash_preserves_state_up_to_last_snapshot() {
     });
 }
 
-fn copy_folder(from: &Path, to: &Path) {
+fn copy_directory(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
@@ -210,12 +213,12 @@ fn older_snapshot_never_replaces_a_newer_one() {
 
 #[test]
 fn corrupt_snapshot_is_not_installed() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     block_on(async {
-        let mut store = open(folder.path()).unwrap();
+        let mut store = open(directory.path()).unwrap();
         store.apply((0..=20).map(numbered)).await.unwrap();
         let snapshot = store.build_snapshot().await.unwrap();
-        let mut damaged = fs::read(folder.path().join("state/current.snap")).unwrap();
+        let mut damaged = fs::read(directory.path().join("state/current.snap")).unwrap();
         let middle = damaged.len() / 2;
         damaged[middle] ^= 1;
         let mut receiving = store.begin_receiving_snapshot().await.unwrap();
@@ -226,7 +229,7 @@ fn corrupt_snapshot_is_not_installed() {
         assert_applied(&store, 20);
         assert!(
             store.get_current_snapshot().await.unwrap().is_some(),
-            "the one before"
+            "the previous snapshot remains"
         );
     });
 }
@@ -314,17 +317,17 @@ fn corrupt_snapshot_is_rebuilt_from_the_state() {
 
 #[test]
 fn intact_state_opens_despite_corrupt_snapshot() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     block_on(async {
-        let mut store = open(folder.path()).unwrap();
+        let mut store = open(directory.path()).unwrap();
         store.apply((0..=20).map(numbered)).await.unwrap();
         store.build_snapshot().await.unwrap();
         drop(store);
-        fs::write(folder.path().join("state/current.snap"), b"AQKV garbage").unwrap();
-        let mut store = open(folder.path()).unwrap();
+        fs::write(directory.path().join("state/current.snap"), b"AQKV garbage").unwrap();
+        let mut store = open(directory.path()).unwrap();
         assert_applied(&store, 20);
         let snapshot = store.get_current_snapshot().await.unwrap();
-        assert!(snapshot.is_none(), "openraft has one built");
+        assert!(snapshot.is_none(), "openraft will request a new snapshot");
     });
 }
 
@@ -332,20 +335,20 @@ fn intact_state_opens_despite_corrupt_snapshot() {
 /// nodes in snapshots.
 #[test]
 fn state_file_bit_flips_never_yield_wrong_data() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let whole = block_on(async {
-        let mut store = open(folder.path()).unwrap();
+        let mut store = open(directory.path()).unwrap();
         store.apply((0..=300).map(numbered)).await.unwrap();
         drop(store);
-        fs::read(folder.path().join("state/state.redb")).unwrap()
+        fs::read(directory.path().join("state/state.redb")).unwrap()
     });
     let mut random = Random::new(6);
     let mut refused = 0;
     for _ in 0..200 {
         let mut damaged = whole.clone();
         damaged[random.below(whole.len())] ^= 1 << random.below(8);
-        fs::write(folder.path().join("state/state.redb"), damaged).unwrap();
-        match open(folder.path()) {
+        fs::write(directory.path().join("state/state.redb"), damaged).unwrap();
+        match open(directory.path()) {
             Ok(store) => assert_applied(&store, 300),
             Err(error) => {
                 assert!(matches!(error, StoreError::Damaged { .. }), "{error:?}");
@@ -359,14 +362,14 @@ fn state_file_bit_flips_never_yield_wrong_data() {
 
 #[test]
 fn store_with_other_owner_or_limits_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    drop(open(folder.path()).unwrap());
-    let state = folder.path().join("state");
+    let directory = tempfile::tempdir().unwrap();
+    drop(open(directory.path()).unwrap());
+    let state = directory.path().join("state");
     let other = KvStore::open(&state, &identity(2), Limits::default());
     assert!(matches!(other, Err(StoreError::Foreign)));
     let mut limits = Limits::default();
     limits.leases += 1;
     let other = KvStore::open(&state, &identity(1), limits);
     assert!(matches!(other, Err(StoreError::Limits { found }) if *found == Limits::default()));
-    drop(open(folder.path()).unwrap());
+    drop(open(directory.path()).unwrap());
 }

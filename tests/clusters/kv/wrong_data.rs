@@ -12,7 +12,7 @@ use aqueduct_testkit::tier;
 
 use crate::cluster::{Cluster, copy_directory, run, until, value, work};
 use crate::history::Recorder;
-use crate::judges::is_linearizable;
+use crate::linearizability::is_linearizable;
 
 impl Cluster {
     /// Starts a node as a service manager would: the first one tries to create the cluster.
@@ -156,11 +156,11 @@ async fn survive_wrong_data(seed: u64) {
     other.settle(&other.client().await).await;
     other.stop_all().await;
     let client = cluster.client().await;
-    let (recorder, ends) = (Recorder::default(), Arc::new(AtomicBool::new(false)));
+    let (recorder, stop) = (Recorder::default(), Arc::new(AtomicBool::new(false)));
     let working = tokio::spawn(work(
         cluster.client().await,
         recorder.clone(),
-        ends.clone(),
+        stop.clone(),
         seed,
     ));
     for round in 0..3 {
@@ -220,7 +220,7 @@ async fn survive_wrong_data(seed: u64) {
             Some(round.to_string().into())
         );
     }
-    ends.store(true, Ordering::Relaxed);
+    stop.store(true, Ordering::Relaxed);
     working.await.unwrap();
     client
         .find("round", Consistency::Linearizable)

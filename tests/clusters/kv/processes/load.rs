@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::nodes::Processes;
 use crate::cluster::work;
 use crate::history::Recorder;
-use crate::judges::is_linearizable;
+use crate::linearizability::is_linearizable;
 
 /// Three clients: one writes new records in sequence, and two write, swap and read a few shared
 /// keys.
@@ -21,7 +21,7 @@ pub(super) struct Load {
     others: [KvClient; 2],
     acknowledged: Acknowledged,
     recorder: Recorder,
-    ends: Arc<AtomicBool>,
+    stop: Arc<AtomicBool>,
     tasks: JoinSet<()>,
 }
 
@@ -29,19 +29,19 @@ impl Load {
     pub(super) async fn begin(processes: &Processes) -> Self {
         let client = processes.client().await;
         let (recorder, acknowledged) = (Recorder::default(), Acknowledged::default());
-        let (ends, mut tasks) = (Arc::<AtomicBool>::default(), JoinSet::new());
+        let (stop, mut tasks) = (Arc::<AtomicBool>::default(), JoinSet::new());
         let others = [processes.client().await, processes.client().await];
         for (seed, other) in (0..).zip(others.clone()) {
-            let working = work(other, recorder.clone(), ends.clone(), seed);
+            let working = work(other, recorder.clone(), stop.clone(), seed);
             tasks.spawn(async { _ = working.await });
         }
-        tasks.spawn(write(client.clone(), acknowledged.clone(), ends.clone()));
+        tasks.spawn(write(client.clone(), acknowledged.clone(), stop.clone()));
         Load {
             client,
             others,
             acknowledged,
             recorder,
-            ends,
+            stop,
             tasks,
         }
     }
@@ -58,7 +58,7 @@ impl Load {
     }
 
     /// Waits until `more` further writes are acknowledged.
-    pub(super) async fn go_on(&mut self, more: usize) {
+    pub(super) async fn wait_for_writes(&mut self, more: usize) {
         let wanted = self.written() + more;
         while self.written() < wanted {
             assert!(self.tasks.try_join_next().is_none(), "a client has failed");
@@ -75,8 +75,8 @@ impl Load {
 
     /// Stops the clients, and asserts that no acknowledged write is lost and that every history is
     /// linearizable.
-    pub(super) async fn judge(mut self) {
-        self.ends.store(true, Ordering::Relaxed);
+    pub(super) async fn stop_and_verify(mut self) {
+        self.stop.store(true, Ordering::Relaxed);
         std::mem::take(&mut self.tasks).join_all().await;
         verify(&self.client, self.written()).await;
         let histories = self.recorder.histories();
@@ -92,8 +92,8 @@ impl Load {
 type Acknowledged = Arc<Mutex<Vec<Instant>>>;
 
 /// Writes one record after the other, as fast as they are acknowledged.
-async fn write(client: KvClient, acknowledged: Acknowledged, ends: Arc<AtomicBool>) {
-    while !ends.load(Ordering::Relaxed) {
+async fn write(client: KvClient, acknowledged: Acknowledged, stop: Arc<AtomicBool>) {
+    while !stop.load(Ordering::Relaxed) {
         let number = acknowledged.lock().unwrap().len();
         client
             .put(format!("written/{number:08}"), number.to_string())

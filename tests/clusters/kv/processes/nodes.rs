@@ -13,7 +13,7 @@ use aqueduct_raft::RaftProfile;
 use aqueduct_testkit::relay::{Cuts, Impairments, Relay};
 use tempfile::TempDir;
 
-use crate::cluster::{CLUSTER, PATIENCE};
+use crate::cluster::{CLUSTER, STEP_TIMEOUT};
 
 /// The environment variable with a child's node ID, directory and listen address, followed by the
 /// addresses of all members.
@@ -26,7 +26,7 @@ fn child() {
     let Ok(node) = env::var(NODE) else { return };
     let mut words = node.split(' ');
     let id: u64 = words.next().unwrap().parse().unwrap();
-    let folder = words.next().unwrap().to_owned();
+    let directory = words.next().unwrap().to_owned();
     let listen = words.next().unwrap().to_owned();
     let addresses: Vec<String> = words.map(str::to_owned).collect();
     // Exit when the parent does, which closes standard input even if it is killed.
@@ -37,7 +37,7 @@ fn child() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let endpoint = Endpoint::bind(listen).await.unwrap();
-        let mut config = NodeConfig::new(CLUSTER, id, folder);
+        let mut config = NodeConfig::new(CLUSTER, id, directory);
         config.snapshot_after = 2_000;
         if env::var(FAST).is_ok() {
             config.profile = RaftProfile::fast();
@@ -54,7 +54,7 @@ fn child() {
 
 /// The node processes, indexed by node ID minus one. They are killed on drop.
 pub(super) struct Processes {
-    folders: TempDir,
+    directories: TempDir,
     /// The addresses on which the nodes listen.
     pub(super) listen: Vec<SocketAddr>,
     /// The addresses that peers and clients use, which may be those of relays.
@@ -85,7 +85,7 @@ impl Processes {
     fn launch_all(listen: Vec<SocketAddr>, addresses: Vec<String>, relays: Vec<Relay>) -> Self {
         let all = 0..listen.len();
         let mut processes = Processes {
-            folders: tempfile::tempdir().unwrap(),
+            directories: tempfile::tempdir().unwrap(),
             listen,
             addresses,
             nodes: Vec::new(),
@@ -109,7 +109,7 @@ impl Processes {
     }
 
     /// Waits until a node has applied everything that this client has seen.
-    pub(super) async fn catches_up(&self, at: usize, client: &KvClient) {
+    pub(super) async fn wait_caught_up(&self, at: usize, client: &KvClient) {
         let known = client.token();
         loop {
             let status = client.status(&self.addresses[at]).await;
@@ -121,12 +121,12 @@ impl Processes {
     }
 
     fn launch(&self, at: usize) -> Child {
-        let folder = self.folders.path().join(at.to_string());
-        std::fs::create_dir_all(&folder).unwrap();
+        let directory = self.directories.path().join(at.to_string());
+        std::fs::create_dir_all(&directory).unwrap();
         let node = format!(
             "{} {} {} {}",
             at + 1,
-            folder.display(),
+            directory.display(),
             self.listen[at],
             self.addresses.join(" ")
         );
@@ -146,7 +146,7 @@ impl Processes {
 
     pub(super) async fn client(&self) -> KvClient {
         let mut config = ClientConfig::new(CLUSTER);
-        config.timeout = PATIENCE;
+        config.timeout = STEP_TIMEOUT;
         KvClient::connect(self.addresses.clone(), config)
             .await
             .unwrap()

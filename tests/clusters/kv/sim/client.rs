@@ -24,7 +24,7 @@ const CLIENTS: u64 = 1_000;
 
 /// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fresh {
+pub(crate) enum ReadLevel {
     Linearizable,
     /// Sees at least this log index.
     Sequential(u64),
@@ -63,11 +63,11 @@ impl Node {
     }
 
     /// Serves a read, as the leader or as a follower.
-    pub(crate) async fn read(&self, world: &World, key: &str, fresh: Fresh) -> Option<Found> {
-        let index = match fresh {
-            Fresh::Linearizable => self.read_index(world).await?,
-            Fresh::Sequential(seen) => seen,
-            Fresh::Eventual => 0,
+    pub(crate) async fn read(&self, world: &World, key: &str, level: ReadLevel) -> Option<Found> {
+        let index = match level {
+            ReadLevel::Linearizable => self.read_index(world).await?,
+            ReadLevel::Sequential(seen) => seen,
+            ReadLevel::Eventual => 0,
         };
         while self.machine.store.applied_index() < index {
             sleep(Duration::from_millis(1)).await;
@@ -83,7 +83,7 @@ impl Node {
         let leader = self.raft.metrics().borrow().current_leader?;
         let mut leads = self.clone();
         if leader != self.id {
-            world.travel(self.id, leader).await;
+            world.transmit(self.id, leader).await;
             leads = world.node(leader)?;
         }
         let confirmed = match leads.has_quorum(world.begin()) {
@@ -91,7 +91,7 @@ impl Node {
             false => return None,
         };
         if leader != self.id {
-            world.travel(leader, self.id).await;
+            world.transmit(leader, self.id).await;
         }
         Some(confirmed.map_or(0, |id| id.index))
     }
@@ -111,7 +111,7 @@ impl Client {
             last: BTreeMap::new(),
             asked: open,
         };
-        client.again().await;
+        client.retry().await;
         client
     }
 
@@ -122,11 +122,11 @@ impl Client {
     ) -> Option<T> {
         let (world, to) = (self.world.clone(), self.contact);
         let asked = timeout(ATTEMPT, async {
-            world.travel(self.number, to).await;
+            world.transmit(self.number, to).await;
             let node = world.node(to)?;
             // Run the handler as a task of the node, so that a crash or pause stops it.
-            let answer = node.life.clone().run(ask(node)).await?;
-            world.travel(to, self.number).await;
+            let answer = node.process.clone().run(ask(node)).await?;
+            world.transmit(to, self.number).await;
             Some(answer)
         });
         let answer = asked.await.ok().flatten();
@@ -141,7 +141,7 @@ impl Client {
     }
 
     /// Sends the most recent write again, and retries until a node responds.
-    pub(crate) async fn again(&mut self) -> Answer {
+    pub(crate) async fn retry(&mut self) -> Answer {
         loop {
             let (world, request) = (self.world.clone(), self.asked.clone());
             let write = |node: Node| async move { node.write(&world, request).await };
@@ -154,7 +154,7 @@ impl Client {
     /// Executes a command exactly once, with as many retries as needed.
     pub(crate) async fn execute(&mut self, cmd: Cmd) -> Answer {
         self.begin(cmd);
-        let answer = self.again().await;
+        let answer = self.retry().await;
         if let Answer::Written { rev } | Answer::Deleted { rev, .. } = answer {
             self.seen = self.seen.max(rev);
         }
@@ -175,26 +175,26 @@ impl Client {
 
     /// Sends many concurrent copies of a command to all running nodes, and retries until one
     /// responds. Returns all responses, at least one.
-    pub(crate) async fn storm(&mut self, cmd: Cmd, copies: usize) -> Vec<Answer> {
+    pub(crate) async fn send_copies(&mut self, cmd: Cmd, copies: usize) -> Vec<Answer> {
         self.begin(cmd);
-        let mut storm = JoinSet::new();
+        let mut send_copies = JoinSet::new();
         for node in self.world.nodes().into_iter().cycle().take(copies) {
             let (world, request) = (self.world.clone(), self.asked.clone());
-            let life = node.life.clone();
-            let write = life.run(async move { node.write(&world, request).await });
-            storm.spawn(timeout(ATTEMPT, write));
+            let process = node.process.clone();
+            let write = process.run(async move { node.write(&world, request).await });
+            send_copies.spawn(timeout(ATTEMPT, write));
         }
-        let mut answers = vec![self.again().await];
-        let others = storm.join_all().await;
+        let mut answers = vec![self.retry().await];
+        let others = send_copies.join_all().await;
         answers.extend(others.into_iter().filter_map(|other| other.ok().flatten()));
         answers
     }
 
     /// Reads at any node.
-    pub(crate) async fn read(&mut self, key: &str, fresh: Fresh) -> Found {
+    pub(crate) async fn read(&mut self, key: &str, level: ReadLevel) -> Found {
         loop {
             let (world, name) = (self.world.clone(), key.to_owned());
-            let read = |node: Node| async move { node.read(&world, &name, fresh).await };
+            let read = |node: Node| async move { node.read(&world, &name, level).await };
             if let Some(found) = self.ask(read).await {
                 return found;
             }
@@ -204,7 +204,7 @@ impl Client {
     /// Makes a sequential read, and fails if the result is older than what this session has seen.
     pub(crate) async fn read_in_session(&mut self, key: &str) -> Result<(), String> {
         let seen = self.seen;
-        let found = self.read(key, Fresh::Sequential(seen)).await;
+        let found = self.read(key, ReadLevel::Sequential(seen)).await;
         let known = self.last.get(key).map_or(0, |(rev, _)| *rev);
         let is_old = found
             .record
@@ -253,7 +253,7 @@ impl Client {
             lease: None,
         };
         let answer = self.execute(swap).await;
-        open.reply(self.told(key, Some(value), answer));
+        open.reply(self.to_reply(key, Some(value), answer));
     }
 
     async fn reply(&mut self, key: &str, call: &Call) -> Reply {
@@ -261,7 +261,7 @@ impl Client {
         let lease = None;
         let (cmd, value) = match *call {
             Call::Get => {
-                let found = self.read(key, Fresh::Linearizable).await;
+                let found = self.read(key, ReadLevel::Linearizable).await;
                 self.seen = self.seen.max(found.applied);
                 return Reply::Value(self.note(key, found.record));
             }
@@ -295,11 +295,11 @@ impl Client {
             }
         };
         let answer = self.execute(cmd).await;
-        self.told(key, value, answer)
+        self.to_reply(key, value, answer)
     }
 
     /// Converts the store's response to the register's reply.
-    fn told(&mut self, key: &str, written: Option<u64>, answer: Answer) -> Reply {
+    fn to_reply(&mut self, key: &str, written: Option<u64>, answer: Answer) -> Reply {
         match answer {
             Answer::Written { rev } => {
                 if let Some(value) = written {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use openraft::ServerState;
 use tokio::time::{Instant, sleep};
 
-use super::rows::{healed, leader, others, put, row};
+use super::scenarios::{heal_and_verify, leader, others, put, run_scenario};
 use super::world::{World, profile};
 
 /// Returns how long it takes until a node other than `dead` is the leader.
@@ -27,7 +27,7 @@ async fn replaced(world: &World, dead: u64) -> Duration {
 #[test]
 fn r4_failover_follows_leader_lease_expiry_promptly() {
     for nodes in [3_u32, 5] {
-        row(nodes.into(), async |world, mut client| {
+        run_scenario(nodes.into(), async |world, mut client| {
             let turns = profile().heartbeat / 2 * (nodes - 1);
             let most = profile().election_max + turns + Duration::from_millis(25);
             for round in 0..10 {
@@ -38,13 +38,13 @@ fn r4_failover_follows_leader_lease_expiry_promptly() {
                 if round % 2 == 0 {
                     world.kill(leads, 0);
                 } else {
-                    world.split_off(&[leads]);
+                    world.partition(&[leads]);
                 }
                 let took = replaced(&world, leads).await;
                 if took > most {
                     return Err(format!("{took:?} after the end of {leads}"));
                 }
-                healed(&world, &mut client, round).await?;
+                heal_and_verify(&world, &mut client, round).await?;
             }
             Ok(())
         });
@@ -55,19 +55,19 @@ fn r4_failover_follows_leader_lease_expiry_promptly() {
 /// deposes the leader.
 #[test]
 fn r7_rejoining_node_does_not_depose_the_leader() {
-    row(5, async |world, mut client| {
+    run_scenario(5, async |world, mut client| {
         put(&mut client, 1).await?;
         let leads = leader(&world).await?;
         let elections = world.elections();
         let term = leads.raft.metrics().borrow().current_term;
         for alone in others(&world, leads.id) {
-            world.split_off(&[alone]);
-            world.pass(profile().election_max * 10).await?;
-            world.wires().cuts.clear();
-            world.pass(profile().election_max * 3).await?;
+            world.partition(&[alone]);
+            world.run_for(profile().election_max * 10).await?;
+            world.links().cuts.clear();
+            world.run_for(profile().election_max * 3).await?;
         }
         assert_eq!(world.elections(), elections, "the leader stays");
         assert_eq!(leads.raft.metrics().borrow().current_term, term);
-        healed(&world, &mut client, 1).await
+        heal_and_verify(&world, &mut client, 1).await
     });
 }

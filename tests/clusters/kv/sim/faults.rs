@@ -5,7 +5,7 @@ use std::time::Duration;
 use openraft::ServerState;
 use tokio::time::Instant;
 
-use super::net::Weather;
+use super::net::Impairments;
 use super::world::World;
 
 /// The maximum time between two faults, in milliseconds.
@@ -14,14 +14,18 @@ const PAUSE_MS_MAX: usize = 500;
 const STEPS_MAX: usize = 60;
 
 /// Injects all kinds of faults for `time`, and returns the number of nodes killed.
-pub(crate) async fn fail(world: &World, nodes: u64, time: Duration) -> Result<usize, String> {
+pub(crate) async fn inject_faults(
+    world: &World,
+    nodes: u64,
+    time: Duration,
+) -> Result<usize, String> {
     let end = Instant::now() + time;
     let mut kills = 0;
     while Instant::now() < end {
         let pause = u64::try_from(world.below(PAUSE_MS_MAX)).unwrap();
-        world.pass(Duration::from_millis(pause)).await?;
-        one(world, nodes);
-        for id in world.bury() {
+        world.run_for(Duration::from_millis(pause)).await?;
+        inject_one(world, nodes);
+        for id in world.reap_crashed() {
             kills += 1;
             // Some nodes restart at once, as under a supervisor, and others stay down for a while.
             if world.below(3) > 0 {
@@ -29,7 +33,7 @@ pub(crate) async fn fail(world: &World, nodes: u64, time: Duration) -> Result<us
             }
         }
         if world.below(3) == 0 {
-            for id in world.absent() {
+            for id in world.crashed_nodes() {
                 world.start(id).await;
             }
         }
@@ -37,7 +41,7 @@ pub(crate) async fn fail(world: &World, nodes: u64, time: Duration) -> Result<us
     Ok(kills)
 }
 
-fn some(world: &World, nodes: u64) -> u64 {
+fn random_node(world: &World, nodes: u64) -> u64 {
     1 + u64::try_from(world.below(usize::try_from(nodes).unwrap())).unwrap()
 }
 
@@ -47,38 +51,38 @@ fn leader(world: &World, nodes: u64) -> u64 {
     let leads = running
         .iter()
         .find(|node| node.raft.metrics().borrow().state == ServerState::Leader);
-    leads.map_or_else(|| some(world, nodes), |node| node.id)
+    leads.map_or_else(|| random_node(world, nodes), |node| node.id)
 }
 
-fn one(world: &World, nodes: u64) {
-    let (a, b) = (some(world, nodes), some(world, nodes));
+fn inject_one(world: &World, nodes: u64) {
+    let (a, b) = (random_node(world, nodes), random_node(world, nodes));
     match world.below(14) {
-        0 => world.wires().cut(a, b),
+        0 => world.links().cut(a, b),
         1 => {
-            world.wires().cuts.insert((a, b));
+            world.links().cuts.insert((a, b));
         }
         2 => {
             let leader = leader(world, nodes);
-            (1..=nodes).for_each(|other| world.wires().cut(leader, other));
+            (1..=nodes).for_each(|other| world.links().cut(leader, other));
         }
         3 => split(world, nodes),
-        4..7 => world.wires().cuts.clear(),
+        4..7 => world.links().cuts.clear(),
         7 | 8 => world.kill(a, world.below(STEPS_MAX)),
         9 => world.kill(leader(world, nodes), world.below(STEPS_MAX)),
         10 => {
             if let Some(node) = world.node(leader(world, nodes)) {
-                node.life.pause();
+                node.process.pause();
             }
         }
-        11 => world.nodes().iter().for_each(|node| node.life.resume()),
-        12 => world.wires().weather = Weather::FAIR,
+        11 => world.nodes().iter().for_each(|node| node.process.resume()),
+        12 => world.links().impairments = Impairments::NONE,
         _ => {
-            let weather = Weather {
+            let impairments = Impairments {
                 loss: [0.0, 0.02, 0.2][world.below(3)],
                 copies: [0.0, 0.05][world.below(2)],
                 delay_ms: [2, 10, 60][world.below(3)],
             };
-            world.wires().weather = weather;
+            world.links().impairments = impairments;
         }
     }
 }
@@ -89,7 +93,7 @@ fn split(world: &World, nodes: u64) {
     for (a, side) in &sides {
         for (b, other) in &sides {
             if side != other {
-                world.wires().cut(*a, *b);
+                world.links().cut(*a, *b);
             }
         }
     }

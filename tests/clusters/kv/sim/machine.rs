@@ -12,9 +12,9 @@ use openraft::{
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::Broken;
-use super::life::{Virtual, at_once};
-use super::rules::Rules;
+use super::Mutation;
+use super::invariants::Invariants;
+use super::process::{SimRuntime, block_on};
 use crate::faulty_disk::FaultyDisk;
 use crate::identity;
 
@@ -26,7 +26,7 @@ openraft::declare_raft_types!(
         NodeId = u64,
         Node = BasicNode,
         SnapshotData = SnapshotFile,
-        AsyncRuntime = Virtual
+        AsyncRuntime = SimRuntime
 );
 
 type Outcome<T> = Result<T, StorageError<u64>>;
@@ -36,8 +36,8 @@ type Outcome<T> = Result<T, StorageError<u64>>;
 pub(crate) struct Machine {
     pub(crate) store: KvStore,
     node: u64,
-    rules: Rules,
-    broken: Broken,
+    invariants: Invariants,
+    mutation: Mutation,
 }
 
 impl Machine {
@@ -45,29 +45,30 @@ impl Machine {
     pub(crate) fn open(
         node: u64,
         disk: FaultyDisk,
-        folder: &Path,
-        rules: &Rules,
-        broken: Broken,
+        directory: &Path,
+        invariants: &Invariants,
+        mutation: Mutation,
     ) -> Self {
         let store =
-            KvStore::open_backend(disk, folder, &identity(node), Limits::default()).unwrap();
+            KvStore::open_backend(disk, directory, &identity(node), Limits::default()).unwrap();
         Machine {
             store,
             node,
-            rules: rules.clone(),
-            broken,
+            invariants: invariants.clone(),
+            mutation,
         }
     }
 
     /// Converts an entry to the store's type, and injects the compare-and-swap bug if it is
     /// enabled.
-    fn understand(&self, entry: Entry<Types>) -> Entry<KvTypes> {
+    fn convert_entry(&self, entry: Entry<Types>) -> Entry<KvTypes> {
         let payload = match entry.payload {
             EntryPayload::Blank => EntryPayload::Blank,
             EntryPayload::Membership(membership) => EntryPayload::Membership(membership),
             EntryPayload::Normal(mut requests) => {
                 for request in &mut requests {
-                    if let (Broken::Swap, Cmd::Cas { expect, .. }) = (self.broken, &mut request.cmd)
+                    if let (Mutation::Swap, Cmd::Cas { expect, .. }) =
+                        (self.mutation, &mut request.cmd)
                     {
                         *expect = Expect::Exists;
                     }
@@ -81,7 +82,7 @@ impl Machine {
 }
 
 /// Copies a node's snapshot directory, as a crash at this moment would leave it.
-pub(crate) fn copy_folder(from: &Path, to: PathBuf) -> PathBuf {
+pub(crate) fn copy_directory(from: &Path, to: PathBuf) -> PathBuf {
     fs::create_dir_all(&to).unwrap();
     for file in fs::read_dir(from).unwrap() {
         let file = file.unwrap();
@@ -93,18 +94,18 @@ pub(crate) fn copy_folder(from: &Path, to: PathBuf) -> PathBuf {
 /// Reads a whole snapshot file.
 pub(crate) fn content(mut file: SnapshotFile) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
-    at_once(file.read_to_end(&mut bytes)).ok()?;
+    block_on(file.read_to_end(&mut bytes)).ok()?;
     Some(bytes)
 }
 
 /// Appends received bytes to a snapshot file.
 pub(crate) fn fill(file: &mut SnapshotFile, bytes: &[u8]) -> Option<()> {
-    at_once(file.write_all(bytes)).ok()
+    block_on(file.write_all(bytes)).ok()
 }
 
 /// Closes a received snapshot file, which verifies it and makes it durable.
 pub(crate) fn close(file: &mut SnapshotFile) -> Option<()> {
-    at_once(file.shutdown()).ok()
+    block_on(file.shutdown()).ok()
 }
 
 fn snapshot(from: Snapshot<KvTypes>) -> Snapshot<Types> {
@@ -114,7 +115,7 @@ fn snapshot(from: Snapshot<KvTypes>) -> Snapshot<Types> {
 
 impl RaftSnapshotBuilder<Types> for Machine {
     async fn build_snapshot(&mut self) -> Outcome<Snapshot<Types>> {
-        at_once(self.store.build_snapshot()).map(snapshot)
+        block_on(self.store.build_snapshot()).map(snapshot)
     }
 }
 
@@ -124,7 +125,7 @@ impl RaftStateMachine<Types> for Machine {
     async fn applied_state(
         &mut self,
     ) -> Outcome<(Option<LogId<u64>>, StoredMembership<u64, BasicNode>)> {
-        at_once(self.store.applied_state())
+        block_on(self.store.applied_state())
     }
 
     async fn apply<I>(&mut self, entries: I) -> Outcome<Vec<Vec<Answer>>>
@@ -134,11 +135,11 @@ impl RaftStateMachine<Types> for Machine {
     {
         let entries: Vec<_> = entries.into_iter().collect();
         for entry in &entries {
-            self.rules.on_applied(self.node, entry);
+            self.invariants.on_applied(self.node, entry);
         }
-        let entries = entries.into_iter().map(|entry| self.understand(entry));
+        let entries = entries.into_iter().map(|entry| self.convert_entry(entry));
         let entries: Vec<_> = entries.collect();
-        at_once(self.store.apply(entries))
+        block_on(self.store.apply(entries))
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {
@@ -146,7 +147,7 @@ impl RaftStateMachine<Types> for Machine {
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Outcome<Box<SnapshotFile>> {
-        at_once(self.store.begin_receiving_snapshot())
+        block_on(self.store.begin_receiving_snapshot())
     }
 
     async fn install_snapshot(
@@ -154,11 +155,11 @@ impl RaftStateMachine<Types> for Machine {
         meta: &SnapshotMeta<u64, BasicNode>,
         snapshot: Box<SnapshotFile>,
     ) -> Outcome<()> {
-        at_once(self.store.install_snapshot(meta, snapshot))
+        block_on(self.store.install_snapshot(meta, snapshot))
     }
 
     async fn get_current_snapshot(&mut self) -> Outcome<Option<Snapshot<Types>>> {
-        let current = at_once(self.store.get_current_snapshot())?;
+        let current = block_on(self.store.get_current_snapshot())?;
         Ok(current.map(snapshot))
     }
 }

@@ -7,10 +7,10 @@ use aqueduct_testkit::tier;
 use openraft::{BasicNode, ChangeMembers, RaftMetrics};
 use tokio::time::{sleep, timeout};
 
-use super::faults::fail;
-use super::rows::{leader, others, row};
+use super::faults::inject_faults;
+use super::scenarios::{leader, others, run_scenario};
 use super::world::{Node, World, profile};
-use super::{Broken, SAFETY, recovery, run_under, seeds, virtually};
+use super::{FAULT_PHASE, Mutation, in_virtual_time, recovery, run_under, seeds};
 
 const NODES: u64 = 5;
 /// The delay between two membership changes.
@@ -35,7 +35,7 @@ fn stays_for_both_entries(leader: &RaftMetrics<u64, BasicNode>, voters: &BTreeSe
 /// Tries once to set the voters, first adding any that were removed. Returns true if the change is
 /// known to have succeeded.
 async fn change(world: &World, voters: BTreeSet<u64>) -> bool {
-    let Some(Node { raft, life, .. }) = latest_leader(world) else {
+    let Some(Node { raft, process, .. }) = latest_leader(world) else {
         return false;
     };
     if !stays_for_both_entries(&raft.metrics().borrow(), &voters) {
@@ -45,7 +45,7 @@ async fn change(world: &World, voters: BTreeSet<u64>) -> bool {
         .iter()
         .map(|id| (*id, BasicNode::new(format!("n{id}"))));
     let learners = ChangeMembers::AddNodes(nodes.collect());
-    let changing = life.run(async {
+    let changing = process.run(async {
         raft.change_membership(learners, false).await.is_ok()
             && raft.change_membership(voters, false).await.is_ok()
     });
@@ -56,7 +56,7 @@ async fn change(world: &World, voters: BTreeSet<u64>) -> bool {
 async fn shuffle(world: &World, changes: &mut usize) -> ! {
     loop {
         sleep(PAUSE).await;
-        let left_out = [(); 2].map(|()| 1 + world.wires().random.next() % NODES);
+        let left_out = [(); 2].map(|()| 1 + world.links().random.next() % NODES);
         let voters = (1..=NODES).filter(|id| !left_out.contains(id));
         *changes += usize::from(change(world, voters.collect()).await);
     }
@@ -67,7 +67,7 @@ async fn shuffle(world: &World, changes: &mut usize) -> ! {
 async fn fail_and_shuffle(world: &World, changes: &mut usize) -> Result<usize, String> {
     let kills = tokio::select! {
         biased;
-        kills = fail(world, NODES, SAFETY) => kills?,
+        kills = inject_faults(world, NODES, FAULT_PHASE) => kills?,
         never = shuffle(world, changes) => never,
     };
     world.heal().await;
@@ -87,7 +87,7 @@ fn r12_membership_changes_under_faults_stay_linearizable() {
     let mut changes = 0;
     for seed in seeds(tier(2, 8)) {
         let faults = async |world: &World| fail_and_shuffle(world, &mut changes).await;
-        match virtually(run_under(faults, seed, NODES, Broken::Nothing)) {
+        match in_virtual_time(run_under(faults, seed, NODES, Mutation::Nothing)) {
             Ok(report) => println!("{report:?}, {changes} changes so far"),
             Err(what) => panic!("CLUSTER_SEED={seed}: {what}"),
         }
@@ -101,12 +101,12 @@ fn r12_membership_changes_under_faults_stay_linearizable() {
 #[test]
 fn r12_crash_during_leader_removal_needs_remaining_majority() {
     for nodes in [2, 3] {
-        row(nodes, async |world, _| {
+        run_scenario(nodes, async |world, _| {
             let leads = leader(&world).await?;
             world.converged(recovery()).await?;
             let last_log = || leads.raft.metrics().borrow().last_log_index.unwrap();
             let (joint, stay) = (last_log() + 1, others(&world, leads.id));
-            world.wires().entries_to = joint;
+            world.links().entries_to = joint;
             assert!(
                 timeout(PAUSE, leads.raft.change_membership(stay, false))
                     .await
@@ -115,7 +115,7 @@ fn r12_crash_during_leader_removal_needs_remaining_majority() {
             assert_eq!(last_log(), joint + 1, "it alone has the last entry");
             world.kill(leads.id, 0);
             world.heal().await;
-            world.pass(recovery() * 3).await?;
+            world.run_for(recovery() * 3).await?;
             assert_eq!(latest_leader(&world).is_some(), nodes == 3);
             Ok(())
         });

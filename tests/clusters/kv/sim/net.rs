@@ -1,4 +1,4 @@
-//! A simulated network ([`Wires`]) that delays, duplicates and drops messages, and openraft's
+//! A simulated network ([`Links`]) that delays, duplicates and drops messages, and openraft's
 //! connection to a node ([`Peer`]).
 //!
 //! As in production (`RaftPeer`), a call that gets no response within three quarters of its timeout
@@ -35,7 +35,7 @@ const COPY_MS_MAX: usize = 10_000;
 
 /// The network's loss, duplication and delay.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Weather {
+pub(crate) struct Impairments {
     /// The fraction of messages that are lost.
     pub(crate) loss: f64,
     /// The fraction of messages that arrive a second time, up to ten seconds later.
@@ -44,8 +44,8 @@ pub(crate) struct Weather {
     pub(crate) delay_ms: usize,
 }
 
-impl Weather {
-    pub(crate) const FAIR: Weather = Weather {
+impl Impairments {
+    pub(crate) const NONE: Impairments = Impairments {
         loss: 0.0,
         copies: 0.0,
         delay_ms: 2,
@@ -53,27 +53,27 @@ impl Weather {
 }
 
 #[derive(Debug)]
-pub(crate) struct Wires {
+pub(crate) struct Links {
     pub(crate) random: Random,
-    pub(crate) weather: Weather,
+    pub(crate) impairments: Impairments,
     /// The `(from, to)` links that drop all messages.
     pub(crate) cuts: BTreeSet<(u64, u64)>,
     /// Whether nodes start elections by themselves, or only when a test triggers one.
-    pub(crate) campaigns: bool,
+    pub(crate) auto_elections: bool,
     /// Log entries above this index are not delivered.
     pub(crate) entries_to: u64,
     /// The side that crashes halfway through the next snapshot transfer.
-    pub(crate) ends_midway: Option<End>,
+    pub(crate) crash_mid_snapshot: Option<Side>,
 }
 
 /// One side of a snapshot transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum End {
+pub(crate) enum Side {
     Sender,
     Receiver,
 }
 
-impl Wires {
+impl Links {
     /// Cuts the link between two nodes in both directions.
     pub(crate) fn cut(&mut self, a: u64, b: u64) {
         self.cuts.extend([(a, b), (b, a)]);
@@ -81,11 +81,11 @@ impl Wires {
 
     /// Draws the delays of a message (`None` if it is lost) and of its duplicate (`None` if there
     /// is none).
-    fn fate(&mut self, from: u64, to: u64) -> (Option<Duration>, Option<Duration>) {
+    fn draw_delays(&mut self, from: u64, to: u64) -> (Option<Duration>, Option<Duration>) {
         let ms = |ms: usize| Duration::from_millis(u64::try_from(ms).unwrap());
-        let delay = ms(self.random.below(self.weather.delay_ms + 1));
-        let is_lost = self.random.happens(self.weather.loss) || self.cuts.contains(&(from, to));
-        let is_copied = self.random.happens(self.weather.copies);
+        let delay = ms(self.random.below(self.impairments.delay_ms + 1));
+        let is_lost = self.random.happens(self.impairments.loss) || self.cuts.contains(&(from, to));
+        let is_copied = self.random.happens(self.impairments.copies);
         let copy = is_copied.then(|| delay + ms(self.random.below(COPY_MS_MAX)));
         ((!is_lost).then_some(delay), copy)
     }
@@ -94,8 +94,8 @@ impl Wires {
 impl World {
     /// Waits for a message to arrive, or forever if it is lost. Returns how much later a duplicate
     /// arrives, if there is one.
-    pub(crate) async fn travel(&self, from: u64, to: u64) -> Option<Duration> {
-        let (first, copy) = self.wires().fate(from, to);
+    pub(crate) async fn transmit(&self, from: u64, to: u64) -> Option<Duration> {
+        let (first, copy) = self.links().draw_delays(from, to);
         match first {
             Some(delay) => sleep(delay).await,
             None => std::future::pending().await,
@@ -145,7 +145,7 @@ impl Electorate<Types> for Net {
         _node: BasicNode,
         request: VoteRequest<u64>,
     ) -> Option<VoteResponse<u64>> {
-        if !self.world.wires().campaigns {
+        if !self.world.links().auto_elections {
             return None;
         }
         let ask = move |node: Node| {
@@ -174,14 +174,14 @@ impl Peer {
     /// timeout.
     async fn call<T, F: Future<Output = Option<T>> + Send + 'static>(
         &self,
-        patience: Duration,
+        limit: Duration,
         ask: impl Fn(Node) -> F + Send + Sync + 'static,
     ) -> Result<T, Unreachable> {
         let trip = async {
-            let copy = self.world.travel(self.me, self.target).await;
+            let copy = self.world.transmit(self.me, self.target).await;
             let node = self.world.node(self.target)?;
             // The handler runs as a task of the target, so a crash prevents the response.
-            let answer = node.life.clone().run(ask(node));
+            let answer = node.process.clone().run(ask(node));
             if let Some(later) = copy {
                 let (world, target) = (self.world.clone(), self.target);
                 tokio::spawn(async move {
@@ -192,12 +192,12 @@ impl Peer {
                 });
             }
             let answer = answer.await?;
-            self.world.travel(self.target, self.me).await;
+            self.world.transmit(self.target, self.me).await;
             Some(answer)
         };
-        match timeout(patience, trip).await {
+        match timeout(limit, trip).await {
             Ok(Some(answer)) => Ok(answer),
-            Ok(None) => Err(unreachable("it does not run")),
+            Ok(None) => Err(unreachable("the node is not running")),
             Err(_) => Err(unreachable("no answer in time")),
         }
     }
@@ -209,7 +209,7 @@ type Rpc<T, E = RaftError<u64>> = Result<T, RPCError<u64, BasicNode, E>>;
 ///
 /// openraft 0.9 reads entries some time after it decides to send them. By then they may have been
 /// purged, or replaced by a new leader's.
-fn is_of_its_leader(rpc: &AppendEntriesRequest<Types>) -> bool {
+fn entries_match_leader(rpc: &AppendEntriesRequest<Types>) -> bool {
     let Some(first) = rpc.entries.first().map(|entry| entry.log_id) else {
         return true;
     };
@@ -229,17 +229,17 @@ impl RaftNetwork<Types> for Peer {
         if me.is_none_or(|me| !may_speak(&self.guard, self.world.begin(), &me)) {
             return Err(unreachable("no quorum answers").into());
         }
-        if !is_of_its_leader(&rpc) {
+        if !entries_match_leader(&rpc) {
             return Err(
                 unreachable("the log has changed since it was decided to send this").into(),
             );
         }
-        self.world.rules().on_append(self.me, &rpc);
-        let (count, entries_to) = (rpc.entries.len(), self.world.wires().entries_to);
+        self.world.invariants().on_append(self.me, &rpc);
+        let (count, entries_to) = (rpc.entries.len(), self.world.links().entries_to);
         rpc.entries.retain(|entry| entry.log_id.index <= entries_to);
         let last = rpc.entries.last().map(|entry| entry.log_id);
         if count > 0 && last.is_none() {
-            return Err(unreachable("these entries are not carried").into());
+            return Err(unreachable("these entries are blocked").into());
         }
         let is_cut = rpc.entries.len() < count;
         let ask = move |node: Node| {
@@ -261,12 +261,12 @@ impl RaftNetwork<Types> for Peer {
     }
 
     async fn vote(&mut self, rpc: VoteRequest<u64>, option: RPCOption) -> Rpc<VoteResponse<u64>> {
-        let (rules, target) = (self.world.rules().clone(), self.target);
+        let (invariants, target) = (self.world.invariants().clone(), self.target);
         let ask = move |node: Node| {
-            let (rpc, rules) = (rpc.clone(), rules.clone());
+            let (rpc, invariants) = (rpc.clone(), invariants.clone());
             async move {
                 let answer = node.raft.vote(rpc).await.ok()?;
-                rules.on_vote(target, answer.vote);
+                invariants.on_vote(target, answer.vote);
                 Some(answer)
             }
         };
@@ -289,9 +289,9 @@ impl RaftNetwork<Types> for Peer {
                 let mut snapshot = node.raft.begin_receiving_snapshot().await.ok()?;
                 let (first, rest) = bytes.split_at(bytes.len() / 2);
                 fill(&mut snapshot, first)?;
-                let ends = world.wires().ends_midway.take();
+                let ends = world.links().crash_mid_snapshot.take();
                 if let Some(end) = ends {
-                    world.kill(if end == End::Sender { me } else { node.id }, 0);
+                    world.kill(if end == Side::Sender { me } else { node.id }, 0);
                     return None;
                 }
                 fill(&mut snapshot, rest)?;

@@ -12,18 +12,18 @@ use openraft::{BasicNode, Config, Raft, ServerState, SnapshotPolicy};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Broken;
-use super::life::{Chance, Life};
-use super::machine::{Machine, Types, copy_folder};
-use super::net::{Net, Weather, Wires, may_speak};
-use super::rules::Rules;
+use super::Mutation;
+use super::invariants::Invariants;
+use super::machine::{Machine, Types, copy_directory};
+use super::net::{Impairments, Links, Net, may_speak};
+use super::process::{Process, SeededRng};
 use crate::faulty_disk::{Faults, FaultyDisk};
 use crate::identity;
 
 /// The number of entries between snapshots, and the number that are kept before a snapshot.
 const SNAPSHOT_AFTER: u64 = 60;
 const KEPT: u64 = 10;
-/// The number of syncs by which the disk lags under [`Broken::Sync`], which equals two commits.
+/// The number of syncs by which the disk lags under [`Mutation::Sync`], which equals two commits.
 const SYNCS_LATE: usize = 4;
 
 /// A handle to the simulated cluster. Clones share it.
@@ -32,34 +32,34 @@ pub(crate) struct World(Arc<Shared>);
 
 struct Shared {
     begin: Instant,
-    broken: Broken,
-    rules: Rules,
-    folders: TempDir,
-    wires: Mutex<Wires>,
+    mutation: Mutation,
+    invariants: Invariants,
+    directories: TempDir,
+    links: Mutex<Links>,
     nodes: Mutex<BTreeMap<u64, Node>>,
     /// The storage of the nodes that have crashed.
-    remains: Mutex<BTreeMap<u64, Remains>>,
+    crashed_storage: Mutex<BTreeMap<u64, Storage>>,
 }
 
 /// A node that is running, or has just crashed.
 #[derive(Clone)]
 pub(crate) struct Node {
     pub(crate) id: u64,
-    pub(crate) life: Life,
+    pub(crate) process: Process,
     pub(crate) raft: Raft<Types>,
     pub(crate) machine: Machine,
     pub(crate) reads: ReadBatcher<Types>,
     guard: Arc<Mutex<QuorumGuard>>,
     disk: FaultyDisk,
     state: FaultyDisk,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 /// A crashed node's log disk, state disk and snapshot directory.
-struct Remains {
+struct Storage {
     disk: FaultyDisk,
     state: FaultyDisk,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 pub(crate) fn profile() -> RaftProfile {
@@ -76,23 +76,23 @@ fn config() -> Arc<Config> {
 
 impl World {
     /// Creates a cluster of nodes 1 to `count` on a fault-free network.
-    pub(crate) async fn new(seed: u64, count: u64, broken: Broken) -> Self {
-        Chance::begin(seed);
+    pub(crate) async fn new(seed: u64, count: u64, mutation: Mutation) -> Self {
+        SeededRng::begin(seed);
         let world = World(Arc::new(Shared {
             begin: Instant::now(),
-            broken,
-            rules: Rules::default(),
-            folders: folders(),
-            wires: Mutex::new(Wires {
+            mutation,
+            invariants: Invariants::default(),
+            directories: directories(),
+            links: Mutex::new(Links {
                 random: Random::new(seed),
-                weather: Weather::FAIR,
+                impairments: Impairments::NONE,
                 cuts: Default::default(),
-                campaigns: true,
+                auto_elections: true,
                 entries_to: u64::MAX,
-                ends_midway: None,
+                crash_mid_snapshot: None,
             }),
             nodes: Mutex::default(),
-            remains: Mutex::default(),
+            crashed_storage: Mutex::default(),
         }));
         for id in 1..=count {
             world.start(id).await;
@@ -113,54 +113,63 @@ impl World {
         self.0.begin
     }
 
-    pub(crate) fn rules(&self) -> &Rules {
-        &self.0.rules
+    pub(crate) fn invariants(&self) -> &Invariants {
+        &self.0.invariants
     }
 
-    pub(crate) fn wires(&self) -> MutexGuard<'_, Wires> {
-        self.0.wires.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn links(&self) -> MutexGuard<'_, Links> {
+        self.0.links.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns a random number below `end`.
     pub(crate) fn below(&self, end: usize) -> usize {
-        self.wires().random.below(end)
+        self.links().random.below(end)
     }
 
     /// Returns the node if it is running.
     pub(crate) fn node(&self, id: u64) -> Option<Node> {
         let nodes = self.0.nodes.lock().unwrap();
-        nodes.get(&id).filter(|node| !node.life.is_over()).cloned()
+        nodes
+            .get(&id)
+            .filter(|node| !node.process.has_crashed())
+            .cloned()
     }
 
     /// Returns all running nodes.
     pub(crate) fn nodes(&self) -> Vec<Node> {
         let nodes = self.0.nodes.lock().unwrap();
-        let running = nodes.values().filter(|node| !node.life.is_over());
+        let running = nodes.values().filter(|node| !node.process.has_crashed());
         running.cloned().collect()
     }
 
     /// Starts a node with the storage that its crash left, or else with empty storage.
     pub(crate) async fn start(&self, id: u64) {
-        let remains = self.0.remains.lock().unwrap().remove(&id);
-        let Remains {
+        let crashed_storage = self.0.crashed_storage.lock().unwrap().remove(&id);
+        let Storage {
             disk,
             state,
-            folder,
-        } = remains.unwrap_or_else(|| Remains {
+            directory,
+        } = crashed_storage.unwrap_or_else(|| Storage {
             disk: FaultyDisk::default(),
             state: FaultyDisk::default(),
-            folder: self.folder(id),
+            directory: self.directory(id),
         });
-        if self.0.broken == Broken::Sync {
+        if self.0.mutation == Mutation::Sync {
             disk.set_faults(Faults {
                 syncs_late: SYNCS_LATE,
                 ..Faults::default()
             });
         }
-        self.rules().on_start(id);
-        let life = Life::new(disk.clone());
+        self.invariants().on_start(id);
+        let process = Process::new(disk.clone());
         state.share_power_of(&disk);
-        let machine = Machine::open(id, state.clone(), &folder, self.rules(), self.0.broken);
+        let machine = Machine::open(
+            id,
+            state.clone(),
+            &directory,
+            self.invariants(),
+            self.0.mutation,
+        );
         let config_of_log = LogConfig { thread: false };
         let log = RedbLog::open_backend(disk.clone(), None, &identity(id), &config_of_log);
         let mut log = log.unwrap();
@@ -179,27 +188,27 @@ impl World {
         };
         let electorate = net.clone();
         let raft = Raft::new(id, config(), net, log, machine.clone());
-        let raft = life.run(raft).await.unwrap();
-        let seed = self.wires().random.next();
-        let standing = elections(raft.clone(), electorate, seed);
-        tokio::spawn(life.run(standing));
+        let raft = process.run(raft).await.unwrap();
+        let seed = self.links().random.next();
+        let election_task = elections(raft.clone(), electorate, seed);
+        tokio::spawn(process.run(election_task));
         let node = Node {
             id,
             reads: ReadBatcher::new(raft.clone()),
             raft,
-            life,
+            process,
             machine,
             guard,
             disk,
             state,
-            folder,
+            directory,
         };
         self.0.nodes.lock().unwrap().insert(id, node);
     }
 
-    fn folder(&self, id: u64) -> PathBuf {
-        let number = self.wires().random.next();
-        let path = self.0.folders.path();
+    fn directory(&self, id: u64) -> PathBuf {
+        let number = self.links().random.next();
+        let path = self.0.directories.path();
         path.join(format!("{id}-{number:x}"))
     }
 
@@ -211,59 +220,72 @@ impl World {
     }
 
     /// Partitions these nodes from all others.
-    pub(crate) fn split_off(&self, side: &[u64]) {
+    pub(crate) fn partition(&self, side: &[u64]) {
         for node in self.nodes() {
             if !side.contains(&node.id) {
-                side.iter().for_each(|id| self.wires().cut(*id, node.id));
+                side.iter().for_each(|id| self.links().cut(*id, node.id));
             }
         }
     }
 
     /// Saves the storage of crashed nodes, so that they can be restarted, and returns their IDs.
-    pub(crate) fn bury(&self) -> Vec<u64> {
+    pub(crate) fn reap_crashed(&self) -> Vec<u64> {
         let nodes = std::mem::take(&mut *self.0.nodes.lock().unwrap());
-        let (over, running) = nodes.into_iter().partition(|(_, node)| node.life.is_over());
+        let (over, running) = nodes
+            .into_iter()
+            .partition(|(_, node)| node.process.has_crashed());
         *self.0.nodes.lock().unwrap() = running;
         let over: BTreeMap<u64, Node> = over;
         for (id, node) in &over {
-            let folder = copy_folder(&node.folder, self.folder(*id));
-            let disk = node.disk.crashed(&mut self.wires().random);
-            let state = node.state.crashed(&mut self.wires().random);
-            let remains = Remains {
+            let directory = copy_directory(&node.directory, self.directory(*id));
+            let disk = node.disk.crashed(&mut self.links().random);
+            let state = node.state.crashed(&mut self.links().random);
+            let crashed_storage = Storage {
                 disk,
                 state,
-                folder,
+                directory,
             };
-            self.0.remains.lock().unwrap().insert(*id, remains);
+            self.0
+                .crashed_storage
+                .lock()
+                .unwrap()
+                .insert(*id, crashed_storage);
         }
         over.into_keys().collect()
     }
 
     /// Returns the nodes that have crashed and were not restarted.
-    pub(crate) fn absent(&self) -> Vec<u64> {
-        self.0.remains.lock().unwrap().keys().copied().collect()
+    pub(crate) fn crashed_nodes(&self) -> Vec<u64> {
+        self.0
+            .crashed_storage
+            .lock()
+            .unwrap()
+            .keys()
+            .copied()
+            .collect()
     }
 
     /// Checks Raft's invariants.
-    pub(crate) fn look(&self) -> Result<(), String> {
+    pub(crate) fn check_invariants(&self) -> Result<(), String> {
         self.elections();
-        self.rules().check()
+        self.invariants().check()
     }
 
     /// Returns the number of elections won so far.
     pub(crate) fn elections(&self) -> usize {
         for node in self.nodes() {
-            self.rules().look(&node.raft.metrics().borrow());
+            self.invariants()
+                .check_invariants(&node.raft.metrics().borrow());
         }
-        self.rules().leaders()
+        self.invariants().leaders()
     }
 
     /// Advances time while checking the invariants.
-    pub(crate) async fn pass(&self, time: Duration) -> Result<(), String> {
+    pub(crate) async fn run_for(&self, time: Duration) -> Result<(), String> {
         let end = Instant::now() + time;
         while Instant::now() < end {
             sleep(Duration::from_millis(10)).await;
-            self.look()?;
+            self.check_invariants()?;
         }
         Ok(())
     }
@@ -271,17 +293,17 @@ impl World {
     /// Ends all network faults, and resumes or restarts every node.
     pub(crate) async fn heal(&self) {
         {
-            let mut wires = self.wires();
-            wires.cuts.clear();
-            wires.entries_to = u64::MAX;
-            wires.weather = Weather::FAIR;
+            let mut links = self.links();
+            links.cuts.clear();
+            links.entries_to = u64::MAX;
+            links.impairments = Impairments::NONE;
         }
         for node in self.nodes() {
-            node.life.resume();
+            node.process.resume();
             node.disk.keep_power();
         }
-        self.bury();
-        for id in self.absent() {
+        self.reap_crashed();
+        for id in self.crashed_nodes() {
             self.start(id).await;
         }
     }
@@ -358,7 +380,7 @@ impl Node {
 }
 
 /// Creates a temporary directory, in memory if possible, because the simulation needs no real disk.
-fn folders() -> TempDir {
+fn directories() -> TempDir {
     let memory = std::path::Path::new("/dev/shm");
     tempfile::tempdir_in(memory).unwrap_or_else(|_| tempfile::tempdir().unwrap())
 }

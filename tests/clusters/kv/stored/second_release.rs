@@ -12,7 +12,7 @@ use aqueduct_kv::{
 use aqueduct_raft::{OpenError, RefusalCause};
 
 use super::archive::{Archive, CLUSTER, records_of};
-use crate::cluster::{PATIENCE, run};
+use crate::cluster::{STEP_TIMEOUT, run};
 
 async fn endpoint() -> Endpoint {
     Endpoint::bind("127.0.0.1:0").await.unwrap()
@@ -69,7 +69,7 @@ fn second_release_store_opens_with_all_data() {
         for _ in 0..2 {
             let (nodes, addresses) = start(&archive).await;
             let mut config = ClientConfig::new(CLUSTER);
-            config.timeout = PATIENCE;
+            config.timeout = STEP_TIMEOUT;
             let client = KvClient::connect(addresses, config).await.unwrap();
             assert!(client.put("new", "").await.unwrap() > revision(&archive));
             assert!(client.delete("new").await.unwrap());

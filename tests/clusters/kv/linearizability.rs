@@ -17,7 +17,7 @@ use crate::register::{Operation, Register};
 pub(crate) fn is_linearizable(history: &History) -> bool {
     let ours = by_states(history);
     let theirs = [by_porcupine(history), by_todc(history)];
-    assert_eq!(theirs, [ours; 2], "the judges do not agree on {history:#?}");
+    assert_eq!(theirs, [ours; 2], "the checkers disagree on {history:#?}");
     ours
 }
 

@@ -7,26 +7,29 @@ use aqueduct_testkit::tier;
 use openraft::{BasicNode, ChangeMembers};
 use tokio::time::timeout;
 
-use super::client::{Client, Fresh};
-use super::net::{End, Weather};
+use super::client::{Client, ReadLevel};
+use super::net::{Impairments, Side};
 use super::world::{Node, World, profile};
-use super::{Broken, from_environment, recovery, virtually};
+use super::{Mutation, from_environment, in_virtual_time, recovery};
 
 type Done = Result<(), String>;
 
 /// Runs a scenario on a cluster that has a leader and a client.
-pub(super) fn row<F: Future<Output = Done>>(nodes: u64, scenario: impl Fn(World, Client) -> F) {
+pub(super) fn run_scenario<F: Future<Output = Done>>(
+    nodes: u64,
+    scenario: impl Fn(World, Client) -> F,
+) {
     let wanted = from_environment("CLUSTER_SEED");
     for seed in wanted.map_or(0..3, |seed| seed..seed + 1) {
         // The test harness shows this output on any kind of failure.
         println!("CLUSTER_SEED={seed}");
         let run = async {
-            let world = World::new(seed, nodes, Broken::Nothing).await;
+            let world = World::new(seed, nodes, Mutation::Nothing).await;
             let client = Client::open(&world, 0).await;
             scenario(world.clone(), client).await?;
-            world.look()
+            world.check_invariants()
         };
-        virtually(run).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
+        in_virtual_time(run).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     }
 }
 
@@ -49,8 +52,8 @@ async fn put_at(client: &mut Client, key: &'static str, value: u64) -> Done {
 
 /// Fails unless a linearizable read returns this value.
 async fn expect(client: &mut Client, value: u64) -> Done {
-    let found = timeout(recovery(), client.read("row", Fresh::Linearizable)).await;
-    let found = found.map_err(|_| "nobody answers a read")?;
+    let found = timeout(recovery(), client.read("row", ReadLevel::Linearizable)).await;
+    let found = found.map_err(|_| "the read timed out")?;
     let is_it = value_of(&found.record) == Some(value);
     is_it.then_some(()).ok_or(format!("{found:?}, not {value}"))
 }
@@ -75,7 +78,7 @@ pub(super) async fn leader(world: &World) -> Result<Node, String> {
 
 /// Ends all faults, and checks that `value` is the last one written, that writes succeed and that
 /// all nodes converge.
-pub(super) async fn healed(world: &World, client: &mut Client, value: u64) -> Done {
+pub(super) async fn heal_and_verify(world: &World, client: &mut Client, value: u64) -> Done {
     world.heal().await;
     leader(world).await?;
     expect(client, value).await?;
@@ -85,7 +88,7 @@ pub(super) async fn healed(world: &World, client: &mut Client, value: u64) -> Do
 
 #[test]
 fn r3_concurrent_campaigns_elect_one_leader() {
-    row(5, async |world, mut client| {
+    run_scenario(5, async |world, mut client| {
         for round in 0..30 {
             for node in world.nodes() {
                 if world.below(2) == 0 {
@@ -93,23 +96,23 @@ fn r3_concurrent_campaigns_elect_one_leader() {
                 }
             }
             let pause = u64::try_from(world.below(400)).unwrap();
-            world.pass(Duration::from_millis(pause)).await?;
+            world.run_for(Duration::from_millis(pause)).await?;
             if round % 5 == 0 {
                 put(&mut client, round).await?;
             }
         }
         assert!(world.elections() > 10, "there were elections");
-        healed(&world, &mut client, 25).await
+        heal_and_verify(&world, &mut client, 25).await
     });
 }
 
 #[test]
 fn r5_acknowledged_writes_survive_total_power_loss() {
-    row(3, async |world, mut client| {
+    run_scenario(3, async |world, mut client| {
         for round in 0..5 {
             put(&mut client, round * 2).await?;
             all(&world).into_iter().for_each(|id| world.kill(id, 0));
-            healed(&world, &mut client, round * 2).await?;
+            heal_and_verify(&world, &mut client, round * 2).await?;
         }
         Ok(())
     });
@@ -117,25 +120,25 @@ fn r5_acknowledged_writes_survive_total_power_loss() {
 
 #[test]
 fn r6_writes_continue_during_rolling_restart() {
-    row(3, async |world, mut client| {
+    run_scenario(3, async |world, mut client| {
         for round in 0..9 {
             world.kill(1 + round % 3, 0);
-            world.bury();
+            world.reap_crashed();
             put(&mut client, round).await?;
             world.start(1 + round % 3).await;
             leader(&world).await?;
         }
-        healed(&world, &mut client, 8).await
+        heal_and_verify(&world, &mut client, 8).await
     });
 }
 
 #[test]
 fn r7_majority_side_of_a_partition_stays_available() {
-    row(5, async |world, mut client| {
+    run_scenario(5, async |world, mut client| {
         put(&mut client, 1).await?;
         let old = leader(&world).await?;
         let minority = [old.id, old.id % 5 + 1];
-        world.split_off(&minority);
+        world.partition(&minority);
         put(&mut client, 2).await?;
         let majority: Vec<_> = all(&world)
             .into_iter()
@@ -143,28 +146,28 @@ fn r7_majority_side_of_a_partition_stays_available() {
             .collect();
         let new = world.leader(&majority, recovery()).await?;
         // The minority may serve a stale eventual read, but no linearizable one.
-        let strict = old.read(&world, "row", Fresh::Linearizable);
+        let strict = old.read(&world, "row", ReadLevel::Linearizable);
         if let Ok(Some(found)) = timeout(recovery(), strict).await {
             return Err(format!("a minority answers {found:?}"));
         }
-        let late = old.read(&world, "row", Fresh::Eventual).await;
+        let late = old.read(&world, "row", ReadLevel::Eventual).await;
         assert_eq!(late.and_then(|found| value_of(&found.record)), Some(1));
-        healed(&world, &mut client, 2).await?;
+        heal_and_verify(&world, &mut client, 2).await?;
 
         let leads = leader(&world).await?.id;
         assert!(leads == new.id || world.elections() <= 3);
         let elections = world.elections();
         let minority: Vec<_> = others(&world, leads).into_iter().take(2).collect();
-        world.split_off(&minority);
+        world.partition(&minority);
         put(&mut client, 4).await?;
         assert_eq!(world.elections(), elections, "the leader stays");
-        healed(&world, &mut client, 4).await
+        heal_and_verify(&world, &mut client, 4).await
     });
 }
 
 #[test]
 fn r8_writes_continue_despite_one_way_links() {
-    row(3, async |world, mut client| {
+    run_scenario(3, async |world, mut client| {
         for (round, to_leader) in (0..).zip([true, false, true, false]) {
             let leads = leader(&world).await?.id;
             let other = others(&world, leads)[0];
@@ -173,29 +176,29 @@ fn r8_writes_continue_despite_one_way_links() {
             } else {
                 (leads, other)
             };
-            world.wires().cuts.insert(link);
-            world.pass(recovery()).await?;
+            world.links().cuts.insert(link);
+            world.run_for(recovery()).await?;
             put(&mut client, round * 2).await?;
-            healed(&world, &mut client, round * 2).await?;
+            heal_and_verify(&world, &mut client, round * 2).await?;
         }
         Ok(())
     });
 }
 
 /// Sets whether nodes start elections by themselves, or only when a test triggers one.
-pub(super) fn by_themselves(world: &World, campaigns: bool) {
-    world.wires().campaigns = campaigns;
+pub(super) fn set_auto_elections(world: &World, auto_elections: bool) {
+    world.links().auto_elections = auto_elections;
 }
 
 /// Makes a node the leader of the nodes that it can reach.
 pub(super) async fn elect(world: &World, id: u64) -> Done {
-    let node = world.node(id).ok_or("it does not run")?;
+    let node = world.node(id).ok_or("the node is not running")?;
     // Wait for the leader leases to expire. A node with an old term learns the current one from a
     // failed attempt, so try several times.
     for _ in 0..4 {
-        world.pass(profile().election_max * 3).await?;
+        world.run_for(profile().election_max * 3).await?;
         node.raft.trigger().elect().await.unwrap();
-        world.pass(profile().election_max).await?;
+        world.run_for(profile().election_max).await?;
         if node.raft.metrics().borrow().state.is_leader() {
             return Ok(());
         }
@@ -211,35 +214,35 @@ fn last_log(world: &World, id: u64) -> Option<u64> {
 /// S5 still overwrites it.
 #[test]
 fn r9_replication_alone_commits_no_old_term_entry() {
-    row(5, async |world, mut client| {
+    run_scenario(5, async |world, mut client| {
         put(&mut client, 1).await?;
         let s1 = leader(&world).await?;
         world.converged(recovery()).await?;
-        by_themselves(&world, false);
+        set_auto_elections(&world, false);
         let [s2, _, _, s5] = others(&world, s1.id)[..] else {
             return Err("five nodes".into());
         };
         let index = last_log(&world, s1.id).map(|last| last + 1);
         // (a) S1 is the leader, and its entry reaches only S2.
-        world.split_off(&[s1.id, s2]);
+        world.partition(&[s1.id, s2]);
         let write = Request::without_session(Cmd::SessionOpen { client: 8 });
         let written = timeout(profile().election_max, s1.raft.client_write(vec![write])).await;
         assert!(written.is_err() && last_log(&world, s2) == index);
         // (b) S5 is elected without S1 and S2, and writes another entry at this index, which
         // reaches no other node.
         world.kill(s1.id, 0);
-        world.bury();
-        world.wires().entries_to = index.unwrap() - 1;
+        world.reap_crashed();
+        world.links().entries_to = index.unwrap() - 1;
         elect(&world, s5).await?;
         assert_eq!(last_log(&world, s5), index);
         world.kill(s5, 0);
-        world.bury();
+        world.reap_crashed();
         // (c) S1 is elected again. Its old entry reaches all running nodes, but no entry of its new
         // term does.
-        world.wires().cuts.clear();
-        world.wires().entries_to = index.unwrap();
+        world.links().cuts.clear();
+        world.links().entries_to = index.unwrap();
         world.start(s1.id).await;
-        by_themselves(&world, false);
+        set_auto_elections(&world, false);
         elect(&world, s1.id).await?;
         for id in others(&world, s1.id) {
             assert_eq!(last_log(&world, id), index, "it is on a majority");
@@ -248,13 +251,13 @@ fn r9_replication_alone_commits_no_old_term_entry() {
         assert!(Some(applied) < index, "and not committed");
         // (d) S5 is elected again, and commits its own entry.
         world.kill(s1.id, 0);
-        world.bury();
+        world.reap_crashed();
         world.start(s5).await;
-        by_themselves(&world, false);
-        world.wires().entries_to = u64::MAX;
+        set_auto_elections(&world, false);
+        world.links().entries_to = u64::MAX;
         elect(&world, s5).await?;
-        by_themselves(&world, true);
-        healed(&world, &mut client, 1).await?;
+        set_auto_elections(&world, true);
+        heal_and_verify(&world, &mut client, 1).await?;
         let opened = leader(&world)
             .await?
             .machine
@@ -268,17 +271,17 @@ fn r9_replication_alone_commits_no_old_term_entry() {
 /// Each follower reaches only the leader, which must not cause an election.
 #[test]
 fn r10_leader_stays_when_followers_are_mutually_partitioned() {
-    row(5, async |world, mut client| {
+    run_scenario(5, async |world, mut client| {
         let leads = leader(&world).await?.id;
         let leaves = others(&world, leads);
         for a in &leaves {
-            leaves.iter().for_each(|b| world.wires().cut(*a, *b));
+            leaves.iter().for_each(|b| world.links().cut(*a, *b));
         }
         let elections = world.elections();
-        world.pass(Duration::from_secs(5)).await?;
+        world.run_for(Duration::from_secs(5)).await?;
         put(&mut client, 1).await?;
         assert_eq!(world.elections(), elections, "the leader stays");
-        healed(&world, &mut client, 1).await
+        heal_and_verify(&world, &mut client, 1).await
     });
 }
 
@@ -286,20 +289,20 @@ fn r10_leader_stays_when_followers_are_mutually_partitioned() {
 /// recover once the links do.
 #[test]
 fn r10_cluster_recovers_after_unwinnable_elections() {
-    row(5, async |world, mut client| {
+    run_scenario(5, async |world, mut client| {
         let leads = leader(&world).await?.id;
         let others = others(&world, leads);
         // The hub does not get the newest entry.
         let hub = others[0];
-        world.split_off(&[hub]);
+        world.partition(&[hub]);
         put(&mut client, 1).await?;
-        world.wires().cuts.clear();
-        world.split_off(&[leads]);
+        world.links().cuts.clear();
+        world.partition(&[leads]);
         for a in &others[1..] {
-            others[1..].iter().for_each(|b| world.wires().cut(*a, *b));
+            others[1..].iter().for_each(|b| world.links().cut(*a, *b));
         }
-        world.pass(Duration::from_secs(5)).await?;
-        healed(&world, &mut client, 1).await
+        world.run_for(Duration::from_secs(5)).await?;
+        heal_and_verify(&world, &mut client, 1).await
     });
 }
 
@@ -307,49 +310,49 @@ fn r10_cluster_recovers_after_unwinnable_elections() {
 /// stop following it.
 #[test]
 fn r10_leader_reaching_one_follower_is_replaced() {
-    row(5, async |world, mut client| {
+    run_scenario(5, async |world, mut client| {
         let old = leader(&world).await?.id;
         let mut others = others(&world, old);
-        world.split_off(&[others.pop().unwrap()]);
+        world.partition(&[others.pop().unwrap()]);
         others[1..]
             .iter()
-            .for_each(|id| world.wires().cut(old, *id));
+            .for_each(|id| world.links().cut(old, *id));
         world.leader(&others, 4 * profile().election_max).await?;
         put(&mut client, 1).await?;
-        healed(&world, &mut client, 1).await
+        heal_and_verify(&world, &mut client, 1).await
     });
 }
 
 #[test]
 fn r10_one_cut_link_causes_at_most_one_election() {
-    row(3, async |world, mut client| {
+    run_scenario(3, async |world, mut client| {
         let leads = leader(&world).await?.id;
         let others = others(&world, leads);
         let elections = world.elections();
-        world.wires().cut(leads, others[1]);
-        world.pass(Duration::from_secs(10)).await?;
+        world.links().cut(leads, others[1]);
+        world.run_for(Duration::from_secs(10)).await?;
         put(&mut client, 1).await?;
         let changes = world.elections() - elections;
         assert!(changes <= 1, "{changes} changes");
-        healed(&world, &mut client, 1).await
+        heal_and_verify(&world, &mut client, 1).await
     });
 }
 
 #[test]
 fn r11_paused_leader_serves_no_stale_read() {
-    row(3, async |world, mut client| {
+    run_scenario(3, async |world, mut client| {
         put(&mut client, 1).await?;
         let old = leader(&world).await?;
-        old.life.pause();
+        old.process.pause();
         put(&mut client, 2).await?;
-        world.pass(Duration::from_secs(5)).await?;
-        old.life.resume();
+        world.run_for(Duration::from_secs(5)).await?;
+        old.process.resume();
         // Read at the old leader before it has heard from any other node.
-        let strict = old.read(&world, "row", Fresh::Linearizable);
+        let strict = old.read(&world, "row", ReadLevel::Linearizable);
         if let Ok(Some(found)) = timeout(recovery(), strict).await {
             assert_eq!(value_of(&found.record), Some(2));
         }
-        healed(&world, &mut client, 2).await
+        heal_and_verify(&world, &mut client, 2).await
     });
 }
 
@@ -364,7 +367,7 @@ async fn change(world: &World, voters: &[u64]) -> Done {
         if matches!(changed, Ok(Ok(_))) {
             return Ok(());
         }
-        world.pass(Duration::from_millis(50)).await?;
+        world.run_for(Duration::from_millis(50)).await?;
     }
     Err(format!("{voters:?} do not become the voters"))
 }
@@ -376,9 +379,9 @@ async fn leader_of_any(world: &World) -> Result<Node, String> {
         if let Some(node) = world.nodes().into_iter().find(leads) {
             return Ok(node);
         }
-        world.pass(Duration::from_millis(10)).await?;
+        world.run_for(Duration::from_millis(10)).await?;
     }
-    Err("nobody leads".into())
+    Err("there is no leader".into())
 }
 
 async fn add(world: &World, id: u64) -> Done {
@@ -392,7 +395,7 @@ async fn add(world: &World, id: u64) -> Done {
 
 #[test]
 fn r12_writes_continue_while_all_nodes_are_replaced() {
-    row(3, async |world, mut client| {
+    run_scenario(3, async |world, mut client| {
         let mut voters = vec![1, 2, 3];
         let mut other = Client::open(&world, 1).await;
         let load = async {
@@ -424,7 +427,7 @@ fn r12_writes_continue_while_all_nodes_are_replaced() {
         for id in 1..=3 {
             world.kill(id, 0);
         }
-        world.bury();
+        world.reap_crashed();
         world.leader(&voters, recovery()).await?;
         expect(&mut client, 6).await?;
         put(&mut client, 7).await
@@ -434,7 +437,7 @@ fn r12_writes_continue_while_all_nodes_are_replaced() {
 /// The leader crashes at many different points between the joint configuration and the final one.
 #[test]
 fn r12_cluster_survives_crash_during_membership_change() {
-    row(3, async |world, mut client| {
+    run_scenario(3, async |world, mut client| {
         add(&world, 4).await?;
         for round in 0..12_u64 {
             let voters = [[1, 2, 3], [2, 3, 4]][usize::try_from(round % 2).unwrap()];
@@ -461,28 +464,28 @@ async fn change_back(world: &World, client: &mut Client, round: u64) -> Done {
 
 #[test]
 fn r13_lagging_follower_gets_snapshot_despite_crashes() {
-    row(3, async |world, mut client| {
+    run_scenario(3, async |world, mut client| {
         for round in 0..tier(4, 8_u64) {
             let leads = leader(&world).await?.id;
             let behind = others(&world, leads)[0];
             world.kill(behind, 0);
-            world.bury();
+            world.reap_crashed();
             for value in 0..150 {
                 put(&mut client, round * 1_000 + value).await?;
             }
-            world.wires().ends_midway = match round % 4 {
-                1 => Some(End::Sender),
-                2 => Some(End::Receiver),
+            world.links().crash_mid_snapshot = match round % 4 {
+                1 => Some(Side::Sender),
+                2 => Some(Side::Receiver),
                 _ => None,
             };
             world.start(behind).await;
             if round % 4 == 3 {
-                world.wires().cut(leads, behind);
+                world.links().cut(leads, behind);
             }
-            world.pass(Duration::from_millis(200)).await?;
-            let has_ended = world.wires().ends_midway.is_none();
+            world.run_for(Duration::from_millis(200)).await?;
+            let has_ended = world.links().crash_mid_snapshot.is_none();
             assert!(has_ended, "a snapshot is on its way by then");
-            healed(&world, &mut client, round * 1_000 + 149).await?;
+            heal_and_verify(&world, &mut client, round * 1_000 + 149).await?;
             let snapshot = world.node(behind).unwrap().raft.metrics().borrow().snapshot;
             assert!(snapshot.is_some(), "it came as a snapshot");
         }
@@ -492,8 +495,8 @@ fn r13_lagging_follower_gets_snapshot_despite_crashes() {
 
 #[test]
 fn r16_delayed_duplicates_have_no_effect() {
-    row(3, async |world, mut client| {
-        world.wires().weather = Weather {
+    run_scenario(3, async |world, mut client| {
+        world.links().impairments = Impairments {
             loss: 0.05,
             copies: 0.3,
             delay_ms: 20,
@@ -503,24 +506,24 @@ fn r16_delayed_duplicates_have_no_effect() {
             if round % 6 == 5 {
                 let leads = leader_of_any(&world).await?.id;
                 world.kill(leads, 0);
-                world.bury();
+                world.reap_crashed();
                 world.start(leads).await;
             }
-            world.pass(Duration::from_millis(400)).await?;
+            world.run_for(Duration::from_millis(400)).await?;
         }
-        healed(&world, &mut client, 29).await
+        heal_and_verify(&world, &mut client, 29).await
     });
 }
 
 /// All nodes are isolated from each other for a minute.
 #[test]
 fn r20_r21_cluster_recovers_from_long_total_partition() {
-    row(5, async |world, mut client| {
+    run_scenario(5, async |world, mut client| {
         put(&mut client, 1).await?;
         for id in all(&world) {
-            world.split_off(&[id]);
+            world.partition(&[id]);
         }
-        world.pass(profile().election_max * 200).await?;
-        healed(&world, &mut client, 1).await
+        world.run_for(profile().election_max * 200).await?;
+        heal_and_verify(&world, &mut client, 1).await
     });
 }

@@ -1,4 +1,4 @@
-//! [`Rules`], which checks Raft's safety invariants at every event that could violate one.
+//! [`Invariants`], which checks Raft's safety invariants at every event that could violate one.
 //!
 //! | Invariant | Checked |
 //! |---|---|
@@ -21,10 +21,10 @@ use super::machine::Types;
 
 /// The invariant checker. Clones share the recorded observations.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Rules(Arc<Mutex<Past>>);
+pub(crate) struct Invariants(Arc<Mutex<Observed>>);
 
 #[derive(Debug, Default)]
-struct Past {
+struct Observed {
     /// The leader of each leader ID. The ID is a term, or a term and a node if openraft allows
     /// several leaders per term.
     leaders: BTreeMap<CommittedLeaderId<u64>, u64>,
@@ -34,7 +34,7 @@ struct Past {
     votes: BTreeMap<u64, Vote<u64>>,
     applied: BTreeMap<u64, Option<LogId<u64>>>,
     /// The first violation.
-    broken: Option<String>,
+    violation: Option<String>,
     /// A checksum of all applied entries, in order.
     trace: u32,
 }
@@ -43,50 +43,53 @@ fn bytes(entry: &Entry<Types>) -> Bytes {
     Postcard.encode(entry).unwrap()
 }
 
-impl Rules {
-    fn past(&self) -> MutexGuard<'_, Past> {
+impl Invariants {
+    fn observed(&self) -> MutexGuard<'_, Observed> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the first violation as an error.
     pub(crate) fn check(&self) -> Result<(), String> {
-        self.past().broken.clone().map_or(Ok(()), Err)
+        self.observed().violation.clone().map_or(Ok(()), Err)
     }
 
     /// Returns the number of elections won.
     pub(crate) fn leaders(&self) -> usize {
-        self.past().leaders.len()
+        self.observed().leaders.len()
     }
 
     /// Returns a checksum of which node applied which entry, in order. Identical runs have the same
     /// checksum.
     pub(crate) fn trace(&self) -> u32 {
-        self.past().trace
+        self.observed().trace
     }
 
     pub(crate) fn on_applied(&self, node: u64, entry: &Entry<Types>) {
         let (index, bytes) = (entry.log_id.index, bytes(entry));
-        let mut past = self.past();
-        past.trace = crc32c::crc32c_append(past.trace, &node.to_be_bytes());
-        past.trace = crc32c::crc32c_append(past.trace, &bytes);
-        let first = past.committed.entry(index).or_insert_with(|| bytes.clone());
+        let mut observed = self.observed();
+        observed.trace = crc32c::crc32c_append(observed.trace, &node.to_be_bytes());
+        observed.trace = crc32c::crc32c_append(observed.trace, &bytes);
+        let first = observed
+            .committed
+            .entry(index)
+            .or_insert_with(|| bytes.clone());
         if *first != bytes {
-            past.complain(format!("node {node} applies another entry {index}"));
+            observed.record_violation(format!("node {node} applies another entry {index}"));
         }
     }
 
     pub(crate) fn on_append(&self, node: u64, append: &AppendEntriesRequest<Types>) {
-        let mut past = self.past();
+        let mut observed = self.observed();
         let mut before = append.prev_log_id;
         for entry in &append.entries {
             let (id, found) = (entry.log_id, (before, bytes(entry)));
             if id.index != before.map_or(0, |before| before.index + 1) {
-                past.complain(format!("node {node} sends {id} behind {before:?}"));
+                observed.record_violation(format!("node {node} sends {id} behind {before:?}"));
             }
-            let first = past.entries.entry(id).or_insert_with(|| found.clone());
+            let first = observed.entries.entry(id).or_insert_with(|| found.clone());
             if *first != found {
                 let first = first.clone();
-                past.complain(format!(
+                observed.record_violation(format!(
                     "node {node} sends {id} as {found:?}, it was {first:?}"
                 ));
             }
@@ -95,37 +98,40 @@ impl Rules {
     }
 
     pub(crate) fn on_vote(&self, node: u64, vote: Vote<u64>) {
-        let mut past = self.past();
-        let before = past.votes.insert(node, vote);
+        let mut observed = self.observed();
+        let before = observed.votes.insert(node, vote);
         if before.is_some_and(|before| before.leader_id() > vote.leader_id()) {
-            past.complain(format!("node {node} votes {vote}, after {before:?}"));
+            observed.record_violation(format!("node {node} votes {vote}, after {before:?}"));
         }
     }
 
     /// Resets a node's applied index on restart, because it resumes from what is on its disk.
     pub(crate) fn on_start(&self, node: u64) {
-        self.past().applied.remove(&node);
+        self.observed().applied.remove(&node);
     }
 
-    pub(crate) fn look(&self, metrics: &RaftMetrics<u64, BasicNode>) {
-        let (node, mut past) = (metrics.id, self.past());
+    pub(crate) fn check_invariants(&self, metrics: &RaftMetrics<u64, BasicNode>) {
+        let (node, mut observed) = (metrics.id, self.observed());
         if metrics.state == ServerState::Leader {
             let id = metrics.vote.leader_id();
             let id = CommittedLeaderId::new(id.term, id.voted_for().unwrap_or_default());
-            let leader = *past.leaders.entry(id).or_insert(node);
+            let leader = *observed.leaders.entry(id).or_insert(node);
             if leader != node {
-                past.complain(format!("{leader} and {node} lead as {id:?}"));
+                observed.record_violation(format!("{leader} and {node} lead as {id:?}"));
             }
         }
-        let before = past.applied.insert(node, metrics.last_applied).flatten();
+        let before = observed
+            .applied
+            .insert(node, metrics.last_applied)
+            .flatten();
         if before > metrics.last_applied {
-            past.complain(format!("node {node} has applied {before:?}, and then less"));
+            observed.record_violation(format!("node {node} has applied {before:?}, and then less"));
         }
     }
 }
 
-impl Past {
-    fn complain(&mut self, what: impl Display) {
-        self.broken.get_or_insert(what.to_string());
+impl Observed {
+    fn record_violation(&mut self, what: impl Display) {
+        self.violation.get_or_insert(what.to_string());
     }
 }

@@ -1,4 +1,4 @@
-//! Simulated node processes ([`Life`]), and the runtime in which openraft runs ([`Virtual`]).
+//! Simulated node processes ([`Process`]), and the runtime in which openraft runs ([`SimRuntime`]).
 //!
 //! A spawned task belongs to the same node as the task that spawned it. A power failure ends all
 //! tasks of a node at once, like SIGKILL. While a node is paused, as by SIGSTOP, none of its tasks
@@ -20,26 +20,26 @@ use crate::faulty_disk::FaultyDisk;
 
 thread_local! {
     /// The process whose task is being polled.
-    static CURRENT: RefCell<Option<Life>> = const { RefCell::new(None) };
+    static CURRENT: RefCell<Option<Process>> = const { RefCell::new(None) };
     /// The state of the random generator that openraft uses.
-    static CHANCE: Cell<Random> = const { Cell::new(Random::quiet(0)) };
+    static RNG: Cell<Random> = const { Cell::new(Random::quiet(0)) };
 }
 
 /// A handle to a node's simulated process, which runs until its disk loses power.
 #[derive(Clone, Debug)]
-pub(crate) struct Life {
+pub(crate) struct Process {
     disk: FaultyDisk,
     /// The wakers of the tasks that wait for the process to resume. `None` unless it is paused.
     pause: Arc<Mutex<Option<Vec<Waker>>>>,
 }
 
-impl Life {
+impl Process {
     pub(crate) fn new(disk: FaultyDisk) -> Self {
         let pause = Arc::default();
-        Life { disk, pause }
+        Process { disk, pause }
     }
 
-    pub(crate) fn is_over(&self) -> bool {
+    pub(crate) fn has_crashed(&self) -> bool {
         !self.disk.has_power()
     }
 
@@ -55,7 +55,7 @@ impl Life {
     /// Wraps a future so that it runs as a task of this process.
     pub(crate) fn run<F: Future>(&self, future: F) -> Task<F> {
         Task {
-            life: Some(self.clone()),
+            process: Some(self.clone()),
             future: Some(Box::pin(future)),
         }
     }
@@ -63,7 +63,7 @@ impl Life {
 
 /// A future that is polled only while its process runs. It never completes after a crash.
 pub(crate) struct Task<F> {
-    life: Option<Life>,
+    process: Option<Process>,
     future: Option<Pin<Box<F>>>,
 }
 
@@ -72,11 +72,11 @@ impl<F: Future> Future for Task<F> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         let this = &mut *self;
-        if let Some(life) = &this.life {
-            if life.is_over() {
+        if let Some(process) = &this.process {
+            if process.has_crashed() {
                 this.future = None;
             }
-            if let Some(waiting) = &mut *life.pause.lock().unwrap() {
+            if let Some(waiting) = &mut *process.pause.lock().unwrap() {
                 waiting.push(cx.waker().clone());
                 return Poll::Pending;
             }
@@ -84,7 +84,7 @@ impl<F: Future> Future for Task<F> {
         let Some(future) = &mut this.future else {
             return Poll::Pending;
         };
-        let before = CURRENT.replace(this.life.clone());
+        let before = CURRENT.replace(this.process.clone());
         let polled = future.as_mut().poll(cx);
         CURRENT.set(before);
         polled
@@ -93,7 +93,7 @@ impl<F: Future> Future for Task<F> {
 
 /// Blocks this thread on a future that other threads complete. This takes no virtual time, and
 /// keeps the order of events deterministic.
-pub(crate) fn at_once<F: Future>(future: F) -> F::Output {
+pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
     struct Unpark(Thread);
     impl Wake for Unpark {
         fn wake(self: Arc<Self>) {
@@ -113,26 +113,26 @@ pub(crate) fn at_once<F: Future>(future: F) -> F::Output {
 
 /// tokio's runtime, extended with tasks that belong to processes and with seeded randomness.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Virtual;
+pub(crate) struct SimRuntime;
 
 /// A handle to this thread's seeded SplitMix64 generator.
-pub(crate) struct Chance;
+pub(crate) struct SeededRng;
 
-impl Chance {
+impl SeededRng {
     pub(crate) fn begin(seed: u64) {
-        CHANCE.set(Random::quiet(seed));
+        RNG.set(Random::quiet(seed));
     }
 }
 
-impl RngCore for Chance {
+impl RngCore for SeededRng {
     fn next_u32(&mut self) -> u32 {
         u32::try_from(self.next_u64() >> 32).unwrap()
     }
 
     fn next_u64(&mut self) -> u64 {
-        let mut random = CHANCE.get();
+        let mut random = RNG.get();
         let number = random.next();
-        CHANCE.set(random);
+        RNG.set(random);
         number
     }
 
@@ -150,14 +150,14 @@ impl RngCore for Chance {
 
 type Tokio<T> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
 
-impl AsyncRuntime for Virtual {
+impl AsyncRuntime for SimRuntime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: Send + 'static> = Tokio<T>;
     type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
     type Instant = <TokioRuntime as AsyncRuntime>::Instant;
     type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + Send> = <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
-    type ThreadLocalRng = Chance;
+    type ThreadLocalRng = SeededRng;
     type OneshotSender<T: Send> = <TokioRuntime as AsyncRuntime>::OneshotSender<T>;
     type OneshotReceiver<T: Send> = <TokioRuntime as AsyncRuntime>::OneshotReceiver<T>;
     type OneshotReceiverError = <TokioRuntime as AsyncRuntime>::OneshotReceiverError;
@@ -167,9 +167,9 @@ impl AsyncRuntime for Virtual {
         T: Future + Send + 'static,
         T::Output: Send + 'static,
     {
-        let life = CURRENT.with_borrow(Clone::clone);
+        let process = CURRENT.with_borrow(Clone::clone);
         let future = Some(Box::pin(future));
-        TokioRuntime::spawn(Task { life, future })
+        TokioRuntime::spawn(Task { process, future })
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
@@ -198,8 +198,8 @@ impl AsyncRuntime for Virtual {
         TokioRuntime::is_panic(error)
     }
 
-    fn thread_rng() -> Chance {
-        Chance
+    fn thread_rng() -> SeededRng {
+        SeededRng
     }
 
     fn oneshot<T: Send>() -> (Self::OneshotSender<T>, Self::OneshotReceiver<T>) {

@@ -4,7 +4,9 @@ use aqueduct_kv::{Answer, Cmd, Expect};
 
 use super::client::Client;
 use super::recovery;
-use super::rows::{all, by_themselves, elect, healed, leader, others, put, row};
+use super::scenarios::{
+    all, elect, heal_and_verify, leader, others, put, run_scenario, set_auto_elections,
+};
 
 /// The number of concurrent copies of each write.
 const COPIES: usize = 30;
@@ -22,22 +24,22 @@ fn count_from(value: u64) -> Cmd {
 
 #[test]
 fn concurrent_retries_apply_once_across_restarts() {
-    row(3, async |world, mut client| {
+    run_scenario(3, async |world, mut client| {
         put(&mut client, 0).await?;
         for round in 0..6 {
             // The leader crashes in the middle of one of the disk writes that the copies cause.
             let leads = leader(&world).await?.id;
             world.kill(leads, round);
             let value = 2 * u64::try_from(round).unwrap();
-            let answers = client.storm(count_from(value), COPIES).await;
+            let answers = client.send_copies(count_from(value), COPIES).await;
             let first = answers[0].clone();
             assert!(matches!(first, Answer::Written { .. }), "{first:?}");
             assert!(answers.iter().all(|answer| *answer == first), "{answers:?}");
             // Restart all nodes, so that the cached response must come from disk.
             all(&world).into_iter().for_each(|id| world.kill(id, 0));
             world.heal().await;
-            assert_eq!(client.again().await, first);
-            healed(&world, &mut client, value + 1).await?;
+            assert_eq!(client.retry().await, first);
+            heal_and_verify(&world, &mut client, value + 1).await?;
         }
         Ok(())
     });
@@ -46,13 +48,13 @@ fn concurrent_retries_apply_once_across_restarts() {
 /// The new leader knows of the write only from a snapshot, and must not execute it again.
 #[test]
 fn r18_retry_after_snapshot_and_election_applies_once() {
-    row(3, async |world, mut client| {
+    run_scenario(3, async |world, mut client| {
         let mut other = Client::open(&world, 1).await;
         put(&mut client, 1).await?;
         let leads = leader(&world).await?.id;
         let behind = others(&world, leads)[0];
         world.kill(behind, 0);
-        world.bury();
+        world.reap_crashed();
         let swap = Cmd::Cas {
             key: "row".into(),
             expect: Expect::Value("1".into()),
@@ -70,12 +72,12 @@ fn r18_retry_after_snapshot_and_election_applies_once() {
         }
         world.start(behind).await;
         world.converged(recovery()).await?;
-        by_themselves(&world, false);
+        set_auto_elections(&world, false);
         world.kill(leads, 0);
-        world.bury();
+        world.reap_crashed();
         elect(&world, behind).await?;
-        assert_eq!(client.again().await, first);
-        by_themselves(&world, true);
-        healed(&world, &mut client, 2).await
+        assert_eq!(client.retry().await, first);
+        set_auto_elections(&world, true);
+        heal_and_verify(&world, &mut client, 2).await
     });
 }
