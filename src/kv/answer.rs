@@ -16,12 +16,14 @@ pub struct Versioned {
     /// The lease whose end deletes the record.
     pub lease: Option<u64>,
     /// The key is write-once and cannot be changed.
+    #[doc(alias = "write_once")]
     pub is_final: bool,
 }
 
 /// The response to a command.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
+#[doc(alias = "Response")]
 pub enum Answer {
     /// The value was written.
     Written {
@@ -36,17 +38,20 @@ pub enum Answer {
         existed: bool,
     },
     /// The condition did not hold, and nothing changed.
+    #[doc(alias = "ConditionFailed")]
     NotExpected {
         /// The current record.
         current: Option<Versioned>,
     },
     /// The key already exists and is unchanged.
+    #[doc(alias = "AlreadyExists")]
     Already(Versioned),
     /// The result of a transaction.
     Txn {
         /// The revision of the transaction and of all records that it wrote.
         rev: u64,
         /// Whether the comparisons held, so that `then` ran instead of `els`.
+        #[doc(alias = "succeeded")]
         held: bool,
         /// The result of each operation in the branch that ran.
         results: Vec<OpAnswer>,

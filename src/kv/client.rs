@@ -41,9 +41,11 @@ pub struct ClientConfig {
     /// The timeout of one attempt. Default 1 s. The first attempts of a read, which any node can
     /// serve, get as little as a quarter of it. It doubles within a call whenever an attempt times
     /// out.
+    #[doc(alias = "attempt_timeout")]
     pub attempt: Duration,
     /// The node to try first for reads and watches. The default is the last known leader. Every
     /// node can serve linearizable reads.
+    #[doc(alias = "preferred_node")]
     pub near: Option<String>,
     /// The settings of the client's connections, such as secure mode.
     pub transport: aqueduct_proto::Config,
@@ -95,6 +97,7 @@ pub enum KvError {
     Invalid(String),
     /// A node sent an invalid response.
     #[error("a node sent an invalid response")]
+    #[doc(alias = "InvalidResponse")]
     Nonsense,
 }
 

@@ -35,7 +35,7 @@ const EXPIRY_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The ID of a lease or a session, both of which expire unless they are renewed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Tenancy {
+pub enum ExpiryId {
     /// The lease with this ID.
     Lease(u64),
     /// The session with this client ID.
@@ -45,7 +45,7 @@ pub enum Tenancy {
 /// A renewal that awaits confirmation of leadership.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Renewal {
-    tenancy: Tenancy,
+    id: ExpiryId,
     term: u64,
 }
 
@@ -87,8 +87,8 @@ struct Entry {
 #[derive(Clone, Debug, Default)]
 pub struct LeaseClock {
     term: Option<u64>,
-    entries: BTreeMap<Tenancy, Entry>,
-    due: BTreeSet<(Time, Tenancy)>,
+    entries: BTreeMap<ExpiryId, Entry>,
+    due: BTreeSet<(Time, ExpiryId)>,
 }
 
 impl LeaseClock {
@@ -103,10 +103,10 @@ impl LeaseClock {
         self.follow();
         self.term = Some(term);
         for (id, ttl_ms) in state.leases() {
-            self.start(now, Tenancy::Lease(id), Duration::from_millis(ttl_ms));
+            self.start(now, ExpiryId::Lease(id), Duration::from_millis(ttl_ms));
         }
         for client in state.sessions() {
-            self.start(now, Tenancy::Session(client), SESSION_TTL);
+            self.start(now, ExpiryId::Session(client), SESSION_TTL);
         }
     }
 
@@ -127,16 +127,16 @@ impl LeaseClock {
         }
         match *change {
             Change::Lease { id, ttl_ms } => match ttl_ms {
-                Some(ttl_ms) => self.start(now, Tenancy::Lease(id), Duration::from_millis(ttl_ms)),
-                None => self.stop(Tenancy::Lease(id)),
+                Some(ttl_ms) => self.start(now, ExpiryId::Lease(id), Duration::from_millis(ttl_ms)),
+                None => self.stop(ExpiryId::Lease(id)),
             },
             Change::Session { client, ack_below } => match ack_below {
-                Some(_) => self.start(now, Tenancy::Session(client), SESSION_TTL),
-                None => self.stop(Tenancy::Session(client)),
+                Some(_) => self.start(now, ExpiryId::Session(client), SESSION_TTL),
+                None => self.stop(ExpiryId::Session(client)),
             },
             // Executing a command counts as activity of its session.
             Change::Result { client, .. } => {
-                self.start(now, Tenancy::Session(client), SESSION_TTL);
+                self.start(now, ExpiryId::Session(client), SESSION_TTL);
             }
             Change::Record { .. } => {}
         }
@@ -146,10 +146,10 @@ impl LeaseClock {
     ///
     /// # Errors
     /// If the lease or session has expired, or this node is not the leader.
-    pub fn begin_renewal(&self, tenancy: Tenancy) -> Result<Renewal, NotHeld> {
+    pub fn begin_renewal(&self, id: ExpiryId) -> Result<Renewal, NotHeld> {
         let term = self.term.ok_or(NotHeld)?;
-        let entry = self.entries.get(&tenancy).ok_or(NotHeld)?;
-        let renewal = Renewal { tenancy, term };
+        let entry = self.entries.get(&id).ok_or(NotHeld)?;
+        let renewal = Renewal { id, term };
         (!entry.is_expired).then_some(renewal).ok_or(NotHeld)
     }
 
@@ -158,12 +158,12 @@ impl LeaseClock {
     /// # Errors
     /// If the lease or session has expired, or the term has changed.
     pub fn renew(&mut self, now: Time, renewal: Renewal) -> Result<Duration, NotHeld> {
-        if self.begin_renewal(renewal.tenancy)? != renewal {
+        if self.begin_renewal(renewal.id)? != renewal {
             return Err(NotHeld);
         }
-        let entry = self.entries.get(&renewal.tenancy).ok_or(NotHeld)?;
+        let entry = self.entries.get(&renewal.id).ok_or(NotHeld)?;
         let ttl = entry.ttl;
-        self.start(now, renewal.tenancy, ttl);
+        self.start(now, renewal.id, ttl);
         Ok(ttl)
     }
 
@@ -171,21 +171,21 @@ impl LeaseClock {
     /// 1 s.
     pub fn poll_expired(&mut self, now: Time) -> Option<Cmd> {
         let term = self.term?;
-        let (at, tenancy) = self.due.first().copied()?;
+        let (at, id) = self.due.first().copied()?;
         if at > now {
             return None;
         }
-        let entry = self.entries.get_mut(&tenancy)?;
+        let entry = self.entries.get_mut(&id)?;
         entry.is_expired = true;
-        self.due.remove(&(at, tenancy));
+        self.due.remove(&(at, id));
         entry.at = now + EXPIRY_RETRY_DELAY;
-        self.due.insert((entry.at, tenancy));
-        Some(match tenancy {
-            Tenancy::Lease(id) => Cmd::LeaseRevoke {
+        self.due.insert((entry.at, id));
+        Some(match id {
+            ExpiryId::Lease(id) => Cmd::LeaseRevoke {
                 id,
                 term: Some(term),
             },
-            Tenancy::Session(client) => Cmd::SessionExpire { client, term },
+            ExpiryId::Session(client) => Cmd::SessionExpire { client, term },
         })
     }
 
@@ -194,20 +194,20 @@ impl LeaseClock {
         self.due.first().map(|(at, _)| *at)
     }
 
-    fn start(&mut self, now: Time, tenancy: Tenancy, ttl: Duration) {
+    fn start(&mut self, now: Time, id: ExpiryId, ttl: Duration) {
         let entry = Entry {
             ttl,
             at: now + ttl,
             is_expired: false,
         };
-        self.stop(tenancy);
-        self.entries.insert(tenancy, entry);
-        self.due.insert((entry.at, tenancy));
+        self.stop(id);
+        self.entries.insert(id, entry);
+        self.due.insert((entry.at, id));
     }
 
-    fn stop(&mut self, tenancy: Tenancy) {
-        if let Some(entry) = self.entries.remove(&tenancy) {
-            self.due.remove(&(entry.at, tenancy));
+    fn stop(&mut self, id: ExpiryId) {
+        if let Some(entry) = self.entries.remove(&id) {
+            self.due.remove(&(entry.at, id));
         }
     }
 }

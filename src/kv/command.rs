@@ -108,7 +108,7 @@ pub enum Cmd {
 
 impl Cmd {
     /// Returns whether the command is idempotent, and so needs no session.
-    pub fn is_harmless_twice(&self) -> bool {
+    pub fn is_idempotent(&self) -> bool {
         matches!(
             self,
             Cmd::LeaseRevoke { .. }

@@ -20,6 +20,7 @@ pub struct NodeConfig {
     /// The cluster ID. Choose it once, at random.
     pub cluster: u128,
     /// The data directory.
+    #[doc(alias = "data_dir")]
     pub folder: PathBuf,
     /// The shortest timeouts, which grow on slow disks and long paths. The default is
     /// [`RaftProfile::lan`].
@@ -33,6 +34,7 @@ pub struct NodeConfig {
     pub snapshot_after_bytes: u64,
     /// New addresses of members, for when too many have moved to change them online. The node uses
     /// them at once, and stores them in the membership when it is the leader. Empty by default.
+    #[doc(alias = "address_overrides")]
     pub moved: BTreeMap<u64, String>,
     /// The roles of peer keys. A secure endpoint requires at least the nodes' keys, and a plaintext
     /// endpoint allows none.

@@ -64,6 +64,7 @@ const CACHE_BYTES: usize = 16 << 20;
 pub enum StoreError {
     /// The state file is corrupt. Delete it, and the node rebuilds it from its snapshot and log.
     #[error("`state.redb` is corrupt ({what}); stop the node and delete that file to rebuild it")]
+    #[doc(alias = "Corrupt")]
     Damaged {
         /// What is wrong with it.
         what: String,

@@ -33,6 +33,7 @@ mod clock;
 #[cfg_attr(not(test), warn(clippy::as_conversions))]
 mod command;
 mod config;
+mod deprecated;
 mod directory;
 mod disk;
 mod events;
@@ -63,9 +64,10 @@ pub use access::Access;
 pub use answer::{Answer, Change, OpAnswer, Refusal, Versioned};
 pub use backup::{Backup, BackupError, read_backup};
 pub use client::{ClientConfig, KvClient, KvError, Lease, LockGuard, WriteOnce};
-pub use clock::{LeaseClock, NotHeld, Renewal, SESSION_TTL, Tenancy};
+pub use clock::{ExpiryId, LeaseClock, NotHeld, Renewal, SESSION_TTL};
 pub use command::{Cmd, Compare, Expect, Op, Request, Txn};
 pub use config::{NodeConfig, NodeError};
+pub use deprecated::{Tenancy, Turn};
 pub use disk::StoreError;
 pub use events::{Event, Watched};
 pub use lease::LeaseView;
@@ -73,7 +75,7 @@ pub use limits::Limits;
 pub use machine::{KvStore, KvTypes};
 pub use node::KvNode;
 pub use protocol::{Consistency, Found, NodeReport, NodeStatus, PeerProblem};
-pub use recipe::{Mutex, Turn};
+pub use recipe::{LockState, Mutex};
 pub use restore::{RestoreError, Restored, recover, restore};
 pub use snapshot::{
     SnapshotError, SnapshotWriter, read_snapshot, read_snapshot_head, write_snapshot,

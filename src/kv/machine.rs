@@ -25,7 +25,7 @@ use tokio::sync::{Notify, watch};
 use self::dirty::Dirty;
 pub(super) use self::rebase::{members_of, rebase};
 use super::answer::{Answer, Change};
-use super::clock::{LeaseClock, NotHeld, Renewal, Tenancy};
+use super::clock::{ExpiryId, LeaseClock, NotHeld, Renewal};
 use super::command::{Cmd, Request};
 use super::disk::{Disk, StoreError};
 use super::events::{EventLog, Watched, Watcher, Watchers};
@@ -165,8 +165,8 @@ impl KvStore {
         self.shared.earlier_deadline.notified().await;
     }
 
-    pub(super) fn begin_renewal(&self, tenancy: Tenancy) -> Result<Renewal, NotHeld> {
-        self.shared.current().leases.begin_renewal(tenancy)
+    pub(super) fn begin_renewal(&self, id: ExpiryId) -> Result<Renewal, NotHeld> {
+        self.shared.current().leases.begin_renewal(id)
     }
 
     /// Completes a renewal, and returns whether it succeeded.
@@ -177,14 +177,14 @@ impl KvStore {
 
     /// Returns whether retrying a failed renewal may succeed: the lease or session exists, and
     /// either this node tracks no deadlines or its deadline has not passed.
-    pub(super) fn may_renew(&self, tenancy: Tenancy) -> bool {
+    pub(super) fn may_renew(&self, id: ExpiryId) -> bool {
         let current = self.shared.current();
-        let exists = match tenancy {
-            Tenancy::Lease(id) => current.state.lease_ttl_ms(id).is_some(),
-            Tenancy::Session(client) => current.state.has_session(client),
+        let exists = match id {
+            ExpiryId::Lease(id) => current.state.lease_ttl_ms(id).is_some(),
+            ExpiryId::Session(client) => current.state.has_session(client),
         };
         let leases = &current.leases;
-        exists && (leases.term().is_none() || leases.begin_renewal(tenancy).is_ok())
+        exists && (leases.term().is_none() || leases.begin_renewal(id).is_ok())
     }
 
     /// Subscribes to the events under a prefix.

@@ -27,11 +27,11 @@ const LEASE_DIGITS: usize = 16;
 ///
 /// let mine = Mutex::lock("backup", "host-3", 17);
 /// let cmd = mine.acquire();
-/// assert_eq!(mine.place(&Answer::Written { rev: 40 }), Some(40));
+/// assert_eq!(mine.queue_position(&Answer::Written { rev: 40 }), Some(40));
 /// // The records of the queue, as they are read after that:
 /// let record = Versioned { value: "host-3".into(), create_rev: 40, mod_rev: 40, lease: Some(17), is_final: false };
-/// assert_eq!(mine.turn(40, &[(mine.key().clone(), record)]), Turn::Held { token: 40 });
-/// assert_eq!(mine.proof(40).expect, Expect::Rev(40));
+/// assert_eq!(mine.state(40, &[(mine.key().clone(), record)]), Turn::Held { token: 40 });
+/// assert_eq!(mine.held_condition(40).expect, Expect::Rev(40));
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Mutex {
@@ -41,9 +41,9 @@ pub struct Mutex {
     lease: u64,
 }
 
-/// A contender's position in a lock's queue.
+/// Whether a contender holds a lock, waits for it or has lost its queue entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Turn {
+pub enum LockState {
     /// The contender holds the lock.
     Held {
         /// The fencing token, for a [`Gate`](super::fence::Gate).
@@ -106,7 +106,7 @@ impl Mutex {
 
     /// Extracts the queue position from the response to [`acquire`](Self::acquire), unless it was
     /// refused.
-    pub fn place(&self, answer: &Answer) -> Option<u64> {
+    pub fn queue_position(&self, answer: &Answer) -> Option<u64> {
         match answer {
             Answer::Written { rev } => Some(*rev),
             Answer::NotExpected {
@@ -116,22 +116,22 @@ impl Mutex {
         }
     }
 
-    /// Determines this contender's position from the whole queue, read at revision `place` or
+    /// Determines this contender's state from the whole queue, read at revision `position` or
     /// later.
-    pub fn turn(&self, place: u64, queue: &[(Bytes, Versioned)]) -> Turn {
+    pub fn state(&self, position: u64, queue: &[(Bytes, Versioned)]) -> LockState {
         // The length check excludes the keys of other locks whose names start with this prefix.
         let members = queue
             .iter()
             .filter(|(key, _)| key.len() == self.key.len() && key.starts_with(&self.queue));
         let is_there =
-            |(key, record): &(Bytes, Versioned)| *key == self.key && record.create_rev == place;
+            |(key, record): &(Bytes, Versioned)| *key == self.key && record.create_rev == position;
         if !members.clone().any(is_there) {
-            return Turn::Lost;
+            return LockState::Lost;
         }
-        let earlier = members.filter(|(_, record)| record.create_rev < place);
+        let earlier = members.filter(|(_, record)| record.create_rev < position);
         match earlier.max_by_key(|(_, record)| record.create_rev) {
-            None => Turn::Held { token: place },
-            Some((key, record)) => Turn::Behind {
+            None => LockState::Held { token: position },
+            Some((key, record)) => LockState::Behind {
                 key: key.clone(),
                 owner: record.value.clone(),
             },
@@ -149,7 +149,7 @@ impl Mutex {
     }
 
     /// Returns a comparison that holds while this token has the lock.
-    pub fn proof(&self, token: u64) -> Compare {
+    pub fn held_condition(&self, token: u64) -> Compare {
         Compare {
             key: self.key.clone(),
             expect: Expect::Rev(token),
@@ -159,7 +159,7 @@ impl Mutex {
     /// Returns a command that applies the operations only if `token` is still valid.
     pub fn guarded(&self, token: u64, then: Vec<Op>) -> Cmd {
         Cmd::Txn(Txn {
-            cmp: vec![self.proof(token)],
+            cmp: vec![self.held_condition(token)],
             then,
             els: Vec::new(),
         })

@@ -19,7 +19,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::access::Role;
 use super::answer::Answer;
-use super::clock::{NotHeld, Renewal, Tenancy};
+use super::clock::{ExpiryId, NotHeld, Renewal};
 use super::command::Request;
 use super::machine::{KvStore, KvTypes};
 use super::protocol::{
@@ -166,31 +166,31 @@ impl KvService {
         if let Some(refused) = self.refuse() {
             return refused;
         }
-        let tenancy = match renew {
-            Renew::Lease(id) => Tenancy::Lease(id),
-            Renew::Session(client) => Tenancy::Session(client),
+        let id = match renew {
+            Renew::Lease(id) => ExpiryId::Lease(id),
+            Renew::Session(client) => ExpiryId::Session(client),
         };
         let store = &self.node.store;
-        let renewal = store.begin_renewal(tenancy);
+        let renewal = store.begin_renewal(id);
         match self.node.reads.read_log_id().await {
             Ok(read) => store.wait_applied(read.map_or(0, |read| read.index)).await,
             Err(error) => return read_failed(&error),
         }
-        finish_renewal(store, tenancy, renewal)
+        finish_renewal(store, id, renewal)
     }
 }
 
 /// Completes a renewal after a majority has confirmed that this node was the leader when it began.
 fn finish_renewal(
     store: &KvStore,
-    tenancy: Tenancy,
+    id: ExpiryId,
     renewal: Result<Renewal, NotHeld>,
 ) -> Outcome<bool> {
     match renewal {
         Ok(renewal) if store.renew(renewal) => Outcome::Done(true),
         // The grant was applied only meanwhile, or leadership has just changed. The client should
         // retry.
-        _ if store.may_renew(tenancy) => Outcome::NotLeader(None),
+        _ if store.may_renew(id) => Outcome::NotLeader(None),
         _ => Outcome::Done(false),
     }
 }
@@ -243,10 +243,10 @@ mod tests {
             payload: EntryPayload::Normal(vec![open]),
         };
         store.apply([entry]).await.expect("it is applied");
-        let (open_session, missing_session) = (Tenancy::Session(7), Tenancy::Session(8));
+        let (open_session, missing_session) = (ExpiryId::Session(7), ExpiryId::Session(8));
         store.update_leadership(Some(1));
-        let renewals = [open_session, open_session, missing_session]
-            .map(|tenancy| store.begin_renewal(tenancy));
+        let renewals =
+            [open_session, open_session, missing_session].map(|id| store.begin_renewal(id));
         assert_eq!(
             finish_renewal(&store, open_session, renewals[0]),
             Outcome::Done(true)

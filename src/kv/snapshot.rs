@@ -64,6 +64,7 @@ pub enum SnapshotError {
     },
     /// The snapshot contains an invalid item.
     #[error("the snapshot is damaged at byte {at}: {what}")]
+    #[doc(alias = "Corrupt")]
     Damaged {
         /// Where the item begins.
         at: u64,

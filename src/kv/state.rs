@@ -101,7 +101,7 @@ impl StateMachine {
 
     fn execute_request(&mut self, request: &Request) -> Applied {
         let mut changes = Vec::new();
-        let answer = if request.cmd.is_harmless_twice() {
+        let answer = if request.cmd.is_idempotent() {
             self.execute(&request.cmd, &mut changes)
         } else {
             self.execute_in_session(request, &mut changes)

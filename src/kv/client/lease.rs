@@ -14,7 +14,7 @@ use crate::command::{Cmd, Request};
 use crate::events::Event;
 use crate::lease::LeaseView;
 use crate::protocol::{Consistency, Renew};
-use crate::recipe::{Mutex as Recipe, Turn};
+use crate::recipe::{LockState, Mutex as Recipe};
 
 /// The interval at which the renewal task checks the clock, to detect a system suspend.
 const CLOCK_CHECK: Duration = Duration::from_millis(500);
@@ -124,13 +124,15 @@ impl KvClient {
     /// Joins the lock's queue, waits until it holds the lock, and returns the fencing token.
     async fn wait_for_lock(&self, recipe: &Recipe) -> Result<u64, KvError> {
         let answer = self.execute(recipe.acquire()).await?;
-        let position = recipe.place(&answer).ok_or_else(|| unexpected(answer))?;
+        let position = recipe
+            .queue_position(&answer)
+            .ok_or_else(|| unexpected(answer))?;
         loop {
             let (queue, at) = self.queue(recipe).await?;
-            match recipe.turn(position, &queue) {
-                Turn::Held { token } => return Ok(token),
-                Turn::Behind { key, .. } => self.wait_for_deletion(key, at).await?,
-                Turn::Lost => return Err(KvError::NotHeld),
+            match recipe.state(position, &queue) {
+                LockState::Held { token } => return Ok(token),
+                LockState::Behind { key, .. } => self.wait_for_deletion(key, at).await?,
+                LockState::Lost => return Err(KvError::NotHeld),
             }
         }
     }

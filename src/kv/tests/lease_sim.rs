@@ -320,7 +320,9 @@ impl LeaseSim {
                 lease,
                 sent_at,
             } => {
-                let Ok(renewal) = self.nodes[node].leases.begin_renewal(Tenancy::Lease(lease))
+                let Ok(renewal) = self.nodes[node]
+                    .leases
+                    .begin_renewal(ExpiryId::Lease(lease))
                 else {
                     return;
                 };
@@ -442,15 +444,15 @@ impl LeaseSim {
     fn acquire(&mut self, at: usize, lease: u64) {
         let mutex = lock(at, lease);
         let answer = self.run_command(at, mutex.acquire());
-        let Some(place) = answer.and_then(|answer| mutex.place(&answer)) else {
+        let Some(position) = answer.and_then(|answer| mutex.queue_position(&answer)) else {
             return;
         };
         // Any node can serve the read once it has applied the holder's own entry.
         let node = &self.nodes[self.random.below(self.nodes.len())];
-        if node.state.applied().index < place {
+        if node.state.applied().index < position {
             return;
         }
-        if let Turn::Held { token } = mutex.turn(place, &queue(&node.state, &mutex)) {
+        if let LockState::Held { token } = mutex.state(position, &queue(&node.state, &mutex)) {
             self.holders[at].token = Some(token);
         }
     }

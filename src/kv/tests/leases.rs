@@ -87,7 +87,7 @@ fn k4_lease_expires_within_two_ttls_plus_failover() {
     let (begin, failover) = (Time::from_millis(500), Duration::from_secs(1));
     let mut old = LeaseClock::new();
     old.lead(begin, 1, &log.state);
-    let renewal = old.begin_renewal(Tenancy::Lease(lease)).expect("held");
+    let renewal = old.begin_renewal(ExpiryId::Lease(lease)).expect("held");
     old.renew(begin, renewal).expect("held");
     assert_eq!(
         expiry_time(&mut old.clone(), lease, begin),
@@ -109,7 +109,7 @@ fn follower_neither_renews_nor_expires_leases() {
     let (log, lease) = with_lease();
     let mut clock = LeaseClock::new();
     let late = Time::from_millis(1_000_000);
-    assert_eq!(clock.begin_renewal(Tenancy::Lease(lease)), Err(NotHeld));
+    assert_eq!(clock.begin_renewal(ExpiryId::Lease(lease)), Err(NotHeld));
     clock.on_change(
         Time::ZERO,
         &Change::Lease {
@@ -122,7 +122,7 @@ fn follower_neither_renews_nor_expires_leases() {
         (None, None)
     );
     clock.lead(Time::ZERO, 1, &log.state);
-    let renewal = clock.begin_renewal(Tenancy::Lease(lease)).expect("held");
+    let renewal = clock.begin_renewal(ExpiryId::Lease(lease)).expect("held");
     clock.follow();
     assert_eq!(clock.renew(Time::ZERO, renewal), Err(NotHeld));
     assert_eq!(clock.poll_expired(late), None);
@@ -139,7 +139,7 @@ fn expired_lease_refuses_renewal_and_retries_revocation() {
     let (mut log, lease) = with_lease();
     let mut clock = LeaseClock::new();
     clock.lead(Time::ZERO, 1, &log.state);
-    let renewal = clock.begin_renewal(Tenancy::Lease(lease)).expect("held");
+    let renewal = clock.begin_renewal(ExpiryId::Lease(lease)).expect("held");
     let over = Time::ZERO + TTL;
     let revoke = Cmd::LeaseRevoke {
         id: lease,
@@ -148,7 +148,7 @@ fn expired_lease_refuses_renewal_and_retries_revocation() {
     assert_eq!(clock.poll_expired(over), Some(revoke.clone()));
     assert_eq!(clock.poll_expired(over), None);
     assert_eq!(clock.renew(over, renewal), Err(NotHeld));
-    assert_eq!(clock.begin_renewal(Tenancy::Lease(lease)), Err(NotHeld));
+    assert_eq!(clock.begin_renewal(ExpiryId::Lease(lease)), Err(NotHeld));
     assert_eq!(
         clock.poll_expired(over + Duration::from_secs(1)),
         Some(revoke.clone())
@@ -188,15 +188,17 @@ fn k5_paused_lock_holder_is_fenced() {
     let mut store = FencedStore::new(Vec::new());
     let one = Mutex::lock("job", "one", first);
     let turn = |log: &mut Log, mutex: &Mutex| {
-        let place = mutex.place(&log.answer(mutex.acquire())).expect("taken");
-        mutex.turn(place, &queue(&log.state, mutex))
+        let position = mutex
+            .queue_position(&log.answer(mutex.acquire()))
+            .expect("taken");
+        mutex.state(position, &queue(&log.state, mutex))
     };
-    let Turn::Held { token } = turn(&mut log, &one) else {
+    let LockState::Held { token } = turn(&mut log, &one) else {
         panic!("it is free")
     };
     assert_eq!(
         turn(&mut log, &one),
-        Turn::Held { token },
+        LockState::Held { token },
         "acquiring again is idempotent"
     );
     store.check(token).expect("the only one").push("one");
@@ -204,7 +206,7 @@ fn k5_paused_lock_holder_is_fenced() {
     // The first holder is paused from here on, and its lease expires.
     let second = log.grant(10_000);
     let two = Mutex::lock("job", "two", second);
-    let Turn::Behind { key, owner } = turn(&mut log, &two) else {
+    let LockState::Behind { key, owner } = turn(&mut log, &two) else {
         panic!("it is held")
     };
     assert_eq!((&key, owner), (one.key(), "one".into()));
@@ -212,8 +214,8 @@ fn k5_paused_lock_holder_is_fenced() {
         id: first,
         term: Some(log.at.term),
     });
-    assert_eq!(one.turn(token, &queue(&log.state, &one)), Turn::Lost);
-    let Turn::Held { token: later } = turn(&mut log, &two) else {
+    assert_eq!(one.state(token, &queue(&log.state, &one)), LockState::Lost);
+    let LockState::Held { token: later } = turn(&mut log, &two) else {
         panic!("it is free again")
     };
     assert!(later > token);
@@ -259,21 +261,24 @@ fn waiters_acquire_the_lock_in_fifo_order() {
     let order = [2, 0, 3, 1];
     let waiting = order.map(|at| {
         let mutex = Mutex::lock("job", at.to_string(), leases[at]);
-        let place = mutex.place(&log.answer(mutex.acquire())).expect("taken");
-        (mutex, place)
+        let position = mutex
+            .queue_position(&log.answer(mutex.acquire()))
+            .expect("taken");
+        (mutex, position)
     });
-    for (at, (mutex, place)) in waiting.iter().enumerate() {
+    for (at, (mutex, position)) in waiting.iter().enumerate() {
         assert_eq!(
-            mutex.turn(*place, &queue(&log.state, mutex)),
-            Turn::Held { token: *place }
+            mutex.state(*position, &queue(&log.state, mutex)),
+            LockState::Held { token: *position }
         );
         for pair in waiting[at..].windows(2) {
-            let (before, (mutex, place)) = (&pair[0].0, &pair[1]);
-            let Turn::Behind { key, .. } = mutex.turn(*place, &queue(&log.state, mutex)) else {
+            let (before, (mutex, position)) = (&pair[0].0, &pair[1]);
+            let LockState::Behind { key, .. } = mutex.state(*position, &queue(&log.state, mutex))
+            else {
                 panic!("the lock must be held")
             };
             assert_eq!(key, *before.key(), "each watches the one before");
         }
-        log.answer(mutex.release(*place));
+        log.answer(mutex.release(*position));
     }
 }
