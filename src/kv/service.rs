@@ -79,7 +79,7 @@ impl Service for KvService {
         let timeout = cx.time_left().unwrap_or(DEFAULT_TIMEOUT).min(TIMEOUT_MAX);
         let answered = async {
             // The semaphore is never closed.
-            let _permit = match body.is_here() {
+            let _permit = match body.is_buffered() {
                 true => None,
                 false => self.large_requests.acquire().await.ok(),
             };

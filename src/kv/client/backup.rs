@@ -88,7 +88,7 @@ impl KvClient {
             Err(error) => return Ok(Err(error.to_string())),
         };
         loop {
-            match reader.next_piece().await {
+            match reader.next_chunk().await {
                 Ok(Some(chunk)) => file.write_all(&chunk).await?,
                 Err(RpcError::Remote(status)) if status.code == NOT_ADMINISTRATOR => {
                     let refusal = KvError::Invalid(status.text);
