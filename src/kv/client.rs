@@ -178,7 +178,7 @@ impl KvClient {
             router: Router::new(seeds, config, wire_version::<u64>()),
             client,
             attempt,
-            window: Arc::default(),
+            window: Arc::new(SequenceWindow::new(client)),
             seen: AtomicU64::new(0),
             renewal_task: Mutex::default(),
         });
@@ -278,8 +278,8 @@ impl KvClient {
         let ticket = self.shared.window.take().await;
         let request = Request {
             client: self.shared.client,
-            seq: ticket.seq,
-            ack_below: ticket.ack_below,
+            seq: ticket.key.seq,
+            ack_below: ticket.key.ack_below,
             cmd,
         };
         match self.shared.write(&request).await? {

@@ -4,37 +4,48 @@
 //! therefore released however its command ends, even by cancellation. A new command waits while it
 //! would be too far ahead of the oldest outstanding one.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use aqueduct_rpc::msg::{IdemKey, Sequencer};
 use tokio::sync::Notify;
 
 /// The maximum span of sequence numbers from the oldest outstanding command to the newest. It is
 /// below the number of responses that a session caches by default.
 const WINDOW: u64 = 200;
 
-#[derive(Debug, Default)]
+/// A session's [`Sequencer`], with a limit on the span of outstanding sequence numbers.
+#[derive(Debug)]
 pub(super) struct SequenceWindow {
     state: Mutex<State>,
     freed: Notify,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct State {
-    last: u64,
-    open: BTreeSet<u64>,
+    sequencer: Sequencer,
+    /// The key of the most recent command.
+    newest: Option<IdemKey>,
 }
 
 /// The sequence number of one command. Dropping it lets the cluster discard the response.
 #[derive(Debug)]
 pub(super) struct Ticket {
     window: Arc<SequenceWindow>,
-    pub(super) seq: u64,
-    /// All commands below this number have completed or were cancelled.
-    pub(super) ack_below: u64,
+    pub(super) key: IdemKey,
 }
 
 impl SequenceWindow {
+    pub(super) fn new(client: u128) -> Self {
+        let state = State {
+            sequencer: Sequencer::new(client),
+            newest: None,
+        };
+        SequenceWindow {
+            state: Mutex::new(state),
+            freed: Notify::new(),
+        }
+    }
+
     /// Returns the next sequence number, waiting while the window is full.
     pub(super) async fn take(self: &Arc<Self>) -> Ticket {
         loop {
@@ -48,18 +59,17 @@ impl SequenceWindow {
 
     fn try_take(self: &Arc<Self>) -> Option<Ticket> {
         let mut state = self.lock();
-        let seq = state.last + 1;
-        let ack_below = state.open.first().copied().unwrap_or(seq);
-        if seq >= ack_below + WINDOW {
-            return None;
+        if let Some(newest) = &state.newest {
+            // A retry acknowledges everything below the oldest outstanding command.
+            let oldest = state.sequencer.retry_key(newest).ack_below;
+            if newest.seq + 1 >= oldest + WINDOW {
+                return None;
+            }
         }
-        state.last = seq;
-        state.open.insert(seq);
-        Some(Ticket {
-            window: Arc::clone(self),
-            seq,
-            ack_below,
-        })
+        let key = state.sequencer.next_key();
+        state.newest = Some(key);
+        let window = Arc::clone(self);
+        Some(Ticket { window, key })
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -69,7 +79,7 @@ impl SequenceWindow {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.window.lock().open.remove(&self.seq);
+        self.window.lock().sequencer.on_response(&self.key);
         self.window.freed.notify_waiters();
     }
 }
@@ -80,22 +90,25 @@ mod tests {
 
     #[test]
     fn dropping_a_ticket_advances_the_acknowledgement() {
-        let window = Arc::new(SequenceWindow::default());
+        let window = Arc::new(SequenceWindow::new(7));
         let take = || window.try_take().expect("the window is not full");
         let (first, second) = (take(), take());
-        assert_eq!((first.seq, second.seq, second.ack_below), (1, 2, 1));
+        assert_eq!(
+            (first.key.seq, second.key.seq, second.key.ack_below),
+            (1, 2, 1)
+        );
         drop(second);
-        assert_eq!(take().ack_below, 1, "the first is still open");
+        assert_eq!(take().key.ack_below, 1, "the first is still open");
         drop(first);
-        assert_eq!(take().ack_below, 4);
+        assert_eq!(take().key.ack_below, 4);
     }
 
     #[test]
     fn oldest_outstanding_command_limits_the_window() {
-        let window = Arc::new(SequenceWindow::default());
+        let window = Arc::new(SequenceWindow::new(7));
         let oldest = window.try_take().expect("the window is not full");
         while window.try_take().is_some() {}
-        assert_eq!(window.lock().last, WINDOW);
+        assert_eq!(window.lock().newest.map(|key| key.seq), Some(WINDOW));
         drop(oldest);
         assert!(window.try_take().is_some());
     }
