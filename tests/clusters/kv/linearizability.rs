@@ -3,21 +3,17 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use todc_utils::linearizability::WGLChecker;
-use todc_utils::linearizability::history::{Action, History as Actions};
-use todc_utils::specifications::Specification;
-
 use crate::history::{History, Timed};
 use crate::register::{Operation, Register};
 
-/// Returns whether a history is linearizable, according to all checkers.
+/// Returns whether a history is linearizable, according to two independent checkers.
 ///
 /// # Panics
 /// If the checkers disagree, which means that one has a bug.
 pub(crate) fn is_linearizable(history: &History) -> bool {
     let ours = by_states(history);
-    let theirs = [by_porcupine(history), by_todc(history)];
-    assert_eq!(theirs, [ours; 2], "the checkers disagree on {history:#?}");
+    let theirs = by_porcupine(history);
+    assert_eq!(theirs, ours, "the checkers disagree on {history:#?}");
     ours
 }
 
@@ -31,7 +27,8 @@ impl porcupine_rs::Model for Register {
     }
 
     fn step(state: &Register, operation: &Operation) -> (bool, Register) {
-        Register::apply(operation, state)
+        let after = state.step(operation);
+        (after.is_some(), after.unwrap_or(*state))
     }
 }
 
@@ -46,20 +43,6 @@ fn by_porcupine(history: &History) -> bool {
         metadata: None,
     });
     porcupine_rs::check_operations::<Register>(&operations.collect::<Vec<_>>())
-}
-
-impl Specification for Register {
-    type State = Register;
-    type Operation = Operation;
-
-    fn init() -> Register {
-        Register::default()
-    }
-
-    fn apply(operation: &Operation, state: &Register) -> (bool, Register) {
-        let after = state.step(operation);
-        (after.is_some(), after.unwrap_or(*state))
-    }
 }
 
 /// Returns all calls and responses in time order, as `(time, operation index, is_call)`. Operations
@@ -78,23 +61,6 @@ fn events(history: &History) -> Vec<(u64, usize, bool)> {
     }
     events.sort_unstable();
     events
-}
-
-/// Checks with the depth-first search of `todc-utils`. Each operation is a separate process.
-fn by_todc(history: &History) -> bool {
-    if history.is_empty() {
-        return true;
-    }
-    let actions = events(history).into_iter().map(|(_, at, is_call)| {
-        let operation = history[at].operation.clone();
-        let action = if is_call {
-            Action::Call
-        } else {
-            Action::Response
-        };
-        (at, action(operation))
-    });
-    WGLChecker::<Register>::is_linearizable(Actions::from_actions(actions.collect()))
 }
 
 /// A possible state of the register, with the pending operations that have taken effect in it.

@@ -1,7 +1,8 @@
 //! Tests of the replicated store: openraft's storage suite, and clusters on loopback, in separate
 //! processes and in virtual time.
 //!
-//! Independent checkers must agree that each client history is linearizable.
+//! Two checkers must agree that each client history is linearizable: `porcupine-rs`, which uses the
+//! search of Wing, Gong and Lowe, and our own, which tracks all possible states in one pass.
 #![expect(
     clippy::unwrap_used,
     reason = "a test ends where something unexpected happens"
