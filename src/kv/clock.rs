@@ -66,22 +66,24 @@ struct Entry {
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_kv as kv, aqueduct_proto::*}; }
-/// use aqueduct::kv::{Cmd, Limits, LeaseClock, Position, Request, StateMachine, Tenancy};
+/// use aqueduct::kv::{Cmd, ExpiryId, LeaseClock, Limits, Position, Request, StateMachine};
 /// use aqueduct::time::Time;
 ///
 /// let mut state = StateMachine::new(Limits::default());
-/// state.apply(Position { index: 1, term: 5 }, &Request::without_session(Cmd::SessionOpen { client: 7 }));
+/// let open = Request::without_session(Cmd::SessionOpen { client: 7 });
+/// state.apply(Position { index: 1, term: 5 }, &open);
 /// let grant = Request { client: 7, seq: 1, ack_below: 1, cmd: Cmd::LeaseGrant { ttl_ms: 1_000 } };
 /// state.apply(Position { index: 2, term: 5 }, &grant);
 ///
 /// let mut clock = LeaseClock::new();
 /// clock.lead(Time::from_millis(0), 5, &state);
-/// let renewal = clock.begin_renewal(Tenancy::Lease(2))?;
+/// let renewal = clock.begin_renewal(ExpiryId::Lease(2))?;
 /// // ... a majority confirms that this node is the leader ...
 /// clock.renew(Time::from_millis(600), renewal)?;
 /// assert_eq!(clock.poll_expired(Time::from_millis(1_500)), None);
-/// assert_eq!(clock.poll_expired(Time::from_millis(1_600)), Some(Cmd::LeaseRevoke { id: 2, term: Some(5) }));
-/// assert!(clock.begin_renewal(Tenancy::Lease(2)).is_err());
+/// let revoke = Cmd::LeaseRevoke { id: 2, term: Some(5) };
+/// assert_eq!(clock.poll_expired(Time::from_millis(1_600)), Some(revoke));
+/// assert!(clock.begin_renewal(ExpiryId::Lease(2)).is_err());
 /// # Ok::<(), aqueduct::kv::NotHeld>(())
 /// ```
 #[derive(Clone, Debug, Default)]

@@ -23,14 +23,15 @@ const LEASE_DIGITS: usize = 16;
 ///
 /// ```
 /// # mod aqueduct { pub use aqueduct_kv as kv; }
-/// use aqueduct::kv::{Answer, Expect, Mutex, Turn, Versioned};
+/// use aqueduct::kv::{Answer, Expect, LockState, Mutex, Versioned};
 ///
 /// let mine = Mutex::lock("backup", "host-3", 17);
 /// let cmd = mine.acquire();
 /// assert_eq!(mine.queue_position(&Answer::Written { rev: 40 }), Some(40));
 /// // The records of the queue, as they are read after that:
-/// let record = Versioned { value: "host-3".into(), create_rev: 40, mod_rev: 40, lease: Some(17), is_final: false };
-/// assert_eq!(mine.state(40, &[(mine.key().clone(), record)]), Turn::Held { token: 40 });
+/// let (value, lease) = ("host-3".into(), Some(17));
+/// let record = Versioned { value, create_rev: 40, mod_rev: 40, lease, is_final: false };
+/// assert_eq!(mine.state(40, &[(mine.key().clone(), record)]), LockState::Held { token: 40 });
 /// assert_eq!(mine.held_condition(40).expect, Expect::Rev(40));
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug)]

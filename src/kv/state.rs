@@ -43,7 +43,8 @@ pub struct Applied {
 /// use aqueduct::kv::{Answer, Cmd, Limits, Position, Request, StateMachine};
 ///
 /// let mut state = StateMachine::new(Limits::default());
-/// state.apply(Position { index: 1, term: 1 }, &Request::without_session(Cmd::SessionOpen { client: 7 }));
+/// let open = Request::without_session(Cmd::SessionOpen { client: 7 });
+/// state.apply(Position { index: 1, term: 1 }, &open);
 /// let put = Cmd::Put { key: "color".into(), value: "red".into(), lease: None };
 /// let request = Request { client: 7, seq: 1, ack_below: 1, cmd: put };
 /// let first = state.apply(Position { index: 2, term: 1 }, &request);
