@@ -1,11 +1,11 @@
-//! [`KvClient`]: asks whoever leads, as often as it takes, and has it done once.
+//! [`KvClient`], which finds the leader and retries requests, with each write applied at most once.
 
 mod addresses;
-mod ask;
 mod backup;
 mod lease;
 mod members;
-mod places;
+mod router;
+mod sequence;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -22,12 +22,13 @@ use super::events::Watched;
 use super::protocol::{
     Consistency, Found, Query, READ, RENEW, Read, Renew, WATCH, WRITE, Watch, Written,
 };
-use ask::{Nodes, Who};
 pub use lease::{Lease, LockGuard};
-use places::Places;
+use router::{Router, Target};
+use sequence::SequenceWindow;
 
-/// How often a session says that it is in use: it lives for [`SESSION_TTL`](super::SESSION_TTL).
-const SESSION_BEAT: Duration = Duration::from_secs(15);
+/// The interval between session renewals. A session that is not renewed expires after
+/// [`SESSION_TTL`](super::SESSION_TTL).
+const SESSION_RENEWAL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Settings for a [`KvClient`].
 #[derive(Clone, Debug)]
@@ -37,13 +38,16 @@ pub struct ClientConfig {
     pub cluster: u128,
     /// The total timeout of a call, including retries. Default 10 s.
     pub timeout: Duration,
-    /// The timeout of one attempt. Default 1 s. Early attempts that any node can serve get as
-    /// little as a quarter. It doubles within a call whenever a node uses it up.
+    /// The timeout of one attempt. Default 1 s. The first attempts of a read, which any node can
+    /// serve, get as little as a quarter of it. It doubles within a call whenever an attempt times
+    /// out.
+    #[doc(alias = "attempt_timeout")]
     pub attempt: Duration,
     /// The node to try first for reads and watches. The default is the last known leader. Every
     /// node can serve linearizable reads.
+    #[doc(alias = "preferred_node")]
     pub near: Option<String>,
-    /// The settings of its connections, such as secure mode.
+    /// The settings of the client's connections, such as secure mode.
     pub transport: aqueduct_proto::Config,
 }
 
@@ -93,6 +97,7 @@ pub enum KvError {
     Invalid(String),
     /// A node sent an invalid response.
     #[error("a node sent an invalid response")]
+    #[doc(alias = "InvalidResponse")]
     Nonsense,
 }
 
@@ -119,21 +124,24 @@ pub struct KvClient {
 
 #[derive(Debug)]
 struct ClientShared {
-    nodes: Nodes,
+    router: Router,
     client: u128,
-    places: Arc<Places>,
-    /// How long one node has for an answer.
+    window: Arc<SequenceWindow>,
+    /// The timeout of one attempt.
     attempt: Duration,
-    /// The last entry of the log that this session knows of.
+    /// The highest log index that this session has seen.
     seen: AtomicU64,
-    beat: Mutex<Option<JoinHandle<()>>>,
+    renewal_task: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Drop for ClientShared {
     fn drop(&mut self) {
-        let beat = self.beat.get_mut().unwrap_or_else(PoisonError::into_inner);
-        if let Some(beat) = beat.take() {
-            beat.abort();
+        let renewal_task = self
+            .renewal_task
+            .get_mut()
+            .unwrap_or_else(PoisonError::into_inner);
+        if let Some(renewal_task) = renewal_task.take() {
+            renewal_task.abort();
         }
     }
 }
@@ -154,7 +162,7 @@ impl KvClient {
             Answer::Opened => {}
             other => return Err(unexpected(other)),
         }
-        this.keep_session();
+        this.spawn_session_renewal();
         Ok(this)
     }
 
@@ -167,12 +175,12 @@ impl KvClient {
         let client = random().ok_or(KvError::Nonsense)?;
         let attempt = config.attempt;
         let shared = Arc::new(ClientShared {
-            nodes: Nodes::new(seeds, config, wire_version::<u64>()),
+            router: Router::new(seeds, config, wire_version::<u64>()),
             client,
             attempt,
-            places: Arc::default(),
+            window: Arc::new(SequenceWindow::new(client)),
             seen: AtomicU64::new(0),
-            beat: Mutex::default(),
+            renewal_task: Mutex::default(),
         });
         Ok(KvClient { shared })
     }
@@ -267,11 +275,11 @@ impl KvClient {
     /// # Cancel safety
     /// As [`KvClient::put`].
     pub async fn execute(&self, cmd: Cmd) -> Result<Answer, KvError> {
-        let place = self.shared.places.take().await;
+        let ticket = self.shared.window.take().await;
         let request = Request {
             client: self.shared.client,
-            seq: place.seq,
-            ack_below: place.ack_below,
+            seq: ticket.key.seq,
+            ack_below: ticket.key.ack_below,
             cmd,
         };
         match self.shared.write(&request).await? {
@@ -346,34 +354,37 @@ impl KvClient {
         prefix: impl Into<Bytes>,
         after: u64,
     ) -> Result<(Vec<super::Event>, u64), KvError> {
-        let nodes = &self.shared.nodes;
-        let wait = nodes.patience() / 2;
+        let router = &self.shared.router;
+        let wait = router.timeout() / 2;
         let watch = Watch {
             prefix: prefix.into(),
             after,
             wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
         };
-        // It may wait for as long as it says, and for an answer as any other call.
+        // The timeout covers the long poll plus the time that any other attempt gets.
         let attempt = wait + self.shared.attempt;
-        let mut watched = nodes.ask(WATCH, &watch, Who::Watcher, attempt).await?;
-        // A node that has restarted or installed a snapshot remembers less than the others.
-        let at_once = Watch {
+        let mut watched = router
+            .request(WATCH, &watch, Target::Watcher, attempt)
+            .await?;
+        // A node that has restarted or installed a snapshot retains fewer events, so try the other
+        // nodes before reporting `Compacted`.
+        let without_wait = Watch {
             wait_ms: 0,
             ..watch
         };
-        let mut others = nodes.addresses().into_iter();
+        let mut others = router.addresses().into_iter();
         let (events, upto) = loop {
             if let Watched::Events { events, upto } = watched {
                 break (events, upto);
             }
             let address = others.next().ok_or(KvError::Compacted)?;
-            watched = match nodes.ask_only(&address, WATCH, &at_once).await {
+            watched = match router.request_at(&address, WATCH, &without_wait).await {
                 Ok(watched @ Watched::Events { upto, .. }) if upto > after => watched,
                 _ => Watched::Compacted,
             };
         };
         if upto > after {
-            self.shared.see(upto);
+            self.shared.advance_token(upto);
         }
         Ok((events, upto))
     }
@@ -392,9 +403,11 @@ impl KvClient {
 
     async fn read(&self, read: Read) -> Result<Found, KvError> {
         let shared = &self.shared;
-        let asked = shared.nodes.ask(READ, &read, Who::Any, shared.attempt);
-        let found: Found = asked.await?;
-        shared.see(found.applied_index);
+        let pending = shared
+            .router
+            .request(READ, &read, Target::Any, shared.attempt);
+        let found: Found = pending.await?;
+        shared.advance_token(found.applied_index);
         Ok(found)
     }
 
@@ -405,50 +418,56 @@ impl KvClient {
         }
     }
 
-    /// Says now and then that the session is in use, and learns who the members are, as long as anybody has it.
-    fn keep_session(&self) {
+    /// Spawns a task that periodically renews the session and refreshes the member list, until the
+    /// last clone of the client is dropped.
+    fn spawn_session_renewal(&self) {
         let weak = Arc::downgrade(&self.shared);
         let task = tokio::spawn(async move {
             loop {
-                tokio::time::sleep(SESSION_BEAT).await;
+                tokio::time::sleep(SESSION_RENEWAL_INTERVAL).await;
                 let Some(shared) = weak.upgrade() else { return };
                 let renew = Renew::Session(shared.client);
                 match shared.renew(renew).await {
                     Ok(false) => return tracing::debug!("the session has expired"),
                     Ok(true) => {
-                        // Briefly: the next beat matters more.
-                        let syncing = shared.nodes.sync_members();
-                        let _ = tokio::time::timeout(SESSION_BEAT / 5, syncing).await;
+                        // Use a short timeout, so that the refresh does not delay the next renewal.
+                        let syncing = shared.router.sync_members();
+                        let _ = tokio::time::timeout(SESSION_RENEWAL_INTERVAL / 5, syncing).await;
                     }
                     Err(_) => {}
                 }
             }
         });
-        let mut beat = self
+        let mut renewal_task = self
             .shared
-            .beat
+            .renewal_task
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        *beat = Some(task);
+        *renewal_task = Some(task);
     }
 }
 
 impl ClientShared {
-    fn see(&self, index: u64) {
+    fn advance_token(&self, index: u64) {
         self.seen.fetch_max(index, Ordering::Relaxed);
     }
 
-    /// Has a request executed, as often as it takes. Whatever is answered was so when the log was as far as the session now knows.
+    /// Sends a request to the leader, with retries. Advances the session's token to the response's
+    /// log index, so that later sequential reads see at least the state that the response reflects.
     async fn write(&self, request: &Request) -> Result<Answer, KvError> {
-        let asked = self.nodes.ask(WRITE, request, Who::Leader, self.attempt);
-        let Written { index, answer } = asked.await?;
-        self.see(index);
+        let pending = self
+            .router
+            .request(WRITE, request, Target::Leader, self.attempt);
+        let Written { index, answer } = pending.await?;
+        self.advance_token(index);
         Ok(answer)
     }
 
     async fn renew(&self, renew: Renew) -> Result<bool, KvError> {
-        let asked = self.nodes.ask(RENEW, &renew, Who::Leader, self.attempt);
-        asked.await
+        let pending = self
+            .router
+            .request(RENEW, &renew, Target::Leader, self.attempt);
+        pending.await
     }
 }
 
@@ -459,14 +478,14 @@ fn unexpected(answer: Answer) -> KvError {
     }
 }
 
-/// A number that nobody else has, not 0.
+/// Returns a random, nonzero session ID.
 fn random() -> Option<u128> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).ok()?;
     Some(u128::from_be_bytes(bytes).max(1))
 }
 
-/// What one call came to, for those that are repeated.
-fn is_certain(error: &RpcError) -> bool {
+/// Returns true if the failed call was certainly not executed.
+fn is_unexecuted(error: &RpcError) -> bool {
     !error.maybe_executed()
 }

@@ -1,4 +1,4 @@
-//! [`EventLog`]: what has changed lately; [`Watchers`]: those who want to know.
+//! Recent changes to keys ([`EventLog`]), and the watches that wait for them ([`Watchers`]).
 
 mod summary;
 
@@ -13,12 +13,12 @@ use tokio::sync::futures::Notified;
 pub(super) use self::summary::Summary;
 use super::answer::{Change, Versioned};
 
-/// Events that a node keeps.
+/// The maximum number of events that a node keeps.
 const EVENTS_MAX: usize = 8_192;
-/// Bytes of their keys and values.
+/// The maximum total size of the kept events, in bytes.
 const BYTES_MAX: usize = 16 << 20;
-/// Bytes of one answer; one event always, however long.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+/// The size in bytes after which a watch response is cut. It always includes one whole revision.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// A key was written or deleted.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -41,24 +41,25 @@ pub enum Watched {
         /// The revision to continue from.
         upto: u64,
     },
-    /// The prefix may have had events that the node no longer has. Read the current state and watch from its revision.
+    /// The prefix may have had events that the node no longer has. Read the current state and watch
+    /// from its revision.
     Compacted,
 }
 
-/// The latest events of a node, a bounded number.
+/// A bounded log of a node's most recent events.
 #[derive(Clone, Debug, Default)]
 pub(super) struct EventLog {
     events: VecDeque<Event>,
     bytes: usize,
     /// Changes up to this revision are only in the summary.
-    forgotten: u64,
+    compacted_rev: u64,
     summary: Summary,
     /// The number and size of the events since all watchers were last woken.
     turnover: (usize, usize),
 }
 
 impl EventLog {
-    /// A node that knows of nothing before this revision.
+    /// Creates a log that has no information about changes up to this revision.
     pub(super) fn since(rev: u64) -> Self {
         EventLog::resume(rev, Summary::since(rev))
     }
@@ -66,7 +67,7 @@ impl EventLog {
     /// Continues from a summary of all changes up to `rev`.
     pub(super) fn resume(rev: u64, summary: Summary) -> Self {
         EventLog {
-            forgotten: rev,
+            compacted_rev: rev,
             summary,
             ..EventLog::default()
         }
@@ -79,8 +80,8 @@ impl EventLog {
         self.summary
     }
 
-    /// Returns true once for each half of the log that is replaced. Waiting watchers should then
-    /// advance their revision, so that they need not rely on the summary.
+    /// Returns true each time that half the log's capacity has been filled with new events. Waiting
+    /// watchers should then advance their revision, so that they need not rely on the summary.
     pub(super) fn take_turnover(&mut self) -> bool {
         let is_due = self.turnover.0 >= EVENTS_MAX / 2 || self.turnover.1 >= BYTES_MAX / 2;
         if is_due {
@@ -106,22 +107,23 @@ impl EventLog {
                 return;
             };
             self.bytes -= oldest.cost();
-            self.forgotten = oldest.rev;
+            self.compacted_rev = oldest.rev;
             self.summary.add(oldest.key, oldest.rev);
         }
     }
 
-    /// What keys with this prefix did after the revision `after`; the state is at `applied`.
+    /// Returns the events under `prefix` after the revision `after`. `applied` is the state's
+    /// current revision.
     pub(super) fn after(&self, prefix: &[u8], after: u64, applied: u64) -> Watched {
-        if after < self.forgotten && !self.summary.is_quiet(prefix, after) {
+        if after < self.compacted_rev && !self.summary.is_unchanged(prefix, after) {
             return Watched::Compacted;
         }
         let first = self.events.partition_point(|event| event.rev <= after);
         let (mut events, mut bytes) = (Vec::<Event>::new(), 0);
         for event in self.events.range(first..) {
-            // All of one revision, or nothing of it: who goes on behind it has lost nothing.
-            let is_begun = events.last().is_some_and(|last| last.rev == event.rev);
-            if bytes > ANSWER_BYTES_MAX && !is_begun {
+            // Never split a revision, because the client continues with the next one.
+            let is_same_rev = events.last().is_some_and(|last| last.rev == event.rev);
+            if bytes > RESPONSE_BYTES_MAX && !is_same_rev {
                 let upto = event.rev - 1;
                 return Watched::Events { events, upto };
             }
@@ -142,13 +144,13 @@ impl Event {
     }
 }
 
-/// Those who wait for events, each woken by those of its prefix alone.
+/// The registry of waiting watches. An event wakes only the watches whose prefix matches its key.
 #[derive(Debug, Default)]
 pub(super) struct Watchers {
     waiting: Mutex<BTreeMap<Bytes, Arc<Notify>>>,
 }
 
-/// Somebody who waits for events of a prefix.
+/// A subscription to the events under one prefix.
 #[derive(Debug)]
 pub(super) struct Watcher {
     watchers: Arc<Watchers>,
@@ -166,7 +168,7 @@ impl Watchers {
         }
     }
 
-    /// Something happened to this key.
+    /// Wakes the watches whose prefix matches this key.
     pub(super) fn on_event(&self, key: &[u8]) {
         let waiting = self.lock();
         if waiting.is_empty() {
@@ -191,7 +193,8 @@ impl Watchers {
 }
 
 impl Watcher {
-    /// Resolves when something happens after this call, whenever it is polled.
+    /// Returns a future that completes at the first event after this call, even if it is polled
+    /// later.
     pub(super) fn event(&self) -> Notified<'_> {
         self.notify.notified()
     }
@@ -200,7 +203,7 @@ impl Watcher {
 impl Drop for Watcher {
     fn drop(&mut self) {
         let mut waiting = self.watchers.lock();
-        // The map has one, and this is one.
+        // Two references are the map's and this one, so no other watch uses the prefix.
         if Arc::strong_count(&self.notify) == 2 {
             waiting.remove(&self.prefix);
         }
@@ -212,7 +215,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_watcher_is_woken_by_its_prefix_alone() {
+    async fn watcher_wakes_only_for_its_prefix() {
         use std::future::Future;
         use std::pin::pin;
         use std::task::{Context, Waker};
@@ -253,12 +256,12 @@ mod tests {
             Watched::Events { events, upto } => {
                 (events.iter().map(|event| event.rev).collect(), upto)
             }
-            Watched::Compacted => panic!("it is remembered"),
+            Watched::Compacted => panic!("the events were compacted"),
         }
     }
 
     #[test]
-    fn a_watcher_sees_what_came_after_and_nothing_else() {
+    fn watch_returns_only_later_matching_events() {
         let mut log = EventLog::since(10);
         for rev in 11..=20 {
             log.on_change(rev, &change(format!("{}/{rev}", rev % 2), 1));
@@ -271,19 +274,19 @@ mod tests {
         assert_eq!(
             revs(log.after(b"", 30, 25)),
             (vec![], 30),
-            "of a node that is behind"
+            "a lagging node keeps the requested revision"
         );
         assert_eq!(log.after(b"", 9, 25), Watched::Compacted);
     }
 
     #[test]
-    fn events_have_a_bound_and_what_is_forgotten_is_said() {
+    fn event_log_is_bounded_and_reports_compaction() {
         let mut log = EventLog::since(0);
         let many = u64::try_from(EVENTS_MAX).expect("small") + 5;
         for rev in 1..=many {
             log.on_change(rev, &change("k".into(), 1));
         }
-        assert_eq!((log.events.len(), log.forgotten), (EVENTS_MAX, 5));
+        assert_eq!((log.events.len(), log.compacted_rev), (EVENTS_MAX, 5));
         assert_eq!(log.after(b"", 4, many), Watched::Compacted);
         let mut log = EventLog::since(0);
         for rev in 1..=40 {
@@ -294,16 +297,16 @@ mod tests {
             "{}",
             log.events.len()
         );
-        let first = log.forgotten;
+        let first = log.compacted_rev;
         assert_eq!(
             revs(log.after(b"", first, 40)),
             (vec![first + 1], first + 1),
-            "an answer has a bound"
+            "the response size is limited"
         );
     }
 
     #[test]
-    fn a_revision_is_not_cut() {
+    fn watch_response_never_splits_a_revision() {
         let mut log = EventLog::since(0);
         for _ in 0..3 {
             log.on_change(1, &change("k".into(), 1 << 20));

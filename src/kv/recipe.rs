@@ -1,11 +1,12 @@
-//! [`Mutex`]: a lock, or the leadership of a group, as commands.
+//! [`Mutex`], which builds locks and leader elections from store commands.
 //!
-//! Whoever wants it writes a record that is bound to his lease. The revisions of these records are a queue: who has the least one has
-//! the lock, and to lose the lease is to lose the place. Each one who waits watches the record before his own, so that an end wakes one
-//! and not all. The revision is the fencing token: of two holders the later has the greater one.
+//! Each contender writes a record that is attached to its lease. The records' revisions form a
+//! queue: the lowest one holds the lock, and a contender that loses its lease leaves the queue.
+//! Each waiter watches its predecessor's record, so a release wakes only one waiter. The revision
+//! is the fencing token, so a later holder has a greater token.
 //!
 //! ```text
-//!   lock/backup/0000000000000011 = host-3, revision 40      has it, token 40
+//!   lock/backup/0000000000000011 = host-3, revision 40      holds the lock, token 40
 //!   lock/backup/0000000000000010 = host-1, revision 43      waits for the one above
 //!   lock/backup/0000000000000017 = host-2, revision 51      waits for the one above
 //! ```
@@ -15,22 +16,23 @@ use bytes::Bytes;
 use super::answer::{Answer, Versioned};
 use super::command::{Cmd, Compare, Expect, Op, Txn};
 
-/// Digits of a lease's number at the end of a key.
+/// The number of hexadecimal digits of the lease ID at the end of a key.
 const LEASE_DIGITS: usize = 16;
 
 /// Builds the commands of one contender for a named lock.
 ///
 /// ```
 /// # mod aqueduct { pub use aqueduct_kv as kv; }
-/// use aqueduct::kv::{Answer, Expect, Mutex, Turn, Versioned};
+/// use aqueduct::kv::{Answer, Expect, LockState, Mutex, Versioned};
 ///
 /// let mine = Mutex::lock("backup", "host-3", 17);
 /// let cmd = mine.acquire();
-/// assert_eq!(mine.place(&Answer::Written { rev: 40 }), Some(40));
+/// assert_eq!(mine.queue_position(&Answer::Written { rev: 40 }), Some(40));
 /// // The records of the queue, as they are read after that:
-/// let record = Versioned { value: "host-3".into(), create_rev: 40, mod_rev: 40, lease: Some(17), is_final: false };
-/// assert_eq!(mine.turn(40, &[(mine.key().clone(), record)]), Turn::Held { token: 40 });
-/// assert_eq!(mine.proof(40).expect, Expect::Rev(40));
+/// let (value, lease) = ("host-3".into(), Some(17));
+/// let record = Versioned { value, create_rev: 40, mod_rev: 40, lease, is_final: false };
+/// assert_eq!(mine.state(40, &[(mine.key().clone(), record)]), LockState::Held { token: 40 });
+/// assert_eq!(mine.held_condition(40).expect, Expect::Rev(40));
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Mutex {
@@ -40,22 +42,22 @@ pub struct Mutex {
     lease: u64,
 }
 
-/// A contender's position in a lock's queue.
+/// Whether a contender holds a lock, waits for it or has lost its queue entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Turn {
-    /// It holds the lock.
+pub enum LockState {
+    /// The contender holds the lock.
     Held {
         /// The fencing token, for a [`Gate`](super::fence::Gate).
         token: u64,
     },
-    /// It must wait. Watch the key until it is deleted, then check again.
+    /// The contender must wait. Watch the key until it is deleted, then check again.
     Behind {
         /// The predecessor's key.
         key: Bytes,
         /// The predecessor's name.
         owner: Bytes,
     },
-    /// Its entry was deleted with its lease.
+    /// The contender's entry was deleted with its lease.
     Lost,
 }
 
@@ -105,7 +107,7 @@ impl Mutex {
 
     /// Extracts the queue position from the response to [`acquire`](Self::acquire), unless it was
     /// refused.
-    pub fn place(&self, answer: &Answer) -> Option<u64> {
+    pub fn queue_position(&self, answer: &Answer) -> Option<u64> {
         match answer {
             Answer::Written { rev } => Some(*rev),
             Answer::NotExpected {
@@ -115,22 +117,22 @@ impl Mutex {
         }
     }
 
-    /// Determines this contender's position from the whole queue, read at revision `place` or
+    /// Determines this contender's state from the whole queue, read at revision `position` or
     /// later.
-    pub fn turn(&self, place: u64, queue: &[(Bytes, Versioned)]) -> Turn {
-        // A lock whose name begins with this one's has longer keys.
+    pub fn state(&self, position: u64, queue: &[(Bytes, Versioned)]) -> LockState {
+        // The length check excludes the keys of other locks whose names start with this prefix.
         let members = queue
             .iter()
             .filter(|(key, _)| key.len() == self.key.len() && key.starts_with(&self.queue));
         let is_there =
-            |(key, record): &(Bytes, Versioned)| *key == self.key && record.create_rev == place;
+            |(key, record): &(Bytes, Versioned)| *key == self.key && record.create_rev == position;
         if !members.clone().any(is_there) {
-            return Turn::Lost;
+            return LockState::Lost;
         }
-        let earlier = members.filter(|(_, record)| record.create_rev < place);
+        let earlier = members.filter(|(_, record)| record.create_rev < position);
         match earlier.max_by_key(|(_, record)| record.create_rev) {
-            None => Turn::Held { token: place },
-            Some((key, record)) => Turn::Behind {
+            None => LockState::Held { token: position },
+            Some((key, record)) => LockState::Behind {
                 key: key.clone(),
                 owner: record.value.clone(),
             },
@@ -148,7 +150,7 @@ impl Mutex {
     }
 
     /// Returns a comparison that holds while this token has the lock.
-    pub fn proof(&self, token: u64) -> Compare {
+    pub fn held_condition(&self, token: u64) -> Compare {
         Compare {
             key: self.key.clone(),
             expect: Expect::Rev(token),
@@ -158,7 +160,7 @@ impl Mutex {
     /// Returns a command that applies the operations only if `token` is still valid.
     pub fn guarded(&self, token: u64, then: Vec<Op>) -> Cmd {
         Cmd::Txn(Txn {
-            cmp: vec![self.proof(token)],
+            cmp: vec![self.held_condition(token)],
             then,
             els: Vec::new(),
         })

@@ -1,15 +1,16 @@
-//! A snapshot: the whole state in one file, and nothing else.
+//! The snapshot file format, which holds the whole state.
 //!
 //! ```text
 //!   "AQKV" | version u16 | 0 u16 | index u64 | term u64        network byte order
-//!   item*                                                      leases, records, sessions each with its answers; ascending
+//!   item*                                                      leases, records, sessions
 //!   0 u8 | items u64 | crc32c u32                              of everything before it
 //!
-//!   item = kind u8 | length u32 | postcard(..)                 1 bounds  2 engine  3 lease  4 record  5 session  6 answer
+//!   item = kind u8 | length u32 | postcard(..)
+//!   kind = 1 limits, 2 engine, 3 lease, 4 record, 5 session, 6 response (after its session)
 //! ```
 //!
-//! Everything stands in one order only, so equal states are equal bytes. A reader takes nothing on trust: every length has a bound,
-//! every item its place, and the state is handed out only when the checksum holds.
+//! Items are in ascending order, so equal states have equal bytes. The reader checks every length
+//! and the order of all items, and returns the state only if the checksum matches.
 
 use std::io::{self, BufReader, Read, Write};
 use std::ops::Bound;
@@ -34,9 +35,9 @@ const RECORD: u8 = 4;
 const SESSION: u8 = 5;
 const RESULT: u8 = 6;
 
-/// Bytes of the checksum that ends a snapshot.
+/// The size in bytes of the checksum that ends a snapshot.
 pub(super) const CRC_BYTES: u64 = 4;
-/// What postcard adds to keys, values and numbers of an item, in bytes; generous.
+/// A generous bound on the bytes that an encoded item needs in addition to its keys and values.
 const ITEM_OVERHEAD: usize = 4 << 10;
 
 /// An error from reading a snapshot. The state is unchanged.
@@ -63,6 +64,7 @@ pub enum SnapshotError {
     },
     /// The snapshot contains an invalid item.
     #[error("the snapshot is damaged at byte {at}: {what}")]
+    #[doc(alias = "Corrupt")]
     Damaged {
         /// Where the item begins.
         at: u64,
@@ -100,7 +102,7 @@ pub enum SnapshotError {
 ///
 /// # Errors
 ///
-/// Those of `out`.
+/// Any error from writing to `out`.
 pub fn write_snapshot(state: &StateMachine, out: &mut impl Write) -> io::Result<u64> {
     let (store, sessions) = state.parts();
     let mut writer = SnapshotWriter::new(out, state.applied(), state.limits(), state.engine())?;
@@ -256,7 +258,7 @@ pub fn read_snapshot_head(
 
 /// Checks a snapshot's framing and checksum without loading it, and returns its position.
 pub(super) fn verify_snapshot(input: &mut impl Read) -> Result<Position, SnapshotError> {
-    /// Above any item: a request has at most 4 MiB.
+    /// Exceeds the size of any item, because a request has at most 4 MiB.
     const ITEM_BYTES_MAX: usize = 64 << 20;
     let mut reader = Reader::new(input);
     let applied = reader.head()?;
@@ -354,22 +356,22 @@ impl<R: Read> Reader<R> {
     }
 }
 
-/// Puts items into a state, each where it belongs.
+/// Builds a state from snapshot items, and checks their order and consistency.
 struct Loader {
     limits: Limits,
     state: StateMachine,
-    /// The last item: nothing may stand before what is smaller.
-    last: Place,
+    /// The sort key of the last item. The next item's must be greater.
+    last: SortKey,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Place {
+enum SortKey {
     Head,
     Limits,
     Engine,
     Lease(u64),
     Record(Bytes),
-    /// An answer is behind its session, which has none.
+    /// A session (`None`) sorts before its responses (`Some` sequence number).
     Session(u128, Option<u64>),
 }
 
@@ -380,7 +382,7 @@ impl Loader {
         Loader {
             limits,
             state,
-            last: Place::Head,
+            last: SortKey::Head,
         }
     }
 
@@ -403,7 +405,7 @@ impl Loader {
             LIMITS => self.take_limits(body, at)?,
             ENGINE => {
                 self.state.set_engine(decode(body).map_err(damaged)?);
-                self.last = Place::Engine;
+                self.last = SortKey::Engine;
                 true
             }
             LEASE => self.take_lease(decode(body).map_err(damaged)?),
@@ -421,7 +423,7 @@ impl Loader {
 
     fn take_limits(&mut self, body: &[u8], at: u64) -> Result<bool, SnapshotError> {
         let found: Limits = decode(body).map_err(|what| SnapshotError::Damaged { at, what })?;
-        self.last = Place::Limits;
+        self.last = SortKey::Limits;
         if found != self.limits {
             let found = Box::new(found);
             return Err(SnapshotError::Limits { found });
@@ -430,34 +432,34 @@ impl Loader {
     }
 
     fn take_lease(&mut self, (id, ttl_ms): (u64, u64)) -> bool {
-        self.last = Place::Lease(id);
+        self.last = SortKey::Lease(id);
         let (store, _) = self.state.parts_mut();
         store.insert_lease(id, ttl_ms) && store.lease_count() <= self.limits.leases
     }
 
     fn take_record(&mut self, (key, record): (Bytes, Versioned)) -> bool {
-        self.last = Place::Record(key.clone());
+        self.last = SortKey::Record(key.clone());
         let (store, _) = self.state.parts_mut();
         store.insert_record(key, record) && store.bytes() <= self.limits.store_bytes
     }
 
     fn take_session(&mut self, (client, ack_below): (u128, u64)) -> bool {
-        self.last = Place::Session(client, None);
+        self.last = SortKey::Session(client, None);
         let (_, sessions) = self.state.parts_mut();
         sessions.insert(client, ack_below) && sessions.len() <= self.limits.sessions
     }
 
     fn take_result(&mut self, (seq, answer): (u64, Answer)) -> bool {
-        let Place::Session(client, _) = self.last else {
+        let SortKey::Session(client, _) = self.last else {
             return false;
         };
-        self.last = Place::Session(client, Some(seq));
+        self.last = SortKey::Session(client, Some(seq));
         let (_, sessions) = self.state.parts_mut();
         sessions.insert_result(client, seq, answer)
     }
 
     fn finish(self) -> Result<StateMachine, &'static str> {
-        if self.last < Place::Engine {
+        if self.last < SortKey::Engine {
             return Err("missing header items");
         }
         Ok(self.state)

@@ -1,7 +1,8 @@
-//! [`StateMachine`]: the same log, the same state, on every node.
+//! [`StateMachine`], which derives the same state from the same log on every node.
 //!
-//! No clock, no chance, no I/O: what a command does follows from the state, the command, and its place in the log (index and term).
-//! Deadlines of leases are not in here; that one has run out is the leader's word, and comes as a command.
+//! It uses no clock, randomness or I/O. A command's effect depends only on the state, the command
+//! and its log position. The leader tracks lease deadlines elsewhere, and proposes each expiry as a
+//! command.
 
 mod store;
 
@@ -42,7 +43,8 @@ pub struct Applied {
 /// use aqueduct::kv::{Answer, Cmd, Limits, Position, Request, StateMachine};
 ///
 /// let mut state = StateMachine::new(Limits::default());
-/// state.apply(Position { index: 1, term: 1 }, &Request::without_session(Cmd::SessionOpen { client: 7 }));
+/// let open = Request::without_session(Cmd::SessionOpen { client: 7 });
+/// state.apply(Position { index: 1, term: 1 }, &open);
 /// let put = Cmd::Put { key: "color".into(), value: "red".into(), lease: None };
 /// let request = Request { client: 7, seq: 1, ack_below: 1, cmd: put };
 /// let first = state.apply(Position { index: 2, term: 1 }, &request);
@@ -59,7 +61,7 @@ pub struct StateMachine {
     applied: Position,
     store: Store,
     sessions: Sessions,
-    /// What the engine that drives the log wants kept beside the state: its own name of the position, the membership.
+    /// Opaque metadata of the consensus engine: its log ID and the membership.
     engine: Bytes,
 }
 
@@ -100,7 +102,7 @@ impl StateMachine {
 
     fn execute_request(&mut self, request: &Request) -> Applied {
         let mut changes = Vec::new();
-        let answer = if request.cmd.is_harmless_twice() {
+        let answer = if request.cmd.is_idempotent() {
             self.execute(&request.cmd, &mut changes)
         } else {
             self.execute_in_session(request, &mut changes)
@@ -180,7 +182,7 @@ impl StateMachine {
 
     /// Returns an iterator over the IDs of all sessions.
     pub fn sessions(&self) -> impl Iterator<Item = u128> + '_ {
-        self.sessions.numbers()
+        self.sessions.ids()
     }
 
     /// Returns whether this session is open.
@@ -205,7 +207,7 @@ impl StateMachine {
     pub fn set_engine(&mut self, engine: Bytes) {
         assert!(
             engine.len() <= ENGINE_BYTES_MAX,
-            "the engine leaves too much"
+            "the engine metadata exceeds 1 MiB"
         );
         self.engine = engine;
     }
@@ -222,7 +224,7 @@ impl StateMachine {
         self.applied = applied;
     }
 
-    /// The invariants of its parts.
+    /// Asserts the invariants of the records and leases.
     #[cfg(test)]
     pub(super) fn check_invariants(&self) {
         self.store.check_invariants();
@@ -230,8 +232,8 @@ impl StateMachine {
 
     fn execute_in_session(&mut self, request: &Request, changes: &mut Vec<Change>) -> Answer {
         let Request { client, seq, .. } = *request;
-        let place = (client, seq, request.ack_below);
-        match self.sessions.begin(&self.limits, place, changes) {
+        let key = (client, seq, request.ack_below);
+        match self.sessions.begin(&self.limits, key, changes) {
             Seen::Answered(answer) => answer,
             Seen::Refused(refusal) => Answer::Refused(refusal),
             Seen::New => {
@@ -242,7 +244,7 @@ impl StateMachine {
         }
     }
 
-    /// All of a command, or nothing.
+    /// Executes a command atomically. A refused command changes nothing.
     fn execute(&mut self, cmd: &Cmd, changes: &mut Vec<Change>) -> Answer {
         let result = self.limits.check(cmd);
         match result.and_then(|()| self.attempt(cmd, changes)) {
@@ -372,9 +374,9 @@ impl StateMachine {
     }
 
     fn revoke(&mut self, id: u64, term: Option<u64>, changes: &mut Vec<Change>) -> Answer {
-        // A deadline of another term was another leader's: this one has given all leases their full time again.
-        let is_void = term.is_some_and(|term| term != self.applied.term);
-        let ended = !is_void && self.store.revoke(id);
+        // Ignore an expiry from another term, because the current leader has restarted every TTL.
+        let is_stale = term.is_some_and(|term| term != self.applied.term);
+        let ended = !is_stale && self.store.revoke(id);
         if ended {
             changes.push(Change::Lease { id, ttl_ms: None });
         }

@@ -1,13 +1,13 @@
-//! The state machine: each command, each bound, each effect once, the same state everywhere.
+//! Tests of the state machine: commands, limits, exactly-once execution and determinism.
 
 mod bounds;
 mod commands;
+mod exactly_once;
+mod lease_sim;
 mod leases;
 mod model;
-mod once;
 mod races;
 mod snapshots;
-mod world;
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use super::*;
 
-/// A state, and a log that grows by one entry a command.
+/// A state machine with a simulated log, which grows by one entry per command.
 #[derive(Clone)]
 struct Log {
     state: StateMachine,
@@ -23,7 +23,7 @@ struct Log {
     seq: u64,
 }
 
-/// The session of commands whose session does not matter.
+/// The session that tests use by default.
 const CLIENT: u128 = 0xc0ffee;
 
 impl Log {
@@ -55,7 +55,7 @@ impl Log {
         self.request(&Request::without_session(cmd))
     }
 
-    /// The next command of the session, whose client has all answers so far.
+    /// Applies the default session's next command, and acknowledges all earlier responses.
     fn run(&mut self, cmd: Cmd) -> Applied {
         self.seq += 1;
         let seq = self.seq;
@@ -143,7 +143,7 @@ fn write_once(key: &'static str, value: &'static str) -> Cmd {
 
 fn snapshot_of(state: &StateMachine) -> Vec<u8> {
     let mut file = Vec::new();
-    let bytes = write_snapshot(state, &mut file).expect("a Vec takes everything");
+    let bytes = write_snapshot(state, &mut file).expect("writing to a Vec cannot fail");
     assert_eq!(bytes, u64::try_from(file.len()).expect("small"));
     file
 }

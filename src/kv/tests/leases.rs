@@ -1,65 +1,65 @@
-//! Leases: never early, not much too late, and what they protect (K4, K5, K6).
+//! Tests that leases expire neither early nor much too late, and tests locks and fencing (scenarios
+//! K4, K5 and K6 in CONTRIBUTING.md).
 
 use aqueduct_proto::time::Time;
 use aqueduct_testkit::tier;
 
 use crate::fence::FencedStore;
 
-use super::world::{Broken, World};
+use super::lease_sim::{LeaseSim, Mutation};
 use super::*;
 
 const SEEDS: u64 = 200;
 
 #[test]
-fn k4_a_lease_never_ends_early() {
+fn k4_lease_never_expires_early() {
     let mut ended = 0;
     for seed in 0..tier(10, SEEDS) {
-        let mut world = World::new(seed, Broken::Nothing);
-        world
-            .run()
+        let mut sim = LeaseSim::new(seed, Mutation::Nothing);
+        sim.run()
             .unwrap_or_else(|what| panic!("seed {seed}: {what}"));
-        ended += world.ended;
+        ended += sim.ended;
     }
-    assert!(ended > tier(50, 1_000), "leases do end: {ended} did");
+    assert!(ended > tier(50, 1_000), "only {ended} leases expired");
 }
 
-/// The rules are needed, each of them: without it one of the same seeds shows what goes wrong.
+/// Disables each safety rule in turn, and requires a failure with at least one seed.
 #[test]
 fn k4_each_rule_is_needed() {
-    for broken in [
-        Broken::Terms,
-        Broken::Confirmation,
-        Broken::View,
-        Broken::Fence,
+    for mutation in [
+        Mutation::Terms,
+        Mutation::Confirmation,
+        Mutation::View,
+        Mutation::Fence,
     ] {
         let found = (0..SEEDS).find_map(|seed| {
-            World::new(seed, broken)
+            LeaseSim::new(seed, mutation)
                 .run()
                 .err()
                 .map(|what| (seed, what))
         });
-        let (seed, what) = found.unwrap_or_else(|| panic!("without {broken:?} nothing goes wrong"));
-        println!("without {broken:?}, seed {seed}: {what}");
+        let (seed, what) =
+            found.unwrap_or_else(|| panic!("without {mutation:?} nothing goes wrong"));
+        println!("without {mutation:?}, seed {seed}: {what}");
     }
 }
 
 #[test]
-fn k6_at_most_one_candidate_has_a_valid_token() {
+fn k6_each_fencing_token_has_one_holder() {
     let mut fenced = 0;
     for seed in 0..tier(10, SEEDS) {
-        let mut world = World::new(1_000 + seed, Broken::Nothing);
-        world
-            .run()
+        let mut sim = LeaseSim::new(1_000 + seed, Mutation::Nothing);
+        sim.run()
             .unwrap_or_else(|what| panic!("seed {}: {what}", 1_000 + seed));
-        let owners = world.owners();
+        let owners = sim.owners();
         assert!(
             owners.values().all(|owners| owners.len() == 1),
             "seed {}: {owners:?}",
             1_000 + seed
         );
-        fenced += world.fenced;
+        fenced += sim.fenced;
     }
-    assert!(fenced > tier(5, 100), "late writes do come: {fenced} did");
+    assert!(fenced > tier(5, 100), "only {fenced} writes were fenced");
 }
 
 const TTL: Duration = Duration::from_secs(10);
@@ -70,7 +70,7 @@ fn with_lease() -> (Log, u64) {
     (log, lease)
 }
 
-fn ends(clock: &mut LeaseClock, lease: u64, from: Time) -> Time {
+fn expiry_time(clock: &mut LeaseClock, lease: u64, from: Time) -> Time {
     let mut now = from;
     loop {
         now = now.max(clock.poll_timeout().expect("it runs out"));
@@ -82,31 +82,34 @@ fn ends(clock: &mut LeaseClock, lease: u64, from: Time) -> Time {
 }
 
 #[test]
-fn k4_a_lease_ends_within_twice_its_time_and_a_failover() {
+fn k4_lease_expires_within_two_ttls_plus_failover() {
     let (log, lease) = with_lease();
     let (begin, failover) = (Time::from_millis(500), Duration::from_secs(1));
     let mut old = LeaseClock::new();
     old.lead(begin, 1, &log.state);
-    let renewal = old.begin_renewal(Tenancy::Lease(lease)).expect("held");
+    let renewal = old.begin_renewal(ExpiryId::Lease(lease)).expect("held");
     old.renew(begin, renewal).expect("held");
     assert_eq!(
-        ends(&mut old.clone(), lease, begin),
+        expiry_time(&mut old.clone(), lease, begin),
         begin + TTL,
         "on time where nothing fails"
     );
-    // The leader dies in the last moment.
+    // The leader crashes just before the lease would expire.
     let elected = begin + TTL + failover;
     let mut new = LeaseClock::new();
     new.lead(elected, 2, &log.state);
-    assert_eq!(ends(&mut new, lease, elected), begin + TTL * 2 + failover);
+    assert_eq!(
+        expiry_time(&mut new, lease, elected),
+        begin + TTL * 2 + failover
+    );
 }
 
 #[test]
-fn who_does_not_lead_renews_and_ends_nothing() {
+fn follower_neither_renews_nor_expires_leases() {
     let (log, lease) = with_lease();
     let mut clock = LeaseClock::new();
     let late = Time::from_millis(1_000_000);
-    assert_eq!(clock.begin_renewal(Tenancy::Lease(lease)), Err(NotHeld));
+    assert_eq!(clock.begin_renewal(ExpiryId::Lease(lease)), Err(NotHeld));
     clock.on_change(
         Time::ZERO,
         &Change::Lease {
@@ -119,7 +122,7 @@ fn who_does_not_lead_renews_and_ends_nothing() {
         (None, None)
     );
     clock.lead(Time::ZERO, 1, &log.state);
-    let renewal = clock.begin_renewal(Tenancy::Lease(lease)).expect("held");
+    let renewal = clock.begin_renewal(ExpiryId::Lease(lease)).expect("held");
     clock.follow();
     assert_eq!(clock.renew(Time::ZERO, renewal), Err(NotHeld));
     assert_eq!(clock.poll_expired(late), None);
@@ -132,11 +135,11 @@ fn who_does_not_lead_renews_and_ends_nothing() {
 }
 
 #[test]
-fn what_has_run_out_is_not_renewed_and_its_end_is_proposed_again() {
+fn expired_lease_refuses_renewal_and_retries_revocation() {
     let (mut log, lease) = with_lease();
     let mut clock = LeaseClock::new();
     clock.lead(Time::ZERO, 1, &log.state);
-    let renewal = clock.begin_renewal(Tenancy::Lease(lease)).expect("held");
+    let renewal = clock.begin_renewal(ExpiryId::Lease(lease)).expect("held");
     let over = Time::ZERO + TTL;
     let revoke = Cmd::LeaseRevoke {
         id: lease,
@@ -145,7 +148,7 @@ fn what_has_run_out_is_not_renewed_and_its_end_is_proposed_again() {
     assert_eq!(clock.poll_expired(over), Some(revoke.clone()));
     assert_eq!(clock.poll_expired(over), None);
     assert_eq!(clock.renew(over, renewal), Err(NotHeld));
-    assert_eq!(clock.begin_renewal(Tenancy::Lease(lease)), Err(NotHeld));
+    assert_eq!(clock.begin_renewal(ExpiryId::Lease(lease)), Err(NotHeld));
     assert_eq!(
         clock.poll_expired(over + Duration::from_secs(1)),
         Some(revoke.clone())
@@ -158,7 +161,7 @@ fn what_has_run_out_is_not_renewed_and_its_end_is_proposed_again() {
 }
 
 #[test]
-fn a_session_of_which_nothing_is_heard_expires() {
+fn idle_session_expires() {
     let mut log = Log::new();
     let mut clock = LeaseClock::new();
     clock.lead(Time::ZERO, 1, &log.state);
@@ -169,7 +172,7 @@ fn a_session_of_which_nothing_is_heard_expires() {
     assert_eq!(
         clock.poll_expired(Time::ZERO + SESSION_TTL),
         None,
-        "a command is a sign of life"
+        "a command renews the session"
     );
     let expire = Cmd::SessionExpire {
         client: CLIENT,
@@ -180,28 +183,30 @@ fn a_session_of_which_nothing_is_heard_expires() {
 }
 
 #[test]
-fn k5_a_holder_that_was_paused_is_fenced() {
+fn k5_paused_lock_holder_is_fenced() {
     let (mut log, first) = with_lease();
     let mut store = FencedStore::new(Vec::new());
     let one = Mutex::lock("job", "one", first);
     let turn = |log: &mut Log, mutex: &Mutex| {
-        let place = mutex.place(&log.answer(mutex.acquire())).expect("taken");
-        mutex.turn(place, &queue(&log.state, mutex))
+        let position = mutex
+            .queue_position(&log.answer(mutex.acquire()))
+            .expect("taken");
+        mutex.state(position, &queue(&log.state, mutex))
     };
-    let Turn::Held { token } = turn(&mut log, &one) else {
+    let LockState::Held { token } = turn(&mut log, &one) else {
         panic!("it is free")
     };
     assert_eq!(
         turn(&mut log, &one),
-        Turn::Held { token },
-        "who asks again has it"
+        LockState::Held { token },
+        "acquiring again is idempotent"
     );
     store.check(token).expect("the only one").push("one");
 
-    // The holder is paused here; its lease ends.
+    // The first holder is paused from here on, and its lease expires.
     let second = log.grant(10_000);
     let two = Mutex::lock("job", "two", second);
-    let Turn::Behind { key, owner } = turn(&mut log, &two) else {
+    let LockState::Behind { key, owner } = turn(&mut log, &two) else {
         panic!("it is held")
     };
     assert_eq!((&key, owner), (one.key(), "one".into()));
@@ -209,14 +214,14 @@ fn k5_a_holder_that_was_paused_is_fenced() {
         id: first,
         term: Some(log.at.term),
     });
-    assert_eq!(one.turn(token, &queue(&log.state, &one)), Turn::Lost);
-    let Turn::Held { token: later } = turn(&mut log, &two) else {
+    assert_eq!(one.state(token, &queue(&log.state, &one)), LockState::Lost);
+    let LockState::Held { token: later } = turn(&mut log, &two) else {
         panic!("it is free again")
     };
     assert!(later > token);
     store.check(later).expect("greater").push("two");
 
-    // It resumes, and believes that it has the lock.
+    // The first holder resumes, and still believes that it has the lock.
     assert!(store.check(token).is_err());
     let write = Op::Put {
         key: "result".into(),
@@ -239,16 +244,16 @@ fn k5_a_holder_that_was_paused_is_fenced() {
     ));
 }
 
-/// The records of all who want a lock.
+/// Returns the records of all contenders for a lock.
 pub(super) fn queue(state: &StateMachine, mutex: &Mutex) -> Vec<(Bytes, Versioned)> {
     let records = state.range(mutex.queue(), None);
     let records = records.map(|(key, record)| (key.clone(), record.clone()));
     records.collect()
 }
 
-/// Whoever comes first has it first, whatever their leases are, and a lock of a longer name is another one.
+/// The order of arrival decides, not the lease ID. A lock with a longer name is independent.
 #[test]
-fn those_who_wait_get_a_lock_in_their_order() {
+fn waiters_acquire_the_lock_in_fifo_order() {
     let mut log = Log::new();
     let leases: Vec<_> = (0..4).map(|_| log.grant(10_000)).collect();
     let other = Mutex::lock("job/0000000000000001", "other", leases[0]);
@@ -256,21 +261,24 @@ fn those_who_wait_get_a_lock_in_their_order() {
     let order = [2, 0, 3, 1];
     let waiting = order.map(|at| {
         let mutex = Mutex::lock("job", at.to_string(), leases[at]);
-        let place = mutex.place(&log.answer(mutex.acquire())).expect("taken");
-        (mutex, place)
+        let position = mutex
+            .queue_position(&log.answer(mutex.acquire()))
+            .expect("taken");
+        (mutex, position)
     });
-    for (at, (mutex, place)) in waiting.iter().enumerate() {
+    for (at, (mutex, position)) in waiting.iter().enumerate() {
         assert_eq!(
-            mutex.turn(*place, &queue(&log.state, mutex)),
-            Turn::Held { token: *place }
+            mutex.state(*position, &queue(&log.state, mutex)),
+            LockState::Held { token: *position }
         );
         for pair in waiting[at..].windows(2) {
-            let (before, (mutex, place)) = (&pair[0].0, &pair[1]);
-            let Turn::Behind { key, .. } = mutex.turn(*place, &queue(&log.state, mutex)) else {
-                panic!("somebody has it")
+            let (before, (mutex, position)) = (&pair[0].0, &pair[1]);
+            let LockState::Behind { key, .. } = mutex.state(*position, &queue(&log.state, mutex))
+            else {
+                panic!("the lock must be held")
             };
             assert_eq!(key, *before.key(), "each watches the one before");
         }
-        log.answer(mutex.release(*place));
+        log.answer(mutex.release(*position));
     }
 }

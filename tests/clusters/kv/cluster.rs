@@ -1,4 +1,4 @@
-//! Three nodes on loopback, in one process: what clients are told while nodes end and come back.
+//! Runs a cluster on loopback in one process, and tests what clients see while nodes restart.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,15 +20,15 @@ use bytes::Bytes;
 use tempfile::TempDir;
 
 use crate::history::Recorder;
-use crate::judges::is_linearizable;
+use crate::linearizability::is_linearizable;
 use crate::register::{Call, Reply};
 
 pub(crate) const CLUSTER: u128 = 0xA9;
-/// No step takes longer; nothing is asserted about how long it takes.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// A generous timeout for any one step. The tests do not assert how long steps take.
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Cluster {
-    folders: TempDir,
+    directories: TempDir,
     pub(crate) nodes: BTreeMap<u64, KvNode>,
     pub(crate) addresses: BTreeMap<u64, SocketAddr>,
 }
@@ -36,7 +36,7 @@ pub(crate) struct Cluster {
 impl Cluster {
     pub(crate) fn empty() -> Self {
         Cluster {
-            folders: tempfile::tempdir().unwrap(),
+            directories: tempfile::tempdir().unwrap(),
             nodes: BTreeMap::new(),
             addresses: BTreeMap::new(),
         }
@@ -66,12 +66,12 @@ impl Cluster {
     }
 
     pub(crate) fn path(&self, name: impl ToString) -> PathBuf {
-        self.folders.path().join(name.to_string())
+        self.directories.path().join(name.to_string())
     }
 
     pub(crate) fn config(&self, id: u64) -> NodeConfig {
         let mut config = NodeConfig::new(CLUSTER, id, self.path(id));
-        // For a machine that has other things to do.
+        // Use timeouts that tolerate a busy machine.
         config.profile = RaftProfile::from_measured(Duration::ZERO, Duration::from_millis(60));
         config.snapshot_after = 50;
         config
@@ -121,11 +121,11 @@ impl Cluster {
         self.client_near(None).await
     }
 
-    /// A client that reads at this node, while it answers.
+    /// Connects a client that prefers this node for reads.
     pub(crate) async fn client_near(&self, id: Option<u64>) -> KvClient {
         let mut config = ClientConfig::new(CLUSTER);
         config.near = id.map(|id| self.addresses[&id].to_string());
-        config.timeout = PATIENCE;
+        config.timeout = STEP_TIMEOUT;
         let seeds = self.addresses.values().map(ToString::to_string).collect();
         KvClient::connect(seeds, config).await.unwrap()
     }
@@ -172,7 +172,7 @@ async fn bind(address: Option<SocketAddr>) -> Endpoint {
     let Some(address) = address else {
         return Endpoint::bind("127.0.0.1:0").await.unwrap();
     };
-    // What the node that stopped had open goes within some turns of the runtime.
+    // A stopped node's socket closes only after the runtime has dropped its tasks, so retry.
     for _ in 0..2_000 {
         match Endpoint::bind(address).await {
             Ok(endpoint) => return endpoint,
@@ -182,7 +182,7 @@ async fn bind(address: Option<SocketAddr>) -> Endpoint {
             Err(error) => panic!("{error}"),
         }
     }
-    panic!("the address is not let go");
+    panic!("the address is still in use");
 }
 
 pub(crate) fn run<F: Future<Output = ()> + Send + 'static>(test: F) {
@@ -192,13 +192,13 @@ pub(crate) fn run<F: Future<Output = ()> + Send + 'static>(test: F) {
         .build()
         .unwrap();
     runtime.block_on(async {
-        let within = tokio::time::timeout(PATIENCE * 3, tokio::spawn(test));
+        let within = tokio::time::timeout(STEP_TIMEOUT * 3, tokio::spawn(test));
         within.await.expect("in time").unwrap();
     });
 }
 
 #[test]
-fn every_command_does_what_it_says() {
+fn basic_commands_work_on_a_cluster() {
     run(async {
         let cluster = Cluster::start().await;
         let client = cluster.client().await;
@@ -230,7 +230,7 @@ fn every_command_does_what_it_says() {
 }
 
 #[test]
-fn a_watch_sees_every_event_once_and_in_order() {
+fn watch_sees_every_event_once_in_order() {
     run(async {
         let cluster = Cluster::start().await;
         let (writer, watcher) = (cluster.client().await, cluster.client().await);
@@ -259,31 +259,32 @@ fn a_watch_sees_every_event_once_and_in_order() {
     });
 }
 
-/// K1 within one process, K8, R5, R18: clients read and write a few keys at all nodes, while the leader ends again and again.
+/// Clients read and write a few keys at all nodes while the leader is stopped repeatedly. This also
+/// covers scenarios R5 and R18 in CONTRIBUTING.md.
 #[test]
-fn k1_k8_what_clients_see_is_linearizable_while_leaders_end() {
+fn k1_k8_histories_are_linearizable_across_failovers() {
     const SEED: u64 = 7;
     run(async {
         let mut cluster = Cluster::start().await;
         let recorder = Recorder::default();
-        let ends = Arc::new(AtomicBool::new(false));
+        let stop = Arc::new(AtomicBool::new(false));
         let mut clients = Vec::new();
         for number in 0..4 {
-            // One at each node, and one where it wrote last.
+            // One client reads at each node, and one at the last known leader.
             let client = cluster.client_near((number > 0).then_some(number)).await;
-            let work = work(client, recorder.clone(), Arc::clone(&ends), SEED + number);
+            let work = work(client, recorder.clone(), Arc::clone(&stop), SEED + number);
             clients.push(tokio::spawn(work));
         }
         for _ in 0..3 {
             let leader = cluster.leader().await;
             cluster.stop_node(leader).await;
             cluster.leader().await;
-            // Something is written by the new one.
+            // Make the new leader commit a write.
             let other = cluster.client().await;
             other.put("between", "x").await.unwrap();
             cluster.start_node(leader).await;
         }
-        ends.store(true, Ordering::Relaxed);
+        stop.store(true, Ordering::Relaxed);
         let mut operations = 0;
         for client in clients {
             operations += client.await.unwrap();
@@ -299,16 +300,17 @@ fn k1_k8_what_clients_see_is_linearizable_while_leaders_end() {
     });
 }
 
-/// What one client does until it is told to end: how many operations. Keys are used for a while, so that histories stay short.
+/// Runs random operations until `stop` is set, and returns their number. It moves on to new keys
+/// regularly, so that histories stay short.
 pub(crate) async fn work(
     client: KvClient,
     recorder: Recorder,
-    ends: Arc<AtomicBool>,
+    stop: Arc<AtomicBool>,
     seed: u64,
 ) -> usize {
     let mut random = Random::new(seed);
     let mut done = 0;
-    while !ends.load(Ordering::Relaxed) {
+    while !stop.load(Ordering::Relaxed) {
         let key = format!("k{}-{}", random.below(2), done / 25);
         let value = u64::try_from(random.below(5)).unwrap();
         let call = match random.below(4) {
@@ -333,7 +335,7 @@ fn number(value: &Bytes) -> u64 {
     std::str::from_utf8(value).unwrap().parse().unwrap()
 }
 
-/// `None`: nobody knows what came of it.
+/// Executes a call, and returns `None` if its outcome is unknown.
 async fn execute(client: &KvClient, key: &str, call: &Call) -> Option<Reply> {
     let key = Bytes::copy_from_slice(key.as_bytes());
     let text = |value: u64| Bytes::from(value.to_string());
@@ -357,9 +359,10 @@ async fn execute(client: &KvClient, key: &str, call: &Call) -> Option<Reply> {
     }
 }
 
-/// K7: without a majority a linearizable read fails within its deadline, and an eventual one says how old its answer is.
+/// Without a majority, a linearizable read fails within its deadline, and an eventual read reports
+/// the index that it reflects.
 #[test]
-fn k7_a_minority_answers_what_is_old_and_says_so() {
+fn k7_minority_serves_only_eventual_reads() {
     run(async {
         let mut cluster = Cluster::start().await;
         let client = cluster.client().await;
@@ -378,7 +381,7 @@ fn k7_a_minority_answers_what_is_old_and_says_so() {
         ));
         let later = config.timeout + Duration::from_secs(1);
         let alone = KvClient::without_session(vec![address], config).unwrap();
-        // Timers of one runtime fire in their order, however late.
+        // Timers of one runtime fire in order, so this holds on a slow machine too.
         let strict = tokio::time::timeout(later, alone.find("a", Consistency::Linearizable));
         let strict = strict.await.expect("it ends by its own deadline");
         assert!(
@@ -395,7 +398,7 @@ fn k7_a_minority_answers_what_is_old_and_says_so() {
 }
 
 #[test]
-fn a_lock_goes_from_holder_to_holder_with_greater_tokens() {
+fn successive_lock_holders_get_increasing_tokens() {
     run(async {
         let cluster = Cluster::start().await;
         let ttl = Duration::from_secs(20);
@@ -427,9 +430,10 @@ fn a_lock_goes_from_holder_to_holder_with_greater_tokens() {
     });
 }
 
-/// Who ends without a word loses the leadership when the lease runs out, whoever leads the cluster then.
+/// A group's leader that disappears is replaced when its lease expires, even across a Raft
+/// failover.
 #[test]
-fn a_leadership_ends_with_its_lease() {
+fn group_leadership_ends_when_its_lease_expires() {
     run(async {
         let mut cluster = Cluster::start().await;
         let (first, second) = (cluster.client().await, cluster.client().await);
@@ -449,9 +453,10 @@ fn a_leadership_ends_with_its_lease() {
     });
 }
 
-/// R12 in part: a learner catches up, votes, and the cluster goes on without one of the first.
+/// A learner catches up and is promoted, and an original voter is removed (part of scenario R12 in
+/// CONTRIBUTING.md).
 #[test]
-fn a_learner_becomes_a_voter_and_another_leaves() {
+fn promoted_learner_replaces_a_voter() {
     run(async {
         let mut cluster = Cluster::start().await;
         let client = cluster.client().await;

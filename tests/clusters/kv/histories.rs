@@ -1,13 +1,13 @@
-//! The judges, judged: histories made by hand, and many made by chance.
+//! Tests the linearizability checkers on handwritten and random histories.
 
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::tier;
 
 use crate::history::{History, Recorder, Timed};
-use crate::judges::is_linearizable;
+use crate::linearizability::is_linearizable;
 use crate::register::{Call, Operation, Register, Reply};
 
-/// `(called, returned, call, reply)`; returned 0: open.
+/// Builds a history from `(called, returned, call, reply)`. A `returned` of 0 means no response.
 fn history(operations: &[(u64, u64, Call, Option<Reply>)]) -> History {
     let timed = operations
         .iter()
@@ -43,7 +43,7 @@ fn at(
 }
 
 #[test]
-fn what_can_be_ordered_is_linearizable() {
+fn checkers_accept_linearizable_histories() {
     let open_put = (Call::Put(7), None);
     let good = [
         ("nothing", vec![]),
@@ -76,7 +76,7 @@ fn what_can_be_ordered_is_linearizable() {
             ],
         ),
         (
-            "what is open takes effect late",
+            "an unanswered write takes effect late",
             vec![
                 at(1, 0, open_put.clone()),
                 at(2, 3, got(None)),
@@ -109,7 +109,7 @@ fn what_can_be_ordered_is_linearizable() {
 }
 
 #[test]
-fn what_is_open_explains_what_another_saw() {
+fn unanswered_write_may_take_effect() {
     let open_swap = Call::Swap {
         expect: Some(1),
         value: None,
@@ -123,7 +123,7 @@ fn what_is_open_explains_what_another_saw() {
 }
 
 #[test]
-fn what_cannot_be_ordered_is_not() {
+fn checkers_reject_non_linearizable_histories() {
     for (what, operations) in [
         (
             "a value that nobody wrote",
@@ -183,8 +183,8 @@ fn what_cannot_be_ordered_is_not() {
     }
 }
 
-/// A call by chance, of few values, so that they meet.
-fn some_call(random: &mut Random) -> Call {
+/// Returns a random call. It uses few values, so that calls often conflict.
+fn random_call(random: &mut Random) -> Call {
     let value = |random: &mut Random| u64::try_from(random.below(3)).unwrap();
     let maybe = |random: &mut Random| random.happens(0.7).then(|| value(random));
     match random.below(9) {
@@ -200,31 +200,31 @@ fn some_call(random: &mut Random) -> Call {
     }
 }
 
-/// What clients of a register see that does each call at one moment between call and answer: linearizable by its making. Some
-/// answers get lost.
-fn made(random: &mut Random, clients: usize, operations: usize) -> History {
+/// Generates a history that is linearizable by construction: each call takes effect at one instant
+/// between its invocation and its response. Some responses are lost.
+fn random_history(random: &mut Random, clients: usize, operations: usize) -> History {
     let recorder = Recorder::default();
     let mut register = Register::default();
-    let mut under_way = Vec::new();
+    let mut in_flight = Vec::new();
     let mut begun = 0;
-    while begun < operations || !under_way.is_empty() {
-        if begun < operations && under_way.len() < clients && random.happens(0.5) {
-            let call = some_call(random);
-            under_way.push((recorder.call("key", call.clone()), call, None));
+    while begun < operations || !in_flight.is_empty() {
+        if begun < operations && in_flight.len() < clients && random.happens(0.5) {
+            let call = random_call(random);
+            in_flight.push((recorder.call("key", call.clone()), call, None));
             begun += 1;
             continue;
         }
-        if under_way.is_empty() {
+        if in_flight.is_empty() {
             continue;
         }
-        let at = random.below(under_way.len());
-        if under_way[at].2.is_none() && random.happens(0.9) {
-            let (after, reply) = register.execute(&under_way[at].1);
+        let at = random.below(in_flight.len());
+        if in_flight[at].2.is_none() && random.happens(0.9) {
+            let (after, reply) = register.execute(&in_flight[at].1);
             register = after;
-            under_way[at].2 = Some(reply);
+            in_flight[at].2 = Some(reply);
             continue;
         }
-        let (open, _, reply) = under_way.swap_remove(at);
+        let (open, _, reply) = in_flight.swap_remove(at);
         match reply {
             Some(reply) if !random.happens(0.05) => open.reply(reply),
             _ => drop(open),
@@ -234,22 +234,23 @@ fn made(random: &mut Random, clients: usize, operations: usize) -> History {
 }
 
 #[test]
-fn what_an_atomic_register_does_is_linearizable() {
+fn atomic_register_histories_are_linearizable() {
     for seed in 0..tier(30, 300) {
         let mut random = Random::new(seed);
         let clients = 2 + random.below(4);
-        let history = made(&mut random, clients, 30);
+        let history = random_history(&mut random, clients, 30);
         assert!(is_linearizable(&history), "seed {seed}: {history:#?}");
     }
 }
 
-/// One answer of a good history is altered: whatever that makes of it, the judges agree, and often enough it is not linearizable.
+/// Alters one response of a linearizable history. The checkers must agree on every result, and must
+/// reject a good share of them.
 #[test]
-fn the_judges_agree_on_altered_histories() {
+fn checkers_agree_on_altered_histories() {
     let mut wrong = 0;
     for seed in 0..500 {
         let mut random = Random::new(seed);
-        let mut history = made(&mut random, 4, 16);
+        let mut history = random_history(&mut random, 4, 16);
         let at = random.below(history.len());
         if let Some(reply) = &mut history[at].operation.reply {
             let value = random

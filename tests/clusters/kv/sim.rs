@@ -1,27 +1,31 @@
-//! The simulated cluster: nodes of the replicated store in one process and in virtual time, whose messages get lost, whose disks forget,
-//! and whose power goes; clients who write down what they see; and rules that are checked at every step.
+//! Simulates a store cluster in one process and in virtual time, with message loss, lost disk
+//! writes and power failures. Clients record their histories, and Raft's invariants are checked at
+//! every step.
 //!
-//! What runs is the product: openraft with `RedbLog` and `KvStore` on disks in memory, snapshots in a folder, `ReadBatcher`, `QuorumGuard`. What is
-//! the tests' own is the network, at the level of messages ([`net`]). The transport has a simulator to itself, in which its streams
-//! keep their promises under worse than this; with it below, a second here would cost a hundred, and show nothing that messages do not.
-//! `RaftNet` and `KvClient` are tested over real sockets.
+//! The nodes run production code: openraft with `RedbLog` and `KvStore` on in-memory disks,
+//! snapshots in a directory, `ReadBatcher` and `QuorumGuard`. The network is simulated at the level
+//! of messages ([`net`]). The transport has its own simulator with harsher faults; including it
+//! here would be a hundred times slower and find nothing new. `RaftNet` and `KvClient` are tested
+//! over real sockets.
 //!
-//! A run has two phases. In the first everything fails that may (`faults`), and nothing wrong may happen; in the second nothing
-//! fails, and everything must go on: soon, with all that was acknowledged, the same on every node.
+//! A run has two phases. The first injects all kinds of faults (`faults`) and checks safety. The
+//! second has no faults and checks liveness: the cluster must recover soon, with every acknowledged
+//! write and the same state on every node.
 //!
-//! Everything follows from the seed that a failure prints: `CLUSTER_SEED=17 cargo test --test kv r19` runs it again, with
-//! `RUST_LOG=openraft=info` and `-- --nocapture` as openraft tells it, and `CLUSTER_SEEDS=2000` runs so many.
+//! A run is determined by its seed, which a failure prints. To replay one, run `CLUSTER_SEED=17
+//! cargo test --test kv r19`, and add `RUST_LOG=openraft=info` and `-- --nocapture` for openraft's
+//! log. `CLUSTER_SEEDS=2000` sets the number of seeds.
 
 mod client;
 mod elections;
 mod faults;
-mod life;
+mod invariants;
 mod machine;
 mod members;
 mod net;
-mod repeats;
-mod rows;
-mod rules;
+mod process;
+mod retries;
+mod scenarios;
 mod world;
 
 use std::ops::Range;
@@ -33,30 +37,31 @@ use aqueduct_testkit::tier;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use self::client::{Client, Fresh};
-use self::faults::fail;
+use self::client::{Client, ReadLevel};
+use self::faults::inject_faults;
 use self::world::{World, profile};
 use crate::history::Recorder;
-use crate::judges::is_linearizable;
+use crate::linearizability::is_linearizable;
 use crate::register::Call;
 
-/// How long everything fails that may.
-const SAFETY: Duration = Duration::from_secs(8);
-/// Operations of a client after which it goes on with other keys: long histories take long to judge.
+/// The duration of the phase with faults.
+const FAULT_PHASE: Duration = Duration::from_secs(8);
+/// The number of operations after which a client moves on to new keys, because long histories are
+/// slow to check.
 const OPERATIONS_OF_A_KEY: usize = 12;
 const SEEDS: u64 = 50;
 
-/// What is broken on purpose, to see that it shows.
+/// A bug that is injected on purpose, to check that the simulation detects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Broken {
+pub(crate) enum Mutation {
     Nothing,
-    /// Nodes answer before what they say is on the disk.
+    /// Nodes respond before their writes are durable.
     Sync,
-    /// A swap by revision does not look at the revision.
+    /// Compare-and-swap ignores the expected revision.
     Swap,
 }
 
-/// What a run has come to.
+/// The statistics of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Report {
     operations: usize,
@@ -66,12 +71,12 @@ struct Report {
     trace: u32,
 }
 
-/// After a partition has healed everybody is served within this time.
+/// Returns the time within which the cluster must serve clients again after the faults end.
 fn recovery() -> Duration {
     profile().election_max * 3 + Duration::from_secs(2)
 }
 
-/// Says how to run it again when a run panics, wherever.
+/// Prints the seed if the run panics, so that it can be replayed.
 struct Replay(u64);
 
 impl Drop for Replay {
@@ -82,8 +87,8 @@ impl Drop for Replay {
     }
 }
 
-/// Runs a future in virtual time: it passes when nobody has anything to do.
-fn virtually<F: Future>(future: F) -> F::Output {
+/// Runs a future in virtual time, which advances whenever all tasks are idle.
+fn in_virtual_time<F: Future>(future: F) -> F::Output {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
@@ -92,21 +97,21 @@ fn virtually<F: Future>(future: F) -> F::Output {
     runtime.block_on(future)
 }
 
-/// What clients share.
+/// The state that the simulated clients share.
 #[derive(Clone, Default)]
 struct Work {
     recorder: Recorder,
-    ends: Arc<AtomicBool>,
+    stop: Arc<AtomicBool>,
     values: Arc<AtomicU64>,
 }
 
-/// What a client does until it is told to end: how many operations.
+/// Runs random operations until the workload is stopped, and returns their number.
 async fn work(mut client: Client, world: World, work: Work) -> Result<usize, String> {
     let mut done = 0;
-    while !work.ends.load(Ordering::Relaxed) {
+    while !work.stop.load(Ordering::Relaxed) {
         let key = format!("k{}-{}", world.below(2), done / OPERATIONS_OF_A_KEY);
         let once = format!("once-{}", done / OPERATIONS_OF_A_KEY);
-        // No value is written twice, so that a history says who wrote what.
+        // No value is written twice, so each value in a history identifies its write.
         let value = work.values.fetch_add(1, Ordering::Relaxed);
         match world.below(12) {
             0 | 1 => client.call(&work.recorder, &key, Call::Put(value)).await,
@@ -128,21 +133,21 @@ async fn work(mut client: Client, world: World, work: Work) -> Result<usize, Str
     Ok(done)
 }
 
-/// One run: first safety, then liveness.
-async fn run(seed: u64, nodes: u64, broken: Broken) -> Result<Report, String> {
-    let faults = async |world: &World| fail(world, nodes, SAFETY).await;
-    run_under(faults, seed, nodes, broken).await
+/// Runs one seed: the safety phase, and then the liveness phase.
+async fn run(seed: u64, nodes: u64, mutation: Mutation) -> Result<Report, String> {
+    let faults = async |world: &World| inject_faults(world, nodes, FAULT_PHASE).await;
+    run_under(faults, seed, nodes, mutation).await
 }
 
-/// A run under these faults, which say how many nodes they have killed.
+/// Runs one seed with a custom fault injector, which returns the number of nodes that it killed.
 async fn run_under(
     faults: impl AsyncFnOnce(&World) -> Result<usize, String>,
     seed: u64,
     nodes: u64,
-    broken: Broken,
+    mutation: Mutation,
 ) -> Result<Report, String> {
     let _replay = Replay(seed);
-    let world = World::new(seed, nodes, broken).await;
+    let world = World::new(seed, nodes, mutation).await;
     let shared = Work::default();
     let mut clients = JoinSet::new();
     for number in 0..4 {
@@ -152,24 +157,24 @@ async fn run_under(
     let kills = faults(&world).await?;
 
     world.heal().await;
-    // One time for all of it: a leader, an answer, and the same state everywhere.
+    // One deadline covers electing a leader, serving a client and converging on one state.
     let end = Instant::now() + recovery();
     let all: Vec<_> = (1..=nodes).collect();
     world.leader(&all, end - Instant::now()).await?;
     let served = timeout_at(end, Client::open(&world, 9)).await;
-    let mut last = served.map_err(|_| "nobody is served after the end of all faults")?;
-    shared.ends.store(true, Ordering::Relaxed);
+    let mut last = served.map_err(|_| "no client is served after the faults end")?;
+    shared.stop.store(true, Ordering::Relaxed);
     let mut operations = 0;
     while let Some(client) = clients.join_next().await {
         operations += client.map_err(|error| error.to_string())??;
     }
-    // What was acknowledged is there, by the last word of every history.
+    // End every history with a read, which exposes any lost acknowledged write.
     for key in shared.recorder.histories().into_keys() {
         last.call(&shared.recorder, &key, Call::Get).await;
-        last.read(&key, Fresh::Eventual).await;
+        last.read(&key, ReadLevel::Eventual).await;
     }
     world.converged(end - Instant::now()).await?;
-    world.look()?;
+    world.check_invariants()?;
     let histories = shared.recorder.histories();
     for (key, history) in &histories {
         if !is_linearizable(history) {
@@ -179,13 +184,13 @@ async fn run_under(
     Ok(Report {
         operations,
         keys: histories.len(),
-        leaders: world.rules().leaders(),
+        leaders: world.invariants().leaders(),
         kills,
-        trace: world.rules().trace(),
+        trace: world.invariants().trace(),
     })
 }
 
-/// Three or five nodes.
+/// Returns the cluster size for a seed: three or five nodes.
 fn nodes_of(seed: u64) -> u64 {
     3 + seed % 2 * 2
 }
@@ -199,37 +204,37 @@ fn from_environment(name: &str) -> Option<u64> {
     )
 }
 
-/// Prints what RUST_LOG asks for: `openraft=info`, say.
-fn tell() {
+/// Enables the logging that `RUST_LOG` selects, for example `openraft=info`.
+fn init_logging() {
     use tracing_subscriber::{filter::Targets, prelude::*};
     let wanted = std::env::var("RUST_LOG").unwrap_or("error".into());
     let wanted: Targets = wanted.parse().expect("RUST_LOG lists targets and levels");
     let printer = tracing_subscriber::fmt::layer()
         .without_time()
         .with_test_writer();
-    // Another test may have been first.
+    // Another test may already have installed a subscriber.
     let _ = tracing_subscriber::registry()
         .with(printer)
         .with(wanted)
         .try_init();
 }
 
-/// The seeds that the environment asks for, or so many.
+/// Returns the seeds that the environment selects, or else the first `count`.
 pub(crate) fn seeds(count: u64) -> Range<u64> {
     match from_environment("CLUSTER_SEED") {
         Some(seed) => {
-            tell();
+            init_logging();
             seed..seed + 1
         }
         None => 0..from_environment("CLUSTER_SEEDS").unwrap_or(count),
     }
 }
 
-/// R3, R5, R16, R18, R19, R20, K8 under whatever comes.
+/// This also covers scenarios R3, R5, R16, R18 and K8 in CONTRIBUTING.md under random faults.
 #[test]
-fn r19_r20_seeds_of_all_faults_are_safe_and_then_live() {
+fn r19_r20_random_faults_preserve_safety_and_liveness() {
     for seed in seeds(tier(2, SEEDS)) {
-        match virtually(run(seed, nodes_of(seed), Broken::Nothing)) {
+        match in_virtual_time(run(seed, nodes_of(seed), Mutation::Nothing)) {
             Ok(report) => println!("{report:?}"),
             Err(what) => panic!("CLUSTER_SEED={seed}: {what}"),
         }
@@ -237,23 +242,23 @@ fn r19_r20_seeds_of_all_faults_are_safe_and_then_live() {
 }
 
 #[test]
-fn a_seed_replays() {
+fn same_seed_reproduces_the_cluster_run() {
     for seed in 2..tier(3, 4) {
-        let run = || virtually(run(seed, nodes_of(seed), Broken::Nothing));
+        let run = || in_virtual_time(run(seed, nodes_of(seed), Mutation::Nothing));
         assert_eq!(run(), run(), "CLUSTER_SEED={seed}");
     }
 }
 
-/// The mutation check: what each rule prevents is found, within 200 seeds.
+/// A mutation test: each injected bug must be detected within 200 seeds.
 #[test]
 fn each_rule_is_needed() {
-    for broken in [Broken::Sync, Broken::Swap] {
+    for mutation in [Mutation::Sync, Mutation::Swap] {
         let found = (0..200).find_map(|seed| {
-            let run = virtually(run(seed, nodes_of(seed), broken));
+            let run = in_virtual_time(run(seed, nodes_of(seed), mutation));
             run.err().map(|what| (seed, what))
         });
-        let (seed, what) = found.unwrap_or_else(|| panic!("{broken:?} does not show"));
+        let (seed, what) = found.unwrap_or_else(|| panic!("{mutation:?} was not detected"));
         let what = what.lines().next().unwrap_or_default();
-        println!("{broken:?} shows with seed {seed}: {what}");
+        println!("{mutation:?} shows with seed {seed}: {what}");
     }
 }

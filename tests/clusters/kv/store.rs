@@ -1,4 +1,4 @@
-//! The state machine on disk, with the log beside it (R1), and when a node ends in the midst of things.
+//! Tests the persistent state machine: openraft's storage suite, snapshots, crashes and corruption.
 
 use std::fs;
 use std::path::Path;
@@ -14,24 +14,24 @@ use tokio::io::AsyncWriteExt;
 
 use crate::{block_on, identity};
 
-struct InFolder;
+struct TempStoreBuilder;
 
-impl StoreBuilder<KvTypes, RedbLog<KvTypes>, KvStore, TempDir> for InFolder {
+impl StoreBuilder<KvTypes, RedbLog<KvTypes>, KvStore, TempDir> for TempStoreBuilder {
     async fn build(&self) -> Result<(TempDir, RedbLog<KvTypes>, KvStore), StorageError<u64>> {
-        let folder = tempfile::tempdir().unwrap();
-        let log = RedbLog::open(folder.path().join("log.redb"), &identity(1)).unwrap();
-        let store = open(folder.path()).unwrap();
-        Ok((folder, log, store))
+        let directory = tempfile::tempdir().unwrap();
+        let log = RedbLog::open(directory.path().join("log.redb"), &identity(1)).unwrap();
+        let store = open(directory.path()).unwrap();
+        Ok((directory, log, store))
     }
 }
 
-fn open(folder: &Path) -> Result<KvStore, StoreError> {
-    KvStore::open(folder.join("state"), &identity(1), Limits::default())
+fn open(directory: &Path) -> Result<KvStore, StoreError> {
+    KvStore::open(directory.join("state"), &identity(1), Limits::default())
 }
 
 #[test]
 fn r1_openrafts_storage_suite_passes() {
-    Suite::test_all(InFolder).unwrap();
+    Suite::test_all(TempStoreBuilder).unwrap();
 }
 
 fn entry(index: u64, payload: EntryPayload<KvTypes>) -> Entry<KvTypes> {
@@ -43,7 +43,8 @@ fn entry(index: u64, payload: EntryPayload<KvTypes>) -> Entry<KvTypes> {
 
 const CLIENT: u128 = 7;
 
-/// The entry of this index: the first ones are what a cluster begins with, the others write `key-N` with a content of their own.
+/// Returns the entry at this index. The first three initialize a cluster and open a session, and
+/// each later one writes a unique value to `key-N`.
 fn numbered(index: u64) -> Entry<KvTypes> {
     let payload = match index {
         0 => {
@@ -86,20 +87,20 @@ fn assert_applied(store: &KvStore, last: u64) {
     });
 }
 
-/// Two nodes with the same folder.
+/// This happens if two nodes are given the same directory.
 #[test]
-fn a_state_that_somebody_has_open_is_not_opened_again() {
-    let folder = tempfile::tempdir().unwrap();
-    let _first = open(folder.path()).unwrap();
-    let refused = open(folder.path()).unwrap_err().to_string();
+fn store_cannot_be_opened_twice() {
+    let directory = tempfile::tempdir().unwrap();
+    let _first = open(directory.path()).unwrap();
+    let refused = open(directory.path()).unwrap_err().to_string();
     assert!(refused.contains("is already open"), "{refused}");
 }
 
 #[test]
-fn what_is_applied_is_answered_and_read() {
-    let folder = tempfile::tempdir().unwrap();
+fn applied_entries_return_responses_and_are_readable() {
+    let directory = tempfile::tempdir().unwrap();
     block_on(async {
-        let mut store = open(folder.path()).unwrap();
+        let mut store = open(directory.path()).unwrap();
         let waiting = store.clone();
         let waiter = tokio::spawn(async move { waiting.wait_applied(30).await });
         let answers = store.apply((0..=30).map(numbered)).await.unwrap();
@@ -113,18 +114,22 @@ fn what_is_applied_is_answered_and_read() {
     });
 }
 
-/// After a crash the state is as at a durable commit, never torn: whatever is missing, the log brings it again.
+/// After a crash, the state is that of a durable commit and is never torn. Replaying the log
+/// restores the rest.
 #[test]
-fn after_a_crash_the_state_is_as_at_its_snapshot_or_later() {
-    let folder = tempfile::tempdir().unwrap();
+fn crash_preserves_state_up_to_last_snapshot() {
+    let directory = tempfile::tempdir().unwrap();
     let crashed = tempfile::tempdir().unwrap();
     block_on(async {
-        let mut store = open(folder.path()).unwrap();
+        let mut store = open(directory.path()).unwrap();
         store.apply((0..=20).map(numbered)).await.unwrap();
         store.build_snapshot().await.unwrap();
         store.apply((21..=40).map(numbered)).await.unwrap();
-        // What the disk holds at this moment, as after `kill -9`.
-        copy_folder(&folder.path().join("state"), &crashed.path().join("state"));
+        // Copy the files as SIGKILL would leave them.
+        copy_directory(
+            &directory.path().join("state"),
+            &crashed.path().join("state"),
+        );
         assert_applied(&store, 40);
 
         let mut again = open(crashed.path()).unwrap();
@@ -137,7 +142,7 @@ fn after_a_crash_the_state_is_as_at_its_snapshot_or_later() {
     });
 }
 
-fn copy_folder(from: &Path, to: &Path) {
+fn copy_directory(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
@@ -146,7 +151,7 @@ fn copy_folder(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_snapshot_brings_another_node_to_the_same_state() {
+fn installed_snapshot_reproduces_the_senders_state() {
     let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     block_on(async {
         let mut store = open(one.path()).unwrap();
@@ -182,9 +187,10 @@ fn a_snapshot_brings_another_node_to_the_same_state() {
     });
 }
 
-/// One that a leader of the past sends late, after a restart: the log before the newer one is purged.
+/// A former leader's snapshot arrives late, after a restart. Accepting it would lose data, because
+/// the log before the newer snapshot is purged.
 #[test]
-fn an_older_snapshot_does_not_take_the_place_of_a_newer_one() {
+fn older_snapshot_never_replaces_a_newer_one() {
     let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     block_on(async {
         let mut behind = open(one.path()).unwrap();
@@ -206,13 +212,13 @@ fn an_older_snapshot_does_not_take_the_place_of_a_newer_one() {
 }
 
 #[test]
-fn a_damaged_snapshot_is_not_installed() {
-    let folder = tempfile::tempdir().unwrap();
+fn corrupt_snapshot_is_not_installed() {
+    let directory = tempfile::tempdir().unwrap();
     block_on(async {
-        let mut store = open(folder.path()).unwrap();
+        let mut store = open(directory.path()).unwrap();
         store.apply((0..=20).map(numbered)).await.unwrap();
         let snapshot = store.build_snapshot().await.unwrap();
-        let mut damaged = fs::read(folder.path().join("state/current.snap")).unwrap();
+        let mut damaged = fs::read(directory.path().join("state/current.snap")).unwrap();
         let middle = damaged.len() / 2;
         damaged[middle] ^= 1;
         let mut receiving = store.begin_receiving_snapshot().await.unwrap();
@@ -223,14 +229,14 @@ fn a_damaged_snapshot_is_not_installed() {
         assert_applied(&store, 20);
         assert!(
             store.get_current_snapshot().await.unwrap().is_some(),
-            "the one before"
+            "the previous snapshot remains"
         );
     });
 }
 
-/// A node that ended after a snapshot had come, and before its state was replaced.
+/// The node crashed after it received a snapshot, but before it replaced its state.
 #[test]
-fn a_snapshot_that_is_newer_than_the_state_counts() {
+fn open_loads_a_snapshot_newer_than_the_state() {
     let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     block_on(async {
         let mut ahead = open(one.path()).unwrap();
@@ -250,7 +256,7 @@ fn a_snapshot_that_is_newer_than_the_state_counts() {
     });
 }
 
-/// Sends what a store has as its snapshot to another one, as nodes do: `false` if that refuses it.
+/// Sends one store's snapshot to another, as nodes do. Returns false if the receiver rejects it.
 async fn send(from: &mut KvStore, to: &mut KvStore) -> bool {
     let mut snapshot = from.get_current_snapshot().await.unwrap().unwrap();
     let mut receiving = to.begin_receiving_snapshot().await.unwrap();
@@ -261,9 +267,10 @@ async fn send(from: &mut KvStore, to: &mut KvStore) -> bool {
         && to.install_snapshot(&snapshot.meta, receiving).await.is_ok()
 }
 
-/// openraft lets go the log before a snapshot when it is told of it, and installs it later: what is there by then must be enough.
+/// openraft purges the log when it learns of a snapshot, and installs the snapshot later. So the
+/// received file alone must be enough to restart.
 #[test]
-fn a_node_that_ends_before_a_snapshot_is_installed_has_it() {
+fn received_snapshot_survives_crash_before_install() {
     let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     block_on(async {
         let mut ahead = open(one.path()).unwrap();
@@ -281,9 +288,10 @@ fn a_node_that_ends_before_a_snapshot_is_installed_has_it() {
     });
 }
 
-/// The sender finds it out by reading, at the latest: the first try may fail, the second has a new file.
+/// The sender detects the corruption at the latest while reading the file. The first transfer may
+/// fail, but the second uses a new file.
 #[test]
-fn a_damaged_snapshot_is_made_again_from_the_state() {
+fn corrupt_snapshot_is_rebuilt_from_the_state() {
     for damaged in [0, 30, 400, -1] {
         let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         block_on(async {
@@ -308,38 +316,39 @@ fn a_damaged_snapshot_is_made_again_from_the_state() {
 }
 
 #[test]
-fn a_node_starts_with_a_damaged_snapshot_if_its_state_is_whole() {
-    let folder = tempfile::tempdir().unwrap();
+fn intact_state_opens_despite_corrupt_snapshot() {
+    let directory = tempfile::tempdir().unwrap();
     block_on(async {
-        let mut store = open(folder.path()).unwrap();
+        let mut store = open(directory.path()).unwrap();
         store.apply((0..=20).map(numbered)).await.unwrap();
         store.build_snapshot().await.unwrap();
         drop(store);
-        fs::write(folder.path().join("state/current.snap"), b"AQKV garbage").unwrap();
-        let mut store = open(folder.path()).unwrap();
+        fs::write(directory.path().join("state/current.snap"), b"AQKV garbage").unwrap();
+        let mut store = open(directory.path()).unwrap();
         assert_applied(&store, 20);
         let snapshot = store.get_current_snapshot().await.unwrap();
-        assert!(snapshot.is_none(), "openraft has one built");
+        assert!(snapshot.is_none(), "openraft will request a new snapshot");
     });
 }
 
-/// What is read from the file becomes the state, and goes to other nodes in snapshots.
+/// Corruption must be detected, because the file's content becomes the state and reaches other
+/// nodes in snapshots.
 #[test]
-fn no_flipped_bit_of_the_state_is_taken_for_content() {
-    let folder = tempfile::tempdir().unwrap();
+fn state_file_bit_flips_never_yield_wrong_data() {
+    let directory = tempfile::tempdir().unwrap();
     let whole = block_on(async {
-        let mut store = open(folder.path()).unwrap();
+        let mut store = open(directory.path()).unwrap();
         store.apply((0..=300).map(numbered)).await.unwrap();
         drop(store);
-        fs::read(folder.path().join("state/state.redb")).unwrap()
+        fs::read(directory.path().join("state/state.redb")).unwrap()
     });
     let mut random = Random::new(6);
     let mut refused = 0;
     for _ in 0..200 {
         let mut damaged = whole.clone();
         damaged[random.below(whole.len())] ^= 1 << random.below(8);
-        fs::write(folder.path().join("state/state.redb"), damaged).unwrap();
-        match open(folder.path()) {
+        fs::write(directory.path().join("state/state.redb"), damaged).unwrap();
+        match open(directory.path()) {
             Ok(store) => assert_applied(&store, 300),
             Err(error) => {
                 assert!(matches!(error, StoreError::Damaged { .. }), "{error:?}");
@@ -352,15 +361,15 @@ fn no_flipped_bit_of_the_state_is_taken_for_content() {
 }
 
 #[test]
-fn the_store_of_another_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    drop(open(folder.path()).unwrap());
-    let state = folder.path().join("state");
+fn store_with_other_owner_or_limits_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    drop(open(directory.path()).unwrap());
+    let state = directory.path().join("state");
     let other = KvStore::open(&state, &identity(2), Limits::default());
     assert!(matches!(other, Err(StoreError::Foreign)));
     let mut limits = Limits::default();
     limits.leases += 1;
     let other = KvStore::open(&state, &identity(1), limits);
     assert!(matches!(other, Err(StoreError::Limits { found }) if *found == Limits::default()));
-    drop(open(folder.path()).unwrap());
+    drop(open(directory.path()).unwrap());
 }

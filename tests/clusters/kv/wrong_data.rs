@@ -1,4 +1,4 @@
-//! Nodes that return with missing, older or foreign data.
+//! Tests nodes that restart with missing, older or foreign data.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,7 +12,7 @@ use aqueduct_testkit::tier;
 
 use crate::cluster::{Cluster, copy_directory, run, until, value, work};
 use crate::history::Recorder;
-use crate::judges::is_linearizable;
+use crate::linearizability::is_linearizable;
 
 impl Cluster {
     /// Starts a node as a service manager would: the first one tries to create the cluster.
@@ -68,7 +68,7 @@ impl Cluster {
 }
 
 #[test]
-fn an_emptied_voter_does_not_elect_a_node_that_lacks_a_write() {
+fn wiped_voter_cannot_elect_a_stale_node() {
     run(async {
         let mut cluster = Cluster::start().await;
         let client = cluster.client().await;
@@ -93,7 +93,7 @@ fn an_emptied_voter_does_not_elect_a_node_that_lacks_a_write() {
 }
 
 #[test]
-fn a_cluster_founded_again_by_emptied_nodes_stops_when_the_survivor_returns() {
+fn reinitialized_cluster_stops_when_original_node_returns() {
     run(async {
         let mut cluster = Cluster::start().await;
         cluster.settle(&cluster.client().await).await;
@@ -102,7 +102,7 @@ fn a_cluster_founded_again_by_emptied_nodes_stops_when_the_survivor_returns() {
             fs::remove_dir_all(cluster.path(id)).unwrap();
             cluster.start_node(id).await;
         }
-        // This skips the wait for node 3.
+        // Calling openraft directly skips the wait for node 3.
         let nodes = cluster
             .members()
             .into_iter()
@@ -124,7 +124,7 @@ fn a_cluster_founded_again_by_emptied_nodes_stops_when_the_survivor_returns() {
 }
 
 #[test]
-fn a_directory_with_only_some_of_its_files_does_not_start() {
+fn missing_or_mismatched_log_prevents_startup() {
     run(async {
         let (mut cluster, mut other) = tokio::join!(Cluster::of(1), Cluster::of(1));
         for cluster in [&mut cluster, &mut other] {
@@ -147,8 +147,8 @@ enum Fault {
     Foreign,
 }
 
-/// Any number of nodes but one return with wrong data while clients work. Each is refused, and then
-/// gets its own directory back or is replaced.
+/// Restarts up to all but one of the nodes with wrong data while clients run. Each is refused, and
+/// then gets its own directory back or is replaced.
 async fn survive_wrong_data(seed: u64) {
     let mut random = Random::new(seed);
     let count = 3 + seed % 2 * 2;
@@ -156,16 +156,17 @@ async fn survive_wrong_data(seed: u64) {
     other.settle(&other.client().await).await;
     other.stop_all().await;
     let client = cluster.client().await;
-    let (recorder, ends) = (Recorder::default(), Arc::new(AtomicBool::new(false)));
+    let (recorder, stop) = (Recorder::default(), Arc::new(AtomicBool::new(false)));
     let working = tokio::spawn(work(
         cluster.client().await,
         recorder.clone(),
-        ends.clone(),
+        stop.clone(),
         seed,
     ));
     for round in 0..3 {
         let fault = [Fault::Empty, Fault::Older, Fault::Foreign][round];
-        // Only a cluster with a leader can tell which of two foundings is the right one.
+        // Only a cluster that still has a leader can tell which of two founding IDs is the right
+        // one.
         let most = if let Fault::Foreign = fault {
             count / 2
         } else {
@@ -219,7 +220,7 @@ async fn survive_wrong_data(seed: u64) {
             Some(round.to_string().into())
         );
     }
-    ends.store(true, Ordering::Relaxed);
+    stop.store(true, Ordering::Relaxed);
     working.await.unwrap();
     client
         .find("round", Consistency::Linearizable)
@@ -233,7 +234,7 @@ async fn survive_wrong_data(seed: u64) {
 }
 
 #[test]
-fn histories_stay_linearizable_while_nodes_return_with_wrong_data() {
+fn restarts_with_wrong_data_preserve_linearizability() {
     for seed in crate::sim::seeds(tier(1, 20)) {
         run(survive_wrong_data(seed));
     }

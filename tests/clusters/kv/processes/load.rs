@@ -1,4 +1,4 @@
-//! [`Load`]: clients that work while a test does harm, and the verdict on what they saw.
+//! [`Load`], which runs clients while a test injects faults, and then verifies what they saw.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -11,16 +11,17 @@ use tokio::time::Instant;
 use super::nodes::Processes;
 use crate::cluster::work;
 use crate::history::Recorder;
-use crate::judges::is_linearizable;
+use crate::linearizability::is_linearizable;
 
-/// One client writes record after record; two write, swap and read the same few keys.
+/// Three clients: one writes new records in sequence, and two write, swap and read a few shared
+/// keys.
 pub(super) struct Load {
-    /// The first one.
+    /// The client that writes new records.
     pub(super) client: KvClient,
     others: [KvClient; 2],
     acknowledged: Acknowledged,
     recorder: Recorder,
-    ends: Arc<AtomicBool>,
+    stop: Arc<AtomicBool>,
     tasks: JoinSet<()>,
 }
 
@@ -28,24 +29,24 @@ impl Load {
     pub(super) async fn begin(processes: &Processes) -> Self {
         let client = processes.client().await;
         let (recorder, acknowledged) = (Recorder::default(), Acknowledged::default());
-        let (ends, mut tasks) = (Arc::<AtomicBool>::default(), JoinSet::new());
+        let (stop, mut tasks) = (Arc::<AtomicBool>::default(), JoinSet::new());
         let others = [processes.client().await, processes.client().await];
         for (seed, other) in (0..).zip(others.clone()) {
-            let working = work(other, recorder.clone(), ends.clone(), seed);
+            let working = work(other, recorder.clone(), stop.clone(), seed);
             tasks.spawn(async { _ = working.await });
         }
-        tasks.spawn(write(client.clone(), acknowledged.clone(), ends.clone()));
+        tasks.spawn(write(client.clone(), acknowledged.clone(), stop.clone()));
         Load {
             client,
             others,
             acknowledged,
             recorder,
-            ends,
+            stop,
             tasks,
         }
     }
 
-    /// What each client does by itself after some seconds.
+    /// Refreshes each client's member list now, instead of waiting for the periodic refresh.
     pub(super) async fn sync_members(&self) {
         for client in self.others.iter().chain([&self.client]) {
             client.sync_members().await.unwrap();
@@ -56,8 +57,8 @@ impl Load {
         self.acknowledged.lock().unwrap().len()
     }
 
-    /// Waits until so many more writes are acknowledged.
-    pub(super) async fn go_on(&mut self, more: usize) {
+    /// Waits until `more` further writes are acknowledged.
+    pub(super) async fn wait_for_writes(&mut self, more: usize) {
         let wanted = self.written() + more;
         while self.written() < wanted {
             assert!(self.tasks.try_join_next().is_none(), "a client has failed");
@@ -65,16 +66,17 @@ impl Load {
         }
     }
 
-    /// The longest time between two acknowledged writes around a moment.
+    /// Returns the longest gap between two acknowledged writes that ends after `around`.
     pub(super) fn gap(&self, around: Instant) -> Duration {
         let times = self.acknowledged.lock().unwrap();
         let gaps = times.windows(2).filter(|pair| pair[1] > around);
         gaps.map(|pair| pair[1] - pair[0]).max().unwrap()
     }
 
-    /// Ends it: no acknowledged write is lost, and every history is linearizable.
-    pub(super) async fn judge(mut self) {
-        self.ends.store(true, Ordering::Relaxed);
+    /// Stops the clients, and asserts that no acknowledged write is lost and that every history is
+    /// linearizable.
+    pub(super) async fn stop_and_verify(mut self) {
+        self.stop.store(true, Ordering::Relaxed);
         std::mem::take(&mut self.tasks).join_all().await;
         verify(&self.client, self.written()).await;
         let histories = self.recorder.histories();
@@ -86,12 +88,12 @@ impl Load {
     }
 }
 
-/// When each write was acknowledged; the number of one is its key.
+/// The time at which each write was acknowledged. A write's index determines its key.
 type Acknowledged = Arc<Mutex<Vec<Instant>>>;
 
 /// Writes one record after the other, as fast as they are acknowledged.
-async fn write(client: KvClient, acknowledged: Acknowledged, ends: Arc<AtomicBool>) {
-    while !ends.load(Ordering::Relaxed) {
+async fn write(client: KvClient, acknowledged: Acknowledged, stop: Arc<AtomicBool>) {
+    while !stop.load(Ordering::Relaxed) {
         let number = acknowledged.lock().unwrap().len();
         client
             .put(format!("written/{number:08}"), number.to_string())
@@ -101,7 +103,7 @@ async fn write(client: KvClient, acknowledged: Acknowledged, ends: Arc<AtomicBoo
     }
 }
 
-/// Every acknowledged write is there.
+/// Asserts that every acknowledged write is in the store.
 async fn verify(client: &KvClient, written: usize) {
     let (mut found, mut after) = (0, None);
     loop {

@@ -1,7 +1,7 @@
-//! [`Client`]: a session with the simulated cluster, and what it may expect of it.
+//! [`Client`], a session with the simulated cluster.
 //!
-//! It asks as `KvClient` does: one node after the other, the same write in the same place of its session until it is answered. What a
-//! node answers is what the product's service answers.
+//! Like `KvClient`, it tries one node after another, and retries a write with the same sequence
+//! number until it gets a response. The nodes respond as the production service does.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,23 +15,23 @@ use super::world::{Node, World};
 use crate::history::Recorder;
 use crate::register::{Call, Reply};
 
-/// For one node to answer.
+/// The timeout of one attempt.
 const ATTEMPT: Duration = Duration::from_millis(400);
-/// Between two attempts.
+/// The delay between two attempts.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Clients are at the wires under their session's number and this.
+/// The offset that is added to a client's number to form its network and session ID.
 const CLIENTS: u64 = 1_000;
 
-/// How fresh what is read must be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fresh {
+pub(crate) enum ReadLevel {
     Linearizable,
-    /// Not older than what this session has seen.
+    /// Sees at least this log index.
     Sequential(u64),
     Eventual,
 }
 
-/// What a node had at a key, and when.
+/// A key's record at a node, with that node's applied index.
 #[derive(Clone, Debug)]
 pub(crate) struct Found {
     pub(crate) record: Option<Versioned>,
@@ -41,19 +41,19 @@ pub(crate) struct Found {
 pub(crate) struct Client {
     number: u64,
     world: World,
-    /// Whom it asks next.
+    /// The node to try next.
     contact: u64,
     seq: u64,
-    /// The greatest revision that it has seen.
+    /// The highest revision that the client has seen.
     seen: u64,
-    /// What it has last seen at a key: revision and value.
+    /// The last revision and value that the client has seen for each key.
     last: BTreeMap<String, (u64, u64)>,
-    /// What it has asked for last.
+    /// The most recent write request, for retries.
     asked: Request,
 }
 
 impl Node {
-    /// Does a write, if it leads; `None`: not, or nobody knows.
+    /// Executes a write. Returns `None` if this node is not the leader or the outcome is unknown.
     async fn write(&self, world: &World, request: Request) -> Option<Answer> {
         if !self.has_quorum(world.begin()) {
             return None;
@@ -62,12 +62,12 @@ impl Node {
         written.data.into_iter().next()
     }
 
-    /// Reads, whether it leads or not.
-    pub(crate) async fn read(&self, world: &World, key: &str, fresh: Fresh) -> Option<Found> {
-        let index = match fresh {
-            Fresh::Linearizable => self.read_index(world).await?,
-            Fresh::Sequential(seen) => seen,
-            Fresh::Eventual => 0,
+    /// Serves a read, as the leader or as a follower.
+    pub(crate) async fn read(&self, world: &World, key: &str, level: ReadLevel) -> Option<Found> {
+        let index = match level {
+            ReadLevel::Linearizable => self.read_index(world).await?,
+            ReadLevel::Sequential(seen) => seen,
+            ReadLevel::Eventual => 0,
         };
         while self.machine.store.applied_index() < index {
             sleep(Duration::from_millis(1)).await;
@@ -78,12 +78,12 @@ impl Node {
         }))
     }
 
-    /// What the leader says must be applied before a read that begins now.
+    /// Asks the leader for the index that must be applied before a read that starts now.
     async fn read_index(&self, world: &World) -> Option<u64> {
         let leader = self.raft.metrics().borrow().current_leader?;
         let mut leads = self.clone();
         if leader != self.id {
-            world.travel(self.id, leader).await;
+            world.transmit(self.id, leader).await;
             leads = world.node(leader)?;
         }
         let confirmed = match leads.has_quorum(world.begin()) {
@@ -91,7 +91,7 @@ impl Node {
             false => return None,
         };
         if leader != self.id {
-            world.travel(leader, self.id).await;
+            world.transmit(leader, self.id).await;
         }
         Some(confirmed.map_or(0, |id| id.index))
     }
@@ -111,22 +111,22 @@ impl Client {
             last: BTreeMap::new(),
             asked: open,
         };
-        client.again().await;
+        client.retry().await;
         client
     }
 
-    /// Asks a node, and waits a while.
+    /// Makes one attempt at the current node, and picks a random node for the next if it fails.
     async fn ask<T, F: Future<Output = Option<T>>>(
         &mut self,
         ask: impl FnOnce(Node) -> F,
     ) -> Option<T> {
         let (world, to) = (self.world.clone(), self.contact);
         let asked = timeout(ATTEMPT, async {
-            world.travel(self.number, to).await;
+            world.transmit(self.number, to).await;
             let node = world.node(to)?;
-            // What a node does ends with it.
-            let answer = node.life.clone().run(ask(node)).await?;
-            world.travel(to, self.number).await;
+            // Run the handler as a task of the node, so that a crash or pause stops it.
+            let answer = node.process.clone().run(ask(node)).await?;
+            world.transmit(to, self.number).await;
             Some(answer)
         });
         let answer = asked.await.ok().flatten();
@@ -140,8 +140,8 @@ impl Client {
         answer
     }
 
-    /// Asks for the last write, once more, until somebody answers.
-    pub(crate) async fn again(&mut self) -> Answer {
+    /// Sends the most recent write again, and retries until a node responds.
+    pub(crate) async fn retry(&mut self) -> Answer {
         loop {
             let (world, request) = (self.world.clone(), self.asked.clone());
             let write = |node: Node| async move { node.write(&world, request).await };
@@ -151,10 +151,10 @@ impl Client {
         }
     }
 
-    /// Does a command once, however often it takes.
+    /// Executes a command exactly once, with as many retries as needed.
     pub(crate) async fn execute(&mut self, cmd: Cmd) -> Answer {
         self.begin(cmd);
-        let answer = self.again().await;
+        let answer = self.retry().await;
         if let Answer::Written { rev } | Answer::Deleted { rev, .. } = answer {
             self.seen = self.seen.max(rev);
         }
@@ -162,7 +162,7 @@ impl Client {
         answer
     }
 
-    /// The next place of the session is for this command.
+    /// Assigns the session's next sequence number to this command.
     fn begin(&mut self, cmd: Cmd) {
         self.seq += 1;
         self.asked = Request {
@@ -173,37 +173,38 @@ impl Client {
         };
     }
 
-    /// Sends a command to all that run, many times at once, and goes on until somebody answers. All answers, of which there is one.
-    pub(crate) async fn storm(&mut self, cmd: Cmd, copies: usize) -> Vec<Answer> {
+    /// Sends many concurrent copies of a command to all running nodes, and retries until one
+    /// responds. Returns all responses, at least one.
+    pub(crate) async fn send_copies(&mut self, cmd: Cmd, copies: usize) -> Vec<Answer> {
         self.begin(cmd);
-        let mut storm = JoinSet::new();
+        let mut send_copies = JoinSet::new();
         for node in self.world.nodes().into_iter().cycle().take(copies) {
             let (world, request) = (self.world.clone(), self.asked.clone());
-            let life = node.life.clone();
-            let write = life.run(async move { node.write(&world, request).await });
-            storm.spawn(timeout(ATTEMPT, write));
+            let process = node.process.clone();
+            let write = process.run(async move { node.write(&world, request).await });
+            send_copies.spawn(timeout(ATTEMPT, write));
         }
-        let mut answers = vec![self.again().await];
-        let others = storm.join_all().await;
+        let mut answers = vec![self.retry().await];
+        let others = send_copies.join_all().await;
         answers.extend(others.into_iter().filter_map(|other| other.ok().flatten()));
         answers
     }
 
     /// Reads at any node.
-    pub(crate) async fn read(&mut self, key: &str, fresh: Fresh) -> Found {
+    pub(crate) async fn read(&mut self, key: &str, level: ReadLevel) -> Found {
         loop {
             let (world, name) = (self.world.clone(), key.to_owned());
-            let read = |node: Node| async move { node.read(&world, &name, fresh).await };
+            let read = |node: Node| async move { node.read(&world, &name, level).await };
             if let Some(found) = self.ask(read).await {
                 return found;
             }
         }
     }
 
-    /// Reads what is not older than what this session knows: never from before that.
+    /// Makes a sequential read, and fails if the result is older than what this session has seen.
     pub(crate) async fn read_in_session(&mut self, key: &str) -> Result<(), String> {
         let seen = self.seen;
-        let found = self.read(key, Fresh::Sequential(seen)).await;
+        let found = self.read(key, ReadLevel::Sequential(seen)).await;
         let known = self.last.get(key).map_or(0, |(rev, _)| *rev);
         let is_old = found
             .record
@@ -227,14 +228,15 @@ impl Client {
         Some(value)
     }
 
-    /// Does a call, and records it.
+    /// Executes a call and records it.
     pub(crate) async fn call(&mut self, recorder: &Recorder, key: &str, call: Call) {
         let open = recorder.call(key, call.clone());
         let reply = self.reply(key, &call).await;
         open.reply(reply);
     }
 
-    /// Swaps what it has last seen at the key, by its revision; values are never used twice, so that is to swap the value.
+    /// Swaps a key on the revision that the client last saw. Values are unique, so this is recorded
+    /// as a swap on the value.
     pub(crate) async fn swap(&mut self, recorder: &Recorder, key: &str, value: u64) {
         let Some((rev, seen)) = self.last.get(key).copied() else {
             return self.call(recorder, key, Call::Get).await;
@@ -251,7 +253,7 @@ impl Client {
             lease: None,
         };
         let answer = self.execute(swap).await;
-        open.reply(self.told(key, Some(value), answer));
+        open.reply(self.to_reply(key, Some(value), answer));
     }
 
     async fn reply(&mut self, key: &str, call: &Call) -> Reply {
@@ -259,7 +261,7 @@ impl Client {
         let lease = None;
         let (cmd, value) = match *call {
             Call::Get => {
-                let found = self.read(key, Fresh::Linearizable).await;
+                let found = self.read(key, ReadLevel::Linearizable).await;
                 self.seen = self.seen.max(found.applied);
                 return Reply::Value(self.note(key, found.record));
             }
@@ -293,11 +295,11 @@ impl Client {
             }
         };
         let answer = self.execute(cmd).await;
-        self.told(key, value, answer)
+        self.to_reply(key, value, answer)
     }
 
-    /// An answer in the words of the register.
-    fn told(&mut self, key: &str, written: Option<u64>, answer: Answer) -> Reply {
+    /// Converts the store's response to the register's reply.
+    fn to_reply(&mut self, key: &str, written: Option<u64>, answer: Answer) -> Reply {
         match answer {
             Answer::Written { rev } => {
                 if let Some(value) = written {

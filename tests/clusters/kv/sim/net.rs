@@ -1,7 +1,8 @@
-//! [`Wires`]: messages between nodes and clients that are late, doubled, or lost; and [`Peer`], what openraft talks to.
+//! A simulated network ([`Links`]) that delays, duplicates and drops messages, and openraft's
+//! connection to a node ([`Peer`]).
 //!
-//! A call that is not answered within three quarters of its time is unreachable, as over a real net (`RaftPeer`), and a leader without
-//! a quorum falls silent by the same guard.
+//! As in production (`RaftPeer`), a call that gets no response within three quarters of its timeout
+//! reports the peer as unreachable, and `QuorumGuard` silences a leader that has no quorum.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -25,26 +26,26 @@ use tokio::time::{Instant, sleep, timeout};
 use super::machine::{Types, close, content, fill};
 use super::world::{Node, World, profile};
 
-/// Between attempts to reach a node that does not answer.
+/// The backoff between attempts to reach an unresponsive node.
 const PAUSE: Duration = Duration::from_millis(50);
-/// A whole snapshot has so long.
+/// The timeout of a whole snapshot transfer.
 const SNAPSHOT: Duration = Duration::from_secs(2);
-/// How late the second copy of a message may come: after connections, leaders and terms have changed.
+/// The maximum delay of a duplicate in milliseconds, long enough for leaders and terms to change.
 const COPY_MS_MAX: usize = 10_000;
 
-/// What happens to messages.
+/// The network's loss, duplication and delay.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Weather {
-    /// The share that is lost.
+pub(crate) struct Impairments {
+    /// The fraction of messages that are lost.
     pub(crate) loss: f64,
-    /// The share that comes a second time, up to ten seconds later.
+    /// The fraction of messages that arrive a second time, up to ten seconds later.
     pub(crate) copies: f64,
-    /// The longest way, milliseconds.
+    /// The maximum one-way delay in milliseconds.
     pub(crate) delay_ms: usize,
 }
 
-impl Weather {
-    pub(crate) const FAIR: Weather = Weather {
+impl Impairments {
+    pub(crate) const NONE: Impairments = Impairments {
         loss: 0.0,
         copies: 0.0,
         delay_ms: 2,
@@ -52,47 +53,49 @@ impl Weather {
 }
 
 #[derive(Debug)]
-pub(crate) struct Wires {
+pub(crate) struct Links {
     pub(crate) random: Random,
-    pub(crate) weather: Weather,
-    /// From whom nothing comes to whom.
+    pub(crate) impairments: Impairments,
+    /// The `(from, to)` links that drop all messages.
     pub(crate) cuts: BTreeSet<(u64, u64)>,
-    /// Whether nodes stand for election by themselves, or only where they are told to.
-    pub(crate) campaigns: bool,
-    /// The last index of which entries are carried.
+    /// Whether nodes start elections by themselves, or only when a test triggers one.
+    pub(crate) auto_elections: bool,
+    /// Log entries above this index are not delivered.
     pub(crate) entries_to: u64,
-    /// Who ends when half of the next snapshot has come.
-    pub(crate) ends_midway: Option<End>,
+    /// The side that crashes halfway through the next snapshot transfer.
+    pub(crate) crash_mid_snapshot: Option<Side>,
 }
 
-/// One of the two between whom a snapshot travels.
+/// One side of a snapshot transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum End {
+pub(crate) enum Side {
     Sender,
     Receiver,
 }
 
-impl Wires {
-    /// Nothing goes between these two any more.
+impl Links {
+    /// Cuts the link between two nodes in both directions.
     pub(crate) fn cut(&mut self, a: u64, b: u64) {
         self.cuts.extend([(a, b), (b, a)]);
     }
 
-    /// When a message arrives, and its copy.
-    fn fate(&mut self, from: u64, to: u64) -> (Option<Duration>, Option<Duration>) {
+    /// Draws the delays of a message (`None` if it is lost) and of its duplicate (`None` if there
+    /// is none).
+    fn draw_delays(&mut self, from: u64, to: u64) -> (Option<Duration>, Option<Duration>) {
         let ms = |ms: usize| Duration::from_millis(u64::try_from(ms).unwrap());
-        let delay = ms(self.random.below(self.weather.delay_ms + 1));
-        let is_lost = self.random.happens(self.weather.loss) || self.cuts.contains(&(from, to));
-        let is_copied = self.random.happens(self.weather.copies);
+        let delay = ms(self.random.below(self.impairments.delay_ms + 1));
+        let is_lost = self.random.happens(self.impairments.loss) || self.cuts.contains(&(from, to));
+        let is_copied = self.random.happens(self.impairments.copies);
         let copy = is_copied.then(|| delay + ms(self.random.below(COPY_MS_MAX)));
         ((!is_lost).then_some(delay), copy)
     }
 }
 
 impl World {
-    /// Takes a message over; never comes back if it is lost. When its copy comes after that.
-    pub(crate) async fn travel(&self, from: u64, to: u64) -> Option<Duration> {
-        let (first, copy) = self.wires().fate(from, to);
+    /// Waits for a message to arrive, or forever if it is lost. Returns how much later a duplicate
+    /// arrives, if there is one.
+    pub(crate) async fn transmit(&self, from: u64, to: u64) -> Option<Duration> {
+        let (first, copy) = self.links().draw_delays(from, to);
         match first {
             Some(delay) => sleep(delay).await,
             None => std::future::pending().await,
@@ -101,7 +104,7 @@ impl World {
     }
 }
 
-/// What openraft makes connections with.
+/// openraft's connection factory.
 #[derive(Clone)]
 pub(crate) struct Net {
     pub(crate) me: u64,
@@ -142,7 +145,7 @@ impl Electorate<Types> for Net {
         _node: BasicNode,
         request: VoteRequest<u64>,
     ) -> Option<VoteResponse<u64>> {
-        if !self.world.wires().campaigns {
+        if !self.world.links().auto_elections {
             return None;
         }
         let ask = move |node: Node| {
@@ -154,7 +157,7 @@ impl Electorate<Types> for Net {
     }
 }
 
-/// Whether a quorum lets this node speak as a leader.
+/// Returns whether the quorum guard lets this node send requests as the leader.
 pub(crate) fn may_speak(guard: &Mutex<QuorumGuard>, begin: Instant, node: &Node) -> bool {
     let since = node.raft.data_metrics().borrow().millis_since_quorum_ack;
     let now = Time::ZERO + begin.elapsed();
@@ -167,17 +170,18 @@ fn unreachable(why: &str) -> Unreachable {
 }
 
 impl Peer {
-    /// There, the node's answer, and back again, within this time.
+    /// Delivers a request, runs its handler on the target and returns the response, within a
+    /// timeout.
     async fn call<T, F: Future<Output = Option<T>> + Send + 'static>(
         &self,
-        patience: Duration,
+        limit: Duration,
         ask: impl Fn(Node) -> F + Send + Sync + 'static,
     ) -> Result<T, Unreachable> {
         let trip = async {
-            let copy = self.world.travel(self.me, self.target).await;
+            let copy = self.world.transmit(self.me, self.target).await;
             let node = self.world.node(self.target)?;
-            // It answers as long as it runs: what it does while its power goes, nobody hears.
-            let answer = node.life.clone().run(ask(node));
+            // The handler runs as a task of the target, so a crash prevents the response.
+            let answer = node.process.clone().run(ask(node));
             if let Some(later) = copy {
                 let (world, target) = (self.world.clone(), self.target);
                 tokio::spawn(async move {
@@ -188,12 +192,12 @@ impl Peer {
                 });
             }
             let answer = answer.await?;
-            self.world.travel(self.target, self.me).await;
+            self.world.transmit(self.target, self.me).await;
             Some(answer)
         };
-        match timeout(patience, trip).await {
+        match timeout(limit, trip).await {
             Ok(Some(answer)) => Ok(answer),
-            Ok(None) => Err(unreachable("it does not run")),
+            Ok(None) => Err(unreachable("the node is not running")),
             Err(_) => Err(unreachable("no answer in time")),
         }
     }
@@ -201,9 +205,11 @@ impl Peer {
 
 type Rpc<T, E = RaftError<u64>> = Result<T, RPCError<u64, BasicNode, E>>;
 
-/// Whether the entries are those that the leader of this request has behind `prev_log_id`. openraft 0.9 reads them later than it decides
-/// to send them: by then they may be purged, or this node leads no more and its log is another's.
-fn is_of_its_leader(rpc: &AppendEntriesRequest<Types>) -> bool {
+/// Returns whether the entries follow `prev_log_id` in the log of the request's leader.
+///
+/// openraft 0.9 reads entries some time after it decides to send them. By then they may have been
+/// purged, or replaced by a new leader's.
+fn entries_match_leader(rpc: &AppendEntriesRequest<Types>) -> bool {
     let Some(first) = rpc.entries.first().map(|entry| entry.log_id) else {
         return true;
     };
@@ -223,17 +229,17 @@ impl RaftNetwork<Types> for Peer {
         if me.is_none_or(|me| !may_speak(&self.guard, self.world.begin(), &me)) {
             return Err(unreachable("no quorum answers").into());
         }
-        if !is_of_its_leader(&rpc) {
+        if !entries_match_leader(&rpc) {
             return Err(
                 unreachable("the log has changed since it was decided to send this").into(),
             );
         }
-        self.world.rules().on_append(self.me, &rpc);
-        let (count, entries_to) = (rpc.entries.len(), self.world.wires().entries_to);
+        self.world.invariants().on_append(self.me, &rpc);
+        let (count, entries_to) = (rpc.entries.len(), self.world.links().entries_to);
         rpc.entries.retain(|entry| entry.log_id.index <= entries_to);
         let last = rpc.entries.last().map(|entry| entry.log_id);
         if count > 0 && last.is_none() {
-            return Err(unreachable("these entries are not carried").into());
+            return Err(unreachable("these entries are blocked").into());
         }
         let is_cut = rpc.entries.len() < count;
         let ask = move |node: Node| {
@@ -255,12 +261,12 @@ impl RaftNetwork<Types> for Peer {
     }
 
     async fn vote(&mut self, rpc: VoteRequest<u64>, option: RPCOption) -> Rpc<VoteResponse<u64>> {
-        let (rules, target) = (self.world.rules().clone(), self.target);
+        let (invariants, target) = (self.world.invariants().clone(), self.target);
         let ask = move |node: Node| {
-            let (rpc, rules) = (rpc.clone(), rules.clone());
+            let (rpc, invariants) = (rpc.clone(), invariants.clone());
             async move {
                 let answer = node.raft.vote(rpc).await.ok()?;
-                rules.on_vote(target, answer.vote);
+                invariants.on_vote(target, answer.vote);
                 Some(answer)
             }
         };
@@ -283,9 +289,9 @@ impl RaftNetwork<Types> for Peer {
                 let mut snapshot = node.raft.begin_receiving_snapshot().await.ok()?;
                 let (first, rest) = bytes.split_at(bytes.len() / 2);
                 fill(&mut snapshot, first)?;
-                let ends = world.wires().ends_midway.take();
+                let ends = world.links().crash_mid_snapshot.take();
                 if let Some(end) = ends {
-                    world.kill(if end == End::Sender { me } else { node.id }, 0);
+                    world.kill(if end == Side::Sender { me } else { node.id }, 0);
                     return None;
                 }
                 fill(&mut snapshot, rest)?;

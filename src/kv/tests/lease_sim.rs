@@ -1,7 +1,8 @@
-//! A cluster in virtual time, as far as leases are concerned: three nodes whose clocks run at different rates, who are paused, lose
-//! the leadership without noticing and apply entries late; clients with clocks of their own, who are paused too, over a slow network.
+//! Simulates leases and locks in virtual time.
 //!
-//! Consensus itself is taken as given: there is one log, and only who really leads appends to it, in the term of now.
+//! Three nodes have drifting clocks, are paused, lose leadership without noticing and apply entries
+//! late. Clients have drifting clocks and pauses too, and use a slow network. Consensus is assumed:
+//! there is one log, and only the true leader appends to it, in the current term.
 
 use aqueduct_proto::time::Time;
 use aqueduct_testkit::random::Random;
@@ -11,22 +12,22 @@ use crate::tests::leases::queue;
 
 use super::*;
 
-/// Milliseconds of a step, of a lease, of a run.
+/// The durations of a simulation step, a lease and a run, in milliseconds.
 const STEP: u64 = 10;
 const TTL: u64 = 2_000;
 const RUN: u64 = 60_000;
 
-/// Rules that can be left out, to see that the others do not hide it.
+/// A safety rule to disable, to check that the simulation detects its absence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Broken {
+pub(super) enum Mutation {
     Nothing,
-    /// Revocations do not say in which term the deadline was kept.
+    /// Expiry commands do not carry the leader's term.
     Terms,
-    /// Renewals are confirmed without asking a majority.
+    /// Renewals succeed without confirmation by a majority.
     Confirmation,
-    /// A holder believes in its lease for all of its time, from when it heard of the renewal.
+    /// A holder counts the full TTL, from when it received the renewal's response.
     View,
-    /// What is protected takes every token.
+    /// The protected resource accepts every fencing token.
     Fence,
 }
 
@@ -51,13 +52,13 @@ impl Clock {
 struct Node {
     clock: Clock,
     leases: LeaseClock,
-    /// The node's own copy, which may be behind.
+    /// The node's copy of the state, which may lag behind the log.
     state: StateMachine,
     applied: usize,
     paused_until: u64,
-    /// Proposals, and when they get to the log: whatever happens in between, the node does not take them back.
+    /// Pending proposals with the times at which they reach the log. They are never withdrawn.
     proposals: Vec<(u64, Cmd)>,
-    /// The term it leads in, and when it notices that it does, or does not.
+    /// Pending leadership changes: when the node notices each, and its term if it is the leader.
     notices: Vec<(u64, Option<u64>)>,
 }
 
@@ -66,14 +67,14 @@ struct Holder {
     paused_until: u64,
     lease: Option<(u64, LeaseView)>,
     token: Option<u64>,
-    /// When it next does something.
+    /// The time of the holder's next action.
     next: u64,
     renews_at: Time,
     contact: usize,
     seq: u64,
 }
 
-/// A renewal under way.
+/// A message in flight.
 enum Message {
     Request {
         node: usize,
@@ -94,13 +95,13 @@ enum Message {
         sent_at: Time,
         is_renewed: bool,
     },
-    /// What a holder writes to what the lock protects, on its way.
+    /// A holder's write to the resource that the lock protects.
     Write { holder: usize, token: u64 },
 }
 
-pub(super) struct World {
+pub(super) struct LeaseSim {
     random: Random,
-    broken: Broken,
+    mutation: Mutation,
     now: u64,
     term: u64,
     leader: Option<usize>,
@@ -110,18 +111,18 @@ pub(super) struct World {
     nodes: Vec<Node>,
     holders: Vec<Holder>,
     messages: Vec<(u64, Message)>,
-    /// What the lock protects: who wrote, with which token.
+    /// The protected resource, which records the holder and token of each write.
     store: FencedStore<Vec<(usize, u64)>>,
     pub(super) ended: usize,
     pub(super) fenced: usize,
 }
 
-/// What two clients compete for.
+/// Returns one holder's recipe for the election in which all holders compete.
 fn lock(holder: usize, lease: u64) -> Mutex {
     Mutex::leadership("group", format!("candidate {holder}"), lease)
 }
 
-/// Takes out what is due.
+/// Removes and returns the items that are due.
 fn due<T>(queue: &mut Vec<(u64, T)>, now: u64) -> Vec<T> {
     let (due, later) = std::mem::take(queue)
         .into_iter()
@@ -131,8 +132,8 @@ fn due<T>(queue: &mut Vec<(u64, T)>, now: u64) -> Vec<T> {
     due.into_iter().map(|(_, what)| what).collect()
 }
 
-impl World {
-    pub(super) fn new(seed: u64, broken: Broken) -> Self {
+impl LeaseSim {
+    pub(super) fn new(seed: u64, mutation: Mutation) -> Self {
         let mut random = Random::new(seed);
         let node = |random: &mut Random| Node {
             clock: Clock::new(random),
@@ -155,9 +156,9 @@ impl World {
             seq: 0,
         };
         let holders = (0..3).map(|_| holder(&mut random)).collect();
-        let mut world = World {
+        let mut sim = LeaseSim {
             random,
-            broken,
+            mutation,
             now: 0,
             term: 0,
             leader: None,
@@ -171,14 +172,14 @@ impl World {
             ended: 0,
             fenced: 0,
         };
-        world.change_leader();
+        sim.change_leader();
         for client in 1..=3 {
-            world.commit(Request::without_session(Cmd::SessionOpen { client }));
+            sim.commit(Request::without_session(Cmd::SessionOpen { client }));
         }
-        world
+        sim
     }
 
-    /// Runs for a minute. What went wrong.
+    /// Runs for a minute of virtual time, and returns the first violation as an error.
     pub(super) fn run(&mut self) -> Result<(), String> {
         while self.now < RUN {
             self.now += STEP;
@@ -207,7 +208,7 @@ impl World {
         self.random.below(count) == 0
     }
 
-    /// Now nobody leads; or somebody does, in a new term. Who led notices late.
+    /// Deposes the leader, which notices late. If there is none, elects one in a new term.
     fn change_leader(&mut self) {
         let late = self.now + self.ms(3_000);
         if let Some(old) = self.leader.take() {
@@ -220,7 +221,7 @@ impl World {
         self.leader = Some(leader);
         let soon = self.now + self.ms(200);
         let term = self.term;
-        // What it has not noticed of an earlier term is of no interest any more.
+        // Discard the node's pending notices from earlier terms.
         self.nodes[leader].notices = vec![(soon, Some(term))];
         self.next_leader = self.now + 500 + self.ms(12_000);
     }
@@ -276,7 +277,7 @@ impl World {
     fn propose(&mut self, at: usize) {
         let now = self.now;
         for mut cmd in due(&mut self.nodes[at].proposals, now) {
-            if let (Broken::Terms, Cmd::LeaseRevoke { term, .. }) = (self.broken, &mut cmd) {
+            if let (Mutation::Terms, Cmd::LeaseRevoke { term, .. }) = (self.mutation, &mut cmd) {
                 *term = None;
             }
             let expires_session = matches!(cmd, Cmd::SessionExpire { .. });
@@ -319,14 +320,16 @@ impl World {
                 lease,
                 sent_at,
             } => {
-                let Ok(renewal) = self.nodes[node].leases.begin_renewal(Tenancy::Lease(lease))
+                let Ok(renewal) = self.nodes[node]
+                    .leases
+                    .begin_renewal(ExpiryId::Lease(lease))
                 else {
                     return;
                 };
-                // A majority is asked at this moment, and its answer is under way for a while.
+                // Leadership is checked now, but the majority's confirmation arrives after a delay.
                 let leads =
                     self.leader == Some(node) && self.nodes[node].leases.term() == Some(self.term);
-                if leads || self.broken == Broken::Confirmation {
+                if leads || self.mutation == Mutation::Confirmation {
                     self.send(Message::Confirmed {
                         node,
                         holder,
@@ -363,8 +366,8 @@ impl World {
                 let local = holder.clock.at(self.now);
                 let view = holder.lease.as_mut().filter(|(id, _)| *id == lease);
                 match view {
-                    Some((_, view)) if is_renewed => match self.broken {
-                        Broken::View => {
+                    Some((_, view)) if is_renewed => match self.mutation {
+                        Mutation::View => {
                             *view = LeaseView::new(Duration::from_millis(TTL * 10 / 9), local)
                         }
                         _ => view.on_renewed(local, sent_at),
@@ -373,8 +376,8 @@ impl World {
                     None => {}
                 }
             }
-            Message::Write { holder, token } => match self.broken {
-                Broken::Fence => {
+            Message::Write { holder, token } => match self.mutation {
+                Mutation::Fence => {
                     self.store = FencedStore::new(
                         [self.store.inner().as_slice(), &[(holder, token)]].concat(),
                     )
@@ -401,7 +404,8 @@ impl World {
             Some((lease, view)) => {
                 self.renew(at, lease, view, local);
                 match self.holders[at].token {
-                    // What is on the way to a write takes any time: the check of the view does not protect it.
+                    // A write can be delayed arbitrarily, so checking the lease first would not
+                    // protect it.
                     Some(token) => {
                         self.send(Message::Write { holder: at, token });
                     }
@@ -440,15 +444,15 @@ impl World {
     fn acquire(&mut self, at: usize, lease: u64) {
         let mutex = lock(at, lease);
         let answer = self.run_command(at, mutex.acquire());
-        let Some(place) = answer.and_then(|answer| mutex.place(&answer)) else {
+        let Some(position) = answer.and_then(|answer| mutex.queue_position(&answer)) else {
             return;
         };
-        // Any node does that has applied what the holder knows of.
+        // Any node can serve the read once it has applied the holder's own entry.
         let node = &self.nodes[self.random.below(self.nodes.len())];
-        if node.state.applied().index < place {
+        if node.state.applied().index < position {
             return;
         }
-        if let Turn::Held { token } = mutex.turn(place, &queue(&node.state, &mutex)) {
+        if let LockState::Held { token } = mutex.state(position, &queue(&node.state, &mutex)) {
             self.holders[at].token = Some(token);
         }
     }
@@ -458,7 +462,7 @@ impl World {
             return;
         }
         self.holders[at].renews_at = local + Duration::from_millis(TTL / 8);
-        // It goes on with whoever answered last: it cannot know better.
+        // The holder keeps using the same node until a renewal is overdue.
         if local >= view.renew_at() {
             self.holders[at].contact = self.random.below(self.nodes.len());
         }
@@ -470,7 +474,8 @@ impl World {
         });
     }
 
-    /// Whoever believes in its lease has it, and with it what is bound to it.
+    /// Checks that a holder that considers its lease valid really has the lease, and the lock too
+    /// if it has a token.
     fn check(&self, at: usize) -> Result<(), String> {
         let holder = &self.holders[at];
         let local = holder.clock.at(self.now);
@@ -491,7 +496,7 @@ impl World {
         }
     }
 
-    /// Every token that the store has taken is of one candidate.
+    /// Returns the holders that wrote with each accepted token. There must be only one per token.
     pub(super) fn owners(
         &self,
     ) -> std::collections::BTreeMap<u64, std::collections::BTreeSet<usize>> {

@@ -1,4 +1,4 @@
-//! One scenario after the other, by the names of the design's rows, each with several seeds.
+//! The Raft scenarios that CONTRIBUTING.md lists, each run with several seeds.
 
 use std::time::Duration;
 
@@ -7,30 +7,33 @@ use aqueduct_testkit::tier;
 use openraft::{BasicNode, ChangeMembers};
 use tokio::time::timeout;
 
-use super::client::{Client, Fresh};
-use super::net::{End, Weather};
+use super::client::{Client, ReadLevel};
+use super::net::{Impairments, Side};
 use super::world::{Node, World, profile};
-use super::{Broken, from_environment, recovery, virtually};
+use super::{Mutation, from_environment, in_virtual_time, recovery};
 
 type Done = Result<(), String>;
 
 /// Runs a scenario on a cluster that has a leader and a client.
-pub(super) fn row<F: Future<Output = Done>>(nodes: u64, scenario: impl Fn(World, Client) -> F) {
+pub(super) fn run_scenario<F: Future<Output = Done>>(
+    nodes: u64,
+    scenario: impl Fn(World, Client) -> F,
+) {
     let wanted = from_environment("CLUSTER_SEED");
     for seed in wanted.map_or(0..3, |seed| seed..seed + 1) {
-        // Shown if something fails, by whatever way.
+        // The test harness shows this output on any kind of failure.
         println!("CLUSTER_SEED={seed}");
         let run = async {
-            let world = World::new(seed, nodes, Broken::Nothing).await;
+            let world = World::new(seed, nodes, Mutation::Nothing).await;
             let client = Client::open(&world, 0).await;
             scenario(world.clone(), client).await?;
-            world.look()
+            world.check_invariants()
         };
-        virtually(run).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
+        in_virtual_time(run).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     }
 }
 
-/// Writes, and fails if that takes longer than a failover.
+/// Writes a value, and fails if that takes longer than a failover.
 pub(super) async fn put(client: &mut Client, value: u64) -> Done {
     put_at(client, "row", value).await
 }
@@ -47,10 +50,10 @@ async fn put_at(client: &mut Client, key: &'static str, value: u64) -> Done {
     is_written.then_some(()).ok_or(format!("{answer:?}"))
 }
 
-/// What is there is this.
+/// Fails unless a linearizable read returns this value.
 async fn expect(client: &mut Client, value: u64) -> Done {
-    let found = timeout(recovery(), client.read("row", Fresh::Linearizable)).await;
-    let found = found.map_err(|_| "nobody answers a read")?;
+    let found = timeout(recovery(), client.read("row", ReadLevel::Linearizable)).await;
+    let found = found.map_err(|_| "the read timed out")?;
     let is_it = value_of(&found.record) == Some(value);
     is_it.then_some(()).ok_or(format!("{found:?}, not {value}"))
 }
@@ -73,8 +76,9 @@ pub(super) async fn leader(world: &World) -> Result<Node, String> {
     world.leader(&all(world), recovery()).await
 }
 
-/// Everything works again, with this as the last value; then the same on all nodes.
-pub(super) async fn healed(world: &World, client: &mut Client, value: u64) -> Done {
+/// Ends all faults, and checks that `value` is the last one written, that writes succeed and that
+/// all nodes converge.
+pub(super) async fn heal_and_verify(world: &World, client: &mut Client, value: u64) -> Done {
     world.heal().await;
     leader(world).await?;
     expect(client, value).await?;
@@ -83,8 +87,8 @@ pub(super) async fn healed(world: &World, client: &mut Client, value: u64) -> Do
 }
 
 #[test]
-fn r3_whoever_campaigns_at_the_same_time_one_leads() {
-    row(5, async |world, mut client| {
+fn r3_concurrent_campaigns_elect_one_leader() {
+    run_scenario(5, async |world, mut client| {
         for round in 0..30 {
             for node in world.nodes() {
                 if world.below(2) == 0 {
@@ -92,78 +96,78 @@ fn r3_whoever_campaigns_at_the_same_time_one_leads() {
                 }
             }
             let pause = u64::try_from(world.below(400)).unwrap();
-            world.pass(Duration::from_millis(pause)).await?;
+            world.run_for(Duration::from_millis(pause)).await?;
             if round % 5 == 0 {
                 put(&mut client, round).await?;
             }
         }
         assert!(world.elections() > 10, "there were elections");
-        healed(&world, &mut client, 25).await
+        heal_and_verify(&world, &mut client, 25).await
     });
 }
 
 #[test]
-fn r5_all_nodes_lose_power_and_nothing_that_was_acknowledged_is_lost() {
-    row(3, async |world, mut client| {
+fn r5_acknowledged_writes_survive_total_power_loss() {
+    run_scenario(3, async |world, mut client| {
         for round in 0..5 {
             put(&mut client, round * 2).await?;
             all(&world).into_iter().for_each(|id| world.kill(id, 0));
-            healed(&world, &mut client, round * 2).await?;
+            heal_and_verify(&world, &mut client, round * 2).await?;
         }
         Ok(())
     });
 }
 
 #[test]
-fn r6_nodes_restart_one_after_the_other_and_writes_go_on() {
-    row(3, async |world, mut client| {
+fn r6_writes_continue_during_rolling_restart() {
+    run_scenario(3, async |world, mut client| {
         for round in 0..9 {
             world.kill(1 + round % 3, 0);
-            world.bury();
+            world.reap_crashed();
             put(&mut client, round).await?;
             world.start(1 + round % 3).await;
             leader(&world).await?;
         }
-        healed(&world, &mut client, 8).await
+        heal_and_verify(&world, &mut client, 8).await
     });
 }
 
 #[test]
-fn r7_a_majority_goes_on_whichever_side_the_leader_is_on() {
-    row(5, async |world, mut client| {
+fn r7_majority_side_of_a_partition_stays_available() {
+    run_scenario(5, async |world, mut client| {
         put(&mut client, 1).await?;
         let old = leader(&world).await?;
         let minority = [old.id, old.id % 5 + 1];
-        world.split_off(&minority);
+        world.partition(&minority);
         put(&mut client, 2).await?;
         let majority: Vec<_> = all(&world)
             .into_iter()
             .filter(|id| !minority.contains(id))
             .collect();
         let new = world.leader(&majority, recovery()).await?;
-        // On the other side one can have an answer that is old, or none.
-        let strict = old.read(&world, "row", Fresh::Linearizable);
+        // The minority may serve a stale eventual read, but no linearizable one.
+        let strict = old.read(&world, "row", ReadLevel::Linearizable);
         if let Ok(Some(found)) = timeout(recovery(), strict).await {
             return Err(format!("a minority answers {found:?}"));
         }
-        let late = old.read(&world, "row", Fresh::Eventual).await;
+        let late = old.read(&world, "row", ReadLevel::Eventual).await;
         assert_eq!(late.and_then(|found| value_of(&found.record)), Some(1));
-        healed(&world, &mut client, 2).await?;
+        heal_and_verify(&world, &mut client, 2).await?;
 
         let leads = leader(&world).await?.id;
         assert!(leads == new.id || world.elections() <= 3);
         let elections = world.elections();
         let minority: Vec<_> = others(&world, leads).into_iter().take(2).collect();
-        world.split_off(&minority);
+        world.partition(&minority);
         put(&mut client, 4).await?;
         assert_eq!(world.elections(), elections, "the leader stays");
-        healed(&world, &mut client, 4).await
+        heal_and_verify(&world, &mut client, 4).await
     });
 }
 
 #[test]
-fn r8_links_that_carry_one_way_only_stop_nobody_for_long() {
-    row(3, async |world, mut client| {
+fn r8_writes_continue_despite_one_way_links() {
+    run_scenario(3, async |world, mut client| {
         for (round, to_leader) in (0..).zip([true, false, true, false]) {
             let leads = leader(&world).await?.id;
             let other = others(&world, leads)[0];
@@ -172,28 +176,29 @@ fn r8_links_that_carry_one_way_only_stop_nobody_for_long() {
             } else {
                 (leads, other)
             };
-            world.wires().cuts.insert(link);
-            world.pass(recovery()).await?;
+            world.links().cuts.insert(link);
+            world.run_for(recovery()).await?;
             put(&mut client, round * 2).await?;
-            healed(&world, &mut client, round * 2).await?;
+            heal_and_verify(&world, &mut client, round * 2).await?;
         }
         Ok(())
     });
 }
 
-/// Lets nodes campaign by themselves, or only when they are told to.
-pub(super) fn by_themselves(world: &World, campaigns: bool) {
-    world.wires().campaigns = campaigns;
+/// Sets whether nodes start elections by themselves, or only when a test triggers one.
+pub(super) fn set_auto_elections(world: &World, auto_elections: bool) {
+    world.links().auto_elections = auto_elections;
 }
 
-/// Makes a node the leader of those that hear it.
+/// Makes a node the leader of the nodes that it can reach.
 pub(super) async fn elect(world: &World, id: u64) -> Done {
-    let node = world.node(id).ok_or("it does not run")?;
-    // Leases run out first; and who is behind in terms learns of it by trying.
+    let node = world.node(id).ok_or("the node is not running")?;
+    // Wait for the leader leases to expire. A node with an old term learns the current one from a
+    // failed attempt, so try several times.
     for _ in 0..4 {
-        world.pass(profile().election_max * 3).await?;
+        world.run_for(profile().election_max * 3).await?;
         node.raft.trigger().elect().await.unwrap();
-        world.pass(profile().election_max).await?;
+        world.run_for(profile().election_max).await?;
         if node.raft.metrics().borrow().state.is_leader() {
             return Ok(());
         }
@@ -205,51 +210,54 @@ fn last_log(world: &World, id: u64) -> Option<u64> {
     world.node(id)?.raft.metrics().borrow().last_log_index
 }
 
-/// Figure 8 of the Raft paper: S1's entry of an old term gets to a majority in a later term, and is overwritten by S5 all the same.
+/// Figure 8 of the Raft paper: S1's entry from an old term reaches a majority in a later term, and
+/// S5 still overwrites it.
 #[test]
-fn r9_an_entry_of_an_old_term_is_not_committed_by_counting() {
-    row(5, async |world, mut client| {
+fn r9_replication_alone_commits_no_old_term_entry() {
+    run_scenario(5, async |world, mut client| {
         put(&mut client, 1).await?;
         let s1 = leader(&world).await?;
         world.converged(recovery()).await?;
-        by_themselves(&world, false);
+        set_auto_elections(&world, false);
         let [s2, _, _, s5] = others(&world, s1.id)[..] else {
             return Err("five nodes".into());
         };
         let index = last_log(&world, s1.id).map(|last| last + 1);
-        // (a) S1 leads, and its entry gets to S2 alone.
-        world.split_off(&[s1.id, s2]);
+        // (a) S1 is the leader, and its entry reaches only S2.
+        world.partition(&[s1.id, s2]);
         let write = Request::without_session(Cmd::SessionOpen { client: 8 });
         let written = timeout(profile().election_max, s1.raft.client_write(vec![write])).await;
         assert!(written.is_err() && last_log(&world, s2) == index);
-        // (b) S5 leads without S1 and S2, and writes another entry at this index, which nobody else gets.
+        // (b) S5 is elected without S1 and S2, and writes another entry at this index, which
+        // reaches no other node.
         world.kill(s1.id, 0);
-        world.bury();
-        world.wires().entries_to = index.unwrap() - 1;
+        world.reap_crashed();
+        world.links().entries_to = index.unwrap() - 1;
         elect(&world, s5).await?;
         assert_eq!(last_log(&world, s5), index);
         world.kill(s5, 0);
-        world.bury();
-        // (c) S1 leads again; its old entry gets to all that run, and nothing of its new term.
-        world.wires().cuts.clear();
-        world.wires().entries_to = index.unwrap();
+        world.reap_crashed();
+        // (c) S1 is elected again. Its old entry reaches all running nodes, but no entry of its new
+        // term does.
+        world.links().cuts.clear();
+        world.links().entries_to = index.unwrap();
         world.start(s1.id).await;
-        by_themselves(&world, false);
+        set_auto_elections(&world, false);
         elect(&world, s1.id).await?;
         for id in others(&world, s1.id) {
             assert_eq!(last_log(&world, id), index, "it is on a majority");
         }
         let applied = world.node(s1.id).unwrap().machine.store.applied_index();
         assert!(Some(applied) < index, "and not committed");
-        // (d) S5 leads, and its own entry is the one that counts.
+        // (d) S5 is elected again, and commits its own entry.
         world.kill(s1.id, 0);
-        world.bury();
+        world.reap_crashed();
         world.start(s5).await;
-        by_themselves(&world, false);
-        world.wires().entries_to = u64::MAX;
+        set_auto_elections(&world, false);
+        world.links().entries_to = u64::MAX;
         elect(&world, s5).await?;
-        by_themselves(&world, true);
-        healed(&world, &mut client, 1).await?;
+        set_auto_elections(&world, true);
+        heal_and_verify(&world, &mut client, 1).await?;
         let opened = leader(&world)
             .await?
             .machine
@@ -260,93 +268,95 @@ fn r9_an_entry_of_an_old_term_is_not_committed_by_counting() {
     });
 }
 
-/// Everybody hears the leader, and nobody else: no reason for an election.
+/// Each follower reaches only the leader, which must not cause an election.
 #[test]
-fn r10_a_leader_that_all_hear_stays_though_they_do_not_hear_each_other() {
-    row(5, async |world, mut client| {
+fn r10_leader_stays_when_followers_are_mutually_partitioned() {
+    run_scenario(5, async |world, mut client| {
         let leads = leader(&world).await?.id;
         let leaves = others(&world, leads);
         for a in &leaves {
-            leaves.iter().for_each(|b| world.wires().cut(*a, *b));
+            leaves.iter().for_each(|b| world.links().cut(*a, *b));
         }
         let elections = world.elections();
-        world.pass(Duration::from_secs(5)).await?;
+        world.run_for(Duration::from_secs(5)).await?;
         put(&mut client, 1).await?;
         assert_eq!(world.elections(), elections, "the leader stays");
-        healed(&world, &mut client, 1).await
+        heal_and_verify(&world, &mut client, 1).await
     });
 }
 
-/// Who hears a quorum lacks an entry, and who has it hears no quorum. Raft elects nobody then, and must be whole afterwards.
+/// The only node that reaches a quorum lacks an entry, so no election can succeed. The cluster must
+/// recover once the links do.
 #[test]
-fn r10_an_election_that_nobody_can_win_harms_nothing() {
-    row(5, async |world, mut client| {
+fn r10_cluster_recovers_after_unwinnable_elections() {
+    run_scenario(5, async |world, mut client| {
         let leads = leader(&world).await?.id;
         let others = others(&world, leads);
         // The hub does not get the newest entry.
         let hub = others[0];
-        world.split_off(&[hub]);
+        world.partition(&[hub]);
         put(&mut client, 1).await?;
-        world.wires().cuts.clear();
-        world.split_off(&[leads]);
+        world.links().cuts.clear();
+        world.partition(&[leads]);
         for a in &others[1..] {
-            others[1..].iter().for_each(|b| world.wires().cut(*a, *b));
+            others[1..].iter().for_each(|b| world.links().cut(*a, *b));
         }
-        world.pass(Duration::from_secs(5)).await?;
-        healed(&world, &mut client, 1).await
+        world.run_for(Duration::from_secs(5)).await?;
+        heal_and_verify(&world, &mut client, 1).await
     });
 }
 
-/// The old leader reaches one other node, which hears the rest too: that one has to stop believing in it.
+/// The old leader reaches only one follower, which also reaches the other nodes. That follower must
+/// stop following it.
 #[test]
-fn r10_an_old_leader_behind_a_bridge_is_replaced_within_four_leases() {
-    row(5, async |world, mut client| {
+fn r10_leader_reaching_one_follower_is_replaced() {
+    run_scenario(5, async |world, mut client| {
         let old = leader(&world).await?.id;
         let mut others = others(&world, old);
-        world.split_off(&[others.pop().unwrap()]);
+        world.partition(&[others.pop().unwrap()]);
         others[1..]
             .iter()
-            .for_each(|id| world.wires().cut(old, *id));
+            .for_each(|id| world.links().cut(old, *id));
         world.leader(&others, 4 * profile().election_max).await?;
         put(&mut client, 1).await?;
-        healed(&world, &mut client, 1).await
+        heal_and_verify(&world, &mut client, 1).await
     });
 }
 
 #[test]
-fn r10_in_a_chain_leadership_changes_once_at_most() {
-    row(3, async |world, mut client| {
+fn r10_one_cut_link_causes_at_most_one_election() {
+    run_scenario(3, async |world, mut client| {
         let leads = leader(&world).await?.id;
         let others = others(&world, leads);
         let elections = world.elections();
-        world.wires().cut(leads, others[1]);
-        world.pass(Duration::from_secs(10)).await?;
+        world.links().cut(leads, others[1]);
+        world.run_for(Duration::from_secs(10)).await?;
         put(&mut client, 1).await?;
         let changes = world.elections() - elections;
         assert!(changes <= 1, "{changes} changes");
-        healed(&world, &mut client, 1).await
+        heal_and_verify(&world, &mut client, 1).await
     });
 }
 
 #[test]
-fn r11_a_leader_that_was_stopped_for_five_seconds_answers_nothing_stale() {
-    row(3, async |world, mut client| {
+fn r11_paused_leader_serves_no_stale_read() {
+    run_scenario(3, async |world, mut client| {
         put(&mut client, 1).await?;
         let old = leader(&world).await?;
-        old.life.pause();
+        old.process.pause();
         put(&mut client, 2).await?;
-        world.pass(Duration::from_secs(5)).await?;
-        old.life.resume();
-        // Its own word, before anybody else has told it anything.
-        let strict = old.read(&world, "row", Fresh::Linearizable);
+        world.run_for(Duration::from_secs(5)).await?;
+        old.process.resume();
+        // Read at the old leader before it has heard from any other node.
+        let strict = old.read(&world, "row", ReadLevel::Linearizable);
         if let Ok(Some(found)) = timeout(recovery(), strict).await {
             assert_eq!(value_of(&found.record), Some(2));
         }
-        healed(&world, &mut client, 2).await
+        heal_and_verify(&world, &mut client, 2).await
     });
 }
 
-/// Makes these the voters, whoever leads; they are learners before.
+/// Sets the voters, which must already be members, retrying at whichever node is the leader.
 async fn change(world: &World, voters: &[u64]) -> Done {
     let voters: std::collections::BTreeSet<_> = voters.iter().copied().collect();
     for _ in 0..100 {
@@ -357,21 +367,21 @@ async fn change(world: &World, voters: &[u64]) -> Done {
         if matches!(changed, Ok(Ok(_))) {
             return Ok(());
         }
-        world.pass(Duration::from_millis(50)).await?;
+        world.run_for(Duration::from_millis(50)).await?;
     }
     Err(format!("{voters:?} do not become the voters"))
 }
 
-/// Whoever leads, even if some do not know.
+/// Waits for any node that considers itself the leader, even if the others disagree.
 async fn leader_of_any(world: &World) -> Result<Node, String> {
     for _ in 0..500 {
         let leads = |node: &Node| node.raft.metrics().borrow().state.is_leader();
         if let Some(node) = world.nodes().into_iter().find(leads) {
             return Ok(node);
         }
-        world.pass(Duration::from_millis(10)).await?;
+        world.run_for(Duration::from_millis(10)).await?;
     }
-    Err("nobody leads".into())
+    Err("there is no leader".into())
 }
 
 async fn add(world: &World, id: u64) -> Done {
@@ -384,8 +394,8 @@ async fn add(world: &World, id: u64) -> Done {
 }
 
 #[test]
-fn r12_all_three_nodes_are_replaced_one_by_one_while_writes_go_on() {
-    row(3, async |world, mut client| {
+fn r12_writes_continue_while_all_nodes_are_replaced() {
+    run_scenario(3, async |world, mut client| {
         let mut voters = vec![1, 2, 3];
         let mut other = Client::open(&world, 1).await;
         let load = async {
@@ -400,7 +410,7 @@ fn r12_all_three_nodes_are_replaced_one_by_one_while_writes_go_on() {
                     put(&mut client, id * 100 + value).await?;
                 }
                 add(&world, id).await?;
-                // The leader, as long as it is one of the first.
+                // Remove the leader if it is one of the original nodes.
                 let leads = leader_of_any(&world).await?.id;
                 let leaves = voters.iter().position(|voter| *voter == leads);
                 voters.remove(leaves.filter(|_| leads <= 3).unwrap_or(0));
@@ -417,17 +427,17 @@ fn r12_all_three_nodes_are_replaced_one_by_one_while_writes_go_on() {
         for id in 1..=3 {
             world.kill(id, 0);
         }
-        world.bury();
+        world.reap_crashed();
         world.leader(&voters, recovery()).await?;
         expect(&mut client, 6).await?;
         put(&mut client, 7).await
     });
 }
 
-/// Between the joint configuration and the new one the leader ends, at every of many places.
+/// The leader crashes at many different points between the joint configuration and the final one.
 #[test]
-fn r12_a_crash_in_the_midst_of_a_change_of_members_leaves_a_cluster_that_can_go_on() {
-    row(3, async |world, mut client| {
+fn r12_cluster_survives_crash_during_membership_change() {
+    run_scenario(3, async |world, mut client| {
         add(&world, 4).await?;
         for round in 0..12_u64 {
             let voters = [[1, 2, 3], [2, 3, 4]][usize::try_from(round % 2).unwrap()];
@@ -453,29 +463,29 @@ async fn change_back(world: &World, client: &mut Client, round: u64) -> Done {
 }
 
 #[test]
-fn r13_a_follower_whose_log_was_purged_gets_a_snapshot_whoever_ends_meanwhile() {
-    row(3, async |world, mut client| {
+fn r13_lagging_follower_gets_snapshot_despite_crashes() {
+    run_scenario(3, async |world, mut client| {
         for round in 0..tier(4, 8_u64) {
             let leads = leader(&world).await?.id;
             let behind = others(&world, leads)[0];
             world.kill(behind, 0);
-            world.bury();
+            world.reap_crashed();
             for value in 0..150 {
                 put(&mut client, round * 1_000 + value).await?;
             }
-            world.wires().ends_midway = match round % 4 {
-                1 => Some(End::Sender),
-                2 => Some(End::Receiver),
+            world.links().crash_mid_snapshot = match round % 4 {
+                1 => Some(Side::Sender),
+                2 => Some(Side::Receiver),
                 _ => None,
             };
             world.start(behind).await;
             if round % 4 == 3 {
-                world.wires().cut(leads, behind);
+                world.links().cut(leads, behind);
             }
-            world.pass(Duration::from_millis(200)).await?;
-            let has_ended = world.wires().ends_midway.is_none();
+            world.run_for(Duration::from_millis(200)).await?;
+            let has_ended = world.links().crash_mid_snapshot.is_none();
             assert!(has_ended, "a snapshot is on its way by then");
-            healed(&world, &mut client, round * 1_000 + 149).await?;
+            heal_and_verify(&world, &mut client, round * 1_000 + 149).await?;
             let snapshot = world.node(behind).unwrap().raft.metrics().borrow().snapshot;
             assert!(snapshot.is_some(), "it came as a snapshot");
         }
@@ -484,9 +494,9 @@ fn r13_a_follower_whose_log_was_purged_gets_a_snapshot_whoever_ends_meanwhile() 
 }
 
 #[test]
-fn r16_copies_of_ten_seconds_ago_change_nothing() {
-    row(3, async |world, mut client| {
-        world.wires().weather = Weather {
+fn r16_delayed_duplicates_have_no_effect() {
+    run_scenario(3, async |world, mut client| {
+        world.links().impairments = Impairments {
             loss: 0.05,
             copies: 0.3,
             delay_ms: 20,
@@ -496,24 +506,24 @@ fn r16_copies_of_ten_seconds_ago_change_nothing() {
             if round % 6 == 5 {
                 let leads = leader_of_any(&world).await?.id;
                 world.kill(leads, 0);
-                world.bury();
+                world.reap_crashed();
                 world.start(leads).await;
             }
-            world.pass(Duration::from_millis(400)).await?;
+            world.run_for(Duration::from_millis(400)).await?;
         }
-        healed(&world, &mut client, 29).await
+        heal_and_verify(&world, &mut client, 29).await
     });
 }
 
-/// The longest failure: nobody hears anybody for a minute.
+/// All nodes are isolated from each other for a minute.
 #[test]
-fn r20_r21_after_a_minute_of_silence_everything_works_again_soon() {
-    row(5, async |world, mut client| {
+fn r20_r21_cluster_recovers_from_long_total_partition() {
+    run_scenario(5, async |world, mut client| {
         put(&mut client, 1).await?;
         for id in all(&world) {
-            world.split_off(&[id]);
+            world.partition(&[id]);
         }
-        world.pass(profile().election_max * 200).await?;
-        healed(&world, &mut client, 1).await
+        world.run_for(profile().election_max * 200).await?;
+        heal_and_verify(&world, &mut client, 1).await
     });
 }

@@ -1,15 +1,18 @@
-//! Writes that are sent more than once are done once, whoever has ended in between.
+//! Tests that a retried write is applied once, even if nodes crash between the attempts.
 
 use aqueduct_kv::{Answer, Cmd, Expect};
 
 use super::client::Client;
 use super::recovery;
-use super::rows::{all, by_themselves, elect, healed, leader, others, put, row};
+use super::scenarios::{
+    all, elect, heal_and_verify, leader, others, put, run_scenario, set_auto_elections,
+};
 
-/// How often each write is sent at the same time.
+/// The number of concurrent copies of each write.
 const COPIES: usize = 30;
 
-/// Adds one to what is there: what is done twice would be refused the second time, or leave another number.
+/// Returns a compare-and-swap that increments the value. A second execution would get a different
+/// response.
 fn count_from(value: u64) -> Cmd {
     Cmd::Cas {
         key: "row".into(),
@@ -20,38 +23,38 @@ fn count_from(value: u64) -> Cmd {
 }
 
 #[test]
-fn m6_a_storm_of_repetitions_has_each_effect_once_also_after_restarts() {
-    row(3, async |world, mut client| {
+fn concurrent_retries_apply_once_across_restarts() {
+    run_scenario(3, async |world, mut client| {
         put(&mut client, 0).await?;
         for round in 0..6 {
-            // The leader ends in the midst of one of the writes that the storm makes.
+            // The leader crashes in the middle of one of the disk writes that the copies cause.
             let leads = leader(&world).await?.id;
             world.kill(leads, round);
             let value = 2 * u64::try_from(round).unwrap();
-            let answers = client.storm(count_from(value), COPIES).await;
+            let answers = client.send_copies(count_from(value), COPIES).await;
             let first = answers[0].clone();
             assert!(matches!(first, Answer::Written { .. }), "{first:?}");
             assert!(answers.iter().all(|answer| *answer == first), "{answers:?}");
-            // Nobody has it in memory any more.
+            // Restart all nodes, so that the cached response must come from disk.
             all(&world).into_iter().for_each(|id| world.kill(id, 0));
             world.heal().await;
-            assert_eq!(client.again().await, first);
-            healed(&world, &mut client, value + 1).await?;
+            assert_eq!(client.retry().await, first);
+            heal_and_verify(&world, &mut client, value + 1).await?;
         }
         Ok(())
     });
 }
 
-/// What was done is not done again by a leader that knows of it from a snapshot alone.
+/// The new leader knows of the write only from a snapshot, and must not execute it again.
 #[test]
-fn r18_a_write_that_is_repeated_after_snapshot_and_election_is_done_once() {
-    row(3, async |world, mut client| {
+fn r18_retry_after_snapshot_and_election_applies_once() {
+    run_scenario(3, async |world, mut client| {
         let mut other = Client::open(&world, 1).await;
         put(&mut client, 1).await?;
         let leads = leader(&world).await?.id;
         let behind = others(&world, leads)[0];
         world.kill(behind, 0);
-        world.bury();
+        world.reap_crashed();
         let swap = Cmd::Cas {
             key: "row".into(),
             expect: Expect::Value("1".into()),
@@ -69,12 +72,12 @@ fn r18_a_write_that_is_repeated_after_snapshot_and_election_is_done_once() {
         }
         world.start(behind).await;
         world.converged(recovery()).await?;
-        by_themselves(&world, false);
+        set_auto_elections(&world, false);
         world.kill(leads, 0);
-        world.bury();
+        world.reap_crashed();
         elect(&world, behind).await?;
-        assert_eq!(client.again().await, first);
-        by_themselves(&world, true);
-        healed(&world, &mut client, 2).await
+        assert_eq!(client.retry().await, first);
+        set_auto_elections(&world, true);
+        heal_and_verify(&world, &mut client, 2).await
     });
 }
