@@ -8,7 +8,7 @@ mod failover;
 mod history;
 mod invariants;
 mod journal;
-#[path = "../kv/judges.rs"]
+#[path = "../kv/linearizability.rs"]
 mod judges;
 mod keys;
 mod model;
