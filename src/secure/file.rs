@@ -1,4 +1,4 @@
-//! Reading key files, and what can go wrong with them.
+//! Reads key files, and defines the errors of loading keys.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 
 use zeroize::Zeroizing;
 
-/// Enough for 100,000 keys. It stops a mistyped path such as `/dev/zero`.
+/// The maximum file size, enough for 100,000 keys. It stops an endless read of a mistyped path such
+/// as `/dev/zero`.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// An error from creating or loading a key. It never contains key material.
@@ -62,7 +63,7 @@ impl KeyError {
 /// Reads a text file without its byte order mark. Bytes that are not UTF-8 are replaced, so that
 /// they are harmless in a comment.
 pub(crate) fn read_text(path: &Path) -> Result<Zeroizing<String>, KeyError> {
-    // A private key fits, so growing leaves no copy of one behind.
+    // Preallocate enough for a private key, so that no reallocation leaves a copy of it in memory.
     let mut bytes = Zeroizing::new(Vec::with_capacity(16 << 10));
     let file = File::open(path).map_err(KeyError::io(path))?;
     let read = file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes);

@@ -31,7 +31,7 @@ pub fn read_public_keys(path: impl AsRef<Path>) -> Result<Vec<PeerKey>, KeyError
 pub fn parse_public_keys(text: &str, origin: impl AsRef<Path>) -> Result<Vec<PeerKey>, KeyError> {
     let invalid = |line, what| KeyError::invalid(origin.as_ref(), line, what);
     let mut keys = Vec::new();
-    // The first line and the base64 of the open PEM block.
+    // The starting line number and the base64 so far of the PEM block being read.
     let mut block: Option<(usize, String)> = None;
     let lines = text.lines().flat_map(|line| line.split('\r'));
     for (number, line) in (1..).zip(lines) {

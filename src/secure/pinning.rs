@@ -19,14 +19,14 @@ pub(crate) struct Pinned {
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
 }
 
-/// A key that is not in the set. It holds the start of the key's base64.
+/// The error for an untrusted key. It holds the start of the key's base64 encoding.
 #[derive(Debug, thiserror::Error)]
 #[error("its key {0} is not among the trusted keys")]
 pub(crate) struct UnknownKey(String);
 
 impl Pinned {
     fn check(&self, key: &CertificateDer<'_>) -> Result<(), Error> {
-        /// Enough for all of an Ed25519 or P-256 key.
+        /// How many bytes of a key an error shows: enough for a whole Ed25519 or P-256 key.
         const SHOWN_BYTES: usize = 96;
         if self.keys.contains(&PeerKey::from_der(key)) {
             return Ok(());

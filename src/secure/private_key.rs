@@ -18,7 +18,7 @@ use zeroize::Zeroizing;
 use crate::file::{KeyError, read_text};
 use crate::key_list::{BEGIN, END};
 
-/// The PKCS #8 encoding of an Ed25519 key, up to its 32 bytes (RFC 8410 s7).
+/// The bytes that precede the 32 key bytes in the PKCS #8 encoding of an Ed25519 key (RFC 8410 s7).
 const ED25519_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 const PEM_LINE_BYTES: usize = 48;
 
@@ -59,7 +59,7 @@ impl PrivateKey {
     /// Parses a DER-encoded key.
     ///
     /// # Errors
-    /// Unless it is an Ed25519, ECDSA or RSA key.
+    /// If the key is not an Ed25519, ECDSA or RSA key.
     pub fn from_der(der: PrivateKeyDer<'static>) -> Result<Self, KeyError> {
         let der = Zeroizing::new(der);
         let signer = signer(&der, &default_provider())?;
@@ -219,7 +219,7 @@ mod tests {
         assert!(error.ends_with("a.key.pub: this is a public key; a private key is needed"));
     }
 
-    /// The two halves are from RFC 8410 s10.3 and s10.1.
+    /// The private key is from RFC 8410 s10.3, and the public key from s10.1.
     #[test]
     fn a_key_in_the_format_of_openssl_loads_with_a_byte_order_mark_indentation_and_crlf() {
         let file = tempfile::NamedTempFile::new().unwrap();

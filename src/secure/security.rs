@@ -21,7 +21,8 @@ use crate::private_key::{PrivateKey, default_provider};
 use crate::session::Tls;
 
 const ALPN: &[u8] = b"aqueduct/1";
-/// Half of what AES-GCM allows (RFC 9001 s6.6).
+/// The base-2 logarithm of the default number of packets per key. That number is half of the
+/// AES-GCM confidentiality limit (RFC 9001 s6.6).
 const KEY_LIFE_LOG2: u8 = 22;
 
 /// A local identity, and the peers that it trusts. Pass it to `Config::with_security`.
@@ -126,8 +127,8 @@ impl Security {
     #[must_use]
     pub fn and_server(mut self, mut config: ServerConfig) -> Self {
         (config.send_tls13_tickets, config.max_early_data_size) = (0, 0);
-        // rustls would still redeem tickets that another service has issued through these two, and
-        // then skip the client verifier.
+        // Replace the ticketer and the session store. Otherwise rustls would accept tickets that
+        // another service issued through them, and skip the client verifier.
         config.ticketer = Arc::new(NoTickets);
         config.session_storage = Arc::new(NoServerSessionStorage {});
         self.server = Some(Arc::new(config));

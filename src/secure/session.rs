@@ -70,7 +70,7 @@ fn convert(keys: quic::Keys, next: Option<Secrets>) -> Keys {
 struct Aead {
     key: Box<dyn PacketKey>,
     next: Option<Secrets>,
-    /// Selects this key's direction.
+    /// Selects the key for this direction, sending or receiving, from a key set.
     pick: fn(PacketKeySet) -> Box<dyn PacketKey>,
 }
 
