@@ -2,7 +2,8 @@
 
 use std::net::{SocketAddr, ToSocketAddrs};
 
-/// Checks the form only. A name is resolved for each connection, so that it may change.
+/// Checks that `text` has the form `HOST:PORT`. The name is resolved later, for each connection, so
+/// that DNS changes take effect.
 pub(crate) fn host_and_port(text: &str) -> Result<String, &'static str> {
     match text
         .rsplit_once(':')

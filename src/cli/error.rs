@@ -112,12 +112,12 @@ pub(crate) fn reason(error: &io::Error) -> Option<&CloseReason> {
     }
 }
 
-/// Prints a line to stderr, with control characters escaped. A closed stderr stops nothing.
+/// Prints a line to stderr, with control characters escaped. Ignores write errors.
 pub(crate) fn log(line: impl Display) {
     let _ = io::stderr().write_all(format!("{}\n", escaped(line.to_string())).as_bytes());
 }
 
-/// Prints a result. A reader that has left is not an error.
+/// Writes a result to stdout. A broken pipe is not an error.
 pub(crate) fn print(text: &[u8]) -> Result<(), Error> {
     match io::stdout().write_all(text) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(Error::new(

@@ -65,7 +65,8 @@ pub(crate) struct ReceiveOptions {
 
 pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
     transport::configure(options.keys.config()?);
-    // One list, because clap accepts no flag between a list and a last argument.
+    // The paths and the address share one list, because clap accepts no flag between a list and a
+    // final positional argument.
     let (to, paths) = match options.arguments.split_last() {
         Some((to, paths)) if !paths.is_empty() && host_and_port(&to.to_string_lossy()).is_ok() => {
             (to.to_string_lossy(), paths)

@@ -1,8 +1,8 @@
-//! Ctrl-C as an orderly end: blocked reads and writes return, and the program leaves by itself.
+//! Shuts down gracefully on Ctrl-C, by making blocked reads and writes return.
 //!
-//! The handler raises a flag, shuts down every stream that is watched, and calls the subscribers.
-//! Whoever was blocked comes back with an end of file or an error, sees the flag, and cleans up. A
-//! second Ctrl-C ends the process at once.
+//! The handler sets a flag, shuts down every watched stream, and calls the subscribers. A blocked
+//! thread then gets an end of file or an error, sees the flag, and cleans up. A second Ctrl-C exits
+//! the process immediately.
 
 use std::collections::BTreeMap;
 use std::net::Shutdown;
@@ -12,10 +12,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::transport::Stream;
 
-/// The exit code of a program that Ctrl-C ended: 128 + SIGINT, as shells have it.
+/// The exit code after Ctrl-C: 128 + SIGINT, by shell convention.
 pub(crate) const EXIT_CODE: u8 = 130;
 
-/// Whether the user wants the program to end, and whom to wake then.
+/// A shared handle to the Ctrl-C flag, and to the streams and callbacks that Ctrl-C wakes.
 #[derive(Clone, Default)]
 pub(crate) struct Interrupt(Arc<Shared>);
 
@@ -28,11 +28,11 @@ struct Shared {
 }
 
 impl Interrupt {
-    /// Installs the handler of the process.
+    /// Installs the process-wide signal handler.
     ///
     /// # Errors
     ///
-    /// The system's error, or that the process has a handler already.
+    /// Fails on a system error, or if a handler is already installed.
     pub(crate) fn install() -> Result<Interrupt, ctrlc::Error> {
         let interrupt = Interrupt::default();
         let handler = interrupt.clone();
@@ -40,7 +40,7 @@ impl Interrupt {
         Ok(interrupt)
     }
 
-    /// Whether Ctrl-C was pressed.
+    /// Returns whether Ctrl-C was pressed.
     pub(crate) fn is_requested(&self) -> bool {
         self.0.requested.load(Ordering::SeqCst)
     }
@@ -49,11 +49,11 @@ impl Interrupt {
     ///
     /// # Errors
     ///
-    /// What `try_clone` of the stream returns.
+    /// Fails if the stream cannot be cloned.
     pub(crate) fn watch(&self, stream: &Stream) -> std::io::Result<Watched> {
         let key = self.0.next_key.fetch_add(1, Ordering::Relaxed);
         lock(&self.0.streams).insert(key, stream.try_clone()?);
-        // Ctrl-C may have come before the insertion; then the handler did not see the stream.
+        // If Ctrl-C came before the insertion, the handler has missed this stream.
         if self.is_requested() {
             shut_down(stream);
         }
@@ -66,7 +66,7 @@ impl Interrupt {
     /// Calls `wake` on Ctrl-C, at least once.
     pub(crate) fn subscribe(&self, wake: impl Fn() + Send + 'static) {
         let mut subscribers = lock(&self.0.subscribers);
-        // As above: it may have come already.
+        // If Ctrl-C came before the lock was taken, the handler has missed this callback.
         if self.is_requested() {
             wake();
         }
@@ -83,7 +83,7 @@ impl Interrupt {
     }
 }
 
-/// Keeps a stream known to the handler; dropping it ends that.
+/// A guard that keeps a stream registered with the handler until it is dropped.
 pub(crate) struct Watched {
     interrupt: Interrupt,
     key: u64,
@@ -95,12 +95,13 @@ impl Drop for Watched {
     }
 }
 
-/// A stream that is closed already has nobody to wake, so its error means nothing here.
+/// Shuts `stream` down. Ignores errors, because no thread blocks on a stream that is already
+/// closed.
 fn shut_down(stream: &Stream) {
     let _ = stream.shutdown(Shutdown::Both);
 }
 
-/// Nothing under these locks can be left half changed, so a panic elsewhere does not matter.
+/// Locks `mutex`. Ignores poisoning, because every update leaves the data consistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -64,7 +64,8 @@ pub fn main() -> ExitCode {
     result.map_or_else(Error::report, |()| ExitCode::SUCCESS)
 }
 
-/// Keeps an ignored SIGHUP from reaching the handler that ctrlc installs for it regardless.
+/// Blocks SIGHUP if it is ignored, as under `nohup`. ctrlc would otherwise install a handler for
+/// it, which would stop the program.
 #[cfg(target_os = "linux")]
 fn respect_nohup() {
     use nix::sys::signal::{SigSet, Signal};

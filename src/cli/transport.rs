@@ -1,7 +1,7 @@
-//! The one place of the examples that names the transport.
+//! Connection setup and shutdown for file transfers and the examples.
 //!
-//! Everything else uses `Listener` and `Stream` as a program uses `std::net::TcpListener` and
-//! `TcpStream`, with the same names, calls and errors. What only aqueduct offers stands here.
+//! Callers use `Listener` and `Stream` like `std::net::TcpListener` and `TcpStream`, with the same
+//! methods and errors. This module holds the calls that are specific to aqueduct.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use aqueduct::config::{Config, Keepalive};
 
 pub(crate) use aqueduct::{Listener, Stream};
 
-/// A peer whose machine is gone is noticed after `idle`, and `count` times `interval`.
+/// Detects an unreachable peer after `idle + count * interval`, which is 20 s.
 const KEEPALIVE: Keepalive = Keepalive {
     idle: Duration::from_secs(5),
     interval: Duration::from_secs(3),
@@ -22,23 +22,23 @@ const KEEPALIVE: Keepalive = Keepalive {
 /// How long written data may go unacknowledged.
 const USER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a stream had to send again.
+/// The retransmission counters of a stream.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Repairs {
-    /// Packets that carried repeated data.
+    /// The number of packets that carried retransmitted data.
     pub(crate) packets: u64,
-    /// Bytes sent again.
+    /// The number of bytes retransmitted.
     pub(crate) bytes: u64,
 }
 
 static CONFIG: OnceLock<Config> = OnceLock::new();
 
-/// Sets the configuration of all connections. Call it before the first.
+/// Sets the configuration of all connections. Has no effect after the first `listen` or `connect`.
 pub(crate) fn configure(config: Config) {
     CONFIG.get_or_init(|| config);
 }
 
-/// Listens, with a warning if other hosts can connect without a key.
+/// Binds a listener, and prints a warning if other hosts can connect without a key.
 pub(crate) fn listen(address: SocketAddr) -> io::Result<Listener> {
     let config = CONFIG.get_or_init(Config::new);
     let listener = Listener::bind_with(address, config)?;
@@ -52,20 +52,20 @@ pub(crate) fn listen(address: SocketAddr) -> io::Result<Listener> {
     Ok(listener)
 }
 
-/// Connects to the first of `addresses` that answers, and watches that the peer stays there.
+/// Connects to the first of `addresses` that responds, and applies [`watch`] to the stream.
 pub(crate) fn connect(addresses: &[SocketAddr]) -> io::Result<Stream> {
     let stream = Stream::connect_with(addresses, CONFIG.get_or_init(Config::new))?;
     watch(&stream)?;
     Ok(stream)
 }
 
-/// Makes a silent end of the peer an error here, within seconds, even while nothing is written.
+/// Sets the user timeout and keep-alive, so that even an idle stream fails if its peer disappears.
 pub(crate) fn watch(stream: &Stream) -> io::Result<()> {
     stream.set_user_timeout(Some(USER_TIMEOUT))?;
     stream.set_keepalive(Some(KEEPALIVE))
 }
 
-/// What `stream` had to send again so far.
+/// Returns the retransmission counters of `stream`.
 pub(crate) fn repairs(stream: &Stream) -> Repairs {
     let info = stream.info();
     Repairs {
@@ -74,13 +74,14 @@ pub(crate) fn repairs(stream: &Stream) -> Repairs {
     }
 }
 
-/// Closes `stream`, and waits until the peer has everything, but never longer than `timeout`.
+/// Closes `stream`, and waits up to `timeout` for the peer to acknowledge all data.
 pub(crate) fn close(stream: Stream, timeout: Duration) {
-    // Whoever cares whether it arrived has asked the peer already; the rest is politeness.
+    // Ignore errors: callers that need confirmation have already received it from the peer.
     let _ = stream.close(timeout);
 }
 
-/// Gives what was written the time to arrive before the process ends: nobody sends for it later.
+/// Waits up to `timeout` for written data to be acknowledged. Call it before exiting, because,
+/// unlike with TCP, the kernel does not send the remaining data afterwards.
 pub(crate) fn drain(timeout: Duration) {
     if !aqueduct::drain(timeout) {
         eprintln!("the peer did not acknowledge the last bytes within {timeout:?}");

@@ -1,17 +1,17 @@
-//! Sizes, rates and times as people write them.
+//! Formats and parses human-readable sizes, rates and durations.
 
 use std::time::Duration;
 
 const MIB: u128 = 1 << 20;
 
-/// `bytes` in `elapsed` as `421.3 MiB/s`.
+/// Formats the rate of `bytes` per `elapsed`, such as `421.3 MiB/s`.
 pub(crate) fn rate(bytes: u64, elapsed: Duration) -> String {
     let nanos = elapsed.as_nanos().max(1);
     let tenths = u128::from(bytes) * 10_000_000_000 / (nanos * MIB);
     format!("{}.{} MiB/s", tenths / 10, tenths % 10)
 }
 
-/// `bytes` as `1023 B` or `256.0 MiB`.
+/// Formats a size, such as `1023 B` or `256.0 MiB`.
 pub(crate) fn size(bytes: u64) -> String {
     let (unit, name) = match bytes {
         0..0x400 => return format!("{bytes} B"),
@@ -23,11 +23,11 @@ pub(crate) fn size(bytes: u64) -> String {
     format!("{}.{} {name}", tenths / 10, tenths % 10)
 }
 
-/// Reads `64`, `64KiB`, `256MiB` or `1GiB`.
+/// Parses a size such as `64`, `64KiB`, `256MiB` or `1GiB`.
 ///
 /// # Errors
 ///
-/// A sentence that says what is allowed.
+/// Returns a message that describes the accepted forms.
 pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
     const UNITS: [(&str, u64); 4] = [
         ("KiB", 1 << 10),
@@ -48,11 +48,11 @@ pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
         .ok_or_else(|| format!("`{text}` is more than 2^64 bytes"))
 }
 
-/// Reads `500us`, `20ms` or `1.5s`.
+/// Parses a duration such as `500us`, `20ms` or `1.5s`.
 ///
 /// # Errors
 ///
-/// A sentence that says what is allowed.
+/// Returns a message that describes the accepted forms.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     const UNITS: [(&str, f64); 3] = [("us", 1e-6), ("ms", 1e-3), ("s", 1.0)];
     let problem = || format!("`{text}` is not a time such as 500us, 20ms or 1.5s");

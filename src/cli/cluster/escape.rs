@@ -4,7 +4,7 @@
 
 /// The longest value that an error message shows in full.
 const VALUE_BYTES_MAX: usize = 200;
-/// Leaves room for a cause, its advice and a few paths.
+/// The longest message shown in full. It is enough for a cause, advice and a few paths.
 const MESSAGE_BYTES_MAX: usize = 2_000;
 
 /// Escapes backslashes, invalid UTF-8, and characters that end or reorder a line.
@@ -12,7 +12,7 @@ pub(crate) fn one_line(bytes: &[u8]) -> String {
     escape(bytes, is_special)
 }
 
-/// Like [`one_line`], but also escapes white space, for a field that others follow.
+/// Like [`one_line`], but also escapes white space, for a field that is not last on its line.
 pub(crate) fn one_word(bytes: &[u8]) -> String {
     escape(bytes, |it| is_special(it) || it.is_whitespace())
 }
@@ -32,7 +32,7 @@ pub(crate) fn quoted(value: &[u8]) -> String {
     }
 }
 
-/// Escapes a message. A long one loses its middle, because the cause and advice are at its end.
+/// Escapes a message. Cuts a long one in the middle, because the cause and advice come last.
 pub(crate) fn message(text: &str) -> String {
     let (bytes, half) = (text.as_bytes(), MESSAGE_BYTES_MAX / 2);
     if bytes.len() <= MESSAGE_BYTES_MAX {

@@ -1,4 +1,4 @@
-//! What `kv` and `chain` share.
+//! Code shared by the `kv` and `chain` commands.
 
 pub(crate) mod escape;
 pub(crate) mod keys;

@@ -18,7 +18,8 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    /// Prints one result to standard output, as one line whatever `text` holds.
+    /// Prints one result to standard output. `text` is escaped, so it always takes exactly one
+    /// line.
     pub(crate) fn print(self, text: impl AsRef<[u8]>, object: Value) -> Done {
         self.print_escaped(&one_line(text.as_ref()), object)
     }
@@ -92,7 +93,7 @@ pub(crate) fn with_causes(error: &dyn Error) -> String {
     causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
 }
 
-/// serde_json leaves DEL and the C1 controls unescaped.
+/// Serializes `object`, and also escapes DEL and the C1 controls, which serde_json leaves as is.
 fn escape_json(object: &Value) -> String {
     object
         .to_string()

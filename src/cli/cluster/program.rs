@@ -1,4 +1,4 @@
-//! How `kv` or `chain` was started: as a program of its own, or as a subcommand.
+//! Supports running `kv` and `chain` either as standalone programs or as subcommands.
 
 use std::io;
 use std::process::Command;
@@ -11,8 +11,8 @@ pub(crate) fn set(name: &'static str, is_subcommand: bool) {
     PROGRAM.get_or_init(|| (name, is_subcommand));
 }
 
-/// Keeps an unreachable node from delaying the exit. Every request is confirmed by its response, so
-/// undelivered data loses nothing that was reported as done.
+/// Limits how long an unreachable node can delay the exit. This is safe because a request is
+/// reported as done only after its response has arrived.
 pub(crate) fn limit_exit_drain() {
     aqueduct::set_exit_drain(Duration::from_secs(2));
 }

@@ -24,7 +24,8 @@ impl Timing {
         self.rtt.map_or_else(RaftProfile::lan, RaftProfile::wan)
     }
 
-    /// Returns a lease that a chain's replica keeps through an election in the control plane.
+    /// Returns a lease duration long enough for a chain replica to outlast an election in the
+    /// control plane.
     pub(crate) fn lease(&self) -> Duration {
         self.profile().election_max * 10 / 3
     }
@@ -38,9 +39,9 @@ fn rtt(text: &str) -> Result<Duration, String> {
         .ok_or("expected at most 10s".into())
 }
 
-/// Names the cause, once each, when a long path or a slow disk extends the node's timeouts.
+/// Warns, once per cause, when a long RTT or a slow disk extends the node's timeouts.
 ///
-/// `first_members` are those of a cluster that is still to be created.
+/// `first_members` are the initial members of a cluster that has not been created yet.
 pub(crate) async fn warn_of_long_paths(
     node: &KvNode,
     first_members: &[u64],

@@ -7,7 +7,7 @@ use aqueduct_raft::{OpenError, RefusalCause};
 use super::cli::Directory;
 use crate::cluster::output::with_causes;
 
-/// Returns the cause, and the commands that fix it.
+/// Returns a message with the cause of `error` and the commands that fix it.
 pub(crate) fn explain(error: &NodeError, directory: &Directory) -> String {
     let (id, data) = (directory.id, directory.data.display());
     let replace = format!(

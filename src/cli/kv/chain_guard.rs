@@ -1,7 +1,8 @@
-//! Keeps a mistyped command from stopping a chain whose control plane is this store.
+//! Prevents a mistyped command from stopping a chain whose control plane is this store.
 //!
-//! A chain is running while it has a key `chain/NAME/live/LEASE` under that lease. Other data below
-//! `chain/` is not affected, and neither is the record of a stopped chain, which recovery deletes.
+//! A chain counts as running while a key `chain/NAME/live/LEASE` is attached to the lease `LEASE`.
+//! Other keys below `chain/` are not guarded. Neither is the configuration of a stopped chain,
+//! because recovery needs to delete it.
 
 use std::time::Duration;
 
@@ -41,7 +42,8 @@ pub(crate) async fn check_chains(command: &Write, out: Output) -> Done {
     }
 }
 
-/// Waits for the leases to end, because they outlast a killed replica and a restore from a backup.
+/// Fails if `key` controls a running chain. First waits up to `--timeout` for the replicas' leases
+/// to expire, because a lease outlives a killed replica and survives a restore from a backup.
 async fn check_key(key: &str, nodes: &Nodes, out: Output) -> Done {
     let Some((name, rest)) = split(key) else {
         return Ok(());
@@ -80,7 +82,8 @@ async fn check_lease(id: u64, nodes: &Nodes) -> Done {
     }
 }
 
-/// Returns the chain of the first replica below `prefix` whose lease matches.
+/// Finds the first replica key below `prefix` whose lease satisfies `matches`, and returns the name
+/// of its chain.
 async fn find_replica(
     client: &KvClient,
     prefix: &str,

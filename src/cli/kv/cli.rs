@@ -56,7 +56,7 @@ impl Nodes {
     pub(crate) async fn connect(&self) -> Result<KvClient, String> {
         let connected = KvClient::connect(self.nodes.clone(), self.config()?).await;
         connected.map_err(|error| match error {
-            // Only the opening of the session is in doubt.
+            // No write was sent yet, so do not report that one may have been applied.
             KvError::Unknown => {
                 "cluster unavailable: no majority confirmed a session in time".into()
             }
@@ -381,7 +381,7 @@ pub(crate) enum Recovery {
     },
 }
 
-/// Parses `1=127.0.0.1:7001` and so on.
+/// Parses members of the form `ID=ADDRESS`, such as `1=127.0.0.1:7001`.
 pub(crate) fn parse_members(join: &[String]) -> Result<BTreeMap<u64, String>, String> {
     let mut members = BTreeMap::new();
     for member in join {

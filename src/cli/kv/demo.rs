@@ -1,4 +1,5 @@
-//! Three nodes, as processes of their own; a client that writes; and the leader is killed, again and again.
+//! A failover demonstration: starts three node processes, and repeatedly kills the leader while a
+//! client writes.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -14,7 +15,7 @@ use tokio::time::Instant;
 
 use super::cli::Nodes;
 
-/// How long anything may take before the demonstration has failed.
+/// The timeout for each step of the demonstration.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(crate) async fn run(rounds: u32, port: u16, fast: bool) -> Result<(), Box<dyn Error>> {
@@ -68,7 +69,7 @@ async fn demonstrate(
     verify(&nodes.connect().await?, written.load(Ordering::SeqCst)).await
 }
 
-/// Writes `demo/N` for N = 0, 1, ...; counts what was acknowledged.
+/// Writes `demo/N` for N = 0, 1, ..., and counts the acknowledged writes in `written`.
 async fn write(client: KvClient, written: Arc<AtomicU64>) -> Result<(), aqueduct_kv::KvError> {
     loop {
         let number = written.load(Ordering::SeqCst);
@@ -97,7 +98,7 @@ fn is_over(end: Instant) -> bool {
     end.elapsed() > Duration::ZERO
 }
 
-/// Reads everything back.
+/// Reads all keys back, and fails if an acknowledged write is missing or altered.
 async fn verify(client: &KvClient, written: u64) -> Result<(), Box<dyn Error>> {
     let (mut number, mut after) = (0_u64, None);
     loop {
@@ -123,7 +124,7 @@ async fn verify(client: &KvClient, written: u64) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Nodes as processes of this program.
+/// A local cluster whose nodes are child processes.
 struct Cluster {
     folder: PathBuf,
     fast: bool,
@@ -164,7 +165,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// `kill -9`.
+    /// Kills a node, as `kill -9` does, and waits for it to exit.
     fn kill(&mut self, id: u64) -> Result<(), Box<dyn Error>> {
         if let Some(mut node) = self.nodes.remove(&id) {
             node.kill()?;
@@ -173,7 +174,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Who leads, as the nodes say.
+    /// Polls the nodes until one reports that it is the leader and has a quorum, and returns its
+    /// ID.
     async fn leader(&self, client: &KvClient) -> Result<u64, Box<dyn Error>> {
         let end = Instant::now() + PATIENCE;
         while !is_over(end) {

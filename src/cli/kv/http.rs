@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use super::status::report_json;
 
 const CONNECTIONS_MAX: usize = 64;
-/// The time for one connection, which carries one request.
+/// The timeout for a whole connection, which carries one request.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 

@@ -83,7 +83,8 @@ impl Cluster {
         Err("no node in --nodes is up to date".into())
     }
 
-    /// Fails if another node is at the address. One that does not answer may be started later.
+    /// Fails if a node with another ID responds at `address`. No response is not an error, because
+    /// the node may be started later.
     async fn check_destination(&self, id: u64, address: &str) -> Done {
         check_address(address)?;
         match self.client.status(address).await {
@@ -107,7 +108,7 @@ impl Cluster {
         self.out.print(text, json!({ "learner": id }))
     }
 
-    /// Adds a learner, and waits until it has everything that was committed by then.
+    /// Adds a learner, and waits until it has applied every entry committed up to that point.
     async fn add(&self, id: u64, address: &str) -> Done {
         self.client.add_learner(id, address).await?;
         let (wanted, mut said) = (self.revision().await?, String::new());
@@ -172,7 +173,7 @@ impl Cluster {
         }
     }
 
-    /// Removes a member and adds it again, which lets any directory take over its ID.
+    /// Removes a member and adds it again, so that a node with a new data directory can use its ID.
     async fn replace(&self, id: u64, address: Option<String>) -> Done {
         let status = self.current().await.map_err(|error| {
             format!("{error}. Replacing a member needs a majority; if that is lost for good, see `kv recover --help`")

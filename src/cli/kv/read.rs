@@ -40,7 +40,7 @@ pub(crate) async fn run(command: Read, out: Output) -> Done {
     }
 }
 
-/// The value goes to standard output, and nothing else does.
+/// Prints the value of `key` to standard output. In text mode, the revisions go to standard error.
 async fn get(
     client: &KvClient,
     key: String,
@@ -90,7 +90,7 @@ async fn list(
             return Ok(());
         }
         after = page.records.last().map(|(key, _)| key.clone());
-        // No later page is older than this one, whichever node serves it.
+        // Require later pages to be at least as recent as this one, whichever node serves them.
         consistency = Consistency::Sequential(page.applied_index);
     }
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::cli::Nodes;
 use crate::cluster::output::{Done, Output};
 
-/// Prints the table on standard output, and the causes of any trouble on standard error.
+/// Prints a table of the nodes to standard output, and warnings to standard error.
 pub(crate) async fn status(nodes: &Nodes, out: Output) -> Done {
     let client = nodes.without_session()?;
     if !out.json {
@@ -30,7 +30,7 @@ pub(crate) async fn status(nodes: &Nodes, out: Output) -> Done {
                 continue;
             }
         };
-        // A node of an older release has no report.
+        // A node of an older release does not support `report`.
         let report = client.report(address).await.ok();
         let mut object = report
             .as_ref()
@@ -70,7 +70,7 @@ pub(crate) async fn health(nodes: &Nodes, out: Output) -> Done {
     )
 }
 
-/// Explains why a node that answers takes no part in the cluster, if it does not.
+/// Returns a warning if `node` responds but is not a member of the cluster.
 fn outsider(node: &NodeStatus, all: &[NodeStatus]) -> Option<String> {
     let id = node.id;
     let leader = all.iter().find(|it| majority(it) == "yes");
@@ -141,7 +141,8 @@ fn line(status: &NodeStatus) -> String {
     )
 }
 
-/// Whether a leader reaches one; nobody else can tell.
+/// Returns the `majority` column: whether a leader reaches a majority, or `-` for other nodes,
+/// which cannot know.
 fn majority(status: &NodeStatus) -> &'static str {
     match (status.state.as_str(), status.has_quorum) {
         ("Leader", true) => "yes",

@@ -128,7 +128,7 @@ async fn in_session<T>(
 ) -> Result<T, Box<dyn Error>> {
     let client = nodes.connect().await?;
     let result = work(&client).await;
-    // Otherwise the session expires after a minute.
+    // Close the session now. If that fails, the session expires after a minute.
     let _ = tokio::time::timeout(Duration::from_secs(2), client.close()).await;
     result
 }
@@ -152,7 +152,8 @@ fn value_or_stdin(value: Option<String>) -> Result<Vec<u8>, Box<dyn Error>> {
     Ok(value)
 }
 
-/// Ends an error with what a key holds. JSON gets the whole value.
+/// Builds the error message "`start` holds VALUE". With `--json`, the value is not quoted or
+/// shortened.
 fn holds(start: &str, record: Option<Versioned>, out: Output) -> Escaped {
     let value = record.map_or("nothing".into(), |record| {
         let (text, quoted) = (

@@ -20,7 +20,7 @@ use crate::transfer::send::resolve;
 
 const IDLE_PINGS: usize = 10;
 const PING_PAUSE: Duration = Duration::from_millis(20);
-/// A long measurement pauses longer, to take no more samples than this.
+/// The maximum number of RTT samples per measurement. A long measurement spaces them further apart.
 const PINGS_MAX: u32 = 1_000;
 
 pub(super) struct Plan<'s> {
@@ -191,7 +191,8 @@ impl Client {
     }
 }
 
-/// Measures round trips on a connection of their own, until `is_done` with their number.
+/// Measures round-trip times on a separate connection, until `is_done` returns true for the number
+/// of samples.
 fn pings(
     mut echo: &Connection,
     pause: Duration,

@@ -1,14 +1,15 @@
-//! Names what has limited a flow, from its sender's `info()` and its receiver's socket drops.
+//! Identifies what limited a flow, from its sender's `info()` and its receiver's socket drops.
 
 use serde::Serialize;
 
 use super::protocol::{Direction, Sent};
 
-/// BBR adapts its pacing to a small window, so this share of the time already shows one.
+/// The fraction of time spent window-limited that indicates too small a window. It is low because
+/// BBR adapts its pacing to a small window.
 const WINDOW_SHARE: f64 = 0.2;
-/// Probing a full link loses up to about this share of the packets.
+/// The highest loss rate that bandwidth probing on a full link explains.
 const LOSS: f64 = 0.03;
-/// In a smaller datagram than any IPv6 path carries, headers take a notable share.
+/// Every IPv6 path carries datagrams of this size. In smaller ones, header overhead is significant.
 const DATAGRAM_BYTES: u16 = 1_200;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]

@@ -21,7 +21,7 @@ pub(super) enum Connection {
 }
 
 impl Connection {
-    /// Sets the timeouts, and lets a drop discard whatever is still queued.
+    /// Sets the timeouts, and makes dropping the connection discard any unsent data.
     pub(super) fn configured(self) -> io::Result<Self> {
         match &self {
             Connection::Aqueduct(stream) => stream.set_linger(Some(Duration::ZERO))?,
@@ -42,7 +42,7 @@ impl Connection {
         }
     }
 
-    /// Returns this side's congestion control on a TCP connection, where the system names it.
+    /// Returns the name of this side's TCP congestion control, if the system reports it.
     pub(super) fn algorithm(&self) -> Option<String> {
         #[cfg(target_os = "linux")]
         if let Connection::Tcp(stream) = self {
@@ -153,7 +153,7 @@ fn since(before: &Info, now: &Info, window_bytes: u64) -> Sent {
     }
 }
 
-/// Reads for the time of the load, from its first byte on.
+/// Reads for the duration of the load, counted from the first byte.
 pub(super) fn receive(mut from: &Connection, load: Load) -> io::Result<Received> {
     let (mut buffer, mut received) = (vec![0; BUFFER_BYTES], Received::default());
     from.read_exact(&mut buffer[..1])?;

@@ -162,7 +162,7 @@ fn connect(options: &Options) -> Result<(), Error> {
     written.map_err(|error| cannot_write(path, error))
 }
 
-/// Finds a bad path before the measurement, and leaves the file as it was.
+/// Checks that `path` is writable without changing it, so that a bad path fails before measuring.
 fn check_writable(path: &Path) -> io::Result<()> {
     match File::create_new(path) {
         Ok(_) => std::fs::remove_file(path),
@@ -170,7 +170,7 @@ fn check_writable(path: &Path) -> io::Result<()> {
         Err(_) if path.is_file() || path.is_dir() => {
             File::options().write(true).open(path).map(drop)
         }
-        // Opening a pipe would end its reader's input.
+        // Do not test other file types: opening and closing a FIFO would give its reader an EOF.
         Err(_) => Ok(()),
     }
 }

@@ -16,9 +16,9 @@ pub(super) const PREFACE: [u8; 8] = *b"aqperf\x00\x01";
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const TIMES: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(3_600);
-/// In Mbit/s.
+/// The allowed sending rates, in Mbit/s.
 pub(super) const RATES: RangeInclusive<f64> = 0.01..=1e6;
-/// A measurement is divided into this many intervals, of which the first few do not count.
+/// The number of intervals in a measurement. The first few are a warm-up and do not count.
 pub(super) const INTERVALS: u32 = 32;
 pub(super) const WARM_UP_INTERVALS: u32 = 8;
 
@@ -36,7 +36,7 @@ pub(super) enum Direction {
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub(super) struct Request {
     pub(super) token: Token,
-    /// Without a load, the server sends a [`Greeting`] and then returns every byte.
+    /// The load to run. If `None`, the server sends a [`Greeting`] and then echoes every byte.
     pub(super) load: Option<Load>,
 }
 
@@ -59,23 +59,23 @@ pub(super) struct Load {
 /// What a receiver has measured.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Received {
-    /// The bytes of each interval.
+    /// The number of bytes received in each interval.
     pub(super) bytes: [u64; INTERVALS as usize],
-    /// Packets that its kernel dropped after the warm-up.
+    /// The number of packets that the receiver's kernel dropped after the warm-up.
     pub(super) socket_drops: u64,
 }
 
-/// What an aqueduct sender's `info()` has shown since the warm-up.
+/// The statistics from an aqueduct sender's `info()` since the warm-up.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Sent {
-    /// The shares of the time in which these limited it.
+    /// The `limited_by_*` fields are the fractions of time in which each cause limited the sender.
     pub(super) limited_by_application: f64,
     pub(super) limited_by_window: f64,
     pub(super) packets_sent: u64,
     pub(super) packets_lost: u64,
     /// The largest UDP payload.
     pub(super) path_mtu: u16,
-    /// The largest receive window, with the data that was unread in it.
+    /// The largest receive window seen, including unread data.
     pub(super) window_bytes: u64,
     pub(super) min_rtt_s: f64,
 }
@@ -118,7 +118,8 @@ pub(super) fn encode(message: &impl Serialize) -> io::Result<Vec<u8>> {
 pub(super) fn read<T: DeserializeOwned>(from: &mut impl Read) -> io::Result<T> {
     let mut len = [0; 2];
     from.read_exact(&mut len)?;
-    // Any message has fewer than 1,024 bytes, and the greeting of a text protocol reads as more.
+    // Every message is under 1,024 bytes. The limit also rejects the greeting of a text protocol,
+    // whose first two bytes decode as a larger length.
     let mut json = match usize::from(u16::from_be_bytes(len)) {
         len @ 1..1_024 => vec![0; len],
         _ => return Err(invalid()),

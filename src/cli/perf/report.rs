@@ -32,7 +32,7 @@ pub(super) struct Test {
     pub(super) goodput_mbps: f64,
     pub(super) idle_rtt_ms: Option<Latency>,
     pub(super) loaded_rtt_ms: Option<Latency>,
-    /// These three are measured only for aqueduct.
+    /// This field and the next two are measured only for aqueduct.
     pub(super) loss_percent: Option<f64>,
     pub(super) sender: Option<Sent>,
     pub(super) socket_drops: u64,

@@ -1,4 +1,4 @@
-//! `perf serve`: a thread per connection.
+//! The `perf serve` command, which runs a thread per connection.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -14,7 +14,8 @@ use super::protocol::{self, CONNECT_TIMEOUT, Direction, Greeting, Load, Request,
 use crate::error::{Error, log};
 use crate::keys::ServerKeys;
 
-/// Connections of each transport, so that unauthenticated TCP connections do not lock out UDP.
+/// The connection limit. It applies to each transport separately, so that unauthenticated TCP
+/// connections cannot lock out aqueduct clients.
 const CONNECTIONS_MAX: usize = 64;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 const KEEPALIVE: Keepalive = Keepalive {
@@ -122,7 +123,7 @@ fn echo(mut connection: &Connection, token: Token) -> io::Result<()> {
     let algorithm = connection.algorithm();
     connection.write_all(&protocol::encode(&Greeting { token, algorithm })?)?;
     if let Some(stream) = connection.aqueduct() {
-        // The first connection is silent during the measurements of TCP.
+        // The client's first connection stays idle while TCP is measured, so it must not time out.
         stream.set_read_timeout(None)?;
         stream.set_keepalive(Some(KEEPALIVE))?;
     }
@@ -139,7 +140,7 @@ fn carry(mut connection: &Connection, load: Load) -> io::Result<()> {
                 if let (Some(stream), Ok(message)) =
                     (connection.aqueduct(), protocol::encode(&sent))
                 {
-                    // The next one replaces a lost one.
+                    // Ignore errors, because the next report supersedes this one.
                     let _ = stream.send_datagram(&message);
                 }
             },

@@ -1,4 +1,4 @@
-//! The picture: four panels on one axis of time.
+//! Draws the plot: four panels that share a time axis.
 
 use std::error::Error;
 use std::path::Path;
@@ -16,24 +16,24 @@ use plotters::style::{Color, IntoFont, RGBColor, ShapeStyle, WHITE};
 use super::history::History;
 use super::series::Series;
 
-/// Heights, pixels: the line above, the time-sequence, the other panels.
+/// The heights in pixels of the title, the time-sequence panel, and each other panel.
 const TITLE: u32 = 26;
 const FIRST: u32 = 300;
 const OTHER: u32 = 180;
-/// Pixels left of a panel, for its numbers, and below, for those of time.
+/// The margins in pixels for the axis labels, left of a panel and below the last panel.
 const LEFT: u32 = 84;
 const BELOW: u32 = 34;
-/// Pixels right of a panel, for what explains its colours.
+/// The width in pixels of the legend to the right of a panel.
 const RIGHT: u32 = 118;
 
-// Colours that people tell apart who do not see all of them (Okabe and Ito).
+// Colors from Okabe and Ito's palette for color-blind readers.
 const BLUE: RGBColor = RGBColor(0, 114, 178);
 const GREEN: RGBColor = RGBColor(0, 158, 115);
 const RED: RGBColor = RGBColor(213, 94, 0);
 const GREY: RGBColor = RGBColor(130, 130, 130);
 const SKY: RGBColor = RGBColor(86, 180, 233);
 
-/// What of the history is drawn, and how large.
+/// The time range, width and title of the plot.
 pub(crate) struct View<'v> {
     pub(crate) from: f64,
     pub(crate) to: f64,
@@ -41,7 +41,7 @@ pub(crate) struct View<'v> {
     pub(crate) title: &'v str,
 }
 
-/// A line of a panel.
+/// A series with its label and line style.
 struct Line<'h> {
     label: &'static str,
     series: &'h Series,
@@ -53,7 +53,7 @@ type Area<'b> = DrawingArea<SVGBackend<'b>, Shift>;
 type Chart<'a, 'b> = ChartContext<'a, SVGBackend<'b>, Cartesian2d<RangedCoordf64, RangedCoordf64>>;
 type Drawn = Result<(), Box<dyn Error>>;
 
-/// Draws the picture into a file.
+/// Writes the plot to an SVG file.
 pub(crate) fn draw(path: &Path, history: &History, view: &View<'_>) -> Drawn {
     let height = TITLE + FIRST + 3 * OTHER + BELOW;
     let mut svg = String::new();
@@ -91,7 +91,7 @@ fn time_sequence(area: &Area<'_>, history: &History, view: &View<'_>) -> Drawn {
         line("sent", &history.sent, BLUE),
         line("acknowledged", &history.acknowledged, GREEN),
     ];
-    // The edge may be far above all that is sent: it does not decide how high the panel is.
+    // Scale the panel to the data sent, because the window edge may be far above it.
     let highest = history.sent.highest(view.time()).unwrap_or(0.0) * 1.15;
     let lowest = history.acknowledged.steps(view.time(), 1);
     let lowest = lowest.first().map_or(0.0, |(_, bytes)| *bytes);
@@ -156,7 +156,7 @@ fn bold<'h>(label: &'static str, series: &'h Series, colour: RGBColor) -> Line<'
     }
 }
 
-/// A panel of lines from zero to a little above the highest.
+/// Draws a panel of lines, with a y axis from zero to 10% above the highest value.
 fn draw_lines(
     area: &Area<'_>,
     view: &View<'_>,
@@ -183,7 +183,7 @@ fn draw_lines(
     Ok(())
 }
 
-/// The axes of a panel; only the last one has the numbers of time.
+/// Draws the axes of a panel. Only the last panel has labels on the time axis.
 fn panel<'b>(
     area: &Area<'b>,
     view: &View<'_>,
@@ -228,13 +228,13 @@ fn draw_line(chart: &mut Chart<'_, '_>, line: &Line<'_>, view: &View<'_>) -> Dra
     Ok(())
 }
 
-/// The panel, and the place beside it.
+/// Splits `area` into the panel and its legend.
 fn split<'b>(area: &Area<'b>) -> (Area<'b>, Area<'b>) {
     let (width, _) = area.dim_in_pixel();
     area.split_horizontally(width.saturating_sub(RIGHT))
 }
 
-/// Explains the colours, beside the panel.
+/// Draws the legend.
 fn explain(area: &Area<'_>, keys: &[(&str, RGBColor)]) -> Drawn {
     let font = ("sans-serif", 12).into_font();
     let mut y = 12;
@@ -247,7 +247,7 @@ fn explain(area: &Area<'_>, keys: &[(&str, RGBColor)]) -> Drawn {
     Ok(())
 }
 
-// --- numbers ----------------------------------------------------------------------------------------
+// Formatters for axis labels.
 
 fn bytes(value: &f64) -> String {
     match *value {

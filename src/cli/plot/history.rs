@@ -1,4 +1,4 @@
-//! What the events say over time, as series of points.
+//! Collects the events of a trace into time series.
 
 use std::collections::BTreeMap;
 
@@ -8,25 +8,25 @@ use super::trace::{Data, Event};
 /// Bits in a megabit.
 const MEGA: f64 = 1e6;
 
-/// All that is drawn. Times are seconds.
+/// The data to plot. Times are in seconds.
 #[derive(Default)]
 pub(crate) struct History {
-    /// The end of what was sent, bytes of the stream.
+    /// The highest stream offset sent.
     pub(crate) sent: Series,
-    /// The pieces of the stream that were sent again: when, from where, to where.
+    /// The retransmitted ranges, as `(time, start offset, end offset)`.
     pub(crate) repeated: Vec<(f64, f64, f64)>,
-    /// All below was acknowledged.
+    /// The cumulatively acknowledged stream offset.
     pub(crate) acknowledged: Series,
-    /// The edge of the peer's window.
+    /// The right edge of the peer's receive window, as a stream offset.
     pub(crate) edge: Series,
     pub(crate) cwnd: Series,
     pub(crate) ssthresh: Series,
     pub(crate) bytes_in_flight: Series,
-    /// Milliseconds.
+    /// In milliseconds, like the other two RTT series.
     pub(crate) latest_rtt: Series,
     pub(crate) smoothed_rtt: Series,
     pub(crate) min_rtt: Series,
-    /// Mbit/s.
+    /// In Mbit/s, like `pacing_rate`.
     pub(crate) delivery_rate: Series,
     pub(crate) pacing_rate: Series,
     pub(crate) packets_sent: u64,
@@ -36,7 +36,7 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// When the last event was.
+    /// Returns the time of the last event.
     pub(crate) fn end(&self) -> f64 {
         self.end
     }
@@ -105,7 +105,8 @@ impl History {
         }
     }
 
-    /// The pieces sent again in this time, joined where they lie on the same pixels.
+    /// Returns the retransmitted ranges within the time range, keeping only the first of those that
+    /// start on the same pixel.
     pub(crate) fn repeated_pixels(
         &self,
         (from, to): (f64, f64),

@@ -37,7 +37,7 @@ pub(crate) struct Options {
     title: Option<String>,
 }
 
-/// What is wrong.
+/// The reason why plotting failed.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
     #[error(transparent)]

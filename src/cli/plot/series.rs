@@ -1,6 +1,6 @@
-//! Points over time, and few of them that look like all.
+//! Time series, and their downsampling for plotting.
 
-/// Values that hold from their time on, in order of time.
+/// A step function: `(time, value)` points in time order. Each value holds until the next point.
 #[derive(Default)]
 pub(crate) struct Series {
     points: Vec<(f64, f64)>,
@@ -11,14 +11,14 @@ impl Series {
         self.points.push((at, value));
     }
 
-    /// Adds a value of a series that never falls, if it is new.
+    /// Appends a point only if `value` exceeds the last value, which keeps the series increasing.
     pub(crate) fn rise(&mut self, at: f64, value: f64) {
         if self.points.last().is_none_or(|(_, last)| value > *last) {
             self.points.push((at, value));
         }
     }
 
-    /// The largest value in this time; none if there is no point.
+    /// Returns the largest value in the time range, or `None` if the series has no value there.
     pub(crate) fn highest(&self, (from, to): (f64, f64)) -> Option<f64> {
         self.visible(from, to)
             .into_iter()
@@ -26,8 +26,8 @@ impl Series {
             .reduce(f64::max)
     }
 
-    /// The steps of this time for so many columns of pixels: of each column only the first, the lowest, the highest
-    /// and the last point, in their order.
+    /// Returns the vertices of a step plot of the time range, `columns` pixels wide. Each pixel
+    /// column keeps only its first, lowest, highest and last point, in time order.
     pub(crate) fn steps(&self, (from, to): (f64, f64), columns: u32) -> Vec<(f64, f64)> {
         let mut steps: Vec<(f64, f64)> = Vec::new();
         for (at, value) in self.thinned((from, to), columns) {
@@ -36,7 +36,7 @@ impl Series {
             }
             steps.push((at, value));
         }
-        // The last value holds to the end.
+        // Extend the last value to the end of the range.
         if let Some(&(at, value)) = steps.last() {
             if at < to {
                 steps.push((to, value));
@@ -63,7 +63,7 @@ impl Series {
         thin
     }
 
-    /// The points of this time, and at its beginning the value that holds then.
+    /// Returns the points in the time range, preceded by the value in effect at `from`, if any.
     fn visible(&self, from: f64, to: f64) -> Vec<(f64, f64)> {
         let begin = self.points.partition_point(|(at, _)| *at < from);
         let end = self.points.partition_point(|(at, _)| *at <= to);
@@ -73,7 +73,7 @@ impl Series {
     }
 }
 
-/// First, lowest, highest and last of some points, in order, each once.
+/// Returns the first, lowest, highest and last of `points`, in order and without duplicates.
 fn outline(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
     let by_value = |a: &usize, b: &usize| points[*a].1.total_cmp(&points[*b].1);
     let lowest = (0..points.len()).min_by(by_value);

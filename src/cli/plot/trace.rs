@@ -1,4 +1,4 @@
-//! Reads a trace: records of JSON, each after a record separator (RFC 7464).
+//! Reads a qlog trace, which is a JSON text sequence (RFC 7464).
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
-/// What stands before each record.
+/// The byte that precedes each record.
 const RECORD_SEPARATOR: u8 = 0x1e;
-/// No record of a trace is longer; a file that is none may be one line of gigabytes.
+/// The maximum record size in bytes. It bounds memory if the input is a huge file that is not a
+/// trace.
 const RECORD_MAX: u64 = 16 << 20;
 
 /// Why a trace cannot be read.
@@ -56,7 +57,7 @@ struct VantagePoint {
     kind: String,
 }
 
-/// One event; what a picture does not need is skipped.
+/// A qlog event, with only the fields that the plot needs.
 #[derive(Deserialize)]
 pub(crate) struct Event {
     /// Milliseconds since the trace began.
@@ -101,9 +102,9 @@ pub(crate) struct Frame {
     pub(crate) maximum: f64,
 }
 
-/// Reads a trace and hands on its events, in order; the title of the whole.
+/// Reads a trace, calls `each` for its events in order, and returns the trace's title.
 ///
-/// A last record that is cut short is left out: whoever wrote it was stopped.
+/// Ignores a truncated last record, because the process that wrote it may have been killed.
 pub(crate) fn read(path: &Path, mut each: impl FnMut(Event)) -> Result<String, TraceError> {
     let unreadable = |error| TraceError::Unreadable {
         path: path.to_owned(),
@@ -157,11 +158,11 @@ fn title(path: &Path, record: &[u8]) -> Result<String, TraceError> {
     ))
 }
 
-/// The records of a file, one after the other.
+/// Splits a file into records.
 struct Records {
     file: BufReader<File>,
     record: Vec<u8>,
-    /// The number of the latest record, from 1.
+    /// The number of the latest record, counted from 1.
     number: usize,
 }
 
@@ -174,7 +175,7 @@ impl Records {
         }
     }
 
-    /// The next record that is not empty.
+    /// Returns the next non-empty record, or `None` at the end of the file.
     fn next(&mut self) -> io::Result<Option<&[u8]>> {
         loop {
             self.record.clear();

@@ -50,7 +50,8 @@ impl<'a> Store<'a> {
     }
 }
 
-/// Below the ephemeral range, so that no other socket takes a port before its node does.
+/// Returns free addresses with ports below the ephemeral range, so that no other socket takes a
+/// port before its node binds it.
 pub(crate) fn free_addresses(first_port: u16) -> impl Iterator<Item = SocketAddr> {
     let first_port = first_port + u16::try_from(std::process::id() % 200).unwrap() * 4;
     let addresses = (first_port..).map(|port| SocketAddr::from(([127, 0, 0, 1], port)));

@@ -51,7 +51,7 @@ impl Tunnel {
         stream
     }
 
-    /// Returns the two ends of a new connection, on which the server has spoken first.
+    /// Opens a connection through the tunnel, on which the server sends first. Returns both ends.
     fn open(&self) -> [TcpStream; 2] {
         let (near, (far, _)) = (self.enter(), self.target.accept().unwrap());
         far.set_read_timeout(Some(TIMEOUT)).unwrap();

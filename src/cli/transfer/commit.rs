@@ -1,4 +1,4 @@
-//! Makes received files durable in batches, so that many small ones share the waits for the disk.
+//! Makes received files durable in batches, so that many small files share the latency of `fsync`.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -11,9 +11,10 @@ use super::inbox::Claim;
 use super::part::Closed;
 use super::report::Arrival;
 
-/// The largest batch.
+/// The maximum number of changes in a batch.
 pub(super) const BATCH_MAX: usize = 1_024;
-/// A journal commits concurrent syncs together.
+/// The maximum number of threads that sync at once. A journaling file system combines concurrent
+/// syncs into one commit.
 const THREADS_MAX: usize = 16;
 
 pub(super) enum Change {
@@ -23,7 +24,8 @@ pub(super) enum Change {
     Directory(PathBuf),
 }
 
-/// Syncs and names the files in order. Returns those that are now durable, and what stopped the rest.
+/// Syncs the files and gives them their final names, in order. Returns the files that are now
+/// durable, and the error that stopped the rest, if any.
 pub(super) fn commit(batch: Vec<Change>) -> (Vec<Arrival>, Result<(), Failure>) {
     let (mut files, mut directories) = (Vec::new(), BTreeSet::new());
     for change in batch {
@@ -74,7 +76,7 @@ fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> 
     })
 }
 
-/// A new name survives a power failure only after its directory is synced.
+/// Syncs `directory`, so that new names in it survive a power failure.
 fn sync_directory(directory: &Path) -> io::Result<()> {
     if cfg!(unix) {
         File::open(directory)?.sync_all()

@@ -1,11 +1,11 @@
-//! SHA-256 of a file, whole or of its beginning.
+//! Computes the SHA-256 digest of a file or of a prefix of it.
 
 use std::fmt;
 use std::io::{self, Read};
 
 use sha2::{Digest as _, Sha256};
 
-/// A SHA-256.
+/// A SHA-256 digest.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Digest(pub(crate) [u8; 32]);
 
@@ -21,26 +21,26 @@ impl fmt::Debug for Digest {
     }
 }
 
-/// The digest of the bytes given so far.
+/// An incremental SHA-256 hasher.
 #[derive(Clone, Default)]
 pub(crate) struct Hasher(Sha256);
 
 impl Hasher {
-    /// Takes the next bytes.
+    /// Adds `bytes` to the hash.
     pub(crate) fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
 
-    /// The digest of everything taken; more may follow.
+    /// Returns the digest of the input so far, without resetting the hasher.
     pub(crate) fn digest(&self) -> Digest {
         Digest(self.0.clone().finalize().into())
     }
 
-    /// Takes the first `length` bytes of `reader`, which must have them.
+    /// Reads exactly `length` bytes from `reader` and adds them to the hash.
     ///
     /// # Errors
     ///
-    /// The reader's error, or `UnexpectedEof`.
+    /// Returns the reader's error, or `UnexpectedEof` if it has fewer than `length` bytes.
     pub(crate) fn update_from(&mut self, reader: &mut impl Read, length: u64) -> io::Result<()> {
         let mut buffer = vec![0; 256 << 10];
         let mut left = length;

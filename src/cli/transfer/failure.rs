@@ -1,4 +1,4 @@
-//! Everything that can end a transfer, with the words for the user and the exit code for a script.
+//! The errors that end a transfer, with their messages and exit codes.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,19 +9,19 @@ use super::digest::Digest;
 use super::protocol::{FrameError, Problem};
 use crate::interrupt;
 
-/// Why a transfer did not happen, or not wholly.
+/// The reason why a transfer failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     /// A file to send cannot be read.
     #[error("cannot read {}: {source}", .path.display())]
     Source { path: PathBuf, source: io::Error },
-    /// A file to send has no name that can be sent.
+    /// The name of a file cannot be sent.
     #[error("cannot send {}: {problem}", .path.display())]
     SourceName {
         path: PathBuf,
         problem: &'static str,
     },
-    /// The receiving directory does not take files.
+    /// Files cannot be created in the receiving directory.
     #[error("cannot write into {}: {source}", .path.display())]
     Directory { path: PathBuf, source: io::Error },
     /// A received file could not be written.
@@ -30,25 +30,25 @@ pub(crate) enum Failure {
     /// The disk is full.
     #[error("the disk is full: {}: {source}; the partial file is kept", .path.display())]
     DiskFull { path: PathBuf, source: io::Error },
-    /// The name of the peer means nothing.
+    /// The peer's host name could not be resolved.
     #[error("cannot resolve {name}: {source}")]
     NotResolved { name: String, source: io::Error },
-    /// Nobody answers at the address of the peer.
+    /// Connecting to the peer failed.
     #[error("cannot connect to {name}: {source}")]
     NobodyListens { name: String, source: io::Error },
     /// The peer does not accept this side's key.
     #[error("cannot connect: {0}")]
     NotAllowed(String),
-    /// This side cannot listen.
+    /// Binding the listener failed.
     #[error("cannot listen on {address}: {source}")]
     Listen {
         address: SocketAddr,
         source: io::Error,
     },
-    /// The peer went away.
+    /// The connection was lost.
     #[error("connection lost during {doing}: {reason}")]
     PeerGone { doing: String, reason: String },
-    /// What arrived is not what was sent.
+    /// The digest of the received data differs from the sender's.
     #[error("{name}: the digest does not match: sent {sent}, arrived {arrived}; nothing is kept")]
     DigestMismatch {
         name: String,
@@ -58,19 +58,19 @@ pub(crate) enum Failure {
     /// This side refused a file.
     #[error("{text}")]
     Refused { problem: Problem, text: String },
-    /// The peer reported a problem of its own.
+    /// The peer reported a failure in a `Failed` frame.
     #[error("the peer reports: {text}")]
     AtPeer { problem: Problem, text: String },
-    /// The receiver was receiving the file from another sender, and did not stop.
+    /// The receiver was still receiving the file from another sender after the last retry.
     #[error("the peer reports: {text}, still after {timeout:?}; try again later")]
     StillBusy { text: String, timeout: Duration },
-    /// The peer speaks something else.
+    /// The peer violated the transfer protocol.
     #[error("protocol violation by the peer: {0}")]
     Protocol(&'static str),
-    /// Ctrl-C.
+    /// The user pressed Ctrl-C.
     #[error("interrupted")]
     Interrupted,
-    /// Anything else.
+    /// Any other I/O error.
     #[error("{doing}: {source}")]
     Other {
         doing: &'static str,
@@ -79,7 +79,7 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    /// The exit code of a program that ends with this; `--help` lists them.
+    /// Returns the process exit code for this failure. `--help` lists the codes.
     pub(crate) fn exit_code(&self) -> u8 {
         match self {
             Failure::Other { .. } | Failure::Listen { .. } => 1,
@@ -103,7 +103,7 @@ impl Failure {
         }
     }
 
-    /// Whether the receiver may have kept a part that a sender can go on with.
+    /// Returns whether the receiver may have kept a partial file from which a sender can resume.
     pub(crate) fn may_resume(&self) -> bool {
         match self {
             Failure::AtPeer { problem, .. } => *problem == Problem::DiskFull,
@@ -123,7 +123,7 @@ impl Failure {
         )
     }
 
-    /// What the peer is told about this, if it can still hear it.
+    /// Returns the code that reports this failure to the peer in a `Failed` frame.
     pub(crate) fn problem(&self) -> Problem {
         match self {
             Failure::Refused { problem, .. } => *problem,
@@ -135,7 +135,7 @@ impl Failure {
         }
     }
 
-    /// What a failed read or write of the stream means in the middle of `doing`.
+    /// Converts an error from reading or writing the stream. `doing` names the interrupted step.
     pub(crate) fn stream(doing: &str, error: &io::Error) -> Failure {
         if error.kind() == io::ErrorKind::PermissionDenied {
             return Failure::NotAllowed(error.to_string());
@@ -149,7 +149,7 @@ impl Failure {
         }
     }
 
-    /// What a frame that could not be read means in the middle of `doing`.
+    /// Converts an error from reading a frame. `doing` names the interrupted step.
     pub(crate) fn frame(doing: &str, error: FrameError) -> Failure {
         match error {
             FrameError::Stream(error) => Failure::stream(doing, &error),
@@ -161,7 +161,7 @@ impl Failure {
         }
     }
 
-    /// What a failed write to a received file means.
+    /// Converts an error from writing a received file.
     pub(crate) fn writing(path: &std::path::Path, source: io::Error) -> Failure {
         use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
         let path = path.to_owned();

@@ -1,4 +1,4 @@
-//! The receiving directory, and how a file gets into place without harming another.
+//! The receiving directory. Stores each received file without damaging existing files.
 //!
 //! Data is written to a partial file with a reserved name (see [`FileName::partial`]). Once its
 //! digest is verified, it becomes `NAME` atomically. Only two other files are ever changed:
@@ -19,7 +19,7 @@ use super::part::{self, Candidate, Closed, Part};
 use super::protocol::{Attributes, Problem};
 use super::report::escaped;
 
-/// The start of the name of the file that tests whether the directory is writable.
+/// The name prefix of the temporary file that tests whether the directory is writable.
 const PROBE: &str = ".file_transfer.probe.";
 
 /// A directory that receives files from any number of senders at once.
@@ -34,7 +34,7 @@ impl Inbox {
     ///
     /// # Errors
     ///
-    /// `Directory`, if it is missing, not a directory, or not writable.
+    /// Returns `Directory` if the path is missing, not a directory, or not writable.
     pub(crate) fn open(directory: PathBuf, overwrite: bool) -> Result<Arc<Inbox>, Failure> {
         // `tempfile` picks a random name and never opens an existing file.
         let probe = tempfile::NamedTempFile::with_prefix_in(PROBE, &directory);
@@ -51,12 +51,13 @@ impl Inbox {
         }
     }
 
-    /// Creates the subdirectory whose names `path` joins with `/`. Adds the directories that this
-    /// has changed to `changed`.
+    /// Creates the subdirectory `path`, whose components are separated by `/`, and returns its path
+    /// relative to the inbox. Appends the parent of each new directory to `changed`.
     ///
     /// # Errors
     ///
-    /// `Refused`, if a name is invalid or belongs to anything but a directory; or `Target`.
+    /// Returns `Refused` if a component is invalid or exists as something other than a directory,
+    /// and `Target` or `DiskFull` if it cannot be created.
     pub(crate) fn subdirectory(
         &self,
         path: &[u8],
@@ -90,11 +91,11 @@ impl Inbox {
         Ok(relative)
     }
 
-    /// Reserves `name` in a [`Inbox::subdirectory`] for one transfer.
+    /// Reserves `name` for one transfer. `within` is a path from [`Inbox::subdirectory`].
     ///
     /// # Errors
     ///
-    /// `Refused`, if the name is invalid, the file exists, or another sender is sending it.
+    /// Returns `Refused` if the name is invalid, the file exists, or another sender is sending it.
     pub(crate) fn claim(
         self: &Arc<Self>,
         within: &Path,
@@ -130,7 +131,8 @@ impl Inbox {
         Ok(claim)
     }
 
-    /// Ignores poisoning, because every update leaves the set consistent.
+    /// Locks the set of claimed paths. Ignores poisoning, because every update leaves the set
+    /// consistent.
     fn busy(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
         self.busy.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -147,7 +149,7 @@ fn bad_name(name: &[u8], problem: &str) -> Failure {
     }
 }
 
-/// The right to receive one file, until dropped.
+/// An exclusive reservation of one file name, which is released on drop.
 pub(crate) struct Claim {
     inbox: Arc<Inbox>,
     shown: String,
@@ -195,13 +197,15 @@ impl Claim {
         })
     }
 
-    /// Finds what an earlier transfer may have left of a file of `size` bytes. Changes nothing.
+    /// Looks for a partial file from an earlier transfer of a file of `size` bytes. Does not modify
+    /// the directory.
     pub(crate) fn candidate(&self, size: u64) -> Option<Candidate> {
         Candidate::examine(&self.part, 1..=size)
             .or_else(|| Candidate::examine(&self.legacy, 1..=size))
     }
 
-    /// Finds the file itself, if it may be complete already and is not being replaced.
+    /// Returns the existing target file if it has `size` bytes, the sender accepts an identical
+    /// file, and no replacement has been started.
     pub(crate) fn existing(&self, size: u64) -> Option<Candidate> {
         let is_replaced = self.inbox.overwrite && self.part.exists();
         (self.attributes.may_exist && !is_replaced)
@@ -212,7 +216,7 @@ impl Claim {
     ///
     /// # Errors
     ///
-    /// `Target` or `DiskFull`.
+    /// Returns `Target` or `DiskFull` if the file cannot be created or written.
     pub(crate) fn open_part(&mut self, prefix: Option<Candidate>) -> Result<Part, Failure> {
         if let Some(part) = prefix.as_ref().and_then(|prefix| self.adopt(prefix)) {
             return Ok(part);
@@ -225,7 +229,8 @@ impl Claim {
         Ok(part)
     }
 
-    /// Makes `prefix` itself the partial file. Returns `None` if it must be copied instead.
+    /// Reuses the file of `prefix` as the partial file. Returns `None` if it must be copied
+    /// instead.
     fn adopt(&mut self, prefix: &Candidate) -> Option<Part> {
         if prefix.path() == self.part {
             return prefix.reopen();
@@ -246,7 +251,8 @@ impl Claim {
     ///
     /// # Errors
     ///
-    /// `Refused` if a file of that name appeared meanwhile, `Target` or `DiskFull` otherwise.
+    /// Returns `Refused` if a file of that name has appeared during the transfer, and `Target` or
+    /// `DiskFull` for other errors.
     pub(crate) fn place(&self, part: &Closed) -> Result<(), Failure> {
         let rename = || {
             part.check(&self.part.symlink_metadata()?)?;
@@ -264,7 +270,7 @@ impl Claim {
         })
     }
 
-    /// Removes a partial file whose digest is wrong. An adopted `NAME.part` is restored instead.
+    /// Removes the partial file. If it was adopted from `NAME.part`, restores that file instead.
     pub(crate) fn discard(self, part: Part) {
         let result = match self.adopted {
             Some(length) => part
@@ -279,14 +285,14 @@ impl Claim {
         }
     }
 
-    /// The path of the partial file, for messages.
+    /// Returns the path of the partial file.
     pub(crate) fn part_path(&self) -> &Path {
         &self.part
     }
 }
 
-/// Uses a hard link, which unlike a rename fails if `to` exists. On a file system without links,
-/// the check and the rename are two steps.
+/// Renames `from` to `to`, and fails if `to` exists. Uses a hard link to make the check atomic. On
+/// a file system without hard links, the check and the rename are separate steps.
 fn rename_without_overwriting(from: &Path, to: &Path) -> io::Result<()> {
     match fs::hard_link(from, to) {
         Ok(()) => fs::remove_file(from),

@@ -18,7 +18,7 @@ use super::protocol::{DATA_MAX, Frame, FrameError};
 use super::report::{Arrival, Stopwatch, Terminal};
 use crate::transport::Stream;
 
-/// How long a sender may keep a thread without offering a file.
+/// How long a sender may stay connected without offering a file.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const BETWEEN_FILES: &str = "a pause between files";
 
@@ -26,15 +26,15 @@ pub(super) struct Incoming<'s> {
     inbox: &'s Arc<Inbox>,
     terminal: &'s Terminal,
     stream: &'s Stream,
-    /// Keeps the frames of the two threads apart.
+    /// Held while writing a frame, so that the frames of the two threads do not interleave.
     writing: Mutex<()>,
-    /// Changes that are not committed yet.
+    /// The number of changes that are not committed yet.
     pending: AtomicUsize,
 }
 
-/// The content of a file that has arrived.
+/// The result of receiving one file's content.
 struct Content {
-    /// The bytes that were there already.
+    /// The number of bytes that the receiver already had.
     begin: u64,
     digest: Digest,
     written: Option<Box<(Claim, Closed)>>,
@@ -59,7 +59,8 @@ impl<'s> Incoming<'s> {
             let reader = scope.spawn(move || self.read_all(&changes));
             let committed = self.commit_all(queue, arrived);
             if let Err(failure) = &committed {
-                // The sender may be waiting for a confirmation, and the reader for the sender.
+                // Unblock the sender, which may be waiting for a confirmation, and the reader
+                // thread, which may be waiting for the sender.
                 let (problem, text) = (failure.problem(), failure.to_string());
                 let _ = self.write(BETWEEN_FILES, &Frame::Failed { problem, text });
                 let _ = self.stream.shutdown(Shutdown::Both);
@@ -73,7 +74,7 @@ impl<'s> Incoming<'s> {
         queue: mpsc::Receiver<Change>,
         arrived: &mut dyn FnMut(&Arrival),
     ) -> Result<(), Failure> {
-        // Complete files are worth keeping even if the sender is gone.
+        // Keep committing after a confirmation fails: complete files are still worth keeping.
         let mut confirmed = Ok(());
         while let Ok(first) = queue.recv() {
             let batch = Vec::from_iter([first].into_iter().chain(queue.try_iter()).take(BATCH_MAX));
@@ -114,7 +115,8 @@ impl<'s> Incoming<'s> {
         }
     }
 
-    /// Reads the frame after a file. Time that the sender may spend waiting for this side is free.
+    /// Reads the next frame between files. The idle timeout does not apply while commits are
+    /// pending, because the sender may be waiting for their confirmation.
     fn next_request(&self) -> Result<Frame, FrameError> {
         self.stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
         loop {
@@ -162,7 +164,8 @@ impl<'s> Incoming<'s> {
         Ok(Change::File(arrival, content.written))
     }
 
-    /// Receives a file that exists with the same size, and keeps the old one if it is identical.
+    /// Receives a file when one of the same name and size exists. Keeps the existing file if the
+    /// two are identical.
     fn compare(
         &self,
         claim: Claim,
@@ -187,7 +190,8 @@ impl<'s> Incoming<'s> {
         self.store(claim, None, size, Some(digest), buffer)
     }
 
-    /// Writes the data after `prefix` to the partial file, unless it has the `existing` digest.
+    /// Writes the data after `prefix` to the partial file and verifies its digest. Discards the
+    /// partial file if its digest equals `existing`, that of the file already in place.
     fn store(
         &self,
         mut claim: Claim,
@@ -253,7 +257,8 @@ impl<'s> Incoming<'s> {
 
     /// Appends data until `part` has `size` bytes, and returns the sender's digest.
     ///
-    /// The transport's own thread fills the window meanwhile, so another thread gains nothing.
+    /// The transport keeps receiving in the background during disk writes, so a separate writer
+    /// thread would not be faster.
     fn data(
         &self,
         claim: &Claim,

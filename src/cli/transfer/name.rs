@@ -1,15 +1,17 @@
-//! File names: which ones a receiver accepts, and what it calls their partial files.
+//! Validates received file names, and derives the names of their partial files.
 
 use std::ffi::{OsStr, OsString};
 
 use super::digest::Hasher;
 use super::protocol::NAME_MAX;
 
-/// The suffix reserved for partial files. Version 1 holds a prefix of the content and nothing else.
+/// The suffix reserved for partial files. In format version 1, a partial file holds only a prefix
+/// of the content.
 const PARTIAL_SUFFIX: &str = ".file_transfer-v1.part";
-/// The most bytes of a name that its partial file repeats for the benefit of the user.
+/// How many bytes of the original name a partial file's name includes, so that users recognize it.
 const STEM_MAX: usize = 100;
-/// Hexadecimal digits of the name's SHA-256 that distinguish partial files with the same stem.
+/// The number of hex digits of the name's SHA-256 in a partial file's name. They distinguish names
+/// with the same stem.
 const HASH_DIGITS: usize = 16;
 
 /// A single path component that names a regular file on this system.
@@ -19,11 +21,11 @@ pub(crate) struct FileName {
 }
 
 impl FileName {
-    /// Accepts `name` unchanged, or rejects it.
+    /// Validates `name`. An invalid name is rejected, never altered.
     ///
     /// # Errors
     ///
-    /// The reason why this system cannot store a file under that name.
+    /// Returns the reason why this system cannot store a file under that name.
     pub(crate) fn parse(name: &[u8]) -> Result<FileName, &'static str> {
         check(name)?;
         if cfg!(windows) {
@@ -77,7 +79,7 @@ fn to_os_string(name: &[u8]) -> Option<OsString> {
     name.map(OsString::from)
 }
 
-/// Applies the rules of every system.
+/// Applies the rules that hold on every operating system.
 fn check(name: &[u8]) -> Result<(), &'static str> {
     if name.is_empty() {
         return Err("the name is empty");

@@ -1,4 +1,4 @@
-//! Partial files: examining one that exists, and appending to one that the receiver owns.
+//! Examines existing partial files, and writes new ones.
 
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -31,7 +31,7 @@ pub(crate) struct Candidate {
 }
 
 impl Candidate {
-    /// Hashes the file at `path`, if it is a readable regular file of one of these sizes.
+    /// Hashes the file at `path`, if it is a readable regular file whose length is within `sizes`.
     ///
     /// A symbolic link is not followed, because it could lead out of the directory.
     pub(crate) fn examine(path: &Path, sizes: RangeInclusive<u64>) -> Option<Candidate> {
@@ -163,7 +163,8 @@ impl Part {
     }
 }
 
-/// A complete partial file. It is closed, so that many can wait for the disk together.
+/// A complete partial file that awaits its commit. It holds no file descriptor, so a batch can
+/// contain many.
 pub(crate) struct Closed(Metadata);
 
 impl Closed {

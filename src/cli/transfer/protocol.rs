@@ -1,4 +1,4 @@
-//! What sender and receiver say to each other, over one reliable byte stream.
+//! The wire format of a file transfer, which runs over one reliable byte stream.
 //!
 //! The sender begins with 8 bytes, [`PREFACE`]. After them both sides send frames:
 //!
@@ -12,60 +12,61 @@
 //! | kind | frame | from | body |
 //! |---|---|---|---|
 //! | 1 | `Offer` | sender | size of the file (64 bits), flags (8 bits), name |
-//! | 2 | `Part` | receiver | bytes it has (64 bits), their SHA-256 (32 bytes) |
-//! | 3 | `Start` | sender | where the data begins: 0, or what the receiver has (64 bits) |
+//! | 2 | `Part` | receiver | length of its partial file (64 bits), SHA-256 of that (32 bytes) |
+//! | 3 | `Start` | sender | offset of the data: 0, or the length in `Part` (64 bits) |
 //! | 4 | `Data` | sender | 1 to [`DATA_MAX`] bytes of the file |
 //! | 5 | `End` | sender | SHA-256 of the whole file (32 bytes) |
-//! | 6 | `Verified` | receiver | SHA-256 of the file, now in place (32 bytes) |
-//! | 7 | `Failed` | both | problem (8 bits), sentence for people (UTF-8, at most [`TEXT_MAX`] bytes) |
+//! | 6 | `Verified` | receiver | SHA-256 of the stored file (32 bytes) |
+//! | 7 | `Failed` | both | problem code (8 bits), message (UTF-8, at most [`TEXT_MAX`] bytes) |
 //! | 8 | `Directory` | sender | the directory to create for the next files: names joined by `/` |
 //!
-//! The flags are 1 to resume, 2 for an executable file, 4 for a private one, and 8 if an identical
-//! existing file counts as received. Release 0.1.0 reads any of them as 1, and lacks `Directory`.
+//! The flag bits are 1 to resume, 2 for an executable file, 4 for a private file, and 8 if an
+//! identical existing file counts as received. Release 0.1.0 treats any nonzero flags as a request
+//! to resume, and does not support `Directory`.
 //!
 //! A name has 1 to [`NAME_MAX`] bytes and is UTF-8, unless a Unix sender's file name is not.
 //! Release 0.1.0 reports a protocol violation for some names: see [`is_legacy_name`].
 //!
-//! Numbers are in network byte order. For each file, in turn:
+//! Numbers are in network byte order. The exchange for each file is:
 //!
 //! ```text
 //! sender     Offer -->            Start, Data, Data, .., End -->
 //! receiver             <-- Part                                   <-- Verified
 //! ```
 //!
-//! A sender that starts at 0 need not wait for `Part`, and none need wait for `Verified`. Both kinds
-//! of response are in the order of the offers.
+//! A sender that starts at offset 0 need not wait for `Part`, and no sender needs to wait for
+//! `Verified`. The responses of each kind arrive in the order of the offers.
 //!
-//! `Failed` may stand in the place of any frame and ends everything; the receiver may send it while
-//! data is still coming in. The sender closes the stream after the last file.
+//! `Failed` may be sent instead of any frame, and ends the transfer. The receiver may send it while
+//! data is still arriving. The sender closes the stream after the last file.
 //!
-//! No length is trusted: each kind has its bounds, checked before a byte of the body is read, and a
+//! Each frame's length is checked against the bounds for its kind before the body is read, so a
 //! control frame never needs more than [`BODY_MAX`] bytes of memory.
 
 use std::io::{self, Read, Write};
 
 use super::digest::Digest;
 
-/// The first bytes of a sender: the protocol's name and its version.
+/// The first bytes that a sender writes: the protocol's name and version.
 pub(crate) const PREFACE: [u8; 8] = *b"aqfile\x00\x01";
-/// The most bytes of a file in one frame.
+/// The maximum payload of a `Data` frame in bytes.
 pub(crate) const DATA_MAX: usize = 256 << 10;
 /// The longest file name in bytes, as on common file systems.
 pub(crate) const NAME_MAX: usize = 255;
 /// The longest file name in bytes that release 0.1.0 can decode.
 const LEGACY_NAME_MAX: usize = 250;
-/// The longest sentence in a `Failed` frame, bytes.
+/// The longest message in a `Failed` frame, in bytes.
 pub(crate) const TEXT_MAX: usize = 512;
-/// The longest body of a frame other than `Data`, bytes.
+/// The longest body of a frame other than `Data`, in bytes.
 pub(crate) const BODY_MAX: usize = PATH_MAX;
 /// The longest path of a directory in bytes.
 pub(crate) const PATH_MAX: usize = 4_096;
-/// Kind and length.
+/// The size of a frame header, which holds the kind and the length.
 pub(crate) const HEADER: usize = 5;
 
 const DIGEST: usize = 32;
 
-/// One frame; of `Data` only the header, its bytes follow on the stream.
+/// A frame. `Data` represents only the header; its payload follows on the stream.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Frame {
     Offer {
@@ -103,30 +104,30 @@ pub(crate) enum Frame {
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Attributes {
     pub(crate) is_executable: bool,
-    /// Only its owner has access.
+    /// Only the file's owner has access.
     pub(crate) is_private: bool,
     /// An existing file with the same content counts as received.
     pub(crate) may_exist: bool,
 }
 
-/// Why a side gave up, in a form that the other side can act on.
+/// The error code in a `Failed` frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Problem {
-    /// Anything that has no number of its own.
+    /// Any failure without a code of its own.
     Other,
     /// The file exists already, and may not be overwritten.
     Exists,
-    /// The name could leave the directory, or is no name.
+    /// The name is invalid, or could refer to a path outside the directory.
     BadName,
     /// Another sender is sending a file of this name.
     Busy,
     /// The receiver's disk is full.
     DiskFull,
-    /// The receiver may not write there.
+    /// The receiver cannot write to the destination.
     NotWritable,
-    /// What arrived is not what was sent.
+    /// The digest of the received data differs from the sender's.
     DigestMismatch,
-    /// The other side broke this protocol.
+    /// The recipient of this code violated the protocol.
     Protocol,
 }
 
@@ -149,7 +150,7 @@ impl Problem {
             .unwrap_or(0)
     }
 
-    /// The problem with this number; an unknown one, of a later version, is `Other`.
+    /// Decodes a problem code. An unknown code, such as one from a later version, becomes `Other`.
     fn from_code(code: u8) -> Problem {
         Problem::ALL
             .get(usize::from(code))
@@ -173,7 +174,7 @@ pub(crate) enum FrameError {
 }
 
 impl Frame {
-    /// Writes the frame; of `Data` only the header.
+    /// Writes the frame. For `Data`, writes only the header.
     pub(crate) fn write(&self, stream: &mut impl Write) -> io::Result<()> {
         let (kind, body) = self.encode();
         let length = match self {
@@ -227,11 +228,11 @@ impl Frame {
         }
     }
 
-    /// Reads one frame; of `Data` only the header.
+    /// Reads one frame. For `Data`, reads only the header.
     ///
     /// # Errors
     ///
-    /// The stream's error, its end, or that the bytes are no frame.
+    /// Fails if the stream fails or ends, or if the frame is malformed.
     pub(crate) fn read(stream: &mut impl Read) -> Result<Frame, FrameError> {
         let mut header = [0; HEADER];
         if !read_or_end(stream, &mut header)? {
@@ -312,14 +313,14 @@ pub(crate) fn is_legacy_name(name: &[u8]) -> bool {
     name.len() <= LEGACY_NAME_MAX && std::str::from_utf8(name).is_ok()
 }
 
-/// The header of a `Data` frame, for a sender that keeps header and bytes in one buffer.
+/// Returns the header of a `Data` frame, so that a sender can write header and payload together.
 pub(crate) fn data_header(length: usize) -> [u8; HEADER] {
     let length = u32::try_from(length).expect("no frame is longer than DATA_MAX");
     let [a, b, c, d] = length.to_be_bytes();
     [4, a, b, c, d]
 }
 
-/// Reads exactly `buffer`; `false` if the stream ended before its first byte.
+/// Fills `buffer`. Returns `false` if the stream ended before the first byte.
 fn read_or_end(stream: &mut impl Read, buffer: &mut [u8]) -> io::Result<bool> {
     let first = loop {
         match stream.read(buffer) {
@@ -358,14 +359,14 @@ impl Fields<'_> {
     }
 }
 
-/// The peer's words without what could move the cursor of a terminal.
+/// Replaces control characters with `?`, so that the peer's text cannot control a terminal.
 fn printable(text: &str) -> String {
     text.chars()
         .map(|char| if char.is_control() { '?' } else { char })
         .collect()
 }
 
-/// At most `TEXT_MAX` bytes of `text`, cut between two characters.
+/// Truncates `text` to at most `TEXT_MAX` bytes, at a character boundary.
 fn shortened(text: &str) -> &str {
     let mut end = text.len().min(TEXT_MAX);
     while !text.is_char_boundary(end) {

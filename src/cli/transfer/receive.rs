@@ -1,4 +1,4 @@
-//! The receiving side: a listener, one thread per sender, files into an [`Inbox`].
+//! Accepts senders and stores their files in an [`Inbox`], with one thread per sender.
 
 use std::io::{self, Read};
 use std::net::{Shutdown, SocketAddr};
@@ -15,14 +15,14 @@ use super::report::{Arrival, Terminal, Total};
 use crate::interrupt::Interrupt;
 use crate::transport::{self, Listener, Stream};
 
-/// Senders served at the same time; a further one is turned away.
+/// The maximum number of concurrent senders. Further connections are dropped.
 const SENDERS_MAX: usize = 64;
-/// How long a sender gets to hear why its file was refused.
+/// The timeout for each step of reporting a failure to the sender, and for closing the stream.
 const FAREWELL: Duration = Duration::from_secs(5);
-/// What a sender may still send after it was refused, bytes; then it is cut off.
+/// The most bytes to read and discard after reporting a failure, before closing the stream.
 const FAREWELL_BYTES: u64 = 64 << 20;
 
-/// What all senders share.
+/// The state shared by the threads that serve senders.
 #[derive(Clone)]
 pub(crate) struct Receiver {
     pub(crate) inbox: Arc<Inbox>,
@@ -30,14 +30,14 @@ pub(crate) struct Receiver {
     pub(crate) terminal: Terminal,
 }
 
-/// What to print after each file, and after each sender.
+/// Callbacks that print a report after each file and after each sender.
 #[derive(Clone, Copy)]
 pub(crate) struct Report {
     pub(crate) file: fn(&Terminal, SocketAddr, &Arrival),
     pub(crate) sender: fn(&Terminal, SocketAddr, &Total),
 }
 
-/// What the threads tell the main one.
+/// A message to the main thread.
 enum Event {
     Accepted(Stream, SocketAddr),
     Finished(Result<(), Failure>),
@@ -46,11 +46,12 @@ enum Event {
 }
 
 impl Receiver {
-    /// Serves senders until Ctrl-C, or with `once` until the first is done.
+    /// Serves senders until Ctrl-C or, if `once` is set, until the first sender has finished.
     ///
     /// # Errors
     ///
-    /// `Interrupted`; with `once` whatever ended the transfer.
+    /// Returns `Interrupted` after Ctrl-C, and `Other` if accepting fails. With `once`, also
+    /// returns the failure of the transfer.
     pub(crate) fn serve(
         &self,
         listener: Listener,
@@ -64,7 +65,7 @@ impl Receiver {
         let accepted = events.clone();
         thread::spawn(move || accept(&listener, &accepted, once));
         let mut active = 0;
-        // The main thread holds a sender of the channel, so it never runs dry.
+        // `recv` cannot fail, because this thread holds `events`, a sending half of the channel.
         while let Ok(event) = happened.recv() {
             match event {
                 Event::Accepted(stream, peer) if active < SENDERS_MAX => {
@@ -131,7 +132,7 @@ impl Receiver {
     ///
     /// # Errors
     ///
-    /// Whatever ended the transfer; the sender was told, if it could hear it.
+    /// Returns the failure that ended the transfer, after trying to report it to the sender.
     pub(crate) fn session(
         &self,
         stream: Stream,
@@ -146,9 +147,9 @@ impl Receiver {
             }
         });
         match &result {
-            // These come from the peer, or nobody is there to be told.
+            // There is nothing to report if the sender is gone, or reported the failure itself.
             Ok(()) | Err(Failure::PeerGone { .. } | Failure::AtPeer { .. }) => {}
-            // The sender is gone if this fails, and the failure is reported here anyway.
+            // If the report cannot be sent, the sender is gone. The caller still gets the failure.
             Err(failure) => drop(say_farewell(&stream, failure)),
         }
         transport::close(stream, FAREWELL);
@@ -191,8 +192,8 @@ fn accept(listener: &Listener, events: &Sender<Event>, once: bool) {
     }
 }
 
-/// Tells the sender why, and reads on until it has stopped: closing a stream with unread data would
-/// reset it, and the sender might lose the words.
+/// Sends `failure` to the sender, then discards input until the sender stops. Closing a stream with
+/// unread data would reset it, and the sender might never read the message.
 fn say_farewell(stream: &Stream, failure: &Failure) -> io::Result<()> {
     let problem = match failure {
         Failure::Interrupted => Problem::Other,

@@ -1,4 +1,4 @@
-//! What the user sees: a progress bar while bytes move, and lines when a file is there.
+//! Shows the progress of a transfer, and reports completed files.
 
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use crate::units;
 
 const BAR: &str =
     "{prefix:20!} {wide_bar} {bytes:>10}/{total_bytes} {binary_bytes_per_sec:>13} {eta:>4} left";
-/// A smaller transfer is over before a bar could be read.
+/// A transfer of up to this size gets no progress bar, because it ends too soon to read one.
 const BAR_BYTES_MIN: u64 = 256 << 10;
 
 /// Returns `text` with escapes in place of invalid UTF-8 and of characters that could control a
@@ -41,7 +41,7 @@ pub(crate) struct Terminal {
 }
 
 impl Terminal {
-    /// A terminal that shows nothing, for a side whose other side reports.
+    /// Creates a terminal that prints only errors, for use when the other side reports progress.
     #[allow(dead_code, reason = "only the `file_transfer` example uses it")]
     pub(crate) fn quiet() -> Terminal {
         Terminal {
@@ -50,13 +50,13 @@ impl Terminal {
         }
     }
 
-    /// A bar for a file of `size` bytes, of which `done` are there already.
+    /// Creates a progress bar for `size` bytes, of which `done` are already transferred.
     pub(crate) fn bar(&self, name: &str, size: u64, done: u64) -> ProgressBar {
         if self.quiet || size <= BAR_BYTES_MIN {
             return ProgressBar::hidden();
         }
         let bar = self.bars.add(ProgressBar::new(size).with_position(done));
-        // A bar that was resumed would otherwise count what was there as speed.
+        // Otherwise the bytes that a resumed transfer skips would count toward its speed.
         bar.reset_eta();
         if let Ok(style) = ProgressStyle::with_template(BAR) {
             bar.set_style(style);
@@ -75,7 +75,7 @@ impl Terminal {
         }
     }
 
-    /// Prints a problem above the bars.
+    /// Prints an error line to stderr, above the bars.
     pub(crate) fn problem(&self, line: &str) {
         let _ = self
             .bars
@@ -83,24 +83,24 @@ impl Terminal {
     }
 }
 
-/// A file that is there, whole and checked.
+/// A file that was transferred completely and verified.
 #[derive(Clone, Debug)]
 pub(crate) struct Arrival {
-    /// Its name.
+    /// The file's path at the receiver, escaped for printing.
     pub(crate) name: String,
-    /// Its size, bytes.
+    /// The file's size in bytes.
     pub(crate) size: u64,
-    /// The bytes that moved: fewer than the size if the transfer was resumed.
+    /// The number of bytes transferred, which is less than `size` if the transfer was resumed.
     pub(crate) moved: u64,
     /// The digest that both sides computed.
     pub(crate) digest: Digest,
-    /// From the first request until the digest was checked.
+    /// The time from the offer until the digest was verified.
     pub(crate) elapsed: Duration,
 }
 
 #[allow(dead_code, reason = "only the `file_transfer` example uses it")]
 impl Arrival {
-    /// The line for scripts.
+    /// Formats the machine-readable `verified:` line.
     pub(crate) fn verified(&self, repairs: Option<Repairs>) -> String {
         let seconds = self.elapsed.as_secs_f64();
         let rate = units::rate(self.moved, self.elapsed);
@@ -114,7 +114,8 @@ impl Arrival {
         }
     }
 
-    /// The lines for people: what happened to the file, in `verb` and `place`.
+    /// Formats a summary for the user, such as `sent NAME to HOST: SIZE`, where `verb` is `sent`
+    /// and `place` is `to HOST`.
     pub(crate) fn sentence(&self, verb: &str, place: &str) -> String {
         let size = units::size(self.size);
         let resumed = match self.size - self.moved {
@@ -125,7 +126,7 @@ impl Arrival {
     }
 }
 
-/// The sum of the files of one transfer.
+/// The totals over all files of one transfer.
 pub(crate) struct Total {
     pub(crate) files: u64,
     size: u64,
@@ -170,7 +171,7 @@ impl std::fmt::Display for Total {
     }
 }
 
-/// Measures one transfer.
+/// Measures the duration of a transfer.
 pub(crate) struct Stopwatch(Instant);
 
 impl Stopwatch {
@@ -182,7 +183,7 @@ impl Stopwatch {
         Stopwatch(Instant::now())
     }
 
-    /// Time since the start.
+    /// Returns the time since the start.
     pub(crate) fn elapsed(&self) -> Duration {
         self.0.elapsed()
     }

@@ -1,4 +1,4 @@
-//! The sending side: files over one stream, without waiting for the receiver between them.
+//! Sends files over one stream, without waiting for the receiver to confirm each one.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -19,24 +19,25 @@ use super::source::{Entry, Source, Sources, unreadable};
 use crate::interrupt::Interrupt;
 use crate::transport::{self, Repairs, Stream};
 
-/// Files that are sent and not confirmed.
+/// The maximum number of files that are sent but not yet confirmed.
 const UNCONFIRMED_MAX: usize = 4_096;
-/// The responses to all of those fit, so the receiver never waits for this side to read.
+/// The capacity of the response queue. It holds the responses for all unconfirmed files, so the
+/// receiver never blocks on a write.
 const REPLIES_MAX: usize = 2 * UNCONFIRMED_MAX + 4;
 const THE_END: &str = "the end of the transfer";
-/// How long the end of the stream may take after everything was confirmed.
+/// The timeout for closing the stream after the transfer.
 const CLOSE: Duration = Duration::from_secs(5);
-/// How often, and after which pause each time, a sender asks again for a file that the receiver is
-/// receiving from another one. That one may be an earlier try that was killed: it said no farewell,
-/// and the receiver finds out by its keep-alive, in about 5 s.
+/// How many times a sender retries a file that the receiver is receiving from another sender, with
+/// `BUSY_PAUSE` between attempts. The other sender may be an earlier run that was killed without
+/// closing its connection, which the receiver's keep-alive detects in about 5 s.
 const BUSY_RETRIES: u32 = 15;
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The addresses of `HOST:PORT`.
+/// Resolves `HOST:PORT` to socket addresses.
 ///
 /// # Errors
 ///
-/// `NotResolved`, also for a text that is not `HOST:PORT`.
+/// Returns `NotResolved` if the lookup fails or `name` is not of the form `HOST:PORT`.
 pub(crate) fn resolve(name: &str) -> Result<Vec<SocketAddr>, Failure> {
     let not_resolved = |source| Failure::NotResolved {
         name: name.to_owned(),
@@ -59,12 +60,13 @@ pub(crate) struct Sender {
 }
 
 impl Sender {
-    /// Sends `sources` to `addresses`, called `name`, and calls `arrived` for each that is there.
-    /// Waits for a while if another sender is sending one of them.
+    /// Sends `sources` to the receiver `to`, given as its name and addresses, and calls `arrived`
+    /// for each confirmed file. Retries for a limited time if another sender is sending one of the
+    /// files.
     ///
     /// # Errors
     ///
-    /// Whatever ended the transfer.
+    /// Returns the failure that ended the transfer.
     pub(crate) fn send(
         &self,
         sources: &Sources,
@@ -72,7 +74,7 @@ impl Sender {
         arrived: &mut dyn FnMut(&Arrival, Repairs),
     ) -> Result<(), Failure> {
         let (wake, woken) = mpsc::channel();
-        // Nobody hears it once this function has returned.
+        // The callback outlives this function, so `send` may fail on a closed channel.
         self.interrupt
             .subscribe(move || wake.send(()).unwrap_or_default());
         let (mut done, mut retries) = (0, BUSY_RETRIES);
@@ -142,7 +144,7 @@ impl Sender {
             };
             let result = session.entries(sources, done);
             session.bar.finish_and_clear();
-            // Wakes the thread that listens; everything that matters was confirmed.
+            // Unblock the thread that reads responses. No further response is needed.
             let _ = stream.shutdown(Shutdown::Both);
             result
         });
@@ -155,7 +157,8 @@ impl Sender {
     }
 }
 
-/// Reads what the receiver says, so that the sender hears of a problem while it writes.
+/// Reads the receiver's frames into `replies`, so that the sender learns of a failure while it is
+/// still writing.
 fn listen(stream: &Stream, replies: SyncSender<Result<Frame, FrameError>>) {
     loop {
         let reply = Frame::read(&mut &*stream);
@@ -166,7 +169,7 @@ fn listen(stream: &Stream, replies: SyncSender<Result<Frame, FrameError>>) {
     }
 }
 
-/// One stream to a receiver.
+/// The sender's state for one connection.
 struct Session<'s> {
     sender: &'s Sender,
     stream: &'s Stream,
@@ -174,11 +177,12 @@ struct Session<'s> {
     arrived: &'s mut dyn FnMut(&Arrival, Repairs),
     bar: ProgressBar,
     buffer: Vec<u8>,
-    /// Offers without a `Part` yet, and the latest `Part`.
+    /// The number of offers whose `Part` response has not arrived.
     unanswered: usize,
+    /// The length and digest from the latest `Part` response.
     part: Option<(u64, Digest)>,
     unconfirmed: VecDeque<(Arrival, Stopwatch)>,
-    /// The retransmissions up to the latest confirmed file.
+    /// The stream's retransmission counters when the latest file was confirmed.
     repairs: Repairs,
 }
 
@@ -201,7 +205,8 @@ impl Session<'_> {
         if !has_directories {
             return Ok(());
         }
-        // Only the end of the receiver's stream confirms an empty directory.
+        // `Directory` frames get no response, so only the end of the receiver's stream confirms
+        // that empty directories were created.
         self.stream
             .shutdown(Shutdown::Write)
             .map_err(|error| self.broken(THE_END, &error))?;
@@ -215,7 +220,7 @@ impl Session<'_> {
         self.wait(&source.shown, |it| it.unconfirmed.len() < UNCONFIRMED_MAX)?;
         let result = self.try_file(source);
         if let Err(failure @ Failure::Source { .. }) = &result {
-            // Nothing more can be done if the receiver is gone as well.
+            // Tell the receiver about the read error. This fails only if the receiver is gone too.
             let _ = self.wait(&source.shown, |it| it.unconfirmed.is_empty());
             let (problem, text) = (Problem::Other, failure.to_string());
             let _ = Frame::Failed { problem, text }.write(&mut &*self.stream);
@@ -245,8 +250,9 @@ impl Session<'_> {
         )?;
         self.unanswered += 1;
         let (mut begin, mut hasher) = (0, Hasher::default());
-        // The first offer shows whether the receiver takes files. After it, sending a small file
-        // again is faster than asking for its part.
+        // Wait for the response to the first offer, which shows whether the receiver accepts files.
+        // After that, wait only to resume a large file: resending a small one is faster than a
+        // round trip.
         if self.part.is_none() || (resume && size > DATA_MAX as u64) {
             self.wait(name, |it| it.unanswered == 0)?;
             if let Some((length, digest)) = self.part {
@@ -272,8 +278,8 @@ impl Session<'_> {
         self.write(name, &Frame::End { digest })
     }
 
-    /// Reads, hashes and sends the file from `begin` on. The transport sends in the background, so
-    /// reading and hashing take place while earlier bytes are on their way.
+    /// Reads, hashes and sends the file from offset `begin`. The transport sends in the background,
+    /// so reading and hashing overlap with transmission.
     fn data(
         &mut self,
         source: &Source,
@@ -317,7 +323,7 @@ impl Session<'_> {
         self.replies.recv().unwrap_or(Err(FrameError::Ended))
     }
 
-    /// Takes the receiver's frames until `is_done`.
+    /// Processes the receiver's frames until `is_done` returns true.
     fn wait(&mut self, name: &str, is_done: fn(&Self) -> bool) -> Result<(), Failure> {
         while !is_done(self) {
             self.take(name, self.next_reply())?;
@@ -359,9 +365,11 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Returns why a write failed: what the receiver said before it closed, or what ended the stream.
+    /// Returns the cause of a failed write: the failure that the receiver reported before it
+    /// closed, or else the stream's error.
     ///
-    /// A stream reports its error once. If the listening thread got it, the write sees `BrokenPipe`.
+    /// A stream reports its error only once. If the thread that reads responses has consumed the
+    /// error, the write sees only `BrokenPipe`.
     fn broken(&mut self, name: &str, error: &io::Error) -> Failure {
         loop {
             let reply = self.next_reply();
@@ -377,8 +385,9 @@ impl Session<'_> {
     }
 }
 
-/// Where the data has to begin, if the receiver has `length` bytes of this digest: after them if
-/// they are the beginning of the file, else at 0. `file` stands there afterwards.
+/// Returns the offset at which to start sending, and a hasher over the bytes before it. The offset
+/// is `length` if the first `length` bytes of `file` have `digest`, and 0 otherwise. Leaves `file`
+/// positioned at that offset.
 fn common_beginning(
     file: &mut File,
     size: u64,

@@ -14,9 +14,9 @@ use super::report::escaped;
 /// A file that can be sent.
 pub(crate) struct Source {
     pub(super) path: PathBuf,
-    /// The name as offered. The receiver decides whether its system allows it.
+    /// The name in the `Offer` frame. The receiver decides whether its system allows the name.
     pub(super) name: Vec<u8>,
-    /// Its path at the receiver, as printed.
+    /// The file's path at the receiver, escaped for printing.
     pub(super) shown: String,
     pub(super) size: u64,
     pub(super) attributes: Attributes,
@@ -24,7 +24,7 @@ pub(crate) struct Source {
 
 pub(crate) enum Entry {
     File(Source),
-    /// The directory of the files that follow, as its names joined by `/`.
+    /// The directory of the files that follow, with its path components joined by `/`.
     Directory(Vec<u8>),
 }
 
@@ -32,7 +32,7 @@ pub(crate) enum Entry {
 #[derive(Default)]
 pub(crate) struct Sources {
     pub(super) entries: Vec<Entry>,
-    /// Symbolic links and special files inside the directories.
+    /// Symbolic links and special files that were found inside the directories and are not sent.
     pub(crate) skipped: Vec<PathBuf>,
 }
 
@@ -41,7 +41,8 @@ impl Sources {
     ///
     /// # Errors
     ///
-    /// `Source` if one cannot be read, `SourceName` if its name cannot be sent or is repeated.
+    /// Returns `Source` if a file cannot be read, and `SourceName` if its name cannot be sent or is
+    /// a duplicate.
     pub(crate) fn files(paths: &[PathBuf]) -> Result<Self, Failure> {
         let open = |path: &PathBuf| Source::open(path, &[]).map(Entry::File);
         let entries = paths.iter().map(open).collect::<Result<_, _>>()?;
@@ -56,7 +57,7 @@ impl Sources {
     ///
     /// # Errors
     ///
-    /// As [`Sources::files`].
+    /// Fails in the same cases as [`Sources::files`].
     pub(crate) fn trees(paths: &[PathBuf]) -> Result<Self, Failure> {
         let (directories, files): (Vec<_>, Vec<_>) =
             paths.iter().cloned().partition(|it| it.is_dir());
@@ -127,7 +128,8 @@ impl Source {
         })
     }
 
-    /// Recognizes how a receiver of release 0.1.0 rejects an offer whose name it cannot decode.
+    /// Replaces the protocol error with which a receiver of release 0.1.0 rejects an unsupported
+    /// file name by an error that names the cause. Returns other failures unchanged.
     pub(super) fn explain(&self, failure: Failure) -> Failure {
         match failure {
             Failure::AtPeer {

@@ -1,4 +1,4 @@
-//! `tunnel connect`.
+//! The `tunnel connect` command.
 
 use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
@@ -107,7 +107,7 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 
 async fn serve(local: TcpStream, dialer: Arc<Dialer>) -> Result<(), Error> {
     local.set_zero_linger().map_err(Error::lost)?;
-    // Boxed, so that an open connection does not keep the memory of connecting.
+    // Box the future, so that its memory is freed once the connection is open.
     let remote = Box::pin(dialer.connect()).await?;
     pipe::join(local, remote).await.map_err(Error::lost)
 }
@@ -121,7 +121,8 @@ pub(super) async fn stdio(dialer: Dialer) -> Result<(), Error> {
     };
     tokio::select! {
         result = session => result,
-        // ssh sends SIGHUP to its ProxyCommand after each session, and shows what it prints.
+        // Exit silently: ssh sends SIGHUP to its ProxyCommand after each session, and would show
+        // any message to the user.
         _ = signals.recv() => Err(Error::new(Code::Interrupted, "")),
     }
 }
@@ -156,7 +157,7 @@ async fn exchange(remote: &mut Stream) -> io::Result<()> {
     remote.set_linger(None)
 }
 
-/// Lets the reader of standard output see its end while the process still runs.
+/// Closes standard output, so that its reader sees end of file while this process still runs.
 fn close_stdout() -> io::Result<()> {
     #[cfg(unix)]
     rustix::stdio::dup2_stdout(std::fs::File::options().write(true).open("/dev/null")?)?;

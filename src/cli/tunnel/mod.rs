@@ -16,7 +16,7 @@ use crate::address::{host_and_port, listen_address};
 use crate::error::{Code, Error};
 use crate::keys::{ClientKeys, ServerKeys};
 
-/// A peer that has been silent for five minutes is gone. The probes also find a restored path.
+/// Drops a peer after five minutes of silence. The probes also detect that a path has recovered.
 const KEEPALIVE: Keepalive = Keepalive {
     idle: Duration::from_secs(15),
     interval: Duration::from_secs(5),
@@ -106,7 +106,7 @@ pub(crate) fn run(command: Command) -> Result<(), Error> {
             }
         }
     });
-    // A read of standard input cannot be cancelled.
+    // Do not wait for blocking tasks, because a read of standard input cannot be cancelled.
     runtime.shutdown_background();
     result
 }

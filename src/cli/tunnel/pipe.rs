@@ -1,4 +1,4 @@
-//! Copies data in both directions, and carries half-close, resets and backpressure through.
+//! Copies data in both directions, and propagates half-close, resets and backpressure.
 
 use std::io::{self, ErrorKind};
 use std::net::Shutdown;
@@ -20,13 +20,13 @@ pub(super) const AT_LIMIT: u16 = 257;
 pub(super) const NO_TARGET: u16 = 258;
 
 const BUFFER_BYTES: usize = 64 << 10;
-/// Data that preceded a reset is passed on, until it has made no progress for this long.
+/// How long forwarding the data received before a reset may stall before it is abandoned.
 const STALL: Duration = Duration::from_secs(2);
 
-/// Joins the two streams until both directions have ended. Any other outcome resets both, and so
-/// does the end of this process.
+/// Copies between the two streams until both directions have ended. Both streams are reset on any
+/// error, and if this process exits first.
 pub(super) async fn join(local: TcpStream, remote: Stream) -> io::Result<()> {
-    // Programs reset their connections routinely, which is no fault of the tunnel.
+    // Applications often reset their connections, so that does not count as a tunnel error.
     let is_routine = |error: &io::Error| match reason(error) {
         Some(reason) => matches!(reason, CloseReason::Reset(_) | CloseReason::ReadSideGone),
         None => matches!(
@@ -71,7 +71,7 @@ async fn carry(local: TcpStream, remote: Stream) -> io::Result<()> {
     remote.set_linger(None)
 }
 
-/// Replaces the error of a connection that the server has refused by its reason.
+/// Replaces `error` with the server's reason if the server has refused the connection.
 pub(super) fn explain(remote: Option<&Stream>, error: io::Error) -> io::Error {
     let code = match reason(&error) {
         Some(CloseReason::Reset(code)) => Some(code.get()),
@@ -85,7 +85,7 @@ pub(super) fn explain(remote: Option<&Stream>, error: io::Error) -> io::Error {
     io::Error::new(ErrorKind::ConnectionRefused, why)
 }
 
-/// What the two directions know of each other.
+/// The state shared by the two directions of a connection.
 #[derive(Default)]
 struct State {
     one_has_ended: AtomicBool,
@@ -93,14 +93,15 @@ struct State {
 }
 
 impl State {
-    /// Returns when the whole connection is finished, or `from` has failed.
+    /// Copies one direction. Returns when the whole connection is finished, or `from` has failed.
     async fn direction(&self, from: &impl Socket, to: &impl Socket) -> io::Result<()> {
         let written = loop {
             from.ready(Interest::READABLE).await?;
-            // An idle connection holds no buffer.
+            // Allocate only now, so that an idle connection holds no buffer.
             let mut data = Vec::with_capacity(BUFFER_BYTES);
             match from.try_read(&mut data) {
-                // A socket reports its error once, so a write may have taken it.
+                // A socket reports its error only once. If a write has consumed the error, a read
+                // sees a false end of file.
                 Ok(0) if self.write_has_failed.load(Relaxed) => {
                     return Err(ErrorKind::ConnectionReset.into());
                 }
@@ -122,7 +123,8 @@ impl State {
     }
 }
 
-/// Returns the outcome at `to`, or an error if `from` was reset while `to` takes no data.
+/// Writes to `to`, and returns the write's result as the inner value. Returns an outer error if
+/// `from` was reset and `to` accepts no more data.
 async fn write_all(
     from: &impl Socket,
     to: &impl Socket,

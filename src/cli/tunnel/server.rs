@@ -1,4 +1,4 @@
-//! `tunnel serve`.
+//! The `tunnel serve` command.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use crate::error::{Code, Error, log};
 use crate::units::parse_duration;
 
-/// The pause after a failed `accept`, which usually lacks a file descriptor.
+/// The backoff after a failed `accept`. The usual cause is a lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 
 // The options that both ends of a tunnel have.
@@ -37,7 +37,7 @@ pub(super) fn signals() -> Result<mpsc::Receiver<()>, Error> {
     Ok(receiver)
 }
 
-/// Serves connections until a signal. `accept` owns the listener, which closes at that moment.
+/// Serves connections until a signal arrives. `accept` owns the listener, so the signal closes it.
 pub(super) async fn run<S, F>(
     mut signals: mpsc::Receiver<()>,
     options: Options,
