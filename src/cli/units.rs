@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_read_back_as_people_write_them() {
+    fn sizes_parse_with_binary_units() {
         assert_eq!(parse_size("0"), Ok(0));
         assert_eq!(parse_size("17B"), Ok(17));
         assert_eq!(parse_size("64KiB"), Ok(65_536));
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_sizes_and_times_are_refused_not_guessed() {
+    fn malformed_sizes_and_durations_are_rejected() {
         for text in ["", "MiB", "-1", "1.5MiB", "64 kb", "99999999999GiB"] {
             assert!(parse_size(text).is_err(), "{text}");
         }
@@ -88,20 +88,20 @@ mod tests {
     }
 
     #[test]
-    fn times_have_three_units() {
+    fn durations_parse_in_us_ms_and_s() {
         assert_eq!(parse_duration("500us"), Ok(Duration::from_micros(500)));
         assert_eq!(parse_duration("20ms"), Ok(Duration::from_millis(20)));
         assert_eq!(parse_duration("1.5s"), Ok(Duration::from_millis(1_500)));
     }
 
     #[test]
-    fn a_rate_has_one_decimal_and_survives_zero_time() {
+    fn rate_has_one_decimal_and_handles_zero_duration() {
         assert_eq!(rate(268_435_456, Duration::from_millis(610)), "419.6 MiB/s");
         assert!(rate(1 << 40, Duration::ZERO).ends_with("MiB/s"));
     }
 
     #[test]
-    fn a_size_picks_its_unit() {
+    fn size_is_formatted_in_a_suitable_unit() {
         assert_eq!(size(1_023), "1023 B");
         assert_eq!(size(1_536), "1.5 KiB");
         assert_eq!(size(268_435_456), "256.0 MiB");

@@ -98,7 +98,7 @@ mod tests {
     const PRIVATE: &str = "MC4CAQAwBQYDK2VwBCIEINTuctv5E1hK1bbY8fdp+K06/nwoy/HU++CXqI9EdVhC";
 
     #[test]
-    fn a_list_may_have_comments_blank_lines_and_any_line_ending() {
+    fn key_list_allows_comments_and_any_line_ending() {
         let (start, end) = KEY.split_at(20);
         let text = format!("\u{feff}# é\n\n {BEGIN}\n{start}\n{end}\n{END}\n\t{KEY} # laptop");
         for ending in ["\n", "\r\n", "\r"] {
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_entry_is_reported_with_its_line_but_not_quoted() {
+    fn bad_entry_error_names_line_but_omits_content() {
         for (entry, what) in [
             (format!("{KEY} laptop"), "expected a PUBLIC KEY"),
             (KEY[..56].to_owned(), "expected a PUBLIC KEY"),

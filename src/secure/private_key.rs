@@ -185,7 +185,7 @@ mod tests {
     use crate::key_list::read_public_keys;
 
     #[test]
-    fn a_saved_key_is_private_and_is_never_overwritten() {
+    fn saved_key_is_owner_only_and_never_overwritten() {
         let directory = tempfile::tempdir().unwrap();
         let [path, public] = ["a.key", "a.key.pub"].map(|name| directory.path().join(name));
         let (key, other) = (
@@ -221,7 +221,7 @@ mod tests {
 
     /// The private key is from RFC 8410 s10.3, and the public key from s10.1.
     #[test]
-    fn a_key_in_the_format_of_openssl_loads_with_a_byte_order_mark_indentation_and_crlf() {
+    fn openssl_key_loads_despite_bom_indentation_and_crlf() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let base64 = "MC4CAQAwBQYDK2VwBCIEINTuctv5E1hK1bbY8fdp+K06/nwoy/HU++CXqI9EdVhC";
         let [begin, end] = ["BEGIN", "END"].map(|word| format!("-----{word} PRIVATE KEY-----"));

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_million_points_become_a_few_for_each_column_and_keep_their_extremes() {
+    fn downsampling_bounds_point_count_and_keeps_extremes() {
         let mut long = Series::default();
         for step in 0..1_000_000 {
             let value = if step == 567_890 {
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_holds_until_the_next() {
+    fn steps_hold_each_value_until_the_next_point() {
         let series = series(&[(1.0, 5.0), (3.0, 8.0)]);
         let all = series.steps((0.0, 4.0), 100);
         assert_eq!(all, [(1.0, 5.0), (3.0, 5.0), (3.0, 8.0), (4.0, 8.0)]);
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_series_that_rises_takes_no_step_back() {
+    fn rise_ignores_values_that_do_not_increase() {
         let mut rising = Series::default();
         for (at, value) in [(0.0, 3.0), (1.0, 2.0), (2.0, 3.0), (3.0, 4.0)] {
             rising.rise(at, value);

@@ -126,7 +126,7 @@ fn symbolic_links_are_neither_sent_nor_followed() {
 
 /// With a round trip per file, this would take minutes.
 #[test]
-fn small_files_do_not_wait_for_each_other() {
+fn small_files_are_pipelined() {
     let sandbox = place_with_tree();
     for number in 0..1_500 {
         fs::write(sandbox.path(&format!("tree/a/{number}")), content(number)).unwrap();
@@ -146,7 +146,7 @@ fn small_files_do_not_wait_for_each_other() {
 }
 
 #[test]
-fn a_receiver_for_one_sender_prints_its_error_once() {
+fn receive_once_does_not_print_its_error_twice() {
     let sandbox = Sandbox::new();
     let (receiver, address) =
         sandbox.serve(&format!("receive 127.0.0.1:0 --into . --once {SERVER}"));

@@ -6,7 +6,7 @@ use crate::process::Sandbox;
 use crate::store::Store;
 
 #[test]
-fn keys_and_values_cannot_pose_as_records() {
+fn keys_and_values_cannot_forge_output_lines() {
     let sandbox = Sandbox::new();
     let store = Store::start(&sandbox, 20_000);
     let written = store.kv(&["put", "start", ""]).expect(0, "");

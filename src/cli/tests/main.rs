@@ -40,7 +40,7 @@ fn every_network_command_needs_keys_or_insecure() {
 }
 
 #[test]
-fn a_private_key_that_everyone_can_read_gets_a_warning() {
+fn world_readable_private_key_causes_a_warning() {
     use std::os::unix::fs::PermissionsExt;
     let (sandbox, command) = (
         Sandbox::new(),
@@ -52,7 +52,7 @@ fn a_private_key_that_everyone_can_read_gets_a_warning() {
 }
 
 #[test]
-fn it_prints_its_version_completions_and_dissector() {
+fn command_prints_version_completions_and_dissector() {
     let sandbox = Sandbox::new();
     for (command, expected) in [
         ("--version", concat!("aqueduct ", env!("CARGO_PKG_VERSION"))),

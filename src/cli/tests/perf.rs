@@ -48,7 +48,7 @@ fn both_transports_and_directions_are_measured_and_plotted() {
 }
 
 #[test]
-fn blocked_udp_is_told_from_a_wrong_key_and_from_no_server() {
+fn errors_distinguish_blocked_udp_wrong_key_and_no_server() {
     let sandbox = Sandbox::new();
     let (tcp, _silent) = std::iter::repeat_with(|| {
         let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -78,7 +78,7 @@ fn blocked_udp_is_told_from_a_wrong_key_and_from_no_server() {
 }
 
 #[test]
-fn tcp_gets_no_load_without_a_token() {
+fn tcp_measurement_requires_a_token() {
     let (sandbox, time) = (Sandbox::new(), json!({ "secs": 1, "nanos": 0 }));
     let (server, address) = sandbox.serve(&format!("perf serve 127.0.0.1:0 {SERVER}"));
     let request =

@@ -136,7 +136,7 @@ fn either_side_can_half_close_over_a_lossy_path() {
 }
 
 #[test]
-fn a_reset_follows_the_data_before_it_in_both_directions() {
+fn data_is_delivered_before_reset_in_both_directions() {
     let tunnel = Tunnel::plain();
     for swap in 0..2 {
         let mut ends = tunnel.open();
@@ -151,7 +151,7 @@ fn a_reset_follows_the_data_before_it_in_both_directions() {
 }
 
 #[test]
-fn a_stalled_connection_blocks_only_its_writer_and_still_carries_a_reset() {
+fn stalled_connection_blocks_no_others_and_forwards_reset() {
     let tunnel = Tunnel::plain();
     let ([near, mut far], [other_near, other_far]) = (tunnel.open(), tunnel.open());
     let written = fill(&near);
@@ -169,7 +169,7 @@ fn a_stalled_connection_blocks_only_its_writer_and_still_carries_a_reset() {
 }
 
 #[test]
-fn a_connection_survives_an_address_change_and_new_ones_a_server_restart() {
+fn tunnel_survives_address_change_and_server_restart() {
     let mut tunnel = Tunnel::plain();
     let [near, far] = tunnel.open();
     tunnel.relay.rebind();
@@ -189,7 +189,7 @@ fn a_connection_survives_an_address_change_and_new_ones_a_server_restart() {
 }
 
 #[test]
-fn the_client_says_why_the_server_refuses() {
+fn client_reports_why_the_server_refused() {
     let tunnel = Tunnel::new(" --max-connections 1", Impairments::default());
     let [near, far] = tunnel.open();
     until_reset(&tunnel.enter());

@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_digest_is_that_of_the_standard() {
+    fn digest_matches_the_sha256_test_vector() {
         let mut hasher = Hasher::default();
         hasher.update(b"a");
         hasher.update(b"bc");
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_hashes_like_its_bytes_and_a_short_file_is_an_error() {
+    fn update_from_hashes_prefix_and_rejects_short_input() {
         let bytes: Vec<u8> = (0..=255).cycle().take(600_000).collect();
         let (mut prefix, mut whole) = (Hasher::default(), Hasher::default());
         prefix.update_from(&mut &bytes[..], 500_000).unwrap();

@@ -321,7 +321,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn no_directory_of_a_sender_leaves_the_inbox() {
+    fn subdirectory_cannot_escape_the_inbox() {
         let [directory, outside] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         std::os::unix::fs::symlink(outside.path(), directory.path().join("link")).unwrap();
         let inbox = Inbox::open(directory.path().into(), true).unwrap();
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_overwritten_only_by_force() {
+    fn overwriting_a_file_requires_force() {
         let directory = tempfile::tempdir().unwrap();
         let careful = Inbox::open(directory.path().into(), false).unwrap();
         receive(&careful, "a", b"first").unwrap();
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_appears_during_the_transfer_is_not_overwritten() {
+    fn file_created_during_transfer_is_not_overwritten() {
         let directory = tempfile::tempdir().unwrap();
         let inbox = Inbox::open(directory.path().into(), false).unwrap();
         let mut claim = inbox.claim_at_top(b"a").unwrap();
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn one_name_has_one_sender_at_a_time() {
+    fn claimed_name_is_busy_until_released() {
         let directory = tempfile::tempdir().unwrap();
         let inbox = Inbox::open(directory.path().into(), false).unwrap();
         let claim = inbox.claim_at_top(b"a").unwrap();
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_partial_file_that_is_not_too_long_is_a_candidate() {
+    fn oversized_partial_file_is_not_resumed() {
         let directory = tempfile::tempdir().unwrap();
         let claim = claim_in(&directory);
         for path in [&claim.legacy, &claim.part] {
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn a_candidate_that_grows_after_it_was_hashed_is_copied() {
+    fn partial_file_modified_after_hashing_is_copied() {
         let directory = tempfile::tempdir().unwrap();
         let mut claim = claim_in(&directory);
         fs::write(&claim.legacy, "ab").unwrap();
@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn the_write_probe_leaves_existing_files_alone() {
+    fn write_probe_preserves_existing_files() {
         let directory = tempfile::tempdir().unwrap();
         let name = format!("{PROBE}{}", std::process::id());
         fs::write(directory.path().join(&name), "precious").unwrap();
@@ -442,7 +442,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn a_partial_file_that_is_a_symbolic_link_is_not_followed() {
+    fn symlinked_partial_file_is_not_followed() {
         let directory = tempfile::tempdir().unwrap();
         let victim = directory.path().join("victim");
         fs::write(&victim, "precious").unwrap();
@@ -455,7 +455,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn a_partial_file_that_another_receiver_replaced_is_not_committed() {
+    fn replaced_partial_file_is_not_committed() {
         let directory = tempfile::tempdir().unwrap();
         let (mut first, mut second) = (claim_in(&directory), claim_in(&directory));
         let replaced = first.open_part(None).unwrap();

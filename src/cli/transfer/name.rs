@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_system_accepts_a_path_or_a_reserved_name() {
+    fn paths_and_reserved_names_are_rejected() {
         let long = "n".repeat(NAME_MAX + 1);
         let partial = FileName::parse(b"a").unwrap().partial();
         let paths = ["", ".", "..", "/", "/etc/passwd", "../up", "a/b", "nul\0"];
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rules_of_windows_apply_only_there() {
+    fn windows_name_rules_apply_only_on_windows() {
         let names = "a\\b,..\\up,C:,C:evil,C:\\evil,stream:hidden,bell\x07,line\nbreak,dot.,\
                      space ,NUL,con.txt,aux.c,Com1,lpt9.log,COM²,conin$,why?,a*,<a>,a|b,\"a\"";
         for name in names.split(',').map(str::as_bytes).chain([&b"\xff"[..]]) {

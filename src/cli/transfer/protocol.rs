@@ -414,14 +414,14 @@ mod tests {
     }
 
     #[test]
-    fn every_frame_reads_back_as_it_was_written() {
+    fn every_frame_round_trips() {
         for frame in every_frame() {
             assert_eq!(Frame::read(&mut &encoded(&frame)[..]).unwrap(), frame);
         }
     }
 
     #[test]
-    fn a_frame_cut_anywhere_is_an_error_and_only_a_cut_before_it_is_an_end() {
+    fn truncated_frame_is_not_a_clean_eof() {
         for frame in every_frame() {
             let bytes = encoded(&frame);
             for length in 0..bytes.len() {
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn no_kind_takes_a_length_that_would_need_much_memory() {
+    fn huge_length_is_rejected_for_every_frame_kind() {
         for kind in 0..=u8::MAX {
             let bytes = [kind, 0xff, 0xff, 0xff, 0xff];
             let error = Frame::read(&mut &bytes[..]).unwrap_err();
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_data_frame_is_refused_as_it_would_make_no_progress() {
+    fn empty_data_frame_is_rejected() {
         assert!(matches!(
             Frame::read(&mut &[4, 0, 0, 0, 0][..]),
             Err(FrameError::Malformed(_))
@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn every_problem_has_a_number_of_its_own() {
+    fn problem_codes_round_trip() {
         for problem in Problem::ALL {
             assert_eq!(Problem::from_code(problem.code()), problem);
         }
@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn words_of_the_peer_are_bounded_and_cannot_drive_the_terminal() {
+    fn failure_text_is_truncated_and_sanitized() {
         let text = format!("\x1b[2J{}", "é".repeat(TEXT_MAX));
         let bytes = encoded(&Frame::Failed {
             problem: Problem::Other,

@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn the_line_for_scripts_is_as_documented() {
+    fn verified_line_has_the_documented_format() {
         let arrival = Arrival {
             name: "a".into(),
             size: 268_435_456,
