@@ -31,7 +31,7 @@ pub fn read_public_keys(path: impl AsRef<Path>) -> Result<Vec<PeerKey>, KeyError
 pub fn parse_public_keys(text: &str, origin: impl AsRef<Path>) -> Result<Vec<PeerKey>, KeyError> {
     let invalid = |line, what| KeyError::invalid(origin.as_ref(), line, what);
     let mut keys = Vec::new();
-    // The first line and the base64 of the open PEM block.
+    // The starting line number and the base64 so far of the PEM block being read.
     let mut block: Option<(usize, String)> = None;
     let lines = text.lines().flat_map(|line| line.split('\r'));
     for (number, line) in (1..).zip(lines) {
@@ -98,7 +98,7 @@ mod tests {
     const PRIVATE: &str = "MC4CAQAwBQYDK2VwBCIEINTuctv5E1hK1bbY8fdp+K06/nwoy/HU++CXqI9EdVhC";
 
     #[test]
-    fn a_list_may_have_comments_blank_lines_and_any_line_ending() {
+    fn key_list_allows_comments_and_any_line_ending() {
         let (start, end) = KEY.split_at(20);
         let text = format!("\u{feff}# é\n\n {BEGIN}\n{start}\n{end}\n{END}\n\t{KEY} # laptop");
         for ending in ["\n", "\r\n", "\r"] {
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_entry_is_reported_with_its_line_but_not_quoted() {
+    fn bad_entry_error_names_line_but_omits_content() {
         for (entry, what) in [
             (format!("{KEY} laptop"), "expected a PUBLIC KEY"),
             (KEY[..56].to_owned(), "expected a PUBLIC KEY"),

@@ -1,15 +1,17 @@
-//! File names: which ones a receiver accepts, and what it calls their partial files.
+//! Validates received file names, and derives the names of their partial files.
 
 use std::ffi::{OsStr, OsString};
 
 use super::digest::Hasher;
 use super::protocol::NAME_MAX;
 
-/// The suffix reserved for partial files. Version 1 holds a prefix of the content and nothing else.
+/// The suffix reserved for partial files. In format version 1, a partial file holds only a prefix
+/// of the content.
 const PARTIAL_SUFFIX: &str = ".file_transfer-v1.part";
-/// The most bytes of a name that its partial file repeats for the benefit of the user.
+/// How many bytes of the original name a partial file's name includes, so that users recognize it.
 const STEM_MAX: usize = 100;
-/// Hexadecimal digits of the name's SHA-256 that distinguish partial files with the same stem.
+/// The number of hex digits of the name's SHA-256 in a partial file's name. They distinguish names
+/// with the same stem.
 const HASH_DIGITS: usize = 16;
 
 /// A single path component that names a regular file on this system.
@@ -19,11 +21,11 @@ pub(crate) struct FileName {
 }
 
 impl FileName {
-    /// Accepts `name` unchanged, or rejects it.
+    /// Validates `name`. An invalid name is rejected, never altered.
     ///
     /// # Errors
     ///
-    /// The reason why this system cannot store a file under that name.
+    /// Returns the reason why this system cannot store a file under that name.
     pub(crate) fn parse(name: &[u8]) -> Result<FileName, &'static str> {
         check(name)?;
         if cfg!(windows) {
@@ -77,7 +79,7 @@ fn to_os_string(name: &[u8]) -> Option<OsString> {
     name.map(OsString::from)
 }
 
-/// Applies the rules of every system.
+/// Applies the rules that hold on every operating system.
 fn check(name: &[u8]) -> Result<(), &'static str> {
     if name.is_empty() {
         return Err("the name is empty");
@@ -128,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_system_accepts_a_path_or_a_reserved_name() {
+    fn paths_and_reserved_names_are_rejected() {
         let long = "n".repeat(NAME_MAX + 1);
         let partial = FileName::parse(b"a").unwrap().partial();
         let paths = ["", ".", "..", "/", "/etc/passwd", "../up", "a/b", "nul\0"];
@@ -139,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rules_of_windows_apply_only_there() {
+    fn windows_name_rules_apply_only_on_windows() {
         let names = "a\\b,..\\up,C:,C:evil,C:\\evil,stream:hidden,bell\x07,line\nbreak,dot.,\
                      space ,NUL,con.txt,aux.c,Com1,lpt9.log,COM²,conin$,why?,a*,<a>,a|b,\"a\"";
         for name in names.split(',').map(str::as_bytes).chain([&b"\xff"[..]]) {
