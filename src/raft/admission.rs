@@ -1,6 +1,6 @@
 //! Decides whether two nodes may exchange Raft messages, and which of them must stop if not.
 //!
-//! Both nodes evaluate the same two [`Card`]s, so they reach the same result.
+//! Both nodes evaluate the same two identity records ([`Card`]), so they reach the same result.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +8,7 @@ use crate::ledger::Ledger;
 use crate::refusal::RefusalCause;
 use crate::roster::{Holder, Name};
 
-/// What a node says about itself in IDENTIFY.
+/// The description of its own data that a node sends in an IDENTIFY request or response.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Card {
     pub(crate) name: Name,
@@ -29,7 +29,8 @@ pub(crate) enum Activity {
 }
 
 impl Card {
-    /// Whether the node belongs to a cluster. Until then its records of peers are provisional.
+    /// Returns whether the node belongs to a cluster. Until it does, its records of peers are
+    /// provisional.
     pub(crate) fn is_established(&self) -> bool {
         self.has_data || self.ledger.founding.is_some() || self.ledger.predecessor.is_some()
     }
@@ -38,7 +39,7 @@ impl Card {
         self.ledger.peers.contains_key(&other.name)
     }
 
-    /// Whether this node's cluster was restored or recovered from the other's.
+    /// Returns whether this node's cluster was restored or recovered from the other node's cluster.
     fn replaces(&self, other: &Card) -> bool {
         let id = self
             .ledger
@@ -47,14 +48,15 @@ impl Card {
         id.is_some() && id == other.ledger.founding_id()
     }
 
-    /// Whether this node has been running since before the other's cluster first had a leader.
+    /// Returns whether this node started before the other node's cluster first had a leader.
     fn predates(&self, other: &Card) -> bool {
         let founding = other.ledger.founding.as_ref();
         founding.is_none_or(|founding| self.started_at < founding.at)
     }
 
-    /// Whether the peer's ID is vacant, and no member has offered it to that peer. A removed node
-    /// may still be calling, so only the node at the member's address may take it.
+    /// Returns whether the peer's ID has been readmitted, but no member has contacted this peer
+    /// since. The removed node may still be connecting, so only the node that a member reaches at
+    /// the configured address may take the ID.
     pub(crate) fn withholds_id_of(&self, peer: &Card) -> bool {
         let record = self.ledger.peers.get(&peer.name);
         record.is_some_and(|it| it.holder == Holder::Anyone && peer.ledger.since < it.since)
@@ -66,7 +68,7 @@ pub(crate) enum Decision {
     Admit,
     /// This node is at fault and must stop.
     Stop(RefusalCause),
-    /// The peer is at fault, or it is not clear yet which node is.
+    /// The peer is at fault, or it is not yet clear which node is.
     Reject(RefusalCause),
 }
 
@@ -85,7 +87,8 @@ pub(crate) fn decide(me: &Card, peer: &Card) -> Decision {
     }
 }
 
-/// Compares a node's directory with the record that a witness has of it.
+/// Compares a node's data directory with the record that `witness` has of it, and returns the
+/// mismatch, if any.
 fn fault(node: &Card, witness: &Card) -> Option<RefusalCause> {
     let own = &node.ledger;
     let record = witness.ledger.peers.get(&node.name);
@@ -104,10 +107,10 @@ fn fault(node: &Card, witness: &Card) -> Option<RefusalCause> {
     }
 }
 
-/// Whether the nodes belong to different foundings.
+/// Returns whether the nodes belong to clusters that were created separately.
 ///
 /// A cluster briefly has two founding IDs if its first leader fails before announcing one. The
-/// nodes then know a directory in common, because their quorums overlap.
+/// nodes then have a record of at least one common directory, because their quorums overlap.
 fn are_foreign(a: &Card, b: &Card, has_fault: bool) -> bool {
     if !a.is_established() || !b.is_established() {
         return false;
@@ -128,7 +131,7 @@ fn are_foreign(a: &Card, b: &Card, has_fault: bool) -> bool {
     is_suspect && one.directories().is_disjoint(&other.directories())
 }
 
-/// Returns why `node` must give way to `rival`, which belongs to another founding.
+/// Returns why `node` must stop in favor of `rival`, whose cluster was created separately.
 fn yields(node: &Card, rival: &Card) -> Option<RefusalCause> {
     let (own, theirs) = (&node.ledger, &rival.ledger);
     let is_served = node.activity != Activity::Leaderless;
@@ -143,7 +146,7 @@ fn yields(node: &Card, rival: &Card) -> Option<RefusalCause> {
     }
     if let Some((mine, other)) = own.predecessor.zip(theirs.predecessor) {
         let is_later = match &theirs.founding {
-            // A leftover of an earlier restore does not count.
+            // A node that is left over from an earlier restore does not count.
             Some(founding) => rival.activity != Activity::Leaderless || founding.at > mine.at,
             None => other.at < mine.at,
         };
@@ -151,7 +154,7 @@ fn yields(node: &Card, rival: &Card) -> Option<RefusalCause> {
             return Some(RefusalCause::RestoredTwice);
         }
     }
-    // Data from before founding IDs existed is older than any founding.
+    // Data without a founding ID comes from an older release, and sorts before all other data.
     let is_younger = theirs.founding < own.founding;
     let assumed_empty = (own.founding.as_ref()).is_some_and(|it| it.absent.contains(&rival.name));
     if is_younger && assumed_empty && own.predecessor.is_none() && !node.knows(rival) {
@@ -161,7 +164,7 @@ fn yields(node: &Card, rival: &Card) -> Option<RefusalCause> {
     (rival_leads && rival.knows(node) && is_weaker).then_some(RefusalCause::Foreign)
 }
 
-/// Adds what an admitted peer knows to this node's ledger.
+/// Merges an admitted peer's ledger into this node's ledger.
 pub(crate) fn learn(me: &mut Card, peer: &Card) {
     let is_provisional = !me.is_established();
     let (ledger, theirs) = (&mut me.ledger, &peer.ledger);
@@ -183,14 +186,14 @@ pub(crate) fn learn(me: &mut Card, peer: &Card) {
         ledger.founding = foundings.into_iter().flatten().min();
         ledger.predecessor = ledger.predecessor.or(theirs.predecessor);
     }
-    // The peer takes on the `since` of our record when it reads our card.
+    // The peer adopts our `since` value for it when it receives our identity record.
     let mut record = theirs.own_record();
     let known = ledger.peers.get(&peer.name);
     record.since = known.map_or(0, |known| known.since).max(record.since);
     ledger.merge(&peer.name, &record);
 }
 
-/// Checks that two nodes agree on admission, whatever their cards say.
+/// Checks that two nodes with arbitrary identity records agree on admission.
 #[cfg(fuzzing)]
 pub fn check_cards(bytes: &[u8]) {
     let Ok((mut a, b)) = postcard::from_bytes::<(Card, Card)>(bytes) else {

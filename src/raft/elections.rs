@@ -1,11 +1,12 @@
-//! [`elections`]: a node stands for election when its turn has come, and only where the others say beforehand that they would have it.
+//! [`elections`]: an election timer with staggered slots and pre-vote.
 //!
-//! openraft 0.9 asks nobody beforehand (pre-vote; Ongaro's thesis, section 9.6): a node that comes back from a partition deposes a leader
-//! who does well. It draws a node's patience once, so that two may stand at the same moment again and again, and adds it to the lease of
-//! followers. Here a node asks as soon as the lease is over:
+//! openraft 0.9 has no pre-vote (Ongaro's thesis, section 9.6), so a node that returns from a
+//! partition deposes a healthy leader. It also draws each node's random timeout only once, so two
+//! nodes can split the vote repeatedly, and it adds that timeout to the leader lease. Here, the
+//! first voter sends its pre-vote as soon as the lease expires:
 //!
 //! ```text
-//!   last word of the leader | lease: election_max | its turn: 0, 1, 2, ... half heartbeats | would you? | RequestVote
+//!   last heartbeat | lease: election_max | slot: 0, 1, 2, ... half heartbeats | pre-vote | vote
 //! ```
 
 mod view;
@@ -41,7 +42,7 @@ pub trait Electorate<C: RaftTypeConfig>: Clone + Send + Sync + 'static {
         Duration::ZERO
     }
 
-    /// Names the Raft that late votes are for.
+    /// Registers the Raft instance that receives late votes.
     #[doc(hidden)]
     fn attach(&self, _raft: &Arc<Raft<C>>) {}
 }
@@ -116,7 +117,7 @@ pub async fn elections<C: RaftTypeConfig>(
     let times = Times::of(raft.config());
     let mut asks = Backoff::new(times.turn, times.lease, seed);
     let mut stands = Backoff::new(times.campaign, times.lease * 4, !seed);
-    // Where all begin at once nobody has been heard, and each has its turn all the same.
+    // Stagger the first attempt too, because all nodes may start at once without a leader.
     if let Ok(view) = View::of(&raft).await {
         sleep(times.turn * view.place()).await;
     }
@@ -125,8 +126,8 @@ pub async fn elections<C: RaftTypeConfig>(
         let left = view.due().saturating_sub(view.quiet_for());
         if !left.is_zero() || !view.may_stand() {
             asks.reset();
-            // Who may not stand looks again as often as one whose leader speaks.
-            // The extension may end during the wait.
+            // Sleep for at least one slot, so that a node that cannot campaign does not spin, and
+            // for at most one lease, because the extension may end during the wait.
             sleep(left.min(times.lease).max(times.turn)).await;
         } else if !is_wanted(&view, &electorate).await {
             let soon = times.turn / 2;
@@ -146,13 +147,14 @@ pub async fn elections<C: RaftTypeConfig>(
     }
 }
 
-/// Whether nobody has stood while the others were asked: who stood would be deposed.
+/// Returns whether no leader or candidate appeared during the pre-vote. Campaigning would depose
+/// such a node.
 async fn is_still_due<C: RaftTypeConfig>(raft: &Raft<C>, then: &View<C>) -> bool {
     let now = View::of(raft).await;
     now.is_ok_and(|now| now.is_as_quiet_as(then))
 }
 
-/// Whether a quorum would elect this node.
+/// Runs a pre-vote, and returns whether a quorum would elect this node.
 async fn is_wanted<C: RaftTypeConfig>(view: &View<C>, electorate: &impl Electorate<C>) -> bool {
     let patience = view.patience_with_answers();
     let mut for_it = BTreeSet::from([view.id.clone()]);
@@ -178,7 +180,7 @@ async fn is_wanted<C: RaftTypeConfig>(view: &View<C>, electorate: &impl Electora
     view.is_quorum(&for_it)
 }
 
-/// While there is one openraft holds no elections.
+/// A guard that disables openraft's own elections until it is dropped.
 struct Stead<C: RaftTypeConfig>(Raft<C>);
 
 impl<C: RaftTypeConfig> Stead<C> {

@@ -16,7 +16,7 @@ use crate::log::{LogLink, RedbLog};
 use crate::refusal::{Refusal, RefusalCause};
 use crate::roster::{History, Holder, Name, RECORDS_MAX, Record};
 
-/// The HELLO feature bit of a node that sends and answers IDENTIFY.
+/// The HELLO feature bit of a node that supports IDENTIFY.
 pub(crate) const IDENTIFIES: u32 = 1;
 
 pub(crate) struct Gate {
@@ -24,23 +24,24 @@ pub(crate) struct Gate {
     /// Formats an encoded node ID.
     show: fn(&[u8]) -> String,
     state: Mutex<State>,
-    /// The ledger has changed in a way that peers should learn at once.
+    /// Notified when the ledger has a change that peers should receive at once.
     pub(crate) news: Notify,
     pub(crate) refusal: watch::Sender<Option<Refusal>>,
 }
 
 struct State {
     card: Card,
-    /// The ledger as it is on disk, if it has been written in this run.
+    /// The ledger as it is on disk, if it has been written since the node started.
     saved: Option<Ledger>,
-    /// The HELLO incarnation and the run of each admitted peer.
+    /// The HELLO incarnation and the run nonce of each admitted peer.
     admitted: BTreeMap<Name, (u64, u64)>,
     /// The incarnation of each peer that keeps no ledger for this Raft group.
     exempt: BTreeMap<Name, u64>,
 }
 
 impl Gate {
-    /// Starts a new run of the log's directory. It reaches the disk with the first card.
+    /// Records a new run (a start of the node) in the ledger. The run is written to disk before the
+    /// first identity record is sent.
     pub(crate) fn new(
         name: Name,
         log: Arc<dyn LogLink>,
@@ -93,7 +94,7 @@ impl Gate {
         look(&self.current().card)
     }
 
-    /// Returns this node's card, once everything on it is durable.
+    /// Returns this node's identity record, once all of its contents are durable.
     pub(crate) async fn card(&self, activity: Activity) -> Result<Card, String> {
         let (card, written) = {
             let state = self.current();
@@ -108,7 +109,7 @@ impl Gate {
         Ok(Card { activity, ..card })
     }
 
-    /// Decides on a peer's card. Returns this node's card, and the decision.
+    /// Decides whether to admit a peer. Returns this node's identity record and the decision.
     pub(crate) async fn meet(
         &self,
         hello: &Hello,
@@ -140,7 +141,7 @@ impl Gate {
             decision = decide(card, theirs);
             match decision {
                 Decision::Admit => learn(card, theirs),
-                // A later start may no longer have the evidence.
+                // Persist this, because the evidence may be gone after a restart.
                 Decision::Stop(RefusalCause::Stale | RefusalCause::OriginalIsRunning) => {
                     card.ledger.is_stale = true;
                 }
@@ -150,7 +151,7 @@ impl Gate {
         decision
     }
 
-    /// Changes the ledger in memory. The next card makes the change durable.
+    /// Changes the ledger in memory. The change is saved before the next identity record is sent.
     fn change(&self, change: impl FnOnce(&mut Card)) {
         let outline = |ledger: &Ledger| {
             let peers: Vec<_> = ledger.peers.values().map(Record::outline).collect();
@@ -167,7 +168,7 @@ impl Gate {
         }
     }
 
-    /// Admits a member that has no card to show.
+    /// Admits a peer that keeps no ledger for this Raft group.
     pub(crate) fn exempt(&self, hello: &Hello) {
         (self.lock().exempt).insert(hello.node.to_vec(), hello.incarnation);
     }
@@ -182,8 +183,10 @@ impl Gate {
         self.refusal.borrow().is_none() && (hello.features & IDENTIFIES == 0 || is_admitted())
     }
 
-    /// A readmitted node has forgotten its votes. It may vote again once it has the entries that
-    /// removed it, because it then refuses every candidate of the earlier membership.
+    /// Returns false while a readmitted node is catching up.
+    ///
+    /// Such a node has forgotten its votes. It may vote again once it has the entries that removed
+    /// it, because it then refuses every candidate of the earlier membership.
     pub(crate) fn may_vote(&self) -> bool {
         self.read(|card| card.ledger.history.mark().entries >= card.ledger.since)
     }
@@ -204,7 +207,7 @@ impl Gate {
         });
     }
 
-    /// Lets any directory take over the ID of a former member.
+    /// Lets any data directory take over the ID of a former member.
     pub(crate) fn readmit(&self, name: &[u8]) {
         self.change(|card| {
             let committed = card.ledger.history.mark().entries;
@@ -216,7 +219,7 @@ impl Gate {
         });
     }
 
-    /// Gives the cluster a founding ID, if it has none and this leader has met most voters.
+    /// Gives the cluster a founding ID, if it has none and this leader knows a majority of voters.
     pub(crate) fn found(&self, voters: &BTreeSet<Name>) {
         self.change(|card| {
             if card.ledger.founding.is_some() {
@@ -232,7 +235,7 @@ impl Gate {
         });
     }
 
-    /// Makes room in a full roster by forgetting former members.
+    /// Removes former members from the peer table if it is full.
     pub(crate) fn prune(&self, members: &BTreeSet<Name>) {
         self.change(|card| {
             if card.ledger.peers.len() >= RECORDS_MAX {
@@ -243,7 +246,7 @@ impl Gate {
 }
 
 impl State {
-    /// Ends the admission of peers whose record no longer shows the run that was admitted.
+    /// Revokes the admission of each peer whose latest known run is not the one that was admitted.
     fn expel_outdated(&mut self) {
         let peers = &self.card.ledger.peers;
         self.admitted.retain(|name, (_, nonce)| {
@@ -287,7 +290,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
     }
 }
 
-/// Encodes a node ID. One that cannot be encoded matches no node.
+/// Encodes a node ID. If that fails, the result is empty and matches no node.
 pub(crate) fn name_of(id: &impl serde::Serialize) -> Name {
     Postcard.encode(id).map(Vec::from).unwrap_or_default()
 }

@@ -1,12 +1,14 @@
-//! [`QuorumGuard`]: a leader that no quorum answers falls silent for a while, so that others can elect one that does.
+//! [`QuorumGuard`]: pauses a leader without a quorum, so that the others can elect a new one.
 //!
-//! In openraft 0.9 a leader that has lost its quorum goes on with its heartbeats. A follower that still hears it keeps its lease, and
-//! votes for nobody else, although all others hear that follower and each other: nothing is decided although a quorum is connected
-//! (the outage of Cloudflare in 2020; openraft#2080). A leader cannot know whether that is so. It can be silent for as long as a lease
-//! lasts and an election takes, and if nobody was elected it has lost nothing, for without a quorum it could decide nothing.
+//! In openraft 0.9, a leader that has lost its quorum keeps sending heartbeats. A follower that
+//! still receives them refuses all other candidates. If the other nodes need that follower's vote,
+//! the cluster stalls although a quorum is connected (Cloudflare's 2020 outage; openraft#2080).
+//!
+//! The leader cannot detect this case, so it stops sending for one lease plus one election timeout.
+//! That costs nothing if no leader is elected, because it could not commit without a quorum anyway.
 //!
 //! ```text
-//!   acknowledged   |  2 x election_max  |   silent   |   speaks   |   silent   | ...   until a quorum answers
+//!   last quorum ack | 2 x election_max | silent | sending | silent | ... until a quorum responds
 //! ```
 
 use std::time::Duration;
@@ -17,16 +19,16 @@ use aqueduct_proto::time::Time;
 /// one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct QuorumGuard {
-    /// Without an answer of a quorum for longer than this the leader doubts.
+    /// The quorum counts as lost after this time without a response.
     patience: Duration,
-    /// How long it is silent, and then how long it speaks.
+    /// The length of each silent period and each sending period.
     period: Duration,
     phase: Phase,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
-    /// A quorum answers, or this is no leader.
+    /// A quorum responds, or this node is not the leader.
     Trusted,
     Silent {
         until: Time,
@@ -107,7 +109,7 @@ mod tests {
     const ELECTION_MAX: Duration = Duration::from_millis(300);
     const TICK: Duration = Duration::from_millis(5);
 
-    /// Whether the guard lets the leader speak at each tick of `time` without an answer.
+    /// Returns whether the leader may send at each tick, while no quorum responds for `time`.
     fn without_quorum(time: Duration) -> Vec<(Duration, bool)> {
         let mut guard = QuorumGuard::new(ELECTION_MAX);
         let mut at = Duration::ZERO;
@@ -136,7 +138,7 @@ mod tests {
         }
         assert!(silences.len() >= 7, "it alternates: {silences:?}");
         for silence in silences {
-            // The lease of the follower that still hears it, and its longest election timeout.
+            // The silence must cover a follower's lease plus its longest election timeout.
             assert!(silence >= ELECTION_MAX * 2, "{silence:?}");
             assert!(silence <= ELECTION_MAX * 2 + TICK, "{silence:?}");
         }

@@ -14,7 +14,7 @@ use crate::gate::{Gate, IDENTIFIES};
 use crate::roster::Name;
 use crate::wire::{Fault, FaultKind, Head, IDENTIFY, read_answer};
 
-/// The version of the card, which precedes it in IDENTIFY.
+/// The format version that precedes the identity record in an IDENTIFY request.
 const CARD_VERSION: u8 = 1;
 
 /// Returns how long ago a quorum responded, if this node is the leader.
@@ -60,8 +60,8 @@ impl Identifier {
         *lock(&self.leader_heard_at) = Some(self.clock.now());
     }
 
-    /// Reserves this node for a new cluster. Fails with the name of another founder that has
-    /// recently reserved it for other voters.
+    /// Reserves this node for a new cluster. Fails with the ID of another creating node, if that
+    /// node has recently reserved this one for a different set of voters.
     pub(crate) fn reserve(&self, founder: &[u8], voters: u32) -> Result<(), Name> {
         let (mut reservation, at) = (lock(&self.reservation), self.clock.now());
         let rival = reservation.as_ref().filter(|it| {
@@ -89,7 +89,7 @@ impl Identifier {
         }
     }
 
-    /// Exchanges cards with a peer, and fails with the reason if it is not admitted.
+    /// Exchanges identity records with a peer, and fails with the reason if either node is refused.
     pub(crate) async fn identify(
         &self,
         client: &RpcClient,
@@ -124,7 +124,7 @@ impl Identifier {
         }
     }
 
-    /// Answers IDENTIFY. The body follows the request header.
+    /// Handles an IDENTIFY request. `body` excludes the request header.
     pub(crate) async fn answer(&self, hello: &Hello, body: &Bytes) -> Result<Card, Fault> {
         if body.first() != Some(&CARD_VERSION) {
             let text = format!("this node supports only version {CARD_VERSION} of IDENTIFY");
@@ -146,7 +146,7 @@ impl Identifier {
     }
 }
 
-/// Starts the message of a peer whose data is at fault.
+/// The prefix of the error message when a peer is refused because of its data.
 pub(crate) const REFUSED: &str = "refused because ";
 
 impl std::fmt::Debug for Identifier {

@@ -1,4 +1,4 @@
-//! [`PeerIdentity`]: which node of which cluster.
+//! [`PeerIdentity`]: a cluster ID and a node ID.
 
 use aqueduct_rpc::msg::{Codec, CodecError, NAME_BYTES_MAX, Postcard};
 use bytes::Bytes;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 pub(crate) struct NodeKeys(pub(crate) Arc<BTreeSet<(Bytes, PeerKey)>>);
 
 impl NodeKeys {
-    /// Checks that a connection with this key may speak for `node`.
+    /// Checks that a connection with this key may act as `node`.
     pub(crate) fn check(&self, node: &Bytes, key: Option<PeerKey>) -> Result<(), &'static str> {
         match key {
             None if self.0.is_empty() => Ok(()),

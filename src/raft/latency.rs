@@ -1,7 +1,7 @@
-//! Measures disks and paths, and derives how much longer than the profile's timeouts to wait.
+//! Measures disk and network latency, and derives how much to add to the profile's timeouts.
 //!
-//! The extension only delays decisions to give up, so no safety property depends on it, and nodes
-//! need not agree on it.
+//! The extension only makes timeouts longer. No safety property depends on it, and nodes need not
+//! agree on it.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,25 +10,29 @@ use std::time::Duration;
 use aqueduct_proto::time::Time;
 use aqueduct_rpc::task_clock::TaskClock;
 
-/// A voter hears the winner after two writes and one RTT. The rest is a margin.
+/// The extension as a multiple of the excess latency. A voter hears from a new leader after two
+/// disk writes and one RTT, and the rest is a margin.
 pub(crate) const FACTOR: u32 = 4;
-/// Longer samples count as this, which bounds what a paused process can add.
+/// The cap on a sample, which bounds the extension that a paused process can cause.
 const SAMPLE_MAX: Duration = Duration::from_secs(5);
-/// An idle cluster writes nothing, so it would never notice that its disks are fast again.
+/// How long a sample extends the election timeouts. Samples must expire, because an idle cluster
+/// writes nothing and would never notice that its disks are fast again.
 const ELECTION_MEMORY: Duration = Duration::from_secs(3);
-/// A leader must not doubt its quorum during the first write after a pause.
+/// How long a sample extends the quorum timeout. It is long, so that a leader does not consider its
+/// quorum lost during the first slow write after an idle period.
 const QUORUM_MEMORY: Duration = Duration::from_secs(300);
 
 /// What a sample measures. A peer is identified by its address.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Source {
-    /// A commit of the log, if it is connected to the network.
+    /// The duration of a log commit, if the log is connected to the network.
     Disk,
-    /// This node storing a peer's vote or entries in any log, including the wait for other writes.
+    /// The time that this node takes to store a peer's vote or entries, including queueing. It is
+    /// measured for any log store.
     Request,
     /// The RTT to a peer.
     Path(String),
-    /// A peer storing a vote or entries, including the RTT.
+    /// The time that a peer takes to store a vote or entries, including the RTT.
     Write(String),
 }
 
@@ -45,7 +49,7 @@ pub(crate) struct Latency {
 struct State {
     /// Only the samples that exceed the heartbeat interval.
     slow: BTreeMap<Source, (Duration, Time)>,
-    /// For the disk, paths and remote writes.
+    /// Whether a warning has been logged for the local disk, a path, and a peer's disk.
     is_logged: [bool; 3],
 }
 
@@ -63,7 +67,7 @@ impl Latency {
         if sample <= self.heartbeat {
             state.slow.remove(&source);
             if source == Source::Disk {
-                // A node that has become the leader gets no more requests.
+                // A leader receives no requests, so it would never replace this sample.
                 state.slow.remove(&Source::Request);
             }
             return;
@@ -81,14 +85,16 @@ impl Latency {
         state.slow.insert(source, (sample.min(SAMPLE_MAX), now));
     }
 
-    /// Records a wait behind other work, which cannot show that the disk is fast.
+    /// Records time spent queued behind other work. A short wait is ignored, because it does not
+    /// show that the disk is fast.
     pub(crate) fn record_stall(&self, stall: Duration) {
         if stall > self.heartbeat {
             self.record(Source::Request, stall);
         }
     }
 
-    /// Discards what this node measured as a leader or candidate, which a follower never updates.
+    /// Discards the samples of peers. Only leaders and candidates measure those, so a follower
+    /// would never update them.
     pub(crate) fn forget_peers(&self) {
         let is_local = |source: &Source| matches!(source, Source::Disk | Source::Request);
         self.lock().slow.retain(|source, _| is_local(source));

@@ -1,4 +1,4 @@
-//! A node's persistent knowledge of itself, its cluster and its peers.
+//! [`Ledger`]: what a node stores about its own data directory, its cluster and its peers.
 
 use std::collections::BTreeSet;
 
@@ -7,17 +7,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::roster::{History, Holder, Name, RECORDS_MAX, Record, Roster};
 
-/// One creation of a cluster. Older foundings sort first.
+/// The creation of a cluster, as recorded by its first leader. Older ones sort first.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct Founding {
     /// Milliseconds since the Unix epoch.
     pub(crate) at: u64,
     pub(crate) id: u128,
-    /// Voters that had not been seen, and were assumed to have no data.
+    /// The voters that were unreachable at the time, and were assumed to have no data.
     pub(crate) absent: BTreeSet<Name>,
 }
 
-/// The founding that a restored or recovered cluster replaces.
+/// The cluster that a restored or recovered cluster replaces.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Predecessor {
     /// The founding ID, unless the data came from a release that had none.
@@ -69,7 +69,7 @@ impl Ledger {
         all.map(|history| history.directory).collect()
     }
 
-    /// Merges a peer's record. A full roster accepts no further nodes.
+    /// Merges a peer's record. New nodes are ignored once the peer table is full.
     pub(crate) fn merge(&mut self, name: &Name, record: &Record) {
         let is_full = self.peers.len() >= RECORDS_MAX;
         match self.peers.get_mut(name) {

@@ -1,14 +1,15 @@
-//! [`RedbLog`]: what a node must not forget, in one file of redb.
+//! [`RedbLog`]: a node's durable Raft state, in one redb file.
 //!
-//! A write is taken into memory at once, where readers find it, and goes to one writer, which commits all that waits in one transaction.
-//! Who waits is told when it is on the disk. Everything carries a checksum of its own.
+//! A write is applied in memory at once, where readers can see it, and queued for a single writer.
+//! The writer commits all queued writes in one transaction, and notifies the callers once it is
+//! durable. Every stored value has its own checksum.
 //!
-//! | if | then |
+//! | Fault | Result |
 //! |---|---|
-//! | a crash tears a write | the file is as before it; nobody was told otherwise |
-//! | a bit flips in what was written | the log does not open, and says where ([`OpenError::Corrupt`]) |
-//! | the disk fails or is full | every operation fails from then on; openraft stops the node. Nothing is tried again |
-//! | the file is another node's | the log does not open |
+//! | A crash tears a write | The file keeps its earlier state; the write was never acknowledged |
+//! | A stored bit flips | Opening fails with the location ([`OpenError::Corrupt`]) |
+//! | The disk fails or is full | All later operations fail without a retry, and openraft stops |
+//! | The file belongs to another node | Opening fails |
 
 mod disk;
 mod error;
@@ -93,10 +94,11 @@ pub struct RedbLog<C: RaftTypeConfig> {
     shared: Arc<Shared<C>>,
 }
 
-/// The fields are dropped in this order: the writer ends before the file is closed.
+/// Field order matters: the writer must be dropped before the file is closed.
 struct Shared<C: RaftTypeConfig> {
     writer: Writer,
-    /// The number of the last write; who holds it writes next. Taken before `state`, never while that is held.
+    /// The sequence number of the last write. Holding this lock keeps writes in order. Lock it
+    /// before `state`, never while `state` is held.
     order: Mutex<u64>,
     state: Arc<Mutex<State<C>>>,
     times: Arc<Times>,
@@ -107,12 +109,12 @@ struct Shared<C: RaftTypeConfig> {
     open: watch::Sender<()>,
 }
 
-/// What is known without the disk.
+/// The in-memory state of the log.
 struct State<C: RaftTypeConfig> {
     contents: Contents<C>,
-    /// Bytes of entries that wait for the disk.
+    /// The size in bytes of the entries that are not yet written.
     backlog: usize,
-    /// The committed index, until the next transaction takes it along.
+    /// The write of the committed index, which is deferred until the next transaction.
     deferred: Option<Write>,
     /// Present if a leader's appends may complete before they are durable.
     unflushed: Option<Unflushed>,
@@ -155,8 +157,9 @@ impl<C: RaftTypeConfig> RedbLog<C> {
         config: &LogConfig,
     ) -> Result<Self, OpenError> {
         let mut contents = open::read::<C>(&db, identity)?;
-        // Entries leave before this disk has them. So a leader that has restarted must not lead on in the same term, as openraft 0.9 has
-        // it: it would give the ids of entries that others have, and it has lost, to new ones. As a candidate of its term it needs another.
+        // A leader replicates entries before they are durable locally. openraft 0.9 lets a
+        // restarted leader continue in the same term, where it could reuse the IDs of entries that
+        // it has lost and others have. Marking its own vote as uncommitted forces a new election.
         let me = Postcard.decode::<C::NodeId>(&identity.node).ok();
         if let Some(vote) = &mut contents.vote {
             vote.committed &= vote.leader_id().voted_for() != me;
@@ -255,7 +258,8 @@ impl<C: RaftTypeConfig> RedbLog<C> {
         lock(&self.shared.state)
     }
 
-    /// Changes the state, and hands over what goes to the disk for it: in the same order as others do.
+    /// Changes the in-memory state and queues the matching write. Writes reach the disk in the same
+    /// order as the changes.
     fn submit(
         &self,
         change: impl FnOnce(&mut State<C>, u64) -> Outcome<C, (Write, Done)>,
@@ -272,7 +276,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
         Ok(())
     }
 
-    /// Changes the state and writes, and waits for the disk as long as the write does.
+    /// Changes the in-memory state, queues the matching write, and waits until it completes.
     async fn write(
         &self,
         verb: ErrorVerb,
@@ -281,7 +285,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
     ) -> Outcome<C, ()> {
         let (done, answer) = oneshot::channel();
         let done: Done = Box::new(move |result| {
-            // Who has gone away does not want to know.
+            // The caller may have been cancelled.
             let _ = done.send(result);
         });
         self.submit(|state, _| {
@@ -296,7 +300,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
         }
     }
 
-    /// The entries of these indices that exist: as many as have `bytes_max` bytes together, and at least one.
+    /// Returns the existing entries in this range, up to `bytes_max` bytes but at least one entry.
     fn entries(&self, indices: Range<u64>, bytes_max: usize) -> Outcome<C, Vec<C::Entry>> {
         let (on_disk, newest) = {
             let state = self.lock();
@@ -312,7 +316,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
             sealed = disk::entries(&self.shared.db.get(), on_disk.clone(), bytes_max)
                 .map_err(|error| failure(ErrorSubject::Logs, ErrorVerb::Read, error))?;
         }
-        // What the disk did not give whole is not continued from the tail.
+        // If the byte limit cut the disk read short, adding cached entries would leave a gap.
         if sealed
             .last()
             .is_none_or(|(index, _)| index + 1 == on_disk.end)
@@ -345,14 +349,14 @@ impl<C: RaftTypeConfig> State<C> {
         }
     }
 
-    /// Those of the indices that neither were purged nor are yet to come.
+    /// Clamps a range to the entries that have been appended and not purged.
     fn existing(&self, indices: Range<u64>) -> Range<u64> {
         let first = next(&self.contents.purged);
         let start = indices.start.max(first);
         start..indices.end.min(next(&self.contents.last)).max(start)
     }
 
-    /// The id of the entry at `index`, if it is there or was the last one purged.
+    /// Returns the ID of the entry at `index`, if it exists or is the last purged entry.
     fn id_at(&self, index: u64, db: &Db) -> Result<Option<LogId<C::NodeId>>, String> {
         let purged = &self.contents.purged;
         if index < next(purged) {
@@ -372,7 +376,7 @@ impl<C: RaftTypeConfig> State<C> {
         Ok(entry.map(|entry| entry.get_log_id().clone()))
     }
 
-    /// The id of the entry before `index`, or of the last one purged.
+    /// Returns the ID of the entry before `index`, or the last purged ID if that entry is purged.
     fn id_before(&self, index: u64, db: &Db) -> Result<Option<LogId<C::NodeId>>, String> {
         let purged = &self.contents.purged;
         let Some(before) = index.checked_sub(1) else {
@@ -409,7 +413,7 @@ fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The index after this one.
+/// Returns the index after `id`, or 0 for `None`.
 fn next<N: openraft::NodeId>(id: &Option<LogId<N>>) -> u64 {
     id.as_ref().map_or(0, |id| id.index + 1)
 }

@@ -1,9 +1,9 @@
-//! [`RaftNet`]: what openraft says to other nodes, over aqueduct.
+//! [`RaftNet`]: openraft's network layer over aqueduct.
 //!
-//! To each peer there are three connections over the endpoint's one UDP socket, opened when they are wanted: for votes and empty
-//! appends, for appends with entries, and for snapshots, so that a heartbeat never waits behind a megabyte. Names are looked up at each
-//! opening. In HELLO each side says which node of which cluster it is, and which version of the messages it has; the wrong one is
-//! refused before anything is said.
+//! Each peer has up to three connections, which share the endpoint's UDP socket and open on demand:
+//! control (votes and heartbeats), log and snapshot. A heartbeat therefore never waits behind bulk
+//! data. The peer's name is resolved for each connection attempt. HELLO carries each side's
+//! cluster, node ID and message version, and a mismatch is refused before any request is sent.
 
 mod alike;
 mod ballot;
@@ -56,9 +56,10 @@ use aqueduct_rpc::task_clock::TaskClock;
 
 use super::settings::Settings;
 
-/// The first pause between attempts to reach a peer.
+/// The initial backoff between connection attempts.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// The longest is a heartbeat, and no more than this: whoever comes back is found before he believes that there is no leader.
+/// The backoff is capped at one heartbeat interval and at this value, so that a restarted node
+/// hears from the leader before its election timeout.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 fn pause_max(profile: &RaftProfile) -> Duration {
@@ -150,8 +151,8 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
         self
     }
 
-    /// Sets a description, up to 58 bytes, of settings that all nodes must share. A peer with
-    /// another one is refused. The empty default matches any.
+    /// Sets a description, up to 58 bytes, of settings that all nodes must share. A peer with a
+    /// different description is refused. The empty default matches any.
     pub fn alike(mut self, settings: impl Into<String>) -> Self {
         self.settings.alike = settings.into();
         self
@@ -259,12 +260,12 @@ pub(super) struct Shared<C: RaftTypeConfig> {
     pub(super) settings: Settings,
     clock: TaskClock,
     guard: Mutex<QuorumGuard>,
-    /// What this node's own Raft says of its quorum, once it runs.
+    /// The quorum status from this node's Raft metrics, once Raft is running.
     quorum: Mutex<Option<Quorum<C>>>,
     peers: Mutex<BTreeMap<C::NodeId, Arc<Peer>>>,
     /// Addresses that take precedence over those in the membership.
     addresses: Mutex<BTreeMap<C::NodeId, String>>,
-    /// Both are present if the network is connected to a log.
+    /// This and `unflushed` are present if the network is connected to a log.
     identifier: Option<Arc<Identifier>>,
     unflushed: Option<Unflushed>,
     latency: Arc<Latency>,
@@ -297,7 +298,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
     /// Returns a builder for the network of node `me`. The endpoint may be shared with other users.
     pub fn builder(endpoint: Endpoint, me: PeerIdentity) -> RaftNetBuilder<C> {
         let mut seed = [0; 8];
-        // Without chance the pauses are in step, which is slower and no harm.
+        // If this fails, nodes back off in lockstep, which is slower but harmless.
         let _ = getrandom::fill(&mut seed);
         let lan = RaftProfile::lan();
         RaftNetBuilder {
@@ -399,7 +400,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
         lock(&self.shared.peers).get(id).map(|peer| peer.health())
     }
 
-    /// Reaches a node at `address` whatever the membership says, or ends that with `None`.
+    /// Overrides the membership's address for a node. `None` removes the override.
     ///
     /// Call it before starting Raft, when too many nodes have moved to commit the new addresses.
     pub fn override_address(&self, id: C::NodeId, address: Option<String>) {
@@ -437,7 +438,7 @@ impl<C: RaftTypeConfig> Shared<C> {
         lock(&self.quorum).as_ref()?.matched(id)
     }
 
-    /// Whether the quorum guard lets this node speak as a leader.
+    /// Returns whether the quorum guard lets this node send as a leader.
     fn may_speak(&self) -> bool {
         let since_quorum = {
             let mut quorum = lock(&self.quorum);
@@ -448,7 +449,7 @@ impl<C: RaftTypeConfig> Shared<C> {
         lock(&self.guard).may_speak_extended(self.clock.now(), since_quorum, extension)
     }
 
-    /// The connections to a node; those to an address where it is no more are dropped.
+    /// Returns the connections to a node, and replaces them if its address has changed.
     fn peer(&self, id: &C::NodeId, addr: &str) -> Arc<Peer> {
         let moved = lock(&self.addresses).get(id).cloned();
         let addr = moved.as_deref().unwrap_or(addr);
@@ -458,7 +459,8 @@ impl<C: RaftTypeConfig> Shared<C> {
         }
         let node = PeerIdentity::of(self.me.cluster, id);
         let hello = Hello {
-            // An id that cannot be named is nobody's: whoever answers refuses.
+            // If the ID cannot be encoded, expect an ID that no node has, so that every peer
+            // refuses.
             expect_node: node.map_or_else(|_| vec![0xff; 64].into(), |node| node.node),
             ..self.hello()
         };
@@ -515,7 +517,7 @@ where
 {
     type Network = RaftPeer<C>;
 
-    /// Costs nothing: the connections are shared, and opened when they are wanted.
+    /// Does no I/O, because the connections are shared and open on demand.
     async fn new_client(&mut self, target: C::NodeId, node: &C::Node) -> RaftPeer<C> {
         let peer = self.shared.peer(&target, &node.addr());
         RaftPeer::new(self.shared.clone(), target, peer)

@@ -1,14 +1,15 @@
-//! [`RaftProfile`]: how often leaders speak, and how long followers wait, for a path of a certain round trip.
+//! [`RaftProfile`]: the heartbeat interval and election timeouts of a cluster.
 
 use std::time::Duration;
 
 use openraft::{Config, ConfigError};
 
-/// The least heartbeat interval that is made of measurements: below it, a scheduler's moods look like deaths.
+/// The lower bound for a heartbeat interval derived from measurements. Below it, scheduling delays
+/// look like failures.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(50);
-/// A disk that nobody has measured takes so long to sync.
+/// The assumed `fsync` latency of a disk that has not been measured.
 const FSYNC: Duration = Duration::from_millis(10);
-/// The least time for a snapshot to be installed.
+/// The minimum timeout for installing a snapshot.
 const INSTALL_MIN: Duration = Duration::from_secs(10);
 
 /// The shortest timeouts of a cluster. [`RaftNet`](super::RaftNet) extends them when one RTT plus an
@@ -101,7 +102,7 @@ impl RaftProfile {
     }
 }
 
-/// Whole milliseconds, at least one.
+/// Converts to whole milliseconds, with a minimum of 1.
 fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX).max(1)
 }

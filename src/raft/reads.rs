@@ -1,8 +1,9 @@
-//! [`ReadBatcher`]: all linearizable reads that wait at the same moment ask the quorum together.
+//! [`ReadBatcher`]: shares one leadership confirmation among concurrent linearizable reads.
 //!
-//! A read is linearizable if, after it began, a quorum confirmed that this node leads, and what was committed then is applied. One
-//! confirmation does for every read that began before it: so reads that come while one is under way wait for the next, all of them for
-//! the same one.
+//! A read is linearizable if a quorum confirms this node's leadership after the read began, and the
+//! entries committed by then are applied. One confirmation serves every read that began before it.
+//! Reads that arrive while a confirmation is in flight therefore wait for the next one, and share
+//! it.
 
 use std::fmt;
 use std::pin::Pin;
@@ -81,7 +82,7 @@ impl<C: RaftTypeConfig> ReadBatcher<C> {
     pub async fn linearizable(&self) -> Result<(), ReadError<C>> {
         let read = self.read_log_id().await?;
         let index = read.index();
-        // Mostly it is applied already, and a wait copies all metrics.
+        // Usually the entry is already applied. Check first, because waiting clones all metrics.
         if self.raft.metrics().borrow().last_applied.index() >= index {
             return Ok(());
         }
@@ -110,7 +111,8 @@ impl<C: RaftTypeConfig> fmt::Debug for ReadBatcher<C> {
     }
 }
 
-/// Rounds of something that takes time, one at a time. Whoever joins gets what a round gave that began after he had joined.
+/// Runs an async operation in rounds, one at a time. Each caller gets the result of a round that
+/// started after it joined.
 struct Rounds<T> {
     state: Mutex<State<T>>,
 }
@@ -136,7 +138,7 @@ impl<T: Clone + Send + 'static> Rounds<T> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for the next round; `None` if the runtime ends before it does.
+    /// Waits for the result of the next round. Returns `None` if the runtime shuts down first.
     async fn join<F>(self: &Arc<Self>, round: impl Fn() -> F + Send + Sync + 'static) -> Option<T>
     where
         F: Future<Output = T> + Send + 'static,
@@ -148,7 +150,7 @@ impl<T: Clone + Send + 'static> Rounds<T> {
             !std::mem::replace(&mut state.is_running, true)
         };
         if begins {
-            // In a task of its own: who began it may go away, and the others still wait.
+            // Use a separate task, because this caller may be cancelled while others still wait.
             tokio::spawn(self.clone().run(round));
         }
         answer.await.ok()
@@ -158,13 +160,13 @@ impl<T: Clone + Send + 'static> Rounds<T> {
         while let Some(waiting) = self.next() {
             let result = round().await;
             for done in waiting {
-                // Who has gone away does not want to know.
+                // The caller may have been cancelled.
                 let _ = done.send(result.clone());
             }
         }
     }
 
-    /// Those that the next round is for; with none, the rounds end.
+    /// Takes the waiters for the next round, or marks the task as stopped if there are none.
     fn next(&self) -> Option<Vec<oneshot::Sender<T>>> {
         let mut state = self.lock();
         let waiting = std::mem::take(&mut state.waiting);
@@ -208,7 +210,7 @@ mod tests {
                     );
                 });
             }
-            // All have joined before the next wave comes, while a round is under way.
+            // Let this wave join while a round is running, before the next wave starts.
             for _ in 0..5 {
                 tokio::task::yield_now().await;
             }

@@ -6,11 +6,11 @@ use std::fmt;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum RefusalCause {
-    /// The cluster knows this node ID with another directory.
+    /// The cluster knows this node ID with a different data directory.
     Replaced,
     /// The directory is an older copy, or has lost entries that the node acknowledged.
     Stale,
-    /// The directory belongs to another founding of the cluster.
+    /// The directory belongs to a separately created cluster with the same cluster ID.
     Foreign,
     /// This cluster was created while a member that has data was unreachable.
     Refounded,
@@ -55,8 +55,8 @@ impl fmt::Display for RefusalCause {
 #[error("this node was refused on contact with node {peer}: {cause}")]
 #[non_exhaustive]
 pub struct Refusal {
-    /// What is wrong.
+    /// What is wrong with this node's data.
     pub cause: RefusalCause,
-    /// The ID of the node whose records showed it.
+    /// The ID of the node whose records revealed the problem.
     pub peer: String,
 }

@@ -1,22 +1,22 @@
-//! What nodes remember about each other's data directories.
+//! The records that nodes keep of each other's data directories.
 //!
 //! A directory has a random ID and a history of *runs*, one for each time that a node opened it.
-//! Peers keep a copy of that history. An empty directory has another ID, and an older copy of the
-//! right directory lacks a run or ended one too early.
+//! Peers keep a copy of that history. An emptied directory has a different ID. An older copy of the
+//! right directory either lacks a run, or has a run that ended at an earlier log position.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-/// Runs that a history keeps.
+/// The number of earlier runs that a history keeps.
 pub(crate) const RUNS_MAX: usize = 16;
-/// Nodes that a roster keeps, including former members.
+/// The limit on nodes in the peer table, including former members.
 pub(crate) const RECORDS_MAX: usize = 1_024;
 
 /// An encoded node ID.
 pub(crate) type Name = Vec<u8>;
 
-/// How far a log has come. A node that keeps its data never falls behind a mark.
+/// A log position. A node that keeps its data never falls behind a position that it has reported.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Mark {
     pub(crate) term: u64,
@@ -40,7 +40,7 @@ impl Mark {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Run {
     nonce: u64,
-    /// Where the run ended or, for the latest run, what it has durably committed.
+    /// The log position at the end of the run or, for the latest run, the durably committed one.
     mark: Mark,
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct History {
     pub(crate) directory: u128,
     /// The number of runs before `latest`.
     count: u64,
-    /// The last of those runs, oldest first.
+    /// The most recent of the runs before `latest`, oldest first.
     earlier: VecDeque<Run>,
     latest: Run,
 }
@@ -67,7 +67,7 @@ impl History {
         }
     }
 
-    /// Starts another run. The log was at `found` when it was opened.
+    /// Starts another run. `found` is the position of the log when it was opened.
     pub(crate) fn restart(&mut self, nonce: u64, found: Mark) {
         self.earlier.push_back(Run {
             mark: found,
@@ -88,19 +88,19 @@ impl History {
         self.latest.mark = self.latest.mark.join(mark);
     }
 
-    /// Identifies the latest run.
+    /// Returns the random number that identifies the latest run.
     pub(crate) fn nonce(&self) -> u64 {
         self.latest.nonce
     }
 
-    /// Returns whether this history includes everything that `older` says has happened.
+    /// Returns whether this history includes the latest run of `older`, and so descends from it.
     pub(crate) fn continues(&self, older: &History) -> bool {
         let Some(distance) = self.count.checked_sub(older.count) else {
             return false;
         };
         let includes = match usize::try_from(distance).unwrap_or(usize::MAX) {
             0 => self.latest.nonce == older.latest.nonce,
-            // A run that is too old to be listed proves nothing.
+            // A run that is too old to be listed cannot be checked, and is accepted.
             distance => self
                 .earlier
                 .iter()
@@ -117,13 +117,13 @@ impl History {
     }
 }
 
-/// Which directory may act under a node ID.
+/// The data directory that may use a node ID.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Holder {
-    /// The next one that connects.
+    /// Any directory. The next one that connects takes the ID.
     Anyone,
     Known(History),
-    /// None, because data that the node acknowledged is gone.
+    /// No directory, because the node has lost data that it acknowledged.
     Nobody,
 }
 
@@ -143,13 +143,14 @@ impl Record {
         }
     }
 
-    /// Returns the record without its marks, which change too often to announce each change.
+    /// Returns a summary without the log positions, which change too often to announce each change.
     pub(crate) fn outline(&self) -> (u64, bool, Option<u64>) {
         let nonce = self.history().map(History::nonce);
         (self.since, self.holder == Holder::Nobody, nonce)
     }
 
-    /// Adds what another node knows. Two histories that contradict each other bar both.
+    /// Merges another node's record of the same ID. If the histories contradict each other, no
+    /// directory may use the ID.
     pub(crate) fn merge(&mut self, other: &Record) {
         if other.since != self.since {
             if other.since > self.since {

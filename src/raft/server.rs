@@ -1,4 +1,4 @@
-//! [`RaftService`] and [`RaftServer`]: what other nodes say, for this node's Raft.
+//! [`RaftService`] and [`RaftServer`]: pass requests from other nodes to this node's Raft.
 
 mod group;
 mod receive;
@@ -34,7 +34,8 @@ use super::wire::{
     VOTE, answer, wire_version,
 };
 
-/// Requests of more than 64 KiB that are held at once; others wait, and hold little more than that.
+/// The limit on concurrent requests of more than 64 KiB. Further ones wait, and buffer little more
+/// than 64 KiB each.
 const LONG_MAX: usize = 16;
 
 /// The RPC service that passes requests to one or more local Raft groups. Clones share the groups.
@@ -69,7 +70,7 @@ pub struct RaftService<C: RaftTypeConfig> {
     settings: Settings,
     latency: Arc<Latency>,
     groups: Arc<RwLock<BTreeMap<u64, Arc<Group<C>>>>>,
-    /// Places for requests that are long.
+    /// Permits for large requests.
     long: Arc<Semaphore>,
 }
 
@@ -148,7 +149,7 @@ impl<C: RaftTypeConfig> RaftService<C> {
         Ok((group, request))
     }
 
-    /// Also checks the vote in whose name the request is made.
+    /// Decodes a request from an admitted peer, and checks the vote that it carries.
     fn request<T: DeserializeOwned>(
         &self,
         peer: &Hello,
@@ -160,10 +161,10 @@ impl<C: RaftTypeConfig> RaftService<C> {
         Ok((group, request))
     }
 
-    /// Checks that a vote names a node and, in secure mode, the one whose key the peer has.
+    /// Checks that a vote names a node. In secure mode, that node must be the authenticated sender.
     fn check_vote(&self, peer: &Hello, vote: &Vote<C::NodeId>) -> Result<(), Fault> {
         let malformed = |why| Fault::new(FaultKind::Malformed, why);
-        // openraft stops for good if a vote names no node.
+        // openraft stops permanently if a vote names no node.
         let node = vote.leader_id().voted_for();
         let node = node.ok_or_else(|| malformed("the vote names no candidate"))?;
         let is_sender = || Postcard.encode(&node).is_ok_and(|name| name == peer.node);
@@ -229,7 +230,7 @@ where
         let (group, request) = self.request::<VoteRequest<C::NodeId>>(peer, body, |it| &it.vote)?;
         group.check_may_vote()?;
         let begun = self.latency.clock.now();
-        // A candidate learns that its disk is slow from requests that wait behind its own vote.
+        // Time spent waiting for Raft shows a candidate that storing its own vote is slow.
         let extension = || {
             self.latency.record_stall(self.latency.clock.now() - begun);
             self.latency.election_extension()
@@ -246,7 +247,7 @@ where
         }
     }
 
-    /// Returns the name of a rival founder, if one has reserved this node.
+    /// Handles RESERVE. Returns the ID of another node that has already reserved this one, if any.
     fn reserve(&self, peer: &Hello, body: Bytes) -> Result<Option<Name>, Fault> {
         let (group, voters) = self.admitted_request(peer, body)?;
         Ok(group
@@ -290,7 +291,7 @@ where
         })
     }
 
-    /// A request that is held whole.
+    /// Reads a whole request body into memory.
     async fn whole(&self, body: BodyReader) -> Result<Bytes, Status> {
         let body = body.read_whole(self.settings.request_bytes_max).await;
         body.map_err(|error| match error {
@@ -312,7 +313,8 @@ where
         }
         let checked = self.settings.keys.check(&cx.peer.node, cx.peer_key.clone());
         checked.map_err(|why| Status::refused(code::UNKNOWN_METHOD, why))?;
-        // Until it is answered: that long its bytes are held. The semaphore is never closed.
+        // Hold the permit until the response, because the body stays in memory that long. The
+        // semaphore is never closed.
         let _place = match cx.method {
             SNAPSHOT => None,
             _ if body.is_here() => None,
@@ -356,7 +358,7 @@ impl<C: RaftTypeConfig> fmt::Debug for RaftService<C> {
     }
 }
 
-/// A Raft that does not run any more.
+/// Converts an error from a Raft that has stopped.
 fn fatal(error: impl std::error::Error) -> Fault {
     Fault::new(FaultKind::Fatal, error)
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::keys::NodeKeys;
 
-/// How a net behaves.
+/// The values set through `RaftNetBuilder`.
 #[derive(Clone, Debug)]
 pub(super) struct Settings {
     pub(super) group: u64,
@@ -17,7 +17,7 @@ pub(super) struct Settings {
     pub(super) election_max: Duration,
     pub(super) pause_max: Duration,
     pub(super) seed: u64,
-    /// What all nodes must have alike.
+    /// A description of the settings that all nodes must share.
     pub(super) alike: String,
     pub(super) keys: NodeKeys,
 }

@@ -1,9 +1,10 @@
-//! What nodes say to each other, as bodies of calls (docs/WIRE.md, section 17).
+//! The encoding of Raft requests and responses as RPC bodies (`docs/WIRE.md`, section 17).
 //!
 //! ```text
 //! request:   group u64 | wire u16 | postcard(request)
-//! answer:    0 u8 | postcard(response)      or      1 u8 | kind u8 | UTF-8 text
-//! snapshot:  group u64 | wire u16 | len u32 | postcard(vote, meta) | (len u32 | bytes)* | 0 u32 | crc32c u32 | bytes u64
+//! response:  0 u8 | postcard(response)      or      1 u8 | kind u8 | UTF-8 text
+//! snapshot:  group u64 | wire u16 | len u32 | postcard(vote, meta) | (len u32 | bytes)*
+//!            | 0 u32 | crc32c u32 | bytes u64
 //! ```
 
 use aqueduct_rpc::msg::{Codec, CodecError, Postcard};
@@ -25,23 +26,23 @@ pub const INSTALL_CHUNK: u16 = 0x0103;
 pub const SNAPSHOT: u16 = 0x0104;
 /// The method for a pre-vote, which asks how the peer would respond to a `RequestVote`.
 pub const PRE_VOTE: u16 = 0x0105;
-/// The method with which two nodes compare what they know of each other's data.
+/// The method with which two nodes compare their records of each other's data directories.
 pub(crate) const IDENTIFY: u16 = 0x0108;
 /// The method with which a leader asks a follower to start an election.
 pub(crate) const CAMPAIGN: u16 = 0x0109;
 /// The method with which a node that creates a cluster claims an empty member.
 pub(crate) const RESERVE: u16 = 0x010a;
 
-/// The messages of openraft 0.9.
+/// The message version for openraft 0.9.
 const WIRE_0_9: u16 = 0x0009;
-/// Set where openraft's feature `single-term-leader` has changed the layout of leader ids.
+/// The version bit for openraft's `single-term-leader` feature, which changes leader IDs.
 const WIRE_SINGLE_TERM: u16 = 0x0100;
 
-/// Bytes before the request.
+/// The size of the request header.
 pub(super) const HEAD_BYTES: usize = 10;
-/// Bytes of a snapshot's vote and meta: the membership is in them.
+/// The size limit of a snapshot's vote and metadata, which include the membership.
 pub(super) const META_BYTES_MAX: usize = 1 << 20;
-/// Bytes behind a snapshot's data: the empty piece, the sum, the count.
+/// The size of a snapshot's trailer: an empty chunk, the checksum and the byte count.
 pub(super) const END_BYTES: usize = 16;
 
 /// Returns the message format version.
@@ -49,7 +50,7 @@ pub(super) const END_BYTES: usize = 16;
 /// It reflects the openraft version and whether this build allows only one leader per term. HELLO
 /// and every request carry it, so that incompatible builds do not misinterpret each other.
 pub fn wire_version<N: NodeId>() -> u16 {
-    // A leader id is the term alone, or the term and the node: the second is longer.
+    // With `single-term-leader`, a leader ID is only the term, which here encodes as one byte.
     let id = CommittedLeaderId::<N>::new(1, N::default());
     let is_single = Postcard.encode(&id).is_ok_and(|bytes| bytes.len() == 1);
     WIRE_0_9 | if is_single { WIRE_SINGLE_TERM } else { 0 }
@@ -132,10 +133,10 @@ impl Fault {
     }
 }
 
-/// The longest text of a fault, bytes; a longer one is cut.
+/// Error messages are truncated to this many bytes.
 const TEXT_BYTES_MAX: usize = 1_024;
 
-/// Which group a request is for, and in which version.
+/// A request header: the Raft group and the message version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Head {
     pub(super) group: u64,
@@ -151,14 +152,14 @@ impl Head {
         bytes
     }
 
-    /// A request with this head.
+    /// Encodes a request with this header.
     pub(super) fn request<T: Serialize>(self, value: &T) -> Result<Bytes, CodecError> {
         let body = postcard::to_io(value, self.encode().to_vec())
             .map_err(|error| CodecError::new(&error.to_string()))?;
         Ok(body.into())
     }
 
-    /// Takes the head off a request; none if it is shorter.
+    /// Removes the header from a request. Returns `None` if the request is too short.
     pub(super) fn split(body: &mut Bytes) -> Option<Self> {
         let group = body.try_get_u64().ok()?;
         let wire = body.try_get_u16().ok()?;
@@ -166,7 +167,7 @@ impl Head {
     }
 }
 
-/// An answer.
+/// Encodes a response.
 pub(super) fn answer<T: Serialize>(response: &Result<T, Fault>) -> Bytes {
     let encoded = match response {
         Ok(value) => {
@@ -184,7 +185,7 @@ pub(super) fn answer<T: Serialize>(response: &Result<T, Fault>) -> Bytes {
     body.into()
 }
 
-/// Reads an answer. Bytes that are none are an error of the outer kind.
+/// Decodes a response. The outer error means that it is malformed, and the inner one is the peer's.
 pub(super) fn read_answer<T: DeserializeOwned>(
     mut body: Bytes,
 ) -> Result<Result<T, Fault>, CodecError> {
@@ -202,7 +203,7 @@ pub(super) fn read_answer<T: DeserializeOwned>(
     }
 }
 
-/// What ends the data of a snapshot.
+/// The trailer after a snapshot's data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct End {
     pub(super) crc32c: u32,
@@ -210,13 +211,13 @@ pub(super) struct End {
 }
 
 impl End {
-    /// Counts a piece of the data.
+    /// Adds a chunk to the checksum and the byte count.
     pub(super) fn add(&mut self, piece: &[u8]) {
         self.crc32c = crc32c::crc32c_append(self.crc32c, piece);
         self.bytes += u64::try_from(piece.len()).expect("a length");
     }
 
-    /// The empty piece, and this.
+    /// Encodes the terminating empty chunk and this trailer.
     pub(super) fn encode(self) -> [u8; END_BYTES] {
         let mut bytes = [0; END_BYTES];
         let mut to = &mut bytes[..];
@@ -227,9 +228,11 @@ impl End {
     }
 }
 
-/// Whether these entries cannot be those of a leader's log that follow the one before them. openraft 0.9 reads the log for a follower
-/// while it changes: entries may have been purged meanwhile, or, where this node leads no more, replaced by a later leader's. It sends what it
-/// finds; a peer that took it would have another log than everybody else, for ever.
+/// Returns whether the entries cannot follow `prev_log_id` in this leader's log.
+///
+/// openraft 0.9 reads the log for a follower while the log changes, and sends what it finds.
+/// Entries may have been purged meanwhile or, if this node was deposed, replaced by a later leader.
+/// A peer that accepted such a request would diverge permanently.
 pub(crate) fn is_torn<C: RaftTypeConfig>(rpc: &AppendEntriesRequest<C>) -> bool {
     let mut before = rpc.prev_log_id.as_ref();
     for entry in &rpc.entries {
@@ -240,7 +243,7 @@ pub(crate) fn is_torn<C: RaftTypeConfig>(rpc: &AppendEntriesRequest<C>) -> bool 
         }
         before = Some(id);
     }
-    // No leader has entries of one after him.
+    // A leader cannot have entries from a later leader.
     let leader = rpc.vote.leader_id();
     let leader = CommittedLeaderId::new(leader.term, leader.voted_for().unwrap_or_default());
     !rpc.entries.is_empty() && before.is_some_and(|last| last.leader_id > leader)
@@ -263,7 +266,8 @@ mod tests {
         };
         let request = VoteRequest::<u64>::new(Vote::new(5, 3), None);
         let body = head.request(&request).expect("it has an encoding");
-        // The vote is term and node, which may be none where a term has one leader; then committed; then no log id.
+        // The vote is the term, the node (an `Option` with `single-term-leader`) and the committed
+        // flag. The absent log ID follows.
         let vote: &[u8] = match wire_version::<u64>() {
             WIRE_0_9 => &[5, 3],
             _ => &[5, 1, 3],
@@ -308,7 +312,7 @@ mod tests {
     #[test]
     fn the_version_says_how_many_leaders_a_term_has() {
         let (first, second) = (LeaderId::<u64>::new(7, 1), LeaderId::<u64>::new(7, 2));
-        // The greater one takes over within the term, or neither can.
+        // Leader IDs within a term are ordered only without `single-term-leader`.
         let version = match first < second {
             true => 0x0009,
             false => 0x0109,

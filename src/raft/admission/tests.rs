@@ -14,7 +14,7 @@ fn empty(id: u8, directory: u128) -> Card {
     }
 }
 
-/// Exchanges cards, and returns the decision of `a` and that of `b`.
+/// Exchanges identity records, and returns the decisions of `a` and `b`.
 fn meet(a: &mut Card, b: &mut Card) -> [Decision; 2] {
     let decisions = [decide(a, b), decide(b, a)];
     let [a_admits, b_admits] = decisions.map(|it| it == Decision::Admit);
@@ -42,7 +42,7 @@ fn found(leader: &mut Card, at: u64, absent: &[u8]) {
     (leader.has_data, leader.activity) = (true, Activity::Leading);
 }
 
-/// Returns nodes 1 to `N` of a cluster that node 1 founded at time `at`.
+/// Returns nodes 1 to `N` of a cluster that node 1 created at time `at`.
 fn cluster<const N: usize>(at: u64, absent: &[u8]) -> [Card; N] {
     let mut ids = 1..;
     let mut nodes: [Card; N] = std::array::from_fn(|_| {

@@ -1,4 +1,4 @@
-//! [`View`]: what a node knows that decides whether it stands, and whether it would vote.
+//! [`View`]: the state from which a node decides whether to campaign or grant a pre-vote.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,14 +10,16 @@ use openraft::{Config, EffectiveMembership, Instant, LogId, Raft, RaftTypeConfig
 
 use crate::latency::FACTOR;
 
-/// The times of a cluster, as its elections use them.
+/// The election timeouts of a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Times {
-    /// After how long a leader no longer binds those who have heard him: in openraft he still does at the very end of his lease.
+    /// How long a node refuses other candidates after hearing from the leader. It is 1 ms longer
+    /// than openraft's lease, which includes its last instant.
     pub(super) lease: Duration,
-    /// How long somebody who stands does: until then he should have been elected.
+    /// How long a node refuses other candidates after voting. An election should end in this time.
     pub(super) campaign: Duration,
-    /// Nodes stand one after the other, with so much in between: time to ask, and to be elected if nothing is slow.
+    /// The time between the election slots of two voters. It allows for a pre-vote and an election
+    /// if nothing is slow.
     pub(super) turn: Duration,
 }
 
@@ -31,7 +33,7 @@ impl Times {
     }
 }
 
-/// Whether these nodes include a majority of each configuration of the membership.
+/// Returns whether these nodes include a majority of each configuration of the membership.
 pub(crate) fn is_quorum<C: RaftTypeConfig>(
     membership: &EffectiveMembership<C::NodeId, C::Node>,
     ids: &BTreeSet<C::NodeId>,
@@ -42,14 +44,14 @@ pub(crate) fn is_quorum<C: RaftTypeConfig>(
     })
 }
 
-/// A node at one moment.
+/// A copy of a node's election state at one moment.
 pub(super) struct View<C: RaftTypeConfig> {
     pub(super) id: C::NodeId,
     pub(super) vote: Vote<C::NodeId>,
     pub(super) last_log: Option<LogId<C::NodeId>>,
-    /// How long ago the leader was heard, or somebody stood; none since the start.
+    /// The time since a leader or candidate was last heard, or `None` if none has been.
     heard: Option<Duration>,
-    /// For a leader, how long ago a quorum answered it, if one has.
+    /// On a leader, the time since a quorum last responded, if one has.
     since_quorum: Option<Duration>,
     leads: bool,
     membership: Arc<EffectiveMembership<C::NodeId, C::Node>>,
@@ -87,7 +89,7 @@ impl<C: RaftTypeConfig> View<C> {
         self
     }
 
-    /// For how long nobody has led or stood.
+    /// Returns the time since a leader or candidate was last active.
     pub(super) fn quiet_for(&self) -> Duration {
         let heard = if self.leads {
             self.since_quorum.or(self.heard)
@@ -97,7 +99,8 @@ impl<C: RaftTypeConfig> View<C> {
         heard.unwrap_or(Duration::MAX)
     }
 
-    /// How long the last word binds this node: a leader's for the lease, as in openraft.
+    /// Returns how long this node refuses other candidates after its last contact. As in openraft,
+    /// contact with a leader starts a full lease.
     fn patience(&self) -> Duration {
         if self.vote.is_committed() {
             self.times.lease
@@ -106,32 +109,35 @@ impl<C: RaftTypeConfig> View<C> {
         }
     }
 
-    /// After how long a silence its turn comes.
+    /// Returns the length of the silence after which this node's election slot begins.
     pub(super) fn due(&self) -> Duration {
         self.patience() + self.times.turn * self.place()
     }
 
-    /// How long it waits for an answer. The silent leader will hardly give one, and may hold up the others: at first no longer than an
-    /// answer takes, then as long as nobody has led since its turn came.
+    /// Returns the timeout for pre-vote responses.
+    ///
+    /// The failed leader is unlikely to respond, and waiting for it delays the election. The
+    /// timeout therefore starts at two slots, and grows with the time since this node's slot began.
     pub(super) fn patience_with_answers(&self) -> Duration {
         let overdue = self.quiet_for().saturating_sub(self.due());
         overdue.clamp(self.times.turn * 2, self.times.lease)
     }
 
-    /// Whether it would vote so now.
+    /// Returns whether this node grants the pre-vote.
     pub(super) fn would_vote_for(&self, request: &VoteRequest<C::NodeId>) -> bool {
         let is_free = self.quiet_for() >= self.patience();
         let has_all = request.last_log_id >= self.last_log;
-        // The term does not count: who has a lower one than others learns theirs by standing, and nobody else may have all entries.
+        // Ignore the term. A candidate with a lower term learns the higher one by campaigning, and
+        // it may be the only node that has all entries.
         is_free && has_all && !self.goes_before(request)
     }
 
-    /// Whether nobody has led or stood since `then`.
+    /// Returns whether no leader or candidate has been active since `then`.
     pub(super) fn is_as_quiet_as(&self, then: &Self) -> bool {
         self.vote == then.vote && self.quiet_for() >= then.quiet_for()
     }
 
-    /// Whether it is about to stand itself, and is to be preferred.
+    /// Returns whether this node is about to campaign, and has an earlier slot than the requester.
     fn goes_before(&self, request: &VoteRequest<C::NodeId>) -> bool {
         let other = request.vote.leader_id().voted_for();
         self.may_stand()
@@ -140,19 +146,22 @@ impl<C: RaftTypeConfig> View<C> {
             && other.is_some_and(|other| self.place() < self.place_of(&other))
     }
 
-    /// Whether its turn has come, and is not over: the others may have heard the leader a heartbeat and a half later than this node. It
-    /// may also hear nobody's answers, so it does not stand in the way for longer.
+    /// Returns whether this node is in its election window, which lasts four slots.
+    ///
+    /// Other nodes may have heard the leader up to 1.5 heartbeats later than this one. The window
+    /// is no longer than that needs, so that a node that receives no responses cannot block others.
     pub(super) fn is_its_turn(&self) -> bool {
         let turn = self.due()..self.due() + self.times.turn * 4;
         turn.contains(&self.quiet_for())
     }
 
-    /// Whether the node is one that can be elected, and is not.
+    /// Returns whether this node is a voter and not the leader.
     pub(super) fn may_stand(&self) -> bool {
         !self.leads && self.membership.voter_ids().any(|id| id == self.id)
     }
 
-    /// How many stand before this node. The order is another one each term, and a leader who is silent has no place in it.
+    /// Returns how many voters campaign before this node. The order rotates each term, and excludes
+    /// the failed leader.
     pub(super) fn place(&self) -> u32 {
         self.place_of(&self.id)
     }
@@ -173,7 +182,7 @@ impl<C: RaftTypeConfig> View<C> {
         u32::try_from((at + first) % count).unwrap_or(u32::MAX)
     }
 
-    /// All other voters.
+    /// Returns all other voters.
     pub(super) fn others(&self) -> impl Iterator<Item = (C::NodeId, C::Node)> {
         let voters: BTreeSet<_> = self.membership.voter_ids().collect();
         let others = voters.into_iter().filter(|id| *id != self.id);
@@ -183,12 +192,12 @@ impl<C: RaftTypeConfig> View<C> {
         })
     }
 
-    /// Whether these can elect: a majority of each of the memberships that count.
+    /// Returns whether these nodes include a majority of each configuration of the membership.
     pub(super) fn is_quorum(&self, ids: &BTreeSet<C::NodeId>) -> bool {
         is_quorum::<C>(&self.membership, ids)
     }
 
-    /// What this node would ask the others.
+    /// Returns this node's pre-vote request.
     pub(super) fn request(&self) -> VoteRequest<C::NodeId> {
         let term = self.vote.leader_id().get_term() + 1;
         VoteRequest::new(Vote::new(term, self.id.clone()), self.last_log.clone())
@@ -252,7 +261,7 @@ mod tests {
         assert_eq!(first.len(), 4, "everybody is the first in some term");
     }
 
-    /// Both have heard the leader, one of them 25 ms later than the other.
+    /// The slots coincide because one node heard the leader 25 ms later than the other.
     #[test]
     fn of_two_whose_turns_coincide_one_gives_way() {
         let vote = Vote::new_committed(6, 3);
@@ -263,7 +272,7 @@ mod tests {
         let [one, two] = &views;
         let yes = [(one, two), (two, one)].map(|(of, by)| of.would_vote_for(&by.request()));
         assert!(yes[0] != yes[1], "{yes:?}");
-        // Whoever goes first may hear no answers: he does not stand in the way for ever.
+        // The preferred node may receive no responses, so it must not block the other forever.
         for view in &mut views {
             view.heard = Some(view.due() + view.times.turn * 4);
         }
@@ -271,7 +280,8 @@ mod tests {
         assert!(one.would_vote_for(&two.request()) && two.would_vote_for(&one.request()));
     }
 
-    /// One has voted for somebody who was not elected, and the other alone has all entries: it must get to know the term.
+    /// One node has voted in a failed election, so its term is higher. The other may be the only
+    /// node with all entries, and must campaign to learn that term.
     #[test]
     fn who_has_all_entries_may_stand_whatever_its_term() {
         let mut ahead = view(2, Vote::new(4, 2), &[&[1, 2, 3]]);

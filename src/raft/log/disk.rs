@@ -1,9 +1,11 @@
-//! The file: two tables of redb, what is written to them in one transaction, and what is read.
+//! The two redb tables of the log file, and the functions that read and write them.
 //!
-//! | table | key | value |
+//! Every value is *sealed*: encoded with a checksum, as the `seal` module describes.
+//!
+//! | Table | Key | Value |
 //! |---|---|---|
-//! | `log` | index u64 | a sealed entry |
-//! | `meta` | a name | `vote`, `committed`, `purged`, `node`, `cluster`, `format`, `serial`, `ledger`, each sealed |
+//! | `log` | The index, a `u64` | An entry |
+//! | `meta` | A name, such as `vote` or `committed` | A metadata record |
 
 use std::ops::Range;
 
@@ -12,7 +14,7 @@ use redb::{Database, Durability, ReadableDatabase, TableDefinition};
 
 use super::sweep::Sweep;
 
-/// One `redb::Database` cache for readers behind the tail, bytes.
+/// The size of redb's cache, which serves reads of entries that are older than the cached tail.
 pub(super) const CACHE_BYTES: usize = 32 << 20;
 
 pub(super) const LOG: TableDefinition<'static, u64, &'static [u8]> = TableDefinition::new("log");
@@ -31,7 +33,7 @@ pub(super) const LEDGER: &str = "ledger";
 /// How a transaction reaches the disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Commit {
-    /// With the next durable commit.
+    /// Not synced until the next durable commit.
     Lazy,
     /// With one `fsync`. Later corruption looks like a torn write, so it needs a receipt.
     OnePhase,
@@ -39,12 +41,12 @@ pub(super) enum Commit {
     TwoPhase,
 }
 
-/// A change of the log.
+/// A change to the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Write {
     /// Adds entries.
     Append(Vec<(u64, Bytes)>),
-    /// Sets a record, durably or whenever something else is.
+    /// Sets a metadata record. Unless `durable` is set, it is synced with the next durable write.
     Meta {
         name: &'static str,
         sealed: Bytes,
@@ -52,7 +54,8 @@ pub(super) enum Write {
     },
     /// Removes the entries from `since` on.
     Truncate { since: u64 },
-    /// Lets the entries below `until` go, and removes the others if it `truncates`; `id` is the last of the former, sealed.
+    /// Purges the entries below `until`, and also removes all later ones if `truncates` is set.
+    /// `id` is the sealed ID of the last purged entry.
     Purge {
         until: u64,
         id: Bytes,
@@ -60,12 +63,12 @@ pub(super) enum Write {
     },
     /// Removes some purged entries.
     Sweep,
-    /// Nothing: an answer says that everything before is on the disk.
+    /// Changes nothing. Its completion shows that all earlier writes are durable.
     Barrier,
 }
 
 impl Write {
-    /// Whether it must be on the disk before anybody is told.
+    /// Returns whether this write must be synced before it is acknowledged.
     pub(super) fn is_durable(&self) -> bool {
         match self {
             Write::Append(_) | Write::Truncate { .. } | Write::Barrier => true,
@@ -74,7 +77,7 @@ impl Write {
         }
     }
 
-    /// Entries and bytes, for the limit of a batch.
+    /// Returns the entries and bytes that this write counts against the batch limits.
     pub(super) fn size(&self) -> (usize, usize) {
         match self {
             Write::Append(entries) => (
@@ -86,7 +89,7 @@ impl Write {
     }
 }
 
-/// Does all of these in one transaction, in this order.
+/// Applies the writes in order, in one transaction.
 pub(super) fn commit<'w>(
     db: &Database,
     writes: impl Iterator<Item = &'w Write>,
@@ -135,7 +138,7 @@ pub(super) fn commit<'w>(
     Ok(())
 }
 
-/// The sealed entries of these indices: as many as have `bytes_max` bytes together, and at least one.
+/// Reads the sealed entries in this range, up to `bytes_max` bytes but at least one entry.
 pub(super) fn entries(
     db: &Database,
     indices: Range<u64>,
@@ -155,7 +158,7 @@ pub(super) fn entries(
     Ok(found)
 }
 
-/// A record, sealed.
+/// Reads a sealed metadata record.
 pub(super) fn meta(db: &Database, name: &str) -> Result<Option<Bytes>, redb::Error> {
     let meta = db.begin_read()?.open_table(META)?;
     Ok(meta

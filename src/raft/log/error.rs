@@ -1,4 +1,4 @@
-//! Why a log does not open.
+//! Errors from opening a log.
 
 use std::fmt;
 use std::io;
@@ -32,13 +32,13 @@ impl fmt::Display for Place {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// The log is corrupt. It is not truncated, because the damaged part may have been
+    /// The log is corrupt. It is not truncated, because the corrupt part may have been
     /// acknowledged. Remove the node from the membership, delete its data, and add it as a learner.
     #[error("the log is damaged in {at}: {what}; this node must not start with it")]
     Corrupt {
-        /// The location of the damage.
+        /// The location of the corruption.
         at: Place,
-        /// What is wrong with it.
+        /// A description of the corruption.
         what: String,
     },
     /// The file belongs to another cluster.

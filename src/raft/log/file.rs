@@ -13,7 +13,7 @@ use super::receipt::{Receipt, Serial};
 use super::seal::seal;
 use super::sweep::Sweep;
 
-/// Unused space that is not worth a compaction.
+/// This much unused space is tolerated without a compaction.
 const SLACK_BYTES: u64 = 16 << 20;
 /// A larger log is not compacted, because appends would wait too long.
 const COMPACT_BYTES_MAX: u64 = 64 << 20;
@@ -36,7 +36,7 @@ impl Db {
 pub(super) struct LogFile {
     db: Db,
     sweep: Sweep,
-    /// Absent on a custom backend, whose commits then take two phases.
+    /// `None` on a custom backend, which has no receipt file and uses two-phase commits instead.
     on_disk: Option<OnDisk>,
 }
 
@@ -48,7 +48,7 @@ struct OnDisk {
 }
 
 impl LogFile {
-    /// Fails if the log at `path` is behind its receipt.
+    /// Fails if the log at `path` lacks the commit that its receipt file records.
     pub(super) fn new(db: Db, sweep: Sweep, path: Option<PathBuf>) -> Result<Self, OpenError> {
         let mut file = LogFile {
             db,
@@ -77,7 +77,8 @@ impl LogFile {
             commit: 0,
         });
         if stored.is_none() {
-            // In two phases, so that no later fallback reaches a state without a serial.
+            // Use a two-phase commit, so that crash recovery never rolls back to a state without a
+            // serial number.
             let writes = [serial_record(serial)?];
             let written = disk::commit(
                 &file.db.get(),
@@ -121,8 +122,8 @@ impl LogFile {
         Ok(on_disk.receipt.write(on_disk.serial)?)
     }
 
-    /// Does one step of returning space, and returns whether there is more to do. The entries take
-    /// `live` bytes.
+    /// Does one step of reclaiming disk space, and returns whether more steps remain. `live` is the
+    /// size in bytes of the entries that are not purged.
     pub(super) fn tidy(&mut self, live: u64) -> Result<bool, redb::Error> {
         let Some(on_disk) = &self.on_disk else {
             return Ok(false);

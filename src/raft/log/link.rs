@@ -15,7 +15,7 @@ use crate::latency::Latency;
 use crate::ledger::Ledger;
 use crate::roster::Mark;
 
-/// The version of the stored ledger, which precedes it.
+/// The format version that precedes the stored ledger.
 pub(super) const LEDGER_VERSION: u16 = 1;
 
 type Saved = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
@@ -24,8 +24,8 @@ type Saved = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 pub(crate) trait LogLink: Send + Sync + RefUnwindSafe {
     /// Returns the stored ledger, and where the log ended when it was opened.
     fn as_opened(&self) -> (Option<Ledger>, Mark);
-    /// Returns what is committed, and whether the log has an entry from an elected leader. The
-    /// mark is durable once a later `save` has completed.
+    /// Returns the committed position, and whether the log has an entry from an elected leader. The
+    /// position is durable once a later `save` has completed.
     fn progress(&self) -> (Mark, bool);
     /// Queues a durable write of the ledger behind all earlier writes.
     fn save(&self, ledger: &Ledger) -> Saved;
@@ -36,7 +36,7 @@ pub(crate) trait LogLink: Send + Sync + RefUnwindSafe {
     fn report_commits(&self, latency: Arc<Latency>);
 }
 
-/// The first index of each append that openraft believes to be durable, but is not yet.
+/// The first index of each append that was reported to openraft as durable, but is not yet.
 #[derive(Clone, Debug)]
 pub(crate) struct Unflushed(watch::Sender<Result<VecDeque<u64>, String>>);
 
@@ -89,7 +89,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
     }
 }
 
-// It changes the log only under its lock, and never leaves it half updated.
+// A `Link` changes the log only under the log's lock, and never leaves it half updated.
 impl<C: RaftTypeConfig> RefUnwindSafe for Link<C> {}
 
 impl<C: RaftTypeConfig> LogLink for Link<C> {

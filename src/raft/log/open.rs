@@ -1,4 +1,4 @@
-//! Opening a log: everything in it is read and checked, and what is damaged is named.
+//! Opens a log, verifies all of its contents, and locates any corruption.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -21,10 +21,10 @@ use crate::ledger::Ledger;
 use crate::roster::Mark;
 
 const FORMAT_NOW: u16 = 1;
-/// Entries that are checked at once.
+/// The bytes of entries that are read at a time during verification.
 const CHECK_BYTES: usize = 4 << 20;
 
-/// What a log holds when it is opened.
+/// The contents of a log, loaded when it is opened.
 #[derive(Debug)]
 pub(super) struct Contents<C: RaftTypeConfig> {
     pub(super) vote: Option<Vote<C::NodeId>>,
@@ -53,7 +53,7 @@ impl<C: RaftTypeConfig> Contents<C> {
 /// Creates a directory and its missing parents, so that they survive a power loss.
 ///
 /// # Errors
-/// Those of the file system.
+/// Any file system error.
 pub fn create_directory(path: &Path) -> io::Result<()> {
     let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
     let missing = path.ancestors().take_while(is_missing).count();
@@ -64,7 +64,7 @@ pub fn create_directory(path: &Path) -> io::Result<()> {
 /// Makes the creation, renaming or removal of `path` durable.
 ///
 /// # Errors
-/// Those of the file system.
+/// Any file system error.
 pub fn sync_name(path: &Path) -> io::Result<()> {
     if cfg!(unix) {
         let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
@@ -73,11 +73,13 @@ pub fn sync_name(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes an empty database where there is none, whole from the moment at which it has its name: redb writes a new file in two steps, and
-/// what a process leaves that ends between them looks damaged.
+/// Atomically creates an empty database at `path`, unless the file exists.
+///
+/// redb initializes a new file in two steps, and a crash between them would leave a file that looks
+/// corrupt.
 ///
 /// # Errors
-/// Those of the file system.
+/// Any file system error.
 pub fn begin_database(path: &Path) -> io::Result<()> {
     if path.try_exists()? {
         return Ok(());
@@ -90,16 +92,17 @@ pub fn begin_database(path: &Path) -> io::Result<()> {
         error => io::Error::other(error),
     })?);
     fs::rename(&unfinished, path)?;
-    // Otherwise a power loss could take the file, and a vote with it. The directory may be new too.
+    // Without this, a power loss could remove the file and the vote in it. The directory may be new
+    // too.
     sync_name(path)?;
     if let Some(directory) = path.parent() {
-        // Its parent need not be readable.
+        // Ignore errors, because the directory's parent need not be readable.
         let _ = sync_name(directory);
     }
     Ok(())
 }
 
-/// Opens the file, or creates it.
+/// Opens or creates the database file.
 pub(super) fn at_path(path: &Path) -> Result<Database, OpenError> {
     begin_database(path).map_err(OpenError::Io)?;
     checked(|| builder(true).create(path)).map_err(|what| {
@@ -111,7 +114,8 @@ pub(super) fn at_path(path: &Path) -> Result<Database, OpenError> {
     })
 }
 
-/// Opens what a backend holds, or begins to fill it. It can be opened once: what is damaged is named by `again`, which opens the same.
+/// Opens or creates a database on a backend. Opening consumes the backend, so locating corruption
+/// needs `again`, a second backend over the same data.
 pub(super) fn over(
     first: impl redb::StorageBackend,
     again: Option<impl redb::StorageBackend>,
@@ -125,7 +129,8 @@ pub(super) fn over(
     })
 }
 
-/// The check of every page finds what the sums of the entries do not: damage of the tree that holds them.
+/// With `check`, redb verifies every page. That finds corruption of the B-tree, which the checksums
+/// of the entries do not cover.
 fn builder(check: bool) -> Builder {
     let mut builder = Builder::new();
     builder
@@ -134,7 +139,8 @@ fn builder(check: bool) -> Builder {
     builder
 }
 
-/// A damaged tree may also show as a panic of redb's.
+/// Calls `open` and maps its errors. A panic counts as corruption, because redb may panic on a
+/// corrupt B-tree.
 fn checked(open: impl FnOnce() -> Result<Database, DatabaseError>) -> Result<Database, OpenError> {
     match catch_unwind(AssertUnwindSafe(open)) {
         Ok(Ok(database)) => Ok(database),
@@ -179,11 +185,11 @@ impl OpenError {
     }
 }
 
-/// The first value whose sum does not fit, in a file that does not pass the check.
+/// Returns the first value with a wrong checksum, in a file that failed redb's integrity check.
 fn first_damaged(db: &Database) -> Option<(Place, Damage)> {
     for name in [FORMAT, CLUSTER, NODE, VOTE, COMMITTED, PURGED] {
         let sealed = disk::meta(db, name).ok()?;
-        // The type does not matter: only the sum is asked for.
+        // Only the checksum matters here, so any type will do.
         if let Some(Err(Damage::Sum)) = sealed.map(|sealed| unseal::<()>(&sealed)) {
             return Some((Place::Meta(name), Damage::Sum));
         }
@@ -200,7 +206,7 @@ fn first_damaged(db: &Database) -> Option<(Place, Damage)> {
     }
 }
 
-/// Reads and checks all of it; a new file is given its identity first.
+/// Reads and verifies the whole log. A new file is first initialized with `identity`.
 pub(super) fn read<C: RaftTypeConfig>(
     db: &Database,
     identity: &PeerIdentity,
@@ -246,7 +252,7 @@ fn ledger(db: &Database) -> Result<Option<Ledger>, OpenError> {
     }
 }
 
-/// Writes down whose log this is.
+/// Writes the format version, cluster ID and node ID to a new file.
 fn found(db: &Database, identity: &PeerIdentity) -> Result<(), OpenError> {
     fn write(name: &'static str, value: &impl Serialize) -> Result<Write, OpenError> {
         let sealed = seal(value).map_err(|error| OpenError::Io(std::io::Error::other(error)))?;
@@ -305,7 +311,8 @@ fn failed(error: impl Into<redb::Error>) -> OpenError {
     }
 }
 
-/// Goes through all entries: each must be whole, know its own index, and follow the one before.
+/// A scan that checks that every entry is intact, is stored under its own index, and follows the
+/// previous entry.
 struct Scan<C: RaftTypeConfig> {
     last: Option<LogId<C::NodeId>>,
     tail: Tail,
@@ -324,7 +331,7 @@ impl<C: RaftTypeConfig> Scan<C> {
     }
 
     fn run(mut self, db: &Database) -> Result<Self, OpenError> {
-        // What was purged may not be swept yet.
+        // Skip purged entries, which may still be in the file.
         let mut from = self.last.as_ref().map_or(0, |id| id.index + 1);
         loop {
             let found = disk::entries(db, from..u64::MAX, CHECK_BYTES).map_err(failed)?;

@@ -18,7 +18,7 @@ const VERSION: u8 = 1;
 /// A durable commit of one log file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) struct Serial {
-    /// Distinguishes a new log from the deleted one that left a receipt.
+    /// A random ID, which distinguishes this log from a deleted one whose receipt file remains.
     pub(super) log: u64,
     pub(super) commit: u64,
 }

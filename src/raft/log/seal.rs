@@ -1,6 +1,7 @@
-//! Values as they lie on the disk: `crc32c u32 | postcard(value)`, network byte order.
+//! The on-disk form of a value, called *sealed*: `crc32c u32 | postcard(value)`, big-endian.
 //!
-//! The sum is taken where the value is written, not where its page is: it also finds what was damaged on the way there.
+//! The checksum is computed when the value is encoded. Unlike redb's page checksums, it therefore
+//! also detects corruption in memory before the page is written.
 
 use std::fmt;
 
@@ -10,12 +11,12 @@ use serde::de::DeserializeOwned;
 
 pub(super) const SUM_BYTES: usize = 4;
 
-/// What is wrong with a sealed value.
+/// An error from decoding a sealed value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Damage {
-    /// The sum does not fit the bytes.
+    /// The checksum does not match.
     Sum,
-    /// The sum fits, but the bytes are no such value: another version's, or a mistake.
+    /// The checksum matches, but the value cannot be decoded because of another version or a bug.
     Form(String),
 }
 

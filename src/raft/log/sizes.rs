@@ -1,4 +1,4 @@
-//! Tracks how many bytes the entries of a log take, to within one step.
+//! Tracks the size in bytes of a log's entries, with a granularity of 64 KiB.
 
 use std::collections::VecDeque;
 
@@ -6,7 +6,8 @@ const STEP_BYTES: u64 = 64 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Sizes {
-    /// An index, and the total size of the entries before it. The first step starts the log.
+    /// Checkpoints of an index and the total size of the entries before it. The first checkpoint
+    /// covers the start of the log.
     steps: VecDeque<(u64, u64)>,
     total: u64,
 }

@@ -1,4 +1,4 @@
-//! The log as openraft sees it: `RaftLogReader` and `RaftLogStorage`.
+//! Implements openraft's `RaftLogReader` and `RaftLogStorage`.
 
 use std::fmt::Debug;
 use std::io;
@@ -14,9 +14,9 @@ use super::disk::{self, Write};
 use super::seal::seal;
 use super::{Outcome, RedbLog, State, failure, lock, next, writer};
 
-/// Bytes of entries that one read gives to a follower that is behind; the first entry always, however long.
+/// The byte limit of one read for a lagging follower. The first entry is returned at any size.
 const READ_BYTES_MAX: usize = 1 << 20;
-/// Bytes that wait for the disk above which an append waits too.
+/// `append` waits for the disk while more than this many bytes are unwritten.
 const BACKLOG_BYTES_MAX: usize = 2 * writer::BATCH_BYTES_MAX;
 
 impl<C: RaftTypeConfig> RaftLogReader<C> for RedbLog<C> {
@@ -78,8 +78,8 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for RedbLog<C> {
         Ok(state.contents.vote.clone())
     }
 
-    /// The index is written with the next entry. This waits only for the entries themselves, which
-    /// a leader may have replicated before its own disk had them.
+    /// Defers writing the index until the next transaction. Waits until the committed entries are
+    /// durable, because a leader may have replicated them before writing them.
     async fn save_committed(&mut self, committed: Option<LogId<C::NodeId>>) -> Outcome<C, ()> {
         let failed = |what| failure(ErrorSubject::Store, ErrorVerb::Write, what);
         let unflushed = self.lock().unflushed.clone();
@@ -155,7 +155,8 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for RedbLog<C> {
             contents.tail.purge(until);
             contents.sizes.purge(until);
             if !is_of_this_log {
-                // A snapshot ends with another entry than the log has there: nothing of the log is of any use (Raft, figure 13).
+                // The snapshot's last entry conflicts with the log, so discard the whole log (Raft
+                // paper, figure 13).
                 contents.tail.truncate(until);
                 contents.sizes.truncate(0);
                 contents.last = Some(log_id.clone());
@@ -172,7 +173,8 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for RedbLog<C> {
 }
 
 impl<C: RaftTypeConfig> RedbLog<C> {
-    /// Takes entries into memory and hands them to the writer. Whether so much waits there that the caller should wait, too.
+    /// Caches the entries and queues them for the writer. Returns whether the backlog is so large
+    /// that the caller should wait.
     fn take(
         &self,
         sealed: Vec<(LogId<C::NodeId>, Bytes)>,

@@ -1,26 +1,27 @@
-//! Purged entries leave the file by degrees.
+//! Removes purged entries from the file incrementally.
 //!
-//! To remove an entry redb reads it, and openraft sends no heartbeat while it waits for a purge: 256 MiB in one transaction took
-//! longer than an election timeout. So a purge notes how far it goes, which is all that readers and the next start look at,
-//! and it and the appends after it each remove a share, also after a restart. What a follower truncates must go at once.
+//! redb reads each entry that it removes, and openraft sends no heartbeats during a purge. Removing
+//! 256 MiB in one transaction takes longer than an election timeout. A purge therefore records its
+//! end index, which is all that readers and the next start need. The purge and later appends each
+//! remove a portion, also after a restart. Truncation, in contrast, must remove entries at once.
 //!
 //! Invariant: while a sweep is unfinished, an append removes more than it adds.
 
 use redb::{ReadableTable, StorageError, Table};
 
-/// Bytes that a step removes beyond those that were appended: some milliseconds of work.
+/// The bytes that a step removes in addition to the amount appended. This takes a few milliseconds.
 const STEP_BYTES: usize = 1 << 20;
-/// Bytes for which a shorter entry counts.
+/// Smaller entries count as this many bytes.
 const ENTRY_BYTES_MIN: usize = 1 << 10;
 
-/// What is purged, and perhaps still in the file.
+/// The range of purged entries that may still be in the file.
 #[derive(Debug, Default)]
 pub(super) struct Sweep {
     until: Option<u64>,
 }
 
 impl Sweep {
-    /// The entries below `until` are purged.
+    /// Starts a sweep of the entries below `until`.
     pub(super) fn below(until: u64) -> Self {
         Sweep { until: Some(until) }
     }
@@ -29,7 +30,7 @@ impl Sweep {
         self.until.is_none()
     }
 
-    /// Removes a share, and as much as entries of these lengths take.
+    /// Removes `STEP_BYTES` of purged entries, plus the total of the `appended` entry lengths.
     pub(super) fn step(
         &mut self,
         log: &mut Table<'_, u64, &'static [u8]>,

@@ -1,8 +1,8 @@
-//! The newest entries of the log, as they lie on the disk or will: readable at once, whatever the disk does.
+//! A cache of the newest log entries, which are readable before they reach the disk.
 //!
 //! ```text
-//!   on the disk only  |   tail: on the disk too   |   tail: being written
-//!  purged      first of tail                                         last
+//!   on disk only      |   cached and on disk      |   cached, being written
+//!  purged           first                                            last
 //! ```
 
 use std::collections::VecDeque;
@@ -10,41 +10,42 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-/// Entries kept although they are on the disk: a follower that is a little behind is served from memory.
+/// The limit on cached entries. The cache serves a slightly lagging follower from memory.
 pub(super) const TAIL_ENTRIES_MAX: usize = 4_096;
-/// Bytes of those: entries may be large.
+/// The limit on cached bytes, because entries may be large.
 pub(super) const TAIL_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug)]
 struct Entry {
-    /// The number of the write that carries it.
+    /// The sequence number of the write that stores this entry.
     write: u64,
     sealed: Bytes,
 }
 
-/// Consecutive entries up to the log's last one.
+/// Consecutive entries that end with the log's last entry.
 #[derive(Debug, Default)]
 pub(super) struct Tail {
-    /// The index of the first entry here; of the next one, if there is none.
+    /// The index of the first cached entry, or of the next entry if the cache is empty.
     first: u64,
     entries: VecDeque<Entry>,
     bytes: usize,
-    /// Writes up to here are on the disk.
+    /// The sequence number of the last completed write.
     durable: u64,
 }
 
 impl Tail {
-    /// The index of the first entry here; with none, of the next one pushed.
+    /// Returns the index of the first cached entry, or of the next entry if the cache is empty.
     pub(super) fn first(&self) -> u64 {
         self.first
     }
 
-    /// The index after the last entry.
+    /// Returns the index after the last entry.
     pub(super) fn next(&self) -> u64 {
         self.first + u64::try_from(self.entries.len()).expect("it counts entries")
     }
 
-    /// Adds an entry, which `write` carries to the disk. One that does not follow the last forgets all before it.
+    /// Adds an entry that the write numbered `write` will store. Clears the cache first if the
+    /// entry does not follow the last one.
     pub(super) fn push(&mut self, index: u64, write: u64, sealed: Bytes) {
         if index != self.next() {
             self.clear(index);
@@ -54,7 +55,7 @@ impl Tail {
         self.shrink();
     }
 
-    /// Forgets what has index `since` and above.
+    /// Removes the entries from `since` on.
     pub(super) fn truncate(&mut self, since: u64) {
         if since <= self.first {
             return self.clear(since);
@@ -65,7 +66,7 @@ impl Tail {
         }
     }
 
-    /// Forgets what is below `until`.
+    /// Removes the entries below `until`.
     pub(super) fn purge(&mut self, until: u64) {
         if until >= self.next() {
             return self.clear(until);
@@ -75,13 +76,13 @@ impl Tail {
         }
     }
 
-    /// All writes up to this one are on the disk.
+    /// Records that all writes up to this sequence number are durable.
     pub(super) fn on_durable(&mut self, write: u64) {
         self.durable = self.durable.max(write);
         self.shrink();
     }
 
-    /// The entries of these indices that are here.
+    /// Returns the cached entries in this range.
     pub(super) fn range(&self, indices: Range<u64>) -> impl Iterator<Item = (u64, Bytes)> + '_ {
         let start = indices.start.clamp(self.first, self.next());
         let end = indices.end.clamp(start, self.next());
@@ -103,7 +104,8 @@ impl Tail {
         }
     }
 
-    /// Drops what is too much, but nothing that is not on the disk yet, for nobody else has it.
+    /// Evicts the oldest entries while a limit is exceeded. Unwritten entries stay, because this is
+    /// their only copy.
     fn shrink(&mut self) {
         while self.entries.len() > TAIL_ENTRIES_MAX || self.bytes > TAIL_BYTES_MAX {
             match self.entries.front() {

@@ -1,4 +1,4 @@
-//! The one that writes: takes all that waits into one transaction, and answers when it is on the disk.
+//! The log writer, which commits all queued writes in one transaction and then completes them.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -13,39 +13,39 @@ use super::disk::Write;
 use super::file::LogFile;
 use crate::latency::{Latency, Source};
 
-/// Entries of one transaction: more would keep the first of them waiting.
+/// The entry limit of one transaction. A larger batch would delay its first entries.
 pub(super) const BATCH_ENTRIES_MAX: usize = 4_096;
-/// Bytes of one transaction.
+/// The byte limit of one transaction.
 pub(super) const BATCH_BYTES_MAX: usize = 8 << 20;
-/// Durable commits whose times are remembered.
+/// The number of recent commit durations that are kept.
 const TIMES: usize = 256;
 
-/// Space is returned after this time without a write.
+/// Disk space is reclaimed after this time without a write.
 const IDLE: Duration = Duration::from_secs(1);
 
-/// Told what became of a write.
+/// A callback that receives the result of a write.
 pub(super) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// A write, its number, and who waits for it.
+/// A write with its sequence number and completion callback.
 pub(super) struct Job {
     pub(super) number: u64,
     pub(super) write: Write,
     pub(super) done: Done,
 }
 
-/// What the writer reports, before it answers.
+/// The writer's access to the log's state. Results are reported here before the jobs complete.
 pub(super) trait Watcher: Send + Sync + 'static {
-    /// All writes up to this number are on the disk, or as near to it as they want.
+    /// Reports that all writes up to this number are committed, and synced if they require it.
     fn on_written(&self, number: u64);
-    /// Nothing is written any more: the disk failed, and nobody knows what it holds.
+    /// Reports a disk failure. The file's contents are unknown, and nothing more is written.
     fn on_failed(&self, why: &str);
-    /// Takes the write that waits for the next transaction, if there is one.
+    /// Takes the write that was deferred until the next transaction, if there is one.
     fn take_deferred(&self) -> Option<Write>;
     /// Returns the size of the entries that are not purged.
     fn live_bytes(&self) -> u64;
 }
 
-/// Writes on a thread of its own, or where it is called.
+/// Writes on a background thread, or inline on the caller's thread.
 pub(super) enum Writer {
     Thread {
         jobs: Option<mpsc::Sender<Job>>,
@@ -87,7 +87,7 @@ impl Writer {
         })
     }
 
-    /// Takes a write; jobs are done in the order in which they come.
+    /// Queues a write. Jobs run in the order of submission.
     pub(super) fn submit(&self, job: Job) {
         match self {
             Writer::Thread { jobs, .. } => {
@@ -104,13 +104,13 @@ impl Writer {
     }
 }
 
-/// Waits until all is written and the file is let go.
+/// Waits until all writes are complete and the file is released.
 impl Drop for Writer {
     fn drop(&mut self) {
         match self {
             Writer::Thread { jobs, thread } => {
                 drop(jobs.take());
-                // One that panicked has said so.
+                // A panic in the thread has already been reported.
                 let _ = thread.take().map(JoinHandle::join);
             }
             Writer::Inline(core) => core
@@ -130,7 +130,7 @@ impl fmt::Debug for Writer {
     }
 }
 
-/// The first job and all that wait behind it, as many as one transaction takes.
+/// Returns `first` and as many queued jobs as fit in one transaction.
 fn batch(first: Job, waiting: &mpsc::Receiver<Job>) -> VecDeque<Job> {
     let (mut entries, mut bytes) = first.write.size();
     let mut jobs = VecDeque::from([first]);
@@ -146,20 +146,20 @@ fn batch(first: Job, waiting: &mpsc::Receiver<Job>) -> VecDeque<Job> {
     jobs
 }
 
-/// What the thread does.
+/// The writer's state.
 pub(super) struct Core {
     file: LogFile,
     watcher: Arc<dyn Watcher>,
     times: Arc<Times>,
     failed: Option<String>,
-    /// Something was committed that is not on the disk.
+    /// Whether a commit has not been synced yet.
     unsynced: bool,
-    /// The file may have space to return.
+    /// Whether the file may have space to reclaim.
     is_untidy: bool,
 }
 
 impl Core {
-    /// Waits for a job, and returns unused space while none comes.
+    /// Waits for a job, and reclaims unused space while idle.
     fn next_job(&mut self, waiting: &mpsc::Receiver<Job>) -> Option<Job> {
         let mut timeout = IDLE;
         while self.is_untidy && self.failed.is_none() {
@@ -175,8 +175,10 @@ impl Core {
         waiting.recv().ok()
     }
 
-    /// One transaction for all of them; then the answers, in order. After a failure nothing is tried again: what an `fsync` that
-    /// failed has left on the disk, a second one that succeeds does not say.
+    /// Commits the jobs in one transaction, and completes them in order.
+    ///
+    /// A failure is permanent, because a later successful `fsync` does not show what the failed one
+    /// left on the disk.
     fn run(&mut self, jobs: VecDeque<Job>) {
         if self.failed.is_none() {
             let durable = jobs.iter().any(|job| job.write.is_durable());
@@ -212,7 +214,7 @@ impl Core {
         self.failed = Some(why);
     }
 
-    /// What needed no sync is synced after all, so that the next start knows it.
+    /// Syncs deferred and unsynced writes, so that the next start sees them.
     fn close(&mut self) {
         let deferred = self.watcher.take_deferred();
         if (self.unsynced || deferred.is_some()) && self.failed.is_none() {
@@ -223,11 +225,11 @@ impl Core {
     }
 }
 
-/// How long durable commits took.
+/// The durations of recent durable commits.
 #[derive(Debug, Default)]
 pub(super) struct Times {
     recent: Mutex<VecDeque<Duration>>,
-    /// Is told of each commit, once the log is connected to a network.
+    /// Receives each duration, once the log is connected to a network.
     pub(super) latency: OnceLock<Arc<Latency>>,
 }
 
@@ -243,7 +245,7 @@ impl Times {
         times.push_back(time);
     }
 
-    /// The 99th percentile of the newest.
+    /// Returns the 99th percentile of the recent durations.
     pub(super) fn p99(&self) -> Option<Duration> {
         let times = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
         let mut sorted: Vec<_> = times.iter().copied().collect();

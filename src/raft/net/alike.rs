@@ -1,10 +1,10 @@
-//! What all nodes must have alike beside the version of their messages: it stands in HELLO, behind the name of the service.
+//! Compares the settings that all nodes must share. HELLO carries them after the service name.
 
 use aqueduct_rpc::msg::Hello;
 
 const SERVICE: &str = "raft";
 
-/// What HELLO calls the service of a node with these settings.
+/// Returns the HELLO service string for these settings.
 pub(super) fn service(alike: &str) -> String {
     match alike {
         "" => SERVICE.to_owned(),
@@ -12,7 +12,8 @@ pub(super) fn service(alike: &str) -> String {
     }
 }
 
-/// How two sides differ in what all nodes must have alike. Who names nothing is of an older version, or has nothing to name.
+/// Returns an error message if the two sides' settings differ. A side that sends none matches any,
+/// because it may run an older release.
 pub(super) fn difference(mine: &Hello, theirs: &Hello) -> Option<String> {
     let [mine, theirs] = [mine, theirs].map(|hello| {
         let alike = hello.service.strip_prefix(SERVICE);

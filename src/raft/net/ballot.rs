@@ -30,7 +30,8 @@ pub(super) struct Ballot<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig> Shared<C> {
-    /// Requests a vote in the background. It is counted here if the receiver has been dropped.
+    /// Requests a vote in the background. If the returned receiver has been dropped by the time the
+    /// vote arrives, the vote is counted here as late.
     pub(super) fn request_vote(
         self: &Arc<Self>,
         (voter, peer): (C::NodeId, Arc<Peer>),
@@ -40,7 +41,7 @@ impl<C: RaftTypeConfig> Shared<C> {
         let (shared, (done, result)) = (self.clone(), oneshot::channel());
         tokio::spawn(async move {
             let control = peer.connection(Class::Control);
-            // The call reports a failure to connect.
+            // Ignore errors, because the request below reports a failure to connect.
             let _ = control.client(shared.settings.connect_timeout).await;
             let begun = peer.clock.now();
             let voted: Voted<C> = peer.ask(VOTE, body, silence).await;
@@ -79,7 +80,7 @@ impl<C: RaftTypeConfig> Shared<C> {
         } else {
             return;
         }
-        // It fails only if Raft has stopped.
+        // This fails only if Raft has stopped.
         let _ = raft.vote(request).await;
     }
 
@@ -107,8 +108,8 @@ impl<C: RaftTypeConfig> Shared<C> {
     }
 }
 
-/// Whether the node is still the candidate of `vote`, and `granted` is a quorum. Its log and
-/// membership cannot change while its vote stays the same.
+/// Returns whether the node is still the candidate of `vote`, and `granted` is a quorum. The node's
+/// log and membership cannot change while its vote stays the same.
 async fn has_won<C: RaftTypeConfig>(
     raft: &Raft<C>,
     vote: Vote<C::NodeId>,

@@ -1,9 +1,10 @@
-//! [`Budget`]: how long an `AppendEntries` may be, so that it is there before its time is over.
+//! [`Budget`]: limits the size of an `AppendEntries`, so that it arrives before its deadline.
 
-/// The least budget, bytes: what any path carries in a round trip.
+/// The minimum budget in bytes, which any path is assumed to carry in one round trip.
 pub(super) const BUDGET_MIN: usize = 64 << 10;
 
-/// Bytes of entries in one call: halved by a call that was late, growing again with those that were not.
+/// The byte limit for the entries of one call. It halves after a late call, and grows after
+/// successful ones.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Budget {
     now: usize,
@@ -16,7 +17,8 @@ impl Budget {
         Budget { now: max, max }
     }
 
-    /// How many of `entries`, which have `bytes` together, should be sent instead; `None` if all may. A single entry always may.
+    /// Returns how many of `entries`, which total `bytes`, fit the budget, or `None` if all do. A
+    /// single entry always fits.
     pub(super) fn hint(self, entries: usize, bytes: usize) -> Option<u64> {
         if entries <= 1 || bytes <= self.now {
             return None;
@@ -25,16 +27,16 @@ impl Budget {
         u64::try_from(fit.clamp(1, entries - 1)).ok()
     }
 
-    /// A call of so many bytes was not answered in time.
+    /// Shrinks the budget after a call of this size missed its deadline.
     pub(super) fn on_late(&mut self, bytes: usize) {
         if bytes > BUDGET_MIN {
             self.now = (bytes / 2).clamp(BUDGET_MIN, self.now);
         }
     }
 
-    /// A call of so many bytes was answered.
+    /// Grows the budget after a call of this size got a response.
     pub(super) fn on_answer(&mut self, bytes: usize) {
-        // Short ones prove nothing about long ones.
+        // A small call does not show that a large one would succeed.
         if bytes > self.now / 2 {
             self.now = (self.now + self.now / 4).min(self.max);
         }

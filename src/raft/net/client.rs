@@ -40,13 +40,13 @@ pub struct RaftPeer<C: RaftTypeConfig> {
     shared: Arc<Shared<C>>,
     target: C::NodeId,
     peer: Arc<Peer>,
-    /// Never locked: a mutex lets what only one task uses be shared, as openraft asks.
+    /// Accessed only through `get_mut`. The mutex makes this type `Sync`, as openraft requires.
     progress: Mutex<Progress<C>>,
 }
 
-/// How far one stream of entries has come.
+/// The state of one replication stream.
 struct Progress<C: RaftTypeConfig> {
-    /// The entries on their way.
+    /// The append that is in flight.
     underway: Option<Underway<C>>,
     beats: Beats<C>,
     confirmed: Option<Confirmed<C>>,
@@ -76,7 +76,7 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         }
     }
 
-    /// What openraft is told of a control call that continues after its deadline.
+    /// Returns the error for a control call that is still in flight at its deadline.
     fn pending<E: std::error::Error>(
         &self,
         action: RPCTypes,
@@ -90,7 +90,7 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         }
     }
 
-    /// What openraft is told of a failed call.
+    /// Records a failed call, and returns the error to report to openraft.
     fn failed<E: std::error::Error>(
         &self,
         (class, action): (Class, RPCTypes),
@@ -121,7 +121,7 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         progress.unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Remembers what the peer has, if it said so.
+    /// Records the peer's log position after a successful append, and clears it otherwise.
     fn note_answer(
         &mut self,
         answer: &Outcome<C, AppendEntriesResponse<C::NodeId>, RaftFailure<C>>,
@@ -150,7 +150,8 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         option: RPCOption,
     ) -> Outcome<C, AppendEntriesResponse<C::NodeId>, RaftFailure<C>> {
         self.progress().beats.retain_for(&rpc);
-        // openraft counts this node towards the quorum before its disk has the entries.
+        // openraft counts this node towards the quorum before its disk has the entries, so wait for
+        // them before announcing the commit.
         if let (Some(unflushed), Some(committed)) = (&self.shared.unflushed, &rpc.leader_commit) {
             let flushed = unflushed.wait(committed.index).await;
             flushed.map_err(|why| RPCError::Unreachable(unreachable(&why)))?;
@@ -268,7 +269,7 @@ where
         let acknowledged = match &response {
             AppendEntriesResponse::Success => last.or(prev),
             AppendEntriesResponse::PartialSuccess(upto) => upto.clone(),
-            // openraft assumes that this cannot happen, and panics.
+            // The peer has lost acknowledged entries. openraft would panic on this response.
             AppendEntriesResponse::Conflict if prev.is_some() && prev <= matched => {
                 self.shared.on_lost_entries(&self.target, &self.peer);
                 let why = "the peer has lost entries that it acknowledged";
@@ -301,7 +302,8 @@ where
         asked.map_err(|(failure, verdict)| self.told(RPCTypes::Vote, &failure, verdict, patience))
     }
 
-    /// openraft's own way to send a snapshot, piece by piece; [`RaftNetwork::full_snapshot`] here does not use it.
+    /// Sends one chunk of openraft's own chunked transfer. [`RaftNetwork::full_snapshot`] does not
+    /// use it.
     async fn install_snapshot(
         &mut self,
         rpc: InstallSnapshotRequest<C>,
@@ -362,7 +364,7 @@ where
         let sending = self.send_snapshot(vote, snapshot, idle);
         tokio::select! {
             biased;
-            // What is dropped with the other branch tells the receiver, who throws away what he has.
+            // Dropping `sending` cancels the call, and the receiver discards the partial snapshot.
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = sending => sent.map_err(|stopped| self.streaming_error(stopped, idle)),
         }

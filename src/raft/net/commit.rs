@@ -1,8 +1,8 @@
-//! Telling a peer what is committed, without holding up the entries that follow.
+//! Notifies a peer of commits without delaying the entries that follow.
 //!
-//! After each commit openraft appends nothing to each peer, to tell it so, and sends no entries before that is answered: over a long way
-//! each write waits for a round trip that it does not need. So what the peer has confirmed a moment ago is repeated to openraft at once,
-//! and the peer hears of the commit beside what follows.
+//! After each commit, openraft sends every peer an empty append, and holds back new entries until
+//! the response. That adds one RTT to each write. If the peer has just confirmed the same log
+//! position, openraft gets a success at once, and the peer is notified in the background.
 //!
 //! ```text
 //!   openraft     append 7 -----------> done   committed 7 -> done   append 8 -----------> done
@@ -16,20 +16,21 @@ use aqueduct_proto::time::Time;
 use openraft::raft::AppendEntriesRequest;
 use openraft::{LogId, RaftLogId, RaftTypeConfig, Vote};
 
-/// An answer as old as this is none any more: openraft counts it as a sign of life.
+/// The maximum age of a confirmation that may be reused. It is short, because openraft takes each
+/// success as proof that the peer is alive.
 const FRESH: Duration = Duration::from_millis(20);
 
-/// What a peer has confirmed last.
+/// The log position that a peer confirmed last.
 pub(super) struct Confirmed<C: RaftTypeConfig> {
     vote: Vote<C::NodeId>,
     last: Option<LogId<C::NodeId>>,
     committed: Option<LogId<C::NodeId>>,
-    /// When it was asked, then when it answered.
+    /// The time of the request or, once the peer has responded, of the response.
     at: Time,
 }
 
 impl<C: RaftTypeConfig> Confirmed<C> {
-    /// What the peer confirms if it says yes to this, which leaves now.
+    /// Returns the position that the peer will confirm if it accepts `rpc`, which is sent at `now`.
     pub(super) fn by(rpc: &AppendEntriesRequest<C>, now: Time) -> Self {
         let last = rpc.entries.last().map(|entry| entry.get_log_id().clone());
         Confirmed {
@@ -40,12 +41,14 @@ impl<C: RaftTypeConfig> Confirmed<C> {
         }
     }
 
-    /// It has said so. Of no use if that took longer than `patience`: this process stood still, say.
+    /// Records the response time. Returns `None` if the response took longer than `patience`, for
+    /// example because this process was paused.
     pub(super) fn said(self, now: Time, patience: Duration) -> Option<Self> {
         (now - self.at <= patience).then(|| Confirmed { at: now, ..self })
     }
 
-    /// Whether the peer's answer to this is known, because it says nothing new but what is committed. It is asked once only.
+    /// Returns whether `rpc` only advances the commit index, so that its success is already known.
+    /// It returns true only once for each commit index.
     pub(super) fn answers(&mut self, rpc: &AppendEntriesRequest<C>, now: Time) -> bool {
         let is_known = self.vote == rpc.vote && self.last == rpc.prev_log_id;
         let is_news = rpc.entries.is_empty() && rpc.leader_commit > self.committed;

@@ -59,8 +59,8 @@ where
         self.confirm(vote, &membership).await.map(|()| committed)
     }
 
-    /// Whether this node appended the entry as the leader of `vote`. Without `single-term-leader`,
-    /// a term can have several leaders.
+    /// Returns whether this node appended the entry as the leader of `vote`. Without
+    /// `single-term-leader`, a term can have several leaders.
     fn is_own(&self, entry: Option<&LogId<C::NodeId>>, vote: &Vote<C::NodeId>) -> bool {
         let own = CommittedLeaderId::new(vote.leader_id().get_term(), self.shared.id.clone());
         entry.is_some_and(|entry| entry.leader_id == own)

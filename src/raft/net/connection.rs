@@ -1,7 +1,7 @@
-//! One connection to a peer, for one class of calls: opened when it is wanted, and again when it has failed.
+//! The connection to a peer for one class of calls. It opens on demand, and reopens after failures.
 //!
-//! It is opened by a task of its own. Who wants it waits only as long as his call may take; the handshake goes on, and the next call
-//! finds it done.
+//! A separate task connects. A caller waits only until its own deadline, but the handshake
+//! continues, so that a later call can use the connection.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -23,10 +23,10 @@ use super::{PAUSE_MIN, lock};
 use crate::identify::{Identifier, REFUSED};
 use crate::keys::NodeKeys;
 
-/// Handshakes with a silent peer that go on at once.
+/// The limit on concurrent handshakes with an unresponsive peer.
 const HANDSHAKES_MAX: usize = 8;
 
-/// Whom to connect to, and as whom.
+/// The peer's address, and the settings for connecting to it.
 #[derive(Clone, Debug)]
 pub(super) struct Target {
     pub(super) endpoint: Endpoint,
@@ -34,14 +34,14 @@ pub(super) struct Target {
     pub(super) hello: Hello,
     pub(super) keys: NodeKeys,
     pub(super) config: ClientConfig,
-    /// For the handshake, and for looking the name up.
+    /// The timeout for resolving the name and completing the handshake.
     pub(super) connect_timeout: Duration,
-    /// The longest pause before it is tried again.
+    /// The maximum backoff between connection attempts.
     pub(super) pause_max: Duration,
     pub(super) identifier: Option<Arc<Identifier>>,
     /// Why the last attempt to connect failed, unless a later one succeeded.
     pub(super) problem: Arc<Mutex<Option<String>>>,
-    /// Where the name led last.
+    /// The addresses from the last successful name resolution.
     pub(super) last_found: Arc<Mutex<Option<Arc<[SocketAddr]>>>>,
 }
 
@@ -58,7 +58,7 @@ impl Target {
         }
     }
 
-    /// Connects, and has the nodes identify themselves.
+    /// Connects, and performs the IDENTIFY exchange.
     async fn open(&self) -> Result<RpcClient, String> {
         let opened = tokio::time::timeout(self.connect_timeout, self.clone().handshake()).await;
         let client = opened.map_err(|_| "the handshake timed out".to_owned())??;
@@ -86,7 +86,8 @@ impl Target {
         }
     }
 
-    /// Where the name leads; where it led last, if nobody says so soon: the way to those who know it may be cut, too.
+    /// Resolves the peer's name. Falls back to the previous result if the resolver fails or is
+    /// slow, because the same partition may affect it.
     async fn look_up(&self) -> Result<Arc<[SocketAddr]>, String> {
         let last = lock(&self.last_found).clone();
         let lookup = tokio::net::lookup_host(self.addr.as_str());
@@ -101,24 +102,25 @@ impl Target {
         Ok(found)
     }
 
-    /// Begins a handshake, and another one after each pause in which nobody has answered: the SYNs of one leave ever more seldom, and a way
-    /// that heals is to be found at once.
+    /// Starts a handshake, and another one periodically until one of them ends. The SYN
+    /// retransmissions of a single handshake back off, so they would find a healed path late.
     async fn handshake(self) -> Result<RpcClient, String> {
-        // Once for all of them: a lookup that nobody waits for any more goes on in a thread of the runtime's.
+        // Resolve only once, because an abandoned lookup keeps occupying a blocking thread.
         let to = self.look_up().await?;
         let mut handshakes = JoinSet::new();
         let mut later = VecDeque::new();
-        // The first one stays, for a peer that is too far or too busy to answer the others in their time.
+        // The first handshake is never aborted, in case the peer is too distant or too busy to
+        // complete the later ones in time.
         handshakes.spawn(self.clone().connect(to.clone()));
         let mut pauses = tokio::time::interval(self.pause_max * 2);
-        // After a pause of the process the answers are read first.
+        // After a pause of the process, read the responses before starting more handshakes.
         pauses.set_missed_tick_behavior(MissedTickBehavior::Delay);
         pauses.tick().await;
         loop {
             tokio::select! {
                 biased;
                 Some(ended) = handshakes.join_next() => {
-                    // Those that were given up have ended, too.
+                    // Skip the handshakes that were aborted.
                     if let Ok(ended) = ended {
                         return ended;
                     }
@@ -136,13 +138,13 @@ impl Target {
 
 #[derive(Clone, Debug)]
 enum Phase {
-    /// Nobody opens it before `until`; why the last attempt failed.
+    /// No attempt starts before `until`. `why` is the last error.
     Closed {
         until: Time,
         why: String,
     },
     Opening,
-    /// The count of openings tells a connection from those before it.
+    /// The number distinguishes this connection from earlier ones.
     Open(RpcClient, u64),
 }
 
@@ -150,7 +152,7 @@ enum Phase {
 struct State {
     track: Track,
     backoff: Backoff,
-    /// Attempts that succeeded.
+    /// The number of successful connection attempts.
     opened: u64,
 }
 
@@ -182,7 +184,7 @@ impl Connection {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The open connection; opens it, and waits for that no longer than `patience`.
+    /// Returns the open connection and its number. Connects if needed, and waits up to `patience`.
     pub(super) async fn client(
         self: &Arc<Self>,
         patience: Duration,
@@ -203,7 +205,8 @@ impl Connection {
         }
     }
 
-    /// Whether the caller is to open it: it is closed, and the pause is over.
+    /// Moves to `Opening` if there is no usable connection and the backoff has expired. Returns
+    /// whether it did, in which case the caller must connect.
     fn begins(&self) -> bool {
         let now = self.clock.now();
         self.phase.send_if_modified(|phase| {
@@ -242,7 +245,7 @@ impl Connection {
         Phase::Closed { until, why }
     }
 
-    /// Exchanges cards again if the connection is open, and closes it if the peer is refused.
+    /// Repeats IDENTIFY if the connection is open, and closes it if the peer is refused.
     pub(super) async fn identify_again(&self) {
         let phase = self.phase.borrow().clone();
         if let (Phase::Open(client, number), Some(identifier)) = (phase, &self.target.identifier) {
@@ -263,11 +266,12 @@ impl Connection {
         self.lock().track.on_answer();
     }
 
-    /// Judges a call that failed, on the connection of this number if there was one, and gives that up if it is to be.
+    /// Classifies a failed call, and closes the connection with this number if the failure requires
+    /// it.
     pub(super) fn on_failure(&self, failure: &Failure, number: Option<u64>) -> Verdict {
         let verdict = self.lock().track.judge(failure);
         if verdict.resets {
-            // The next call opens another one at once: a restarted peer is there already.
+            // Reconnect without a backoff, because a restarted peer may already be listening.
             let (until, why) = (self.clock.now(), failure.to_string());
             self.phase.send_if_modified(|phase| {
                 let is_it = matches!(phase, Phase::Open(_, open) if Some(*open) == number);
@@ -280,7 +284,7 @@ impl Connection {
         verdict
     }
 
-    /// How it does; `None` while it is not open.
+    /// Returns the connection's health and the peer's HELLO, or `None` if it is not open.
     pub(super) fn health(&self) -> Option<(Health, Hello)> {
         match &*self.phase.borrow() {
             Phase::Open(client, _) => Some((client.health(), client.peer())),
@@ -288,14 +292,14 @@ impl Connection {
         }
     }
 
-    /// Has the peer give a sign of life, if it is open.
+    /// Sends a ping if the connection is open.
     pub(super) fn prod(&self) {
         if let Phase::Open(client, _) = &*self.phase.borrow() {
             client.prod();
         }
     }
 
-    /// The number of the connection that is open.
+    /// Returns the number of the open connection.
     pub(super) fn open_number(&self) -> Option<u64> {
         match &*self.phase.borrow() {
             Phase::Open(_, number) => Some(*number),

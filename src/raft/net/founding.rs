@@ -99,7 +99,8 @@ where
             .collect()
     }
 
-    /// Reserves this node and the empty ones. Returns how many agreed, or a rival founder's name.
+    /// Reserves this node and the empty ones for the new cluster. Returns how many agreed, or the
+    /// ID of another node that is creating a cluster.
     async fn reserve(
         &self,
         nodes: &BTreeMap<C::NodeId, C::Node>,

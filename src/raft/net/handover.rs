@@ -50,7 +50,7 @@ where
         timeout(limit, elected).await.ok().flatten()
     }
 
-    /// Never returns.
+    /// Asks a successor to campaign, at most once per heartbeat interval. Never returns.
     async fn nominate_while_leading(&self, raft: &Raft<C>) {
         let pause = Duration::from_millis(raft.config().heartbeat_interval);
         loop {
@@ -121,8 +121,8 @@ where
     }
 }
 
-/// openraft's leader refuses votes for one lease after its election. A successor that campaigned
-/// then would depose it without being elected.
+/// Waits for the end of the lease that follows this leader's election. openraft's leader refuses
+/// votes during it, so a successor would depose the leader without being elected.
 async fn wait_until_able_to_vote<C: RaftTypeConfig>(raft: &Raft<C>) {
     let lease = Duration::from_millis(raft.config().election_timeout_max);
     let age = raft.with_raft_state(|state| state.vote_last_modified().map(|at| at.elapsed()));

@@ -1,4 +1,4 @@
-//! What a node can say of its connections to another one.
+//! The status of the connections to a peer.
 
 use std::time::Duration;
 
@@ -35,6 +35,6 @@ pub struct PeerHealth {
     pub faults: u64,
     /// Why the last attempt to connect failed. It may contain text from the peer.
     pub problem: Option<String>,
-    /// Whether that attempt failed because the peer's data is not what the cluster knows.
+    /// Whether that attempt failed because the peer's data contradicts the cluster's records.
     pub is_refused: bool,
 }

@@ -1,4 +1,4 @@
-//! [`RaftPeer`]: calls to one node, and what openraft is told of them.
+//! [`Peer`]: the connections to one node, and the calls on them.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -29,7 +29,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection is not silent before this many RTTs have passed, which allows a retransmission.
 const SILENT_RTTS: u32 = 4;
 
-/// What a call is like: each class has a connection of its own.
+/// The kind of a call. Each class has its own connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Class {
     /// Votes and empty appends.
@@ -48,7 +48,7 @@ pub(super) struct Peer {
     pub(super) budget: Mutex<Budget>,
     pub(super) commits: Mutex<Commits>,
     faults: AtomicU64,
-    /// The loss of acknowledged entries has been logged.
+    /// Whether the warning that this peer lost acknowledged entries has been logged.
     pub(super) has_lost_entries: AtomicBool,
     pub(super) clock: TaskClock,
     pub(super) seed: u64,
@@ -117,19 +117,20 @@ impl Peer {
         srtt.unwrap_or_default()
     }
 
-    /// Returns `silence`, or more on a long path. A slow disk adds to it, because reconnecting
-    /// waits for writes.
+    /// Returns how long a connection may be silent: `silence`, or more on a long path. A slow disk
+    /// extends the limit, because reconnecting waits for disk writes.
     pub(super) fn silence_limit(&self, class: Class, silence: Duration) -> Duration {
         silence.max(self.srtt(class) * SILENT_RTTS) + self.latency.election_extension() / FACTOR
     }
 
-    /// Records that the peer has stored what was sent at `sent`.
+    /// Records how long the peer took to store a vote or entries that were sent at `sent`.
     pub(super) fn record_write(&self, sent: Time) {
         let source = Source::Write(self.addr.clone());
         self.latency.record(source, self.clock.now() - sent);
     }
 
-    /// Whether nothing has come on this connection for so long, or it is not open.
+    /// Returns whether the connection is closed, or has received nothing within the silence limit
+    /// for `time`.
     pub(super) fn is_silent(&self, class: Class, time: Duration) -> bool {
         let health = self.connection(class).health();
         let evidence = health.and_then(|(health, _)| health.evidence);
@@ -145,7 +146,7 @@ impl Peer {
         }
     }
 
-    /// Calls, and waits no longer than `patience` for connection and answer.
+    /// Makes a call. `patience` covers both connecting and the response.
     pub(super) async fn call<T: DeserializeOwned>(
         &self,
         class: Class,
@@ -208,7 +209,7 @@ impl Peer {
         self.read(Class::Control, number, answer)
     }
 
-    /// Reads an answer, and takes note of it.
+    /// Decodes a response, and updates the failure counters.
     pub(super) fn read<T: DeserializeOwned>(
         &self,
         class: Class,
@@ -229,28 +230,29 @@ impl Peer {
     }
 }
 
-/// Whether anything came from the peer within this time, an acknowledgement at least.
+/// Returns whether any packet, even an ACK, arrived from the peer within this time.
 pub(super) fn was_heard(client: &RpcClient, within: Duration) -> bool {
     let evidence = client.health().evidence;
     let since_heard = evidence.and_then(|evidence| evidence.since_heard);
     since_heard.is_some_and(|since| since <= within)
 }
 
-/// The least time between two commit notifications. Under load, the next append carries the news
-/// sooner, and no notification is needed.
+/// The minimum time between two commit notifications. Under load, the next append carries the
+/// commit index sooner, and no notification is needed.
 const NOTIFY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The commit notification that a peer has not been sent yet. Only the latest is kept.
 #[derive(Debug, Default)]
 pub(super) struct Commits {
     pub(super) next: Option<Bytes>,
-    /// Something was committed during the current interval.
+    /// Whether anything was committed during the current interval.
     is_busy: bool,
     is_telling: bool,
 }
 
 impl Peer {
-    /// Tells the peer, some time soon. If it does not get there, the next heartbeat says the same.
+    /// Sends a commit notification in the background. If it is lost, the next heartbeat carries the
+    /// same commit index.
     pub(super) fn tell<C: RaftTypeConfig>(self: &Arc<Self>, body: Bytes, patience: Duration) {
         let mut commits = lock(&self.commits);
         (commits.next, commits.is_busy) = (Some(body), true);
@@ -271,7 +273,7 @@ impl Peer {
             };
             let pause = tokio::time::sleep(NOTIFY_INTERVAL);
             if let Some(body) = next {
-                // Heartbeats find out if the peer does not answer.
+                // Ignore the result, because heartbeats detect an unresponsive peer.
                 let told = self.call(Class::Control, APPEND, body, patience).await;
                 let _: Result<AppendEntriesResponse<C::NodeId>, _> = told;
             }

@@ -17,11 +17,11 @@ use crate::gate::{Gate, name_of};
 use crate::identify::Identifier;
 use crate::refusal::Refusal;
 
-/// How often a leader collects and distributes the marks of its followers.
+/// How often a leader collects and distributes the log positions of its followers.
 const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
 
 impl<C: RaftTypeConfig> RaftNet<C> {
-    /// Waits until a peer shows that this node's data is not what the cluster knows.
+    /// Waits until a peer shows that this node's data contradicts the cluster's records.
     ///
     /// The node then exchanges no more Raft messages, and its Raft is shut down. This never
     /// completes without [`RaftNetBuilder::log`](super::RaftNetBuilder::log).
@@ -45,7 +45,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
 
     /// Returns whether the process that sent this HELLO has been admitted as a peer.
     ///
-    /// Check it before trusting a node's answer to a call of your own, such as a read index.
+    /// Check it before trusting a node's response to a call of your own, such as a read index.
     pub fn admits(&self, hello: &Hello) -> bool {
         self.shared.gate().is_none_or(|gate| gate.admits(hello))
     }
@@ -122,7 +122,7 @@ impl<C: RaftTypeConfig> Shared<C> {
     }
 }
 
-/// Spreads the ledger while this node leads, and shuts Raft down if this node is refused.
+/// Distributes the ledger while this node leads, and shuts Raft down if this node is refused.
 pub(super) async fn supervise<C: RaftTypeConfig>(
     net: RaftNet<C>,
     identifier: Arc<Identifier>,
@@ -145,7 +145,7 @@ async fn gossip<C: RaftTypeConfig>(shared: &Shared<C>, identifier: &Identifier, 
         gate.prune(&members);
         if server.state == ServerState::Leader {
             gate.found(&membership.voter_ids().map(|id| name_of(&id)).collect());
-            // A single voter has no exchange that would save the founding.
+            // Save the founding ID here, because a single voter has no IDENTIFY exchange to do it.
             let _ = gate.card(Activity::Leading).await;
             let peers = lock(&shared.peers).clone();
             for peer in membership.nodes().filter_map(|(id, _)| peers.get(id)) {

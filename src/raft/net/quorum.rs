@@ -1,4 +1,4 @@
-//! How long ago a quorum answered this node, as its own Raft knows it.
+//! Tracks the time since a quorum last responded to this node, from its Raft metrics.
 
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ impl<C: RaftTypeConfig> Quorum<C> {
         self.data.borrow().replication.as_ref()?.get(id)?.clone()
     }
 
-    /// How long ago one answered, or for how long none has; `None` if this node does not lead.
+    /// Returns the time since a quorum last responded or, if none has, since this node began to
+    /// wait for one. Returns `None` if this node is not the leader.
     pub(super) fn since(&mut self, now: Time) -> Option<Duration> {
         let answered = self.data.borrow().millis_since_quorum_ack;
         let server = self.server.borrow();
@@ -37,8 +38,8 @@ impl<C: RaftTypeConfig> Quorum<C> {
     }
 }
 
-/// Since when a leader, told by its vote, has had no answer of a quorum at all. openraft knows no time then: neither at the beginning,
-/// nor when new voters have come of whom too few have ever answered.
+/// The vote of a leader that has no response from a quorum yet, and the time when it began to wait.
+/// openraft reports no time in that case, which occurs after an election and after adding voters.
 #[derive(Debug)]
 struct Unanswered<V>(Option<(V, Time)>);
 
@@ -70,7 +71,7 @@ mod tests {
 
     const ELECTION_MAX: Duration = Duration::from_millis(300);
 
-    /// After a change to voters that were not there a leader went on for ever as one with a majority.
+    /// A leader must not keep its quorum forever after a change to voters that are unreachable.
     #[test]
     fn a_leader_whom_nobody_has_ever_answered_is_doubted_too() {
         let mut guard = QuorumGuard::new(ELECTION_MAX);

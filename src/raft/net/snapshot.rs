@@ -1,6 +1,6 @@
-//! A whole snapshot as one streamed call: vote and meta, the data piece by piece, a checksum, and one answer.
+//! Sends a snapshot as one streaming call: the vote and metadata, the data chunks, and a checksum.
 //!
-//! Its time is that of its progress: it may take hours, but never stands still for longer than `idle`.
+//! The transfer has no overall deadline, but fails if it makes no progress for `idle`.
 
 use std::io::{self, SeekFrom};
 use std::pin::pin;
@@ -17,34 +17,35 @@ use super::peer::was_heard;
 use super::verdict::Failure;
 use crate::wire::{End, Head, SNAPSHOT};
 
-/// Bytes of one piece, and of one read: a file has another thread do each, which costs little beside so much.
+/// The size of one chunk and one read. Each file read runs on another thread, and this size
+/// amortizes that cost.
 const PIECE_BYTES: usize = 1 << 20;
-/// How often it is looked whether more of it has arrived, within the time for its installation.
+/// How many times progress is polled within the timeout for the response.
 const LOOKS: u32 = 16;
-/// What counts as more of it: pings arrive, too, and come to less in that time.
+/// The fewest bytes that count as progress. Pings are delivered too, but amount to less than this.
 const LEAST_BYTES: u64 = 1 << 10;
-/// Bytes of the answer: a vote, or a fault's text.
+/// The size limit of the response, which is a vote or an error message.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sending {
     pub(super) head: Head,
-    /// How long it may stand still.
+    /// How long the transfer may stall.
     pub(super) idle: Duration,
-    /// How long the receiver may take once he has all of it.
+    /// How long the receiver may take to respond once it has the whole snapshot.
     pub(super) install: Duration,
 }
 
-/// Why a snapshot did not get there.
+/// An error from sending a snapshot.
 #[derive(Debug)]
 pub(super) enum Stopped<N: NodeId> {
-    /// It cannot be read here.
+    /// The local snapshot cannot be read.
     Storage(Box<StorageError<N>>),
-    /// The call failed, on this connection.
+    /// The call failed, on the connection with this number.
     Call(Failure, Option<u64>),
 }
 
-/// Sends a snapshot, and returns the answer.
+/// Sends a snapshot, and returns the encoded response.
 pub(super) async fn send<C: RaftTypeConfig>(
     client: &RpcClient,
     sending: Sending,
@@ -56,7 +57,7 @@ where
 {
     let call = client.call_streaming(SNAPSHOT, &CallOptions::default());
     let (writer, reader) = call.map_err(|error| Stopped::Call(Failure::of(error, true), None))?;
-    // There is room again with each frame of 16 KiB that leaves: 13 kbit/s are enough, with 10 s.
+    // Each 16 KiB frame that is sent counts as progress, so a 10 s timeout needs only 13 kbit/s.
     let mut writer = writer.with_patience(sending.idle);
     let signature = snapshot.meta.signature();
     let unreadable = |error: io::Error| {
@@ -79,7 +80,7 @@ where
         Err(error) if error.kind() == io::ErrorKind::TimedOut => {
             return Err(Stopped::Call(broken(error), None));
         }
-        // Who wants no more of it has said why.
+        // The receiver has stopped reading, and its response gives the reason.
         Err(_) => sending.idle,
     };
     match answer(client, reader, patience).await {
@@ -95,8 +96,10 @@ where
     }
 }
 
-/// Waits for the answer; `None` if none comes within `patience` after the last of the snapshot did. What is under way when the last piece
-/// is handed over, a megabyte and more, takes a slow path longer than that.
+/// Waits for the response, or returns `None` after `patience` without progress.
+///
+/// A megabyte or more can still be in flight after the last write, so the timeout restarts whenever
+/// more data reaches the peer.
 async fn answer(
     client: &RpcClient,
     reader: BodyReader,
@@ -117,13 +120,13 @@ async fn answer(
     None
 }
 
-/// Bytes of all that was said on this connection that have reached the peer.
+/// Returns the total bytes that have reached the peer on this connection.
 fn arrived(client: &RpcClient) -> u64 {
     let evidence = client.health().evidence.unwrap_or_default();
     evidence.read + evidence.unread
 }
 
-/// Head, and the length of what describes the snapshot, and that.
+/// Encodes the request header and the length-prefixed snapshot metadata.
 fn begin(head: Head, meta: &impl serde::Serialize) -> Result<Vec<u8>, String> {
     let meta = postcard::to_stdvec(meta).map_err(|error| error.to_string())?;
     let mut bytes = head.encode().to_vec();
@@ -132,7 +135,8 @@ fn begin(head: Head, meta: &impl serde::Serialize) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// Hands all of it over, each piece while the next one is read. The outer error is the data's, the inner one the call's.
+/// Sends the header, data and trailer, reading each chunk while the previous one is sent. The outer
+/// error is from reading, and the inner one from sending.
 async fn put(
     writer: &mut BodyWriter,
     head: Bytes,
@@ -153,7 +157,8 @@ async fn put(
     Ok(writer.send(Bytes::copy_from_slice(&end.encode())).await)
 }
 
-/// The next piece behind its length, counted; `None` after the last.
+/// Reads the next chunk with a length prefix, and adds it to the trailer's checksum and count.
+/// Returns `None` at the end of the data.
 async fn read_piece(
     data: &mut (impl AsyncRead + Unpin),
     end: &mut End,
@@ -169,7 +174,7 @@ async fn read_piece(
     Ok((len > 0).then(|| piece.into()))
 }
 
-/// A stream that ended before it should.
+/// Converts an error from writing the request body.
 pub(super) fn broken(error: &io::Error) -> Failure {
     match error.kind() {
         io::ErrorKind::TimedOut => Failure::Late { heard: false },

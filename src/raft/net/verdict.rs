@@ -1,4 +1,4 @@
-//! What a failed call means: the table of docs/RAFT.md ("What openraft is told"), as a function.
+//! Classifies failed calls, as in the table "Errors reported to openraft" in `docs/RAFT.md`.
 
 use std::fmt;
 
@@ -6,30 +6,31 @@ use aqueduct_rpc::msg::RpcError;
 
 use crate::wire::{Fault, FaultKind};
 
-/// Heartbeats without an answer, in a row and on one connection, after which it is taken for dead.
+/// A connection is closed after this many consecutive calls time out.
 pub(super) const MISSED_MAX: u32 = 3;
 
 /// How a call failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Failure {
-    /// There is no connection: the name does not resolve, nobody listens, or it is another node, cluster or version.
+    /// There is no connection, because resolution or the handshake failed, or the peer has the
+    /// wrong node ID, cluster or version.
     NotConnected(String),
     /// The connection ended during the call.
     Broken(String),
-    /// No answer in time; whether anything at all came from the peer within that time.
+    /// The call timed out. `heard` is true if any packet arrived from the peer during the call.
     Late { heard: bool },
-    /// The peer answered, but with a failure.
+    /// The peer responded with an error.
     Fault(Fault),
-    /// The peer, or this side, has too much to do, or takes no calls.
+    /// The peer or this node is overloaded, or does not accept the call.
     Refused(String),
-    /// What came is no answer.
+    /// The response is malformed.
     Garbled(String),
-    /// This side is silent, because no quorum answers it.
+    /// The quorum guard has paused this leader's sending.
     Silent,
 }
 
 impl Failure {
-    /// What an error of a call over an open connection is.
+    /// Converts the error of a call on an open connection.
     pub(super) fn of(error: RpcError, heard: bool) -> Self {
         match error {
             RpcError::NotSent(_) | RpcError::Unknown(_) => Failure::Broken(error.to_string()),
@@ -63,40 +64,40 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// What openraft is told.
+/// The kind of error that is reported to openraft.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Answer {
-    /// It waits before it tries again.
+    /// openraft backs off before it retries.
     Unreachable,
-    /// It tries again at once.
+    /// openraft retries at once.
     Network,
-    /// It tries again at once, and knows that the peer may have done it.
+    /// openraft retries at once, and the peer may have executed the request.
     Timeout,
 }
 
-/// What openraft is told, and whether the connection is given up.
+/// The error to report to openraft, and whether to close the connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Verdict {
     pub(super) answer: Answer,
     pub(super) resets: bool,
 }
 
-/// What is remembered of the calls before.
+/// The recent failures of calls to a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Track {
-    /// Calls in a row without an answer, on this connection.
+    /// The number of consecutive calls on this connection that timed out.
     missed: u32,
-    /// The last connection broke, and nothing was answered since.
+    /// Whether a connection has broken since the last response.
     broke: bool,
 }
 
 impl Track {
-    /// The peer answered, whatever it said.
+    /// Clears the failures after any response, even an error.
     pub(super) fn on_answer(&mut self) {
         *self = Track::default();
     }
 
-    /// A new connection has missed nothing.
+    /// Resets the count of timeouts for a new connection.
     pub(super) fn on_connected(&mut self) {
         self.missed = 0;
     }
@@ -105,11 +106,12 @@ impl Track {
         self.missed
     }
 
-    /// Judges a failed call.
+    /// Records a failed call, and returns how to handle it.
     pub(super) fn judge(&mut self, failure: &Failure) -> Verdict {
         let (answer, resets) = match failure {
             Failure::NotConnected(_) | Failure::Silent => (Answer::Unreachable, false),
-            // Once at once: the peer may have restarted, and appends may be repeated.
+            // Retry once without a backoff. The peer may have restarted, and appends are
+            // idempotent.
             Failure::Broken(_) if !self.broke => (Answer::Network, true),
             Failure::Broken(_) => (Answer::Unreachable, true),
             Failure::Late { heard: false } => (Answer::Unreachable, true),

@@ -1,4 +1,4 @@
-//! Questions for a vote, and for whether there would be one.
+//! Sends vote and pre-vote requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +15,10 @@ use crate::elections::Electorate;
 use crate::wire::PRE_VOTE;
 
 impl Peer {
-    /// Asks once, and again if the connection breaks: a peer that has restarted says so at once, and may vote. openraft asks each node
-    /// once in an election: without this vote there would have to be another one.
+    /// Sends a request, and retries if the connection breaks.
+    ///
+    /// A restarted peer resets the old connection at once, and is able to vote. openraft asks each
+    /// node only once per election, so losing that vote could cost another election.
     pub(super) async fn ask<T: DeserializeOwned>(
         &self,
         method: u16,
@@ -53,9 +55,11 @@ where
         let body = self.shared.head().request(&request).ok();
         let body = body.filter(|_| self.shared.may_vote())?;
         let peer = self.shared.peer(&target, &node.addr());
-        // Who asks waits no longer than an election: a connection that stands still has to be given up before, or it never is.
+        // The caller waits at most one election timeout. Use a shorter limit here, so that a
+        // stalled connection is detected and closed within that time.
         let patience = self.shared.settings.election_max / 4;
-        // A response that is too late for the caller still measures the path.
+        // Spawn the call, so that a response that is too late for the caller still gives an RTT
+        // sample.
         let asked = tokio::spawn(async move { peer.ask(PRE_VOTE, body, patience).await });
         let asked = asked.await.ok()?;
         asked

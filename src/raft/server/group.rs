@@ -1,4 +1,4 @@
-//! [`Group`]: one Raft, and the checks that a request must pass to reach it.
+//! [`Group`]: one Raft group, and the checks that its requests must pass.
 
 use std::sync::Arc;
 
@@ -60,8 +60,8 @@ impl<C: RaftTypeConfig> Group<C> {
         }
     }
 
-    /// Fails if the leader has one of `ids` in its log, and so lacks the entry that this node
-    /// applied last. That happens only after other nodes have lost data.
+    /// Fails if one of `ids`, which are from the leader's log, shows that the leader lacks the
+    /// entry that this node applied last. That happens only after other nodes have lost data.
     pub(super) async fn check_history(
         &self,
         peer: &Hello,
@@ -74,7 +74,7 @@ impl<C: RaftTypeConfig> Group<C> {
         if !is_diverged {
             return Ok(());
         }
-        // A deposed leader may differ. openraft rejects its request.
+        // A deposed leader's log may legitimately differ, and openraft rejects its request.
         let ours = self
             .raft
             .with_raft_state(|state| state.vote_ref().clone())
@@ -89,7 +89,7 @@ impl<C: RaftTypeConfig> Group<C> {
     }
 }
 
-/// Whether no log can contain both entries, because terms never decrease along a log.
+/// Returns whether no log can contain both entries, given that terms never decrease along a log.
 fn excludes<N: NodeId>(a: &LogId<N>, b: &LogId<N>) -> bool {
     (a.index <= b.index && a.leader_id > b.leader_id)
         || (a.index >= b.index && a.leader_id < b.leader_id)

@@ -1,4 +1,4 @@
-//! A snapshot that comes in: written as it arrives, and installed only if all of it is there and whole.
+//! Receives a snapshot. It is written as it arrives, and installed only if complete and intact.
 
 use std::io::{self, IoSlice};
 use std::time::Duration;
@@ -15,25 +15,27 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncWrite, AsyncWriteExt, B
 use super::{RaftService, fatal};
 use crate::wire::{END_BYTES, End, Fault, FaultKind, HEAD_BYTES, META_BYTES_MAX};
 
-/// Bytes of one write: a file has another thread do each, which costs little beside so much. No more is held, whatever length a piece says
-/// it has.
+/// The most bytes that are buffered for one write, whatever length a chunk declares. Each file
+/// write runs on another thread, and this size amortizes that cost.
 const HELD_BYTES: usize = 1 << 20;
-/// Frames of one write: twice what it takes of whole ones. Each, however short, keeps the buffer in which it came.
+/// The most frames in one write, which is twice the number of full frames that fit. The count is
+/// limited because even a short frame keeps its receive buffer allocated.
 const FRAMES_MAX: usize = 128;
-/// Frames are copied together up to so much where they are short, or the data takes no vectored writes.
+/// The size of the buffer that coalesces frames if they are short, or if the destination does not
+/// support vectored writes.
 const BUFFER_BYTES: usize = 256 << 10;
-/// The window is the most that was written within this time. That fills a path whose round trip is shorter; and a slow path or disk never has so much before
-/// it that its sender would take it for one that stands still.
+/// The receive window is the most data that was written within this time. That fills any path with
+/// a shorter RTT, yet never queues so much for a slow path or disk that the sender sees a stall.
 const WINDOW_TIME: Duration = Duration::from_secs(1);
 
-/// Counts what is written within [`WINDOW_TIME`].
+/// Measures the bytes written per [`WINDOW_TIME`].
 struct Pace {
     clock: TaskClock,
     before: u64,
 }
 
 impl Pace {
-    /// Counts from now on, when so many bytes are written.
+    /// Starts a measurement at a total of `written` bytes.
     fn new(written: u64) -> Self {
         Pace {
             clock: TaskClock::start(),
@@ -41,7 +43,8 @@ impl Pace {
         }
     }
 
-    /// How many of all these bytes were written lately; of a longer time, its part.
+    /// Returns the bytes written in the current measurement, given the total. A measurement longer
+    /// than [`WINDOW_TIME`] is scaled down to it, and a new one starts.
     fn lately(&mut self, written: u64) -> u64 {
         let (bytes, took) = (written - self.before, self.clock.now() - Time::ZERO);
         if took <= WINDOW_TIME {
@@ -62,7 +65,7 @@ where
     C: RaftTypeConfig,
     C::SnapshotData: AsyncRead + AsyncWrite + AsyncSeek + Unpin,
 {
-    /// Takes a snapshot. One that does not end well is dropped, and with it what was written of it.
+    /// Receives and installs a snapshot. On failure, the partial snapshot is dropped.
     pub(super) async fn receive(
         &self,
         peer: &Hello,
@@ -90,7 +93,7 @@ where
             .await
             .map_err(|error| Fault::new(FaultKind::Fatal, error))?;
         if ours > vote {
-            // A leader of the past: its snapshot is not wanted, and it learns so before it has sent all of it.
+            // The sender is a deposed leader. Respond now, so that it does not send the rest.
             return Ok(SnapshotResponse::new(ours));
         }
         let ids = [meta.last_log_id.as_ref(), None, None, None];
@@ -114,7 +117,7 @@ async fn exactly(body: &mut BodyReader, len: usize) -> Result<Vec<u8>, Fault> {
     Ok(bytes)
 }
 
-/// Writes the data as it comes, up to the end that says what it should have been.
+/// Writes the snapshot data as it arrives, and verifies it against the trailer.
 async fn copy(body: &mut BodyReader, to: &mut (impl AsyncWrite + Unpin)) -> Result<(), Fault> {
     let mut count = End {
         crc32c: 0,
@@ -157,7 +160,7 @@ async fn copy(body: &mut BodyReader, to: &mut (impl AsyncWrite + Unpin)) -> Resu
     }
 }
 
-/// The next frames as they came, of `len` bytes at most.
+/// Reads up to `len` bytes as frames, without copying them.
 async fn gather(body: &mut BodyReader, mut len: usize) -> Result<Vec<Bytes>, Fault> {
     let mut frames = Vec::new();
     while len > 0 && frames.len() < FRAMES_MAX {

@@ -1,14 +1,15 @@
-//! Appending entries to a peer, however long that takes.
+//! Sends entries to a peer, even if that takes longer than openraft's deadline.
 //!
-//! openraft gives an append one heartbeat interval, and begins anew when it is over: what takes longer would never get there, and a
-//! follower that hears nothing meanwhile would elect another leader. So a call goes on over the end of its time, and openraft's
-//! repetition finds it under way. In between the follower gets heartbeats, and openraft hears that all is well up to where the entries
-//! begin.
+//! openraft allows an append one heartbeat interval and then starts again. A slower append would
+//! never arrive, and the follower would time out and start an election. The call therefore
+//! continues past the deadline, and openraft's retry joins it. Meanwhile, the follower receives
+//! heartbeats, and openraft is told of a partial success up to the entry before those in flight.
 //!
 //! ```text
-//!   openraft     append 7..9 ------> partly, to 6   append 7..9 ------> partly, to 6   append 7..9 ---> done
-//!   log          [======================== entries 7..9 ========================================]
-//!   control                   [beat]                             [beat]
+//!   openraft     append 7..9 ----> partial (6)   append 7..9 ----> partial (6)   append 7..9 -->
+//! ok
+//!   log          [======================== entries 7..9 ======================================]
+//!   control             [heartbeat]                     [heartbeat]
 //! ```
 
 use std::pin::Pin;
@@ -29,14 +30,14 @@ use crate::net::verdict::Failure;
 use crate::wire::APPEND;
 use crate::wire::is_torn;
 
-/// An append that takes longer is given up: a megabyte has come through at 150 kbit/s by then.
+/// An append is aborted after this time, which is enough for one megabyte at 150 kbit/s.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 type Answered<C> =
     Result<AppendEntriesResponse<<C as RaftTypeConfig>::NodeId>, (Failure, Option<u64>)>;
 type Call<C> = Pin<Box<dyn Future<Output = Answered<C>> + Send>>;
 
-/// Entries on their way to a peer.
+/// An append that is in flight to a peer.
 pub(super) struct Underway<C: RaftTypeConfig> {
     vote: Vote<C::NodeId>,
     /// The entry before the first one.
@@ -51,7 +52,7 @@ pub(super) struct Underway<C: RaftTypeConfig> {
 fn begin<C: RaftTypeConfig>(peer: &Arc<Peer>, body: Bytes) -> Call<C> {
     let peer = Arc::clone(peer);
     Box::pin(async move {
-        // Connecting is not part of the sample.
+        // Connect first, so that the latency sample excludes the handshake.
         let opened = peer.connection(Class::Log).client(PATIENCE).await;
         opened.map_err(|failure| (failure, None))?;
         let sent = peer.clock.now();
@@ -68,7 +69,7 @@ fn last_of<C: RaftTypeConfig>(rpc: &AppendEntriesRequest<C>) -> Option<LogId<C::
 }
 
 impl<C: RaftTypeConfig> Underway<C> {
-    /// Whether these entries begin the request.
+    /// Returns whether the entries in flight are a prefix of the request's entries.
     fn begins(&self, rpc: &AppendEntriesRequest<C>) -> bool {
         let is_same = self.vote == rpc.vote && self.prev == rpc.prev_log_id;
         is_same && self.last <= last_of(rpc)
@@ -76,14 +77,14 @@ impl<C: RaftTypeConfig> Underway<C> {
 }
 
 impl<C: RaftTypeConfig> RaftPeer<C> {
-    /// Sends entries, or goes on with those that are on their way already. Returns within `patience`.
+    /// Sends entries, or keeps waiting for those already in flight. Returns within `patience`.
     pub(super) async fn append(
         &mut self,
         rpc: AppendEntriesRequest<C>,
         patience: Duration,
     ) -> Outcome<C, AppendEntriesResponse<C::NodeId>, RaftFailure<C>> {
         if is_torn(&rpc) {
-            // openraft looks again what the peer needs: a snapshot, say.
+            // The error makes openraft decide again what to send, which may be a snapshot.
             let why = "the log has changed while it was read";
             return Err(RPCError::Network(network(&why)));
         }
@@ -102,7 +103,8 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         let (peer, body) = (self.peer.clone(), self.beat(&underway, committed)?);
         let beats = &mut self.progress().beats;
         if beats.is_waiting() {
-            // A peer whose disk stalls has acknowledged all by now: asked nothing, it would be as silent as one that is gone.
+            // A peer with a stalled disk has acknowledged all packets by now. Without a ping, it
+            // would look as silent as a dead peer.
             peer.connection(Class::Log).prod();
         }
         beats.send(&peer, body, patience * 2);
@@ -136,7 +138,8 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         })
     }
 
-    /// A heartbeat that also asks whether the peer has the entry before those that are on their way, and tells what is committed.
+    /// Encodes a heartbeat that carries the commit index, and checks that the peer has the entry
+    /// before those in flight.
     fn beat(
         &self,
         underway: &Underway<C>,
@@ -156,7 +159,7 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         body.map_err(|error| RPCError::Unreachable(unreachable(&error)))
     }
 
-    /// The entries are there, or not.
+    /// Handles the result of the append.
     fn on_answer(
         &self,
         underway: &Underway<C>,
@@ -168,7 +171,7 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         let response = answered.map_err(|failed| self.failed(kind, failed, patience))?;
         lock(&self.peer.budget).on_answer(underway.bytes);
         Ok(match response {
-            // More has come to the log since they were sent.
+            // The request has more entries than the append that was in flight.
             AppendEntriesResponse::Success if underway.last != wanted => {
                 AppendEntriesResponse::PartialSuccess(underway.last.clone())
             }
@@ -176,7 +179,7 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         })
     }
 
-    /// The peer lives, and the entries are still on their way.
+    /// Handles a heartbeat result that arrives while the append is still in flight.
     fn on_beat(
         &mut self,
         underway: Underway<C>,
@@ -190,7 +193,7 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         }
         let is_open = self.peer.connection(Class::Log).open_number().is_some();
         if is_open && self.is_overdue(&underway) && self.peer.is_silent(Class::Log, patience * 2) {
-            // It answers there and acknowledges nothing here: what was on its way is lost.
+            // The control connection works but the log connection is silent, so the append is lost.
             return Err(self.give_up(Class::Log, patience));
         }
         self.shorten(&underway);
@@ -198,14 +201,15 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         self.progress().underway = Some(underway);
         match prev {
             Some(_) => Ok(AppendEntriesResponse::PartialSuccess(prev)),
-            // openraft has no word for it.
+            // openraft cannot represent a partial success without any entry.
             None => Err(RPCError::Timeout(
                 self.timeout(RPCTypes::AppendEntries, patience),
             )),
         }
     }
 
-    /// Nobody has answered in time. Who acknowledges at least has a slow disk.
+    /// Handles the deadline when neither the append nor a heartbeat has a response. A peer that
+    /// still acknowledges packets is assumed to have a slow disk, and keeps its connections.
     fn on_late(
         &mut self,
         underway: Underway<C>,
@@ -222,13 +226,13 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         Err(RPCError::Timeout(timeout))
     }
 
-    /// Whether the entries have taken longer than the path explains.
+    /// Returns whether the append has taken longer than the measured latency explains.
     fn is_overdue(&self, underway: &Underway<C>) -> bool {
         let limit = |class| self.peer.silence_limit(class, Duration::ZERO);
         self.peer.clock.now() - underway.begun > limit(Class::Log).max(limit(Class::Control))
     }
 
-    /// Nothing comes on this connection any more.
+    /// Closes a silent connection, and returns the error to report to openraft.
     fn give_up(
         &self,
         class: Class,
@@ -243,7 +247,7 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         )
     }
 
-    /// What follows should take less time, if it can be cut.
+    /// Shrinks the byte budget if an append of several entries is overdue.
     fn shorten(&self, underway: &Underway<C>) {
         if underway.entries > 1 && self.is_overdue(underway) {
             lock(&self.peer.budget).on_late(underway.bytes);

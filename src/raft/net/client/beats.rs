@@ -16,7 +16,8 @@ use crate::net::peer::{Class, Peer};
 use crate::net::verdict::{Failure, Verdict};
 use crate::wire::APPEND;
 
-/// Enough for an RTT of more than 1 s, and a bound on the calls that a hung peer holds.
+/// The limit on heartbeats in flight. It allows an RTT of more than 1 s, and bounds the calls to a
+/// hung peer.
 const IN_FLIGHT_MAX: usize = 32;
 
 pub(super) type Beaten<C> =
