@@ -158,8 +158,8 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
         self
     }
 
-    /// Lists the key of each node, which a secure endpoint requires. Only the holder of a node's key
-    /// can then vote or replicate under its ID. An ID may have several keys, for rotation.
+    /// Lists the key of each node, which a secure endpoint requires. Only the holder of a node's
+    /// key can then vote or replicate under its ID. An ID may have several keys, for rotation.
     pub fn node_keys(mut self, keys: impl IntoIterator<Item = (C::NodeId, PeerKey)>) -> Self {
         let encode = |(id, key)| Some((PeerIdentity::of(self.me.cluster, &id).ok()?.node, key));
         self.settings.keys = NodeKeys(Arc::new(keys.into_iter().filter_map(encode).collect()));

@@ -12,8 +12,8 @@ const FSYNC: Duration = Duration::from_millis(10);
 /// The minimum timeout for installing a snapshot.
 const INSTALL_MIN: Duration = Duration::from_secs(10);
 
-/// The shortest timeouts of a cluster. [`RaftNet`](super::RaftNet) extends them when one RTT plus an
-/// `fsync` exceeds the heartbeat interval.
+/// The shortest timeouts of a cluster. [`RaftNet`](super::RaftNet) extends them when one RTT plus
+/// an `fsync` exceeds the heartbeat interval.
 ///
 /// By default, openraft starts an election after `election_max` plus a random time
 /// between `election_min` and `election_max`, checked every 1.5 heartbeats.

@@ -40,7 +40,8 @@ pub struct ReadBatcher<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> ReadBatcher<C> {
     /// Creates a batcher for this node, whose reads fail unless a quorum responds within one
-    /// heartbeat interval. [`RaftNet::read_batcher`](crate::RaftNet::read_batcher) has no such limit.
+    /// heartbeat interval. [`RaftNet::read_batcher`](crate::RaftNet::read_batcher) has no such
+    /// limit.
     pub fn new(raft: Raft<C>) -> Self {
         let confirm: Confirm<C> = Arc::new(|raft| {
             Box::pin(async move { raft.get_read_log_id().await.map(|(read, _)| read) })

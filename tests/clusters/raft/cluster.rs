@@ -11,7 +11,7 @@ use crate::block_on;
 use crate::faulty_disk::FaultyDisk;
 use crate::node::{Cuts, Node, PATIENCE};
 
-/// Starts nodes 1 to `count`, and makes them a cluster.
+/// Starts nodes 1 to `count`, and initializes them as a cluster.
 pub(crate) async fn cluster(count: u64, cuts: &Cuts) -> Vec<Node> {
     let mut nodes = Vec::new();
     for id in 1..=count {
@@ -25,7 +25,7 @@ pub(crate) async fn cluster(count: u64, cuts: &Cuts) -> Vec<Node> {
     nodes
 }
 
-/// Waits until all of the nodes follow one of them; where it stands among them.
+/// Waits until all nodes agree on a leader among them, and returns its index in `nodes`.
 pub(crate) async fn leader(nodes: &[Node]) -> usize {
     let led = async {
         loop {
@@ -37,7 +37,7 @@ pub(crate) async fn leader(nodes: &[Node]) -> usize {
             if let Some(at) = at.filter(|_| leaders.iter().all(|leader| *leader == leaders[0])) {
                 return at;
             }
-            // No call waits for what several nodes think.
+            // Poll, because openraft can wait on only one node's metrics.
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
@@ -45,7 +45,7 @@ pub(crate) async fn leader(nodes: &[Node]) -> usize {
     led.expect("the nodes agree on a leader")
 }
 
-/// Writes strings at the leader, whoever that is, and notes them.
+/// Writes `count` strings through the current leader, and appends them to `written`.
 pub(crate) async fn write(nodes: &[Node], count: usize, written: &mut Vec<String>) {
     for _ in 0..count {
         let string = format!("string {}", written.len());
@@ -63,7 +63,7 @@ pub(crate) async fn write(nodes: &[Node], count: usize, written: &mut Vec<String
     }
 }
 
-/// A string that was written twice, because its first answer was lost, counts once.
+/// Asserts that `found` equals `written`, ignoring duplicates from retried writes.
 fn assert_all_there(found: &[String], written: &[String]) {
     let mut found = found.to_vec();
     found.dedup();
@@ -85,7 +85,7 @@ fn three_nodes_elect_a_leader_replicate_and_survive_its_loss() {
             println!("round {round}: node {id} led and is lost");
             let (addr, disk) = lost.stop().await;
             write(&nodes, 40, &mut written).await;
-            // It comes back with what a power loss has left.
+            // Restart the node with the data that survived a power loss.
             let disk = disk.crashed(&mut random);
             nodes.push(Node::start(id, Some(addr), disk, &cuts).await);
         }
@@ -156,7 +156,7 @@ fn reads_on_the_leader_are_linearizable_and_on_the_cut_off_leader_refused() {
         for node in &nodes {
             cuts.cut(old.id, node.id);
         }
-        // The others elect another one, and decide without the old one.
+        // The other nodes elect a new leader, and commit without the old one.
         write(&nodes, 5, &mut written).await;
         batcher.linearizable().await.unwrap_err();
         assert!(old.machine.strings().len() <= 5, "eventual: it is behind");
@@ -170,7 +170,8 @@ fn reads_on_the_leader_are_linearizable_and_on_the_cut_off_leader_refused() {
     });
 }
 
-/// openraft#2080: without the guard, node 2 hears the old leader and votes for nobody, and nothing is decided for ever.
+/// openraft#2080: without the quorum guard, the one follower that still hears the old leader (the
+/// bridge) refuses all candidates, and the cluster stalls forever.
 #[test]
 fn r10_an_old_leader_behind_a_bridge_gives_way_to_one_that_a_quorum_hears() {
     block_on(async {
@@ -190,7 +191,7 @@ fn r10_an_old_leader_behind_a_bridge_gives_way_to_one_that_a_quorum_hears() {
         for node in &nodes {
             cuts.cut(old.id, node.id);
         }
-        // The bridge and the two others are a quorum, and all connected with each other.
+        // The bridge and the two other nodes are fully connected, and form a quorum.
         nodes.push(bridge);
         let terms: Vec<_> = nodes
             .iter()

@@ -1,4 +1,4 @@
-//! R14: what the log does when the disk fails. Nothing that was acknowledged may be lost, and what is damaged is not taken for whole.
+//! Disk faults (R14): the log never loses acknowledged data, and always detects corruption.
 
 use aqueduct_raft::{LogConfig, OpenError, Place, RedbLog};
 use aqueduct_testkit::random::Random;
@@ -15,7 +15,7 @@ fn open(disk: &FaultyDisk) -> Result<RedbLog<Types>, OpenError> {
     RedbLog::open_backend(disk.clone(), Some(disk.clone()), &identity(1), &config)
 }
 
-/// What a log should hold.
+/// The expected contents of a log.
 #[derive(Clone, Copy, Debug, Default)]
 struct Model {
     term: u64,
@@ -24,7 +24,7 @@ struct Model {
 }
 
 impl Model {
-    /// Does something to the log; afterwards the log has answered for all of it.
+    /// Applies a random operation to the model and the log, and waits for its acknowledgement.
     async fn step(&mut self, log: &mut RedbLog<Types>, random: &mut Random) {
         match random.below(8) {
             0 => {
@@ -48,7 +48,7 @@ impl Model {
         }
     }
 
-    /// The log holds this. A purge may be forgotten: it frees room, and promises nothing.
+    /// Asserts that the log matches the model. A purge may be lost, because it is not durable.
     async fn assert_held(self, log: &mut RedbLog<Types>) {
         let vote = log.read_vote().await.unwrap();
         assert_eq!(vote.unwrap_or_default().leader_id().term, self.term);
@@ -73,7 +73,7 @@ fn r14_torn_writes_lose_nothing_that_was_acknowledged() {
                 for _ in 0..random.below(30) {
                     model.step(&mut log, &mut random).await;
                 }
-                // The power goes in the midst of the next write, of which nobody has been told.
+                // Power fails either just before or just after the next write.
                 let mut dying = model;
                 let before = disk.crashed(&mut random);
                 dying.step(&mut log, &mut random).await;
@@ -91,7 +91,7 @@ fn r14_torn_writes_lose_nothing_that_was_acknowledged() {
     }
 }
 
-/// Opens the disk and looks whether the model's content is there. How much of it is purged.
+/// Reopens the log, checks it against the model, and returns the number of purged entries.
 async fn reopened(disk: &FaultyDisk, model: Model) -> u64 {
     let mut log = open(disk).unwrap();
     model.assert_held(&mut log).await;
@@ -118,7 +118,7 @@ fn r14_a_vote_that_was_answered_survives_a_crash_right_after() {
     }
 }
 
-/// A disk on which a log was closed, and one on which it was not.
+/// Returns two disks with the same log: one after a clean close, and one after a crash.
 fn disks_with_a_log() -> [FaultyDisk; 2] {
     block_on(async {
         let closed = FaultyDisk::default();
@@ -150,7 +150,7 @@ fn r14_a_bit_flip_in_a_committed_entry_refuses_to_start_and_says_where() {
                 .filter(|at| bytes[*at..].starts_with(wanted.as_bytes()))
                 .collect();
             assert!(!places.is_empty(), "entry {index} lies on the disk");
-            // Copies that older commits have left behind are damaged, too.
+            // Corrupt every copy of the entry, including those left by older commits.
             let mut bytes = bytes;
             for at in places {
                 bytes[at + 9] ^= 0x10;
@@ -160,7 +160,7 @@ fn r14_a_bit_flip_in_a_committed_entry_refuses_to_start_and_says_where() {
             let OpenError::Corrupt { at, .. } = error else {
                 panic!("{error:?}");
             };
-            // What needs a repair first cannot be looked into.
+            // A file that needs crash recovery cannot be scanned to find the entry.
             let expected = [Place::Entry(index), Place::File];
             assert!(expected.contains(&at), "{at:?}");
             if std::ptr::eq(disk, &closed) {
@@ -208,7 +208,7 @@ fn r14_an_fsync_error_stops_the_node_for_good() {
             ..Faults::default()
         });
         log.blocking_append([entry(10)]).await.unwrap_err();
-        // That the next sync would succeed does not help: what the failed one has left is not known.
+        // A successful sync would not help, because the effect of the failed one is unknown.
         disk.set_faults(Faults::default());
         let syncs = disk.syncs();
         assert_stopped(&mut log).await;
@@ -222,7 +222,7 @@ fn r14_an_fsync_error_stops_the_node_for_good() {
     });
 }
 
-/// Every operation fails, and says why.
+/// Asserts that every operation fails, and that the log reports its failure.
 async fn assert_stopped(log: &mut RedbLog<Types>) {
     let errors: [Result<(), StorageError<u64>>; 8] = [
         log.blocking_append([entry(10)]).await,
@@ -270,8 +270,8 @@ fn r14_a_full_disk_stops_the_node_and_loses_nothing() {
     });
 }
 
-/// No software helps against a disk that says it has written and has not. What is left is an older state, or a refusal, but never a
-/// mixture.
+/// A disk that reports a sync without performing it can lose acknowledged data. The log must then
+/// open in an older consistent state, or fail to open.
 #[test]
 fn r14_a_disk_that_lies_about_syncs_gives_an_older_state_or_none() {
     let (mut older, mut refused) = (0, 0);

@@ -1,5 +1,4 @@
-//! A disk in memory that does what disks do when nobody looks: it forgets what was not synced, tears writes, flips bits, runs full,
-//! and fails.
+//! An in-memory disk that can lose unsynced data, tear writes, fill up, stall and fail.
 
 use std::collections::VecDeque;
 use std::io;
@@ -9,42 +8,44 @@ use redb::StorageBackend;
 
 use aqueduct_testkit::random::Random;
 
-/// What one write of the hardware keeps whole.
+/// The unit that the hardware writes atomically.
 const SECTOR: usize = 512;
 
-/// A handle: clones are the same disk.
+/// A handle to a disk. Clones share the same data.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FaultyDisk(Arc<Mutex<Image>>);
 
 #[derive(Debug, Default)]
 struct Image {
-    /// What a reader sees.
+    /// The contents that reads return.
     now: Vec<u8>,
-    /// What has survived whatever comes.
+    /// The contents that survive a power loss.
     durable: Vec<u8>,
-    /// What happened since the last sync.
+    /// The changes since the last sync.
     unsynced: Vec<Change>,
-    /// What late syncs have yet to keep.
+    /// The changes of syncs that `Faults::syncs_late` has delayed.
     late: VecDeque<Vec<Change>>,
     syncs: usize,
     faults: Faults,
     /// The next sync waits until this channel closes.
     stall: Option<mpsc::Receiver<()>>,
     sync_time: std::time::Duration,
-    /// Changes and syncs that still take effect; `None`: all of them. One count for all files of a machine.
+    /// The number of changes and syncs until the power fails, or `None` if it does not. All files
+    /// of one machine share the count.
     power: Arc<Mutex<Option<usize>>>,
 }
 
-/// What goes wrong from now on.
+/// The faults to inject.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Faults {
-    /// Syncs say that they succeeded, and keep nothing.
+    /// Syncs report success, but make nothing durable.
     pub(crate) syncs_are_lost: bool,
     /// Syncs fail.
     pub(crate) syncs_fail: bool,
-    /// A sync keeps what came before the sync so many before it: whoever relies on it answers before his data are safe.
+    /// Each sync takes effect only this many syncs later, which simulates acknowledging data before
+    /// it is durable.
     pub(crate) syncs_late: usize,
-    /// The disk has this many bytes.
+    /// The size of the disk in bytes.
     pub(crate) capacity: Option<usize>,
 }
 
@@ -68,7 +69,7 @@ impl Change {
         }
     }
 
-    /// As much of it as reaches the disk when the power goes.
+    /// Returns a random prefix of whole sectors, as left by a power loss during the write.
     fn torn(&self, random: &mut Random) -> Change {
         match self {
             Change::Len(len) => Change::Len(*len),
@@ -98,13 +99,13 @@ impl FaultyDisk {
         sender
     }
 
-    /// Syncs that were asked for.
+    /// Returns the number of sync calls.
     pub(crate) fn syncs(&self) -> usize {
         self.0.lock().unwrap().syncs
     }
 
-    /// The disk after the power went: what was synced, and of the rest a part, each write whole, torn or not at all. A disk with no
-    /// faults.
+    /// Returns a fault-free copy of the disk as it would be after a power loss. Synced data
+    /// survives, and each unsynced write is randomly kept, torn or lost.
     pub(crate) fn crashed(&self, random: &mut Random) -> FaultyDisk {
         let image = self.0.lock().unwrap();
         let mut bytes = image.durable.clone();
@@ -121,12 +122,13 @@ impl FaultyDisk {
         FaultyDisk::holding(bytes)
     }
 
-    /// The power goes after so many more changes and syncs, perhaps in the midst of a commit. Whoever writes later does not notice.
+    /// Cuts the power after this many more changes and syncs, possibly during a commit. Later
+    /// writes appear to succeed, but never become durable.
     pub(crate) fn lose_power(&self, after: usize) {
         *self.power().lock().unwrap() = Some(after);
     }
 
-    /// The power stays, if it is still there.
+    /// Cancels a scheduled power loss, unless it has already happened.
     pub(crate) fn keep_power(&self) {
         let power = self.power();
         let mut power = power.lock().unwrap();
@@ -137,7 +139,7 @@ impl FaultyDisk {
         *self.power().lock().unwrap() != Some(0)
     }
 
-    /// From now on both lose their power at the same moment, and the steps of both count.
+    /// Makes both disks lose power at the same moment. Operations on either one count down to it.
     pub(crate) fn share_power_of(&self, other: &FaultyDisk) {
         self.0.lock().unwrap().power = other.power();
     }
@@ -146,7 +148,7 @@ impl FaultyDisk {
         self.0.lock().unwrap().power.clone()
     }
 
-    /// A copy of what is on the disk.
+    /// Returns a copy of the current contents.
     pub(crate) fn bytes(&self) -> Vec<u8> {
         self.0.lock().unwrap().now.clone()
     }
@@ -186,7 +188,7 @@ impl Image {
         }
     }
 
-    /// Whether there is power for one more step.
+    /// Counts one operation towards a scheduled power loss, and returns whether power is still on.
     fn draw_power(&self) -> bool {
         match &mut *self.power.lock().unwrap() {
             None => true,

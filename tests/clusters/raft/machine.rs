@@ -1,4 +1,4 @@
-//! A state machine in memory: the strings that were applied.
+//! An in-memory state machine that collects the applied strings.
 
 use std::io::Cursor;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -25,12 +25,13 @@ struct Applied {
     strings: Vec<String>,
 }
 
-/// A handle: clones are the same machine.
+/// A handle to a state machine. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Machine {
     applied: Arc<Mutex<Applied>>,
     snapshot: Arc<Mutex<Option<Vec<u8>>>>,
-    /// MiB that follow the state in a snapshot that is sent, or did in the one that came: a large one needs no large log.
+    /// The MiB of padding to add to a sent snapshot, or found intact in the last received one.
+    /// Padding makes a snapshot large without a large log.
     pub(crate) padding_mib: Arc<AtomicUsize>,
 }
 
@@ -44,7 +45,8 @@ impl Machine {
     }
 }
 
-/// The MiB of this number of the padding. It begins with a zero, of which JSON has none.
+/// Returns the padding block with this number. It starts with a zero byte, which marks the end of
+/// the JSON state.
 fn padding(number: usize) -> Vec<u8> {
     u64::try_from(number).unwrap().to_be_bytes().repeat(MIB / 8)
 }
@@ -56,7 +58,7 @@ fn padded(mut snapshot: Snapshot<Types>, mib: usize) -> Snapshot<Types> {
     snapshot
 }
 
-/// The state, and how many MiB of padding behind it are right.
+/// Returns the state, and the number of intact 1 MiB padding blocks after it.
 fn unpadded(bytes: &[u8]) -> (Vec<u8>, usize) {
     let end = bytes.iter().position(|byte| *byte == 0);
     let (state, rest) = bytes.split_at(end.unwrap_or(bytes.len()));
@@ -147,7 +149,7 @@ impl RaftStateMachine<Types> for Machine {
             return Ok(None);
         };
         let mib = self.padding_mib.load(Ordering::Relaxed);
-        // All nodes share the thread of the runtime.
+        // Do not block the runtime's only thread, which all nodes share.
         let padded = spawn_blocking(move || padded(snapshot, mib));
         Ok(Some(padded.await.unwrap()))
     }

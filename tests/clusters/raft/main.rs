@@ -1,6 +1,6 @@
-//! Raft over aqueduct: openraft's own suite on the log store, a disk that fails in every way, and clusters on loopback.
+//! Raft tests: openraft's storage suite, disk faults, and clusters on loopback.
 //!
-//! The names `r1_…` to `r22_…` are those of the rows of the design's list; a failure prints its seed.
+//! `CONTRIBUTING.md` defines the prefixes `r1_` to `r22_`. Randomized tests print their seed.
 #![expect(
     clippy::unwrap_used,
     reason = "a test ends where something unexpected happens"
@@ -30,7 +30,7 @@ use std::io::Cursor;
 use aqueduct_raft::PeerIdentity;
 
 openraft::declare_raft_types!(
-    /// Strings go in; how many there were comes out.
+    /// A command is a string, and its response is the number of strings applied so far.
     pub(crate) Types: D = String, R = u64, NodeId = u64, Node = openraft::BasicNode
 );
 
@@ -38,7 +38,7 @@ fn identity(node: u64) -> PeerIdentity {
     PeerIdentity::of(0xA9_u128 << 100, &node).unwrap()
 }
 
-/// Runs a future on a runtime of its own.
+/// Runs a future on a new single-threaded runtime.
 fn block_on<F: Future>(future: F) -> F::Output {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -1,4 +1,4 @@
-//! R2: what openraft is told when a call fails; each row of the table against a peer that behaves so.
+//! Network error mapping (R2): tests the errors reported to openraft against misbehaving peers.
 
 mod late;
 
@@ -24,7 +24,7 @@ use crate::{Types, block_on, identity};
 
 type Failed = RPCError<u64, BasicNode, RaftError<u64>>;
 
-/// Time for a call; a quarter is openraft's.
+/// The hard deadline of a call. Its soft deadline is three quarters of this.
 const TTL: Duration = Duration::from_millis(800);
 
 async fn net(me: PeerIdentity) -> RaftNet<Types> {
@@ -62,7 +62,7 @@ async fn vote(peer: &mut RaftPeer<Types>) -> Result<VoteResponse<u64>, Failed> {
     peer.vote(request, RPCOption::new(TTL)).await
 }
 
-/// What a call was answered, and its text.
+/// Asserts that a call failed with `Unreachable`, and returns the error message.
 #[track_caller]
 fn unreachable<T: std::fmt::Debug>(result: Result<T, Failed>) -> String {
     let error = result.expect_err("it fails");
@@ -70,7 +70,7 @@ fn unreachable<T: std::fmt::Debug>(result: Result<T, Failed>) -> String {
     error.to_string()
 }
 
-/// Serves calls as this node, by a function.
+/// Starts a fake node that sends `hello` and handles calls with `function`.
 async fn fake<A>(
     hello: Hello,
     function: impl Fn(CallCx, Bytes) -> A + Send + Sync + 'static,
@@ -167,7 +167,7 @@ fn r21_a_black_hole_is_unreachable_and_calls_go_on_three_heartbeats_after_its_en
         vote(&mut peer).await.unwrap();
         relay.cut(true);
         let begun = net.peer_health(&2).unwrap().control.opened;
-        // So long that the SYNs of one handshake would leave seconds apart.
+        // Keep the link down until the SYN retransmissions of one handshake would be seconds apart.
         for _ in 0..6 {
             println!("{}", unreachable(vote(&mut peer).await));
         }
@@ -277,7 +277,7 @@ fn r2_a_body_over_the_budget_is_cut_but_one_entry_is_always_sent() {
         append(&mut peer, entries, ttl).await.unwrap();
         let health = net.peer_health(&2).unwrap();
         assert!(health.log.is_open && !health.control.is_open, "{health:?}");
-        // One of twenty megabytes: longer than a frame, and than the layer's usual requests.
+        // A 20 MiB entry exceeds both a frame and the RPC layer's default request limit.
         let huge = Entry::<Types> {
             log_id: log_id(1, 1, 2),
             payload: EntryPayload::Normal("y".repeat(20 << 20)),
@@ -292,7 +292,7 @@ fn success() -> Bytes {
     [&[0][..], &response].concat().into()
 }
 
-/// Entry 7, longer than any heartbeat.
+/// Returns entry 7, which is larger than any heartbeat.
 fn large() -> Vec<Entry<Types>> {
     let payload = EntryPayload::Normal("x".repeat(40_000));
     let log_id = log_id(1, 1, 7);
@@ -303,8 +303,8 @@ fn is_heartbeat(body: &Bytes) -> bool {
     body.len() < 1_000
 }
 
-/// A leader that was replaced may still read its log for a follower, while the next leader writes it anew (seed 43 of the simulated
-/// cluster): entry 8 of term 3 does not follow entry 7 of term 1.
+/// A deposed leader may read its log for a follower while the next leader overwrites it. The leader
+/// of term 1 must not send the resulting entry of term 3.
 #[test]
 fn entries_of_a_later_leader_are_not_sent() {
     block_on(async {
@@ -325,7 +325,7 @@ fn entries_of_a_later_leader_are_not_sent() {
     });
 }
 
-/// openraft 0.9 may purge entries while it reads them for a follower, and sends the rest.
+/// openraft 0.9 may purge entries while reading them for a follower, and then sends the remainder.
 #[test]
 fn entries_with_a_hole_before_them_are_neither_sent_nor_taken() {
     block_on(async {
@@ -342,13 +342,13 @@ fn entries_with_a_hole_before_them_are_neither_sent_nor_taken() {
         let error = sent.await.expect_err("it begins with entry 7");
         assert!(matches!(error, RPCError::Network(_)), "{error:?}");
 
-        // From somebody who sends it all the same.
+        // The receiver also rejects the request from a sender that does not check.
         let answer = say(&node, net.hello(), &request).await.unwrap();
         assert_eq!(answer[..2], [1, 4], "malformed (docs/WIRE.md)");
     });
 }
 
-/// Sends an append as it is, as whoever `hello` says.
+/// Sends an append without validating it, as the node that `hello` names.
 async fn say(
     node: &Node,
     hello: Hello,
@@ -361,7 +361,7 @@ async fn say(
     client.await.unwrap().call(APPEND, body).await
 }
 
-/// openraft 0.9 saved such a vote, and ended then and at each start.
+/// openraft 0.9 would store a vote without a candidate, and then stop at every start.
 #[test]
 fn a_vote_for_nobody_ends_no_node_and_who_has_no_name_asks_for_nothing() {
     block_on(async {
@@ -379,7 +379,7 @@ fn a_vote_for_nobody_ends_no_node_and_who_has_no_name_asks_for_nothing() {
         };
         let refused = say(&node, nameless, &request).await.unwrap_err();
         assert!(refused.to_string().contains("node name"), "{refused}");
-        // Only there can a vote be for nobody.
+        // A vote can lack a candidate only with this feature.
         #[cfg(feature = "single-term-leader")]
         {
             let mut request = request;
@@ -395,7 +395,8 @@ fn a_vote_for_nobody_ends_no_node_and_who_has_no_name_asks_for_nothing() {
     });
 }
 
-/// The peer never answers an append without entries: news of a commit need not wait for it, and get there.
+/// The peer never responds to empty appends. A commit notification must succeed anyway, and must
+/// reach the peer.
 #[test]
 fn a_commit_is_told_without_waiting_for_an_answer() {
     block_on(async {
@@ -423,7 +424,7 @@ fn a_commit_is_told_without_waiting_for_an_answer() {
         loop {
             let appended = append(&mut peer, large(), TTL).await.unwrap();
             assert_eq!(appended, AppendEntriesResponse::Success);
-            // Again, if this test was held up for longer than an answer is fresh.
+            // Retry if the test was delayed until the peer's confirmation expired.
             if peer
                 .append_entries(news.clone(), RPCOption::new(TTL))
                 .await
@@ -433,7 +434,7 @@ fn a_commit_is_told_without_waiting_for_an_answer() {
             }
         }
         said.recv().await.unwrap();
-        // The same again is a heartbeat: the peer itself is asked.
+        // Repeating the request makes it a heartbeat, which waits for the peer.
         let asked = peer.append_entries(news, RPCOption::new(TTL)).await;
         assert!(matches!(asked, Err(RPCError::Timeout(_))), "{asked:?}");
     });

@@ -1,4 +1,4 @@
-//! A node in this process: endpoint, net, log, machine and Raft; and a net between nodes in which links can be cut.
+//! An in-process Raft node, and a network wrapper whose links can be cut.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -29,10 +29,10 @@ use crate::faulty_disk::FaultyDisk;
 use crate::machine::Machine;
 use crate::{Types, identity};
 
-/// No step of a cluster takes longer; nothing is asserted about how long it takes.
+/// The timeout for any step of a test. It only detects hangs, and asserts nothing about speed.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(40);
 
-/// Times for a machine that has other things to do.
+/// Returns timeouts that are long enough for a loaded machine.
 pub(crate) fn profile() -> RaftProfile {
     RaftProfile::from_measured(Duration::ZERO, Duration::from_millis(120))
 }
@@ -45,7 +45,7 @@ fn config(profile: &RaftProfile) -> Arc<Config> {
     })
 }
 
-/// Links from one node to another over which nothing goes.
+/// The directed links that are cut.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cuts(Arc<Mutex<BTreeSet<(u64, u64)>>>);
 
@@ -67,7 +67,7 @@ impl Cuts {
     }
 }
 
-/// The node's net, with links that may be cut.
+/// A `RaftNet` whose links can be cut.
 #[derive(Clone)]
 pub(crate) struct CutNet {
     net: RaftNet<Types>,
@@ -153,7 +153,7 @@ impl RaftNetwork<Types> for CutPeer {
     }
 }
 
-/// A node that runs. Dropped, it is gone without a word to its Raft.
+/// A running node. Dropping it does not shut its Raft down gracefully.
 pub(crate) struct Node {
     pub(crate) id: u64,
     pub(crate) addr: SocketAddr,
@@ -162,12 +162,12 @@ pub(crate) struct Node {
     pub(crate) net: RaftNet<Types>,
     pub(crate) raft: Raft<Types>,
     _server: RaftServer,
-    /// Ends with the node.
+    /// The election task, which is aborted when the node is dropped.
     _elections: JoinSet<()>,
 }
 
 impl Node {
-    /// Starts a node on a disk, at an address of its own or the one that it had.
+    /// Starts a node on `disk`. It binds to `addr`, or to a new address if that is `None`.
     pub(crate) async fn start(
         id: u64,
         addr: Option<SocketAddr>,
@@ -232,13 +232,13 @@ impl Node {
         }
     }
 
-    /// Stops it; what is left is its address and its disk.
+    /// Stops the node, and returns its address and disk for a restart.
     pub(crate) async fn stop(self) -> (SocketAddr, FaultyDisk) {
         self.raft.shutdown().await.unwrap();
         (self.addr, self.disk.clone())
     }
 
-    /// Waits until the machine holds these strings.
+    /// Waits until the state machine holds exactly these strings.
     pub(crate) async fn has(&self, strings: &[String]) {
         let looks = tokio::time::timeout(PATIENCE, async {
             let mut metrics = self.raft.metrics();
@@ -262,7 +262,7 @@ async fn bind(addr: Option<SocketAddr>) -> Endpoint {
     let Some(addr) = addr else {
         return Endpoint::bind("127.0.0.1:0").await.unwrap();
     };
-    // What the node that stopped had open goes within some turns of the runtime.
+    // Retry, because a stopped node's tasks take a moment to release the socket.
     for _ in 0..2_000 {
         match Endpoint::bind(addr).await {
             Ok(endpoint) => return endpoint,

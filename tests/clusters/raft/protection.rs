@@ -1,4 +1,4 @@
-//! What a program gets from the Raft layer when disks lose data or lag.
+//! Tests of lost data, stalled disks, cluster creation and leadership transfer.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -48,7 +48,7 @@ fn a_leader_survives_a_follower_that_lost_entries_with_or_without_protection() {
             );
             write(&nodes, 3, &mut written).await;
             let follower = nodes.remove((leader(&nodes).await + 1) % 3);
-            // A copy of a running node has the same history of runs.
+            // A copy of a running node's disk has the same start history as the original.
             let (id, copy) = (follower.id, FaultyDisk::holding(follower.disk.bytes()));
             write(&nodes, 3, &mut written).await;
             let at = leader(&nodes).await;
@@ -182,7 +182,7 @@ fn a_new_leader_hands_over_only_when_it_can_vote() {
     });
 }
 
-/// Returns a log as a crash leaves it after three commits, with its receipt.
+/// Returns the bytes of a log and its receipt file, as a crash after three commits leaves them.
 fn crashed_log(directory: &Path) -> [Vec<u8>; 2] {
     let path = directory.join("running.redb");
     let mut log = RedbLog::<Types>::open(&path, &identity(1)).unwrap();
@@ -216,7 +216,7 @@ fn a_corrupt_last_commit_is_not_mistaken_for_a_torn_write() {
         last_index(&corrupt, &receipt),
         Err(OpenError::Corrupt { .. })
     ));
-    // A write that was torn by a power loss has no receipt, and a receipt may be lost itself.
+    // A torn write has no receipt, so the log rolls back. Losing only the receipt is harmless.
     assert_eq!(last_index(&corrupt, &[]).unwrap(), Some(1));
     for receipt in [&receipt[..], &receipt[..9], &[0xff; 40]] {
         assert_eq!(last_index(&whole, receipt).unwrap(), Some(2));

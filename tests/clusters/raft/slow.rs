@@ -13,7 +13,7 @@ use crate::cluster::{leader, write};
 use crate::faulty_disk::FaultyDisk;
 use crate::node::{Cuts, Node, PATIENCE};
 
-/// A commit takes two of these, which is longer than openraft waits for a vote.
+/// A commit takes two syncs, which together are longer than openraft waits for a vote.
 const SLOW_SYNC: Duration = Duration::from_millis(80);
 
 async fn start(id: u64, profile: &RaftProfile, sync: Duration) -> Node {
@@ -133,7 +133,7 @@ fn late_votes_of_a_minority_elect_no_leader() {
     });
 }
 
-/// The old leader still believes in its quorum long after the others have replaced it.
+/// The old leader's quorum timeout has not expired when the other nodes replace it.
 #[test]
 fn replaced_leader_with_longer_timeouts_serves_no_read() {
     block_on(async {

@@ -1,4 +1,4 @@
-//! R13: snapshots, on their way and at their end.
+//! Snapshot transfer and installation (R13).
 
 use std::io::Cursor;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ fn r13_a_follower_whose_log_was_purged_gets_a_snapshot() {
         let id = lagging.id;
         let (addr, disk) = lagging.stop().await;
         write(&nodes, 20, &mut written).await;
-        // Some megabytes.
+        // Make the snapshot about 4 MB.
         for number in 0..40 {
             let string = format!("{number}{}", "z".repeat(100_000));
             let at = leader(&nodes).await;
@@ -58,7 +58,7 @@ fn r13_a_follower_whose_log_was_purged_gets_a_snapshot() {
     });
 }
 
-/// The snapshot has 32 MiB, or `RAFT_SNAPSHOT_MIB`.
+/// The snapshot size is 32 MiB, unless `RAFT_SNAPSHOT_MIB` overrides it.
 #[test]
 fn r17_entries_of_8_mib_beside_a_large_snapshot_cost_no_leader() {
     let mib = std::env::var("RAFT_SNAPSHOT_MIB").map_or(32, |mib| mib.parse().unwrap());
@@ -73,7 +73,7 @@ fn r17_entries_of_8_mib_beside_a_large_snapshot_cost_no_leader() {
         for node in &nodes {
             node.has(&written).await;
             node.machine.padding_mib.store(mib, Ordering::Relaxed);
-            // The machine has applied before the metrics say so.
+            // The metrics lag behind the state machine, so wait for them too.
             let wait = node.raft.wait(Some(PATIENCE));
             let told = wait.metrics(
                 |now| now.last_applied.map(|id| id.index) == now.last_log_index,
@@ -98,7 +98,8 @@ fn r17_entries_of_8_mib_beside_a_large_snapshot_cost_no_leader() {
             let at = leader(&nodes).await;
             nodes[at].raft.client_write(string.clone()).await.unwrap();
             written.push(string);
-            // One a second as long as it travels: each stays in memory a dozen times.
+            // Write one entry per second during the transfer, because the nodes keep about a dozen
+            // copies of each in memory.
             let wait = node.raft.wait(Some(Duration::from_secs(1)));
             let _ = wait.metrics(|now| now.snapshot.is_some(), "it came").await;
         }
@@ -120,7 +121,7 @@ fn snapshot(bytes: usize) -> Snapshot<Types> {
     }
 }
 
-/// A node that reads nothing, and says when somebody has begun and has given up.
+/// A service that reads nothing, and signals when a call starts and when it is cancelled.
 #[derive(Clone, Default)]
 struct Deaf {
     begun: Arc<Notify>,
@@ -137,7 +138,7 @@ impl Service for Deaf {
     }
 }
 
-/// A node at the end of a path that is slow for the first half MiB. How much it has read.
+/// A service that reads the first 512 KiB slowly, and counts the bytes that it has read.
 #[derive(Clone, Default)]
 struct Slow(Arc<AtomicUsize>);
 
@@ -169,7 +170,7 @@ async fn net_with_peer(service: impl Service) -> (RaftNet<Types>, BasicNode) {
     (build(1).await, BasicNode::new(addr))
 }
 
-/// Sends so many bytes to a node that never installs them: what openraft is told.
+/// Sends a snapshot of this size to a service that never installs it, and returns the error.
 async fn refused(service: impl Service, bytes: usize) -> StreamingError<Types, Fatal<u64>> {
     let (mut net, node) = net_with_peer(service).await;
     let mut peer = net.new_client(2, &node).await;
@@ -187,7 +188,7 @@ fn r2_a_snapshot_that_stands_still_is_a_timeout() {
     });
 }
 
-/// However long it takes: only what does not go on at all is given up.
+/// A transfer times out only if it stalls, however long it takes in total.
 #[test]
 fn r2_a_snapshot_on_a_slow_path_is_none_that_stands_still() {
     block_on(async {
@@ -219,7 +220,7 @@ fn r2_a_snapshot_that_is_cancelled_is_closed_and_the_receiver_hears_it() {
     });
 }
 
-/// The bytes of a snapshot call: what is documented, with data and end as given.
+/// Encodes a snapshot request as in `docs/WIRE.md`, with the given data and trailer.
 fn call_of(data: &[u8], sum: u32, bytes: u64) -> Vec<u8> {
     let snapshot = snapshot(0);
     let meta = postcard_of(&(Vote::<u64>::new_committed(1, 1), snapshot.meta));
@@ -263,7 +264,7 @@ fn r13_a_snapshot_that_is_damaged_or_cut_off_is_not_installed() {
         group[7] = 5;
         let mut wire = whole.clone();
         wire[8] = 7;
-        // Each with the kind of its fault (docs/WIRE.md).
+        // Each malformed body is paired with the expected error kind from `docs/WIRE.md`.
         for (body, kind) in [
             (call_of(&data, sum ^ 1, len), 6),
             (call_of(&data, sum, len - 1), 6),
@@ -278,7 +279,7 @@ fn r13_a_snapshot_that_is_damaged_or_cut_off_is_not_installed() {
             let (mut writer, reader) = client
                 .call_streaming(SNAPSHOT, &CallOptions::default())
                 .unwrap();
-            // Who has refused it reads no more.
+            // The send may fail, because the receiver stops reading once it rejects the snapshot.
             let _ = writer.send(body.into()).await;
             writer.finish();
             let answer = reader.read_whole(10_000).await.unwrap();

@@ -1,4 +1,4 @@
-//! The log store when nothing fails.
+//! Tests of the log store without disk faults.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ use crate::faulty_disk::FaultyDisk;
 use crate::machine::Machine;
 use crate::{Types, block_on, identity};
 
-/// An entry whose content shows where it belongs.
+/// Returns an entry whose content includes its index.
 pub(crate) fn entry(index: u64) -> Entry<Types> {
     Entry {
         log_id: log_id(1, 1, index),
@@ -24,7 +24,7 @@ pub(crate) fn content(index: u64) -> String {
     format!("the content of entry {index:05}, which nobody mistakes for another's")
 }
 
-/// Fails unless these are the entries of `from..to`.
+/// Asserts that `found` holds exactly the entries `from..to`.
 #[track_caller]
 pub(crate) fn assert_entries(found: &[Entry<Types>], from: u64, to: u64) {
     let indices: Vec<_> = found.iter().map(|entry| entry.log_id.index).collect();
@@ -71,7 +71,7 @@ fn r1_openrafts_storage_suite_passes_over_a_backend_with_and_without_a_thread() 
     Suite::test_all(InMemory(LogConfig { thread: false })).unwrap();
 }
 
-/// A snapshot that ends with another entry than the log has there contradicts all that the log has behind it.
+/// If a snapshot's last entry conflicts with the log, all later log entries are invalid too.
 #[test]
 fn purging_with_an_entry_that_the_log_does_not_have_leaves_nothing() {
     let folder = tempfile::tempdir().unwrap();
@@ -95,13 +95,14 @@ fn purging_with_an_entry_that_the_log_does_not_have_leaves_nothing() {
     });
 }
 
-/// Others may have entries of a leader's that its own disk has lost. Leading on in the same term, it would write others with their ids.
+/// Followers may have entries that the leader's own disk lost. If the leader continued in the same
+/// term, it would reuse their IDs for different entries.
 #[test]
 fn a_leader_that_restarts_has_to_be_elected_again() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("log.redb");
     block_on(async {
-        // The log is that of node 1.
+        // The log belongs to node 1.
         for (leader, expected) in [(1, Vote::new(7, 1)), (3, Vote::new_committed(7, 3))] {
             let mut log = open(&path).unwrap();
             log.save_vote(&Vote::new_committed(7, leader))
@@ -171,7 +172,7 @@ fn entries_are_readable_before_they_are_on_the_disk_and_long_after() {
         let disk = FaultyDisk::default();
         let config = LogConfig::default();
         let mut log = RedbLog::<Types>::open_backend(disk, None, &identity(1), &config).unwrap();
-        // More than the tail keeps.
+        // Append more entries than the in-memory cache holds.
         let mut reader = log.get_log_reader().await;
         for from in (0..20_000).step_by(500) {
             log.blocking_append((from..from + 500).map(entry))
@@ -205,7 +206,7 @@ fn a_read_for_a_follower_is_limited_in_bytes_but_gives_one_entry() {
         };
         log.blocking_append((0..60).map(large)).await.unwrap();
         for start in [0, 30, 59] {
-            // From the disk, and from memory.
+            // The first two reads come from the disk, and the last from the cache.
             let found = log.limited_get_log_entries(start, 60).await.unwrap();
             assert_eq!(found.len(), 1);
             assert_eq!(found[0].log_id.index, start);
@@ -224,7 +225,7 @@ fn what_waits_for_the_disk_is_written_in_one_go() {
         let before = disk.syncs();
         let mut waiting = tokio::task::JoinSet::new();
         for index in 0..2_000 {
-            // The tasks of one thread begin in the order in which they were made.
+            // On a single-threaded runtime, tasks start in the order in which they are spawned.
             let mut log = log.clone();
             waiting.spawn(async move { log.blocking_append([entry(index)]).await });
         }
@@ -234,7 +235,7 @@ fn what_waits_for_the_disk_is_written_in_one_go() {
         assert_entries(&log.try_get_log_entries(..).await.unwrap(), 0, 2_000);
         let syncs = disk.syncs() - before;
         println!("{syncs} syncs for 2,000 entries");
-        // Two each, if each were written alone.
+        // Without batching, each entry would take two syncs.
         assert!(syncs < 2_000, "{syncs} syncs");
         assert!(log.commit_p99().is_some());
     });
@@ -260,7 +261,7 @@ fn entries_of_every_kind_come_back_as_they_were() {
     });
 }
 
-/// How many entries the file of a closed log holds, purged or not.
+/// Returns the number of entries in a closed log file, including purged ones not yet removed.
 fn stored(path: &Path) -> u64 {
     use redb::{ReadableDatabase, ReadableTableMetadata};
 
@@ -274,7 +275,7 @@ fn stored(path: &Path) -> u64 {
         .unwrap()
 }
 
-/// Raft stands still while it purges: one transaction for 256 MiB cost a leader its office.
+/// Raft blocks during a purge, so removing 256 MiB in one transaction would cause an election.
 #[test]
 fn a_long_purge_is_swept_by_degrees_and_nothing_of_it_comes_back() {
     block_on(async {

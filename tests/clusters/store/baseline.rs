@@ -1,4 +1,5 @@
-//! What a snapshot is compared with: a stream of nothing but bytes, and one from a file to a file, without frames or checksums.
+//! Baselines for snapshot throughput: a memory-to-memory stream and a file-to-file stream, both
+//! without framing or checksums.
 
 use std::io::{self, Read};
 use std::net::IpAddr;
@@ -12,13 +13,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, copy_buf};
 use crate::Outcome;
 use aqueduct_benchkit::now;
 
-/// The ports of who throws away what comes, and of who writes it to a file.
+/// The ports of the server that discards its input, and of the one that writes it to a file.
 const DROPS: u16 = 17_346;
 const KEEPS: u16 = 17_347;
-/// Bytes of one read or write of a file, as a snapshot has them.
+/// The size of one file read or write, which is the same as for a snapshot.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Takes streams of both kinds, and says when it has all of each. Who sent one sees it if that fails.
+/// Starts both servers. Each sends one byte after it has received a whole stream, so the sender
+/// notices any failure.
 pub(crate) async fn serve(ip: IpAddr, data: &Path) -> Outcome<()> {
     let listener = Listener::bind((ip, DROPS)).await?;
     tokio::spawn(async move {
@@ -49,7 +51,7 @@ async fn keep(mut stream: Stream, path: &Path) -> Outcome<()> {
     Ok(tokio::fs::remove_file(path).await?)
 }
 
-/// Makes a file of so many bytes.
+/// Creates a file of this size.
 pub(crate) fn file(bytes: u64, data: &Path) -> Outcome<PathBuf> {
     let path = data.join("sent");
     let mut file = std::fs::File::create(&path)?;
@@ -58,7 +60,7 @@ pub(crate) fn file(bytes: u64, data: &Path) -> Outcome<PathBuf> {
     Ok(path)
 }
 
-/// How long so many bytes take.
+/// Returns the time to send this many bytes from memory.
 pub(crate) async fn bare(bytes: u64, to: IpAddr) -> Outcome<Duration> {
     let mut stream = Stream::connect((to, DROPS)).await?;
     let begin = now();
@@ -70,7 +72,7 @@ pub(crate) async fn bare(bytes: u64, to: IpAddr) -> Outcome<Duration> {
     Ok(begin.elapsed())
 }
 
-/// How long this file takes until it is written there, and not synced.
+/// Returns the time until the receiver has written this file, without syncing it.
 pub(crate) async fn from_file(path: &Path, to: IpAddr) -> Outcome<Duration> {
     let mut stream = Stream::connect((to, KEEPS)).await?;
     let mut file = BufReader::with_capacity(PIECE_BYTES, File::open(path).await?);

@@ -1,4 +1,4 @@
-//! What carries the calls between nodes and clients: aqueduct, or kernel TCP in its place; and aqueduct as the store has it.
+//! The transports that the benchmark compares: `RaftNet`, plain aqueduct and kernel TCP.
 
 use std::io;
 use std::net::SocketAddr;
@@ -8,30 +8,30 @@ use aqueduct::msg::{ClientConfig, Hello, RpcError};
 use aqueduct::tokio::{Endpoint, Listener};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Which of them.
+/// The transport between nodes and clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub(crate) enum Carrier {
-    /// `RaftNet`, with all that it does beside carrying.
+    /// `RaftNet`, with all of its optimizations and checks.
     Store,
-    /// The same plain network as over TCP.
+    /// The minimal Raft network that `Tcp` uses, but over aqueduct.
     Aqueduct,
     Tcp,
 }
 
-/// The cluster that all nodes and clients are of.
+/// The cluster ID of all nodes and clients.
 pub(crate) const CLUSTER: u128 = 0xA9;
 
-/// What they say of themselves.
+/// Returns the HELLO that nodes and clients send.
 pub(crate) fn hello() -> Hello {
     Hello {
         cluster: CLUSTER,
-        // That of `RaftNet` between nodes whose ids are `u64`.
+        // The message version of `RaftNet` with `single-term-leader`.
         wire: 0x0109,
         ..Hello::default()
     }
 }
 
-/// Where a node, or a client, connects from, and a node is connected to.
+/// Opens outgoing connections for a node or client.
 #[derive(Clone)]
 pub(crate) enum Door {
     /// All connections of a node share a socket.
@@ -39,14 +39,14 @@ pub(crate) enum Door {
     Tcp,
 }
 
-/// Where a node is connected to.
+/// Accepts a node's incoming connections.
 pub(crate) enum Entrance {
     Aqueduct(Listener),
     Tcp(TcpListener),
 }
 
 impl Carrier {
-    /// Opens a node's address.
+    /// Binds a node's address.
     pub(crate) async fn open(self, at: SocketAddr) -> io::Result<(Door, Entrance)> {
         Ok(match self {
             Carrier::Store | Carrier::Aqueduct => {
@@ -58,7 +58,7 @@ impl Carrier {
         })
     }
 
-    /// For somebody who is not connected to.
+    /// Returns a connector for a client, which accepts no connections.
     pub(crate) async fn door(self, from: SocketAddr) -> io::Result<Door> {
         Ok(match self {
             Carrier::Store | Carrier::Aqueduct => {
@@ -70,7 +70,7 @@ impl Carrier {
 }
 
 impl Door {
-    /// Calls by the same protocol over both.
+    /// Connects an RPC client. The protocol is the same over both transports.
     pub(crate) async fn connect(&self, to: SocketAddr) -> Result<RpcClient, RpcError> {
         let config = ClientConfig::default();
         match self {
@@ -86,7 +86,7 @@ impl Door {
 }
 
 impl Entrance {
-    /// Serves whoever comes.
+    /// Serves all incoming connections.
     pub(crate) async fn serve(self, server: RpcServer) -> io::Result<()> {
         match self {
             Entrance::Aqueduct(listener) => server.serve(&listener).await,

@@ -1,4 +1,4 @@
-//! Clients that write 100 bytes again and again, each in a session.
+//! Clients that write 100-byte values in a loop, each in its own session.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::node::WRITE;
 use aqueduct_benchkit::now;
 use aqueduct_benchkit::statistics::{nanos, per_second, percentile};
 
-/// How many writes are done a second, and the median time of one, nanoseconds.
+/// Returns the writes per second, and their median latency in nanoseconds.
 pub(crate) async fn measure(
     carrier: Carrier,
     leader: SocketAddr,
@@ -46,7 +46,7 @@ async fn work(client: RpcClient, session: u128, time: Duration) -> Outcome<Vec<u
     call(&client, WRITE, Postcard.encode(&open)?).await?;
     let (begin, mut times) = (now(), Vec::new());
     while begin.elapsed() < time {
-        // Greater than those of any run before.
+        // Use the clock, so that the sequence number exceeds those of all earlier rounds.
         let seq = nanos(std::time::UNIX_EPOCH.elapsed()?);
         let put = Cmd::Put {
             key: format!("{session}/{}", times.len() % 100).into(),
@@ -67,7 +67,7 @@ async fn work(client: RpcClient, session: u128, time: Duration) -> Outcome<Vec<u
     Ok(times)
 }
 
-/// A call whose answer is whether it was done.
+/// Makes a call whose response is a success flag, and fails if that is false.
 pub(crate) async fn call(client: &RpcClient, method: u16, body: Bytes) -> Outcome<()> {
     let answer = client.call(method, body).await?;
     let is_done: bool = Postcard.decode(&answer)?;

@@ -1,11 +1,12 @@
-//! The replicated store over aqueduct and over kernel TCP: three nodes, clients that write, clients that read.
+//! Benchmarks a three-node replicated store over aqueduct and over kernel TCP.
 //!
-//! `cargo bench --bench store` prints, for each carrier and number of clients, writes a second and their median time, and what
-//! linearizable reads gain from sharing their confirmations. Both carriers have the same nodes, the same calls and the same
-//! connections; rounds are interleaved.
+//! `cargo bench --bench store` prints the write rate and median latency for each transport and
+//! number of clients. With `--reads`, it also shows the gain from batching linearizable reads. The
+//! plain transports use the same nodes, calls and connections. Rounds are interleaved.
 //!
-//! Over a path between two hosts, or two ends of an emulated one: `-- --serve --there A` runs nodes 2 and 3 at the address A, and
-//! `-- --here B --there A --rtt-ms 50` node 1 and the clients at B. With `--snapshot-mib 256` the nodes that join are at A.
+//! To measure a real or emulated path, run nodes 2 and 3 at address A with `-- --serve --there A`.
+//! Then run node 1 and the clients at B with `-- --here B --there A --rtt-ms 50`. With
+//! `--snapshot-mib 256`, the joining nodes run at A.
 
 mod baseline;
 mod carrier;
@@ -29,38 +30,38 @@ use openraft::{BasicNode, Raft, ServerState};
 use carrier::Carrier;
 use load::measure;
 
-/// What may end a benchmark early.
+/// A result whose error ends the benchmark.
 pub(crate) type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
 const CARRIERS: [Carrier; 3] = [Carrier::Store, Carrier::Aqueduct, Carrier::Tcp];
 
 #[derive(Parser)]
 struct Arguments {
-    /// Clients that write at once, one number after the other
+    /// The numbers of concurrent writers to measure
     #[arg(long, value_delimiter = ',', default_values_t = [1, 64])]
     clients: Vec<usize>,
-    /// Runs of each kind
+    /// Rounds per measurement
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// How long each lasts, milliseconds
+    /// Milliseconds per round
     #[arg(long, default_value_t = 1_000)]
     time_ms: u64,
-    /// Where the nodes have their files; by default a temporary folder
+    /// The data directory; a temporary one by default
     #[arg(long)]
     data: Option<PathBuf>,
     /// The address of node 1 and of the clients
     #[arg(long, default_value = "127.0.0.1")]
     here: IpAddr,
-    /// The address of nodes 2 and 3; with --snapshot-mib, of those that join
+    /// The address of nodes 2 and 3 or, with --snapshot-mib, of the joining nodes
     #[arg(long, default_value = "127.0.0.1")]
     there: IpAddr,
-    /// Only run those, until the process is ended
+    /// Run only the nodes at --there, until the process is killed
     #[arg(long)]
     serve: bool,
-    /// The round trip between the two addresses, milliseconds: elections take it into account
+    /// The RTT between the two addresses in milliseconds, which sets the election timeouts
     #[arg(long, default_value_t = 0)]
     rtt_ms: u64,
-    /// Measure instead what a snapshot of so many MiB takes, and what it does to those who write
+    /// Measure the transfer of a snapshot of this many MiB, and its effect on writes, instead
     #[arg(long)]
     snapshot_mib: Option<u64>,
     /// Measure reads as well
@@ -69,7 +70,7 @@ struct Arguments {
     /// A short run, for `cargo test --benches`
     #[arg(long)]
     test: bool,
-    /// Given by `cargo bench`
+    /// Passed by `cargo bench`
     #[arg(long, hide = true)]
     bench: bool,
 }
@@ -109,7 +110,7 @@ fn main() -> Outcome<()> {
     })
 }
 
-/// With one address both sides are in this process.
+/// Runs the snapshot benchmark. If the two addresses are equal, both sides run in this process.
 async fn run_snapshot(mib: u64, arguments: &Arguments, data: &Path) -> Outcome<()> {
     let (here, there) = (arguments.here, arguments.there);
     let travels = snapshot::Travels::watch(mib)?;
@@ -124,7 +125,7 @@ async fn run_snapshot(mib: u64, arguments: &Arguments, data: &Path) -> Outcome<(
     snapshot::run(mib, (here, there), data, &travels).await
 }
 
-/// Starts the nodes of a cluster that run in this process; its leader, if that is one of them.
+/// Starts the nodes that run in this process, and returns the leader if it is one of them.
 async fn start(
     carrier: Carrier,
     arguments: &Arguments,

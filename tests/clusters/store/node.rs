@@ -1,7 +1,7 @@
-//! A node of the store, made of the parts that `KvNode` is made of, with a network that runs over either carrier.
+//! A store node built from the same parts as `KvNode`, with a network for either transport.
 //!
-//! To each node there are two connections, for heartbeats with votes and for entries, as `RaftNet` has them. Both carriers get the same
-//! calls of the same protocol; what differs is what is below.
+//! Like `RaftNet`, it has one connection per peer for heartbeats and votes, and one for entries.
+//! Both transports carry the same calls in the same RPC protocol.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -28,14 +28,14 @@ use crate::Outcome;
 use crate::carrier::{CLUSTER, Carrier, Door, hello};
 use crate::reads::{READ, Reads};
 
-/// An append; its response.
+/// The method for `AppendEntries`.
 const APPEND: u16 = 1;
-/// A vote; its response.
+/// The method for `RequestVote`.
 const VOTE: u16 = 2;
-/// A request of a client; whether it is done.
+/// The method for a client's write. The response is a success flag.
 pub(crate) const WRITE: u16 = 3;
 
-/// Runs a node until its runtime ends.
+/// Starts a node, which runs until the runtime shuts down.
 pub(crate) async fn start(
     carrier: Carrier,
     id: u64,
@@ -76,11 +76,11 @@ pub(crate) async fn start(
     Ok(raft)
 }
 
-/// What nodes and clients ask of a node.
+/// The RPC service for requests from peers and clients.
 struct Node {
     raft: Raft<KvTypes>,
     reads: Reads,
-    /// Who answers the nodes of [`Carrier::Store`].
+    /// Handles the Raft requests of peers with [`Carrier::Store`].
     peers: Option<RaftService<KvTypes>>,
 }
 
@@ -138,7 +138,7 @@ impl RaftNetworkFactory<KvTypes> for Net {
     }
 }
 
-/// The connections to one node, by the method that they are for.
+/// The connections to one node, keyed by whether they carry entries.
 struct Peer {
     door: Door,
     addr: String,

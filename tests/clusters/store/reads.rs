@@ -1,6 +1,7 @@
-//! What the linearizable reads of many clients gain from sharing their confirmations.
+//! Measures how much concurrent linearizable reads gain from sharing leadership confirmations.
 //!
-//! Over the store's network: openraft makes new clients for each confirmation, for which the plain one would connect anew.
+//! This uses only `RaftNet`. openraft creates new clients for each confirmation, so the plain
+//! network would reconnect every time.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -19,21 +20,21 @@ use crate::load::call;
 use aqueduct_benchkit::now;
 use aqueduct_benchkit::statistics::{Samples, per_second, print_table, ratio};
 
-/// The method: a [`Confirmation`]; whether the read may be answered.
+/// The method for a read. The request is a [`Confirmation`], and the response is a success flag.
 pub(crate) const READ: u16 = 4;
 
 const CLIENTS: usize = 64;
 
-/// How a read makes sure that its node leads.
+/// How a read confirms that its node is the leader.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) enum Confirmation {
     Alone,
     Shared,
-    /// Not at all, which no way of sharing can beat.
+    /// No confirmation, which is the upper bound for any batching.
     Skipped,
 }
 
-/// A node's side of reads.
+/// The server side of reads.
 #[derive(Clone)]
 pub(crate) struct Reads {
     raft: Raft<KvTypes>,
@@ -46,7 +47,7 @@ impl Reads {
         Reads { raft, batcher }
     }
 
-    /// Whether a read that begins now may be answered.
+    /// Confirms leadership, and returns whether a read that starts now may be served.
     pub(crate) async fn confirm(&self, how: Confirmation) -> bool {
         match how {
             Confirmation::Alone => self.raft.ensure_linearizable().await.is_ok(),
@@ -58,13 +59,13 @@ impl Reads {
 
 #[derive(Clone)]
 enum Client {
-    /// A task of the leader's process.
+    /// A task in the leader's process.
     Local(Reads),
     Remote(RpcClient),
 }
 
 impl Client {
-    /// Reads one after the other for so long; how many.
+    /// Reads in a loop for `time`, and returns the number of reads.
     async fn work(self, how: Confirmation, time: Duration) -> Outcome<u64> {
         let (begin, mut count) = (now(), 0);
         while begin.elapsed() < time {
@@ -79,7 +80,7 @@ impl Client {
     }
 }
 
-/// Reads a second.
+/// Returns the total reads per second of all clients.
 async fn rate(clients: &[Client], how: Confirmation, time: Duration) -> Outcome<u64> {
     let begin = now();
     let working: JoinSet<_> = clients
@@ -115,7 +116,7 @@ async fn row(
     Ok(row)
 }
 
-/// Measures with the leader, which is at this address.
+/// Measures reads on `leader`, whose address is `at`.
 pub(crate) async fn run(
     leader: Raft<KvTypes>,
     at: SocketAddr,

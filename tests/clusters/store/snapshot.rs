@@ -1,4 +1,4 @@
-//! A node that joins when the log has long been purged: how fast it gets the state, and what those who write notice of it.
+//! Measures how fast a joining node receives a snapshot, and how the transfer affects writes.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -24,32 +24,33 @@ use crate::carrier::CLUSTER;
 use aqueduct_benchkit::now;
 use aqueduct_benchkit::statistics::{megabytes, micros, nanos, per_second, percentile};
 
-/// Bytes of a value of the state.
+/// The size of each value in the store.
 const VALUE: usize = 256 << 10;
 /// How long writes are measured before the node joins.
 const BEFORE: Duration = Duration::from_secs(3);
-/// How often a node that joins is asked how far it is.
+/// How often the progress of a joining node is polled.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// Where the nodes that join wait for it.
+/// The IDs and ports of the joining nodes.
 const JOINS: [(u64, u16); 2] = [(4, 17_344), (5, 17_345)];
 
-/// Who tells of a snapshot that leaves, and of one that comes.
+/// The tracing targets that report sending and receiving a snapshot.
 const TELLERS: [&str; 2] = [
     "aqueduct_raft::net::snapshot",
     "aqueduct_raft::server::receive",
 ];
 
-/// Says how fast each snapshot came, in the process that it came to; knows when it travelled, in the one that it left.
+/// A tracing layer that prints each snapshot's throughput in the receiving process, and records the
+/// transfer's start and end in the sending one.
 #[derive(Clone)]
 pub(crate) struct Travels {
     bytes: u64,
-    /// When each thing was last said.
+    /// The time at which each message was last logged.
     said: Arc<Mutex<BTreeMap<String, Instant>>>,
 }
 
 impl Travels {
-    /// From now on, for snapshots of so many MiB.
+    /// Installs the layer globally, for snapshots of this many MiB.
     pub(crate) fn watch(mib: u64) -> Outcome<Self> {
         let travels = Travels {
             bytes: mib << 20,
@@ -63,7 +64,7 @@ impl Travels {
         Ok(travels)
     }
 
-    /// When the last one was sent.
+    /// Returns when sending the last snapshot started and ended.
     fn last(&self) -> Option<Range<Instant>> {
         let said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
         Some(*said.get("sending a snapshot")?..*said.get("sent a snapshot")?)
@@ -82,7 +83,7 @@ impl<S: Subscriber> Layer<S> for Travels {
     }
 }
 
-/// What an event says.
+/// The message of a tracing event.
 struct Text(String);
 
 impl Visit for Text {
@@ -107,7 +108,7 @@ async fn start(id: u64, at: SocketAddr, data: &Path) -> Outcome<(KvNode, String)
     Ok((KvNode::start(endpoint, config).await?, address))
 }
 
-/// The far side: the nodes that will join, and those who take streams.
+/// Starts the remote side: the joining nodes and the baseline servers.
 pub(crate) async fn serve(ip: IpAddr, data: &Path) -> Outcome<Vec<KvNode>> {
     baseline::serve(ip, data).await?;
     let mut nodes = Vec::new();
@@ -117,7 +118,7 @@ pub(crate) async fn serve(ip: IpAddr, data: &Path) -> Outcome<Vec<KvNode>> {
     Ok(nodes)
 }
 
-/// One who writes all the time.
+/// A task that writes continuously.
 struct Writing {
     ends: Arc<AtomicBool>,
     task: JoinHandle<Outcome<Writes>>,
@@ -136,10 +137,10 @@ impl Writing {
     }
 }
 
-/// From when to when each write went.
+/// The start and end time of each write.
 type Writes = Vec<Range<Instant>>;
 
-/// Writes until it is told to end.
+/// Writes in a loop until `ends` is set.
 async fn write(client: KvClient, ends: Arc<AtomicBool>) -> Outcome<Writes> {
     let mut writes = Vec::new();
     while !ends.load(Ordering::Relaxed) {
@@ -157,7 +158,7 @@ fn show_p99(when: &str, writes: &[Range<Instant>]) {
     println!("  {when:26} {p99:>6} us, of {}", times.len());
 }
 
-/// Whoever joins now needs the snapshot.
+/// Takes a snapshot and purges the log on each node, so that a joining node needs the snapshot.
 async fn snapshot_all(nodes: &[KvNode]) -> Outcome<()> {
     for node in nodes {
         let raft = node.raft();
@@ -174,7 +175,7 @@ async fn snapshot_all(nodes: &[KvNode]) -> Outcome<()> {
     Ok(())
 }
 
-/// A node joins, until it has all that was written before.
+/// Adds a learner, prints how fast it catches up, and removes it again.
 async fn join(bytes: u64, (id, at): (u64, SocketAddr), client: &KvClient) -> Outcome<()> {
     let begin = now();
     client.add_learner(id, &at.to_string()).await?;
@@ -186,7 +187,7 @@ async fn join(bytes: u64, (id, at): (u64, SocketAddr), client: &KvClient) -> Out
     Ok(client.remove_learner(id).await?)
 }
 
-/// Measures with a state of so many MiB; who joins has the address `there`.
+/// Runs the benchmark with a state of this many MiB. The joining nodes run at `there`.
 pub(crate) async fn run(
     mib: u64,
     (here, there): (IpAddr, IpAddr),

@@ -33,7 +33,7 @@ struct Arguments {
     /// Milliseconds per run
     #[arg(long, default_value_t = 2_000)]
     time_ms: u64,
-    /// Given by `cargo bench`
+    /// Passed by `cargo bench`
     #[arg(long, hide = true)]
     bench: bool,
 }
@@ -52,7 +52,7 @@ enum Client {
 
 struct Workload {
     title: &'static str,
-    /// The first is the baseline.
+    /// The systems to compare. The first is the baseline.
     systems: &'static [(&'static str, System)],
     link: Option<Impairments>,
     clients: usize,
@@ -208,7 +208,7 @@ impl Cluster {
         Ok((endpoint, address.to_string()))
     }
 
-    /// A Raft client reads at the leader, which is its fastest choice.
+    /// Connects a client. A Raft client reads from the leader, which is its fastest option.
     async fn connect(&self, system: System) -> Outcome<Client> {
         let control = self.control.clone();
         Ok(match system {
@@ -238,7 +238,7 @@ impl Cluster {
 }
 
 impl Client {
-    /// Makes one request after another, and returns their times in nanoseconds.
+    /// Makes requests in a loop, and returns their latencies in nanoseconds.
     async fn work(
         self,
         number: usize,

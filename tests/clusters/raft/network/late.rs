@@ -1,4 +1,4 @@
-//! Entries that are not answered in their time: a slow path, a lost call, a disk that stalls.
+//! Appends that miss their deadline because of a slow path, a lost call or a stalled disk.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{block_on, identity};
 
-/// An entry that takes longer than openraft gives it gets there all the same, once, while heartbeats go beside it.
+/// An entry that misses openraft's deadline still arrives exactly once, while heartbeats continue.
 #[test]
 fn an_append_goes_on_over_the_end_of_its_time() {
     block_on(async {
@@ -30,7 +30,7 @@ fn an_append_goes_on_over_the_end_of_its_time() {
                     return Ok(success());
                 }
                 appends.fetch_add(1, Ordering::SeqCst);
-                // As long as a slow path would take.
+                // Simulate a slow path by waiting for three heartbeats.
                 while beats.load(Ordering::SeqCst) < 3 {
                     tokio::task::yield_now().await;
                 }
@@ -81,7 +81,7 @@ fn entries_that_are_lost_are_sent_again_over_another_connection() {
     });
 }
 
-/// It answers neither entries nor heartbeats, and has soon acknowledged both.
+/// The peer acknowledges all packets, but responds to neither entries nor heartbeats.
 #[test]
 fn a_peer_whose_disk_stalls_keeps_its_connections_as_long_as_it_is_there() {
     block_on(async {
@@ -96,7 +96,7 @@ fn a_peer_whose_disk_stalls_keeps_its_connections_as_long_as_it_is_there() {
         let health = net.peer_health(&2).unwrap();
         assert!(health.log.is_open && health.control.is_open, "{health:?}");
         relay.cut(true);
-        // What was on its way may still be heard.
+        // Packets that were in flight may still arrive during this call.
         let _ = append(&mut peer, large(), TTL / 4).await;
         unreachable(append(&mut peer, large(), TTL / 4).await);
     });
