@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_is_silent_for_a_lease_and_an_election() {
+    fn leader_pauses_for_lease_plus_election_timeout() {
         let seen = without_quorum(Duration::from_secs(10));
         let mut silences = Vec::new();
         let mut begun = None;
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_silence_begins_in_time_for_a_new_leader_within_four_leases() {
+    fn first_pause_starts_after_two_election_timeouts() {
         let seen = without_quorum(Duration::from_secs(2));
         let first = seen.iter().find(|(_, speaks)| !speaks);
         let (at, _) = first.expect("it falls silent");
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_of_a_quorum_ends_the_doubt_at_once() {
+    fn quorum_response_ends_pause_immediately() {
         let mut guard = QuorumGuard::new(ELECTION_MAX);
         let late = Some(ELECTION_MAX * 3);
         assert!(!guard.may_speak(Time::ZERO, late));
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn followers_and_new_leaders_are_not_held_back() {
+    fn guard_never_pauses_a_non_leader() {
         let mut guard = QuorumGuard::new(ELECTION_MAX);
         for tick in 0..1_000 {
             assert!(guard.may_speak(Time::ZERO + TICK * tick, None));

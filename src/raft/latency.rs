@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_fast_sample_ends_the_extension() {
+    async fn one_fast_sample_ends_timeout_extension() {
         let latency = Latency::new(TaskClock::start(), ms(50));
         latency.record(Source::Disk, ms(150));
         latency.record_stall(ms(100));
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn samples_are_capped_and_expire() {
+    async fn latency_samples_are_capped_and_expire() {
         let latency = Latency::new(TaskClock::start(), ms(50));
         latency.record(Source::Write("a".into()), ms(3_600_000));
         assert_eq!(latency.election_extension(), ms(19_800));

@@ -114,7 +114,7 @@ mod tests {
     use super::RaftProfile;
 
     #[test]
-    fn every_profile_is_one_that_openraft_takes() {
+    fn every_profile_gives_valid_openraft_config() {
         let measured = [0, 1, 30, 500, 5_000].map(Duration::from_millis);
         let wan = measured.map(RaftProfile::wan);
         for profile in [RaftProfile::lan(), RaftProfile::fast()].iter().chain(&wan) {
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn an_append_has_time_for_a_round_trip_and_a_commit() {
+    fn heartbeat_interval_covers_rtt_and_commit() {
         for (rtt, fsync) in [(0, 0), (1, 80), (50, 10), (300, 40)] {
             let (rtt, fsync) = (Duration::from_millis(rtt), Duration::from_millis(fsync));
             let profile = RaftProfile::from_measured(rtt, fsync);

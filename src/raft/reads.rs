@@ -186,7 +186,7 @@ mod tests {
     use super::Rounds;
 
     #[tokio::test]
-    async fn who_joins_gets_a_round_that_began_after_he_had_joined() {
+    async fn reader_gets_round_started_after_it_joined() {
         let rounds = Arc::new(Rounds::<usize>::default());
         let begun = Arc::new(AtomicUsize::new(0));
         let may_end = Arc::new(Semaphore::new(0));
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reader_who_leaves_takes_nobody_with_him() {
+    async fn cancelled_reader_does_not_affect_others() {
         let rounds = Arc::new(Rounds::<usize>::default());
         let may_end = Arc::new(Semaphore::new(0));
         let round = {

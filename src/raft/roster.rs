@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_of_a_stopped_node_never_continues_the_original() {
+    fn copy_of_stopped_node_diverges_from_original() {
         let stopped = History::new(7, 1);
         let original = restarted(&stopped, 2, 10);
         assert!(original.continues(&stopped));
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_of_a_running_node_is_found_by_its_marks() {
+    fn stale_copy_is_detected_by_log_position() {
         let mut seen = History::new(7, 1);
         let copy = seen.clone();
         seen.advance(at(50));
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_may_restart_any_number_of_times_while_a_peer_is_away() {
+    fn history_stays_valid_across_many_unseen_restarts() {
         let seen = History::new(7, 0);
         let mut history = seen.clone();
         for nonce in 1..100 {
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn merging_gives_the_same_record_in_any_order() {
+    fn merging_records_is_commutative() {
         let first = History::new(7, 1);
         let mut advanced = first.clone();
         advanced.advance(at(5));

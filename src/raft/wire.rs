@@ -259,7 +259,7 @@ mod tests {
     use aqueduct_rpc::msg::{Codec, Postcard};
 
     #[test]
-    fn a_request_is_laid_out_as_documented() {
+    fn request_encoding_matches_documented_layout() {
         let head = Head {
             group: 0x0102_0304_0506_0708,
             wire: 0x0009,
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_a_response_or_a_kind_and_a_text() {
+    fn responses_and_errors_round_trip() {
         let response = VoteResponse::<u64>::new(Vote::new(5, 3), None, true);
         let body = answer(&Ok(response.clone()));
         assert_eq!(body[0], 0);
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn no_answer_of_a_peer_is_more_than_an_error() {
+    fn malformed_responses_fail_and_error_text_is_bounded() {
         for body in [&b""[..], b"\x02", b"\x01", b"\x00\xff", b"\x00\x05\x06"] {
             let body = Bytes::copy_from_slice(body);
             assert!(read_answer::<bool>(body.clone()).is_err(), "{body:?}");
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn the_version_says_how_many_leaders_a_term_has() {
+    fn wire_version_reflects_single_term_leader_feature() {
         let (first, second) = (LeaderId::<u64>::new(7, 1), LeaderId::<u64>::new(7, 2));
         // Leader IDs within a term are ordered only without `single-term-leader`.
         let version = match first < second {

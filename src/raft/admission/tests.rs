@@ -75,7 +75,7 @@ fn restored(id: u8, from: &Card, at: u64) -> Card {
 }
 
 #[test]
-fn a_follower_refuses_an_emptied_node_that_only_the_leader_has_met() {
+fn follower_refuses_wiped_node_known_through_leader() {
     let [_, mut two, three] = cluster(1, &[]);
     assert_eq!(meet(&mut empty(3, 9), &mut two), first_stops(Replaced));
     assert_eq!(
@@ -86,7 +86,7 @@ fn a_follower_refuses_an_emptied_node_that_only_the_leader_has_met() {
 }
 
 #[test]
-fn an_older_copy_is_refused_until_its_id_is_readmitted() {
+fn older_copy_is_refused_until_readmitted() {
     let [mut one, mut two, three] = cluster(1, &[]);
     let mut original = restarted(&three, 2);
     assert_eq!(meet(&mut original, &mut one), ADMITTED);
@@ -109,7 +109,7 @@ fn an_older_copy_is_refused_until_its_id_is_readmitted() {
 }
 
 #[test]
-fn an_older_copy_that_one_node_admitted_is_barred_once_the_nodes_compare_records() {
+fn older_copy_is_refused_after_peers_merge_records() {
     let [mut one, mut two, three] = cluster(1, &[]);
     assert_eq!(meet(&mut restarted(&three, 2), &mut one), ADMITTED);
     let mut copy = restarted(&three, 3);
@@ -119,7 +119,7 @@ fn an_older_copy_that_one_node_admitted_is_barred_once_the_nodes_compare_records
 }
 
 #[test]
-fn data_of_another_founding_stops_its_holder_whichever_is_older() {
+fn node_with_another_clusters_data_stops() {
     for (ours, theirs) in [(1, 2), (2, 1)] {
         let [mut one, mut two, _] = cluster(ours, &[]);
         let mut wrong = restarted(&cluster::<3>(theirs, &[])[2], 2);
@@ -129,7 +129,7 @@ fn data_of_another_founding_stops_its_holder_whichever_is_older() {
 }
 
 #[test]
-fn adding_a_node_of_another_cluster_stops_neither_cluster() {
+fn adding_foreign_node_stops_neither_cluster() {
     for (ours, theirs) in [(1, 2), (2, 1)] {
         let ([mut one], [.., mut four]) = (cluster(ours, &[]), cluster::<4>(theirs, &[]));
         assert_eq!(meet(&mut four, &mut one), [Decision::Reject(Foreign); 2]);
@@ -137,7 +137,7 @@ fn adding_a_node_of_another_cluster_stops_neither_cluster() {
 }
 
 #[test]
-fn a_cluster_founded_by_emptied_nodes_stops_when_a_survivor_returns() {
+fn recreated_cluster_stops_when_original_member_returns() {
     let mut survivor = restarted(&cluster::<3>(1, &[])[2], 2);
     for mut node in cluster::<2>(2, &[3]) {
         assert_eq!(meet(&mut node, &mut survivor), first_stops(Refounded));
@@ -160,7 +160,7 @@ fn two_founding_ids_of_one_cluster_converge() {
 }
 
 #[test]
-fn nodes_of_a_replaced_cluster_stop_unless_it_never_went_down() {
+fn restore_supersedes_cluster_unless_it_kept_running() {
     let [one, mut two, _] = cluster(1, &[]);
     let mut recovered = restored(1, &one, 50);
     assert_eq!(
@@ -182,7 +182,7 @@ fn nodes_of_a_replaced_cluster_stop_unless_it_never_went_down() {
 }
 
 #[test]
-fn a_restore_that_was_refused_supersedes_nothing() {
+fn refused_restore_does_not_supersede_original_cluster() {
     let [one, two, _] = cluster(1, &[]);
     let mut refused = restored(1, &one, 50);
     refused.ledger.is_stale = true;
@@ -193,7 +193,7 @@ fn a_restore_that_was_refused_supersedes_nothing() {
 }
 
 #[test]
-fn a_cluster_founded_while_the_restored_node_was_down_stops() {
+fn cluster_created_without_restored_node_stops() {
     let [source] = cluster(1, &[]);
     let mut late = restored(3, &source, 50);
     for mut node in cluster::<2>(60, &[3]) {
@@ -202,7 +202,7 @@ fn a_cluster_founded_while_the_restored_node_was_down_stops() {
 }
 
 #[test]
-fn only_the_first_of_several_restored_nodes_remains() {
+fn only_first_of_several_restored_nodes_survives() {
     let [source] = cluster(1, &[]);
     let [mut first, mut second] = [(1, 50), (2, 51)].map(|(id, at)| restored(id, &source, at));
     assert_eq!(meet(&mut second, &mut first), first_stops(RestoredTwice));
@@ -229,7 +229,7 @@ fn upgraded_nodes_admit_each_other() {
 }
 
 #[test]
-fn peers_cannot_grow_the_roster_without_bound() {
+fn peer_table_size_is_bounded() {
     let [mut one, mut two] = cluster(1, &[]);
     for number in 0..2 * RECORDS_MAX {
         let name = number.to_be_bytes().to_vec();

@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn each_has_a_turn_of_its_own_and_a_silent_leader_has_none() {
+    fn election_slots_are_unique_and_skip_failed_leader() {
         let all = [1, 2, 3, 4, 5];
         let mut first = BTreeSet::new();
         for term in 0..12 {
@@ -263,7 +263,7 @@ mod tests {
 
     /// The slots coincide because one node heard the leader 25 ms later than the other.
     #[test]
-    fn of_two_whose_turns_coincide_one_gives_way() {
+    fn overlapping_election_slots_favor_one_candidate() {
         let vote = Vote::new_committed(6, 3);
         let mut views = [1, 2].map(|id| view(id, vote, &[&[1, 2, 3]]));
         for view in &mut views {
@@ -283,7 +283,7 @@ mod tests {
     /// One node has voted in a failed election, so its term is higher. The other may be the only
     /// node with all entries, and must campaign to learn that term.
     #[test]
-    fn who_has_all_entries_may_stand_whatever_its_term() {
+    fn pre_vote_ignores_candidates_lower_term() {
         let mut ahead = view(2, Vote::new(4, 2), &[&[1, 2, 3]]);
         let behind = view(3, Vote::new_committed(3, 1), &[&[1, 2, 3]]);
         ahead.heard = Some(ahead.times.lease * 9);
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quorum_is_a_majority_of_both_memberships() {
+    fn joint_quorum_needs_majority_of_both_configs() {
         let view = view(1, Vote::default(), &[&[1, 2, 3], &[3, 4, 5]]);
         let is_quorum = |ids: &[u64]| view.is_quorum(&ids.iter().copied().collect());
         assert!(is_quorum(&[1, 3, 4]) && is_quorum(&[1, 2, 4, 5]));
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_is_silent_when_no_quorum_has_answered_it() {
+    fn leader_measures_silence_from_last_quorum_response() {
         let mut view = view(1, Vote::new_committed(3, 1), &[&[1, 2, 3]]);
         assert_eq!(view.quiet_for(), Duration::MAX);
         view.leads = true;

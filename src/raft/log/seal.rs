@@ -56,7 +56,7 @@ mod tests {
     use super::{Damage, seal, unseal};
 
     #[test]
-    fn every_single_bit_that_flips_is_found() {
+    fn checksum_detects_every_bit_flip_and_truncation() {
         let sealed = seal(&(7_u64, "a value".to_owned())).expect("it has an encoding");
         assert_eq!(
             unseal::<(u64, String)>(&sealed),
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn another_types_bytes_are_no_value() {
+    fn decoding_as_wrong_type_fails() {
         let sealed = seal(&u64::MAX).expect("it has an encoding");
         assert!(matches!(unseal::<bool>(&sealed), Err(Damage::Form(_))));
         assert!(

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_on_the_disk_is_never_dropped() {
+    fn unwritten_entries_are_never_evicted() {
         let mut tail = Tail::default();
         let many = u64::try_from(TAIL_ENTRIES_MAX).expect("small") + 10;
         for index in 0..many {
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_write_of_the_same_index_says_nothing_about_the_newer() {
+    fn overwritten_entry_stays_cached_until_rewritten() {
         let mut tail = Tail::default();
         tail.push(5, 1, vec![0; TAIL_BYTES_MAX + 1].into());
         tail.truncate(5);
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn truncating_and_purging_leave_what_lies_between() {
+    fn truncate_and_purge_keep_entries_between() {
         let mut tail = Tail::default();
         for index in 3..10 {
             tail.push(index, 1, entry(index));

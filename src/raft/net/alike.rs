@@ -30,7 +30,7 @@ mod tests {
     use aqueduct_rpc::msg::Hello;
 
     #[test]
-    fn nodes_that_name_different_settings_do_not_agree() {
+    fn differing_shared_settings_are_rejected() {
         let says = |alike: &str| Hello {
             service: service(alike),
             ..Hello::default()

@@ -48,7 +48,7 @@ mod tests {
     use super::{BUDGET_MIN, Budget};
 
     #[test]
-    fn r2_a_body_over_the_budget_is_cut_by_entries_but_one_entry_is_always_sent() {
+    fn r2_budget_limits_entries_but_allows_one() {
         let budget = Budget::new(1 << 20);
         assert_eq!(budget.hint(100, 1 << 20), None);
         assert_eq!(budget.hint(100, 2 << 20), Some(50));
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn late_calls_shorten_those_that_follow_and_answers_lengthen_them_again() {
+    fn budget_shrinks_when_late_and_regrows_on_success() {
         let mut budget = Budget::new(1 << 20);
         budget.on_late(1 << 20);
         assert_eq!(budget.hint(10, 1 << 20), Some(5));

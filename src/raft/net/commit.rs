@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn only_news_of_a_commit_is_answered_from_memory_and_only_once() {
+    fn only_new_commit_notifications_succeed_locally() {
         let said = |now| Confirmed::by(&append(3, 6, 2, 6), at(50)).said(at(now), FRESH * 3);
         assert!(said(111).is_none(), "it took too long");
         let confirmed = || said(100).expect("in time");

@@ -73,7 +73,7 @@ mod tests {
 
     /// A leader must not keep its quorum forever after a change to voters that are unreachable.
     #[test]
-    fn a_leader_whom_nobody_has_ever_answered_is_doubted_too() {
+    fn guard_pauses_leader_that_never_reached_quorum() {
         let mut guard = QuorumGuard::new(ELECTION_MAX);
         let mut unanswered = Unanswered(None);
         let mut may_speak = |at: u64, leads: Option<u64>, answered: Option<u64>| {

@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn r2_who_cannot_be_connected_to_is_unreachable() {
+    fn r2_connect_failure_is_unreachable() {
         let refused = Failure::NotConnected("refused".into());
         assert_eq!(judge(refused), (Answer::Unreachable, false));
         let wrong = Mismatch::Wire { got: 1, want: 9 };
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn r2_a_connection_that_breaks_is_a_network_error_once_and_then_unreachable() {
+    fn r2_broken_connection_is_network_error_then_unreachable() {
         let mut track = Track::default();
         let broken = Failure::of(RpcError::Unknown("reset".into()), true);
         let judged = |track: &mut Track| {
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn r2_a_slow_peer_that_is_heard_is_a_timeout_and_keeps_its_connection() {
+    fn r2_timeout_with_live_peer_keeps_connection() {
         let late = RpcError::Deadline {
             maybe_executed: true,
         };
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn r2_a_silent_peer_is_unreachable_and_loses_its_connection() {
+    fn r2_silent_peer_is_unreachable_and_disconnected() {
         let late = RpcError::Deadline {
             maybe_executed: true,
         };
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn r2_three_missed_heartbeats_reset_the_connection_and_the_count_begins_anew() {
+    fn r2_three_consecutive_timeouts_reset_connection() {
         let mut track = Track::default();
         let late = Failure::Late { heard: true };
         for round in 0..4 {
@@ -214,13 +214,13 @@ mod tests {
     }
 
     #[test]
-    fn r2_a_peer_whose_raft_has_stopped_is_unreachable() {
+    fn r2_fatal_peer_error_is_unreachable() {
         let fatal = Fault::new(FaultKind::Fatal, "the disk");
         assert_eq!(judge(Failure::Fault(fatal)), (Answer::Unreachable, false));
     }
 
     #[test]
-    fn what_else_a_peer_says_is_unreachable_and_no_reason_to_hurry() {
+    fn other_failures_are_reported_as_unreachable() {
         let busy = RpcError::Remote(Status::refused(code::OVERLOADED, "busy"));
         assert_eq!(judge(Failure::of(busy, true)), (Answer::Unreachable, false));
         let garbled = RpcError::Protocol("what?".into());

@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_window_is_no_more_than_a_second_brings() {
+    async fn receive_window_is_one_second_of_writes() {
         for (millis_for_each, wanted) in [(50, 20_000), (600, 1_666), (120_000, 8)] {
             let (mut pace, mut widest) = (Pace::new(0), 0);
             for written in 1..100 {

@@ -71,7 +71,7 @@ fn assert_all_there(found: &[String], written: &[String]) {
 }
 
 #[test]
-fn three_nodes_elect_a_leader_replicate_and_survive_its_loss() {
+fn three_nodes_replicate_and_survive_leader_loss() {
     block_on(async {
         let cuts = Cuts::default();
         let mut random = Random::new(3);
@@ -104,7 +104,7 @@ fn three_nodes_elect_a_leader_replicate_and_survive_its_loss() {
 }
 
 #[test]
-fn all_nodes_lose_power_and_nothing_that_was_acknowledged_is_lost() {
+fn acknowledged_writes_survive_power_loss_on_all_nodes() {
     block_on(async {
         let cuts = Cuts::default();
         let mut random = Random::new(5);
@@ -134,7 +134,7 @@ fn all_nodes_lose_power_and_nothing_that_was_acknowledged_is_lost() {
 }
 
 #[test]
-fn reads_on_the_leader_are_linearizable_and_on_the_cut_off_leader_refused() {
+fn linearizable_reads_fail_on_partitioned_leader() {
     block_on(async {
         let cuts = Cuts::default();
         let mut nodes = cluster(3, &cuts).await;
@@ -173,7 +173,7 @@ fn reads_on_the_leader_are_linearizable_and_on_the_cut_off_leader_refused() {
 /// openraft#2080: without the quorum guard, the one follower that still hears the old leader (the
 /// bridge) refuses all candidates, and the cluster stalls forever.
 #[test]
-fn r10_an_old_leader_behind_a_bridge_gives_way_to_one_that_a_quorum_hears() {
+fn r10_partially_connected_leader_is_replaced() {
     block_on(async {
         let cuts = Cuts::default();
         let mut nodes = cluster(5, &cuts).await;

@@ -62,7 +62,7 @@ impl Model {
 }
 
 #[test]
-fn r14_torn_writes_lose_nothing_that_was_acknowledged() {
+fn r14_torn_writes_lose_no_acknowledged_data() {
     for seed in 0..60 {
         println!("seed {seed}");
         block_on(async {
@@ -100,7 +100,7 @@ async fn reopened(disk: &FaultyDisk, model: Model) -> u64 {
 }
 
 #[test]
-fn r14_a_vote_that_was_answered_survives_a_crash_right_after() {
+fn r14_acknowledged_vote_survives_immediate_crash() {
     for seed in 0..50 {
         println!("seed {seed}");
         block_on(async {
@@ -140,7 +140,7 @@ fn flipped(disk: &FaultyDisk, at: usize, bit: usize) -> FaultyDisk {
 }
 
 #[test]
-fn r14_a_bit_flip_in_a_committed_entry_refuses_to_start_and_says_where() {
+fn r14_corrupt_entry_fails_open_with_location() {
     let [closed, crashed] = disks_with_a_log();
     for index in [0, 7, 150, 199, 209] {
         for disk in [&closed, &crashed] {
@@ -171,7 +171,7 @@ fn r14_a_bit_flip_in_a_committed_entry_refuses_to_start_and_says_where() {
 }
 
 #[test]
-fn r14_no_flipped_bit_anywhere_is_taken_for_content() {
+fn r14_bit_flips_never_return_wrong_data() {
     let disks = disks_with_a_log();
     let mut random = Random::new(14);
     let (mut refused, mut harmless) = (0, 0);
@@ -197,7 +197,7 @@ fn r14_no_flipped_bit_anywhere_is_taken_for_content() {
 }
 
 #[test]
-fn r14_an_fsync_error_stops_the_node_for_good() {
+fn r14_fsync_error_fails_log_permanently() {
     block_on(async {
         let disk = FaultyDisk::default();
         let mut log = open(&disk).unwrap();
@@ -241,7 +241,7 @@ async fn assert_stopped(log: &mut RedbLog<Types>) {
 }
 
 #[test]
-fn r14_a_full_disk_stops_the_node_and_loses_nothing() {
+fn r14_full_disk_fails_log_without_data_loss() {
     block_on(async {
         let disk = FaultyDisk::default();
         let mut log = open(&disk).unwrap();
@@ -273,7 +273,7 @@ fn r14_a_full_disk_stops_the_node_and_loses_nothing() {
 /// A disk that reports a sync without performing it can lose acknowledged data. The log must then
 /// open in an older consistent state, or fail to open.
 #[test]
-fn r14_a_disk_that_lies_about_syncs_gives_an_older_state_or_none() {
+fn r14_lost_syncs_leave_older_state_or_error() {
     let (mut older, mut refused) = (0, 0);
     for seed in 0..60 {
         println!("seed {seed}");

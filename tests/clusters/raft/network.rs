@@ -90,7 +90,7 @@ async fn hello_of(node: u64) -> Hello {
 }
 
 #[test]
-fn r2_nobody_listens_or_no_such_name_is_unreachable() {
+fn r2_missing_listener_or_unknown_host_is_unreachable() {
     block_on(async {
         let net = net(identity(1)).await;
         let closed = Endpoint::bind("127.0.0.1:0").await.unwrap();
@@ -103,7 +103,7 @@ fn r2_nobody_listens_or_no_such_name_is_unreachable() {
 }
 
 #[test]
-fn r2_another_node_cluster_or_version_is_refused_before_anything_is_said() {
+fn r2_wrong_node_cluster_or_version_is_refused() {
     block_on(async {
         let net = net(identity(1)).await;
         let said = Arc::new(AtomicUsize::new(0));
@@ -155,7 +155,7 @@ fn r2_slow_peer_times_out_but_keeps_its_connection() {
 }
 
 #[test]
-fn r21_a_black_hole_is_unreachable_and_calls_go_on_three_heartbeats_after_its_end() {
+fn r21_calls_resume_three_heartbeats_after_black_hole() {
     block_on(async {
         let profile = RaftProfile::from_measured(Duration::ZERO, Duration::from_secs(1));
         let endpoint = Endpoint::bind("127.0.0.1:0").await.unwrap();
@@ -186,7 +186,7 @@ fn r21_a_black_hole_is_unreachable_and_calls_go_on_three_heartbeats_after_its_en
 }
 
 #[test]
-fn r16_doubled_reordered_and_damaged_packets_do_no_harm() {
+fn r16_votes_survive_duplicated_reordered_and_corrupt_packets() {
     block_on(async {
         let net = net(identity(1)).await;
         let node = Node::start(2, None, FaultyDisk::default(), &Cuts::default()).await;
@@ -213,7 +213,7 @@ fn r16_doubled_reordered_and_damaged_packets_do_no_harm() {
 }
 
 #[test]
-fn r2_a_peer_whose_raft_has_stopped_is_unreachable_and_counted() {
+fn r2_stopped_raft_is_unreachable_and_counted() {
     block_on(async {
         let net = net(identity(1)).await;
         let node = Node::start(2, None, FaultyDisk::default(), &Cuts::default()).await;
@@ -227,7 +227,7 @@ fn r2_a_peer_whose_raft_has_stopped_is_unreachable_and_counted() {
 }
 
 #[test]
-fn r2_a_peer_that_restarts_is_a_network_error_at_most_and_found_again() {
+fn r2_restarted_peer_causes_at_most_one_network_error() {
     block_on(async {
         let net = net(identity(1)).await;
         let cuts = Cuts::default();
@@ -257,7 +257,7 @@ fn r2_a_peer_that_restarts_is_a_network_error_at_most_and_found_again() {
 }
 
 #[test]
-fn r2_a_body_over_the_budget_is_cut_but_one_entry_is_always_sent() {
+fn r2_oversized_append_is_split_unless_single_entry() {
     block_on(async {
         let net = net(identity(1)).await;
         let node = Node::start(2, None, FaultyDisk::default(), &Cuts::default()).await;
@@ -327,7 +327,7 @@ fn entries_of_a_later_leader_are_not_sent() {
 
 /// openraft 0.9 may purge entries while reading them for a follower, and then sends the remainder.
 #[test]
-fn entries_with_a_hole_before_them_are_neither_sent_nor_taken() {
+fn entries_after_gap_are_neither_sent_nor_accepted() {
     block_on(async {
         let net = net(identity(1)).await;
         let node = Node::start(2, None, FaultyDisk::default(), &Cuts::default()).await;
@@ -363,7 +363,7 @@ async fn say(
 
 /// openraft 0.9 would store a vote without a candidate, and then stop at every start.
 #[test]
-fn a_vote_for_nobody_ends_no_node_and_who_has_no_name_asks_for_nothing() {
+fn anonymous_sender_and_vote_without_candidate_are_rejected() {
     block_on(async {
         let net = net(identity(1)).await;
         let node = Node::start(2, None, FaultyDisk::default(), &Cuts::default()).await;
@@ -398,7 +398,7 @@ fn a_vote_for_nobody_ends_no_node_and_who_has_no_name_asks_for_nothing() {
 /// The peer never responds to empty appends. A commit notification must succeed anyway, and must
 /// reach the peer.
 #[test]
-fn a_commit_is_told_without_waiting_for_an_answer() {
+fn commit_notification_does_not_wait_for_response() {
     block_on(async {
         let net = net(identity(1)).await;
         let (say, mut said) = tokio::sync::mpsc::unbounded_channel();

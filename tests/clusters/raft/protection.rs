@@ -26,7 +26,7 @@ async fn until(condition: impl Fn() -> bool) {
 }
 
 #[test]
-fn a_leader_survives_a_follower_that_lost_entries_with_or_without_protection() {
+fn leader_survives_follower_that_lost_entries() {
     for is_protected in [false, true] {
         block_on(async {
             let (cuts, mut nodes, mut written) = (Cuts::default(), Vec::new(), Vec::new());
@@ -87,7 +87,7 @@ fn a_leader_survives_a_follower_that_lost_entries_with_or_without_protection() {
 }
 
 #[test]
-fn two_founders_with_different_members_do_not_both_create_a_cluster() {
+fn conflicting_initializations_create_only_one_cluster() {
     block_on(async {
         let (cuts, mut nodes) = (Cuts::default(), Vec::new());
         for id in 1..=3 {
@@ -115,7 +115,7 @@ fn two_founders_with_different_members_do_not_both_create_a_cluster() {
 }
 
 #[test]
-fn a_leader_replicates_during_its_own_sync_but_nothing_commits_before_it_ends() {
+fn leader_replicates_during_sync_but_commits_after() {
     block_on(async {
         let nodes = cluster(3, &Cuts::default()).await;
         let mut written = Vec::new();
@@ -164,7 +164,7 @@ fn leadership_is_handed_over_without_an_election_timeout() {
 
 /// openraft's leader refuses votes for one lease after its own election.
 #[test]
-fn a_new_leader_hands_over_only_when_it_can_vote() {
+fn new_leader_delays_handover_until_lease_expires() {
     block_on(async {
         let nodes = cluster(3, &Cuts::default()).await;
         write(&nodes, 1, &mut Vec::new()).await;
@@ -193,7 +193,7 @@ fn crashed_log(directory: &Path) -> [Vec<u8>; 2] {
 }
 
 #[test]
-fn a_corrupt_last_commit_is_not_mistaken_for_a_torn_write() {
+fn corrupt_last_commit_is_distinguished_from_torn_write() {
     let directory = tempfile::tempdir().unwrap();
     let [whole, receipt] = crashed_log(directory.path());
     let last_index = |log: &[u8], receipt: &[u8]| {

@@ -77,7 +77,7 @@ async fn write_and_read(nodes: &[Node], written: &mut Vec<String>) {
 }
 
 #[test]
-fn slow_disks_elect_serve_and_replace_a_leader() {
+fn cluster_on_slow_disks_serves_and_fails_over() {
     block_on(async {
         let (mut nodes, mut written) = (slow_nodes(3).await, Vec::new());
         let first = &nodes[0];

@@ -23,7 +23,7 @@ use crate::node::{Cuts, Node, PATIENCE};
 use crate::{Types, block_on, identity};
 
 #[test]
-fn r13_a_follower_whose_log_was_purged_gets_a_snapshot() {
+fn r13_follower_behind_purged_log_gets_snapshot() {
     block_on(async {
         let cuts = Cuts::default();
         let mut nodes = cluster(3, &cuts).await;
@@ -60,7 +60,7 @@ fn r13_a_follower_whose_log_was_purged_gets_a_snapshot() {
 
 /// The snapshot size is 32 MiB, unless `RAFT_SNAPSHOT_MIB` overrides it.
 #[test]
-fn r17_entries_of_8_mib_beside_a_large_snapshot_cost_no_leader() {
+fn r17_large_entries_during_snapshot_cause_no_election() {
     let mib = std::env::var("RAFT_SNAPSHOT_MIB").map_or(32, |mib| mib.parse().unwrap());
     block_on(async move {
         let cuts = Cuts::default();
@@ -181,7 +181,7 @@ async fn refused(service: impl Service, bytes: usize) -> StreamingError<Types, F
 }
 
 #[test]
-fn r2_a_snapshot_that_stands_still_is_a_timeout() {
+fn r2_stalled_snapshot_times_out() {
     block_on(async {
         let error = refused(Deaf::default(), 8 << 20).await;
         assert!(matches!(error, StreamingError::Timeout(_)), "{error:?}");
@@ -190,7 +190,7 @@ fn r2_a_snapshot_that_stands_still_is_a_timeout() {
 
 /// A transfer times out only if it stalls, however long it takes in total.
 #[test]
-fn r2_a_snapshot_on_a_slow_path_is_none_that_stands_still() {
+fn r2_slow_snapshot_does_not_time_out() {
     block_on(async {
         let slow = Slow::default();
         let error = refused(slow.clone(), 2 << 20).await;
@@ -200,7 +200,7 @@ fn r2_a_snapshot_on_a_slow_path_is_none_that_stands_still() {
 }
 
 #[test]
-fn r2_a_snapshot_that_is_cancelled_is_closed_and_the_receiver_hears_it() {
+fn r2_cancelled_snapshot_reports_closed_and_notifies_receiver() {
     block_on(async {
         let deaf = Deaf::default();
         let (mut net, node) = net_with_peer(deaf.clone()).await;
@@ -244,7 +244,7 @@ fn postcard_of(value: &impl serde::Serialize) -> Bytes {
 }
 
 #[test]
-fn r13_a_snapshot_that_is_damaged_or_cut_off_is_not_installed() {
+fn r13_corrupt_or_truncated_snapshot_is_not_installed() {
     block_on(async {
         let node = Node::start(2, None, FaultyDisk::default(), &Cuts::default()).await;
         let mut hello = node.net.hello();

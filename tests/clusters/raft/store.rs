@@ -61,19 +61,19 @@ fn open(path: &Path) -> Result<RedbLog<Types>, OpenError> {
 }
 
 #[test]
-fn r1_openrafts_storage_suite_passes_on_a_file() {
+fn r1_openraft_storage_suite_passes_on_file() {
     Suite::test_all(InFolder).unwrap();
 }
 
 #[test]
-fn r1_openrafts_storage_suite_passes_over_a_backend_with_and_without_a_thread() {
+fn r1_openraft_storage_suite_passes_on_custom_backend() {
     Suite::test_all(InMemory(LogConfig { thread: true })).unwrap();
     Suite::test_all(InMemory(LogConfig { thread: false })).unwrap();
 }
 
 /// If a snapshot's last entry conflicts with the log, all later log entries are invalid too.
 #[test]
-fn purging_with_an_entry_that_the_log_does_not_have_leaves_nothing() {
+fn purge_with_conflicting_entry_clears_log() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("log.redb");
     block_on(async {
@@ -98,7 +98,7 @@ fn purging_with_an_entry_that_the_log_does_not_have_leaves_nothing() {
 /// Followers may have entries that the leader's own disk lost. If the leader continued in the same
 /// term, it would reuse their IDs for different entries.
 #[test]
-fn a_leader_that_restarts_has_to_be_elected_again() {
+fn restarted_leader_must_be_reelected() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("log.redb");
     block_on(async {
@@ -116,7 +116,7 @@ fn a_leader_that_restarts_has_to_be_elected_again() {
 }
 
 #[test]
-fn everything_is_there_when_the_file_is_opened_again() {
+fn log_state_survives_reopening() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("log.redb");
     block_on(async {
@@ -145,7 +145,7 @@ fn everything_is_there_when_the_file_is_opened_again() {
 }
 
 #[test]
-fn a_log_is_opened_by_its_own_node_and_cluster_only() {
+fn log_rejects_wrong_node_or_cluster() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("log.redb");
     drop(open(&path).unwrap());
@@ -167,7 +167,7 @@ fn a_log_is_opened_by_its_own_node_and_cluster_only() {
 }
 
 #[test]
-fn entries_are_readable_before_they_are_on_the_disk_and_long_after() {
+fn entries_are_readable_from_cache_and_disk() {
     block_on(async {
         let disk = FaultyDisk::default();
         let config = LogConfig::default();
@@ -195,7 +195,7 @@ fn entries_are_readable_before_they_are_on_the_disk_and_long_after() {
 }
 
 #[test]
-fn a_read_for_a_follower_is_limited_in_bytes_but_gives_one_entry() {
+fn byte_limited_read_returns_at_least_one_entry() {
     block_on(async {
         let disk = FaultyDisk::default();
         let config = LogConfig { thread: false };
@@ -216,7 +216,7 @@ fn a_read_for_a_follower_is_limited_in_bytes_but_gives_one_entry() {
 }
 
 #[test]
-fn what_waits_for_the_disk_is_written_in_one_go() {
+fn concurrent_appends_share_syncs() {
     block_on(async {
         let disk = FaultyDisk::default();
         let config = LogConfig::default();
@@ -242,7 +242,7 @@ fn what_waits_for_the_disk_is_written_in_one_go() {
 }
 
 #[test]
-fn entries_of_every_kind_come_back_as_they_were() {
+fn all_entry_kinds_survive_reopening() {
     block_on(async {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("log.redb");
@@ -277,7 +277,7 @@ fn stored(path: &Path) -> u64 {
 
 /// Raft blocks during a purge, so removing 256 MiB in one transaction would cause an election.
 #[test]
-fn a_long_purge_is_swept_by_degrees_and_nothing_of_it_comes_back() {
+fn large_purge_is_incremental_and_survives_reopening() {
     block_on(async {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("log.redb");

@@ -16,7 +16,7 @@ use crate::{block_on, identity};
 
 /// An entry that misses openraft's deadline still arrives exactly once, while heartbeats continue.
 #[test]
-fn an_append_goes_on_over_the_end_of_its_time() {
+fn slow_append_continues_past_its_deadline() {
     block_on(async {
         let net = net(identity(1)).await;
         let appends = Arc::new(AtomicUsize::new(0));
@@ -51,7 +51,7 @@ fn an_append_goes_on_over_the_end_of_its_time() {
 }
 
 #[test]
-fn entries_that_are_lost_are_sent_again_over_another_connection() {
+fn lost_append_is_resent_on_new_connection() {
     block_on(async {
         let net = net(identity(1)).await;
         let appends = Arc::new(AtomicUsize::new(0));
@@ -83,7 +83,7 @@ fn entries_that_are_lost_are_sent_again_over_another_connection() {
 
 /// The peer acknowledges all packets, but responds to neither entries nor heartbeats.
 #[test]
-fn a_peer_whose_disk_stalls_keeps_its_connections_as_long_as_it_is_there() {
+fn peer_with_stalled_disk_keeps_its_connections() {
     block_on(async {
         let net = net(identity(1)).await;
         let addr = fake(hello_of(2).await, |_, _| std::future::pending());
