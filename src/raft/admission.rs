@@ -1,17 +1,17 @@
 //! Decides whether two nodes may exchange Raft messages, and which of them must stop if not.
 //!
-//! Both nodes evaluate the same two identity records ([`Card`]), so they reach the same result.
+//! Both nodes evaluate the same two identity records ([`IdentityRecord`]), so they reach the same result.
 
 use serde::{Deserialize, Serialize};
 
+use crate::history::{EncodedId, Owner};
 use crate::ledger::Ledger;
 use crate::refusal::RefusalCause;
-use crate::roster::{Holder, Name};
 
 /// The description of its own data that a node sends in an IDENTIFY request or response.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Card {
-    pub(crate) name: Name,
+pub(crate) struct IdentityRecord {
+    pub(crate) name: EncodedId,
     pub(crate) ledger: Ledger,
     /// The log has an entry from an elected leader.
     pub(crate) has_data: bool,
@@ -28,19 +28,19 @@ pub(crate) enum Activity {
     Leading,
 }
 
-impl Card {
+impl IdentityRecord {
     /// Returns whether the node belongs to a cluster. Until it does, its records of peers are
     /// provisional.
     pub(crate) fn is_established(&self) -> bool {
         self.has_data || self.ledger.founding.is_some() || self.ledger.predecessor.is_some()
     }
 
-    fn knows(&self, other: &Card) -> bool {
+    fn knows(&self, other: &IdentityRecord) -> bool {
         self.ledger.peers.contains_key(&other.name)
     }
 
     /// Returns whether this node's cluster was restored or recovered from the other node's cluster.
-    fn replaces(&self, other: &Card) -> bool {
+    fn replaces(&self, other: &IdentityRecord) -> bool {
         let id = self
             .ledger
             .predecessor
@@ -49,7 +49,7 @@ impl Card {
     }
 
     /// Returns whether this node started before the other node's cluster first had a leader.
-    fn predates(&self, other: &Card) -> bool {
+    fn predates(&self, other: &IdentityRecord) -> bool {
         let founding = other.ledger.founding.as_ref();
         founding.is_none_or(|founding| self.started_at < founding.at)
     }
@@ -57,9 +57,11 @@ impl Card {
     /// Returns whether the peer's ID has been readmitted, but no member has contacted this peer
     /// since. The removed node may still be connecting, so only the node that a member reaches at
     /// the configured address may take the ID.
-    pub(crate) fn withholds_id_of(&self, peer: &Card) -> bool {
+    pub(crate) fn withholds_readmitted_id(&self, peer: &IdentityRecord) -> bool {
         let record = self.ledger.peers.get(&peer.name);
-        record.is_some_and(|it| it.holder == Holder::Anyone && peer.ledger.since < it.since)
+        record.is_some_and(|it| {
+            it.owner == Owner::Vacant && peer.ledger.readmitted_at < it.readmitted_at
+        })
     }
 }
 
@@ -72,12 +74,12 @@ pub(crate) enum Decision {
     Reject(RefusalCause),
 }
 
-pub(crate) fn decide(me: &Card, peer: &Card) -> Decision {
-    let (mine, theirs) = (fault(me, peer), fault(peer, me));
+pub(crate) fn decide(me: &IdentityRecord, peer: &IdentityRecord) -> Decision {
+    let (mine, theirs) = (data_mismatch(me, peer), data_mismatch(peer, me));
     if are_foreign(me, peer, mine.or(theirs).is_some()) {
-        return match yields(me, peer) {
+        return match reason_to_stop(me, peer) {
             Some(cause) => Decision::Stop(cause),
-            None => Decision::Reject(yields(peer, me).unwrap_or(RefusalCause::Foreign)),
+            None => Decision::Reject(reason_to_stop(peer, me).unwrap_or(RefusalCause::Foreign)),
         };
     }
     match (mine, theirs) {
@@ -89,21 +91,22 @@ pub(crate) fn decide(me: &Card, peer: &Card) -> Decision {
 
 /// Compares a node's data directory with the record that `witness` has of it, and returns the
 /// mismatch, if any.
-fn fault(node: &Card, witness: &Card) -> Option<RefusalCause> {
+fn data_mismatch(node: &IdentityRecord, witness: &IdentityRecord) -> Option<RefusalCause> {
     let own = &node.ledger;
     let record = witness.ledger.peers.get(&node.name);
-    let record = record.filter(|record| witness.is_established() && record.since >= own.since);
-    if own.is_stale && record.is_none_or(|record| record.since == own.since) {
+    let record = record
+        .filter(|record| witness.is_established() && record.readmitted_at >= own.readmitted_at);
+    if own.is_stale && record.is_none_or(|record| record.readmitted_at == own.readmitted_at) {
         return Some(RefusalCause::Stale);
     }
-    match &record?.holder {
-        Holder::Anyone => None,
-        Holder::Known(known) if own.history.continues(known) => None,
-        Holder::Known(known) if known.directory != own.history.directory => {
+    match &record?.owner {
+        Owner::Vacant => None,
+        Owner::Known(known) if own.history.continues(known) => None,
+        Owner::Known(known) if known.directory != own.history.directory => {
             Some(RefusalCause::Replaced)
         }
-        Holder::Nobody if !node.is_established() => Some(RefusalCause::Replaced),
-        Holder::Known(_) | Holder::Nobody => Some(RefusalCause::Stale),
+        Owner::Barred if !node.is_established() => Some(RefusalCause::Replaced),
+        Owner::Known(_) | Owner::Barred => Some(RefusalCause::Stale),
     }
 }
 
@@ -111,7 +114,7 @@ fn fault(node: &Card, witness: &Card) -> Option<RefusalCause> {
 ///
 /// A cluster briefly has two founding IDs if its first leader fails before announcing one. The
 /// nodes then have a record of at least one common directory, because their quorums overlap.
-fn are_foreign(a: &Card, b: &Card, has_fault: bool) -> bool {
+fn are_foreign(a: &IdentityRecord, b: &IdentityRecord, has_fault: bool) -> bool {
     if !a.is_established() || !b.is_established() {
         return false;
     }
@@ -132,7 +135,7 @@ fn are_foreign(a: &Card, b: &Card, has_fault: bool) -> bool {
 }
 
 /// Returns why `node` must stop in favor of `rival`, whose cluster was created separately.
-fn yields(node: &Card, rival: &Card) -> Option<RefusalCause> {
+fn reason_to_stop(node: &IdentityRecord, rival: &IdentityRecord) -> Option<RefusalCause> {
     let (own, theirs) = (&node.ledger, &rival.ledger);
     let is_served = node.activity != Activity::Leaderless;
     let rival_leads = rival.activity == Activity::Leading;
@@ -165,7 +168,7 @@ fn yields(node: &Card, rival: &Card) -> Option<RefusalCause> {
 }
 
 /// Merges an admitted peer's ledger into this node's ledger.
-pub(crate) fn learn(me: &mut Card, peer: &Card) {
+pub(crate) fn merge_peer_ledger(me: &mut IdentityRecord, peer: &IdentityRecord) {
     let is_provisional = !me.is_established();
     let (ledger, theirs) = (&mut me.ledger, &peer.ledger);
     if is_provisional {
@@ -178,31 +181,33 @@ pub(crate) fn learn(me: &mut Card, peer: &Card) {
         for (name, record) in &theirs.peers {
             if *name != me.name {
                 ledger.merge(name, record);
-            } else if record.since > ledger.since {
-                (ledger.since, ledger.is_stale) = (record.since, false);
+            } else if record.readmitted_at > ledger.readmitted_at {
+                (ledger.readmitted_at, ledger.is_stale) = (record.readmitted_at, false);
             }
         }
         let foundings = [ledger.founding.take(), theirs.founding.clone()];
         ledger.founding = foundings.into_iter().flatten().min();
         ledger.predecessor = ledger.predecessor.or(theirs.predecessor);
     }
-    // The peer adopts our `since` value for it when it receives our identity record.
+    // The peer adopts our `readmitted_at` value for it when it receives our identity record.
     let mut record = theirs.own_record();
     let known = ledger.peers.get(&peer.name);
-    record.since = known.map_or(0, |known| known.since).max(record.since);
+    record.readmitted_at = known
+        .map_or(0, |known| known.readmitted_at)
+        .max(record.readmitted_at);
     ledger.merge(&peer.name, &record);
 }
 
 /// Checks that two nodes with arbitrary identity records agree on admission.
 #[cfg(fuzzing)]
 pub fn check_cards(bytes: &[u8]) {
-    let Ok((mut a, b)) = postcard::from_bytes::<(Card, Card)>(bytes) else {
+    let Ok((mut a, b)) = postcard::from_bytes::<(IdentityRecord, IdentityRecord)>(bytes) else {
         return;
     };
     if a.ledger.is_bounded() && b.ledger.is_bounded() && b.name.len() <= 64 {
         let is_admitted = decide(&a, &b) == Decision::Admit;
         assert_eq!(is_admitted, decide(&b, &a) == Decision::Admit);
-        learn(&mut a, &b);
+        merge_peer_ledger(&mut a, &b);
         assert!(a.ledger.is_bounded());
     }
 }

@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 pub(crate) use self::view::is_quorum;
-use self::view::{Times, View};
+use self::view::{Timeouts, View};
 
 /// A transport for pre-vote requests, such as [`RaftNet`](super::RaftNet).
 pub trait Electorate<C: RaftTypeConfig>: Clone + Send + Sync + 'static {
@@ -62,11 +62,11 @@ pub async fn would_vote<C: RaftTypeConfig>(
     raft: &Raft<C>,
     request: &VoteRequest<C::NodeId>,
 ) -> Result<VoteResponse<C::NodeId>, Fatal<C::NodeId>> {
-    answer_pre_vote(raft, request, || Duration::ZERO).await
+    handle_pre_vote(raft, request, || Duration::ZERO).await
 }
 
 /// As [`would_vote`], with timeouts that are longer by `extension`.
-pub(crate) async fn answer_pre_vote<C: RaftTypeConfig>(
+pub(crate) async fn handle_pre_vote<C: RaftTypeConfig>(
     raft: &Raft<C>,
     request: &VoteRequest<C::NodeId>,
     extension: impl FnOnce() -> Duration,
@@ -113,35 +113,38 @@ pub async fn elections<C: RaftTypeConfig>(
 ) {
     let raft = Arc::new(raft);
     electorate.attach(&raft);
-    let _stead = Stead::take(&raft);
-    let times = Times::of(raft.config());
-    let mut asks = Backoff::new(times.turn, times.lease, seed);
-    let mut stands = Backoff::new(times.campaign, times.lease * 4, !seed);
+    let _guard = BuiltinElectionsOff::new(&raft);
+    let timeouts = Timeouts::of(raft.config());
+    let mut pre_vote_backoff = Backoff::new(timeouts.slot, timeouts.lease, seed);
+    let mut campaign_backoff = Backoff::new(timeouts.campaign, timeouts.lease * 4, !seed);
     // Stagger the first attempt too, because all nodes may start at once without a leader.
     if let Ok(view) = View::of(&raft).await {
-        sleep(times.turn * view.place()).await;
+        sleep(timeouts.slot * view.slot_index()).await;
     }
     while let Ok(view) = View::of(&raft).await {
         let view = view.extended(electorate.election_extension());
-        let left = view.due().saturating_sub(view.quiet_for());
-        if !left.is_zero() || !view.may_stand() {
-            asks.reset();
+        let left = view.slot_start().saturating_sub(view.quiet_for());
+        if !left.is_zero() || !view.may_campaign() {
+            pre_vote_backoff.reset();
             // Sleep for at least one slot, so that a node that cannot campaign does not spin, and
             // for at most one lease, because the extension may end during the wait.
-            sleep(left.min(times.lease).max(times.turn)).await;
-        } else if !is_wanted(&view, &electorate).await {
-            let soon = times.turn / 2;
-            let pause = if view.is_its_turn() {
+            sleep(left.min(timeouts.lease).max(timeouts.slot)).await;
+        } else if !wins_pre_vote(&view, &electorate).await {
+            let soon = timeouts.slot / 2;
+            let delay = if view.is_in_own_slot() {
                 soon
             } else {
-                asks.next_pause()
+                pre_vote_backoff.next_pause()
             };
-            sleep(pause).await;
+            sleep(delay).await;
         } else if is_still_due(&raft, &view).await && raft.trigger().elect().await.is_ok() {
             let mut metrics = raft.server_metrics();
             let decided = metrics.wait_for(|metrics| metrics.state != ServerState::Candidate);
-            if timeout(stands.next_pause(), decided).await.is_ok() {
-                stands.reset();
+            if timeout(campaign_backoff.next_pause(), decided)
+                .await
+                .is_ok()
+            {
+                campaign_backoff.reset();
             }
         }
     }
@@ -151,46 +154,46 @@ pub async fn elections<C: RaftTypeConfig>(
 /// such a node.
 async fn is_still_due<C: RaftTypeConfig>(raft: &Raft<C>, then: &View<C>) -> bool {
     let now = View::of(raft).await;
-    now.is_ok_and(|now| now.is_as_quiet_as(then))
+    now.is_ok_and(|now| now.is_quiet_since(then))
 }
 
 /// Runs a pre-vote, and returns whether a quorum would elect this node.
-async fn is_wanted<C: RaftTypeConfig>(view: &View<C>, electorate: &impl Electorate<C>) -> bool {
-    let patience = view.patience_with_answers();
-    let mut for_it = BTreeSet::from([view.id.clone()]);
-    let mut perhaps = for_it.clone();
-    let mut answers = JoinSet::new();
+async fn wins_pre_vote<C: RaftTypeConfig>(view: &View<C>, electorate: &impl Electorate<C>) -> bool {
+    let limit = view.pre_vote_timeout();
+    let mut granted = BTreeSet::from([view.id.clone()]);
+    let mut possible = granted.clone();
+    let mut responses = JoinSet::new();
     for (id, node) in view.others() {
-        perhaps.insert(id.clone());
+        possible.insert(id.clone());
         let (electorate, request) = (electorate.clone(), view.request());
-        answers.spawn(async move {
-            let asked = electorate.ask(id.clone(), node, request);
-            let answer = timeout(patience, asked).await.ok().flatten();
-            (id, answer.is_some_and(|answer| answer.vote_granted))
+        responses.spawn(async move {
+            let pending = electorate.ask(id.clone(), node, request);
+            let response = timeout(limit, pending).await.ok().flatten();
+            (id, response.is_some_and(|response| response.vote_granted))
         });
     }
-    while !view.is_quorum(&for_it) && view.is_quorum(&perhaps) {
-        match answers.join_next().await {
-            Some(Ok((id, true))) => _ = for_it.insert(id),
-            Some(Ok((id, false))) => _ = perhaps.remove(&id),
+    while !view.is_quorum(&granted) && view.is_quorum(&possible) {
+        match responses.join_next().await {
+            Some(Ok((id, true))) => _ = granted.insert(id),
+            Some(Ok((id, false))) => _ = possible.remove(&id),
             Some(Err(_)) => {}
             None => return false,
         }
     }
-    view.is_quorum(&for_it)
+    view.is_quorum(&granted)
 }
 
 /// A guard that disables openraft's own elections until it is dropped.
-struct Stead<C: RaftTypeConfig>(Raft<C>);
+struct BuiltinElectionsOff<C: RaftTypeConfig>(Raft<C>);
 
-impl<C: RaftTypeConfig> Stead<C> {
-    fn take(raft: &Raft<C>) -> Self {
+impl<C: RaftTypeConfig> BuiltinElectionsOff<C> {
+    fn new(raft: &Raft<C>) -> Self {
         raft.runtime_config().elect(false);
-        Stead(raft.clone())
+        BuiltinElectionsOff(raft.clone())
     }
 }
 
-impl<C: RaftTypeConfig> Drop for Stead<C> {
+impl<C: RaftTypeConfig> Drop for BuiltinElectionsOff<C> {
     fn drop(&mut self) {
         self.0.runtime_config().elect(true);
     }

@@ -10,42 +10,42 @@ use aqueduct_rpc::msg::{Codec, Hello, Postcard};
 use openraft::RaftTypeConfig;
 use tokio::sync::{Notify, watch};
 
-use crate::admission::{Activity, Card, Decision, decide, learn};
+use crate::admission::{Activity, Decision, IdentityRecord, decide, merge_peer_ledger};
+use crate::history::{EncodedId, History, Owner, RECORDS_MAX, Record};
 use crate::ledger::{Founding, Ledger, Predecessor};
 use crate::log::{LogLink, RedbLog};
 use crate::refusal::{Refusal, RefusalCause};
-use crate::roster::{History, Holder, Name, RECORDS_MAX, Record};
 
 /// The HELLO feature bit of a node that supports IDENTIFY.
-pub(crate) const IDENTIFIES: u32 = 1;
+pub(crate) const IDENTIFY_FEATURE: u32 = 1;
 
 pub(crate) struct Gate {
     pub(crate) log: Arc<dyn LogLink>,
     /// Formats an encoded node ID.
-    show: fn(&[u8]) -> String,
+    format_id: fn(&[u8]) -> String,
     state: Mutex<State>,
     /// Notified when the ledger has a change that peers should receive at once.
-    pub(crate) news: Notify,
+    pub(crate) changed: Notify,
     pub(crate) refusal: watch::Sender<Option<Refusal>>,
 }
 
 struct State {
-    card: Card,
+    identity: IdentityRecord,
     /// The ledger as it is on disk, if it has been written since the node started.
     saved: Option<Ledger>,
     /// The HELLO incarnation and the run nonce of each admitted peer.
-    admitted: BTreeMap<Name, (u64, u64)>,
+    admitted: BTreeMap<EncodedId, (u64, u64)>,
     /// The incarnation of each peer that keeps no ledger for this Raft group.
-    exempt: BTreeMap<Name, u64>,
+    exempt: BTreeMap<EncodedId, u64>,
 }
 
 impl Gate {
     /// Records a new run (a start of the node) in the ledger. The run is written to disk before the
     /// first identity record is sent.
     pub(crate) fn new(
-        name: Name,
+        name: EncodedId,
         log: Arc<dyn LogLink>,
-        show: fn(&[u8]) -> String,
+        format_id: fn(&[u8]) -> String,
     ) -> io::Result<Self> {
         let (stored, found) = log.as_opened();
         let nonce = getrandom::u64().map_err(random_failed)?;
@@ -56,7 +56,7 @@ impl Gate {
             }
             None => Ledger::new(History::new(random_id()?, nonce)),
         };
-        let card = Card {
+        let identity = IdentityRecord {
             name,
             ledger,
             has_data: false,
@@ -65,14 +65,14 @@ impl Gate {
         };
         Ok(Gate {
             log,
-            show,
+            format_id,
             state: Mutex::new(State {
-                card,
+                identity,
                 saved: None,
                 admitted: BTreeMap::new(),
                 exempt: BTreeMap::new(),
             }),
-            news: Notify::new(),
+            changed: Notify::new(),
             refusal: watch::Sender::new(None),
         })
     }
@@ -84,66 +84,72 @@ impl Gate {
     /// Locks the state, and updates it from the log.
     fn current(&self) -> MutexGuard<'_, State> {
         let mut state = self.lock();
-        let (mark, has_data) = self.log.progress();
-        state.card.ledger.history.advance(mark);
-        state.card.has_data |= has_data;
+        let (position, has_data) = self.log.progress();
+        state.identity.ledger.history.advance(position);
+        state.identity.has_data |= has_data;
         state
     }
 
-    pub(crate) fn read<T>(&self, look: impl FnOnce(&Card) -> T) -> T {
-        look(&self.current().card)
+    pub(crate) fn read<T>(&self, f: impl FnOnce(&IdentityRecord) -> T) -> T {
+        f(&self.current().identity)
     }
 
     /// Returns this node's identity record, once all of its contents are durable.
-    pub(crate) async fn card(&self, activity: Activity) -> Result<Card, String> {
-        let (card, written) = {
+    pub(crate) async fn durable_identity(
+        &self,
+        activity: Activity,
+    ) -> Result<IdentityRecord, String> {
+        let (identity, written) = {
             let state = self.current();
-            let is_saved = state.saved.as_ref() == Some(&state.card.ledger);
-            let written = (!is_saved).then(|| self.log.save(&state.card.ledger));
-            (state.card.clone(), written)
+            let is_saved = state.saved.as_ref() == Some(&state.identity.ledger);
+            let written = (!is_saved).then(|| self.log.save(&state.identity.ledger));
+            (state.identity.clone(), written)
         };
         if let Some(written) = written {
             written.await?;
-            self.lock().saved = Some(card.ledger.clone());
+            self.lock().saved = Some(identity.ledger.clone());
         }
-        Ok(Card { activity, ..card })
+        Ok(IdentityRecord {
+            activity,
+            ..identity
+        })
     }
 
     /// Decides whether to admit a peer. Returns this node's identity record and the decision.
-    pub(crate) async fn meet(
+    pub(crate) async fn check_peer(
         &self,
         hello: &Hello,
-        theirs: &Card,
+        theirs: &IdentityRecord,
         activity: Activity,
-    ) -> Result<(Card, Decision), String> {
+    ) -> Result<(IdentityRecord, Decision), String> {
         if theirs.name != hello.node || !theirs.ledger.is_bounded() {
             return Err("the peer's identity is invalid".to_owned());
         }
-        let decision = self.review(theirs, activity);
-        let card = self.card(activity).await?;
+        let decision = self.evaluate(theirs, activity);
+        let identity = self.durable_identity(activity).await?;
         match decision {
             Decision::Admit => {
                 let mut state = self.lock();
                 let run = (hello.incarnation, theirs.ledger.history.nonce());
                 state.admitted.insert(theirs.name.clone(), run);
-                state.expel_outdated();
+                state.revoke_outdated();
             }
             Decision::Stop(cause) => self.stop(cause, &theirs.name),
             Decision::Reject(_) => {}
         }
-        Ok((card, decision))
+        Ok((identity, decision))
     }
 
-    fn review(&self, theirs: &Card, activity: Activity) -> Decision {
+    fn evaluate(&self, theirs: &IdentityRecord, activity: Activity) -> Decision {
         let mut decision = Decision::Admit;
-        self.change(|card| {
-            card.activity = activity;
-            decision = decide(card, theirs);
+        self.change(|identity| {
+            identity.activity = activity;
+            decision = decide(identity, theirs);
             match decision {
-                Decision::Admit => learn(card, theirs),
+                Decision::Admit => merge_peer_ledger(identity, theirs),
                 // Persist this, because the evidence may be gone after a restart.
                 Decision::Stop(RefusalCause::Stale | RefusalCause::OriginalIsRunning) => {
-                    card.ledger.is_stale = true;
+                    identity.ledger.is_stale = true;
                 }
                 Decision::Stop(_) | Decision::Reject(_) => {}
             }
@@ -152,19 +158,19 @@ impl Gate {
     }
 
     /// Changes the ledger in memory. The change is saved before the next identity record is sent.
-    fn change(&self, change: impl FnOnce(&mut Card)) {
-        let outline = |ledger: &Ledger| {
-            let peers: Vec<_> = ledger.peers.values().map(Record::outline).collect();
+    fn change(&self, change: impl FnOnce(&mut IdentityRecord)) {
+        let summary = |ledger: &Ledger| {
+            let peers: Vec<_> = ledger.peers.values().map(Record::summary).collect();
             (ledger.founding_id(), peers)
         };
         let mut state = self.current();
-        let before = outline(&state.card.ledger);
-        change(&mut state.card);
-        state.expel_outdated();
-        let is_news = outline(&state.card.ledger) != before;
+        let before = summary(&state.identity.ledger);
+        change(&mut state.identity);
+        state.revoke_outdated();
+        let has_changed = summary(&state.identity.ledger) != before;
         drop(state);
-        if is_news {
-            self.news.notify_one();
+        if has_changed {
+            self.changed.notify_one();
         }
     }
 
@@ -180,7 +186,7 @@ impl Gate {
             let admitted = state.admitted.get(&hello.node[..]).map(|run| &run.0);
             [admitted, state.exempt.get(&hello.node[..])].contains(&Some(&hello.incarnation))
         };
-        self.refusal.borrow().is_none() && (hello.features & IDENTIFIES == 0 || is_admitted())
+        self.refusal.borrow().is_none() && (hello.features & IDENTIFY_FEATURE == 0 || is_admitted())
     }
 
     /// Returns false while a readmitted node is catching up.
@@ -188,58 +194,64 @@ impl Gate {
     /// Such a node has forgotten its votes. It may vote again once it has the entries that removed
     /// it, because it then refuses every candidate of the earlier membership.
     pub(crate) fn may_vote(&self) -> bool {
-        self.read(|card| card.ledger.history.mark().entries >= card.ledger.since)
+        self.read(|identity| {
+            identity.ledger.history.position().entries >= identity.ledger.readmitted_at
+        })
     }
 
     pub(crate) fn stop(&self, cause: RefusalCause, peer: &[u8]) {
-        let peer = (self.show)(peer);
+        let peer = (self.format_id)(peer);
         self.refusal.send_modify(|refusal| {
             refusal.get_or_insert(Refusal { cause, peer });
         });
     }
 
     /// Refuses a node's ID until it is readmitted.
-    pub(crate) fn bar(&self, name: &[u8]) {
-        self.change(|card| {
-            if let Some(record) = card.ledger.peers.get_mut(name) {
-                record.holder = Holder::Nobody;
+    pub(crate) fn bar_id(&self, name: &[u8]) {
+        self.change(|identity| {
+            if let Some(record) = identity.ledger.peers.get_mut(name) {
+                record.owner = Owner::Barred;
             }
         });
     }
 
     /// Lets any data directory take over the ID of a former member.
     pub(crate) fn readmit(&self, name: &[u8]) {
-        self.change(|card| {
-            let committed = card.ledger.history.mark().entries;
-            let record = card.ledger.peers.get_mut(name);
-            if let Some(record) = record.filter(|record| record.holder != Holder::Anyone) {
-                record.since = committed.max(record.since.saturating_add(1));
-                record.holder = Holder::Anyone;
+        self.change(|identity| {
+            let committed = identity.ledger.history.position().entries;
+            let record = identity.ledger.peers.get_mut(name);
+            if let Some(record) = record.filter(|record| record.owner != Owner::Vacant) {
+                record.readmitted_at = committed.max(record.readmitted_at.saturating_add(1));
+                record.owner = Owner::Vacant;
             }
         });
     }
 
     /// Gives the cluster a founding ID, if it has none and this leader knows a majority of voters.
-    pub(crate) fn found(&self, voters: &BTreeSet<Name>) {
-        self.change(|card| {
-            if card.ledger.founding.is_some() {
+    pub(crate) fn assign_founding_id(&self, voters: &BTreeSet<EncodedId>) {
+        self.change(|identity| {
+            if identity.ledger.founding.is_some() {
                 return;
             }
-            let is_absent =
-                |name: &&Name| **name != card.name && !card.ledger.peers.contains_key(*name);
+            let is_absent = |name: &&EncodedId| {
+                **name != identity.name && !identity.ledger.peers.contains_key(*name)
+            };
             let absent: BTreeSet<_> = voters.iter().filter(is_absent).cloned().collect();
             if let Some(id) = random_id().ok().filter(|_| absent.len() * 2 < voters.len()) {
                 let at = unix_millis();
-                card.ledger.founding = Some(Founding { at, id, absent });
+                identity.ledger.founding = Some(Founding { at, id, absent });
             }
         });
     }
 
     /// Removes former members from the peer table if it is full.
-    pub(crate) fn prune(&self, members: &BTreeSet<Name>) {
-        self.change(|card| {
-            if card.ledger.peers.len() >= RECORDS_MAX {
-                card.ledger.peers.retain(|name, _| members.contains(name));
+    pub(crate) fn prune(&self, members: &BTreeSet<EncodedId>) {
+        self.change(|identity| {
+            if identity.ledger.peers.len() >= RECORDS_MAX {
+                identity
+                    .ledger
+                    .peers
+                    .retain(|name, _| members.contains(name));
             }
         });
     }
@@ -247,8 +259,8 @@ impl Gate {
 
 impl State {
     /// Revokes the admission of each peer whose latest known run is not the one that was admitted.
-    fn expel_outdated(&mut self) {
-        let peers = &self.card.ledger.peers;
+    fn revoke_outdated(&mut self) {
+        let peers = &self.identity.ledger.peers;
         self.admitted.retain(|name, (_, nonce)| {
             let history = peers.get(name).and_then(Record::history);
             history.is_some_and(|history| history.nonce() == *nonce)
@@ -291,7 +303,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
 }
 
 /// Encodes a node ID. If that fails, the result is empty and matches no node.
-pub(crate) fn name_of(id: &impl serde::Serialize) -> Name {
+pub(crate) fn encode_id(id: &impl serde::Serialize) -> EncodedId {
     Postcard.encode(id).map(Vec::from).unwrap_or_default()
 }
 

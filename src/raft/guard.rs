@@ -20,7 +20,7 @@ use aqueduct_proto::time::Time;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct QuorumGuard {
     /// The quorum counts as lost after this time without a response.
-    patience: Duration,
+    quorum_timeout: Duration,
     /// The length of each silent period and each sending period.
     period: Duration,
     phase: Phase,
@@ -29,11 +29,11 @@ pub struct QuorumGuard {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
     /// A quorum responds, or this node is not the leader.
-    Trusted,
+    HasQuorum,
     Silent {
         until: Time,
     },
-    Speaks {
+    Sending {
         until: Time,
     },
 }
@@ -42,9 +42,9 @@ impl QuorumGuard {
     /// Creates a guard for the given maximum election timeout.
     pub fn new(election_max: Duration) -> Self {
         QuorumGuard {
-            patience: election_max * 2,
+            quorum_timeout: election_max * 2,
             period: election_max * 2,
-            phase: Phase::Trusted,
+            phase: Phase::HasQuorum,
         }
     }
 
@@ -64,30 +64,30 @@ impl QuorumGuard {
     /// let begin = Time::ZERO;
     /// assert!(guard.may_speak(begin, Some(ms(600))));
     /// assert!(!guard.may_speak(begin + ms(1), Some(ms(601))), "silent for 600 ms");
-    /// assert!(guard.may_speak(begin + ms(601), Some(ms(1_201))), "then not, for as long");
+    /// assert!(guard.may_speak(begin + ms(601), Some(ms(1_201))), "then sends for 600 ms");
     /// assert!(!guard.may_speak(begin + ms(1_201), Some(ms(1_801))));
-    /// assert!(guard.may_speak(begin + ms(1_202), Some(ms(20))), "a quorum answers");
+    /// assert!(guard.may_speak(begin + ms(1_202), Some(ms(20))), "a quorum responds");
     /// ```
     pub fn may_speak(&mut self, now: Time, since_quorum: Option<Duration>) -> bool {
-        self.may_speak_extended(now, since_quorum, Duration::ZERO)
+        self.may_send_extended(now, since_quorum, Duration::ZERO)
     }
 
     /// As [`QuorumGuard::may_speak`], with every period longer by `extension`.
-    pub(crate) fn may_speak_extended(
+    pub(crate) fn may_send_extended(
         &mut self,
         now: Time,
         since_quorum: Option<Duration>,
         extension: Duration,
     ) -> bool {
-        if since_quorum.is_none_or(|since| since <= self.patience + extension) {
-            self.phase = Phase::Trusted;
+        if since_quorum.is_none_or(|since| since <= self.quorum_timeout + extension) {
+            self.phase = Phase::HasQuorum;
             return true;
         }
         let until = now + self.period + extension;
         self.phase = match self.phase {
-            Phase::Trusted => Phase::Silent { until },
-            Phase::Silent { until: end } if end <= now => Phase::Speaks { until },
-            Phase::Speaks { until: end } if end <= now => Phase::Silent { until },
+            Phase::HasQuorum => Phase::Silent { until },
+            Phase::Silent { until: end } if end <= now => Phase::Sending { until },
+            Phase::Sending { until: end } if end <= now => Phase::Silent { until },
             phase => phase,
         };
         !matches!(self.phase, Phase::Silent { .. })
@@ -95,7 +95,7 @@ impl QuorumGuard {
 
     /// Returns whether there was a quorum at the last check.
     pub fn has_quorum(&self) -> bool {
-        self.phase == Phase::Trusted
+        self.phase == Phase::HasQuorum
     }
 }
 
@@ -126,8 +126,8 @@ mod tests {
         let seen = without_quorum(Duration::from_secs(10));
         let mut silences = Vec::new();
         let mut begun = None;
-        for (at, speaks) in seen {
-            match (speaks, begun) {
+        for (at, sends) in seen {
+            match (sends, begun) {
                 (false, None) => begun = Some(at),
                 (true, Some(begin)) => {
                     silences.push(at - begin);
@@ -136,7 +136,7 @@ mod tests {
                 _ => {}
             }
         }
-        assert!(silences.len() >= 7, "it alternates: {silences:?}");
+        assert!(silences.len() >= 7, "pauses recur: {silences:?}");
         for silence in silences {
             // The silence must cover a follower's lease plus its longest election timeout.
             assert!(silence >= ELECTION_MAX * 2, "{silence:?}");
@@ -147,8 +147,8 @@ mod tests {
     #[test]
     fn first_pause_starts_after_two_election_timeouts() {
         let seen = without_quorum(Duration::from_secs(2));
-        let first = seen.iter().find(|(_, speaks)| !speaks);
-        let (at, _) = first.expect("it falls silent");
+        let first = seen.iter().find(|(_, sends)| !sends);
+        let (at, _) = first.expect("the leader pauses");
         assert!(*at <= ELECTION_MAX * 2 + TICK, "{at:?}");
     }
 
@@ -162,7 +162,7 @@ mod tests {
         assert!(guard.has_quorum());
         assert!(
             !guard.may_speak(Time::ZERO + TICK * 2, late),
-            "and the next doubt is a new one"
+            "losing the quorum again starts a new pause"
         );
     }
 

@@ -9,20 +9,20 @@ use aqueduct_rpc::msg::{CallOptions, Codec, Hello, Postcard};
 use aqueduct_rpc::task_clock::TaskClock;
 use bytes::Bytes;
 
-use crate::admission::{Activity, Card, Decision};
-use crate::gate::{Gate, IDENTIFIES};
-use crate::roster::Name;
-use crate::wire::{Fault, FaultKind, Head, IDENTIFY, read_answer};
+use crate::admission::{Activity, Decision, IdentityRecord};
+use crate::gate::{Gate, IDENTIFY_FEATURE};
+use crate::history::EncodedId;
+use crate::wire::{Fault, FaultKind, Header, IDENTIFY, decode_response};
 
 /// The format version that precedes the identity record in an IDENTIFY request.
-const CARD_VERSION: u8 = 1;
+const IDENTITY_VERSION: u8 = 1;
 
 /// Returns how long ago a quorum responded, if this node is the leader.
 type SinceQuorum = Box<dyn Fn() -> Option<Duration> + Send>;
 
 pub(crate) struct Identifier {
     pub(crate) gate: Gate,
-    head: Head,
+    header: Header,
     clock: TaskClock,
     /// After this time without a leader or quorum, the node counts as leaderless.
     timeout: Duration,
@@ -33,17 +33,17 @@ pub(crate) struct Identifier {
 
 /// An empty node's promise to take part in one new cluster only.
 struct Reservation {
-    founder: Name,
+    founder: EncodedId,
     /// A checksum of the voters' IDs.
     voters: u32,
     at: Time,
 }
 
 impl Identifier {
-    pub(crate) fn new(gate: Gate, head: Head, clock: TaskClock, timeout: Duration) -> Self {
+    pub(crate) fn new(gate: Gate, header: Header, clock: TaskClock, timeout: Duration) -> Self {
         Identifier {
             gate,
-            head,
+            header,
             clock,
             timeout,
             since_quorum: Mutex::new(None),
@@ -62,7 +62,7 @@ impl Identifier {
 
     /// Reserves this node for a new cluster. Fails with the ID of another creating node, if that
     /// node has recently reserved this one for a different set of voters.
-    pub(crate) fn reserve(&self, founder: &[u8], voters: u32) -> Result<(), Name> {
+    pub(crate) fn reserve(&self, founder: &[u8], voters: u32) -> Result<(), EncodedId> {
         let (mut reservation, at) = (lock(&self.reservation), self.clock.now());
         let rival = reservation.as_ref().filter(|it| {
             it.founder != founder && it.voters != voters && at - it.at < self.timeout * 2
@@ -99,12 +99,12 @@ impl Identifier {
             return Err(refusal.to_string());
         }
         let hello = client.peer();
-        if hello.features & IDENTIFIES == 0 {
+        if hello.features & IDENTIFY_FEATURE == 0 {
             return Ok(());
         }
         let activity = self.activity();
-        let card = self.gate.card(activity).await?;
-        let request = self.head.request(&(CARD_VERSION, card));
+        let identity = self.gate.durable_identity(activity).await?;
+        let request = self.header.request(&(IDENTITY_VERSION, identity));
         let request = request.map_err(|error| error.to_string())?;
         let options = CallOptions {
             timeout: Some(timeout),
@@ -112,12 +112,13 @@ impl Identifier {
         };
         let response = client.call_with(IDENTIFY, request, &options).await;
         let response = response.map_err(|error| error.to_string())?;
-        let response = read_answer::<Option<Card>>(response).map_err(|error| error.to_string())?;
+        let response = decode_response::<Option<IdentityRecord>>(response)
+            .map_err(|error| error.to_string())?;
         let Some(theirs) = response.map_err(|fault| fault.text)? else {
             self.gate.exempt(&hello);
             return Ok(());
         };
-        match self.gate.meet(&hello, &theirs, activity).await?.1 {
+        match self.gate.check_peer(&hello, &theirs, activity).await?.1 {
             Decision::Admit => Ok(()),
             Decision::Stop(cause) => Err(format!("this node is refused: {cause}")),
             Decision::Reject(cause) => Err(format!("{REFUSED}{cause}")),
@@ -125,23 +126,31 @@ impl Identifier {
     }
 
     /// Handles an IDENTIFY request. `body` excludes the request header.
-    pub(crate) async fn answer(&self, hello: &Hello, body: &Bytes) -> Result<Card, Fault> {
-        if body.first() != Some(&CARD_VERSION) {
-            let text = format!("this node supports only version {CARD_VERSION} of IDENTIFY");
+    pub(crate) async fn handle_request(
+        &self,
+        hello: &Hello,
+        body: &Bytes,
+    ) -> Result<IdentityRecord, Fault> {
+        if body.first() != Some(&IDENTITY_VERSION) {
+            let text = format!("this node supports only version {IDENTITY_VERSION} of IDENTIFY");
             return Err(Fault::new(FaultKind::WireVersion, text));
         }
         if let Some(refusal) = &*self.gate.refusal.borrow() {
             let text = format!("{REFUSED}{}", refusal.cause);
             return Err(Fault::new(FaultKind::Fatal, text));
         }
-        let decoded = Postcard.decode::<(u8, Card)>(body);
+        let decoded = Postcard.decode::<(u8, IdentityRecord)>(body);
         let (_, theirs) = decoded.map_err(|error| Fault::new(FaultKind::Malformed, error))?;
-        if self.gate.read(|card| card.withholds_id_of(&theirs)) {
+        if self
+            .gate
+            .read(|identity| identity.withholds_readmitted_id(&theirs))
+        {
             let text = "this node ID was readmitted; wait for the leader to connect";
             return Err(Fault::new(FaultKind::NotAdmitted, text));
         }
-        let met = self.gate.meet(hello, &theirs, self.activity()).await;
-        met.map(|(card, _)| card)
+        let checked = self.gate.check_peer(hello, &theirs, self.activity()).await;
+        checked
+            .map(|(identity, _)| identity)
             .map_err(|why| Fault::new(FaultKind::Fatal, why))
     }
 }

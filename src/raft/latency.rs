@@ -12,15 +12,15 @@ use aqueduct_rpc::task_clock::TaskClock;
 
 /// The extension as a multiple of the excess latency. A voter hears from a new leader after two
 /// disk writes and one RTT, and the rest is a margin.
-pub(crate) const FACTOR: u32 = 4;
+pub(crate) const EXTENSION_FACTOR: u32 = 4;
 /// The cap on a sample, which bounds the extension that a paused process can cause.
 const SAMPLE_MAX: Duration = Duration::from_secs(5);
 /// How long a sample extends the election timeouts. Samples must expire, because an idle cluster
 /// writes nothing and would never notice that its disks are fast again.
-const ELECTION_MEMORY: Duration = Duration::from_secs(3);
+const ELECTION_SAMPLE_TTL: Duration = Duration::from_secs(3);
 /// How long a sample extends the quorum timeout. It is long, so that a leader does not consider its
 /// quorum lost during the first slow write after an idle period.
-const QUORUM_MEMORY: Duration = Duration::from_secs(300);
+const QUORUM_SAMPLE_TTL: Duration = Duration::from_secs(300);
 
 /// What a sample measures. A peer is identified by its address.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -81,7 +81,9 @@ impl Latency {
             let (address, millis) = (address.escape_debug(), sample.as_millis());
             tracing::warn!("{what}{address} took {millis} ms, so Raft extends its timeouts");
         }
-        state.slow.retain(|_, (_, at)| now - *at <= QUORUM_MEMORY);
+        state
+            .slow
+            .retain(|_, (_, at)| now - *at <= QUORUM_SAMPLE_TTL);
         state.slow.insert(source, (sample.min(SAMPLE_MAX), now));
     }
 
@@ -102,15 +104,15 @@ impl Latency {
 
     /// Returns what to add to the election timeouts.
     pub(crate) fn election_extension(&self) -> Duration {
-        self.extension(ELECTION_MEMORY)
+        self.extension(ELECTION_SAMPLE_TTL)
     }
 
     /// Returns what to add to the time after which a quorum or leader counts as lost.
     pub(crate) fn quorum_extension(&self) -> Duration {
-        self.extension(QUORUM_MEMORY)
+        self.extension(QUORUM_SAMPLE_TTL)
     }
 
-    fn extension(&self, memory: Duration) -> Duration {
+    fn extension(&self, ttl: Duration) -> Duration {
         let (state, now) = (self.lock(), self.clock.now());
         let (mut disk, mut path, mut write) = Default::default();
         for (source, (sample, at)) in &state.slow {
@@ -119,11 +121,11 @@ impl Latency {
                 Source::Path(_) => &mut path,
                 Source::Write(_) => &mut write,
             };
-            if now - *at <= memory.max(*sample * FACTOR) {
+            if now - *at <= ttl.max(*sample * EXTENSION_FACTOR) {
                 *longest = (*longest).max(*sample);
             }
         }
-        write.max(disk + path).saturating_sub(self.heartbeat) * FACTOR
+        write.max(disk + path).saturating_sub(self.heartbeat) * EXTENSION_FACTOR
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -160,10 +162,10 @@ mod tests {
         latency.record(Source::Write("a".into()), ms(3_600_000));
         assert_eq!(latency.election_extension(), ms(19_800));
         latency.record(Source::Write("a".into()), ms(150));
-        tokio::time::advance(ELECTION_MEMORY + ms(1)).await;
+        tokio::time::advance(ELECTION_SAMPLE_TTL + ms(1)).await;
         assert_eq!(latency.election_extension(), ms(0));
         assert_eq!(latency.quorum_extension(), ms(400));
-        tokio::time::advance(QUORUM_MEMORY).await;
+        tokio::time::advance(QUORUM_SAMPLE_TTL).await;
         assert_eq!(latency.quorum_extension(), ms(0));
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use aqueduct_rpc::msg::NAME_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
-use crate::roster::{History, Holder, Name, RECORDS_MAX, Record, Roster};
+use crate::history::{EncodedId, History, Owner, PeerTable, RECORDS_MAX, Record};
 
 /// The creation of a cluster, as recorded by its first leader. Older ones sort first.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -14,7 +14,7 @@ pub(crate) struct Founding {
     pub(crate) at: u64,
     pub(crate) id: u128,
     /// The voters that were unreachable at the time, and were assumed to have no data.
-    pub(crate) absent: BTreeSet<Name>,
+    pub(crate) absent: BTreeSet<EncodedId>,
 }
 
 /// The cluster that a restored or recovered cluster replaces.
@@ -29,24 +29,24 @@ pub(crate) struct Predecessor {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Ledger {
     pub(crate) history: History,
-    /// See [`Record::since`].
-    pub(crate) since: u64,
+    /// See [`Record::readmitted_at`].
+    pub(crate) readmitted_at: u64,
     /// A peer has shown that this directory is an older copy.
     pub(crate) is_stale: bool,
     pub(crate) founding: Option<Founding>,
     pub(crate) predecessor: Option<Predecessor>,
-    pub(crate) peers: Roster,
+    pub(crate) peers: PeerTable,
 }
 
 impl Ledger {
     pub(crate) fn new(history: History) -> Self {
         Ledger {
             history,
-            since: 0,
+            readmitted_at: 0,
             is_stale: false,
             founding: None,
             predecessor: None,
-            peers: Roster::new(),
+            peers: PeerTable::new(),
         }
     }
 
@@ -57,8 +57,8 @@ impl Ledger {
     /// Returns the record that peers keep of this node.
     pub(crate) fn own_record(&self) -> Record {
         Record {
-            since: self.since,
-            holder: Holder::Known(self.history.clone()),
+            readmitted_at: self.readmitted_at,
+            owner: Owner::Known(self.history.clone()),
         }
     }
 
@@ -70,7 +70,7 @@ impl Ledger {
     }
 
     /// Merges a peer's record. New nodes are ignored once the peer table is full.
-    pub(crate) fn merge(&mut self, name: &Name, record: &Record) {
+    pub(crate) fn merge(&mut self, name: &EncodedId, record: &Record) {
         let is_full = self.peers.len() >= RECORDS_MAX;
         match self.peers.get_mut(name) {
             Some(known) => known.merge(record),

@@ -15,13 +15,14 @@
 
 #![expect(
     clippy::result_large_err,
-    reason = "the errors are openraft's, and their size is its choice"
+    reason = "the error types are defined by openraft"
 )]
 
 mod admission;
 mod elections;
 mod gate;
 mod guard;
+mod history;
 mod identify;
 mod identity;
 mod keys;
@@ -32,7 +33,6 @@ mod net;
 mod profile;
 mod reads;
 mod refusal;
-mod roster;
 mod server;
 mod settings;
 mod wire;

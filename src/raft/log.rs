@@ -46,7 +46,7 @@ pub(crate) use self::link::{LogLink, Unflushed};
 use self::open::Contents;
 pub use self::open::{begin_database, create_directory, sync_name};
 use self::seal::unseal;
-use self::writer::{Done, Job, Times, Watcher, Writer};
+use self::writer::{CommitTimes, Completion, Job, WriteObserver, Writer};
 use super::PeerIdentity;
 use aqueduct_rpc::msg::{Codec, Postcard};
 
@@ -78,13 +78,13 @@ impl Default for LogConfig {
 /// openraft::declare_raft_types!(pub Types: D = String, R = String, NodeId = u64, Node = openraft::BasicNode);
 ///
 /// # tokio::runtime::Builder::new_current_thread().build()?.block_on(async {
-/// let folder = tempfile::tempdir()?;
+/// let directory = tempfile::tempdir()?;
 /// let me = PeerIdentity::of(0xA9, &1_u64)?;
-/// let mut log = RedbLog::<Types>::open(folder.path().join("log.redb"), &me)?;
+/// let mut log = RedbLog::<Types>::open(directory.path().join("log.redb"), &me)?;
 /// log.save_vote(&openraft::Vote::new(3, 1)).await?;
 /// drop(log);
 ///
-/// let mut log = RedbLog::<Types>::open(folder.path().join("log.redb"), &me)?;
+/// let mut log = RedbLog::<Types>::open(directory.path().join("log.redb"), &me)?;
 /// assert_eq!(log.read_vote().await?, Some(openraft::Vote::new(3, 1)));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// # })?;
@@ -101,7 +101,7 @@ struct Shared<C: RaftTypeConfig> {
     /// before `state`, never while `state` is held.
     order: Mutex<u64>,
     state: Arc<Mutex<State<C>>>,
-    times: Arc<Times>,
+    times: Arc<CommitTimes>,
     db: Db,
     /// This node's ID, if it can be decoded.
     me: Option<C::NodeId>,
@@ -132,7 +132,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
     /// See [`OpenError`]. A corrupt log is not opened.
     pub fn open(path: impl AsRef<Path>, identity: &PeerIdentity) -> Result<Self, OpenError> {
         let path = path.as_ref();
-        let db = open::at_path(path)?;
+        let db = open::open_path(path)?;
         Self::start(db, Some(path.to_owned()), identity, &LogConfig::default())
     }
 
@@ -143,11 +143,11 @@ impl<C: RaftTypeConfig> RedbLog<C> {
     /// As [`RedbLog::open`].
     pub fn open_backend<B: StorageBackend>(
         backend: B,
-        again: Option<B>,
+        second: Option<B>,
         identity: &PeerIdentity,
         config: &LogConfig,
     ) -> Result<Self, OpenError> {
-        Self::start(open::over(backend, again)?, None, identity, config)
+        Self::start(open::open_backend(backend, second)?, None, identity, config)
     }
 
     fn start(
@@ -173,7 +173,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
             failed: None,
         };
         let (db, state) = (Db::new(db), Arc::new(Mutex::new(state)));
-        let times = Arc::new(Times::default());
+        let times = Arc::new(CommitTimes::default());
         let file = LogFile::new(db.clone(), sweep, path)?;
         let writer = Writer::new(file, state.clone(), times.clone(), config.thread)?;
         let shared = Shared {
@@ -207,10 +207,10 @@ impl<C: RaftTypeConfig> RedbLog<C> {
         let Some(applied) = applied else {
             return Ok(());
         };
-        let there = self.lock().id_at(applied.index, &self.shared.db);
-        let there = there.map_err(|what| failure(ErrorSubject::Logs, ErrorVerb::Read, what))?;
+        let stored = self.lock().id_at(applied.index, &self.shared.db);
+        let stored = stored.map_err(|what| failure(ErrorSubject::Logs, ErrorVerb::Read, what))?;
         let is_purged = next(&self.lock().contents.purged) > applied.index;
-        if is_purged || there.as_ref() == Some(&applied) {
+        if is_purged || stored.as_ref() == Some(&applied) {
             return Ok(());
         }
         self.purge(applied).await
@@ -262,7 +262,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
     /// order as the changes.
     fn submit(
         &self,
-        change: impl FnOnce(&mut State<C>, u64) -> Outcome<C, (Write, Done)>,
+        change: impl FnOnce(&mut State<C>, u64) -> Outcome<C, (Write, Completion)>,
     ) -> Outcome<C, ()> {
         let mut order = lock(&self.shared.order);
         let number = *order + 1;
@@ -283,8 +283,8 @@ impl<C: RaftTypeConfig> RedbLog<C> {
         subject: ErrorSubject<C::NodeId>,
         change: impl FnOnce(&mut State<C>) -> Result<Write, String>,
     ) -> Outcome<C, ()> {
-        let (done, answer) = oneshot::channel();
-        let done: Done = Box::new(move |result| {
+        let (done, result) = oneshot::channel();
+        let done: Completion = Box::new(move |result| {
             // The caller may have been cancelled.
             let _ = done.send(result);
         });
@@ -293,7 +293,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
             let write = change(state).map_err(|what| failure(subject.clone(), verb, what))?;
             Ok((write, done))
         })?;
-        match answer.await {
+        match result.await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(failure(subject, verb, error)),
             Err(_) => Err(failure(subject, verb, "the log's thread has ended")),
@@ -333,9 +333,8 @@ impl<C: RaftTypeConfig> RedbLog<C> {
             });
         within
             .map(|(_, (index, entry))| {
-                unseal(&entry).map_err(|damage| {
-                    failure(ErrorSubject::LogIndex(index), ErrorVerb::Read, damage)
-                })
+                unseal(&entry)
+                    .map_err(|error| failure(ErrorSubject::LogIndex(index), ErrorVerb::Read, error))
             })
             .collect()
     }
@@ -372,7 +371,7 @@ impl<C: RaftTypeConfig> State<C> {
                 .map(|(_, sealed)| sealed),
         };
         let entry = sealed.map(|sealed: Bytes| unseal::<C::Entry>(&sealed));
-        let entry = entry.transpose().map_err(|damage| damage.to_string())?;
+        let entry = entry.transpose().map_err(|error| error.to_string())?;
         Ok(entry.map(|entry| entry.get_log_id().clone()))
     }
 
@@ -391,7 +390,7 @@ impl<C: RaftTypeConfig> State<C> {
     }
 }
 
-impl<C: RaftTypeConfig> Watcher for Mutex<State<C>> {
+impl<C: RaftTypeConfig> WriteObserver for Mutex<State<C>> {
     fn on_written(&self, number: u64) {
         lock(self).contents.tail.on_durable(number);
     }

@@ -5,21 +5,21 @@
 //! data. The peer's name is resolved for each connection attempt. HELLO carries each side's
 //! cluster, node ID and message version, and a mismatch is refused before any request is sent.
 
-mod alike;
-mod ballot;
 mod budget;
 mod client;
 mod commit;
 mod confirm;
 mod connection;
-mod founding;
+mod failure;
 mod handover;
 mod health;
+mod initialize;
+mod late_votes;
 mod peer;
 mod protection;
 mod quorum;
+mod shared_settings;
 mod snapshot;
-mod verdict;
 mod votes;
 
 use std::borrow::Cow;
@@ -33,19 +33,19 @@ use openraft::{BasicNode, LogId, Raft, RaftNetworkFactory, RaftTypeConfig};
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
 use tokio::task::JoinSet;
 
-use self::alike::service;
-use self::ballot::Ballot;
 pub use self::client::RaftPeer;
 use self::connection::Target;
 pub use self::health::{ClassHealth, PeerHealth};
+use self::late_votes::VoteTally;
 use self::peer::Peer;
 use self::quorum::Quorum;
-use super::gate::{Gate, IDENTIFIES};
+use self::shared_settings::service;
+use super::gate::{Gate, IDENTIFY_FEATURE};
 use super::identify::Identifier;
 use super::keys::NodeKeys;
 use super::latency::Latency;
 use super::log::{LogLink, RedbLog, Unflushed};
-use super::wire::{Head, wire_version};
+use super::wire::{Header, wire_version};
 use super::{PeerIdentity, QuorumGuard, RaftProfile, RaftServer, RaftService};
 use aqueduct_net::tokio::{Endpoint, Listener};
 use aqueduct_proto::crypto::PeerKey;
@@ -57,13 +57,13 @@ use aqueduct_rpc::task_clock::TaskClock;
 use super::settings::Settings;
 
 /// The initial backoff between connection attempts.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// The backoff is capped at one heartbeat interval and at this value, so that a restarted node
 /// hears from the leader before its election timeout.
-const PAUSE_MAX: Duration = Duration::from_millis(200);
+const BACKOFF_MAX: Duration = Duration::from_millis(200);
 
-fn pause_max(profile: &RaftProfile) -> Duration {
-    profile.heartbeat.clamp(PAUSE_MIN, PAUSE_MAX)
+fn backoff_max(profile: &RaftProfile) -> Duration {
+    profile.heartbeat.clamp(BACKOFF_MIN, BACKOFF_MAX)
 }
 
 /// A node record that provides a network address. Implement it for a custom node type.
@@ -119,7 +119,7 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
     pub fn profile(mut self, profile: &RaftProfile) -> Self {
         self.settings.heartbeat = profile.heartbeat;
         self.settings.election_max = profile.election_max;
-        self.settings.pause_max = pause_max(profile);
+        self.settings.backoff_max = backoff_max(profile);
         self
     }
 
@@ -154,7 +154,7 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
     /// Sets a description, up to 58 bytes, of settings that all nodes must share. A peer with a
     /// different description is refused. The empty default matches any.
     pub fn alike(mut self, settings: impl Into<String>) -> Self {
-        self.settings.alike = settings.into();
+        self.settings.shared_settings = settings.into();
         self
     }
 
@@ -180,7 +180,7 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
     /// [`CodecError`] if the identity's node ID is invalid or the `alike` text is too long.
     pub fn build(self) -> Result<RaftNet<C>, CodecError> {
         let id: C::NodeId = Postcard.decode(&self.me.node)?;
-        if service(&self.settings.alike).len() > NAME_BYTES_MAX {
+        if service(&self.settings.shared_settings).len() > NAME_BYTES_MAX {
             return Err(CodecError::new("the `alike` text exceeds 58 bytes"));
         }
         if self.endpoint.config().is_secure() == self.settings.keys.0.is_empty() {
@@ -196,17 +196,17 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
         let unflushed = self.log.as_ref().map(|log| log.overlap_writes());
         let gate = self
             .log
-            .map(|log| Gate::new(self.me.node.to_vec(), log, show::<C::NodeId>));
+            .map(|log| Gate::new(self.me.node.to_vec(), log, format_id::<C::NodeId>));
         let gate = gate
             .transpose()
             .map_err(|error| CodecError::new(&error.to_string()))?;
-        let (head, timeout) = (head::<C>(&self.settings), self.settings.election_max * 2);
+        let (header, timeout) = (header::<C>(&self.settings), self.settings.election_max * 2);
         let shared = Shared {
-            identifier: gate.map(|gate| Arc::new(Identifier::new(gate, head, clock, timeout))),
+            identifier: gate.map(|gate| Arc::new(Identifier::new(gate, header, clock, timeout))),
             unflushed,
             latency,
             raft: Mutex::default(),
-            ballot: Mutex::new(None),
+            tally: Mutex::new(None),
             addresses: Mutex::new(BTreeMap::new()),
             guard: Mutex::new(QuorumGuard::new(self.settings.election_max)),
             quorum: Mutex::new(None),
@@ -271,18 +271,18 @@ pub(super) struct Shared<C: RaftTypeConfig> {
     latency: Arc<Latency>,
     /// Weak, because Raft owns the network.
     raft: Mutex<Weak<Raft<C>>>,
-    ballot: Mutex<Option<Ballot<C>>>,
+    tally: Mutex<Option<VoteTally<C>>>,
 }
 
-fn head<C: RaftTypeConfig>(settings: &Settings) -> Head {
-    Head {
+fn header<C: RaftTypeConfig>(settings: &Settings) -> Header {
+    Header {
         group: settings.group,
         wire: wire_version::<C::NodeId>(),
     }
 }
 
 /// Formats an encoded node ID.
-fn show<N: openraft::NodeId>(name: &[u8]) -> String {
+fn format_id<N: openraft::NodeId>(name: &[u8]) -> String {
     let id = Postcard.decode::<N>(name);
     id.map_or_else(
         |_| format!("{name:?}"),
@@ -313,9 +313,9 @@ impl<C: RaftTypeConfig> RaftNet<C> {
                 snapshot_install: Duration::from_secs(60),
                 heartbeat: lan.heartbeat,
                 election_max: lan.election_max,
-                pause_max: pause_max(&lan),
+                backoff_max: backoff_max(&lan),
                 seed: u64::from_ne_bytes(seed),
-                alike: String::new(),
+                shared_settings: String::new(),
                 keys: NodeKeys::default(),
             },
             log: None,
@@ -384,7 +384,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
     /// Returns false on a leader that has lost its quorum, which should reject reads and writes at
     /// once.
     pub fn has_quorum(&self) -> bool {
-        self.shared.may_speak();
+        self.shared.may_send();
         lock(&self.shared.guard).has_quorum()
     }
 
@@ -420,18 +420,18 @@ impl<C: RaftTypeConfig> RaftNet<C> {
 impl<C: RaftTypeConfig> Shared<C> {
     fn hello(&self) -> Hello {
         Hello {
-            features: self.gate().map_or(0, |_| IDENTIFIES),
+            features: self.gate().map_or(0, |_| IDENTIFY_FEATURE),
             cluster: self.me.cluster,
             node: self.me.node.clone(),
             incarnation: self.settings.seed,
             wire: wire_version::<C::NodeId>(),
-            service: service(&self.settings.alike),
+            service: service(&self.settings.shared_settings),
             ..Hello::default()
         }
     }
 
-    pub(super) fn head(&self) -> Head {
-        head::<C>(&self.settings)
+    pub(super) fn header(&self) -> Header {
+        header::<C>(&self.settings)
     }
 
     fn matched(&self, id: &C::NodeId) -> Option<LogId<C::NodeId>> {
@@ -439,14 +439,14 @@ impl<C: RaftTypeConfig> Shared<C> {
     }
 
     /// Returns whether the quorum guard lets this node send as a leader.
-    fn may_speak(&self) -> bool {
+    fn may_send(&self) -> bool {
         let since_quorum = {
             let mut quorum = lock(&self.quorum);
             let quorum = quorum.as_mut();
             quorum.and_then(|quorum| quorum.since(self.clock.now()))
         };
         let extension = self.latency.quorum_extension();
-        lock(&self.guard).may_speak_extended(self.clock.now(), since_quorum, extension)
+        lock(&self.guard).may_send_extended(self.clock.now(), since_quorum, extension)
     }
 
     /// Returns the connections to a node, and replaces them if its address has changed.
@@ -473,11 +473,11 @@ impl<C: RaftTypeConfig> Shared<C> {
                 ..ClientConfig::default()
             },
             connect_timeout: self.settings.connect_timeout,
-            pause_max: self.settings.pause_max,
+            backoff_max: self.settings.backoff_max,
             identifier: self.identifier.clone(),
             keys: self.settings.keys.clone(),
             problem: Arc::default(),
-            last_found: Arc::default(),
+            last_resolved: Arc::default(),
         };
         let seed = self.settings.seed ^ u64::from(crc32c::crc32c(&target.hello.expect_node));
         let peer = Peer::new(

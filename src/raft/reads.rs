@@ -144,17 +144,17 @@ impl<T: Clone + Send + 'static> Rounds<T> {
     where
         F: Future<Output = T> + Send + 'static,
     {
-        let (done, answer) = oneshot::channel();
-        let begins = {
+        let (done, result) = oneshot::channel();
+        let starts_task = {
             let mut state = self.lock();
             state.waiting.push(done);
             !std::mem::replace(&mut state.is_running, true)
         };
-        if begins {
+        if starts_task {
             // Use a separate task, because this caller may be cancelled while others still wait.
             tokio::spawn(self.clone().run(round));
         }
-        answer.await.ok()
+        result.await.ok()
     }
 
     async fn run<F: Future<Output = T>>(self: Arc<Self>, round: impl Fn() -> F) {
@@ -204,10 +204,10 @@ mod tests {
                     }
                 };
                 readers.spawn(async move {
-                    let number = rounds.join(round).await.expect("there is room");
+                    let number = rounds.join(round).await.expect("the round completes");
                     assert!(
                         number > before,
-                        "wave {wave} got round {number} of before it"
+                        "wave {wave} got the earlier round {number}"
                     );
                 });
             }

@@ -23,20 +23,20 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use self::group::{Group, Protection};
-use super::admission::Card;
-use super::elections::answer_pre_vote;
+use super::admission::IdentityRecord;
+use super::elections::handle_pre_vote;
+use super::history::EncodedId;
 use super::latency::{Latency, Source};
-use super::roster::Name;
 use super::settings::Settings;
-use super::wire::is_torn;
+use super::wire::has_inconsistent_entries;
 use super::wire::{
-    APPEND, CAMPAIGN, Fault, FaultKind, Head, IDENTIFY, INSTALL_CHUNK, PRE_VOTE, RESERVE, SNAPSHOT,
-    VOTE, answer, wire_version,
+    APPEND, CAMPAIGN, Fault, FaultKind, Header, IDENTIFY, INSTALL_CHUNK, PRE_VOTE, RESERVE,
+    SNAPSHOT, VOTE, encode_response, wire_version,
 };
 
 /// The limit on concurrent requests of more than 64 KiB. Further ones wait, and buffer little more
 /// than 64 KiB each.
-const LONG_MAX: usize = 16;
+const LARGE_REQUESTS_MAX: usize = 16;
 
 /// The RPC service that passes requests to one or more local Raft groups. Clones share the groups.
 ///
@@ -71,7 +71,7 @@ pub struct RaftService<C: RaftTypeConfig> {
     latency: Arc<Latency>,
     groups: Arc<RwLock<BTreeMap<u64, Arc<Group<C>>>>>,
     /// Permits for large requests.
-    long: Arc<Semaphore>,
+    large_requests: Arc<Semaphore>,
 }
 
 impl<C: RaftTypeConfig> RaftService<C> {
@@ -86,7 +86,7 @@ impl<C: RaftTypeConfig> RaftService<C> {
             settings,
             latency,
             groups: Arc::new(RwLock::new(groups)),
-            long: Arc::new(Semaphore::new(LONG_MAX)),
+            large_requests: Arc::new(Semaphore::new(LARGE_REQUESTS_MAX)),
         }
     }
 
@@ -119,18 +119,18 @@ impl<C: RaftTypeConfig> RaftService<C> {
                 "the request is shorter than its header",
             )
         };
-        let head = Head::split(body).ok_or_else(short)?;
+        let header = Header::split(body).ok_or_else(short)?;
         let wire = wire_version::<C::NodeId>();
-        if head.wire != wire {
-            let text = format!("message version {:#x}, expected {wire:#x}", head.wire);
+        if header.wire != wire {
+            let text = format!("message version {:#x}, expected {wire:#x}", header.wire);
             return Err(Fault::new(FaultKind::WireVersion, text));
         }
         let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
-        let group = groups.get(&head.group).cloned();
+        let group = groups.get(&header.group).cloned();
         group.ok_or_else(|| {
             Fault::new(
                 FaultKind::NoGroup,
-                format!("unknown Raft group {}", head.group),
+                format!("unknown Raft group {}", header.group),
             )
         })
     }
@@ -187,7 +187,7 @@ where
     ) -> Result<AppendEntriesResponse<C::NodeId>, Fault> {
         let (group, request) =
             self.request::<AppendEntriesRequest<C>>(peer, body, |it| &it.vote)?;
-        if is_torn(&request) {
+        if has_inconsistent_entries(&request) {
             let what = "the entries do not follow the previous log ID";
             return Err(Fault::new(FaultKind::Malformed, what));
         }
@@ -235,20 +235,24 @@ where
             self.latency.record_stall(self.latency.clock.now() - begun);
             self.latency.election_extension()
         };
-        answer_pre_vote(&group.raft, &request, extension)
+        handle_pre_vote(&group.raft, &request, extension)
             .await
             .map_err(fatal)
     }
 
-    async fn identify(&self, peer: &Hello, mut body: Bytes) -> Result<Option<Card>, Fault> {
+    async fn identify(
+        &self,
+        peer: &Hello,
+        mut body: Bytes,
+    ) -> Result<Option<IdentityRecord>, Fault> {
         match self.group(&mut body)?.identifier() {
-            Some(identifier) => identifier.answer(peer, &body).await.map(Some),
+            Some(identifier) => identifier.handle_request(peer, &body).await.map(Some),
             None => Ok(None),
         }
     }
 
     /// Handles RESERVE. Returns the ID of another node that has already reserved this one, if any.
-    fn reserve(&self, peer: &Hello, body: Bytes) -> Result<Option<Name>, Fault> {
+    fn reserve(&self, peer: &Hello, body: Bytes) -> Result<Option<EncodedId>, Fault> {
         let (group, voters) = self.admitted_request(peer, body)?;
         Ok(group
             .identifier()
@@ -273,7 +277,7 @@ where
 
     #[allow(
         deprecated,
-        reason = "in a build with `generic-snapshot-data` it is, and still answers"
+        reason = "`generic-snapshot-data` deprecates `install_snapshot`, but peers may still call it"
     )]
     async fn install_chunk(
         &self,
@@ -292,7 +296,7 @@ where
     }
 
     /// Reads a whole request body into memory.
-    async fn whole(&self, body: BodyReader) -> Result<Bytes, Status> {
+    async fn read_body(&self, body: BodyReader) -> Result<Bytes, Status> {
         let body = body.read_whole(self.settings.request_bytes_max).await;
         body.map_err(|error| match error {
             RpcError::TooLarge { .. } => Status::refused(code::TOO_LARGE, error.to_string()),
@@ -315,27 +319,29 @@ where
         checked.map_err(|why| Status::refused(code::UNKNOWN_METHOD, why))?;
         // Hold the permit until the response, because the body stays in memory that long. The
         // semaphore is never closed.
-        let _place = match cx.method {
+        let _permit = match cx.method {
             SNAPSHOT => None,
             _ if body.is_here() => None,
-            _ => self.long.acquire().await.ok(),
+            _ => self.large_requests.acquire().await.ok(),
         };
         let peer = &cx.peer;
-        let answer = match cx.method {
-            APPEND => answer(&self.append(peer, self.whole(body).await?).await),
-            VOTE => answer(&self.vote(peer, self.whole(body).await?).await),
-            PRE_VOTE => answer(&self.pre_vote(peer, self.whole(body).await?).await),
-            IDENTIFY => answer(&self.identify(peer, self.whole(body).await?).await),
-            RESERVE => answer(&self.reserve(peer, self.whole(body).await?)),
-            CAMPAIGN => answer(&self.campaign(peer, self.whole(body).await?).await),
-            INSTALL_CHUNK => answer(&self.install_chunk(peer, self.whole(body).await?).await),
-            SNAPSHOT => answer(&self.receive(peer, body).await),
+        let response = match cx.method {
+            APPEND => encode_response(&self.append(peer, self.read_body(body).await?).await),
+            VOTE => encode_response(&self.vote(peer, self.read_body(body).await?).await),
+            PRE_VOTE => encode_response(&self.pre_vote(peer, self.read_body(body).await?).await),
+            IDENTIFY => encode_response(&self.identify(peer, self.read_body(body).await?).await),
+            RESERVE => encode_response(&self.reserve(peer, self.read_body(body).await?)),
+            CAMPAIGN => encode_response(&self.campaign(peer, self.read_body(body).await?).await),
+            INSTALL_CHUNK => {
+                encode_response(&self.install_chunk(peer, self.read_body(body).await?).await)
+            }
+            SNAPSHOT => encode_response(&self.receive(peer, body).await),
             method => {
                 let text = format!("unknown method {method:#06x}");
                 return Err(Status::refused(code::UNKNOWN_METHOD, text));
             }
         };
-        Ok(Reply::Whole(answer))
+        Ok(Reply::Whole(response))
     }
 }
 
@@ -345,7 +351,7 @@ impl<C: RaftTypeConfig> Clone for RaftService<C> {
             settings: self.settings.clone(),
             latency: self.latency.clone(),
             groups: self.groups.clone(),
-            long: self.long.clone(),
+            large_requests: self.large_requests.clone(),
         }
     }
 }

@@ -15,9 +15,9 @@ pub(super) struct Settings {
     pub(super) snapshot_install: Duration,
     pub(super) heartbeat: Duration,
     pub(super) election_max: Duration,
-    pub(super) pause_max: Duration,
+    pub(super) backoff_max: Duration,
     pub(super) seed: u64,
     /// A description of the settings that all nodes must share.
-    pub(super) alike: String,
+    pub(super) shared_settings: String,
     pub(super) keys: NodeKeys,
 }

@@ -39,11 +39,11 @@ const WIRE_0_9: u16 = 0x0009;
 const WIRE_SINGLE_TERM: u16 = 0x0100;
 
 /// The size of the request header.
-pub(super) const HEAD_BYTES: usize = 10;
+pub(super) const HEADER_BYTES: usize = 10;
 /// The size limit of a snapshot's vote and metadata, which include the membership.
 pub(super) const META_BYTES_MAX: usize = 1 << 20;
 /// The size of a snapshot's trailer: an empty chunk, the checksum and the byte count.
-pub(super) const END_BYTES: usize = 16;
+pub(super) const TRAILER_BYTES: usize = 16;
 
 /// Returns the message format version.
 ///
@@ -138,14 +138,14 @@ const TEXT_BYTES_MAX: usize = 1_024;
 
 /// A request header: the Raft group and the message version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Head {
+pub(super) struct Header {
     pub(super) group: u64,
     pub(super) wire: u16,
 }
 
-impl Head {
-    pub(super) fn encode(self) -> [u8; HEAD_BYTES] {
-        let mut bytes = [0; HEAD_BYTES];
+impl Header {
+    pub(super) fn encode(self) -> [u8; HEADER_BYTES] {
+        let mut bytes = [0; HEADER_BYTES];
         let mut to = &mut bytes[..];
         to.put_u64(self.group);
         to.put_u16(self.wire);
@@ -163,12 +163,12 @@ impl Head {
     pub(super) fn split(body: &mut Bytes) -> Option<Self> {
         let group = body.try_get_u64().ok()?;
         let wire = body.try_get_u16().ok()?;
-        Some(Head { group, wire })
+        Some(Header { group, wire })
     }
 }
 
 /// Encodes a response.
-pub(super) fn answer<T: Serialize>(response: &Result<T, Fault>) -> Bytes {
+pub(super) fn encode_response<T: Serialize>(response: &Result<T, Fault>) -> Bytes {
     let encoded = match response {
         Ok(value) => {
             postcard::to_io(value, vec![0]).map_err(|error| Fault::new(FaultKind::Malformed, error))
@@ -186,7 +186,7 @@ pub(super) fn answer<T: Serialize>(response: &Result<T, Fault>) -> Bytes {
 }
 
 /// Decodes a response. The outer error means that it is malformed, and the inner one is the peer's.
-pub(super) fn read_answer<T: DeserializeOwned>(
+pub(super) fn decode_response<T: DeserializeOwned>(
     mut body: Bytes,
 ) -> Result<Result<T, Fault>, CodecError> {
     match body.try_get_u8() {
@@ -205,21 +205,21 @@ pub(super) fn read_answer<T: DeserializeOwned>(
 
 /// The trailer after a snapshot's data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct End {
+pub(super) struct Trailer {
     pub(super) crc32c: u32,
     pub(super) bytes: u64,
 }
 
-impl End {
+impl Trailer {
     /// Adds a chunk to the checksum and the byte count.
-    pub(super) fn add(&mut self, piece: &[u8]) {
-        self.crc32c = crc32c::crc32c_append(self.crc32c, piece);
-        self.bytes += u64::try_from(piece.len()).expect("a length");
+    pub(super) fn add(&mut self, chunk: &[u8]) {
+        self.crc32c = crc32c::crc32c_append(self.crc32c, chunk);
+        self.bytes += u64::try_from(chunk.len()).expect("a length fits in u64");
     }
 
     /// Encodes the terminating empty chunk and this trailer.
-    pub(super) fn encode(self) -> [u8; END_BYTES] {
-        let mut bytes = [0; END_BYTES];
+    pub(super) fn encode(self) -> [u8; TRAILER_BYTES] {
+        let mut bytes = [0; TRAILER_BYTES];
         let mut to = &mut bytes[..];
         to.put_u32(0);
         to.put_u32(self.crc32c);
@@ -233,7 +233,7 @@ impl End {
 /// openraft 0.9 reads the log for a follower while the log changes, and sends what it finds.
 /// Entries may have been purged meanwhile or, if this node was deposed, replaced by a later leader.
 /// A peer that accepted such a request would diverge permanently.
-pub(crate) fn is_torn<C: RaftTypeConfig>(rpc: &AppendEntriesRequest<C>) -> bool {
+pub(crate) fn has_inconsistent_entries<C: RaftTypeConfig>(rpc: &AppendEntriesRequest<C>) -> bool {
     let mut before = rpc.prev_log_id.as_ref();
     for entry in &rpc.entries {
         let id = entry.get_log_id();
@@ -255,17 +255,19 @@ mod tests {
     use openraft::raft::{VoteRequest, VoteResponse};
     use openraft::{LeaderId, Vote};
 
-    use super::{Fault, FaultKind, Head, WIRE_0_9, answer, read_answer, wire_version};
+    use super::{
+        Fault, FaultKind, Header, WIRE_0_9, decode_response, encode_response, wire_version,
+    };
     use aqueduct_rpc::msg::{Codec, Postcard};
 
     #[test]
     fn request_encoding_matches_documented_layout() {
-        let head = Head {
+        let header = Header {
             group: 0x0102_0304_0506_0708,
             wire: 0x0009,
         };
         let request = VoteRequest::<u64>::new(Vote::new(5, 3), None);
-        let body = head.request(&request).expect("it has an encoding");
+        let body = header.request(&request).expect("the value can be encoded");
         // The vote is the term, the node (an `Option` with `single-term-leader`) and the committed
         // flag. The absent log ID follows.
         let vote: &[u8] = match wire_version::<u64>() {
@@ -275,38 +277,38 @@ mod tests {
         let group_and_wire = [1, 2, 3, 4, 5, 6, 7, 8, 0, 9];
         assert_eq!(&body[..], [&group_and_wire, vote, &[0, 0]].concat());
         let mut body = body;
-        assert_eq!(Head::split(&mut body), Some(head));
+        assert_eq!(Header::split(&mut body), Some(header));
         assert_eq!(Postcard.decode::<VoteRequest<u64>>(&body), Ok(request));
-        assert_eq!(Head::split(&mut Bytes::from_static(&[0; 9])), None);
+        assert_eq!(Header::split(&mut Bytes::from_static(&[0; 9])), None);
     }
 
     #[test]
     fn responses_and_errors_round_trip() {
         let response = VoteResponse::<u64>::new(Vote::new(5, 3), None, true);
-        let body = answer(&Ok(response.clone()));
+        let body = encode_response(&Ok(response.clone()));
         assert_eq!(body[0], 0);
-        assert_eq!(read_answer::<VoteResponse<u64>>(body), Ok(Ok(response)));
+        assert_eq!(decode_response::<VoteResponse<u64>>(body), Ok(Ok(response)));
 
         let fault = Fault::new(FaultKind::Fatal, "the disk");
-        let body = answer::<()>(&Err(fault.clone()));
+        let body = encode_response::<()>(&Err(fault.clone()));
         assert_eq!(&body[..], b"\x01\x01the disk");
-        assert_eq!(read_answer::<()>(body), Ok(Err(fault)));
+        assert_eq!(decode_response::<()>(body), Ok(Err(fault)));
     }
 
     #[test]
     fn malformed_responses_fail_and_error_text_is_bounded() {
         for body in [&b""[..], b"\x02", b"\x01", b"\x00\xff", b"\x00\x05\x06"] {
             let body = Bytes::copy_from_slice(body);
-            assert!(read_answer::<bool>(body.clone()).is_err(), "{body:?}");
+            assert!(decode_response::<bool>(body.clone()).is_err(), "{body:?}");
         }
         let long = [&[1, 200][..], &[0xff; 10_000]].concat();
-        let Ok(Err(fault)) = read_answer::<bool>(long.into()) else {
-            panic!("a fault of a later version is a fault");
+        let Ok(Err(fault)) = decode_response::<bool>(long.into()) else {
+            panic!("an unknown kind must still decode as a fault");
         };
         assert_eq!(fault.kind, FaultKind::Other(200));
         assert!(fault.text.chars().count() <= 1_024);
         let fault = Fault::new(FaultKind::Fatal, "é".repeat(2_000));
-        assert!(answer::<()>(&Err(fault)).len() <= 1_026);
+        assert!(encode_response::<()>(&Err(fault)).len() <= 1_026);
     }
 
     #[test]

@@ -8,11 +8,11 @@ use openraft::error::Fatal;
 use openraft::raft::VoteRequest;
 use openraft::{Config, EffectiveMembership, Instant, LogId, Raft, RaftTypeConfig, Vote};
 
-use crate::latency::FACTOR;
+use crate::latency::EXTENSION_FACTOR;
 
 /// The election timeouts of a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Times {
+pub(super) struct Timeouts {
     /// How long a node refuses other candidates after hearing from the leader. It is 1 ms longer
     /// than openraft's lease, which includes its last instant.
     pub(super) lease: Duration,
@@ -20,15 +20,15 @@ pub(super) struct Times {
     pub(super) campaign: Duration,
     /// The time between the election slots of two voters. It allows for a pre-vote and an election
     /// if nothing is slow.
-    pub(super) turn: Duration,
+    pub(super) slot: Duration,
 }
 
-impl Times {
+impl Timeouts {
     pub(super) fn of(config: &Config) -> Self {
-        Times {
+        Timeouts {
             lease: Duration::from_millis(config.election_timeout_max + 1),
             campaign: Duration::from_millis(config.election_timeout_min),
-            turn: Duration::from_millis(config.heartbeat_interval) / 2,
+            slot: Duration::from_millis(config.heartbeat_interval) / 2,
         }
     }
 }
@@ -50,22 +50,29 @@ pub(super) struct View<C: RaftTypeConfig> {
     pub(super) vote: Vote<C::NodeId>,
     pub(super) last_log: Option<LogId<C::NodeId>>,
     /// The time since a leader or candidate was last heard, or `None` if none has been.
-    heard: Option<Duration>,
+    since_contact: Option<Duration>,
     /// On a leader, the time since a quorum last responded, if one has.
     since_quorum: Option<Duration>,
-    leads: bool,
+    is_leader: bool,
     membership: Arc<EffectiveMembership<C::NodeId, C::Node>>,
-    times: Times,
+    timeouts: Timeouts,
 }
 
 impl<C: RaftTypeConfig> View<C> {
     pub(super) async fn of(raft: &Raft<C>) -> Result<Self, Fatal<C::NodeId>> {
-        let (vote, heard, leads, membership) = raft
+        let (vote, since_contact, is_leader, membership) = raft
             .with_raft_state(|state| {
-                let heard = state.vote_last_modified().map(|heard| heard.elapsed());
-                let leads = state.server_state.is_leader();
+                let since_contact = state
+                    .vote_last_modified()
+                    .map(|since_contact| since_contact.elapsed());
+                let is_leader = state.server_state.is_leader();
                 let membership = state.membership_state.effective().clone();
-                (state.vote_ref().clone(), heard, leads, membership)
+                (
+                    state.vote_ref().clone(),
+                    since_contact,
+                    is_leader,
+                    membership,
+                )
             })
             .await?;
         let data = raft.data_metrics().borrow().clone();
@@ -73,112 +80,112 @@ impl<C: RaftTypeConfig> View<C> {
             id: raft.server_metrics().borrow().id.clone(),
             vote,
             last_log: data.last_log,
-            heard,
+            since_contact,
             since_quorum: data.millis_since_quorum_ack.map(Duration::from_millis),
-            leads,
+            is_leader,
             membership,
-            times: Times::of(raft.config()),
+            timeouts: Timeouts::of(raft.config()),
         })
     }
 
     /// Lengthens the timeouts, and each election slot by the latency that caused the extension.
     pub(super) fn extended(mut self, extension: Duration) -> Self {
-        self.times.lease += extension;
-        self.times.campaign += extension;
-        self.times.turn += extension / FACTOR;
+        self.timeouts.lease += extension;
+        self.timeouts.campaign += extension;
+        self.timeouts.slot += extension / EXTENSION_FACTOR;
         self
     }
 
     /// Returns the time since a leader or candidate was last active.
     pub(super) fn quiet_for(&self) -> Duration {
-        let heard = if self.leads {
-            self.since_quorum.or(self.heard)
+        let since_contact = if self.is_leader {
+            self.since_quorum.or(self.since_contact)
         } else {
-            self.heard
+            self.since_contact
         };
-        heard.unwrap_or(Duration::MAX)
+        since_contact.unwrap_or(Duration::MAX)
     }
 
     /// Returns how long this node refuses other candidates after its last contact. As in openraft,
     /// contact with a leader starts a full lease.
-    fn patience(&self) -> Duration {
+    fn lease_duration(&self) -> Duration {
         if self.vote.is_committed() {
-            self.times.lease
+            self.timeouts.lease
         } else {
-            self.times.campaign
+            self.timeouts.campaign
         }
     }
 
     /// Returns the length of the silence after which this node's election slot begins.
-    pub(super) fn due(&self) -> Duration {
-        self.patience() + self.times.turn * self.place()
+    pub(super) fn slot_start(&self) -> Duration {
+        self.lease_duration() + self.timeouts.slot * self.slot_index()
     }
 
     /// Returns the timeout for pre-vote responses.
     ///
     /// The failed leader is unlikely to respond, and waiting for it delays the election. The
     /// timeout therefore starts at two slots, and grows with the time since this node's slot began.
-    pub(super) fn patience_with_answers(&self) -> Duration {
-        let overdue = self.quiet_for().saturating_sub(self.due());
-        overdue.clamp(self.times.turn * 2, self.times.lease)
+    pub(super) fn pre_vote_timeout(&self) -> Duration {
+        let overdue = self.quiet_for().saturating_sub(self.slot_start());
+        overdue.clamp(self.timeouts.slot * 2, self.timeouts.lease)
     }
 
     /// Returns whether this node grants the pre-vote.
     pub(super) fn would_vote_for(&self, request: &VoteRequest<C::NodeId>) -> bool {
-        let is_free = self.quiet_for() >= self.patience();
-        let has_all = request.last_log_id >= self.last_log;
+        let is_lease_over = self.quiet_for() >= self.lease_duration();
+        let is_up_to_date = request.last_log_id >= self.last_log;
         // Ignore the term. A candidate with a lower term learns the higher one by campaigning, and
         // it may be the only node that has all entries.
-        is_free && has_all && !self.goes_before(request)
+        is_lease_over && is_up_to_date && !self.has_priority_over(request)
     }
 
     /// Returns whether no leader or candidate has been active since `then`.
-    pub(super) fn is_as_quiet_as(&self, then: &Self) -> bool {
+    pub(super) fn is_quiet_since(&self, then: &Self) -> bool {
         self.vote == then.vote && self.quiet_for() >= then.quiet_for()
     }
 
     /// Returns whether this node is about to campaign, and has an earlier slot than the requester.
-    fn goes_before(&self, request: &VoteRequest<C::NodeId>) -> bool {
+    fn has_priority_over(&self, request: &VoteRequest<C::NodeId>) -> bool {
         let other = request.vote.leader_id().voted_for();
-        self.may_stand()
+        self.may_campaign()
             && self.last_log == request.last_log_id
-            && self.is_its_turn()
-            && other.is_some_and(|other| self.place() < self.place_of(&other))
+            && self.is_in_own_slot()
+            && other.is_some_and(|other| self.slot_index() < self.slot_index_of(&other))
     }
 
     /// Returns whether this node is in its election window, which lasts four slots.
     ///
     /// Other nodes may have heard the leader up to 1.5 heartbeats later than this one. The window
     /// is no longer than that needs, so that a node that receives no responses cannot block others.
-    pub(super) fn is_its_turn(&self) -> bool {
-        let turn = self.due()..self.due() + self.times.turn * 4;
-        turn.contains(&self.quiet_for())
+    pub(super) fn is_in_own_slot(&self) -> bool {
+        let slot = self.slot_start()..self.slot_start() + self.timeouts.slot * 4;
+        slot.contains(&self.quiet_for())
     }
 
     /// Returns whether this node is a voter and not the leader.
-    pub(super) fn may_stand(&self) -> bool {
-        !self.leads && self.membership.voter_ids().any(|id| id == self.id)
+    pub(super) fn may_campaign(&self) -> bool {
+        !self.is_leader && self.membership.voter_ids().any(|id| id == self.id)
     }
 
     /// Returns how many voters campaign before this node. The order rotates each term, and excludes
     /// the failed leader.
-    pub(super) fn place(&self) -> u32 {
-        self.place_of(&self.id)
+    pub(super) fn slot_index(&self) -> u32 {
+        self.slot_index_of(&self.id)
     }
 
-    fn place_of(&self, id: &C::NodeId) -> u32 {
+    fn slot_index_of(&self, id: &C::NodeId) -> u32 {
         let leader_id = self.vote.leader_id();
         let silent = leader_id
             .voted_for()
             .filter(|id| self.vote.is_committed() && *id != self.id);
         let voters: BTreeSet<_> = self.membership.voter_ids().collect();
-        let in_turn: Vec<_> = voters
+        let order: Vec<_> = voters
             .iter()
             .filter(|id| silent.as_ref() != Some(id))
             .collect();
-        let (count, first) = (in_turn.len().max(1), leader_id.get_term());
+        let (count, first) = (order.len().max(1), leader_id.get_term());
         let first = usize::try_from(first % count as u64).unwrap_or(0);
-        let at = in_turn.iter().position(|voter| *voter == id).unwrap_or(0);
+        let at = order.iter().position(|voter| *voter == id).unwrap_or(0);
         u32::try_from((at + first) % count).unwrap_or(u32::MAX)
     }
 
@@ -213,7 +220,7 @@ mod tests {
 
     use openraft::{BasicNode, EffectiveMembership, Membership, Vote};
 
-    use super::{Times, View};
+    use super::{Timeouts, View};
 
     openraft::declare_raft_types!(Types: D = (), R = (), NodeId = u64, Node = BasicNode);
 
@@ -229,13 +236,13 @@ mod tests {
             id,
             vote,
             last_log: None,
-            heard: None,
+            since_contact: None,
             since_quorum: None,
-            leads: false,
-            times: Times {
+            is_leader: false,
+            timeouts: Timeouts {
                 lease: Duration::from_millis(300),
                 campaign: Duration::from_millis(150),
-                turn: Duration::from_millis(25),
+                slot: Duration::from_millis(25),
             },
             membership: Arc::new(EffectiveMembership::new(None, membership)),
         }
@@ -246,19 +253,19 @@ mod tests {
         let all = [1, 2, 3, 4, 5];
         let mut first = BTreeSet::new();
         for term in 0..12 {
-            let place = |vote: Vote<u64>, ids: &[u64]| {
-                let mut places = ids.iter().map(|id| view(*id, vote, &[&all]).place());
-                places.by_ref().collect::<Vec<_>>()
+            let slot_index = |vote: Vote<u64>, ids: &[u64]| {
+                let mut slots = ids.iter().map(|id| view(*id, vote, &[&all]).slot_index());
+                slots.by_ref().collect::<Vec<_>>()
             };
-            let mut in_turn = place(Vote::new_committed(term, 2), &[1, 3, 4, 5]);
-            first.insert(in_turn.iter().position(|at| *at == 0));
-            in_turn.sort_unstable();
-            assert_eq!(in_turn, [0, 1, 2, 3]);
-            let mut in_turn = place(Vote::new(term, 2), &all);
-            in_turn.sort_unstable();
-            assert_eq!(in_turn, [0, 1, 2, 3, 4]);
+            let mut order = slot_index(Vote::new_committed(term, 2), &[1, 3, 4, 5]);
+            first.insert(order.iter().position(|at| *at == 0));
+            order.sort_unstable();
+            assert_eq!(order, [0, 1, 2, 3]);
+            let mut order = slot_index(Vote::new(term, 2), &all);
+            order.sort_unstable();
+            assert_eq!(order, [0, 1, 2, 3, 4]);
         }
-        assert_eq!(first.len(), 4, "everybody is the first in some term");
+        assert_eq!(first.len(), 4, "each voter goes first in some term");
     }
 
     /// The slots coincide because one node heard the leader 25 ms later than the other.
@@ -267,14 +274,14 @@ mod tests {
         let vote = Vote::new_committed(6, 3);
         let mut views = [1, 2].map(|id| view(id, vote, &[&[1, 2, 3]]));
         for view in &mut views {
-            view.heard = Some(view.due());
+            view.since_contact = Some(view.slot_start());
         }
         let [one, two] = &views;
         let yes = [(one, two), (two, one)].map(|(of, by)| of.would_vote_for(&by.request()));
         assert!(yes[0] != yes[1], "{yes:?}");
         // The preferred node may receive no responses, so it must not block the other forever.
         for view in &mut views {
-            view.heard = Some(view.due() + view.times.turn * 4);
+            view.since_contact = Some(view.slot_start() + view.timeouts.slot * 4);
         }
         let [one, two] = &views;
         assert!(one.would_vote_for(&two.request()) && two.would_vote_for(&one.request()));
@@ -286,7 +293,7 @@ mod tests {
     fn pre_vote_ignores_candidates_lower_term() {
         let mut ahead = view(2, Vote::new(4, 2), &[&[1, 2, 3]]);
         let behind = view(3, Vote::new_committed(3, 1), &[&[1, 2, 3]]);
-        ahead.heard = Some(ahead.times.lease * 9);
+        ahead.since_contact = Some(ahead.timeouts.lease * 9);
         assert!(behind.request().vote < Vote::new(5, 2));
         assert!(ahead.would_vote_for(&behind.request()));
     }
@@ -304,11 +311,11 @@ mod tests {
     fn leader_measures_silence_from_last_quorum_response() {
         let mut view = view(1, Vote::new_committed(3, 1), &[&[1, 2, 3]]);
         assert_eq!(view.quiet_for(), Duration::MAX);
-        view.leads = true;
-        view.heard = Some(Duration::from_secs(9));
+        view.is_leader = true;
+        view.since_contact = Some(Duration::from_secs(9));
         assert_eq!(view.quiet_for(), Duration::from_secs(9));
         view.since_quorum = Some(Duration::from_millis(20));
         assert_eq!(view.quiet_for(), Duration::from_millis(20));
-        assert!(!view.may_stand());
+        assert!(!view.may_campaign());
     }
 }

@@ -124,7 +124,7 @@ impl LogFile {
 
     /// Does one step of reclaiming disk space, and returns whether more steps remain. `live` is the
     /// size in bytes of the entries that are not purged.
-    pub(super) fn tidy(&mut self, live: u64) -> Result<bool, redb::Error> {
+    pub(super) fn reclaim_space(&mut self, live: u64) -> Result<bool, redb::Error> {
         let Some(on_disk) = &self.on_disk else {
             return Ok(false);
         };

@@ -11,9 +11,9 @@ use tokio::sync::{oneshot, watch};
 use super::disk::{self, Write};
 use super::seal::seal;
 use super::{RedbLog, Shared, State, lock, next};
+use crate::history::LogPosition;
 use crate::latency::Latency;
 use crate::ledger::Ledger;
-use crate::roster::Mark;
 
 /// The format version that precedes the stored ledger.
 pub(super) const LEDGER_VERSION: u16 = 1;
@@ -23,10 +23,10 @@ type Saved = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 /// A handle to a log that does not keep its file open.
 pub(crate) trait LogLink: Send + Sync + RefUnwindSafe {
     /// Returns the stored ledger, and where the log ended when it was opened.
-    fn as_opened(&self) -> (Option<Ledger>, Mark);
+    fn as_opened(&self) -> (Option<Ledger>, LogPosition);
     /// Returns the committed position, and whether the log has an entry from an elected leader. The
     /// position is durable once a later `save` has completed.
-    fn progress(&self) -> (Mark, bool);
+    fn progress(&self) -> (LogPosition, bool);
     /// Queues a durable write of the ledger behind all earlier writes.
     fn save(&self, ledger: &Ledger) -> Saved;
     /// Lets a leader replicate entries while its own disk writes them (Ongaro's thesis, section
@@ -93,19 +93,19 @@ impl<C: RaftTypeConfig> RedbLog<C> {
 impl<C: RaftTypeConfig> RefUnwindSafe for Link<C> {}
 
 impl<C: RaftTypeConfig> LogLink for Link<C> {
-    fn as_opened(&self) -> (Option<Ledger>, Mark) {
+    fn as_opened(&self) -> (Option<Ledger>, LogPosition) {
         let contents = &lock(&self.state).contents;
         (contents.ledger.clone(), contents.opened_at)
     }
 
-    fn progress(&self) -> (Mark, bool) {
+    fn progress(&self) -> (LogPosition, bool) {
         let contents = &lock(&self.state).contents;
         let committed = next(&contents.committed).max(next(&contents.purged));
-        let mark = Mark {
+        let position = LogPosition {
             entries: committed.min(next(&contents.last)),
             ..contents.end()
         };
-        (mark, next(&contents.last) > 1)
+        (position, next(&contents.last) > 1)
     }
 
     fn save(&self, ledger: &Ledger) -> Saved {

@@ -12,15 +12,15 @@ use serde::de::DeserializeOwned;
 use super::disk::{self, CLUSTER, COMMITTED, Commit, FORMAT, LEDGER, NODE, PURGED, VOTE, Write};
 use super::error::{OpenError, Place};
 use super::link::LEDGER_VERSION;
-use super::seal::{Damage, SUM_BYTES, seal, unseal};
+use super::seal::{CHECKSUM_BYTES, UnsealError, seal, unseal};
 use super::sizes::Sizes;
 use super::sweep::Sweep;
 use super::tail::Tail;
 use crate::PeerIdentity;
+use crate::history::LogPosition;
 use crate::ledger::Ledger;
-use crate::roster::Mark;
 
-const FORMAT_NOW: u16 = 1;
+const FORMAT_VERSION: u16 = 1;
 /// The bytes of entries that are read at a time during verification.
 const CHECK_BYTES: usize = 4 << 20;
 
@@ -35,12 +35,12 @@ pub(super) struct Contents<C: RaftTypeConfig> {
     pub(super) sizes: Sizes,
     /// The ledger and the end of the log when the file was opened.
     pub(super) ledger: Option<Ledger>,
-    pub(super) opened_at: Mark,
+    pub(super) opened_at: LogPosition,
 }
 
 impl<C: RaftTypeConfig> Contents<C> {
-    pub(super) fn end(&self) -> Mark {
-        Mark {
+    pub(super) fn end(&self) -> LogPosition {
+        LogPosition {
             term: self
                 .vote
                 .as_ref()
@@ -103,29 +103,29 @@ pub fn begin_database(path: &Path) -> io::Result<()> {
 }
 
 /// Opens or creates the database file.
-pub(super) fn at_path(path: &Path) -> Result<Database, OpenError> {
+pub(super) fn open_path(path: &Path) -> Result<Database, OpenError> {
     begin_database(path).map_err(OpenError::Io)?;
     checked(|| builder(true).create(path)).map_err(|what| {
         let found = catch_unwind(AssertUnwindSafe(|| {
             let database = builder(false).open(path).ok()?;
-            first_damaged(&database)
+            first_corrupt_value(&database)
         }));
-        what.with_place(found.ok().flatten())
+        what.with_location(found.ok().flatten())
     })
 }
 
 /// Opens or creates a database on a backend. Opening consumes the backend, so locating corruption
-/// needs `again`, a second backend over the same data.
-pub(super) fn over(
+/// needs `second`, a second backend over the same data.
+pub(super) fn open_backend(
     first: impl redb::StorageBackend,
-    again: Option<impl redb::StorageBackend>,
+    second: Option<impl redb::StorageBackend>,
 ) -> Result<Database, OpenError> {
     checked(|| builder(true).create_with_backend(first)).map_err(|what| {
         let found = catch_unwind(AssertUnwindSafe(|| {
-            let database = builder(false).create_with_backend(again?).ok()?;
-            first_damaged(&database)
+            let database = builder(false).create_with_backend(second?).ok()?;
+            first_corrupt_value(&database)
         }));
-        what.with_place(found.ok().flatten())
+        what.with_location(found.ok().flatten())
     })
 }
 
@@ -172,34 +172,34 @@ fn corrupt(at: Place, what: impl ToString) -> OpenError {
 }
 
 impl OpenError {
-    fn with_place(self, found: Option<(Place, Damage)>) -> Self {
+    fn with_location(self, found: Option<(Place, UnsealError)>) -> Self {
         match (self, found) {
             (
                 OpenError::Corrupt {
                     at: Place::File, ..
                 },
-                Some((at, damage)),
-            ) => corrupt(at, damage),
+                Some((at, error)),
+            ) => corrupt(at, error),
             (error, _) => error,
         }
     }
 }
 
 /// Returns the first value with a wrong checksum, in a file that failed redb's integrity check.
-fn first_damaged(db: &Database) -> Option<(Place, Damage)> {
+fn first_corrupt_value(db: &Database) -> Option<(Place, UnsealError)> {
     for name in [FORMAT, CLUSTER, NODE, VOTE, COMMITTED, PURGED] {
         let sealed = disk::meta(db, name).ok()?;
         // Only the checksum matters here, so any type will do.
-        if let Some(Err(Damage::Sum)) = sealed.map(|sealed| unseal::<()>(&sealed)) {
-            return Some((Place::Meta(name), Damage::Sum));
+        if let Some(Err(UnsealError::Checksum)) = sealed.map(|sealed| unseal::<()>(&sealed)) {
+            return Some((Place::Meta(name), UnsealError::Checksum));
         }
     }
     let mut from = 0;
     loop {
         let found = disk::entries(db, from..u64::MAX, CHECK_BYTES).ok()?;
         for (index, sealed) in &found {
-            if let Err(Damage::Sum) = unseal::<()>(sealed) {
-                return Some((Place::Entry(*index), Damage::Sum));
+            if let Err(UnsealError::Checksum) = unseal::<()>(sealed) {
+                return Some((Place::Entry(*index), UnsealError::Checksum));
             }
         }
         from = found.last()?.0 + 1;
@@ -215,7 +215,7 @@ pub(super) fn read<C: RaftTypeConfig>(
     let is_new = begun.list_tables().map_err(failed)?.next().is_none();
     drop(begun);
     if is_new {
-        found(db, identity)?;
+        write_identity(db, identity)?;
     }
     check_identity(db, identity)?;
     let purged = record::<LogId<C::NodeId>>(db, PURGED)?;
@@ -228,7 +228,7 @@ pub(super) fn read<C: RaftTypeConfig>(
         tail,
         sizes,
         ledger: ledger(db)?,
-        opened_at: Mark::default(),
+        opened_at: LogPosition::default(),
     };
     contents.opened_at = contents.end();
     Ok(contents)
@@ -241,10 +241,10 @@ fn ledger(db: &Database) -> Result<Option<Ledger>, OpenError> {
     let decoded = unseal::<(u16, Ledger)>(&sealed);
     match (
         decoded,
-        postcard::from_bytes(sealed.get(SUM_BYTES..).unwrap_or_default()),
+        postcard::from_bytes(sealed.get(CHECKSUM_BYTES..).unwrap_or_default()),
     ) {
         (Ok((LEDGER_VERSION, ledger)), _) => Ok(Some(ledger)),
-        (Ok(_) | Err(Damage::Form(_)), Ok(got)) if got != LEDGER_VERSION => {
+        (Ok(_) | Err(UnsealError::Decode(_)), Ok(got)) if got != LEDGER_VERSION => {
             let want = LEDGER_VERSION;
             Err(OpenError::Format { got, want })
         }
@@ -253,7 +253,7 @@ fn ledger(db: &Database) -> Result<Option<Ledger>, OpenError> {
 }
 
 /// Writes the format version, cluster ID and node ID to a new file.
-fn found(db: &Database, identity: &PeerIdentity) -> Result<(), OpenError> {
+fn write_identity(db: &Database, identity: &PeerIdentity) -> Result<(), OpenError> {
     fn write(name: &'static str, value: &impl Serialize) -> Result<Write, OpenError> {
         let sealed = seal(value).map_err(|error| OpenError::Io(std::io::Error::other(error)))?;
         let durable = true;
@@ -264,7 +264,7 @@ fn found(db: &Database, identity: &PeerIdentity) -> Result<(), OpenError> {
         })
     }
     let writes = [
-        write(FORMAT, &FORMAT_NOW)?,
+        write(FORMAT, &FORMAT_VERSION)?,
         write(CLUSTER, &identity.cluster)?,
         write(NODE, &&identity.node[..])?,
     ];
@@ -274,8 +274,8 @@ fn found(db: &Database, identity: &PeerIdentity) -> Result<(), OpenError> {
 fn check_identity(db: &Database, identity: &PeerIdentity) -> Result<(), OpenError> {
     let required = |name| move || corrupt(Place::Meta(name), "it is missing");
     let got: u16 = record(db, FORMAT)?.ok_or_else(required(FORMAT))?;
-    if got != FORMAT_NOW {
-        let want = FORMAT_NOW;
+    if got != FORMAT_VERSION {
+        let want = FORMAT_VERSION;
         return Err(OpenError::Format { got, want });
     }
     let (got, want) = (
@@ -300,7 +300,7 @@ pub(super) fn record<T: DeserializeOwned>(
     let Some(sealed) = disk::meta(db, name).map_err(failed)? else {
         return Ok(None);
     };
-    let value = unseal(&sealed).map_err(|damage| corrupt(Place::Meta(name), damage))?;
+    let value = unseal(&sealed).map_err(|error| corrupt(Place::Meta(name), error))?;
     Ok(Some(value))
 }
 
@@ -340,19 +340,19 @@ impl<C: RaftTypeConfig> Scan<C> {
             };
             from = newest + 1;
             for (index, sealed) in found {
-                self.take(index, sealed)?;
+                self.check_entry(index, sealed)?;
             }
         }
     }
 
-    fn take(&mut self, index: u64, sealed: bytes::Bytes) -> Result<(), OpenError> {
+    fn check_entry(&mut self, index: u64, sealed: bytes::Bytes) -> Result<(), OpenError> {
         let expected = self.last.as_ref().map_or(0, |id| id.index + 1);
         if index != expected {
             let what = format!("the next entry in the file is {index}");
             return Err(corrupt(Place::Entry(expected), what));
         }
         let entry: C::Entry =
-            unseal(&sealed).map_err(|damage| corrupt(Place::Entry(index), damage))?;
+            unseal(&sealed).map_err(|error| corrupt(Place::Entry(index), error))?;
         let id = entry.get_log_id().clone();
         if id.index != index {
             let what = format!("it contains entry {}", id.index);

@@ -9,72 +9,73 @@ use bytes::{BufMut, Bytes};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub(super) const SUM_BYTES: usize = 4;
+pub(super) const CHECKSUM_BYTES: usize = 4;
 
 /// An error from decoding a sealed value.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Damage {
+pub(super) enum UnsealError {
     /// The checksum does not match.
-    Sum,
+    Checksum,
     /// The checksum matches, but the value cannot be decoded because of another version or a bug.
-    Form(String),
+    Decode(String),
 }
 
-impl fmt::Display for Damage {
+impl fmt::Display for UnsealError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Damage::Sum => f.write_str("checksum mismatch"),
-            Damage::Form(what) => write!(f, "it cannot be decoded: {what}"),
+            UnsealError::Checksum => f.write_str("checksum mismatch"),
+            UnsealError::Decode(what) => write!(f, "it cannot be decoded: {what}"),
         }
     }
 }
 
 pub(super) fn seal<T: Serialize>(value: &T) -> Result<Bytes, String> {
-    let body = postcard::to_io(value, vec![0; SUM_BYTES]).map_err(|error| error.to_string())?;
+    let body =
+        postcard::to_io(value, vec![0; CHECKSUM_BYTES]).map_err(|error| error.to_string())?;
     let mut sealed = body;
-    let sum = crc32c::crc32c(&sealed[SUM_BYTES..]);
-    (&mut sealed[..SUM_BYTES]).put_u32(sum);
+    let sum = crc32c::crc32c(&sealed[CHECKSUM_BYTES..]);
+    (&mut sealed[..CHECKSUM_BYTES]).put_u32(sum);
     Ok(sealed.into())
 }
 
-pub(super) fn unseal<T: DeserializeOwned>(sealed: &[u8]) -> Result<T, Damage> {
-    let (sum, body) = sealed.split_first_chunk().ok_or(Damage::Sum)?;
+pub(super) fn unseal<T: DeserializeOwned>(sealed: &[u8]) -> Result<T, UnsealError> {
+    let (sum, body) = sealed.split_first_chunk().ok_or(UnsealError::Checksum)?;
     if u32::from_be_bytes(*sum) != crc32c::crc32c(body) {
-        return Err(Damage::Sum);
+        return Err(UnsealError::Checksum);
     }
     let (value, rest) =
-        postcard::take_from_bytes(body).map_err(|error| Damage::Form(error.to_string()))?;
+        postcard::take_from_bytes(body).map_err(|error| UnsealError::Decode(error.to_string()))?;
     if rest.is_empty() {
         Ok(value)
     } else {
-        Err(Damage::Form("bytes follow the value".to_owned()))
+        Err(UnsealError::Decode("bytes follow the value".to_owned()))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Damage, seal, unseal};
+    use super::{UnsealError, seal, unseal};
 
     #[test]
     fn checksum_detects_every_bit_flip_and_truncation() {
-        let sealed = seal(&(7_u64, "a value".to_owned())).expect("it has an encoding");
+        let sealed = seal(&(7_u64, "a value".to_owned())).expect("the value can be encoded");
         assert_eq!(
             unseal::<(u64, String)>(&sealed),
             Ok((7, "a value".to_owned()))
         );
         for bit in 0..sealed.len() * 8 {
-            let mut damaged = sealed.to_vec();
-            damaged[bit / 8] ^= 1 << (bit % 8);
+            let mut corrupted = sealed.to_vec();
+            corrupted[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(
-                unseal::<(u64, String)>(&damaged),
-                Err(Damage::Sum),
+                unseal::<(u64, String)>(&corrupted),
+                Err(UnsealError::Checksum),
                 "bit {bit}"
             );
         }
         for len in 0..sealed.len() {
             assert_eq!(
                 unseal::<(u64, String)>(&sealed[..len]),
-                Err(Damage::Sum),
+                Err(UnsealError::Checksum),
                 "{len} bytes"
             );
         }
@@ -82,11 +83,14 @@ mod tests {
 
     #[test]
     fn decoding_as_wrong_type_fails() {
-        let sealed = seal(&u64::MAX).expect("it has an encoding");
-        assert!(matches!(unseal::<bool>(&sealed), Err(Damage::Form(_))));
+        let sealed = seal(&u64::MAX).expect("the value can be encoded");
+        assert!(matches!(
+            unseal::<bool>(&sealed),
+            Err(UnsealError::Decode(_))
+        ));
         assert!(
-            matches!(unseal::<u8>(&sealed), Err(Damage::Form(_))),
-            "more follows"
+            matches!(unseal::<u8>(&sealed), Err(UnsealError::Decode(_))),
+            "trailing bytes are an error"
         );
     }
 }

@@ -116,7 +116,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for RedbLog<C> {
                 .map_err(|what| failure(ErrorSubject::Log(id.clone()), ErrorVerb::Write, what))?;
             sealed.push((id, bytes));
         }
-        if self.take(sealed, callback)? {
+        if self.queue_append(sealed, callback)? {
             let barrier = |_: &mut State<C>| Ok(Write::Barrier);
             self.write(ErrorVerb::Write, ErrorSubject::Logs, barrier)
                 .await?;
@@ -146,9 +146,9 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for RedbLog<C> {
             }
             let id = seal(&log_id)?;
             let until = log_id.index + 1;
-            let there = state.id_at(log_id.index, &db)?;
-            let is_of_this_log = match there {
-                Some(there) => there == log_id,
+            let stored = state.id_at(log_id.index, &db)?;
+            let is_of_this_log = match stored {
+                Some(stored) => stored == log_id,
                 None => log_id.index < next(&state.contents.last),
             };
             let contents = &mut state.contents;
@@ -175,7 +175,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for RedbLog<C> {
 impl<C: RaftTypeConfig> RedbLog<C> {
     /// Caches the entries and queues them for the writer. Returns whether the backlog is so large
     /// that the caller should wait.
-    fn take(
+    fn queue_append(
         &self,
         sealed: Vec<(LogId<C::NodeId>, Bytes)>,
         callback: LogFlushed<C>,
@@ -195,9 +195,9 @@ impl<C: RaftTypeConfig> RedbLog<C> {
             }
             state.backlog += bytes_written;
             is_far_behind = state.backlog > BACKLOG_BYTES_MAX;
-            let theirs = self.shared.state.clone();
-            let unflushed = state.unflushed.clone().filter(|_| self.leads(state));
-            let report: writer::Done = match unflushed.zip(entries.first()) {
+            let shared_state = self.shared.state.clone();
+            let unflushed = state.unflushed.clone().filter(|_| self.is_leader(state));
+            let report: writer::Completion = match unflushed.zip(entries.first()) {
                 Some((unflushed, (first, _))) => {
                     unflushed.begin(*first);
                     early = Some(callback);
@@ -206,7 +206,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
                 None => Box::new(move |result| callback.log_io_completed(result)),
             };
             let done = move |result: io::Result<()>| {
-                lock(&theirs).backlog -= bytes_written;
+                lock(&shared_state).backlog -= bytes_written;
                 report(result);
             };
             Ok((Write::Append(entries), Box::new(done)))
@@ -217,7 +217,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
         Ok(is_far_behind)
     }
 
-    fn leads(&self, state: &State<C>) -> bool {
+    fn is_leader(&self, state: &State<C>) -> bool {
         let vote = state
             .contents
             .vote

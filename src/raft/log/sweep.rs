@@ -40,12 +40,12 @@ impl Sweep {
             return Ok(());
         };
         let weight = |len: usize| len.max(ENTRY_BYTES_MIN);
-        let mut share = STEP_BYTES + appended.into_iter().map(weight).sum::<usize>();
+        let mut budget = STEP_BYTES + appended.into_iter().map(weight).sum::<usize>();
         let mut end = until;
         for entry in log.range(..until)? {
             let (index, sealed) = entry?;
-            share = share.saturating_sub(weight(sealed.value().len()));
-            if share == 0 {
+            budget = budget.saturating_sub(weight(sealed.value().len()));
+            if budget == 0 {
                 end = index.value() + 1;
                 break;
             }

@@ -41,7 +41,7 @@ impl Tail {
 
     /// Returns the index after the last entry.
     pub(super) fn next(&self) -> u64 {
-        self.first + u64::try_from(self.entries.len()).expect("it counts entries")
+        self.first + u64::try_from(self.entries.len()).expect("the length fits in u64")
     }
 
     /// Adds an entry that the write numbered `write` will store. Clears the cache first if the
@@ -144,7 +144,7 @@ mod tests {
         tail.on_durable(4);
         assert_eq!(tail.first(), 4);
         tail.on_durable(many);
-        assert_eq!(tail.first(), 10, "and then as many are kept as allowed");
+        assert_eq!(tail.first(), 10, "the cache keeps its limit of entries");
         assert_eq!(indices(&tail), (10..many).collect::<Vec<_>>());
     }
 
@@ -158,7 +158,7 @@ mod tests {
         assert_eq!(
             (tail.first(), tail.next()),
             (5, 6),
-            "the newer one is still to come"
+            "the newer entry is not written yet"
         );
         tail.on_durable(3);
         assert_eq!((tail.first(), tail.next()), (6, 6));

@@ -18,23 +18,23 @@ pub(super) const BATCH_ENTRIES_MAX: usize = 4_096;
 /// The byte limit of one transaction.
 pub(super) const BATCH_BYTES_MAX: usize = 8 << 20;
 /// The number of recent commit durations that are kept.
-const TIMES: usize = 256;
+const COMMIT_TIMES_MAX: usize = 256;
 
 /// Disk space is reclaimed after this time without a write.
 const IDLE: Duration = Duration::from_secs(1);
 
 /// A callback that receives the result of a write.
-pub(super) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+pub(super) type Completion = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// A write with its sequence number and completion callback.
 pub(super) struct Job {
     pub(super) number: u64,
     pub(super) write: Write,
-    pub(super) done: Done,
+    pub(super) done: Completion,
 }
 
 /// The writer's access to the log's state. Results are reported here before the jobs complete.
-pub(super) trait Watcher: Send + Sync + 'static {
+pub(super) trait WriteObserver: Send + Sync + 'static {
     /// Reports that all writes up to this number are committed, and synced if they require it.
     fn on_written(&self, number: u64);
     /// Reports a disk failure. The file's contents are unknown, and nothing more is written.
@@ -57,17 +57,17 @@ pub(super) enum Writer {
 impl Writer {
     pub(super) fn new(
         file: LogFile,
-        watcher: Arc<dyn Watcher>,
-        times: Arc<Times>,
+        observer: Arc<dyn WriteObserver>,
+        times: Arc<CommitTimes>,
         thread: bool,
     ) -> io::Result<Self> {
         let mut core = Core {
             file,
-            watcher,
+            observer,
             times,
             failed: None,
             unsynced: false,
-            is_untidy: true,
+            may_have_free_space: true,
         };
         if !thread {
             return Ok(Writer::Inline(Mutex::new(core)));
@@ -149,26 +149,26 @@ fn batch(first: Job, waiting: &mpsc::Receiver<Job>) -> VecDeque<Job> {
 /// The writer's state.
 pub(super) struct Core {
     file: LogFile,
-    watcher: Arc<dyn Watcher>,
-    times: Arc<Times>,
+    observer: Arc<dyn WriteObserver>,
+    times: Arc<CommitTimes>,
     failed: Option<String>,
     /// Whether a commit has not been synced yet.
     unsynced: bool,
     /// Whether the file may have space to reclaim.
-    is_untidy: bool,
+    may_have_free_space: bool,
 }
 
 impl Core {
     /// Waits for a job, and reclaims unused space while idle.
     fn next_job(&mut self, waiting: &mpsc::Receiver<Job>) -> Option<Job> {
         let mut timeout = IDLE;
-        while self.is_untidy && self.failed.is_none() {
+        while self.may_have_free_space && self.failed.is_none() {
             match waiting.recv_timeout(timeout) {
                 Err(mpsc::RecvTimeoutError::Timeout) => timeout = Duration::ZERO,
                 received => return received.ok(),
             }
-            match self.file.tidy(self.watcher.live_bytes()) {
-                Ok(has_more) => self.is_untidy = has_more,
+            match self.file.reclaim_space(self.observer.live_bytes()) {
+                Ok(has_more) => self.may_have_free_space = has_more,
                 Err(error) => self.fail(&error),
             }
         }
@@ -183,9 +183,9 @@ impl Core {
         if self.failed.is_none() {
             let durable = jobs.iter().any(|job| job.write.is_durable());
             let begun = system_clock::now();
-            let deferred = self.watcher.take_deferred();
+            let deferred = self.observer.take_deferred();
             let writes = jobs.iter().map(|job| &job.write);
-            self.is_untidy |= writes.clone().any(|it| matches!(it, Write::Purge { .. }));
+            self.may_have_free_space |= writes.clone().any(|it| matches!(it, Write::Purge { .. }));
             match self.file.commit(writes.chain(&deferred), durable) {
                 Ok(()) => {
                     self.unsynced = !durable;
@@ -193,7 +193,7 @@ impl Core {
                         self.times.add(system_clock::now() - begun);
                     }
                     if let Some(last) = jobs.back() {
-                        self.watcher.on_written(last.number);
+                        self.observer.on_written(last.number);
                     }
                 }
                 Err(error) => self.fail(&error),
@@ -210,13 +210,13 @@ impl Core {
     fn fail(&mut self, error: &redb::Error) {
         let why = error.to_string();
         tracing::warn!(%why, "the log cannot be written: this node stops");
-        self.watcher.on_failed(&why);
+        self.observer.on_failed(&why);
         self.failed = Some(why);
     }
 
     /// Syncs deferred and unsynced writes, so that the next start sees them.
     fn close(&mut self) {
-        let deferred = self.watcher.take_deferred();
+        let deferred = self.observer.take_deferred();
         if (self.unsynced || deferred.is_some()) && self.failed.is_none() {
             if let Err(error) = self.file.commit(deferred.iter(), true) {
                 self.fail(&error);
@@ -227,19 +227,19 @@ impl Core {
 
 /// The durations of recent durable commits.
 #[derive(Debug, Default)]
-pub(super) struct Times {
+pub(super) struct CommitTimes {
     recent: Mutex<VecDeque<Duration>>,
     /// Receives each duration, once the log is connected to a network.
     pub(super) latency: OnceLock<Arc<Latency>>,
 }
 
-impl Times {
+impl CommitTimes {
     fn add(&self, time: Duration) {
         if let Some(latency) = self.latency.get() {
             latency.record(Source::Disk, time);
         }
         let mut times = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
-        if times.len() == TIMES {
+        if times.len() == COMMIT_TIMES_MAX {
             times.pop_front();
         }
         times.push_back(time);

@@ -35,7 +35,7 @@ impl Budget {
     }
 
     /// Grows the budget after a call of this size got a response.
-    pub(super) fn on_answer(&mut self, bytes: usize) {
+    pub(super) fn on_response(&mut self, bytes: usize) {
         // A small call does not show that a large one would succeed.
         if bytes > self.now / 2 {
             self.now = (self.now + self.now / 4).min(self.max);
@@ -75,15 +75,15 @@ mod tests {
         }
         assert!(
             budget.hint(10, BUDGET_MIN).is_none(),
-            "never below the least"
+            "the budget has a minimum"
         );
         let mut budget = Budget::new(1 << 20);
         budget.on_late(BUDGET_MIN + 2);
         assert_eq!(budget.hint(2, BUDGET_MIN + 1), Some(1));
-        budget.on_answer(10);
+        budget.on_response(10);
         assert_eq!(budget.hint(2, BUDGET_MIN + 1), Some(1));
         for _ in 0..20 {
-            budget.on_answer(1 << 20);
+            budget.on_response(1 << 20);
         }
         assert_eq!(budget, Budget::new(1 << 20));
     }

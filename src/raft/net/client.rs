@@ -1,7 +1,7 @@
 //! Implements openraft's `RaftNetwork` for one peer.
 
 mod append;
-mod beats;
+mod heartbeats;
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -24,13 +24,13 @@ use openraft::{
 };
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
 
-use self::append::Underway;
-use self::beats::Beats;
+use self::append::InFlightAppend;
+use self::heartbeats::Heartbeats;
 use super::commit::Confirmed;
+use super::failure::{Failure, FailureHandling, ReportedError};
 use super::peer::{Class, Peer};
-use super::snapshot::{self, Sending, Stopped};
-use super::verdict::{Answer, Failure, Verdict};
-use super::{NodeAddr, PAUSE_MIN, Shared, lock};
+use super::snapshot::{self, SendError, SendOptions};
+use super::{BACKOFF_MIN, NodeAddr, Shared, lock};
 use crate::wire::{Fault, FaultKind, INSTALL_CHUNK};
 
 /// A client for one node, which implements openraft's `RaftNetwork`.
@@ -47,8 +47,8 @@ pub struct RaftPeer<C: RaftTypeConfig> {
 /// The state of one replication stream.
 struct Progress<C: RaftTypeConfig> {
     /// The append that is in flight.
-    underway: Option<Underway<C>>,
-    beats: Beats<C>,
+    in_flight: Option<InFlightAppend<C>>,
+    heartbeats: Heartbeats<C>,
     confirmed: Option<Confirmed<C>>,
     /// The last entry that the peer has acknowledged to this leader.
     matched: Option<LogId<C::NodeId>>,
@@ -68,8 +68,8 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
             target,
             peer,
             progress: Mutex::new(Progress {
-                underway: None,
-                beats: Beats::new(),
+                in_flight: None,
+                heartbeats: Heartbeats::new(),
                 confirmed: None,
                 matched: None,
             }),
@@ -81,12 +81,12 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         &self,
         action: RPCTypes,
         begun: Time,
-        patience: Duration,
+        timeout: Duration,
     ) -> RPCError<C::NodeId, C::Node, E> {
         let waited = self.peer.clock.now() - begun;
         match self.peer.is_silent(Class::Control, waited) {
-            true => RPCError::Unreachable(unreachable(&Failure::Late { heard: false })),
-            false => RPCError::Timeout(self.timeout(action, patience)),
+            true => RPCError::Unreachable(unreachable(&Failure::TimedOut { heard: false })),
+            false => RPCError::Timeout(self.timeout(action, timeout)),
         }
     }
 
@@ -95,24 +95,24 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         &self,
         (class, action): (Class, RPCTypes),
         (failure, number): (Failure, Option<u64>),
-        patience: Duration,
+        timeout: Duration,
     ) -> RPCError<C::NodeId, C::Node, E> {
-        let verdict = self.peer.connection(class).on_failure(&failure, number);
-        self.told(action, &failure, verdict, patience)
+        let handling = self.peer.connection(class).on_failure(&failure, number);
+        self.to_rpc_error(action, &failure, handling, timeout)
     }
 
-    fn told<E: std::error::Error>(
+    fn to_rpc_error<E: std::error::Error>(
         &self,
         action: RPCTypes,
         failure: &Failure,
-        verdict: Verdict,
-        patience: Duration,
+        handling: FailureHandling,
+        timeout: Duration,
     ) -> RPCError<C::NodeId, C::Node, E> {
-        tracing::debug!(target = %self.target, ?action, %failure, ?verdict, "a call failed");
-        match verdict.answer {
-            Answer::Unreachable => RPCError::Unreachable(unreachable(failure)),
-            Answer::Network => RPCError::Network(network(failure)),
-            Answer::Timeout => RPCError::Timeout(self.timeout(action, patience)),
+        tracing::debug!(target = %self.target, ?action, %failure, ?handling, "a call failed");
+        match handling.error {
+            ReportedError::Unreachable => RPCError::Unreachable(unreachable(failure)),
+            ReportedError::Network => RPCError::Network(network(failure)),
+            ReportedError::Timeout => RPCError::Timeout(self.timeout(action, timeout)),
         }
     }
 
@@ -122,14 +122,16 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
     }
 
     /// Records the peer's log position after a successful append, and clears it otherwise.
-    fn note_answer(
+    fn record_response(
         &mut self,
-        answer: &Outcome<C, AppendEntriesResponse<C::NodeId>, RaftFailure<C>>,
-        asked: Confirmed<C>,
-        patience: Duration,
+        response: &Outcome<C, AppendEntriesResponse<C::NodeId>, RaftFailure<C>>,
+        expected: Confirmed<C>,
+        timeout: Duration,
     ) {
-        let confirmed = match answer {
-            Ok(AppendEntriesResponse::Success) => asked.said(self.peer.clock.now(), patience),
+        let confirmed = match response {
+            Ok(AppendEntriesResponse::Success) => {
+                expected.on_response(self.peer.clock.now(), timeout)
+            }
             _ => None,
         };
         self.progress().confirmed = confirmed;
@@ -149,42 +151,46 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         rpc: AppendEntriesRequest<C>,
         option: RPCOption,
     ) -> Outcome<C, AppendEntriesResponse<C::NodeId>, RaftFailure<C>> {
-        self.progress().beats.retain_for(&rpc);
+        self.progress().heartbeats.retain_for(&rpc);
         // openraft counts this node towards the quorum before its disk has the entries, so wait for
         // them before announcing the commit.
         if let (Some(unflushed), Some(committed)) = (&self.shared.unflushed, &rpc.leader_commit) {
             let flushed = unflushed.wait(committed.index).await;
             flushed.map_err(|why| RPCError::Unreachable(unreachable(&why)))?;
         }
-        if !self.shared.may_speak() {
+        if !self.shared.may_send() {
             return Err(RPCError::Unreachable(unreachable(&Failure::Silent)));
         }
         let (timeout, now) = (option.soft_ttl(), self.peer.clock.now());
         if !rpc.entries.is_empty() {
             lock(&self.peer.commits).next = None;
-            let asked = Confirmed::by(&rpc, now);
-            let answer = self.append(rpc, timeout).await;
-            self.note_answer(&answer, asked, timeout);
-            return answer;
+            let expected = Confirmed::expected_from(&rpc, now);
+            let response = self.append(rpc, timeout).await;
+            self.record_response(&response, expected, timeout);
+            return response;
         }
-        let body = self.shared.head().request(&rpc);
+        let body = self.shared.header().request(&rpc);
         let confirmed = &mut self.progress().confirmed;
-        let is_answered = confirmed.as_mut().is_some_and(|it| it.answers(&rpc, now));
-        if let (Ok(body), true) = (&body, is_answered) {
-            self.peer.tell::<C>(body.clone(), timeout);
+        let is_answered_locally = confirmed
+            .as_mut()
+            .is_some_and(|it| it.try_answer_locally(&rpc, now));
+        if let (Ok(body), true) = (&body, is_answered_locally) {
+            self.peer.notify_commit::<C>(body.clone(), timeout);
             return Ok(AppendEntriesResponse::Success);
         }
         let body = body.map_err(|error| RPCError::Unreachable(unreachable(&error)))?;
         let (peer, action) = (self.peer.clone(), RPCTypes::AppendEntries);
-        let beats = &mut self.progress().beats;
-        beats.send(&peer, body, timeout);
-        let answer = match beats.newest(timeout).await {
+        let heartbeats = &mut self.progress().heartbeats;
+        heartbeats.send(&peer, body, timeout);
+        let response = match heartbeats.newest(timeout).await {
             Some(Ok(response)) => Ok(response),
-            Some(Err((failure, verdict))) => Err(self.told(action, &failure, verdict, timeout)),
+            Some(Err((failure, handling))) => {
+                Err(self.to_rpc_error(action, &failure, handling, timeout))
+            }
             None => Err(self.pending(action, now, timeout)),
         };
-        self.note_answer(&answer, Confirmed::by(&rpc, now), timeout);
-        answer
+        self.record_response(&response, Confirmed::expected_from(&rpc, now), timeout);
+        response
     }
 
     async fn send_snapshot(
@@ -192,47 +198,49 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         vote: Vote<C::NodeId>,
         snapshot: Snapshot<C>,
         idle: Duration,
-    ) -> Result<SnapshotResponse<C::NodeId>, Stopped<C::NodeId>>
+    ) -> Result<SnapshotResponse<C::NodeId>, SendError<C::NodeId>>
     where
         C::SnapshotData: AsyncRead + AsyncSeek + Unpin,
     {
         let connection = self.peer.connection(Class::Snapshot);
-        let patience = self.shared.settings.connect_timeout;
-        let opened = connection.client(patience).await;
-        let (client, number) = opened.map_err(|failure| Stopped::Call(failure, None))?;
-        let sending = Sending {
-            head: self.shared.head(),
+        let timeout = self.shared.settings.connect_timeout;
+        let opened = connection.client(timeout).await;
+        let (client, number) = opened.map_err(|failure| SendError::Call(failure, None))?;
+        let sending = SendOptions {
+            header: self.shared.header(),
             idle,
             install: self.shared.settings.snapshot_install,
         };
         let sent = snapshot::send::<C>(&client, sending, vote, snapshot).await;
-        let answer = sent.map_err(|stopped| match stopped {
-            Stopped::Call(failure, _) => Stopped::Call(failure, Some(number)),
-            stopped => stopped,
+        let response = sent.map_err(|error| match error {
+            SendError::Call(failure, _) => SendError::Call(failure, Some(number)),
+            error => error,
         })?;
         self.peer
-            .read(Class::Snapshot, number, answer)
-            .map_err(|(failure, number)| Stopped::Call(failure, number))
+            .decode(Class::Snapshot, number, response)
+            .map_err(|(failure, number)| SendError::Call(failure, number))
     }
 
     fn streaming_error(
         &self,
-        stopped: Stopped<C::NodeId>,
+        error: SendError<C::NodeId>,
         idle: Duration,
     ) -> StreamingError<C, Fatal<C::NodeId>> {
-        let (failure, number) = match stopped {
-            Stopped::Storage(error) => return StreamingError::StorageError(*error),
-            Stopped::Call(failure, number) => (failure, number),
+        let (failure, number) = match error {
+            SendError::Storage(error) => return StreamingError::StorageError(*error),
+            SendError::Call(failure, number) => (failure, number),
         };
         let connection = self.peer.connection(Class::Snapshot);
-        let verdict = connection.on_failure(&failure, number);
-        tracing::debug!(target = %self.target, %failure, ?verdict, "a snapshot was not sent");
-        match verdict.answer {
-            _ if matches!(failure, Failure::Late { .. }) => {
+        let handling = connection.on_failure(&failure, number);
+        tracing::debug!(target = %self.target, %failure, ?handling, "a snapshot was not sent");
+        match handling.error {
+            _ if matches!(failure, Failure::TimedOut { .. }) => {
                 StreamingError::Timeout(self.timeout(RPCTypes::InstallSnapshot, idle))
             }
-            Answer::Unreachable => StreamingError::Unreachable(unreachable(&failure)),
-            Answer::Network | Answer::Timeout => StreamingError::Network(network(&failure)),
+            ReportedError::Unreachable => StreamingError::Unreachable(unreachable(&failure)),
+            ReportedError::Network | ReportedError::Timeout => {
+                StreamingError::Network(network(&failure))
+            }
         }
     }
 }
@@ -248,7 +256,7 @@ impl<C: RaftTypeConfig> fmt::Debug for RaftPeer<C> {
 
 #[allow(
     deprecated,
-    reason = "in a build with `generic-snapshot-data` openraft does not ask for `install_snapshot` any more"
+    reason = "`generic-snapshot-data` deprecates `install_snapshot`"
 )]
 impl<C> RaftNetwork<C> for RaftPeer<C>
 where
@@ -291,15 +299,17 @@ where
                 &"this node is catching up",
             )));
         }
-        let body = self.shared.head().request(&rpc);
+        let body = self.shared.header().request(&rpc);
         let body = body.map_err(|error| RPCError::Unreachable(unreachable(&error)))?;
-        let (patience, begun) = (option.soft_ttl(), self.peer.clock.now());
+        let (timeout, begun) = (option.soft_ttl(), self.peer.clock.now());
         let voter = (self.target.clone(), self.peer.clone());
-        let voted = self.shared.request_vote(voter, (rpc, body), patience);
-        let Ok(Ok(asked)) = tokio::time::timeout(patience, voted).await else {
-            return Err(self.pending(RPCTypes::Vote, begun, patience));
+        let voted = self.shared.request_vote(voter, (rpc, body), timeout);
+        let Ok(Ok(result)) = tokio::time::timeout(timeout, voted).await else {
+            return Err(self.pending(RPCTypes::Vote, begun, timeout));
         };
-        asked.map_err(|(failure, verdict)| self.told(RPCTypes::Vote, &failure, verdict, patience))
+        result.map_err(|(failure, handling)| {
+            self.to_rpc_error(RPCTypes::Vote, &failure, handling, timeout)
+        })
     }
 
     /// Sends one chunk of openraft's own chunked transfer. [`RaftNetwork::full_snapshot`] does not
@@ -309,7 +319,7 @@ where
         rpc: InstallSnapshotRequest<C>,
         option: RPCOption,
     ) -> Outcome<C, InstallSnapshotResponse<C::NodeId>, InstallFailure<C>> {
-        let body = self.shared.head().request(&rpc);
+        let body = self.shared.header().request(&rpc);
         let called = self
             .peer
             .call(
@@ -324,7 +334,7 @@ where
             Err(failed) => failed,
         };
         let connection = self.peer.connection(Class::Snapshot);
-        let verdict = connection.on_failure(&failure, number);
+        let handling = connection.on_failure(&failure, number);
         if matches!(
             &failure,
             Failure::Fault(Fault {
@@ -344,10 +354,10 @@ where
             let error = RemoteError::new(self.target.clone(), error);
             return Err(RPCError::RemoteError(error));
         }
-        Err(match verdict.answer {
-            Answer::Unreachable => RPCError::Unreachable(unreachable(&failure)),
-            Answer::Network => RPCError::Network(network(&failure)),
-            Answer::Timeout => {
+        Err(match handling.error {
+            ReportedError::Unreachable => RPCError::Unreachable(unreachable(&failure)),
+            ReportedError::Network => RPCError::Network(network(&failure)),
+            ReportedError::Timeout => {
                 RPCError::Timeout(self.timeout(RPCTypes::InstallSnapshot, option.soft_ttl()))
             }
         })
@@ -366,14 +376,17 @@ where
             biased;
             // Dropping `sending` cancels the call, and the receiver discards the partial snapshot.
             closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = sending => sent.map_err(|stopped| self.streaming_error(stopped, idle)),
+            sent = sending => sent.map_err(|error| self.streaming_error(error, idle)),
         }
     }
 
     fn backoff(&self) -> Backoff {
-        let mut pauses =
-            msg::Backoff::new(PAUSE_MIN, self.shared.settings.pause_max, self.peer.seed);
-        Backoff::new(std::iter::repeat_with(move || pauses.next_pause()))
+        let mut delays = msg::Backoff::new(
+            BACKOFF_MIN,
+            self.shared.settings.backoff_max,
+            self.peer.seed,
+        );
+        Backoff::new(std::iter::repeat_with(move || delays.next_pause()))
     }
 }
 

@@ -18,7 +18,7 @@ use openraft::{LogId, RaftLogId, RaftTypeConfig, Vote};
 
 /// The maximum age of a confirmation that may be reused. It is short, because openraft takes each
 /// success as proof that the peer is alive.
-const FRESH: Duration = Duration::from_millis(20);
+const MAX_AGE: Duration = Duration::from_millis(20);
 
 /// The log position that a peer confirmed last.
 pub(super) struct Confirmed<C: RaftTypeConfig> {
@@ -31,7 +31,7 @@ pub(super) struct Confirmed<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> Confirmed<C> {
     /// Returns the position that the peer will confirm if it accepts `rpc`, which is sent at `now`.
-    pub(super) fn by(rpc: &AppendEntriesRequest<C>, now: Time) -> Self {
+    pub(super) fn expected_from(rpc: &AppendEntriesRequest<C>, now: Time) -> Self {
         let last = rpc.entries.last().map(|entry| entry.get_log_id().clone());
         Confirmed {
             vote: rpc.vote.clone(),
@@ -41,18 +41,18 @@ impl<C: RaftTypeConfig> Confirmed<C> {
         }
     }
 
-    /// Records the response time. Returns `None` if the response took longer than `patience`, for
+    /// Records the response time. Returns `None` if the response took longer than `timeout`, for
     /// example because this process was paused.
-    pub(super) fn said(self, now: Time, patience: Duration) -> Option<Self> {
-        (now - self.at <= patience).then(|| Confirmed { at: now, ..self })
+    pub(super) fn on_response(self, now: Time, timeout: Duration) -> Option<Self> {
+        (now - self.at <= timeout).then(|| Confirmed { at: now, ..self })
     }
 
     /// Returns whether `rpc` only advances the commit index, so that its success is already known.
     /// It returns true only once for each commit index.
-    pub(super) fn answers(&mut self, rpc: &AppendEntriesRequest<C>, now: Time) -> bool {
+    pub(super) fn try_answer_locally(&mut self, rpc: &AppendEntriesRequest<C>, now: Time) -> bool {
         let is_known = self.vote == rpc.vote && self.last == rpc.prev_log_id;
-        let is_news = rpc.entries.is_empty() && rpc.leader_commit > self.committed;
-        if !is_known || !is_news || now - self.at > FRESH {
+        let advances_commit = rpc.entries.is_empty() && rpc.leader_commit > self.committed;
+        if !is_known || !advances_commit || now - self.at > MAX_AGE {
             return false;
         }
         self.committed.clone_from(&rpc.leader_commit);
@@ -95,28 +95,34 @@ mod tests {
 
     #[test]
     fn only_new_commit_notifications_succeed_locally() {
-        let said = |now| Confirmed::by(&append(3, 6, 2, 6), at(50)).said(at(now), FRESH * 3);
-        assert!(said(111).is_none(), "it took too long");
-        let confirmed = || said(100).expect("in time");
-        let answers = |rpc, now| confirmed().answers(&rpc, at(now));
-        assert!(answers(append(3, 8, 0, 8), 100));
-        assert!(answers(append(3, 8, 0, 7), 120));
+        let on_response = |now| {
+            Confirmed::expected_from(&append(3, 6, 2, 6), at(50)).on_response(at(now), MAX_AGE * 3)
+        };
+        assert!(on_response(111).is_none(), "it took too long");
+        let confirmed = || on_response(100).expect("in time");
+        let try_answer_locally = |rpc, now| confirmed().try_answer_locally(&rpc, at(now));
+        assert!(try_answer_locally(append(3, 8, 0, 8), 100));
+        assert!(try_answer_locally(append(3, 8, 0, 7), 120));
         for (what, rpc, now) in [
             ("it is a heartbeat", append(3, 8, 0, 6), 100),
             ("it has entries", append(3, 8, 1, 8), 100),
             (
-                "the peer never said that it has that",
+                "it is ahead of the confirmed position",
                 append(3, 9, 0, 8),
                 100,
             ),
-            ("nor is it known to have only that", append(3, 7, 0, 8), 100),
+            (
+                "it is behind the confirmed position",
+                append(3, 7, 0, 8),
+                100,
+            ),
             ("another term", append(4, 8, 0, 8), 100),
-            ("that was long ago", append(3, 8, 0, 8), 121),
+            ("the confirmation has expired", append(3, 8, 0, 8), 121),
         ] {
-            assert!(!answers(rpc, now), "{what}");
+            assert!(!try_answer_locally(rpc, now), "{what}");
         }
         let mut confirmed = confirmed();
-        assert!(confirmed.answers(&append(3, 8, 0, 8), at(100)));
-        assert!(!confirmed.answers(&append(3, 8, 0, 8), at(100)));
+        assert!(confirmed.try_answer_locally(&append(3, 8, 0, 8), at(100)));
+        assert!(!confirmed.try_answer_locally(&append(3, 8, 0, 8), at(100)));
     }
 }

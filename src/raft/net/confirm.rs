@@ -77,13 +77,13 @@ where
         membership: &EffectiveMembership<C::NodeId, C::Node>,
     ) -> Result<(), ReadError<C>> {
         let shared = &self.shared;
-        let request = shared.head().request(&AppendEntriesRequest::<C> {
+        let request = shared.header().request(&AppendEntriesRequest::<C> {
             vote,
             prev_log_id: None,
             entries: Vec::new(),
             leader_commit: None,
         });
-        let body = request.ok().filter(|_| shared.may_speak());
+        let body = request.ok().filter(|_| shared.may_send());
         let mut responses = JoinSet::new();
         for id in membership.voter_ids().filter(|id| *id != shared.id) {
             let (Some(node), Some(body)) = (membership.get_node(&id), body.clone()) else {

@@ -17,9 +17,9 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::MissedTickBehavior;
 
-use super::alike::difference;
-use super::verdict::{Failure, Track, Verdict};
-use super::{PAUSE_MIN, lock};
+use super::failure::{Failure, FailureHandling, FailureTracker};
+use super::shared_settings::difference;
+use super::{BACKOFF_MIN, lock};
 use crate::identify::{Identifier, REFUSED};
 use crate::keys::NodeKeys;
 
@@ -37,12 +37,12 @@ pub(super) struct Target {
     /// The timeout for resolving the name and completing the handshake.
     pub(super) connect_timeout: Duration,
     /// The maximum backoff between connection attempts.
-    pub(super) pause_max: Duration,
+    pub(super) backoff_max: Duration,
     pub(super) identifier: Option<Arc<Identifier>>,
     /// Why the last attempt to connect failed, unless a later one succeeded.
     pub(super) problem: Arc<Mutex<Option<String>>>,
     /// The addresses from the last successful name resolution.
-    pub(super) last_found: Arc<Mutex<Option<Arc<[SocketAddr]>>>>,
+    pub(super) last_resolved: Arc<Mutex<Option<Arc<[SocketAddr]>>>>,
 }
 
 impl Target {
@@ -73,7 +73,7 @@ impl Target {
         identifier.is_none_or(|identifier| identifier.gate.admits(&client.peer()))
     }
 
-    fn note(&self, problem: Option<&String>) {
+    fn record_problem(&self, problem: Option<&String>) {
         let before = std::mem::replace(&mut *lock(&self.problem), problem.cloned());
         if let Some(why) =
             problem.filter(|it| it.starts_with(REFUSED) && before.as_ref() != problem)
@@ -88,17 +88,17 @@ impl Target {
 
     /// Resolves the peer's name. Falls back to the previous result if the resolver fails or is
     /// slow, because the same partition may affect it.
-    async fn look_up(&self) -> Result<Arc<[SocketAddr]>, String> {
-        let last = lock(&self.last_found).clone();
+    async fn resolve(&self) -> Result<Arc<[SocketAddr]>, String> {
+        let last = lock(&self.last_resolved).clone();
         let lookup = tokio::net::lookup_host(self.addr.as_str());
         let found: Arc<[SocketAddr]> = match last {
             None => lookup.await.map_err(|error| error.to_string())?.collect(),
-            Some(last) => match tokio::time::timeout(self.pause_max, lookup).await {
+            Some(last) => match tokio::time::timeout(self.backoff_max, lookup).await {
                 Ok(Ok(found)) => found.collect(),
                 _ => last,
             },
         };
-        *lock(&self.last_found) = Some(found.clone());
+        *lock(&self.last_resolved) = Some(found.clone());
         Ok(found)
     }
 
@@ -106,16 +106,16 @@ impl Target {
     /// retransmissions of a single handshake back off, so they would find a healed path late.
     async fn handshake(self) -> Result<RpcClient, String> {
         // Resolve only once, because an abandoned lookup keeps occupying a blocking thread.
-        let to = self.look_up().await?;
+        let to = self.resolve().await?;
         let mut handshakes = JoinSet::new();
         let mut later = VecDeque::new();
         // The first handshake is never aborted, in case the peer is too distant or too busy to
         // complete the later ones in time.
         handshakes.spawn(self.clone().connect(to.clone()));
-        let mut pauses = tokio::time::interval(self.pause_max * 2);
+        let mut delays = tokio::time::interval(self.backoff_max * 2);
         // After a pause of the process, read the responses before starting more handshakes.
-        pauses.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        pauses.tick().await;
+        delays.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        delays.tick().await;
         loop {
             tokio::select! {
                 biased;
@@ -125,7 +125,7 @@ impl Target {
                         return ended;
                     }
                 }
-                _ = pauses.tick() => {
+                _ = delays.tick() => {
                     if later.len() + 1 == HANDSHAKES_MAX {
                         later.pop_front().inspect(AbortHandle::abort);
                     }
@@ -150,7 +150,7 @@ enum Phase {
 
 #[derive(Debug)]
 struct State {
-    track: Track,
+    tracker: FailureTracker,
     backoff: Backoff,
     /// The number of successful connection attempts.
     opened: u64,
@@ -167,14 +167,14 @@ pub(super) struct Connection {
 impl Connection {
     pub(super) fn new(target: Target, clock: TaskClock, seed: u64) -> Self {
         let (until, why) = (Time::ZERO, String::new());
-        let pause_max = target.pause_max;
+        let backoff_max = target.backoff_max;
         Connection {
             target,
             clock,
             phase: watch::Sender::new(Phase::Closed { until, why }),
             state: Mutex::new(State {
-                track: Track::default(),
-                backoff: Backoff::new(PAUSE_MIN, pause_max, seed),
+                tracker: FailureTracker::default(),
+                backoff: Backoff::new(BACKOFF_MIN, backoff_max, seed),
                 opened: 0,
             }),
         }
@@ -184,17 +184,17 @@ impl Connection {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the open connection and its number. Connects if needed, and waits up to `patience`.
+    /// Returns the open connection and its number. Connects if needed, and waits up to `timeout`.
     pub(super) async fn client(
         self: &Arc<Self>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(RpcClient, u64), Failure> {
         let mut changes = self.phase.subscribe();
-        if self.begins() {
+        if self.start_opening() {
             tokio::spawn(self.clone().open());
         }
         let is_decided = |phase: &Phase| !matches!(phase, Phase::Opening);
-        let decided = tokio::time::timeout(patience, changes.wait_for(is_decided)).await;
+        let decided = tokio::time::timeout(timeout, changes.wait_for(is_decided)).await;
         let phase = decided.map(|decided| decided.map(|phase| phase.clone()));
         match phase {
             Ok(Ok(Phase::Open(client, number))) => Ok((client, number)),
@@ -207,7 +207,7 @@ impl Connection {
 
     /// Moves to `Opening` if there is no usable connection and the backoff has expired. Returns
     /// whether it did, in which case the caller must connect.
-    fn begins(&self) -> bool {
+    fn start_opening(&self) -> bool {
         let now = self.clock.now();
         self.phase.send_if_modified(|phase| {
             let is_due = match phase {
@@ -224,11 +224,11 @@ impl Connection {
 
     async fn open(self: Arc<Self>) {
         let opened = self.target.open().await;
-        self.target.note(opened.as_ref().err());
+        self.target.record_problem(opened.as_ref().err());
         let phase = match opened {
             Ok(client) => {
                 let mut state = self.lock();
-                state.track.on_connected();
+                state.tracker.on_connected();
                 state.backoff.reset();
                 state.opened += 1;
                 Phase::Open(client, state.opened)
@@ -239,9 +239,9 @@ impl Connection {
     }
 
     fn closed(&self, why: String) -> Phase {
-        let pause = self.lock().backoff.next_pause();
-        tracing::debug!(addr = %self.target.addr, %why, ?pause, "cannot connect to a Raft peer");
-        let until = self.clock.now() + pause;
+        let delay = self.lock().backoff.next_pause();
+        tracing::debug!(addr = %self.target.addr, %why, ?delay, "cannot connect to a Raft peer");
+        let until = self.clock.now() + delay;
         Phase::Closed { until, why }
     }
 
@@ -262,26 +262,26 @@ impl Connection {
         lock(&self.target.problem).clone()
     }
 
-    pub(super) fn on_answer(&self) {
-        self.lock().track.on_answer();
+    pub(super) fn on_response(&self) {
+        self.lock().tracker.on_response();
     }
 
     /// Classifies a failed call, and closes the connection with this number if the failure requires
     /// it.
-    pub(super) fn on_failure(&self, failure: &Failure, number: Option<u64>) -> Verdict {
-        let verdict = self.lock().track.judge(failure);
-        if verdict.resets {
+    pub(super) fn on_failure(&self, failure: &Failure, number: Option<u64>) -> FailureHandling {
+        let handling = self.lock().tracker.classify(failure);
+        if handling.resets_connection {
             // Reconnect without a backoff, because a restarted peer may already be listening.
             let (until, why) = (self.clock.now(), failure.to_string());
             self.phase.send_if_modified(|phase| {
-                let is_it = matches!(phase, Phase::Open(_, open) if Some(*open) == number);
-                if is_it {
+                let is_current = matches!(phase, Phase::Open(_, open) if Some(*open) == number);
+                if is_current {
                     *phase = Phase::Closed { until, why };
                 }
-                is_it
+                is_current
             });
         }
-        verdict
+        handling
     }
 
     /// Returns the connection's health and the peer's HELLO, or `None` if it is not open.
@@ -293,7 +293,7 @@ impl Connection {
     }
 
     /// Sends a ping if the connection is open.
-    pub(super) fn prod(&self) {
+    pub(super) fn send_ping(&self) {
         if let Phase::Open(client, _) = &*self.phase.borrow() {
             client.prod();
         }
@@ -308,7 +308,7 @@ impl Connection {
     }
 
     pub(super) fn missed(&self) -> u32 {
-        self.lock().track.missed()
+        self.lock().tracker.missed()
     }
 
     pub(super) fn opened(&self) -> u64 {

@@ -52,14 +52,14 @@ where
 
     /// Asks a successor to campaign, at most once per heartbeat interval. Never returns.
     async fn nominate_while_leading(&self, raft: &Raft<C>) {
-        let pause = Duration::from_millis(raft.config().heartbeat_interval);
+        let delay = Duration::from_millis(raft.config().heartbeat_interval);
         loop {
             let is_ready = |metrics: &Metrics<C>| self.up_to_date(metrics).is_some();
             let ready = raft.metrics().wait_for(is_ready).await.map(|it| it.clone());
             if let Ok(metrics) = ready {
                 self.nominate(&metrics).await;
             }
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(delay).await;
         }
     }
 
@@ -114,7 +114,11 @@ where
         rounds: u8,
     ) -> Option<()> {
         let node = metrics.membership_config.membership().get_node(id)?;
-        let request = self.shared.head().request(&(&metrics.vote, rounds)).ok()?;
+        let request = self
+            .shared
+            .header()
+            .request(&(&metrics.vote, rounds))
+            .ok()?;
         let peer = self.shared.peer(id, &node.addr());
         let limit = self.shared.settings.election_max / 2;
         peer.call_while_alive(CAMPAIGN, request, limit).await.ok()

@@ -13,11 +13,11 @@ use serde::de::DeserializeOwned;
 
 use super::budget::Budget;
 use super::connection::{Connection, Target};
+use super::failure::Failure;
 use super::health::{ClassHealth, PeerHealth};
-use super::verdict::Failure;
 use crate::identify::REFUSED;
-use crate::latency::{FACTOR, Latency, Source};
-use crate::wire::read_answer;
+use crate::latency::{EXTENSION_FACTOR, Latency, Source};
+use crate::wire::decode_response;
 use openraft::RaftTypeConfig;
 use openraft::raft::AppendEntriesResponse;
 
@@ -46,7 +46,7 @@ pub(super) struct Peer {
     /// In the order of [`Class`].
     connections: [Arc<Connection>; 3],
     pub(super) budget: Mutex<Budget>,
-    pub(super) commits: Mutex<Commits>,
+    pub(super) commits: Mutex<CommitNotifier>,
     faults: AtomicU64,
     /// Whether the warning that this peer lost acknowledged entries has been logged.
     pub(super) has_lost_entries: AtomicBool,
@@ -120,7 +120,8 @@ impl Peer {
     /// Returns how long a connection may be silent: `silence`, or more on a long path. A slow disk
     /// extends the limit, because reconnecting waits for disk writes.
     pub(super) fn silence_limit(&self, class: Class, silence: Duration) -> Duration {
-        silence.max(self.srtt(class) * SILENT_RTTS) + self.latency.election_extension() / FACTOR
+        silence.max(self.srtt(class) * SILENT_RTTS)
+            + self.latency.election_extension() / EXTENSION_FACTOR
     }
 
     /// Records how long the peer took to store a vote or entries that were sent at `sent`.
@@ -146,30 +147,30 @@ impl Peer {
         }
     }
 
-    /// Makes a call. `patience` covers both connecting and the response.
+    /// Makes a call. `timeout` covers both connecting and the response.
     pub(super) async fn call<T: DeserializeOwned>(
         &self,
         class: Class,
         method: u16,
         body: Bytes,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<T, (Failure, Option<u64>)> {
         let begun = self.clock.now();
         let connection = self.connection(class);
-        let opened = connection.client(patience).await;
+        let opened = connection.client(timeout).await;
         let (client, number) = opened.map_err(|failure| (failure, None))?;
         let called = self.clock.now();
-        let left = patience.saturating_sub(called - begun);
+        let left = timeout.saturating_sub(called - begun);
         let options = CallOptions {
             timeout: Some(left),
             ..CallOptions::default()
         };
-        let answered = client.call_with(method, body, &options).await;
-        let answer = answered.map_err(|error| {
+        let result = client.call_with(method, body, &options).await;
+        let body = result.map_err(|error| {
             let heard = was_heard(&client, self.clock.now() - called);
             (Failure::of(error, heard), Some(number))
         })?;
-        self.read(class, number, answer)
+        self.decode(class, number, body)
     }
 
     /// Calls on the control connection, and waits while the peer's transport responds, because its
@@ -189,43 +190,43 @@ impl Peer {
         let called = self.clock.now();
         let mut call = std::pin::pin!(client.call_with(method, body, &options));
         let mut is_late = false;
-        let answered = loop {
+        let result = loop {
             let limit = self.silence_limit(Class::Control, silence);
-            let asked = self.clock.now();
+            let wait_start = self.clock.now();
             if is_late {
                 client.prod();
             }
             match tokio::time::timeout(limit, &mut call).await {
-                Ok(answered) => break answered,
-                Err(_) if was_heard(&client, self.clock.now() - asked) => {}
-                Err(_) => return Err((Failure::Late { heard: false }, Some(number))),
+                Ok(result) => break result,
+                Err(_) if was_heard(&client, self.clock.now() - wait_start) => {}
+                Err(_) => return Err((Failure::TimedOut { heard: false }, Some(number))),
             }
             is_late = true;
         };
-        let answer = answered.map_err(|error| (Failure::of(error, true), Some(number)))?;
+        let body = result.map_err(|error| (Failure::of(error, true), Some(number)))?;
         // The call includes waits for the disk, and the smoothed RTT lags when a path gets shorter.
         let rtt = self.srtt(Class::Control).min(self.clock.now() - called);
         self.latency.record(Source::Path(self.addr.clone()), rtt);
-        self.read(Class::Control, number, answer)
+        self.decode(Class::Control, number, body)
     }
 
     /// Decodes a response, and updates the failure counters.
-    pub(super) fn read<T: DeserializeOwned>(
+    pub(super) fn decode<T: DeserializeOwned>(
         &self,
         class: Class,
         number: u64,
-        answer: Bytes,
+        body: Bytes,
     ) -> Result<T, (Failure, Option<u64>)> {
-        match read_answer(answer) {
+        match decode_response(body) {
             Ok(Ok(response)) => {
-                self.connection(class).on_answer();
+                self.connection(class).on_response();
                 Ok(response)
             }
             Ok(Err(fault)) => {
                 self.faults.fetch_add(1, Ordering::Relaxed);
                 Err((Failure::Fault(fault), Some(number)))
             }
-            Err(error) => Err((Failure::Garbled(error.to_string()), Some(number))),
+            Err(error) => Err((Failure::Malformed(error.to_string()), Some(number))),
         }
     }
 }
@@ -243,41 +244,45 @@ const NOTIFY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The commit notification that a peer has not been sent yet. Only the latest is kept.
 #[derive(Debug, Default)]
-pub(super) struct Commits {
+pub(super) struct CommitNotifier {
     pub(super) next: Option<Bytes>,
     /// Whether anything was committed during the current interval.
     is_busy: bool,
-    is_telling: bool,
+    is_notifying: bool,
 }
 
 impl Peer {
     /// Sends a commit notification in the background. If it is lost, the next heartbeat carries the
     /// same commit index.
-    pub(super) fn tell<C: RaftTypeConfig>(self: &Arc<Self>, body: Bytes, patience: Duration) {
+    pub(super) fn notify_commit<C: RaftTypeConfig>(
+        self: &Arc<Self>,
+        body: Bytes,
+        timeout: Duration,
+    ) {
         let mut commits = lock(&self.commits);
         (commits.next, commits.is_busy) = (Some(body), true);
-        if !std::mem::replace(&mut commits.is_telling, true) {
-            tokio::spawn(self.clone().tell_all::<C>(patience));
+        if !std::mem::replace(&mut commits.is_notifying, true) {
+            tokio::spawn(self.clone().run_commit_notifier::<C>(timeout));
         }
     }
 
-    async fn tell_all<C: RaftTypeConfig>(self: Arc<Self>, patience: Duration) {
+    async fn run_commit_notifier<C: RaftTypeConfig>(self: Arc<Self>, timeout: Duration) {
         loop {
             let next = {
                 let mut commits = lock(&self.commits);
-                commits.is_telling = std::mem::take(&mut commits.is_busy);
-                if !commits.is_telling {
+                commits.is_notifying = std::mem::take(&mut commits.is_busy);
+                if !commits.is_notifying {
                     return;
                 }
                 commits.next.take()
             };
-            let pause = tokio::time::sleep(NOTIFY_INTERVAL);
+            let delay = tokio::time::sleep(NOTIFY_INTERVAL);
             if let Some(body) = next {
                 // Ignore the result, because heartbeats detect an unresponsive peer.
-                let told = self.call(Class::Control, APPEND, body, patience).await;
-                let _: Result<AppendEntriesResponse<C::NodeId>, _> = told;
+                let result = self.call(Class::Control, APPEND, body, timeout).await;
+                let _: Result<AppendEntriesResponse<C::NodeId>, _> = result;
             }
-            pause.await;
+            delay.await;
         }
     }
 }

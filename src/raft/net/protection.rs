@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use super::peer::{Class, Peer};
 use super::{RaftNet, Shared, lock};
 use crate::admission::Activity;
-use crate::gate::{Gate, name_of};
+use crate::gate::{Gate, encode_id};
 use crate::identify::Identifier;
 use crate::refusal::Refusal;
 
@@ -63,7 +63,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
     pub async fn readmit(&self, id: &C::NodeId) -> io::Result<()> {
         self.forget(id);
         if let Some(gate) = self.shared.gate() {
-            gate.readmit(&name_of(id));
+            gate.readmit(&encode_id(id));
         }
         self.directory_id().await.map(drop)
     }
@@ -71,11 +71,17 @@ impl<C: RaftTypeConfig> RaftNet<C> {
     /// Returns false on the leader while a readmitted learner lacks the entries that removed it.
     /// Such a node does not vote.
     pub fn may_promote(&self, id: &C::NodeId) -> bool {
-        let since = self.shared.gate().and_then(|gate| {
-            gate.read(|card| card.ledger.peers.get(&name_of(id)).map(|it| it.since))
+        let readmitted_at = self.shared.gate().and_then(|gate| {
+            gate.read(|identity| {
+                identity
+                    .ledger
+                    .peers
+                    .get(&encode_id(id))
+                    .map(|it| it.readmitted_at)
+            })
         });
         let entries = self.shared.matched(id).map_or(0, |id| id.index + 1);
-        entries >= since.unwrap_or(0)
+        entries >= readmitted_at.unwrap_or(0)
     }
 
     /// Returns the ID of this node's data directory, after making it durable. It is `None` without
@@ -90,16 +96,18 @@ impl<C: RaftTypeConfig> RaftNet<C> {
         let Some(gate) = self.shared.gate() else {
             return Ok(None);
         };
-        let card = gate
-            .card(Activity::Leaderless)
+        let identity = gate
+            .durable_identity(Activity::Leaderless)
             .await
             .map_err(io::Error::other)?;
-        Ok(Some(card.ledger.history.directory))
+        Ok(Some(identity.ledger.history.directory))
     }
 
     /// Returns the random ID that the cluster's first leader chose, once this node knows it.
     pub fn founding_id(&self) -> Option<u128> {
-        self.shared.gate()?.read(|card| card.ledger.founding_id())
+        self.shared
+            .gate()?
+            .read(|identity| identity.ledger.founding_id())
     }
 }
 
@@ -117,7 +125,7 @@ impl<C: RaftTypeConfig> Shared<C> {
             tracing::warn!("node {id} has lost entries that it acknowledged, and must be replaced");
         }
         if let Some(gate) = self.gate() {
-            gate.bar(&name_of(id));
+            gate.bar_id(&encode_id(id));
         }
     }
 }
@@ -141,12 +149,12 @@ async fn gossip<C: RaftTypeConfig>(shared: &Shared<C>, identifier: &Identifier, 
     loop {
         let server = metrics.borrow_and_update().clone();
         let membership = server.membership_config.membership();
-        let members: BTreeSet<_> = membership.nodes().map(|(id, _)| name_of(id)).collect();
+        let members: BTreeSet<_> = membership.nodes().map(|(id, _)| encode_id(id)).collect();
         gate.prune(&members);
         if server.state == ServerState::Leader {
-            gate.found(&membership.voter_ids().map(|id| name_of(&id)).collect());
+            gate.assign_founding_id(&membership.voter_ids().map(|id| encode_id(&id)).collect());
             // Save the founding ID here, because a single voter has no IDENTIFY exchange to do it.
-            let _ = gate.card(Activity::Leading).await;
+            let _ = gate.durable_identity(Activity::Leading).await;
             let peers = lock(&shared.peers).clone();
             for peer in membership.nodes().filter_map(|(id, _)| peers.get(id)) {
                 let connection = peer.connection(Class::Control).clone();
@@ -156,7 +164,7 @@ async fn gossip<C: RaftTypeConfig>(shared: &Shared<C>, identifier: &Identifier, 
         while exchanges.try_join_next().is_some() {}
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() { return },
-            () = gate.news.notified() => {}
+            () = gate.changed.notified() => {}
             () = tokio::time::sleep(GOSSIP_INTERVAL) => {}
         }
     }

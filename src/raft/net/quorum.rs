@@ -10,7 +10,7 @@ use tokio::sync::watch;
 pub(super) struct Quorum<C: RaftTypeConfig> {
     data: watch::Receiver<RaftDataMetrics<C::NodeId>>,
     server: watch::Receiver<RaftServerMetrics<C::NodeId, C::Node>>,
-    unanswered: Unanswered<Vote<C::NodeId>>,
+    wait: QuorumWait<Vote<C::NodeId>>,
 }
 
 impl<C: RaftTypeConfig> Quorum<C> {
@@ -18,7 +18,7 @@ impl<C: RaftTypeConfig> Quorum<C> {
         Quorum {
             data: raft.data_metrics(),
             server: raft.server_metrics(),
-            unanswered: Unanswered(None),
+            wait: QuorumWait(None),
         }
     }
 
@@ -30,29 +30,29 @@ impl<C: RaftTypeConfig> Quorum<C> {
     /// Returns the time since a quorum last responded or, if none has, since this node began to
     /// wait for one. Returns `None` if this node is not the leader.
     pub(super) fn since(&mut self, now: Time) -> Option<Duration> {
-        let answered = self.data.borrow().millis_since_quorum_ack;
+        let since_ack = self.data.borrow().millis_since_quorum_ack;
         let server = self.server.borrow();
-        let leads = (server.state == ServerState::Leader).then(|| server.vote.clone());
-        let answered = answered.map(Duration::from_millis);
-        self.unanswered.since(now, leads, answered)
+        let leader_vote = (server.state == ServerState::Leader).then(|| server.vote.clone());
+        let since_ack = since_ack.map(Duration::from_millis);
+        self.wait.since(now, leader_vote, since_ack)
     }
 }
 
 /// The vote of a leader that has no response from a quorum yet, and the time when it began to wait.
 /// openraft reports no time in that case, which occurs after an election and after adding voters.
 #[derive(Debug)]
-struct Unanswered<V>(Option<(V, Time)>);
+struct QuorumWait<V>(Option<(V, Time)>);
 
-impl<V: PartialEq> Unanswered<V> {
+impl<V: PartialEq> QuorumWait<V> {
     fn since(
         &mut self,
         now: Time,
-        leads: Option<V>,
-        answered: Option<Duration>,
+        leader_vote: Option<V>,
+        since_ack: Option<Duration>,
     ) -> Option<Duration> {
-        let Some(vote) = leads.filter(|_| answered.is_none()) else {
+        let Some(vote) = leader_vote.filter(|_| since_ack.is_none()) else {
             self.0 = None;
-            return answered;
+            return since_ack;
         };
         let known = self.0.take().filter(|(known, _)| *known == vote);
         let (vote, begin) = known.unwrap_or((vote, now));
@@ -65,7 +65,7 @@ impl<V: PartialEq> Unanswered<V> {
 mod tests {
     use std::time::Duration;
 
-    use super::Unanswered;
+    use super::QuorumWait;
     use crate::QuorumGuard;
     use aqueduct_proto::time::Time;
 
@@ -75,21 +75,24 @@ mod tests {
     #[test]
     fn guard_pauses_leader_that_never_reached_quorum() {
         let mut guard = QuorumGuard::new(ELECTION_MAX);
-        let mut unanswered = Unanswered(None);
-        let mut may_speak = |at: u64, leads: Option<u64>, answered: Option<u64>| {
+        let mut wait = QuorumWait(None);
+        let mut may_speak = |at: u64, leader_vote: Option<u64>, since_ack: Option<u64>| {
             let now = Time::from_millis(at);
-            let answered = answered.map(Duration::from_millis);
-            guard.may_speak(now, unanswered.since(now, leads, answered))
+            let since_ack = since_ack.map(Duration::from_millis);
+            guard.may_speak(now, wait.since(now, leader_vote, since_ack))
         };
-        assert!(may_speak(0, Some(3), None), "it has just begun");
+        assert!(may_speak(0, Some(3), None), "leadership has just begun");
         assert!(may_speak(600, Some(3), None));
         assert!(!may_speak(601, Some(3), None));
-        assert!(may_speak(700, Some(3), Some(20)), "a quorum answers");
+        assert!(may_speak(700, Some(3), Some(20)), "a quorum responds");
         assert!(may_speak(5_000, Some(3), None), "there are new voters");
         assert!(!may_speak(5_601, Some(3), None));
-        assert!(may_speak(5_700, None, None), "another one leads");
+        assert!(may_speak(5_700, None, None), "another node is the leader");
         assert!(may_speak(9_000, Some(5), None));
-        assert!(may_speak(9_500, Some(7), None), "a new term begins anew");
+        assert!(
+            may_speak(9_500, Some(7), None),
+            "a new term restarts the timeout"
+        );
         assert!(may_speak(10_100, Some(7), None));
         assert!(!may_speak(10_101, Some(7), None));
     }

@@ -13,23 +13,23 @@ use openraft::{NodeId, RaftTypeConfig, Snapshot, StorageError, StorageIOError, V
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncSeekExt};
 use tokio::time::timeout;
 
+use super::failure::Failure;
 use super::peer::was_heard;
-use super::verdict::Failure;
-use crate::wire::{End, Head, SNAPSHOT};
+use crate::wire::{Header, SNAPSHOT, Trailer};
 
 /// The size of one chunk and one read. Each file read runs on another thread, and this size
 /// amortizes that cost.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 /// How many times progress is polled within the timeout for the response.
-const LOOKS: u32 = 16;
+const PROGRESS_POLLS: u32 = 16;
 /// The fewest bytes that count as progress. Pings are delivered too, but amount to less than this.
-const LEAST_BYTES: u64 = 1 << 10;
+const PROGRESS_BYTES_MIN: u64 = 1 << 10;
 /// The size limit of the response, which is a vote or an error message.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sending {
-    pub(super) head: Head,
+pub(super) struct SendOptions {
+    pub(super) header: Header,
     /// How long the transfer may stall.
     pub(super) idle: Duration,
     /// How long the receiver may take to respond once it has the whole snapshot.
@@ -38,7 +38,7 @@ pub(super) struct Sending {
 
 /// An error from sending a snapshot.
 #[derive(Debug)]
-pub(super) enum Stopped<N: NodeId> {
+pub(super) enum SendError<N: NodeId> {
     /// The local snapshot cannot be read.
     Storage(Box<StorageError<N>>),
     /// The call failed, on the connection with this number.
@@ -48,88 +48,88 @@ pub(super) enum Stopped<N: NodeId> {
 /// Sends a snapshot, and returns the encoded response.
 pub(super) async fn send<C: RaftTypeConfig>(
     client: &RpcClient,
-    sending: Sending,
+    sending: SendOptions,
     vote: Vote<C::NodeId>,
     snapshot: Snapshot<C>,
-) -> Result<Bytes, Stopped<C::NodeId>>
+) -> Result<Bytes, SendError<C::NodeId>>
 where
     C::SnapshotData: AsyncRead + AsyncSeek + Unpin,
 {
     let call = client.call_streaming(SNAPSHOT, &CallOptions::default());
-    let (writer, reader) = call.map_err(|error| Stopped::Call(Failure::of(error, true), None))?;
+    let (writer, reader) = call.map_err(|error| SendError::Call(Failure::of(error, true), None))?;
     // Each 16 KiB frame that is sent counts as progress, so a 10 s timeout needs only 13 kbit/s.
     let mut writer = writer.with_patience(sending.idle);
     let signature = snapshot.meta.signature();
     let unreadable = |error: io::Error| {
         let error = StorageIOError::read_snapshot(Some(signature.clone()), &error);
-        Stopped::Storage(Box::new(error.into()))
+        SendError::Storage(Box::new(error.into()))
     };
-    let head = begin(sending.head, &(&vote, &snapshot.meta))
+    let header = encode_preamble(sending.header, &(&vote, &snapshot.meta))
         .map_err(|error| unreadable(io::Error::other(error)))?;
     let mut data = snapshot.snapshot;
     data.seek(SeekFrom::Start(0)).await.map_err(&unreadable)?;
     tracing::debug!(id = snapshot.meta.snapshot_id, "sending a snapshot");
-    let sent = put(&mut writer, head.into(), &mut data).await;
+    let sent = write_body(&mut writer, header.into(), &mut data).await;
     let sent = sent.map_err(&unreadable)?;
-    let patience = match &sent {
+    let limit = match &sent {
         Ok(()) => {
             tracing::debug!(id = snapshot.meta.snapshot_id, "sent a snapshot");
             writer.finish();
             sending.install
         }
         Err(error) if error.kind() == io::ErrorKind::TimedOut => {
-            return Err(Stopped::Call(broken(error), None));
+            return Err(SendError::Call(broken(error), None));
         }
         // The receiver has stopped reading, and its response gives the reason.
         Err(_) => sending.idle,
     };
-    match answer(client, reader, patience).await {
-        Some(Ok(answer)) => Ok(answer),
-        Some(Err(error)) => Err(Stopped::Call(Failure::of(error, true), None)),
+    match await_response(client, reader, limit).await {
+        Some(Ok(response)) => Ok(response),
+        Some(Err(error)) => Err(SendError::Call(Failure::of(error, true), None)),
         None => {
             let late = RpcError::Deadline {
                 maybe_executed: true,
             };
-            let heard = was_heard(client, patience);
-            Err(Stopped::Call(Failure::of(late, heard), None))
+            let heard = was_heard(client, limit);
+            Err(SendError::Call(Failure::of(late, heard), None))
         }
     }
 }
 
-/// Waits for the response, or returns `None` after `patience` without progress.
+/// Waits for the response, or returns `None` after `limit` without progress.
 ///
 /// A megabyte or more can still be in flight after the last write, so the timeout restarts whenever
 /// more data reaches the peer.
-async fn answer(
+async fn await_response(
     client: &RpcClient,
     reader: BodyReader,
-    patience: Duration,
+    limit: Duration,
 ) -> Option<Result<Bytes, RpcError>> {
-    let mut answer = pin!(reader.read_whole(ANSWER_BYTES_MAX));
-    let (mut before, mut looks) = (arrived(client), 0);
-    while looks < LOOKS {
-        if let Ok(answer) = timeout(patience / LOOKS, &mut answer).await {
-            return Some(answer);
+    let mut response = pin!(reader.read_whole(RESPONSE_BYTES_MAX));
+    let (mut before, mut polls) = (delivered_bytes(client), 0);
+    while polls < PROGRESS_POLLS {
+        if let Ok(response) = timeout(limit / PROGRESS_POLLS, &mut response).await {
+            return Some(response);
         }
-        looks += 1;
-        let now = arrived(client);
-        if now >= before + LEAST_BYTES {
-            (before, looks) = (now, 0);
+        polls += 1;
+        let now = delivered_bytes(client);
+        if now >= before + PROGRESS_BYTES_MIN {
+            (before, polls) = (now, 0);
         }
     }
     None
 }
 
 /// Returns the total bytes that have reached the peer on this connection.
-fn arrived(client: &RpcClient) -> u64 {
+fn delivered_bytes(client: &RpcClient) -> u64 {
     let evidence = client.health().evidence.unwrap_or_default();
     evidence.read + evidence.unread
 }
 
 /// Encodes the request header and the length-prefixed snapshot metadata.
-fn begin(head: Head, meta: &impl serde::Serialize) -> Result<Vec<u8>, String> {
+fn encode_preamble(header: Header, meta: &impl serde::Serialize) -> Result<Vec<u8>, String> {
     let meta = postcard::to_stdvec(meta).map_err(|error| error.to_string())?;
-    let mut bytes = head.encode().to_vec();
+    let mut bytes = header.encode().to_vec();
     bytes.put_u32(u32::try_from(meta.len()).map_err(|error| error.to_string())?);
     bytes.extend_from_slice(&meta);
     Ok(bytes)
@@ -137,47 +137,47 @@ fn begin(head: Head, meta: &impl serde::Serialize) -> Result<Vec<u8>, String> {
 
 /// Sends the header, data and trailer, reading each chunk while the previous one is sent. The outer
 /// error is from reading, and the inner one from sending.
-async fn put(
+async fn write_body(
     writer: &mut BodyWriter,
-    head: Bytes,
+    header: Bytes,
     data: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<io::Result<()>> {
-    let mut end = End {
+    let mut trailer = Trailer {
         crc32c: 0,
         bytes: 0,
     };
-    let mut next = Some(head);
-    while let Some(piece) = next {
-        let (read, sent) = tokio::join!(read_piece(data, &mut end), writer.send(piece));
+    let mut next = Some(header);
+    while let Some(chunk) = next {
+        let (read, sent) = tokio::join!(read_chunk(data, &mut trailer), writer.send(chunk));
         next = read?;
         if sent.is_err() {
             return Ok(sent);
         }
     }
-    Ok(writer.send(Bytes::copy_from_slice(&end.encode())).await)
+    Ok(writer.send(Bytes::copy_from_slice(&trailer.encode())).await)
 }
 
 /// Reads the next chunk with a length prefix, and adds it to the trailer's checksum and count.
 /// Returns `None` at the end of the data.
-async fn read_piece(
+async fn read_chunk(
     data: &mut (impl AsyncRead + Unpin),
-    end: &mut End,
+    trailer: &mut Trailer,
 ) -> io::Result<Option<Bytes>> {
-    let mut piece = Vec::with_capacity(4 + PIECE_BYTES);
-    piece.put_u32(0);
+    let mut chunk = Vec::with_capacity(4 + CHUNK_BYTES);
+    chunk.put_u32(0);
     let len = data
-        .take(PIECE_BYTES as u64)
-        .read_to_end(&mut piece)
+        .take(CHUNK_BYTES as u64)
+        .read_to_end(&mut chunk)
         .await?;
-    (&mut piece[..4]).put_u32(u32::try_from(len).expect("a piece is short"));
-    end.add(&piece[4..]);
-    Ok((len > 0).then(|| piece.into()))
+    (&mut chunk[..4]).put_u32(u32::try_from(len).expect("a chunk length fits in u32"));
+    trailer.add(&chunk[4..]);
+    Ok((len > 0).then(|| chunk.into()))
 }
 
 /// Converts an error from writing the request body.
 pub(super) fn broken(error: &io::Error) -> Failure {
     match error.kind() {
-        io::ErrorKind::TimedOut => Failure::Late { heard: false },
+        io::ErrorKind::TimedOut => Failure::TimedOut { heard: false },
         _ => Failure::Broken(error.to_string()),
     }
 }

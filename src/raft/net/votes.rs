@@ -8,8 +8,8 @@ use openraft::raft::{VoteRequest, VoteResponse};
 use openraft::{Raft, RaftTypeConfig};
 use serde::de::DeserializeOwned;
 
+use super::failure::{Failure, FailureHandling, ReportedError};
 use super::peer::{Class, Peer};
-use super::verdict::{Answer, Failure, Verdict};
 use super::{NodeAddr, RaftNet, lock};
 use crate::elections::Electorate;
 use crate::wire::PRE_VOTE;
@@ -19,24 +19,24 @@ impl Peer {
     ///
     /// A restarted peer resets the old connection at once, and is able to vote. openraft asks each
     /// node only once per election, so losing that vote could cost another election.
-    pub(super) async fn ask<T: DeserializeOwned>(
+    pub(super) async fn call_with_retry<T: DeserializeOwned>(
         &self,
         method: u16,
         body: Bytes,
-        patience: Duration,
-    ) -> Result<T, (Failure, Verdict)> {
+        timeout: Duration,
+    ) -> Result<T, (Failure, FailureHandling)> {
         let begun = self.clock.now();
         loop {
-            let left = patience.saturating_sub(self.clock.now() - begun);
-            let called = self.call_while_alive(method, body.clone(), patience);
+            let left = timeout.saturating_sub(self.clock.now() - begun);
+            let called = self.call_while_alive(method, body.clone(), timeout);
             let (failure, number) = match called.await {
                 Ok(response) => return Ok(response),
                 Err(failed) => failed,
             };
             let is_restarted = matches!(failure, Failure::Broken(_)) && !left.is_zero();
-            let verdict = self.connection(Class::Control).on_failure(&failure, number);
-            if !is_restarted || verdict.answer != Answer::Network {
-                return Err((failure, verdict));
+            let handling = self.connection(Class::Control).on_failure(&failure, number);
+            if !is_restarted || handling.error != ReportedError::Network {
+                return Err((failure, handling));
             }
         }
     }
@@ -52,21 +52,20 @@ where
         node: C::Node,
         request: VoteRequest<C::NodeId>,
     ) -> Option<VoteResponse<C::NodeId>> {
-        let body = self.shared.head().request(&request).ok();
+        let body = self.shared.header().request(&request).ok();
         let body = body.filter(|_| self.shared.may_vote())?;
         let peer = self.shared.peer(&target, &node.addr());
         // The caller waits at most one election timeout. Use a shorter limit here, so that a
         // stalled connection is detected and closed within that time.
-        let patience = self.shared.settings.election_max / 4;
+        let timeout = self.shared.settings.election_max / 4;
         // Spawn the call, so that a response that is too late for the caller still gives an RTT
         // sample.
-        let asked = tokio::spawn(async move { peer.ask(PRE_VOTE, body, patience).await });
-        let asked = asked.await.ok()?;
-        asked
-            .inspect_err(
-                |(failure, _)| tracing::debug!(%target, %failure, "the pre-vote was not sent"),
-            )
-            .ok()
+        let call = tokio::spawn(async move { peer.call_with_retry(PRE_VOTE, body, timeout).await });
+        let call = call.await.ok()?;
+        call.inspect_err(
+            |(failure, _)| tracing::debug!(%target, %failure, "the pre-vote was not sent"),
+        )
+        .ok()
     }
 
     fn election_extension(&self) -> Duration {

@@ -13,11 +13,11 @@ use openraft::{RaftTypeConfig, Snapshot, SnapshotMeta, Vote};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncWrite, AsyncWriteExt, BufWriter};
 
 use super::{RaftService, fatal};
-use crate::wire::{END_BYTES, End, Fault, FaultKind, HEAD_BYTES, META_BYTES_MAX};
+use crate::wire::{Fault, FaultKind, HEADER_BYTES, META_BYTES_MAX, TRAILER_BYTES, Trailer};
 
 /// The most bytes that are buffered for one write, whatever length a chunk declares. Each file
 /// write runs on another thread, and this size amortizes that cost.
-const HELD_BYTES: usize = 1 << 20;
+const WRITE_BYTES_MAX: usize = 1 << 20;
 /// The most frames in one write, which is twice the number of full frames that fit. The count is
 /// limited because even a short frame keeps its receive buffer allocated.
 const FRAMES_MAX: usize = 128;
@@ -29,15 +29,15 @@ const BUFFER_BYTES: usize = 256 << 10;
 const WINDOW_TIME: Duration = Duration::from_secs(1);
 
 /// Measures the bytes written per [`WINDOW_TIME`].
-struct Pace {
+struct WriteRate {
     clock: TaskClock,
     before: u64,
 }
 
-impl Pace {
+impl WriteRate {
     /// Starts a measurement at a total of `written` bytes.
     fn new(written: u64) -> Self {
-        Pace {
+        WriteRate {
             clock: TaskClock::start(),
             before: written,
         }
@@ -45,12 +45,12 @@ impl Pace {
 
     /// Returns the bytes written in the current measurement, given the total. A measurement longer
     /// than [`WINDOW_TIME`] is scaled down to it, and a new one starts.
-    fn lately(&mut self, written: u64) -> u64 {
+    fn recent_bytes(&mut self, written: u64) -> u64 {
         let (bytes, took) = (written - self.before, self.clock.now() - Time::ZERO);
         if took <= WINDOW_TIME {
             return bytes;
         }
-        *self = Pace::new(written);
+        *self = WriteRate::new(written);
         let part = u128::from(bytes) * WINDOW_TIME.as_nanos() / took.as_nanos();
         u64::try_from(part).unwrap_or(bytes)
     }
@@ -71,8 +71,8 @@ where
         peer: &Hello,
         mut body: BodyReader,
     ) -> Result<SnapshotResponse<C::NodeId>, Fault> {
-        let mut head = Bytes::from(exactly(&mut body, HEAD_BYTES).await?);
-        let group = self.group(&mut head)?;
+        let mut header = Bytes::from(read_exact(&mut body, HEADER_BYTES).await?);
+        let group = self.group(&mut header)?;
         group.check_admitted(peer)?;
         let raft = &group.raft;
         let len = body.read_u32().await.map_err(broken)?;
@@ -83,7 +83,7 @@ where
                 "snapshot metadata exceeds 1 MiB",
             ));
         }
-        let meta = exactly(&mut body, len).await?;
+        let meta = read_exact(&mut body, len).await?;
         let (vote, meta) = Postcard
             .decode::<(Vote<C::NodeId>, SnapshotMeta<_, _>)>(&meta)
             .map_err(|error| Fault::new(FaultKind::Malformed, error))?;
@@ -111,7 +111,7 @@ where
     }
 }
 
-async fn exactly(body: &mut BodyReader, len: usize) -> Result<Vec<u8>, Fault> {
+async fn read_exact(body: &mut BodyReader, len: usize) -> Result<Vec<u8>, Fault> {
     let mut bytes = vec![0; len];
     body.read_exact(&mut bytes).await.map_err(broken)?;
     Ok(bytes)
@@ -119,12 +119,12 @@ async fn exactly(body: &mut BodyReader, len: usize) -> Result<Vec<u8>, Fault> {
 
 /// Writes the snapshot data as it arrives, and verifies it against the trailer.
 async fn copy(body: &mut BodyReader, to: &mut (impl AsyncWrite + Unpin)) -> Result<(), Fault> {
-    let mut count = End {
+    let mut count = Trailer {
         crc32c: 0,
         bytes: 0,
     };
     let mut to = BufWriter::with_capacity(BUFFER_BYTES, to);
-    let mut pace = Pace::new(0);
+    let mut rate = WriteRate::new(0);
     loop {
         let len = body.read_u32().await.map_err(broken)?;
         if len == 0 {
@@ -132,25 +132,25 @@ async fn copy(body: &mut BodyReader, to: &mut (impl AsyncWrite + Unpin)) -> Resu
         }
         let mut left = usize::try_from(len).map_err(broken)?;
         while left > 0 {
-            let frames = gather(body, left.min(HELD_BYTES)).await?;
+            let frames = read_frames(body, left.min(WRITE_BYTES_MAX)).await?;
             for frame in &frames {
                 count.add(frame);
                 left -= frame.len();
             }
             write_all(&mut to, &frames).await.map_err(broken)?;
-            body.widen(pace.lately(count.bytes));
+            body.widen(rate.recent_bytes(count.bytes));
         }
     }
     to.flush().await.map_err(broken)?;
-    let end = exactly(body, END_BYTES - 4).await?;
+    let end = read_exact(body, TRAILER_BYTES - 4).await?;
     let mut end = &end[..];
-    let said = End {
+    let trailer = Trailer {
         crc32c: end.get_u32(),
         bytes: end.get_u64(),
     };
-    if said != count {
+    if trailer != count {
         return Err(broken(format!(
-            "the snapshot trailer is {said:?}, but the data gives {count:?}"
+            "the snapshot trailer is {trailer:?}, but the data gives {count:?}"
         )));
     }
     match body.next_piece().await {
@@ -161,7 +161,7 @@ async fn copy(body: &mut BodyReader, to: &mut (impl AsyncWrite + Unpin)) -> Resu
 }
 
 /// Reads up to `len` bytes as frames, without copying them.
-async fn gather(body: &mut BodyReader, mut len: usize) -> Result<Vec<Bytes>, Fault> {
+async fn read_frames(body: &mut BodyReader, mut len: usize) -> Result<Vec<Bytes>, Fault> {
     let mut frames = Vec::new();
     while len > 0 && frames.len() < FRAMES_MAX {
         let frame = body.next_upto(len).await.map_err(broken)?;
@@ -191,10 +191,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn receive_window_is_one_second_of_writes() {
         for (millis_for_each, wanted) in [(50, 20_000), (600, 1_666), (120_000, 8)] {
-            let (mut pace, mut widest) = (Pace::new(0), 0);
+            let (mut rate, mut widest) = (WriteRate::new(0), 0);
             for written in 1..100 {
                 tokio::time::advance(Duration::from_millis(millis_for_each)).await;
-                widest = pace.lately(1_000 * written).max(widest);
+                widest = rate.recent_bytes(1_000 * written).max(widest);
             }
             assert_eq!(widest, wanted);
         }

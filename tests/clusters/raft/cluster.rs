@@ -9,7 +9,7 @@ use openraft::{BasicNode, RaftMetrics, ServerState};
 
 use crate::block_on;
 use crate::faulty_disk::FaultyDisk;
-use crate::node::{Cuts, Node, PATIENCE};
+use crate::node::{Cuts, Node, STEP_TIMEOUT};
 
 /// Starts nodes 1 to `count`, and initializes them as a cluster.
 pub(crate) async fn cluster(count: u64, cuts: &Cuts) -> Vec<Node> {
@@ -41,7 +41,7 @@ pub(crate) async fn leader(nodes: &[Node]) -> usize {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    let led = tokio::time::timeout(PATIENCE, led).await;
+    let led = tokio::time::timeout(STEP_TIMEOUT, led).await;
     led.expect("the nodes agree on a leader")
 }
 
@@ -54,17 +54,17 @@ pub(crate) async fn write(nodes: &[Node], count: usize, written: &mut Vec<String
             let at = leader(nodes).await;
             match nodes[at].raft.client_write(string.clone()).await {
                 Ok(_) => break,
-                Err(error) => println!("once more: {error}"),
+                Err(error) => println!("retrying: {error}"),
             }
             tries += 1;
-            assert!(tries < 100, "nobody takes it");
+            assert!(tries < 100, "no leader accepts the write");
         }
         written.push(string);
     }
 }
 
 /// Asserts that `found` equals `written`, ignoring duplicates from retried writes.
-fn assert_all_there(found: &[String], written: &[String]) {
+fn assert_all_applied(found: &[String], written: &[String]) {
     let mut found = found.to_vec();
     found.dedup();
     assert_eq!(found, written);
@@ -82,7 +82,7 @@ fn three_nodes_replicate_and_survive_leader_loss() {
             let at = leader(&nodes).await;
             let lost = nodes.remove(at);
             let id = lost.id;
-            println!("round {round}: node {id} led and is lost");
+            println!("round {round}: node {id} was the leader and is stopped");
             let (addr, disk) = lost.stop().await;
             write(&nodes, 40, &mut written).await;
             // Restart the node with the data that survived a power loss.
@@ -92,12 +92,12 @@ fn three_nodes_replicate_and_survive_leader_loss() {
         write(&nodes, 10, &mut written).await;
         let at = leader(&nodes).await;
         let strings = nodes[at].machine.strings();
-        assert_all_there(&strings, &written);
+        assert_all_applied(&strings, &written);
         for node in &nodes {
-            node.has(&strings).await;
+            node.wait_for_strings(&strings).await;
         }
         let health = nodes[at].net.peer_health(&nodes[(at + 1) % 3].id);
-        let health = health.expect("they have spoken");
+        let health = health.expect("the leader has contacted the peer");
         println!("{health:?}");
         assert!(health.log.is_open && health.incarnation.is_some());
     });
@@ -126,9 +126,9 @@ fn acknowledged_writes_survive_power_loss_on_all_nodes() {
         write(&nodes, 1, &mut written).await;
         let at = leader(&nodes).await;
         let strings = nodes[at].machine.strings();
-        assert_all_there(&strings, &written);
+        assert_all_applied(&strings, &written);
         for node in &nodes {
-            node.has(&strings).await;
+            node.wait_for_strings(&strings).await;
         }
     });
 }
@@ -159,13 +159,16 @@ fn linearizable_reads_fail_on_partitioned_leader() {
         // The other nodes elect a new leader, and commit without the old one.
         write(&nodes, 5, &mut written).await;
         batcher.linearizable().await.unwrap_err();
-        assert!(old.machine.strings().len() <= 5, "eventual: it is behind");
+        assert!(
+            old.machine.strings().len() <= 5,
+            "the old leader lacks the new writes"
+        );
         cuts.heal();
         nodes.push(old);
         let at = leader(&nodes).await;
         let strings = nodes[at].machine.strings();
         for node in &nodes {
-            node.has(&strings).await;
+            node.wait_for_strings(&strings).await;
         }
     });
 }
@@ -203,7 +206,7 @@ fn r10_partially_connected_leader_is_replaced() {
                 && metrics.current_term > terms[0]
         };
         for node in &nodes {
-            let wait = node.raft.wait(Some(PATIENCE));
+            let wait = node.raft.wait(Some(STEP_TIMEOUT));
             wait.metrics(elected, "a new leader").await.unwrap();
         }
         write(&nodes, 5, &mut written).await;
@@ -211,13 +214,13 @@ fn r10_partially_connected_leader_is_replaced() {
         let follows = |metrics: &RaftMetrics<u64, BasicNode>| {
             metrics.state == ServerState::Follower || metrics.current_leader != Some(old.id)
         };
-        let wait = old.raft.wait(Some(PATIENCE));
+        let wait = old.raft.wait(Some(STEP_TIMEOUT));
         wait.metrics(follows, "the old leader follows")
             .await
             .unwrap();
         let at = leader(&nodes).await;
         let strings = nodes[at].machine.strings();
-        assert_all_there(&strings, &written);
-        old.has(&strings).await;
+        assert_all_applied(&strings, &written);
+        old.wait_for_strings(&strings).await;
     });
 }

@@ -49,7 +49,7 @@ impl Model {
     }
 
     /// Asserts that the log matches the model. A purge may be lost, because it is not durable.
-    async fn assert_held(self, log: &mut RedbLog<Types>) {
+    async fn assert_matches(self, log: &mut RedbLog<Types>) {
         let vote = log.read_vote().await.unwrap();
         assert_eq!(vote.unwrap_or_default().leader_id().term, self.term);
         let state = log.get_log_state().await.unwrap();
@@ -74,15 +74,15 @@ fn r14_torn_writes_lose_no_acknowledged_data() {
                     model.step(&mut log, &mut random).await;
                 }
                 // Power fails either just before or just after the next write.
-                let mut dying = model;
+                let mut next_model = model;
                 let before = disk.crashed(&mut random);
-                dying.step(&mut log, &mut random).await;
-                let power_goes_between = random.happens(0.5);
+                next_model.step(&mut log, &mut random).await;
+                let fails_before_write = random.happens(0.5);
                 let after = disk.crashed(&mut random);
-                (disk, model) = if power_goes_between {
+                (disk, model) = if fails_before_write {
                     (before, model)
                 } else {
-                    (after, dying)
+                    (after, next_model)
                 };
                 drop(log);
                 model.purged = reopened(&disk, model).await;
@@ -94,7 +94,7 @@ fn r14_torn_writes_lose_no_acknowledged_data() {
 /// Reopens the log, checks it against the model, and returns the number of purged entries.
 async fn reopened(disk: &FaultyDisk, model: Model) -> u64 {
     let mut log = open(disk).unwrap();
-    model.assert_held(&mut log).await;
+    model.assert_matches(&mut log).await;
     let state = log.get_log_state().await.unwrap();
     state.last_purged_log_id.map_or(0, |id| id.index + 1)
 }
@@ -146,16 +146,16 @@ fn r14_corrupt_entry_fails_open_with_location() {
         for disk in [&closed, &crashed] {
             let bytes = disk.bytes();
             let wanted = content(index);
-            let places: Vec<_> = (0..bytes.len() - wanted.len())
+            let offsets: Vec<_> = (0..bytes.len() - wanted.len())
                 .filter(|at| bytes[*at..].starts_with(wanted.as_bytes()))
                 .collect();
-            assert!(!places.is_empty(), "entry {index} lies on the disk");
+            assert!(!offsets.is_empty(), "entry {index} is on the disk");
             // Corrupt every copy of the entry, including those left by older commits.
             let mut bytes = bytes;
-            for at in places {
+            for at in offsets {
                 bytes[at + 9] ^= 0x10;
             }
-            let error = open(&FaultyDisk::holding(bytes)).expect_err("it is damaged");
+            let error = open(&FaultyDisk::holding(bytes)).expect_err("the log is corrupt");
             println!("{error}");
             let OpenError::Corrupt { at, .. } = error else {
                 panic!("{error:?}");
@@ -178,9 +178,9 @@ fn r14_bit_flips_never_return_wrong_data() {
     for _ in 0..400 {
         let disk = &disks[random.below(2)];
         let bytes = disk.bytes();
-        let damaged = flipped(disk, random.below(bytes.len()), random.below(8));
+        let corrupted = flipped(disk, random.below(bytes.len()), random.below(8));
         block_on(async {
-            match open(&damaged) {
+            match open(&corrupted) {
                 Err(_) => refused += 1,
                 Ok(mut log) => {
                     harmless += 1;
@@ -193,7 +193,7 @@ fn r14_bit_flips_never_return_wrong_data() {
         });
     }
     println!("{refused} refused, {harmless} without effect: free pages");
-    assert!(refused > 20, "the content is a good part of the file");
+    assert!(refused > 20, "many bit flips must hit live data");
 }
 
 #[test]

@@ -228,7 +228,7 @@ impl StorageBackend for FaultyDisk {
         let mut image = self.0.lock().unwrap();
         image.syncs += 1;
         if image.faults.syncs_fail {
-            return Err(io::Error::other("the disk does not answer"));
+            return Err(io::Error::other("injected sync failure"));
         }
         if !image.faults.syncs_are_lost && image.draw_power() {
             image.sync();

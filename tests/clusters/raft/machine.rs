@@ -107,7 +107,7 @@ impl RaftStateMachine<Types> for Machine {
         I::IntoIter: OptionalSend,
     {
         let mut applied = self.applied.lock().unwrap();
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for entry in entries {
             applied.last = Some(entry.log_id);
             match entry.payload {
@@ -117,9 +117,9 @@ impl RaftStateMachine<Types> for Machine {
                     applied.membership = StoredMembership::new(Some(entry.log_id), membership);
                 }
             }
-            answers.push(u64::try_from(applied.strings.len()).unwrap());
+            responses.push(u64::try_from(applied.strings.len()).unwrap());
         }
-        Ok(answers)
+        Ok(responses)
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {

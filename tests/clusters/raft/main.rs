@@ -1,20 +1,17 @@
 //! Raft tests: openraft's storage suite, disk faults, and clusters on loopback.
 //!
 //! `CONTRIBUTING.md` defines the prefixes `r1_` to `r22_`. Randomized tests print their seed.
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test ends where something unexpected happens"
-)]
+#![expect(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 #![expect(
     clippy::result_large_err,
-    reason = "the errors are openraft's, and their size is its choice"
+    reason = "the error types are defined by openraft"
 )]
 
 mod cluster;
 mod disk;
 #[allow(
     dead_code,
-    reason = "the simulated cluster of `kv/` uses what this does not"
+    reason = "some items are used only by the simulated cluster in `kv/`"
 )]
 mod faulty_disk;
 mod machine;

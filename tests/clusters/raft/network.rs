@@ -106,7 +106,7 @@ fn r2_missing_listener_or_unknown_host_is_unreachable() {
 fn r2_wrong_node_cluster_or_version_is_refused() {
     block_on(async {
         let net = net(identity(1)).await;
-        let said = Arc::new(AtomicUsize::new(0));
+        let calls = Arc::new(AtomicUsize::new(0));
         let right = hello_of(2).await;
         let wrong_node = hello_of(3).await;
         let wrong_cluster = Hello {
@@ -122,9 +122,9 @@ fn r2_wrong_node_cluster_or_version_is_refused() {
             (wrong_cluster, "cluster"),
             (wrong_wire, "version"),
         ] {
-            let said = said.clone();
+            let calls = calls.clone();
             let addr = fake(hello, move |_, body| {
-                said.fetch_add(1, Ordering::SeqCst);
+                calls.fetch_add(1, Ordering::SeqCst);
                 async move { Ok(body) }
             });
             let mut peer = peer_at(&net, addr.await).await;
@@ -132,7 +132,7 @@ fn r2_wrong_node_cluster_or_version_is_refused() {
             println!("{text}");
             assert!(text.contains(word), "{text}");
         }
-        assert_eq!(said.load(Ordering::SeqCst), 0);
+        assert_eq!(calls.load(Ordering::SeqCst), 0);
     });
 }
 
@@ -146,7 +146,9 @@ fn r2_slow_peer_times_out_but_keeps_its_connection() {
         });
         let mut peer = peer_at(&net, addr.await).await;
         for _ in 0..4 {
-            let error = heartbeat(&mut peer).await.expect_err("it does not answer");
+            let error = heartbeat(&mut peer)
+                .await
+                .expect_err("the peer never responds");
             assert!(matches!(error, RPCError::Timeout(_)), "{error:?}");
             let health = net.peer_health(&2).unwrap();
             assert_eq!((health.control.opened, health.control.is_open), (1, true));
@@ -180,7 +182,7 @@ fn r21_calls_resume_three_heartbeats_after_black_hole() {
         };
         tokio::time::timeout(profile.heartbeat * 3, healed)
             .await
-            .expect("it heals");
+            .expect("calls succeed again");
         assert!(net.peer_health(&2).unwrap().control.opened > begun);
     });
 }
@@ -234,7 +236,7 @@ fn r2_restarted_peer_causes_at_most_one_network_error() {
         let node = Node::start(2, None, FaultyDisk::default(), &cuts).await;
         let mut peer = peer_at(&net, node.addr).await;
         vote(&mut peer).await.unwrap();
-        let life = net.peer_health(&2).unwrap().incarnation;
+        let incarnation = net.peer_health(&2).unwrap().incarnation;
         let (addr, disk) = node.stop().await;
         let node = Node::start(2, Some(addr), disk, &cuts).await;
         let mut errors = Vec::new();
@@ -246,12 +248,12 @@ fn r2_restarted_peer_causes_at_most_one_network_error() {
         };
         tokio::time::timeout(Duration::from_secs(30), found)
             .await
-            .expect("it is found again");
+            .expect("the restarted peer is reachable");
         let network = errors
             .iter()
             .filter(|error| matches!(error, RPCError::Network(_)));
         assert!(network.count() <= 1, "{errors:?}");
-        assert_ne!(net.peer_health(&2).unwrap().incarnation, life);
+        assert_ne!(net.peer_health(&2).unwrap().incarnation, incarnation);
         drop(node);
     });
 }
@@ -268,7 +270,9 @@ fn r2_oversized_append_is_split_unless_single_entry() {
         };
         let ttl = Duration::from_secs(20);
         let entries = (0..10).map(large).collect();
-        let error = append(&mut peer, entries, ttl).await.expect_err("too much");
+        let error = append(&mut peer, entries, ttl)
+            .await
+            .expect_err("the append exceeds the budget");
         let RPCError::PayloadTooLarge(too_large) = error else {
             panic!("{error:?}");
         };
@@ -343,13 +347,13 @@ fn entries_after_gap_are_neither_sent_nor_accepted() {
         assert!(matches!(error, RPCError::Network(_)), "{error:?}");
 
         // The receiver also rejects the request from a sender that does not check.
-        let answer = say(&node, net.hello(), &request).await.unwrap();
-        assert_eq!(answer[..2], [1, 4], "malformed (docs/WIRE.md)");
+        let response = send_raw_append(&node, net.hello(), &request).await.unwrap();
+        assert_eq!(response[..2], [1, 4], "malformed (docs/WIRE.md)");
     });
 }
 
 /// Sends an append without validating it, as the node that `hello` names.
-async fn say(
+async fn send_raw_append(
     node: &Node,
     hello: Hello,
     request: &AppendEntriesRequest<Types>,
@@ -377,15 +381,17 @@ fn anonymous_sender_and_vote_without_candidate_are_rejected() {
             node: Bytes::new(),
             ..net.hello()
         };
-        let refused = say(&node, nameless, &request).await.unwrap_err();
+        let refused = send_raw_append(&node, nameless, &request)
+            .await
+            .unwrap_err();
         assert!(refused.to_string().contains("node name"), "{refused}");
         // A vote can lack a candidate only with this feature.
         #[cfg(feature = "single-term-leader")]
         {
             let mut request = request;
             request.vote.leader_id.voted_for = None;
-            let answer = say(&node, net.hello(), &request).await.unwrap();
-            assert_eq!(answer[..2], [1, 4], "malformed (docs/WIRE.md)");
+            let response = send_raw_append(&node, net.hello(), &request).await.unwrap();
+            assert_eq!(response[..2], [1, 4], "malformed (docs/WIRE.md)");
         }
         let mut peer = peer_at(&net, node.addr).await;
         assert_eq!(
@@ -401,21 +407,21 @@ fn anonymous_sender_and_vote_without_candidate_are_rejected() {
 fn commit_notification_does_not_wait_for_response() {
     block_on(async {
         let net = net(identity(1)).await;
-        let (say, mut said) = tokio::sync::mpsc::unbounded_channel();
+        let (notify, mut notified) = tokio::sync::mpsc::unbounded_channel();
         let addr = fake(hello_of(2).await, move |_, body| {
-            let is_news = is_heartbeat(&body);
-            if is_news {
-                say.send(()).unwrap();
+            let is_notification = is_heartbeat(&body);
+            if is_notification {
+                notify.send(()).unwrap();
             }
             async move {
-                if is_news {
+                if is_notification {
                     std::future::pending::<()>().await;
                 }
                 Ok(success())
             }
         });
         let mut peer = peer_at(&net, addr.await).await;
-        let news = AppendEntriesRequest {
+        let notification = AppendEntriesRequest {
             vote: Vote::new_committed(1, 1),
             prev_log_id: Some(log_id(1, 1, 7)),
             entries: Vec::new(),
@@ -426,16 +432,16 @@ fn commit_notification_does_not_wait_for_response() {
             assert_eq!(appended, AppendEntriesResponse::Success);
             // Retry if the test was delayed until the peer's confirmation expired.
             if peer
-                .append_entries(news.clone(), RPCOption::new(TTL))
+                .append_entries(notification.clone(), RPCOption::new(TTL))
                 .await
                 .is_ok()
             {
                 break;
             }
         }
-        said.recv().await.unwrap();
+        notified.recv().await.unwrap();
         // Repeating the request makes it a heartbeat, which waits for the peer.
-        let asked = peer.append_entries(news, RPCOption::new(TTL)).await;
-        assert!(matches!(asked, Err(RPCError::Timeout(_))), "{asked:?}");
+        let result = peer.append_entries(notification, RPCOption::new(TTL)).await;
+        assert!(matches!(result, Err(RPCError::Timeout(_))), "{result:?}");
     });
 }

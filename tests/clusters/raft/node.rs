@@ -30,7 +30,7 @@ use crate::machine::Machine;
 use crate::{Types, identity};
 
 /// The timeout for any step of a test. It only detects hangs, and asserts nothing about speed.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(40);
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Returns timeouts that are long enough for a loaded machine.
 pub(crate) fn profile() -> RaftProfile {
@@ -218,8 +218,8 @@ impl Node {
         let raft = Raft::new(id, config(profile), cut_net, log, machine.clone());
         let raft = raft.await.unwrap();
         let server = net.serve(listener, raft.clone());
-        let mut standing = JoinSet::new();
-        standing.spawn(elections(raft.clone(), electorate, id));
+        let mut election_task = JoinSet::new();
+        election_task.spawn(elections(raft.clone(), electorate, id));
         Node {
             id,
             addr,
@@ -228,7 +228,7 @@ impl Node {
             net,
             raft,
             _server: server,
-            _elections: standing,
+            _elections: election_task,
         }
     }
 
@@ -239,14 +239,14 @@ impl Node {
     }
 
     /// Waits until the state machine holds exactly these strings.
-    pub(crate) async fn has(&self, strings: &[String]) {
-        let looks = tokio::time::timeout(PATIENCE, async {
+    pub(crate) async fn wait_for_strings(&self, strings: &[String]) {
+        let applied = tokio::time::timeout(STEP_TIMEOUT, async {
             let mut metrics = self.raft.metrics();
             while !self.machine.holds(strings) {
                 metrics.changed().await.unwrap();
             }
         });
-        if looks.await.is_err() {
+        if applied.await.is_err() {
             let found = self.machine.strings().len();
             let metrics = self.raft.metrics().borrow().clone();
             panic!(
@@ -272,5 +272,5 @@ async fn bind(addr: Option<SocketAddr>) -> Endpoint {
             Err(error) => panic!("{error}"),
         }
     }
-    panic!("the address is not let go");
+    panic!("the address is still in use");
 }

@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::cluster::{cluster, leader, write};
 use crate::faulty_disk::FaultyDisk;
-use crate::node::{Cuts, Node, PATIENCE};
+use crate::node::{Cuts, Node, STEP_TIMEOUT};
 use crate::store::{content, entry};
 use crate::{Types, block_on, identity};
 
@@ -22,7 +22,9 @@ async fn until(condition: impl Fn() -> bool) {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, poll).await.expect("the condition holds");
+    timeout(STEP_TIMEOUT, poll)
+        .await
+        .expect("the condition holds");
 }
 
 #[test]
@@ -60,7 +62,7 @@ fn leader_survives_follower_that_lost_entries() {
             let (addr, _) = follower.stop().await;
             let back = Node::start_with(id, Some(addr), copy, &cuts, is_protected).await;
             if is_protected {
-                let refusal = timeout(PATIENCE, back.net.refused()).await.unwrap();
+                let refusal = timeout(STEP_TIMEOUT, back.net.refused()).await.unwrap();
                 assert_eq!(refusal.cause, RefusalCause::Stale);
                 until(|| back.raft.metrics().borrow().state == ServerState::Shutdown).await;
             } else {
@@ -123,7 +125,7 @@ fn leader_replicates_during_sync_but_commits_after() {
         let at = leader(&nodes).await;
         let (lead, behind, other) = (&nodes[at], &nodes[(at + 1) % 3], &nodes[(at + 2) % 3]);
         let before = lead.machine.strings();
-        other.has(&before).await;
+        other.wait_for_strings(&before).await;
         let last = lead.raft.metrics().borrow().last_log_index;
         // With one follower stalled, a quorum needs the leader's own disk.
         let stalls = [lead.disk.stall(), behind.disk.stall()];
@@ -137,7 +139,9 @@ fn leader_replicates_during_sync_but_commits_after() {
         );
         drop(stalls);
         response.await.unwrap().unwrap();
-        other.has(&[before, vec!["unsynced".into()]].concat()).await;
+        other
+            .wait_for_strings(&[before, vec!["unsynced".into()]].concat())
+            .await;
     });
 }
 
@@ -176,7 +180,7 @@ fn new_leader_delays_handover_until_lease_expires() {
             let successor = old.net.hand_over(&old.raft).await.expect("a successor");
             assert!(elected.elapsed() > lease);
             old = nodes.iter().find(|node| node.id == successor).unwrap();
-            let leads = old.raft.wait(Some(PATIENCE));
+            let leads = old.raft.wait(Some(STEP_TIMEOUT));
             leads.state(ServerState::Leader, "").await.unwrap();
         }
     });

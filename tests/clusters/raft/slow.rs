@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use crate::block_on;
 use crate::cluster::{leader, write};
 use crate::faulty_disk::FaultyDisk;
-use crate::node::{Cuts, Node, PATIENCE};
+use crate::node::{Cuts, Node, STEP_TIMEOUT};
 
 /// A commit takes two syncs, which together are longer than openraft waits for a vote.
 const SLOW_SYNC: Duration = Duration::from_millis(80);
@@ -71,7 +71,9 @@ async fn write_and_read(nodes: &[Node], written: &mut Vec<String>) {
             }
         }
     };
-    let mut found = timeout(PATIENCE, served).await.expect("the cluster serves");
+    let mut found = timeout(STEP_TIMEOUT, served)
+        .await
+        .expect("the cluster serves");
     found.dedup();
     assert_eq!(found, *written);
 }
@@ -124,7 +126,7 @@ fn late_votes_of_a_minority_elect_no_leader() {
             node.stop().await;
         }
         nodes[0].raft.initialize(members).await.unwrap();
-        let voter = nodes[1].raft.wait(Some(PATIENCE));
+        let voter = nodes[1].raft.wait(Some(STEP_TIMEOUT));
         let voted = voter.metrics(|it| it.current_term > 0, "node 2 votes");
         voted.await.unwrap();
         sleep(SLOW_SYNC * 4).await;
@@ -137,9 +139,9 @@ fn late_votes_of_a_minority_elect_no_leader() {
 #[test]
 fn replaced_leader_with_longer_timeouts_serves_no_read() {
     block_on(async {
-        let mut patient = RaftProfile::lan();
-        patient.election_max = PATIENCE;
-        let mut nodes = vec![start(1, &patient, Duration::ZERO).await];
+        let mut long_timeouts = RaftProfile::lan();
+        long_timeouts.election_max = STEP_TIMEOUT;
+        let mut nodes = vec![start(1, &long_timeouts, Duration::ZERO).await];
         for id in [2, 3] {
             nodes.push(start(id, &RaftProfile::lan(), Duration::ZERO).await);
         }

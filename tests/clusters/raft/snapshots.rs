@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 
 use crate::cluster::{cluster, leader, write};
 use crate::faulty_disk::FaultyDisk;
-use crate::node::{Cuts, Node, PATIENCE};
+use crate::node::{Cuts, Node, STEP_TIMEOUT};
 use crate::{Types, block_on, identity};
 
 #[test]
@@ -42,19 +42,19 @@ fn r13_follower_behind_purged_log_gets_snapshot() {
             written.push(string);
         }
         for node in &nodes {
-            node.has(&written).await;
+            node.wait_for_strings(&written).await;
             node.raft.trigger().snapshot().await.unwrap();
             let last = node.raft.metrics().borrow().last_applied.unwrap();
-            let wait = node.raft.wait(Some(PATIENCE));
+            let wait = node.raft.wait(Some(STEP_TIMEOUT));
             wait.snapshot(last, "a snapshot").await.unwrap();
             node.raft.trigger().purge_log(last.index).await.unwrap();
-            let wait = node.raft.wait(Some(PATIENCE));
+            let wait = node.raft.wait(Some(STEP_TIMEOUT));
             wait.purged(Some(last), "purged").await.unwrap();
         }
         let node = Node::start(id, Some(addr), disk, &cuts).await;
-        node.has(&written).await;
+        node.wait_for_strings(&written).await;
         let snapshot = node.raft.metrics().borrow().snapshot;
-        assert!(snapshot.is_some(), "it came as a snapshot");
+        assert!(snapshot.is_some(), "the follower installed a snapshot");
     });
 }
 
@@ -71,20 +71,20 @@ fn r17_large_entries_during_snapshot_cause_no_election() {
         let (addr, disk) = lagging.stop().await;
         write(&nodes, 5, &mut written).await;
         for node in &nodes {
-            node.has(&written).await;
+            node.wait_for_strings(&written).await;
             node.machine.padding_mib.store(mib, Ordering::Relaxed);
             // The metrics lag behind the state machine, so wait for them too.
-            let wait = node.raft.wait(Some(PATIENCE));
-            let told = wait.metrics(
+            let wait = node.raft.wait(Some(STEP_TIMEOUT));
+            let applied_metrics = wait.metrics(
                 |now| now.last_applied.map(|id| id.index) == now.last_log_index,
                 "all is applied",
             );
-            let applied = told.await.unwrap().last_applied.unwrap();
+            let applied = applied_metrics.await.unwrap().last_applied.unwrap();
             node.raft.trigger().snapshot().await.unwrap();
-            let wait = node.raft.wait(Some(PATIENCE));
+            let wait = node.raft.wait(Some(STEP_TIMEOUT));
             wait.snapshot(applied, "a snapshot").await.unwrap();
             node.raft.trigger().purge_log(applied.index).await.unwrap();
-            let wait = node.raft.wait(Some(PATIENCE));
+            let wait = node.raft.wait(Some(STEP_TIMEOUT));
             wait.purged(Some(applied), "purged").await.unwrap();
         }
         let terms = |nodes: &[Node]| {
@@ -101,12 +101,14 @@ fn r17_large_entries_during_snapshot_cause_no_election() {
             // Write one entry per second during the transfer, because the nodes keep about a dozen
             // copies of each in memory.
             let wait = node.raft.wait(Some(Duration::from_secs(1)));
-            let _ = wait.metrics(|now| now.snapshot.is_some(), "it came").await;
+            let _ = wait
+                .metrics(|now| now.snapshot.is_some(), "the snapshot arrived")
+                .await;
         }
-        node.has(&written).await;
+        node.wait_for_strings(&written).await;
         assert_eq!(node.machine.padding_mib.load(Ordering::Relaxed), mib);
         assert!(node.raft.metrics().borrow().snapshot.is_some());
-        assert_eq!(terms(&nodes), before, "nobody else leads");
+        assert_eq!(terms(&nodes), before, "no election took place");
     });
 }
 
@@ -123,18 +125,18 @@ fn snapshot(bytes: usize) -> Snapshot<Types> {
 
 /// A service that reads nothing, and signals when a call starts and when it is cancelled.
 #[derive(Clone, Default)]
-struct Deaf {
+struct NeverReads {
     begun: Arc<Notify>,
-    given_up: Arc<Notify>,
+    aborted: Arc<Notify>,
 }
 
-impl Service for Deaf {
+impl Service for NeverReads {
     async fn call(&self, cx: CallCx, body: BodyReader) -> Result<Reply, Status> {
         self.begun.notify_one();
         cx.cancelled().await;
         drop(body);
-        self.given_up.notify_one();
-        Err(Status::new(256, "nobody waits"))
+        self.aborted.notify_one();
+        Err(Status::new(256, "cancelled"))
     }
 }
 
@@ -144,8 +146,8 @@ struct Slow(Arc<AtomicUsize>);
 
 impl Service for Slow {
     async fn call(&self, _: CallCx, mut body: BodyReader) -> Result<Reply, Status> {
-        while let Ok(Some(piece)) = body.next_piece().await {
-            let read = self.0.fetch_add(piece.len(), Ordering::Relaxed);
+        while let Ok(Some(chunk)) = body.next_piece().await {
+            let read = self.0.fetch_add(chunk.len(), Ordering::Relaxed);
             if read < 512 << 10 {
                 tokio::time::sleep(Duration::from_millis(30)).await;
             }
@@ -171,19 +173,22 @@ async fn net_with_peer(service: impl Service) -> (RaftNet<Types>, BasicNode) {
 }
 
 /// Sends a snapshot of this size to a service that never installs it, and returns the error.
-async fn refused(service: impl Service, bytes: usize) -> StreamingError<Types, Fatal<u64>> {
+async fn send_until_error(
+    service: impl Service,
+    bytes: usize,
+) -> StreamingError<Types, Fatal<u64>> {
     let (mut net, node) = net_with_peer(service).await;
     let mut peer = net.new_client(2, &node).await;
     let option = RPCOption::new(Duration::from_millis(100));
     let never = std::future::pending::<ReplicationClosed>();
     let sent = peer.full_snapshot(Vote::new_committed(1, 1), snapshot(bytes), never, option);
-    sent.await.expect_err("nobody installs it")
+    sent.await.expect_err("the snapshot is never installed")
 }
 
 #[test]
 fn r2_stalled_snapshot_times_out() {
     block_on(async {
-        let error = refused(Deaf::default(), 8 << 20).await;
+        let error = send_until_error(NeverReads::default(), 8 << 20).await;
         assert!(matches!(error, StreamingError::Timeout(_)), "{error:?}");
     });
 }
@@ -193,20 +198,23 @@ fn r2_stalled_snapshot_times_out() {
 fn r2_slow_snapshot_does_not_time_out() {
     block_on(async {
         let slow = Slow::default();
-        let error = refused(slow.clone(), 2 << 20).await;
+        let error = send_until_error(slow.clone(), 2 << 20).await;
         assert!(!matches!(error, StreamingError::Timeout(_)), "{error:?}");
-        assert!(slow.0.load(Ordering::Relaxed) > 2 << 20, "all of it came");
+        assert!(
+            slow.0.load(Ordering::Relaxed) > 2 << 20,
+            "the whole snapshot arrived"
+        );
     });
 }
 
 #[test]
 fn r2_cancelled_snapshot_reports_closed_and_notifies_receiver() {
     block_on(async {
-        let deaf = Deaf::default();
-        let (mut net, node) = net_with_peer(deaf.clone()).await;
+        let service = NeverReads::default();
+        let (mut net, node) = net_with_peer(service.clone()).await;
         let mut peer = net.new_client(2, &node).await;
         let option = RPCOption::new(Duration::from_secs(1_000));
-        let begun = deaf.begun.clone();
+        let begun = service.begun.clone();
         let cancel = async move {
             begun.notified().await;
             ReplicationClosed::new("no leader any more")
@@ -214,23 +222,23 @@ fn r2_cancelled_snapshot_reports_closed_and_notifies_receiver() {
         let sent = peer.full_snapshot(Vote::new_committed(1, 1), snapshot(8 << 20), cancel, option);
         let error = sent.await.expect_err("it is cancelled");
         assert!(matches!(error, StreamingError::Closed(_)), "{error:?}");
-        tokio::time::timeout(PATIENCE, deaf.given_up.notified())
+        tokio::time::timeout(STEP_TIMEOUT, service.aborted.notified())
             .await
-            .expect("the receiver hears it");
+            .expect("the receiver sees the cancellation");
     });
 }
 
 /// Encodes a snapshot request as in `docs/WIRE.md`, with the given data and trailer.
-fn call_of(data: &[u8], sum: u32, bytes: u64) -> Vec<u8> {
+fn encode_request(data: &[u8], sum: u32, bytes: u64) -> Vec<u8> {
     let snapshot = snapshot(0);
     let meta = postcard_of(&(Vote::<u64>::new_committed(1, 1), snapshot.meta));
     let mut body = vec![0; 8];
     body.extend(wire_version::<u64>().to_be_bytes());
     body.extend(u32::try_from(meta.len()).unwrap().to_be_bytes());
     body.extend(meta);
-    for piece in data.chunks(70_000) {
-        body.extend(u32::try_from(piece.len()).unwrap().to_be_bytes());
-        body.extend(piece);
+    for chunk in data.chunks(70_000) {
+        body.extend(u32::try_from(chunk.len()).unwrap().to_be_bytes());
+        body.extend(chunk);
     }
     body.extend(0_u32.to_be_bytes());
     body.extend(sum.to_be_bytes());
@@ -255,7 +263,7 @@ fn r13_corrupt_or_truncated_snapshot_is_not_installed() {
         let client = client.await.unwrap();
         let data = b"not the JSON that the machine reads".repeat(5_000);
         let (sum, len) = (crc32c::crc32c(&data), u64::try_from(data.len()).unwrap());
-        let whole = call_of(&data, sum, len);
+        let whole = encode_request(&data, sum, len);
         let mut more = whole.clone();
         more.push(0);
         let mut huge_meta = whole.clone();
@@ -266,8 +274,8 @@ fn r13_corrupt_or_truncated_snapshot_is_not_installed() {
         wire[8] = 7;
         // Each malformed body is paired with the expected error kind from `docs/WIRE.md`.
         for (body, kind) in [
-            (call_of(&data, sum ^ 1, len), 6),
-            (call_of(&data, sum, len - 1), 6),
+            (encode_request(&data, sum ^ 1, len), 6),
+            (encode_request(&data, sum, len - 1), 6),
             (whole[..whole.len() - 5].to_vec(), 6),
             (whole[..70_000].to_vec(), 6),
             (whole[..5].to_vec(), 6),
@@ -282,14 +290,14 @@ fn r13_corrupt_or_truncated_snapshot_is_not_installed() {
             // The send may fail, because the receiver stops reading once it rejects the snapshot.
             let _ = writer.send(body.into()).await;
             writer.finish();
-            let answer = reader.read_whole(10_000).await.unwrap();
-            let text = String::from_utf8_lossy(&answer[2..]);
+            let response = reader.read_whole(10_000).await.unwrap();
+            let text = String::from_utf8_lossy(&response[2..]);
             println!("{text}");
-            assert_eq!(answer[..2], [1, kind], "{text}");
+            assert_eq!(response[..2], [1, kind], "{text}");
         }
         assert_eq!(node.machine.strings().len(), 0);
         let metrics = node.raft.metrics().borrow().clone();
-        assert_eq!(metrics.running_state, Ok(()), "and the node runs on");
+        assert_eq!(metrics.running_state, Ok(()), "the node keeps running");
         assert_eq!(metrics.snapshot, None);
     });
 }

@@ -37,13 +37,13 @@ pub(crate) fn assert_entries(found: &[Entry<Types>], from: u64, to: u64) {
     }
 }
 
-struct InFolder;
+struct OnDisk;
 
-impl StoreBuilder<Types, RedbLog<Types>, Machine, TempDir> for InFolder {
+impl StoreBuilder<Types, RedbLog<Types>, Machine, TempDir> for OnDisk {
     async fn build(&self) -> Result<(TempDir, RedbLog<Types>, Machine), StorageError<u64>> {
-        let folder = tempfile::tempdir().unwrap();
-        let log = open(&folder.path().join("log.redb")).unwrap();
-        Ok((folder, log, Machine::default()))
+        let directory = tempfile::tempdir().unwrap();
+        let log = open(&directory.path().join("log.redb")).unwrap();
+        Ok((directory, log, Machine::default()))
     }
 }
 
@@ -62,7 +62,7 @@ fn open(path: &Path) -> Result<RedbLog<Types>, OpenError> {
 
 #[test]
 fn r1_openraft_storage_suite_passes_on_file() {
-    Suite::test_all(InFolder).unwrap();
+    Suite::test_all(OnDisk).unwrap();
 }
 
 #[test]
@@ -74,8 +74,8 @@ fn r1_openraft_storage_suite_passes_on_custom_backend() {
 /// If a snapshot's last entry conflicts with the log, all later log entries are invalid too.
 #[test]
 fn purge_with_conflicting_entry_clears_log() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("log.redb");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("log.redb");
     block_on(async {
         let mut log = open(&path).unwrap();
         log.blocking_append((0..30).map(entry)).await.unwrap();
@@ -99,8 +99,8 @@ fn purge_with_conflicting_entry_clears_log() {
 /// term, it would reuse their IDs for different entries.
 #[test]
 fn restarted_leader_must_be_reelected() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("log.redb");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("log.redb");
     block_on(async {
         // The log belongs to node 1.
         for (leader, expected) in [(1, Vote::new(7, 1)), (3, Vote::new_committed(7, 3))] {
@@ -117,8 +117,8 @@ fn restarted_leader_must_be_reelected() {
 
 #[test]
 fn log_state_survives_reopening() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("log.redb");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("log.redb");
     block_on(async {
         let mut log = open(&path).unwrap();
         log.save_vote(&Vote::new(7, 3)).await.unwrap();
@@ -146,8 +146,8 @@ fn log_state_survives_reopening() {
 
 #[test]
 fn log_rejects_wrong_node_or_cluster() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("log.redb");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("log.redb");
     drop(open(&path).unwrap());
     let other = RedbLog::<Types>::open(&path, &identity(2));
     assert!(
@@ -244,8 +244,8 @@ fn concurrent_appends_share_syncs() {
 #[test]
 fn all_entry_kinds_survive_reopening() {
     block_on(async {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("log.redb");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("log.redb");
         let text: String = (0..5_000_u32).filter_map(char::from_u32).collect();
         let mut log = open(&path).unwrap();
         let membership = openraft::testing::membership_ent::<Types>(1, 1, 1, vec![[1, 2].into()]);
@@ -279,8 +279,8 @@ fn stored(path: &Path) -> u64 {
 #[test]
 fn large_purge_is_incremental_and_survives_reopening() {
     block_on(async {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("log.redb");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("log.redb");
         let mut log = open(&path).unwrap();
         log.blocking_append((0..5_000).map(entry)).await.unwrap();
         log.purge(log_id(1, 1, 4_989)).await.unwrap();

@@ -14,37 +14,40 @@ use crate::Outcome;
 use aqueduct_benchkit::now;
 
 /// The ports of the server that discards its input, and of the one that writes it to a file.
-const DROPS: u16 = 17_346;
-const KEEPS: u16 = 17_347;
+const DISCARD_PORT: u16 = 17_346;
+const FILE_PORT: u16 = 17_347;
 /// The size of one file read or write, which is the same as for a snapshot.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Starts both servers. Each sends one byte after it has received a whole stream, so the sender
 /// notices any failure.
 pub(crate) async fn serve(ip: IpAddr, data: &Path) -> Outcome<()> {
-    let listener = Listener::bind((ip, DROPS)).await?;
+    let listener = Listener::bind((ip, DISCARD_PORT)).await?;
     tokio::spawn(async move {
-        let mut piece = vec![0; 64 << 10];
+        let mut chunk = vec![0; 64 << 10];
         while let Ok((mut stream, _)) = listener.accept().await {
-            while stream.read(&mut piece).await.is_ok_and(|len| len > 0) {}
+            while stream.read(&mut chunk).await.is_ok_and(|len| len > 0) {}
             let _ = stream.write_all(b"!").await;
         }
     });
-    let (listener, path) = (Listener::bind((ip, KEEPS)).await?, data.join("received"));
+    let (listener, path) = (
+        Listener::bind((ip, FILE_PORT)).await?,
+        data.join("received"),
+    );
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let _ = keep(stream, &path).await;
+            let _ = receive_to_file(stream, &path).await;
         }
     });
     Ok(())
 }
 
-async fn keep(mut stream: Stream, path: &Path) -> Outcome<()> {
+async fn receive_to_file(mut stream: Stream, path: &Path) -> Outcome<()> {
     let mut file = File::create(path).await?;
-    let (mut piece, most) = (Vec::with_capacity(PIECE_BYTES), u64::try_from(PIECE_BYTES)?);
-    while (&mut stream).take(most).read_to_end(&mut piece).await? > 0 {
-        file.write_all(&piece).await?;
-        piece.clear();
+    let (mut chunk, most) = (Vec::with_capacity(CHUNK_BYTES), u64::try_from(CHUNK_BYTES)?);
+    while (&mut stream).take(most).read_to_end(&mut chunk).await? > 0 {
+        file.write_all(&chunk).await?;
+        chunk.clear();
     }
     file.flush().await?;
     stream.write_all(b"!").await?;
@@ -62,11 +65,11 @@ pub(crate) fn file(bytes: u64, data: &Path) -> Outcome<PathBuf> {
 
 /// Returns the time to send this many bytes from memory.
 pub(crate) async fn bare(bytes: u64, to: IpAddr) -> Outcome<Duration> {
-    let mut stream = Stream::connect((to, DROPS)).await?;
+    let mut stream = Stream::connect((to, DISCARD_PORT)).await?;
     let begin = now();
-    let piece = vec![7; 64 << 10];
-    for _ in 0..usize::try_from(bytes)? / piece.len() {
-        stream.write_all(&piece).await?;
+    let chunk = vec![7; 64 << 10];
+    for _ in 0..usize::try_from(bytes)? / chunk.len() {
+        stream.write_all(&chunk).await?;
     }
     finish(&mut stream).await?;
     Ok(begin.elapsed())
@@ -74,8 +77,8 @@ pub(crate) async fn bare(bytes: u64, to: IpAddr) -> Outcome<Duration> {
 
 /// Returns the time until the receiver has written this file, without syncing it.
 pub(crate) async fn from_file(path: &Path, to: IpAddr) -> Outcome<Duration> {
-    let mut stream = Stream::connect((to, KEEPS)).await?;
-    let mut file = BufReader::with_capacity(PIECE_BYTES, File::open(path).await?);
+    let mut stream = Stream::connect((to, FILE_PORT)).await?;
+    let mut file = BufReader::with_capacity(CHUNK_BYTES, File::open(path).await?);
     let begin = now();
     copy_buf(&mut file, &mut stream).await?;
     finish(&mut stream).await?;

@@ -10,23 +10,23 @@ use bytes::Bytes;
 use tokio::task::JoinSet;
 
 use crate::Outcome;
-use crate::carrier::Carrier;
 use crate::node::WRITE;
+use crate::transport::Transport;
 use aqueduct_benchkit::now;
 use aqueduct_benchkit::statistics::{nanos, per_second, percentile};
 
 /// Returns the writes per second, and their median latency in nanoseconds.
 pub(crate) async fn measure(
-    carrier: Carrier,
+    transport: Transport,
     leader: SocketAddr,
     clients: usize,
     time: Duration,
 ) -> Outcome<(u64, u64)> {
-    let door = carrier.door(leader).await?;
+    let connector = transport.connector(leader).await?;
     let mut working = JoinSet::new();
     let mut connected = Vec::new();
     for _ in 0..clients {
-        connected.push(door.connect(leader).await?);
+        connected.push(connector.connect(leader).await?);
     }
     let begin = now();
     for (number, client) in (1_u128..).zip(connected) {
@@ -69,9 +69,9 @@ async fn work(client: RpcClient, session: u128, time: Duration) -> Outcome<Vec<u
 
 /// Makes a call whose response is a success flag, and fails if that is false.
 pub(crate) async fn call(client: &RpcClient, method: u16, body: Bytes) -> Outcome<()> {
-    let answer = client.call(method, body).await?;
-    let is_done: bool = Postcard.decode(&answer)?;
+    let response = client.call(method, body).await?;
+    let is_done: bool = Postcard.decode(&response)?;
     is_done
         .then_some(())
-        .ok_or("the leader does not do it".into())
+        .ok_or("the leader rejected the request".into())
 }

@@ -9,11 +9,11 @@
 //! `--snapshot-mib 256`, the joining nodes run at A.
 
 mod baseline;
-mod carrier;
 mod load;
 mod node;
 mod reads;
 mod snapshot;
+mod transport;
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -27,13 +27,13 @@ use aqueduct_raft::RaftProfile;
 use clap::Parser;
 use openraft::{BasicNode, Raft, ServerState};
 
-use carrier::Carrier;
 use load::measure;
+use transport::Transport;
 
 /// A result whose error ends the benchmark.
 pub(crate) type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
-const CARRIERS: [Carrier; 3] = [Carrier::Store, Carrier::Aqueduct, Carrier::Tcp];
+const TRANSPORTS: [Transport; 3] = [Transport::Store, Transport::Aqueduct, Transport::Tcp];
 
 #[derive(Parser)]
 struct Arguments {
@@ -83,12 +83,12 @@ impl Arguments {
         }
     }
 
-    fn address(&self, carrier: Carrier, id: u16) -> SocketAddr {
+    fn address(&self, transport: Transport, id: u16) -> SocketAddr {
         let ip = if id == 1 { self.here } else { self.there };
-        let first = match carrier {
-            Carrier::Tcp => 17_310,
-            Carrier::Aqueduct => 17_320,
-            Carrier::Store => 17_330,
+        let first = match transport {
+            Transport::Tcp => 17_310,
+            Transport::Aqueduct => 17_320,
+            Transport::Store => 17_330,
         };
         SocketAddr::new(ip, first + id)
     }
@@ -99,8 +99,11 @@ fn main() -> Outcome<()> {
     if arguments.test {
         (arguments.rounds, arguments.time_ms) = (1, 50);
     }
-    let folder = tempfile::tempdir()?;
-    let data = arguments.data.clone().unwrap_or(folder.path().to_owned());
+    let directory = tempfile::tempdir()?;
+    let data = arguments
+        .data
+        .clone()
+        .unwrap_or(directory.path().to_owned());
     let runtime = tokio::runtime::Runtime::new()?;
     runtime.block_on(async {
         match arguments.snapshot_mib {
@@ -113,7 +116,7 @@ fn main() -> Outcome<()> {
 /// Runs the snapshot benchmark. If the two addresses are equal, both sides run in this process.
 async fn run_snapshot(mib: u64, arguments: &Arguments, data: &Path) -> Outcome<()> {
     let (here, there) = (arguments.here, arguments.there);
-    let travels = snapshot::Travels::watch(mib)?;
+    let transfers = snapshot::TransferLog::watch(mib)?;
     let _joining = if arguments.serve || here == there {
         snapshot::serve(there, data).await?
     } else {
@@ -122,19 +125,19 @@ async fn run_snapshot(mib: u64, arguments: &Arguments, data: &Path) -> Outcome<(
     if arguments.serve {
         std::future::pending::<()>().await;
     }
-    snapshot::run(mib, (here, there), data, &travels).await
+    snapshot::run(mib, (here, there), data, &transfers).await
 }
 
 /// Starts the nodes that run in this process, and returns the leader if it is one of them.
 async fn start(
-    carrier: Carrier,
+    transport: Transport,
     arguments: &Arguments,
     data: &Path,
 ) -> Outcome<Option<Raft<KvTypes>>> {
     let start = async |id: u16| {
-        let folder = data.join(format!("{carrier:?}-{id}"));
-        let at = arguments.address(carrier, id);
-        node::start(carrier, id.into(), at, &folder, &arguments.profile()).await
+        let directory = data.join(format!("{transport:?}-{id}"));
+        let at = arguments.address(transport, id);
+        node::start(transport, id.into(), at, &directory, &arguments.profile()).await
     };
     if arguments.serve || arguments.here == arguments.there {
         start(2).await?;
@@ -147,7 +150,7 @@ async fn start(
     let member = |id| {
         (
             u64::from(id),
-            BasicNode::new(arguments.address(carrier, id)),
+            BasicNode::new(arguments.address(transport, id)),
         )
     };
     raft.initialize(BTreeMap::from([1, 2, 3].map(member)))
@@ -158,19 +161,19 @@ async fn start(
 }
 
 async fn run(arguments: &Arguments, data: &Path) -> Outcome<()> {
-    let leader = start(Carrier::Store, arguments, data).await?;
-    start(Carrier::Aqueduct, arguments, data).await?;
-    start(Carrier::Tcp, arguments, data).await?;
+    let leader = start(Transport::Store, arguments, data).await?;
+    start(Transport::Aqueduct, arguments, data).await?;
+    start(Transport::Tcp, arguments, data).await?;
     if arguments.serve {
         std::future::pending::<()>().await;
     }
     let time = Duration::from_millis(arguments.time_ms);
     for clients in &arguments.clients {
-        let mut results = CARRIERS.map(|_| (Samples::default(), Samples::default()));
+        let mut results = TRANSPORTS.map(|_| (Samples::default(), Samples::default()));
         for _ in 0..arguments.rounds {
-            for (carrier, (rates, medians)) in CARRIERS.into_iter().zip(&mut results) {
-                let leader = arguments.address(carrier, 1);
-                let (rate, p50) = measure(carrier, leader, *clients, time).await?;
+            for (transport, (rates, medians)) in TRANSPORTS.into_iter().zip(&mut results) {
+                let leader = arguments.address(transport, 1);
+                let (rate, p50) = measure(transport, leader, *clients, time).await?;
                 rates.add(rate);
                 medians.add(p50);
             }
@@ -178,7 +181,7 @@ async fn run(arguments: &Arguments, data: &Path) -> Outcome<()> {
         report(*clients, &results);
     }
     if let Some(leader) = leader.filter(|_| arguments.reads) {
-        let at = arguments.address(Carrier::Store, 1);
+        let at = arguments.address(Transport::Store, 1);
         reads::run(leader, at, arguments.rounds, time).await?;
     }
     Ok(())

@@ -25,8 +25,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::Outcome;
-use crate::carrier::{CLUSTER, Carrier, Door, hello};
 use crate::reads::{READ, Reads};
+use crate::transport::{CLUSTER, Connector, Transport, hello};
 
 /// The method for `AppendEntries`.
 const APPEND: u16 = 1;
@@ -37,29 +37,29 @@ pub(crate) const WRITE: u16 = 3;
 
 /// Starts a node, which runs until the runtime shuts down.
 pub(crate) async fn start(
-    carrier: Carrier,
+    transport: Transport,
     id: u64,
     at: SocketAddr,
-    folder: &Path,
+    directory: &Path,
     profile: &RaftProfile,
 ) -> Outcome<Raft<KvTypes>> {
     let me = PeerIdentity::of(CLUSTER, &id)?;
-    std::fs::create_dir_all(folder)?;
-    let store = KvStore::open(folder.join("state"), &me, Limits::default())?;
-    let log = RedbLog::open(folder.join("log.redb"), &me)?;
-    let (door, entrance) = carrier.open(at).await?;
+    std::fs::create_dir_all(directory)?;
+    let store = KvStore::open(directory.join("state"), &me, Limits::default())?;
+    let log = RedbLog::open(directory.join("log.redb"), &me)?;
+    let (connector, acceptor) = transport.open(at).await?;
     let mut config = profile.config("bench")?;
     config.snapshot_policy = SnapshotPolicy::Never;
     let config = Arc::new(config);
-    let (raft, hello, peers) = match (carrier, door) {
-        (Carrier::Store, Door::Aqueduct(endpoint)) => {
+    let (raft, hello, peers) = match (transport, connector) {
+        (Transport::Store, Connector::Aqueduct(endpoint)) => {
             let net = RaftNet::builder(endpoint, me).profile(profile).build()?;
             let raft = Raft::new(id, config, net.clone(), log, store).await?;
             let peers = net.service(raft.clone());
             (raft, net.hello(), Some(peers))
         }
-        (_, door) => {
-            let raft = Raft::new(id, config, Net { door }, log, store).await?;
+        (_, connector) => {
+            let raft = Raft::new(id, config, Net { connector }, log, store).await?;
             (raft, hello(), None)
         }
     };
@@ -72,7 +72,7 @@ pub(crate) async fn start(
         reads: Reads::new(raft.clone()),
         peers,
     };
-    tokio::spawn(entrance.serve(RpcServer::with_service(hello, config, service)));
+    tokio::spawn(acceptor.serve(RpcServer::with_service(hello, config, service)));
     Ok(raft)
 }
 
@@ -80,7 +80,7 @@ pub(crate) async fn start(
 struct Node {
     raft: Raft<KvTypes>,
     reads: Reads,
-    /// Handles the Raft requests of peers with [`Carrier::Store`].
+    /// Handles the Raft requests of peers with [`Transport::Store`].
     peers: Option<RaftService<KvTypes>>,
 }
 
@@ -94,11 +94,11 @@ impl Service for Node {
         let method = cx.method;
         let body = body.read_whole(16 << 20).await;
         let body = body.map_err(|error| Status::refused(code::TOO_LARGE, error.to_string()))?;
-        answer(self, method, body).await.map(Reply::Whole)
+        handle(self, method, body).await.map(Reply::Whole)
     }
 }
 
-async fn answer(node: &Node, method: u16, body: Bytes) -> Result<Bytes, Status> {
+async fn handle(node: &Node, method: u16, body: Bytes) -> Result<Bytes, Status> {
     let Node { raft, reads, .. } = node;
     match method {
         APPEND => encode(&raft.append_entries(decode(&body)?).await.ok()),
@@ -123,7 +123,7 @@ fn encode(value: &impl Serialize) -> Result<Bytes, Status> {
 }
 
 struct Net {
-    door: Door,
+    connector: Connector,
 }
 
 impl RaftNetworkFactory<KvTypes> for Net {
@@ -131,7 +131,7 @@ impl RaftNetworkFactory<KvTypes> for Net {
 
     async fn new_client(&mut self, _target: u64, node: &BasicNode) -> Peer {
         Peer {
-            door: self.door.clone(),
+            connector: self.connector.clone(),
             addr: node.addr.clone(),
             connections: Arc::default(),
         }
@@ -140,7 +140,7 @@ impl RaftNetworkFactory<KvTypes> for Net {
 
 /// The connections to one node, keyed by whether they carry entries.
 struct Peer {
-    door: Door,
+    connector: Connector,
     addr: String,
     connections: Arc<Mutex<BTreeMap<bool, RpcClient>>>,
 }
@@ -160,7 +160,7 @@ impl Peer {
         if let Some(open) = open {
             return Ok(open);
         }
-        let client = self.door.connect(self.addr.parse()?).await?;
+        let client = self.connector.connect(self.addr.parse()?).await?;
         let mut connections = self
             .connections
             .lock()
@@ -172,25 +172,25 @@ impl Peer {
     async fn call<Q: Serialize, A: DeserializeOwned>(
         &self,
         (method, for_entries): (u16, bool),
-        question: &Q,
-        patience: Duration,
+        request: &Q,
+        timeout: Duration,
     ) -> Result<A, Unreachable> {
         let unreachable = |why: String| Unreachable::new(&AnyError::error(why));
         let client = self.client(for_entries).await;
         let client = client.map_err(|error| unreachable(error.to_string()))?;
         let body = Postcard
-            .encode(question)
+            .encode(request)
             .map_err(|error| unreachable(error.to_string()))?;
         let options = CallOptions {
-            timeout: Some(patience),
+            timeout: Some(timeout),
             ..CallOptions::default()
         };
-        let answer = client.call_with(method, body, &options).await;
-        let answer = answer.map_err(|error| unreachable(error.to_string()))?;
-        let answer: Option<A> = Postcard
-            .decode(&answer)
+        let response = client.call_with(method, body, &options).await;
+        let response = response.map_err(|error| unreachable(error.to_string()))?;
+        let response: Option<A> = Postcard
+            .decode(&response)
             .map_err(|error| unreachable(error.to_string()))?;
-        answer.ok_or_else(|| unreachable("its Raft has stopped".to_owned()))
+        response.ok_or_else(|| unreachable("its Raft has stopped".to_owned()))
     }
 }
 
@@ -211,7 +211,7 @@ impl RaftNetwork<KvTypes> for Peer {
         _rpc: InstallSnapshotRequest<KvTypes>,
         _option: RPCOption,
     ) -> Rpc<InstallSnapshotResponse<u64>, RaftError<u64, InstallSnapshotError>> {
-        Err(Unreachable::new(&AnyError::error("nobody builds snapshots here")).into())
+        Err(Unreachable::new(&AnyError::error("this network does not support snapshots")).into())
     }
 
     async fn vote(&mut self, rpc: VoteRequest<u64>, option: RPCOption) -> Rpc<VoteResponse<u64>> {

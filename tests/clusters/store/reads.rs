@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
 use crate::Outcome;
-use crate::carrier::Carrier;
 use crate::load::call;
+use crate::transport::Transport;
 use aqueduct_benchkit::now;
 use aqueduct_benchkit::statistics::{Samples, per_second, print_table, ratio};
 
@@ -28,8 +28,8 @@ const CLIENTS: usize = 64;
 /// How a read confirms that its node is the leader.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) enum Confirmation {
-    Alone,
-    Shared,
+    Unbatched,
+    Batched,
     /// No confirmation, which is the upper bound for any batching.
     Skipped,
 }
@@ -50,8 +50,8 @@ impl Reads {
     /// Confirms leadership, and returns whether a read that starts now may be served.
     pub(crate) async fn confirm(&self, how: Confirmation) -> bool {
         match how {
-            Confirmation::Alone => self.raft.ensure_linearizable().await.is_ok(),
-            Confirmation::Shared => self.batcher.linearizable().await.is_ok(),
+            Confirmation::Unbatched => self.raft.ensure_linearizable().await.is_ok(),
+            Confirmation::Batched => self.batcher.linearizable().await.is_ok(),
             Confirmation::Skipped => true,
         }
     }
@@ -97,19 +97,19 @@ async fn row(
     rounds: usize,
     time: Duration,
 ) -> Outcome<Vec<String>> {
-    let [mut alone, mut shared, mut skipped] = <[Samples; 3]>::default();
+    let [mut unbatched, mut batched, mut skipped] = <[Samples; 3]>::default();
     let are_remote = matches!(clients, [Client::Remote(_), ..]);
     for _ in 0..rounds {
-        alone.add(rate(clients, Confirmation::Alone, time).await?);
-        shared.add(rate(clients, Confirmation::Shared, time).await?);
+        unbatched.add(rate(clients, Confirmation::Unbatched, time).await?);
+        batched.add(rate(clients, Confirmation::Batched, time).await?);
         if are_remote {
             skipped.add(rate(clients, Confirmation::Skipped, time).await?);
         }
     }
     let show = |rates: &Samples| rates.show(|rate| rate.to_string());
-    let gain = |rates: &Samples| [show(rates), ratio(rates.median(), alone.median())];
-    let mut row = vec![name.to_owned(), show(&alone)];
-    row.extend(gain(&shared));
+    let gain = |rates: &Samples| [show(rates), ratio(rates.median(), unbatched.median())];
+    let mut row = vec![name.to_owned(), show(&unbatched)];
+    row.extend(gain(&batched));
     if are_remote {
         row.extend(gain(&skipped));
     }
@@ -123,10 +123,10 @@ pub(crate) async fn run(
     rounds: usize,
     time: Duration,
 ) -> Outcome<()> {
-    let door = Carrier::Store.door(at).await?;
+    let connector = Transport::Store.connector(at).await?;
     let mut remote = Vec::new();
     for _ in 0..CLIENTS {
-        remote.push(Client::Remote(door.connect(at).await?));
+        remote.push(Client::Remote(connector.connect(at).await?));
     }
     let local = Client::Local(Reads::new(leader));
     let mut rows = Vec::new();
@@ -140,8 +140,8 @@ pub(crate) async fn run(
     let title = format!("reads/s of {CLIENTS} clients");
     let head = [
         &title,
-        "each alone",
-        "together",
+        "unbatched",
+        "batched",
         "ratio",
         "unconfirmed",
         "ratio",

@@ -20,22 +20,22 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::Outcome;
 use crate::baseline::{self, bare, from_file};
-use crate::carrier::CLUSTER;
+use crate::transport::CLUSTER;
 use aqueduct_benchkit::now;
 use aqueduct_benchkit::statistics::{megabytes, micros, nanos, per_second, percentile};
 
 /// The size of each value in the store.
 const VALUE: usize = 256 << 10;
 /// How long writes are measured before the node joins.
-const BEFORE: Duration = Duration::from_secs(3);
+const BASELINE_TIME: Duration = Duration::from_secs(3);
 /// How often the progress of a joining node is polled.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The IDs and ports of the joining nodes.
-const JOINS: [(u64, u16); 2] = [(4, 17_344), (5, 17_345)];
+const JOINING_NODES: [(u64, u16); 2] = [(4, 17_344), (5, 17_345)];
 
 /// The tracing targets that report sending and receiving a snapshot.
-const TELLERS: [&str; 2] = [
+const TRACE_TARGETS: [&str; 2] = [
     "aqueduct_raft::net::snapshot",
     "aqueduct_raft::server::receive",
 ];
@@ -43,43 +43,51 @@ const TELLERS: [&str; 2] = [
 /// A tracing layer that prints each snapshot's throughput in the receiving process, and records the
 /// transfer's start and end in the sending one.
 #[derive(Clone)]
-pub(crate) struct Travels {
+pub(crate) struct TransferLog {
     bytes: u64,
     /// The time at which each message was last logged.
-    said: Arc<Mutex<BTreeMap<String, Instant>>>,
+    logged_at: Arc<Mutex<BTreeMap<String, Instant>>>,
 }
 
-impl Travels {
+impl TransferLog {
     /// Installs the layer globally, for snapshots of this many MiB.
     pub(crate) fn watch(mib: u64) -> Outcome<Self> {
-        let travels = Travels {
+        let transfers = TransferLog {
             bytes: mib << 20,
-            said: Arc::default(),
+            logged_at: Arc::default(),
         };
-        let tellers = Targets::new().with_targets(TELLERS.map(|it| (it, Level::DEBUG)));
+        let targets = Targets::new().with_targets(TRACE_TARGETS.map(|it| (it, Level::DEBUG)));
         tracing_subscriber::registry()
-            .with(tellers)
-            .with(travels.clone())
+            .with(targets)
+            .with(transfers.clone())
             .try_init()?;
-        Ok(travels)
+        Ok(transfers)
     }
 
     /// Returns when sending the last snapshot started and ended.
     fn last(&self) -> Option<Range<Instant>> {
-        let said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-        Some(*said.get("sending a snapshot")?..*said.get("sent a snapshot")?)
+        let logged_at = self
+            .logged_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        Some(*logged_at.get("sending a snapshot")?..*logged_at.get("sent a snapshot")?)
     }
 }
 
-impl<S: Subscriber> Layer<S> for Travels {
+impl<S: Subscriber> Layer<S> for TransferLog {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let mut text = Text(String::new());
         event.record(&mut text);
-        let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-        if let ("received a snapshot", Some(began)) = (&*text.0, said.get("receiving a snapshot")) {
-            show("the snapshot came", self.bytes, began.elapsed());
+        let mut logged_at = self
+            .logged_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if let ("received a snapshot", Some(began)) =
+            (&*text.0, logged_at.get("receiving a snapshot"))
+        {
+            show("snapshot transfer", self.bytes, began.elapsed());
         }
-        said.insert(text.0, now());
+        logged_at.insert(text.0, now());
     }
 }
 
@@ -101,9 +109,9 @@ fn show(what: &str, bytes: u64, took: Duration) {
 async fn start(id: u64, at: SocketAddr, data: &Path) -> Outcome<(KvNode, String)> {
     let endpoint = Endpoint::bind(at).await?;
     let address = endpoint.local_addr()?.to_string();
-    let folder = data.join(format!("snapshot-{id}"));
-    std::fs::create_dir_all(&folder)?;
-    let mut config = NodeConfig::new(CLUSTER, id, folder);
+    let directory = data.join(format!("snapshot-{id}"));
+    std::fs::create_dir_all(&directory)?;
+    let mut config = NodeConfig::new(CLUSTER, id, directory);
     config.snapshot_after = u64::MAX;
     Ok((KvNode::start(endpoint, config).await?, address))
 }
@@ -112,27 +120,27 @@ async fn start(id: u64, at: SocketAddr, data: &Path) -> Outcome<(KvNode, String)
 pub(crate) async fn serve(ip: IpAddr, data: &Path) -> Outcome<Vec<KvNode>> {
     baseline::serve(ip, data).await?;
     let mut nodes = Vec::new();
-    for (id, port) in JOINS {
+    for (id, port) in JOINING_NODES {
         nodes.push(start(id, (ip, port).into(), data).await?.0);
     }
     Ok(nodes)
 }
 
 /// A task that writes continuously.
-struct Writing {
-    ends: Arc<AtomicBool>,
+struct Writer {
+    stop: Arc<AtomicBool>,
     task: JoinHandle<Outcome<Writes>>,
 }
 
-impl Writing {
+impl Writer {
     fn begin(client: &KvClient) -> Self {
-        let ends = Arc::new(AtomicBool::new(false));
-        let task = tokio::spawn(write(client.clone(), ends.clone()));
-        Writing { ends, task }
+        let stop = Arc::new(AtomicBool::new(false));
+        let task = tokio::spawn(write(client.clone(), stop.clone()));
+        Writer { stop, task }
     }
 
     async fn end(self) -> Outcome<Writes> {
-        self.ends.store(true, Ordering::Relaxed);
+        self.stop.store(true, Ordering::Relaxed);
         self.task.await?
     }
 }
@@ -140,10 +148,10 @@ impl Writing {
 /// The start and end time of each write.
 type Writes = Vec<Range<Instant>>;
 
-/// Writes in a loop until `ends` is set.
-async fn write(client: KvClient, ends: Arc<AtomicBool>) -> Outcome<Writes> {
+/// Writes in a loop until `stop` is set.
+async fn write(client: KvClient, stop: Arc<AtomicBool>) -> Outcome<Writes> {
     let mut writes = Vec::new();
-    while !ends.load(Ordering::Relaxed) {
+    while !stop.load(Ordering::Relaxed) {
         let (key, begin) = (format!("small/{}", writes.len() % 100), now());
         client.put(key, "x").await?;
         writes.push(begin..now());
@@ -181,7 +189,7 @@ async fn join(bytes: u64, (id, at): (u64, SocketAddr), client: &KvClient) -> Out
     client.add_learner(id, &at.to_string()).await?;
     let there = client.put("last", "x").await?;
     while client.status(&at.to_string()).await?.applied_index < there {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     show("until it was up to date", bytes, begin.elapsed());
     Ok(client.remove_learner(id).await?)
@@ -192,7 +200,7 @@ pub(crate) async fn run(
     mib: u64,
     (here, there): (IpAddr, IpAddr),
     data: &Path,
-    travels: &Travels,
+    transfers: &TransferLog,
 ) -> Outcome<()> {
     let (mut nodes, mut members) = (Vec::new(), BTreeMap::new());
     for id in 1..=3 {
@@ -211,33 +219,33 @@ pub(crate) async fn run(
     }
     snapshot_all(&nodes).await?;
     let elections = nodes[0].status().term;
-    let [first, second] = JOINS.map(|(id, port)| (id, SocketAddr::new(there, port)));
+    let [first, second] = JOINING_NODES.map(|(id, port)| (id, SocketAddr::new(there, port)));
 
     println!("a state of {mib} MiB");
     let file = baseline::file(bytes, data)?;
     show("a bare stream", bytes, bare(bytes, there).await?);
     show("from file to file", bytes, from_file(&file, there).await?);
     join(bytes, first, &client).await?;
-    let writing = Writing::begin(&client);
-    tokio::time::sleep(BEFORE).await;
-    let before = writing.end().await?;
-    println!("beside one who writes");
-    let writing = Writing::begin(&client);
+    let writer = Writer::begin(&client);
+    tokio::time::sleep(BASELINE_TIME).await;
+    let before = writer.end().await?;
+    println!("with a concurrent writer");
+    let writer = Writer::begin(&client);
     show("a bare stream", bytes, bare(bytes, there).await?);
-    let beside = writing.end().await?;
-    let writing = Writing::begin(&client);
+    let beside = writer.end().await?;
+    let writer = Writer::begin(&client);
     show("from file to file", bytes, from_file(&file, there).await?);
-    writing.end().await?;
-    let writing = Writing::begin(&client);
+    writer.end().await?;
+    let writer = Writer::begin(&client);
     join(bytes, second, &client).await?;
-    let mut during = writing.end().await?;
+    let mut during = writer.end().await?;
     println!("99th percentile of writes");
     show_p99("before", &before);
-    show_p99("beside the bare stream", &beside);
+    show_p99("during the bare stream", &beside);
     show_p99("during the whole join", &during);
-    let travel = travels.last().ok_or("no snapshot was sent")?;
-    during.retain(|write| write.end > travel.start && write.start < travel.end);
-    show_p99("while the snapshot travels", &during);
+    let transfer = transfers.last().ok_or("no snapshot was sent")?;
+    during.retain(|write| write.end > transfer.start && write.start < transfer.end);
+    show_p99("during the transfer", &during);
     println!("elections: {}", nodes[0].status().term - elections);
     Ok(())
 }

@@ -22,23 +22,23 @@ use openraft::error::{PayloadTooLarge, RPCError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{LogId, RPCTypes, RaftLogId, RaftTypeConfig, Vote};
 
-use super::beats::Beaten;
+use super::heartbeats::HeartbeatResult;
 use super::{Outcome, RaftFailure, RaftPeer, network, unreachable};
+use crate::net::failure::Failure;
 use crate::net::lock;
 use crate::net::peer::{Class, Peer};
-use crate::net::verdict::Failure;
 use crate::wire::APPEND;
-use crate::wire::is_torn;
+use crate::wire::has_inconsistent_entries;
 
 /// An append is aborted after this time, which is enough for one megabyte at 150 kbit/s.
-const PATIENCE: Duration = Duration::from_secs(60);
+const APPEND_TIMEOUT: Duration = Duration::from_secs(60);
 
-type Answered<C> =
+type AppendResult<C> =
     Result<AppendEntriesResponse<<C as RaftTypeConfig>::NodeId>, (Failure, Option<u64>)>;
-type Call<C> = Pin<Box<dyn Future<Output = Answered<C>> + Send>>;
+type Call<C> = Pin<Box<dyn Future<Output = AppendResult<C>> + Send>>;
 
 /// An append that is in flight to a peer.
-pub(super) struct Underway<C: RaftTypeConfig> {
+pub(super) struct InFlightAppend<C: RaftTypeConfig> {
     vote: Vote<C::NodeId>,
     /// The entry before the first one.
     prev: Option<LogId<C::NodeId>>,
@@ -53,14 +53,14 @@ fn begin<C: RaftTypeConfig>(peer: &Arc<Peer>, body: Bytes) -> Call<C> {
     let peer = Arc::clone(peer);
     Box::pin(async move {
         // Connect first, so that the latency sample excludes the handshake.
-        let opened = peer.connection(Class::Log).client(PATIENCE).await;
+        let opened = peer.connection(Class::Log).client(APPEND_TIMEOUT).await;
         opened.map_err(|failure| (failure, None))?;
         let sent = peer.clock.now();
-        let answered: Answered<C> = peer.call(Class::Log, APPEND, body, PATIENCE).await;
-        if answered.as_ref().is_ok_and(|it| it.is_success()) {
+        let result: AppendResult<C> = peer.call(Class::Log, APPEND, body, APPEND_TIMEOUT).await;
+        if result.as_ref().is_ok_and(|it| it.is_success()) {
             peer.record_write(sent);
         }
-        answered
+        result
     })
 }
 
@@ -68,66 +68,72 @@ fn last_of<C: RaftTypeConfig>(rpc: &AppendEntriesRequest<C>) -> Option<LogId<C::
     rpc.entries.last().map(|entry| entry.get_log_id().clone())
 }
 
-impl<C: RaftTypeConfig> Underway<C> {
+impl<C: RaftTypeConfig> InFlightAppend<C> {
     /// Returns whether the entries in flight are a prefix of the request's entries.
-    fn begins(&self, rpc: &AppendEntriesRequest<C>) -> bool {
+    fn is_prefix_of(&self, rpc: &AppendEntriesRequest<C>) -> bool {
         let is_same = self.vote == rpc.vote && self.prev == rpc.prev_log_id;
         is_same && self.last <= last_of(rpc)
     }
 }
 
 impl<C: RaftTypeConfig> RaftPeer<C> {
-    /// Sends entries, or keeps waiting for those already in flight. Returns within `patience`.
+    /// Sends entries, or keeps waiting for those already in flight. Returns within `timeout`.
     pub(super) async fn append(
         &mut self,
         rpc: AppendEntriesRequest<C>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Outcome<C, AppendEntriesResponse<C::NodeId>, RaftFailure<C>> {
-        if is_torn(&rpc) {
+        if has_inconsistent_entries(&rpc) {
             // The error makes openraft decide again what to send, which may be a snapshot.
             let why = "the log has changed while it was read";
             return Err(RPCError::Network(network(&why)));
         }
-        let known = self.progress().underway.take();
-        let mut underway = match known.filter(|underway| underway.begins(&rpc)) {
-            Some(underway) => underway,
+        let known = self.progress().in_flight.take();
+        let mut in_flight = match known.filter(|in_flight| in_flight.is_prefix_of(&rpc)) {
+            Some(in_flight) => in_flight,
             None => self.begin(&rpc)?,
         };
         let last = last_of(&rpc);
         let committed = rpc.leader_commit;
         drop(rpc.entries);
-        let half = patience / 2;
-        if let Ok(answered) = tokio::time::timeout(half, &mut underway.call).await {
-            return self.on_answer(&underway, last, answered, patience);
+        let half = timeout / 2;
+        if let Ok(result) = tokio::time::timeout(half, &mut in_flight.call).await {
+            return self.on_response(&in_flight, last, result, timeout);
         }
-        let (peer, body) = (self.peer.clone(), self.beat(&underway, committed)?);
-        let beats = &mut self.progress().beats;
-        if beats.is_waiting() {
+        let (peer, body) = (
+            self.peer.clone(),
+            self.encode_heartbeat(&in_flight, committed)?,
+        );
+        let heartbeats = &mut self.progress().heartbeats;
+        if heartbeats.is_waiting() {
             // A peer with a stalled disk has acknowledged all packets by now. Without a ping, it
             // would look as silent as a dead peer.
-            peer.connection(Class::Log).prod();
+            peer.connection(Class::Log).send_ping();
         }
-        beats.send(&peer, body, patience * 2);
+        heartbeats.send(&peer, body, timeout * 2);
         tokio::select! {
             biased;
-            answered = &mut underway.call => {
-                self.on_answer(&underway, last, answered, patience)
+            result = &mut in_flight.call => {
+                self.on_response(&in_flight, last, result, timeout)
             }
-            beaten = beats.newest(half) => match beaten {
-                Some(beaten) => self.on_beat(underway, beaten, patience),
-                None => self.on_late(underway, patience),
+            heartbeat_result = heartbeats.newest(half) => match heartbeat_result {
+                Some(heartbeat_result) => self.on_heartbeat_result(in_flight, heartbeat_result, timeout),
+                None => self.on_late(in_flight, timeout),
             }
         }
     }
 
-    fn begin(&self, rpc: &AppendEntriesRequest<C>) -> Outcome<C, Underway<C>, RaftFailure<C>> {
+    fn begin(
+        &self,
+        rpc: &AppendEntriesRequest<C>,
+    ) -> Outcome<C, InFlightAppend<C>, RaftFailure<C>> {
         let body = self.request(rpc)?;
         let (entries, bytes) = (rpc.entries.len(), body.len());
         if let Some(hint) = lock(&self.peer.budget).hint(entries, bytes) {
             let too_large = PayloadTooLarge::new_entries_hint(hint);
             return Err(RPCError::PayloadTooLarge(too_large));
         }
-        Ok(Underway {
+        Ok(InFlightAppend {
             vote: rpc.vote.clone(),
             prev: rpc.prev_log_id.clone(),
             last: last_of(rpc),
@@ -140,14 +146,14 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
 
     /// Encodes a heartbeat that carries the commit index, and checks that the peer has the entry
     /// before those in flight.
-    fn beat(
+    fn encode_heartbeat(
         &self,
-        underway: &Underway<C>,
+        in_flight: &InFlightAppend<C>,
         committed: Option<LogId<C::NodeId>>,
     ) -> Outcome<C, Bytes, RaftFailure<C>> {
         let rpc = AppendEntriesRequest::<C> {
-            vote: underway.vote.clone(),
-            prev_log_id: underway.prev.clone(),
+            vote: in_flight.vote.clone(),
+            prev_log_id: in_flight.prev.clone(),
             entries: Vec::new(),
             leader_commit: committed,
         };
@@ -155,55 +161,57 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
     }
 
     fn request(&self, rpc: &AppendEntriesRequest<C>) -> Outcome<C, Bytes, RaftFailure<C>> {
-        let body = self.shared.head().request(rpc);
+        let body = self.shared.header().request(rpc);
         body.map_err(|error| RPCError::Unreachable(unreachable(&error)))
     }
 
     /// Handles the result of the append.
-    fn on_answer(
+    fn on_response(
         &self,
-        underway: &Underway<C>,
+        in_flight: &InFlightAppend<C>,
         wanted: Option<LogId<C::NodeId>>,
-        answered: Answered<C>,
-        patience: Duration,
+        result: AppendResult<C>,
+        timeout: Duration,
     ) -> Outcome<C, AppendEntriesResponse<C::NodeId>, RaftFailure<C>> {
         let kind = (Class::Log, RPCTypes::AppendEntries);
-        let response = answered.map_err(|failed| self.failed(kind, failed, patience))?;
-        lock(&self.peer.budget).on_answer(underway.bytes);
+        let response = result.map_err(|failed| self.failed(kind, failed, timeout))?;
+        lock(&self.peer.budget).on_response(in_flight.bytes);
         Ok(match response {
             // The request has more entries than the append that was in flight.
-            AppendEntriesResponse::Success if underway.last != wanted => {
-                AppendEntriesResponse::PartialSuccess(underway.last.clone())
+            AppendEntriesResponse::Success if in_flight.last != wanted => {
+                AppendEntriesResponse::PartialSuccess(in_flight.last.clone())
             }
             response => response,
         })
     }
 
     /// Handles a heartbeat result that arrives while the append is still in flight.
-    fn on_beat(
+    fn on_heartbeat_result(
         &mut self,
-        underway: Underway<C>,
-        beaten: Beaten<C>,
-        patience: Duration,
+        in_flight: InFlightAppend<C>,
+        heartbeat_result: HeartbeatResult<C>,
+        timeout: Duration,
     ) -> Outcome<C, AppendEntriesResponse<C::NodeId>, RaftFailure<C>> {
         let action = RPCTypes::AppendEntries;
-        match beaten.map_err(|(failure, verdict)| self.told(action, &failure, verdict, patience))? {
+        match heartbeat_result
+            .map_err(|(failure, handling)| self.to_rpc_error(action, &failure, handling, timeout))?
+        {
             AppendEntriesResponse::Success => {}
             response => return Ok(response),
         }
         let is_open = self.peer.connection(Class::Log).open_number().is_some();
-        if is_open && self.is_overdue(&underway) && self.peer.is_silent(Class::Log, patience * 2) {
+        if is_open && self.is_overdue(&in_flight) && self.peer.is_silent(Class::Log, timeout * 2) {
             // The control connection works but the log connection is silent, so the append is lost.
-            return Err(self.give_up(Class::Log, patience));
+            return Err(self.close_silent(Class::Log, timeout));
         }
-        self.shorten(&underway);
-        let prev = underway.prev.clone();
-        self.progress().underway = Some(underway);
+        self.shrink_budget(&in_flight);
+        let prev = in_flight.prev.clone();
+        self.progress().in_flight = Some(in_flight);
         match prev {
             Some(_) => Ok(AppendEntriesResponse::PartialSuccess(prev)),
             // openraft cannot represent a partial success without any entry.
             None => Err(RPCError::Timeout(
-                self.timeout(RPCTypes::AppendEntries, patience),
+                self.timeout(RPCTypes::AppendEntries, timeout),
             )),
         }
     }
@@ -212,45 +220,41 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
     /// still acknowledges packets is assumed to have a slow disk, and keeps its connections.
     fn on_late(
         &mut self,
-        underway: Underway<C>,
-        patience: Duration,
+        in_flight: InFlightAppend<C>,
+        timeout: Duration,
     ) -> Outcome<C, AppendEntriesResponse<C::NodeId>, RaftFailure<C>> {
-        let is_silent = |class| self.peer.is_silent(class, patience);
-        if self.is_overdue(&underway) && is_silent(Class::Log) && is_silent(Class::Control) {
-            self.give_up(Class::Control, patience);
-            return Err(self.give_up(Class::Log, patience));
+        let is_silent = |class| self.peer.is_silent(class, timeout);
+        if self.is_overdue(&in_flight) && is_silent(Class::Log) && is_silent(Class::Control) {
+            self.close_silent(Class::Control, timeout);
+            return Err(self.close_silent(Class::Log, timeout));
         }
-        self.shorten(&underway);
-        self.progress().underway = Some(underway);
-        let timeout = self.timeout(RPCTypes::AppendEntries, patience);
+        self.shrink_budget(&in_flight);
+        self.progress().in_flight = Some(in_flight);
+        let timeout = self.timeout(RPCTypes::AppendEntries, timeout);
         Err(RPCError::Timeout(timeout))
     }
 
     /// Returns whether the append has taken longer than the measured latency explains.
-    fn is_overdue(&self, underway: &Underway<C>) -> bool {
+    fn is_overdue(&self, in_flight: &InFlightAppend<C>) -> bool {
         let limit = |class| self.peer.silence_limit(class, Duration::ZERO);
-        self.peer.clock.now() - underway.begun > limit(Class::Log).max(limit(Class::Control))
+        self.peer.clock.now() - in_flight.begun > limit(Class::Log).max(limit(Class::Control))
     }
 
     /// Closes a silent connection, and returns the error to report to openraft.
-    fn give_up(
+    fn close_silent(
         &self,
         class: Class,
-        patience: Duration,
+        timeout: Duration,
     ) -> RPCError<C::NodeId, C::Node, RaftFailure<C>> {
-        let failure = Failure::Late { heard: false };
+        let failure = Failure::TimedOut { heard: false };
         let number = self.peer.connection(class).open_number();
-        self.failed(
-            (class, RPCTypes::AppendEntries),
-            (failure, number),
-            patience,
-        )
+        self.failed((class, RPCTypes::AppendEntries), (failure, number), timeout)
     }
 
     /// Shrinks the byte budget if an append of several entries is overdue.
-    fn shorten(&self, underway: &Underway<C>) {
-        if underway.entries > 1 && self.is_overdue(underway) {
-            lock(&self.peer.budget).on_late(underway.bytes);
+    fn shrink_budget(&self, in_flight: &InFlightAppend<C>) {
+        if in_flight.entries > 1 && self.is_overdue(in_flight) {
+            lock(&self.peer.budget).on_late(in_flight.bytes);
         }
     }
 }

@@ -20,32 +20,36 @@ fn slow_append_continues_past_its_deadline() {
     block_on(async {
         let net = net(identity(1)).await;
         let appends = Arc::new(AtomicUsize::new(0));
-        let beats = Arc::new(AtomicUsize::new(0));
-        let counts = (appends.clone(), beats.clone());
+        let heartbeats = Arc::new(AtomicUsize::new(0));
+        let counts = (appends.clone(), heartbeats.clone());
         let addr = fake(hello_of(2).await, move |_, body| {
-            let (appends, beats) = counts.clone();
+            let (appends, heartbeats) = counts.clone();
             async move {
                 if is_heartbeat(&body) {
-                    beats.fetch_add(1, Ordering::SeqCst);
+                    heartbeats.fetch_add(1, Ordering::SeqCst);
                     return Ok(success());
                 }
                 appends.fetch_add(1, Ordering::SeqCst);
                 // Simulate a slow path by waiting for three heartbeats.
-                while beats.load(Ordering::SeqCst) < 3 {
+                while heartbeats.load(Ordering::SeqCst) < 3 {
                     tokio::task::yield_now().await;
                 }
                 Ok(success())
             }
         });
         let mut peer = peer_at(&net, addr.await).await;
-        let mut partly = 0;
+        let mut partial_successes = 0;
         while let AppendEntriesResponse::PartialSuccess(upto) =
             append(&mut peer, large(), TTL).await.unwrap()
         {
-            assert_eq!(upto, Some(log_id(1, 1, 6)), "as far as it has it");
-            partly += 1;
+            assert_eq!(
+                upto,
+                Some(log_id(1, 1, 6)),
+                "the entry before the one in flight"
+            );
+            partial_successes += 1;
         }
-        assert!(partly >= 2, "{partly}");
+        assert!(partial_successes >= 2, "{partial_successes}");
         assert_eq!(appends.load(Ordering::SeqCst), 1, "sent once");
     });
 }
@@ -66,16 +70,16 @@ fn lost_append_is_resent_on_new_connection() {
             }
         });
         let mut peer = peer_at(&net, addr.await).await;
-        let mut given_up = 0;
+        let mut aborted = 0;
         loop {
             match append(&mut peer, large(), TTL / 4).await {
                 Ok(AppendEntriesResponse::Success) => break,
                 Ok(AppendEntriesResponse::PartialSuccess(_)) | Err(RPCError::Timeout(_)) => {}
-                Err(RPCError::Unreachable(_)) => given_up += 1,
+                Err(RPCError::Unreachable(_)) => aborted += 1,
                 other => panic!("{other:?}"),
             }
         }
-        assert!(given_up > 0);
+        assert!(aborted > 0);
         assert_eq!(appends.load(Ordering::SeqCst), 2);
         assert_eq!(net.peer_health(&2).unwrap().log.opened, 2);
     });

@@ -12,28 +12,28 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{LogId, RaftTypeConfig, Vote};
 use tokio::task::JoinSet;
 
+use crate::net::failure::{Failure, FailureHandling};
 use crate::net::peer::{Class, Peer};
-use crate::net::verdict::{Failure, Verdict};
 use crate::wire::APPEND;
 
 /// The limit on heartbeats in flight. It allows an RTT of more than 1 s, and bounds the calls to a
 /// hung peer.
 const IN_FLIGHT_MAX: usize = 32;
 
-pub(super) type Beaten<C> =
-    Result<AppendEntriesResponse<<C as RaftTypeConfig>::NodeId>, (Failure, Verdict)>;
+pub(super) type HeartbeatResult<C> =
+    Result<AppendEntriesResponse<<C as RaftTypeConfig>::NodeId>, (Failure, FailureHandling)>;
 type Subject<N> = (Vote<N>, Option<LogId<N>>);
 
 /// The heartbeats in flight on one replication stream.
-pub(super) struct Beats<C: RaftTypeConfig> {
+pub(super) struct Heartbeats<C: RaftTypeConfig> {
     subject: Option<Subject<C::NodeId>>,
-    calls: JoinSet<(u64, Beaten<C>)>,
+    calls: JoinSet<(u64, HeartbeatResult<C>)>,
     sent: u64,
 }
 
-impl<C: RaftTypeConfig> Beats<C> {
+impl<C: RaftTypeConfig> Heartbeats<C> {
     pub(super) fn new() -> Self {
-        Beats {
+        Heartbeats {
             subject: None,
             calls: JoinSet::new(),
             sent: 0,
@@ -61,18 +61,18 @@ impl<C: RaftTypeConfig> Beats<C> {
         let (peer, number) = (peer.clone(), self.sent);
         self.calls.spawn(async move {
             let result = peer.call_while_alive(APPEND, body, silence).await;
-            let judge = |(failure, connection)| {
+            let classify = |(failure, connection)| {
                 let control = peer.connection(Class::Control);
-                let verdict = control.on_failure(&failure, connection);
-                (failure, verdict)
+                let handling = control.on_failure(&failure, connection);
+                (failure, handling)
             };
-            (number, result.map_err(judge))
+            (number, result.map_err(classify))
         });
     }
 
     /// Waits up to `timeout` for the last heartbeat, and returns the newest result.
-    pub(super) async fn newest(&mut self, timeout: Duration) -> Option<Beaten<C>> {
-        let mut newest: Option<(u64, Beaten<C>)> = None;
+    pub(super) async fn newest(&mut self, timeout: Duration) -> Option<HeartbeatResult<C>> {
+        let mut newest: Option<(u64, HeartbeatResult<C>)> = None;
         let collect = async {
             while let Some(Ok((number, result))) = self.calls.join_next().await {
                 if newest.as_ref().is_none_or(|(known, _)| *known < number) {

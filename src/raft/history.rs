@@ -14,23 +14,23 @@ pub(crate) const RUNS_MAX: usize = 16;
 pub(crate) const RECORDS_MAX: usize = 1_024;
 
 /// An encoded node ID.
-pub(crate) type Name = Vec<u8>;
+pub(crate) type EncodedId = Vec<u8>;
 
 /// A log position. A node that keeps its data never falls behind a position that it has reported.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Mark {
+pub(crate) struct LogPosition {
     pub(crate) term: u64,
     /// The number of entries, including purged ones.
     pub(crate) entries: u64,
 }
 
-impl Mark {
-    fn reaches(self, other: Mark) -> bool {
+impl LogPosition {
+    fn reaches(self, other: LogPosition) -> bool {
         self.term >= other.term && self.entries >= other.entries
     }
 
-    fn join(self, other: Mark) -> Mark {
-        Mark {
+    fn join(self, other: LogPosition) -> LogPosition {
+        LogPosition {
             term: self.term.max(other.term),
             entries: self.entries.max(other.entries),
         }
@@ -41,7 +41,7 @@ impl Mark {
 struct Run {
     nonce: u64,
     /// The log position at the end of the run or, for the latest run, the durably committed one.
-    mark: Mark,
+    position: LogPosition,
 }
 
 /// The identity and latest runs of one data directory.
@@ -58,19 +58,19 @@ pub(crate) struct History {
 impl History {
     /// Starts the first run of a new directory.
     pub(crate) fn new(directory: u128, nonce: u64) -> Self {
-        let mark = Mark::default();
+        let position = LogPosition::default();
         History {
             directory,
             count: 0,
             earlier: VecDeque::new(),
-            latest: Run { nonce, mark },
+            latest: Run { nonce, position },
         }
     }
 
     /// Starts another run. `found` is the position of the log when it was opened.
-    pub(crate) fn restart(&mut self, nonce: u64, found: Mark) {
+    pub(crate) fn restart(&mut self, nonce: u64, found: LogPosition) {
         self.earlier.push_back(Run {
-            mark: found,
+            position: found,
             ..self.latest
         });
         if self.earlier.len() > RUNS_MAX {
@@ -80,12 +80,12 @@ impl History {
         self.latest.nonce = nonce;
     }
 
-    pub(crate) fn mark(&self) -> Mark {
-        self.latest.mark
+    pub(crate) fn position(&self) -> LogPosition {
+        self.latest.position
     }
 
-    pub(crate) fn advance(&mut self, mark: Mark) {
-        self.latest.mark = self.latest.mark.join(mark);
+    pub(crate) fn advance(&mut self, position: LogPosition) {
+        self.latest.position = self.latest.position.join(position);
     }
 
     /// Returns the random number that identifies the latest run.
@@ -106,7 +106,7 @@ impl History {
                 .iter()
                 .nth_back(distance - 1)
                 .is_none_or(|run| {
-                    run.nonce == older.latest.nonce && run.mark.reaches(older.latest.mark)
+                    run.nonce == older.latest.nonce && run.position.reaches(older.latest.position)
                 }),
         };
         self.directory == older.directory && includes
@@ -119,68 +119,68 @@ impl History {
 
 /// The data directory that may use a node ID.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) enum Holder {
+pub(crate) enum Owner {
     /// Any directory. The next one that connects takes the ID.
-    Anyone,
+    Vacant,
     Known(History),
     /// No directory, because the node has lost data that it acknowledged.
-    Nobody,
+    Barred,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Record {
     /// The number of committed entries when the ID was last readmitted, or 0. A record with a
     /// greater number replaces one with a smaller number.
-    pub(crate) since: u64,
-    pub(crate) holder: Holder,
+    pub(crate) readmitted_at: u64,
+    pub(crate) owner: Owner,
 }
 
 impl Record {
     pub(crate) fn history(&self) -> Option<&History> {
-        match &self.holder {
-            Holder::Known(history) => Some(history),
-            Holder::Anyone | Holder::Nobody => None,
+        match &self.owner {
+            Owner::Known(history) => Some(history),
+            Owner::Vacant | Owner::Barred => None,
         }
     }
 
     /// Returns a summary without the log positions, which change too often to announce each change.
-    pub(crate) fn outline(&self) -> (u64, bool, Option<u64>) {
+    pub(crate) fn summary(&self) -> (u64, bool, Option<u64>) {
         let nonce = self.history().map(History::nonce);
-        (self.since, self.holder == Holder::Nobody, nonce)
+        (self.readmitted_at, self.owner == Owner::Barred, nonce)
     }
 
     /// Merges another node's record of the same ID. If the histories contradict each other, no
     /// directory may use the ID.
     pub(crate) fn merge(&mut self, other: &Record) {
-        if other.since != self.since {
-            if other.since > self.since {
+        if other.readmitted_at != self.readmitted_at {
+            if other.readmitted_at > self.readmitted_at {
                 self.clone_from(other);
             }
             return;
         }
-        match (&mut self.holder, &other.holder) {
-            (Holder::Nobody, _) | (_, Holder::Anyone) => {}
-            (Holder::Known(mine), Holder::Known(theirs)) if mine.continues(theirs) => {
+        match (&mut self.owner, &other.owner) {
+            (Owner::Barred, _) | (_, Owner::Vacant) => {}
+            (Owner::Known(mine), Owner::Known(theirs)) if mine.continues(theirs) => {
                 if mine.count == theirs.count {
-                    mine.advance(theirs.mark());
+                    mine.advance(theirs.position());
                 }
             }
-            (Holder::Known(mine), Holder::Known(theirs)) if !theirs.continues(mine) => {
-                self.holder = Holder::Nobody;
+            (Owner::Known(mine), Owner::Known(theirs)) if !theirs.continues(mine) => {
+                self.owner = Owner::Barred;
             }
-            _ => self.holder = other.holder.clone(),
+            _ => self.owner = other.owner.clone(),
         }
     }
 }
 
-pub(crate) type Roster = BTreeMap<Name, Record>;
+pub(crate) type PeerTable = BTreeMap<EncodedId, Record>;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn at(entries: u64) -> Mark {
-        Mark { term: 1, entries }
+    fn at(entries: u64) -> LogPosition {
+        LogPosition { term: 1, entries }
     }
 
     fn restarted(history: &History, nonce: u64, found: u64) -> History {
@@ -189,9 +189,12 @@ mod tests {
         history
     }
 
-    fn record(since: u64, history: &History) -> Record {
-        let holder = Holder::Known(history.clone());
-        Record { since, holder }
+    fn record(readmitted_at: u64, history: &History) -> Record {
+        let owner = Owner::Known(history.clone());
+        Record {
+            readmitted_at,
+            owner,
+        }
     }
 
     #[test]
@@ -237,8 +240,11 @@ mod tests {
         let mut advanced = first.clone();
         advanced.advance(at(5));
         let (second, fork) = (restarted(&first, 2, 9), restarted(&first, 3, 9));
-        let bare = |since, holder| Record { since, holder };
-        let barred = bare(0, Holder::Nobody);
+        let bare = |readmitted_at, owner| Record {
+            readmitted_at,
+            owner,
+        };
+        let barred = bare(0, Owner::Barred);
         for (a, b, merged) in [
             (
                 record(0, &first),
@@ -255,10 +261,10 @@ mod tests {
             (record(0, &first), barred.clone(), barred.clone()),
             (
                 barred.clone(),
-                bare(4, Holder::Anyone),
-                bare(4, Holder::Anyone),
+                bare(4, Owner::Vacant),
+                bare(4, Owner::Vacant),
             ),
-            (record(4, &fork), bare(4, Holder::Anyone), record(4, &fork)),
+            (record(4, &fork), bare(4, Owner::Vacant), record(4, &fork)),
             (record(4, &fork), record(0, &second), record(4, &fork)),
         ] {
             for (mut mine, theirs) in [(a.clone(), &b), (b.clone(), &a)] {

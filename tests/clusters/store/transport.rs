@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 /// The transport between nodes and clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
-pub(crate) enum Carrier {
+pub(crate) enum Transport {
     /// `RaftNet`, with all of its optimizations and checks.
     Store,
     /// The minimal Raft network that `Tcp` uses, but over aqueduct.
@@ -33,49 +33,49 @@ pub(crate) fn hello() -> Hello {
 
 /// Opens outgoing connections for a node or client.
 #[derive(Clone)]
-pub(crate) enum Door {
+pub(crate) enum Connector {
     /// All connections of a node share a socket.
     Aqueduct(Endpoint),
     Tcp,
 }
 
 /// Accepts a node's incoming connections.
-pub(crate) enum Entrance {
+pub(crate) enum Acceptor {
     Aqueduct(Listener),
     Tcp(TcpListener),
 }
 
-impl Carrier {
+impl Transport {
     /// Binds a node's address.
-    pub(crate) async fn open(self, at: SocketAddr) -> io::Result<(Door, Entrance)> {
+    pub(crate) async fn open(self, at: SocketAddr) -> io::Result<(Connector, Acceptor)> {
         Ok(match self {
-            Carrier::Store | Carrier::Aqueduct => {
+            Transport::Store | Transport::Aqueduct => {
                 let endpoint = Endpoint::bind(at).await?;
                 let listener = endpoint.listen()?;
-                (Door::Aqueduct(endpoint), Entrance::Aqueduct(listener))
+                (Connector::Aqueduct(endpoint), Acceptor::Aqueduct(listener))
             }
-            Carrier::Tcp => (Door::Tcp, Entrance::Tcp(TcpListener::bind(at).await?)),
+            Transport::Tcp => (Connector::Tcp, Acceptor::Tcp(TcpListener::bind(at).await?)),
         })
     }
 
     /// Returns a connector for a client, which accepts no connections.
-    pub(crate) async fn door(self, from: SocketAddr) -> io::Result<Door> {
+    pub(crate) async fn connector(self, from: SocketAddr) -> io::Result<Connector> {
         Ok(match self {
-            Carrier::Store | Carrier::Aqueduct => {
-                Door::Aqueduct(Endpoint::bind(SocketAddr::new(from.ip(), 0)).await?)
+            Transport::Store | Transport::Aqueduct => {
+                Connector::Aqueduct(Endpoint::bind(SocketAddr::new(from.ip(), 0)).await?)
             }
-            Carrier::Tcp => Door::Tcp,
+            Transport::Tcp => Connector::Tcp,
         })
     }
 }
 
-impl Door {
+impl Connector {
     /// Connects an RPC client. The protocol is the same over both transports.
     pub(crate) async fn connect(&self, to: SocketAddr) -> Result<RpcClient, RpcError> {
         let config = ClientConfig::default();
         match self {
-            Door::Aqueduct(from) => RpcClient::connect_from(from, to, hello(), config).await,
-            Door::Tcp => {
+            Connector::Aqueduct(from) => RpcClient::connect_from(from, to, hello(), config).await,
+            Connector::Tcp => {
                 let failed = |error: io::Error| RpcError::NotSent(error.to_string());
                 let stream = TcpStream::connect(to).await.map_err(failed)?;
                 stream.set_nodelay(true).map_err(failed)?;
@@ -85,12 +85,12 @@ impl Door {
     }
 }
 
-impl Entrance {
+impl Acceptor {
     /// Serves all incoming connections.
     pub(crate) async fn serve(self, server: RpcServer) -> io::Result<()> {
         match self {
-            Entrance::Aqueduct(listener) => server.serve(&listener).await,
-            Entrance::Tcp(listener) => loop {
+            Acceptor::Aqueduct(listener) => server.serve(&listener).await,
+            Acceptor::Tcp(listener) => loop {
                 let (stream, _) = listener.accept().await?;
                 stream.set_nodelay(true)?;
                 server.serve_io(stream)?;

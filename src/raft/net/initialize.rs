@@ -9,13 +9,13 @@ use openraft::raft::VoteRequest;
 use openraft::{Raft, RaftTypeConfig, Vote};
 use tokio::task::JoinSet;
 
-use super::verdict::Failure as CallFailure;
-use super::{NodeAddr, PAUSE_MIN, RaftNet};
-use crate::admission::Card;
+use super::failure::Failure as CallFailure;
+use super::{BACKOFF_MIN, NodeAddr, RaftNet};
+use crate::admission::IdentityRecord;
 use crate::elections::Electorate;
-use crate::gate::name_of;
+use crate::gate::encode_id;
+use crate::history::EncodedId;
 use crate::refusal::RefusalCause;
-use crate::roster::Name;
 use crate::wire::RESERVE;
 
 /// How long to wait for all members, before a majority is enough.
@@ -51,16 +51,16 @@ where
     ) -> Result<bool, Failure<C>> {
         let shared = &self.shared;
         let begun = shared.clock.now();
-        let contacted_by = Time::ZERO + shared.settings.pause_max * 4;
+        let contacted_by = Time::ZERO + shared.settings.backoff_max * 4;
         // If this node is not listed, openraft reports the error.
         while nodes.contains_key(&shared.id) {
             let is_established = shared
                 .gate()
-                .is_some_and(|it| it.read(Card::is_established));
+                .is_some_and(|it| it.read(IdentityRecord::is_established));
             if is_established || raft.is_initialized().await? {
                 return Ok(false);
             }
-            let Some(empty) = self.survey(&nodes).await else {
+            let Some(empty) = self.find_empty_nodes(&nodes).await else {
                 return Ok(false);
             };
             let reserved = match self.reserve(&nodes, &empty).await {
@@ -77,7 +77,7 @@ where
             if now >= contacted_by && (reserved == nodes.len() || is_overdue) {
                 break;
             }
-            tokio::time::sleep(PAUSE_MIN / 2).await;
+            tokio::time::sleep(BACKOFF_MIN / 2).await;
         }
         match raft.initialize(nodes).await {
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(false),
@@ -86,7 +86,10 @@ where
     }
 
     /// Returns the other nodes that report an empty log, or `None` if any node has a log.
-    async fn survey(&self, nodes: &BTreeMap<C::NodeId, C::Node>) -> Option<BTreeSet<C::NodeId>> {
+    async fn find_empty_nodes(
+        &self,
+        nodes: &BTreeMap<C::NodeId, C::Node>,
+    ) -> Option<BTreeSet<C::NodeId>> {
         let mut responses = JoinSet::new();
         for (id, node) in nodes.iter().filter(|(id, _)| **id != self.shared.id) {
             let (net, id, node) = (self.clone(), id.clone(), node.clone());
@@ -105,18 +108,19 @@ where
         &self,
         nodes: &BTreeMap<C::NodeId, C::Node>,
         empty: &BTreeSet<C::NodeId>,
-    ) -> Result<usize, Name> {
+    ) -> Result<usize, EncodedId> {
         let shared = &self.shared;
-        let voters = crc32c::crc32c(&name_of(&nodes.keys().collect::<Vec<_>>()));
-        let (Some(identifier), Ok(request)) = (&shared.identifier, shared.head().request(&voters))
+        let voters = crc32c::crc32c(&encode_id(&nodes.keys().collect::<Vec<_>>()));
+        let (Some(identifier), Ok(request)) =
+            (&shared.identifier, shared.header().request(&voters))
         else {
             return Ok(empty.len() + 1);
         };
-        identifier.reserve(&name_of(&shared.id), voters)?;
+        identifier.reserve(&encode_id(&shared.id), voters)?;
         let (mut responses, timeout) = (JoinSet::new(), shared.settings.election_max / 4);
         for (id, node) in nodes.iter().filter(|(id, _)| empty.contains(id)) {
             let (peer, request) = (shared.peer(id, &node.addr()), request.clone());
-            responses.spawn(async move { peer.ask(RESERVE, request, timeout).await });
+            responses.spawn(async move { peer.call_with_retry(RESERVE, request, timeout).await });
         }
         let mut reserved = 1;
         for response in responses.join_all().await {

@@ -5,10 +5,10 @@ use aqueduct_rpc::msg::Hello;
 const SERVICE: &str = "raft";
 
 /// Returns the HELLO service string for these settings.
-pub(super) fn service(alike: &str) -> String {
-    match alike {
+pub(super) fn service(settings: &str) -> String {
+    match settings {
         "" => SERVICE.to_owned(),
-        alike => format!("{SERVICE}; {alike}"),
+        settings => format!("{SERVICE}; {settings}"),
     }
 }
 
@@ -16,8 +16,8 @@ pub(super) fn service(alike: &str) -> String {
 /// because it may run an older release.
 pub(super) fn difference(mine: &Hello, theirs: &Hello) -> Option<String> {
     let [mine, theirs] = [mine, theirs].map(|hello| {
-        let alike = hello.service.strip_prefix(SERVICE);
-        alike.and_then(|alike| alike.strip_prefix("; "))
+        let settings = hello.service.strip_prefix(SERVICE);
+        settings.and_then(|settings| settings.strip_prefix("; "))
     });
     let (mine, theirs) = (mine?, theirs?);
     (mine != theirs)
@@ -31,11 +31,11 @@ mod tests {
 
     #[test]
     fn differing_shared_settings_are_rejected() {
-        let says = |alike: &str| Hello {
-            service: service(alike),
+        let hello = |settings: &str| Hello {
+            service: service(settings),
             ..Hello::default()
         };
-        let (one, other, older) = (says("limits 1"), says("limits 2"), says(""));
+        let (one, other, older) = (hello("limits 1"), hello("limits 2"), hello(""));
         let why = difference(&one, &other).expect("they differ");
         assert!(
             why.contains("limits 1") && why.contains("limits 2"),

@@ -18,13 +18,13 @@ pub(super) enum Failure {
     /// The connection ended during the call.
     Broken(String),
     /// The call timed out. `heard` is true if any packet arrived from the peer during the call.
-    Late { heard: bool },
+    TimedOut { heard: bool },
     /// The peer responded with an error.
     Fault(Fault),
     /// The peer or this node is overloaded, or does not accept the call.
     Refused(String),
     /// The response is malformed.
-    Garbled(String),
+    Malformed(String),
     /// The quorum guard has paused this leader's sending.
     Silent,
 }
@@ -35,9 +35,9 @@ impl Failure {
         match error {
             RpcError::NotSent(_) | RpcError::Unknown(_) => Failure::Broken(error.to_string()),
             RpcError::Closed(_) => Failure::Broken(error.to_string()),
-            RpcError::Deadline { .. } | RpcError::Cancelled { .. } => Failure::Late { heard },
+            RpcError::Deadline { .. } | RpcError::Cancelled { .. } => Failure::TimedOut { heard },
             RpcError::WrongPeer(_) => Failure::NotConnected(error.to_string()),
-            RpcError::Protocol(_) => Failure::Garbled(error.to_string()),
+            RpcError::Protocol(_) => Failure::Malformed(error.to_string()),
             error => Failure::Refused(error.to_string()),
         }
     }
@@ -48,15 +48,15 @@ impl fmt::Display for Failure {
         match self {
             Failure::NotConnected(why) => write!(f, "not connected: {why}"),
             Failure::Broken(why) => write!(f, "the connection broke: {why}"),
-            Failure::Late { heard: true } => {
+            Failure::TimedOut { heard: true } => {
                 f.write_str("the call timed out, but the peer is alive")
             }
-            Failure::Late { heard: false } => {
+            Failure::TimedOut { heard: false } => {
                 f.write_str("the call timed out, and the peer is silent")
             }
             Failure::Fault(fault) => fault.fmt(f),
             Failure::Refused(why) => write!(f, "refused: {why}"),
-            Failure::Garbled(why) => write!(f, "invalid response: {why}"),
+            Failure::Malformed(why) => write!(f, "invalid response: {why}"),
             Failure::Silent => f.write_str("this leader has no quorum and has paused sending"),
         }
     }
@@ -66,7 +66,7 @@ impl std::error::Error for Failure {}
 
 /// The kind of error that is reported to openraft.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Answer {
+pub(super) enum ReportedError {
     /// openraft backs off before it retries.
     Unreachable,
     /// openraft retries at once.
@@ -77,24 +77,24 @@ pub(super) enum Answer {
 
 /// The error to report to openraft, and whether to close the connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Verdict {
-    pub(super) answer: Answer,
-    pub(super) resets: bool,
+pub(super) struct FailureHandling {
+    pub(super) error: ReportedError,
+    pub(super) resets_connection: bool,
 }
 
 /// The recent failures of calls to a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Track {
+pub(super) struct FailureTracker {
     /// The number of consecutive calls on this connection that timed out.
     missed: u32,
     /// Whether a connection has broken since the last response.
     broke: bool,
 }
 
-impl Track {
+impl FailureTracker {
     /// Clears the failures after any response, even an error.
-    pub(super) fn on_answer(&mut self) {
-        *self = Track::default();
+    pub(super) fn on_response(&mut self) {
+        *self = FailureTracker::default();
     }
 
     /// Resets the count of timeouts for a new connection.
@@ -107,76 +107,86 @@ impl Track {
     }
 
     /// Records a failed call, and returns how to handle it.
-    pub(super) fn judge(&mut self, failure: &Failure) -> Verdict {
-        let (answer, resets) = match failure {
-            Failure::NotConnected(_) | Failure::Silent => (Answer::Unreachable, false),
+    pub(super) fn classify(&mut self, failure: &Failure) -> FailureHandling {
+        let (error, resets_connection) = match failure {
+            Failure::NotConnected(_) | Failure::Silent => (ReportedError::Unreachable, false),
             // Retry once without a backoff. The peer may have restarted, and appends are
             // idempotent.
-            Failure::Broken(_) if !self.broke => (Answer::Network, true),
-            Failure::Broken(_) => (Answer::Unreachable, true),
-            Failure::Late { heard: false } => (Answer::Unreachable, true),
-            Failure::Late { heard: true } => {
+            Failure::Broken(_) if !self.broke => (ReportedError::Network, true),
+            Failure::Broken(_) => (ReportedError::Unreachable, true),
+            Failure::TimedOut { heard: false } => (ReportedError::Unreachable, true),
+            Failure::TimedOut { heard: true } => {
                 self.missed += 1;
-                (Answer::Timeout, self.missed >= MISSED_MAX)
+                (ReportedError::Timeout, self.missed >= MISSED_MAX)
             }
             Failure::Fault(Fault {
                 kind: FaultKind::SnapshotBroken,
                 ..
-            }) => (Answer::Network, false),
+            }) => (ReportedError::Network, false),
             Failure::Fault(Fault {
                 kind: FaultKind::NotAdmitted,
                 ..
-            }) => (Answer::Unreachable, true),
-            Failure::Fault(_) | Failure::Refused(_) => (Answer::Unreachable, false),
-            Failure::Garbled(_) => (Answer::Unreachable, true),
+            }) => (ReportedError::Unreachable, true),
+            Failure::Fault(_) | Failure::Refused(_) => (ReportedError::Unreachable, false),
+            Failure::Malformed(_) => (ReportedError::Unreachable, true),
         };
         match failure {
             Failure::Broken(_) => self.broke = true,
-            Failure::Fault(_) => self.on_answer(),
+            Failure::Fault(_) => self.on_response(),
             _ => {}
         }
-        if resets {
+        if resets_connection {
             self.missed = 0;
         }
-        Verdict { answer, resets }
+        FailureHandling {
+            error,
+            resets_connection,
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Answer, Failure, MISSED_MAX, Track, Verdict};
+    use super::{Failure, FailureHandling, FailureTracker, MISSED_MAX, ReportedError};
     use crate::wire::{Fault, FaultKind};
     use aqueduct_rpc::msg::{Mismatch, RpcError, Status, code};
 
-    fn judge(failure: Failure) -> (Answer, bool) {
-        let Verdict { answer, resets } = Track::default().judge(&failure);
-        (answer, resets)
+    fn classify(failure: Failure) -> (ReportedError, bool) {
+        let FailureHandling {
+            error,
+            resets_connection,
+        } = FailureTracker::default().classify(&failure);
+        (error, resets_connection)
     }
 
     #[test]
     fn r2_connect_failure_is_unreachable() {
         let refused = Failure::NotConnected("refused".into());
-        assert_eq!(judge(refused), (Answer::Unreachable, false));
+        assert_eq!(classify(refused), (ReportedError::Unreachable, false));
         let wrong = Mismatch::Wire { got: 1, want: 9 };
         let wrong = Failure::of(RpcError::WrongPeer(wrong), true);
-        assert_eq!(judge(wrong), (Answer::Unreachable, false));
+        assert_eq!(classify(wrong), (ReportedError::Unreachable, false));
     }
 
     #[test]
     fn r2_broken_connection_is_network_error_then_unreachable() {
-        let mut track = Track::default();
+        let mut tracker = FailureTracker::default();
         let broken = Failure::of(RpcError::Unknown("reset".into()), true);
-        let judged = |track: &mut Track| {
-            let verdict = track.judge(&broken);
-            assert!(verdict.resets);
-            track.on_connected();
-            verdict.answer
+        let classified = |tracker: &mut FailureTracker| {
+            let handling = tracker.classify(&broken);
+            assert!(handling.resets_connection);
+            tracker.on_connected();
+            handling.error
         };
-        assert_eq!(judged(&mut track), Answer::Network);
-        assert_eq!(judged(&mut track), Answer::Unreachable);
-        assert_eq!(judged(&mut track), Answer::Unreachable);
-        track.on_answer();
-        assert_eq!(judged(&mut track), Answer::Network, "an answer begins anew");
+        assert_eq!(classified(&mut tracker), ReportedError::Network);
+        assert_eq!(classified(&mut tracker), ReportedError::Unreachable);
+        assert_eq!(classified(&mut tracker), ReportedError::Unreachable);
+        tracker.on_response();
+        assert_eq!(
+            classified(&mut tracker),
+            ReportedError::Network,
+            "a response resets the state"
+        );
     }
 
     #[test]
@@ -184,7 +194,10 @@ mod tests {
         let late = RpcError::Deadline {
             maybe_executed: true,
         };
-        assert_eq!(judge(Failure::of(late, true)), (Answer::Timeout, false));
+        assert_eq!(
+            classify(Failure::of(late, true)),
+            (ReportedError::Timeout, false)
+        );
     }
 
     #[test]
@@ -192,42 +205,61 @@ mod tests {
         let late = RpcError::Deadline {
             maybe_executed: true,
         };
-        assert_eq!(judge(Failure::of(late, false)), (Answer::Unreachable, true));
+        assert_eq!(
+            classify(Failure::of(late, false)),
+            (ReportedError::Unreachable, true)
+        );
     }
 
     #[test]
     fn r2_three_consecutive_timeouts_reset_connection() {
-        let mut track = Track::default();
-        let late = Failure::Late { heard: true };
+        let mut tracker = FailureTracker::default();
+        let late = Failure::TimedOut { heard: true };
         for round in 0..4 {
             for missed in 1..=MISSED_MAX {
-                let verdict = track.judge(&late);
-                assert_eq!(verdict.resets, missed == MISSED_MAX, "round {round}");
+                let handling = tracker.classify(&late);
+                assert_eq!(
+                    handling.resets_connection,
+                    missed == MISSED_MAX,
+                    "round {round}"
+                );
             }
-            track.on_connected();
-            assert_eq!(track.missed(), 0);
+            tracker.on_connected();
+            assert_eq!(tracker.missed(), 0);
         }
-        track.judge(&late);
-        track.judge(&late);
-        track.on_answer();
-        assert!(!track.judge(&late).resets, "an answer ends the count");
+        tracker.classify(&late);
+        tracker.classify(&late);
+        tracker.on_response();
+        assert!(
+            !tracker.classify(&late).resets_connection,
+            "a response resets the count"
+        );
     }
 
     #[test]
     fn r2_fatal_peer_error_is_unreachable() {
         let fatal = Fault::new(FaultKind::Fatal, "the disk");
-        assert_eq!(judge(Failure::Fault(fatal)), (Answer::Unreachable, false));
+        assert_eq!(
+            classify(Failure::Fault(fatal)),
+            (ReportedError::Unreachable, false)
+        );
     }
 
     #[test]
     fn other_failures_are_reported_as_unreachable() {
         let busy = RpcError::Remote(Status::refused(code::OVERLOADED, "busy"));
-        assert_eq!(judge(Failure::of(busy, true)), (Answer::Unreachable, false));
-        let garbled = RpcError::Protocol("what?".into());
         assert_eq!(
-            judge(Failure::of(garbled, true)),
-            (Answer::Unreachable, true)
+            classify(Failure::of(busy, true)),
+            (ReportedError::Unreachable, false)
         );
-        assert_eq!(judge(Failure::Silent), (Answer::Unreachable, false));
+        let malformed = RpcError::Protocol("what?".into());
+        assert_eq!(
+            classify(Failure::of(malformed, true)),
+            (ReportedError::Unreachable, true)
+        );
+        assert_eq!(
+            classify(Failure::Silent),
+            (ReportedError::Unreachable, false)
+        );
     }
 }

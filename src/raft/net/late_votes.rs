@@ -14,16 +14,17 @@ use openraft::raft::{VoteRequest, VoteResponse};
 use openraft::{Raft, RaftTypeConfig, Vote};
 use tokio::sync::oneshot;
 
+use super::failure::{Failure, FailureHandling};
 use super::peer::{Class, Peer};
-use super::verdict::{Failure, Verdict};
 use super::{Shared, lock};
 use crate::elections::is_quorum;
 use crate::wire::VOTE;
 
-type Voted<C> = Result<VoteResponse<<C as RaftTypeConfig>::NodeId>, (Failure, Verdict)>;
+type VoteResult<C> =
+    Result<VoteResponse<<C as RaftTypeConfig>::NodeId>, (Failure, FailureHandling)>;
 
 /// The votes for this node's latest candidacy.
-pub(super) struct Ballot<C: RaftTypeConfig> {
+pub(super) struct VoteTally<C: RaftTypeConfig> {
     vote: Vote<C::NodeId>,
     granted: BTreeSet<C::NodeId>,
     has_late_votes: bool,
@@ -37,14 +38,14 @@ impl<C: RaftTypeConfig> Shared<C> {
         (voter, peer): (C::NodeId, Arc<Peer>),
         (request, body): (VoteRequest<C::NodeId>, Bytes),
         silence: Duration,
-    ) -> oneshot::Receiver<Voted<C>> {
+    ) -> oneshot::Receiver<VoteResult<C>> {
         let (shared, (done, result)) = (self.clone(), oneshot::channel());
         tokio::spawn(async move {
             let control = peer.connection(Class::Control);
             // Ignore errors, because the request below reports a failure to connect.
             let _ = control.client(shared.settings.connect_timeout).await;
             let begun = peer.clock.now();
-            let voted: Voted<C> = peer.ask(VOTE, body, silence).await;
+            let voted: VoteResult<C> = peer.call_with_retry(VOTE, body, silence).await;
             let response = voted.as_ref().ok().cloned();
             if response.as_ref().is_some_and(|it| it.vote_granted) {
                 peer.record_write(begun);
@@ -91,20 +92,20 @@ impl<C: RaftTypeConfig> Shared<C> {
         voter: C::NodeId,
         is_late: bool,
     ) -> Option<BTreeSet<C::NodeId>> {
-        let mut ballot = lock(&self.ballot);
-        ballot.take_if(|it| it.vote < *vote);
+        let mut tally = lock(&self.tally);
+        tally.take_if(|it| it.vote < *vote);
         // openraft stores its own vote before it requests others.
-        let ballot = ballot.get_or_insert_with(|| Ballot {
+        let tally = tally.get_or_insert_with(|| VoteTally {
             vote: vote.clone(),
             granted: BTreeSet::from([self.id.clone()]),
             has_late_votes: false,
         });
-        if ballot.vote != *vote {
+        if tally.vote != *vote {
             return None;
         }
-        ballot.granted.insert(voter);
-        ballot.has_late_votes |= is_late;
-        ballot.has_late_votes.then(|| ballot.granted.clone())
+        tally.granted.insert(voter);
+        tally.has_late_votes |= is_late;
+        tally.has_late_votes.then(|| tally.granted.clone())
     }
 }
 
