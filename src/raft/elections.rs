@@ -134,13 +134,13 @@ pub async fn elections<C: RaftTypeConfig>(
             let delay = if view.is_in_own_slot() {
                 soon
             } else {
-                pre_vote_backoff.next_pause()
+                pre_vote_backoff.next_delay()
             };
             sleep(delay).await;
         } else if is_still_due(&raft, &view).await && raft.trigger().elect().await.is_ok() {
             let mut metrics = raft.server_metrics();
             let decided = metrics.wait_for(|metrics| metrics.state != ServerState::Candidate);
-            if timeout(campaign_backoff.next_pause(), decided)
+            if timeout(campaign_backoff.next_delay(), decided)
                 .await
                 .is_ok()
             {

@@ -321,7 +321,7 @@ where
         // semaphore is never closed.
         let _permit = match cx.method {
             SNAPSHOT => None,
-            _ if body.is_here() => None,
+            _ if body.is_buffered() => None,
             _ => self.large_requests.acquire().await.ok(),
         };
         let peer = &cx.peer;

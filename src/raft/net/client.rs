@@ -386,7 +386,7 @@ where
             self.shared.settings.backoff_max,
             self.peer.seed,
         );
-        Backoff::new(std::iter::repeat_with(move || delays.next_pause()))
+        Backoff::new(std::iter::repeat_with(move || delays.next_delay()))
     }
 }
 

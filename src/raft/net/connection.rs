@@ -239,7 +239,7 @@ impl Connection {
     }
 
     fn closed(&self, why: String) -> Phase {
-        let delay = self.lock().backoff.next_pause();
+        let delay = self.lock().backoff.next_delay();
         tracing::debug!(addr = %self.target.addr, %why, ?delay, "cannot connect to a Raft peer");
         let until = self.clock.now() + delay;
         Phase::Closed { until, why }
@@ -295,7 +295,7 @@ impl Connection {
     /// Sends a ping if the connection is open.
     pub(super) fn send_ping(&self) {
         if let Phase::Open(client, _) = &*self.phase.borrow() {
-            client.prod();
+            client.send_ping();
         }
     }
 

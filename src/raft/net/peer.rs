@@ -194,7 +194,7 @@ impl Peer {
             let limit = self.silence_limit(Class::Control, silence);
             let wait_start = self.clock.now();
             if is_late {
-                client.prod();
+                client.send_ping();
             }
             match tokio::time::timeout(limit, &mut call).await {
                 Ok(result) => break result,

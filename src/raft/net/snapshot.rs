@@ -58,7 +58,7 @@ where
     let call = client.call_streaming(SNAPSHOT, &CallOptions::default());
     let (writer, reader) = call.map_err(|error| SendError::Call(Failure::of(error, true), None))?;
     // Each 16 KiB frame that is sent counts as progress, so a 10 s timeout needs only 13 kbit/s.
-    let mut writer = writer.with_patience(sending.idle);
+    let mut writer = writer.with_timeout(sending.idle);
     let signature = snapshot.meta.signature();
     let unreadable = |error: io::Error| {
         let error = StorageIOError::read_snapshot(Some(signature.clone()), &error);

@@ -153,7 +153,7 @@ async fn copy(body: &mut BodyReader, to: &mut (impl AsyncWrite + Unpin)) -> Resu
             "the snapshot trailer is {trailer:?}, but the data gives {count:?}"
         )));
     }
-    match body.next_piece().await {
+    match body.next_chunk().await {
         Ok(None) => Ok(()),
         Ok(Some(_)) => Err(broken("trailing data after the snapshot")),
         Err(error) => Err(broken(error)),

@@ -146,7 +146,7 @@ struct Slow(Arc<AtomicUsize>);
 
 impl Service for Slow {
     async fn call(&self, _: CallCx, mut body: BodyReader) -> Result<Reply, Status> {
-        while let Ok(Some(chunk)) = body.next_piece().await {
+        while let Ok(Some(chunk)) = body.next_chunk().await {
             let read = self.0.fetch_add(chunk.len(), Ordering::Relaxed);
             if read < 512 << 10 {
                 tokio::time::sleep(Duration::from_millis(30)).await;
