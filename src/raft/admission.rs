@@ -1,6 +1,6 @@
 //! Decides whether two nodes may exchange Raft messages, and which of them must stop if not.
 //!
-//! Both nodes evaluate the same two identity records ([`IdentityRecord`]), so they reach the same result.
+//! Both nodes evaluate the same two [`IdentityRecord`]s, so they reach the same result.
 
 use serde::{Deserialize, Serialize};
 
@@ -200,7 +200,7 @@ pub(crate) fn merge_peer_ledger(me: &mut IdentityRecord, peer: &IdentityRecord) 
 
 /// Checks that two nodes with arbitrary identity records agree on admission.
 #[cfg(fuzzing)]
-pub fn check_cards(bytes: &[u8]) {
+pub fn check_admission(bytes: &[u8]) {
     let Ok((mut a, b)) = postcard::from_bytes::<(IdentityRecord, IdentityRecord)>(bytes) else {
         return;
     };

@@ -26,9 +26,11 @@ pub(crate) use self::view::is_quorum;
 use self::view::{Timeouts, View};
 
 /// A transport for pre-vote requests, such as [`RaftNet`](super::RaftNet).
-pub trait Electorate<C: RaftTypeConfig>: Clone + Send + Sync + 'static {
-    /// Returns a node's result of [`would_vote`], or `None` if it is unreachable. The caller
-    /// applies a timeout.
+#[doc(alias = "Electorate")]
+pub trait PreVoteTransport<C: RaftTypeConfig>: Clone + Send + Sync + 'static {
+    /// Sends a pre-vote request to `target`, and returns that node's result of [`would_vote`], or
+    /// `None` if it is unreachable. The caller applies a timeout.
+    #[doc(alias = "pre_vote")]
     fn ask(
         &self,
         target: C::NodeId,
@@ -108,11 +110,11 @@ pub async fn quiet_for<C: RaftTypeConfig>(raft: &Raft<C>) -> Result<Duration, Fa
 /// Cancelling re-enables openraft's own elections.
 pub async fn elections<C: RaftTypeConfig>(
     raft: Raft<C>,
-    electorate: impl Electorate<C>,
+    transport: impl PreVoteTransport<C>,
     seed: u64,
 ) {
     let raft = Arc::new(raft);
-    electorate.attach(&raft);
+    transport.attach(&raft);
     let _guard = BuiltinElectionsOff::new(&raft);
     let timeouts = Timeouts::of(raft.config());
     let mut pre_vote_backoff = Backoff::new(timeouts.slot, timeouts.lease, seed);
@@ -122,14 +124,14 @@ pub async fn elections<C: RaftTypeConfig>(
         sleep(timeouts.slot * view.slot_index()).await;
     }
     while let Ok(view) = View::of(&raft).await {
-        let view = view.extended(electorate.election_extension());
+        let view = view.extended(transport.election_extension());
         let left = view.slot_start().saturating_sub(view.quiet_for());
         if !left.is_zero() || !view.may_campaign() {
             pre_vote_backoff.reset();
             // Sleep for at least one slot, so that a node that cannot campaign does not spin, and
             // for at most one lease, because the extension may end during the wait.
             sleep(left.min(timeouts.lease).max(timeouts.slot)).await;
-        } else if !wins_pre_vote(&view, &electorate).await {
+        } else if !wins_pre_vote(&view, &transport).await {
             let soon = timeouts.slot / 2;
             let delay = if view.is_in_own_slot() {
                 soon
@@ -158,16 +160,19 @@ async fn is_still_due<C: RaftTypeConfig>(raft: &Raft<C>, then: &View<C>) -> bool
 }
 
 /// Runs a pre-vote, and returns whether a quorum would elect this node.
-async fn wins_pre_vote<C: RaftTypeConfig>(view: &View<C>, electorate: &impl Electorate<C>) -> bool {
+async fn wins_pre_vote<C: RaftTypeConfig>(
+    view: &View<C>,
+    transport: &impl PreVoteTransport<C>,
+) -> bool {
     let limit = view.pre_vote_timeout();
     let mut granted = BTreeSet::from([view.id.clone()]);
     let mut possible = granted.clone();
     let mut responses = JoinSet::new();
     for (id, node) in view.others() {
         possible.insert(id.clone());
-        let (electorate, request) = (electorate.clone(), view.request());
+        let (transport, request) = (transport.clone(), view.request());
         responses.spawn(async move {
-            let pending = electorate.ask(id.clone(), node, request);
+            let pending = transport.ask(id.clone(), node, request);
             let response = timeout(limit, pending).await.ok().flatten();
             (id, response.is_some_and(|response| response.vote_granted))
         });

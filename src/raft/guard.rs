@@ -68,11 +68,11 @@ impl QuorumGuard {
     /// assert!(!guard.may_speak(begin + ms(1_201), Some(ms(1_801))));
     /// assert!(guard.may_speak(begin + ms(1_202), Some(ms(20))), "a quorum responds");
     /// ```
-    pub fn may_speak(&mut self, now: Time, since_quorum: Option<Duration>) -> bool {
+    pub fn may_send(&mut self, now: Time, since_quorum: Option<Duration>) -> bool {
         self.may_send_extended(now, since_quorum, Duration::ZERO)
     }
 
-    /// As [`QuorumGuard::may_speak`], with every period longer by `extension`.
+    /// As [`QuorumGuard::may_send`], with every period longer by `extension`.
     pub(crate) fn may_send_extended(
         &mut self,
         now: Time,
@@ -115,7 +115,7 @@ mod tests {
         let mut at = Duration::ZERO;
         let mut seen = Vec::new();
         while at < time {
-            seen.push((at, guard.may_speak(Time::ZERO + at, Some(at))));
+            seen.push((at, guard.may_send(Time::ZERO + at, Some(at))));
             at += TICK;
         }
         seen
@@ -156,12 +156,12 @@ mod tests {
     fn quorum_response_ends_pause_immediately() {
         let mut guard = QuorumGuard::new(ELECTION_MAX);
         let late = Some(ELECTION_MAX * 3);
-        assert!(!guard.may_speak(Time::ZERO, late));
+        assert!(!guard.may_send(Time::ZERO, late));
         assert!(!guard.has_quorum());
-        assert!(guard.may_speak(Time::ZERO + TICK, Some(TICK)));
+        assert!(guard.may_send(Time::ZERO + TICK, Some(TICK)));
         assert!(guard.has_quorum());
         assert!(
-            !guard.may_speak(Time::ZERO + TICK * 2, late),
+            !guard.may_send(Time::ZERO + TICK * 2, late),
             "losing the quorum again starts a new pause"
         );
     }
@@ -170,7 +170,7 @@ mod tests {
     fn guard_never_pauses_a_non_leader() {
         let mut guard = QuorumGuard::new(ELECTION_MAX);
         for tick in 0..1_000 {
-            assert!(guard.may_speak(Time::ZERO + TICK * tick, None));
+            assert!(guard.may_send(Time::ZERO + TICK * tick, None));
         }
     }
 }

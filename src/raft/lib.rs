@@ -19,6 +19,7 @@
 )]
 
 mod admission;
+mod deprecated;
 mod elections;
 mod gate;
 mod guard;
@@ -38,13 +39,20 @@ mod settings;
 mod wire;
 
 #[cfg(fuzzing)]
-pub use admission::check_cards;
+pub use admission::check_admission;
+#[cfg(fuzzing)]
+#[allow(deprecated, reason = "the alias must stay exported")]
+pub use deprecated::check_cards;
+#[allow(deprecated, reason = "the alias must stay exported")]
+pub use deprecated::is_same_for_clients;
+#[doc(hidden)]
+pub use deprecated::{Electorate, Place};
 #[doc(hidden)]
 pub use elections::quiet_for;
-pub use elections::{Electorate, elections, would_vote};
+pub use elections::{PreVoteTransport, elections, would_vote};
 pub use guard::QuorumGuard;
 pub use identity::PeerIdentity;
-pub use log::{LogConfig, OpenError, Place, RedbLog};
+pub use log::{CorruptionLocation, LogConfig, OpenError, RedbLog};
 #[doc(hidden)]
 pub use log::{begin_database, create_directory, sync_name};
 pub use net::{ClassHealth, NodeAddr, PeerHealth, RaftNet, RaftNetBuilder, RaftPeer};
@@ -53,6 +61,6 @@ pub use reads::{ReadBatcher, ReadError};
 pub use refusal::{Refusal, RefusalCause};
 pub use server::{RaftServer, RaftService};
 pub use wire::{
-    APPEND, Fault, FaultKind, INSTALL_CHUNK, PRE_VOTE, SNAPSHOT, VOTE, is_same_for_clients,
+    APPEND, Fault, FaultKind, INSTALL_CHUNK, PRE_VOTE, SNAPSHOT, VOTE, is_client_compatible,
     wire_version,
 };

@@ -40,7 +40,7 @@ use redb::{Database, StorageBackend};
 use tokio::sync::{oneshot, watch};
 
 use self::disk::Write;
-pub use self::error::{OpenError, Place};
+pub use self::error::{CorruptionLocation, OpenError};
 use self::file::{Db, LogFile};
 pub(crate) use self::link::{LogLink, Unflushed};
 use self::open::Contents;
@@ -200,7 +200,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
     ///
     /// # Cancel safety
     /// A write that has started still completes. Call this method again before starting openraft.
-    pub async fn follow(
+    pub async fn reconcile(
         &mut self,
         applied: Option<LogId<C::NodeId>>,
     ) -> Result<(), StorageError<C::NodeId>> {

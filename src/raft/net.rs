@@ -153,7 +153,7 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
 
     /// Sets a description, up to 58 bytes, of settings that all nodes must share. A peer with a
     /// different description is refused. The empty default matches any.
-    pub fn alike(mut self, settings: impl Into<String>) -> Self {
+    pub fn shared_settings(mut self, settings: impl Into<String>) -> Self {
         self.settings.shared_settings = settings.into();
         self
     }
@@ -177,11 +177,11 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
     /// If tokio's time is paused, call this inside that runtime so that the network uses its clock.
     ///
     /// # Errors
-    /// [`CodecError`] if the identity's node ID is invalid or the `alike` text is too long.
+    /// [`CodecError`] if the identity's node ID is invalid or the shared settings are too long.
     pub fn build(self) -> Result<RaftNet<C>, CodecError> {
         let id: C::NodeId = Postcard.decode(&self.me.node)?;
         if service(&self.settings.shared_settings).len() > NAME_BYTES_MAX {
-            return Err(CodecError::new("the `alike` text exceeds 58 bytes"));
+            return Err(CodecError::new("the shared settings exceed 58 bytes"));
         }
         if self.endpoint.config().is_secure() == self.settings.keys.0.is_empty() {
             return Err(CodecError::new(
@@ -331,7 +331,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
     /// Returns a [`Service`](aqueduct_rpc::msg::tokio::Service) that handles requests for this
     /// node's Raft, and starts monitoring its quorum.
     ///
-    /// It handles the methods for which [`RaftService::takes`] is true, so it can share a server
+    /// It handles the methods for which [`RaftService::handles`] is true, so it can share a server
     /// with other services.
     ///
     /// # Panics

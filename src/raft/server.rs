@@ -91,7 +91,7 @@ impl<C: RaftTypeConfig> RaftService<C> {
     }
 
     /// Returns whether a method number is in Raft's range, 0x0100 to 0x01ff.
-    pub fn takes(method: u16) -> bool {
+    pub fn handles(method: u16) -> bool {
         method >> 8 == 1
     }
 
@@ -277,7 +277,7 @@ where
 
     #[allow(
         deprecated,
-        reason = "`generic-snapshot-data` deprecates `install_snapshot`, but peers may still call it"
+        reason = "`generic-snapshot-data` deprecates this, but peers may still call it"
     )]
     async fn install_chunk(
         &self,

@@ -58,7 +58,7 @@ pub fn wire_version<N: NodeId>() -> u16 {
 
 /// Returns whether two message versions differ at most in openraft's `single-term-leader` feature,
 /// which affects only the messages between nodes.
-pub fn is_same_for_clients(one: u16, other: u16) -> bool {
+pub fn is_client_compatible(one: u16, other: u16) -> bool {
     one | WIRE_SINGLE_TERM == other | WIRE_SINGLE_TERM
 }
 

@@ -8,7 +8,8 @@ use bytes::Bytes;
 /// The location of corruption in a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub enum Place {
+#[doc(alias = "Place")]
+pub enum CorruptionLocation {
     /// The entry with this index.
     Entry(u64),
     /// The metadata record with this name: `vote`, `committed`, `purged`, `node`, `cluster` or
@@ -18,12 +19,12 @@ pub enum Place {
     File,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for CorruptionLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Place::Entry(index) => write!(f, "entry {index}"),
-            Place::Meta(name) => write!(f, "the record `{name}`"),
-            Place::File => f.write_str("the file"),
+            CorruptionLocation::Entry(index) => write!(f, "entry {index}"),
+            CorruptionLocation::Meta(name) => write!(f, "the record `{name}`"),
+            CorruptionLocation::File => f.write_str("the file"),
         }
     }
 }
@@ -37,7 +38,7 @@ pub enum OpenError {
     #[error("the log is damaged in {at}: {what}; this node must not start with it")]
     Corrupt {
         /// The location of the corruption.
-        at: Place,
+        at: CorruptionLocation,
         /// A description of the corruption.
         what: String,
     },

@@ -7,7 +7,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use redb::Database;
 
 use super::disk::{self, Commit, Write};
-use super::error::{OpenError, Place};
+use super::error::{CorruptionLocation, OpenError};
 use super::open::record;
 use super::receipt::{Receipt, Serial};
 use super::seal::seal;
@@ -68,7 +68,7 @@ impl LogFile {
                 receipt.path.display()
             );
             return Err(OpenError::Corrupt {
-                at: Place::File,
+                at: CorruptionLocation::File,
                 what,
             });
         }

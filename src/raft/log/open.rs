@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::disk::{self, CLUSTER, COMMITTED, Commit, FORMAT, LEDGER, NODE, PURGED, VOTE, Write};
-use super::error::{OpenError, Place};
+use super::error::{CorruptionLocation, OpenError};
 use super::link::LEDGER_VERSION;
 use super::seal::{CHECKSUM_BYTES, UnsealError, seal, unseal};
 use super::sizes::Sizes;
@@ -159,12 +159,12 @@ fn checked(open: impl FnOnce() -> Result<Database, DatabaseError>) -> Result<Dat
         Ok(Err(DatabaseError::Storage(StorageError::Backend(error)))) => {
             Err(OpenError::Io(std::io::Error::other(error)))
         }
-        Ok(Err(error)) => Err(corrupt(Place::File, error)),
-        Err(_) => Err(corrupt(Place::File, "invalid B-tree")),
+        Ok(Err(error)) => Err(corrupt(CorruptionLocation::File, error)),
+        Err(_) => Err(corrupt(CorruptionLocation::File, "invalid B-tree")),
     }
 }
 
-fn corrupt(at: Place, what: impl ToString) -> OpenError {
+fn corrupt(at: CorruptionLocation, what: impl ToString) -> OpenError {
     OpenError::Corrupt {
         at,
         what: what.to_string(),
@@ -172,11 +172,12 @@ fn corrupt(at: Place, what: impl ToString) -> OpenError {
 }
 
 impl OpenError {
-    fn with_location(self, found: Option<(Place, UnsealError)>) -> Self {
+    fn with_location(self, found: Option<(CorruptionLocation, UnsealError)>) -> Self {
         match (self, found) {
             (
                 OpenError::Corrupt {
-                    at: Place::File, ..
+                    at: CorruptionLocation::File,
+                    ..
                 },
                 Some((at, error)),
             ) => corrupt(at, error),
@@ -186,12 +187,12 @@ impl OpenError {
 }
 
 /// Returns the first value with a wrong checksum, in a file that failed redb's integrity check.
-fn first_corrupt_value(db: &Database) -> Option<(Place, UnsealError)> {
+fn first_corrupt_value(db: &Database) -> Option<(CorruptionLocation, UnsealError)> {
     for name in [FORMAT, CLUSTER, NODE, VOTE, COMMITTED, PURGED] {
         let sealed = disk::meta(db, name).ok()?;
         // Only the checksum matters here, so any type will do.
         if let Some(Err(UnsealError::Checksum)) = sealed.map(|sealed| unseal::<()>(&sealed)) {
-            return Some((Place::Meta(name), UnsealError::Checksum));
+            return Some((CorruptionLocation::Meta(name), UnsealError::Checksum));
         }
     }
     let mut from = 0;
@@ -199,7 +200,7 @@ fn first_corrupt_value(db: &Database) -> Option<(Place, UnsealError)> {
         let found = disk::entries(db, from..u64::MAX, CHECK_BYTES).ok()?;
         for (index, sealed) in &found {
             if let Err(UnsealError::Checksum) = unseal::<()>(sealed) {
-                return Some((Place::Entry(*index), UnsealError::Checksum));
+                return Some((CorruptionLocation::Entry(*index), UnsealError::Checksum));
             }
         }
         from = found.last()?.0 + 1;
@@ -248,7 +249,10 @@ fn ledger(db: &Database) -> Result<Option<Ledger>, OpenError> {
             let want = LEDGER_VERSION;
             Err(OpenError::Format { got, want })
         }
-        _ => Err(corrupt(Place::Meta(LEDGER), "it cannot be decoded")),
+        _ => Err(corrupt(
+            CorruptionLocation::Meta(LEDGER),
+            "it cannot be decoded",
+        )),
     }
 }
 
@@ -272,7 +276,7 @@ fn write_identity(db: &Database, identity: &PeerIdentity) -> Result<(), OpenErro
 }
 
 fn check_identity(db: &Database, identity: &PeerIdentity) -> Result<(), OpenError> {
-    let required = |name| move || corrupt(Place::Meta(name), "it is missing");
+    let required = |name| move || corrupt(CorruptionLocation::Meta(name), "it is missing");
     let got: u16 = record(db, FORMAT)?.ok_or_else(required(FORMAT))?;
     if got != FORMAT_VERSION {
         let want = FORMAT_VERSION;
@@ -300,14 +304,14 @@ pub(super) fn record<T: DeserializeOwned>(
     let Some(sealed) = disk::meta(db, name).map_err(failed)? else {
         return Ok(None);
     };
-    let value = unseal(&sealed).map_err(|error| corrupt(Place::Meta(name), error))?;
+    let value = unseal(&sealed).map_err(|error| corrupt(CorruptionLocation::Meta(name), error))?;
     Ok(Some(value))
 }
 
 fn failed(error: impl Into<redb::Error>) -> OpenError {
     match error.into() {
         redb::Error::Io(error) => OpenError::Io(error),
-        error => corrupt(Place::File, error),
+        error => corrupt(CorruptionLocation::File, error),
     }
 }
 
@@ -349,14 +353,14 @@ impl<C: RaftTypeConfig> Scan<C> {
         let expected = self.last.as_ref().map_or(0, |id| id.index + 1);
         if index != expected {
             let what = format!("the next entry in the file is {index}");
-            return Err(corrupt(Place::Entry(expected), what));
+            return Err(corrupt(CorruptionLocation::Entry(expected), what));
         }
         let entry: C::Entry =
-            unseal(&sealed).map_err(|error| corrupt(Place::Entry(index), error))?;
+            unseal(&sealed).map_err(|error| corrupt(CorruptionLocation::Entry(index), error))?;
         let id = entry.get_log_id().clone();
         if id.index != index {
             let what = format!("it contains entry {}", id.index);
-            return Err(corrupt(Place::Entry(index), what));
+            return Err(corrupt(CorruptionLocation::Entry(index), what));
         }
         self.last = Some(id);
         self.sizes.push(index, sealed.len());

@@ -28,6 +28,7 @@ where
     ///
     /// # Cancel safety
     /// An election that has started continues.
+    #[doc(alias = "transfer_leadership")]
     pub async fn hand_over(&self, raft: &Raft<C>) -> Option<C::NodeId> {
         let (mut metrics, me) = (raft.server_metrics(), &self.shared.id);
         {

@@ -11,8 +11,10 @@ pub struct ClassHealth {
     /// The number of times that the connection has been opened.
     pub opened: u64,
     /// The number of consecutive calls that timed out.
+    #[doc(alias = "consecutive_timeouts")]
     pub missed: u32,
     /// The time since anything was received on the connection, or `None` if unknown.
+    #[doc(alias = "idle_time")]
     pub since_heard: Option<Duration>,
     /// The smoothed RTT, or `None` if unknown. It can be passed to
     /// [`RaftProfile::from_measured`](crate::RaftProfile::from_measured).
@@ -34,6 +36,7 @@ pub struct PeerHealth {
     /// The number of calls for which the peer returned an error.
     pub faults: u64,
     /// Why the last attempt to connect failed. It may contain text from the peer.
+    #[doc(alias = "last_error")]
     pub problem: Option<String>,
     /// Whether that attempt failed because the peer's data contradicts the cluster's records.
     pub is_refused: bool,

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use super::failure::Failure as CallFailure;
 use super::{BACKOFF_MIN, NodeAddr, RaftNet};
 use crate::admission::IdentityRecord;
-use crate::elections::Electorate;
+use crate::elections::PreVoteTransport;
 use crate::gate::encode_id;
 use crate::history::EncodedId;
 use crate::refusal::RefusalCause;

@@ -76,24 +76,24 @@ mod tests {
     fn guard_pauses_leader_that_never_reached_quorum() {
         let mut guard = QuorumGuard::new(ELECTION_MAX);
         let mut wait = QuorumWait(None);
-        let mut may_speak = |at: u64, leader_vote: Option<u64>, since_ack: Option<u64>| {
+        let mut may_send = |at: u64, leader_vote: Option<u64>, since_ack: Option<u64>| {
             let now = Time::from_millis(at);
             let since_ack = since_ack.map(Duration::from_millis);
-            guard.may_speak(now, wait.since(now, leader_vote, since_ack))
+            guard.may_send(now, wait.since(now, leader_vote, since_ack))
         };
-        assert!(may_speak(0, Some(3), None), "leadership has just begun");
-        assert!(may_speak(600, Some(3), None));
-        assert!(!may_speak(601, Some(3), None));
-        assert!(may_speak(700, Some(3), Some(20)), "a quorum responds");
-        assert!(may_speak(5_000, Some(3), None), "there are new voters");
-        assert!(!may_speak(5_601, Some(3), None));
-        assert!(may_speak(5_700, None, None), "another node is the leader");
-        assert!(may_speak(9_000, Some(5), None));
+        assert!(may_send(0, Some(3), None), "leadership has just begun");
+        assert!(may_send(600, Some(3), None));
+        assert!(!may_send(601, Some(3), None));
+        assert!(may_send(700, Some(3), Some(20)), "a quorum responds");
+        assert!(may_send(5_000, Some(3), None), "there are new voters");
+        assert!(!may_send(5_601, Some(3), None));
+        assert!(may_send(5_700, None, None), "another node is the leader");
+        assert!(may_send(9_000, Some(5), None));
         assert!(
-            may_speak(9_500, Some(7), None),
+            may_send(9_500, Some(7), None),
             "a new term restarts the timeout"
         );
-        assert!(may_speak(10_100, Some(7), None));
-        assert!(!may_speak(10_101, Some(7), None));
+        assert!(may_send(10_100, Some(7), None));
+        assert!(!may_send(10_101, Some(7), None));
     }
 }

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use super::failure::{Failure, FailureHandling, ReportedError};
 use super::peer::{Class, Peer};
 use super::{NodeAddr, RaftNet, lock};
-use crate::elections::Electorate;
+use crate::elections::PreVoteTransport;
 use crate::wire::PRE_VOTE;
 
 impl Peer {
@@ -42,7 +42,7 @@ impl Peer {
     }
 }
 
-impl<C: RaftTypeConfig> Electorate<C> for RaftNet<C>
+impl<C: RaftTypeConfig> PreVoteTransport<C> for RaftNet<C>
 where
     C::Node: NodeAddr,
 {

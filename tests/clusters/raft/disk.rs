@@ -1,6 +1,6 @@
 //! Disk faults (R14): the log never loses acknowledged data, and always detects corruption.
 
-use aqueduct_raft::{LogConfig, OpenError, Place, RedbLog};
+use aqueduct_raft::{CorruptionLocation, LogConfig, OpenError, RedbLog};
 use aqueduct_testkit::random::Random;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::testing::log_id;
@@ -161,10 +161,10 @@ fn r14_corrupt_entry_fails_open_with_location() {
                 panic!("{error:?}");
             };
             // A file that needs crash recovery cannot be scanned to find the entry.
-            let expected = [Place::Entry(index), Place::File];
+            let expected = [CorruptionLocation::Entry(index), CorruptionLocation::File];
             assert!(expected.contains(&at), "{at:?}");
             if std::ptr::eq(disk, &closed) {
-                assert_eq!(at, Place::Entry(index));
+                assert_eq!(at, CorruptionLocation::Entry(index));
             }
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use aqueduct::tokio::Endpoint;
 use aqueduct_raft::{
-    Electorate, LogConfig, RaftNet, RaftPeer, RaftProfile, RaftServer, RedbLog, elections,
+    LogConfig, PreVoteTransport, RaftNet, RaftPeer, RaftProfile, RaftServer, RedbLog, elections,
 };
 use openraft::error::{
     Fatal, InstallSnapshotError, RPCError, RaftError, ReplicationClosed, StreamingError,
@@ -93,7 +93,7 @@ impl RaftNetworkFactory<Types> for CutNet {
     }
 }
 
-impl Electorate<Types> for CutNet {
+impl PreVoteTransport<Types> for CutNet {
     async fn ask(
         &self,
         target: u64,
@@ -214,12 +214,12 @@ impl Node {
             me: id,
             cuts: cuts.clone(),
         };
-        let electorate = cut_net.clone();
+        let transport = cut_net.clone();
         let raft = Raft::new(id, config(profile), cut_net, log, machine.clone());
         let raft = raft.await.unwrap();
         let server = net.serve(listener, raft.clone());
         let mut election_task = JoinSet::new();
-        election_task.spawn(elections(raft.clone(), electorate, id));
+        election_task.spawn(elections(raft.clone(), transport, id));
         Node {
             id,
             addr,

@@ -87,7 +87,7 @@ struct Node {
 impl Service for Node {
     async fn call(&self, cx: CallCx, body: BodyReader) -> Result<Reply, Status> {
         if let Some(peers) = &self.peers {
-            if RaftService::<KvTypes>::takes(cx.method) {
+            if RaftService::<KvTypes>::handles(cx.method) {
                 return peers.call(cx, body).await;
             }
         }

@@ -117,7 +117,7 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
                 self.on_response(&in_flight, last, result, timeout)
             }
             heartbeat_result = heartbeats.newest(half) => match heartbeat_result {
-                Some(heartbeat_result) => self.on_heartbeat_result(in_flight, heartbeat_result, timeout),
+                Some(result) => self.on_heartbeat_result(in_flight, result, timeout),
                 None => self.on_late(in_flight, timeout),
             }
         }
