@@ -1,23 +1,23 @@
-//! A node's persistent knowledge of itself, its cluster and its peers.
+//! [`Ledger`]: what a node stores about its own data directory, its cluster and its peers.
 
 use std::collections::BTreeSet;
 
 use aqueduct_rpc::msg::NAME_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
-use crate::roster::{History, Holder, Name, RECORDS_MAX, Record, Roster};
+use crate::history::{EncodedId, History, Owner, PeerTable, RECORDS_MAX, Record};
 
-/// One creation of a cluster. Older foundings sort first.
+/// The creation of a cluster, as recorded by its first leader. Older ones sort first.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct Founding {
     /// Milliseconds since the Unix epoch.
     pub(crate) at: u64,
     pub(crate) id: u128,
-    /// Voters that had not been seen, and were assumed to have no data.
-    pub(crate) absent: BTreeSet<Name>,
+    /// The voters that were unreachable at the time, and were assumed to have no data.
+    pub(crate) absent: BTreeSet<EncodedId>,
 }
 
-/// The founding that a restored or recovered cluster replaces.
+/// The cluster that a restored or recovered cluster replaces.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Predecessor {
     /// The founding ID, unless the data came from a release that had none.
@@ -29,24 +29,24 @@ pub(crate) struct Predecessor {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Ledger {
     pub(crate) history: History,
-    /// See [`Record::since`].
-    pub(crate) since: u64,
+    /// See [`Record::readmitted_at`].
+    pub(crate) readmitted_at: u64,
     /// A peer has shown that this directory is an older copy.
     pub(crate) is_stale: bool,
     pub(crate) founding: Option<Founding>,
     pub(crate) predecessor: Option<Predecessor>,
-    pub(crate) peers: Roster,
+    pub(crate) peers: PeerTable,
 }
 
 impl Ledger {
     pub(crate) fn new(history: History) -> Self {
         Ledger {
             history,
-            since: 0,
+            readmitted_at: 0,
             is_stale: false,
             founding: None,
             predecessor: None,
-            peers: Roster::new(),
+            peers: PeerTable::new(),
         }
     }
 
@@ -57,8 +57,8 @@ impl Ledger {
     /// Returns the record that peers keep of this node.
     pub(crate) fn own_record(&self) -> Record {
         Record {
-            since: self.since,
-            holder: Holder::Known(self.history.clone()),
+            readmitted_at: self.readmitted_at,
+            owner: Owner::Known(self.history.clone()),
         }
     }
 
@@ -69,8 +69,8 @@ impl Ledger {
         all.map(|history| history.directory).collect()
     }
 
-    /// Merges a peer's record. A full roster accepts no further nodes.
-    pub(crate) fn merge(&mut self, name: &Name, record: &Record) {
+    /// Merges a peer's record. New nodes are ignored once the peer table is full.
+    pub(crate) fn merge(&mut self, name: &EncodedId, record: &Record) {
         let is_full = self.peers.len() >= RECORDS_MAX;
         match self.peers.get_mut(name) {
             Some(known) => known.merge(record),

@@ -1,25 +1,25 @@
-//! [`RaftNet`]: what openraft says to other nodes, over aqueduct.
+//! [`RaftNet`]: openraft's network layer over aqueduct.
 //!
-//! To each peer there are three connections over the endpoint's one UDP socket, opened when they are wanted: for votes and empty
-//! appends, for appends with entries, and for snapshots, so that a heartbeat never waits behind a megabyte. Names are looked up at each
-//! opening. In HELLO each side says which node of which cluster it is, and which version of the messages it has; the wrong one is
-//! refused before anything is said.
+//! Each peer has up to three connections, which share the endpoint's UDP socket and open on demand:
+//! control (votes and heartbeats), log and snapshot. A heartbeat therefore never waits behind bulk
+//! data. The peer's name is resolved for each connection attempt. HELLO carries each side's
+//! cluster, node ID and message version, and a mismatch is refused before any request is sent.
 
-mod alike;
-mod ballot;
 mod budget;
 mod client;
 mod commit;
 mod confirm;
 mod connection;
-mod founding;
+mod failure;
 mod handover;
 mod health;
+mod initialize;
+mod late_votes;
 mod peer;
 mod protection;
 mod quorum;
+mod shared_settings;
 mod snapshot;
-mod verdict;
 mod votes;
 
 use std::borrow::Cow;
@@ -33,19 +33,19 @@ use openraft::{BasicNode, LogId, Raft, RaftNetworkFactory, RaftTypeConfig};
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
 use tokio::task::JoinSet;
 
-use self::alike::service;
-use self::ballot::Ballot;
 pub use self::client::RaftPeer;
 use self::connection::Target;
 pub use self::health::{ClassHealth, PeerHealth};
+use self::late_votes::VoteTally;
 use self::peer::Peer;
 use self::quorum::Quorum;
-use super::gate::{Gate, IDENTIFIES};
+use self::shared_settings::service;
+use super::gate::{Gate, IDENTIFY_FEATURE};
 use super::identify::Identifier;
 use super::keys::NodeKeys;
 use super::latency::Latency;
 use super::log::{LogLink, RedbLog, Unflushed};
-use super::wire::{Head, wire_version};
+use super::wire::{Header, wire_version};
 use super::{PeerIdentity, QuorumGuard, RaftProfile, RaftServer, RaftService};
 use aqueduct_net::tokio::{Endpoint, Listener};
 use aqueduct_proto::crypto::PeerKey;
@@ -56,13 +56,14 @@ use aqueduct_rpc::task_clock::TaskClock;
 
 use super::settings::Settings;
 
-/// The first pause between attempts to reach a peer.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// The longest is a heartbeat, and no more than this: whoever comes back is found before he believes that there is no leader.
-const PAUSE_MAX: Duration = Duration::from_millis(200);
+/// The initial backoff between connection attempts.
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+/// The backoff is capped at one heartbeat interval and at this value, so that a restarted node
+/// hears from the leader before its election timeout.
+const BACKOFF_MAX: Duration = Duration::from_millis(200);
 
-fn pause_max(profile: &RaftProfile) -> Duration {
-    profile.heartbeat.clamp(PAUSE_MIN, PAUSE_MAX)
+fn backoff_max(profile: &RaftProfile) -> Duration {
+    profile.heartbeat.clamp(BACKOFF_MIN, BACKOFF_MAX)
 }
 
 /// A node record that provides a network address. Implement it for a custom node type.
@@ -118,7 +119,7 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
     pub fn profile(mut self, profile: &RaftProfile) -> Self {
         self.settings.heartbeat = profile.heartbeat;
         self.settings.election_max = profile.election_max;
-        self.settings.pause_max = pause_max(profile);
+        self.settings.backoff_max = backoff_max(profile);
         self
     }
 
@@ -150,15 +151,15 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
         self
     }
 
-    /// Sets a description, up to 58 bytes, of settings that all nodes must share. A peer with
-    /// another one is refused. The empty default matches any.
-    pub fn alike(mut self, settings: impl Into<String>) -> Self {
-        self.settings.alike = settings.into();
+    /// Sets a description, up to 58 bytes, of settings that all nodes must share. A peer with a
+    /// different description is refused. The empty default matches any.
+    pub fn shared_settings(mut self, settings: impl Into<String>) -> Self {
+        self.settings.shared_settings = settings.into();
         self
     }
 
-    /// Lists the key of each node, which a secure endpoint requires. Only the holder of a node's key
-    /// can then vote or replicate under its ID. An ID may have several keys, for rotation.
+    /// Lists the key of each node, which a secure endpoint requires. Only the holder of a node's
+    /// key can then vote or replicate under its ID. An ID may have several keys, for rotation.
     pub fn node_keys(mut self, keys: impl IntoIterator<Item = (C::NodeId, PeerKey)>) -> Self {
         let encode = |(id, key)| Some((PeerIdentity::of(self.me.cluster, &id).ok()?.node, key));
         self.settings.keys = NodeKeys(Arc::new(keys.into_iter().filter_map(encode).collect()));
@@ -176,11 +177,11 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
     /// If tokio's time is paused, call this inside that runtime so that the network uses its clock.
     ///
     /// # Errors
-    /// [`CodecError`] if the identity's node ID is invalid or the `alike` text is too long.
+    /// [`CodecError`] if the identity's node ID is invalid or the shared settings are too long.
     pub fn build(self) -> Result<RaftNet<C>, CodecError> {
         let id: C::NodeId = Postcard.decode(&self.me.node)?;
-        if service(&self.settings.alike).len() > NAME_BYTES_MAX {
-            return Err(CodecError::new("the `alike` text exceeds 58 bytes"));
+        if service(&self.settings.shared_settings).len() > NAME_BYTES_MAX {
+            return Err(CodecError::new("the shared settings exceed 58 bytes"));
         }
         if self.endpoint.config().is_secure() == self.settings.keys.0.is_empty() {
             return Err(CodecError::new(
@@ -195,17 +196,17 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
         let unflushed = self.log.as_ref().map(|log| log.overlap_writes());
         let gate = self
             .log
-            .map(|log| Gate::new(self.me.node.to_vec(), log, show::<C::NodeId>));
+            .map(|log| Gate::new(self.me.node.to_vec(), log, format_id::<C::NodeId>));
         let gate = gate
             .transpose()
             .map_err(|error| CodecError::new(&error.to_string()))?;
-        let (head, timeout) = (head::<C>(&self.settings), self.settings.election_max * 2);
+        let (header, timeout) = (header::<C>(&self.settings), self.settings.election_max * 2);
         let shared = Shared {
-            identifier: gate.map(|gate| Arc::new(Identifier::new(gate, head, clock, timeout))),
+            identifier: gate.map(|gate| Arc::new(Identifier::new(gate, header, clock, timeout))),
             unflushed,
             latency,
             raft: Mutex::default(),
-            ballot: Mutex::new(None),
+            tally: Mutex::new(None),
             addresses: Mutex::new(BTreeMap::new()),
             guard: Mutex::new(QuorumGuard::new(self.settings.election_max)),
             quorum: Mutex::new(None),
@@ -259,29 +260,29 @@ pub(super) struct Shared<C: RaftTypeConfig> {
     pub(super) settings: Settings,
     clock: TaskClock,
     guard: Mutex<QuorumGuard>,
-    /// What this node's own Raft says of its quorum, once it runs.
+    /// The quorum status from this node's Raft metrics, once Raft is running.
     quorum: Mutex<Option<Quorum<C>>>,
     peers: Mutex<BTreeMap<C::NodeId, Arc<Peer>>>,
     /// Addresses that take precedence over those in the membership.
     addresses: Mutex<BTreeMap<C::NodeId, String>>,
-    /// Both are present if the network is connected to a log.
+    /// This and `unflushed` are present if the network is connected to a log.
     identifier: Option<Arc<Identifier>>,
     unflushed: Option<Unflushed>,
     latency: Arc<Latency>,
     /// Weak, because Raft owns the network.
     raft: Mutex<Weak<Raft<C>>>,
-    ballot: Mutex<Option<Ballot<C>>>,
+    tally: Mutex<Option<VoteTally<C>>>,
 }
 
-fn head<C: RaftTypeConfig>(settings: &Settings) -> Head {
-    Head {
+fn header<C: RaftTypeConfig>(settings: &Settings) -> Header {
+    Header {
         group: settings.group,
         wire: wire_version::<C::NodeId>(),
     }
 }
 
 /// Formats an encoded node ID.
-fn show<N: openraft::NodeId>(name: &[u8]) -> String {
+fn format_id<N: openraft::NodeId>(name: &[u8]) -> String {
     let id = Postcard.decode::<N>(name);
     id.map_or_else(
         |_| format!("{name:?}"),
@@ -297,7 +298,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
     /// Returns a builder for the network of node `me`. The endpoint may be shared with other users.
     pub fn builder(endpoint: Endpoint, me: PeerIdentity) -> RaftNetBuilder<C> {
         let mut seed = [0; 8];
-        // Without chance the pauses are in step, which is slower and no harm.
+        // If this fails, nodes back off in lockstep, which is slower but harmless.
         let _ = getrandom::fill(&mut seed);
         let lan = RaftProfile::lan();
         RaftNetBuilder {
@@ -312,9 +313,9 @@ impl<C: RaftTypeConfig> RaftNet<C> {
                 snapshot_install: Duration::from_secs(60),
                 heartbeat: lan.heartbeat,
                 election_max: lan.election_max,
-                pause_max: pause_max(&lan),
+                backoff_max: backoff_max(&lan),
                 seed: u64::from_ne_bytes(seed),
-                alike: String::new(),
+                shared_settings: String::new(),
                 keys: NodeKeys::default(),
             },
             log: None,
@@ -330,7 +331,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
     /// Returns a [`Service`](aqueduct_rpc::msg::tokio::Service) that handles requests for this
     /// node's Raft, and starts monitoring its quorum.
     ///
-    /// It handles the methods for which [`RaftService::takes`] is true, so it can share a server
+    /// It handles the methods for which [`RaftService::handles`] is true, so it can share a server
     /// with other services.
     ///
     /// # Panics
@@ -383,7 +384,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
     /// Returns false on a leader that has lost its quorum, which should reject reads and writes at
     /// once.
     pub fn has_quorum(&self) -> bool {
-        self.shared.may_speak();
+        self.shared.may_send();
         lock(&self.shared.guard).has_quorum()
     }
 
@@ -399,7 +400,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
         lock(&self.shared.peers).get(id).map(|peer| peer.health())
     }
 
-    /// Reaches a node at `address` whatever the membership says, or ends that with `None`.
+    /// Overrides the membership's address for a node. `None` removes the override.
     ///
     /// Call it before starting Raft, when too many nodes have moved to commit the new addresses.
     pub fn override_address(&self, id: C::NodeId, address: Option<String>) {
@@ -419,36 +420,36 @@ impl<C: RaftTypeConfig> RaftNet<C> {
 impl<C: RaftTypeConfig> Shared<C> {
     fn hello(&self) -> Hello {
         Hello {
-            features: self.gate().map_or(0, |_| IDENTIFIES),
+            features: self.gate().map_or(0, |_| IDENTIFY_FEATURE),
             cluster: self.me.cluster,
             node: self.me.node.clone(),
             incarnation: self.settings.seed,
             wire: wire_version::<C::NodeId>(),
-            service: service(&self.settings.alike),
+            service: service(&self.settings.shared_settings),
             ..Hello::default()
         }
     }
 
-    pub(super) fn head(&self) -> Head {
-        head::<C>(&self.settings)
+    pub(super) fn header(&self) -> Header {
+        header::<C>(&self.settings)
     }
 
     fn matched(&self, id: &C::NodeId) -> Option<LogId<C::NodeId>> {
         lock(&self.quorum).as_ref()?.matched(id)
     }
 
-    /// Whether the quorum guard lets this node speak as a leader.
-    fn may_speak(&self) -> bool {
+    /// Returns whether the quorum guard lets this node send as a leader.
+    fn may_send(&self) -> bool {
         let since_quorum = {
             let mut quorum = lock(&self.quorum);
             let quorum = quorum.as_mut();
             quorum.and_then(|quorum| quorum.since(self.clock.now()))
         };
         let extension = self.latency.quorum_extension();
-        lock(&self.guard).may_speak_extended(self.clock.now(), since_quorum, extension)
+        lock(&self.guard).may_send_extended(self.clock.now(), since_quorum, extension)
     }
 
-    /// The connections to a node; those to an address where it is no more are dropped.
+    /// Returns the connections to a node, and replaces them if its address has changed.
     fn peer(&self, id: &C::NodeId, addr: &str) -> Arc<Peer> {
         let moved = lock(&self.addresses).get(id).cloned();
         let addr = moved.as_deref().unwrap_or(addr);
@@ -458,7 +459,8 @@ impl<C: RaftTypeConfig> Shared<C> {
         }
         let node = PeerIdentity::of(self.me.cluster, id);
         let hello = Hello {
-            // An id that cannot be named is nobody's: whoever answers refuses.
+            // If the ID cannot be encoded, expect an ID that no node has, so that every peer
+            // refuses.
             expect_node: node.map_or_else(|_| vec![0xff; 64].into(), |node| node.node),
             ..self.hello()
         };
@@ -471,11 +473,11 @@ impl<C: RaftTypeConfig> Shared<C> {
                 ..ClientConfig::default()
             },
             connect_timeout: self.settings.connect_timeout,
-            pause_max: self.settings.pause_max,
+            backoff_max: self.settings.backoff_max,
             identifier: self.identifier.clone(),
             keys: self.settings.keys.clone(),
             problem: Arc::default(),
-            last_found: Arc::default(),
+            last_resolved: Arc::default(),
         };
         let seed = self.settings.seed ^ u64::from(crc32c::crc32c(&target.hello.expect_node));
         let peer = Peer::new(
@@ -515,7 +517,7 @@ where
 {
     type Network = RaftPeer<C>;
 
-    /// Costs nothing: the connections are shared, and opened when they are wanted.
+    /// Does no I/O, because the connections are shared and open on demand.
     async fn new_client(&mut self, target: C::NodeId, node: &C::Node) -> RaftPeer<C> {
         let peer = self.shared.peer(&target, &node.addr());
         RaftPeer::new(self.shared.clone(), target, peer)

@@ -1,9 +1,10 @@
-//! What nodes say to each other, as bodies of calls (docs/WIRE.md, section 17).
+//! The encoding of Raft requests and responses as RPC bodies (`docs/WIRE.md`, section 17).
 //!
 //! ```text
 //! request:   group u64 | wire u16 | postcard(request)
-//! answer:    0 u8 | postcard(response)      or      1 u8 | kind u8 | UTF-8 text
-//! snapshot:  group u64 | wire u16 | len u32 | postcard(vote, meta) | (len u32 | bytes)* | 0 u32 | crc32c u32 | bytes u64
+//! response:  0 u8 | postcard(response)      or      1 u8 | kind u8 | UTF-8 text
+//! snapshot:  group u64 | wire u16 | len u32 | postcard(vote, meta) | (len u32 | bytes)*
+//!            | 0 u32 | crc32c u32 | bytes u64
 //! ```
 
 use aqueduct_rpc::msg::{Codec, CodecError, Postcard};
@@ -25,31 +26,31 @@ pub const INSTALL_CHUNK: u16 = 0x0103;
 pub const SNAPSHOT: u16 = 0x0104;
 /// The method for a pre-vote, which asks how the peer would respond to a `RequestVote`.
 pub const PRE_VOTE: u16 = 0x0105;
-/// The method with which two nodes compare what they know of each other's data.
+/// The method with which two nodes compare their records of each other's data directories.
 pub(crate) const IDENTIFY: u16 = 0x0108;
 /// The method with which a leader asks a follower to start an election.
 pub(crate) const CAMPAIGN: u16 = 0x0109;
 /// The method with which a node that creates a cluster claims an empty member.
 pub(crate) const RESERVE: u16 = 0x010a;
 
-/// The messages of openraft 0.9.
+/// The message version for openraft 0.9.
 const WIRE_0_9: u16 = 0x0009;
-/// Set where openraft's feature `single-term-leader` has changed the layout of leader ids.
+/// The version bit for openraft's `single-term-leader` feature, which changes leader IDs.
 const WIRE_SINGLE_TERM: u16 = 0x0100;
 
-/// Bytes before the request.
-pub(super) const HEAD_BYTES: usize = 10;
-/// Bytes of a snapshot's vote and meta: the membership is in them.
+/// The size of the request header.
+pub(super) const HEADER_BYTES: usize = 10;
+/// The size limit of a snapshot's vote and metadata, which include the membership.
 pub(super) const META_BYTES_MAX: usize = 1 << 20;
-/// Bytes behind a snapshot's data: the empty piece, the sum, the count.
-pub(super) const END_BYTES: usize = 16;
+/// The size of a snapshot's trailer: an empty chunk, the checksum and the byte count.
+pub(super) const TRAILER_BYTES: usize = 16;
 
 /// Returns the message format version.
 ///
 /// It reflects the openraft version and whether this build allows only one leader per term. HELLO
 /// and every request carry it, so that incompatible builds do not misinterpret each other.
 pub fn wire_version<N: NodeId>() -> u16 {
-    // A leader id is the term alone, or the term and the node: the second is longer.
+    // With `single-term-leader`, a leader ID is only the term, which here encodes as one byte.
     let id = CommittedLeaderId::<N>::new(1, N::default());
     let is_single = Postcard.encode(&id).is_ok_and(|bytes| bytes.len() == 1);
     WIRE_0_9 | if is_single { WIRE_SINGLE_TERM } else { 0 }
@@ -57,7 +58,7 @@ pub fn wire_version<N: NodeId>() -> u16 {
 
 /// Returns whether two message versions differ at most in openraft's `single-term-leader` feature,
 /// which affects only the messages between nodes.
-pub fn is_same_for_clients(one: u16, other: u16) -> bool {
+pub fn is_client_compatible(one: u16, other: u16) -> bool {
     one | WIRE_SINGLE_TERM == other | WIRE_SINGLE_TERM
 }
 
@@ -132,42 +133,42 @@ impl Fault {
     }
 }
 
-/// The longest text of a fault, bytes; a longer one is cut.
+/// Error messages are truncated to this many bytes.
 const TEXT_BYTES_MAX: usize = 1_024;
 
-/// Which group a request is for, and in which version.
+/// A request header: the Raft group and the message version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Head {
+pub(super) struct Header {
     pub(super) group: u64,
     pub(super) wire: u16,
 }
 
-impl Head {
-    pub(super) fn encode(self) -> [u8; HEAD_BYTES] {
-        let mut bytes = [0; HEAD_BYTES];
+impl Header {
+    pub(super) fn encode(self) -> [u8; HEADER_BYTES] {
+        let mut bytes = [0; HEADER_BYTES];
         let mut to = &mut bytes[..];
         to.put_u64(self.group);
         to.put_u16(self.wire);
         bytes
     }
 
-    /// A request with this head.
+    /// Encodes a request with this header.
     pub(super) fn request<T: Serialize>(self, value: &T) -> Result<Bytes, CodecError> {
         let body = postcard::to_io(value, self.encode().to_vec())
             .map_err(|error| CodecError::new(&error.to_string()))?;
         Ok(body.into())
     }
 
-    /// Takes the head off a request; none if it is shorter.
+    /// Removes the header from a request. Returns `None` if the request is too short.
     pub(super) fn split(body: &mut Bytes) -> Option<Self> {
         let group = body.try_get_u64().ok()?;
         let wire = body.try_get_u16().ok()?;
-        Some(Head { group, wire })
+        Some(Header { group, wire })
     }
 }
 
-/// An answer.
-pub(super) fn answer<T: Serialize>(response: &Result<T, Fault>) -> Bytes {
+/// Encodes a response.
+pub(super) fn encode_response<T: Serialize>(response: &Result<T, Fault>) -> Bytes {
     let encoded = match response {
         Ok(value) => {
             postcard::to_io(value, vec![0]).map_err(|error| Fault::new(FaultKind::Malformed, error))
@@ -184,8 +185,8 @@ pub(super) fn answer<T: Serialize>(response: &Result<T, Fault>) -> Bytes {
     body.into()
 }
 
-/// Reads an answer. Bytes that are none are an error of the outer kind.
-pub(super) fn read_answer<T: DeserializeOwned>(
+/// Decodes a response. The outer error means that it is malformed, and the inner one is the peer's.
+pub(super) fn decode_response<T: DeserializeOwned>(
     mut body: Bytes,
 ) -> Result<Result<T, Fault>, CodecError> {
     match body.try_get_u8() {
@@ -202,23 +203,23 @@ pub(super) fn read_answer<T: DeserializeOwned>(
     }
 }
 
-/// What ends the data of a snapshot.
+/// The trailer after a snapshot's data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct End {
+pub(super) struct Trailer {
     pub(super) crc32c: u32,
     pub(super) bytes: u64,
 }
 
-impl End {
-    /// Counts a piece of the data.
-    pub(super) fn add(&mut self, piece: &[u8]) {
-        self.crc32c = crc32c::crc32c_append(self.crc32c, piece);
-        self.bytes += u64::try_from(piece.len()).expect("a length");
+impl Trailer {
+    /// Adds a chunk to the checksum and the byte count.
+    pub(super) fn add(&mut self, chunk: &[u8]) {
+        self.crc32c = crc32c::crc32c_append(self.crc32c, chunk);
+        self.bytes += u64::try_from(chunk.len()).expect("a length fits in u64");
     }
 
-    /// The empty piece, and this.
-    pub(super) fn encode(self) -> [u8; END_BYTES] {
-        let mut bytes = [0; END_BYTES];
+    /// Encodes the terminating empty chunk and this trailer.
+    pub(super) fn encode(self) -> [u8; TRAILER_BYTES] {
+        let mut bytes = [0; TRAILER_BYTES];
         let mut to = &mut bytes[..];
         to.put_u32(0);
         to.put_u32(self.crc32c);
@@ -227,10 +228,12 @@ impl End {
     }
 }
 
-/// Whether these entries cannot be those of a leader's log that follow the one before them. openraft 0.9 reads the log for a follower
-/// while it changes: entries may have been purged meanwhile, or, where this node leads no more, replaced by a later leader's. It sends what it
-/// finds; a peer that took it would have another log than everybody else, for ever.
-pub(crate) fn is_torn<C: RaftTypeConfig>(rpc: &AppendEntriesRequest<C>) -> bool {
+/// Returns whether the entries cannot follow `prev_log_id` in this leader's log.
+///
+/// openraft 0.9 reads the log for a follower while the log changes, and sends what it finds.
+/// Entries may have been purged meanwhile or, if this node was deposed, replaced by a later leader.
+/// A peer that accepted such a request would diverge permanently.
+pub(crate) fn has_inconsistent_entries<C: RaftTypeConfig>(rpc: &AppendEntriesRequest<C>) -> bool {
     let mut before = rpc.prev_log_id.as_ref();
     for entry in &rpc.entries {
         let id = entry.get_log_id();
@@ -240,7 +243,7 @@ pub(crate) fn is_torn<C: RaftTypeConfig>(rpc: &AppendEntriesRequest<C>) -> bool 
         }
         before = Some(id);
     }
-    // No leader has entries of one after him.
+    // A leader cannot have entries from a later leader.
     let leader = rpc.vote.leader_id();
     let leader = CommittedLeaderId::new(leader.term, leader.voted_for().unwrap_or_default());
     !rpc.entries.is_empty() && before.is_some_and(|last| last.leader_id > leader)
@@ -252,18 +255,21 @@ mod tests {
     use openraft::raft::{VoteRequest, VoteResponse};
     use openraft::{LeaderId, Vote};
 
-    use super::{Fault, FaultKind, Head, WIRE_0_9, answer, read_answer, wire_version};
+    use super::{
+        Fault, FaultKind, Header, WIRE_0_9, decode_response, encode_response, wire_version,
+    };
     use aqueduct_rpc::msg::{Codec, Postcard};
 
     #[test]
-    fn a_request_is_laid_out_as_documented() {
-        let head = Head {
+    fn request_encoding_matches_documented_layout() {
+        let header = Header {
             group: 0x0102_0304_0506_0708,
             wire: 0x0009,
         };
         let request = VoteRequest::<u64>::new(Vote::new(5, 3), None);
-        let body = head.request(&request).expect("it has an encoding");
-        // The vote is term and node, which may be none where a term has one leader; then committed; then no log id.
+        let body = header.request(&request).expect("the value can be encoded");
+        // The vote is the term, the node (an `Option` with `single-term-leader`) and the committed
+        // flag. The absent log ID follows.
         let vote: &[u8] = match wire_version::<u64>() {
             WIRE_0_9 => &[5, 3],
             _ => &[5, 1, 3],
@@ -271,44 +277,44 @@ mod tests {
         let group_and_wire = [1, 2, 3, 4, 5, 6, 7, 8, 0, 9];
         assert_eq!(&body[..], [&group_and_wire, vote, &[0, 0]].concat());
         let mut body = body;
-        assert_eq!(Head::split(&mut body), Some(head));
+        assert_eq!(Header::split(&mut body), Some(header));
         assert_eq!(Postcard.decode::<VoteRequest<u64>>(&body), Ok(request));
-        assert_eq!(Head::split(&mut Bytes::from_static(&[0; 9])), None);
+        assert_eq!(Header::split(&mut Bytes::from_static(&[0; 9])), None);
     }
 
     #[test]
-    fn an_answer_is_a_response_or_a_kind_and_a_text() {
+    fn responses_and_errors_round_trip() {
         let response = VoteResponse::<u64>::new(Vote::new(5, 3), None, true);
-        let body = answer(&Ok(response.clone()));
+        let body = encode_response(&Ok(response.clone()));
         assert_eq!(body[0], 0);
-        assert_eq!(read_answer::<VoteResponse<u64>>(body), Ok(Ok(response)));
+        assert_eq!(decode_response::<VoteResponse<u64>>(body), Ok(Ok(response)));
 
         let fault = Fault::new(FaultKind::Fatal, "the disk");
-        let body = answer::<()>(&Err(fault.clone()));
+        let body = encode_response::<()>(&Err(fault.clone()));
         assert_eq!(&body[..], b"\x01\x01the disk");
-        assert_eq!(read_answer::<()>(body), Ok(Err(fault)));
+        assert_eq!(decode_response::<()>(body), Ok(Err(fault)));
     }
 
     #[test]
-    fn no_answer_of_a_peer_is_more_than_an_error() {
+    fn malformed_responses_fail_and_error_text_is_bounded() {
         for body in [&b""[..], b"\x02", b"\x01", b"\x00\xff", b"\x00\x05\x06"] {
             let body = Bytes::copy_from_slice(body);
-            assert!(read_answer::<bool>(body.clone()).is_err(), "{body:?}");
+            assert!(decode_response::<bool>(body.clone()).is_err(), "{body:?}");
         }
         let long = [&[1, 200][..], &[0xff; 10_000]].concat();
-        let Ok(Err(fault)) = read_answer::<bool>(long.into()) else {
-            panic!("a fault of a later version is a fault");
+        let Ok(Err(fault)) = decode_response::<bool>(long.into()) else {
+            panic!("an unknown kind must still decode as a fault");
         };
         assert_eq!(fault.kind, FaultKind::Other(200));
         assert!(fault.text.chars().count() <= 1_024);
         let fault = Fault::new(FaultKind::Fatal, "é".repeat(2_000));
-        assert!(answer::<()>(&Err(fault)).len() <= 1_026);
+        assert!(encode_response::<()>(&Err(fault)).len() <= 1_026);
     }
 
     #[test]
-    fn the_version_says_how_many_leaders_a_term_has() {
+    fn wire_version_reflects_single_term_leader_feature() {
         let (first, second) = (LeaderId::<u64>::new(7, 1), LeaderId::<u64>::new(7, 2));
-        // The greater one takes over within the term, or neither can.
+        // Leader IDs within a term are ordered only without `single-term-leader`.
         let version = match first < second {
             true => 0x0009,
             false => 0x0109,

@@ -11,11 +11,11 @@ use tokio::sync::{oneshot, watch};
 use super::disk::{self, Write};
 use super::seal::seal;
 use super::{RedbLog, Shared, State, lock, next};
+use crate::history::LogPosition;
 use crate::latency::Latency;
 use crate::ledger::Ledger;
-use crate::roster::Mark;
 
-/// The version of the stored ledger, which precedes it.
+/// The format version that precedes the stored ledger.
 pub(super) const LEDGER_VERSION: u16 = 1;
 
 type Saved = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
@@ -23,10 +23,10 @@ type Saved = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 /// A handle to a log that does not keep its file open.
 pub(crate) trait LogLink: Send + Sync + RefUnwindSafe {
     /// Returns the stored ledger, and where the log ended when it was opened.
-    fn as_opened(&self) -> (Option<Ledger>, Mark);
-    /// Returns what is committed, and whether the log has an entry from an elected leader. The
-    /// mark is durable once a later `save` has completed.
-    fn progress(&self) -> (Mark, bool);
+    fn as_opened(&self) -> (Option<Ledger>, LogPosition);
+    /// Returns the committed position, and whether the log has an entry from an elected leader. The
+    /// position is durable once a later `save` has completed.
+    fn progress(&self) -> (LogPosition, bool);
     /// Queues a durable write of the ledger behind all earlier writes.
     fn save(&self, ledger: &Ledger) -> Saved;
     /// Lets a leader replicate entries while its own disk writes them (Ongaro's thesis, section
@@ -36,7 +36,7 @@ pub(crate) trait LogLink: Send + Sync + RefUnwindSafe {
     fn report_commits(&self, latency: Arc<Latency>);
 }
 
-/// The first index of each append that openraft believes to be durable, but is not yet.
+/// The first index of each append that was reported to openraft as durable, but is not yet.
 #[derive(Clone, Debug)]
 pub(crate) struct Unflushed(watch::Sender<Result<VecDeque<u64>, String>>);
 
@@ -89,23 +89,23 @@ impl<C: RaftTypeConfig> RedbLog<C> {
     }
 }
 
-// It changes the log only under its lock, and never leaves it half updated.
+// A `Link` changes the log only under the log's lock, and never leaves it half updated.
 impl<C: RaftTypeConfig> RefUnwindSafe for Link<C> {}
 
 impl<C: RaftTypeConfig> LogLink for Link<C> {
-    fn as_opened(&self) -> (Option<Ledger>, Mark) {
+    fn as_opened(&self) -> (Option<Ledger>, LogPosition) {
         let contents = &lock(&self.state).contents;
         (contents.ledger.clone(), contents.opened_at)
     }
 
-    fn progress(&self) -> (Mark, bool) {
+    fn progress(&self) -> (LogPosition, bool) {
         let contents = &lock(&self.state).contents;
         let committed = next(&contents.committed).max(next(&contents.purged));
-        let mark = Mark {
+        let position = LogPosition {
             entries: committed.min(next(&contents.last)),
             ..contents.end()
         };
-        (mark, next(&contents.last) > 1)
+        (position, next(&contents.last) > 1)
     }
 
     fn save(&self, ledger: &Ledger) -> Saved {

@@ -59,8 +59,8 @@ where
         self.confirm(vote, &membership).await.map(|()| committed)
     }
 
-    /// Whether this node appended the entry as the leader of `vote`. Without `single-term-leader`,
-    /// a term can have several leaders.
+    /// Returns whether this node appended the entry as the leader of `vote`. Without
+    /// `single-term-leader`, a term can have several leaders.
     fn is_own(&self, entry: Option<&LogId<C::NodeId>>, vote: &Vote<C::NodeId>) -> bool {
         let own = CommittedLeaderId::new(vote.leader_id().get_term(), self.shared.id.clone());
         entry.is_some_and(|entry| entry.leader_id == own)
@@ -77,13 +77,13 @@ where
         membership: &EffectiveMembership<C::NodeId, C::Node>,
     ) -> Result<(), ReadError<C>> {
         let shared = &self.shared;
-        let request = shared.head().request(&AppendEntriesRequest::<C> {
+        let request = shared.header().request(&AppendEntriesRequest::<C> {
             vote,
             prev_log_id: None,
             entries: Vec::new(),
             leader_commit: None,
         });
-        let body = request.ok().filter(|_| shared.may_speak());
+        let body = request.ok().filter(|_| shared.may_send());
         let mut responses = JoinSet::new();
         for id in membership.voter_ids().filter(|id| *id != shared.id) {
             let (Some(node), Some(body)) = (membership.get_node(&id), body.clone()) else {

@@ -1,4 +1,4 @@
-//! A snapshot that comes in: written as it arrives, and installed only if all of it is there and whole.
+//! Receives a snapshot. It is written as it arrives, and installed only if complete and intact.
 
 use std::io::{self, IoSlice};
 use std::time::Duration;
@@ -13,41 +13,44 @@ use openraft::{RaftTypeConfig, Snapshot, SnapshotMeta, Vote};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncWrite, AsyncWriteExt, BufWriter};
 
 use super::{RaftService, fatal};
-use crate::wire::{END_BYTES, End, Fault, FaultKind, HEAD_BYTES, META_BYTES_MAX};
+use crate::wire::{Fault, FaultKind, HEADER_BYTES, META_BYTES_MAX, TRAILER_BYTES, Trailer};
 
-/// Bytes of one write: a file has another thread do each, which costs little beside so much. No more is held, whatever length a piece says
-/// it has.
-const HELD_BYTES: usize = 1 << 20;
-/// Frames of one write: twice what it takes of whole ones. Each, however short, keeps the buffer in which it came.
+/// The most bytes that are buffered for one write, whatever length a chunk declares. Each file
+/// write runs on another thread, and this size amortizes that cost.
+const WRITE_BYTES_MAX: usize = 1 << 20;
+/// The most frames in one write, which is twice the number of full frames that fit. The count is
+/// limited because even a short frame keeps its receive buffer allocated.
 const FRAMES_MAX: usize = 128;
-/// Frames are copied together up to so much where they are short, or the data takes no vectored writes.
+/// The size of the buffer that coalesces frames if they are short, or if the destination does not
+/// support vectored writes.
 const BUFFER_BYTES: usize = 256 << 10;
-/// The window is the most that was written within this time. That fills a path whose round trip is shorter; and a slow path or disk never has so much before
-/// it that its sender would take it for one that stands still.
+/// The receive window is the most data that was written within this time. That fills any path with
+/// a shorter RTT, yet never queues so much for a slow path or disk that the sender sees a stall.
 const WINDOW_TIME: Duration = Duration::from_secs(1);
 
-/// Counts what is written within [`WINDOW_TIME`].
-struct Pace {
+/// Measures the bytes written per [`WINDOW_TIME`].
+struct WriteRate {
     clock: TaskClock,
     before: u64,
 }
 
-impl Pace {
-    /// Counts from now on, when so many bytes are written.
+impl WriteRate {
+    /// Starts a measurement at a total of `written` bytes.
     fn new(written: u64) -> Self {
-        Pace {
+        WriteRate {
             clock: TaskClock::start(),
             before: written,
         }
     }
 
-    /// How many of all these bytes were written lately; of a longer time, its part.
-    fn lately(&mut self, written: u64) -> u64 {
+    /// Returns the bytes written in the current measurement, given the total. A measurement longer
+    /// than [`WINDOW_TIME`] is scaled down to it, and a new one starts.
+    fn recent_bytes(&mut self, written: u64) -> u64 {
         let (bytes, took) = (written - self.before, self.clock.now() - Time::ZERO);
         if took <= WINDOW_TIME {
             return bytes;
         }
-        *self = Pace::new(written);
+        *self = WriteRate::new(written);
         let part = u128::from(bytes) * WINDOW_TIME.as_nanos() / took.as_nanos();
         u64::try_from(part).unwrap_or(bytes)
     }
@@ -62,14 +65,14 @@ where
     C: RaftTypeConfig,
     C::SnapshotData: AsyncRead + AsyncWrite + AsyncSeek + Unpin,
 {
-    /// Takes a snapshot. One that does not end well is dropped, and with it what was written of it.
+    /// Receives and installs a snapshot. On failure, the partial snapshot is dropped.
     pub(super) async fn receive(
         &self,
         peer: &Hello,
         mut body: BodyReader,
     ) -> Result<SnapshotResponse<C::NodeId>, Fault> {
-        let mut head = Bytes::from(exactly(&mut body, HEAD_BYTES).await?);
-        let group = self.group(&mut head)?;
+        let mut header = Bytes::from(read_exact(&mut body, HEADER_BYTES).await?);
+        let group = self.group(&mut header)?;
         group.check_admitted(peer)?;
         let raft = &group.raft;
         let len = body.read_u32().await.map_err(broken)?;
@@ -80,7 +83,7 @@ where
                 "snapshot metadata exceeds 1 MiB",
             ));
         }
-        let meta = exactly(&mut body, len).await?;
+        let meta = read_exact(&mut body, len).await?;
         let (vote, meta) = Postcard
             .decode::<(Vote<C::NodeId>, SnapshotMeta<_, _>)>(&meta)
             .map_err(|error| Fault::new(FaultKind::Malformed, error))?;
@@ -90,7 +93,7 @@ where
             .await
             .map_err(|error| Fault::new(FaultKind::Fatal, error))?;
         if ours > vote {
-            // A leader of the past: its snapshot is not wanted, and it learns so before it has sent all of it.
+            // The sender is a deposed leader. Respond now, so that it does not send the rest.
             return Ok(SnapshotResponse::new(ours));
         }
         let ids = [meta.last_log_id.as_ref(), None, None, None];
@@ -108,20 +111,20 @@ where
     }
 }
 
-async fn exactly(body: &mut BodyReader, len: usize) -> Result<Vec<u8>, Fault> {
+async fn read_exact(body: &mut BodyReader, len: usize) -> Result<Vec<u8>, Fault> {
     let mut bytes = vec![0; len];
     body.read_exact(&mut bytes).await.map_err(broken)?;
     Ok(bytes)
 }
 
-/// Writes the data as it comes, up to the end that says what it should have been.
+/// Writes the snapshot data as it arrives, and verifies it against the trailer.
 async fn copy(body: &mut BodyReader, to: &mut (impl AsyncWrite + Unpin)) -> Result<(), Fault> {
-    let mut count = End {
+    let mut count = Trailer {
         crc32c: 0,
         bytes: 0,
     };
     let mut to = BufWriter::with_capacity(BUFFER_BYTES, to);
-    let mut pace = Pace::new(0);
+    let mut rate = WriteRate::new(0);
     loop {
         let len = body.read_u32().await.map_err(broken)?;
         if len == 0 {
@@ -129,36 +132,36 @@ async fn copy(body: &mut BodyReader, to: &mut (impl AsyncWrite + Unpin)) -> Resu
         }
         let mut left = usize::try_from(len).map_err(broken)?;
         while left > 0 {
-            let frames = gather(body, left.min(HELD_BYTES)).await?;
+            let frames = read_frames(body, left.min(WRITE_BYTES_MAX)).await?;
             for frame in &frames {
                 count.add(frame);
                 left -= frame.len();
             }
             write_all(&mut to, &frames).await.map_err(broken)?;
-            body.widen(pace.lately(count.bytes));
+            body.widen(rate.recent_bytes(count.bytes));
         }
     }
     to.flush().await.map_err(broken)?;
-    let end = exactly(body, END_BYTES - 4).await?;
+    let end = read_exact(body, TRAILER_BYTES - 4).await?;
     let mut end = &end[..];
-    let said = End {
+    let trailer = Trailer {
         crc32c: end.get_u32(),
         bytes: end.get_u64(),
     };
-    if said != count {
+    if trailer != count {
         return Err(broken(format!(
-            "the snapshot trailer is {said:?}, but the data gives {count:?}"
+            "the snapshot trailer is {trailer:?}, but the data gives {count:?}"
         )));
     }
-    match body.next_piece().await {
+    match body.next_chunk().await {
         Ok(None) => Ok(()),
         Ok(Some(_)) => Err(broken("trailing data after the snapshot")),
         Err(error) => Err(broken(error)),
     }
 }
 
-/// The next frames as they came, of `len` bytes at most.
-async fn gather(body: &mut BodyReader, mut len: usize) -> Result<Vec<Bytes>, Fault> {
+/// Reads up to `len` bytes as frames, without copying them.
+async fn read_frames(body: &mut BodyReader, mut len: usize) -> Result<Vec<Bytes>, Fault> {
     let mut frames = Vec::new();
     while len > 0 && frames.len() < FRAMES_MAX {
         let frame = body.next_upto(len).await.map_err(broken)?;
@@ -186,12 +189,12 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_window_is_no_more_than_a_second_brings() {
+    async fn receive_window_is_one_second_of_writes() {
         for (millis_for_each, wanted) in [(50, 20_000), (600, 1_666), (120_000, 8)] {
-            let (mut pace, mut widest) = (Pace::new(0), 0);
+            let (mut rate, mut widest) = (WriteRate::new(0), 0);
             for written in 1..100 {
                 tokio::time::advance(Duration::from_millis(millis_for_each)).await;
-                widest = pace.lately(1_000 * written).max(widest);
+                widest = rate.recent_bytes(1_000 * written).max(widest);
             }
             assert_eq!(widest, wanted);
         }

@@ -9,9 +9,9 @@ use openraft::{BasicNode, RaftMetrics, ServerState};
 
 use crate::block_on;
 use crate::faulty_disk::FaultyDisk;
-use crate::node::{Cuts, Node, PATIENCE};
+use crate::node::{Cuts, Node, STEP_TIMEOUT};
 
-/// Starts nodes 1 to `count`, and makes them a cluster.
+/// Starts nodes 1 to `count`, and initializes them as a cluster.
 pub(crate) async fn cluster(count: u64, cuts: &Cuts) -> Vec<Node> {
     let mut nodes = Vec::new();
     for id in 1..=count {
@@ -25,7 +25,7 @@ pub(crate) async fn cluster(count: u64, cuts: &Cuts) -> Vec<Node> {
     nodes
 }
 
-/// Waits until all of the nodes follow one of them; where it stands among them.
+/// Waits until all nodes agree on a leader among them, and returns its index in `nodes`.
 pub(crate) async fn leader(nodes: &[Node]) -> usize {
     let led = async {
         loop {
@@ -37,15 +37,15 @@ pub(crate) async fn leader(nodes: &[Node]) -> usize {
             if let Some(at) = at.filter(|_| leaders.iter().all(|leader| *leader == leaders[0])) {
                 return at;
             }
-            // No call waits for what several nodes think.
+            // Poll, because openraft can wait on only one node's metrics.
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    let led = tokio::time::timeout(PATIENCE, led).await;
+    let led = tokio::time::timeout(STEP_TIMEOUT, led).await;
     led.expect("the nodes agree on a leader")
 }
 
-/// Writes strings at the leader, whoever that is, and notes them.
+/// Writes `count` strings through the current leader, and appends them to `written`.
 pub(crate) async fn write(nodes: &[Node], count: usize, written: &mut Vec<String>) {
     for _ in 0..count {
         let string = format!("string {}", written.len());
@@ -54,24 +54,24 @@ pub(crate) async fn write(nodes: &[Node], count: usize, written: &mut Vec<String
             let at = leader(nodes).await;
             match nodes[at].raft.client_write(string.clone()).await {
                 Ok(_) => break,
-                Err(error) => println!("once more: {error}"),
+                Err(error) => println!("retrying: {error}"),
             }
             tries += 1;
-            assert!(tries < 100, "nobody takes it");
+            assert!(tries < 100, "no leader accepts the write");
         }
         written.push(string);
     }
 }
 
-/// A string that was written twice, because its first answer was lost, counts once.
-fn assert_all_there(found: &[String], written: &[String]) {
+/// Asserts that `found` equals `written`, ignoring duplicates from retried writes.
+fn assert_all_applied(found: &[String], written: &[String]) {
     let mut found = found.to_vec();
     found.dedup();
     assert_eq!(found, written);
 }
 
 #[test]
-fn three_nodes_elect_a_leader_replicate_and_survive_its_loss() {
+fn three_nodes_replicate_and_survive_leader_loss() {
     block_on(async {
         let cuts = Cuts::default();
         let mut random = Random::new(3);
@@ -82,29 +82,29 @@ fn three_nodes_elect_a_leader_replicate_and_survive_its_loss() {
             let at = leader(&nodes).await;
             let lost = nodes.remove(at);
             let id = lost.id;
-            println!("round {round}: node {id} led and is lost");
+            println!("round {round}: node {id} was the leader and is stopped");
             let (addr, disk) = lost.stop().await;
             write(&nodes, 40, &mut written).await;
-            // It comes back with what a power loss has left.
+            // Restart the node with the data that survived a power loss.
             let disk = disk.crashed(&mut random);
             nodes.push(Node::start(id, Some(addr), disk, &cuts).await);
         }
         write(&nodes, 10, &mut written).await;
         let at = leader(&nodes).await;
         let strings = nodes[at].machine.strings();
-        assert_all_there(&strings, &written);
+        assert_all_applied(&strings, &written);
         for node in &nodes {
-            node.has(&strings).await;
+            node.wait_for_strings(&strings).await;
         }
         let health = nodes[at].net.peer_health(&nodes[(at + 1) % 3].id);
-        let health = health.expect("they have spoken");
+        let health = health.expect("the leader has contacted the peer");
         println!("{health:?}");
         assert!(health.log.is_open && health.incarnation.is_some());
     });
 }
 
 #[test]
-fn all_nodes_lose_power_and_nothing_that_was_acknowledged_is_lost() {
+fn acknowledged_writes_survive_power_loss_on_all_nodes() {
     block_on(async {
         let cuts = Cuts::default();
         let mut random = Random::new(5);
@@ -126,15 +126,15 @@ fn all_nodes_lose_power_and_nothing_that_was_acknowledged_is_lost() {
         write(&nodes, 1, &mut written).await;
         let at = leader(&nodes).await;
         let strings = nodes[at].machine.strings();
-        assert_all_there(&strings, &written);
+        assert_all_applied(&strings, &written);
         for node in &nodes {
-            node.has(&strings).await;
+            node.wait_for_strings(&strings).await;
         }
     });
 }
 
 #[test]
-fn reads_on_the_leader_are_linearizable_and_on_the_cut_off_leader_refused() {
+fn linearizable_reads_fail_on_partitioned_leader() {
     block_on(async {
         let cuts = Cuts::default();
         let mut nodes = cluster(3, &cuts).await;
@@ -156,23 +156,27 @@ fn reads_on_the_leader_are_linearizable_and_on_the_cut_off_leader_refused() {
         for node in &nodes {
             cuts.cut(old.id, node.id);
         }
-        // The others elect another one, and decide without the old one.
+        // The other nodes elect a new leader, and commit without the old one.
         write(&nodes, 5, &mut written).await;
         batcher.linearizable().await.unwrap_err();
-        assert!(old.machine.strings().len() <= 5, "eventual: it is behind");
+        assert!(
+            old.machine.strings().len() <= 5,
+            "the old leader lacks the new writes"
+        );
         cuts.heal();
         nodes.push(old);
         let at = leader(&nodes).await;
         let strings = nodes[at].machine.strings();
         for node in &nodes {
-            node.has(&strings).await;
+            node.wait_for_strings(&strings).await;
         }
     });
 }
 
-/// openraft#2080: without the guard, node 2 hears the old leader and votes for nobody, and nothing is decided for ever.
+/// openraft#2080: without the quorum guard, the one follower that still hears the old leader (the
+/// bridge) refuses all candidates, and the cluster stalls forever.
 #[test]
-fn r10_an_old_leader_behind_a_bridge_gives_way_to_one_that_a_quorum_hears() {
+fn r10_partially_connected_leader_is_replaced() {
     block_on(async {
         let cuts = Cuts::default();
         let mut nodes = cluster(5, &cuts).await;
@@ -190,7 +194,7 @@ fn r10_an_old_leader_behind_a_bridge_gives_way_to_one_that_a_quorum_hears() {
         for node in &nodes {
             cuts.cut(old.id, node.id);
         }
-        // The bridge and the two others are a quorum, and all connected with each other.
+        // The bridge and the two other nodes are fully connected, and form a quorum.
         nodes.push(bridge);
         let terms: Vec<_> = nodes
             .iter()
@@ -202,7 +206,7 @@ fn r10_an_old_leader_behind_a_bridge_gives_way_to_one_that_a_quorum_hears() {
                 && metrics.current_term > terms[0]
         };
         for node in &nodes {
-            let wait = node.raft.wait(Some(PATIENCE));
+            let wait = node.raft.wait(Some(STEP_TIMEOUT));
             wait.metrics(elected, "a new leader").await.unwrap();
         }
         write(&nodes, 5, &mut written).await;
@@ -210,13 +214,13 @@ fn r10_an_old_leader_behind_a_bridge_gives_way_to_one_that_a_quorum_hears() {
         let follows = |metrics: &RaftMetrics<u64, BasicNode>| {
             metrics.state == ServerState::Follower || metrics.current_leader != Some(old.id)
         };
-        let wait = old.raft.wait(Some(PATIENCE));
+        let wait = old.raft.wait(Some(STEP_TIMEOUT));
         wait.metrics(follows, "the old leader follows")
             .await
             .unwrap();
         let at = leader(&nodes).await;
         let strings = nodes[at].machine.strings();
-        assert_all_there(&strings, &written);
-        old.has(&strings).await;
+        assert_all_applied(&strings, &written);
+        old.wait_for_strings(&strings).await;
     });
 }

@@ -1,20 +1,17 @@
-//! Raft over aqueduct: openraft's own suite on the log store, a disk that fails in every way, and clusters on loopback.
+//! Raft tests: openraft's storage suite, disk faults, and clusters on loopback.
 //!
-//! The names `r1_…` to `r22_…` are those of the rows of the design's list; a failure prints its seed.
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test ends where something unexpected happens"
-)]
+//! `CONTRIBUTING.md` defines the prefixes `r1_` to `r22_`. Randomized tests print their seed.
+#![expect(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 #![expect(
     clippy::result_large_err,
-    reason = "the errors are openraft's, and their size is its choice"
+    reason = "the error types are defined by openraft"
 )]
 
 mod cluster;
 mod disk;
 #[allow(
     dead_code,
-    reason = "the simulated cluster of `kv/` uses what this does not"
+    reason = "some items are used only by the simulated cluster in `kv/`"
 )]
 mod faulty_disk;
 mod machine;
@@ -30,7 +27,7 @@ use std::io::Cursor;
 use aqueduct_raft::PeerIdentity;
 
 openraft::declare_raft_types!(
-    /// Strings go in; how many there were comes out.
+    /// A command is a string, and its response is the number of strings applied so far.
     pub(crate) Types: D = String, R = u64, NodeId = u64, Node = openraft::BasicNode
 );
 
@@ -38,7 +35,7 @@ fn identity(node: u64) -> PeerIdentity {
     PeerIdentity::of(0xA9_u128 << 100, &node).unwrap()
 }
 
-/// Runs a future on a runtime of its own.
+/// Runs a future on a new single-threaded runtime.
 fn block_on<F: Future>(future: F) -> F::Output {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

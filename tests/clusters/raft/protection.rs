@@ -1,4 +1,4 @@
-//! What a program gets from the Raft layer when disks lose data or lag.
+//! Tests of lost data, stalled disks, cluster creation and leadership transfer.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::cluster::{cluster, leader, write};
 use crate::faulty_disk::FaultyDisk;
-use crate::node::{Cuts, Node, PATIENCE};
+use crate::node::{Cuts, Node, STEP_TIMEOUT};
 use crate::store::{content, entry};
 use crate::{Types, block_on, identity};
 
@@ -22,11 +22,13 @@ async fn until(condition: impl Fn() -> bool) {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, poll).await.expect("the condition holds");
+    timeout(STEP_TIMEOUT, poll)
+        .await
+        .expect("the condition holds");
 }
 
 #[test]
-fn a_leader_survives_a_follower_that_lost_entries_with_or_without_protection() {
+fn leader_survives_follower_that_lost_entries() {
     for is_protected in [false, true] {
         block_on(async {
             let (cuts, mut nodes, mut written) = (Cuts::default(), Vec::new(), Vec::new());
@@ -48,7 +50,7 @@ fn a_leader_survives_a_follower_that_lost_entries_with_or_without_protection() {
             );
             write(&nodes, 3, &mut written).await;
             let follower = nodes.remove((leader(&nodes).await + 1) % 3);
-            // A copy of a running node has the same history of runs.
+            // A copy of a running node's disk has the same start history as the original.
             let (id, copy) = (follower.id, FaultyDisk::holding(follower.disk.bytes()));
             write(&nodes, 3, &mut written).await;
             let at = leader(&nodes).await;
@@ -60,7 +62,7 @@ fn a_leader_survives_a_follower_that_lost_entries_with_or_without_protection() {
             let (addr, _) = follower.stop().await;
             let back = Node::start_with(id, Some(addr), copy, &cuts, is_protected).await;
             if is_protected {
-                let refusal = timeout(PATIENCE, back.net.refused()).await.unwrap();
+                let refusal = timeout(STEP_TIMEOUT, back.net.refused()).await.unwrap();
                 assert_eq!(refusal.cause, RefusalCause::Stale);
                 until(|| back.raft.metrics().borrow().state == ServerState::Shutdown).await;
             } else {
@@ -87,7 +89,7 @@ fn a_leader_survives_a_follower_that_lost_entries_with_or_without_protection() {
 }
 
 #[test]
-fn two_founders_with_different_members_do_not_both_create_a_cluster() {
+fn conflicting_initializations_create_only_one_cluster() {
     block_on(async {
         let (cuts, mut nodes) = (Cuts::default(), Vec::new());
         for id in 1..=3 {
@@ -115,7 +117,7 @@ fn two_founders_with_different_members_do_not_both_create_a_cluster() {
 }
 
 #[test]
-fn a_leader_replicates_during_its_own_sync_but_nothing_commits_before_it_ends() {
+fn leader_replicates_during_sync_but_commits_after() {
     block_on(async {
         let nodes = cluster(3, &Cuts::default()).await;
         let mut written = Vec::new();
@@ -123,7 +125,7 @@ fn a_leader_replicates_during_its_own_sync_but_nothing_commits_before_it_ends() 
         let at = leader(&nodes).await;
         let (lead, behind, other) = (&nodes[at], &nodes[(at + 1) % 3], &nodes[(at + 2) % 3]);
         let before = lead.machine.strings();
-        other.has(&before).await;
+        other.wait_for_strings(&before).await;
         let last = lead.raft.metrics().borrow().last_log_index;
         // With one follower stalled, a quorum needs the leader's own disk.
         let stalls = [lead.disk.stall(), behind.disk.stall()];
@@ -137,7 +139,9 @@ fn a_leader_replicates_during_its_own_sync_but_nothing_commits_before_it_ends() 
         );
         drop(stalls);
         response.await.unwrap().unwrap();
-        other.has(&[before, vec!["unsynced".into()]].concat()).await;
+        other
+            .wait_for_strings(&[before, vec!["unsynced".into()]].concat())
+            .await;
     });
 }
 
@@ -164,7 +168,7 @@ fn leadership_is_handed_over_without_an_election_timeout() {
 
 /// openraft's leader refuses votes for one lease after its own election.
 #[test]
-fn a_new_leader_hands_over_only_when_it_can_vote() {
+fn new_leader_delays_handover_until_lease_expires() {
     block_on(async {
         let nodes = cluster(3, &Cuts::default()).await;
         write(&nodes, 1, &mut Vec::new()).await;
@@ -176,13 +180,13 @@ fn a_new_leader_hands_over_only_when_it_can_vote() {
             let successor = old.net.hand_over(&old.raft).await.expect("a successor");
             assert!(elected.elapsed() > lease);
             old = nodes.iter().find(|node| node.id == successor).unwrap();
-            let leads = old.raft.wait(Some(PATIENCE));
+            let leads = old.raft.wait(Some(STEP_TIMEOUT));
             leads.state(ServerState::Leader, "").await.unwrap();
         }
     });
 }
 
-/// Returns a log as a crash leaves it after three commits, with its receipt.
+/// Returns the bytes of a log and its receipt file, as a crash after three commits leaves them.
 fn crashed_log(directory: &Path) -> [Vec<u8>; 2] {
     let path = directory.join("running.redb");
     let mut log = RedbLog::<Types>::open(&path, &identity(1)).unwrap();
@@ -193,7 +197,7 @@ fn crashed_log(directory: &Path) -> [Vec<u8>; 2] {
 }
 
 #[test]
-fn a_corrupt_last_commit_is_not_mistaken_for_a_torn_write() {
+fn corrupt_last_commit_is_distinguished_from_torn_write() {
     let directory = tempfile::tempdir().unwrap();
     let [whole, receipt] = crashed_log(directory.path());
     let last_index = |log: &[u8], receipt: &[u8]| {
@@ -216,7 +220,7 @@ fn a_corrupt_last_commit_is_not_mistaken_for_a_torn_write() {
         last_index(&corrupt, &receipt),
         Err(OpenError::Corrupt { .. })
     ));
-    // A write that was torn by a power loss has no receipt, and a receipt may be lost itself.
+    // A torn write has no receipt, so the log rolls back. Losing only the receipt is harmless.
     assert_eq!(last_index(&corrupt, &[]).unwrap(), Some(1));
     for receipt in [&receipt[..], &receipt[..9], &[0xff; 40]] {
         assert_eq!(last_index(&whole, receipt).unwrap(), Some(2));

@@ -1,18 +1,19 @@
-//! The replicated store over aqueduct and over kernel TCP: three nodes, clients that write, clients that read.
+//! Benchmarks a three-node replicated store over aqueduct and over kernel TCP.
 //!
-//! `cargo bench --bench store` prints, for each carrier and number of clients, writes a second and their median time, and what
-//! linearizable reads gain from sharing their confirmations. Both carriers have the same nodes, the same calls and the same
-//! connections; rounds are interleaved.
+//! `cargo bench --bench store` prints the write rate and median latency for each transport and
+//! number of clients. With `--reads`, it also shows the gain from batching linearizable reads. The
+//! plain transports use the same nodes, calls and connections. Rounds are interleaved.
 //!
-//! Over a path between two hosts, or two ends of an emulated one: `-- --serve --there A` runs nodes 2 and 3 at the address A, and
-//! `-- --here B --there A --rtt-ms 50` node 1 and the clients at B. With `--snapshot-mib 256` the nodes that join are at A.
+//! To measure a real or emulated path, run nodes 2 and 3 at address A with `-- --serve --there A`.
+//! Then run node 1 and the clients at B with `-- --here B --there A --rtt-ms 50`. With
+//! `--snapshot-mib 256`, the joining nodes run at A.
 
 mod baseline;
-mod carrier;
 mod load;
 mod node;
 mod reads;
 mod snapshot;
+mod transport;
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -26,41 +27,41 @@ use aqueduct_raft::RaftProfile;
 use clap::Parser;
 use openraft::{BasicNode, Raft, ServerState};
 
-use carrier::Carrier;
 use load::measure;
+use transport::Transport;
 
-/// What may end a benchmark early.
+/// A result whose error ends the benchmark.
 pub(crate) type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
-const CARRIERS: [Carrier; 3] = [Carrier::Store, Carrier::Aqueduct, Carrier::Tcp];
+const TRANSPORTS: [Transport; 3] = [Transport::Store, Transport::Aqueduct, Transport::Tcp];
 
 #[derive(Parser)]
 struct Arguments {
-    /// Clients that write at once, one number after the other
+    /// The numbers of concurrent writers to measure
     #[arg(long, value_delimiter = ',', default_values_t = [1, 64])]
     clients: Vec<usize>,
-    /// Runs of each kind
+    /// Rounds per measurement
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// How long each lasts, milliseconds
+    /// Milliseconds per round
     #[arg(long, default_value_t = 1_000)]
     time_ms: u64,
-    /// Where the nodes have their files; by default a temporary folder
+    /// The data directory; a temporary one by default
     #[arg(long)]
     data: Option<PathBuf>,
     /// The address of node 1 and of the clients
     #[arg(long, default_value = "127.0.0.1")]
     here: IpAddr,
-    /// The address of nodes 2 and 3; with --snapshot-mib, of those that join
+    /// The address of nodes 2 and 3 or, with --snapshot-mib, of the joining nodes
     #[arg(long, default_value = "127.0.0.1")]
     there: IpAddr,
-    /// Only run those, until the process is ended
+    /// Run only the nodes at --there, until the process is killed
     #[arg(long)]
     serve: bool,
-    /// The round trip between the two addresses, milliseconds: elections take it into account
+    /// The RTT between the two addresses in milliseconds, which sets the election timeouts
     #[arg(long, default_value_t = 0)]
     rtt_ms: u64,
-    /// Measure instead what a snapshot of so many MiB takes, and what it does to those who write
+    /// Measure the transfer of a snapshot of this many MiB, and its effect on writes, instead
     #[arg(long)]
     snapshot_mib: Option<u64>,
     /// Measure reads as well
@@ -69,7 +70,7 @@ struct Arguments {
     /// A short run, for `cargo test --benches`
     #[arg(long)]
     test: bool,
-    /// Given by `cargo bench`
+    /// Passed by `cargo bench`
     #[arg(long, hide = true)]
     bench: bool,
 }
@@ -82,12 +83,12 @@ impl Arguments {
         }
     }
 
-    fn address(&self, carrier: Carrier, id: u16) -> SocketAddr {
+    fn address(&self, transport: Transport, id: u16) -> SocketAddr {
         let ip = if id == 1 { self.here } else { self.there };
-        let first = match carrier {
-            Carrier::Tcp => 17_310,
-            Carrier::Aqueduct => 17_320,
-            Carrier::Store => 17_330,
+        let first = match transport {
+            Transport::Tcp => 17_310,
+            Transport::Aqueduct => 17_320,
+            Transport::Store => 17_330,
         };
         SocketAddr::new(ip, first + id)
     }
@@ -98,8 +99,11 @@ fn main() -> Outcome<()> {
     if arguments.test {
         (arguments.rounds, arguments.time_ms) = (1, 50);
     }
-    let folder = tempfile::tempdir()?;
-    let data = arguments.data.clone().unwrap_or(folder.path().to_owned());
+    let directory = tempfile::tempdir()?;
+    let data = arguments
+        .data
+        .clone()
+        .unwrap_or(directory.path().to_owned());
     let runtime = tokio::runtime::Runtime::new()?;
     runtime.block_on(async {
         match arguments.snapshot_mib {
@@ -109,10 +113,10 @@ fn main() -> Outcome<()> {
     })
 }
 
-/// With one address both sides are in this process.
+/// Runs the snapshot benchmark. If the two addresses are equal, both sides run in this process.
 async fn run_snapshot(mib: u64, arguments: &Arguments, data: &Path) -> Outcome<()> {
     let (here, there) = (arguments.here, arguments.there);
-    let travels = snapshot::Travels::watch(mib)?;
+    let transfers = snapshot::TransferLog::watch(mib)?;
     let _joining = if arguments.serve || here == there {
         snapshot::serve(there, data).await?
     } else {
@@ -121,19 +125,19 @@ async fn run_snapshot(mib: u64, arguments: &Arguments, data: &Path) -> Outcome<(
     if arguments.serve {
         std::future::pending::<()>().await;
     }
-    snapshot::run(mib, (here, there), data, &travels).await
+    snapshot::run(mib, (here, there), data, &transfers).await
 }
 
-/// Starts the nodes of a cluster that run in this process; its leader, if that is one of them.
+/// Starts the nodes that run in this process, and returns the leader if it is one of them.
 async fn start(
-    carrier: Carrier,
+    transport: Transport,
     arguments: &Arguments,
     data: &Path,
 ) -> Outcome<Option<Raft<KvTypes>>> {
     let start = async |id: u16| {
-        let folder = data.join(format!("{carrier:?}-{id}"));
-        let at = arguments.address(carrier, id);
-        node::start(carrier, id.into(), at, &folder, &arguments.profile()).await
+        let directory = data.join(format!("{transport:?}-{id}"));
+        let at = arguments.address(transport, id);
+        node::start(transport, id.into(), at, &directory, &arguments.profile()).await
     };
     if arguments.serve || arguments.here == arguments.there {
         start(2).await?;
@@ -146,7 +150,7 @@ async fn start(
     let member = |id| {
         (
             u64::from(id),
-            BasicNode::new(arguments.address(carrier, id)),
+            BasicNode::new(arguments.address(transport, id)),
         )
     };
     raft.initialize(BTreeMap::from([1, 2, 3].map(member)))
@@ -157,19 +161,19 @@ async fn start(
 }
 
 async fn run(arguments: &Arguments, data: &Path) -> Outcome<()> {
-    let leader = start(Carrier::Store, arguments, data).await?;
-    start(Carrier::Aqueduct, arguments, data).await?;
-    start(Carrier::Tcp, arguments, data).await?;
+    let leader = start(Transport::Store, arguments, data).await?;
+    start(Transport::Aqueduct, arguments, data).await?;
+    start(Transport::Tcp, arguments, data).await?;
     if arguments.serve {
         std::future::pending::<()>().await;
     }
     let time = Duration::from_millis(arguments.time_ms);
     for clients in &arguments.clients {
-        let mut results = CARRIERS.map(|_| (Samples::default(), Samples::default()));
+        let mut results = TRANSPORTS.map(|_| (Samples::default(), Samples::default()));
         for _ in 0..arguments.rounds {
-            for (carrier, (rates, medians)) in CARRIERS.into_iter().zip(&mut results) {
-                let leader = arguments.address(carrier, 1);
-                let (rate, p50) = measure(carrier, leader, *clients, time).await?;
+            for (transport, (rates, medians)) in TRANSPORTS.into_iter().zip(&mut results) {
+                let leader = arguments.address(transport, 1);
+                let (rate, p50) = measure(transport, leader, *clients, time).await?;
                 rates.add(rate);
                 medians.add(p50);
             }
@@ -177,7 +181,7 @@ async fn run(arguments: &Arguments, data: &Path) -> Outcome<()> {
         report(*clients, &results);
     }
     if let Some(leader) = leader.filter(|_| arguments.reads) {
-        let at = arguments.address(Carrier::Store, 1);
+        let at = arguments.address(Transport::Store, 1);
         reads::run(leader, at, arguments.rounds, time).await?;
     }
     Ok(())

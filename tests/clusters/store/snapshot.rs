@@ -1,4 +1,4 @@
-//! A node that joins when the log has long been purged: how fast it gets the state, and what those who write notice of it.
+//! Measures how fast a joining node receives a snapshot, and how the transfer affects writes.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -20,69 +20,78 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::Outcome;
 use crate::baseline::{self, bare, from_file};
-use crate::carrier::CLUSTER;
+use crate::transport::CLUSTER;
 use aqueduct_benchkit::now;
 use aqueduct_benchkit::statistics::{megabytes, micros, nanos, per_second, percentile};
 
-/// Bytes of a value of the state.
+/// The size of each value in the store.
 const VALUE: usize = 256 << 10;
 /// How long writes are measured before the node joins.
-const BEFORE: Duration = Duration::from_secs(3);
-/// How often a node that joins is asked how far it is.
-const LOOK: Duration = Duration::from_millis(10);
+const BASELINE_TIME: Duration = Duration::from_secs(3);
+/// How often the progress of a joining node is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Where the nodes that join wait for it.
-const JOINS: [(u64, u16); 2] = [(4, 17_344), (5, 17_345)];
+/// The IDs and ports of the joining nodes.
+const JOINING_NODES: [(u64, u16); 2] = [(4, 17_344), (5, 17_345)];
 
-/// Who tells of a snapshot that leaves, and of one that comes.
-const TELLERS: [&str; 2] = [
+/// The tracing targets that report sending and receiving a snapshot.
+const TRACE_TARGETS: [&str; 2] = [
     "aqueduct_raft::net::snapshot",
     "aqueduct_raft::server::receive",
 ];
 
-/// Says how fast each snapshot came, in the process that it came to; knows when it travelled, in the one that it left.
+/// A tracing layer that prints each snapshot's throughput in the receiving process, and records the
+/// transfer's start and end in the sending one.
 #[derive(Clone)]
-pub(crate) struct Travels {
+pub(crate) struct TransferLog {
     bytes: u64,
-    /// When each thing was last said.
-    said: Arc<Mutex<BTreeMap<String, Instant>>>,
+    /// The time at which each message was last logged.
+    logged_at: Arc<Mutex<BTreeMap<String, Instant>>>,
 }
 
-impl Travels {
-    /// From now on, for snapshots of so many MiB.
+impl TransferLog {
+    /// Installs the layer globally, for snapshots of this many MiB.
     pub(crate) fn watch(mib: u64) -> Outcome<Self> {
-        let travels = Travels {
+        let transfers = TransferLog {
             bytes: mib << 20,
-            said: Arc::default(),
+            logged_at: Arc::default(),
         };
-        let tellers = Targets::new().with_targets(TELLERS.map(|it| (it, Level::DEBUG)));
+        let targets = Targets::new().with_targets(TRACE_TARGETS.map(|it| (it, Level::DEBUG)));
         tracing_subscriber::registry()
-            .with(tellers)
-            .with(travels.clone())
+            .with(targets)
+            .with(transfers.clone())
             .try_init()?;
-        Ok(travels)
+        Ok(transfers)
     }
 
-    /// When the last one was sent.
+    /// Returns when sending the last snapshot started and ended.
     fn last(&self) -> Option<Range<Instant>> {
-        let said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-        Some(*said.get("sending a snapshot")?..*said.get("sent a snapshot")?)
+        let logged_at = self
+            .logged_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        Some(*logged_at.get("sending a snapshot")?..*logged_at.get("sent a snapshot")?)
     }
 }
 
-impl<S: Subscriber> Layer<S> for Travels {
+impl<S: Subscriber> Layer<S> for TransferLog {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let mut text = Text(String::new());
         event.record(&mut text);
-        let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-        if let ("received a snapshot", Some(began)) = (&*text.0, said.get("receiving a snapshot")) {
-            show("the snapshot came", self.bytes, began.elapsed());
+        let mut logged_at = self
+            .logged_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if let ("received a snapshot", Some(began)) =
+            (&*text.0, logged_at.get("receiving a snapshot"))
+        {
+            show("snapshot transfer", self.bytes, began.elapsed());
         }
-        said.insert(text.0, now());
+        logged_at.insert(text.0, now());
     }
 }
 
-/// What an event says.
+/// The message of a tracing event.
 struct Text(String);
 
 impl Visit for Text {
@@ -100,49 +109,49 @@ fn show(what: &str, bytes: u64, took: Duration) {
 async fn start(id: u64, at: SocketAddr, data: &Path) -> Outcome<(KvNode, String)> {
     let endpoint = Endpoint::bind(at).await?;
     let address = endpoint.local_addr()?.to_string();
-    let folder = data.join(format!("snapshot-{id}"));
-    std::fs::create_dir_all(&folder)?;
-    let mut config = NodeConfig::new(CLUSTER, id, folder);
+    let directory = data.join(format!("snapshot-{id}"));
+    std::fs::create_dir_all(&directory)?;
+    let mut config = NodeConfig::new(CLUSTER, id, directory);
     config.snapshot_after = u64::MAX;
     Ok((KvNode::start(endpoint, config).await?, address))
 }
 
-/// The far side: the nodes that will join, and those who take streams.
+/// Starts the remote side: the joining nodes and the baseline servers.
 pub(crate) async fn serve(ip: IpAddr, data: &Path) -> Outcome<Vec<KvNode>> {
     baseline::serve(ip, data).await?;
     let mut nodes = Vec::new();
-    for (id, port) in JOINS {
+    for (id, port) in JOINING_NODES {
         nodes.push(start(id, (ip, port).into(), data).await?.0);
     }
     Ok(nodes)
 }
 
-/// One who writes all the time.
-struct Writing {
-    ends: Arc<AtomicBool>,
+/// A task that writes continuously.
+struct Writer {
+    stop: Arc<AtomicBool>,
     task: JoinHandle<Outcome<Writes>>,
 }
 
-impl Writing {
+impl Writer {
     fn begin(client: &KvClient) -> Self {
-        let ends = Arc::new(AtomicBool::new(false));
-        let task = tokio::spawn(write(client.clone(), ends.clone()));
-        Writing { ends, task }
+        let stop = Arc::new(AtomicBool::new(false));
+        let task = tokio::spawn(write(client.clone(), stop.clone()));
+        Writer { stop, task }
     }
 
     async fn end(self) -> Outcome<Writes> {
-        self.ends.store(true, Ordering::Relaxed);
+        self.stop.store(true, Ordering::Relaxed);
         self.task.await?
     }
 }
 
-/// From when to when each write went.
+/// The start and end time of each write.
 type Writes = Vec<Range<Instant>>;
 
-/// Writes until it is told to end.
-async fn write(client: KvClient, ends: Arc<AtomicBool>) -> Outcome<Writes> {
+/// Writes in a loop until `stop` is set.
+async fn write(client: KvClient, stop: Arc<AtomicBool>) -> Outcome<Writes> {
     let mut writes = Vec::new();
-    while !ends.load(Ordering::Relaxed) {
+    while !stop.load(Ordering::Relaxed) {
         let (key, begin) = (format!("small/{}", writes.len() % 100), now());
         client.put(key, "x").await?;
         writes.push(begin..now());
@@ -157,7 +166,7 @@ fn show_p99(when: &str, writes: &[Range<Instant>]) {
     println!("  {when:26} {p99:>6} us, of {}", times.len());
 }
 
-/// Whoever joins now needs the snapshot.
+/// Takes a snapshot and purges the log on each node, so that a joining node needs the snapshot.
 async fn snapshot_all(nodes: &[KvNode]) -> Outcome<()> {
     for node in nodes {
         let raft = node.raft();
@@ -174,24 +183,24 @@ async fn snapshot_all(nodes: &[KvNode]) -> Outcome<()> {
     Ok(())
 }
 
-/// A node joins, until it has all that was written before.
+/// Adds a learner, prints how fast it catches up, and removes it again.
 async fn join(bytes: u64, (id, at): (u64, SocketAddr), client: &KvClient) -> Outcome<()> {
     let begin = now();
     client.add_learner(id, &at.to_string()).await?;
     let there = client.put("last", "x").await?;
     while client.status(&at.to_string()).await?.applied_index < there {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     show("until it was up to date", bytes, begin.elapsed());
     Ok(client.remove_learner(id).await?)
 }
 
-/// Measures with a state of so many MiB; who joins has the address `there`.
+/// Runs the benchmark with a state of this many MiB. The joining nodes run at `there`.
 pub(crate) async fn run(
     mib: u64,
     (here, there): (IpAddr, IpAddr),
     data: &Path,
-    travels: &Travels,
+    transfers: &TransferLog,
 ) -> Outcome<()> {
     let (mut nodes, mut members) = (Vec::new(), BTreeMap::new());
     for id in 1..=3 {
@@ -210,33 +219,33 @@ pub(crate) async fn run(
     }
     snapshot_all(&nodes).await?;
     let elections = nodes[0].status().term;
-    let [first, second] = JOINS.map(|(id, port)| (id, SocketAddr::new(there, port)));
+    let [first, second] = JOINING_NODES.map(|(id, port)| (id, SocketAddr::new(there, port)));
 
     println!("a state of {mib} MiB");
     let file = baseline::file(bytes, data)?;
     show("a bare stream", bytes, bare(bytes, there).await?);
     show("from file to file", bytes, from_file(&file, there).await?);
     join(bytes, first, &client).await?;
-    let writing = Writing::begin(&client);
-    tokio::time::sleep(BEFORE).await;
-    let before = writing.end().await?;
-    println!("beside one who writes");
-    let writing = Writing::begin(&client);
+    let writer = Writer::begin(&client);
+    tokio::time::sleep(BASELINE_TIME).await;
+    let before = writer.end().await?;
+    println!("with a concurrent writer");
+    let writer = Writer::begin(&client);
     show("a bare stream", bytes, bare(bytes, there).await?);
-    let beside = writing.end().await?;
-    let writing = Writing::begin(&client);
+    let beside = writer.end().await?;
+    let writer = Writer::begin(&client);
     show("from file to file", bytes, from_file(&file, there).await?);
-    writing.end().await?;
-    let writing = Writing::begin(&client);
+    writer.end().await?;
+    let writer = Writer::begin(&client);
     join(bytes, second, &client).await?;
-    let mut during = writing.end().await?;
+    let mut during = writer.end().await?;
     println!("99th percentile of writes");
     show_p99("before", &before);
-    show_p99("beside the bare stream", &beside);
+    show_p99("during the bare stream", &beside);
     show_p99("during the whole join", &during);
-    let travel = travels.last().ok_or("no snapshot was sent")?;
-    during.retain(|write| write.end > travel.start && write.start < travel.end);
-    show_p99("while the snapshot travels", &during);
+    let transfer = transfers.last().ok_or("no snapshot was sent")?;
+    during.retain(|write| write.end > transfer.start && write.start < transfer.end);
+    show_p99("during the transfer", &during);
     println!("elections: {}", nodes[0].status().term - elections);
     Ok(())
 }

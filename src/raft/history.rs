@@ -1,36 +1,36 @@
-//! What nodes remember about each other's data directories.
+//! The records that nodes keep of each other's data directories.
 //!
 //! A directory has a random ID and a history of *runs*, one for each time that a node opened it.
-//! Peers keep a copy of that history. An empty directory has another ID, and an older copy of the
-//! right directory lacks a run or ended one too early.
+//! Peers keep a copy of that history. An emptied directory has a different ID. An older copy of the
+//! right directory either lacks a run, or has a run that ended at an earlier log position.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-/// Runs that a history keeps.
+/// The number of earlier runs that a history keeps.
 pub(crate) const RUNS_MAX: usize = 16;
-/// Nodes that a roster keeps, including former members.
+/// The limit on nodes in the peer table, including former members.
 pub(crate) const RECORDS_MAX: usize = 1_024;
 
 /// An encoded node ID.
-pub(crate) type Name = Vec<u8>;
+pub(crate) type EncodedId = Vec<u8>;
 
-/// How far a log has come. A node that keeps its data never falls behind a mark.
+/// A log position. A node that keeps its data never falls behind a position that it has reported.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Mark {
+pub(crate) struct LogPosition {
     pub(crate) term: u64,
     /// The number of entries, including purged ones.
     pub(crate) entries: u64,
 }
 
-impl Mark {
-    fn reaches(self, other: Mark) -> bool {
+impl LogPosition {
+    fn reaches(self, other: LogPosition) -> bool {
         self.term >= other.term && self.entries >= other.entries
     }
 
-    fn join(self, other: Mark) -> Mark {
-        Mark {
+    fn join(self, other: LogPosition) -> LogPosition {
+        LogPosition {
             term: self.term.max(other.term),
             entries: self.entries.max(other.entries),
         }
@@ -40,8 +40,8 @@ impl Mark {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Run {
     nonce: u64,
-    /// Where the run ended or, for the latest run, what it has durably committed.
-    mark: Mark,
+    /// The log position at the end of the run or, for the latest run, the durably committed one.
+    position: LogPosition,
 }
 
 /// The identity and latest runs of one data directory.
@@ -50,7 +50,7 @@ pub(crate) struct History {
     pub(crate) directory: u128,
     /// The number of runs before `latest`.
     count: u64,
-    /// The last of those runs, oldest first.
+    /// The most recent of the runs before `latest`, oldest first.
     earlier: VecDeque<Run>,
     latest: Run,
 }
@@ -58,19 +58,19 @@ pub(crate) struct History {
 impl History {
     /// Starts the first run of a new directory.
     pub(crate) fn new(directory: u128, nonce: u64) -> Self {
-        let mark = Mark::default();
+        let position = LogPosition::default();
         History {
             directory,
             count: 0,
             earlier: VecDeque::new(),
-            latest: Run { nonce, mark },
+            latest: Run { nonce, position },
         }
     }
 
-    /// Starts another run. The log was at `found` when it was opened.
-    pub(crate) fn restart(&mut self, nonce: u64, found: Mark) {
+    /// Starts another run. `found` is the position of the log when it was opened.
+    pub(crate) fn restart(&mut self, nonce: u64, found: LogPosition) {
         self.earlier.push_back(Run {
-            mark: found,
+            position: found,
             ..self.latest
         });
         if self.earlier.len() > RUNS_MAX {
@@ -80,33 +80,33 @@ impl History {
         self.latest.nonce = nonce;
     }
 
-    pub(crate) fn mark(&self) -> Mark {
-        self.latest.mark
+    pub(crate) fn position(&self) -> LogPosition {
+        self.latest.position
     }
 
-    pub(crate) fn advance(&mut self, mark: Mark) {
-        self.latest.mark = self.latest.mark.join(mark);
+    pub(crate) fn advance(&mut self, position: LogPosition) {
+        self.latest.position = self.latest.position.join(position);
     }
 
-    /// Identifies the latest run.
+    /// Returns the random number that identifies the latest run.
     pub(crate) fn nonce(&self) -> u64 {
         self.latest.nonce
     }
 
-    /// Returns whether this history includes everything that `older` says has happened.
+    /// Returns whether this history includes the latest run of `older`, and so descends from it.
     pub(crate) fn continues(&self, older: &History) -> bool {
         let Some(distance) = self.count.checked_sub(older.count) else {
             return false;
         };
         let includes = match usize::try_from(distance).unwrap_or(usize::MAX) {
             0 => self.latest.nonce == older.latest.nonce,
-            // A run that is too old to be listed proves nothing.
+            // A run that is too old to be listed cannot be checked, and is accepted.
             distance => self
                 .earlier
                 .iter()
                 .nth_back(distance - 1)
                 .is_none_or(|run| {
-                    run.nonce == older.latest.nonce && run.mark.reaches(older.latest.mark)
+                    run.nonce == older.latest.nonce && run.position.reaches(older.latest.position)
                 }),
         };
         self.directory == older.directory && includes
@@ -117,69 +117,70 @@ impl History {
     }
 }
 
-/// Which directory may act under a node ID.
+/// The data directory that may use a node ID.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) enum Holder {
-    /// The next one that connects.
-    Anyone,
+pub(crate) enum Owner {
+    /// Any directory. The next one that connects takes the ID.
+    Vacant,
     Known(History),
-    /// None, because data that the node acknowledged is gone.
-    Nobody,
+    /// No directory, because the node has lost data that it acknowledged.
+    Barred,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Record {
     /// The number of committed entries when the ID was last readmitted, or 0. A record with a
     /// greater number replaces one with a smaller number.
-    pub(crate) since: u64,
-    pub(crate) holder: Holder,
+    pub(crate) readmitted_at: u64,
+    pub(crate) owner: Owner,
 }
 
 impl Record {
     pub(crate) fn history(&self) -> Option<&History> {
-        match &self.holder {
-            Holder::Known(history) => Some(history),
-            Holder::Anyone | Holder::Nobody => None,
+        match &self.owner {
+            Owner::Known(history) => Some(history),
+            Owner::Vacant | Owner::Barred => None,
         }
     }
 
-    /// Returns the record without its marks, which change too often to announce each change.
-    pub(crate) fn outline(&self) -> (u64, bool, Option<u64>) {
+    /// Returns a summary without the log positions, which change too often to announce each change.
+    pub(crate) fn summary(&self) -> (u64, bool, Option<u64>) {
         let nonce = self.history().map(History::nonce);
-        (self.since, self.holder == Holder::Nobody, nonce)
+        (self.readmitted_at, self.owner == Owner::Barred, nonce)
     }
 
-    /// Adds what another node knows. Two histories that contradict each other bar both.
+    /// Merges another node's record of the same ID. If the histories contradict each other, no
+    /// directory may use the ID.
     pub(crate) fn merge(&mut self, other: &Record) {
-        if other.since != self.since {
-            if other.since > self.since {
+        if other.readmitted_at != self.readmitted_at {
+            if other.readmitted_at > self.readmitted_at {
                 self.clone_from(other);
             }
             return;
         }
-        match (&mut self.holder, &other.holder) {
-            (Holder::Nobody, _) | (_, Holder::Anyone) => {}
-            (Holder::Known(mine), Holder::Known(theirs)) if mine.continues(theirs) => {
+        match (&mut self.owner, &other.owner) {
+            (Owner::Barred, _) | (_, Owner::Vacant) => {}
+            (Owner::Known(mine), Owner::Known(theirs)) if mine.continues(theirs) => {
                 if mine.count == theirs.count {
-                    mine.advance(theirs.mark());
+                    mine.advance(theirs.position());
                 }
             }
-            (Holder::Known(mine), Holder::Known(theirs)) if !theirs.continues(mine) => {
-                self.holder = Holder::Nobody;
+            (Owner::Known(mine), Owner::Known(theirs)) if !theirs.continues(mine) => {
+                self.owner = Owner::Barred;
             }
-            _ => self.holder = other.holder.clone(),
+            _ => self.owner = other.owner.clone(),
         }
     }
 }
 
-pub(crate) type Roster = BTreeMap<Name, Record>;
+pub(crate) type PeerTable = BTreeMap<EncodedId, Record>;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn at(entries: u64) -> Mark {
-        Mark { term: 1, entries }
+    fn at(entries: u64) -> LogPosition {
+        LogPosition { term: 1, entries }
     }
 
     fn restarted(history: &History, nonce: u64, found: u64) -> History {
@@ -188,13 +189,16 @@ mod tests {
         history
     }
 
-    fn record(since: u64, history: &History) -> Record {
-        let holder = Holder::Known(history.clone());
-        Record { since, holder }
+    fn record(readmitted_at: u64, history: &History) -> Record {
+        let owner = Owner::Known(history.clone());
+        Record {
+            readmitted_at,
+            owner,
+        }
     }
 
     #[test]
-    fn a_copy_of_a_stopped_node_never_continues_the_original() {
+    fn copy_of_stopped_node_diverges_from_original() {
         let stopped = History::new(7, 1);
         let original = restarted(&stopped, 2, 10);
         assert!(original.continues(&stopped));
@@ -207,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_of_a_running_node_is_found_by_its_marks() {
+    fn stale_copy_is_detected_by_log_position() {
         let mut seen = History::new(7, 1);
         let copy = seen.clone();
         seen.advance(at(50));
@@ -221,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_may_restart_any_number_of_times_while_a_peer_is_away() {
+    fn history_stays_valid_across_many_unseen_restarts() {
         let seen = History::new(7, 0);
         let mut history = seen.clone();
         for nonce in 1..100 {
@@ -231,13 +235,16 @@ mod tests {
     }
 
     #[test]
-    fn merging_gives_the_same_record_in_any_order() {
+    fn merging_records_is_commutative() {
         let first = History::new(7, 1);
         let mut advanced = first.clone();
         advanced.advance(at(5));
         let (second, fork) = (restarted(&first, 2, 9), restarted(&first, 3, 9));
-        let bare = |since, holder| Record { since, holder };
-        let barred = bare(0, Holder::Nobody);
+        let bare = |readmitted_at, owner| Record {
+            readmitted_at,
+            owner,
+        };
+        let barred = bare(0, Owner::Barred);
         for (a, b, merged) in [
             (
                 record(0, &first),
@@ -254,10 +261,10 @@ mod tests {
             (record(0, &first), barred.clone(), barred.clone()),
             (
                 barred.clone(),
-                bare(4, Holder::Anyone),
-                bare(4, Holder::Anyone),
+                bare(4, Owner::Vacant),
+                bare(4, Owner::Vacant),
             ),
-            (record(4, &fork), bare(4, Holder::Anyone), record(4, &fork)),
+            (record(4, &fork), bare(4, Owner::Vacant), record(4, &fork)),
             (record(4, &fork), record(0, &second), record(4, &fork)),
         ] {
             for (mut mine, theirs) in [(a.clone(), &b), (b.clone(), &a)] {
