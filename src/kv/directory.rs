@@ -37,7 +37,7 @@ pub(super) async fn reconcile(
     log: &mut RedbLog<KvTypes>,
 ) -> Result<u64, NodeError> {
     let (applied, _) = store.clone().applied_state().await.map_err(raft)?;
-    log.follow(applied).await.map_err(raft)?;
+    log.reconcile(applied).await.map_err(raft)?;
     let purged = log.get_log_state().await.map_err(raft)?.last_purged_log_id;
     if purged > applied {
         return Err(NodeError::Gap {

@@ -222,7 +222,9 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
         .node_keys(config.access.nodes.clone())
         .log(&log)
         .profile(&config.profile);
-    let net = net.alike(limits_fingerprint(&config.limits)?).build()?;
+    let net = net
+        .shared_settings(limits_fingerprint(&config.limits)?)
+        .build()?;
     if !store.bind(net.directory_id().await?.unwrap_or_default())? {
         return Err(NodeError::Mismatched);
     }

@@ -229,7 +229,7 @@ async fn install(
     KvStore::open(config.folder.join(STATE), &me, config.limits).map_err(NodeError::from)?;
     let log = RedbLog::<KvTypes>::open(config.folder.join(LOG), &me);
     let mut log = log.map_err(NodeError::from)?;
-    log.follow(Some(last)).await.map_err(raft)?;
+    log.reconcile(Some(last)).await.map_err(raft)?;
     log.save_vote(&Vote::new(at.term, config.id))
         .await
         .map_err(raft)?;

@@ -61,7 +61,7 @@ pub(super) struct KvService {
 
 impl Service for KvService {
     async fn call(&self, cx: CallCx, body: BodyReader) -> Result<Reply, Status> {
-        if RaftService::<KvTypes>::takes(cx.method) {
+        if RaftService::<KvTypes>::handles(cx.method) {
             return self.raft.call(cx, body).await;
         }
         let needed = Role::needed_for(cx.method).ok_or_else(unknown_method)?;

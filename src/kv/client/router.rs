@@ -15,7 +15,7 @@ use aqueduct_net::tokio::Stream;
 use aqueduct_proto::config::Keepalive;
 use aqueduct_proto::error::CloseReason;
 use aqueduct_proto::time::Time;
-use aqueduct_raft::is_same_for_clients;
+use aqueduct_raft::is_client_compatible;
 use aqueduct_rpc::msg::tokio::RpcClient;
 use aqueduct_rpc::msg::{self, CallOptions, Codec, Hello, Mismatch, Postcard, RpcError};
 use aqueduct_rpc::task_clock::TaskClock;
@@ -451,7 +451,7 @@ impl Shared {
         }
         let client = match self.open(address).await {
             Err(CallError::Rpc(RpcError::WrongPeer(Mismatch::Wire { got, want })))
-                if is_same_for_clients(got, want) =>
+                if is_client_compatible(got, want) =>
             {
                 self.wire.store(got, Ordering::Relaxed);
                 self.open(address).await?

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aqueduct::time::Time;
-use aqueduct_raft::{Electorate, QuorumGuard, would_vote};
+use aqueduct_raft::{PreVoteTransport, QuorumGuard, would_vote};
 use aqueduct_testkit::random::Random;
 use openraft::error::{
     Fatal, InstallSnapshotError, RPCError, RaftError, ReplicationClosed, StreamingError,
@@ -138,7 +138,7 @@ impl Net {
     }
 }
 
-impl Electorate<Types> for Net {
+impl PreVoteTransport<Types> for Net {
     async fn ask(
         &self,
         target: u64,
@@ -158,11 +158,11 @@ impl Electorate<Types> for Net {
 }
 
 /// Returns whether the quorum guard lets this node send requests as the leader.
-pub(crate) fn may_speak(guard: &Mutex<QuorumGuard>, begin: Instant, node: &Node) -> bool {
+pub(crate) fn may_send(guard: &Mutex<QuorumGuard>, begin: Instant, node: &Node) -> bool {
     let since = node.raft.data_metrics().borrow().millis_since_quorum_ack;
     let now = Time::ZERO + begin.elapsed();
     let mut guard = guard.lock().unwrap();
-    guard.may_speak(now, since.map(Duration::from_millis))
+    guard.may_send(now, since.map(Duration::from_millis))
 }
 
 fn unreachable(why: &str) -> Unreachable {
@@ -226,7 +226,7 @@ impl RaftNetwork<Types> for Peer {
         option: RPCOption,
     ) -> Rpc<AppendEntriesResponse<u64>> {
         let me = self.world.node(self.me);
-        if me.is_none_or(|me| !may_speak(&self.guard, self.world.begin(), &me)) {
+        if me.is_none_or(|me| !may_send(&self.guard, self.world.begin(), &me)) {
             return Err(unreachable("no quorum answers").into());
         }
         if !entries_match_leader(&rpc) {

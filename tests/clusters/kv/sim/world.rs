@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Mutation;
 use super::invariants::Invariants;
 use super::machine::{Machine, Types, copy_directory};
-use super::net::{Impairments, Links, Net, may_speak};
+use super::net::{Impairments, Links, Net, may_send};
 use super::process::{Process, SeededRng};
 use crate::faulty_disk::{Faults, FaultyDisk};
 use crate::identity;
@@ -174,7 +174,7 @@ impl World {
         let log = RedbLog::open_backend(disk.clone(), None, &identity(id), &config_of_log);
         let mut log = log.unwrap();
         let (applied, _) = machine.clone().applied_state().await.unwrap();
-        log.follow(applied).await.unwrap();
+        log.reconcile(applied).await.unwrap();
         let purged = log.get_log_state().await.unwrap().last_purged_log_id;
         assert!(
             purged <= applied,
@@ -374,7 +374,7 @@ fn state(node: &Node) -> aqueduct_kv::StateMachine {
 impl Node {
     /// Returns false if this node is a leader that has lost its quorum.
     pub(crate) fn has_quorum(&self, begin: Instant) -> bool {
-        may_speak(&self.guard, begin, self);
+        may_send(&self.guard, begin, self);
         self.guard.lock().unwrap().has_quorum()
     }
 }
