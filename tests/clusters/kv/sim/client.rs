@@ -253,7 +253,7 @@ impl Client {
             lease: None,
         };
         let answer = self.execute(swap).await;
-        open.reply(self.to_reply(key, Some(value), answer));
+        open.reply(self.convert_reply(key, Some(value), answer));
     }
 
     async fn reply(&mut self, key: &str, call: &Call) -> Reply {
@@ -295,11 +295,11 @@ impl Client {
             }
         };
         let answer = self.execute(cmd).await;
-        self.to_reply(key, value, answer)
+        self.convert_reply(key, value, answer)
     }
 
     /// Converts the store's response to the register's reply.
-    fn to_reply(&mut self, key: &str, written: Option<u64>, answer: Answer) -> Reply {
+    fn convert_reply(&mut self, key: &str, written: Option<u64>, answer: Answer) -> Reply {
         match answer {
             Answer::Written { rev } => {
                 if let Some(value) = written {
