@@ -11,7 +11,7 @@ step_sweeps() {
     AQUEDUCT_FULL=1 timeout 3600 cargo test --no-fail-fast
 }
 
-step_model() { AQUEDUCT_MODEL=20000 timeout 3600 cargo test --test model; }
+step_model() { AQUEDUCT_MODEL=20000 timeout 3600 cargo test --test interleavings; }
 
 step_non_root() {
     local variable

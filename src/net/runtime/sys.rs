@@ -1,11 +1,11 @@
 //! The system's locks, threads, clock and event polling.
 //!
-//! `tests/model` compiles the same runtime against simulated versions, where a test scheduler
-//! chooses which thread runs at each step.
+//! `tests/interleavings` compiles the same runtime against simulated versions, where a test
+//! scheduler chooses which thread runs at each step.
 
 pub(crate) mod clock;
 #[cfg(model)]
-#[path = "../../../tests/model/src/model.rs"]
+#[path = "../../../tests/interleavings/src/model.rs"]
 pub mod model;
 mod namespace;
 pub(super) mod process;

@@ -1,19 +1,15 @@
 //! Runs the `echo` example as child processes, and checks their output and exit codes.
 
-#![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
-
 use std::io::{Read, Write};
 use std::net::Shutdown;
 
 use aqueduct::{Listener, Stream};
-use example_program::Running;
 
-#[allow(dead_code, reason = "this test uses only some of the helpers")]
-mod example_program;
+use crate::process::{self, Running};
 
 fn start(arguments: &[&str]) -> Running {
     let arguments: Vec<_> = arguments.iter().map(ToString::to_string).collect();
-    example_program::start("echo", &arguments)
+    process::start("echo", &arguments)
 }
 
 /// Starts a server, and returns it with its listening address.

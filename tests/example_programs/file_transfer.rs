@@ -3,8 +3,6 @@
 //!
 //! Where a peer must misbehave, the test acts as that peer, using the example's own frame types.
 
-#![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
-
 use std::fs;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
@@ -12,13 +10,12 @@ use std::path::{Path, PathBuf};
 use aqueduct::{Listener, Stream};
 use aqueduct_testkit::relay::{Impairments, Relay};
 use digest::{Digest, Hasher};
-use example_program::Running;
 use protocol::{Frame, PREFACE, Problem};
+
+use crate::process::{self, Running};
 
 #[path = "../../src/cli/transfer/digest.rs"]
 mod digest;
-#[path = "../example_program/mod.rs"]
-mod example_program;
 #[cfg(unix)]
 mod files;
 #[path = "../../src/cli/transfer/protocol.rs"]
@@ -27,7 +24,7 @@ mod protocol;
 const EXAMPLE: &str = "file_transfer";
 
 fn start(arguments: &[String]) -> Running {
-    example_program::start(EXAMPLE, arguments)
+    process::start(EXAMPLE, arguments)
 }
 
 /// A temporary directory with one subdirectory for source files and one for received files.
@@ -387,7 +384,7 @@ fn full_disk_fails_sender_and_receiver() {
     let dirs = TestDirs::new();
     let mut arguments = receive_into(&dirs.inbox());
     arguments.push("--once".to_owned());
-    let receiver = Receiver::start(example_program::start_with_full_disk(
+    let receiver = Receiver::start(process::start_with_full_disk(
         EXAMPLE,
         &dirs.inbox(),
         &arguments,
@@ -431,7 +428,7 @@ fn sender_fails_when_the_receiver_is_killed() {
     let dirs = TestDirs::new();
     let receiver = dirs.receiver(&[]);
     let sender = send(&[&dirs.huge_source()], &[], &receiver.address);
-    example_program::wait_for_bytes(&dirs.inbox().join(TestDirs::partial("endless")));
+    process::wait_for_bytes(&dirs.inbox().join(TestDirs::partial("endless")));
     receiver.process.kill();
     let output = sender.finish();
     output.expect_error(8, "connection lost during endless");
@@ -452,7 +449,7 @@ fn black_hole_times_out_sender_and_receiver() {
     let relay = Relay::start(receiver.address.parse().unwrap(), Impairments::default());
     let address = relay.local_addr().to_string();
     let sender = send(&[&dirs.huge_source()], &[], &address);
-    example_program::wait_for_bytes(&dirs.inbox().join(TestDirs::partial("endless")));
+    process::wait_for_bytes(&dirs.inbox().join(TestDirs::partial("endless")));
     relay.cut(true);
     sender
         .finish()
@@ -468,7 +465,7 @@ fn killed_sender_leaves_a_partial_file() {
     let dirs = TestDirs::new();
     let receiver = dirs.receiver(&["--once"]);
     let sender = send(&[&dirs.huge_source()], &[], &receiver.address);
-    example_program::wait_for_bytes(&dirs.inbox().join(TestDirs::partial("endless")));
+    process::wait_for_bytes(&dirs.inbox().join(TestDirs::partial("endless")));
     sender.kill();
     receiver
         .process
@@ -484,7 +481,7 @@ fn resume_waits_until_killed_sender_is_detected() {
     let path = dirs.huge_source();
     let killed = send(&[&path], &[], &receiver.address);
     let part = dirs.inbox().join(TestDirs::partial("endless"));
-    example_program::wait_for_bytes(&part);
+    process::wait_for_bytes(&part);
     killed.kill();
     // Truncate the source so that the transfer can finish, leaving a margin for data that is still
     // in the receiver's buffers.
@@ -521,7 +518,7 @@ fn ctrl_c_on_sender_keeps_the_partial_file() {
     let dirs = TestDirs::new();
     let receiver = dirs.receiver(&["--once"]);
     let sender = send(&[&dirs.huge_source()], &[], &receiver.address);
-    example_program::wait_for_bytes(&dirs.inbox().join(TestDirs::partial("endless")));
+    process::wait_for_bytes(&dirs.inbox().join(TestDirs::partial("endless")));
     sender.interrupt();
     sender
         .finish()
@@ -540,7 +537,7 @@ fn ctrl_c_stops_idle_and_busy_receivers() {
 
     let receiver = dirs.receiver(&[]);
     let sender = send(&[&dirs.huge_source()], &[], &receiver.address);
-    example_program::wait_for_bytes(&dirs.inbox().join(TestDirs::partial("endless")));
+    process::wait_for_bytes(&dirs.inbox().join(TestDirs::partial("endless")));
     receiver.process.interrupt();
     receiver.process.finish().expect_error(130, "interrupted");
     let output = sender.finish();

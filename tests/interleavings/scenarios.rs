@@ -8,17 +8,19 @@
 //!   loss must end within [`SOON`]. A timer that hides a missing wakeup therefore fails the run.
 //! * No leak: all connections, sockets and threads are gone at the end.
 //!
-//! `AQUEDUCT_MODEL=20000 cargo test --test model` sets the runs per scenario, and `AQUEDUCT_SEED`
-//! replays a failure. Removing a single wakeup from the driver lock, mailbox, waiters, accept queue
-//! or timers usually fails within 100 runs, and the rarest known case needs 8,000. The model cannot
-//! detect the removal of a wakeup that another one repeats.
+//! `AQUEDUCT_MODEL=20000 cargo test --test interleavings` sets the runs per scenario, and
+//! `AQUEDUCT_SEED` replays a failure. Removing a single wakeup from the driver lock, mailbox,
+//! waiters, accept queue or timers usually fails within 100 runs, and the rarest known case needs
+//! 8,000. The model cannot detect the removal of a wakeup that another one repeats.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr};
 use std::time::Duration;
 
-use aqueduct_model::model::{SOON, blocked, elapsed, explore, finish, lose, refuse, sleep, spawn};
-use aqueduct_model::{Delivered, Endpoint, Listener, Stream};
+use aqueduct_interleavings::model::{
+    SOON, blocked, elapsed, explore, finish, lose, refuse, sleep, spawn,
+};
+use aqueduct_interleavings::{Delivered, Endpoint, Listener, Stream};
 use aqueduct_proto::config::{BusyPoll, Config};
 use aqueduct_testkit::tier;
 

@@ -1,8 +1,8 @@
 //! Congestion control tests. Long simulated flows are compared with formulas and with independent
 //! reference implementations, each within a stated tolerance.
 //!
-//! A failing test prints its seed. Replay it with `AQUEDUCT_SEED=<seed> cargo test --test laws
-//! <name>`.
+//! A failing test prints its seed. Replay it with
+//! `AQUEDUCT_SEED=<seed> cargo test --test congestion <name>`.
 
 mod bbr;
 mod coexistence;

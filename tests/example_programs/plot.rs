@@ -1,7 +1,5 @@
 //! Runs the `plot` example as a child process. It must produce either a plot or a clear error.
 
-#![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
-
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
@@ -9,10 +7,8 @@ use std::time::Duration;
 use aqueduct::config::Config;
 use aqueduct::sim::{Link, Loss, Sim, apps};
 use aqueduct::trace::Traces;
-use example_program::Output;
 
-#[allow(dead_code, reason = "this test uses only some of the helpers")]
-mod example_program;
+use crate::process::{self, Output};
 
 /// Simulates an upload with 1% loss, writes its trace into `dir`, and returns the file's path.
 fn trace(dir: &Path) -> String {
@@ -34,7 +30,7 @@ fn trace(dir: &Path) -> String {
 
 fn plot(arguments: &[&str]) -> Output {
     let arguments: Vec<_> = arguments.iter().map(ToString::to_string).collect();
-    example_program::start("plot", &arguments).finish()
+    process::start("plot", &arguments).finish()
 }
 
 /// Asserts that there is one `svg` root, and that all elements are closed and properly nested.

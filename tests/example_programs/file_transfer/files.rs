@@ -8,10 +8,9 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::Listener;
-use crate::example_program::Output;
-use crate::protocol::{Frame, PREFACE, Problem};
-use crate::{TestDirs, content, data, offer, send, sha256};
+use super::protocol::{Frame, PREFACE, Problem};
+use super::{Listener, TestDirs, content, data, offer, send, sha256};
+use crate::process::Output;
 
 const RESUMED: &str = "resumed after";
 
