@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Compares the `aqueduct` command with kcptun, kernel TCP and rsync on 100 Mbit/s and 40 ms.
 # Usage: benches/cli.sh AQUEDUCT LINKEM [SEEDS]
-source "$(dirname "$0")/../tests/cli_link.sh"
+source "$(dirname "$0")/../tests/shell/cli_link.sh"
 path='--rate 100mbit --delay 20ms'
 export kcptun='--mode fast3 --sndwnd 1024 --rcvwnd 1024 --nocomp --quiet'
 

@@ -21,7 +21,7 @@ step_examples() {
         kv)
             need_apt curl curl
             timeout 120 "$bin/kv" demo --rounds 3
-            timeout 300 tests/kv_cli.sh "$bin/kv"
+            timeout 300 tests/shell/kv_cli.sh "$bin/kv"
             ;;
         chain)
             timeout 120 "$bin/chain" demo --rounds 3
@@ -51,7 +51,7 @@ step_cli_programs() {
     use_scratch
     cargo install --locked --path src/cli --root "$scratch"
     cargo install --locked --path benches/linkem --root "$scratch"
-    timeout 900 tests/cli_programs.sh "$scratch"/bin/{aqueduct,linkem} | sed 's/^/= /'
+    timeout 900 tests/shell/cli_programs.sh "$scratch"/bin/{aqueduct,linkem} | sed 's/^/= /'
     timeout 120 "$scratch/bin/aqueduct" kv demo --rounds 1
     timeout 120 "$scratch/bin/aqueduct" chain demo --rounds 1
 }
@@ -59,7 +59,7 @@ step_cli_programs() {
 step_secure_examples() {
     need_apt openssl openssl
     cargo build --features secure --example={keygen,echo,file_transfer,kv,chain}
-    timeout 300 tests/secure_cli.sh target/debug/examples | sed 's/^/= /'
+    timeout 300 tests/shell/secure_cli.sh target/debug/examples | sed 's/^/= /'
 }
 
 # Starts a server in the background, and sets $address to the address that it prints.

@@ -25,7 +25,7 @@ step_interop() {
 step_upgrade() {
     release_cargo build --locked --features kv --example kv
     cargo build --example kv
-    timeout 600 tests/kv_upgrade.sh {"$tools/$release/",}target/debug/examples/kv | sed 's/^/= /'
+    timeout 600 tests/shell/kv_upgrade.sh {"$tools/$release/",}target/debug/examples/kv | sed 's/^/= /'
     cargo build -p aqueduct-cli
     timeout 1800 tests/chain_upgrade.sh target/debug/aqueduct | sed 's/^/= /'
 }

@@ -50,7 +50,7 @@ step_several_leaders() {
         -- r3_ r4_ r9_ r19_
 }
 
-step_secure_suites() { tests/secure_suites.sh | sed -n 's/^test result/= &/p'; }
+step_secure_suites() { tests/shell/secure_suites.sh | sed -n 's/^test result/= &/p'; }
 
 step_chain_mutations() { tests/chain_mutations.sh | sed 's/^/= /'; }
 
@@ -58,9 +58,9 @@ step_chain_kills() {
     timeout 1800 cargo run --release --example chain -- demo --rounds 100 | tail -n 2 | sed 's/^/= /'
 }
 
-step_std_suite() { tests/std_suite.sh | sed 's/^/= /'; }
+step_std_suite() { tests/shell/std_suite.sh | sed 's/^/= /'; }
 
-step_tokio_suite() { tests/tokio_suite.sh | sed 's/^/= /'; }
+step_tokio_suite() { tests/shell/tokio_suite.sh | sed 's/^/= /'; }
 
 step_fuzzing() {
     local targets target corpora

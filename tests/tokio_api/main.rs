@@ -1,7 +1,7 @@
 //! Tests of the tokio API, including cancelled futures, dropped runtimes, and streams that are used
 //! from both tasks and threads.
 //!
-//! In addition, `tests/tokio_suite.sh` runs tokio's own TCP tests over this API.
+//! In addition, `tests/shell/tokio_suite.sh` runs tokio's own TCP tests over this API.
 #![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
 
 mod cancel;

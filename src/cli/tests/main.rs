@@ -1,4 +1,5 @@
-//! The `aqueduct` command as its users run it. `tests/cli_programs.sh` adds real programs and paths.
+//! The `aqueduct` command as its users run it. `tests/shell/cli_programs.sh` adds real programs and
+//! paths.
 
 #![cfg(unix)]
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]

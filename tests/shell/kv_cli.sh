@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests the command line of the `kv` example. Usage: tests/kv_cli.sh KV_BINARY
+# Tests the command line of the `kv` example. Usage: tests/shell/kv_cli.sh KV_BINARY
 binary=$(realpath "$1")
 source "$(dirname "$0")/kv_nodes.sh"
 kv() { timeout 90 "$binary" "$@" --nodes "$all"; }

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the API suites in a copy of the tree in which every socket uses secure mode.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 export CARGO_TARGET_DIR=$PWD/target/secure_suites
 copy=$CARGO_TARGET_DIR/tree
 rm -rf "$copy"

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # Runs the standard library's own tests of TcpStream and TcpListener against aqueduct.
 #
-#   tests/std_suite.sh             against aqueduct
-#   tests/std_suite.sh kernel      against std::net itself: checks the procedure
+#   tests/shell/std_suite.sh             against aqueduct
+#   tests/shell/std_suite.sh kernel      against std::net itself: checks the procedure
 #
 # The tests are not part of this repository. They are read where a distribution's package has installed them
 # (Debian: rust-src), or out of that package, downloaded into target/. Only paths are changed: `crate::` becomes
 # `std::`, and two names are imported from aqueduct.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 face=${1:-aqueduct}
 work=target/std-suite
 crate=$work/$face

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Runs tokio's own tests of its TCP streams and listeners (tests/tcp_*.rs) against aqueduct::tokio.
 #
-#   tests/tokio_suite.sh             against aqueduct
-#   tests/tokio_suite.sh kernel      against tokio::net itself: checks the procedure
+#   tests/shell/tokio_suite.sh             against aqueduct
+#   tests/shell/tokio_suite.sh kernel      against tokio::net itself: checks the procedure
 #
 # The tests are not part of this repository: they come with the package of tokio that Cargo.lock names. Only imports
 # are changed: the streams and listeners are aqueduct's, those for threads (`std::net`) too.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 face=${1:-aqueduct}
 work=target/tokio-suite
 crate=$work/$face

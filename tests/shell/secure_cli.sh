@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests the key flags of the examples. Usage: tests/secure_cli.sh DIRECTORY_OF_BINARIES
+# Tests the key flags of the examples. Usage: tests/shell/secure_cli.sh DIRECTORY_OF_BINARIES
 bin=$(realpath "$1")
 source "$(dirname "$0")/kv_nodes.sh"
 run() { timeout 90 "$bin/$1" "${@:2}"; }

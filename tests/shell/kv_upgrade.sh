@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Upgrades a cluster one node at a time while a client of the old release writes, rolls one node
-# back, and reads every acknowledged write. Usage: tests/kv_upgrade.sh OLD_BINARY NEW_BINARY
+# back, and reads every acknowledged write.
+# Usage: tests/shell/kv_upgrade.sh OLD_BINARY NEW_BINARY
 old=$(realpath "$1") new=$(realpath "$2")
 source "$(dirname "$0")/kv_nodes.sh"
 

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Tests the `aqueduct` command with real programs on bad paths. Usage: tests/cli_programs.sh AQUEDUCT LINKEM
+# Tests the `aqueduct` command with real programs on bad paths.
+# Usage: tests/shell/cli_programs.sh AQUEDUCT LINKEM
 source "$(dirname "$0")/cli_link.sh"
 
 mkdir -p www/tree
