@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use aqueduct::msg::tokio::{BodyReader, CallCx, Reply, RpcClient, RpcServer, Service};
 use aqueduct::msg::{CallOptions, ClientConfig, Hello, ServerConfig, Status};
 use aqueduct::tokio::{Listener, Stream};
+use aqueduct_testkit::statistics::percentile;
 use bytes::Bytes;
 use clap::Parser;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -131,7 +132,7 @@ async fn small(client: &RpcClient, calls: usize, tasks: usize) -> Outcome<Durati
 fn show(name: &str, amount: f64, unit: &str, mut times: Vec<Duration>) {
     times.sort_unstable();
     let rate = |took: Duration| amount / took.as_secs_f64();
-    let (median, best) = (rate(times[times.len() / 2]), rate(times[0]));
+    let (median, best) = (rate(percentile(&times, 50)), rate(times[0]));
     println!("{name:28} {median:>9.0} {best:>9.0} {unit}");
 }
 

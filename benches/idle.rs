@@ -6,10 +6,11 @@
 use std::io::{self, Read, Write};
 use std::process::Command;
 use std::time::Duration;
-use std::{env, fs, thread};
+use std::{env, thread};
 
 use aqueduct::{Config, Endpoint, Stream};
 use aqueduct_benchkit::cpu;
+use aqueduct_testkit::memory::resource_usage;
 
 const CONNECTIONS: u32 = 10_000;
 /// The measurement period: three times the mean interval between probes, including jitter.
@@ -78,8 +79,6 @@ fn exchange(mut stream: &Stream) -> io::Result<()> {
 }
 
 fn resident_kib() -> io::Result<u64> {
-    let status = fs::read_to_string("/proc/self/status")?;
-    let value = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kib = value.and_then(|value| value.split_whitespace().next()?.parse().ok());
-    kib.ok_or_else(|| io::Error::other("/proc/self/status has no VmRSS"))
+    let usage = resource_usage().ok_or_else(|| io::Error::other("cannot read /proc"))?;
+    Ok(usage.resident_kib)
 }

@@ -9,6 +9,7 @@ use aqueduct::congestion::{Congestion, Setup};
 use aqueduct::recovery::{Contents, Outcome, Recovery, SentPacket};
 use aqueduct::time::Time;
 use aqueduct::wire::{Offset, PacketNumber};
+use aqueduct_testkit::statistics::percentile;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 
 const RTT: Duration = Duration::from_millis(50);
@@ -160,7 +161,7 @@ fn ratio(_: &mut Criterion) {
         .map(|_| (nanos_each(&mut small), nanos_each(&mut large)))
         .collect();
     pairs.sort_by(|a, b| (a.1 / a.0).total_cmp(&(b.1 / b.0)));
-    let (few, many) = pairs[pairs.len() / 2];
+    let (few, many) = percentile(&pairs, 50);
     let ratio = many / few;
     println!(
         "recovery_ack/ratio: {few:.0} ns with 100 in flight, {many:.0} ns with 200,000: {ratio:.2}"

@@ -15,7 +15,7 @@ use std::{env, thread};
 use aqueduct::{Endpoint, EndpointConfig, Stream};
 use aqueduct_benchkit::pattern::{Pattern, SLICE_MAX};
 use aqueduct_benchkit::{now, peer::Running};
-use aqueduct_testkit::memory::{Held, held};
+use aqueduct_testkit::memory::{ResourceUsage, resource_usage};
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::relay::{Cuts, Impairments, Relay};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -113,8 +113,8 @@ fn listen(runtime: &tokio::runtime::Runtime) -> io::Result<[SocketAddr; 2]> {
     Ok(addresses)
 }
 
-fn sample() -> io::Result<Held> {
-    held().ok_or_else(|| io::Error::other("cannot read /proc"))
+fn sample() -> io::Result<ResourceUsage> {
+    resource_usage().ok_or_else(|| io::Error::other("cannot read /proc"))
 }
 
 #[expect(clippy::disallowed_methods, reason = "the test runs in real time")]
@@ -138,11 +138,11 @@ fn server(minutes: u32) -> io::Result<()> {
             clients.push(Running(command.spawn()?));
             seed += 1;
             thread::sleep(KILL_INTERVAL);
-            let held = sample()?;
+            let usage = sample()?;
             let counts = [
-                held.resident_kib,
-                held.descriptors as u64,
-                held.threads as u64,
+                usage.resident_kib,
+                usage.descriptors as u64,
+                usage.threads as u64,
             ];
             *peak = [0, 1, 2].map(|index| peak[index].max(counts[index]));
         }
@@ -157,8 +157,8 @@ fn server(minutes: u32) -> io::Result<()> {
     }
     let end = now() + DRAIN;
     while now() < end {
-        let held = sample()?;
-        if held.threads <= at_rest.threads && held.descriptors <= at_rest.descriptors {
+        let usage = sample()?;
+        if usage.threads <= at_rest.threads && held.descriptors <= at_rest.descriptors {
             println!("no wrong byte, and no growth; at rest again: {held:?}");
             return Ok(());
         }

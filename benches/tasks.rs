@@ -18,6 +18,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::runtime::{Builder, Runtime};
 
 use aqueduct_benchkit::placement::Placement;
+use aqueduct_testkit::statistics::percentile;
 
 /// The size in bytes of each read and write in a bulk transfer.
 const PIECE: usize = 64 << 10;
@@ -128,7 +129,7 @@ fn measure(arguments: &Arguments) -> io::Result<bool> {
 }
 
 fn median(sorted: &[f64]) -> f64 {
-    sorted.get(sorted.len() / 2).copied().unwrap_or_default()
+    percentile(sorted, 50)
 }
 
 /// Builds a runtime with `workers` threads, or a current-thread runtime for 0.
@@ -322,5 +323,5 @@ fn now() -> Instant {
 
 fn middle(mut times: Vec<Duration>) -> Duration {
     times.sort();
-    times.get(times.len() / 2).copied().unwrap_or_default()
+    percentile(&times, 50)
 }

@@ -6,7 +6,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, UdpSocket};
 
 use aqueduct::mio::{Listener, Stream};
-use aqueduct_testkit::wait::{assert_bytes, bytes, watched};
+use aqueduct_testkit::wait::{assert_bytes, bytes, with_watchdog};
 use mio::{Events, Interest, Poll, Token};
 
 const LISTENER: Token = Token(0);
@@ -65,7 +65,7 @@ impl End {
 
 #[test]
 fn one_thread_serves_both_ends_of_many_connections() {
-    watched(|| {
+    with_watchdog(|| {
         let (mut poll, mut events) = (Poll::new().unwrap(), Events::with_capacity(64));
         let mut listener = Listener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let addr = listener.local_addr().unwrap();
@@ -108,7 +108,7 @@ fn one_thread_serves_both_ends_of_many_connections() {
 
 #[test]
 fn refused_connect_raises_an_event_and_an_error() {
-    watched(|| {
+    with_watchdog(|| {
         let (mut poll, mut events) = (Poll::new().unwrap(), Events::with_capacity(4));
         // This port was free a moment ago, so it has no listener.
         let free = UdpSocket::bind("127.0.0.1:0")
@@ -136,7 +136,7 @@ fn refused_connect_raises_an_event_and_an_error() {
 
 #[test]
 fn reregister_and_deregister_change_the_events() {
-    watched(|| {
+    with_watchdog(|| {
         let (mut poll, mut events) = (Poll::new().unwrap(), Events::with_capacity(4));
         let listener = aqueduct::Listener::bind("127.0.0.1:0").unwrap();
         let client = aqueduct::Stream::connect(listener.local_addr().unwrap()).unwrap();

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use aqueduct::tokio::{Endpoint, Listener, Stream};
-use aqueduct_testkit::memory::{growth_kib, held};
+use aqueduct_testkit::memory::{growth_kib, resource_usage};
 use aqueduct_testkit::tier;
 use aqueduct_testkit::wait::{assert_bytes, bytes};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -53,7 +53,7 @@ async fn run_connections() {
     // All clients share one UDP socket, because 10,000 would exceed the descriptor limit of some
     // systems.
     let endpoint = Endpoint::bind("127.0.0.1:0").await.unwrap();
-    let before = held();
+    let before = resource_usage();
 
     let opening = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     let mut connecting = JoinSet::new();
@@ -75,7 +75,7 @@ async fn run_connections() {
         });
     }
     let streams = echoing.join_all().await;
-    let after = held();
+    let after = resource_usage();
     let each = growth_kib(before) / connections as u64;
     println!(
         "{connections} connections, {ROUNDS} echoes of {MESSAGE} bytes each: {each} KiB for each, both ends"

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+pub use aqueduct_testkit::statistics::percentile;
+
 /// Repeated measurements of one metric, in ascending order.
 #[derive(Clone, Debug, Default)]
 pub struct Samples(Vec<u64>);
@@ -26,12 +28,6 @@ impl Samples {
             _ => median,
         }
     }
-}
-
-/// Returns the nearest-rank percentile of `sorted`, or 0 if it is empty.
-pub fn percentile(sorted: &[u64], percent: usize) -> u64 {
-    let rank = (sorted.len() * percent).div_ceil(100);
-    sorted.get(rank.saturating_sub(1)).copied().unwrap_or(0)
 }
 
 /// Returns `count` divided by `time` in seconds.

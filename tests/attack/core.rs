@@ -13,7 +13,7 @@ use aqueduct::wire::{
     AckFields, Body, ConnectionId, Kind, Offset, PacketBuilder, PacketNumber, Window, decode,
     integrity,
 };
-use aqueduct_testkit::memory::{growth_kib, held};
+use aqueduct_testkit::memory::{growth_kib, resource_usage};
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::tier;
 
@@ -39,7 +39,7 @@ fn attack_01_spoofed_syns_do_not_block_clients() {
         let cid = ConnectionId::new(random.next() | 1).expect("odd");
         server.receive(address(n), &syn(cid, PacketNumber::new(9), WINDOW));
     }
-    let before = held();
+    let before = resource_usage();
     for n in 0..SYNS {
         let cid = ConnectionId::new(random.next() | 1).expect("odd");
         let packet = syn(cid, PacketNumber::new(9), WINDOW);
@@ -330,7 +330,7 @@ fn attack_14_sparse_segments_use_bounded_memory() {
     let mut attackers: Vec<_> = (0..PEERS)
         .map(|n| Attacker::open(&mut server, address(n), u64::from(n) + 1, WINDOW))
         .collect();
-    let before = held();
+    let before = resource_usage();
     for attacker in &mut attackers {
         // First spread bytes over the whole window to touch every buffer chunk, then send every
         // other byte to create the most gaps.
@@ -361,7 +361,7 @@ fn attack_14_data_beyond_window_is_discarded() {
     let window = u64::from(Config::default().receive_window());
     let mut server = Server::new(Config::default());
     let mut attacker = Attacker::open(&mut server, address(1), 11, WINDOW);
-    let before = held();
+    let before = resource_usage();
     for n in 0..10_000 {
         let packet = attacker.data(window + n * 1_000_003, &[1; 1_000]);
         server.receive(attacker.addr, &packet);
@@ -382,7 +382,7 @@ fn attack_16_zero_window_peers_use_bounded_resources() {
     const WRITE_LEN: usize = 64 << 10;
     let config = Config::default().with_idle_probe(None);
     let mut server = Server::new(config.with_user_timeout(None));
-    let before = held();
+    let before = resource_usage();
     let attackers: Vec<_> = (0..peers)
         .map(|n| Attacker::open(&mut server, address(n), u64::from(n) + 1, 0))
         .collect();
@@ -485,7 +485,7 @@ fn attack_37_invalid_fields_close_only_their_connection() {
     let mut server = Server::new(Config::default());
     let mut victim = Attacker::open(&mut server, address(1), 11, WINDOW);
     send_from_server(&mut server, &victim, 50_000);
-    let before = held();
+    let before = resource_usage();
     let mut reopened = 0;
     for n in 0..ROUNDS {
         let mut packet = match n % 3 {

@@ -9,7 +9,7 @@ use aqueduct::connection::{ReadError, WriteError};
 use aqueduct::endpoint::DropReason;
 use aqueduct::error::{CloseReason, ResetCode};
 use aqueduct::wire::{AckFields, Body, ConnectionId, Offset, PacketNumber, decode};
-use aqueduct_testkit::memory::{growth_kib, held};
+use aqueduct_testkit::memory::{growth_kib, resource_usage};
 use aqueduct_testkit::tier;
 
 use crate::attacker::{Attacker, Server, syn};
@@ -69,7 +69,7 @@ fn attack_14_unread_connections_stay_within_budget() {
     let peers = scaled(4_000);
     let mut server = server(Config::default());
     let mut attackers = attacker_group(&mut server, peers, WINDOW);
-    let before = held();
+    let before = resource_usage();
     // Each peer sends a quarter of its window. That is 250 MiB in all, four times the budget.
     let sent = usize::try_from(Config::default().receive_window() / 4).expect("small");
     for offset in (0..sent).step_by(PAYLOAD_LEN) {
@@ -175,7 +175,7 @@ fn attack_16_zero_window_peers_stay_within_budget() {
     let peers = scaled(2_000);
     const WRITE_LEN: usize = 64 << 10;
     let mut server = server(Config::default().with_user_timeout(None));
-    let before = held();
+    let before = resource_usage();
     let attackers = attacker_group(&mut server, peers, 0);
     let (mut queued, mut refused) = (0, 0);
     // The applications write in rounds, between which the connections stall.

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use aqueduct::wire::{ConnectionId, Kind, PacketBuilder, PacketNumber};
 use aqueduct::{Endpoint, EndpointConfig, Listener, Stream};
-use aqueduct_testkit::memory::{growth_kib, held};
+use aqueduct_testkit::memory::{growth_kib, resource_usage};
 use aqueduct_testkit::random::Random;
-use aqueduct_testkit::wait::{assert_bytes, bytes, eventually, watched};
+use aqueduct_testkit::wait::{assert_bytes, bytes, eventually, with_watchdog};
 
 use crate::attacker::syn;
 use crate::serialize_tests;
@@ -50,14 +50,14 @@ fn spoofer(n: u32) -> UdpSocket {
 #[test]
 fn attack_01_syn_flood_does_not_block_clients() {
     let _guard = serialize_tests();
-    watched(|| {
+    with_watchdog(|| {
         const SPOOFERS: u32 = 500;
         const EACH: u32 = 100;
         const HONEST: u64 = 50;
         let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let to = listener.local_addr().expect("bound");
         let server = echo(listener, HONEST.try_into().expect("few"));
-        let before = held();
+        let before = resource_usage();
         let flood = thread::spawn(move || {
             let mut random = Random::new(1);
             for n in 0..SPOOFERS {
@@ -83,7 +83,7 @@ fn attack_01_syn_flood_does_not_block_clients() {
 #[test]
 fn attack_22_garbage_does_not_stop_a_transfer() {
     let _guard = serialize_tests();
-    watched(|| {
+    with_watchdog(|| {
         const BYTES: usize = 4 << 20;
         let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let to = listener.local_addr().expect("bound");
@@ -154,7 +154,7 @@ fn unroutable_packet(random: &mut Random) -> Vec<u8> {
 #[test]
 fn attack_17_incomplete_handshakes_create_no_connections() {
     let _guard = serialize_tests();
-    watched(|| {
+    with_watchdog(|| {
         let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let to = listener.local_addr().expect("bound");
         let mut random = Random::new(17);
@@ -182,7 +182,7 @@ fn attack_17_incomplete_handshakes_create_no_connections() {
 #[test]
 fn attack_16_eviction_admits_honest_client() {
     let _guard = serialize_tests();
-    watched(|| {
+    with_watchdog(|| {
         const UNREAD_CONNECTIONS: usize = 100;
         const BUDGET: usize = 4 << 20;
         let config = EndpointConfig::default().with_memory(BUDGET);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use aqueduct::tokio::{Listener, Stream};
 use aqueduct_testkit::random::Random;
-use aqueduct_testkit::wait::{assert_bytes, bytes, watched};
+use aqueduct_testkit::wait::{assert_bytes, bytes, with_watchdog};
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Builder;
@@ -21,7 +21,7 @@ const SHORT: Duration = Duration::from_millis(1);
 fn in_each_flavor<F: Future<Output = ()>>(case: impl Fn() -> F + Clone + Send + 'static) {
     for mut builder in [Builder::new_current_thread(), Builder::new_multi_thread()] {
         let case = case.clone();
-        watched(move || {
+        with_watchdog(move || {
             let runtime = builder.worker_threads(2).enable_all().build().unwrap();
             runtime.block_on(case());
         });

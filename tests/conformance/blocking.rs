@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use aqueduct::{Listener, Stream};
 use aqueduct_testkit::random::Random;
-use aqueduct_testkit::wait::{assert_bytes, bytes, watched};
+use aqueduct_testkit::wait::{assert_bytes, bytes, with_watchdog};
 
 use crate::{BASIC, RACERS, ROUNDS, TRIES, Tally};
 
@@ -51,7 +51,7 @@ fn spawn_tally(mut stream: Stream) -> JoinHandle<Tally> {
 
 #[test]
 fn bidirectional_transfer_arrives_intact() {
-    watched(|| {
+    with_watchdog(|| {
         let (client, server) = pair();
         let ends = [(client, 1), (server, 2)].map(|(mut stream, seed)| {
             let mut writer = stream.try_clone().unwrap();
@@ -72,7 +72,7 @@ fn bidirectional_transfer_arrives_intact() {
 
 #[test]
 fn ping_pong() {
-    watched(|| {
+    with_watchdog(|| {
         let (mut client, mut server) = pair();
         let responder = thread::spawn(move || {
             for round in 0..ROUNDS {
@@ -94,7 +94,7 @@ fn ping_pong() {
 
 #[test]
 fn racing_readers_receive_each_byte_once() {
-    watched(|| {
+    with_watchdog(|| {
         let (mut client, server) = pair();
         let sent = bytes(3, 1 << 20);
         let mut expected = Tally::default();
@@ -128,7 +128,7 @@ fn racing_readers_receive_each_byte_once() {
 
 #[test]
 fn racing_writers_lose_no_accepted_bytes() {
-    watched(|| {
+    with_watchdog(|| {
         let (client, server) = pair();
         let counting = spawn_tally(server);
         client.set_write_timeout(Some(SHORT)).unwrap();
@@ -158,7 +158,7 @@ fn racing_writers_lose_no_accepted_bytes() {
 
 #[test]
 fn read_timeout_consumes_no_data() {
-    watched(|| {
+    with_watchdog(|| {
         let (mut client, mut server) = pair();
         server.set_read_timeout(Some(SHORT)).unwrap();
         for round in 0..3 {
@@ -177,7 +177,7 @@ fn read_timeout_consumes_no_data() {
 
 #[test]
 fn write_timeout_loses_no_accepted_bytes() {
-    watched(|| {
+    with_watchdog(|| {
         let (mut client, server) = pair();
         client.set_write_timeout(Some(SHORT)).unwrap();
         let chunk = bytes(4, 100_000);
@@ -200,7 +200,7 @@ fn write_timeout_loses_no_accepted_bytes() {
 
 #[test]
 fn tiny_timeout_fails_only_calls_that_would_block() {
-    watched(|| {
+    with_watchdog(|| {
         let (mut client, mut server) = pair();
         let zero = server.set_read_timeout(Some(Duration::ZERO)).unwrap_err();
         assert_eq!(zero.kind(), ErrorKind::InvalidInput);
@@ -248,17 +248,17 @@ fn assert_both_directions_time_out(limit: Duration) {
 
 #[test]
 fn immediate_timeout_unblocks_reads_and_writes() {
-    watched(|| assert_both_directions_time_out(Duration::from_nanos(1)));
+    with_watchdog(|| assert_both_directions_time_out(Duration::from_nanos(1)));
 }
 
 #[test]
 fn later_timeout_unblocks_reads_and_writes() {
-    watched(|| assert_both_directions_time_out(Duration::from_millis(100)));
+    with_watchdog(|| assert_both_directions_time_out(Duration::from_millis(100)));
 }
 
 #[test]
 fn closing_unblocks_calls_before_their_timeout() {
-    watched(|| {
+    with_watchdog(|| {
         let (client, _server) = pair();
         client
             .set_read_timeout(Some(Duration::from_secs(50)))
@@ -285,7 +285,7 @@ fn closing_unblocks_calls_before_their_timeout() {
 
 #[test]
 fn all_methods_can_run_concurrently() {
-    watched(|| {
+    with_watchdog(|| {
         let (client, mut server) = pair();
         let echo = thread::spawn(move || {
             let mut buf = [0; 1_024];

@@ -6,8 +6,9 @@ use aqueduct::config::Config;
 use aqueduct::congestion::{Bbr, Congestion};
 use aqueduct::sim::{Bottleneck, Loss};
 use aqueduct_testkit::cases;
+use aqueduct_testkit::statistics::jain;
 
-use crate::harness::{BulkSender, FlowPlan, Testbed, config, drop_tail, jain, mbit, ms, secs};
+use crate::harness::{BulkSender, FlowPlan, Testbed, config, drop_tail, mbit, ms, secs};
 use crate::reference::reference_cubic;
 
 /// Returns BBR exactly as its draft specifies it, without this crate's deviations.

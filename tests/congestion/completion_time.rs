@@ -8,6 +8,7 @@ use aqueduct::congestion::Congestion;
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{Link, Loss, Sim, seeds};
 use aqueduct_testkit::cases;
+use aqueduct_testkit::statistics::percentile;
 
 use crate::harness::{drop_tail, mbit, ms, secs};
 
@@ -27,7 +28,7 @@ impl Transfers {
     fn median(&self, count: u64) -> Duration {
         let mut times: Vec<_> = seeds(61, count).map(|seed| self.time(seed)).collect();
         times.sort();
-        let at = |share: usize| times[(times.len() - 1) * share / 100];
+        let at = |percent| percentile(&times, percent);
         println!("{self:?}: median {:?}, p95 {:?}", at(50), at(95));
         at(50)
     }

@@ -2,8 +2,9 @@
 
 use aqueduct::congestion::Congestion;
 use aqueduct_testkit::cases;
+use aqueduct_testkit::statistics::jain;
 
-use crate::harness::{FlowPlan, Testbed, drop_tail, jain, mbit, ms, secs};
+use crate::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
 
 /// Starts `n` staggered flows through a queue of one bandwidth-delay product, and returns Jain's
 /// index of their goodputs in the second minute.

@@ -40,13 +40,6 @@ pub(crate) fn bdp(rate_bits: u64, rtt: Duration) -> u64 {
     u64::try_from(u128::from(rate_bits) * rtt.as_nanos() / 8_000_000_000).expect("a small product")
 }
 
-/// Returns Jain's fairness index, which is 1 for equal shares and 1/n if one flow has everything.
-pub(crate) fn jain(shares: &[f64]) -> f64 {
-    let sum: f64 = shares.iter().sum();
-    let squares: f64 = shares.iter().map(|share| share * share).sum();
-    sum * sum / (shares.len() as f64 * squares)
-}
-
 /// Returns a bottleneck with a drop-tail queue of `bdps` bandwidth-delay products.
 pub(crate) fn drop_tail(rate_bits: u64, rtt: Duration, bdps: f64) -> Bottleneck {
     let queue = (bdp(rate_bits, rtt) as f64 * bdps).max(3_000.0) as u64;

@@ -1,8 +1,9 @@
 //! Checks that the test harness in `harness` produces and measures the configured rates and delays.
 
 use aqueduct::congestion::Congestion;
+use aqueduct_testkit::statistics::jain;
 
-use crate::harness::{FlowPlan, Testbed, drop_tail, jain, mbit, ms, secs};
+use crate::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
 
 #[test]
 fn jain_index_matches_known_values() {

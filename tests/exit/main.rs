@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use aqueduct::{Config, Listener, Stream};
 use aqueduct_testkit::tier;
-use aqueduct_testkit::wait::{assert_bytes, watched};
+use aqueduct_testkit::wait::{assert_bytes, with_watchdog};
 
 use crate::children::{BLOCKED, BYTES, MANY_BYTES, ROLES};
 
@@ -66,7 +66,7 @@ fn main() {
     if let Ok(role) = env::var(ROLE) {
         return children::run_role(&role, env::var(PEER).expect("set with the role"));
     }
-    let limits = LIMITS.map(|(name, test)| (name, thread::spawn(move || watched(test))));
+    let limits = LIMITS.map(|(name, test)| (name, thread::spawn(move || with_watchdog(test))));
     let slow = SLOW.into_iter().take(tier(0, SLOW.len()));
     let slow = Vec::from_iter(slow.map(|(name, test)| (name, thread::spawn(test))));
     let (passed, ignored) = (
@@ -76,11 +76,11 @@ fn main() {
     let blocked = BLOCKED.map(|(role, _)| {
         (
             role,
-            thread::spawn(move || watched(move || a_held_lock_blocks_only_its_shard(role))),
+            thread::spawn(move || with_watchdog(move || a_held_lock_blocks_only_its_shard(role))),
         )
     });
     for (role, _) in ROLES {
-        watched(move || everything_arrives_from_a_child_that(role));
+        with_watchdog(move || everything_arrives_from_a_child_that(role));
         println!("test row_21_everything_arrives_from_a_process_that {role} ... ok");
     }
     for (name, test) in limits.into_iter().chain(blocked).chain(slow) {

@@ -11,6 +11,7 @@ use aqueduct::connection::ReadError;
 use aqueduct::msg::{Event, Ext, Hello, Role, Session};
 use aqueduct::sim::{App, Io, Link, Sim, seeds};
 use aqueduct::time::Time;
+use aqueduct_testkit::statistics::percentile;
 use bytes::Bytes;
 
 const GIB: u64 = 1 << 30;
@@ -220,11 +221,6 @@ impl Net {
     }
 }
 
-fn percentile(times: &mut [Duration], percent: usize) -> Duration {
-    times.sort_unstable();
-    times[(times.len() - 1) * percent / 100]
-}
-
 #[test]
 fn bulk_call_does_not_delay_small_calls() {
     for seed in seeds(0, 1) {
@@ -256,8 +252,10 @@ fn bulk_call_does_not_delay_small_calls() {
             calls.into_iter().map(|(_, took)| took).collect::<Vec<_>>()
         };
         let (mut before, mut during) = (times(before), times(during));
-        let idle = percentile(&mut before, 50);
-        let busy = [50, 95, 100].map(|at| percentile(&mut during, at));
+        before.sort_unstable();
+        during.sort_unstable();
+        let idle = percentile(&before, 50);
+        let busy = [50, 95, 100].map(|at| percentile(&during, at));
         println!("seed {seed}: idle {idle:?}, during the bulk call: median, p95, max {busy:?}");
         assert!(during.len() > 3_000, "{} calls", during.len());
         assert!(busy[2] <= idle * 5, "{busy:?} compared with {idle:?}");

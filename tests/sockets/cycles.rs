@@ -7,9 +7,9 @@ use std::thread;
 
 use aqueduct::config::EndpointConfig;
 use aqueduct::{Endpoint, Listener, Stream};
-use aqueduct_testkit::memory::{growth_kib, held};
+use aqueduct_testkit::memory::{growth_kib, resource_usage};
 use aqueduct_testkit::tier;
-use aqueduct_testkit::wait::watched;
+use aqueduct_testkit::wait::with_watchdog;
 
 use crate::serialize_tests;
 
@@ -65,25 +65,25 @@ fn connection_churn_leaks_no_memory_or_descriptors() {
     for _ in 0..500 {
         cycle(connect, 1);
     }
-    let (before, total) = (held(), cycles());
+    let (before, total) = (resource_usage(), cycles());
     for _ in 0..total {
         cycle(connect, 1);
     }
     let grown = growth_kib(before);
-    println!("{total} cycles; {before:?} became {:?}", held());
+    println!("{total} cycles; {before:?} became {:?}", resource_usage());
     // TIME_WAIT lasts 60 s, so the records of all cycles may remain. Nothing else may.
     let entries = u64::try_from(total).expect("a count") * BYTES_PER_CYCLE / 1_024;
     assert!(
         grown < SLACK_KIB + entries,
         "{grown} KiB more after {total} cycles"
     );
-    let same = |now: aqueduct_testkit::memory::Held| {
+    let same = |now: aqueduct_testkit::memory::ResourceUsage| {
         before.is_none_or(|before| now.descriptors <= before.descriptors)
     };
     assert!(
-        held().is_none_or(same),
+        resource_usage().is_none_or(same),
         "descriptors: {before:?}, then {:?}",
-        held()
+        resource_usage()
     );
     cycle(connect, 255);
     server.join().expect("every connection was served");
@@ -92,17 +92,17 @@ fn connection_churn_leaks_no_memory_or_descriptors() {
 #[test]
 fn closed_streams_release_their_sockets() {
     let _serial = serialize_tests();
-    watched(|| {
+    with_watchdog(|| {
         let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let to: SocketAddr = listener.local_addr().expect("bound");
         let server = thread::spawn(move || serve(&listener));
         let connect = || Stream::connect(to).expect("a listener");
-        let before = held();
+        let before = resource_usage();
         for _ in 0..1_000 {
             cycle(connect, 1);
         }
         let few = || {
-            let now = held();
+            let now = resource_usage();
             now.zip(before)
                 .is_none_or(|(now, before)| now.descriptors < before.descriptors + 100)
         };
@@ -115,7 +115,7 @@ fn closed_streams_release_their_sockets() {
 #[test]
 fn a_short_time_wait_leaves_the_tables_empty() {
     let _serial = serialize_tests();
-    watched(|| {
+    with_watchdog(|| {
         let config = EndpointConfig::default().with_time_wait(std::time::Duration::from_millis(20));
         let bind = || {
             Endpoint::builder()

@@ -6,7 +6,7 @@ use std::thread;
 use aqueduct::{Endpoint, Listener, Stream};
 
 use super::serialize_tests;
-use aqueduct_testkit::wait::{byte_at, watched};
+use aqueduct_testkit::wait::{byte_at, with_watchdog};
 
 /// The number of streams whose peer never reads.
 const SLOW: usize = 4;
@@ -35,7 +35,7 @@ fn open(client: &Endpoint, listener: &Listener) -> (Stream, Stream) {
 #[test]
 fn unread_stream_does_not_stall_others() {
     let _serial = serialize_tests();
-    watched(|| {
+    with_watchdog(|| {
         let (client, listener) = endpoint_and_listener();
         let (slow, unread): (Vec<_>, Vec<_>) = (0..SLOW).map(|_| open(&client, &listener)).unzip();
         // These writers fill the peers' receive windows and their own send buffers, and then block.
@@ -77,7 +77,7 @@ fn unread_stream_does_not_stall_others() {
 #[test]
 fn all_concurrent_senders_finish() {
     let _serial = serialize_tests();
-    watched(|| {
+    with_watchdog(|| {
         let (client, listener) = endpoint_and_listener();
         let pairs: Vec<_> = (0..SENDERS).map(|_| open(&client, &listener)).collect();
         let mut threads = Vec::new();

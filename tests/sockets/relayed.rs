@@ -9,7 +9,7 @@ use std::time::Duration;
 use aqueduct::config::{Config, EndpointConfig};
 use aqueduct::{Endpoint, Listener, Stream};
 use aqueduct_testkit::relay::{Impairments, Relay};
-use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually, watched};
+use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually, with_watchdog};
 
 use crate::serialize_tests;
 
@@ -19,7 +19,7 @@ const LOOPBACK: SocketAddr =
 #[test]
 fn concurrent_connections_survive_a_lossy_relay() {
     let _serial = serialize_tests();
-    watched(|| {
+    with_watchdog(|| {
         const CONNECTIONS: u64 = 200;
         const BYTES: usize = 20_000;
         let listener = Listener::bind(LOOPBACK).expect("a free port");
@@ -145,7 +145,7 @@ fn dropped_stream_delivers_unsent_data_despite_loss() {
 #[test]
 fn backlog_bounds_unaccepted_connections() {
     let _serial = serialize_tests();
-    watched(|| {
+    with_watchdog(|| {
         const BACKLOG: usize = 64;
         let config = EndpointConfig::default().with_backlog(BACKLOG);
         let there = Endpoint::builder()

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use aqueduct::config::EndpointConfig;
 use aqueduct::{Endpoint, Stream};
-use aqueduct_testkit::wait::{assert_bytes, bytes, eventually, watched};
+use aqueduct_testkit::wait::{assert_bytes, bytes, eventually, with_watchdog};
 
 use crate::process::spawn_reader;
 use crate::serialize_tests;
@@ -69,7 +69,7 @@ fn connect_and_await_ack(clients: &Endpoint, to: SocketAddr) -> Stream {
 #[test]
 fn sharded_endpoints_keep_streams_separate() {
     let _serial = serialize_tests();
-    watched(|| {
+    with_watchdog(|| {
         let one = Endpoint::bind("127.0.0.1:0").unwrap();
         exchange_on_many_streams(&one, &sharded());
         exchange_on_many_streams(&sharded(), &one);
@@ -82,7 +82,7 @@ fn sharded_endpoints_keep_streams_separate() {
 #[test]
 fn rendezvous_works_between_sharded_endpoints() {
     let _serial = serialize_tests();
-    watched(|| {
+    with_watchdog(|| {
         let (one, other) = (sharded(), sharded());
         let at = [&one, &other].map(|endpoint| endpoint.local_addr().unwrap());
         for token in 1..=9_u64 {
@@ -102,7 +102,7 @@ fn rendezvous_works_between_sharded_endpoints() {
 #[test]
 fn icmp_errors_and_resets_reach_the_owning_shard() {
     let _serial = serialize_tests();
-    watched(|| {
+    with_watchdog(|| {
         let clients = sharded();
         let closed = Endpoint::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         for _ in 0..8 {
@@ -135,7 +135,7 @@ fn icmp_errors_and_resets_reach_the_owning_shard() {
 #[test]
 fn streams_that_outlive_their_endpoint_keep_their_sockets() {
     let _serial = serialize_tests();
-    watched(|| {
+    with_watchdog(|| {
         let (one, server) = (Endpoint::bind("127.0.0.1:0").unwrap(), sharded());
         let listener = server.listen().unwrap();
         let to = listener.local_addr().unwrap();
@@ -159,7 +159,7 @@ fn streams_that_outlive_their_endpoint_keep_their_sockets() {
 #[test]
 fn backlog_limit_is_shared_by_all_shards() {
     let _serial = serialize_tests();
-    watched(|| {
+    with_watchdog(|| {
         let builder = Endpoint::builder().shards(4);
         let limits = EndpointConfig::new().with_shards(4).with_backlog(1);
         let server = builder.endpoint_config(limits).bind("127.0.0.1:0").unwrap();

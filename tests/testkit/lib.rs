@@ -3,6 +3,7 @@
 pub mod memory;
 pub mod random;
 pub mod relay;
+pub mod statistics;
 mod tiers;
 pub mod wait;
 

@@ -5,7 +5,7 @@ use std::fs;
 
 /// A snapshot of the process's resource use.
 #[derive(Clone, Copy, Debug)]
-pub struct Held {
+pub struct ResourceUsage {
     /// Resident memory in KiB.
     pub resident_kib: u64,
     /// The number of open file descriptors.
@@ -15,18 +15,18 @@ pub struct Held {
 }
 
 /// Returns the current resource use, or reports a skipped check and returns `None` without `/proc`.
-pub fn held() -> Option<Held> {
-    let held = read_proc();
-    if held.is_none() {
+pub fn resource_usage() -> Option<ResourceUsage> {
+    let usage = read_proc();
+    if usage.is_none() {
         crate::skip("memory use cannot be read from /proc");
     }
-    held
+    usage
 }
 
-fn read_proc() -> Option<Held> {
+fn read_proc() -> Option<ResourceUsage> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find(|line| line.starts_with("VmRSS:"))?;
-    Some(Held {
+    Some(ResourceUsage {
         resident_kib: line.split_whitespace().nth(1)?.parse().ok()?,
         descriptors: fs::read_dir("/proc/self/fd").ok()?.count(),
         threads: fs::read_dir("/proc/self/task").ok()?.count(),
@@ -34,8 +34,8 @@ fn read_proc() -> Option<Held> {
 }
 
 /// Returns the growth of resident memory since `before` in KiB, or 0 without `/proc`.
-pub fn growth_kib(before: Option<Held>) -> u64 {
-    let now = held();
+pub fn growth_kib(before: Option<ResourceUsage>) -> u64 {
+    let now = resource_usage();
     now.zip(before).map_or(0, |(now, before)| {
         now.resident_kib.saturating_sub(before.resident_kib)
     })

@@ -27,13 +27,13 @@ pub fn loopbacks() -> Vec<IpAddr> {
 pub fn each_ip(case: impl Fn(SocketAddr) + Send + Sync + Clone + 'static) {
     for ip in loopbacks() {
         let case = case.clone();
-        watched(move || case(SocketAddr::new(ip, 0)));
+        with_watchdog(move || case(SocketAddr::new(ip, 0)));
     }
 }
 
 /// Runs `case` on a new thread, and panics if it has not returned within 60 seconds.
 #[track_caller]
-pub fn watched(case: impl FnOnce() + Send + 'static) {
+pub fn with_watchdog(case: impl FnOnce() + Send + 'static) {
     let (done, ended) = mpsc::channel();
     thread::spawn(move || done.send(catch_unwind(AssertUnwindSafe(case))));
     match ended.recv_timeout(WATCHDOG) {

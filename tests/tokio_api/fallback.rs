@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use aqueduct::Delivered;
 use aqueduct::tokio::{Listener, Stream};
-use aqueduct_testkit::wait::{assert_bytes, bytes, watched};
+use aqueduct_testkit::wait::{assert_bytes, bytes, with_watchdog};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf};
 
 use crate::{FLAVORS, Flavor, in_each_flavor, pair};
@@ -38,7 +38,7 @@ fn flushed_data_is_sent_while_its_task_blocks() {
 
 #[test]
 fn a_parked_runtime_still_accepts_and_acknowledges() {
-    watched(|| {
+    with_watchdog(|| {
         let runtime = Flavor::CurrentThread.build();
         let listener = runtime.block_on(Listener::bind("127.0.0.1:0")).unwrap();
         // Each round hands the shard from the fallback thread to the task and back.
@@ -88,7 +88,7 @@ fn replace_waker(on_drop: impl Fn() + Send + 'static, mut poll: impl FnMut(&mut 
 #[test]
 fn waker_destructor_may_use_the_stream() {
     for flavor in FLAVORS {
-        watched(move || {
+        with_watchdog(move || {
             let runtime = flavor.build();
             let (mut client, _server) = runtime.block_on(pair());
             let clone = client.blocking().try_clone().unwrap();
@@ -106,7 +106,7 @@ fn waker_destructor_may_use_the_stream() {
 
 #[test]
 fn waker_destructor_may_use_the_listener() {
-    watched(|| {
+    with_watchdog(|| {
         let blocking = aqueduct::Listener::bind("127.0.0.1:0").unwrap();
         let listener = Listener::from_std(blocking.try_clone().unwrap()).unwrap();
         let mut accept = pin!(listener.accept());
@@ -119,7 +119,7 @@ fn waker_destructor_may_use_the_listener() {
 
 #[test]
 fn recv_datagram_loop_yields_to_other_tasks() {
-    watched(|| {
+    with_watchdog(|| {
         Flavor::CurrentThread.build().block_on(async {
             let (client, server) = pair().await;
             // A closed stream is always ready with its error.

@@ -19,7 +19,7 @@ use std::pin::pin;
 use std::task::Poll;
 
 use aqueduct::tokio::{Listener, Stream};
-use aqueduct_testkit::wait::watched;
+use aqueduct_testkit::wait::with_watchdog;
 use tokio::runtime::{Builder, Runtime};
 
 /// The kind of tokio runtime: current-thread, or multi-thread with two workers.
@@ -47,7 +47,7 @@ fn in_each_flavor<F: Future<Output = ()>>(case: impl Fn() -> F + Clone + Send + 
     for flavor in FLAVORS {
         println!("{flavor:?}");
         let case = case.clone();
-        watched(move || flavor.build().block_on(case()));
+        with_watchdog(move || flavor.build().block_on(case()));
     }
 }
 

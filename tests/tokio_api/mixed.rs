@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use std::thread;
 
 use aqueduct::tokio::{Listener, Stream};
-use aqueduct_testkit::wait::{assert_bytes, bytes, watched};
+use aqueduct_testkit::wait::{assert_bytes, bytes, with_watchdog};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::{FLAVORS, in_each_flavor, pair};
@@ -45,7 +45,7 @@ fn stream_converts_between_blocking_and_async() {
 /// the kernel would make progress, so aqueduct must too.
 #[test]
 fn blocking_calls_complete_on_the_runtime_thread() {
-    watched(|| {
+    with_watchdog(|| {
         FLAVORS[0].build().block_on(async {
             let listener = Listener::bind("127.0.0.1:0").await.unwrap();
             let addr = listener.local_addr().unwrap();
@@ -70,7 +70,7 @@ fn blocking_calls_complete_on_the_runtime_thread() {
 /// Several threads block on streams that belong to a current-thread runtime that is not running.
 #[test]
 fn blocking_streams_progress_while_runtime_is_idle() {
-    watched(|| {
+    with_watchdog(|| {
         let runtime = FLAVORS[0].build();
         let pairs: Vec<_> = runtime.block_on(async {
             let mut pairs = Vec::new();
@@ -140,7 +140,7 @@ fn a_thread_and_tasks_share_a_shard() {
 
 #[test]
 fn async_listener_converts_to_blocking() {
-    watched(|| {
+    with_watchdog(|| {
         let runtime = FLAVORS[0].build();
         let listener = runtime.block_on(Listener::bind("127.0.0.1:0")).unwrap();
         let addr = listener.local_addr().unwrap();

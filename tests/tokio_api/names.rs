@@ -8,7 +8,7 @@ use std::thread::{self, Thread};
 use aqueduct::Config;
 use aqueduct::discovery::tokio::Resolve;
 use aqueduct::tokio::{Endpoint, Listener, Stream};
-use aqueduct_testkit::wait::watched;
+use aqueduct_testkit::wait::with_watchdog;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 struct Unpark(Thread);
@@ -32,7 +32,7 @@ fn block_on<F: Future>(future: F) -> F::Output {
 
 #[test]
 fn host_names_resolve_without_a_runtime() {
-    watched(|| {
+    with_watchdog(|| {
         block_on(async {
             let listener = Listener::bind("localhost:0").await.unwrap();
             let endpoint = Endpoint::bind("localhost:0").await.unwrap();

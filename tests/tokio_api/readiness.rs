@@ -197,7 +197,7 @@ fn write_vectored_sends_all_buffers() {
 #[test]
 fn try_read_works_while_runtime_is_idle() {
     // The current-thread runtime is not running, so `try_read` must receive from the socket itself.
-    aqueduct_testkit::wait::watched(|| {
+    aqueduct_testkit::wait::with_watchdog(|| {
         let runtime = crate::FLAVORS[0].build();
         let (client, server) = runtime.block_on(pair());
         client.try_write(b"in passing").unwrap();

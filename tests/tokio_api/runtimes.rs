@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 
 use aqueduct::tokio::{Listener, Stream};
-use aqueduct_testkit::wait::{assert_bytes, bytes, watched};
+use aqueduct_testkit::wait::{assert_bytes, bytes, with_watchdog};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;
 
@@ -17,7 +17,7 @@ use crate::{FLAVORS, pair};
 #[test]
 fn streams_outlive_their_runtime() {
     for (first, second) in [(0, 1), (1, 0), (0, 0)] {
-        watched(move || {
+        with_watchdog(move || {
             let runtime = FLAVORS[first].build();
             let (mut client, mut server) = runtime.block_on(pair());
             runtime
@@ -47,7 +47,7 @@ fn streams_outlive_their_runtime() {
 #[test]
 fn pending_read_survives_drop_of_original_runtime() {
     for flavor in FLAVORS {
-        watched(move || {
+        with_watchdog(move || {
             let first = flavor.build();
             let (mut client, mut server) = first.block_on(pair());
             let second = flavor.build();
@@ -79,7 +79,7 @@ fn pending_read_survives_drop_of_original_runtime() {
 #[test]
 fn data_is_delivered_after_stream_and_runtime_drop() {
     for flavor in FLAVORS {
-        watched(move || {
+        with_watchdog(move || {
             let listener = aqueduct::Listener::bind("127.0.0.1:0").unwrap();
             let addr = listener.local_addr().unwrap();
             let runtime = flavor.build();
@@ -100,7 +100,7 @@ fn data_is_delivered_after_stream_and_runtime_drop() {
 #[test]
 fn a_listener_outlives_its_runtime() {
     for flavor in FLAVORS {
-        watched(move || {
+        with_watchdog(move || {
             let runtime = flavor.build();
             let listener = runtime.block_on(Listener::bind("127.0.0.1:0")).unwrap();
             drop(runtime);
@@ -122,7 +122,7 @@ fn a_listener_outlives_its_runtime() {
 
 #[test]
 fn many_short_lived_runtimes_do_not_hang() {
-    watched(|| {
+    with_watchdog(|| {
         for round in 0..200_usize {
             let runtime = FLAVORS[round % 2].build();
             runtime.block_on(async {
@@ -157,7 +157,7 @@ fn block_on<F: Future>(future: F) -> F::Output {
 
 #[test]
 fn streams_work_on_other_executors() {
-    watched(|| {
+    with_watchdog(|| {
         let listener = block_on(Listener::bind("127.0.0.1:0")).unwrap();
         let addr = listener.local_addr().unwrap();
         let client = thread::spawn(move || {

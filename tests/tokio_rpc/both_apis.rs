@@ -11,7 +11,7 @@ use aqueduct::msg::{
     Status,
 };
 use aqueduct::{Config, Listener, Stream};
-use aqueduct_testkit::wait::watched;
+use aqueduct_testkit::wait::with_watchdog;
 use bytes::Bytes;
 use tokio::runtime::{Builder, Runtime};
 
@@ -27,7 +27,7 @@ pub(crate) enum Api {
 pub(crate) fn each_api(case: fn(Api)) {
     for api in [Api::Blocking, Api::Tokio] {
         println!("{api:?}");
-        watched(move || case(api));
+        with_watchdog(move || case(api));
     }
 }
 

@@ -9,7 +9,7 @@ use aqueduct::msg::{
     self, CallCx, CallOptions, Class, ClientConfig, Hello, RpcError, RpcServer, ServerConfig,
 };
 use aqueduct::tokio::{Endpoint, Listener};
-use aqueduct_testkit::wait::{assert_bytes, bytes, watched};
+use aqueduct_testkit::wait::{assert_bytes, bytes, with_watchdog};
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Builder;
@@ -32,7 +32,7 @@ async fn client(addr: SocketAddr) -> RpcClient {
 }
 
 pub(crate) fn in_a_runtime(case: impl AsyncFnOnce() + Send + 'static) {
-    watched(|| {
+    with_watchdog(|| {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(case());
     });
@@ -140,7 +140,7 @@ fn client_drop_cancels_calls_but_go_away_does_not() {
 
 #[test]
 fn calls_fail_when_their_runtime_shuts_down() {
-    watched(|| {
+    with_watchdog(|| {
         let here = Builder::new_current_thread().enable_all().build().unwrap();
         let mut there = Builder::new_multi_thread();
         let there = there.worker_threads(1).enable_all().build().unwrap();

@@ -4,7 +4,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use aqueduct_testkit::wait::{each_ip, loopbacks, watched};
+use aqueduct_testkit::wait::{each_ip, loopbacks, with_watchdog};
 
 use super::super::BlackHole;
 use super::{KERNEL, TcpListener, TcpStream, kind};
@@ -107,7 +107,7 @@ fn connect_tries_every_address_before_failing() {
 
 #[test]
 fn connect_accepts_the_address_types_of_std() {
-    watched(|| {
+    with_watchdog(|| {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let port = listener.local_addr().expect("an address").port();
         TcpStream::connect(("127.0.0.1", port)).expect("a pair");
@@ -122,7 +122,7 @@ fn connect_accepts_the_address_types_of_std() {
 fn connect_to_unspecified_address_reaches_localhost() {
     // Programs do this when they connect to the `local_addr()` of a wildcard listener.
     for ip in loopbacks() {
-        watched(move || {
+        with_watchdog(move || {
             let any: SocketAddr = if ip.is_ipv4() {
                 (Ipv4Addr::UNSPECIFIED, 0).into()
             } else {
@@ -146,7 +146,7 @@ fn ipv6_wildcard_listener_accepts_ipv4() {
     if loopbacks().len() < 2 {
         return;
     }
-    watched(|| {
+    with_watchdog(|| {
         let listener = TcpListener::bind((Ipv6Addr::UNSPECIFIED, 0)).expect("a free port");
         let port = listener.local_addr().expect("an address").port();
         let mut client = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).expect("dual stack");

@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually, watched};
+use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually, with_watchdog};
 
 use super::super::listen_for_two;
 use super::{TcpListener, TcpStream, kind, pair_with};
@@ -67,7 +67,7 @@ fn second_bind_fails_with_addr_in_use() {
 
 #[test]
 fn binding_a_nonlocal_address_fails() {
-    watched(|| {
+    with_watchdog(|| {
         // This address is in TEST-NET-1 (RFC 5737), which is assigned to no host.
         assert_eq!(
             kind(TcpListener::bind("192.0.2.1:0")),

@@ -14,7 +14,7 @@ use aqueduct::connection::TcpState;
 use aqueduct::endpoint::DropReason;
 use aqueduct::{CloseError, Delivered, Endpoint, Listener, Stream, StreamError, drain};
 use aqueduct_testkit::relay::{Impairments, Relay};
-use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually, watched};
+use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually, with_watchdog};
 use bytes::Bytes;
 
 use super::BlackHole;
@@ -487,7 +487,7 @@ fn one_endpoint_carries_many_streams_over_one_port() {
 
 #[test]
 fn endpoint_rejects_a_second_listener() {
-    watched(|| {
+    with_watchdog(|| {
         let endpoint = Endpoint::bind("127.0.0.1:0").expect("a port");
         let _listener = endpoint.listen().expect("the first");
         assert_eq!(
@@ -544,7 +544,7 @@ fn row_23_simultaneous_open_yields_one_stream() {
 
 #[test]
 fn row_23_a_rendezvous_needs_a_token() {
-    watched(|| {
+    with_watchdog(|| {
         let endpoint = Endpoint::bind("127.0.0.1:0").expect("a port");
         let error = endpoint
             .connect_rendezvous("127.0.0.1:9", 0)

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use aqueduct::{Endpoint, Listener, Stream};
-use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, watched};
+use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, with_watchdog};
 use socket2::{Domain, SockRef, Socket, Type};
 
 const LONG: Duration = Duration::from_secs(30);
@@ -63,7 +63,7 @@ fn rebinding_keeps_undelivered_data_of_dropped_streams() {
 
 #[test]
 fn wildcard_bind_succeeds_once_old_streams_close() {
-    watched(|| {
+    with_watchdog(|| {
         let listener = Listener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("bound");
         let (_pooled, server) = pair(&listener, address);
@@ -124,7 +124,7 @@ fn listener_and_endpoint_use_provided_sockets() {
 
 #[test]
 fn provided_socket_keeps_its_options() {
-    watched(|| {
+    with_watchdog(|| {
         let socket = UdpSocket::bind("127.0.0.1:0").expect("a free port");
         let (address, view) = (
             socket.local_addr(),
