@@ -30,20 +30,38 @@ step_upgrade() {
     timeout 1800 tests/chain_upgrade.sh target/debug/aqueduct | sed 's/^/= /'
 }
 
+# Runs `cargo doc` with JSON output. The first argument is the cargo command.
+rustdoc_json() {
+    RUSTC_BOOTSTRAP=1 \
+        RUSTDOCFLAGS='-Zunstable-options --output-format json --document-hidden-items' \
+        "$1" doc --no-deps --all-features "${@:2}"
+}
+
+# Prints the rustdoc JSON of the release.
+release_json() {
+    rustdoc_json release_cargo --locked --lib -p aqueduct >&2
+    cat "$tools/$release/target/doc/aqueduct.json"
+}
+
+# Generates a use of every public item of the release, and compiles it against this tree.
+step_released_api() {
+    export AQUEDUCT_RELEASED_API=$root/target/ci/released_api.rs
+    release_json | python3 tests/compat/generate.py >"$AQUEDUCT_RELEASED_API"
+    cp Cargo.lock tests/compat
+    cargo clippy --manifest-path tests/compat/Cargo.toml --lib --examples -- -D warnings
+    echo "= $(wc -l <"$AQUEDUCT_RELEASED_API") uses of the API of $release compile"
+}
+
 # cargo-semver-checks does not follow re-exports into other crates, so each crate is compared with
-# the part of the release that it now holds. tests/compat covers the facade.
+# the part of the release that it now holds. step_released_api covers the facade.
 step_semver() {
-    local old=$tools/$release/target/doc/aqueduct.json crate
+    local crate
     need_crate cargo-semver-checks 0.51.0
     use_scratch
-    export RUSTC_BOOTSTRAP=1
-    export RUSTDOCFLAGS='-Zunstable-options --output-format json --document-hidden-items'
-    release_cargo doc --locked --no-deps --all-features --lib -p aqueduct
-    python3 tests/compat/generate.py <"$old" | diff - tests/compat/api.rs.in
-    cargo doc --no-deps --all-features --target-dir target/semver \
-        --package=aqueduct-{proto,net,sim,rpc,raft,kv}
+    release_json >"$scratch/release.json"
+    rustdoc_json cargo --target-dir target/semver --package=aqueduct-{proto,net,sim,rpc,raft,kv}
     for crate in proto net sim rpc raft kv; do
-        python3 tests/compat/baseline.py "$crate" <"$old" >"$scratch/baseline.json"
+        python3 tests/compat/baseline.py "$crate" <"$scratch/release.json" >"$scratch/baseline.json"
         cargo semver-checks --release-type minor --baseline-rustdoc "$scratch/baseline.json" \
             --current-rustdoc "target/semver/doc/aqueduct_$crate.json" 2>&1 |
             sed "s/^ *Checked /= $crate: /"

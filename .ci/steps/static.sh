@@ -5,12 +5,11 @@ separate=(benches/etcd benches/linkem benches/path benches/peers fuzz)
 
 step_format() {
     cargo fmt --all -- --check
-    for package in "${separate[@]}" examples/ecosystem; do
+    for package in "${separate[@]}" examples/ecosystem tests/compat; do
         cargo fmt --manifest-path "$package/Cargo.toml" -- --check
     done
 }
 
-# Includes tests/compat, which uses every public item of the last release.
 step_lints() { cargo clippy --locked --workspace --all-targets --all-features -- -D warnings; }
 
 step_other_packages() {

@@ -3,4 +3,7 @@
 #![cfg(target_os = "linux")]
 #![allow(warnings, clippy::all, reason = "generated code that is never run")]
 
-include!("api.rs.in");
+include!(env!(
+    "AQUEDUCT_RELEASED_API",
+    "run `.ci/full released_api`, which generates this file"
+));
