@@ -60,7 +60,7 @@ impl Service for Server {
                 .map_err(|_| Status::refused(1, "too long"));
         }
         let mut count = 0_usize;
-        while let Ok(Some(piece)) = body.next_piece().await {
+        while let Ok(Some(piece)) = body.next_chunk().await {
             count += piece.len();
         }
         Ok(Bytes::from(count.to_string()).into())

@@ -116,7 +116,7 @@ impl Side {
             ..Hello::default()
         };
         Side {
-            session: Session::new(role, hello).with_greeting_by(Time::from_millis(500)),
+            session: Session::new(role, hello).with_hello_deadline(Time::from_millis(500)),
             now: Time::from_millis(1),
             running: BTreeSet::new(),
             output: Parser::new(1 << 20),
@@ -172,7 +172,7 @@ impl Side {
             Op::Refuse(id) => drop(self.session.refuse((*id).into(), &Status::new(300, "no"))),
             Op::Push { id, len } => {
                 let id = (*id).into();
-                if self.session.body_room(id).is_some_and(|room| room > 0) {
+                if self.session.body_capacity(id).is_some_and(|room| room > 0) {
                     self.session.push_body(id, body((*len).into()));
                 }
             }
@@ -196,7 +196,7 @@ impl Side {
             self.output.push(&bytes);
             let frame = self.output.next().expect("well-formed");
             assert!(
-                frame.is_some() && self.output.held() == 0,
+                frame.is_some() && self.output.buffered_len() == 0,
                 "one frame, whole"
             );
         }
@@ -222,7 +222,7 @@ impl Side {
         assert_eq!(self.session.calls(), self.running.len());
         assert!(self.session.calls() <= CALLS_MAX && self.session.served() <= CALLS_MAX);
         let frame = HEAD_BYTES + 2 + EXT_BYTES_MAX + FRAME_BYTES_MIN as usize;
-        assert!(self.session.held() <= frame + self.pushed);
+        assert!(self.session.buffered_len() <= frame + self.pushed);
         assert!(
             self.session
                 .poll_timeout()

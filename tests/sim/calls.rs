@@ -166,7 +166,7 @@ impl App for BulkCaller {
                 && self
                     .driver
                     .session
-                    .body_room(id)
+                    .body_capacity(id)
                     .is_some_and(|room| room >= 65_536)
             {
                 self.driver.session.push_body(id, vec![7; 65_536].into());

@@ -71,7 +71,7 @@ impl App for HeartbeatApp {
         let detector = &mut *self.detector.borrow_mut();
         while let Ok(data) = io.recv_datagram() {
             if let Some(beat) = Beat::decode(&data) {
-                detector.nodes.heard(now, &PEER, beat.incarnation);
+                detector.nodes.on_heartbeat(now, &PEER, beat.incarnation);
             }
         }
         let failure: Option<CloseReason> = io.take_error();

@@ -295,7 +295,7 @@ async fn stalled_or_dropped_body_ends_the_call() {
     let (mut request, mut response) = client.call_streaming(ECHO, &options).unwrap();
     request.send("the beginning".into()).await.unwrap();
     let began = Instant::now();
-    let error = response.next_piece().await.unwrap_err();
+    let error = response.next_chunk().await.unwrap_err();
     assert!(matches!(error, RpcError::Remote(_)), "{error}");
     assert_eq!(millis_since(began), 30_000);
     assert!(request.send("more".into()).await.is_err());
@@ -321,7 +321,7 @@ async fn stalled_or_dropped_body_ends_the_call() {
     fixture.begun(1).await;
     drop(request);
     fixture.cancelled(1).await;
-    assert!(response.next_piece().await.unwrap_err().maybe_executed());
+    assert!(response.next_chunk().await.unwrap_err().maybe_executed());
     // Dropping the response reader also cancels the call.
     let (_request, response) = client.call_streaming(WAIT, &options).unwrap();
     fixture.begun(1).await;
