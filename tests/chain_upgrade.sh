@@ -19,7 +19,7 @@ if [ $# = 1 ]; then
     exit
 fi
 old=$(realpath "$OLD_AQUEDUCT") order=$2
-source "$tests/shell/kv_nodes.sh"
+source "$tests/kv_nodes.sh"
 
 # Control nodes are processes 1 to 3, and replicas 4 to 6. The first argument is `old` or `new`.
 chain() { "${!1}" chain "${@:2}" --control "$all" --timeout 60 --insecure; }
