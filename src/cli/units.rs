@@ -1,17 +1,17 @@
-//! Sizes, rates and times as people write them.
+//! Formats and parses human-readable sizes, rates and durations.
 
 use std::time::Duration;
 
 const MIB: u128 = 1 << 20;
 
-/// `bytes` in `elapsed` as `421.3 MiB/s`.
+/// Formats the rate of `bytes` per `elapsed`, such as `421.3 MiB/s`.
 pub(crate) fn rate(bytes: u64, elapsed: Duration) -> String {
     let nanos = elapsed.as_nanos().max(1);
     let tenths = u128::from(bytes) * 10_000_000_000 / (nanos * MIB);
     format!("{}.{} MiB/s", tenths / 10, tenths % 10)
 }
 
-/// `bytes` as `1023 B` or `256.0 MiB`.
+/// Formats a size, such as `1023 B` or `256.0 MiB`.
 pub(crate) fn size(bytes: u64) -> String {
     let (unit, name) = match bytes {
         0..0x400 => return format!("{bytes} B"),
@@ -23,11 +23,11 @@ pub(crate) fn size(bytes: u64) -> String {
     format!("{}.{} {name}", tenths / 10, tenths % 10)
 }
 
-/// Reads `64`, `64KiB`, `256MiB` or `1GiB`.
+/// Parses a size such as `64`, `64KiB`, `256MiB` or `1GiB`.
 ///
 /// # Errors
 ///
-/// A sentence that says what is allowed.
+/// Returns a message that describes the accepted forms.
 pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
     const UNITS: [(&str, u64); 4] = [
         ("KiB", 1 << 10),
@@ -48,11 +48,11 @@ pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
         .ok_or_else(|| format!("`{text}` is more than 2^64 bytes"))
 }
 
-/// Reads `500us`, `20ms` or `1.5s`.
+/// Parses a duration such as `500us`, `20ms` or `1.5s`.
 ///
 /// # Errors
 ///
-/// A sentence that says what is allowed.
+/// Returns a message that describes the accepted forms.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     const UNITS: [(&str, f64); 3] = [("us", 1e-6), ("ms", 1e-3), ("s", 1.0)];
     let problem = || format!("`{text}` is not a time such as 500us, 20ms or 1.5s");
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_read_back_as_people_write_them() {
+    fn sizes_parse_with_binary_units() {
         assert_eq!(parse_size("0"), Ok(0));
         assert_eq!(parse_size("17B"), Ok(17));
         assert_eq!(parse_size("64KiB"), Ok(65_536));
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_sizes_and_times_are_refused_not_guessed() {
+    fn malformed_sizes_and_durations_are_rejected() {
         for text in ["", "MiB", "-1", "1.5MiB", "64 kb", "99999999999GiB"] {
             assert!(parse_size(text).is_err(), "{text}");
         }
@@ -88,20 +88,20 @@ mod tests {
     }
 
     #[test]
-    fn times_have_three_units() {
+    fn durations_parse_in_us_ms_and_s() {
         assert_eq!(parse_duration("500us"), Ok(Duration::from_micros(500)));
         assert_eq!(parse_duration("20ms"), Ok(Duration::from_millis(20)));
         assert_eq!(parse_duration("1.5s"), Ok(Duration::from_millis(1_500)));
     }
 
     #[test]
-    fn a_rate_has_one_decimal_and_survives_zero_time() {
+    fn rate_has_one_decimal_and_handles_zero_duration() {
         assert_eq!(rate(268_435_456, Duration::from_millis(610)), "419.6 MiB/s");
         assert!(rate(1 << 40, Duration::ZERO).ends_with("MiB/s"));
     }
 
     #[test]
-    fn a_size_picks_its_unit() {
+    fn size_is_formatted_in_a_suitable_unit() {
         assert_eq!(size(1_023), "1023 B");
         assert_eq!(size(1_536), "1.5 KiB");
         assert_eq!(size(268_435_456), "256.0 MiB");

@@ -1,4 +1,4 @@
-//! [`Answer`]: what the state machine says to a command, and what has changed.
+//! The state machine's responses to commands ([`Answer`]) and its changes ([`Change`]).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -16,12 +16,14 @@ pub struct Versioned {
     /// The lease whose end deletes the record.
     pub lease: Option<u64>,
     /// The key is write-once and cannot be changed.
+    #[doc(alias = "write_once")]
     pub is_final: bool,
 }
 
 /// The response to a command.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
+#[doc(alias = "Response")]
 pub enum Answer {
     /// The value was written.
     Written {
@@ -36,17 +38,20 @@ pub enum Answer {
         existed: bool,
     },
     /// The condition did not hold, and nothing changed.
+    #[doc(alias = "ConditionFailed")]
     NotExpected {
         /// The current record.
         current: Option<Versioned>,
     },
     /// The key already exists and is unchanged.
+    #[doc(alias = "AlreadyExists")]
     Already(Versioned),
     /// The result of a transaction.
     Txn {
         /// The revision of the transaction and of all records that it wrote.
         rev: u64,
         /// Whether the comparisons held, so that `then` ran instead of `els`.
+        #[doc(alias = "succeeded")]
         held: bool,
         /// The result of each operation in the branch that ran.
         results: Vec<OpAnswer>,
@@ -73,7 +78,7 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// What it costs to keep, in bytes.
+    /// Returns the size in bytes that this response counts toward the limits on cached responses.
     pub(super) fn cost(&self) -> usize {
         let carried = match self {
             Answer::NotExpected {
@@ -90,7 +95,7 @@ impl Answer {
     }
 }
 
-/// What an answer costs beside the value that it carries, in bytes.
+/// The bytes that each cached response counts in addition to the value that it carries.
 const RESULT_OVERHEAD: usize = 64;
 
 /// The result of one operation in a transaction.

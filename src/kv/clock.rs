@@ -1,17 +1,22 @@
-//! [`LeaseClock`]: when leases and sessions have run out, as the leader sees it.
+//! [`LeaseClock`], which tracks the deadlines of leases and sessions on the leader.
 //!
-//! Deadlines are in no log and in no snapshot, but in the memory of whoever leads. A new leader does not know when the old one last
-//! heard of a lease, so it gives each its full time again: a lease may end late, never early.
+//! Deadlines exist only in the leader's memory, not in the log or in snapshots. A new leader does
+//! not know when each lease was last renewed, so it restarts every TTL. A lease may therefore
+//! expire late, but never early.
 //!
 //! ```text
 //!   leader of term 4   |---- lease 7: 10 s ------x  (dies after 8 s)
-//!   leader of term 5                               |---- lease 7: 10 s ----|> LeaseRevoke { id: 7, term: 5 }
+//!   leader of term 5                               |---- lease 7: 10 s ----|> revoked in term 5
 //! ```
 //!
-//! Three rules keep a leader from ending what is not its own any more. A revocation carries the term in which the deadline was
-//! kept, and is void in the log of another term. A renewal counts only after a majority has confirmed that this node still leads
-//! ([`begin_renewal`](LeaseClock::begin_renewal), then [`renew`](LeaseClock::renew)): a client that hears of a renewal must be able to rely on it.
-//! And what has run out is not renewed, since its revocation may be under way.
+//! Three rules keep this safe across leader changes:
+//!
+//! * An expiry command carries the term in which the deadline was tracked, and has no effect if it
+//!   is appended in another term.
+//! * A renewal takes effect only after a majority has confirmed that this node is still the leader
+//!   ([`begin_renewal`](LeaseClock::begin_renewal), then [`renew`](LeaseClock::renew)), so the
+//!   client can rely on it.
+//! * An expired lease is not renewed, because its revocation may already be in flight.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,14 +27,15 @@ use super::answer::Change;
 use super::command::Cmd;
 use super::state::StateMachine;
 
-/// The silence after which a session expires.
+/// The time without activity after which a session expires.
 pub const SESSION_TTL: Duration = Duration::from_secs(60);
-/// When to propose an end again that has not come about: far longer than a commit takes, far shorter than anyone would miss.
-const PROPOSE_AGAIN: Duration = Duration::from_secs(1);
+/// The delay before an expiry that was not applied is proposed again. It is much longer than a
+/// commit takes, yet short enough not to matter to clients.
+const EXPIRY_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Something that expires unless it is renewed.
+/// The ID of a lease or a session, both of which expire unless they are renewed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Tenancy {
+pub enum ExpiryId {
     /// The lease with this ID.
     Lease(u64),
     /// The session with this client ID.
@@ -39,7 +45,7 @@ pub enum Tenancy {
 /// A renewal that awaits confirmation of leadership.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Renewal {
-    tenancy: Tenancy,
+    id: ExpiryId,
     term: u64,
 }
 
@@ -51,38 +57,40 @@ pub struct NotHeld;
 #[derive(Clone, Copy, Debug)]
 struct Entry {
     ttl: Duration,
-    /// When it runs out; then, when to propose its end again.
+    /// The deadline or, once that has passed, the time to propose the expiry again.
     at: Time,
-    is_over: bool,
+    is_expired: bool,
 }
 
 /// The lease and session deadlines that a leader tracks.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_kv as kv, aqueduct_proto::*}; }
-/// use aqueduct::kv::{Cmd, Limits, LeaseClock, Position, Request, StateMachine, Tenancy};
+/// use aqueduct::kv::{Cmd, ExpiryId, LeaseClock, Limits, Position, Request, StateMachine};
 /// use aqueduct::time::Time;
 ///
 /// let mut state = StateMachine::new(Limits::default());
-/// state.apply(Position { index: 1, term: 5 }, &Request::without_session(Cmd::SessionOpen { client: 7 }));
+/// let open = Request::without_session(Cmd::SessionOpen { client: 7 });
+/// state.apply(Position { index: 1, term: 5 }, &open);
 /// let grant = Request { client: 7, seq: 1, ack_below: 1, cmd: Cmd::LeaseGrant { ttl_ms: 1_000 } };
 /// state.apply(Position { index: 2, term: 5 }, &grant);
 ///
 /// let mut clock = LeaseClock::new();
 /// clock.lead(Time::from_millis(0), 5, &state);
-/// let renewal = clock.begin_renewal(Tenancy::Lease(2))?;
+/// let renewal = clock.begin_renewal(ExpiryId::Lease(2))?;
 /// // ... a majority confirms that this node is the leader ...
 /// clock.renew(Time::from_millis(600), renewal)?;
 /// assert_eq!(clock.poll_expired(Time::from_millis(1_500)), None);
-/// assert_eq!(clock.poll_expired(Time::from_millis(1_600)), Some(Cmd::LeaseRevoke { id: 2, term: Some(5) }));
-/// assert!(clock.begin_renewal(Tenancy::Lease(2)).is_err());
+/// let revoke = Cmd::LeaseRevoke { id: 2, term: Some(5) };
+/// assert_eq!(clock.poll_expired(Time::from_millis(1_600)), Some(revoke));
+/// assert!(clock.begin_renewal(ExpiryId::Lease(2)).is_err());
 /// # Ok::<(), aqueduct::kv::NotHeld>(())
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct LeaseClock {
     term: Option<u64>,
-    entries: BTreeMap<Tenancy, Entry>,
-    due: BTreeSet<(Time, Tenancy)>,
+    entries: BTreeMap<ExpiryId, Entry>,
+    due: BTreeSet<(Time, ExpiryId)>,
 }
 
 impl LeaseClock {
@@ -97,10 +105,10 @@ impl LeaseClock {
         self.follow();
         self.term = Some(term);
         for (id, ttl_ms) in state.leases() {
-            self.start(now, Tenancy::Lease(id), Duration::from_millis(ttl_ms));
+            self.start(now, ExpiryId::Lease(id), Duration::from_millis(ttl_ms));
         }
         for client in state.sessions() {
-            self.start(now, Tenancy::Session(client), SESSION_TTL);
+            self.start(now, ExpiryId::Session(client), SESSION_TTL);
         }
     }
 
@@ -121,16 +129,16 @@ impl LeaseClock {
         }
         match *change {
             Change::Lease { id, ttl_ms } => match ttl_ms {
-                Some(ttl_ms) => self.start(now, Tenancy::Lease(id), Duration::from_millis(ttl_ms)),
-                None => self.stop(Tenancy::Lease(id)),
+                Some(ttl_ms) => self.start(now, ExpiryId::Lease(id), Duration::from_millis(ttl_ms)),
+                None => self.stop(ExpiryId::Lease(id)),
             },
             Change::Session { client, ack_below } => match ack_below {
-                Some(_) => self.start(now, Tenancy::Session(client), SESSION_TTL),
-                None => self.stop(Tenancy::Session(client)),
+                Some(_) => self.start(now, ExpiryId::Session(client), SESSION_TTL),
+                None => self.stop(ExpiryId::Session(client)),
             },
-            // Who is answered is there.
+            // Executing a command counts as activity of its session.
             Change::Result { client, .. } => {
-                self.start(now, Tenancy::Session(client), SESSION_TTL);
+                self.start(now, ExpiryId::Session(client), SESSION_TTL);
             }
             Change::Record { .. } => {}
         }
@@ -139,25 +147,25 @@ impl LeaseClock {
     /// Starts a renewal. Complete it with [`renew`](Self::renew) after confirming leadership.
     ///
     /// # Errors
-    /// If it has expired or this node is not the leader.
-    pub fn begin_renewal(&self, tenancy: Tenancy) -> Result<Renewal, NotHeld> {
+    /// If the lease or session has expired, or this node is not the leader.
+    pub fn begin_renewal(&self, id: ExpiryId) -> Result<Renewal, NotHeld> {
         let term = self.term.ok_or(NotHeld)?;
-        let entry = self.entries.get(&tenancy).ok_or(NotHeld)?;
-        let renewal = Renewal { tenancy, term };
-        (!entry.is_over).then_some(renewal).ok_or(NotHeld)
+        let entry = self.entries.get(&id).ok_or(NotHeld)?;
+        let renewal = Renewal { id, term };
+        (!entry.is_expired).then_some(renewal).ok_or(NotHeld)
     }
 
     /// Completes a renewal and returns the TTL.
     ///
     /// # Errors
-    /// If it has expired or the term has changed.
+    /// If the lease or session has expired, or the term has changed.
     pub fn renew(&mut self, now: Time, renewal: Renewal) -> Result<Duration, NotHeld> {
-        if self.begin_renewal(renewal.tenancy)? != renewal {
+        if self.begin_renewal(renewal.id)? != renewal {
             return Err(NotHeld);
         }
-        let entry = self.entries.get(&renewal.tenancy).ok_or(NotHeld)?;
+        let entry = self.entries.get(&renewal.id).ok_or(NotHeld)?;
         let ttl = entry.ttl;
-        self.start(now, renewal.tenancy, ttl);
+        self.start(now, renewal.id, ttl);
         Ok(ttl)
     }
 
@@ -165,21 +173,21 @@ impl LeaseClock {
     /// 1 s.
     pub fn poll_expired(&mut self, now: Time) -> Option<Cmd> {
         let term = self.term?;
-        let (at, tenancy) = self.due.first().copied()?;
+        let (at, id) = self.due.first().copied()?;
         if at > now {
             return None;
         }
-        let entry = self.entries.get_mut(&tenancy)?;
-        entry.is_over = true;
-        self.due.remove(&(at, tenancy));
-        entry.at = now + PROPOSE_AGAIN;
-        self.due.insert((entry.at, tenancy));
-        Some(match tenancy {
-            Tenancy::Lease(id) => Cmd::LeaseRevoke {
+        let entry = self.entries.get_mut(&id)?;
+        entry.is_expired = true;
+        self.due.remove(&(at, id));
+        entry.at = now + EXPIRY_RETRY_DELAY;
+        self.due.insert((entry.at, id));
+        Some(match id {
+            ExpiryId::Lease(id) => Cmd::LeaseRevoke {
                 id,
                 term: Some(term),
             },
-            Tenancy::Session(client) => Cmd::SessionExpire { client, term },
+            ExpiryId::Session(client) => Cmd::SessionExpire { client, term },
         })
     }
 
@@ -188,20 +196,20 @@ impl LeaseClock {
         self.due.first().map(|(at, _)| *at)
     }
 
-    fn start(&mut self, now: Time, tenancy: Tenancy, ttl: Duration) {
+    fn start(&mut self, now: Time, id: ExpiryId, ttl: Duration) {
         let entry = Entry {
             ttl,
             at: now + ttl,
-            is_over: false,
+            is_expired: false,
         };
-        self.stop(tenancy);
-        self.entries.insert(tenancy, entry);
-        self.due.insert((entry.at, tenancy));
+        self.stop(id);
+        self.entries.insert(id, entry);
+        self.due.insert((entry.at, id));
     }
 
-    fn stop(&mut self, tenancy: Tenancy) {
-        if let Some(entry) = self.entries.remove(&tenancy) {
-            self.due.remove(&(entry.at, tenancy));
+    fn stop(&mut self, id: ExpiryId) {
+        if let Some(entry) = self.entries.remove(&id) {
+            self.due.remove(&(entry.at, id));
         }
     }
 }

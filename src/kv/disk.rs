@@ -1,15 +1,16 @@
-//! The state on disk: what is in memory, table by table, in one file of redb.
+//! Persists the in-memory state in the tables of one redb file.
 //!
 //! | table | key | value |
 //! |---|---|---|
-//! | `records` | key | record, by postcard |
-//! | `leases` | number | time to live, ms |
-//! | `sessions` | client | acknowledged below |
-//! | `results` | client, sequence number | answer, by postcard |
+//! | `records` | key | record, encoded with postcard |
+//! | `leases` | lease ID | TTL in milliseconds |
+//! | `sessions` | session ID | `ack_below` |
+//! | `results` | session ID, sequence number | response, encoded with postcard |
 //! | `meta` | a name | `format`, `owner`, `directory`, `limits`, `applied`, `engine`, `summary` |
 //!
-//! Changes are committed without waiting for the disk: after a crash the file is as it was at the last durable commit, and what is
-//! missing comes from the log again. Before a log is purged a snapshot is built, and with it comes a durable commit.
+//! Most commits are not synced. After a crash, the file is as of the last durable commit, and the
+//! missing entries are replayed from the log. The log is purged only after a snapshot is built,
+//! which includes a durable commit.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -41,7 +42,7 @@ const RESULTS: TableDefinition<'static, (u128, u64), &'static [u8]> =
     TableDefinition::new("results");
 const META: TableDefinition<'static, &'static str, &'static [u8]> = TableDefinition::new("meta");
 
-/// The format of the file. One without the `format` record has the same tables.
+/// The file's format version. A file without the `format` record has the same tables.
 const VERSION: u16 = 1;
 /// Unused space that is not worth a compaction.
 const SLACK_BYTES: u64 = 16 << 20;
@@ -54,7 +55,7 @@ const LIMITS: &str = "limits";
 const APPLIED: &str = "applied";
 const ENGINE: &str = "engine";
 
-/// Bytes that redb keeps of the file: all of the state is in memory anyway.
+/// The size of redb's cache. It can be small, because the whole state is in memory anyway.
 const CACHE_BYTES: usize = 16 << 20;
 
 /// An error from opening a store.
@@ -63,6 +64,7 @@ const CACHE_BYTES: usize = 16 << 20;
 pub enum StoreError {
     /// The state file is corrupt. Delete it, and the node rebuilds it from its snapshot and log.
     #[error("`state.redb` is corrupt ({what}); stop the node and delete that file to rebuild it")]
+    #[doc(alias = "Corrupt")]
     Damaged {
         /// What is wrong with it.
         what: String,
@@ -98,7 +100,7 @@ pub enum StoreError {
     },
 }
 
-/// redb has an error for each step, and one for all of them.
+/// Converts redb's per-operation error types to [`StoreError::Database`].
 macro_rules! from_redb {
     ($($error:ident),*) => {$(
         impl From<redb::$error> for StoreError {
@@ -119,9 +121,10 @@ from_redb!(
     TransactionError
 );
 
-/// Opens the file if each of its pages is as it was written: what is in it becomes the state, and goes to others in snapshots. A damaged
-/// tree may also show as a panic of redb's.
-fn open_whole(
+/// Opens the database and verifies the checksum of every page, because its content becomes the
+/// state and reaches other nodes in snapshots. A corrupt B-tree may also make redb panic, which is
+/// reported as corruption.
+fn open_verified(
     create: impl FnOnce(&redb::Builder) -> Result<Database, redb::DatabaseError>,
 ) -> Result<Database, StoreError> {
     let mut builder = redb::Builder::new();
@@ -146,11 +149,11 @@ fn open_whole(
     }
 }
 
-/// The tables.
+/// The state database.
 #[derive(Debug)]
 pub(super) struct Disk {
     db: Database,
-    /// The same file, to have it written without holding up who commits.
+    /// A second handle to the file, to sync it without blocking commits.
     file: Option<File>,
     has_failed: Cell<bool>,
 }
@@ -160,15 +163,15 @@ impl Disk {
     pub(super) fn open(path: &Path) -> Result<Self, StoreError> {
         begin_database(path)?;
         Ok(Disk {
-            db: open_whole(|builder| builder.create(path))?,
+            db: open_verified(|builder| builder.create(path))?,
             file: Some(File::options().write(true).open(path)?),
             has_failed: Cell::new(false),
         })
     }
 
-    /// The same on what is no file.
+    /// Opens or creates the database on a custom storage backend.
     pub(super) fn open_backend(backend: impl StorageBackend) -> Result<Self, StoreError> {
-        let db = open_whole(|builder| builder.create_with_backend(backend))?;
+        let db = open_verified(|builder| builder.create_with_backend(backend))?;
         Ok(Disk {
             db,
             file: None,
@@ -176,7 +179,7 @@ impl Disk {
         })
     }
 
-    /// What is in it; a new one gets its owner, and an empty state.
+    /// Loads the state. A new database is initialized with its owner and an empty state.
     pub(super) fn state(
         &self,
         owner: &PeerIdentity,
@@ -237,7 +240,7 @@ impl Disk {
             meta.insert(OWNER, owner)?;
             meta.insert(LIMITS, encode(limits)?.as_slice())?;
         }
-        save_place(&transaction, Position::default(), &Bytes::new())?;
+        save_position(&transaction, Position::default(), &Bytes::new())?;
         open_all(&transaction)?;
         transaction.commit()?;
         Ok(())
@@ -254,30 +257,30 @@ impl Disk {
     fn load(&self, limits: &Limits) -> Result<StateMachine, StoreError> {
         let copy = self.copy()?;
         let mut state = StateMachine::new(*limits);
-        let (index, term) = copy.place;
+        let (index, term) = copy.position;
         state.set_applied(Position { index, term });
         state.set_engine(copy.engine.clone());
         let (store, sessions) = state.parts_mut();
-        let mut is_whole = true;
+        let mut is_intact = true;
         copy.each_lease(|id, ttl_ms| {
-            is_whole &= store.insert_lease(id, ttl_ms);
+            is_intact &= store.insert_lease(id, ttl_ms);
             Ok(())
         })?;
         copy.each_record(|key, record| {
-            is_whole &= store.insert_record(key, record);
+            is_intact &= store.insert_record(key, record);
             Ok(())
         })?;
         copy.each_session(|client, ack_below| {
-            is_whole &= sessions.insert(client, ack_below);
+            is_intact &= sessions.insert(client, ack_below);
             copy.each_result(client, |seq, answer| {
-                is_whole &= sessions.insert_result(client, seq, answer);
+                is_intact &= sessions.insert_result(client, seq, answer);
                 Ok(())
             })
         })?;
-        is_whole.then_some(state).ok_or_else(|| damaged("tables"))
+        is_intact.then_some(state).ok_or_else(|| damaged("tables"))
     }
 
-    /// Commits changes. With a summary the commit is durable; without one it does not wait for the disk.
+    /// Commits changes. The commit is durable only if `summary` is given.
     pub(super) fn save(
         &self,
         changes: &[Change],
@@ -285,7 +288,8 @@ impl Disk {
         engine: &Bytes,
         summary: Option<&Summary>,
     ) -> Result<(), StoreError> {
-        // The caller has forgotten these changes, so no later ones may follow without them.
+        // The caller has discarded these changes, so after a failed write any later commit would
+        // leave a gap.
         if self.has_failed.replace(true) {
             return Err(io::Error::other("an earlier write to `state.redb` failed").into());
         }
@@ -300,7 +304,7 @@ impl Disk {
             None => transaction.set_durability(Durability::None)?,
         }
         save_changes(&transaction, changes)?;
-        save_place(&transaction, applied, engine)?;
+        save_position(&transaction, applied, engine)?;
         transaction.commit()?;
         self.has_failed.set(false);
         Ok(())
@@ -317,7 +321,8 @@ impl Disk {
         // redb rounds each value up to a power of two, and grows the file by doubling.
         if metadata.is_some_and(|file| file.len() > 6 * live + SLACK_BYTES) {
             match self.db.compact() {
-                // A backup is reading it. The next snapshot tries again.
+                // Compaction fails while a backup reads the database. The next snapshot tries
+                // again.
                 Ok(_) | Err(redb::CompactionError::TransactionInProgress) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -325,7 +330,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Puts a state in the place of what is here; it is on the disk afterwards.
+    /// Durably replaces the stored state.
     pub(super) fn replace(&self, state: &StateMachine) -> Result<(), StoreError> {
         let transaction = self.db.begin_write()?;
         transaction.delete_table(RECORDS)?;
@@ -352,46 +357,46 @@ impl Disk {
                 }
             }
         }
-        save_place(&transaction, state.applied(), state.engine())?;
+        save_position(&transaction, state.applied(), state.engine())?;
         transaction.commit()?;
         Ok(())
     }
 
-    /// The state as it is now, whatever is committed while it is read.
-    pub(super) fn copy(&self) -> Result<DiskCopy, StoreError> {
+    /// Returns a view of the current state, which later commits do not affect.
+    pub(super) fn copy(&self) -> Result<ReadView, StoreError> {
         let transaction = self.db.begin_read()?;
         let meta = transaction.open_table(META)?;
         let value = |name: &str| -> Result<Vec<u8>, StoreError> {
             let found = meta.get(name)?.ok_or_else(|| damaged(name))?;
             Ok(found.value().to_vec())
         };
-        let place = decode(&value(APPLIED)?)?;
+        let position = decode(&value(APPLIED)?)?;
         let engine = value(ENGINE)?.into();
-        Ok(DiskCopy {
+        Ok(ReadView {
             transaction,
-            place,
+            position,
             engine,
         })
     }
 }
 
-/// A state that stands still.
-pub(super) struct DiskCopy {
+/// A consistent, read-only view of the stored state.
+pub(super) struct ReadView {
     transaction: ReadTransaction,
-    /// Index and term.
-    place: (u64, u64),
+    /// The index and term of the last applied entry.
+    position: (u64, u64),
     pub(super) engine: Bytes,
 }
 
 type Each = Result<(), StoreError>;
 
-impl DiskCopy {
+impl ReadView {
     pub(super) fn applied(&self) -> Position {
-        let (index, term) = self.place;
+        let (index, term) = self.position;
         Position { index, term }
     }
 
-    /// Writes it as a snapshot.
+    /// Writes the state as a snapshot, and returns its size in bytes.
     pub(super) fn write(&self, limits: &Limits, out: &mut impl Write) -> Result<u64, StoreError> {
         let mut writer = SnapshotWriter::new(out, self.applied(), limits, &self.engine)?;
         self.each_lease(|id, ttl_ms| Ok(writer.lease(id, ttl_ms)?))?;
@@ -445,7 +450,7 @@ fn open_all(transaction: &WriteTransaction) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn save_place(
+fn save_position(
     transaction: &WriteTransaction,
     applied: Position,
     engine: &Bytes,
@@ -475,7 +480,7 @@ fn save_changes(transaction: &WriteTransaction, changes: &[Change]) -> Result<()
                     None => leases.remove(id)?,
                 };
             }
-            // The responses that remain follow as changes of their own.
+            // Remove all cached responses. Those that remain follow as separate changes.
             Change::Session { client, ack_below } => {
                 match ack_below {
                     Some(ack_below) => sessions.insert(client, ack_below)?,

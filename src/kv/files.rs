@@ -1,4 +1,4 @@
-//! The snapshot files of a node: one that counts, and those that are being written.
+//! Manages a node's snapshot files: the current snapshot, and temporary files being written.
 
 use std::fs::{self, File};
 use std::io;
@@ -9,54 +9,55 @@ use std::sync::{Mutex, PoisonError};
 pub(super) const CURRENT: &str = "current.snap";
 const UNFINISHED: &str = "unfinished-";
 
-/// A folder with snapshots.
+/// A directory of snapshot files.
 #[derive(Debug)]
-pub(super) struct Files {
-    folder: PathBuf,
+pub(super) struct SnapshotDir {
+    directory: PathBuf,
     next: AtomicU64,
-    /// The index of the snapshot that counts: an older one, built meanwhile, does not take its place.
+    /// The log index of the current snapshot. An older snapshot that finishes later does not
+    /// replace it.
     published: Mutex<u64>,
-    /// Somebody has read the one that counts, and it is not what was written.
-    is_damaged: AtomicBool,
+    /// A reader has found the current snapshot to be corrupt.
+    is_corrupt: AtomicBool,
 }
 
-/// A file that does not count. Dropped without being published, it is removed.
+/// A temporary snapshot file. It is removed on drop unless it has been published.
 #[derive(Debug)]
-pub(super) struct Unfinished {
+pub(super) struct TempFile {
     path: PathBuf,
     pub(super) file: File,
 }
 
-impl Drop for Unfinished {
+impl Drop for TempFile {
     fn drop(&mut self) {
-        // One that was published has no such name any more; what stays is removed at the next start.
+        // A published file no longer has this name. Any leftover is removed at the next start.
         let _ = fs::remove_file(&self.path);
     }
 }
 
-impl Files {
-    /// Opens the folder, and removes what was not finished when the node ended.
-    pub(super) fn open(folder: &Path) -> io::Result<Self> {
-        fs::create_dir_all(folder)?;
-        for entry in fs::read_dir(folder)? {
+impl SnapshotDir {
+    /// Opens the directory, and removes temporary files left by an earlier run.
+    pub(super) fn open(directory: &Path) -> io::Result<Self> {
+        fs::create_dir_all(directory)?;
+        for entry in fs::read_dir(directory)? {
             let entry = entry?;
             let name = entry.file_name();
             if name.to_string_lossy().starts_with(UNFINISHED) {
                 fs::remove_file(entry.path())?;
             }
         }
-        Ok(Files {
-            folder: folder.to_owned(),
+        Ok(SnapshotDir {
+            directory: directory.to_owned(),
             next: AtomicU64::new(0),
             published: Mutex::new(0),
-            is_damaged: AtomicBool::new(false),
+            is_corrupt: AtomicBool::new(false),
         })
     }
 
-    /// A new file, empty, that does not count yet.
-    pub(super) fn begin(&self) -> io::Result<Unfinished> {
+    /// Creates an empty temporary file.
+    pub(super) fn begin(&self) -> io::Result<TempFile> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let path = self.folder.join(format!("{UNFINISHED}{number}"));
+        let path = self.directory.join(format!("{UNFINISHED}{number}"));
         let mut options = File::options();
         let file = options
             .read(true)
@@ -64,11 +65,12 @@ impl Files {
             .create(true)
             .truncate(true)
             .open(&path)?;
-        Ok(Unfinished { path, file })
+        Ok(TempFile { path, file })
     }
 
-    /// From now on this file, of this index, counts: it is on the disk whole, or the one before is. A newer one keeps its place.
-    pub(super) fn publish(&self, unfinished: &Unfinished, index: u64) -> io::Result<()> {
+    /// Atomically and durably makes this file the current snapshot, unless the current one has a
+    /// higher index.
+    pub(super) fn publish(&self, unfinished: &TempFile, index: u64) -> io::Result<()> {
         unfinished.file.sync_all()?;
         let mut published = self
             .published
@@ -77,26 +79,26 @@ impl Files {
         if index < *published {
             return Ok(());
         }
-        fs::rename(&unfinished.path, self.folder.join(CURRENT))?;
+        fs::rename(&unfinished.path, self.directory.join(CURRENT))?;
         *published = index;
-        self.is_damaged.store(false, Ordering::Relaxed);
+        self.is_corrupt.store(false, Ordering::Relaxed);
         if cfg!(unix) {
-            // The name is on the disk too.
-            File::open(&self.folder)?.sync_all()?;
+            // Sync the directory, so that the rename is durable.
+            File::open(&self.directory)?.sync_all()?;
         }
         Ok(())
     }
 
-    /// The snapshot that counts.
+    /// Opens the current snapshot, if there is one.
     pub(super) fn current(&self) -> io::Result<Option<File>> {
-        match File::open(self.folder.join(CURRENT)) {
+        match File::open(self.directory.join(CURRENT)) {
             Ok(file) => Ok(Some(file)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    /// The one that counts has this index: it was published in an earlier life of the node.
+    /// Records the index of a snapshot that an earlier run of the node published.
     pub(super) fn on_found(&self, index: u64) {
         let mut published = self
             .published
@@ -105,17 +107,17 @@ impl Files {
         *published = index.max(*published);
     }
 
-    /// The one that counts does not any more.
+    /// Deletes the current snapshot.
     pub(super) fn discard(&self) -> io::Result<()> {
-        fs::remove_file(self.folder.join(CURRENT))
+        fs::remove_file(self.directory.join(CURRENT))
     }
 
-    /// The one that counts is not as it was written: the next that is wanted has to be a new one.
-    pub(super) fn on_damage(&self) {
-        self.is_damaged.store(true, Ordering::Relaxed);
+    /// Marks the current snapshot as corrupt, so that the next request for it builds a new one.
+    pub(super) fn mark_corrupt(&self) {
+        self.is_corrupt.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn is_damaged(&self) -> bool {
-        self.is_damaged.load(Ordering::Relaxed)
+    pub(super) fn is_corrupt(&self) -> bool {
+        self.is_corrupt.load(Ordering::Relaxed)
     }
 }

@@ -1,4 +1,4 @@
-//! [`KvStore`]: the state machine as openraft asks for one, in memory and on disk.
+//! [`KvStore`], which implements openraft's state machine traits in memory and on disk.
 
 mod dirty;
 mod open;
@@ -25,19 +25,19 @@ use tokio::sync::{Notify, watch};
 use self::dirty::Dirty;
 pub(super) use self::rebase::{members_of, rebase};
 use super::answer::{Answer, Change};
-use super::clock::{LeaseClock, NotHeld, Renewal, Tenancy};
+use super::clock::{ExpiryId, LeaseClock, NotHeld, Renewal};
 use super::command::{Cmd, Request};
 use super::disk::{Disk, StoreError};
 use super::events::{EventLog, Watched, Watcher, Watchers};
-use super::files::Files;
+use super::files::SnapshotDir;
 use super::limits::Limits;
 use super::snapshot::read_snapshot_head;
 use super::state::{Position, StateMachine};
 use super::transfer::SnapshotFile;
 
-/// Ends that are proposed together before anything else is looked at.
+/// The maximum number of expiries that are proposed in one batch.
 const EXPIRED_MAX: usize = 512;
-/// How long to wait where no deadline is known: the first one wakes whoever waits.
+/// The longest sleep of the expiry task. A new, earlier deadline wakes the task sooner.
 const NO_DEADLINE: Duration = Duration::from_secs(60);
 
 openraft::declare_raft_types!(
@@ -54,7 +54,7 @@ openraft::declare_raft_types!(
 /// A node's state machine for openraft, held in memory and persisted with redb. Clones share it.
 ///
 /// After a crash, the state is that of the last complete snapshot or later, and openraft replays
-/// the log from there. A corrupt snapshot never changes the state; its owner builds a new one.
+/// the log from there. A corrupt snapshot never changes the state; its sender builds a new one.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_kv as kv, aqueduct_raft as raft}; }
@@ -75,15 +75,16 @@ struct Shared {
     limits: Limits,
     state: Mutex<Current>,
     disk: Mutex<Disk>,
-    files: Arc<Files>,
+    files: Arc<SnapshotDir>,
     /// Declared after `disk`, so that it is dropped after the file is closed.
     applied: watch::Sender<u64>,
     watchers: Arc<Watchers>,
-    /// A deadline is earlier than the earliest one was.
-    sooner: Notify,
+    /// Notified when the earliest lease or session deadline moves earlier.
+    earlier_deadline: Notify,
 }
 
-/// The state, what openraft calls its place, and what follows from the changes alone: deadlines, events.
+/// The state, openraft's metadata, and the data derived from changes: deadlines, events and unsaved
+/// items.
 struct Current {
     state: StateMachine,
     engine: Engine,
@@ -92,7 +93,7 @@ struct Current {
     dirty: Dirty,
 }
 
-/// What a snapshot carries for openraft.
+/// The openraft metadata that is stored with the state and in snapshots.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Engine {
     last: Option<LogId<u64>>,
@@ -102,14 +103,14 @@ struct Engine {
 type Outcome<T> = Result<T, StorageError<u64>>;
 
 impl KvStore {
-    /// The bounds of the store.
+    /// Returns the store's limits.
     pub(super) fn limits(&self) -> &Limits {
         &self.shared.limits
     }
 
     /// Runs a closure on the current state. It blocks the application of entries, so keep it brief.
-    pub fn read<T>(&self, look: impl FnOnce(&StateMachine) -> T) -> T {
-        look(&self.shared.current().state)
+    pub fn read<T>(&self, f: impl FnOnce(&StateMachine) -> T) -> T {
+        f(&self.shared.current().state)
     }
 
     /// Returns the index of the last applied entry.
@@ -128,7 +129,7 @@ impl KvStore {
     }
 }
 
-/// For the node that the store belongs to.
+/// Methods for the node that owns the store.
 impl KvStore {
     /// Returns a future that completes once all clones are dropped and the file is closed.
     pub(super) fn closed(&self) -> impl Future<Output = ()> + use<> {
@@ -136,8 +137,9 @@ impl KvStore {
         async move { _ = applied.wait_for(|_| false).await }
     }
 
-    /// This node leads in this term, or does not: what has run out if it does.
-    pub(super) fn lead(&self, term: Option<u64>) -> Vec<Cmd> {
+    /// Sets the term in which this node is the leader (`None` if it is not), and returns the expiry
+    /// commands that are due.
+    pub(super) fn update_leadership(&self, term: Option<u64>) -> Vec<Cmd> {
         let now = system_clock::boot();
         let current = &mut *self.shared.current();
         if current.leases.term() != term {
@@ -150,41 +152,42 @@ impl KvStore {
         expired.take(EXPIRED_MAX).collect()
     }
 
-    /// How long nothing runs out.
+    /// Returns the time until the next lease or session expires, at most [`NO_DEADLINE`].
     pub(super) fn until_expiry(&self) -> Duration {
         let now = system_clock::boot();
         let next = self.shared.current().leases.poll_timeout();
         next.map_or(NO_DEADLINE, |next| next - now).min(NO_DEADLINE)
     }
 
-    /// Waits until something runs out sooner than [`until_expiry`](Self::until_expiry) said, for one who waits.
-    pub(super) async fn sooner(&self) {
-        self.shared.sooner.notified().await;
+    /// Waits until a deadline is set that is earlier than [`until_expiry`](Self::until_expiry)
+    /// reported. Only one task may wait.
+    pub(super) async fn earlier_deadline(&self) {
+        self.shared.earlier_deadline.notified().await;
     }
 
-    pub(super) fn begin_renewal(&self, tenancy: Tenancy) -> Result<Renewal, NotHeld> {
-        self.shared.current().leases.begin_renewal(tenancy)
+    pub(super) fn begin_renewal(&self, id: ExpiryId) -> Result<Renewal, NotHeld> {
+        self.shared.current().leases.begin_renewal(id)
     }
 
-    /// Whether it is renewed.
+    /// Completes a renewal, and returns whether it succeeded.
     pub(super) fn renew(&self, renewal: Renewal) -> bool {
         let now = system_clock::boot();
         self.shared.current().leases.renew(now, renewal).is_ok()
     }
 
-    /// Whether what [`begin_renewal`](Self::begin_renewal) refused may be renewed after all: it exists, and either no deadline is kept
-    /// here yet, or one that has not run out.
-    pub(super) fn may_renew(&self, tenancy: Tenancy) -> bool {
+    /// Returns whether retrying a failed renewal may succeed: the lease or session exists, and
+    /// either this node tracks no deadlines or its deadline has not passed.
+    pub(super) fn may_renew(&self, id: ExpiryId) -> bool {
         let current = self.shared.current();
-        let exists = match tenancy {
-            Tenancy::Lease(id) => current.state.lease_ttl_ms(id).is_some(),
-            Tenancy::Session(client) => current.state.has_session(client),
+        let exists = match id {
+            ExpiryId::Lease(id) => current.state.lease_ttl_ms(id).is_some(),
+            ExpiryId::Session(client) => current.state.has_session(client),
         };
         let leases = &current.leases;
-        exists && (leases.term().is_none() || leases.begin_renewal(tenancy).is_ok())
+        exists && (leases.term().is_none() || leases.begin_renewal(id).is_ok())
     }
 
-    /// Somebody who waits for events of this prefix.
+    /// Subscribes to the events under a prefix.
     pub(super) fn watcher(&self, prefix: &Bytes) -> Watcher {
         self.shared.watchers.watch(prefix)
     }
@@ -212,12 +215,12 @@ impl Shared {
         for entry in entries {
             let begin = changes.len();
             answers.push(current.apply(entry, &mut changes));
-            current.note(now, &changes[begin..]);
+            current.record_changes(now, &changes[begin..]);
         }
         let engine = current.engine.write().map_err(apply_failed)?;
         current.state.set_engine(engine);
         let applied = current.state.applied();
-        let is_sooner = match (due, current.leases.poll_timeout()) {
+        let is_earlier = match (due, current.leases.poll_timeout()) {
             (Some(before), Some(now)) => now < before,
             (before, now) => before.is_none() && now.is_some(),
         };
@@ -228,8 +231,8 @@ impl Shared {
             self.watchers.wake_all();
         }
         self.applied.send_replace(applied.index);
-        if is_sooner {
-            self.sooner.notify_one();
+        if is_earlier {
+            self.earlier_deadline.notify_one();
         }
         for change in &changes {
             if let Change::Record { key, .. } = change {
@@ -239,24 +242,24 @@ impl Shared {
         Ok(answers)
     }
 
-    /// Puts a state that came with a snapshot, which counts already, in the place of the one that is here.
+    /// Replaces the state with that of a received snapshot, which must already be published.
     fn install(&self, state: StateMachine) -> Result<(), StoreError> {
         let engine = Engine::read(state.engine())?;
         let disk = self.disk();
         disk.replace(&state)?;
         let applied = state.applied();
-        // Who leads installs nothing: no deadline is lost.
+        // A leader never installs a snapshot, so this discards no deadlines.
         let installed = Current::new(state, engine);
         let before = std::mem::replace(&mut *self.current(), installed);
         drop(disk);
         self.applied.send_replace(applied.index);
         self.watchers.wake_all();
-        // A large one takes its time to go: nobody waits for that.
+        // Freeing a large state is slow, so do it after releasing the locks.
         drop(before);
         Ok(())
     }
 
-    /// The snapshot that counts; where that is damaged, one built anew.
+    /// Returns the current snapshot, or builds a new one if it is corrupt.
     fn published(&self) -> Result<Option<Snapshot<KvTypes>>, StoreError> {
         let Some(mut file) = self.files.current()? else {
             return Ok(None);
@@ -264,13 +267,13 @@ impl Shared {
         let head = read_snapshot_head(&mut file, &self.limits).map_err(StoreError::from);
         let engine = head.and_then(|(_, engine)| Engine::read(&engine));
         let snapshot = match engine {
-            Ok(engine) if !self.files.is_damaged() => self.snapshot(engine, file)?,
+            Ok(engine) if !self.files.is_corrupt() => self.snapshot(engine, file)?,
             _ => self.build()?,
         };
         Ok(Some(snapshot))
     }
 
-    /// What openraft knows of the snapshot in this file, and that.
+    /// Wraps a snapshot file and its metadata for openraft.
     fn snapshot(&self, engine: Engine, file: File) -> Result<Snapshot<KvTypes>, StoreError> {
         let file = SnapshotFile::to_send(file, Arc::clone(&self.files), self.limits)?;
         Ok(Snapshot {
@@ -292,7 +295,7 @@ impl Current {
         }
     }
 
-    fn note(&mut self, now: Time, changes: &[Change]) {
+    fn record_changes(&mut self, now: Time, changes: &[Change]) {
         let rev = self.state.applied().index;
         for change in changes {
             self.leases.on_change(now, change);
@@ -342,7 +345,7 @@ impl Engine {
         Ok(bytes.into())
     }
 
-    /// What openraft calls a snapshot of this place.
+    /// Returns openraft's metadata for a snapshot at this position.
     fn meta(self) -> SnapshotMeta<u64, BasicNode> {
         let index = self.last.map(|last| last.index);
         let term = self.last.map(|last| last.leader_id.term);
@@ -358,8 +361,8 @@ fn apply_failed(error: StoreError) -> StorageError<u64> {
     StorageIOError::write_state_machine(AnyError::new(&error)).into()
 }
 
-/// Runs what waits for the disk where it holds up no task.
-async fn on_disk<T: Send + 'static>(
+/// Runs disk I/O on tokio's blocking thread pool.
+async fn run_blocking<T: Send + 'static>(
     shared: &Arc<Shared>,
     work: impl FnOnce(&Shared) -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, AnyError> {
@@ -373,7 +376,7 @@ async fn on_disk<T: Send + 'static>(
 
 impl RaftSnapshotBuilder<KvTypes> for KvStore {
     async fn build_snapshot(&mut self) -> Outcome<Snapshot<KvTypes>> {
-        let built = on_disk(&self.shared, Shared::build).await;
+        let built = run_blocking(&self.shared, Shared::build).await;
         built.map_err(|error| StorageIOError::write_snapshot(None, error).into())
     }
 }
@@ -405,7 +408,7 @@ impl RaftStateMachine<KvTypes> for KvStore {
             let files = Arc::clone(&shared.files);
             Ok(SnapshotFile::to_receive(files, shared.limits)?)
         };
-        let file = on_disk(&self.shared, begin).await;
+        let file = run_blocking(&self.shared, begin).await;
         let file = file.map_err(|error| StorageIOError::write_snapshot(None, error))?;
         Ok(Box::new(file))
     }
@@ -420,8 +423,8 @@ impl RaftStateMachine<KvTypes> for KvStore {
             StorageIOError::read_snapshot(signature, AnyError::new(error))
         };
         let mut snapshot = snapshot;
-        if !snapshot.is_written() {
-            // Another store's own: it has to come here first.
+        if !snapshot.is_incoming() {
+            // The file belongs to another store, so copy it into this store's directory first.
             let mut copy = self.begin_receiving_snapshot().await?;
             let copied = tokio::io::copy(&mut snapshot, &mut copy).await;
             copied.map_err(|error| unreadable(&error))?;
@@ -429,12 +432,12 @@ impl RaftStateMachine<KvTypes> for KvStore {
         }
         let state = snapshot.into_state().await;
         let state = state.map_err(|error| unreadable(&error))?;
-        let installed = on_disk(&self.shared, move |shared| shared.install(state)).await;
+        let installed = run_blocking(&self.shared, move |shared| shared.install(state)).await;
         installed.map_err(|error| StorageIOError::write_state_machine(error).into())
     }
 
     async fn get_current_snapshot(&mut self) -> Outcome<Option<Snapshot<KvTypes>>> {
-        let published = on_disk(&self.shared, Shared::published).await;
+        let published = run_blocking(&self.shared, Shared::published).await;
         published.map_err(|error| StorageIOError::read_snapshot(None, error).into())
     }
 }

@@ -1,4 +1,4 @@
-//! [`KvNode`]: one node of a cluster, with everything that it is made of.
+//! [`KvNode`], which assembles a node from Raft, the store, the RPC service and background tasks.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,19 +22,21 @@ use super::proposer::Proposer;
 use super::protocol::{NodeReport, NodeStatus, REQUEST_BYTES_MAX};
 use super::service::{HANDLERS_MAX, KvService};
 use super::shared::NodeShared;
-use super::{directory, hearing, moves, purge};
+use super::{address_change, directory, partition, purge};
 
 /// After this time, `initialize` returns and continues in the background.
 const INITIALIZE_WAIT: Duration = Duration::from_secs(1);
 /// How long `shutdown` waits for the last tasks to release the files.
 const CLOSE_WAIT: Duration = Duration::from_secs(5);
-/// Connections at once: one from each session that there may be, as many from clients without one, and those of other nodes.
+/// The connection limit: one per session at the default limit, as many again for clients without a
+/// session, and those of other nodes.
 const CONNECTIONS_MAX: usize = 8_192 + 1_024;
 
-/// How long the ends of leases may take before the deadlines are looked at again.
-const PROPOSAL_MAX: Duration = Duration::from_secs(1);
-/// Leases that run out within so long of each other end in one entry of the log: each may end late, and none early.
-const ENDS_TOGETHER: Duration = Duration::from_millis(50);
+/// How long to wait for proposed expiries to be applied before checking the deadlines again.
+const EXPIRY_PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Leases that expire within this interval share one log entry. That is safe because a lease may
+/// expire late.
+const EXPIRY_BATCH_DELAY: Duration = Duration::from_millis(50);
 
 /// A running node of the key-value store.
 ///
@@ -75,7 +77,7 @@ impl KvNode {
     /// # Cancel safety
     /// Cancelling leaves nothing running, and the directory can be used again.
     pub async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<Self, NodeError> {
-        started(endpoint, config).await
+        start_boxed(endpoint, config).await
     }
 
     /// Creates a cluster of these nodes. Call it on one node.
@@ -127,13 +129,13 @@ impl KvNode {
         self.shared.report()
     }
 
-    /// Returns the status of the connections to another node, or `None` before the first call to it.
+    /// Returns the status of the connections to another node, or `None` before the first call.
     pub fn peer_health(&self, id: u64) -> Option<PeerHealth> {
         self.shared.net.peer_health(&id)
     }
 
-    /// Returns how much longer than its profile the node waits, because of a slow disk or a long
-    /// path.
+    /// Returns how much the node has extended its profile's timeouts, because of a slow disk or a
+    /// long path.
     pub fn timeout_extension(&self) -> Duration {
         self.shared.net.timeout_extension()
     }
@@ -149,7 +151,8 @@ impl KvNode {
         self.shared.failure().unwrap_or_else(|| raft("stopped"))
     }
 
-    /// Makes another voter the leader if this node leads, and returns its ID.
+    /// Transfers leadership to another voter if this node is the leader, and returns that voter's
+    /// ID.
     ///
     /// Writes wait meanwhile. See [`RaftNet::hand_over`].
     ///
@@ -198,8 +201,9 @@ impl fmt::Debug for KvNode {
     }
 }
 
-/// [`start`], compiled here: the code of an `async fn` belongs to the program that awaits it, and each would compile all of Raft again.
-fn started(
+/// Boxes [`start`] so that it is compiled in this crate. An `async fn` is compiled in each crate
+/// that awaits it, and every application would compile all of Raft again.
+fn start_boxed(
     endpoint: Endpoint,
     config: NodeConfig,
 ) -> Pin<Box<dyn Future<Output = Result<KvNode, NodeError>> + Send>> {
@@ -218,7 +222,9 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
         .node_keys(config.access.nodes.clone())
         .log(&log)
         .profile(&config.profile);
-    let net = net.alike(mark(&config.limits)?).build()?;
+    let net = net
+        .shared_settings(limits_fingerprint(&config.limits)?)
+        .build()?;
     if !store.bind(net.directory_id().await?.unwrap_or_default())? {
         return Err(NodeError::Mismatched);
     }
@@ -226,15 +232,15 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
     for (id, address) in &config.moved {
         net.override_address(*id, Some(address.clone()));
     }
-    let mut times = config.profile.config("kv").map_err(raft)?;
-    // openraft adds an index to it.
+    let mut raft_config = config.profile.config("kv").map_err(raft)?;
+    // openraft adds a log index to this value, which must not overflow.
     let snapshot_after = config.snapshot_after.min(u64::MAX / 2);
-    times.snapshot_policy = SnapshotPolicy::LogsSinceLast(snapshot_after);
-    times.max_in_snapshot_log_to_keep = u64::MAX;
+    raft_config.snapshot_policy = SnapshotPolicy::LogsSinceLast(snapshot_after);
+    raft_config.max_in_snapshot_log_to_keep = u64::MAX;
     let machine = store.clone();
     let raft = Raft::new(
         config.id,
-        Arc::new(times),
+        Arc::new(raft_config),
         net.clone(),
         log.clone(),
         machine,
@@ -243,7 +249,7 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
     .map_err(raft_failed)?;
     let reads = net.read_batcher(raft.clone());
     let proposer = Proposer::start(raft.clone());
-    let (cut_off, is_cut_off) = watch::channel(false);
+    let (partitioned, is_partitioned) = watch::channel(false);
     let shared = Arc::new(NodeShared {
         id: config.id,
         access: config.access,
@@ -254,31 +260,36 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
         net,
         reads,
         proposer,
-        is_cut_off,
+        is_partitioned,
         writes: tokio::sync::RwLock::new(()),
     });
     let mut tasks = JoinSet::new();
     let service = shared.net.service(shared.raft.clone());
     tasks.spawn(serve(Arc::clone(&shared), service, listener));
-    tasks.spawn(lead(Arc::clone(&shared)));
-    tasks.spawn(hearing::run(
+    tasks.spawn(expire_leases(Arc::clone(&shared)));
+    tasks.spawn(partition::run(
         shared.raft.clone(),
         shared.net.clone(),
-        cut_off,
+        partitioned,
     ));
-    tasks.spawn(elections(shared.raft.clone(), shared.net.clone(), chance()));
+    tasks.spawn(elections(
+        shared.raft.clone(),
+        shared.net.clone(),
+        random_seed(),
+    ));
     tasks.spawn(purge::run(
         Arc::clone(&shared),
         config.snapshot_after,
         config.snapshot_after_bytes,
     ));
-    tasks.spawn(moves::run(Arc::clone(&shared), config.moved));
+    tasks.spawn(address_change::run(Arc::clone(&shared), config.moved));
     let tasks = Mutex::new(tasks);
     Ok(KvNode { shared, tasks })
 }
 
-/// Tells limits from others. With others a node would take from the log what the rest refuses, or refuse what it takes.
-fn mark(limits: &Limits) -> Result<String, CodecError> {
+/// Returns a fingerprint of the limits, which peers compare. Nodes with different limits would
+/// disagree on which commands succeed.
+fn limits_fingerprint(limits: &Limits) -> Result<String, CodecError> {
     let bytes = Postcard.encode(limits)?;
     Ok(format!("limits {:08x}", crc32c::crc32c(&bytes)))
 }
@@ -297,16 +308,17 @@ async fn serve(shared: Arc<NodeShared>, raft: RaftService<KvTypes>, listener: Li
     }
 }
 
-/// Another number on each node.
-fn chance() -> u64 {
+/// Returns a random seed for the election timer.
+fn random_seed() -> u64 {
     let mut bytes = [0; 8];
-    // Without chance the pauses are in step, which is slower and no harm.
+    // Without randomness, nodes time out together. That slows elections but is safe.
     let _ = getrandom::fill(&mut bytes);
     u64::from_ne_bytes(bytes)
 }
 
-/// Keeps the deadlines while this node leads: gives all leases their full time when it begins, proposes the end of what has run out.
-async fn lead(shared: Arc<NodeShared>) {
+/// Tracks deadlines while this node is the leader: restarts every TTL on election, and proposes the
+/// expiry of leases and sessions.
+async fn expire_leases(shared: Arc<NodeShared>) {
     let mut metrics = shared.raft.server_metrics();
     loop {
         let (state, term) = {
@@ -314,24 +326,25 @@ async fn lead(shared: Arc<NodeShared>) {
             (metrics.state, metrics.vote.leader_id().get_term())
         };
         let leads = (state == ServerState::Leader).then_some(term);
-        let mut ends = Vec::new();
-        for cmd in shared.store.lead(leads) {
-            let end = Request::without_session(cmd);
-            ends.push(shared.proposer.submit(end).await);
+        let mut expiries = Vec::new();
+        for cmd in shared.store.update_leadership(leads) {
+            let expiry = Request::without_session(cmd);
+            expiries.push(shared.proposer.submit(expiry).await);
         }
-        // What has not come about by then is proposed again; it is void once another leads.
-        let _ = tokio::time::timeout(PROPOSAL_MAX, async {
-            for end in ends {
-                let _ = end.await;
+        // An expiry that is not applied in time is proposed again. It has no effect under a new
+        // leader.
+        let _ = tokio::time::timeout(EXPIRY_PROPOSAL_TIMEOUT, async {
+            for expiry in expiries {
+                let _ = expiry.await;
             }
         })
         .await;
-        // Also where the next have run out while these ended.
-        let due = shared.store.until_expiry() + ENDS_TOGETHER;
+        // Always add the batching delay, even if more leases expired while these were proposed.
+        let due = shared.store.until_expiry() + EXPIRY_BATCH_DELAY;
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(due) => {}
-            () = shared.store.sooner() => {}
+            () = shared.store.earlier_deadline() => {}
         }
     }
 }

@@ -1,7 +1,8 @@
-//! [`Proposer`]: commands that wait at the same moment go into one entry of the log.
+//! [`Proposer`], which batches concurrent commands into one log entry.
 //!
-//! openraft 0.9 takes one entry after the other to the disk, so as many writes are done in a second as the disk syncs, unless several
-//! share an entry. Nobody waits for company: an entry leaves as soon as there is a place for it, with whatever has come by then.
+//! openraft 0.9 syncs entries to disk one at a time, so without batching the write rate would equal
+//! the disk's sync rate. No delay is added to fill a batch: an entry is proposed as soon as the
+//! previous one completes, with the commands that have queued up by then.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,23 +11,26 @@ use openraft::Raft;
 use openraft::error::{ClientWriteError, Fatal, RaftError};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use super::command::{Request, Together};
+use super::command::{ConflictSet, Request};
 use super::machine::KvTypes;
 use super::protocol::{Outcome, WriteOutcome, Written};
 use openraft::BasicNode;
 use openraft::error::ChangeMembershipError;
 
-/// So long an entry holds up the next one. openraft writes to its disk and listens to the others in turn: of two at once each takes as
-/// long as both. One that is not agreed on for want of a majority holds up nobody for ever.
-const ALONE: Duration = Duration::from_secs(1);
-/// Commands that wait for an entry; further ones wait to wait.
-const WAITING_MAX: usize = 1_024;
-/// Commands of one entry.
+/// The longest that one entry delays the next.
+///
+/// openraft alternates between disk writes and replication responses, so two concurrent entries
+/// each take as long as both together. The limit keeps an entry that cannot commit without a
+/// majority from blocking the queue forever.
+const ENTRY_WAIT_MAX: Duration = Duration::from_secs(1);
+/// The capacity of the command queue. Further callers wait for space.
+const QUEUE_CAPACITY: usize = 1_024;
+/// The maximum number of commands in one entry.
 const COMMANDS_MAX: usize = 1_024;
-/// Bytes of keys and values in one entry, beyond which no further command joins.
+/// The limit in bytes on the keys and values in one entry. A single command may exceed it.
 const BYTES_MAX: usize = 256 << 10;
 
-/// A handle: clones are the same queue, which ends with the last of them.
+/// A handle to the proposal queue. Its task ends when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub(super) struct Proposer {
     queue: mpsc::Sender<Proposal>,
@@ -40,47 +44,47 @@ struct Proposal {
 
 impl Proposer {
     pub(super) fn start(raft: Raft<KvTypes>) -> Self {
-        let (queue, waiting) = mpsc::channel(WAITING_MAX);
+        let (queue, waiting) = mpsc::channel(QUEUE_CAPACITY);
         tokio::spawn(run(raft, waiting));
         Proposer { queue }
     }
 
-    /// Has a command executed, and waits for its answer.
+    /// Proposes a command and waits for its response.
     ///
     /// # Cancel safety
-    /// It may be executed all the same.
+    /// The command may be executed even if the call is cancelled.
     pub(super) async fn execute(&self, request: Request) -> WriteOutcome {
         let answer = self.submit(request).await;
         let ended = || Outcome::Failed("the node is shutting down".into());
         answer.await.unwrap_or_else(|_| ended())
     }
 
-    /// Has a command executed; the answer comes later.
+    /// Queues a command, and returns a receiver for its response.
     pub(super) async fn submit(&self, request: Request) -> oneshot::Receiver<WriteOutcome> {
         let (done, answer) = oneshot::channel();
-        // Once the queue has ended the answer says so.
+        // If the queue is closed, `done` is dropped and the receiver gets an error.
         let _ = self.queue.send(Proposal { request, done }).await;
         answer
     }
 }
 
 async fn run(raft: Raft<KvTypes>, mut waiting: mpsc::Receiver<Proposal>) {
-    let places = Arc::new(Semaphore::new(1));
-    let mut left = None;
+    let in_flight = Arc::new(Semaphore::new(1));
+    let mut deferred = None;
     loop {
-        let first = match left.take() {
-            Some(left) => left,
+        let first = match deferred.take() {
+            Some(deferred) => deferred,
             None => match waiting.recv().await {
                 Some(first) => first,
                 None => return,
             },
         };
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else {
+        let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else {
             return;
         };
-        let together;
-        (together, left) = gather(first, &mut waiting);
-        let (requests, done): (Vec<_>, Vec<_>) = together
+        let batch;
+        (batch, deferred) = next_batch(first, &mut waiting);
+        let (requests, done): (Vec<_>, Vec<_>) = batch
             .into_iter()
             .map(|proposal| (proposal.request, proposal.done))
             .unzip();
@@ -88,9 +92,9 @@ async fn run(raft: Raft<KvTypes>, mut waiting: mpsc::Receiver<Proposal>) {
         tokio::spawn(async move {
             let written = match written {
                 Ok(mut written) => {
-                    let soon = tokio::time::timeout(ALONE, &mut written).await;
-                    drop(place);
-                    let written = match soon {
+                    let in_time = tokio::time::timeout(ENTRY_WAIT_MAX, &mut written).await;
+                    drop(permit);
+                    let written = match in_time {
                         Ok(written) => written,
                         Err(_) => written.await,
                     };
@@ -102,7 +106,7 @@ async fn run(raft: Raft<KvTypes>, mut waiting: mpsc::Receiver<Proposal>) {
                 Ok(Ok(written)) => {
                     let index = written.log_id.index;
                     for (done, answer) in done.into_iter().zip(written.data) {
-                        // Who has gone away does not want to know.
+                        // The caller may have stopped waiting.
                         let _ = done.send(Outcome::Done(Written { index, answer }));
                     }
                 }
@@ -122,30 +126,31 @@ fn refuse(
     }
 }
 
-/// What goes with the first one, and the one after that, if it may not.
-fn gather(
+/// Builds a batch from `first` and the queued commands. Also returns the command that did not fit,
+/// if any, which starts the next batch.
+fn next_batch(
     first: Proposal,
     waiting: &mut mpsc::Receiver<Proposal>,
 ) -> (Vec<Proposal>, Option<Proposal>) {
-    let mut together = Together::default();
-    together.add(&first.request.cmd);
+    let mut conflicts = ConflictSet::default();
+    conflicts.add(&first.request.cmd);
     let mut bytes = first.request.cmd.bytes();
-    let mut gathered = vec![first];
-    while gathered.len() < COMMANDS_MAX && bytes < BYTES_MAX {
+    let mut batch = vec![first];
+    while batch.len() < COMMANDS_MAX && bytes < BYTES_MAX {
         let Ok(next) = waiting.try_recv() else {
             break;
         };
         bytes += next.request.cmd.bytes();
-        if bytes > BYTES_MAX || !together.add(&next.request.cmd) {
-            return (gathered, Some(next));
+        if bytes > BYTES_MAX || !conflicts.add(&next.request.cmd) {
+            return (batch, Some(next));
         }
-        gathered.push(next);
+        batch.push(next);
     }
-    (gathered, None)
+    (batch, None)
 }
 
-/// What came of a write that this node began while it led. Also one whose entry was taken back may be done: another node may still
-/// have it, and lead next.
+/// Converts the error of a write that this node proposed as the leader. A write whose entry was
+/// truncated here may still be applied, because another node may have the entry and be elected.
 pub(super) fn write_failed<T>(
     error: &RaftError<u64, ClientWriteError<u64, BasicNode>>,
 ) -> Outcome<T> {
@@ -154,7 +159,7 @@ pub(super) fn write_failed<T>(
             let leader = forward.leader_node.as_ref();
             Outcome::Superseded(leader.map(|leader| leader.addr.clone()))
         }
-        // The change before is not over: to be asked again.
+        // The previous membership change is still in progress, so the client should retry.
         RaftError::APIError(ClientWriteError::ChangeMembershipError(
             error @ ChangeMembershipError::InProgress(_),
         )) => Outcome::Failed(error.to_string()),

@@ -1,4 +1,4 @@
-//! [`KvService`]: what clients and other nodes ask of a node.
+//! [`KvService`], the RPC service that handles requests from clients and other nodes.
 
 mod backups;
 mod members;
@@ -19,7 +19,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::access::Role;
 use super::answer::Answer;
-use super::clock::{NotHeld, Renewal, Tenancy};
+use super::clock::{ExpiryId, NotHeld, Renewal};
 use super::command::Request;
 use super::machine::{KvStore, KvTypes};
 use super::protocol::{
@@ -28,38 +28,40 @@ use super::protocol::{
 };
 use super::shared::{Leader, NodeShared};
 
-/// How long a node waits for itself or the leader, if its caller does not say how long he does.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// The longest that a caller can ask for: longer than any watch waits.
-const PATIENCE_MAX: Duration = Duration::from_secs(15);
+/// The timeout of a request whose caller has set no deadline.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The upper limit on a caller's timeout. It exceeds the longest wait of a watch.
+const TIMEOUT_MAX: Duration = Duration::from_secs(15);
 
-/// Handlers at once, each a task; those that watch wait in one.
+/// The maximum number of concurrent handler tasks. Each waiting watch occupies one.
 pub(super) const HANDLERS_MAX: usize = 4_096;
-/// Of those, how many clients may have. What is left is for Raft: without it there would be no leader, and nobody to serve clients.
+/// The number of handlers that clients may occupy. The rest are reserved for Raft, so that client
+/// load cannot cost the cluster its leader.
 const CLIENTS_MAX: usize = 3_072;
-/// Of their requests that are longer than 64 KiB so many are held at once; others wait, and hold little more than that.
-const LONG_MAX: usize = 64;
-/// And how many may ask what a read has to wait for, as nodes do for their clients.
+/// The number of client requests over 64 KiB that are processed at once. Others wait, with little
+/// more than 64 KiB buffered each.
+const LARGE_REQUESTS_MAX: usize = 64;
+/// The number of handlers for read-index requests, which followers send on behalf of their clients.
 const READERS_MAX: usize = 512;
 
-/// Answers Raft's calls and those of the store.
+/// Serves both Raft's RPCs and the store's.
 pub(super) struct KvService {
     node: Arc<NodeShared>,
     raft: RaftService<KvTypes>,
-    /// To the nodes that have led.
+    /// Cached connections to current and former leaders, by address.
     leaders: Mutex<BTreeMap<String, RpcClient>>,
-    /// One place, for who changes the members.
+    /// A single permit that serializes membership changes.
     changes: Arc<Semaphore>,
-    /// One backup at a time bounds the disk space that they take.
+    /// A single permit that serializes backups, to bound their disk use.
     backups: Arc<Semaphore>,
     clients: Semaphore,
-    long: Semaphore,
+    large_requests: Semaphore,
     readers: Semaphore,
 }
 
 impl Service for KvService {
     async fn call(&self, cx: CallCx, body: BodyReader) -> Result<Reply, Status> {
-        if RaftService::<KvTypes>::takes(cx.method) {
+        if RaftService::<KvTypes>::handles(cx.method) {
             return self.raft.call(cx, body).await;
         }
         let needed = Role::needed_for(cx.method).ok_or_else(unknown_method)?;
@@ -70,25 +72,25 @@ impl Service for KvService {
             Some(why) => return encode(&Outcome::<()>::Invalid(why.into())).map(Reply::Whole),
             None => {}
         }
-        let _place = self.place(cx.method)?;
+        let _permit = self.try_permit(cx.method)?;
         if cx.method == BACKUP {
             return self.backup(body).await;
         }
-        let patience = cx.time_left().unwrap_or(PATIENCE).min(PATIENCE_MAX);
+        let timeout = cx.time_left().unwrap_or(DEFAULT_TIMEOUT).min(TIMEOUT_MAX);
         let answered = async {
             // The semaphore is never closed.
-            let _place = match body.is_here() {
+            let _permit = match body.is_buffered() {
                 true => None,
-                false => self.long.acquire().await.ok(),
+                false => self.large_requests.acquire().await.ok(),
             };
             let body = body.read_whole(REQUEST_BYTES_MAX).await;
             let body = body.map_err(|error| Status::refused(code::TOO_LARGE, error.to_string()))?;
-            self.answer(cx.method, &body, patience).await
+            self.dispatch(cx.method, &body, timeout).await
         };
         tokio::select! {
             answer = answered => answer.map(Reply::Whole),
             () = cx.cancelled() => Err(Status::new(code::DEADLINE, "the client cancelled the request")),
-            () = tokio::time::sleep(patience) => Err(Status::new(code::DEADLINE, "the request timed out")),
+            () = tokio::time::sleep(timeout) => Err(Status::new(code::DEADLINE, "the request timed out")),
         }
     }
 }
@@ -102,49 +104,49 @@ impl KvService {
             changes: Arc::new(Semaphore::new(1)),
             backups: Arc::new(Semaphore::new(1)),
             clients: Semaphore::new(CLIENTS_MAX),
-            long: Semaphore::new(LONG_MAX),
+            large_requests: Semaphore::new(LARGE_REQUESTS_MAX),
             readers: Semaphore::new(READERS_MAX),
         }
     }
 
-    /// One of the places for calls like this, if there is one.
-    fn place(&self, method: u16) -> Result<SemaphorePermit<'_>, Status> {
-        let places = match method {
+    /// Takes a concurrency permit for this method, or fails with `OVERLOADED`.
+    fn try_permit(&self, method: u16) -> Result<SemaphorePermit<'_>, Status> {
+        let permits = match method {
             READ_INDEX => &self.readers,
             _ => &self.clients,
         };
         let full = |_| Status::refused(code::OVERLOADED, "too many concurrent client requests");
-        places.try_acquire().map_err(full)
+        permits.try_acquire().map_err(full)
     }
 
-    async fn answer(&self, method: u16, body: &[u8], patience: Duration) -> Result<Bytes, Status> {
+    async fn dispatch(&self, method: u16, body: &[u8], timeout: Duration) -> Result<Bytes, Status> {
         match method {
             WRITE => encode(&self.write(decode(body)?).await),
-            READ => encode(&self.read(decode(body)?, patience).await),
+            READ => encode(&self.read(decode(body)?, timeout).await),
             READ_INDEX => encode(&self.read_index().await),
             RENEW => encode(&self.renew(decode(body)?).await),
             WATCH => encode(&self.watch(decode(body)?).await),
             STATUS => encode(&Outcome::Done(self.node.status())),
             REPORT => encode(&Outcome::Done(self.node.report())),
-            MEMBERS => encode(&self.change_members(decode(body)?, patience).await),
+            MEMBERS => encode(&self.change_members(decode(body)?, timeout).await),
             LEADER => encode(&self.leader(decode(body)?).await),
             _ => Err(unknown_method()),
         }
     }
 
-    /// This node does not lead, or has no majority: nothing is begun.
+    /// Returns the rejection to send, unless this node is the leader and has a quorum.
     fn refuse<T>(&self) -> Option<Outcome<T>> {
         match self.node.leader() {
             Leader::Here if self.node.net.has_quorum() => None,
             Leader::Here => Some(Outcome::NoQuorum),
-            Leader::At(_) if *self.node.is_cut_off.borrow() => Some(Outcome::NoQuorum),
+            Leader::At(_) if *self.node.is_partitioned.borrow() => Some(Outcome::NoQuorum),
             Leader::At(address) => Some(Outcome::NotLeader(Some(address))),
             Leader::Unknown => Some(Outcome::NotLeader(None)),
         }
     }
 
     async fn write(&self, request: Request) -> WriteOutcome {
-        // What the state machine would refuse, whatever its state, does not get into the log.
+        // Keep commands out of the log that the state machine would refuse in any state.
         if let Err(refusal) = self.node.store.limits().check(&request.cmd) {
             let answer = Answer::Refused(refusal);
             return Outcome::Done(Written { index: 0, answer });
@@ -156,32 +158,39 @@ impl KvService {
         }
     }
 
-    /// Whether it is renewed. Both answers are certain: they are given after a majority has confirmed that this node leads, and after
-    /// everything is applied that was agreed on by then, a revocation or the grant itself.
+    /// Renews a lease or session, and returns whether that succeeded.
+    ///
+    /// Both results are definitive. They are returned only after a majority has confirmed this
+    /// leader and all entries committed by then are applied, including any grant or revocation.
     async fn renew(&self, renew: Renew) -> Outcome<bool> {
         if let Some(refused) = self.refuse() {
             return refused;
         }
-        let tenancy = match renew {
-            Renew::Lease(id) => Tenancy::Lease(id),
-            Renew::Session(client) => Tenancy::Session(client),
+        let id = match renew {
+            Renew::Lease(id) => ExpiryId::Lease(id),
+            Renew::Session(client) => ExpiryId::Session(client),
         };
         let store = &self.node.store;
-        let renewal = store.begin_renewal(tenancy);
+        let renewal = store.begin_renewal(id);
         match self.node.reads.read_log_id().await {
             Ok(read) => store.wait_applied(read.map_or(0, |read| read.index)).await,
             Err(error) => return read_failed(&error),
         }
-        renewed(store, tenancy, renewal)
+        finish_renewal(store, id, renewal)
     }
 }
 
-/// What came of a renewal, once a majority has confirmed that this node led when it began.
-fn renewed(store: &KvStore, tenancy: Tenancy, renewal: Result<Renewal, NotHeld>) -> Outcome<bool> {
+/// Completes a renewal after a majority has confirmed that this node was the leader when it began.
+fn finish_renewal(
+    store: &KvStore,
+    id: ExpiryId,
+    renewal: Result<Renewal, NotHeld>,
+) -> Outcome<bool> {
     match renewal {
         Ok(renewal) if store.renew(renewal) => Outcome::Done(true),
-        // It has come about meanwhile, or this node has just begun to lead, or does no more: to be asked again.
-        _ if store.may_renew(tenancy) => Outcome::NotLeader(None),
+        // The grant was applied only meanwhile, or leadership has just changed. The client should
+        // retry.
+        _ if store.may_renew(id) => Outcome::NotLeader(None),
         _ => Outcome::Done(false),
     }
 }
@@ -221,12 +230,12 @@ mod tests {
     use crate::limits::Limits;
     use aqueduct_raft::PeerIdentity;
 
-    /// A lock was reported lost whose lease lived on.
+    /// A refusal would make the client report a lock as lost while its lease is still valid.
     #[tokio::test]
-    async fn a_renewal_is_not_refused_because_another_node_leads_now() {
-        let folder = tempfile::tempdir().expect("a folder");
+    async fn renewal_is_retried_after_leadership_loss() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let me = PeerIdentity::of(7, &1_u64).expect("it has an encoding");
-        let store = KvStore::open(folder.path(), &me, Limits::default());
+        let store = KvStore::open(directory.path(), &me, Limits::default());
         let mut store = store.expect("it opens");
         let open = Request::without_session(Cmd::SessionOpen { client: 7 });
         let entry = Entry {
@@ -234,15 +243,22 @@ mod tests {
             payload: EntryPayload::Normal(vec![open]),
         };
         store.apply([entry]).await.expect("it is applied");
-        let (there, gone) = (Tenancy::Session(7), Tenancy::Session(8));
-        store.lead(Some(1));
-        let renewals = [there, there, gone].map(|tenancy| store.begin_renewal(tenancy));
-        assert_eq!(renewed(&store, there, renewals[0]), Outcome::Done(true));
-        store.lead(None);
+        let (open_session, missing_session) = (ExpiryId::Session(7), ExpiryId::Session(8));
+        store.update_leadership(Some(1));
+        let renewals =
+            [open_session, open_session, missing_session].map(|id| store.begin_renewal(id));
         assert_eq!(
-            renewed(&store, there, renewals[1]),
+            finish_renewal(&store, open_session, renewals[0]),
+            Outcome::Done(true)
+        );
+        store.update_leadership(None);
+        assert_eq!(
+            finish_renewal(&store, open_session, renewals[1]),
             Outcome::NotLeader(None)
         );
-        assert_eq!(renewed(&store, gone, renewals[2]), Outcome::Done(false));
+        assert_eq!(
+            finish_renewal(&store, missing_session, renewals[2]),
+            Outcome::Done(false)
+        );
     }
 }

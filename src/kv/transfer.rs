@@ -1,8 +1,9 @@
-//! [`SnapshotFile`]: a snapshot on its way from one node to another.
+//! [`SnapshotFile`], a snapshot that is being sent to or received from another node.
 //!
-//! openraft purges the log as soon as it is told of a snapshot, and has it installed later. So by then what has come must be on the
-//! disk, whole and under its name: that is what closing the file does (`shutdown`), and [`RaftService`](aqueduct_raft::RaftService)
-//! closes it first. A node that ends in between starts from the snapshot; one to which something damaged was sent has lost nothing.
+//! openraft purges the log as soon as it learns of a snapshot, and installs the snapshot later. So
+//! a received file must be verified and durable before then. Closing the file (`shutdown`) does
+//! that, and [`RaftService`](aqueduct_raft::RaftService) closes it first. A node that crashes in
+//! between restarts from the snapshot, and one that receives a corrupt snapshot loses nothing.
 
 use std::fmt;
 use std::fs::File;
@@ -15,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::task::JoinHandle;
 
 use super::disk::StoreError;
-use super::files::{Files, Unfinished};
+use super::files::{SnapshotDir, TempFile};
 use super::limits::Limits;
 use super::snapshot::{CRC_BYTES, read_snapshot};
 use super::state::StateMachine;
@@ -23,66 +24,70 @@ use super::state::StateMachine;
 /// A snapshot file, which openraft passes between the store and the network.
 pub struct SnapshotFile {
     file: tokio::fs::File,
-    files: Arc<Files>,
+    files: Arc<SnapshotDir>,
     limits: Limits,
     stage: Stage,
 }
 
 enum Stage {
-    /// It is read, to be sent.
-    Sent(Sum),
-    /// It is written, as it comes.
-    Comes(Option<Unfinished>),
-    /// It is read and checked, and gets its name.
-    Closes(JoinHandle<Result<StateMachine, StoreError>>),
-    /// It is on the disk and counts; this is what it says.
-    Here(Box<StateMachine>),
+    /// The file is being read for sending.
+    Sending(Checksum),
+    /// The file is being received. `None` after it has been rejected.
+    Receiving(Option<TempFile>),
+    /// The received file is being verified and published.
+    Verifying(JoinHandle<Result<StateMachine, StoreError>>),
+    /// The file is durable and published, and contains this state.
+    Published(Box<StateMachine>),
 }
 
 impl SnapshotFile {
-    /// One that counts, to be read from its beginning.
-    pub(super) fn to_send(mut file: File, files: Arc<Files>, limits: Limits) -> io::Result<Self> {
+    /// Wraps a published snapshot, to be read from its start.
+    pub(super) fn to_send(
+        mut file: File,
+        files: Arc<SnapshotDir>,
+        limits: Limits,
+    ) -> io::Result<Self> {
         file.rewind()?;
-        let sum = Sum::new(file.metadata()?.len());
+        let sum = Checksum::new(file.metadata()?.len());
         Ok(SnapshotFile {
             file: tokio::fs::File::from_std(file),
             files,
             limits,
-            stage: Stage::Sent(sum),
+            stage: Stage::Sending(sum),
         })
     }
 
-    /// A new one, to be written.
-    pub(super) fn to_receive(files: Arc<Files>, limits: Limits) -> io::Result<Self> {
+    /// Creates an empty temporary file to receive a snapshot.
+    pub(super) fn to_receive(files: Arc<SnapshotDir>, limits: Limits) -> io::Result<Self> {
         let unfinished = files.begin()?;
         let file = tokio::fs::File::from_std(unfinished.file.try_clone()?);
         Ok(SnapshotFile {
             file,
             files,
             limits,
-            stage: Stage::Comes(Some(unfinished)),
+            stage: Stage::Receiving(Some(unfinished)),
         })
     }
 
-    /// Whether it was made to be written, here, and not to be read.
-    pub(super) fn is_written(&self) -> bool {
-        !matches!(self.stage, Stage::Sent(_))
+    /// Returns whether this file was created for receiving rather than for sending.
+    pub(super) fn is_incoming(&self) -> bool {
+        !matches!(self.stage, Stage::Sending(_))
     }
 
-    /// The state that has come with it; closes it if nobody has yet.
+    /// Closes the file if necessary, and returns the state that it contains.
     pub(super) async fn into_state(mut self) -> io::Result<StateMachine> {
         self.shutdown().await?;
         match self.stage {
-            Stage::Here(state) => Ok(*state),
+            Stage::Published(state) => Ok(*state),
             _ => Err(io::Error::other("nothing was written to this snapshot")),
         }
     }
 }
 
-/// Reads and checks all that has come; then it counts.
+/// Loads and verifies a received snapshot, and then publishes it.
 fn close(
-    mut unfinished: Unfinished,
-    files: &Files,
+    mut unfinished: TempFile,
+    files: &SnapshotDir,
     limits: &Limits,
 ) -> Result<StateMachine, StoreError> {
     unfinished.file.rewind()?;
@@ -92,7 +97,8 @@ fn close(
 }
 
 impl AsyncRead for SnapshotFile {
-    /// What is found damaged on the way ends there, or is refused by the receiver, who checks it: the next one is built anew.
+    /// Reads the file while verifying its checksum. Corruption or a read error marks the snapshot
+    /// for rebuilding, and the receiver's own check rejects this transfer.
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -104,11 +110,11 @@ impl AsyncRead for SnapshotFile {
         }
         let begin = buffer.filled().len();
         let read = ready!(Pin::new(&mut this.file).poll_read(cx, buffer));
-        if let Stage::Sent(sum) = &mut this.stage {
-            let is_right = read.is_ok() && sum.add(&buffer.filled()[begin..]);
-            if !is_right {
+        if let Stage::Sending(sum) = &mut this.stage {
+            let is_valid = read.is_ok() && sum.add(&buffer.filled()[begin..]);
+            if !is_valid {
                 tracing::warn!("the snapshot is damaged: another one will be built");
-                this.files.on_damage();
+                this.files.mark_corrupt();
             }
             return Poll::Ready(Ok(()));
         }
@@ -118,7 +124,7 @@ impl AsyncRead for SnapshotFile {
 
 impl AsyncSeek for SnapshotFile {
     fn start_seek(mut self: Pin<&mut Self>, to: SeekFrom) -> io::Result<()> {
-        if let Stage::Sent(sum) = &mut self.stage {
+        if let Stage::Sending(sum) = &mut self.stage {
             sum.on_seek(to);
         }
         Pin::new(&mut self.file).start_seek(to)
@@ -154,27 +160,28 @@ impl AsyncWrite for SnapshotFile {
         Pin::new(&mut self.file).poll_flush(cx)
     }
 
-    /// Has it checked, and on the disk under its name. An error says what is wrong with it; the snapshot before counts on.
+    /// Verifies the received file and publishes it durably. After an error, the previous snapshot
+    /// remains current.
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
         loop {
             this.stage = match &mut this.stage {
-                Stage::Sent(_) | Stage::Here(_) => return Poll::Ready(Ok(())),
-                Stage::Comes(unfinished) => {
+                Stage::Sending(_) | Stage::Published(_) => return Poll::Ready(Ok(())),
+                Stage::Receiving(unfinished) => {
                     ready!(Pin::new(&mut this.file).poll_flush(cx))?;
                     let Some(unfinished) = unfinished.take() else {
                         return Poll::Ready(Err(io::Error::other("the snapshot was refused")));
                     };
                     let (files, limits) = (Arc::clone(&this.files), this.limits);
                     let close = move || close(unfinished, &files, &limits);
-                    Stage::Closes(tokio::task::spawn_blocking(close))
+                    Stage::Verifying(tokio::task::spawn_blocking(close))
                 }
-                Stage::Closes(closing) => {
+                Stage::Verifying(closing) => {
                     let closed = ready!(Pin::new(closing).poll(cx)).map_err(io::Error::other);
                     match closed.and_then(|closed| closed.map_err(io::Error::other)) {
-                        Ok(state) => Stage::Here(Box::new(state)),
+                        Ok(state) => Stage::Published(Box::new(state)),
                         Err(error) => {
-                            this.stage = Stage::Comes(None);
+                            this.stage = Stage::Receiving(None);
                             return Poll::Ready(Err(error));
                         }
                     }
@@ -192,61 +199,62 @@ impl fmt::Debug for SnapshotFile {
     }
 }
 
-/// Whether a snapshot is as it was written.
-pub(super) fn is_whole(file: &mut File) -> io::Result<bool> {
-    let mut sum = Sum::new(file.metadata()?.len());
+/// Returns whether a snapshot file's checksum matches.
+pub(super) fn is_intact(file: &mut File) -> io::Result<bool> {
+    let mut sum = Checksum::new(file.metadata()?.len());
     let mut buffer = vec![0; 1 << 20];
     file.rewind()?;
     loop {
         let len = file.read(&mut buffer)?;
-        let is_right = sum.add(&buffer[..len]);
-        if len == 0 || !is_right {
+        let is_valid = sum.add(&buffer[..len]);
+        if len == 0 || !is_valid {
             file.rewind()?;
-            return Ok(is_right);
+            return Ok(is_valid);
         }
     }
 }
 
-/// The checksum of a file that is read from its beginning to its end.
-struct Sum {
-    /// Bytes of the whole file.
+/// Verifies a snapshot's checksum while the file is read sequentially.
+struct Checksum {
+    /// The file's length in bytes.
     len: u64,
-    /// Bytes to come before the sum that stands at the end; `None`: it is not read in order, and nothing can be said.
+    /// The bytes that remain before the trailing checksum. `None` after a seek elsewhere than to
+    /// the start, which prevents verification.
     left: Option<u64>,
     crc: u32,
-    said: Vec<u8>,
+    stored: Vec<u8>,
 }
 
-impl Sum {
+impl Checksum {
     fn new(len: u64) -> Self {
-        Sum {
+        Checksum {
             len,
             left: Some(len.saturating_sub(CRC_BYTES)),
             crc: 0,
-            said: Vec::new(),
+            stored: Vec::new(),
         }
     }
 
     fn on_seek(&mut self, to: SeekFrom) {
-        *self = Sum::new(self.len);
+        *self = Checksum::new(self.len);
         if to != SeekFrom::Start(0) {
             self.left = None;
         }
     }
 
-    /// These bytes come next, with none the end. False if that shows that the file is damaged.
+    /// Processes the next bytes; an empty slice means EOF. Returns false if the file is corrupt.
     fn add(&mut self, bytes: &[u8]) -> bool {
         let Some(left) = self.left else {
             return true;
         };
         let before = usize::try_from(left).unwrap_or(usize::MAX);
-        let (before, said) = bytes.split_at(before.min(bytes.len()));
+        let (before, stored) = bytes.split_at(before.min(bytes.len()));
         self.crc = crc32c::crc32c_append(self.crc, before);
-        self.said.extend_from_slice(said);
+        self.stored.extend_from_slice(stored);
         self.left = Some(left - u64::try_from(before.len()).unwrap_or(left));
-        match self.said.len() {
+        match self.stored.len() {
             0..4 => !bytes.is_empty(),
-            _ => self.said == self.crc.to_be_bytes(),
+            _ => self.stored == self.crc.to_be_bytes(),
         }
     }
 }

@@ -1,12 +1,14 @@
-//! [`QuorumGuard`]: a leader that no quorum answers falls silent for a while, so that others can elect one that does.
+//! [`QuorumGuard`]: pauses a leader without a quorum, so that the others can elect a new one.
 //!
-//! In openraft 0.9 a leader that has lost its quorum goes on with its heartbeats. A follower that still hears it keeps its lease, and
-//! votes for nobody else, although all others hear that follower and each other: nothing is decided although a quorum is connected
-//! (the outage of Cloudflare in 2020; openraft#2080). A leader cannot know whether that is so. It can be silent for as long as a lease
-//! lasts and an election takes, and if nobody was elected it has lost nothing, for without a quorum it could decide nothing.
+//! In openraft 0.9, a leader that has lost its quorum keeps sending heartbeats. A follower that
+//! still receives them refuses all other candidates. If the other nodes need that follower's vote,
+//! the cluster stalls although a quorum is connected (Cloudflare's 2020 outage; openraft#2080).
+//!
+//! The leader cannot detect this case, so it stops sending for one lease plus one election timeout.
+//! That costs nothing if no leader is elected, because it could not commit without a quorum anyway.
 //!
 //! ```text
-//!   acknowledged   |  2 x election_max  |   silent   |   speaks   |   silent   | ...   until a quorum answers
+//!   last quorum ack | 2 x election_max | silent | sending | silent | ... until a quorum responds
 //! ```
 
 use std::time::Duration;
@@ -17,21 +19,21 @@ use aqueduct_proto::time::Time;
 /// one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct QuorumGuard {
-    /// Without an answer of a quorum for longer than this the leader doubts.
-    patience: Duration,
-    /// How long it is silent, and then how long it speaks.
+    /// The quorum counts as lost after this time without a response.
+    quorum_timeout: Duration,
+    /// The length of each silent period and each sending period.
     period: Duration,
     phase: Phase,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
-    /// A quorum answers, or this is no leader.
-    Trusted,
+    /// A quorum responds, or this node is not the leader.
+    HasQuorum,
     Silent {
         until: Time,
     },
-    Speaks {
+    Sending {
         until: Time,
     },
 }
@@ -40,9 +42,9 @@ impl QuorumGuard {
     /// Creates a guard for the given maximum election timeout.
     pub fn new(election_max: Duration) -> Self {
         QuorumGuard {
-            patience: election_max * 2,
+            quorum_timeout: election_max * 2,
             period: election_max * 2,
-            phase: Phase::Trusted,
+            phase: Phase::HasQuorum,
         }
     }
 
@@ -62,30 +64,30 @@ impl QuorumGuard {
     /// let begin = Time::ZERO;
     /// assert!(guard.may_speak(begin, Some(ms(600))));
     /// assert!(!guard.may_speak(begin + ms(1), Some(ms(601))), "silent for 600 ms");
-    /// assert!(guard.may_speak(begin + ms(601), Some(ms(1_201))), "then not, for as long");
+    /// assert!(guard.may_speak(begin + ms(601), Some(ms(1_201))), "then sends for 600 ms");
     /// assert!(!guard.may_speak(begin + ms(1_201), Some(ms(1_801))));
-    /// assert!(guard.may_speak(begin + ms(1_202), Some(ms(20))), "a quorum answers");
+    /// assert!(guard.may_speak(begin + ms(1_202), Some(ms(20))), "a quorum responds");
     /// ```
-    pub fn may_speak(&mut self, now: Time, since_quorum: Option<Duration>) -> bool {
-        self.may_speak_extended(now, since_quorum, Duration::ZERO)
+    pub fn may_send(&mut self, now: Time, since_quorum: Option<Duration>) -> bool {
+        self.may_send_extended(now, since_quorum, Duration::ZERO)
     }
 
-    /// As [`QuorumGuard::may_speak`], with every period longer by `extension`.
-    pub(crate) fn may_speak_extended(
+    /// As [`QuorumGuard::may_send`], with every period longer by `extension`.
+    pub(crate) fn may_send_extended(
         &mut self,
         now: Time,
         since_quorum: Option<Duration>,
         extension: Duration,
     ) -> bool {
-        if since_quorum.is_none_or(|since| since <= self.patience + extension) {
-            self.phase = Phase::Trusted;
+        if since_quorum.is_none_or(|since| since <= self.quorum_timeout + extension) {
+            self.phase = Phase::HasQuorum;
             return true;
         }
         let until = now + self.period + extension;
         self.phase = match self.phase {
-            Phase::Trusted => Phase::Silent { until },
-            Phase::Silent { until: end } if end <= now => Phase::Speaks { until },
-            Phase::Speaks { until: end } if end <= now => Phase::Silent { until },
+            Phase::HasQuorum => Phase::Silent { until },
+            Phase::Silent { until: end } if end <= now => Phase::Sending { until },
+            Phase::Sending { until: end } if end <= now => Phase::Silent { until },
             phase => phase,
         };
         !matches!(self.phase, Phase::Silent { .. })
@@ -93,7 +95,7 @@ impl QuorumGuard {
 
     /// Returns whether there was a quorum at the last check.
     pub fn has_quorum(&self) -> bool {
-        self.phase == Phase::Trusted
+        self.phase == Phase::HasQuorum
     }
 }
 
@@ -107,25 +109,25 @@ mod tests {
     const ELECTION_MAX: Duration = Duration::from_millis(300);
     const TICK: Duration = Duration::from_millis(5);
 
-    /// Whether the guard lets the leader speak at each tick of `time` without an answer.
+    /// Returns whether the leader may send at each tick, while no quorum responds for `time`.
     fn without_quorum(time: Duration) -> Vec<(Duration, bool)> {
         let mut guard = QuorumGuard::new(ELECTION_MAX);
         let mut at = Duration::ZERO;
         let mut seen = Vec::new();
         while at < time {
-            seen.push((at, guard.may_speak(Time::ZERO + at, Some(at))));
+            seen.push((at, guard.may_send(Time::ZERO + at, Some(at))));
             at += TICK;
         }
         seen
     }
 
     #[test]
-    fn a_leader_is_silent_for_a_lease_and_an_election() {
+    fn leader_pauses_for_lease_plus_election_timeout() {
         let seen = without_quorum(Duration::from_secs(10));
         let mut silences = Vec::new();
         let mut begun = None;
-        for (at, speaks) in seen {
-            match (speaks, begun) {
+        for (at, sends) in seen {
+            match (sends, begun) {
                 (false, None) => begun = Some(at),
                 (true, Some(begin)) => {
                     silences.push(at - begin);
@@ -134,41 +136,41 @@ mod tests {
                 _ => {}
             }
         }
-        assert!(silences.len() >= 7, "it alternates: {silences:?}");
+        assert!(silences.len() >= 7, "pauses recur: {silences:?}");
         for silence in silences {
-            // The lease of the follower that still hears it, and its longest election timeout.
+            // The silence must cover a follower's lease plus its longest election timeout.
             assert!(silence >= ELECTION_MAX * 2, "{silence:?}");
             assert!(silence <= ELECTION_MAX * 2 + TICK, "{silence:?}");
         }
     }
 
     #[test]
-    fn the_first_silence_begins_in_time_for_a_new_leader_within_four_leases() {
+    fn first_pause_starts_after_two_election_timeouts() {
         let seen = without_quorum(Duration::from_secs(2));
-        let first = seen.iter().find(|(_, speaks)| !speaks);
-        let (at, _) = first.expect("it falls silent");
+        let first = seen.iter().find(|(_, sends)| !sends);
+        let (at, _) = first.expect("the leader pauses");
         assert!(*at <= ELECTION_MAX * 2 + TICK, "{at:?}");
     }
 
     #[test]
-    fn an_answer_of_a_quorum_ends_the_doubt_at_once() {
+    fn quorum_response_ends_pause_immediately() {
         let mut guard = QuorumGuard::new(ELECTION_MAX);
         let late = Some(ELECTION_MAX * 3);
-        assert!(!guard.may_speak(Time::ZERO, late));
+        assert!(!guard.may_send(Time::ZERO, late));
         assert!(!guard.has_quorum());
-        assert!(guard.may_speak(Time::ZERO + TICK, Some(TICK)));
+        assert!(guard.may_send(Time::ZERO + TICK, Some(TICK)));
         assert!(guard.has_quorum());
         assert!(
-            !guard.may_speak(Time::ZERO + TICK * 2, late),
-            "and the next doubt is a new one"
+            !guard.may_send(Time::ZERO + TICK * 2, late),
+            "losing the quorum again starts a new pause"
         );
     }
 
     #[test]
-    fn followers_and_new_leaders_are_not_held_back() {
+    fn guard_never_pauses_a_non_leader() {
         let mut guard = QuorumGuard::new(ELECTION_MAX);
         for tick in 0..1_000 {
-            assert!(guard.may_speak(Time::ZERO + TICK * tick, None));
+            assert!(guard.may_send(Time::ZERO + TICK * tick, None));
         }
     }
 }

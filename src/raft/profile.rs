@@ -1,18 +1,19 @@
-//! [`RaftProfile`]: how often leaders speak, and how long followers wait, for a path of a certain round trip.
+//! [`RaftProfile`]: the heartbeat interval and election timeouts of a cluster.
 
 use std::time::Duration;
 
 use openraft::{Config, ConfigError};
 
-/// The least heartbeat interval that is made of measurements: below it, a scheduler's moods look like deaths.
+/// The lower bound for a heartbeat interval derived from measurements. Below it, scheduling delays
+/// look like failures.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(50);
-/// A disk that nobody has measured takes so long to sync.
+/// The assumed `fsync` latency of a disk that has not been measured.
 const FSYNC: Duration = Duration::from_millis(10);
-/// The least time for a snapshot to be installed.
+/// The minimum timeout for installing a snapshot.
 const INSTALL_MIN: Duration = Duration::from_secs(10);
 
-/// The shortest timeouts of a cluster. [`RaftNet`](super::RaftNet) extends them when one RTT plus an
-/// `fsync` exceeds the heartbeat interval.
+/// The shortest timeouts of a cluster. [`RaftNet`](super::RaftNet) extends them when one RTT plus
+/// an `fsync` exceeds the heartbeat interval.
 ///
 /// By default, openraft starts an election after `election_max` plus a random time
 /// between `election_min` and `election_max`, checked every 1.5 heartbeats.
@@ -101,7 +102,7 @@ impl RaftProfile {
     }
 }
 
-/// Whole milliseconds, at least one.
+/// Converts to whole milliseconds, with a minimum of 1.
 fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX).max(1)
 }
@@ -113,7 +114,7 @@ mod tests {
     use super::RaftProfile;
 
     #[test]
-    fn every_profile_is_one_that_openraft_takes() {
+    fn every_profile_gives_valid_openraft_config() {
         let measured = [0, 1, 30, 500, 5_000].map(Duration::from_millis);
         let wan = measured.map(RaftProfile::wan);
         for profile in [RaftProfile::lan(), RaftProfile::fast()].iter().chain(&wan) {
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn an_append_has_time_for_a_round_trip_and_a_commit() {
+    fn heartbeat_interval_covers_rtt_and_commit() {
         for (rtt, fsync) in [(0, 0), (1, 80), (50, 10), (300, 40)] {
             let (rtt, fsync) = (Duration::from_millis(rtt), Duration::from_millis(fsync));
             let profile = RaftProfile::from_measured(rtt, fsync);

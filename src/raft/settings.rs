@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::keys::NodeKeys;
 
-/// How a net behaves.
+/// The values set through `RaftNetBuilder`.
 #[derive(Clone, Debug)]
 pub(super) struct Settings {
     pub(super) group: u64,
@@ -15,9 +15,9 @@ pub(super) struct Settings {
     pub(super) snapshot_install: Duration,
     pub(super) heartbeat: Duration,
     pub(super) election_max: Duration,
-    pub(super) pause_max: Duration,
+    pub(super) backoff_max: Duration,
     pub(super) seed: u64,
-    /// What all nodes must have alike.
-    pub(super) alike: String,
+    /// A description of the settings that all nodes must share.
+    pub(super) shared_settings: String,
     pub(super) keys: NodeKeys,
 }

@@ -1,4 +1,4 @@
-//! [`Lease`] and [`LockGuard`]: what ends if its holder does.
+//! Client-side leases ([`Lease`]) and locks ([`LockGuard`]), which expire if their holder dies.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -14,9 +14,9 @@ use crate::command::{Cmd, Request};
 use crate::events::Event;
 use crate::lease::LeaseView;
 use crate::protocol::{Consistency, Renew};
-use crate::recipe::{Mutex as Recipe, Turn};
+use crate::recipe::{LockState, Mutex as Recipe};
 
-/// How soon a lease notices that the system has been asleep.
+/// The interval at which the renewal task checks the clock, to detect a system suspend.
 const CLOCK_CHECK: Duration = Duration::from_millis(500);
 
 /// A lease that is renewed until it is dropped.
@@ -55,7 +55,7 @@ impl KvClient {
         let view = Arc::new(Mutex::new(LeaseView::new(ttl, sent_at)));
         let (lost, is_lost) = watch::channel(false);
         let shared = Arc::clone(&self.shared);
-        let task = tokio::spawn(keep(shared, id, Arc::clone(&view), lost));
+        let task = tokio::spawn(renew_until_lost(shared, id, Arc::clone(&view), lost));
         Ok(Lease {
             id,
             client: self.clone(),
@@ -111,7 +111,7 @@ impl KvClient {
 
     async fn acquire(&self, recipe: Recipe, lease: Lease) -> Result<LockGuard, KvError> {
         let token = tokio::select! {
-            token = self.turn(&recipe) => token?,
+            token = self.wait_for_lock(&recipe) => token?,
             () = lease.lost() => return Err(KvError::NotHeld),
         };
         Ok(LockGuard {
@@ -121,29 +121,34 @@ impl KvClient {
         })
     }
 
-    /// Takes a place in the queue, and waits for its turn.
-    async fn turn(&self, recipe: &Recipe) -> Result<u64, KvError> {
+    /// Joins the lock's queue, waits until it holds the lock, and returns the fencing token.
+    async fn wait_for_lock(&self, recipe: &Recipe) -> Result<u64, KvError> {
         let answer = self.execute(recipe.acquire()).await?;
-        let place = recipe.place(&answer).ok_or_else(|| unexpected(answer))?;
+        let position = recipe
+            .queue_position(&answer)
+            .ok_or_else(|| unexpected(answer))?;
         loop {
             let (queue, at) = self.queue(recipe).await?;
-            match recipe.turn(place, &queue) {
-                Turn::Held { token } => return Ok(token),
-                Turn::Behind { key, .. } => self.gone(key, at).await?,
-                Turn::Lost => return Err(KvError::NotHeld),
+            match recipe.state(position, &queue) {
+                LockState::Held { token } => return Ok(token),
+                LockState::Behind { key, .. } => self.wait_for_deletion(key, at).await?,
+                LockState::Lost => return Err(KvError::NotHeld),
             }
         }
     }
 
-    /// All who want it, as it was at some time since this one did, and at which revision.
+    /// Reads the lock's queue, no older than this session's own entry. Also returns the revision of
+    /// the first page.
     async fn queue(&self, recipe: &Recipe) -> Result<(Vec<(Bytes, Versioned)>, u64), KvError> {
         let (mut queue, mut at) = (Vec::<(Bytes, Versioned)>::new(), None);
         loop {
             let after = queue.last().map(|(key, _)| key.clone());
-            // No page is older than the first, whichever node gives it.
+            // A sequential read ensures that no page is older than the first, whichever node serves
+            // it.
             let seen = Consistency::Sequential(self.token());
             let found = self.range(recipe.queue().clone(), after, seen).await?;
-            // Whoever goes while the rest is read is seen by who watches from the beginning.
+            // A watch from the first page's revision also sees deletions made while later pages are
+            // read.
             let at = *at.get_or_insert(found.applied_index);
             queue.extend(found.records);
             if !found.has_more {
@@ -152,8 +157,8 @@ impl KvClient {
         }
     }
 
-    /// Waits until the record at this key is gone, or may be.
-    async fn gone(&self, key: Bytes, mut since: u64) -> Result<(), KvError> {
+    /// Waits until the key is deleted, or until the watch fails and the key may have been deleted.
+    async fn wait_for_deletion(&self, key: Bytes, mut since: u64) -> Result<(), KvError> {
         loop {
             match self.watch(key.clone(), since).await {
                 Ok((events, upto)) => {
@@ -163,7 +168,8 @@ impl KvClient {
                     }
                     since = upto;
                 }
-                // Forgotten, or asked of nodes that are away: look at what is there now.
+                // The events are compacted or no node is reachable, so the caller must read the
+                // queue again.
                 Err(KvError::Compacted | KvError::Unavailable { .. }) => return Ok(()),
                 Err(error) => return Err(error),
             }
@@ -189,7 +195,7 @@ impl Lease {
     /// This method is cancel safe.
     pub async fn lost(&self) {
         let mut is_lost = self.is_lost.clone();
-        // The sender ends when the lease is lost, or with this value.
+        // An error means that the renewal task has ended, so the lease is lost in that case too.
         let _ = is_lost.wait_for(|is_lost| *is_lost).await;
     }
 
@@ -212,16 +218,16 @@ impl Lease {
 }
 
 /// Renews a lease until it is lost.
-async fn keep(
+async fn renew_until_lost(
     shared: Arc<ClientShared>,
     id: u64,
     view: Arc<Mutex<LeaseView>>,
     lost: watch::Sender<bool>,
 ) {
-    let look = || *view.lock().unwrap_or_else(PoisonError::into_inner);
-    while look().is_held(boot()) {
+    let current_view = || *view.lock().unwrap_or_else(PoisonError::into_inner);
+    while current_view().is_held(boot()) {
         // tokio's timers stop while the system sleeps, and the lease's clock does not.
-        let until_renewal = look().renew_at() - boot();
+        let until_renewal = current_view().renew_at() - boot();
         if !until_renewal.is_zero() {
             tokio::time::sleep(until_renewal.min(CLOCK_CHECK)).await;
             continue;
@@ -229,7 +235,7 @@ async fn keep(
         let sent_at = boot();
         let renew = Renew::Lease(id);
         let renewal = shared.renew(renew);
-        let left = look().lost_at() - sent_at;
+        let left = current_view().lost_at() - sent_at;
         let renewed = tokio::time::timeout(left, renewal).await;
         let mut view = view.lock().unwrap_or_else(PoisonError::into_inner);
         match renewed {

@@ -1,4 +1,4 @@
-//! How a [`KvStore`] begins: with what its file has, or with its snapshot if that is newer.
+//! Opens a [`KvStore`] from its state file, or from its snapshot if that is newer.
 
 use std::io::Seek;
 use std::path::Path;
@@ -11,11 +11,11 @@ use tokio::sync::{Notify, watch};
 use super::{Current, Engine, KvStore, Shared};
 use crate::disk::{Disk, StoreError};
 use crate::events::EventLog;
-use crate::files::Files;
+use crate::files::SnapshotDir;
 use crate::limits::Limits;
 use crate::snapshot::{read_snapshot, read_snapshot_head};
 use crate::state::StateMachine;
-use crate::transfer::is_whole;
+use crate::transfer::is_intact;
 
 impl KvStore {
     /// Opens or creates the store in a directory.
@@ -23,15 +23,16 @@ impl KvStore {
     /// # Errors
     /// [`StoreError`] if the data is corrupt or belongs to another node.
     pub fn open(
-        folder: impl AsRef<Path>,
+        directory: impl AsRef<Path>,
         owner: &PeerIdentity,
         limits: Limits,
     ) -> Result<Self, StoreError> {
-        let folder = folder.as_ref();
-        create_directory(folder)?;
-        // First, as it fails where another process has the folder, whose unfinished files are not ours to remove.
-        let disk = Disk::open(&folder.join("state.redb"))?;
-        KvStore::on(disk, folder, owner, limits)
+        let directory = directory.as_ref();
+        create_directory(directory)?;
+        // Open the database first. That fails if another process uses the directory, whose
+        // temporary files must then not be removed.
+        let disk = Disk::open(&directory.join("state.redb"))?;
+        KvStore::on(disk, directory, owner, limits)
     }
 
     /// Like [`KvStore::open`], with the state on a custom redb backend. The directory holds only
@@ -41,22 +42,27 @@ impl KvStore {
     /// As [`KvStore::open`].
     pub fn open_backend(
         backend: impl StorageBackend,
-        folder: impl AsRef<Path>,
+        directory: impl AsRef<Path>,
         owner: &PeerIdentity,
         limits: Limits,
     ) -> Result<Self, StoreError> {
-        create_directory(folder.as_ref())?;
-        KvStore::on(Disk::open_backend(backend)?, folder.as_ref(), owner, limits)
+        create_directory(directory.as_ref())?;
+        KvStore::on(
+            Disk::open_backend(backend)?,
+            directory.as_ref(),
+            owner,
+            limits,
+        )
     }
 
     fn on(
         disk: Disk,
-        folder: &Path,
+        directory: &Path,
         owner: &PeerIdentity,
         limits: Limits,
     ) -> Result<Self, StoreError> {
         let mut state = disk.state(owner, &limits)?;
-        let files = Arc::new(Files::open(folder)?);
+        let files = Arc::new(SnapshotDir::open(directory)?);
         if let Some(newer) = newer_snapshot(&files, &state)? {
             disk.replace(&newer)?;
             state = newer;
@@ -75,19 +81,24 @@ impl KvStore {
             files,
             applied,
             watchers: Arc::default(),
-            sooner: Notify::new(),
+            earlier_deadline: Notify::new(),
         });
         Ok(KvStore { shared })
     }
 }
 
-/// The snapshot in the folder, if the state has been left behind by it: the node ended while it was installed. One that is damaged is
-/// removed: the state is what counts then, and whoever has the log sees whether it is enough.
-fn newer_snapshot(files: &Files, state: &StateMachine) -> Result<Option<StateMachine>, StoreError> {
+/// Loads the snapshot if it is newer than the state, as after a crash during its installation.
+///
+/// A corrupt snapshot is removed. The state is used then, and the node later checks that the log
+/// continues from it.
+fn newer_snapshot(
+    files: &SnapshotDir,
+    state: &StateMachine,
+) -> Result<Option<StateMachine>, StoreError> {
     let Some(mut file) = files.current()? else {
         return Ok(None);
     };
-    if !is_whole(&mut file)? {
+    if !is_intact(&mut file)? {
         tracing::warn!("removed a corrupt snapshot");
         files.discard()?;
         return Ok(None);

@@ -1,4 +1,4 @@
-//! Every bound, one below and one beyond.
+//! Tests each limit at its boundary and just beyond it.
 
 use super::*;
 
@@ -24,7 +24,7 @@ fn key(length: usize) -> Bytes {
 }
 
 #[test]
-fn keys_have_a_bound() {
+fn key_length_is_limited() {
     let mut log = Log::with(tiny());
     let wrong = Some(Refusal::KeyLength);
     for (length, refusal) in [(0, wrong), (1, None), (4, None), (5, wrong)] {
@@ -63,7 +63,7 @@ fn keys_have_a_bound() {
 }
 
 #[test]
-fn values_have_a_bound() {
+fn value_length_is_limited() {
     let mut log = Log::with(tiny());
     for (value, refusal) in [
         ("12345678", None),
@@ -90,7 +90,7 @@ fn values_have_a_bound() {
 }
 
 #[test]
-fn transactions_have_a_bound() {
+fn transaction_size_is_limited() {
     let mut log = Log::with(tiny());
     let get = || Op::Get { key: "a".into() };
     let compare = || Compare {
@@ -121,7 +121,7 @@ fn transactions_have_a_bound() {
                 ..Txn::default()
             })),
             refusal,
-            "also if it is not done"
+            "the branch that does not run counts too"
         );
     }
     let write = |value: &'static str| Op::Put {
@@ -137,13 +137,13 @@ fn transactions_have_a_bound() {
                 ..Txn::default()
             })),
             refusal,
-            "bytes of all"
+            "the total size is limited"
         );
     }
 }
 
 #[test]
-fn what_a_transaction_reads_has_a_bound() {
+fn bytes_read_by_a_transaction_are_limited() {
     let mut log = Log::with(tiny());
     log.answer(put("a", "12345678"));
     for (reads, refusal) in [(2, None), (3, Some(Refusal::AnswerLength))] {
@@ -159,7 +159,7 @@ fn what_a_transaction_reads_has_a_bound() {
 }
 
 #[test]
-fn a_full_store_takes_nothing_until_something_is_deleted() {
+fn full_store_refuses_growth_until_a_delete() {
     let mut log = Log::with(tiny());
     for key in ["a", "b", "c"] {
         assert_eq!(log.refusal(put(key, "12345678")), None);
@@ -170,7 +170,7 @@ fn a_full_store_takes_nothing_until_something_is_deleted() {
     assert_eq!(
         log.refusal(put("a", "87654321")),
         None,
-        "in the place of another"
+        "an overwrite needs no more space"
     );
     let swap = |first, second| {
         Cmd::Txn(Txn {
@@ -199,7 +199,7 @@ fn a_full_store_takes_nothing_until_something_is_deleted() {
 }
 
 #[test]
-fn leases_and_their_records_have_a_bound() {
+fn lease_ttl_count_and_keys_are_limited() {
     let mut log = Log::with(tiny());
     let limits = *log.state.limits();
     for ttl_ms in [
@@ -233,14 +233,14 @@ fn leases_and_their_records_have_a_bound() {
     assert_eq!(
         log.refusal(put_with("a", "y", one)),
         None,
-        "one that it has already"
+        "the key is already attached"
     );
     log.answer(put("b", "x"));
     assert_eq!(log.refusal(put_with("c", "x", one)), None);
 }
 
 #[test]
-fn sessions_have_a_bound_and_none_is_forgotten_for_it() {
+fn session_limit_refuses_instead_of_evicting() {
     let mut log = Log::with(tiny());
     let open = |client| Cmd::SessionOpen { client };
     assert_eq!(
@@ -252,7 +252,7 @@ fn sessions_have_a_bound_and_none_is_forgotten_for_it() {
         log.run_bare(open(2)).answer,
         Answer::Refused(Refusal::Sessions)
     );
-    assert_eq!(log.run_bare(open(1)).answer, Answer::Opened, "it is");
+    assert_eq!(log.run_bare(open(1)).answer, Answer::Opened, "already open");
     assert_eq!(
         log.run_bare(Cmd::SessionClose { client: 1 }).answer,
         Answer::Closed { ended: true }
@@ -265,8 +265,8 @@ fn sessions_have_a_bound_and_none_is_forgotten_for_it() {
     assert_eq!(log.state.sessions().collect::<Vec<_>>(), [2, CLIENT]);
 }
 
-/// The answer to the deletion of what is not there: 64 bytes, as [`Limits::session_bytes`] counts.
-fn ask(log: &mut Log, (client, seq, ack_below): (u128, u64, u64)) -> Answer {
+/// Deletes a missing key. The response counts 64 bytes toward [`Limits::session_bytes`].
+fn delete_missing(log: &mut Log, (client, seq, ack_below): (u128, u64, u64)) -> Answer {
     let cmd = delete("nil");
     log.request(&Request {
         client,
@@ -282,10 +282,10 @@ fn is_done(answer: &Answer) -> bool {
 }
 
 #[test]
-fn the_answers_of_a_session_have_a_bound() {
+fn cached_responses_per_session_are_limited() {
     let mut log = Log::with(tiny());
     for seq in 1..=3 {
-        assert!(is_done(&ask(&mut log, (CLIENT, seq, 1))));
+        assert!(is_done(&delete_missing(&mut log, (CLIENT, seq, 1))));
     }
     let full = Answer::Refused(Refusal::SessionFull);
     let put = Request {
@@ -296,19 +296,21 @@ fn the_answers_of_a_session_have_a_bound() {
     };
     assert_eq!(log.request(&put).answer, full);
     assert_eq!(log.value(b"a"), None);
-    assert!(is_done(&ask(&mut log, (CLIENT, 3, 1))), "known");
+    assert!(is_done(&delete_missing(&mut log, (CLIENT, 3, 1))), "known");
     assert!(
-        is_done(&ask(&mut log, (CLIENT, 5, 3))),
-        "there is room for one again"
+        is_done(&delete_missing(&mut log, (CLIENT, 5, 3))),
+        "the acknowledgement frees space"
     );
     assert_eq!(log.request(&put).answer, full, "refused once and for all");
     assert_eq!(log.value(b"a"), None);
 }
 
 #[test]
-fn a_session_that_acknowledges_nothing_ends() {
+fn session_that_never_acknowledges_is_closed() {
     let mut log = Log::with(tiny());
-    let answers: Vec<_> = (1..=7).map(|seq| ask(&mut log, (CLIENT, seq, 1))).collect();
+    let answers: Vec<_> = (1..=7)
+        .map(|seq| delete_missing(&mut log, (CLIENT, seq, 1)))
+        .collect();
     let full = Answer::Refused(Refusal::SessionFull);
     assert!(answers[..3].iter().all(is_done));
     assert!(answers[3..6].iter().all(|answer| *answer == full));
@@ -317,7 +319,7 @@ fn a_session_that_acknowledges_nothing_ends() {
 }
 
 #[test]
-fn the_bytes_of_the_answers_of_a_session_have_a_bound() {
+fn cached_bytes_per_session_are_limited() {
     let mut log = Log::with(tiny());
     log.answer(put("a", "12345678"));
     let then = vec![Op::Get { key: "a".into() }; 2];
@@ -333,12 +335,12 @@ fn the_bytes_of_the_answers_of_a_session_have_a_bound() {
     };
     assert!(is_done(&log.request(&reads).answer));
     let full = Answer::Refused(Refusal::SessionFull);
-    assert_eq!(ask(&mut log, (CLIENT, 3, 2)), full, "208 of 200");
-    assert!(is_done(&ask(&mut log, (CLIENT, 4, 4))));
+    assert_eq!(delete_missing(&mut log, (CLIENT, 3, 2)), full, "208 of 200");
+    assert!(is_done(&delete_missing(&mut log, (CLIENT, 4, 4))));
 }
 
 #[test]
-fn the_answers_of_all_sessions_have_a_bound() {
+fn cached_bytes_of_all_sessions_are_limited() {
     let mut log = Log::with(Limits {
         sessions: 3,
         ..tiny()
@@ -346,16 +348,23 @@ fn the_answers_of_all_sessions_have_a_bound() {
     for client in [1, 2] {
         log.run_bare(Cmd::SessionOpen { client });
         for seq in 1..=3 {
-            assert!(is_done(&ask(&mut log, (client, seq, 1))));
+            assert!(is_done(&delete_missing(&mut log, (client, seq, 1))));
         }
     }
-    assert!(is_done(&ask(&mut log, (CLIENT, 1, 1))), "384 of 400");
-    let full = Answer::Refused(Refusal::ResultsFull);
-    assert_eq!(ask(&mut log, (CLIENT, 2, 1)), full, "448 of 400");
-    log.run_bare(Cmd::SessionClose { client: 1 });
-    assert_eq!(ask(&mut log, (CLIENT, 2, 1)), full, "for good");
     assert!(
-        is_done(&ask(&mut log, (CLIENT, 3, 1))),
-        "with a session its answers go"
+        is_done(&delete_missing(&mut log, (CLIENT, 1, 1))),
+        "384 of 400"
+    );
+    let full = Answer::Refused(Refusal::ResultsFull);
+    assert_eq!(delete_missing(&mut log, (CLIENT, 2, 1)), full, "448 of 400");
+    log.run_bare(Cmd::SessionClose { client: 1 });
+    assert_eq!(
+        delete_missing(&mut log, (CLIENT, 2, 1)),
+        full,
+        "the refusal is cached"
+    );
+    assert!(
+        is_done(&delete_missing(&mut log, (CLIENT, 3, 1))),
+        "closing a session frees its responses"
     );
 }

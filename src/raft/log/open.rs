@@ -1,4 +1,4 @@
-//! Opening a log: everything in it is read and checked, and what is damaged is named.
+//! Opens a log, verifies all of its contents, and locates any corruption.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -10,21 +10,21 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::disk::{self, CLUSTER, COMMITTED, Commit, FORMAT, LEDGER, NODE, PURGED, VOTE, Write};
-use super::error::{OpenError, Place};
+use super::error::{CorruptionLocation, OpenError};
 use super::link::LEDGER_VERSION;
-use super::seal::{Damage, SUM_BYTES, seal, unseal};
+use super::seal::{CHECKSUM_BYTES, UnsealError, seal, unseal};
 use super::sizes::Sizes;
 use super::sweep::Sweep;
 use super::tail::Tail;
 use crate::PeerIdentity;
+use crate::history::LogPosition;
 use crate::ledger::Ledger;
-use crate::roster::Mark;
 
-const FORMAT_NOW: u16 = 1;
-/// Entries that are checked at once.
+const FORMAT_VERSION: u16 = 1;
+/// The bytes of entries that are read at a time during verification.
 const CHECK_BYTES: usize = 4 << 20;
 
-/// What a log holds when it is opened.
+/// The contents of a log, loaded when it is opened.
 #[derive(Debug)]
 pub(super) struct Contents<C: RaftTypeConfig> {
     pub(super) vote: Option<Vote<C::NodeId>>,
@@ -35,12 +35,12 @@ pub(super) struct Contents<C: RaftTypeConfig> {
     pub(super) sizes: Sizes,
     /// The ledger and the end of the log when the file was opened.
     pub(super) ledger: Option<Ledger>,
-    pub(super) opened_at: Mark,
+    pub(super) opened_at: LogPosition,
 }
 
 impl<C: RaftTypeConfig> Contents<C> {
-    pub(super) fn end(&self) -> Mark {
-        Mark {
+    pub(super) fn end(&self) -> LogPosition {
+        LogPosition {
             term: self
                 .vote
                 .as_ref()
@@ -53,7 +53,7 @@ impl<C: RaftTypeConfig> Contents<C> {
 /// Creates a directory and its missing parents, so that they survive a power loss.
 ///
 /// # Errors
-/// Those of the file system.
+/// Any file system error.
 pub fn create_directory(path: &Path) -> io::Result<()> {
     let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
     let missing = path.ancestors().take_while(is_missing).count();
@@ -64,7 +64,7 @@ pub fn create_directory(path: &Path) -> io::Result<()> {
 /// Makes the creation, renaming or removal of `path` durable.
 ///
 /// # Errors
-/// Those of the file system.
+/// Any file system error.
 pub fn sync_name(path: &Path) -> io::Result<()> {
     if cfg!(unix) {
         let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
@@ -73,11 +73,13 @@ pub fn sync_name(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes an empty database where there is none, whole from the moment at which it has its name: redb writes a new file in two steps, and
-/// what a process leaves that ends between them looks damaged.
+/// Atomically creates an empty database at `path`, unless the file exists.
+///
+/// redb initializes a new file in two steps, and a crash between them would leave a file that looks
+/// corrupt.
 ///
 /// # Errors
-/// Those of the file system.
+/// Any file system error.
 pub fn begin_database(path: &Path) -> io::Result<()> {
     if path.try_exists()? {
         return Ok(());
@@ -90,42 +92,45 @@ pub fn begin_database(path: &Path) -> io::Result<()> {
         error => io::Error::other(error),
     })?);
     fs::rename(&unfinished, path)?;
-    // Otherwise a power loss could take the file, and a vote with it. The directory may be new too.
+    // Without this, a power loss could remove the file and the vote in it. The directory may be new
+    // too.
     sync_name(path)?;
     if let Some(directory) = path.parent() {
-        // Its parent need not be readable.
+        // Ignore errors, because the directory's parent need not be readable.
         let _ = sync_name(directory);
     }
     Ok(())
 }
 
-/// Opens the file, or creates it.
-pub(super) fn at_path(path: &Path) -> Result<Database, OpenError> {
+/// Opens or creates the database file.
+pub(super) fn open_path(path: &Path) -> Result<Database, OpenError> {
     begin_database(path).map_err(OpenError::Io)?;
     checked(|| builder(true).create(path)).map_err(|what| {
         let found = catch_unwind(AssertUnwindSafe(|| {
             let database = builder(false).open(path).ok()?;
-            first_damaged(&database)
+            first_corrupt_value(&database)
         }));
-        what.with_place(found.ok().flatten())
+        what.with_location(found.ok().flatten())
     })
 }
 
-/// Opens what a backend holds, or begins to fill it. It can be opened once: what is damaged is named by `again`, which opens the same.
-pub(super) fn over(
+/// Opens or creates a database on a backend. Opening consumes the backend, so locating corruption
+/// needs `second`, a second backend over the same data.
+pub(super) fn open_backend(
     first: impl redb::StorageBackend,
-    again: Option<impl redb::StorageBackend>,
+    second: Option<impl redb::StorageBackend>,
 ) -> Result<Database, OpenError> {
     checked(|| builder(true).create_with_backend(first)).map_err(|what| {
         let found = catch_unwind(AssertUnwindSafe(|| {
-            let database = builder(false).create_with_backend(again?).ok()?;
-            first_damaged(&database)
+            let database = builder(false).create_with_backend(second?).ok()?;
+            first_corrupt_value(&database)
         }));
-        what.with_place(found.ok().flatten())
+        what.with_location(found.ok().flatten())
     })
 }
 
-/// The check of every page finds what the sums of the entries do not: damage of the tree that holds them.
+/// With `check`, redb verifies every page. That finds corruption of the B-tree, which the checksums
+/// of the entries do not cover.
 fn builder(check: bool) -> Builder {
     let mut builder = Builder::new();
     builder
@@ -134,7 +139,8 @@ fn builder(check: bool) -> Builder {
     builder
 }
 
-/// A damaged tree may also show as a panic of redb's.
+/// Calls `open` and maps its errors. A panic counts as corruption, because redb may panic on a
+/// corrupt B-tree.
 fn checked(open: impl FnOnce() -> Result<Database, DatabaseError>) -> Result<Database, OpenError> {
     match catch_unwind(AssertUnwindSafe(open)) {
         Ok(Ok(database)) => Ok(database),
@@ -153,12 +159,12 @@ fn checked(open: impl FnOnce() -> Result<Database, DatabaseError>) -> Result<Dat
         Ok(Err(DatabaseError::Storage(StorageError::Backend(error)))) => {
             Err(OpenError::Io(std::io::Error::other(error)))
         }
-        Ok(Err(error)) => Err(corrupt(Place::File, error)),
-        Err(_) => Err(corrupt(Place::File, "invalid B-tree")),
+        Ok(Err(error)) => Err(corrupt(CorruptionLocation::File, error)),
+        Err(_) => Err(corrupt(CorruptionLocation::File, "invalid B-tree")),
     }
 }
 
-fn corrupt(at: Place, what: impl ToString) -> OpenError {
+fn corrupt(at: CorruptionLocation, what: impl ToString) -> OpenError {
     OpenError::Corrupt {
         at,
         what: what.to_string(),
@@ -166,41 +172,42 @@ fn corrupt(at: Place, what: impl ToString) -> OpenError {
 }
 
 impl OpenError {
-    fn with_place(self, found: Option<(Place, Damage)>) -> Self {
+    fn with_location(self, found: Option<(CorruptionLocation, UnsealError)>) -> Self {
         match (self, found) {
             (
                 OpenError::Corrupt {
-                    at: Place::File, ..
+                    at: CorruptionLocation::File,
+                    ..
                 },
-                Some((at, damage)),
-            ) => corrupt(at, damage),
+                Some((at, error)),
+            ) => corrupt(at, error),
             (error, _) => error,
         }
     }
 }
 
-/// The first value whose sum does not fit, in a file that does not pass the check.
-fn first_damaged(db: &Database) -> Option<(Place, Damage)> {
+/// Returns the first value with a wrong checksum, in a file that failed redb's integrity check.
+fn first_corrupt_value(db: &Database) -> Option<(CorruptionLocation, UnsealError)> {
     for name in [FORMAT, CLUSTER, NODE, VOTE, COMMITTED, PURGED] {
         let sealed = disk::meta(db, name).ok()?;
-        // The type does not matter: only the sum is asked for.
-        if let Some(Err(Damage::Sum)) = sealed.map(|sealed| unseal::<()>(&sealed)) {
-            return Some((Place::Meta(name), Damage::Sum));
+        // Only the checksum matters here, so any type will do.
+        if let Some(Err(UnsealError::Checksum)) = sealed.map(|sealed| unseal::<()>(&sealed)) {
+            return Some((CorruptionLocation::Meta(name), UnsealError::Checksum));
         }
     }
     let mut from = 0;
     loop {
         let found = disk::entries(db, from..u64::MAX, CHECK_BYTES).ok()?;
         for (index, sealed) in &found {
-            if let Err(Damage::Sum) = unseal::<()>(sealed) {
-                return Some((Place::Entry(*index), Damage::Sum));
+            if let Err(UnsealError::Checksum) = unseal::<()>(sealed) {
+                return Some((CorruptionLocation::Entry(*index), UnsealError::Checksum));
             }
         }
         from = found.last()?.0 + 1;
     }
 }
 
-/// Reads and checks all of it; a new file is given its identity first.
+/// Reads and verifies the whole log. A new file is first initialized with `identity`.
 pub(super) fn read<C: RaftTypeConfig>(
     db: &Database,
     identity: &PeerIdentity,
@@ -209,7 +216,7 @@ pub(super) fn read<C: RaftTypeConfig>(
     let is_new = begun.list_tables().map_err(failed)?.next().is_none();
     drop(begun);
     if is_new {
-        found(db, identity)?;
+        write_identity(db, identity)?;
     }
     check_identity(db, identity)?;
     let purged = record::<LogId<C::NodeId>>(db, PURGED)?;
@@ -222,7 +229,7 @@ pub(super) fn read<C: RaftTypeConfig>(
         tail,
         sizes,
         ledger: ledger(db)?,
-        opened_at: Mark::default(),
+        opened_at: LogPosition::default(),
     };
     contents.opened_at = contents.end();
     Ok(contents)
@@ -235,19 +242,22 @@ fn ledger(db: &Database) -> Result<Option<Ledger>, OpenError> {
     let decoded = unseal::<(u16, Ledger)>(&sealed);
     match (
         decoded,
-        postcard::from_bytes(sealed.get(SUM_BYTES..).unwrap_or_default()),
+        postcard::from_bytes(sealed.get(CHECKSUM_BYTES..).unwrap_or_default()),
     ) {
         (Ok((LEDGER_VERSION, ledger)), _) => Ok(Some(ledger)),
-        (Ok(_) | Err(Damage::Form(_)), Ok(got)) if got != LEDGER_VERSION => {
+        (Ok(_) | Err(UnsealError::Decode(_)), Ok(got)) if got != LEDGER_VERSION => {
             let want = LEDGER_VERSION;
             Err(OpenError::Format { got, want })
         }
-        _ => Err(corrupt(Place::Meta(LEDGER), "it cannot be decoded")),
+        _ => Err(corrupt(
+            CorruptionLocation::Meta(LEDGER),
+            "it cannot be decoded",
+        )),
     }
 }
 
-/// Writes down whose log this is.
-fn found(db: &Database, identity: &PeerIdentity) -> Result<(), OpenError> {
+/// Writes the format version, cluster ID and node ID to a new file.
+fn write_identity(db: &Database, identity: &PeerIdentity) -> Result<(), OpenError> {
     fn write(name: &'static str, value: &impl Serialize) -> Result<Write, OpenError> {
         let sealed = seal(value).map_err(|error| OpenError::Io(std::io::Error::other(error)))?;
         let durable = true;
@@ -258,7 +268,7 @@ fn found(db: &Database, identity: &PeerIdentity) -> Result<(), OpenError> {
         })
     }
     let writes = [
-        write(FORMAT, &FORMAT_NOW)?,
+        write(FORMAT, &FORMAT_VERSION)?,
         write(CLUSTER, &identity.cluster)?,
         write(NODE, &&identity.node[..])?,
     ];
@@ -266,10 +276,10 @@ fn found(db: &Database, identity: &PeerIdentity) -> Result<(), OpenError> {
 }
 
 fn check_identity(db: &Database, identity: &PeerIdentity) -> Result<(), OpenError> {
-    let required = |name| move || corrupt(Place::Meta(name), "it is missing");
+    let required = |name| move || corrupt(CorruptionLocation::Meta(name), "it is missing");
     let got: u16 = record(db, FORMAT)?.ok_or_else(required(FORMAT))?;
-    if got != FORMAT_NOW {
-        let want = FORMAT_NOW;
+    if got != FORMAT_VERSION {
+        let want = FORMAT_VERSION;
         return Err(OpenError::Format { got, want });
     }
     let (got, want) = (
@@ -294,18 +304,19 @@ pub(super) fn record<T: DeserializeOwned>(
     let Some(sealed) = disk::meta(db, name).map_err(failed)? else {
         return Ok(None);
     };
-    let value = unseal(&sealed).map_err(|damage| corrupt(Place::Meta(name), damage))?;
+    let value = unseal(&sealed).map_err(|error| corrupt(CorruptionLocation::Meta(name), error))?;
     Ok(Some(value))
 }
 
 fn failed(error: impl Into<redb::Error>) -> OpenError {
     match error.into() {
         redb::Error::Io(error) => OpenError::Io(error),
-        error => corrupt(Place::File, error),
+        error => corrupt(CorruptionLocation::File, error),
     }
 }
 
-/// Goes through all entries: each must be whole, know its own index, and follow the one before.
+/// A scan that checks that every entry is intact, is stored under its own index, and follows the
+/// previous entry.
 struct Scan<C: RaftTypeConfig> {
     last: Option<LogId<C::NodeId>>,
     tail: Tail,
@@ -324,7 +335,7 @@ impl<C: RaftTypeConfig> Scan<C> {
     }
 
     fn run(mut self, db: &Database) -> Result<Self, OpenError> {
-        // What was purged may not be swept yet.
+        // Skip purged entries, which may still be in the file.
         let mut from = self.last.as_ref().map_or(0, |id| id.index + 1);
         loop {
             let found = disk::entries(db, from..u64::MAX, CHECK_BYTES).map_err(failed)?;
@@ -333,23 +344,23 @@ impl<C: RaftTypeConfig> Scan<C> {
             };
             from = newest + 1;
             for (index, sealed) in found {
-                self.take(index, sealed)?;
+                self.check_entry(index, sealed)?;
             }
         }
     }
 
-    fn take(&mut self, index: u64, sealed: bytes::Bytes) -> Result<(), OpenError> {
+    fn check_entry(&mut self, index: u64, sealed: bytes::Bytes) -> Result<(), OpenError> {
         let expected = self.last.as_ref().map_or(0, |id| id.index + 1);
         if index != expected {
             let what = format!("the next entry in the file is {index}");
-            return Err(corrupt(Place::Entry(expected), what));
+            return Err(corrupt(CorruptionLocation::Entry(expected), what));
         }
         let entry: C::Entry =
-            unseal(&sealed).map_err(|damage| corrupt(Place::Entry(index), damage))?;
+            unseal(&sealed).map_err(|error| corrupt(CorruptionLocation::Entry(index), error))?;
         let id = entry.get_log_id().clone();
         if id.index != index {
             let what = format!("it contains entry {}", id.index);
-            return Err(corrupt(Place::Entry(index), what));
+            return Err(corrupt(CorruptionLocation::Entry(index), what));
         }
         self.last = Some(id);
         self.sizes.push(index, sealed.len());

@@ -1,4 +1,4 @@
-//! The log as openraft sees it: `RaftLogReader` and `RaftLogStorage`.
+//! Implements openraft's `RaftLogReader` and `RaftLogStorage`.
 
 use std::fmt::Debug;
 use std::io;
@@ -14,9 +14,9 @@ use super::disk::{self, Write};
 use super::seal::seal;
 use super::{Outcome, RedbLog, State, failure, lock, next, writer};
 
-/// Bytes of entries that one read gives to a follower that is behind; the first entry always, however long.
+/// The byte limit of one read for a lagging follower. The first entry is returned at any size.
 const READ_BYTES_MAX: usize = 1 << 20;
-/// Bytes that wait for the disk above which an append waits too.
+/// `append` waits for the disk while more than this many bytes are unwritten.
 const BACKLOG_BYTES_MAX: usize = 2 * writer::BATCH_BYTES_MAX;
 
 impl<C: RaftTypeConfig> RaftLogReader<C> for RedbLog<C> {
@@ -78,8 +78,8 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for RedbLog<C> {
         Ok(state.contents.vote.clone())
     }
 
-    /// The index is written with the next entry. This waits only for the entries themselves, which
-    /// a leader may have replicated before its own disk had them.
+    /// Defers writing the index until the next transaction. Waits until the committed entries are
+    /// durable, because a leader may have replicated them before writing them.
     async fn save_committed(&mut self, committed: Option<LogId<C::NodeId>>) -> Outcome<C, ()> {
         let failed = |what| failure(ErrorSubject::Store, ErrorVerb::Write, what);
         let unflushed = self.lock().unflushed.clone();
@@ -116,7 +116,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for RedbLog<C> {
                 .map_err(|what| failure(ErrorSubject::Log(id.clone()), ErrorVerb::Write, what))?;
             sealed.push((id, bytes));
         }
-        if self.take(sealed, callback)? {
+        if self.queue_append(sealed, callback)? {
             let barrier = |_: &mut State<C>| Ok(Write::Barrier);
             self.write(ErrorVerb::Write, ErrorSubject::Logs, barrier)
                 .await?;
@@ -146,16 +146,17 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for RedbLog<C> {
             }
             let id = seal(&log_id)?;
             let until = log_id.index + 1;
-            let there = state.id_at(log_id.index, &db)?;
-            let is_of_this_log = match there {
-                Some(there) => there == log_id,
+            let stored = state.id_at(log_id.index, &db)?;
+            let is_of_this_log = match stored {
+                Some(stored) => stored == log_id,
                 None => log_id.index < next(&state.contents.last),
             };
             let contents = &mut state.contents;
             contents.tail.purge(until);
             contents.sizes.purge(until);
             if !is_of_this_log {
-                // A snapshot ends with another entry than the log has there: nothing of the log is of any use (Raft, figure 13).
+                // The snapshot's last entry conflicts with the log, so discard the whole log (Raft
+                // paper, figure 13).
                 contents.tail.truncate(until);
                 contents.sizes.truncate(0);
                 contents.last = Some(log_id.clone());
@@ -172,8 +173,9 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for RedbLog<C> {
 }
 
 impl<C: RaftTypeConfig> RedbLog<C> {
-    /// Takes entries into memory and hands them to the writer. Whether so much waits there that the caller should wait, too.
-    fn take(
+    /// Caches the entries and queues them for the writer. Returns whether the backlog is so large
+    /// that the caller should wait.
+    fn queue_append(
         &self,
         sealed: Vec<(LogId<C::NodeId>, Bytes)>,
         callback: LogFlushed<C>,
@@ -193,9 +195,9 @@ impl<C: RaftTypeConfig> RedbLog<C> {
             }
             state.backlog += bytes_written;
             is_far_behind = state.backlog > BACKLOG_BYTES_MAX;
-            let theirs = self.shared.state.clone();
-            let unflushed = state.unflushed.clone().filter(|_| self.leads(state));
-            let report: writer::Done = match unflushed.zip(entries.first()) {
+            let shared_state = self.shared.state.clone();
+            let unflushed = state.unflushed.clone().filter(|_| self.is_leader(state));
+            let report: writer::Completion = match unflushed.zip(entries.first()) {
                 Some((unflushed, (first, _))) => {
                     unflushed.begin(*first);
                     early = Some(callback);
@@ -204,7 +206,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
                 None => Box::new(move |result| callback.log_io_completed(result)),
             };
             let done = move |result: io::Result<()>| {
-                lock(&theirs).backlog -= bytes_written;
+                lock(&shared_state).backlog -= bytes_written;
                 report(result);
             };
             Ok((Write::Append(entries), Box::new(done)))
@@ -215,7 +217,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
         Ok(is_far_behind)
     }
 
-    fn leads(&self, state: &State<C>) -> bool {
+    fn is_leader(&self, state: &State<C>) -> bool {
         let vote = state
             .contents
             .vote

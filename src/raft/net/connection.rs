@@ -1,7 +1,7 @@
-//! One connection to a peer, for one class of calls: opened when it is wanted, and again when it has failed.
+//! The connection to a peer for one class of calls. It opens on demand, and reopens after failures.
 //!
-//! It is opened by a task of its own. Who wants it waits only as long as his call may take; the handshake goes on, and the next call
-//! finds it done.
+//! A separate task connects. A caller waits only until its own deadline, but the handshake
+//! continues, so that a later call can use the connection.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -17,16 +17,16 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::MissedTickBehavior;
 
-use super::alike::difference;
-use super::verdict::{Failure, Track, Verdict};
-use super::{PAUSE_MIN, lock};
+use super::failure::{Failure, FailureHandling, FailureTracker};
+use super::shared_settings::difference;
+use super::{BACKOFF_MIN, lock};
 use crate::identify::{Identifier, REFUSED};
 use crate::keys::NodeKeys;
 
-/// Handshakes with a silent peer that go on at once.
+/// The limit on concurrent handshakes with an unresponsive peer.
 const HANDSHAKES_MAX: usize = 8;
 
-/// Whom to connect to, and as whom.
+/// The peer's address, and the settings for connecting to it.
 #[derive(Clone, Debug)]
 pub(super) struct Target {
     pub(super) endpoint: Endpoint,
@@ -34,15 +34,15 @@ pub(super) struct Target {
     pub(super) hello: Hello,
     pub(super) keys: NodeKeys,
     pub(super) config: ClientConfig,
-    /// For the handshake, and for looking the name up.
+    /// The timeout for resolving the name and completing the handshake.
     pub(super) connect_timeout: Duration,
-    /// The longest pause before it is tried again.
-    pub(super) pause_max: Duration,
+    /// The maximum backoff between connection attempts.
+    pub(super) backoff_max: Duration,
     pub(super) identifier: Option<Arc<Identifier>>,
     /// Why the last attempt to connect failed, unless a later one succeeded.
     pub(super) problem: Arc<Mutex<Option<String>>>,
-    /// Where the name led last.
-    pub(super) last_found: Arc<Mutex<Option<Arc<[SocketAddr]>>>>,
+    /// The addresses from the last successful name resolution.
+    pub(super) last_resolved: Arc<Mutex<Option<Arc<[SocketAddr]>>>>,
 }
 
 impl Target {
@@ -58,7 +58,7 @@ impl Target {
         }
     }
 
-    /// Connects, and has the nodes identify themselves.
+    /// Connects, and performs the IDENTIFY exchange.
     async fn open(&self) -> Result<RpcClient, String> {
         let opened = tokio::time::timeout(self.connect_timeout, self.clone().handshake()).await;
         let client = opened.map_err(|_| "the handshake timed out".to_owned())??;
@@ -73,7 +73,7 @@ impl Target {
         identifier.is_none_or(|identifier| identifier.gate.admits(&client.peer()))
     }
 
-    fn note(&self, problem: Option<&String>) {
+    fn record_problem(&self, problem: Option<&String>) {
         let before = std::mem::replace(&mut *lock(&self.problem), problem.cloned());
         if let Some(why) =
             problem.filter(|it| it.starts_with(REFUSED) && before.as_ref() != problem)
@@ -86,44 +86,46 @@ impl Target {
         }
     }
 
-    /// Where the name leads; where it led last, if nobody says so soon: the way to those who know it may be cut, too.
-    async fn look_up(&self) -> Result<Arc<[SocketAddr]>, String> {
-        let last = lock(&self.last_found).clone();
+    /// Resolves the peer's name. Falls back to the previous result if the resolver fails or is
+    /// slow, because the same partition may affect it.
+    async fn resolve(&self) -> Result<Arc<[SocketAddr]>, String> {
+        let last = lock(&self.last_resolved).clone();
         let lookup = tokio::net::lookup_host(self.addr.as_str());
         let found: Arc<[SocketAddr]> = match last {
             None => lookup.await.map_err(|error| error.to_string())?.collect(),
-            Some(last) => match tokio::time::timeout(self.pause_max, lookup).await {
+            Some(last) => match tokio::time::timeout(self.backoff_max, lookup).await {
                 Ok(Ok(found)) => found.collect(),
                 _ => last,
             },
         };
-        *lock(&self.last_found) = Some(found.clone());
+        *lock(&self.last_resolved) = Some(found.clone());
         Ok(found)
     }
 
-    /// Begins a handshake, and another one after each pause in which nobody has answered: the SYNs of one leave ever more seldom, and a way
-    /// that heals is to be found at once.
+    /// Starts a handshake, and another one periodically until one of them ends. The SYN
+    /// retransmissions of a single handshake back off, so they would find a healed path late.
     async fn handshake(self) -> Result<RpcClient, String> {
-        // Once for all of them: a lookup that nobody waits for any more goes on in a thread of the runtime's.
-        let to = self.look_up().await?;
+        // Resolve only once, because an abandoned lookup keeps occupying a blocking thread.
+        let to = self.resolve().await?;
         let mut handshakes = JoinSet::new();
         let mut later = VecDeque::new();
-        // The first one stays, for a peer that is too far or too busy to answer the others in their time.
+        // The first handshake is never aborted, in case the peer is too distant or too busy to
+        // complete the later ones in time.
         handshakes.spawn(self.clone().connect(to.clone()));
-        let mut pauses = tokio::time::interval(self.pause_max * 2);
-        // After a pause of the process the answers are read first.
-        pauses.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        pauses.tick().await;
+        let mut delays = tokio::time::interval(self.backoff_max * 2);
+        // After a pause of the process, read the responses before starting more handshakes.
+        delays.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        delays.tick().await;
         loop {
             tokio::select! {
                 biased;
                 Some(ended) = handshakes.join_next() => {
-                    // Those that were given up have ended, too.
+                    // Skip the handshakes that were aborted.
                     if let Ok(ended) = ended {
                         return ended;
                     }
                 }
-                _ = pauses.tick() => {
+                _ = delays.tick() => {
                     if later.len() + 1 == HANDSHAKES_MAX {
                         later.pop_front().inspect(AbortHandle::abort);
                     }
@@ -136,21 +138,21 @@ impl Target {
 
 #[derive(Clone, Debug)]
 enum Phase {
-    /// Nobody opens it before `until`; why the last attempt failed.
+    /// No attempt starts before `until`. `why` is the last error.
     Closed {
         until: Time,
         why: String,
     },
     Opening,
-    /// The count of openings tells a connection from those before it.
+    /// The number distinguishes this connection from earlier ones.
     Open(RpcClient, u64),
 }
 
 #[derive(Debug)]
 struct State {
-    track: Track,
+    tracker: FailureTracker,
     backoff: Backoff,
-    /// Attempts that succeeded.
+    /// The number of successful connection attempts.
     opened: u64,
 }
 
@@ -165,14 +167,14 @@ pub(super) struct Connection {
 impl Connection {
     pub(super) fn new(target: Target, clock: TaskClock, seed: u64) -> Self {
         let (until, why) = (Time::ZERO, String::new());
-        let pause_max = target.pause_max;
+        let backoff_max = target.backoff_max;
         Connection {
             target,
             clock,
             phase: watch::Sender::new(Phase::Closed { until, why }),
             state: Mutex::new(State {
-                track: Track::default(),
-                backoff: Backoff::new(PAUSE_MIN, pause_max, seed),
+                tracker: FailureTracker::default(),
+                backoff: Backoff::new(BACKOFF_MIN, backoff_max, seed),
                 opened: 0,
             }),
         }
@@ -182,17 +184,17 @@ impl Connection {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The open connection; opens it, and waits for that no longer than `patience`.
+    /// Returns the open connection and its number. Connects if needed, and waits up to `timeout`.
     pub(super) async fn client(
         self: &Arc<Self>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(RpcClient, u64), Failure> {
         let mut changes = self.phase.subscribe();
-        if self.begins() {
+        if self.start_opening() {
             tokio::spawn(self.clone().open());
         }
         let is_decided = |phase: &Phase| !matches!(phase, Phase::Opening);
-        let decided = tokio::time::timeout(patience, changes.wait_for(is_decided)).await;
+        let decided = tokio::time::timeout(timeout, changes.wait_for(is_decided)).await;
         let phase = decided.map(|decided| decided.map(|phase| phase.clone()));
         match phase {
             Ok(Ok(Phase::Open(client, number))) => Ok((client, number)),
@@ -203,8 +205,9 @@ impl Connection {
         }
     }
 
-    /// Whether the caller is to open it: it is closed, and the pause is over.
-    fn begins(&self) -> bool {
+    /// Moves to `Opening` if there is no usable connection and the backoff has expired. Returns
+    /// whether it did, in which case the caller must connect.
+    fn start_opening(&self) -> bool {
         let now = self.clock.now();
         self.phase.send_if_modified(|phase| {
             let is_due = match phase {
@@ -221,11 +224,11 @@ impl Connection {
 
     async fn open(self: Arc<Self>) {
         let opened = self.target.open().await;
-        self.target.note(opened.as_ref().err());
+        self.target.record_problem(opened.as_ref().err());
         let phase = match opened {
             Ok(client) => {
                 let mut state = self.lock();
-                state.track.on_connected();
+                state.tracker.on_connected();
                 state.backoff.reset();
                 state.opened += 1;
                 Phase::Open(client, state.opened)
@@ -236,13 +239,13 @@ impl Connection {
     }
 
     fn closed(&self, why: String) -> Phase {
-        let pause = self.lock().backoff.next_pause();
-        tracing::debug!(addr = %self.target.addr, %why, ?pause, "cannot connect to a Raft peer");
-        let until = self.clock.now() + pause;
+        let delay = self.lock().backoff.next_delay();
+        tracing::debug!(addr = %self.target.addr, %why, ?delay, "cannot connect to a Raft peer");
+        let until = self.clock.now() + delay;
         Phase::Closed { until, why }
     }
 
-    /// Exchanges cards again if the connection is open, and closes it if the peer is refused.
+    /// Repeats IDENTIFY if the connection is open, and closes it if the peer is refused.
     pub(super) async fn identify_again(&self) {
         let phase = self.phase.borrow().clone();
         if let (Phase::Open(client, number), Some(identifier)) = (phase, &self.target.identifier) {
@@ -259,28 +262,29 @@ impl Connection {
         lock(&self.target.problem).clone()
     }
 
-    pub(super) fn on_answer(&self) {
-        self.lock().track.on_answer();
+    pub(super) fn on_response(&self) {
+        self.lock().tracker.on_response();
     }
 
-    /// Judges a call that failed, on the connection of this number if there was one, and gives that up if it is to be.
-    pub(super) fn on_failure(&self, failure: &Failure, number: Option<u64>) -> Verdict {
-        let verdict = self.lock().track.judge(failure);
-        if verdict.resets {
-            // The next call opens another one at once: a restarted peer is there already.
+    /// Classifies a failed call, and closes the connection with this number if the failure requires
+    /// it.
+    pub(super) fn on_failure(&self, failure: &Failure, number: Option<u64>) -> FailureHandling {
+        let handling = self.lock().tracker.classify(failure);
+        if handling.resets_connection {
+            // Reconnect without a backoff, because a restarted peer may already be listening.
             let (until, why) = (self.clock.now(), failure.to_string());
             self.phase.send_if_modified(|phase| {
-                let is_it = matches!(phase, Phase::Open(_, open) if Some(*open) == number);
-                if is_it {
+                let is_current = matches!(phase, Phase::Open(_, open) if Some(*open) == number);
+                if is_current {
                     *phase = Phase::Closed { until, why };
                 }
-                is_it
+                is_current
             });
         }
-        verdict
+        handling
     }
 
-    /// How it does; `None` while it is not open.
+    /// Returns the connection's health and the peer's HELLO, or `None` if it is not open.
     pub(super) fn health(&self) -> Option<(Health, Hello)> {
         match &*self.phase.borrow() {
             Phase::Open(client, _) => Some((client.health(), client.peer())),
@@ -288,14 +292,14 @@ impl Connection {
         }
     }
 
-    /// Has the peer give a sign of life, if it is open.
-    pub(super) fn prod(&self) {
+    /// Sends a ping if the connection is open.
+    pub(super) fn send_ping(&self) {
         if let Phase::Open(client, _) = &*self.phase.borrow() {
-            client.prod();
+            client.send_ping();
         }
     }
 
-    /// The number of the connection that is open.
+    /// Returns the number of the open connection.
     pub(super) fn open_number(&self) -> Option<u64> {
         match &*self.phase.borrow() {
             Phase::Open(_, number) => Some(*number),
@@ -304,7 +308,7 @@ impl Connection {
     }
 
     pub(super) fn missed(&self) -> u32 {
-        self.lock().track.missed()
+        self.lock().tracker.missed()
     }
 
     pub(super) fn opened(&self) -> u64 {

@@ -28,6 +28,7 @@ where
     ///
     /// # Cancel safety
     /// An election that has started continues.
+    #[doc(alias = "transfer_leadership")]
     pub async fn hand_over(&self, raft: &Raft<C>) -> Option<C::NodeId> {
         let (mut metrics, me) = (raft.server_metrics(), &self.shared.id);
         {
@@ -50,16 +51,16 @@ where
         timeout(limit, elected).await.ok().flatten()
     }
 
-    /// Never returns.
+    /// Asks a successor to campaign, at most once per heartbeat interval. Never returns.
     async fn nominate_while_leading(&self, raft: &Raft<C>) {
-        let pause = Duration::from_millis(raft.config().heartbeat_interval);
+        let delay = Duration::from_millis(raft.config().heartbeat_interval);
         loop {
             let is_ready = |metrics: &Metrics<C>| self.up_to_date(metrics).is_some();
             let ready = raft.metrics().wait_for(is_ready).await.map(|it| it.clone());
             if let Ok(metrics) = ready {
                 self.nominate(&metrics).await;
             }
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(delay).await;
         }
     }
 
@@ -114,15 +115,19 @@ where
         rounds: u8,
     ) -> Option<()> {
         let node = metrics.membership_config.membership().get_node(id)?;
-        let request = self.shared.head().request(&(&metrics.vote, rounds)).ok()?;
+        let request = self
+            .shared
+            .header()
+            .request(&(&metrics.vote, rounds))
+            .ok()?;
         let peer = self.shared.peer(id, &node.addr());
         let limit = self.shared.settings.election_max / 2;
         peer.call_while_alive(CAMPAIGN, request, limit).await.ok()
     }
 }
 
-/// openraft's leader refuses votes for one lease after its election. A successor that campaigned
-/// then would depose it without being elected.
+/// Waits for the end of the lease that follows this leader's election. openraft's leader refuses
+/// votes during it, so a successor would depose the leader without being elected.
 async fn wait_until_able_to_vote<C: RaftTypeConfig>(raft: &Raft<C>) {
     let lease = Duration::from_millis(raft.config().election_timeout_max);
     let age = raft.with_raft_state(|state| state.vote_last_modified().map(|at| at.elapsed()));

@@ -1,4 +1,4 @@
-//! [`RaftPeer`]: calls to one node, and what openraft is told of them.
+//! [`Peer`]: the connections to one node, and the calls on them.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -13,11 +13,11 @@ use serde::de::DeserializeOwned;
 
 use super::budget::Budget;
 use super::connection::{Connection, Target};
+use super::failure::Failure;
 use super::health::{ClassHealth, PeerHealth};
-use super::verdict::Failure;
 use crate::identify::REFUSED;
-use crate::latency::{FACTOR, Latency, Source};
-use crate::wire::read_answer;
+use crate::latency::{EXTENSION_FACTOR, Latency, Source};
+use crate::wire::decode_response;
 use openraft::RaftTypeConfig;
 use openraft::raft::AppendEntriesResponse;
 
@@ -29,7 +29,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection is not silent before this many RTTs have passed, which allows a retransmission.
 const SILENT_RTTS: u32 = 4;
 
-/// What a call is like: each class has a connection of its own.
+/// The kind of a call. Each class has its own connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Class {
     /// Votes and empty appends.
@@ -46,9 +46,9 @@ pub(super) struct Peer {
     /// In the order of [`Class`].
     connections: [Arc<Connection>; 3],
     pub(super) budget: Mutex<Budget>,
-    pub(super) commits: Mutex<Commits>,
+    pub(super) commits: Mutex<CommitNotifier>,
     faults: AtomicU64,
-    /// The loss of acknowledged entries has been logged.
+    /// Whether the warning that this peer lost acknowledged entries has been logged.
     pub(super) has_lost_entries: AtomicBool,
     pub(super) clock: TaskClock,
     pub(super) seed: u64,
@@ -117,19 +117,21 @@ impl Peer {
         srtt.unwrap_or_default()
     }
 
-    /// Returns `silence`, or more on a long path. A slow disk adds to it, because reconnecting
-    /// waits for writes.
+    /// Returns how long a connection may be silent: `silence`, or more on a long path. A slow disk
+    /// extends the limit, because reconnecting waits for disk writes.
     pub(super) fn silence_limit(&self, class: Class, silence: Duration) -> Duration {
-        silence.max(self.srtt(class) * SILENT_RTTS) + self.latency.election_extension() / FACTOR
+        silence.max(self.srtt(class) * SILENT_RTTS)
+            + self.latency.election_extension() / EXTENSION_FACTOR
     }
 
-    /// Records that the peer has stored what was sent at `sent`.
+    /// Records how long the peer took to store a vote or entries that were sent at `sent`.
     pub(super) fn record_write(&self, sent: Time) {
         let source = Source::Write(self.addr.clone());
         self.latency.record(source, self.clock.now() - sent);
     }
 
-    /// Whether nothing has come on this connection for so long, or it is not open.
+    /// Returns whether the connection is closed, or has received nothing within the silence limit
+    /// for `time`.
     pub(super) fn is_silent(&self, class: Class, time: Duration) -> bool {
         let health = self.connection(class).health();
         let evidence = health.and_then(|(health, _)| health.evidence);
@@ -145,30 +147,30 @@ impl Peer {
         }
     }
 
-    /// Calls, and waits no longer than `patience` for connection and answer.
+    /// Makes a call. `timeout` covers both connecting and the response.
     pub(super) async fn call<T: DeserializeOwned>(
         &self,
         class: Class,
         method: u16,
         body: Bytes,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<T, (Failure, Option<u64>)> {
         let begun = self.clock.now();
         let connection = self.connection(class);
-        let opened = connection.client(patience).await;
+        let opened = connection.client(timeout).await;
         let (client, number) = opened.map_err(|failure| (failure, None))?;
         let called = self.clock.now();
-        let left = patience.saturating_sub(called - begun);
+        let left = timeout.saturating_sub(called - begun);
         let options = CallOptions {
             timeout: Some(left),
             ..CallOptions::default()
         };
-        let answered = client.call_with(method, body, &options).await;
-        let answer = answered.map_err(|error| {
+        let result = client.call_with(method, body, &options).await;
+        let body = result.map_err(|error| {
             let heard = was_heard(&client, self.clock.now() - called);
             (Failure::of(error, heard), Some(number))
         })?;
-        self.read(class, number, answer)
+        self.decode(class, number, body)
     }
 
     /// Calls on the control connection, and waits while the peer's transport responds, because its
@@ -188,94 +190,99 @@ impl Peer {
         let called = self.clock.now();
         let mut call = std::pin::pin!(client.call_with(method, body, &options));
         let mut is_late = false;
-        let answered = loop {
+        let result = loop {
             let limit = self.silence_limit(Class::Control, silence);
-            let asked = self.clock.now();
+            let wait_start = self.clock.now();
             if is_late {
-                client.prod();
+                client.send_ping();
             }
             match tokio::time::timeout(limit, &mut call).await {
-                Ok(answered) => break answered,
-                Err(_) if was_heard(&client, self.clock.now() - asked) => {}
-                Err(_) => return Err((Failure::Late { heard: false }, Some(number))),
+                Ok(result) => break result,
+                Err(_) if was_heard(&client, self.clock.now() - wait_start) => {}
+                Err(_) => return Err((Failure::TimedOut { heard: false }, Some(number))),
             }
             is_late = true;
         };
-        let answer = answered.map_err(|error| (Failure::of(error, true), Some(number)))?;
+        let body = result.map_err(|error| (Failure::of(error, true), Some(number)))?;
         // The call includes waits for the disk, and the smoothed RTT lags when a path gets shorter.
         let rtt = self.srtt(Class::Control).min(self.clock.now() - called);
         self.latency.record(Source::Path(self.addr.clone()), rtt);
-        self.read(Class::Control, number, answer)
+        self.decode(Class::Control, number, body)
     }
 
-    /// Reads an answer, and takes note of it.
-    pub(super) fn read<T: DeserializeOwned>(
+    /// Decodes a response, and updates the failure counters.
+    pub(super) fn decode<T: DeserializeOwned>(
         &self,
         class: Class,
         number: u64,
-        answer: Bytes,
+        body: Bytes,
     ) -> Result<T, (Failure, Option<u64>)> {
-        match read_answer(answer) {
+        match decode_response(body) {
             Ok(Ok(response)) => {
-                self.connection(class).on_answer();
+                self.connection(class).on_response();
                 Ok(response)
             }
             Ok(Err(fault)) => {
                 self.faults.fetch_add(1, Ordering::Relaxed);
                 Err((Failure::Fault(fault), Some(number)))
             }
-            Err(error) => Err((Failure::Garbled(error.to_string()), Some(number))),
+            Err(error) => Err((Failure::Malformed(error.to_string()), Some(number))),
         }
     }
 }
 
-/// Whether anything came from the peer within this time, an acknowledgement at least.
+/// Returns whether any packet, even an ACK, arrived from the peer within this time.
 pub(super) fn was_heard(client: &RpcClient, within: Duration) -> bool {
     let evidence = client.health().evidence;
     let since_heard = evidence.and_then(|evidence| evidence.since_heard);
     since_heard.is_some_and(|since| since <= within)
 }
 
-/// The least time between two commit notifications. Under load, the next append carries the news
-/// sooner, and no notification is needed.
+/// The minimum time between two commit notifications. Under load, the next append carries the
+/// commit index sooner, and no notification is needed.
 const NOTIFY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The commit notification that a peer has not been sent yet. Only the latest is kept.
 #[derive(Debug, Default)]
-pub(super) struct Commits {
+pub(super) struct CommitNotifier {
     pub(super) next: Option<Bytes>,
-    /// Something was committed during the current interval.
+    /// Whether anything was committed during the current interval.
     is_busy: bool,
-    is_telling: bool,
+    is_notifying: bool,
 }
 
 impl Peer {
-    /// Tells the peer, some time soon. If it does not get there, the next heartbeat says the same.
-    pub(super) fn tell<C: RaftTypeConfig>(self: &Arc<Self>, body: Bytes, patience: Duration) {
+    /// Sends a commit notification in the background. If it is lost, the next heartbeat carries the
+    /// same commit index.
+    pub(super) fn notify_commit<C: RaftTypeConfig>(
+        self: &Arc<Self>,
+        body: Bytes,
+        timeout: Duration,
+    ) {
         let mut commits = lock(&self.commits);
         (commits.next, commits.is_busy) = (Some(body), true);
-        if !std::mem::replace(&mut commits.is_telling, true) {
-            tokio::spawn(self.clone().tell_all::<C>(patience));
+        if !std::mem::replace(&mut commits.is_notifying, true) {
+            tokio::spawn(self.clone().run_commit_notifier::<C>(timeout));
         }
     }
 
-    async fn tell_all<C: RaftTypeConfig>(self: Arc<Self>, patience: Duration) {
+    async fn run_commit_notifier<C: RaftTypeConfig>(self: Arc<Self>, timeout: Duration) {
         loop {
             let next = {
                 let mut commits = lock(&self.commits);
-                commits.is_telling = std::mem::take(&mut commits.is_busy);
-                if !commits.is_telling {
+                commits.is_notifying = std::mem::take(&mut commits.is_busy);
+                if !commits.is_notifying {
                     return;
                 }
                 commits.next.take()
             };
-            let pause = tokio::time::sleep(NOTIFY_INTERVAL);
+            let delay = tokio::time::sleep(NOTIFY_INTERVAL);
             if let Some(body) = next {
-                // Heartbeats find out if the peer does not answer.
-                let told = self.call(Class::Control, APPEND, body, patience).await;
-                let _: Result<AppendEntriesResponse<C::NodeId>, _> = told;
+                // Ignore the result, because heartbeats detect an unresponsive peer.
+                let result = self.call(Class::Control, APPEND, body, timeout).await;
+                let _: Result<AppendEntriesResponse<C::NodeId>, _> = result;
             }
-            pause.await;
+            delay.await;
         }
     }
 }

@@ -1,6 +1,6 @@
-//! A whole snapshot as one streamed call: vote and meta, the data piece by piece, a checksum, and one answer.
+//! Sends a snapshot as one streaming call: the vote and metadata, the data chunks, and a checksum.
 //!
-//! Its time is that of its progress: it may take hours, but never stands still for longer than `idle`.
+//! The transfer has no overall deadline, but fails if it makes no progress for `idle`.
 
 use std::io::{self, SeekFrom};
 use std::pin::pin;
@@ -13,166 +13,171 @@ use openraft::{NodeId, RaftTypeConfig, Snapshot, StorageError, StorageIOError, V
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncSeekExt};
 use tokio::time::timeout;
 
+use super::failure::Failure;
 use super::peer::was_heard;
-use super::verdict::Failure;
-use crate::wire::{End, Head, SNAPSHOT};
+use crate::wire::{Header, SNAPSHOT, Trailer};
 
-/// Bytes of one piece, and of one read: a file has another thread do each, which costs little beside so much.
-const PIECE_BYTES: usize = 1 << 20;
-/// How often it is looked whether more of it has arrived, within the time for its installation.
-const LOOKS: u32 = 16;
-/// What counts as more of it: pings arrive, too, and come to less in that time.
-const LEAST_BYTES: u64 = 1 << 10;
-/// Bytes of the answer: a vote, or a fault's text.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+/// The size of one chunk and one read. Each file read runs on another thread, and this size
+/// amortizes that cost.
+const CHUNK_BYTES: usize = 1 << 20;
+/// How many times progress is polled within the timeout for the response.
+const PROGRESS_POLLS: u32 = 16;
+/// The fewest bytes that count as progress. Pings are delivered too, but amount to less than this.
+const PROGRESS_BYTES_MIN: u64 = 1 << 10;
+/// The size limit of the response, which is a vote or an error message.
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sending {
-    pub(super) head: Head,
-    /// How long it may stand still.
+pub(super) struct SendOptions {
+    pub(super) header: Header,
+    /// How long the transfer may stall.
     pub(super) idle: Duration,
-    /// How long the receiver may take once he has all of it.
+    /// How long the receiver may take to respond once it has the whole snapshot.
     pub(super) install: Duration,
 }
 
-/// Why a snapshot did not get there.
+/// An error from sending a snapshot.
 #[derive(Debug)]
-pub(super) enum Stopped<N: NodeId> {
-    /// It cannot be read here.
+pub(super) enum SendError<N: NodeId> {
+    /// The local snapshot cannot be read.
     Storage(Box<StorageError<N>>),
-    /// The call failed, on this connection.
+    /// The call failed, on the connection with this number.
     Call(Failure, Option<u64>),
 }
 
-/// Sends a snapshot, and returns the answer.
+/// Sends a snapshot, and returns the encoded response.
 pub(super) async fn send<C: RaftTypeConfig>(
     client: &RpcClient,
-    sending: Sending,
+    sending: SendOptions,
     vote: Vote<C::NodeId>,
     snapshot: Snapshot<C>,
-) -> Result<Bytes, Stopped<C::NodeId>>
+) -> Result<Bytes, SendError<C::NodeId>>
 where
     C::SnapshotData: AsyncRead + AsyncSeek + Unpin,
 {
     let call = client.call_streaming(SNAPSHOT, &CallOptions::default());
-    let (writer, reader) = call.map_err(|error| Stopped::Call(Failure::of(error, true), None))?;
-    // There is room again with each frame of 16 KiB that leaves: 13 kbit/s are enough, with 10 s.
-    let mut writer = writer.with_patience(sending.idle);
+    let (writer, reader) = call.map_err(|error| SendError::Call(Failure::of(error, true), None))?;
+    // Each 16 KiB frame that is sent counts as progress, so a 10 s timeout needs only 13 kbit/s.
+    let mut writer = writer.with_timeout(sending.idle);
     let signature = snapshot.meta.signature();
     let unreadable = |error: io::Error| {
         let error = StorageIOError::read_snapshot(Some(signature.clone()), &error);
-        Stopped::Storage(Box::new(error.into()))
+        SendError::Storage(Box::new(error.into()))
     };
-    let head = begin(sending.head, &(&vote, &snapshot.meta))
+    let header = encode_preamble(sending.header, &(&vote, &snapshot.meta))
         .map_err(|error| unreadable(io::Error::other(error)))?;
     let mut data = snapshot.snapshot;
     data.seek(SeekFrom::Start(0)).await.map_err(&unreadable)?;
     tracing::debug!(id = snapshot.meta.snapshot_id, "sending a snapshot");
-    let sent = put(&mut writer, head.into(), &mut data).await;
+    let sent = write_body(&mut writer, header.into(), &mut data).await;
     let sent = sent.map_err(&unreadable)?;
-    let patience = match &sent {
+    let limit = match &sent {
         Ok(()) => {
             tracing::debug!(id = snapshot.meta.snapshot_id, "sent a snapshot");
             writer.finish();
             sending.install
         }
         Err(error) if error.kind() == io::ErrorKind::TimedOut => {
-            return Err(Stopped::Call(broken(error), None));
+            return Err(SendError::Call(broken(error), None));
         }
-        // Who wants no more of it has said why.
+        // The receiver has stopped reading, and its response gives the reason.
         Err(_) => sending.idle,
     };
-    match answer(client, reader, patience).await {
-        Some(Ok(answer)) => Ok(answer),
-        Some(Err(error)) => Err(Stopped::Call(Failure::of(error, true), None)),
+    match await_response(client, reader, limit).await {
+        Some(Ok(response)) => Ok(response),
+        Some(Err(error)) => Err(SendError::Call(Failure::of(error, true), None)),
         None => {
             let late = RpcError::Deadline {
                 maybe_executed: true,
             };
-            let heard = was_heard(client, patience);
-            Err(Stopped::Call(Failure::of(late, heard), None))
+            let heard = was_heard(client, limit);
+            Err(SendError::Call(Failure::of(late, heard), None))
         }
     }
 }
 
-/// Waits for the answer; `None` if none comes within `patience` after the last of the snapshot did. What is under way when the last piece
-/// is handed over, a megabyte and more, takes a slow path longer than that.
-async fn answer(
+/// Waits for the response, or returns `None` after `limit` without progress.
+///
+/// A megabyte or more can still be in flight after the last write, so the timeout restarts whenever
+/// more data reaches the peer.
+async fn await_response(
     client: &RpcClient,
     reader: BodyReader,
-    patience: Duration,
+    limit: Duration,
 ) -> Option<Result<Bytes, RpcError>> {
-    let mut answer = pin!(reader.read_whole(ANSWER_BYTES_MAX));
-    let (mut before, mut looks) = (arrived(client), 0);
-    while looks < LOOKS {
-        if let Ok(answer) = timeout(patience / LOOKS, &mut answer).await {
-            return Some(answer);
+    let mut response = pin!(reader.read_whole(RESPONSE_BYTES_MAX));
+    let (mut before, mut polls) = (delivered_bytes(client), 0);
+    while polls < PROGRESS_POLLS {
+        if let Ok(response) = timeout(limit / PROGRESS_POLLS, &mut response).await {
+            return Some(response);
         }
-        looks += 1;
-        let now = arrived(client);
-        if now >= before + LEAST_BYTES {
-            (before, looks) = (now, 0);
+        polls += 1;
+        let now = delivered_bytes(client);
+        if now >= before + PROGRESS_BYTES_MIN {
+            (before, polls) = (now, 0);
         }
     }
     None
 }
 
-/// Bytes of all that was said on this connection that have reached the peer.
-fn arrived(client: &RpcClient) -> u64 {
+/// Returns the total bytes that have reached the peer on this connection.
+fn delivered_bytes(client: &RpcClient) -> u64 {
     let evidence = client.health().evidence.unwrap_or_default();
     evidence.read + evidence.unread
 }
 
-/// Head, and the length of what describes the snapshot, and that.
-fn begin(head: Head, meta: &impl serde::Serialize) -> Result<Vec<u8>, String> {
+/// Encodes the request header and the length-prefixed snapshot metadata.
+fn encode_preamble(header: Header, meta: &impl serde::Serialize) -> Result<Vec<u8>, String> {
     let meta = postcard::to_stdvec(meta).map_err(|error| error.to_string())?;
-    let mut bytes = head.encode().to_vec();
+    let mut bytes = header.encode().to_vec();
     bytes.put_u32(u32::try_from(meta.len()).map_err(|error| error.to_string())?);
     bytes.extend_from_slice(&meta);
     Ok(bytes)
 }
 
-/// Hands all of it over, each piece while the next one is read. The outer error is the data's, the inner one the call's.
-async fn put(
+/// Sends the header, data and trailer, reading each chunk while the previous one is sent. The outer
+/// error is from reading, and the inner one from sending.
+async fn write_body(
     writer: &mut BodyWriter,
-    head: Bytes,
+    header: Bytes,
     data: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<io::Result<()>> {
-    let mut end = End {
+    let mut trailer = Trailer {
         crc32c: 0,
         bytes: 0,
     };
-    let mut next = Some(head);
-    while let Some(piece) = next {
-        let (read, sent) = tokio::join!(read_piece(data, &mut end), writer.send(piece));
+    let mut next = Some(header);
+    while let Some(chunk) = next {
+        let (read, sent) = tokio::join!(read_chunk(data, &mut trailer), writer.send(chunk));
         next = read?;
         if sent.is_err() {
             return Ok(sent);
         }
     }
-    Ok(writer.send(Bytes::copy_from_slice(&end.encode())).await)
+    Ok(writer.send(Bytes::copy_from_slice(&trailer.encode())).await)
 }
 
-/// The next piece behind its length, counted; `None` after the last.
-async fn read_piece(
+/// Reads the next chunk with a length prefix, and adds it to the trailer's checksum and count.
+/// Returns `None` at the end of the data.
+async fn read_chunk(
     data: &mut (impl AsyncRead + Unpin),
-    end: &mut End,
+    trailer: &mut Trailer,
 ) -> io::Result<Option<Bytes>> {
-    let mut piece = Vec::with_capacity(4 + PIECE_BYTES);
-    piece.put_u32(0);
+    let mut chunk = Vec::with_capacity(4 + CHUNK_BYTES);
+    chunk.put_u32(0);
     let len = data
-        .take(PIECE_BYTES as u64)
-        .read_to_end(&mut piece)
+        .take(CHUNK_BYTES as u64)
+        .read_to_end(&mut chunk)
         .await?;
-    (&mut piece[..4]).put_u32(u32::try_from(len).expect("a piece is short"));
-    end.add(&piece[4..]);
-    Ok((len > 0).then(|| piece.into()))
+    (&mut chunk[..4]).put_u32(u32::try_from(len).expect("a chunk length fits in u32"));
+    trailer.add(&chunk[4..]);
+    Ok((len > 0).then(|| chunk.into()))
 }
 
-/// A stream that ended before it should.
+/// Converts an error from writing the request body.
 pub(super) fn broken(error: &io::Error) -> Failure {
     match error.kind() {
-        io::ErrorKind::TimedOut => Failure::Late { heard: false },
+        io::ErrorKind::TimedOut => Failure::TimedOut { heard: false },
         _ => Failure::Broken(error.to_string()),
     }
 }

@@ -1,7 +1,8 @@
-//! Nodes as processes of their own, which are killed, stopped, cut off and replaced while clients work.
+//! Tests nodes in separate processes that are killed, paused, partitioned and replaced under load.
 //!
-//! `KV_ROUNDS=100 cargo test --release --test kv r4 -- --nocapture` kills a hundred leaders and prints how long nobody was served;
-//! `KV_FAST=1` does it with the times of `RaftProfile::fast`. `KV_SOAK=3600 cargo test --release --test kv r22 -- --nocapture` works for an hour.
+//! * `KV_ROUNDS=100 cargo test --release --test kv r4 -- --nocapture` kills a hundred leaders and
+//!   prints how long the cluster was unavailable. `KV_FAST=1` selects `RaftProfile::fast`.
+//! * `KV_SOAK=3600 cargo test --release --test kv r22 -- --nocapture` runs the load for an hour.
 
 mod load;
 mod nodes;
@@ -20,71 +21,71 @@ use tokio::time::Instant;
 
 use self::load::Load;
 use self::nodes::Processes;
-use crate::cluster::{CLUSTER, PATIENCE, work};
+use crate::cluster::{CLUSTER, STEP_TIMEOUT, work};
 use crate::history::Recorder;
-use crate::judges::is_linearizable;
+use crate::linearizability::is_linearizable;
 
 const ROUNDS: &str = "KV_ROUNDS";
 const SOAK: &str = "KV_SOAK";
-/// Writes that are acknowledged between two ends of leaders.
+/// The number of acknowledged writes between two leader kills.
 const WRITES_BETWEEN: usize = 200;
-/// Writes that show that the cluster works.
-const SOME: usize = 20;
+/// The number of writes that show that the cluster works.
+const FEW_WRITES: usize = 20;
 
-/// Runs a test that would wait for ever for a cluster that does not recover.
+/// Runs a test with a timeout, because it would hang if the cluster did not recover.
 fn run(test: impl Future<Output = ()>) {
-    let limited = async { tokio::time::timeout(4 * PATIENCE, test).await };
+    let limited = async { tokio::time::timeout(4 * STEP_TIMEOUT, test).await };
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(limited).expect("the cluster recovers");
 }
 
 #[test]
-fn r4_k1_leaders_are_killed_under_load_and_nothing_that_was_acknowledged_is_lost() {
+fn r4_k1_killing_leaders_loses_no_acknowledged_write() {
     let rounds = env::var(ROUNDS).map_or(2, |rounds| rounds.parse().unwrap());
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let mut processes = Processes::start(3);
         let mut load = Load::begin(&processes).await;
         let mut gaps = Vec::new();
         for _ in 0..rounds {
-            load.go_on(WRITES_BETWEEN).await;
+            load.wait_for_writes(WRITES_BETWEEN).await;
             let leads = processes.leader(&load.client).await;
             let killed = Instant::now();
             processes.kill(leads);
-            load.go_on(SOME).await;
+            load.wait_for_writes(FEW_WRITES).await;
             gaps.push(load.gap(killed));
             processes.restart(leads);
         }
-        load.judge().await;
+        load.stop_and_verify().await;
         gaps.sort_unstable();
         let [p50, p99] = [50, 99].map(|at| gaps[(gaps.len() * at).div_ceil(100).max(1) - 1]);
-        println!("{rounds} leaders killed, nobody was served for: p50 {p50:.3?}, p99 {p99:.3?}");
+        println!("{rounds} leaders killed, unavailable for: p50 {p50:.3?}, p99 {p99:.3?}");
     });
 }
 
 #[test]
-fn r5_r6_all_are_killed_at_once_and_then_one_after_the_other() {
+fn r5_r6_cluster_survives_full_and_rolling_restarts() {
     for count in [3, 5] {
         run(async {
             let mut processes = Processes::start(count);
             let mut load = Load::begin(&processes).await;
-            load.go_on(SOME).await;
+            load.wait_for_writes(FEW_WRITES).await;
             (0..count).for_each(|at| processes.kill(at));
             (0..count).for_each(|at| processes.restart(at));
-            load.go_on(SOME).await;
+            load.wait_for_writes(FEW_WRITES).await;
             for at in 0..count {
                 processes.kill(at);
-                load.go_on(SOME).await;
+                load.wait_for_writes(FEW_WRITES).await;
                 processes.restart(at);
-                processes.catches_up(at, &load.client).await;
+                processes.wait_caught_up(at, &load.client).await;
             }
-            load.judge().await;
+            load.stop_and_verify().await;
         });
     }
 }
 
-/// The leader is not heard; it hears nobody; it reaches one of the other four alone.
+/// In turn, the leader cannot send, cannot receive, and reaches only one of the other four nodes.
 #[test]
-fn r8_r10_r20_five_go_on_when_links_of_the_leader_fail_and_it_catches_up() {
+fn r8_r10_r20_cluster_survives_leader_link_failures() {
     run(async {
         let cuts = Cuts::default();
         let processes = Processes::behind_relays(5, &cuts);
@@ -99,17 +100,17 @@ fn r8_r10_r20_five_go_on_when_links_of_the_leader_fail_and_it_catches_up() {
                 "deaf" => cuts.one_way(&others, &leader),
                 _ => cuts.between(&leader, &others[1..]),
             }
-            load.go_on(SOME).await;
+            load.wait_for_writes(FEW_WRITES).await;
             cuts.heal();
-            processes.catches_up(leads, &load.client).await;
+            processes.wait_caught_up(leads, &load.client).await;
         }
-        load.judge().await;
+        load.stop_and_verify().await;
     });
 }
 
-/// The clients were told of none of those that are left.
+/// At the end, none of the clients' seed addresses belongs to a member.
 #[test]
-fn r12_all_three_are_replaced_one_by_one_under_load() {
+fn r12_all_processes_are_replaced_under_load() {
     run(async {
         let mut processes = Processes::start(3);
         let mut load = Load::begin(&processes).await;
@@ -118,28 +119,28 @@ fn r12_all_three_are_replaced_one_by_one_under_load() {
             processes.add();
             let address = &processes.addresses[old + 3];
             client.add_learner(new, address).await.unwrap();
-            processes.catches_up(old + 3, &load.client).await;
+            processes.wait_caught_up(old + 3, &load.client).await;
             load.sync_members().await;
             let voters = (new - 2..=new).collect();
             client.change_membership(voters).await.unwrap();
             processes.kill(old);
-            load.go_on(SOME).await;
+            load.wait_for_writes(FEW_WRITES).await;
         }
-        load.judge().await;
+        load.stop_and_verify().await;
     });
 }
 
 #[test]
-fn k2_of_a_hundred_that_swap_one_wins_and_none_at_the_next_leader() {
+fn k2_exactly_one_cas_succeeds_across_failover() {
     run(async {
         let mut processes = Processes::start(3);
         let mut clients = Vec::new();
         for _ in 0..100 {
             clients.push(processes.client().await);
         }
-        let judge = clients[0].clone();
-        judge.put("prize", "nobody").await.unwrap();
-        let leads = processes.leader(&judge).await;
+        let observer = clients[0].clone();
+        observer.put("prize", "nobody").await.unwrap();
+        let leads = processes.leader(&observer).await;
         let swap = async |(number, client): (usize, KvClient)| {
             let expect = Expect::Value("nobody".into());
             let swapped = client.cas("prize", expect, Some(number.to_string().into()));
@@ -150,14 +151,18 @@ fn k2_of_a_hundred_that_swap_one_wins_and_none_at_the_next_leader() {
         processes.kill(leads);
         winners.extend(racing.join_all().await.into_iter().flatten());
         assert_eq!(winners.len(), 1, "{winners:?}");
-        let prize = judge.get("prize", Consistency::Linearizable).await.unwrap();
+        let prize = observer
+            .get("prize", Consistency::Linearizable)
+            .await
+            .unwrap();
         assert_eq!(prize.unwrap().value, winners[0].to_string());
     });
 }
 
-/// It has slept through an election, and does not know. Asked alone, it has the newest value or none.
+/// The leader is paused during an election and does not know of it. A client that contacts only
+/// this node must get the newest value or an error.
 #[test]
-fn r11_a_stopped_leader_that_goes_on_answers_nothing_stale() {
+fn r11_resumed_leader_process_serves_no_stale_read() {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let processes = Processes::start(3);
         let client = processes.client().await;
@@ -165,35 +170,36 @@ fn r11_a_stopped_leader_that_goes_on_answers_nothing_stale() {
         let leads = processes.leader(&client).await;
         let mut config = ClientConfig::new(CLUSTER);
         config.timeout = Duration::from_secs(5);
-        let alone = vec![processes.addresses[leads].clone()];
-        let alone = KvClient::without_session(alone, config).unwrap();
-        alone.get("a", Consistency::Linearizable).await.unwrap();
+        let isolated = vec![processes.addresses[leads].clone()];
+        let isolated = KvClient::without_session(isolated, config).unwrap();
+        isolated.get("a", Consistency::Linearizable).await.unwrap();
         processes.signal(leads, "-STOP");
         client.put("a", "new").await.unwrap();
         processes.signal(leads, "-CONT");
-        match alone.get("a", Consistency::Linearizable).await {
+        match isolated.get("a", Consistency::Linearizable).await {
             Ok(found) => assert_eq!(found.unwrap().value, "new"),
-            Err(error) => println!("it says so: {error}"),
+            Err(error) => println!("the read failed: {error}"),
         }
     });
 }
 
-/// R7, K7 with real sockets: the leader alone on its side answers what is old and says so, or nothing; the others go on without it.
+/// The isolated leader serves eventual reads but no linearizable ones, while the other nodes
+/// continue. This also covers scenario K7 in CONTRIBUTING.md with real sockets.
 #[test]
-fn r7_a_leader_that_is_cut_off_is_replaced_and_what_was_acknowledged_stays() {
+fn r7_partitioned_leader_is_replaced_without_data_loss() {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let cuts = Cuts::default();
         let processes = Processes::behind_relays(3, &cuts);
         let client = processes.client().await;
-        let (recorder, ends) = (Recorder::default(), Arc::new(AtomicBool::new(false)));
-        let working = work(processes.client().await, recorder.clone(), ends.clone(), 7);
+        let (recorder, stop) = (Recorder::default(), Arc::new(AtomicBool::new(false)));
+        let working = work(processes.client().await, recorder.clone(), stop.clone(), 7);
         let working = tokio::spawn(working);
         for round in 0..3 {
             client.put("round", round.to_string()).await.unwrap();
             let leads = processes.leader(&client).await;
             let mut others = processes.listen.clone();
-            let alone = others.remove(leads);
-            cuts.between(&[alone], &others);
+            let isolated = others.remove(leads);
+            cuts.between(&[isolated], &others);
             let next = format!("{round}, without it");
             client.put("round", next.clone()).await.unwrap();
             let mut config = ClientConfig::new(CLUSTER);
@@ -208,7 +214,7 @@ fn r7_a_leader_that_is_cut_off_is_replaced_and_what_was_acknowledged_stays() {
             let found = client.get("round", Consistency::Linearizable).await;
             assert_eq!(found.unwrap().unwrap().value, next);
         }
-        ends.store(true, Ordering::Relaxed);
+        stop.store(true, Ordering::Relaxed);
         working.await.unwrap();
         for (key, history) in &recorder.histories() {
             assert!(is_linearizable(history), "{key}: {history:#?}");
@@ -216,7 +222,7 @@ fn r7_a_leader_that_is_cut_off_is_replaced_and_what_was_acknowledged_stays() {
     });
 }
 
-/// Memory that a process has resident, KiB.
+/// Returns a process's resident memory in KiB.
 fn resident(process: &Child) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", process.id())).unwrap();
     let line = status.lines().find(|line| line.starts_with("VmRSS:"));
@@ -225,9 +231,9 @@ fn resident(process: &Child) -> u64 {
 }
 
 /// Overwrites a thousand records again and again.
-async fn overwrite(client: KvClient, ends: Arc<AtomicBool>) -> usize {
+async fn overwrite(client: KvClient, stop: Arc<AtomicBool>) -> usize {
     let mut written = 0;
-    while !ends.load(Ordering::Relaxed) {
+    while !stop.load(Ordering::Relaxed) {
         let key = format!("soak/{}", written % 1_000);
         client.put(key, vec![b'x'; 100]).await.unwrap();
         written += 1;
@@ -235,7 +241,8 @@ async fn overwrite(client: KvClient, ends: Arc<AtomicBool>) -> usize {
     written
 }
 
-/// Snapshots are taken and logs purged all the while: what a node holds in the second half is what it held in the first.
+/// Snapshots and log purges run throughout. Each node's peak memory in the second half must be
+/// close to that in the first.
 #[test]
 #[cfg(target_os = "linux")]
 fn r22_memory_stays_flat_under_load() {
@@ -244,10 +251,10 @@ fn r22_memory_stays_flat_under_load() {
         .unwrap()
         .block_on(async move {
             let processes = Processes::start(3);
-            let ends = Arc::new(AtomicBool::new(false));
+            let stop = Arc::new(AtomicBool::new(false));
             let mut clients = JoinSet::new();
             for _ in 0..8 {
-                clients.spawn(overwrite(processes.client().await, ends.clone()));
+                clients.spawn(overwrite(processes.client().await, stop.clone()));
             }
             let mut most = [[0_u64; 3]; 2];
             for tenth in 0..10 {
@@ -259,7 +266,7 @@ fn r22_memory_stays_flat_under_load() {
                     .zip(now)
                     .for_each(|(most, now)| *most = now.max(*most));
             }
-            ends.store(true, Ordering::Relaxed);
+            stop.store(true, Ordering::Relaxed);
             let written: usize = clients.join_all().await.into_iter().sum();
             println!("{written} writes");
             for (first, second) in most[0].iter().zip(most[1]) {

@@ -1,6 +1,6 @@
-//! R14: what the log does when the disk fails. Nothing that was acknowledged may be lost, and what is damaged is not taken for whole.
+//! Disk faults (R14): the log never loses acknowledged data, and always detects corruption.
 
-use aqueduct_raft::{LogConfig, OpenError, Place, RedbLog};
+use aqueduct_raft::{CorruptionLocation, LogConfig, OpenError, RedbLog};
 use aqueduct_testkit::random::Random;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::testing::log_id;
@@ -15,7 +15,7 @@ fn open(disk: &FaultyDisk) -> Result<RedbLog<Types>, OpenError> {
     RedbLog::open_backend(disk.clone(), Some(disk.clone()), &identity(1), &config)
 }
 
-/// What a log should hold.
+/// The expected contents of a log.
 #[derive(Clone, Copy, Debug, Default)]
 struct Model {
     term: u64,
@@ -24,7 +24,7 @@ struct Model {
 }
 
 impl Model {
-    /// Does something to the log; afterwards the log has answered for all of it.
+    /// Applies a random operation to the model and the log, and waits for its acknowledgement.
     async fn step(&mut self, log: &mut RedbLog<Types>, random: &mut Random) {
         match random.below(8) {
             0 => {
@@ -48,8 +48,8 @@ impl Model {
         }
     }
 
-    /// The log holds this. A purge may be forgotten: it frees room, and promises nothing.
-    async fn assert_held(self, log: &mut RedbLog<Types>) {
+    /// Asserts that the log matches the model. A purge may be lost, because it is not durable.
+    async fn assert_matches(self, log: &mut RedbLog<Types>) {
         let vote = log.read_vote().await.unwrap();
         assert_eq!(vote.unwrap_or_default().leader_id().term, self.term);
         let state = log.get_log_state().await.unwrap();
@@ -62,7 +62,7 @@ impl Model {
 }
 
 #[test]
-fn r14_torn_writes_lose_nothing_that_was_acknowledged() {
+fn r14_torn_writes_lose_no_acknowledged_data() {
     for seed in 0..60 {
         println!("seed {seed}");
         block_on(async {
@@ -73,16 +73,16 @@ fn r14_torn_writes_lose_nothing_that_was_acknowledged() {
                 for _ in 0..random.below(30) {
                     model.step(&mut log, &mut random).await;
                 }
-                // The power goes in the midst of the next write, of which nobody has been told.
-                let mut dying = model;
+                // Power fails either just before or just after the next write.
+                let mut next_model = model;
                 let before = disk.crashed(&mut random);
-                dying.step(&mut log, &mut random).await;
-                let power_goes_between = random.happens(0.5);
+                next_model.step(&mut log, &mut random).await;
+                let fails_before_write = random.happens(0.5);
                 let after = disk.crashed(&mut random);
-                (disk, model) = if power_goes_between {
+                (disk, model) = if fails_before_write {
                     (before, model)
                 } else {
-                    (after, dying)
+                    (after, next_model)
                 };
                 drop(log);
                 model.purged = reopened(&disk, model).await;
@@ -91,16 +91,16 @@ fn r14_torn_writes_lose_nothing_that_was_acknowledged() {
     }
 }
 
-/// Opens the disk and looks whether the model's content is there. How much of it is purged.
+/// Reopens the log, checks it against the model, and returns the number of purged entries.
 async fn reopened(disk: &FaultyDisk, model: Model) -> u64 {
     let mut log = open(disk).unwrap();
-    model.assert_held(&mut log).await;
+    model.assert_matches(&mut log).await;
     let state = log.get_log_state().await.unwrap();
     state.last_purged_log_id.map_or(0, |id| id.index + 1)
 }
 
 #[test]
-fn r14_a_vote_that_was_answered_survives_a_crash_right_after() {
+fn r14_acknowledged_vote_survives_immediate_crash() {
     for seed in 0..50 {
         println!("seed {seed}");
         block_on(async {
@@ -118,7 +118,7 @@ fn r14_a_vote_that_was_answered_survives_a_crash_right_after() {
     }
 }
 
-/// A disk on which a log was closed, and one on which it was not.
+/// Returns two disks with the same log: one after a clean close, and one after a crash.
 fn disks_with_a_log() -> [FaultyDisk; 2] {
     block_on(async {
         let closed = FaultyDisk::default();
@@ -140,47 +140,47 @@ fn flipped(disk: &FaultyDisk, at: usize, bit: usize) -> FaultyDisk {
 }
 
 #[test]
-fn r14_a_bit_flip_in_a_committed_entry_refuses_to_start_and_says_where() {
+fn r14_corrupt_entry_fails_open_with_location() {
     let [closed, crashed] = disks_with_a_log();
     for index in [0, 7, 150, 199, 209] {
         for disk in [&closed, &crashed] {
             let bytes = disk.bytes();
             let wanted = content(index);
-            let places: Vec<_> = (0..bytes.len() - wanted.len())
+            let offsets: Vec<_> = (0..bytes.len() - wanted.len())
                 .filter(|at| bytes[*at..].starts_with(wanted.as_bytes()))
                 .collect();
-            assert!(!places.is_empty(), "entry {index} lies on the disk");
-            // Copies that older commits have left behind are damaged, too.
+            assert!(!offsets.is_empty(), "entry {index} is on the disk");
+            // Corrupt every copy of the entry, including those left by older commits.
             let mut bytes = bytes;
-            for at in places {
+            for at in offsets {
                 bytes[at + 9] ^= 0x10;
             }
-            let error = open(&FaultyDisk::holding(bytes)).expect_err("it is damaged");
+            let error = open(&FaultyDisk::holding(bytes)).expect_err("the log is corrupt");
             println!("{error}");
             let OpenError::Corrupt { at, .. } = error else {
                 panic!("{error:?}");
             };
-            // What needs a repair first cannot be looked into.
-            let expected = [Place::Entry(index), Place::File];
+            // A file that needs crash recovery cannot be scanned to find the entry.
+            let expected = [CorruptionLocation::Entry(index), CorruptionLocation::File];
             assert!(expected.contains(&at), "{at:?}");
             if std::ptr::eq(disk, &closed) {
-                assert_eq!(at, Place::Entry(index));
+                assert_eq!(at, CorruptionLocation::Entry(index));
             }
         }
     }
 }
 
 #[test]
-fn r14_no_flipped_bit_anywhere_is_taken_for_content() {
+fn r14_bit_flips_never_return_wrong_data() {
     let disks = disks_with_a_log();
     let mut random = Random::new(14);
     let (mut refused, mut harmless) = (0, 0);
     for _ in 0..400 {
         let disk = &disks[random.below(2)];
         let bytes = disk.bytes();
-        let damaged = flipped(disk, random.below(bytes.len()), random.below(8));
+        let corrupted = flipped(disk, random.below(bytes.len()), random.below(8));
         block_on(async {
-            match open(&damaged) {
+            match open(&corrupted) {
                 Err(_) => refused += 1,
                 Ok(mut log) => {
                     harmless += 1;
@@ -193,11 +193,11 @@ fn r14_no_flipped_bit_anywhere_is_taken_for_content() {
         });
     }
     println!("{refused} refused, {harmless} without effect: free pages");
-    assert!(refused > 20, "the content is a good part of the file");
+    assert!(refused > 20, "many bit flips must hit live data");
 }
 
 #[test]
-fn r14_an_fsync_error_stops_the_node_for_good() {
+fn r14_fsync_error_fails_log_permanently() {
     block_on(async {
         let disk = FaultyDisk::default();
         let mut log = open(&disk).unwrap();
@@ -208,7 +208,7 @@ fn r14_an_fsync_error_stops_the_node_for_good() {
             ..Faults::default()
         });
         log.blocking_append([entry(10)]).await.unwrap_err();
-        // That the next sync would succeed does not help: what the failed one has left is not known.
+        // A successful sync would not help, because the effect of the failed one is unknown.
         disk.set_faults(Faults::default());
         let syncs = disk.syncs();
         assert_stopped(&mut log).await;
@@ -222,7 +222,7 @@ fn r14_an_fsync_error_stops_the_node_for_good() {
     });
 }
 
-/// Every operation fails, and says why.
+/// Asserts that every operation fails, and that the log reports its failure.
 async fn assert_stopped(log: &mut RedbLog<Types>) {
     let errors: [Result<(), StorageError<u64>>; 8] = [
         log.blocking_append([entry(10)]).await,
@@ -241,7 +241,7 @@ async fn assert_stopped(log: &mut RedbLog<Types>) {
 }
 
 #[test]
-fn r14_a_full_disk_stops_the_node_and_loses_nothing() {
+fn r14_full_disk_fails_log_without_data_loss() {
     block_on(async {
         let disk = FaultyDisk::default();
         let mut log = open(&disk).unwrap();
@@ -270,10 +270,10 @@ fn r14_a_full_disk_stops_the_node_and_loses_nothing() {
     });
 }
 
-/// No software helps against a disk that says it has written and has not. What is left is an older state, or a refusal, but never a
-/// mixture.
+/// A disk that reports a sync without performing it can lose acknowledged data. The log must then
+/// open in an older consistent state, or fail to open.
 #[test]
-fn r14_a_disk_that_lies_about_syncs_gives_an_older_state_or_none() {
+fn r14_lost_syncs_leave_older_state_or_error() {
     let (mut older, mut refused) = (0, 0);
     for seed in 0..60 {
         println!("seed {seed}");

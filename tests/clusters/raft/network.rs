@@ -1,4 +1,4 @@
-//! R2: what openraft is told when a call fails; each row of the table against a peer that behaves so.
+//! Network error mapping (R2): tests the errors reported to openraft against misbehaving peers.
 
 mod late;
 
@@ -24,7 +24,7 @@ use crate::{Types, block_on, identity};
 
 type Failed = RPCError<u64, BasicNode, RaftError<u64>>;
 
-/// Time for a call; a quarter is openraft's.
+/// The hard deadline of a call. Its soft deadline is three quarters of this.
 const TTL: Duration = Duration::from_millis(800);
 
 async fn net(me: PeerIdentity) -> RaftNet<Types> {
@@ -62,7 +62,7 @@ async fn vote(peer: &mut RaftPeer<Types>) -> Result<VoteResponse<u64>, Failed> {
     peer.vote(request, RPCOption::new(TTL)).await
 }
 
-/// What a call was answered, and its text.
+/// Asserts that a call failed with `Unreachable`, and returns the error message.
 #[track_caller]
 fn unreachable<T: std::fmt::Debug>(result: Result<T, Failed>) -> String {
     let error = result.expect_err("it fails");
@@ -70,7 +70,7 @@ fn unreachable<T: std::fmt::Debug>(result: Result<T, Failed>) -> String {
     error.to_string()
 }
 
-/// Serves calls as this node, by a function.
+/// Starts a fake node that sends `hello` and handles calls with `function`.
 async fn fake<A>(
     hello: Hello,
     function: impl Fn(CallCx, Bytes) -> A + Send + Sync + 'static,
@@ -90,7 +90,7 @@ async fn hello_of(node: u64) -> Hello {
 }
 
 #[test]
-fn r2_nobody_listens_or_no_such_name_is_unreachable() {
+fn r2_missing_listener_or_unknown_host_is_unreachable() {
     block_on(async {
         let net = net(identity(1)).await;
         let closed = Endpoint::bind("127.0.0.1:0").await.unwrap();
@@ -103,10 +103,10 @@ fn r2_nobody_listens_or_no_such_name_is_unreachable() {
 }
 
 #[test]
-fn r2_another_node_cluster_or_version_is_refused_before_anything_is_said() {
+fn r2_wrong_node_cluster_or_version_is_refused() {
     block_on(async {
         let net = net(identity(1)).await;
-        let said = Arc::new(AtomicUsize::new(0));
+        let calls = Arc::new(AtomicUsize::new(0));
         let right = hello_of(2).await;
         let wrong_node = hello_of(3).await;
         let wrong_cluster = Hello {
@@ -122,9 +122,9 @@ fn r2_another_node_cluster_or_version_is_refused_before_anything_is_said() {
             (wrong_cluster, "cluster"),
             (wrong_wire, "version"),
         ] {
-            let said = said.clone();
+            let calls = calls.clone();
             let addr = fake(hello, move |_, body| {
-                said.fetch_add(1, Ordering::SeqCst);
+                calls.fetch_add(1, Ordering::SeqCst);
                 async move { Ok(body) }
             });
             let mut peer = peer_at(&net, addr.await).await;
@@ -132,7 +132,7 @@ fn r2_another_node_cluster_or_version_is_refused_before_anything_is_said() {
             println!("{text}");
             assert!(text.contains(word), "{text}");
         }
-        assert_eq!(said.load(Ordering::SeqCst), 0);
+        assert_eq!(calls.load(Ordering::SeqCst), 0);
     });
 }
 
@@ -146,7 +146,9 @@ fn r2_slow_peer_times_out_but_keeps_its_connection() {
         });
         let mut peer = peer_at(&net, addr.await).await;
         for _ in 0..4 {
-            let error = heartbeat(&mut peer).await.expect_err("it does not answer");
+            let error = heartbeat(&mut peer)
+                .await
+                .expect_err("the peer never responds");
             assert!(matches!(error, RPCError::Timeout(_)), "{error:?}");
             let health = net.peer_health(&2).unwrap();
             assert_eq!((health.control.opened, health.control.is_open), (1, true));
@@ -155,7 +157,7 @@ fn r2_slow_peer_times_out_but_keeps_its_connection() {
 }
 
 #[test]
-fn r21_a_black_hole_is_unreachable_and_calls_go_on_three_heartbeats_after_its_end() {
+fn r21_calls_resume_three_heartbeats_after_black_hole() {
     block_on(async {
         let profile = RaftProfile::from_measured(Duration::ZERO, Duration::from_secs(1));
         let endpoint = Endpoint::bind("127.0.0.1:0").await.unwrap();
@@ -167,7 +169,7 @@ fn r21_a_black_hole_is_unreachable_and_calls_go_on_three_heartbeats_after_its_en
         vote(&mut peer).await.unwrap();
         relay.cut(true);
         let begun = net.peer_health(&2).unwrap().control.opened;
-        // So long that the SYNs of one handshake would leave seconds apart.
+        // Keep the link down until the SYN retransmissions of one handshake would be seconds apart.
         for _ in 0..6 {
             println!("{}", unreachable(vote(&mut peer).await));
         }
@@ -180,13 +182,13 @@ fn r21_a_black_hole_is_unreachable_and_calls_go_on_three_heartbeats_after_its_en
         };
         tokio::time::timeout(profile.heartbeat * 3, healed)
             .await
-            .expect("it heals");
+            .expect("calls succeed again");
         assert!(net.peer_health(&2).unwrap().control.opened > begun);
     });
 }
 
 #[test]
-fn r16_doubled_reordered_and_damaged_packets_do_no_harm() {
+fn r16_votes_survive_duplicated_reordered_and_corrupt_packets() {
     block_on(async {
         let net = net(identity(1)).await;
         let node = Node::start(2, None, FaultyDisk::default(), &Cuts::default()).await;
@@ -213,7 +215,7 @@ fn r16_doubled_reordered_and_damaged_packets_do_no_harm() {
 }
 
 #[test]
-fn r2_a_peer_whose_raft_has_stopped_is_unreachable_and_counted() {
+fn r2_stopped_raft_is_unreachable_and_counted() {
     block_on(async {
         let net = net(identity(1)).await;
         let node = Node::start(2, None, FaultyDisk::default(), &Cuts::default()).await;
@@ -227,14 +229,14 @@ fn r2_a_peer_whose_raft_has_stopped_is_unreachable_and_counted() {
 }
 
 #[test]
-fn r2_a_peer_that_restarts_is_a_network_error_at_most_and_found_again() {
+fn r2_restarted_peer_causes_at_most_one_network_error() {
     block_on(async {
         let net = net(identity(1)).await;
         let cuts = Cuts::default();
         let node = Node::start(2, None, FaultyDisk::default(), &cuts).await;
         let mut peer = peer_at(&net, node.addr).await;
         vote(&mut peer).await.unwrap();
-        let life = net.peer_health(&2).unwrap().incarnation;
+        let incarnation = net.peer_health(&2).unwrap().incarnation;
         let (addr, disk) = node.stop().await;
         let node = Node::start(2, Some(addr), disk, &cuts).await;
         let mut errors = Vec::new();
@@ -246,18 +248,18 @@ fn r2_a_peer_that_restarts_is_a_network_error_at_most_and_found_again() {
         };
         tokio::time::timeout(Duration::from_secs(30), found)
             .await
-            .expect("it is found again");
+            .expect("the restarted peer is reachable");
         let network = errors
             .iter()
             .filter(|error| matches!(error, RPCError::Network(_)));
         assert!(network.count() <= 1, "{errors:?}");
-        assert_ne!(net.peer_health(&2).unwrap().incarnation, life);
+        assert_ne!(net.peer_health(&2).unwrap().incarnation, incarnation);
         drop(node);
     });
 }
 
 #[test]
-fn r2_a_body_over_the_budget_is_cut_but_one_entry_is_always_sent() {
+fn r2_oversized_append_is_split_unless_single_entry() {
     block_on(async {
         let net = net(identity(1)).await;
         let node = Node::start(2, None, FaultyDisk::default(), &Cuts::default()).await;
@@ -268,7 +270,9 @@ fn r2_a_body_over_the_budget_is_cut_but_one_entry_is_always_sent() {
         };
         let ttl = Duration::from_secs(20);
         let entries = (0..10).map(large).collect();
-        let error = append(&mut peer, entries, ttl).await.expect_err("too much");
+        let error = append(&mut peer, entries, ttl)
+            .await
+            .expect_err("the append exceeds the budget");
         let RPCError::PayloadTooLarge(too_large) = error else {
             panic!("{error:?}");
         };
@@ -277,7 +281,7 @@ fn r2_a_body_over_the_budget_is_cut_but_one_entry_is_always_sent() {
         append(&mut peer, entries, ttl).await.unwrap();
         let health = net.peer_health(&2).unwrap();
         assert!(health.log.is_open && !health.control.is_open, "{health:?}");
-        // One of twenty megabytes: longer than a frame, and than the layer's usual requests.
+        // A 20 MiB entry exceeds both a frame and the RPC layer's default request limit.
         let huge = Entry::<Types> {
             log_id: log_id(1, 1, 2),
             payload: EntryPayload::Normal("y".repeat(20 << 20)),
@@ -292,7 +296,7 @@ fn success() -> Bytes {
     [&[0][..], &response].concat().into()
 }
 
-/// Entry 7, longer than any heartbeat.
+/// Returns entry 7, which is larger than any heartbeat.
 fn large() -> Vec<Entry<Types>> {
     let payload = EntryPayload::Normal("x".repeat(40_000));
     let log_id = log_id(1, 1, 7);
@@ -303,8 +307,8 @@ fn is_heartbeat(body: &Bytes) -> bool {
     body.len() < 1_000
 }
 
-/// A leader that was replaced may still read its log for a follower, while the next leader writes it anew (seed 43 of the simulated
-/// cluster): entry 8 of term 3 does not follow entry 7 of term 1.
+/// A deposed leader may read its log for a follower while the next leader overwrites it. The leader
+/// of term 1 must not send the resulting entry of term 3.
 #[test]
 fn entries_of_a_later_leader_are_not_sent() {
     block_on(async {
@@ -325,9 +329,9 @@ fn entries_of_a_later_leader_are_not_sent() {
     });
 }
 
-/// openraft 0.9 may purge entries while it reads them for a follower, and sends the rest.
+/// openraft 0.9 may purge entries while reading them for a follower, and then sends the remainder.
 #[test]
-fn entries_with_a_hole_before_them_are_neither_sent_nor_taken() {
+fn entries_after_gap_are_neither_sent_nor_accepted() {
     block_on(async {
         let net = net(identity(1)).await;
         let node = Node::start(2, None, FaultyDisk::default(), &Cuts::default()).await;
@@ -342,14 +346,14 @@ fn entries_with_a_hole_before_them_are_neither_sent_nor_taken() {
         let error = sent.await.expect_err("it begins with entry 7");
         assert!(matches!(error, RPCError::Network(_)), "{error:?}");
 
-        // From somebody who sends it all the same.
-        let answer = say(&node, net.hello(), &request).await.unwrap();
-        assert_eq!(answer[..2], [1, 4], "malformed (docs/WIRE.md)");
+        // The receiver also rejects the request from a sender that does not check.
+        let response = send_raw_append(&node, net.hello(), &request).await.unwrap();
+        assert_eq!(response[..2], [1, 4], "malformed (docs/WIRE.md)");
     });
 }
 
-/// Sends an append as it is, as whoever `hello` says.
-async fn say(
+/// Sends an append without validating it, as the node that `hello` names.
+async fn send_raw_append(
     node: &Node,
     hello: Hello,
     request: &AppendEntriesRequest<Types>,
@@ -361,9 +365,9 @@ async fn say(
     client.await.unwrap().call(APPEND, body).await
 }
 
-/// openraft 0.9 saved such a vote, and ended then and at each start.
+/// openraft 0.9 would store a vote without a candidate, and then stop at every start.
 #[test]
-fn a_vote_for_nobody_ends_no_node_and_who_has_no_name_asks_for_nothing() {
+fn anonymous_sender_and_vote_without_candidate_are_rejected() {
     block_on(async {
         let net = net(identity(1)).await;
         let node = Node::start(2, None, FaultyDisk::default(), &Cuts::default()).await;
@@ -377,15 +381,17 @@ fn a_vote_for_nobody_ends_no_node_and_who_has_no_name_asks_for_nothing() {
             node: Bytes::new(),
             ..net.hello()
         };
-        let refused = say(&node, nameless, &request).await.unwrap_err();
+        let refused = send_raw_append(&node, nameless, &request)
+            .await
+            .unwrap_err();
         assert!(refused.to_string().contains("node name"), "{refused}");
-        // Only there can a vote be for nobody.
+        // A vote can lack a candidate only with this feature.
         #[cfg(feature = "single-term-leader")]
         {
             let mut request = request;
             request.vote.leader_id.voted_for = None;
-            let answer = say(&node, net.hello(), &request).await.unwrap();
-            assert_eq!(answer[..2], [1, 4], "malformed (docs/WIRE.md)");
+            let response = send_raw_append(&node, net.hello(), &request).await.unwrap();
+            assert_eq!(response[..2], [1, 4], "malformed (docs/WIRE.md)");
         }
         let mut peer = peer_at(&net, node.addr).await;
         assert_eq!(
@@ -395,26 +401,27 @@ fn a_vote_for_nobody_ends_no_node_and_who_has_no_name_asks_for_nothing() {
     });
 }
 
-/// The peer never answers an append without entries: news of a commit need not wait for it, and get there.
+/// The peer never responds to empty appends. A commit notification must succeed anyway, and must
+/// reach the peer.
 #[test]
-fn a_commit_is_told_without_waiting_for_an_answer() {
+fn commit_notification_does_not_wait_for_response() {
     block_on(async {
         let net = net(identity(1)).await;
-        let (say, mut said) = tokio::sync::mpsc::unbounded_channel();
+        let (notify, mut notified) = tokio::sync::mpsc::unbounded_channel();
         let addr = fake(hello_of(2).await, move |_, body| {
-            let is_news = is_heartbeat(&body);
-            if is_news {
-                say.send(()).unwrap();
+            let is_notification = is_heartbeat(&body);
+            if is_notification {
+                notify.send(()).unwrap();
             }
             async move {
-                if is_news {
+                if is_notification {
                     std::future::pending::<()>().await;
                 }
                 Ok(success())
             }
         });
         let mut peer = peer_at(&net, addr.await).await;
-        let news = AppendEntriesRequest {
+        let notification = AppendEntriesRequest {
             vote: Vote::new_committed(1, 1),
             prev_log_id: Some(log_id(1, 1, 7)),
             entries: Vec::new(),
@@ -423,18 +430,18 @@ fn a_commit_is_told_without_waiting_for_an_answer() {
         loop {
             let appended = append(&mut peer, large(), TTL).await.unwrap();
             assert_eq!(appended, AppendEntriesResponse::Success);
-            // Again, if this test was held up for longer than an answer is fresh.
+            // Retry if the test was delayed until the peer's confirmation expired.
             if peer
-                .append_entries(news.clone(), RPCOption::new(TTL))
+                .append_entries(notification.clone(), RPCOption::new(TTL))
                 .await
                 .is_ok()
             {
                 break;
             }
         }
-        said.recv().await.unwrap();
-        // The same again is a heartbeat: the peer itself is asked.
-        let asked = peer.append_entries(news, RPCOption::new(TTL)).await;
-        assert!(matches!(asked, Err(RPCError::Timeout(_))), "{asked:?}");
+        notified.recv().await.unwrap();
+        // Repeating the request makes it a heartbeat, which waits for the peer.
+        let result = peer.append_entries(notification, RPCOption::new(TTL)).await;
+        assert!(matches!(result, Err(RPCError::Timeout(_))), "{result:?}");
     });
 }

@@ -1,4 +1,4 @@
-//! A node in this process: endpoint, net, log, machine and Raft; and a net between nodes in which links can be cut.
+//! An in-process Raft node, and a network wrapper whose links can be cut.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use aqueduct::tokio::Endpoint;
 use aqueduct_raft::{
-    Electorate, LogConfig, RaftNet, RaftPeer, RaftProfile, RaftServer, RedbLog, elections,
+    LogConfig, PreVoteTransport, RaftNet, RaftPeer, RaftProfile, RaftServer, RedbLog, elections,
 };
 use openraft::error::{
     Fatal, InstallSnapshotError, RPCError, RaftError, ReplicationClosed, StreamingError,
@@ -29,10 +29,10 @@ use crate::faulty_disk::FaultyDisk;
 use crate::machine::Machine;
 use crate::{Types, identity};
 
-/// No step of a cluster takes longer; nothing is asserted about how long it takes.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(40);
+/// The timeout for any step of a test. It only detects hangs, and asserts nothing about speed.
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Times for a machine that has other things to do.
+/// Returns timeouts that are long enough for a loaded machine.
 pub(crate) fn profile() -> RaftProfile {
     RaftProfile::from_measured(Duration::ZERO, Duration::from_millis(120))
 }
@@ -45,7 +45,7 @@ fn config(profile: &RaftProfile) -> Arc<Config> {
     })
 }
 
-/// Links from one node to another over which nothing goes.
+/// The directed links that are cut.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cuts(Arc<Mutex<BTreeSet<(u64, u64)>>>);
 
@@ -67,7 +67,7 @@ impl Cuts {
     }
 }
 
-/// The node's net, with links that may be cut.
+/// A `RaftNet` whose links can be cut.
 #[derive(Clone)]
 pub(crate) struct CutNet {
     net: RaftNet<Types>,
@@ -93,7 +93,7 @@ impl RaftNetworkFactory<Types> for CutNet {
     }
 }
 
-impl Electorate<Types> for CutNet {
+impl PreVoteTransport<Types> for CutNet {
     async fn ask(
         &self,
         target: u64,
@@ -153,7 +153,7 @@ impl RaftNetwork<Types> for CutPeer {
     }
 }
 
-/// A node that runs. Dropped, it is gone without a word to its Raft.
+/// A running node. Dropping it does not shut its Raft down gracefully.
 pub(crate) struct Node {
     pub(crate) id: u64,
     pub(crate) addr: SocketAddr,
@@ -162,12 +162,12 @@ pub(crate) struct Node {
     pub(crate) net: RaftNet<Types>,
     pub(crate) raft: Raft<Types>,
     _server: RaftServer,
-    /// Ends with the node.
+    /// The election task, which is aborted when the node is dropped.
     _elections: JoinSet<()>,
 }
 
 impl Node {
-    /// Starts a node on a disk, at an address of its own or the one that it had.
+    /// Starts a node on `disk`. It binds to `addr`, or to a new address if that is `None`.
     pub(crate) async fn start(
         id: u64,
         addr: Option<SocketAddr>,
@@ -214,12 +214,12 @@ impl Node {
             me: id,
             cuts: cuts.clone(),
         };
-        let electorate = cut_net.clone();
+        let transport = cut_net.clone();
         let raft = Raft::new(id, config(profile), cut_net, log, machine.clone());
         let raft = raft.await.unwrap();
         let server = net.serve(listener, raft.clone());
-        let mut standing = JoinSet::new();
-        standing.spawn(elections(raft.clone(), electorate, id));
+        let mut election_task = JoinSet::new();
+        election_task.spawn(elections(raft.clone(), transport, id));
         Node {
             id,
             addr,
@@ -228,25 +228,25 @@ impl Node {
             net,
             raft,
             _server: server,
-            _elections: standing,
+            _elections: election_task,
         }
     }
 
-    /// Stops it; what is left is its address and its disk.
+    /// Stops the node, and returns its address and disk for a restart.
     pub(crate) async fn stop(self) -> (SocketAddr, FaultyDisk) {
         self.raft.shutdown().await.unwrap();
         (self.addr, self.disk.clone())
     }
 
-    /// Waits until the machine holds these strings.
-    pub(crate) async fn has(&self, strings: &[String]) {
-        let looks = tokio::time::timeout(PATIENCE, async {
+    /// Waits until the state machine holds exactly these strings.
+    pub(crate) async fn wait_for_strings(&self, strings: &[String]) {
+        let applied = tokio::time::timeout(STEP_TIMEOUT, async {
             let mut metrics = self.raft.metrics();
             while !self.machine.holds(strings) {
                 metrics.changed().await.unwrap();
             }
         });
-        if looks.await.is_err() {
+        if applied.await.is_err() {
             let found = self.machine.strings().len();
             let metrics = self.raft.metrics().borrow().clone();
             panic!(
@@ -262,7 +262,7 @@ async fn bind(addr: Option<SocketAddr>) -> Endpoint {
     let Some(addr) = addr else {
         return Endpoint::bind("127.0.0.1:0").await.unwrap();
     };
-    // What the node that stopped had open goes within some turns of the runtime.
+    // Retry, because a stopped node's tasks take a moment to release the socket.
     for _ in 0..2_000 {
         match Endpoint::bind(addr).await {
             Ok(endpoint) => return endpoint,
@@ -272,5 +272,5 @@ async fn bind(addr: Option<SocketAddr>) -> Endpoint {
             Err(error) => panic!("{error}"),
         }
     }
-    panic!("the address is not let go");
+    panic!("the address is still in use");
 }

@@ -1,14 +1,14 @@
-//! How soon a leader is replaced, and who is not: with the times of `RaftProfile::lan`, in virtual time.
+//! Tests failover time and leader stability with `RaftProfile::lan`, in virtual time.
 
 use std::time::Duration;
 
 use openraft::ServerState;
 use tokio::time::{Instant, sleep};
 
-use super::rows::{healed, leader, others, put, row};
+use super::scenarios::{heal_and_verify, leader, others, put, run_scenario};
 use super::world::{World, profile};
 
-/// How long it takes until somebody else leads.
+/// Returns how long it takes until a node other than `dead` is the leader.
 async fn replaced(world: &World, dead: u64) -> Duration {
     let begin = Instant::now();
     loop {
@@ -23,49 +23,51 @@ async fn replaced(world: &World, dead: u64) -> Duration {
     }
 }
 
-/// The lease, a turn for each of the others, and what messages need.
+/// The bound is the leader's lease, plus one election slot per other node, plus message delays.
 #[test]
-fn r4_a_leader_that_ends_is_replaced_as_soon_as_its_lease_is_over() {
+fn r4_failover_follows_leader_lease_expiry_promptly() {
     for nodes in [3_u32, 5] {
-        row(nodes.into(), async |world, mut client| {
+        run_scenario(nodes.into(), async |world, mut client| {
             let turns = profile().heartbeat / 2 * (nodes - 1);
             let most = profile().election_max + turns + Duration::from_millis(25);
             for round in 0..10 {
                 put(&mut client, round).await?;
                 let leads = leader(&world).await?.id;
-                // One that is gone is known to be; of one that is cut off nobody knows, and nobody waits for its answers.
+                // Requests to a crashed leader fail at once, and those to a partitioned one time
+                // out. Neither may delay the election.
                 if round % 2 == 0 {
                     world.kill(leads, 0);
                 } else {
-                    world.split_off(&[leads]);
+                    world.partition(&[leads]);
                 }
                 let took = replaced(&world, leads).await;
                 if took > most {
                     return Err(format!("{took:?} after the end of {leads}"));
                 }
-                healed(&world, &mut client, round).await?;
+                heal_and_verify(&world, &mut client, round).await?;
             }
             Ok(())
         });
     }
 }
 
-/// openraft 0.9 alone has it campaign with a higher term, which ends the leader's.
+/// Without pre-vote, openraft 0.9 lets the returning node campaign with a higher term, which
+/// deposes the leader.
 #[test]
-fn r7_who_comes_back_from_a_partition_deposes_nobody() {
-    row(5, async |world, mut client| {
+fn r7_rejoining_node_does_not_depose_the_leader() {
+    run_scenario(5, async |world, mut client| {
         put(&mut client, 1).await?;
         let leads = leader(&world).await?;
         let elections = world.elections();
         let term = leads.raft.metrics().borrow().current_term;
         for alone in others(&world, leads.id) {
-            world.split_off(&[alone]);
-            world.pass(profile().election_max * 10).await?;
-            world.wires().cuts.clear();
-            world.pass(profile().election_max * 3).await?;
+            world.partition(&[alone]);
+            world.run_for(profile().election_max * 10).await?;
+            world.links().cuts.clear();
+            world.run_for(profile().election_max * 3).await?;
         }
         assert_eq!(world.elections(), elections, "the leader stays");
         assert_eq!(leads.raft.metrics().borrow().current_term, term);
-        healed(&world, &mut client, 1).await
+        heal_and_verify(&world, &mut client, 1).await
     });
 }

@@ -1,5 +1,5 @@
-//! Three nodes of caf9491 that were killed, and their backup. The keys below `early/` are in each
-//! node's snapshot, and the others in its log.
+//! Tests the data of three killed nodes of release caf9491, and their backup. The keys under
+//! `early/` are in each node's snapshot, and the others are in its log.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -12,13 +12,13 @@ use aqueduct_kv::{
 use aqueduct_raft::{OpenError, RefusalCause};
 
 use super::archive::{Archive, CLUSTER, records_of};
-use crate::cluster::{PATIENCE, run};
+use crate::cluster::{STEP_TIMEOUT, run};
 
 async fn endpoint() -> Endpoint {
     Endpoint::bind("127.0.0.1:0").await.unwrap()
 }
 
-/// Starts the three nodes at new addresses, and returns those too.
+/// Starts the three nodes at new addresses, and returns the nodes and their addresses.
 async fn start(archive: &Archive) -> (Vec<KvNode>, Vec<String>) {
     let endpoints = [endpoint().await, endpoint().await, endpoint().await];
     let addresses = endpoints
@@ -60,16 +60,16 @@ fn assert_whole(state: &StateMachine, archive: &Archive) {
 }
 
 #[test]
-fn the_store_opens_whole() {
+fn second_release_store_opens_with_all_data() {
     run(async {
         let archive = Archive::unpack("store");
-        // Either file and the log are enough.
+        // The log plus either the state file or the snapshot is enough to start.
         fs::remove_file(archive.path("2/state/state.redb")).unwrap();
         fs::remove_file(archive.path("3/state/current.snap")).unwrap();
         for _ in 0..2 {
             let (nodes, addresses) = start(&archive).await;
             let mut config = ClientConfig::new(CLUSTER);
-            config.timeout = PATIENCE;
+            config.timeout = STEP_TIMEOUT;
             let client = KvClient::connect(addresses, config).await.unwrap();
             assert!(client.put("new", "").await.unwrap() > revision(&archive));
             assert!(client.delete("new").await.unwrap());
@@ -92,7 +92,7 @@ fn the_store_opens_whole() {
 }
 
 #[test]
-fn the_ledger_still_refuses_an_emptied_node() {
+fn emptied_node_is_refused_after_upgrade() {
     run(async {
         let archive = Archive::unpack("store");
         fs::remove_dir_all(archive.path(3)).unwrap();
@@ -105,7 +105,7 @@ fn the_ledger_still_refuses_an_emptied_node() {
 }
 
 #[test]
-fn the_receipt_still_refuses_an_older_log() {
+fn rolled_back_log_is_refused_after_upgrade() {
     run(async {
         let archive = Archive::unpack("store");
         fs::rename(archive.path("earlier-log.redb"), archive.path("1/log.redb")).unwrap();
@@ -118,7 +118,7 @@ fn the_receipt_still_refuses_an_older_log() {
 }
 
 #[test]
-fn the_backup_restores_whole() {
+fn second_release_backup_restores_all_data() {
     run(async {
         let archive = Archive::unpack("backup");
         let path = archive.path("backup");

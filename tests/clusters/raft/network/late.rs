@@ -1,4 +1,4 @@
-//! Entries that are not answered in their time: a slow path, a lost call, a disk that stalls.
+//! Appends that miss their deadline because of a slow path, a lost call or a stalled disk.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,44 +14,48 @@ use super::{
 };
 use crate::{block_on, identity};
 
-/// An entry that takes longer than openraft gives it gets there all the same, once, while heartbeats go beside it.
+/// An entry that misses openraft's deadline still arrives exactly once, while heartbeats continue.
 #[test]
-fn an_append_goes_on_over_the_end_of_its_time() {
+fn slow_append_continues_past_its_deadline() {
     block_on(async {
         let net = net(identity(1)).await;
         let appends = Arc::new(AtomicUsize::new(0));
-        let beats = Arc::new(AtomicUsize::new(0));
-        let counts = (appends.clone(), beats.clone());
+        let heartbeats = Arc::new(AtomicUsize::new(0));
+        let counts = (appends.clone(), heartbeats.clone());
         let addr = fake(hello_of(2).await, move |_, body| {
-            let (appends, beats) = counts.clone();
+            let (appends, heartbeats) = counts.clone();
             async move {
                 if is_heartbeat(&body) {
-                    beats.fetch_add(1, Ordering::SeqCst);
+                    heartbeats.fetch_add(1, Ordering::SeqCst);
                     return Ok(success());
                 }
                 appends.fetch_add(1, Ordering::SeqCst);
-                // As long as a slow path would take.
-                while beats.load(Ordering::SeqCst) < 3 {
+                // Simulate a slow path by waiting for three heartbeats.
+                while heartbeats.load(Ordering::SeqCst) < 3 {
                     tokio::task::yield_now().await;
                 }
                 Ok(success())
             }
         });
         let mut peer = peer_at(&net, addr.await).await;
-        let mut partly = 0;
+        let mut partial_successes = 0;
         while let AppendEntriesResponse::PartialSuccess(upto) =
             append(&mut peer, large(), TTL).await.unwrap()
         {
-            assert_eq!(upto, Some(log_id(1, 1, 6)), "as far as it has it");
-            partly += 1;
+            assert_eq!(
+                upto,
+                Some(log_id(1, 1, 6)),
+                "the entry before the one in flight"
+            );
+            partial_successes += 1;
         }
-        assert!(partly >= 2, "{partly}");
+        assert!(partial_successes >= 2, "{partial_successes}");
         assert_eq!(appends.load(Ordering::SeqCst), 1, "sent once");
     });
 }
 
 #[test]
-fn entries_that_are_lost_are_sent_again_over_another_connection() {
+fn lost_append_is_resent_on_new_connection() {
     block_on(async {
         let net = net(identity(1)).await;
         let appends = Arc::new(AtomicUsize::new(0));
@@ -66,24 +70,24 @@ fn entries_that_are_lost_are_sent_again_over_another_connection() {
             }
         });
         let mut peer = peer_at(&net, addr.await).await;
-        let mut given_up = 0;
+        let mut aborted = 0;
         loop {
             match append(&mut peer, large(), TTL / 4).await {
                 Ok(AppendEntriesResponse::Success) => break,
                 Ok(AppendEntriesResponse::PartialSuccess(_)) | Err(RPCError::Timeout(_)) => {}
-                Err(RPCError::Unreachable(_)) => given_up += 1,
+                Err(RPCError::Unreachable(_)) => aborted += 1,
                 other => panic!("{other:?}"),
             }
         }
-        assert!(given_up > 0);
+        assert!(aborted > 0);
         assert_eq!(appends.load(Ordering::SeqCst), 2);
         assert_eq!(net.peer_health(&2).unwrap().log.opened, 2);
     });
 }
 
-/// It answers neither entries nor heartbeats, and has soon acknowledged both.
+/// The peer acknowledges all packets, but responds to neither entries nor heartbeats.
 #[test]
-fn a_peer_whose_disk_stalls_keeps_its_connections_as_long_as_it_is_there() {
+fn peer_with_stalled_disk_keeps_its_connections() {
     block_on(async {
         let net = net(identity(1)).await;
         let addr = fake(hello_of(2).await, |_, _| std::future::pending());
@@ -96,7 +100,7 @@ fn a_peer_whose_disk_stalls_keeps_its_connections_as_long_as_it_is_there() {
         let health = net.peer_health(&2).unwrap();
         assert!(health.log.is_open && health.control.is_open, "{health:?}");
         relay.cut(true);
-        // What was on its way may still be heard.
+        // Packets that were in flight may still arrive during this call.
         let _ = append(&mut peer, large(), TTL / 4).await;
         unreachable(append(&mut peer, large(), TTL / 4).await);
     });

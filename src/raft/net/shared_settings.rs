@@ -1,22 +1,23 @@
-//! What all nodes must have alike beside the version of their messages: it stands in HELLO, behind the name of the service.
+//! Compares the settings that all nodes must share. HELLO carries them after the service name.
 
 use aqueduct_rpc::msg::Hello;
 
 const SERVICE: &str = "raft";
 
-/// What HELLO calls the service of a node with these settings.
-pub(super) fn service(alike: &str) -> String {
-    match alike {
+/// Returns the HELLO service string for these settings.
+pub(super) fn service(settings: &str) -> String {
+    match settings {
         "" => SERVICE.to_owned(),
-        alike => format!("{SERVICE}; {alike}"),
+        settings => format!("{SERVICE}; {settings}"),
     }
 }
 
-/// How two sides differ in what all nodes must have alike. Who names nothing is of an older version, or has nothing to name.
+/// Returns an error message if the two sides' settings differ. A side that sends none matches any,
+/// because it may run an older release.
 pub(super) fn difference(mine: &Hello, theirs: &Hello) -> Option<String> {
     let [mine, theirs] = [mine, theirs].map(|hello| {
-        let alike = hello.service.strip_prefix(SERVICE);
-        alike.and_then(|alike| alike.strip_prefix("; "))
+        let settings = hello.service.strip_prefix(SERVICE);
+        settings.and_then(|settings| settings.strip_prefix("; "))
     });
     let (mine, theirs) = (mine?, theirs?);
     (mine != theirs)
@@ -29,12 +30,12 @@ mod tests {
     use aqueduct_rpc::msg::Hello;
 
     #[test]
-    fn nodes_that_name_different_settings_do_not_agree() {
-        let says = |alike: &str| Hello {
-            service: service(alike),
+    fn differing_shared_settings_are_rejected() {
+        let hello = |settings: &str| Hello {
+            service: service(settings),
             ..Hello::default()
         };
-        let (one, other, older) = (says("limits 1"), says("limits 2"), says(""));
+        let (one, other, older) = (hello("limits 1"), hello("limits 2"), hello(""));
         let why = difference(&one, &other).expect("they differ");
         assert!(
             why.contains("limits 1") && why.contains("limits 2"),

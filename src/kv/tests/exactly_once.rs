@@ -1,4 +1,4 @@
-//! Each command has its effect once.
+//! Tests that each command takes effect exactly once.
 
 use super::*;
 
@@ -12,13 +12,13 @@ fn request(client: u128, seq: u64, ack_below: u64, cmd: Cmd) -> Request {
 }
 
 #[test]
-fn a_repetition_gets_the_first_answer_and_has_no_effect() {
+fn retry_returns_cached_response_without_effect() {
     let mut log = Log::new();
     let swap = request(CLIENT, 1, 1, cas("a", Expect::Absent, Some("1")));
     let first = log.request(&swap);
     assert_eq!(first.answer, Answer::Written { rev: 2 });
     log.request(&request(CLIENT, 2, 1, delete("a")));
-    // In a later term, and out of a snapshot.
+    // Retry in a later term, on a state that was loaded from a snapshot.
     log.at.term = 7;
     log.state =
         read_snapshot(&mut snapshot_of(&log.state).as_slice(), &Limits::default()).expect("whole");
@@ -27,9 +27,9 @@ fn a_repetition_gets_the_first_answer_and_has_no_effect() {
     assert_eq!(log.value(b"a"), None, "it was not written a second time");
 }
 
-/// A refusal is an answer too: whoever repeats the command must not see it done after it was refused.
+/// Refusals are cached too, so that a retry cannot execute a command that was reported as refused.
 #[test]
-fn a_repetition_of_what_was_refused_is_refused() {
+fn retry_of_refused_command_is_refused() {
     let mut log = Log::new();
     let put = request(CLIENT, 1, 1, put_with("a", "x", 3));
     assert_eq!(log.request(&put).answer, Answer::Refused(Refusal::NoLease));
@@ -43,7 +43,7 @@ fn a_repetition_of_what_was_refused_is_refused() {
 }
 
 #[test]
-fn what_was_acknowledged_is_forgotten_and_stale() {
+fn duplicate_of_acknowledged_command_is_stale() {
     let mut log = Log::new();
     for seq in 1..=4 {
         log.request(&request(CLIENT, seq, 1, put("a", "x")));
@@ -65,14 +65,14 @@ fn what_was_acknowledged_is_forgotten_and_stale() {
         Answer::Written { rev: 5 }
     ));
     assert_eq!(log.value(b"a"), None);
-    // Nobody can say that he has the answer of a command that he is just sending.
+    // A command cannot acknowledge its own response.
     let eager = request(CLIENT, 6, 100, put("a", "eager"));
     assert_eq!(log.request(&eager).answer, Answer::Written { rev: 11 });
     assert_eq!(log.request(&eager).answer, Answer::Written { rev: 11 });
 }
 
 #[test]
-fn commands_of_a_session_may_come_in_any_order() {
+fn session_accepts_commands_out_of_order() {
     let mut log = Log::new();
     for seq in [3, 1, 2] {
         assert!(matches!(
@@ -89,7 +89,7 @@ fn commands_of_a_session_may_come_in_any_order() {
 }
 
 #[test]
-fn without_a_session_only_what_is_harmless_is_done() {
+fn non_idempotent_commands_require_a_session() {
     let mut log = Log::new();
     let expired = Answer::Refused(Refusal::SessionExpired);
     for cmd in [

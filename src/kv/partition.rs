@@ -1,0 +1,27 @@
+//! Detects that a node is partitioned: a follower hears from no leader, or a leader from no quorum.
+
+use std::time::Duration;
+
+use aqueduct_raft::{RaftNet, quiet_for};
+use openraft::Raft;
+use tokio::sync::watch;
+
+use super::machine::KvTypes;
+
+/// Keeps `is_partitioned` up to date until Raft stops, and then sets it to true permanently.
+pub(super) async fn run(
+    raft: Raft<KvTypes>,
+    net: RaftNet<KvTypes>,
+    is_partitioned: watch::Sender<bool>,
+) {
+    let config = raft.config();
+    let heartbeat = Duration::from_millis(config.heartbeat_interval);
+    // Within this time the other nodes elect a new leader, if they can.
+    let timeout = Duration::from_millis(config.election_timeout_max) * 2;
+    while let Ok(quiet) = quiet_for(&raft).await {
+        let is = quiet > timeout + net.timeout_extension();
+        is_partitioned.send_if_modified(|was| std::mem::replace(was, is) != is);
+        tokio::time::sleep(timeout.saturating_sub(quiet).max(heartbeat)).await;
+    }
+    is_partitioned.send_replace(true);
+}
