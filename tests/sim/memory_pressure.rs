@@ -148,7 +148,7 @@ impl BusyServer {
 }
 
 fn both_modes() -> [Config; 2] {
-    let key = PrivateKey::generate().unwrap();
+    let key = PrivateKey::generate().expect("the system has randomness");
     let config = Config::new().with_connect_timeout(secs(600));
     let security = Security::new(&key, [key.public_key()]);
     [config.clone(), config.with_security(security)]
