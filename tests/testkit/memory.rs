@@ -1,6 +1,7 @@
 //! Reads the process's memory, descriptor and thread counts from `/proc`. Without it, the checks
 //! are skipped.
 
+use std::fmt::Display;
 use std::fs;
 
 /// A snapshot of the process's resource use.
@@ -23,11 +24,17 @@ pub fn resource_usage() -> Option<ResourceUsage> {
     usage
 }
 
-fn read_proc() -> Option<ResourceUsage> {
-    let status = fs::read_to_string("/proc/self/status").ok()?;
+/// Returns the resident memory of process `pid`, which may be `"self"`, in KiB. Returns `None` if
+/// `/proc` does not list it.
+pub fn resident_kib(pid: impl Display) -> Option<u64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = status.lines().find(|line| line.starts_with("VmRSS:"))?;
+    line.split_whitespace().nth(1)?.parse().ok()
+}
+
+fn read_proc() -> Option<ResourceUsage> {
     Some(ResourceUsage {
-        resident_kib: line.split_whitespace().nth(1)?.parse().ok()?,
+        resident_kib: resident_kib("self")?,
         descriptors: fs::read_dir("/proc/self/fd").ok()?.count(),
         threads: fs::read_dir("/proc/self/task").ok()?.count(),
     })

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aqueduct_kv::{ClientConfig, Consistency, Expect, KvClient};
+use aqueduct_testkit::memory::resident_kib;
 use aqueduct_testkit::relay::Cuts;
 use aqueduct_testkit::tier;
 use tokio::task::JoinSet;
@@ -224,10 +225,7 @@ fn r7_partitioned_leader_is_replaced_without_data_loss() {
 
 /// Returns a process's resident memory in KiB.
 fn resident(process: &Child) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", process.id())).unwrap();
-    let line = status.lines().find(|line| line.starts_with("VmRSS:"));
-    let number = line.unwrap().split_whitespace().nth(1).unwrap();
-    number.parse().unwrap()
+    resident_kib(process.id()).expect("/proc lists the node")
 }
 
 /// Overwrites a thousand records again and again.
