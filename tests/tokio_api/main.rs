@@ -1,7 +1,7 @@
 //! Tests of the tokio API, including cancelled futures, dropped runtimes, and streams that are used
 //! from both tasks and threads.
 //!
-//! In addition, `tests/tokio_suite.sh` runs tokio's own TCP tests over this API.
+//! In addition, `tests/shell/tokio_suite.sh` runs tokio's own TCP tests over this API.
 #![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
 
 mod cancel;
@@ -19,7 +19,7 @@ use std::pin::pin;
 use std::task::Poll;
 
 use aqueduct::tokio::{Listener, Stream};
-use aqueduct_testkit::wait::watched;
+use aqueduct_testkit::wait::with_watchdog;
 use tokio::runtime::{Builder, Runtime};
 
 /// The kind of tokio runtime: current-thread, or multi-thread with two workers.
@@ -47,7 +47,7 @@ fn in_each_flavor<F: Future<Output = ()>>(case: impl Fn() -> F + Clone + Send + 
     for flavor in FLAVORS {
         println!("{flavor:?}");
         let case = case.clone();
-        watched(move || flavor.build().block_on(case()));
+        with_watchdog(move || flavor.build().block_on(case()));
     }
 }
 

@@ -1,0 +1,25 @@
+//! Congestion control tests. Long simulated flows are compared with formulas and with independent
+//! reference implementations, each within a stated tolerance.
+//!
+//! A failing test prints its seed. Replay it with
+//! `AQUEDUCT_SEED=<seed> cargo test --test congestion <name>`.
+
+mod bbr;
+mod coexistence;
+mod completion_time;
+mod cubic;
+mod default_controller;
+mod fairness;
+mod harness;
+mod harness_checks;
+mod interruption;
+mod new_reno;
+mod random_loss;
+mod reference;
+mod reference_windows;
+mod reordering;
+mod repair;
+mod response_function;
+mod slow_start;
+mod utilization;
+mod window_recorder;

@@ -1,0 +1,454 @@
+//! Explores thread interleavings of the runtime under shuttle's seeded scheduler.
+//!
+//! The package compiles `src/net` itself, and replaces only its locks, threads, clock and sockets.
+//! Every interleaving must meet three conditions:
+//!
+//! * No deadlock: a run fails when all threads are blocked and no timer can help.
+//! * No lost wakeup: time passes only while all threads are blocked, and a scenario without packet
+//!   loss must end within [`SOON`]. A timer that hides a missing wakeup therefore fails the run.
+//! * No leak: all connections, sockets and threads are gone at the end.
+//!
+//! `AQUEDUCT_MODEL=20000 cargo test --test interleavings` sets the runs per scenario, and
+//! `AQUEDUCT_SEED` replays a failure. Removing a single wakeup from the driver lock, mailbox,
+//! waiters, accept queue or timers usually fails within 100 runs, and the rarest known case needs
+//! 8,000. The model cannot detect the removal of a wakeup that another one repeats.
+
+use std::io::{ErrorKind, Read, Write};
+use std::net::{Shutdown, SocketAddr};
+use std::time::Duration;
+
+use aqueduct_interleavings::model::{
+    SOON, blocked, elapsed, explore, finish, lose, refuse, sleep, spawn,
+};
+use aqueduct_interleavings::{Delivered, Endpoint, Listener, Stream};
+use aqueduct_proto::config::{BusyPoll, Config};
+use aqueduct_testkit::tier;
+
+/// The number of runs of each scenario, unless `AQUEDUCT_MODEL` overrides it.
+const RUNS: usize = 100;
+
+fn number(variable: &str, default: usize) -> usize {
+    let given = std::env::var(variable).ok();
+    given.map_or(default, |text| text.parse().expect("a number"))
+}
+
+/// Explores a scenario without packet loss, and asserts that each run ends within [`SOON`].
+fn explore_without_loss(scenario: impl Fn() + Send + Sync + Clone + 'static) {
+    explore_unbounded(move || {
+        scenario();
+        let took = elapsed();
+        assert!(took < SOON, "a timer hid a lost wakeup: {took:?}");
+    });
+}
+
+/// Explores a scenario without a limit on its virtual time.
+fn explore_unbounded(scenario: impl Fn() + Send + Sync + Clone + 'static) {
+    let seed = number("AQUEDUCT_SEED", 4);
+    println!("AQUEDUCT_SEED={seed}");
+    explore(
+        seed.try_into().expect("a usize fits"),
+        number("AQUEDUCT_MODEL", tier(10, RUNS)),
+        move || {
+            scenario();
+            finish();
+        },
+    );
+}
+
+/// Runs `exchange`, which must not wait for any timer, not even the background thread's tick.
+fn without_timers(exchange: impl FnOnce()) {
+    let before = blocked();
+    exchange();
+    assert_eq!(blocked(), before, "a waiter depended on a timer");
+}
+
+fn endpoint(config: &Config) -> Endpoint {
+    let builder = Endpoint::builder().config(config.clone());
+    builder.bind("127.0.0.1:0").expect("a free port")
+}
+
+fn listener(config: &Config) -> (Listener, SocketAddr) {
+    let listener = endpoint(config).listen().expect("the only listener");
+    let address = listener.local_addr().expect("a local address");
+    (listener, address)
+}
+
+fn with(busy_poll: BusyPoll) -> Config {
+    Config::new().with_busy_poll(busy_poll)
+}
+
+fn receive(stream: &mut Stream, expected: &[u8]) {
+    let mut got = vec![0; expected.len()];
+    stream.read_exact(&mut got).expect("read");
+    assert_eq!(got, expected);
+}
+
+/// Echoes data until the end of the stream.
+fn echo(stream: &mut Stream) {
+    let mut buffer = [0; 64];
+    loop {
+        let len = stream.read(&mut buffer).expect("no reset");
+        if len == 0 {
+            return;
+        }
+        stream.write_all(&buffer[..len]).expect("no reset");
+    }
+}
+
+#[test]
+fn two_threads_complete_a_ping_pong() {
+    for busy_poll in [BusyPoll::Off, BusyPoll::Always] {
+        explore_without_loss(move || {
+            let (listener, address) = listener(&with(busy_poll));
+            let server = spawn(move || echo(&mut listener.accept().expect("accept").0));
+            let mut client = Stream::connect_with(address, &with(busy_poll)).expect("connect");
+            for message in [b"ping", b"pong"] {
+                client.write_all(message).expect("open");
+                receive(&mut client, message);
+            }
+            drop(client);
+            server.join();
+        });
+    }
+}
+
+#[test]
+fn threaded_proxy_never_waits_for_a_timer() {
+    explore_unbounded(|| {
+        let config = with(BusyPoll::Off);
+        let (backend, backend_address) = listener(&config);
+        let (service, address) = listener(&config);
+        let serve = |listener: Listener, handle: Box<dyn Fn(Stream) + Send + Sync>| {
+            let handle = std::sync::Arc::new(handle);
+            spawn(move || {
+                let threads = [(); 2].map(|()| {
+                    let (stream, handle) = (listener.accept().expect("accept").0, handle.clone());
+                    spawn(move || handle(stream))
+                });
+                threads.into_iter().for_each(|thread| thread.join());
+            })
+        };
+        let request = move |address| {
+            let config = with(BusyPoll::Off);
+            let mut stream = Stream::connect_with(address, &config).expect("connect");
+            stream.write_all(b"ping").expect("open");
+            receive(&mut stream, b"ping");
+        };
+        let forward = move |mut stream: Stream| {
+            receive(&mut stream, b"ping");
+            request(backend_address);
+            stream.write_all(b"ping").expect("open");
+            echo(&mut stream);
+        };
+        let servers = [
+            serve(backend, Box::new(|mut stream| echo(&mut stream))),
+            serve(service, Box::new(forward)),
+        ];
+        without_timers(|| (0..2).for_each(|_| request(address)));
+        servers.into_iter().for_each(|server| server.join());
+    });
+}
+
+#[test]
+fn shard_without_waiters_completes_handshakes_promptly() {
+    explore_unbounded(|| {
+        let config = with(BusyPoll::Off);
+        let (listener, address) = listener(&config);
+        without_timers(|| {
+            for _ in 0..2 {
+                // Each `accept` may drive the listener's loop, which must keep running for the next
+                // connect.
+                let mut client = Stream::connect_with(address, &config).expect("connect");
+                client.write_all(b"x").expect("open");
+                receive(&mut listener.accept().expect("accept").0, b"x");
+            }
+        });
+    });
+}
+
+#[test]
+fn all_readers_on_a_shared_socket_are_woken() {
+    explore_without_loss(|| {
+        let (listener, address) = listener(&with(BusyPoll::Off));
+        let server = spawn(move || {
+            let mut streams: Vec<Stream> = (0..2)
+                .map(|_| listener.accept().expect("accept").0)
+                .collect();
+            // Write to the second stream from another thread, so that the order can differ from
+            // that of the accepts.
+            let mut second = streams.pop().expect("two");
+            let writing = spawn(move || second.write_all(b"message").expect("open"));
+            let mut first = streams.pop().expect("two");
+            first.write_all(b"message").expect("open");
+            writing.join();
+        });
+        let all = endpoint(&with(BusyPoll::Off));
+        let clients: Vec<_> = (0..2)
+            .map(|_| {
+                let all = all.clone();
+                spawn(move || {
+                    let mut stream = all.connect(address).expect("connect");
+                    receive(&mut stream, b"message");
+                })
+            })
+            .collect();
+        drop(all);
+        clients.into_iter().for_each(|client| client.join());
+        server.join();
+    });
+}
+
+#[test]
+fn concurrent_read_and_write_progress_with_full_buffers() {
+    let narrow = Config::new()
+        .with_send_buffer(2_400)
+        .with_receive_window(2_400);
+    explore_without_loss(move || {
+        let (listener, address) = listener(&narrow);
+        let message: Vec<u8> = (0..=255).cycle().take(5_000).collect();
+        let server = spawn(move || echo(&mut listener.accept().expect("accept").0));
+        let mut reading = Stream::connect_with(address, &narrow).expect("connect");
+        let mut writing = reading.try_clone().expect("a handle");
+        let sent = message.clone();
+        let writer = spawn(move || {
+            writing.write_all(&sent).expect("open");
+            writing.shutdown(Shutdown::Write).expect("open");
+        });
+        receive(&mut reading, &message);
+        writer.join();
+        drop(reading);
+        server.join();
+    });
+}
+
+#[test]
+fn blocked_acceptor_does_not_starve_a_reader() {
+    explore_without_loss(|| {
+        let both = endpoint(&with(BusyPoll::Off));
+        let address = both.local_addr().expect("a local address");
+        let listener = both.listen().expect("the only listener");
+        let (one, other) = (listener.try_clone().expect("a handle"), listener);
+        let first = spawn(move || echo(&mut one.accept().expect("accept").0));
+        let second = spawn(move || echo(&mut other.accept().expect("accept").0));
+        for message in [b"first", b"other"] {
+            let mut client = Stream::connect(address).expect("connect");
+            client.write_all(message).expect("open");
+            receive(&mut client, message);
+        }
+        first.join();
+        second.join();
+        drop(both);
+    });
+}
+
+#[test]
+fn one_thread_reads_two_sockets_alternately() {
+    explore_without_loss(|| {
+        let (listener, address) = listener(&with(BusyPoll::Off));
+        let server = spawn(move || {
+            let mut streams: Vec<Stream> = (0..2)
+                .map(|_| listener.accept().expect("accept").0)
+                .collect();
+            for _ in 0..2 {
+                for stream in &mut streams {
+                    receive(stream, b"x");
+                    stream.write_all(b"y").expect("open");
+                }
+            }
+        });
+        let mut clients = [(); 2].map(|()| {
+            endpoint(&with(BusyPoll::Off))
+                .connect(address)
+                .expect("connect")
+        });
+        for _ in 0..2 {
+            for client in &mut clients {
+                client.write_all(b"x").expect("open");
+            }
+            for client in &mut clients {
+                receive(client, b"y");
+            }
+        }
+        server.join();
+    });
+}
+
+#[test]
+fn late_reader_does_not_steal_a_wakeup() {
+    explore_unbounded(|| {
+        let (listener, address) = listener(&with(BusyPoll::Off));
+        let client = Stream::connect(address).expect("connect");
+        let (mut server, _) = listener.accept().expect("accept");
+        let readers = [(); 3].map(|()| {
+            let mut reading = client.try_clone().expect("a handle");
+            spawn(move || receive(&mut reading, b"x"))
+        });
+        server.write_all(b"x").expect("open");
+        server.write_all(b"xx").expect("open");
+        readers.into_iter().for_each(|reader| reader.join());
+        drop((client, server, listener));
+    });
+}
+
+#[test]
+fn shutdown_from_another_thread_wakes_reader() {
+    // A read shutdown sends no packet, so no reply from the peer can hide a missing wakeup.
+    for how in [Shutdown::Both, Shutdown::Read] {
+        explore_unbounded(move || {
+            let (listener, address) = listener(&with(BusyPoll::Off));
+            let mut reading = Stream::connect(address).expect("connect");
+            let closing = reading.try_clone().expect("a handle");
+            let reader = spawn(move || reading.read(&mut [0; 8]).expect("no reset"));
+            let (server, _) = listener.accept().expect("accept");
+            // Wait until the handshake's timers have expired and the reader sleeps in the poll.
+            sleep(Duration::from_millis(40));
+            let begin = elapsed();
+            closing.shutdown(how).expect("open");
+            assert_eq!(reader.join(), 0);
+            assert!(elapsed() - begin < Duration::from_millis(5));
+            drop((server, closing, listener));
+        });
+    }
+}
+
+#[test]
+fn a_read_may_begin_while_an_accept_ends() {
+    explore_without_loss(|| {
+        let (listener, address) = listener(&with(BusyPoll::Off));
+        let mut first = Stream::connect(address).expect("connect");
+        let (mut server, _) = listener.accept().expect("accept");
+        let acceptor = spawn(move || drop(listener.accept().expect("accept")));
+        let reader = spawn(move || receive(&mut server, b"first"));
+        let second = Stream::connect(address).expect("connect");
+        first.write_all(b"first").expect("open");
+        reader.join();
+        acceptor.join();
+        drop((first, second));
+    });
+}
+
+#[test]
+fn loop_keeps_running_after_lock_requester_times_out() {
+    explore_unbounded(|| {
+        let (listener, address) = listener(&with(BusyPoll::Off));
+        let mut client = Stream::connect(address).expect("connect");
+        let (mut server, _) = listener.accept().expect("accept");
+        let at_once = Some(Duration::from_nanos(1));
+        server.set_read_timeout(at_once).expect("not zero");
+        for _ in 0..2 {
+            // Give the background thread time to take the driver lock.
+            sleep(Duration::from_millis(5));
+            let error = server.read(&mut [0; 8]).expect_err("no data was sent");
+            assert_eq!(error.kind(), ErrorKind::WouldBlock);
+        }
+        client.write_all(b"x").expect("open");
+        let acked = client.wait_delivered(Delivered::Acked, Duration::from_millis(30));
+        acked.expect("the server's loop still runs");
+        drop((server, listener));
+    });
+}
+
+#[test]
+fn background_thread_retransmits_without_waiters() {
+    explore_unbounded(|| {
+        let (listener, address) = listener(&with(BusyPoll::Off));
+        let server = spawn(move || receive(&mut listener.accept().expect("accept").0, b"lost"));
+        let mut client = Stream::connect(address).expect("connect");
+        // Wait until the background thread sleeps, so that the write must wake it for an earlier
+        // deadline.
+        sleep(Duration::from_millis(40));
+        lose(1);
+        client.write_all(b"lost").expect("open");
+        server.join();
+        assert!(elapsed() < Duration::from_millis(200), "{:?}", elapsed());
+    });
+}
+
+/// Some sends meet a full socket or device queue. The refused packets, and the data that other
+/// threads wrote meanwhile, must be sent promptly.
+#[test]
+fn senders_resume_after_backpressure() {
+    explore_without_loss(|| {
+        let config = with(BusyPoll::Off);
+        let (listener, to) = listener(&config);
+        let client = endpoint(&config);
+        let server = spawn(move || {
+            let echoes = [0, 1].map(|_| {
+                let (mut stream, _) = listener.accept().expect("accept");
+                spawn(move || echo(&mut stream))
+            });
+            echoes.into_iter().for_each(|echo| echo.join());
+        });
+        let streams = [0, 1].map(|_| client.connect(to).expect("a listener"));
+        refuse(3);
+        let clients = streams.map(|mut stream| {
+            spawn(move || {
+                for message in [b"one", b"two"] {
+                    stream.write_all(message).expect("no reset");
+                    receive(&mut stream, message);
+                }
+            })
+        });
+        clients.into_iter().for_each(|thread| thread.join());
+        server.join();
+    });
+}
+
+#[test]
+fn peer_close_or_reset_ends_a_read() {
+    for reset in [false, true] {
+        explore_without_loss(move || {
+            let (listener, address) = listener(&with(BusyPoll::Off));
+            let server = spawn(move || {
+                let (stream, _) = listener.accept().expect("accept");
+                if reset {
+                    stream.abort(300);
+                }
+            });
+            // The reset may come before the connect returns.
+            let read = |mut stream: Stream| stream.read(&mut [0; 8]);
+            match Stream::connect(address).and_then(read) {
+                Ok(len) => assert_eq!((len, reset), (0, false)),
+                Err(error) => {
+                    assert!(reset);
+                    assert_eq!(error.kind(), ErrorKind::ConnectionReset);
+                }
+            }
+            server.join();
+        });
+    }
+}
+
+#[test]
+fn timeouts_end_waits_in_time() {
+    explore_unbounded(|| {
+        let nowhere = "127.0.0.1:9".parse().expect("an address");
+        let begin = elapsed();
+        let limit = Duration::from_millis(70);
+        let error = Stream::connect_timeout(&nowhere, limit).expect_err("no listener");
+        assert_eq!(error.kind(), ErrorKind::TimedOut);
+        let took = elapsed() - begin;
+        assert!(took >= limit && took < limit + SOON, "{took:?}");
+
+        let (listener, address) = listener(&with(BusyPoll::Adaptive));
+        let mut client = Stream::connect(address).expect("connect");
+        let (mut server, _) = listener.accept().expect("accept");
+        let idle = spawn(move || {
+            server
+                .set_read_timeout(Some(Duration::from_millis(30)))
+                .expect("not zero");
+            let begin = elapsed();
+            let error = server.read(&mut [0; 8]).expect_err("no data was sent");
+            assert_eq!(error.kind(), ErrorKind::WouldBlock);
+            let took = elapsed() - begin;
+            assert!(
+                took >= Duration::from_millis(30) && took < limit,
+                "{took:?}"
+            );
+            server.write_all(b"late").expect("open");
+        });
+        receive(&mut client, b"late");
+        idle.join();
+        drop((client, listener));
+    });
+}
