@@ -33,6 +33,7 @@ mod reply_cache;
 mod retry;
 mod scheduler;
 mod server;
+mod server_config;
 mod server_core;
 mod session;
 mod slots;
@@ -58,7 +59,8 @@ pub use pool::Pool;
 pub use pool_core::Class;
 pub use pool_core::{PoolConfig, PoolState};
 pub use reply_cache::AtMostOnceConfig;
-pub use server::{CallCx, Reply, RpcServer, ServerConfig, Service};
+pub use server::{CallCx, Reply, RpcServer, Service};
+pub use server_config::ServerConfig;
 pub use session::{CALLS_MAX, Event, INLINE_BYTES_MAX, Request, Role, Session};
 pub use stamping::Stamping;
 

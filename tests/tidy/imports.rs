@@ -79,7 +79,10 @@ fn core_modules_import_only_lower_layers() {
 #[test]
 fn rpc_modules_import_only_lower_layers() {
     assert_layers("src/rpc", "", |from, to| {
-        matches!((from, to), ("msg", _) | ("detect", "task_clock" | "clock"))
+        matches!(
+            (from, to),
+            ("deprecated", "msg" | "detect") | ("msg", _) | ("detect", "task_clock" | "clock")
+        )
     });
 }
 

@@ -13,77 +13,16 @@ use aqueduct_proto::time::Time;
 use bytes::Bytes;
 
 use super::body::{BodyReader, BodyWriter};
-use super::client::pings;
 use super::error::{Status, body_refused, handler_panicked};
 use super::ext::Ext;
 use super::hello::Hello;
 use super::link::Link;
 use super::link_core::{Incoming, LinkCore};
 use super::reply_cache::{AtMostOnceConfig, Registration, ReplyCache};
+use super::server_config::ServerConfig;
 use super::server_core::{Executor, Job, RunningCall, ServerCore, Start};
-use super::session::{Request, Role, Session};
-use super::stamping::Stamping;
+use super::session::Request;
 use super::workers::{self, Workers};
-use crate::detect::{Deadline, Pinger};
-
-/// Settings for an RPC server.
-#[derive(Clone, Debug)]
-pub struct ServerConfig {
-    /// How long to wait for a client's HELLO. Default 10 s.
-    pub hello_timeout: Duration,
-    /// The maximum number of concurrent handlers. One connection gets at most half. Default 64.
-    pub threads: usize,
-    /// Calls that may wait for a handler. Beyond this, the connection with the most loses its
-    /// newest. Default 1,024.
-    pub waiting: usize,
-    /// The maximum size in bytes of a request that is passed to a handler in one piece. Default
-    /// 16 MiB.
-    pub request_max: usize,
-    /// How long a client may stall while sending a request or reading a response. A request that is
-    /// read whole must advance 16 KiB in this time. Default 30 s.
-    pub body_timeout: Duration,
-    /// The maximum number of concurrent connections, each of which uses two threads. Further
-    /// connections are closed. Default 1,024.
-    pub connections: usize,
-    /// Detects a dead client. By default it pings after 10 s of silence and disconnects after 30 s.
-    pub pings: Option<Pinger<Deadline>>,
-    /// A logical clock to attach to every message. Default: none.
-    pub clock: Option<Arc<dyn Stamping>>,
-}
-
-impl Default for ServerConfig {
-    fn default() -> Self {
-        ServerConfig {
-            hello_timeout: Duration::from_secs(10),
-            threads: 64,
-            waiting: 1_024,
-            request_max: 16 << 20,
-            body_timeout: Duration::from_secs(30),
-            connections: 1_024,
-            pings: Some(pings(10, 30)),
-            clock: None,
-        }
-    }
-}
-
-impl ServerConfig {
-    /// Creates the session for an accepted connection. If `refusal` is set, the session refuses the
-    /// client with that reason.
-    pub(super) fn session(&self, now: Time, hello: &Hello, refusal: Option<&str>) -> Session {
-        let mut session = Session::new(Role::Acceptor, hello.clone());
-        session = session.with_hello_deadline(now + self.hello_timeout);
-        if let Some(pings) = &self.pings {
-            session = session.with_pings(pings.clone());
-        }
-        if let Some(clock) = &self.clock {
-            session = session.with_clock(clock.clone());
-        }
-        if let Some(why) = refusal {
-            session = session.with_refusal(why);
-        }
-        session
-    }
-}
 
 /// The context of a call, passed to its handler.
 #[derive(Clone, Debug)]

@@ -13,7 +13,7 @@ use super::error::{Status, code, expired_in_queue};
 use super::hello::Hello;
 use super::link_core::{Handler, Incoming, LinkCore};
 use super::reply_cache::{Admission, Execution, Owner, Registration, ReplyCache};
-use super::server::ServerConfig;
+use super::server_config::ServerConfig;
 use super::session::{Request, Session};
 
 /// Runs a server's handlers, on threads or as tasks.

@@ -27,7 +27,7 @@ use crate::msg::flow::CHUNK_BYTES;
 use crate::msg::hello::{Hello, NAME_BYTES_MAX};
 use crate::msg::link_core::{Incoming, LinkCore};
 use crate::msg::reply_cache::{AtMostOnceConfig, Registration, ReplyCache};
-use crate::msg::server::ServerConfig;
+use crate::msg::server_config::ServerConfig;
 use crate::msg::server_core::{Executor, Job, RunningCall, ServerCore, Start};
 use crate::msg::session::Request;
 use service::{AnyService, FnService};
