@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::control::Control;
 use crate::error::ChainError;
+use crate::history::History;
 use crate::machine::{MESSAGE_BYTES_MAX, Outcome, StateMachine, Write};
 use crate::membership::{Chain, Member};
 use crate::peers::Peers;
@@ -269,7 +270,7 @@ impl Shared {
             return Ok(session.clone());
         }
         // The index makes the ID unique. The nonce covers a chain that was recovered from old data.
-        let open = Write::Open(getrandom::u64().unwrap_or(0));
+        let open = History::open_session(getrandom::u64().unwrap_or(0));
         let Outcome::Opened(id) = self.write(&open, attempts).await? else {
             return Err(ChainError::Incompatible("no session was opened".into()));
         };

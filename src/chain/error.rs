@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use aqueduct_kv::KvError;
 
+use crate::history::Conflict;
+
 /// The reason why a client's call failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -56,6 +58,11 @@ pub enum NodeError {
     /// The directory holds data, but the control plane has no record of the chain.
     #[error("this replica has data, but the control plane has no record of its chain")]
     Unregistered,
+    /// Joining would discard committed writes. The directory is left as it is; see
+    /// [`NodeConfig::recover`](crate::NodeConfig::recover) and
+    /// [`NodeConfig::accept_loss`](crate::NodeConfig::accept_loss).
+    #[error(transparent)]
+    Conflict(Conflict),
     /// The chain runs another state machine, or a release that this one cannot talk to.
     #[error("incompatible chain: {0}")]
     Incompatible(String),
@@ -78,7 +85,7 @@ impl From<io::Error> for NodeError {
 #[non_exhaustive]
 pub enum FormatError {
     /// Another release wrote it.
-    #[error("it has format version {0}, and this release reads version 1")]
+    #[error("it has format version {0}, which this release cannot read")]
     Version(u8),
     /// It is corrupt.
     #[error("{0}")]

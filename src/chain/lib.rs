@@ -9,12 +9,13 @@
 //! [`StateMachine`]; [`Store`] is a key-value map. The membership and the replicas' leases are kept
 //! in an [`aqueduct_kv`] cluster. `docs/CHAIN.md` has a quick start and the guarantees.
 //!
-//! [`Replica`] and [`Chain::next_step`] are the sans-I/O protocol, for simulations and custom
-//! drivers.
+//! [`Replica`], [`Chain::next_step`] and [`Watchdog`] are the sans-I/O protocol, for simulations and
+//! custom drivers.
 
 mod client;
 mod control;
 mod error;
+mod history;
 mod machine;
 mod membership;
 mod node;
@@ -24,16 +25,19 @@ mod sessions;
 mod snapshot;
 mod storage;
 mod store;
+mod watchdog;
 mod wire;
 
 pub use client::{ChainClient, ClientConfig, ReadFrom};
 pub use error::{ChainError, FormatError, NodeError};
+pub use history::{Conflict, Offer, Overlap, Position};
 pub use machine::{Outcome, State, StateMachine, Write};
 pub use membership::{Candidate, Chain, MEMBERS_MAX, Member, Role, Stamp, Step, Wait};
 pub use node::{ChainNode, NodeConfig};
-pub use replica::{Ack, Append, Read, Rejection, Replica};
+pub use replica::{Ack, Append, Mark, Plan, Read, Rejection, Replica};
 pub use snapshot::Snapshot;
 pub use store::{Command, KEY_BYTES_MAX, Response, STORE_BYTES_MAX, Store, VALUE_BYTES_MAX};
+pub use watchdog::{Fault, Watchdog};
 pub use wire::NodeStatus;
 #[doc(hidden)]
-pub use wire::{Frame, FrameBuffer};
+pub use wire::{Frame, FrameBuffer, Upward};

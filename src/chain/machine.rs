@@ -5,6 +5,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::history::{History, Offer};
 use crate::sessions::{Lookup, Sessions};
 
 /// The largest encoded command, query, response or answer.
@@ -124,14 +125,32 @@ pub struct State<S> {
     index: u64,
     sessions: Sessions,
     machine: S,
+    /// A [`Snapshot`](crate::Snapshot) stores it beside the rest.
+    #[serde(skip)]
+    pub(crate) history: History,
 }
 
-impl<S: StateMachine> State<S> {
+impl<S> State<S> {
     /// Returns the index of the last applied write. The first write has index 1.
     pub fn index(&self) -> u64 {
         self.index
     }
 
+    pub(crate) fn offer(&self) -> Offer {
+        Offer {
+            committed: self.index,
+            last: self.index,
+            history: self.history.clone(),
+        }
+    }
+
+    /// Returns false if the sessions show that this state lacks writes of an earlier one.
+    pub(crate) fn may_follow<T>(&self, earlier: &State<T>) -> bool {
+        self.sessions.may_follow(&earlier.sessions)
+    }
+}
+
+impl<S: StateMachine> State<S> {
     /// Returns the application's state.
     pub fn machine(&self) -> &S {
         &self.machine
@@ -140,6 +159,7 @@ impl<S: StateMachine> State<S> {
     /// Applies the next write. `command` is the result of [`Write::decode`].
     pub(crate) fn apply(&mut self, write: &Write, command: Option<S::Command>) -> Outcome {
         self.index += 1;
+        self.history.push(self.index, write);
         match (write, command) {
             (Write::Open(nonce), _) => Outcome::Opened(self.sessions.open(*nonce, self.index)),
             (

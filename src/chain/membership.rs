@@ -54,7 +54,7 @@ pub struct Member {
 pub struct Stamp {
     /// The [`Chain::id`].
     pub chain: u64,
-    /// The epoch in which the replica last received the state or became the only member.
+    /// The last epoch in which the data was up to date.
     pub epoch: u64,
 }
 
@@ -178,6 +178,18 @@ impl Chain {
     /// Returns the replica to which the holder of `lease` forwards writes.
     pub fn successor(&self, lease: u64) -> Option<&Member> {
         self.replicas().skip_while(|it| it.lease != lease).nth(1)
+    }
+
+    /// Returns the replica from which the holder of `lease` receives writes.
+    pub fn predecessor(&self, lease: u64) -> Option<&Member> {
+        let position = self.replicas().position(|it| it.lease == lease)?;
+        self.members.get(position.checked_sub(1)?)
+    }
+
+    /// Returns whether this record can have been read after `earlier`. If not, the control plane has
+    /// gone back in time, and a replica must give up its lease.
+    pub fn may_follow(&self, earlier: &Chain) -> bool {
+        self == earlier || (self.id == earlier.id && self.epoch > earlier.epoch)
     }
 
     /// Returns a chain that consists of one replica.

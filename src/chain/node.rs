@@ -1,15 +1,18 @@
 //! The tokio driver of a replica: its tasks, and how they start and stop.
 
+mod clock;
 mod config;
 mod disk;
 mod downstream;
 mod frames;
 mod lease;
+mod progress;
 mod service;
 mod shared;
 mod upstream;
 
 use std::fmt;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use aqueduct_net::tokio::Endpoint;
@@ -22,7 +25,7 @@ use crate::error::NodeError;
 use crate::machine::StateMachine;
 use crate::peers::Peers;
 use crate::replica::Replica;
-use crate::storage::Storage;
+use crate::storage::{Storage, blocking};
 use crate::wire::NodeStatus;
 
 /// A running replica. It serves clients and other replicas on one address.
@@ -82,7 +85,17 @@ impl<S: StateMachine> ChainNode<S> {
         let (name, address) = config.check(&endpoint)?;
         let identity = name.identity(config.id);
         let (storage, contents) = Storage::open::<S>(&config.directory, identity).await?;
-        let replica = Replica::new(contents.state, contents.writes);
+        let retained = disk::retained_bytes(&config, &storage);
+        let (state, committed) = (contents.state, contents.committed);
+        let restoring = move || {
+            Ok(Replica::restore(
+                state,
+                contents.writes,
+                committed,
+                retained,
+            ))
+        };
+        let replica = blocking(restoring).await?;
         let replica = replica.map_err(|error| storage.damaged_log(error))?;
         if config.recover && storage.stamp().chain == 0 {
             let why = format!("{} has no data to recover from", config.directory.display());
@@ -95,13 +108,7 @@ impl<S: StateMachine> ChainNode<S> {
             endpoint.config().clone(),
             config.replica_keys.clone(),
         );
-        let shared = Arc::new(Shared::new(
-            config,
-            (name, peers),
-            replica,
-            storage.stamp(),
-            jobs,
-        ));
+        let shared = Arc::new(Shared::new(config, (name, peers), replica, &storage, jobs));
         let (links, link_queue) = mpsc::channel(1);
         let (stop, stopping) = watch::channel(Stop::No);
         let (fail, failure) = watch::channel(None);
@@ -125,6 +132,18 @@ impl<S: StateMachine> ChainNode<S> {
     /// Returns the replica's status.
     pub fn status(&self) -> NodeStatus {
         self.shared.status()
+    }
+
+    /// Returns the last epoch in which the directory was up to date. The replica with the highest
+    /// one and, among equals, the highest [`NodeStatus::last`] has the most recent writes.
+    pub fn data_epoch(&self) -> u64 {
+        self.shared.lock().stamp.epoch
+    }
+
+    /// Returns where the replica last set aside data that the chain may lack, if it has since it
+    /// started.
+    pub fn last_set_aside(&self) -> Option<PathBuf> {
+        self.shared.lock().set_aside.clone()
     }
 
     /// Calls `read` with the committed local state, which may be stale.

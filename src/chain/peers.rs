@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 
 use crate::membership::{Chain, Member};
 use crate::replica::Rejection;
-use crate::wire::{BODY_BYTES_MAX, ChainName};
+use crate::wire::{BODY_BYTES_MAX, ChainName, STATUS};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -75,26 +75,33 @@ impl Peers {
         response.map_err(|error| RpcError::Protocol(error.to_string()))
     }
 
+    /// Returns whether a replica responds on a new connection, without a timeout.
+    pub(crate) async fn reaches(&self, member: &Member) -> bool {
+        let pool = self.new_pool(member);
+        let Ok(client) = pool.client(Class::NORMAL).await else {
+            return false;
+        };
+        self.is_key_of(member, client.peer_key()) && client.call(STATUS, Bytes::new()).await.is_ok()
+    }
+
     fn pool(&self, member: &Member) -> Pool {
         let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
-        let pool = pools.entry(member.lease).or_insert_with(|| {
-            let hello = Hello {
-                expect_node: self.name.identity(member.id).node,
-                ..self.name.hello()
-            };
-            let client = ClientConfig {
-                call_timeout: None,
-                answer_max: BODY_BYTES_MAX,
-                ..ClientConfig::default()
-            };
-            let stream = self.transport.clone().with_connect_timeout(CONNECT_TIMEOUT);
-            Pool::to(
-                member.address.clone(),
-                stream,
-                hello,
-                PoolConfig::fail_fast(client, 1),
-            )
-        });
-        pool.clone()
+        let pool = pools.entry(member.lease);
+        pool.or_insert_with(|| self.new_pool(member)).clone()
+    }
+
+    fn new_pool(&self, member: &Member) -> Pool {
+        let hello = Hello {
+            expect_node: self.name.identity(member.id).node,
+            ..self.name.hello()
+        };
+        let client = ClientConfig {
+            call_timeout: None,
+            answer_max: BODY_BYTES_MAX,
+            ..ClientConfig::default()
+        };
+        let stream = self.transport.clone().with_connect_timeout(CONNECT_TIMEOUT);
+        let config = PoolConfig::fail_fast(client, 1);
+        Pool::to(member.address.clone(), stream, hello, config)
     }
 }

@@ -10,6 +10,7 @@
 //! forwards its `stable` index. The tail commits what is stable, and acknowledgements carry that
 //! index back. Each member's log is a prefix of its predecessor's.
 
+mod join;
 mod log;
 
 use std::collections::VecDeque;
@@ -17,6 +18,7 @@ use std::collections::VecDeque;
 use aqueduct_proto::time::Time;
 use serde::{Deserialize, Serialize};
 
+pub use self::join::{Mark, Plan};
 use self::log::Log;
 use crate::machine::{MESSAGE_BYTES_MAX, Outcome, State, StateMachine, Write};
 use crate::membership::{Chain, Role};
@@ -29,7 +31,7 @@ const RECEIVE_BYTES: u64 = 2 * (WINDOW_BYTES + MESSAGE_BYTES_MAX as u64);
 /// The size at which a message or a disk write takes no further writes.
 pub(crate) const BATCH_BYTES: usize = 256 << 10;
 /// The committed bytes that the tail keeps for a joiner. Beyond this, commits wait for the joiner.
-const BACKLOG_BYTES: u64 = 64 << 20;
+pub(crate) const BACKLOG_BYTES: u64 = 64 << 20;
 
 /// A message to the successor.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
@@ -113,8 +115,13 @@ pub struct Replica<S: StateMachine> {
     epoch: u64,
     role: Role,
     lease_until: Time,
-    /// Whether a joiner has installed a snapshot in this epoch.
+    /// Whether a joiner has installed a snapshot or resumed in this epoch.
     is_synced: bool,
+    /// What the tail had committed then.
+    caught_up_at: u64,
+    /// Whether it has started a branch since it became the head.
+    has_branch: bool,
+    retained_bytes: u64,
     transfer: Option<Transfer>,
     sent: u64,
     sent_stable: u64,
@@ -138,6 +145,9 @@ impl<S: StateMachine> Replica<S> {
             role: Role::Waiting,
             lease_until: Time::ZERO,
             is_synced: false,
+            caught_up_at: 0,
+            has_branch: false,
+            retained_bytes: 0,
             transfer: None,
             sent: 0,
             sent_stable: 0,
@@ -204,7 +214,7 @@ impl<S: StateMachine> Replica<S> {
     /// Gives up the lease and the role. Call it before revoking a lease or taking another.
     pub fn leave(&mut self) {
         (self.epoch, self.role, self.lease_until) = (0, Role::Waiting, Time::ZERO);
-        (self.is_synced, self.transfer) = (false, None);
+        (self.is_synced, self.has_branch, self.transfer) = (false, false, None);
         self.outcomes.clear();
     }
 
@@ -292,15 +302,12 @@ impl<S: StateMachine> Replica<S> {
     ///
     /// Returns the state if the successor must [install](Replica::install) it first.
     pub fn open_downstream(&mut self) -> Option<State<S>> {
-        let needs_state = matches!(
-            self.transfer,
-            Some(Transfer::Pending | Transfer::Snapshot(_))
-        );
+        let needs_state = self.owes_state();
         if needs_state {
             self.transfer = Some(Transfer::Snapshot(self.committed()));
             self.advance();
         }
-        (self.sent, self.sent_stable) = (self.log.base(), 0);
+        (self.sent, self.sent_stable) = (self.needed_after(), 0);
         needs_state.then(|| self.state.clone())
     }
 
@@ -318,7 +325,7 @@ impl<S: StateMachine> Replica<S> {
         if !self.wants_append() {
             return None;
         }
-        let after = self.sent.max(self.log.base());
+        let after = self.sent.max(self.needed_after());
         let writes = self.batch(after, self.sendable());
         (self.sent, self.sent_stable) = (after + writes.len() as u64, self.stable());
         Some(Append {
@@ -415,6 +422,7 @@ impl<S: StateMachine> Replica<S> {
         (self.state, self.log) = (state, Log::after(index));
         (self.persisting, self.durable, self.upstream) = (index, index, index);
         self.is_synced = epoch == self.epoch && self.role == Role::Joining;
+        self.caught_up_at = index;
     }
 
     /// Returns whether the joiner has every committed write, and will for the rest of the epoch.
@@ -462,6 +470,25 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
+    fn owes_state(&self) -> bool {
+        matches!(
+            self.transfer,
+            Some(Transfer::Pending | Transfer::Snapshot(_))
+        )
+    }
+
+    /// Returns the index after which the successor may lack writes.
+    fn needed_after(&self) -> u64 {
+        match self.transfer {
+            Some(
+                Transfer::Snapshot(index)
+                | Transfer::CatchingUp(index)
+                | Transfer::HandingOver(index),
+            ) => index.min(self.committed()),
+            Some(Transfer::Pending) | None => self.committed(),
+        }
+    }
+
     fn has_predecessor(&self) -> bool {
         self.is_synced || matches!(self.role, Role::Middle | Role::Tail)
     }
@@ -494,14 +521,9 @@ impl<S: StateMachine> Replica<S> {
 
     /// Commits what this replica may decide on, and drops the writes that no successor needs.
     fn advance(&mut self) {
-        let mut needed_after = u64::MAX;
         match self.transfer {
-            Some(Transfer::HandingOver(index)) => {
-                needed_after = index;
-                self.commit(index);
-            }
+            Some(Transfer::HandingOver(index)) => self.commit(index),
             Some(Transfer::Snapshot(index) | Transfer::CatchingUp(index)) => {
-                needed_after = index;
                 if self.backlog_after(index) < BACKLOG_BYTES {
                     self.commit(self.stable());
                 }
@@ -509,7 +531,7 @@ impl<S: StateMachine> Replica<S> {
             _ if self.role.is_tail() || self.is_synced => self.commit(self.stable()),
             _ => {}
         }
-        self.log.trim(needed_after.min(self.committed()));
+        self.log.trim(self.needed_after(), self.retained_bytes);
     }
 
     fn commit(&mut self, index: u64) {

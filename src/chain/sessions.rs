@@ -47,6 +47,12 @@ impl Sessions {
         id
     }
 
+    /// Returns the nonce and the index of the write that opened a session.
+    pub(crate) fn origin(id: u128) -> (u64, u64) {
+        let half = |bits: u128| u64::try_from(bits & u128::from(u64::MAX)).unwrap_or(0);
+        (half(id >> 64), half(id))
+    }
+
     pub(crate) fn look_up(&mut self, id: u128, seq: u64, ack_below: u64, index: u64) -> Lookup {
         let Some(session) = self.open.get_mut(&id) else {
             return Lookup::Expired;
@@ -75,6 +81,15 @@ impl Sessions {
         while self.bytes > BYTES_MAX {
             self.evict_highest(Session::bytes);
         }
+    }
+
+    /// Returns false if a session of `earlier` has gone back, or is missing without need.
+    pub(crate) fn may_follow(&self, earlier: &Sessions) -> bool {
+        let may_have_evicted = self.open.len() >= SESSIONS_MAX / 2 || self.bytes >= BYTES_MAX / 2;
+        earlier.open.iter().all(|(id, earlier)| {
+            let session = self.open.get(id);
+            session.map_or(may_have_evicted, |it| it.used >= earlier.used)
+        })
     }
 
     fn evict_highest<K: Ord>(&mut self, rank: impl Fn(&Session) -> K) {

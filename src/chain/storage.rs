@@ -1,7 +1,10 @@
 //! A replica's directory: `snapshot`, and the writes that follow it in `log.redb`.
 //!
 //! The log is a [`RedbLog`], which provides the checksums, the directory's identity and its lock.
-//! Each of its entries is a [`Record`] of consecutive writes.
+//! Each of its entries is a [`Record`] of consecutive writes. Data that the chain may lack is never
+//! deleted, but moved below `aside`.
+
+mod files;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -9,28 +12,36 @@ use std::fs::{self, File};
 use std::io::{self, Cursor, Write as _};
 use std::path::{Path, PathBuf};
 
-use aqueduct_raft::{OpenError, PeerIdentity, RedbLog, create_directory, sync_name};
+use aqueduct_raft::{OpenError, PeerIdentity, RedbLog, create_directory};
 use aqueduct_rpc::msg::{Codec, Postcard};
+use bytes::Bytes;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{CommittedLeaderId, EmptyNode, Entry, EntryPayload, LogId, RaftLogReader};
 use serde::{Deserialize, Serialize};
 
+use self::files::{INCOMING, LOG, SNAPSHOT, UNFINISHED};
+pub(crate) use self::files::{NewSnapshot, Steps};
 use crate::error::{FormatError, NodeError};
 use crate::machine::{State, StateMachine, Write};
 use crate::membership::Stamp;
-use crate::snapshot::Snapshot;
+use crate::replica::Mark;
+use crate::sessions::Sessions;
+use crate::snapshot::{Encoded, Snapshot};
 
-const LOG: &str = "log.redb";
-const SNAPSHOT: &str = "snapshot";
-const UNFINISHED: &str = "snapshot.unfinished";
-
+/// The writes after the index `after`, which replace those of earlier records.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum Record {
-    /// Format 1. If `after` does not continue the previous record, the log starts over.
     V1 {
         stamp: Stamp,
         after: u64,
         writes: Vec<Write>,
+    },
+    V2 {
+        stamp: Stamp,
+        after: u64,
+        writes: Vec<Write>,
+        /// The last write that was known to be committed.
+        committed: u64,
     },
 }
 
@@ -51,8 +62,13 @@ openraft::declare_raft_types!(Types: D = Record, R = (), NodeId = NoNode, Node =
 #[derive(Debug)]
 pub(crate) struct Storage {
     directory: PathBuf,
-    log: RedbLog<Types>,
+    me: PeerIdentity,
+    /// `None` while the files are moved.
+    log: Option<RedbLog<Types>>,
+    steps: Steps,
+    incoming: Option<NewSnapshot>,
     stamp: Stamp,
+    committed: u64,
     /// The index of the last write.
     last: u64,
     next_record: u64,
@@ -66,6 +82,8 @@ pub(crate) struct Storage {
 pub(crate) struct Contents<S> {
     pub(crate) state: State<S>,
     pub(crate) writes: Vec<Write>,
+    /// The last write that is known to be committed.
+    pub(crate) committed: u64,
 }
 
 impl Storage {
@@ -73,39 +91,55 @@ impl Storage {
         directory: &Path,
         me: PeerIdentity,
     ) -> Result<(Storage, Contents<S>), NodeError> {
-        let path = directory.to_owned();
-        let (mut log, snapshot, snapshot_bytes) = blocking(move || open_files(&path, &me)).await?;
-        let entries = log
-            .try_get_log_entries(..)
-            .await
-            .map_err(io::Error::other)?;
+        let (path, identity) = (directory.to_owned(), me.clone());
+        let (mut log, snapshot, snapshot_bytes) =
+            blocking(move || open_files(&path, &identity)).await?;
+        let entries = log.try_get_log_entries(..).await;
+        let entries = entries.map_err(io::Error::other)?;
         let mut storage = Storage {
             directory: directory.to_owned(),
-            log,
+            me,
+            log: Some(log),
+            steps: Steps::default(),
+            incoming: None,
             stamp: Stamp::default(),
+            committed: 0,
             last: 0,
             next_record: entries.first().map_or(0, |it| it.log_id.index),
             records: VecDeque::new(),
             log_bytes: 0,
             snapshot_bytes,
         };
-        let mut logged = Vec::new();
+        let (mut logged, mut last_v1) = (Vec::new(), 0);
         for entry in entries {
-            let EntryPayload::Normal(Record::V1 {
-                stamp,
-                after,
-                writes,
-            }) = entry.payload
-            else {
-                return Err(damaged(directory, LOG, "it has an entry of another kind"));
+            let (stamp, after, writes) = match entry.payload {
+                EntryPayload::Normal(Record::V1 {
+                    stamp,
+                    after,
+                    writes,
+                }) => {
+                    last_v1 = after.saturating_add(writes.len() as u64);
+                    (stamp, after, writes)
+                }
+                EntryPayload::Normal(Record::V2 {
+                    stamp,
+                    after,
+                    writes,
+                    committed,
+                }) => {
+                    (last_v1, storage.committed) = (last_v1.min(after), committed);
+                    (stamp, after, writes)
+                }
+                _ => return Err(damaged(directory, LOG, "it has an entry of another kind")),
             };
-            if after != storage.last {
-                logged.clear();
-            }
+            let replaced = storage.last.checked_sub(after);
+            let replaced = replaced.and_then(|it| usize::try_from(it).ok());
+            logged.truncate(replaced.map_or(0, |it| logged.len().saturating_sub(it)));
             storage.on_appended(stamp, after, &writes);
             logged.extend(writes);
         }
-        let contents = storage.reconcile(snapshot, logged)?;
+        let mut contents = storage.reconcile(snapshot, logged)?;
+        contents.state.history.unreliable = last_v1;
         Ok((storage, contents))
     }
 
@@ -135,19 +169,50 @@ impl Storage {
         }
         let kept = usize::try_from(self.last - state.index()).unwrap_or(usize::MAX);
         writes.drain(..writes.len().saturating_sub(kept));
-        Ok(Contents { state, writes })
+        let committed = self.committed.max(last_used_session(&state, &writes));
+        self.committed = committed.clamp(state.index(), self.last);
+        Ok(Contents {
+            state,
+            writes,
+            committed: self.committed,
+        })
     }
 
     pub(crate) fn stamp(&self) -> Stamp {
         self.stamp
     }
 
+    pub(crate) fn has_writes(&self) -> bool {
+        self.last > 0
+    }
+
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
+        self.snapshot_bytes
+    }
+
+    pub(crate) fn steps(&self) -> Steps {
+        self.steps.clone()
+    }
+
     pub(crate) fn damaged_log(&self, what: impl ToString) -> NodeError {
         damaged(&self.directory, LOG, what)
     }
 
-    pub(crate) async fn append(&mut self, writes: Vec<Write>) -> Result<(), NodeError> {
-        self.append_record(self.stamp, self.last, writes).await
+    /// Returns whether storing the mark would change nothing.
+    pub(crate) fn has(&self, mark: Mark) -> bool {
+        mark.committed <= self.committed && self.stamp_with(mark) == self.stamp
+    }
+
+    pub(crate) async fn append(&mut self, writes: Vec<Write>, mark: Mark) -> Result<(), NodeError> {
+        self.committed = mark.committed;
+        let stamp = self.stamp_with(mark);
+        self.append_record(stamp, self.last, writes).await
+    }
+
+    /// Stores a mark, and removes the writes that it does not count as committed.
+    pub(crate) async fn truncate(&mut self, mark: Mark) -> Result<(), NodeError> {
+        self.last = mark.committed;
+        self.append(Vec::new(), mark).await
     }
 
     /// Changes the stamp, whose chain must be that of the snapshot.
@@ -155,17 +220,80 @@ impl Storage {
         self.append_record(stamp, self.last, Vec::new()).await
     }
 
-    /// Replaces all data with an encoded snapshot at `index`. No checkpoint may be in progress.
+    /// Gives a directory without writes to a new chain. No checkpoint may be in progress.
+    pub(crate) async fn create<S: StateMachine>(&mut self, stamp: Stamp) -> Result<(), NodeError> {
+        self.stamp = stamp;
+        (_, self.snapshot_bytes) = blocking(self.checkpoint(State::<S>::default())).await?;
+        self.restamp(stamp).await
+    }
+
+    /// Stores the next part of a snapshot.
+    pub(crate) async fn receive(&mut self, chunk: Bytes, is_first: bool) -> Result<(), NodeError> {
+        let incoming = self.incoming.take().filter(|_| !is_first);
+        let (path, steps) = (self.directory.join(INCOMING), self.steps());
+        let writing = blocking(move || {
+            let mut file = incoming.map_or_else(|| NewSnapshot::create(path, steps), Ok)?;
+            file.write_all(&chunk)?;
+            Ok(file)
+        });
+        self.incoming = Some(writing.await?);
+        Ok(())
+    }
+
+    /// Returns the received snapshot, once it is durable.
+    pub(crate) async fn received(&mut self) -> Result<Option<NewSnapshot>, NodeError> {
+        let Some(mut file) = self.incoming.take() else {
+            return Ok(None);
+        };
+        blocking(move || Ok(file.sync().map(|()| Some(file))?)).await
+    }
+
+    /// Replaces all data with a snapshot at `index`. No checkpoint may be in progress, and the log
+    /// must have no write that the snapshot's history lacks.
     pub(crate) async fn install(
         &mut self,
         stamp: Stamp,
         index: u64,
-        snapshot: Vec<u8>,
+        snapshot: NewSnapshot,
     ) -> Result<(), NodeError> {
-        let directory = self.directory.clone();
-        let bytes = blocking(move || write_snapshot(&directory, &snapshot)).await?;
+        let bytes = blocking(move || Ok(snapshot.commit()?)).await?;
+        self.committed = index;
         self.append_record(stamp, index, Vec::new()).await?;
+        self.log_bytes = 0;
         self.on_checkpoint(u64::MAX, bytes).await
+    }
+
+    /// Stores writes in a file of their own, and returns its path.
+    pub(crate) async fn copy_aside(
+        &self,
+        after: u64,
+        writes: Vec<Write>,
+    ) -> Result<PathBuf, NodeError> {
+        let record = Record::V2 {
+            stamp: self.stamp,
+            after,
+            writes,
+            committed: after,
+        };
+        let bytes = Postcard.encode(&record).map_err(io::Error::other)?;
+        let directory = self.directory.clone();
+        blocking(move || Ok(files::write_aside(&directory, "uncommitted", &bytes)?)).await
+    }
+
+    /// Moves all data to a new directory, and returns its path. No checkpoint may be in progress.
+    pub(crate) async fn move_aside(&mut self, kind: &'static str) -> Result<PathBuf, NodeError> {
+        self.close().await;
+        let (directory, me, steps) = (self.directory.clone(), self.me.clone(), self.steps());
+        let moving = blocking(move || {
+            let path = files::move_aside(&directory, kind)?;
+            steps.add();
+            Ok((path, open_log(&directory, &me)?))
+        });
+        let (path, log) = moving.await?;
+        (self.log, self.stamp) = (Some(log), Stamp::default());
+        (self.committed, self.last, self.next_record) = (0, 0, 0);
+        self.records.clear();
+        Ok(path)
     }
 
     /// Returns whether the log has outgrown both `threshold` and the snapshot.
@@ -180,13 +308,12 @@ impl Storage {
     ) -> impl FnOnce() -> Result<(u64, u64), NodeError> + use<S> {
         // Counting from here keeps uncommitted writes from causing one checkpoint after another.
         self.log_bytes = 0;
-        let (directory, chain) = (self.directory.clone(), self.stamp.chain);
+        let (path, steps) = (self.directory.join(UNFINISHED), self.steps());
+        let chain = self.stamp.chain;
         move || {
-            let index = state.index();
-            let snapshot = Snapshot { chain, state }
-                .encode()
-                .map_err(io::Error::other)?;
-            Ok((index, write_snapshot(&directory, &snapshot)?))
+            let (index, mut file) = (state.index(), NewSnapshot::create(path, steps)?);
+            Snapshot { chain, state }.write(&mut file)?;
+            Ok((index, file.commit()?))
         }
     }
 
@@ -201,16 +328,30 @@ impl Storage {
         if count > 0 {
             self.records.drain(..count);
             let purged = log_id(self.next_record - 1 - self.records.len() as u64);
-            self.log.purge(purged).await.map_err(io::Error::other)?;
+            self.log()?.purge(purged).await.map_err(io::Error::other)?;
+            self.steps.add();
         }
         Ok(())
     }
 
     /// Waits until the files can be opened again.
-    pub(crate) async fn close(self) {
-        let closed = self.log.closed();
-        drop(self);
-        closed.await;
+    pub(crate) async fn close(&mut self) {
+        if let Some(closed) = self.log.take().map(|log| log.closed()) {
+            closed.await;
+        }
+    }
+
+    fn log(&mut self) -> io::Result<&mut RedbLog<Types>> {
+        let closed = || io::Error::other("the log is closed");
+        self.log.as_mut().ok_or_else(closed)
+    }
+
+    fn stamp_with(&self, mark: Mark) -> Stamp {
+        let epoch = mark.epoch.unwrap_or(self.stamp.epoch);
+        Stamp {
+            epoch,
+            ..self.stamp
+        }
     }
 
     async fn append_record(
@@ -221,13 +362,16 @@ impl Storage {
     ) -> Result<(), NodeError> {
         let log_id = log_id(self.next_record);
         self.on_appended(stamp, after, &writes);
-        let payload = EntryPayload::Normal(Record::V1 {
+        let payload = EntryPayload::Normal(Record::V2 {
             stamp,
             after,
             writes,
+            committed: self.committed,
         });
-        let appended = self.log.blocking_append([Entry { log_id, payload }]).await;
-        Ok(appended.map_err(io::Error::other)?)
+        let appending = self.log()?.blocking_append([Entry { log_id, payload }]);
+        appending.await.map_err(io::Error::other)?;
+        self.steps.add();
+        Ok(())
     }
 
     fn on_appended(&mut self, stamp: Stamp, after: u64, writes: &[Write]) {
@@ -237,6 +381,20 @@ impl Storage {
         self.records.push_back(self.last);
         self.log_bytes += bytes;
     }
+}
+
+/// Returns the index of the last session that a command uses. It is committed, since a client has
+/// learned its ID. Records of version 1 have no other evidence.
+fn last_used_session<S: StateMachine>(state: &State<S>, writes: &[Write]) -> u64 {
+    let opened_at = |write: &Write| {
+        let &Write::Command { session, .. } = write else {
+            return None;
+        };
+        let (nonce, index) = Sessions::origin(session);
+        let position = usize::try_from(index.checked_sub(state.index() + 1)?).ok()?;
+        (writes.get(position) == Some(&Write::Open(nonce))).then_some(index)
+    };
+    writes.iter().filter_map(opened_at).max().unwrap_or(0)
 }
 
 fn log_id(index: u64) -> LogId<NoNode> {
@@ -255,43 +413,46 @@ pub(crate) async fn blocking<T: Send + 'static>(
 type Files<S> = (RedbLog<Types>, Option<Snapshot<S>>, u64);
 
 fn open_files<S: StateMachine>(directory: &Path, me: &PeerIdentity) -> Result<Files<S>, NodeError> {
-    let wrong = |why| NodeError::WrongDirectory {
-        path: directory.to_owned(),
-        why,
-    };
-    create_directory(directory).map_err(|error| wrong(error.to_string()))?;
+    create_directory(directory).map_err(|error| wrong(directory, error))?;
     let has_snapshot = directory.join(SNAPSHOT).try_exists()?;
     if has_snapshot && fs::metadata(directory.join(LOG)).map_or(0, |it| it.len()) == 0 {
         return Err(damaged(directory, LOG, "it is missing or empty"));
     }
-    let log = RedbLog::open(directory.join(LOG), me).map_err(|error| match error {
-        OpenError::Corrupt { at, what } => damaged(directory, LOG, format!("in {at}, {what}")),
-        OpenError::WrongNode { got, .. } => wrong(match Postcard.decode::<(String, u64)>(&got) {
-            Ok((name, id)) => format!("it belongs to replica {id} of chain {name:?}"),
-            Err(_) => "it belongs to a Raft node".to_owned(),
-        }),
-        OpenError::InUse => wrong("another process is using it".to_owned()),
-        other => wrong(other.to_string()),
-    })?;
-    let _ = fs::remove_file(directory.join(UNFINISHED));
+    let log = open_log(directory, me)?;
+    for name in [UNFINISHED, INCOMING] {
+        let _ = fs::remove_file(directory.join(name));
+    }
     if !has_snapshot {
         return Ok((log, None, 0));
     }
-    let bytes = fs::read(directory.join(SNAPSHOT))?;
-    match Snapshot::decode(&bytes) {
-        Ok(snapshot) => Ok((log, Some(snapshot), bytes.len() as u64)),
-        Err(error @ FormatError::Version(_)) => Err(wrong(error.to_string())),
+    let file = File::open(directory.join(SNAPSHOT))?;
+    match Encoded::check(&file).and_then(|mut it| it.decode()) {
+        Ok(snapshot) => Ok((log, Some(snapshot), file.metadata()?.len())),
+        Err(error @ FormatError::Version(_)) => Err(wrong(directory, error)),
         Err(error) => Err(damaged(directory, SNAPSHOT, error)),
     }
 }
 
-fn write_snapshot(directory: &Path, bytes: &[u8]) -> Result<u64, NodeError> {
-    let mut file = File::create(directory.join(UNFINISHED))?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(directory.join(UNFINISHED), directory.join(SNAPSHOT))?;
-    sync_name(&directory.join(SNAPSHOT))?;
-    Ok(bytes.len() as u64)
+fn open_log(directory: &Path, me: &PeerIdentity) -> Result<RedbLog<Types>, NodeError> {
+    RedbLog::open(directory.join(LOG), me).map_err(|error| match error {
+        OpenError::Corrupt { at, what } => damaged(directory, LOG, format!("in {at}, {what}")),
+        OpenError::WrongNode { got, .. } => match Postcard.decode::<(String, u64)>(&got) {
+            Ok((name, id)) => wrong(
+                directory,
+                format!("it belongs to replica {id} of chain {name:?}"),
+            ),
+            Err(_) => wrong(directory, "it belongs to a Raft node"),
+        },
+        OpenError::InUse => wrong(directory, "another process is using it"),
+        other => wrong(directory, other),
+    })
+}
+
+fn wrong(directory: &Path, why: impl ToString) -> NodeError {
+    NodeError::WrongDirectory {
+        path: directory.to_owned(),
+        why: why.to_string(),
+    }
 }
 
 fn damaged(directory: &Path, file: &str, what: impl ToString) -> NodeError {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::machine::MESSAGE_BYTES_MAX;
 use crate::membership::Role;
-use crate::replica::{Append, BATCH_BYTES};
+use crate::replica::{Ack, Append, BATCH_BYTES};
 
 /// `Write` to `Outcome`.
 pub(crate) const WRITE: u16 = 1;
@@ -20,8 +20,12 @@ pub(crate) const READ: u16 = 2;
 pub(crate) const VERSION: u16 = 3;
 /// `()` to [`NodeStatus`].
 pub(crate) const STATUS: u16 = 4;
-/// A stream of [`Frame`]s to a stream of `Ack`s.
-pub(crate) const LINK: u16 = 5;
+/// The first link protocol, for a peer that lacks [`LINK`]: a stream of [`Frame`]s to one of `Ack`s.
+pub(crate) const LINK_V1: u16 = 5;
+/// [`Frame::Open`], an `Offer` and further frames, to a stream of [`Upward`] messages.
+pub(crate) const LINK: u16 = 6;
+/// A `Member` to whether the replica can call it.
+pub(crate) const REACH: u16 = 7;
 
 /// The version of these messages, apart from the range that Raft uses.
 const WIRE_VERSION: u16 = 0x4301;
@@ -45,7 +49,7 @@ pub struct NodeStatus {
     pub committed: u64,
     /// Whether it is a member with a valid lease.
     pub is_serving: bool,
-    /// What keeps it from serving, if that is known.
+    /// What keeps it from serving or from committing writes, if that is known.
     pub problem: Option<String>,
 }
 
@@ -67,6 +71,18 @@ pub enum Frame {
     Install,
     /// Writes, or a new stable index.
     Append(Append),
+}
+
+/// A message from a replica to its predecessor.
+#[derive(Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Upward {
+    /// A sign of life.
+    Heartbeat,
+    /// The response to the offer: the index after which it takes writes, or none for a snapshot.
+    Start(Option<u64>),
+    /// An acknowledgement.
+    Ack(Ack),
 }
 
 /// Encodes a message after its length, which has 4 bytes in network order.

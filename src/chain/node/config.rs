@@ -36,13 +36,17 @@ pub struct NodeConfig {
     /// and at least ten RTTs to the control plane and three of that plane's election timeouts.
     pub lease: Duration,
     /// The bytes of writes after which a snapshot replaces the log. A larger state raises this to
-    /// its own size. Default 16 MiB.
+    /// its own size. As many, up to 64 MiB, stay in memory for returning replicas. Default 16 MiB.
     pub snapshot_after_bytes: u64,
     /// The largest snapshot that it accepts when it joins. Default 2 GiB.
     pub snapshot_bytes_max: u64,
     /// Restarts a chain without a running member from this directory, although that may be out of
-    /// date. **Writes that it lacks are lost.** Default false.
+    /// date. **The chain loses the writes that it lacks**, and replicas that have them refuse to
+    /// join. Default false.
     pub recover: bool,
+    /// Joins a chain even if that lacks committed writes of this directory, whose data is then moved
+    /// below `aside`. It holds until the replica is a member. Default false.
+    pub accept_loss: bool,
     /// The key of each replica, which a secure endpoint requires. Only the holder of a replica's key
     /// can replicate under its ID. An ID may have several keys, for rotation. Every other
     /// trusted key may read and write, and a client without a certificate may do nothing.
@@ -72,6 +76,7 @@ impl NodeConfig {
             snapshot_after_bytes: 16 << 20,
             snapshot_bytes_max: 2 << 30,
             recover: false,
+            accept_loss: false,
             replica_keys: Vec::new(),
             control_transport: Config::default(),
         }

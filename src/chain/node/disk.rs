@@ -1,19 +1,47 @@
 //! The task that owns the storage. Appends are batched, and checkpoints run beside them.
 
-use std::io;
+mod join;
+
 use std::sync::Arc;
+use std::time::Duration;
 
-use tokio::sync::mpsc;
+use bytes::Bytes;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinError, JoinSet};
+use tokio::time::sleep;
 
-use super::shared::{Job, Shared};
+use super::config::NodeConfig;
+use super::shared::Shared;
 use crate::error::NodeError;
+use crate::history::Offer;
 use crate::machine::StateMachine;
 use crate::membership::Stamp;
-use crate::snapshot::Snapshot;
+use crate::replica::BACKLOG_BYTES;
 use crate::storage::Storage;
 
+/// How long a new mark waits for a write to be stored with.
+const MARK_DELAY: Duration = Duration::from_millis(50);
+
 type Checkpointed = Result<(u64, u64), NodeError>;
+
+/// Disk work besides appending. A sender is told when it is durable.
+pub(super) enum Job {
+    /// Stamps the current data.
+    Claim(Stamp, oneshot::Sender<()>),
+    /// Prepares a joiner for the tail's writes. The result is that of `Upward::Start`.
+    Join(Stamp, Offer, oneshot::Sender<Option<u64>>),
+    /// Stores a part of a snapshot.
+    Chunk { bytes: Bytes, is_first: bool },
+    /// Replaces the data with that snapshot, or says what is wrong with it.
+    Install(Stamp, oneshot::Sender<Result<(), String>>),
+}
+
+enum Work {
+    Job(Job),
+    Checkpointed(Result<Checkpointed, JoinError>),
+    Append,
+    Mark,
+}
 
 struct Disk<S: StateMachine> {
     shared: Arc<Shared<S>>,
@@ -22,11 +50,17 @@ struct Disk<S: StateMachine> {
     checkpoint: JoinSet<Checkpointed>,
 }
 
+/// Returns how many bytes of committed writes to keep in memory for returning replicas.
+pub(super) fn retained_bytes(config: &NodeConfig, storage: &Storage) -> u64 {
+    let bytes = config.snapshot_after_bytes.max(storage.snapshot_bytes());
+    bytes.min(BACKLOG_BYTES)
+}
+
 /// Runs until the node is closed or the disk fails, and then closes the files.
 pub(super) async fn run<S: StateMachine>(
     shared: Arc<Shared<S>>,
     storage: Storage,
-    jobs: mpsc::Receiver<Job<S>>,
+    jobs: mpsc::Receiver<Job>,
 ) -> Result<(), NodeError> {
     let checkpoint = JoinSet::new();
     let mut disk = Disk {
@@ -41,23 +75,42 @@ pub(super) async fn run<S: StateMachine>(
 }
 
 impl<S: StateMachine> Disk<S> {
-    async fn serve(&mut self, mut jobs: mpsc::Receiver<Job<S>>) -> Result<(), NodeError> {
+    async fn serve(&mut self, mut jobs: mpsc::Receiver<Job>) -> Result<(), NodeError> {
         while !self.shared.lock().is_closed {
-            tokio::select! {
+            let lacks_mark = {
+                let mut core = self.shared.lock();
+                let lacks_mark = !self.storage.has(core.replica.mark());
+                (core.stamp, core.is_disk_busy) = (self.storage.stamp(), false);
+                core.is_mark_due = lacks_mark;
+                lacks_mark
+            };
+            let work = tokio::select! {
                 biased;
-                Some(job) = jobs.recv() => self.run_job(job).await?,
-                Some(done) = self.checkpoint.join_next() => self.on_checkpoint(done).await?,
-                () = self.shared.wake_disk.notified() => self.append().await?,
+                Some(job) = jobs.recv() => Work::Job(job),
+                Some(done) = self.checkpoint.join_next() => Work::Checkpointed(done),
+                () = self.shared.wake_disk.notified() => Work::Append,
+                () = sleep(MARK_DELAY), if lacks_mark => Work::Mark,
+            };
+            self.shared.lock().is_disk_busy = true;
+            match work {
+                Work::Job(job) => self.run_job(job).await?,
+                Work::Checkpointed(done) => self.on_checkpoint(done).await?,
+                Work::Append => self.append().await?,
+                Work::Mark => self.store_mark().await?,
             }
+            self.storage.steps().add();
         }
-        Ok(())
+        self.store_mark().await
     }
 
     async fn append(&mut self) -> Result<(), NodeError> {
-        let Some(writes) = self.shared.with(|core| core.replica.poll_persist()) else {
+        let batch = self
+            .shared
+            .with(|core| Some((core.replica.poll_persist()?, core.replica.mark())));
+        let Some((writes, mark)) = batch else {
             return Ok(());
         };
-        self.storage.append(writes).await?;
+        self.storage.append(writes, mark).await?;
         self.shared.with(|core| core.replica.on_persisted());
         let threshold = self.shared.config.snapshot_after_bytes;
         if self.checkpoint.is_empty() && self.storage.wants_checkpoint(threshold) {
@@ -70,56 +123,58 @@ impl<S: StateMachine> Disk<S> {
         Ok(())
     }
 
+    async fn store_mark(&mut self) -> Result<(), NodeError> {
+        let mark = self.shared.lock().replica.mark();
+        match self.storage.has(mark) {
+            true => Ok(()),
+            false => self.storage.append(Vec::new(), mark).await,
+        }
+    }
+
     async fn on_checkpoint(
         &mut self,
         done: Result<Checkpointed, JoinError>,
     ) -> Result<(), NodeError> {
         let (index, bytes) = done.map_err(|error| NodeError::Panicked(error.to_string()))??;
-        self.storage.on_checkpoint(index, bytes).await
+        self.storage.on_checkpoint(index, bytes).await?;
+        self.update_retention();
+        Ok(())
     }
 
-    async fn run_job(&mut self, job: Job<S>) -> Result<(), NodeError> {
-        if let Some(done) = self.checkpoint.join_next().await {
-            self.on_checkpoint(done).await?;
+    async fn finish_checkpoint(&mut self) -> Result<(), NodeError> {
+        match self.checkpoint.join_next().await {
+            Some(done) => self.on_checkpoint(done).await,
+            None => Ok(()),
         }
-        let done = match job {
+    }
+
+    fn update_retention(&self) {
+        let bytes = retained_bytes(&self.shared.config, &self.storage);
+        self.shared.lock().replica.retain(bytes);
+    }
+
+    async fn run_job(&mut self, job: Job) -> Result<(), NodeError> {
+        match job {
             Job::Claim(stamp, done) => {
                 self.claim(stamp).await?;
-                done
+                self.shared.lock().stamp = stamp;
+                let _ = done.send(());
             }
-            Job::Install(stamp, state, bytes, done) => {
-                let index = state.index();
-                let is_needed = self
-                    .shared
-                    .lock()
-                    .replica
-                    .needs_snapshot(stamp.epoch, index);
-                if is_needed == Ok(true) {
-                    self.storage.install(stamp, index, bytes).await?;
-                    self.shared
-                        .with(|core| core.replica.install(stamp.epoch, state));
-                }
-                done
-            }
-        };
-        self.shared.lock().stamp = self.storage.stamp();
-        let _ = done.send(());
+            Job::Join(stamp, offer, done) => _ = done.send(self.join(stamp, &offer).await?),
+            Job::Chunk { bytes, is_first } => self.storage.receive(bytes, is_first).await?,
+            Job::Install(stamp, done) => _ = done.send(self.install(stamp).await?),
+        }
         Ok(())
     }
 
     async fn claim(&mut self, stamp: Stamp) -> Result<(), NodeError> {
         if stamp.chain == self.storage.stamp().chain {
-            return self.storage.restamp(stamp).await;
+            self.storage.restamp(stamp).await
+        } else if self.storage.has_writes() {
+            Err(NodeError::Unregistered)
+        } else {
+            self.finish_checkpoint().await?;
+            self.storage.create::<S>(stamp).await
         }
-        // Only a replica without any write changes its chain.
-        let state = self.shared.lock().replica.state().clone();
-        let snapshot = Snapshot {
-            chain: stamp.chain,
-            state,
-        }
-        .encode();
-        self.storage
-            .install(stamp, 0, snapshot.map_err(io::Error::other)?)
-            .await
     }
 }

@@ -1,23 +1,25 @@
 //! The link to the successor: sends the state and writes, and receives acknowledgements.
 
 use std::convert::Infallible;
-use std::pin::pin;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct_rpc::msg::tokio::BodyWriter;
-use aqueduct_rpc::msg::{CallOptions, Class};
+use aqueduct_rpc::msg::{CallOptions, Class, RpcError, code};
 use bytes::Bytes;
+use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::frames::{FrameReader, HEARTBEAT, LinkError};
+use super::frames::{FrameReader, LinkError};
 use super::shared::Shared;
 use crate::error::NodeError;
-use crate::machine::StateMachine;
+use crate::history::History;
+use crate::machine::{State, StateMachine};
 use crate::membership::{Chain, Member};
-use crate::replica::BATCH_BYTES;
+use crate::replica::{BATCH_BYTES, Replica};
 use crate::snapshot::Snapshot;
-use crate::wire::{Frame, LINK, frame};
+use crate::wire::{Frame, LINK, LINK_V1, Upward, frame};
 
 const RETRY_MIN: Duration = Duration::from_millis(10);
 const RETRY_MAX: Duration = Duration::from_millis(300);
@@ -30,12 +32,17 @@ pub(super) async fn run<S: StateMachine>(shared: Arc<Shared<S>>) -> Result<(), N
         let linking = async {
             let (chain, lease) = membership?;
             let successor = chain.successor(lease)?;
+            let downstream = Downstream {
+                shared: &shared,
+                chain: &chain,
+                successor,
+            };
             let mut pause = RETRY_MIN;
             loop {
-                let Err(error) = link(&shared, &chain, successor).await;
+                let Err(error) = downstream.link().await;
                 tracing::debug!(%error, successor.id, chain.epoch, "the link to the successor ended");
                 sleep(pause).await;
-                pause = (pause * 2).min(RETRY_MAX);
+                pause = (pause * 2).min(RETRY_MAX).min(shared.config.lease / 2);
             }
         };
         tokio::select! {
@@ -46,85 +53,153 @@ pub(super) async fn run<S: StateMachine>(shared: Arc<Shared<S>>) -> Result<(), N
     }
 }
 
-async fn link<S: StateMachine>(
-    shared: &Shared<S>,
-    chain: &Chain,
-    successor: &Member,
-) -> Result<Infallible, LinkError> {
-    let client = shared.peers.connect(successor, Class::BULK).await?;
-    let (mut writer, reader) = client.call_streaming(LINK, &CallOptions::default())?;
-    let open = Frame::Open {
-        chain: chain.id,
-        epoch: chain.epoch,
-    };
-    writer.send(frame(&open)).await?;
-    tokio::select! {
-        ended = send(shared, chain, writer) => ended,
-        ended = receive(shared, FrameReader::new(reader)) => ended,
-    }
+struct Downstream<'a, S: StateMachine> {
+    shared: &'a Shared<S>,
+    chain: &'a Chain,
+    successor: &'a Member,
 }
 
-async fn send<S: StateMachine>(
-    shared: &Shared<S>,
-    chain: &Chain,
-    mut writer: BodyWriter,
-) -> Result<Infallible, LinkError> {
-    // The replica may already be in the next epoch, whose messages belong on another link.
-    let is_current = |epoch| {
-        (epoch == chain.epoch)
-            .then_some(())
-            .ok_or("the epoch has ended")
-    };
-    let state = shared
-        .with(|core| is_current(core.replica.epoch()).map(|()| core.replica.open_downstream()));
-    if let Some(state) = state? {
-        send_snapshot(
-            Snapshot {
-                chain: chain.id,
-                state,
-            },
-            &mut writer,
-        )
-        .await?;
-    }
-    loop {
-        let append = shared
-            .with(|core| is_current(core.replica.epoch()).map(|()| core.replica.poll_append()));
-        if let Some(append) = append? {
-            writer.send(frame(&Frame::Append(append))).await?;
-        } else if timeout(HEARTBEAT, shared.wake_downstream.notified())
-            .await
-            .is_err()
-        {
-            writer.send(frame(&Frame::Heartbeat)).await?;
+impl<S: StateMachine> Downstream<'_, S> {
+    async fn link(&self) -> Result<Infallible, LinkError> {
+        let (mut writer, mut reader) = self.open(LINK).await?;
+        let offer = self.with(|replica| replica.offer())?;
+        // If the successor has already refused the call, its response says why.
+        let _ = writer.send(frame(&offer)).await;
+        let start = loop {
+            match self.next(&mut reader).await {
+                Ok(Upward::Start(start)) => break start,
+                Ok(Upward::Heartbeat) => {}
+                Ok(Upward::Ack(_)) => return Err("the offer was not answered".into()),
+                Err(error) => match error.downcast_ref() {
+                    Some(RpcError::Remote(it)) if it.code == code::UNKNOWN_METHOD => {
+                        return self.link_v1().await;
+                    }
+                    _ => return Err(error),
+                },
+            }
+        };
+        let state = self.with(|replica| match start {
+            Some(index) => replica.open_downstream_after(index),
+            None => replica.open_downstream(),
+        })?;
+        let receiving = async {
+            loop {
+                if let Upward::Ack(ack) = self.next(&mut reader).await? {
+                    self.shared.with(|core| core.replica.handle_ack(ack))?;
+                }
+            }
+        };
+        tokio::select! {
+            ended = self.send(state, writer) => ended,
+            ended = receiving => ended,
         }
     }
-}
 
-async fn send_snapshot<S: StateMachine>(
-    snapshot: Snapshot<S>,
-    writer: &mut BodyWriter,
-) -> Result<(), LinkError> {
-    let mut encoding = pin!(tokio::task::spawn_blocking(move || snapshot.encode()));
-    let mut bytes = loop {
-        match timeout(HEARTBEAT, &mut encoding).await {
-            Ok(encoded) => break Bytes::from(encoded??),
-            Err(_) => writer.send(frame(&Frame::Heartbeat)).await?,
+    /// Serves a successor that reads no history and sends no heartbeats. It counts as alive.
+    async fn link_v1(&self) -> Result<Infallible, LinkError> {
+        let (writer, mut reader) = self.open(LINK_V1).await?;
+        let mut state = self.with(Replica::open_downstream)?;
+        if let Some(state) = &mut state {
+            state.history = History::default();
         }
-    };
-    while !bytes.is_empty() {
-        let chunk = bytes.split_to(bytes.len().min(BATCH_BYTES));
-        writer.send(frame(&Frame::Chunk(chunk))).await?;
+        let receiving = async {
+            loop {
+                self.heard();
+                if let Ok(ack) = timeout(self.shared.heartbeat(), reader.next(|| ())).await {
+                    let ack = ack?;
+                    self.shared.with(|core| core.replica.handle_ack(ack))?;
+                }
+            }
+        };
+        tokio::select! {
+            ended = self.send(state, writer) => ended,
+            ended = receiving => ended,
+        }
     }
-    Ok(writer.send(frame(&Frame::Install)).await?)
+
+    async fn open(&self, method: u16) -> Result<(BodyWriter, FrameReader), LinkError> {
+        let peers = &self.shared.peers;
+        let client = peers.connect(self.successor, Class::BULK).await?;
+        let (mut writer, reader) = client.call_streaming(method, &CallOptions::default())?;
+        let open = Frame::Open {
+            chain: self.chain.id,
+            epoch: self.chain.epoch,
+        };
+        let _ = writer.send(frame(&open)).await;
+        Ok((writer, FrameReader::new(reader)))
+    }
+
+    /// Fails after a lease of silence, so that the successor stops hearing this replica too.
+    async fn next(&self, reader: &mut FrameReader) -> Result<Upward, LinkError> {
+        timeout(self.shared.config.lease, reader.next(|| self.heard())).await?
+    }
+
+    fn heard(&self) {
+        self.shared.lock().watchdog.on_successor(self.shared.now());
+    }
+
+    /// Fails if the replica is already in the next epoch, whose messages belong on another link.
+    fn with<T>(&self, change: impl FnOnce(&mut Replica<S>) -> T) -> Result<T, &'static str> {
+        let result = self.shared.with(|core| {
+            (core.replica.epoch() == self.chain.epoch).then(|| change(&mut core.replica))
+        });
+        result.ok_or("the epoch has ended")
+    }
+
+    async fn send(
+        &self,
+        state: Option<State<S>>,
+        mut writer: BodyWriter,
+    ) -> Result<Infallible, LinkError> {
+        let shared = self.shared;
+        if let Some(state) = state {
+            self.send_snapshot(state, &mut writer).await?;
+        }
+        loop {
+            if let Some(append) = self.with(Replica::poll_append)? {
+                writer.send(frame(&Frame::Append(append))).await?;
+            } else if timeout(shared.heartbeat(), shared.wake_downstream.notified())
+                .await
+                .is_err()
+            {
+                writer.send(frame(&Frame::Heartbeat)).await?;
+            }
+        }
+    }
+
+    async fn send_snapshot(
+        &self,
+        state: State<S>,
+        writer: &mut BodyWriter,
+    ) -> Result<(), LinkError> {
+        let (chain, (chunks, mut queue)) = (self.chain.id, mpsc::channel(2));
+        let encoding = move || Snapshot { chain, state }.write(Chunks(chunks));
+        let encoding = tokio::task::spawn_blocking(encoding);
+        loop {
+            let next = match timeout(self.shared.heartbeat(), queue.recv()).await {
+                Ok(Some(chunk)) => Frame::Chunk(chunk),
+                Ok(None) => break,
+                Err(_) => Frame::Heartbeat,
+            };
+            writer.send(frame(&next)).await?;
+        }
+        encoding.await??;
+        Ok(writer.send(frame(&Frame::Install)).await?)
+    }
 }
 
-async fn receive<S: StateMachine>(
-    shared: &Shared<S>,
-    mut reader: FrameReader,
-) -> Result<Infallible, LinkError> {
-    loop {
-        let ack = reader.next(|| ()).await?;
-        shared.with(|core| core.replica.handle_ack(ack))?;
+/// Hands a snapshot from the thread that encodes it to the link.
+struct Chunks(mpsc::Sender<Bytes>);
+
+impl io::Write for Chunks {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let chunk = &bytes[..bytes.len().min(BATCH_BYTES)];
+        let sent = self.0.blocking_send(Bytes::copy_from_slice(chunk));
+        sent.map_err(|_| io::ErrorKind::BrokenPipe)?;
+        Ok(chunk.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }

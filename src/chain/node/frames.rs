@@ -1,15 +1,11 @@
 //! Reading messages from one direction of a link.
 
 use std::error::Error;
-use std::time::Duration;
 
 use aqueduct_rpc::msg::tokio::BodyReader;
 use serde::de::DeserializeOwned;
 
 use crate::wire::FrameBuffer;
-
-/// The longest time that a replica leaves its successor without a frame.
-pub(super) const HEARTBEAT: Duration = Duration::from_millis(100);
 
 /// The reason why a link ended. The predecessor opens another.
 pub(super) type LinkError = Box<dyn Error + Send + Sync>;

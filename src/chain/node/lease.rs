@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use aqueduct_kv::{ClientConfig, KvClient, KvError, LeaseView};
 use aqueduct_net::tokio::Stream;
-use aqueduct_rpc::detect::{Detector, Liveness};
 use aqueduct_rpc::msg::tokio::RpcClient;
 use aqueduct_rpc::msg::{self, Hello, Mismatch, RpcError};
-use tokio::time::{sleep, sleep_until, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::config::NodeConfig;
-use super::frames::HEARTBEAT;
-use super::shared::{Job, Registration, Shared};
+use super::disk::Job;
+use super::progress;
+use super::shared::{Registration, Shared};
 use crate::control::{Control, View};
 use crate::error::NodeError;
 use crate::machine::StateMachine;
@@ -21,9 +21,6 @@ use crate::membership::{Candidate, Chain, Role, Stamp, Step, Wait};
 const RETRY: Duration = Duration::from_millis(50);
 /// Short enough to report an unreachable control plane soon. Every call is retried.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-
-const UNHEARD: &str = "nothing has arrived from the tail; check that it can reach this replica's \
-    address and, in secure mode, that the members list this replica's key";
 
 struct Participant<'a, S: StateMachine> {
     shared: &'a Shared<S>,
@@ -39,7 +36,7 @@ pub(super) async fn run<S: StateMachine>(
     address: String,
 ) -> Result<(), NodeError> {
     let mut recover = shared.config.recover;
-    let (mut has_registered, mut was_unheard) = (false, false);
+    let mut has_registered = false;
     loop {
         let (control, lease) = match register(&shared).await {
             Ok(registration) => registration,
@@ -61,13 +58,17 @@ pub(super) async fn run<S: StateMachine>(
             address: &address,
             recover: &mut recover,
         };
-        let why = tokio::select! {
-            () = renew(&shared, &control, lease) => "its lease has ended",
-            ended = participant.follow() => ended?,
-            () = watch_predecessor(&shared, &mut was_unheard) => "it cannot hear its predecessor",
+        let (why, has_failed) = tokio::select! {
+            () = renew(&shared, &control, lease) => ("its lease has ended".to_owned(), false),
+            ended = participant.follow() => (ended?.to_owned(), false),
+            why = progress::until_failure(&shared) => (why, true),
         };
         tracing::warn!(why, "the replica leaves its chain, and will join again");
-        let registration = shared.with(|core| core.leave());
+        let registration = shared.with(|core| {
+            core.watchdog.on_left(shared.now(), has_failed);
+            core.failure = has_failed.then_some(why);
+            core.leave()
+        });
         shared.membership.send_replace(None);
         release(registration).await;
     }
@@ -134,33 +135,10 @@ async fn renew<S: StateMachine>(shared: &Shared<S>, control: &Control, lease: u6
         match control.kv.renew_lease(lease).await {
             Ok(()) => {
                 shared.with(|core| core.replica.extend_lease(view.lost_at()));
-                sleep_until(shared.clock.instant(view.renew_at())).await;
+                sleep(view.renew_at() - shared.now()).await;
             }
             Err(KvError::NotHeld) => return,
             Err(_) => sleep(RETRY).await,
-        }
-    }
-}
-
-/// Returns when the predecessor keeps its lease but stays silent, as in a partial partition.
-async fn watch_predecessor<S: StateMachine>(shared: &Shared<S>, was_unheard: &mut bool) {
-    loop {
-        sleep(HEARTBEAT).await;
-        let role = shared.lock().replica.role();
-        *was_unheard &= !role.is_member();
-        if *was_unheard && role == Role::Joining {
-            shared.set_problem(Some(UNHEARD.to_owned()));
-        }
-        let (mut core, now) = (shared.lock(), shared.now());
-        let expects = matches!(
-            core.replica.role(),
-            Role::Joining | Role::Middle | Role::Tail
-        );
-        if !expects || !core.replica.has_lease(now) {
-            core.predecessor.heard(now);
-        } else if matches!(core.predecessor.liveness(now), Liveness::Dead { .. }) {
-            *was_unheard = true;
-            return;
         }
     }
 }
@@ -177,27 +155,33 @@ impl<S: StateMachine> Participant<'_, S> {
             if !view.live.contains(&self.lease) {
                 return Ok("its lease has ended");
             }
-            let chain = match self.step(&view)? {
-                Step::Propose(chain) => chain,
+            let chain = view.chain(S::NAME).map_err(NodeError::Incompatible)?;
+            if let Some((chain, (adopted, _))) =
+                chain.as_ref().zip(shared.membership.borrow().as_ref())
+            {
+                if !chain.may_follow(adopted) {
+                    return Ok("the control plane has an earlier membership");
+                }
+            }
+            let chain = match self.step(chain, &view)? {
+                Step::Propose(chain) if self.may_propose(&chain).await => chain,
                 Step::Claim(chain) => {
                     let stamp = Stamp {
                         chain: chain.id,
                         epoch: chain.epoch,
                     };
-                    if !shared.run_job(|done| Job::Claim(stamp, done)).await {
+                    if shared
+                        .run_job(|done| Job::Claim(stamp, done))
+                        .await
+                        .is_none()
+                    {
                         return Ok("its disk has failed");
                     }
                     chain
                 }
                 idle => {
                     if let Step::Wait(wait) = idle {
-                        let problem = match (&wait, shared.lock().stamp.epoch) {
-                            (Wait::NoSource(_), epoch @ 1..) => {
-                                format!("{wait}; this replica's data is from epoch {epoch}")
-                            }
-                            _ => wait.to_string(),
-                        };
-                        shared.set_problem(Some(problem));
+                        shared.set_problem(Some(self.describe(&wait)));
                     }
                     tokio::select! {
                         () = self.control.changed(view.rev) => {}
@@ -219,10 +203,41 @@ impl<S: StateMachine> Participant<'_, S> {
         }
     }
 
-    /// Adopts the membership, and decides how to change it.
-    fn step(&mut self, view: &View) -> Result<Step, NodeError> {
+    /// A replica that has failed asks to join only when that is likely to succeed.
+    async fn may_propose(&self, chain: &Chain) -> bool {
         let shared = self.shared;
-        let chain = view.chain(S::NAME).map_err(NodeError::Incompatible)?;
+        let me = chain.joiner.as_ref().filter(|it| it.lease == self.lease);
+        let Some((me, tail)) = me.zip(chain.members.last()) else {
+            return true;
+        };
+        let watchdog = shared.lock().watchdog.clone();
+        if !watchdog.may_join(shared.now()) {
+            return false;
+        } else if watchdog.has_failed() && !progress::is_reached_by(shared, tail, me).await {
+            shared.set_problem(Some(format!(
+                "this replica and the tail, replica {} at {}, cannot reach each other; check both \
+                 addresses and, in secure mode, that the members list this replica's key",
+                tail.id, tail.address
+            )));
+            return false;
+        }
+        true
+    }
+
+    /// Adds what an operator needs to choose the replica with the most recent writes.
+    fn describe(&self, wait: &Wait) -> String {
+        let core = self.shared.lock();
+        match (wait, core.stamp.epoch, core.replica.last()) {
+            (Wait::NoSource(_) | Wait::DataLost, epoch, last) if core.stamp.chain != 0 => format!(
+                "{wait}; this replica's data is from epoch {epoch} and ends at write {last}"
+            ),
+            _ => wait.to_string(),
+        }
+    }
+
+    /// Adopts the membership, and decides how to change it.
+    fn step(&mut self, chain: Option<Chain>, view: &View) -> Result<Step, NodeError> {
+        let shared = self.shared;
         let (stamp, has_data) = {
             let core = shared.lock();
             (core.stamp, core.replica.last() > 0)
@@ -261,9 +276,14 @@ impl<S: StateMachine> Participant<'_, S> {
         let role = chain.role(self.lease);
         tracing::info!(chain.epoch, %role, "the chain's membership has changed");
         *self.recover &= role == Role::Waiting;
-        shared.heard();
         shared.set_problem(None);
-        shared.with(|core| core.replica.configure(chain, self.lease));
+        shared.with(|core| {
+            core.replica.configure(chain, self.lease);
+            core.watchdog.configure(shared.now(), chain, self.lease);
+            if role.is_member() {
+                (core.accepts_loss, core.failure) = (false, None);
+            }
+        });
         shared.peers.retain(chain);
         shared
             .membership

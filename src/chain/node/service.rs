@@ -11,13 +11,14 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::frames::FrameReader;
+use super::progress;
 use super::shared::Shared;
 use super::upstream::Link;
 use crate::error::NodeError;
 use crate::machine::{MESSAGE_BYTES_MAX, Outcome, StateMachine, Write};
-use crate::membership::Stamp;
+use crate::membership::{Member, Stamp};
 use crate::replica::{Ack, Read, Rejection};
-use crate::wire::{BODY_BYTES_MAX, Frame, LINK, READ, STATUS, VERSION, WRITE};
+use crate::wire::{BODY_BYTES_MAX, Frame, LINK, LINK_V1, REACH, READ, STATUS, VERSION, WRITE};
 
 const HANDLERS_MAX: usize = 4_096;
 const CONNECTIONS_MAX: usize = 8_192;
@@ -25,12 +26,15 @@ const CONNECTIONS_MAX: usize = 8_192;
 const LARGE_REQUESTS_MAX: usize = 32;
 /// Acknowledgements are cumulative, so few need to be queued.
 const ACK_BUFFER_BYTES: usize = 256;
+/// Connections that are opened at once for replicas that want to join.
+const PROBES_MAX: usize = 16;
 const NOT_PREDECESSOR: &str = "only the predecessor's key may replicate";
 
 struct ReplicaService<S: StateMachine> {
     shared: Arc<Shared<S>>,
     links: mpsc::Sender<Link>,
     large_requests: Semaphore,
+    probes: Semaphore,
 }
 
 pub(super) async fn serve<S: StateMachine>(
@@ -52,6 +56,7 @@ pub(super) async fn serve<S: StateMachine>(
         shared,
         links,
         large_requests,
+        probes: Semaphore::new(PROBES_MAX),
     };
     Ok(RpcServer::with_service(hello, config, service)
         .serve(&listener)
@@ -75,7 +80,7 @@ impl<S: StateMachine> ReplicaService<S> {
         if key.is_none() && !shared.config.replica_keys.is_empty() {
             return Err(refused("this needs a client key or certificate"));
         }
-        match cx.method != LINK || shared.peers.is_replica(key) {
+        match !matches!(cx.method, LINK | LINK_V1 | REACH) || shared.peers.is_replica(key) {
             true => Ok(()),
             false => Err(refused(NOT_PREDECESSOR)),
         }
@@ -84,7 +89,7 @@ impl<S: StateMachine> ReplicaService<S> {
     async fn dispatch(&self, cx: &CallCx, body: BodyReader) -> Result<Reply, Status> {
         self.check_key(cx)?;
         let method = cx.method;
-        let _permit = match body.is_here() || method == LINK {
+        let _permit = match body.is_here() || matches!(method, LINK | LINK_V1) {
             true => None,
             false => self.large_requests.acquire().await.ok(),
         };
@@ -99,7 +104,11 @@ impl<S: StateMachine> ReplicaService<S> {
             }),
             VERSION => respond(&request(body).await?.and_then(|chain| self.version(chain))),
             STATUS => respond(&Ok(self.shared.status())),
-            LINK => {
+            REACH => respond(&match request(body).await? {
+                Ok(member) => Ok(self.reach(cx, &member).await?),
+                Err(rejection) => Err(rejection),
+            }),
+            LINK | LINK_V1 => {
                 // This also bounds the memory of links that have yet to identify themselves.
                 let _permit = self.large_requests.acquire().await;
                 let link = timeout(self.shared.config.lease, self.link(cx, body)).await;
@@ -113,6 +122,10 @@ impl<S: StateMachine> ReplicaService<S> {
         let shared = &self.shared;
         let outcome = loop {
             let proposed = shared.with(|core| {
+                if core.replica.wants_branch() && core.replica.has_lease(shared.now()) {
+                    let random = getrandom::u64().map_err(no_randomness)?;
+                    core.replica.start_branch(random);
+                }
                 let index = core.replica.propose(shared.now(), write.clone())?;
                 let (writer, outcome) = oneshot::channel();
                 core.writers.insert(index, writer);
@@ -172,6 +185,15 @@ impl<S: StateMachine> ReplicaService<S> {
         }
     }
 
+    /// Returns whether this replica can call the one that asks.
+    async fn reach(&self, cx: &CallCx, member: &Member) -> Result<bool, Status> {
+        if !self.shared.peers.is_key_of(member, cx.peer_key.clone()) {
+            return Err(refused("the key does not belong to that replica ID"));
+        }
+        let _permit = self.probes.try_acquire().map_err(refused)?;
+        Ok(progress::reaches(&self.shared, member).await)
+    }
+
     async fn link(&self, cx: &CallCx, body: BodyReader) -> Result<Reply, Status> {
         let (shared, mut reader) = (&self.shared, FrameReader::new(body));
         let Frame::Open { chain, epoch } = reader.next(|| ()).await.map_err(refused)? else {
@@ -185,7 +207,7 @@ impl<S: StateMachine> ReplicaService<S> {
         let adopted = adopted.await.ok().and_then(|it| it.clone());
         let adopted = adopted.filter(|(it, _)| (it.id, it.epoch) == (chain, epoch));
         let (adopted, lease) = adopted.ok_or_else(|| refused("the replica is in a later epoch"))?;
-        let predecessor = adopted.replicas().take_while(|it| it.lease != lease).last();
+        let predecessor = adopted.predecessor(lease);
         if predecessor.is_none_or(|it| !shared.peers.is_key_of(it, cx.peer_key.clone())) {
             return Err(refused(NOT_PREDECESSOR));
         }
@@ -193,6 +215,7 @@ impl<S: StateMachine> ReplicaService<S> {
         let stamp = Stamp { chain, epoch };
         let link = Link {
             stamp,
+            is_v1: cx.method == LINK_V1,
             reader,
             writer,
         };
@@ -216,6 +239,10 @@ fn respond<T: Serialize>(result: &Result<T, Rejection>) -> Result<Reply, Status>
         }
         Err(error) => Err(Status::new(code::MALFORMED, error.to_string())),
     }
+}
+
+fn no_randomness(error: getrandom::Error) -> Rejection {
+    Rejection::Invalid(format!("the head has no random numbers: {error}"))
 }
 
 fn refused(why: impl ToString) -> Status {

@@ -2,31 +2,35 @@
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use aqueduct_proto::time::Time;
-use aqueduct_rpc::detect::{Deadline, Detector};
-use aqueduct_rpc::task_clock::TaskClock;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
+use super::clock::Clock;
 use super::config::NodeConfig;
+use super::disk::Job;
 use crate::control::Control;
-use crate::machine::{Outcome, State, StateMachine};
+use crate::machine::{Outcome, StateMachine};
 use crate::membership::{Chain, Stamp};
 use crate::peers::Peers;
 use crate::replica::Replica;
+use crate::storage::{Steps, Storage};
+use crate::watchdog::Watchdog;
 use crate::wire::{ChainName, NodeStatus};
 
-/// The leases of silence after which a replica gives up on its predecessor. The control plane would
-/// have removed a dead one by then, even across its own failover.
-const SILENT_LEASES: u32 = 4;
+/// The longest time that a replica leaves a neighbor without a message.
+const HEARTBEAT_MAX: Duration = Duration::from_millis(100);
 
 pub(super) struct Shared<S: StateMachine> {
     pub(super) config: NodeConfig,
     pub(super) name: ChainName,
-    pub(super) clock: TaskClock,
+    clock: Clock,
     pub(super) peers: Peers,
-    pub(super) jobs: mpsc::Sender<Job<S>>,
+    pub(super) jobs: mpsc::Sender<Job>,
+    pub(super) disk_steps: Steps,
     /// The membership that the replica has adopted, and its lease.
     pub(super) membership: watch::Sender<Option<(Arc<Chain>, u64)>>,
     pub(super) wake_disk: Notify,
@@ -43,7 +47,16 @@ pub(super) struct Core<S: StateMachine> {
     pub(super) stamp: Stamp,
     /// The clients that wait for the write at each index.
     pub(super) writers: BTreeMap<u64, oneshot::Sender<Outcome>>,
-    pub(super) predecessor: Deadline,
+    pub(super) watchdog: Watchdog,
+    /// A reason to leave the chain that the watchdog cannot see.
+    pub(super) must_leave: Option<String>,
+    /// Why the replica last left by itself, until it is a member again.
+    pub(super) failure: Option<String>,
+    pub(super) accepts_loss: bool,
+    pub(super) set_aside: Option<PathBuf>,
+    pub(super) is_disk_busy: bool,
+    /// Whether the disk task knows that it has a mark to store.
+    pub(super) is_mark_due: bool,
     pub(super) registration: Option<Registration>,
     pub(super) problem: Option<String>,
     pub(super) is_closed: bool,
@@ -53,19 +66,12 @@ pub(super) struct Core<S: StateMachine> {
 /// A session with the control plane, and the ID of its lease.
 pub(super) type Registration = (Control, u64);
 
-/// Disk work besides appending. The sender is told when it is durable.
-pub(super) enum Job<S> {
-    /// Stamps the current data.
-    Claim(Stamp, oneshot::Sender<()>),
-    /// Replaces the data with a snapshot, given both decoded and encoded.
-    Install(Stamp, State<S>, Vec<u8>, oneshot::Sender<()>),
-}
-
 impl<S: StateMachine> Core<S> {
     /// Stops serving. Returns the lease, which may now be revoked.
     pub(super) fn leave(&mut self) -> Option<Registration> {
         self.replica.leave();
         self.writers.clear();
+        self.must_leave = None;
         self.registration.take()
     }
 
@@ -82,15 +88,21 @@ impl<S: StateMachine> Shared<S> {
         config: NodeConfig,
         (name, peers): (ChainName, Peers),
         replica: Replica<S>,
-        stamp: Stamp,
-        jobs: mpsc::Sender<Job<S>>,
+        storage: &Storage,
+        jobs: mpsc::Sender<Job>,
     ) -> Self {
         Shared {
             core: Mutex::new(Core {
                 replica,
-                stamp,
+                stamp: storage.stamp(),
                 writers: BTreeMap::new(),
-                predecessor: Deadline::new(config.lease * SILENT_LEASES),
+                watchdog: Watchdog::new(config.lease),
+                must_leave: None,
+                failure: None,
+                accepts_loss: config.accept_loss,
+                set_aside: None,
+                is_disk_busy: false,
+                is_mark_due: false,
                 registration: None,
                 problem: None,
                 is_closed: false,
@@ -99,7 +111,8 @@ impl<S: StateMachine> Shared<S> {
             config,
             peers,
             name,
-            clock: TaskClock::start(),
+            clock: Clock::start(),
+            disk_steps: storage.steps(),
             jobs,
             membership: watch::Sender::new(None),
             wake_disk: Notify::new(),
@@ -114,6 +127,11 @@ impl<S: StateMachine> Shared<S> {
         self.clock.now()
     }
 
+    /// Returns how often a replica shows its neighbors that it is alive.
+    pub(super) fn heartbeat(&self) -> Duration {
+        HEARTBEAT_MAX.min(self.config.lease / 4)
+    }
+
     /// Locks the state for reading. Use [`Shared::with`] to change the replica.
     pub(super) fn lock(&self) -> MutexGuard<'_, Core<S>> {
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
@@ -123,6 +141,7 @@ impl<S: StateMachine> Shared<S> {
     pub(super) fn with<T>(&self, change: impl FnOnce(&mut Core<S>) -> T) -> T {
         let mut core = self.lock();
         let (before, could_promote) = (core.progress(), core.replica.may_promote());
+        let mark = core.replica.mark();
         let result = catch_unwind(AssertUnwindSafe(|| change(&mut core)));
         if result.is_err() {
             // The state machine may be half updated, so it must be neither read nor stored.
@@ -135,8 +154,12 @@ impl<S: StateMachine> Shared<S> {
             }
         }
         let replica = &core.replica;
+        let has_new_mark = replica.mark() != mark && !core.is_mark_due;
         let wakeups = [
-            (replica.wants_persist() || core.is_closed, &self.wake_disk),
+            (
+                replica.wants_persist() || has_new_mark || core.is_closed,
+                &self.wake_disk,
+            ),
             (replica.wants_append(), &self.wake_downstream),
             (replica.wants_ack(), &self.wake_upstream),
             (replica.may_promote() && !could_promote, &self.wake_control),
@@ -165,13 +188,17 @@ impl<S: StateMachine> Shared<S> {
 
     /// Records a sign of life from the predecessor.
     pub(super) fn heard(&self) {
-        self.lock().predecessor.heard(self.now());
+        self.lock().watchdog.on_predecessor(self.now());
     }
 
-    /// Runs disk work. Returns false if the disk task has ended.
-    pub(super) async fn run_job(&self, job: impl FnOnce(oneshot::Sender<()>) -> Job<S>) -> bool {
-        let (done, is_done) = oneshot::channel();
-        self.jobs.send(job(done)).await.is_ok() && is_done.await.is_ok()
+    /// Runs disk work. Returns `None` if the disk task has ended.
+    pub(super) async fn run_job<T>(
+        &self,
+        job: impl FnOnce(oneshot::Sender<T>) -> Job,
+    ) -> Option<T> {
+        let (done, result) = oneshot::channel();
+        self.jobs.send(job(done)).await.ok()?;
+        result.await.ok()
     }
 
     pub(super) fn set_problem(&self, problem: Option<String>) {
@@ -188,6 +215,8 @@ impl<S: StateMachine> Shared<S> {
         let is_serving = replica.role().is_member() && has_lease;
         let lapsed = (core.registration.is_some() && !has_lease)
             .then(|| "cannot renew the lease with the control plane".to_owned());
+        let fault = core.watchdog.fault(self.now()).map(|it| it.to_string());
+        let known = core.problem.clone().or(core.failure.clone());
         NodeStatus {
             id: self.config.id,
             role: replica.role(),
@@ -195,7 +224,7 @@ impl<S: StateMachine> Shared<S> {
             last: replica.last(),
             committed: replica.committed(),
             is_serving,
-            problem: lapsed.or(core.problem.clone()).filter(|_| !is_serving),
+            problem: lapsed.or(fault).or(known.filter(|_| !is_serving)),
         }
     }
 }

@@ -4,21 +4,26 @@ use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 
+use aqueduct_proto::time::Time;
 use tokio::io::{AsyncWriteExt, DuplexStream};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use super::frames::{FrameReader, HEARTBEAT, LinkError};
-use super::shared::{Job, Shared};
+use super::disk::Job;
+use super::frames::{FrameReader, LinkError};
+use super::shared::Shared;
 use crate::error::NodeError;
 use crate::machine::StateMachine;
 use crate::membership::Stamp;
-use crate::snapshot::Snapshot;
-use crate::wire::{Frame, frame};
+use crate::replica::Plan;
+use crate::wire::{Frame, Upward, frame};
+
+const DISK_FAILED: &str = "the disk has failed";
 
 /// A link whose first frame named the replica's chain and epoch.
 pub(super) struct Link {
     pub(super) stamp: Stamp,
+    pub(super) is_v1: bool,
     pub(super) reader: FrameReader,
     pub(super) writer: DuplexStream,
 }
@@ -29,108 +34,144 @@ pub(super) async fn run<S: StateMachine>(
     mut links: mpsc::Receiver<Link>,
 ) -> Result<(), NodeError> {
     let mut next = links.recv().await;
-    while let Some(Link {
-        stamp,
-        reader,
-        writer,
-    }) = next
-    {
+    while let Some(link) = next {
+        let epoch = link.stamp.epoch;
         let Err(error) = tokio::select! {
             newer = links.recv() => {
                 next = newer;
                 continue;
             }
-            ended = receive(&shared, stamp, reader) => ended,
-            ended = send(&shared, stamp, writer) => ended,
+            ended = serve(&shared, link) => ended,
         };
-        tracing::debug!(%error, stamp.epoch, "the link from the predecessor ended");
+        tracing::debug!(%error, epoch, "the link from the predecessor ended");
         next = links.recv().await;
     }
     Ok(())
 }
 
-async fn receive<S: StateMachine>(
+async fn serve<S: StateMachine>(
     shared: &Shared<S>,
-    stamp: Stamp,
-    mut reader: FrameReader,
+    mut link: Link,
 ) -> Result<Infallible, LinkError> {
-    let mut snapshot = Vec::new();
+    if !link.is_v1 {
+        let start = answer_offer(shared, &mut link).await?;
+        link.writer.write_all(&frame(&Upward::Start(start))).await?;
+    }
+    let upstream = Upstream {
+        shared,
+        stamp: link.stamp,
+        is_v1: link.is_v1,
+        heard_at: watch::Sender::new(shared.now()),
+    };
+    tokio::select! {
+        ended = upstream.receive(link.reader) => ended,
+        ended = upstream.send(link.writer) => ended,
+    }
+}
+
+/// An offer is no sign of life: it also arrives from a predecessor that hears no response.
+async fn answer_offer<S: StateMachine>(
+    shared: &Shared<S>,
+    link: &mut Link,
+) -> Result<Option<u64>, LinkError> {
+    let (stamp, offer) = (link.stamp, link.reader.next(|| ()).await?);
+    let plan = shared.lock().replica.plan(stamp.epoch, &offer)?;
+    match plan {
+        Plan::Continue(index) => return Ok(Some(index)),
+        Plan::Leave => return Err(leave(shared, "its writes do not fit its predecessor's")),
+        Plan::Join(_) => {}
+    }
+    let mut joining = pin!(shared.run_job(|done| Job::Join(stamp, offer, done)));
     loop {
-        match reader.next(|| shared.heard()).await? {
-            Frame::Append(append) => {
-                busy(shared, shared.until(|core| core.replica.has_room())).await;
-                shared.with(|core| core.replica.handle_append(append))?;
-            }
-            Frame::Chunk(chunk) => {
-                shared.lock().replica.needs_snapshot(stamp.epoch, 0)?;
-                let max = shared.config.snapshot_bytes_max;
-                if (snapshot.len() + chunk.len()) as u64 > max {
-                    return Err(refuse(
-                        shared,
-                        format!("it exceeds the limit of {max} bytes"),
-                    ));
+        match timeout(shared.heartbeat(), &mut joining).await {
+            Ok(start) => return Ok(start.ok_or(DISK_FAILED)?),
+            Err(_) => link.writer.write_all(&frame(&Upward::Heartbeat)).await?,
+        }
+        shared.heard();
+    }
+}
+
+fn leave<S: StateMachine>(shared: &Shared<S>, why: impl ToString) -> LinkError {
+    shared.lock().must_leave = Some(why.to_string());
+    why.to_string().into()
+}
+
+struct Upstream<'a, S: StateMachine> {
+    shared: &'a Shared<S>,
+    stamp: Stamp,
+    is_v1: bool,
+    heard_at: watch::Sender<Time>,
+}
+
+impl<S: StateMachine> Upstream<'_, S> {
+    async fn receive(&self, mut reader: FrameReader) -> Result<Infallible, LinkError> {
+        let (shared, stamp, mut received) = (self.shared, self.stamp, 0);
+        let refuse = |why| leave(shared, format!("cannot install the tail's snapshot: {why}"));
+        loop {
+            match reader.next(|| self.heard()).await? {
+                Frame::Append(append) => {
+                    let room = shared.until(|core| core.replica.has_room());
+                    self.busy(room).await;
+                    shared.with(|core| core.replica.handle_append(append))?;
                 }
-                snapshot.extend_from_slice(&chunk);
+                Frame::Chunk(bytes) => {
+                    shared.lock().replica.needs_snapshot(stamp.epoch, 0)?;
+                    let (is_first, max) = (received == 0, shared.config.snapshot_bytes_max);
+                    received += bytes.len() as u64;
+                    if received > max {
+                        return Err(refuse(format!("it exceeds the limit of {max} bytes")));
+                    }
+                    let queued = shared.jobs.send(Job::Chunk { bytes, is_first });
+                    self.busy(queued).await.map_err(|_| DISK_FAILED)?;
+                }
+                Frame::Install => {
+                    received = 0;
+                    let installed = self.busy(shared.run_job(|done| Job::Install(stamp, done)));
+                    installed.await.ok_or(DISK_FAILED)?.map_err(refuse)?;
+                }
+                Frame::Heartbeat => {}
+                Frame::Open { .. } => return Err("the link was opened twice".into()),
             }
-            Frame::Install => {
-                busy(
-                    shared,
-                    install(shared, stamp, std::mem::take(&mut snapshot)),
-                )
-                .await?;
-            }
-            Frame::Heartbeat => {}
-            Frame::Open { .. } => return Err("the link was opened twice".into()),
         }
     }
-}
 
-async fn install<S: StateMachine>(
-    shared: &Shared<S>,
-    stamp: Stamp,
-    bytes: Vec<u8>,
-) -> Result<(), LinkError> {
-    let decoding = tokio::task::spawn_blocking(move || (Snapshot::<S>::decode(&bytes), bytes));
-    let (snapshot, bytes) = decoding.await?;
-    let snapshot = snapshot.map_err(|error| refuse(shared, error))?;
-    if snapshot.chain != stamp.chain {
-        return Err(refuse(shared, "it is from another chain"));
-    }
-    let job = |done| Job::Install(stamp, snapshot.state, bytes, done);
-    match shared.run_job(job).await {
-        true => Ok(()),
-        false => Err("the disk has failed".into()),
-    }
-}
-
-fn refuse<S: StateMachine>(shared: &Shared<S>, why: impl std::fmt::Display) -> LinkError {
-    let problem = format!("cannot install the tail's snapshot: {why}");
-    shared.set_problem(Some(problem.clone()));
-    problem.into()
-}
-
-/// Awaits local work, during which the predecessor's frames go unread and it is not suspected.
-async fn busy<S: StateMachine, T>(shared: &Shared<S>, work: impl Future<Output = T>) -> T {
-    let mut work = pin!(work);
-    loop {
-        match timeout(HEARTBEAT, &mut work).await {
-            Ok(result) => return result,
-            Err(_) => shared.heard(),
+    /// Awaits local work, during which the predecessor's frames go unread and it is not suspected.
+    async fn busy<T>(&self, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        loop {
+            match timeout(self.shared.heartbeat(), &mut work).await {
+                Ok(result) => return result,
+                Err(_) => self.heard(),
+            }
         }
     }
-}
 
-async fn send<S: StateMachine>(
-    shared: &Shared<S>,
-    stamp: Stamp,
-    mut writer: DuplexStream,
-) -> Result<Infallible, LinkError> {
-    shared.with(|core| core.replica.open_upstream());
-    loop {
-        match shared.with(|core| core.replica.poll_ack()) {
-            Some(ack) if ack.epoch != stamp.epoch => return Err("the epoch has ended".into()),
-            Some(ack) => writer.write_all(&frame(&ack)).await?,
-            None => shared.wake_upstream.notified().await,
+    fn heard(&self) {
+        self.heard_at.send_replace(self.shared.now());
+        self.shared.heard();
+    }
+
+    async fn send(&self, mut writer: DuplexStream) -> Result<Infallible, LinkError> {
+        let shared = self.shared;
+        shared.with(|core| core.replica.open_upstream());
+        loop {
+            let message = match shared.with(|core| core.replica.poll_ack()) {
+                Some(ack) if ack.epoch != self.stamp.epoch => {
+                    return Err("the epoch has ended".into());
+                }
+                Some(ack) if self.is_v1 => frame(&ack),
+                Some(ack) => frame(&Upward::Ack(ack)),
+                None => {
+                    let woken = timeout(shared.heartbeat(), shared.wake_upstream.notified()).await;
+                    // Silence tells the predecessor that its frames do not arrive.
+                    let hears = shared.now() - *self.heard_at.borrow() < shared.config.lease / 2;
+                    if woken.is_ok() || self.is_v1 || !hears {
+                        continue;
+                    }
+                    frame(&Upward::Heartbeat)
+                }
+            };
+            writer.write_all(&message).await?;
         }
     }
 }

@@ -74,11 +74,19 @@ impl<C> Log<C> {
         Some((&slot.write, slot.command.take()))
     }
 
-    /// Drops the writes up to `index`.
-    pub(super) fn trim(&mut self, index: u64) {
-        let count = self.position(index);
-        self.slots.drain(..count);
-        self.base += count as u64;
+    /// Drops the writes up to `index`, except for the last `kept_bytes` of them.
+    pub(super) fn trim(&mut self, index: u64, kept_bytes: u64) {
+        let limit = self.bytes_after(index).saturating_add(kept_bytes);
+        while self.base < index && self.bytes_after(self.base) > limit {
+            self.slots.pop_front();
+            self.base += 1;
+        }
+    }
+
+    /// Drops the writes after `index`.
+    pub(super) fn truncate(&mut self, index: u64) {
+        self.end -= self.bytes_after(index);
+        self.slots.truncate(self.position(index));
     }
 
     /// Returns the position of the write after `index`.

@@ -1,6 +1,7 @@
 use bytes::Bytes;
 
 use super::*;
+use crate::history::History;
 use crate::membership::{Chain, Member};
 use crate::store::{Command, Store};
 use crate::wire::ChainName;
@@ -32,22 +33,33 @@ fn encoded(index: u64) -> Vec<u8> {
     .unwrap()
 }
 
+fn mark(committed: u64) -> Mark {
+    let epoch = None;
+    Mark { committed, epoch }
+}
+
+async fn install(storage: &mut Storage, stamp: Stamp, index: u64) {
+    storage.receive(encoded(index).into(), true).await.unwrap();
+    let file = storage.received().await.unwrap().unwrap();
+    storage.install(stamp, index, file).await.unwrap();
+}
+
 /// Stores a snapshot at index 3, and a log that has writes 3 to 6.
 async fn create(directory: &Path) -> Storage {
     let (mut storage, _) = open(directory).await.unwrap();
-    storage.install(STAMP, 0, encoded(0)).await.unwrap();
+    storage.create::<Store>(STAMP).await.unwrap();
     for nonces in [1..=2, 3..=4, 5..=6] {
-        storage.append(writes(nonces)).await.unwrap();
+        storage.append(writes(nonces), mark(0)).await.unwrap();
     }
     let (index, bytes) = storage.checkpoint(state(3))().unwrap();
     storage.on_checkpoint(index, bytes).await.unwrap();
     storage
 }
 
-async fn reopen(storage: Storage) -> (Storage, (Stamp, u64, Vec<Write>)) {
+async fn reopen(mut storage: Storage) -> (Storage, (Stamp, u64, Vec<Write>)) {
     let directory = storage.directory.clone();
     storage.close().await;
-    let (storage, Contents { state, writes }) = open(&directory).await.unwrap();
+    let (storage, Contents { state, writes, .. }) = open(&directory).await.unwrap();
     let found = (storage.stamp(), state.index(), writes);
     (storage, found)
 }
@@ -60,8 +72,8 @@ async fn a_directory_opens_with_the_writes_after_its_snapshot() {
     assert_eq!(storage.records, [4, 6]);
 
     let later = Stamp { epoch: 9, ..STAMP };
-    storage.install(later, 4, encoded(4)).await.unwrap();
-    storage.append(writes([50])).await.unwrap();
+    install(&mut storage, later, 4).await;
+    storage.append(writes([50]), mark(4)).await.unwrap();
     assert_eq!(reopen(storage).await.1, (later, 4, writes([50])));
 }
 
@@ -69,14 +81,89 @@ async fn a_directory_opens_with_the_writes_after_its_snapshot() {
 async fn an_interrupted_transfer_never_counts_as_complete() {
     let directory = tempfile::tempdir().unwrap();
     let storage = create(directory.path()).await;
-    write_snapshot(directory.path(), &encoded(20)).unwrap();
+    fs::write(directory.path().join(SNAPSHOT), encoded(20)).unwrap();
     let (mut storage, found) = reopen(storage).await;
     assert_eq!(found, (Stamp { epoch: 0, ..STAMP }, 20, Vec::new()));
 
     // The old records have not been purged yet.
-    write_snapshot(directory.path(), &encoded(4)).unwrap();
+    fs::write(directory.path().join(SNAPSHOT), encoded(4)).unwrap();
     storage.append_record(STAMP, 4, Vec::new()).await.unwrap();
     assert_eq!(reopen(storage).await.1, (STAMP, 4, Vec::new()));
+}
+
+#[tokio::test]
+async fn a_mark_and_a_truncation_survive_a_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut storage = create(directory.path()).await;
+    let epoch = Some(8);
+    storage.truncate(Mark { epoch, ..mark(5) }).await.unwrap();
+    storage.append(writes([60, 70]), mark(5)).await.unwrap();
+    let (storage, found) = reopen(storage).await;
+    assert_eq!(
+        found,
+        (Stamp { epoch: 8, ..STAMP }, 3, writes([4, 5, 60, 70]))
+    );
+    assert!(storage.has(Mark { epoch, ..mark(5) }) && !storage.has(mark(6)));
+}
+
+#[tokio::test]
+async fn data_that_was_moved_aside_opens_whole() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut storage = create(directory.path()).await;
+    let file = storage.copy_aside(4, writes(5..=6)).await.unwrap();
+    let moved = storage.move_aside("overwritten").await.unwrap();
+    install(&mut storage, STAMP, 1).await;
+    assert_eq!(reopen(storage).await.1, (STAMP, 1, Vec::new()));
+
+    assert!(file.ends_with("aside/1-uncommitted") && moved.ends_with("aside/2-overwritten"));
+    assert_eq!(
+        fs::read(file).unwrap(),
+        b"\x01\x07\x03\x04\x02\0\x05\0\x06\x04"
+    );
+    let (storage, _) = open(&moved).await.unwrap();
+    assert_eq!(reopen(storage).await.1, (STAMP, 3, writes(4..=6)));
+}
+
+#[tokio::test]
+async fn a_used_session_proves_a_version_1_commit() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut storage = create(directory.path()).await;
+    let command = |session| Write::Command {
+        session,
+        seq: 1,
+        ack_below: 1,
+        command: Bytes::new(),
+    };
+    let payload = EntryPayload::Normal(Record::V1 {
+        stamp: STAMP,
+        after: 6,
+        writes: vec![command(5 << 64 | 5), command(9 << 64 | 6)],
+    });
+    let log_id = log_id(storage.next_record);
+    let appending = storage
+        .log()
+        .unwrap()
+        .blocking_append([Entry { log_id, payload }]);
+    appending.await.unwrap();
+    storage.close().await;
+    let (_, contents) = open(directory.path()).await.unwrap();
+    assert_eq!(
+        (contents.committed, contents.state.history.unreliable),
+        (5, 8)
+    );
+}
+
+#[test]
+fn a_snapshot_with_branches_has_version_2() {
+    let mut state = State::<Store>::default();
+    state.apply(&History::start(9), None);
+    let bytes = Snapshot { chain: 7, state }.encode().unwrap();
+    assert!(
+        bytes.starts_with(b"AQCS\x02\x07\x01\x01\x09\x01"),
+        "{bytes:?}"
+    );
+    let state = Snapshot::<Store>::decode(&bytes).unwrap().state;
+    assert_eq!(state.history.position(1).branch, Some(9));
 }
 
 #[tokio::test]

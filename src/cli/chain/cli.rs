@@ -124,10 +124,14 @@ pub(crate) struct NodeArguments {
     pub(crate) lease_ms: Option<u64>,
     #[command(flatten)]
     pub(crate) timing: Timing,
-    /// Restart a chain whose last member is lost, from this replica's older data. Writes that it
-    /// lacks are lost. Use this for one start only
+    /// Restart a chain that has no running member, from this replica's data. The chain loses the
+    /// writes that it lacks, and replicas that have them refuse to join. Use this for one start only
     #[arg(long)]
     pub(crate) recover: bool,
+    /// Join a chain even if it lacks committed writes of this replica, whose data is then moved to
+    /// DATA/aside. Use this for one start only
+    #[arg(long, conflicts_with = "recover")]
+    pub(crate) accept_loss: bool,
     #[command(flatten)]
     pub(crate) chain: Chain,
     #[command(flatten)]
@@ -183,7 +187,7 @@ pub(crate) enum ClientCommand {
         #[command(flatten)]
         target: Target,
     },
-    /// Print the replicas from head to tail. Fails unless every member is serving
+    /// Print the replicas from head to tail. Fails unless every member is serving and writes can commit
     Status {
         #[command(flatten)]
         target: Target,

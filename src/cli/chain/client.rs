@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal, Read, Write};
 
-use aqueduct_chain::{ChainClient, ReadFrom, Store, VALUE_BYTES_MAX};
+use aqueduct_chain::{ChainClient, Fault, ReadFrom, Store, VALUE_BYTES_MAX};
 use aqueduct_kv::Expect;
 use serde_json::json;
 
@@ -98,6 +98,7 @@ fn value_or_stdin(value: Option<String>) -> Result<Vec<u8>, String> {
 
 async fn status(client: &ChainClient<Store>, out: Output) -> Done {
     let (chain, mut failed) = (client.chain(), 0);
+    let mut stall = None;
     for replica in chain.replicas() {
         let (id, role, epoch) = (replica.id, chain.role(replica.lease), chain.epoch);
         let status = client.status(replica).await;
@@ -108,6 +109,11 @@ async fn status(client: &ChainClient<Store>, out: Output) -> Done {
             Ok(status) => status.problem,
             Err(error) => Some(error.to_string()),
         };
+        // A replica's own disk explains what the others see.
+        let cause = problem.as_ref().filter(|_| is_serving);
+        if let Some(cause) = cause.filter(|it| stall.is_none() || **it == Fault::Disk.to_string()) {
+            stall = Some(format!("writes cannot commit; replica {id}: {cause}"));
+        }
         let address = one_word(replica.address.as_bytes());
         let mut text = format!("replica {id} at {address}: {role}, epoch {epoch}");
         text.extend(committed.map(|it| format!(", committed {it}")));
@@ -119,7 +125,7 @@ async fn status(client: &ChainClient<Store>, out: Output) -> Done {
         out.print_escaped(&text, object)?;
     }
     match failed {
-        0 => Ok(()),
+        0 => stall.map_or(Ok(()), |it| Err(it.into())),
         _ => Err(format!("members not serving: {failed} of {}", chain.members.len()).into()),
     }
 }

@@ -20,6 +20,11 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Shorter problems, such as waiting for another replica to join, are not worth a warning.
 const CHECKS_BEFORE_WARNING: u32 = 15;
 
+const LEASE_LOST: &str = "this replica lost its lease, and will join again. If that repeats on a \
+    long path, start it with --rtt or a longer --lease-ms";
+const RECOVERY: &str = ". If the last member's directory cannot be restored, start all replicas, and \
+    use --recover on the one with the highest epoch and, among equals, the highest write";
+
 pub(crate) async fn control(arguments: ControlArguments, out: Output) -> Done {
     let ControlArguments {
         id,
@@ -88,6 +93,7 @@ pub(crate) async fn replica(arguments: NodeArguments, out: Output) -> Done {
         .lease_ms
         .map_or(arguments.timing.lease(), Duration::from_millis);
     (config.advertise, config.recover) = (arguments.advertise, arguments.recover);
+    config.accept_loss = arguments.accept_loss;
     if listen.ip().is_unspecified() && config.advertise.is_none() {
         return Err(format!("others cannot reach {listen}; add --advertise HOST:PORT").into());
     }
@@ -101,19 +107,37 @@ pub(crate) async fn replica(arguments: NodeArguments, out: Output) -> Done {
         _ = node.stopped() => {}
         never = print_changes(&node, out) => match never {},
     }
-    Ok(node.shutdown().await.map_err(explain)?)
+    let (epoch, last) = (node.data_epoch(), node.status().last);
+    match node.shutdown().await {
+        Err(error @ NodeError::Unregistered) => Err(format!(
+            "{} This replica's data is from epoch {epoch} and ends at write {last}.",
+            explain(error)
+        ))?,
+        result => Ok(result.map_err(explain)?),
+    }
 }
 
 async fn print_changes(node: &ChainNode<Store>, out: Output) -> Infallible {
     let (mut role, mut warned, mut checks) = (node.status().role, None, 0);
+    let mut set_aside = None;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let status = node.status();
         if role.is_member() && !status.role.is_member() {
-            out.warn(
-                "this replica lost its lease or its predecessor, and will join again. \
-                 If that repeats on a long path, start it with --rtt or a longer --lease-ms",
-            );
+            out.warn(&match &status.problem {
+                Some(problem) => format!("this replica has left the chain: {problem}"),
+                None => LEASE_LOST.to_owned(),
+            });
+        }
+        if let Some(path) = node
+            .last_set_aside()
+            .filter(|it| Some(it) != set_aside.as_ref())
+        {
+            out.warn(&format!(
+                "data that the chain may lack is now in {}; delete it once it is not needed",
+                path.display()
+            ));
+            set_aside = Some(path);
         }
         if std::mem::replace(&mut role, status.role) != role {
             let (id, epoch) = (status.id, status.epoch);
@@ -128,12 +152,9 @@ async fn print_changes(node: &ChainNode<Store>, out: Output) -> Infallible {
         // Errors of one kind differ in their details.
         let kind = problem.split(':').next().map(str::to_owned);
         if checks == CHECKS_BEFORE_WARNING && std::mem::replace(&mut warned, kind) != warned {
-            let advice = match problem == Wait::DataLost.to_string() {
-                true => {
-                    ". Restore its directory, or use --recover on the replica whose data is from the highest epoch"
-                }
-                false => "",
-            };
+            let is_down = problem.starts_with(&Wait::DataLost.to_string())
+                || problem.contains("data is from epoch");
+            let advice = if is_down { RECOVERY } else { "" };
             out.warn(&format!("{problem}{advice}"));
         }
     }
@@ -150,10 +171,29 @@ fn explain(error: NodeError) -> String {
              has never joined can be deleted"
         }
         NodeError::Unregistered => {
-            "Check --control. If the control plane has lost its data, start the most recent \
-             replica with --recover"
+            "Check --control. If the control plane has lost its data, use --recover on the replica \
+             with the highest epoch and, among equals, the highest write"
+        }
+        NodeError::Conflict(_) => {
+            return format!(
+                "{error}. To keep this replica's writes, stop the chain's members and run `{}`. To \
+                 keep the chain's, and move this replica's data aside, run `{}`.",
+                command_with("--recover"),
+                command_with("--accept-loss")
+            );
         }
         _ => return error.to_string(),
     };
     format!("{error}. {advice}.")
+}
+
+/// Returns this process's command line for a shell, with one flag in place of `--recover`.
+fn command_with(flag: &str) -> String {
+    let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_./:,=".contains(it);
+    let words = std::env::args_os().filter(|it| it != "--recover");
+    let words = words.map(|word| match word.to_string_lossy() {
+        word if !word.is_empty() && word.chars().all(is_plain) => word.into_owned(),
+        word => format!("'{}'", word.replace('\'', "'\"'\"'")),
+    });
+    Vec::from_iter(words.chain([flag.to_owned()])).join(" ")
 }

@@ -76,7 +76,9 @@ const REPLICA_METHODS: &[Method] = &[
     (2, "READ", Reader),
     (3, "VERSION", Reader),
     (4, "STATUS", Reader),
-    (5, "LINK", NamedNode),
+    (5, "LINK_V1", NamedNode),
+    (6, "LINK", NamedNode),
+    (7, "REACH", OtherNode),
 ];
 
 const REFUSALS: [&str; 5] = [

@@ -1,0 +1,150 @@
+//! How a replica that has data returns to its chain without losing committed writes.
+
+use super::{Rejection, Replica, Transfer};
+use crate::history::{History, Offer, Overlap};
+use crate::machine::{State, StateMachine, Write};
+use crate::membership::Role;
+
+/// What a replica stores with its writes, so that it can judge its data after a restart.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
+pub struct Mark {
+    /// The index of the last write that it knows to be committed.
+    pub committed: u64,
+    /// The epoch for its [`Stamp`](crate::Stamp), if its data is up to date in one.
+    pub epoch: Option<u64>,
+}
+
+/// What a replica does about its predecessor's [`Offer`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Plan {
+    /// It takes the writes after this index.
+    Continue(u64),
+    /// It is a joiner, and this is how much of its data the tail has.
+    Join(Overlap),
+    /// Its writes do not fit the predecessor's, as after a restore of the control plane. It must
+    /// leave the chain.
+    Leave,
+}
+
+impl<S: StateMachine> Replica<S> {
+    /// Like [`Replica::new`], but applies the writes up to the stored [`Mark::committed`], and keeps
+    /// as many of them as [`Replica::retain`] would.
+    ///
+    /// # Errors
+    /// If a command cannot be decoded.
+    pub fn restore(
+        state: State<S>,
+        writes: Vec<Write>,
+        committed: u64,
+        retained_bytes: u64,
+    ) -> Result<Self, Rejection> {
+        let mut replica = Replica::new(state, Vec::new())?;
+        replica.retain(retained_bytes);
+        for write in writes {
+            replica.push(write)?;
+            replica.commit(committed.min(replica.last()));
+            replica.advance();
+        }
+        (replica.persisting, replica.durable) = (replica.last(), replica.last());
+        Ok(replica)
+    }
+
+    /// Keeps this many bytes of committed writes, from which a returning replica catches up.
+    pub fn retain(&mut self, bytes: u64) {
+        self.retained_bytes = bytes;
+    }
+
+    /// Returns whether the replica has become the head, and has yet to start its branch.
+    pub fn wants_branch(&self) -> bool {
+        self.role.is_head() && !self.has_branch
+    }
+
+    /// Starts a branch of the history if one is wanted. Call it before [`Replica::propose`].
+    pub fn start_branch(&mut self, random: u64) {
+        if self.wants_branch() {
+            self.has_branch = self.push(History::start(random)).is_ok();
+        }
+    }
+
+    /// Returns what to store with the results of [`Replica::poll_persist`] so far. Store it soon
+    /// after it has changed, even without further writes.
+    pub fn mark(&self) -> Mark {
+        let has_caught_up = self.is_synced && self.persisting >= self.caught_up_at;
+        Mark {
+            committed: self.committed(),
+            epoch: (self.role.is_member() || has_caught_up).then_some(self.epoch),
+        }
+    }
+
+    /// Describes this replica's writes. It is the first message to the successor.
+    pub fn offer(&self) -> Offer {
+        let mut offer = self.state.offer();
+        for write in self.uncommitted() {
+            offer.last += 1;
+            offer.history.push(offer.last, write);
+        }
+        offer
+    }
+
+    /// Decides on the predecessor's offer.
+    ///
+    /// # Errors
+    /// If it is from another epoch, or this replica has no predecessor.
+    pub fn plan(&self, epoch: u64, source: &Offer) -> Result<Plan, Rejection> {
+        self.check_epoch(epoch)?;
+        let own = self.offer();
+        if self.has_predecessor() {
+            let is_ahead = source.has(own.history.position(own.last)) == Some(false);
+            let is_behind = self.role.is_member() && own.last < source.committed;
+            Ok(match is_ahead || is_behind {
+                true => Plan::Leave,
+                false => Plan::Continue(self.committed()),
+            })
+        } else if self.role == Role::Joining {
+            Ok(Plan::Join(own.overlap(source)))
+        } else {
+            Err(Rejection::Role(self.role))
+        }
+    }
+
+    /// Compares this replica's writes with a snapshot, before that is [installed](Self::install).
+    pub fn overlap<T>(&self, snapshot: &State<T>) -> Overlap {
+        let (own, source) = (self.offer(), snapshot.offer());
+        match own.overlap(&source) {
+            Overlap::Unknown if !snapshot.may_follow(&self.state) => {
+                Overlap::Conflict(own.conflict(&source))
+            }
+            overlap => overlap,
+        }
+    }
+
+    /// Returns the mark to store before [`Replica::resume`], along with removing the writes after
+    /// [`Mark::committed`] from the disk.
+    pub fn mark_to_resume(&self, epoch: u64, source: &Offer) -> Mark {
+        Mark {
+            committed: self.committed(),
+            epoch: (self.committed() >= source.committed).then_some(epoch),
+        }
+    }
+
+    /// Drops a joiner's uncommitted writes, and lets it catch up from the log of a tail that has all
+    /// its committed ones. No disk write may be in progress.
+    pub fn resume(&mut self, epoch: u64, source: &Offer) {
+        let index = self.committed();
+        self.log.truncate(index);
+        (self.persisting, self.durable, self.upstream) = (index, index, index);
+        self.is_synced = epoch == self.epoch && self.role == Role::Joining;
+        self.caught_up_at = source.committed;
+    }
+
+    /// Like [`Replica::open_downstream`], for a successor that has the writes up to `index`. A joiner
+    /// needs no state if the log has the rest.
+    pub fn open_downstream_after(&mut self, index: u64) -> Option<State<S>> {
+        if self.owes_state() && (self.log.base()..=self.last()).contains(&index) {
+            self.transfer = Some(Transfer::CatchingUp(index.min(self.committed())));
+        }
+        self.open_downstream()
+    }
+}

@@ -1,0 +1,142 @@
+//! The files of a directory besides the log. Every function blocks.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use aqueduct_raft::{create_directory, sync_name};
+
+pub(super) const LOG: &str = "log.redb";
+pub(super) const SNAPSHOT: &str = "snapshot";
+/// A checkpoint that is being written.
+pub(super) const UNFINISHED: &str = "snapshot.unfinished";
+/// A snapshot that is being received.
+pub(super) const INCOMING: &str = "snapshot.incoming";
+const RECEIPT: &str = "log.redb.receipt";
+const ASIDE: &str = "aside";
+/// A file is synced after this many bytes, so that no single sync makes the disk look hung.
+const UNSYNCED_BYTES_MAX: u64 = 4 << 20;
+
+/// Counts completed disk operations, which tells a slow disk from a hung one.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct Steps(Arc<AtomicU64>);
+
+impl Steps {
+    pub(crate) fn count(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn add(&self) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// A snapshot that has yet to replace the current one.
+#[derive(Debug)]
+pub(crate) struct NewSnapshot {
+    path: PathBuf,
+    file: File,
+    steps: Steps,
+    bytes: u64,
+    synced_bytes: u64,
+}
+
+impl NewSnapshot {
+    pub(super) fn create(path: PathBuf, steps: Steps) -> io::Result<Self> {
+        let mut options = File::options();
+        let file = options.read(true).write(true).create(true).truncate(true);
+        Ok(NewSnapshot {
+            file: file.open(&path)?,
+            path,
+            steps,
+            bytes: 0,
+            synced_bytes: 0,
+        })
+    }
+
+    pub(super) fn sync(&mut self) -> io::Result<()> {
+        if self.synced_bytes < self.bytes {
+            self.file.sync_all()?;
+            self.synced_bytes = self.bytes;
+            self.steps.add();
+        }
+        Ok(())
+    }
+
+    /// Replaces the current snapshot, and returns the size.
+    pub(super) fn commit(mut self) -> io::Result<u64> {
+        self.sync()?;
+        let snapshot = self.path.with_file_name(SNAPSHOT);
+        fs::rename(&self.path, &snapshot)?;
+        sync_name(&snapshot)?;
+        self.steps.add();
+        Ok(self.bytes)
+    }
+}
+
+impl Write for NewSnapshot {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.bytes - self.synced_bytes >= UNSYNCED_BYTES_MAX {
+            self.sync()?;
+        }
+        let written = self.file.write(bytes)?;
+        self.bytes += written as u64;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+impl Read for &NewSnapshot {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        (&self.file).read(buffer).inspect(|_| self.steps.add())
+    }
+}
+
+impl Seek for &NewSnapshot {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        (&self.file).seek(to)
+    }
+}
+
+/// Stores bytes in a new file below `aside`, and returns its path.
+pub(super) fn write_aside(directory: &Path, kind: &str, bytes: &[u8]) -> io::Result<PathBuf> {
+    let path = next_aside(directory, kind)?;
+    let mut file = File::create_new(&path)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    sync_name(&path)?;
+    Ok(path)
+}
+
+/// Moves the snapshot and the closed log to a new directory below `aside`, and returns its path.
+pub(super) fn move_aside(directory: &Path, kind: &str) -> io::Result<PathBuf> {
+    let path = next_aside(directory, kind)?;
+    create_directory(&path)?;
+    for name in [RECEIPT, LOG, SNAPSHOT] {
+        if directory.join(name).try_exists()? {
+            fs::rename(directory.join(name), path.join(name))?;
+        }
+    }
+    sync_name(&path.join(LOG))?;
+    sync_name(&directory.join(LOG))?;
+    Ok(path)
+}
+
+fn next_aside(directory: &Path, kind: &str) -> io::Result<PathBuf> {
+    let aside = directory.join(ASIDE);
+    create_directory(&aside)?;
+    let mut highest = 0_u64;
+    for entry in fs::read_dir(&aside)? {
+        let name = entry?.file_name();
+        let number = name
+            .to_str()
+            .and_then(|it| it.split('-').next()?.parse().ok());
+        highest = highest.max(number.unwrap_or(0));
+    }
+    Ok(aside.join(format!("{}-{kind}", highest.saturating_add(1))))
+}

@@ -1,0 +1,222 @@
+//! Decides when a replica that holds a lease must leave because it keeps writes from committing.
+//!
+//! A replica only ever removes itself, so it has stopped serving reads by then. Times are in leases:
+//!
+//! | After | Of | Who leaves |
+//! |---|---|---|
+//! | 2 | A silent successor | The replica, if its predecessor is silent too or it cannot reach the next member |
+//! | 3 | A silent predecessor | The replica. Its predecessor has stayed, so it has another way |
+//! | 3.5 | A disk operation | The replica, unless it is the only member |
+//!
+//! A link that fails in one direction falls silent in the other within a lease.
+
+use std::time::Duration;
+
+use aqueduct_proto::time::Time;
+
+use crate::membership::{Chain, Member, Role};
+
+/// The longest wait before a replica joins again is two to this power, in leases.
+const BACKOFF_EXPONENT_MAX: u32 = 5;
+/// The leases for which a replica must stay a member before its earlier failures are forgotten.
+const SETTLED_LEASES: u32 = 16;
+
+/// What keeps a replica from making progress.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Fault {
+    /// A disk operation does not complete.
+    #[error("this replica's disk does not complete a write")]
+    Disk,
+    /// The predecessor, which has this ID, is silent.
+    #[error(
+        "nothing arrives from replica {0}; check that it can reach this replica's address and, in \
+         secure mode, that the members list this replica's key"
+    )]
+    Predecessor(u64),
+    /// The successor, which has this ID, is silent.
+    #[error("replica {0} does not respond to this replica")]
+    Successor(u64),
+    /// Writes wait for another replica.
+    #[error("writes do not commit, because they wait for another replica")]
+    Commits,
+}
+
+/// Tracks the progress of one replica, without I/O or clocks.
+#[derive(Clone, Hash, Debug)]
+pub struct Watchdog {
+    lease: Duration,
+    role: Role,
+    predecessor: Option<Neighbor>,
+    /// Never a joiner, which leaves by itself.
+    successor: Option<Neighbor>,
+    /// The member after the successor, and when it last responded.
+    bypass: Option<(Member, Time)>,
+    /// The number of completed disk operations, and since when another is in progress.
+    disk: Option<(u64, Time)>,
+    /// The committed index, and since when later writes wait.
+    commits: Option<(u64, Time)>,
+    ticked_at: Time,
+    member_since: Time,
+    failures: u32,
+    retry_at: Time,
+}
+
+#[derive(Clone, Copy, Hash, Debug)]
+struct Neighbor {
+    id: u64,
+    lease: u64,
+    heard_at: Time,
+}
+
+impl Watchdog {
+    /// Creates the watchdog of a waiting replica whose leases last this long.
+    pub fn new(lease: Duration) -> Self {
+        Watchdog {
+            lease,
+            role: Role::Waiting,
+            predecessor: None,
+            successor: None,
+            bypass: None,
+            disk: None,
+            commits: None,
+            ticked_at: Time::ZERO,
+            member_since: Time::ZERO,
+            failures: 0,
+            retry_at: Time::ZERO,
+        }
+    }
+
+    /// Adopts a membership, as the holder of `lease`. A neighbor that stays gets no more time.
+    pub fn configure(&mut self, now: Time, chain: &Chain, lease: u64) {
+        let neighbor = |known: Option<Neighbor>, &Member { id, lease, .. }| {
+            let known = known.filter(|it| it.lease == lease);
+            let heard_at = known.map_or(now, |it| it.heard_at);
+            Neighbor {
+                id,
+                lease,
+                heard_at,
+            }
+        };
+        if !self.role.is_member() {
+            self.member_since = now;
+        }
+        self.role = chain.role(lease);
+        let predecessor = chain.predecessor(lease);
+        self.predecessor = predecessor.map(|it| neighbor(self.predecessor, it));
+        let members = chain.members.iter();
+        let mut later = members.skip_while(|it| it.lease != lease).skip(1);
+        self.successor = later.next().map(|it| neighbor(self.successor, it));
+        let known = self.bypass.take();
+        self.bypass = later.next().map(|member| {
+            let known = known.filter(|it| it.0 == *member);
+            known.unwrap_or((member.clone(), now))
+        });
+    }
+
+    /// Records that the replica has left. After a failure, it waits longer each time to join again.
+    pub fn on_left(&mut self, now: Time, has_failed: bool) {
+        if self.role.is_member() && now - self.member_since >= self.lease * SETTLED_LEASES {
+            self.failures = 0;
+        }
+        if has_failed {
+            self.retry_at = now + self.lease * (1 << self.failures.min(BACKOFF_EXPONENT_MAX));
+            self.failures = self.failures.saturating_add(1);
+        }
+        self.role = Role::Waiting;
+        (self.predecessor, self.successor, self.bypass) = (None, None, None);
+    }
+
+    /// Records a sign of life from the predecessor, other than opening a link.
+    pub fn on_predecessor(&mut self, now: Time) {
+        self.predecessor.iter_mut().for_each(|it| it.heard_at = now);
+    }
+
+    /// Records a sign of life from the successor.
+    pub fn on_successor(&mut self, now: Time) {
+        self.successor.iter_mut().for_each(|it| it.heard_at = now);
+    }
+
+    /// Returns the member that would follow this replica if a silent successor left. The driver
+    /// should try to call it, and report success to [`Watchdog::on_bypass`].
+    pub fn bypass(&self, now: Time) -> Option<&Member> {
+        let is_silent = self.silence(self.successor, now, 1).is_some();
+        self.bypass.as_ref().filter(|_| is_silent).map(|it| &it.0)
+    }
+
+    /// Records that the result of [`Watchdog::bypass`] has responded.
+    pub fn on_bypass(&mut self, now: Time) {
+        self.bypass.iter_mut().for_each(|it| it.1 = now);
+    }
+
+    /// Records the replica's progress, several times per lease.
+    ///
+    /// `disk` counts completed disk operations, if one is in progress. `committed` is the committed
+    /// index, if later writes wait.
+    pub fn tick(&mut self, now: Time, has_lease: bool, disk: Option<u64>, committed: Option<u64>) {
+        let was_paused = now - std::mem::replace(&mut self.ticked_at, now) > self.lease;
+        let since = |known: Option<(u64, Time)>, count| {
+            let known = known.filter(|it| it.0 == count && !was_paused);
+            known.unwrap_or((count, now))
+        };
+        self.disk = disk.map(|count| since(self.disk, count));
+        self.commits = committed.map(|index| since(self.commits, index));
+        // Without the control plane, nothing removes a neighbor that has crashed.
+        if was_paused || !has_lease {
+            self.on_predecessor(now);
+            self.on_successor(now);
+        }
+    }
+
+    /// Returns why the replica must leave the chain now, if it must.
+    pub fn verdict(&self, now: Time) -> Option<Fault> {
+        let is_listed = !matches!(self.role, Role::Waiting | Role::Sole);
+        if is_listed && self.has_waited(self.disk, now, 7) {
+            return Some(Fault::Disk);
+        }
+        let has_no_bypass = |it: &(Member, Time)| now - it.1 >= self.halves(3);
+        let is_cut_off = self.silence(self.predecessor, now, 3).is_some()
+            || self.bypass.as_ref().is_some_and(has_no_bypass);
+        let successor = self.silence(self.successor, now, 4).filter(|_| is_cut_off);
+        let predecessor = self.silence(self.predecessor, now, 6);
+        successor
+            .map(Fault::Successor)
+            .or(predecessor.map(Fault::Predecessor))
+    }
+
+    /// Returns what has held up the replica for long enough to tell an operator.
+    pub fn fault(&self, now: Time) -> Option<Fault> {
+        let has_writes = self.role.is_member() && self.has_waited(self.commits, now, 4);
+        (self.has_waited(self.disk, now, 4).then_some(Fault::Disk))
+            .or(self.silence(self.successor, now, 2).map(Fault::Successor))
+            .or(self
+                .silence(self.predecessor, now, 2)
+                .map(Fault::Predecessor))
+            .or(has_writes.then_some(Fault::Commits))
+    }
+
+    /// Returns whether a waiting replica may ask to join.
+    pub fn may_join(&self, now: Time) -> bool {
+        now >= self.retry_at && !self.has_waited(self.disk, now, 2)
+    }
+
+    /// Returns whether the replica has failed lately. It should then join only a tail that has shown
+    /// that it can reach it.
+    pub fn has_failed(&self) -> bool {
+        self.failures > 0
+    }
+
+    /// Returns the neighbor's ID if it has been silent for this many half leases.
+    fn silence(&self, neighbor: Option<Neighbor>, now: Time, halves: u32) -> Option<u64> {
+        let silent = neighbor.filter(|it| now - it.heard_at >= self.halves(halves));
+        silent.map(|it| it.id)
+    }
+
+    fn has_waited(&self, wait: Option<(u64, Time)>, now: Time, halves: u32) -> bool {
+        wait.is_some_and(|(_, since)| now - since >= self.halves(halves))
+    }
+
+    fn halves(&self, count: u32) -> Duration {
+        self.lease * count / 2
+    }
+}
