@@ -5,7 +5,7 @@ source "$(dirname "$0")/kv_nodes.sh"
 chain() { timeout 90 "$binary" "$@" --control "$(at 9)"; }
 members() { [[ $(chain status --json | grep -c '"serving":true') == "$1" ]]; }
 replica() {
-    "$binary" node --id "$1" --listen "$(at "$1")" --data "r$1" --control "$(at 9)" >"out$1" 2>&1 &
+    "$binary" node --id "$1" --listen "$(at "$1")" --data "r$1" --control "$(at 9)" "${@:2}" >"out$1" 2>&1 &
     pid[$1]=$!
 }
 
@@ -51,4 +51,18 @@ eventually members 3
 stop 1
 stop 2
 prints blue chain get color
+
+# After a recovery from older data, a replica with later writes keeps them until it is told otherwise.
+prints 'written at revision *' chain put color white
+stop 3
+replica 1
+eventually grep -q 'data is from epoch [0-9]* and ends at write [0-9]*.*--recover' out1
+stop 1
+replica 1 --recover
+eventually members 1
+refuses '*replica is at write *chain at write *--data r3 * --recover`*--data r3 * --accept-loss`*' "${node3[@]}"
+replica 3 --accept-loss
+eventually members 2
+eventually grep -q 'now in r3/aside/[0-9]*-overwritten' out3
+prints blue chain get color --from 3
 echo "the chain command line works"

@@ -10,14 +10,16 @@ mkdir -p "$copy"
 git ls-files -z | tar -c --null -T - | tar -x -C "$copy"
 cd "$copy"
 
-# mutate NAME FILE SED_SCRIPT TEST_FILTER...
+# mutate NAME FILE SED_SCRIPT TEST_FILTER... A filter with `tests::` selects a unit test.
 mutate() {
-    local file=src/chain/$2 filter
+    local file=src/chain/$2 filter target
     sed -i.original "$3" "$file"
     ! cmp -s "$file" "$file.original" || { echo "error: '$1' no longer matches $file" && exit 1; }
-    cargo test --quiet --test chain --no-run 2>build.log || { cat build.log && exit 1; }
     for filter in "${@:4}"; do
-        timeout 600 cargo test --test chain "$filter" >test.log 2>&1 || true
+        target=(--test chain)
+        [[ $filter != *tests::* ]] || target=(-p aqueduct-chain --lib)
+        cargo test --quiet "${target[@]}" --no-run 2>build.log || { cat build.log && exit 1; }
+        timeout 600 cargo test "${target[@]}" "$filter" >test.log 2>&1 || true
         grep -q '^test result: FAILED' test.log || { echo "error: $filter misses: $1" && exit 1; }
         echo "without $1, $filter fails: $(grep -m1 -A1 'panicked at' test.log | tail -n 1 | cut -c1-70)"
     done
@@ -29,10 +31,58 @@ mutate "the wait for the lease" node/lease.rs \
     's/extend_lease(view.lost_at())/extend_lease(view.lost_at() + shared.config.lease * 3)/' \
     failover::h3
 mutate "the epoch check" replica.rs 's/if epoch != self.epoch {/if false {/' simulation::h5
-mutate "retransmission" replica.rs 's/= (self.log.base(), 0);/= (self.last(), 0);/' \
+mutate "retransmission" replica.rs 's/= (self.needed_after(), 0);/= (self.last(), 0);/' \
     model:: simulation::h2
 mutate "the handover to a joiner" replica.rs \
     's/true => Transfer::HandingOver(committed)/true => Transfer::CatchingUp(committed)/
      s/Some(Transfer::HandingOver(index)) if index >= self.committed()/Some(Transfer::CatchingUp(_))/' \
     simulation::
 mutate "the stable index" replica.rs 's/self.durable.min(self.upstream)/self.durable/' model::
+mutate "the boot clock" node/clock.rs 's/.max(Time::ZERO + since_origin)//' clock::tests::
+
+# Recovery
+mutate "the length check" history.rs 's/return Some(false);/return Some(true);/' recovery::
+mutate "the branch check" history.rs 's/.branch? == position.branch?/.branch? >= position.branch? * 0/' \
+    recovery::
+mutate "a new branch for each head" replica.rs \
+    's/has_branch: false/has_branch: true/; s/= (false, false, None);/= (false, true, None);/' recovery::
+mutate "the stored commit index" replica/join.rs 's/committed.min(replica.last())/0/' recovery::
+mutate "keeping doubtful writes" history.rs 's/=> Overlap::Committed/=> Overlap::All/' \
+    recovery::random failover::a_removed_head
+mutate "dropping uncommitted writes" history.rs 's/\[self.committed, self.last\]/[self.last, self.last]/' \
+    recovery::uncommitted
+mutate "the check of a member's predecessor" replica/join.rs 's/match is_ahead || is_behind/match false/' \
+    recovery::running
+mutate "the check for an earlier record" membership.rs 's/self == earlier ||/true ||/' recovery::running
+mutate "the stamp of each epoch" replica/join.rs 's/(self.role.is_member() || has_caught_up)/has_caught_up/' \
+    recovery::the_advice
+mutate "the stamp only after catching up" replica/join.rs \
+    's/(self.committed() >= source.committed)/true/' recovery::the_advice
+mutate "the session check" replica/join.rs 's/if !snapshot.may_follow(&self.state)/if false/' \
+    recovery::sessions
+mutate "distrust of old records" history.rs 's/ && index > self.unreliable//' history::tests::
+mutate "the refusal" node/disk/join.rs 's/if !self.shared.lock().accepts_loss/if false/' \
+    directories::a_replica_keeps
+mutate "the mark of an idle replica" node/disk.rs 's/, if lacks_mark =>/, if false =>/' \
+    directories::a_replica_keeps
+mutate "moving data aside" node/disk/join.rs 's/Overlap::All => return/Overlap::All | Overlap::Conflict(_) => return/' \
+    directories::a_replica_keeps
+mutate "catching up from the log" replica/join.rs 's/if self.owes_state() &&/if false \&\&/' \
+    recovery::uncommitted
+
+# Progress
+mutate "the disk timeout" watchdog.rs 's/if is_listed &&/if false \&\&/' \
+    progress::a_member_with progress::a_hung_joiner failover::a_joiner_that_hangs
+mutate "patience with a slow disk" watchdog.rs 's/(self.disk, now, 7)/(self.disk, now, 4)/' progress::a_slow
+mutate "the predecessor timeout" watchdog.rs 's/(self.predecessor, now, 6)/(None, now, 6)/' \
+    progress::writes_resume
+mutate "the check for a bypass" watchdog.rs 's/is_some_and(has_no_bypass)/is_some_and(|_| false)/' \
+    progress::only_a_member
+mutate "leaving when both links are silent" watchdog.rs 's/(self.predecessor, now, 3)/(None, now, 3)/' \
+    progress::only_a_member
+mutate "timeouts across epochs" watchdog.rs 's/known.map_or(now, |it| it.heard_at)/now/' \
+    progress::changes_elsewhere
+mutate "the probe before joining again" watchdog.rs 's/self.failures > 0/false/' progress::only_a_member
+mutate "the wait for a hung disk" watchdog.rs 's/ && !self.has_waited(self.disk, now, 2)//' \
+    progress::a_member_with
+mutate "the backoff" watchdog.rs 's/now >= self.retry_at && //' progress::a_replica_that_always

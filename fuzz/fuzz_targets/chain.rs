@@ -1,9 +1,10 @@
-//! A chain's membership record, its snapshot, and the frames that a replica receives in each role.
+//! A chain's membership record, its snapshot, and the messages that a replica receives in each role.
 
 #![no_main]
 
 use aqueduct::chain::{
-    Ack, Chain, Frame, FrameBuffer, Member, Replica, Snapshot, State, Store, Write,
+    Ack, Chain, Frame, FrameBuffer, Member, Offer, Overlap, Plan, Replica, Snapshot, State, Store,
+    Upward, Write,
 };
 use aqueduct::msg::{Codec, Postcard};
 use aqueduct::time::Time;
@@ -13,20 +14,23 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
         assert_eq!(Chain::decode(&chain.encode()), Ok(chain));
     }
     // Random input would otherwise fail at the magic number and the checksum.
-    let mut file = [b"AQCS\x01", bytes].concat();
-    file.extend(crc32c::crc32c(&file).to_be_bytes());
     let mut state = State::default();
-    if let Ok(snapshot) = Snapshot::<Store>::decode(&file) {
-        let again = Snapshot::<Store>::decode(&snapshot.encode().expect("a store is serializable"));
-        assert_eq!(
-            again.expect("it is valid").state.machine(),
-            snapshot.state.machine()
-        );
-        state = snapshot.state;
+    for start in [b"AQCS\x01", b"AQCS\x02"] {
+        let mut file = [start, bytes].concat();
+        file.extend(crc32c::crc32c(&file).to_be_bytes());
+        if let Ok(snapshot) = Snapshot::<Store>::decode(&file) {
+            let encoded = snapshot.encode().expect("a store is serializable");
+            let again = Snapshot::<Store>::decode(&encoded).expect("it is valid");
+            assert_eq!(again.state.machine(), snapshot.state.machine());
+            state = snapshot.state;
+        }
     }
     let mut frames = FrameBuffer::default();
     frames.push(bytes);
     while let Ok(Some(_)) = frames.pop::<Frame>() {}
+    let mut frames = FrameBuffer::default();
+    frames.push(bytes);
+    while let Ok(Some(_)) = frames.pop::<Upward>() {}
     for lease in 1..=4 {
         drive(state.clone(), lease, bytes);
     }
@@ -51,7 +55,8 @@ fn drive(state: State<Store>, lease: u64, mut bytes: &[u8]) {
     replica.configure(&chain, lease);
     replica.extend_lease(Time::MAX);
     replica.open_downstream();
-    if replica.needs_snapshot(1, state.index()) == Ok(true) {
+    replica.overlap(&state);
+    if bytes.len() % 2 == 0 && replica.needs_snapshot(1, state.index()) == Ok(true) {
         replica.install(1, state);
     }
     while let Some((message, rest)) = bytes
@@ -64,7 +69,14 @@ fn drive(state: State<Store>, lease: u64, mut bytes: &[u8]) {
         } else if let Ok(ack) = Postcard.decode::<Ack>(message) {
             let _ = replica.handle_ack(ack);
         } else if let Ok(write) = Postcard.decode::<Write>(message) {
+            replica.start_branch(1);
             let _ = replica.propose(Time::ZERO, write);
+        } else if let Ok(Upward::Start(Some(index))) = Postcard.decode(message) {
+            replica.open_downstream_after(index);
+        } else if let Ok(offer) = Postcard.decode::<Offer>(message) {
+            if let Ok(Plan::Join(Overlap::All | Overlap::Committed)) = replica.plan(1, &offer) {
+                replica.resume(1, &offer);
+            }
         }
         replica.poll_persist();
         replica.on_persisted();

@@ -202,6 +202,18 @@ mod tests {
     }
 
     #[test]
+    fn branches_in_old_records_are_not_trusted() {
+        let mut history = History {
+            unreliable: 5,
+            ..History::default()
+        };
+        history.push(5, &History::start(0xA));
+        history.push(7, &History::start(0xB));
+        let branches = [6, 7].map(|index| history.position(index).branch);
+        assert_eq!(branches, [None, Some(0xB)]);
+    }
+
+    #[test]
     fn a_forgotten_branch_is_unknown() {
         let mut history = History::default();
         for index in 1..=5_000 {

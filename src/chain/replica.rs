@@ -523,11 +523,8 @@ impl<S: StateMachine> Replica<S> {
     fn advance(&mut self) {
         match self.transfer {
             Some(Transfer::HandingOver(index)) => self.commit(index),
-            Some(Transfer::Snapshot(index) | Transfer::CatchingUp(index)) => {
-                if self.backlog_after(index) < BACKLOG_BYTES {
-                    self.commit(self.stable());
-                }
-            }
+            Some(Transfer::Snapshot(index) | Transfer::CatchingUp(index))
+                if self.backlog_after(index) >= BACKLOG_BYTES => {}
             _ if self.role.is_tail() || self.is_synced => self.commit(self.stable()),
             _ => {}
         }

@@ -11,12 +11,14 @@ const CLOCKS: &[&str] = &["src/net/runtime/sys/clock.rs", "src/rpc/task_clock.rs
 /// Code whose output depends only on its input: the core, and what every replica executes.
 const DETERMINISTIC: &[&str] = &[
     "src/proto",
+    "src/chain/history.rs",
     "src/chain/machine.rs",
     "src/chain/membership.rs",
     "src/chain/replica.rs",
     "src/chain/replica",
     "src/chain/sessions.rs",
     "src/chain/store.rs",
+    "src/chain/watchdog.rs",
     "src/kv/answer.rs",
     "src/kv/command.rs",
     "src/kv/limits.rs",

@@ -95,6 +95,20 @@ fn a_slow_joiner_delays_writes_once_its_backlog_is_full() {
 }
 
 #[test]
+fn only_the_retained_writes_spare_a_joiner_the_state() {
+    let mut source = replica(1, &[1], Some(2));
+    source.retain(350_000);
+    for _ in 0..10 {
+        source.propose(NOW, put("k", 100_000)).unwrap();
+        persist(&mut source);
+    }
+    assert!(source.open_downstream_after(6).is_some());
+    assert!(source.open_downstream_after(7).is_none());
+    let append = source.poll_append().unwrap();
+    assert_eq!((append.after, append.writes.len()), (7, 3));
+}
+
+#[test]
 fn a_faulty_neighbor_can_neither_fill_memory_nor_corrupt_the_log() {
     let mut middle = replica(2, &[1, 2, 3], None);
     let append = |after, write| Append {

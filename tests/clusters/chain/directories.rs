@@ -2,8 +2,10 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
-use aqueduct_chain::{ChainNode, NodeError, Store, Wait};
+use aqueduct_chain::{ChainNode, Conflict, NodeError, StateMachine, Store, Wait};
+use tokio::time::sleep;
 
 use crate::cluster::{Cluster, endpoint, run, until, value};
 
@@ -11,7 +13,9 @@ fn copy(from: &Path, to: &Path) {
     let _ = fs::remove_dir_all(to);
     fs::create_dir(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
+        if entry.path().is_file() {
+            fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
+        }
     }
 }
 
@@ -63,6 +67,77 @@ fn h7_only_the_last_member_with_its_current_data_restarts_the_chain() {
 }
 
 #[test]
+fn a_replica_keeps_its_writes_until_an_operator_accepts_their_loss() {
+    run(async {
+        let mut cluster = Cluster::new(1).await;
+        cluster.add(1..=2).await;
+        let client = cluster.client().await;
+        client.put("k", "on both").await.unwrap();
+        cluster.stop(1).await;
+        client.put("k", "only on 2").await.unwrap();
+        let committed = cluster.nodes[&2].status().committed;
+        // A crash, after the idle replica has had time to store its mark.
+        sleep(Duration::from_millis(500)).await;
+        copy(&cluster.directory(2), &cluster.directory(9));
+        cluster.stop(2).await;
+        copy(&cluster.directory(9), &cluster.directory(2));
+        let mut config = cluster.config(1);
+        config.recover = true;
+        cluster.launch(config).await.serving().await.unwrap();
+
+        // The chain is behind at first, and then as long with other writes.
+        for chain_index in [committed - 2, committed] {
+            let refused = cluster.launch(cluster.config(2)).await.serving().await;
+            let Err(NodeError::Conflict(Conflict { replica, chain, .. })) = refused else {
+                panic!("{refused:?}")
+            };
+            assert_eq!((replica.index, chain.index), (committed, chain_index));
+            assert_ne!(replica.branch, chain.branch);
+            client.put("k", "only on 1").await.unwrap();
+        }
+
+        let mut config = cluster.config(2);
+        config.accept_loss = true;
+        let node = cluster.launch(config).await;
+        node.serving().await.unwrap();
+        let mut config = cluster.config(2);
+        config.directory = cluster.nodes[&2].last_set_aside().unwrap();
+        assert_eq!(value(&client, "k").await.unwrap(), "only on 1");
+        config.control = vec![endpoint().await.local_addr().unwrap().to_string()];
+        let aside = ChainNode::<Store>::start(endpoint().await, config).await;
+        let found = aside.unwrap().inspect(|it| it.query(&"k".into()));
+        assert_eq!(found.unwrap().value, "only on 2");
+    });
+}
+
+#[test]
+fn a_returning_replica_catches_up_from_the_log() {
+    run(async {
+        let mut cluster = Cluster::<Store>::new(1).await;
+        cluster.add(1..=2).await;
+        let client = cluster.client().await;
+        for (missed, is_in_log) in [(1_000, true), (20_000, false)] {
+            cluster.stop(2).await;
+            client.put("k", vec![7; missed]).await.unwrap();
+            let mut config = cluster.config(2);
+            if is_in_log {
+                (config.snapshot_bytes_max, config.lease) = (0, Duration::from_secs(10));
+            }
+            let node = cluster.launch(config).await;
+            until(|| node.status().is_serving || node.status().problem.is_some_and(is_refusal))
+                .await;
+            assert!(node.status().is_serving, "{node:?}");
+            assert_eq!(node.last_set_aside(), None);
+            assert_eq!(value(&client, "k").await.unwrap(), vec![7; missed]);
+        }
+    });
+}
+
+fn is_refusal(problem: String) -> bool {
+    problem.contains("cannot install")
+}
+
+#[test]
 fn a_snapshot_above_the_limit_is_refused_and_the_chain_continues() {
     run(async {
         let mut cluster = Cluster::<Store>::new(1).await;
@@ -70,7 +145,7 @@ fn a_snapshot_above_the_limit_is_refused_and_the_chain_continues() {
         let client = cluster.client().await;
         client.put("large", vec![0; 2_000]).await.unwrap();
         let mut config = cluster.config(2);
-        config.snapshot_bytes_max = 1_000;
+        (config.snapshot_bytes_max, config.lease) = (1_000, Duration::from_secs(2));
         let node = cluster.launch(config).await;
         until(|| {
             node.status()

@@ -1,9 +1,14 @@
 //! Crashes and partitions of real replicas, under load.
 
+use std::sync::{Mutex, mpsc};
 use std::time::Duration;
 
-use aqueduct_chain::{ChainClient, ChainError, ChainNode, ReadFrom, Role, Store, VALUE_BYTES_MAX};
+use aqueduct_chain::{
+    ChainClient, ChainError, ChainNode, Fault, ReadFrom, Role, StateMachine, Store, VALUE_BYTES_MAX,
+};
 use aqueduct_testkit::relay::{Impairments, Relay};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 
 use crate::cluster::{Cluster, Load, client_config, endpoint, run, until, value};
 
@@ -156,14 +161,99 @@ fn a_replica_that_only_the_control_plane_can_hear_leaves_the_chain() {
         let node = ChainNode::<Store>::start(endpoint, config).await.unwrap();
         node.serving().await.unwrap();
         relay.cut(true);
-        let client = cluster.client().await;
-        client.put("k", "v").await.unwrap();
+        let (client, head) = (cluster.client().await, &cluster.nodes[&1]);
+        let problem = Some(Fault::Successor(2).to_string());
+        let (written, ()) = tokio::join!(
+            client.put("k", "v"),
+            until(|| head.status().problem == problem)
+        );
+        written.unwrap();
         assert!(!node.status().is_serving);
+        // It does not ask to join while the tail cannot reach it.
+        let epoch = head.status().epoch;
+        let is_waiting = |it: String| it.contains("cannot reach each other");
+        until(|| node.status().problem.is_some_and(is_waiting) || head.status().epoch > epoch)
+            .await;
+        assert_eq!(head.status().epoch, epoch);
         relay.cut(false);
         node.serving().await.unwrap();
         assert_eq!(
             node.inspect(Store::clone),
             cluster.nodes[&1].inspect(Store::clone)
         );
+    });
+}
+
+#[test]
+fn a_removed_head_sets_its_uncommitted_writes_aside() {
+    run(async {
+        let mut cluster = Cluster::<Store>::new(1).await;
+        cluster.add([1]).await;
+        let (endpoint, mut config) = (endpoint().await, cluster.config(2));
+        let relay = Relay::start(endpoint.local_addr().unwrap(), Impairments::default());
+        config.advertise = Some(relay.local_addr().to_string());
+        let tail = ChainNode::<Store>::start(endpoint, config).await.unwrap();
+        tail.serving().await.unwrap();
+        let client = cluster.client().await;
+        client.put("k", "committed").await.unwrap();
+        relay.cut(true);
+        assert!(
+            timeout(LEASE, client.put("k", "uncommitted"))
+                .await
+                .is_err()
+        );
+        cluster.stop(1).await;
+        until(|| tail.status().role == Role::Sole).await;
+        relay.cut(false);
+        cluster.add([1]).await;
+        let aside = std::fs::read(cluster.nodes[&1].last_set_aside().unwrap()).unwrap();
+        assert!(String::from_utf8_lossy(&aside).contains("uncommitted"));
+        assert_eq!(value(&client, "k").await.unwrap(), "committed");
+    });
+}
+
+/// The next replica that reads a snapshot takes this, and hangs until its sender is dropped.
+static HANG: Mutex<Option<mpsc::Receiver<()>>> = Mutex::new(None);
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(from = "()")]
+struct Hanging;
+
+impl From<()> for Hanging {
+    fn from((): ()) -> Self {
+        let hang = HANG.lock().unwrap().take();
+        let _ = hang.map(|it| it.recv());
+        Hanging
+    }
+}
+
+impl StateMachine for Hanging {
+    const NAME: &str = "hanging";
+    type Command = ();
+    type Response = ();
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, _: u64, (): ()) {}
+
+    fn query(&self, (): &()) {}
+}
+
+#[test]
+fn a_joiner_that_hangs_leaves_until_it_recovers() {
+    run(async {
+        let mut cluster = Cluster::<Hanging>::new(1).await;
+        cluster.add([1]).await;
+        let (release, hang) = mpsc::channel();
+        *HANG.lock().unwrap() = Some(hang);
+        cluster.lease = LEASE;
+        cluster.launch(cluster.config(2)).await;
+        until(|| HANG.lock().unwrap().is_none()).await;
+        timeout(LEASE * 20, cluster.add([3])).await.unwrap();
+        let status = cluster.nodes[&2].status();
+        assert_eq!(status.role, Role::Waiting);
+        assert_eq!(status.problem, Some(Fault::Disk.to_string()));
+        drop(release);
+        cluster.nodes[&2].serving().await.unwrap();
     });
 }

@@ -29,7 +29,7 @@ pub(crate) fn check(world: &World, keys: &[u64]) {
     let mut predecessor = None;
     for member in &world.record.members {
         let node = &world.nodes[usize::try_from(member.id).unwrap()];
-        let durable = node.disk.state.index() + node.disk.writes.len() as u64;
+        let durable = node.disk.last();
         // A wiped disk is exempt. It has no session, and its replica cannot resume.
         assert!(
             durable >= visible.index() || durable == 0,

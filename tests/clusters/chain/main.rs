@@ -12,6 +12,8 @@ mod journal;
 mod judges;
 mod keys;
 mod model;
+mod progress;
+mod recovery;
 #[path = "../kv/register.rs"]
 #[expect(dead_code, reason = "a chain has no write-once keys")]
 mod register;

@@ -104,7 +104,7 @@ fn h1_every_interleaving_keeps_the_invariants_and_commits_what_the_head_has() {
 }
 
 fn explore(writes: u64, breaks: u8) {
-    let world = World::new(NODES);
+    let world = World::minimal(NODES);
     let mut open = vec![Search {
         world,
         writes,

@@ -1,5 +1,7 @@
 //! Random schedules in virtual time. Clients contact arbitrary replicas, also removed ones.
 
+use std::time::Duration;
+
 use aqueduct::msg::{Codec, Postcard};
 use aqueduct_chain::{Ack, Outcome, Read, Role, StateMachine};
 use aqueduct_testkit::random::Random;
@@ -10,15 +12,16 @@ use crate::invariants::check;
 use crate::journal::{Journal, Set};
 use crate::judges::is_linearizable;
 use crate::register::{Call, Reply};
-use crate::world::{Action, Disk, LEASE, SESSION, World};
+use crate::world::{Action, Disk, LEASE, SESSION, World, index_of};
 
 const CLIENTS: usize = 4;
 /// Keys are used for a while, so that each history stays short.
 const OPERATIONS_PER_KEY: u64 = 12;
+pub(crate) const ROUNDS_PER_LEASE: usize = 8;
 
-struct Simulation {
-    world: World,
-    random: Random,
+pub(crate) struct Simulation {
+    pub(crate) world: World,
+    pub(crate) random: Random,
     recorder: Recorder,
     clients: [Option<(Open, Request)>; CLIENTS],
     started: u64,
@@ -26,7 +29,10 @@ struct Simulation {
     /// Reads that were answered by a version query.
     version_reads: usize,
     /// A node that cannot reach the control plane.
-    isolated: Option<usize>,
+    pub(crate) isolated: Option<usize>,
+    /// Whether the chain may have restarted from old data, after which reads can be stale.
+    pub(crate) is_forked: bool,
+    pub(crate) has_clients: bool,
 }
 
 enum Request {
@@ -42,7 +48,7 @@ enum Request {
 }
 
 impl Simulation {
-    fn new(seed: u64, nodes: usize) -> Self {
+    pub(crate) fn new(seed: u64, nodes: usize) -> Self {
         Simulation {
             world: World::new(nodes),
             random: Random::new(seed),
@@ -52,10 +58,12 @@ impl Simulation {
             acknowledged: Vec::new(),
             version_reads: 0,
             isolated: None,
+            is_forked: false,
+            has_clients: true,
         }
     }
 
-    fn any_node(&mut self) -> usize {
+    pub(crate) fn any_node(&mut self) -> usize {
         self.random.below(self.world.nodes.len())
     }
 
@@ -63,11 +71,14 @@ impl Simulation {
         self.started / OPERATIONS_PER_KEY
     }
 
-    fn run(&mut self, steps: usize) {
+    pub(crate) fn run(&mut self, steps: usize) {
         for _ in 0..steps {
             match self.random.below(100) {
-                0 => self.tick(),
-                1..25 => self.step_client(),
+                0 => self.tick(LEASE / 3),
+                1..25 if self.has_clients => {
+                    let (client, at) = (self.random.below(CLIENTS), self.any_node());
+                    self.step_client(client, at);
+                }
                 _ => {
                     let actions = self.world.routine_actions();
                     match actions[self.random.below(actions.len())] {
@@ -79,19 +90,67 @@ impl Simulation {
                 }
             }
             self.collect_outcomes();
+            self.check();
+        }
+    }
+
+    fn check(&mut self) {
+        for dropped in std::mem::take(&mut self.world.dropped) {
+            let is_acknowledged = self.acknowledged.iter().any(|it| it.id == dropped.id);
+            assert!(
+                !is_acknowledged || (dropped.is_aside && !dropped.needs_operator),
+                "an acknowledged write was overwritten: {dropped:?}"
+            );
+        }
+        if !self.is_forked {
             check(&self.world, &[self.key(), self.key().saturating_sub(1)]);
         }
     }
 
-    fn tick(&mut self) {
-        self.world.pass(LEASE / 3);
+    /// Runs a part of a lease in which nothing is delayed for long, and the watchdogs run. Returns
+    /// the number of acknowledged writes.
+    pub(crate) fn round(&mut self) -> usize {
+        let before = self.acknowledged.len();
+        self.tick(LEASE / u32::try_from(ROUNDS_PER_LEASE).unwrap());
+        self.world.watch();
+        for _ in 0..4 {
+            let head = index_of(&self.world.record.members[0]);
+            if self.has_clients {
+                (0..CLIENTS).for_each(|client| self.step_client(client, head));
+            }
+            for action in self.world.routine_actions() {
+                let is_isolated =
+                    matches!(action, Action::Observe(at) if self.isolated == Some(at));
+                if !is_isolated && self.random.happens(0.9) {
+                    self.world.act(action);
+                }
+            }
+            self.collect_outcomes();
+        }
+        self.check();
+        self.acknowledged.len() - before
+    }
+
+    /// Runs rounds with clients, and returns the number of acknowledged writes.
+    pub(crate) fn load(&mut self, leases: usize) -> usize {
+        (0..leases * ROUNDS_PER_LEASE).map(|_| self.round()).sum()
+    }
+
+    /// Runs rounds without clients.
+    pub(crate) fn idle(&mut self, leases: usize) {
+        self.has_clients = false;
+        self.load(leases);
+        self.has_clients = true;
+    }
+
+    fn tick(&mut self, time: Duration) {
+        self.world.pass(time);
         for at in (0..self.world.nodes.len()).filter(|at| self.isolated != Some(*at)) {
             self.world.act(Action::Renew(at));
         }
     }
 
-    fn step_client(&mut self) {
-        let (client, at) = (self.random.below(CLIENTS), self.any_node());
+    fn step_client(&mut self, client: usize, at: usize) {
         let Some((open, request)) = self.clients[client].take() else {
             self.clients[client] = Some(self.start_request());
             return;
@@ -130,6 +189,9 @@ impl Simulation {
         };
         match request {
             Request::Write(set, attempt) if attempt.is_none() || retries => {
+                if replica.has_lease(now) {
+                    replica.start_branch(self.random.next());
+                }
                 let index = replica.propose(now, set.write(SESSION)).ok();
                 Err(Request::Write(
                     set,
@@ -199,7 +261,7 @@ impl Simulation {
         }
     }
 
-    fn node_with(&self, role: Role) -> Option<usize> {
+    pub(crate) fn node_with(&self, role: Role) -> Option<usize> {
         let record = &self.world.record;
         let member = record.replicas().find(|it| record.role(it.lease) == role)?;
         usize::try_from(member.id).ok()
@@ -210,17 +272,17 @@ impl Simulation {
         self.world.act(Action::Crash(at));
     }
 
-    fn restart_all(&mut self) {
+    pub(crate) fn restart_all(&mut self) {
         (0..self.world.nodes.len()).for_each(|at| self.world.act(Action::Restart(at)));
     }
 
     /// Runs until `count` more writes are acknowledged.
-    fn expect_writes(&mut self, count: usize) {
+    pub(crate) fn expect_writes(&mut self, count: usize) {
         let wanted = self.acknowledged.len() + count;
         self.run_until(|it| it.acknowledged.len() >= wanted);
     }
 
-    fn run_until(&mut self, is_done: impl Fn(&Simulation) -> bool) {
+    pub(crate) fn run_until(&mut self, is_done: impl Fn(&Simulation) -> bool) {
         for _ in 0..100_000 {
             if is_done(self) {
                 return;
@@ -328,7 +390,7 @@ fn h5_a_delayed_write_of_a_removed_head_is_rejected() {
     // Without further writes, the middle is removed too and returns as the tail.
     let settle = |it: &mut Simulation| {
         for _ in 0..8 {
-            it.tick();
+            it.tick(LEASE / 3);
             for _ in 0..30 {
                 it.world
                     .routine_actions()

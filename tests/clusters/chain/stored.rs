@@ -63,6 +63,9 @@ async fn restart(order: [u64; 2]) {
     assert_eq!(first.status().committed, u64::from(WRITES));
     check_retries(order[0], address, &sessions).await;
     let (second, _) = start(order[1]).await;
+    // That release recorded no branches, so its data cannot be compared with the tail's.
+    let aside = second.last_set_aside().unwrap();
+    assert!(aside.ends_with("1-unverified") && aside.join("log.redb").exists());
     first.shutdown().await.unwrap();
     second.shutdown().await.unwrap();
 

@@ -3,15 +3,19 @@
 //! Links of earlier epochs stay usable until a replica rejects them, which is harsher than the
 //! real driver.
 
-use std::collections::{BTreeMap, VecDeque};
+mod links;
+mod node;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use aqueduct::time::Time;
-use aqueduct_chain::{
-    Ack, Append, Candidate, Chain, Replica, Stamp, State, StateMachine, Step, Write,
-};
+use aqueduct_chain::{Candidate, Chain, Member, Role, Stamp, State, StateMachine, Step, Write};
 use aqueduct_kv::LeaseView;
 
+use self::links::Link;
+pub(crate) use self::node::Disk;
+use self::node::Node;
 use crate::journal::Journal;
 
 pub(crate) const LEASE: Duration = Duration::from_secs(1);
@@ -29,36 +33,28 @@ pub(crate) struct World {
     pub(crate) links: Vec<Link>,
     /// The latest state that any member has committed.
     pub(crate) visible: State<Journal>,
+    /// The pairs of nodes whose packets do not get from the first to the second.
+    pub(crate) cuts: BTreeSet<(usize, usize)>,
+    pub(crate) dropped: Vec<Dropped>,
+    pub(crate) joins_by_log: usize,
+    /// Leaves out offers, marks and watchdogs, as the first link protocol does.
+    is_minimal: bool,
 }
 
+/// A command that a joiner has removed from the last replica's data that had it.
 #[derive(Clone, Hash, Debug)]
-pub(crate) struct Node {
-    /// `None` after a crash.
-    pub(crate) replica: Option<Replica<Journal>>,
-    pub(crate) disk: Disk,
-    pub(crate) lease: u64,
-    writing: Option<Vec<Write>>,
-    successor: Option<usize>,
-    /// A compare-and-swap on its way to the control plane. It survives a crash.
-    proposal: Option<Chain>,
+pub(crate) struct Dropped {
+    pub(crate) id: u64,
+    pub(crate) is_aside: bool,
+    /// Whether the joiner had known it to be committed, and no operator has accepted the loss.
+    pub(crate) needs_operator: bool,
 }
 
-#[derive(Clone, Default, Hash, Debug)]
-pub(crate) struct Disk {
-    stamp: Stamp,
-    pub(crate) state: State<Journal>,
-    pub(crate) writes: Vec<Write>,
-}
+/// The control plane's record, and its leases.
+pub(crate) type Backup = (Chain, Vec<u64>);
 
-#[derive(Clone, Hash, Debug)]
-pub(crate) struct Link {
-    pub(crate) from: usize,
-    pub(crate) to: usize,
-    epoch: u64,
-    snapshot: Option<State<Journal>>,
-    appends: VecDeque<Append>,
-    acks: VecDeque<Ack>,
-    is_accepted: bool,
+pub(crate) fn index_of(member: &Member) -> usize {
+    usize::try_from(member.id).unwrap()
 }
 
 /// The number is that of a node, or from `Deliver` on that of a link.
@@ -83,15 +79,16 @@ pub(crate) enum Action {
 impl World {
     /// Returns an idle chain of all nodes, with an open session.
     pub(crate) fn new(count: usize) -> Self {
+        World::start(count, false)
+    }
+
+    /// Like [`World::new`], with few enough states to visit them all.
+    pub(crate) fn minimal(count: usize) -> Self {
+        World::start(count, true)
+    }
+
+    fn start(count: usize, is_minimal: bool) -> Self {
         let stamp = Stamp { chain: 1, epoch: 1 };
-        let node = Node {
-            replica: None,
-            disk: Disk::default(),
-            lease: 0,
-            writing: None,
-            successor: None,
-            proposal: None,
-        };
         let first = Candidate {
             id: 0,
             address: String::new(),
@@ -105,15 +102,16 @@ impl World {
             record: Chain::of(&first, stamp.chain, Journal::NAME, stamp.epoch),
             leases: BTreeMap::new(),
             last_lease: 0,
-            nodes: vec![node; count],
+            nodes: vec![Node::new(); count],
             links: Vec::new(),
             visible: State::default(),
+            cuts: BTreeSet::new(),
+            dropped: Vec::new(),
+            joins_by_log: 0,
+            is_minimal,
         };
-        world.nodes[0].disk = Disk {
-            stamp,
-            state: State::default(),
-            writes: vec![Write::Open(0)],
-        };
+        let disk = &mut world.nodes[0].disk;
+        (disk.stamp, disk.writes) = (stamp, vec![Write::Open(0)]);
         world.heal();
         world
     }
@@ -158,7 +156,7 @@ impl World {
     pub(crate) fn start_work(&mut self) {
         for at in 0..self.nodes.len() {
             if self.nodes[at].writing.is_none() {
-                self.nodes[at].persist();
+                self.act(Action::Persist(at));
             }
             while self.forward(at).is_some() {}
         }
@@ -169,10 +167,54 @@ impl World {
         self.leases.retain(|_, deadline| *deadline > self.now);
     }
 
+    /// Returns the number of running replicas that take themselves for members.
+    pub(crate) fn serving(&self) -> usize {
+        let replicas = self.nodes.iter().flat_map(|it| &it.replica);
+        replicas.filter(|it| it.role().is_member()).count()
+    }
+
+    pub(crate) fn backup(&self) -> Backup {
+        (self.record.clone(), self.leases.keys().copied().collect())
+    }
+
+    /// Restores the control plane. Leases start again, and proposals are lost.
+    pub(crate) fn restore(&mut self, (record, leases): Backup) {
+        self.record = record;
+        self.leases = BTreeMap::from_iter(leases.into_iter().map(|it| (it, self.now + LEASE)));
+        self.nodes.iter_mut().for_each(|it| it.proposal = None);
+    }
+
+    /// Exchanges heartbeats and runs the watchdogs. Call it several times per lease.
+    pub(crate) fn watch(&mut self) {
+        self.beat();
+        for at in 0..self.nodes.len() {
+            let (now, bypass) = (self.now, self.nodes[at].watchdog.bypass(self.now));
+            let is_bypassed = bypass.is_some_and(|it| self.connects(at, index_of(it)));
+            let node = &mut self.nodes[at];
+            let Some(replica) = &node.replica else {
+                continue;
+            };
+            if is_bypassed {
+                node.watchdog.on_bypass(now);
+            }
+            let started = |since: Time| u64::try_from((since - Time::ZERO).as_millis()).unwrap();
+            let disk = node.busy_since.map(started);
+            node.watchdog.tick(now, replica.has_lease(now), disk, None);
+            if node.watchdog.verdict(now).is_some() {
+                self.leave(at, true);
+            }
+        }
+    }
+
+    fn connects(&self, from: usize, to: usize) -> bool {
+        let is_cut = self.cuts.contains(&(from, to)) || self.cuts.contains(&(to, from));
+        !is_cut && self.nodes[to].replica.is_some()
+    }
+
     /// Performs an action if it is possible.
     pub(crate) fn act(&mut self, action: Action) {
         match action {
-            Action::Persist(at) => self.nodes[at].persist(),
+            Action::Persist(at) => self.nodes[at].persist(self.now, !self.is_minimal),
             Action::Forward(at) => self.forward(at),
             Action::Observe(at) => self.observe(at),
             Action::Propose(at) => {
@@ -199,152 +241,72 @@ impl World {
     }
 
     fn renew(&mut self, at: usize) -> Option<()> {
-        let node = &mut self.nodes[at];
-        let replica = node.replica.as_mut()?;
-        if !self.leases.contains_key(&node.lease) {
-            replica.leave();
+        self.nodes[at].replica.as_ref()?;
+        if !self.leases.contains_key(&self.nodes[at].lease) {
+            self.leave(at, false);
             self.last_lease += 1;
-            (node.lease, node.successor) = (self.last_lease, None);
+            self.nodes[at].lease = self.last_lease;
         }
+        let node = &mut self.nodes[at];
         self.leases.insert(node.lease, self.now + LEASE);
-        replica.extend_lease(LeaseView::new(LEASE, self.now).lost_at());
-        Some(())
+        let until = LeaseView::new(LEASE, self.now).lost_at();
+        node.replica.as_mut().map(|it| it.extend_lease(until))
+    }
+
+    /// Gives up the role and the lease.
+    fn leave(&mut self, at: usize, has_failed: bool) -> Option<()> {
+        let node = &mut self.nodes[at];
+        node.replica.as_mut()?.leave();
+        node.watchdog.on_left(self.now, has_failed);
+        node.adopted = None;
+        self.leases.remove(&node.lease).map(drop)
     }
 
     fn observe(&mut self, at: usize) -> Option<()> {
+        let tail = self.record.members.last().map(index_of)?;
+        let is_reached = self.connects(at, tail);
         let node = &mut self.nodes[at];
         let replica = node.replica.as_mut()?;
         self.leases.get(&node.lease)?;
-        replica.configure(&self.record, node.lease);
-        let successor = self.record.successor(node.lease);
-        node.successor = successor.map(|it| usize::try_from(it.id).unwrap());
+        if (node.adopted.as_ref()).is_some_and(|it| !self.record.may_follow(it)) {
+            return self.leave(at, false);
+        } else if self.record.epoch > replica.epoch() {
+            replica.configure(&self.record, node.lease);
+            node.adopted = Some(self.record.clone());
+            if !self.is_minimal {
+                node.watchdog.configure(self.now, &self.record, node.lease);
+            }
+        }
+        let role = replica.role();
+        node.recovers &= role == Role::Waiting;
+        node.accepts_loss &= !role.is_member();
         let me = Candidate {
             id: u64::try_from(at).unwrap(),
             address: String::new(),
             lease: node.lease,
             stamp: node.disk.stamp,
             may_promote: replica.may_promote(),
-            recover: false,
+            recover: node.recovers,
         };
-        node.proposal = match self
-            .record
-            .next_step(&self.leases.keys().copied().collect(), &me)
-        {
-            Step::Propose(chain) => Some(chain),
-            Step::Claim(chain) => {
+        let watchdog = &node.watchdog;
+        let may_join = watchdog.may_join(self.now) && (is_reached || !watchdog.has_failed());
+        let live = self.leases.keys().copied().collect();
+        node.proposal = match self.record.next_step(&live, &me) {
+            Step::Propose(chain) if role != Role::Waiting || may_join => Some(chain),
+            Step::Claim(chain) if node.writing.is_none() => {
                 node.disk.stamp.epoch = chain.epoch;
                 Some(chain)
             }
-            Step::Stay | Step::Wait(_) => return None,
+            _ => return None,
         };
         Some(())
     }
 
     fn crash(&mut self, at: usize) -> Option<()> {
         let node = &mut self.nodes[at];
-        (node.replica, node.writing, node.successor) = (None, None, None);
+        (node.replica, node.writing, node.adopted, node.busy_since) = (None, None, None, None);
         // What it has sent may still arrive.
         self.links.retain(|link| link.to != at);
         Some(())
-    }
-
-    fn forward(&mut self, from: usize) -> Option<()> {
-        let node = &mut self.nodes[from];
-        let (replica, to) = (node.replica.as_mut()?, node.successor?);
-        let epoch = replica.epoch();
-        match self
-            .links
-            .iter_mut()
-            .find(|it| (it.from, it.epoch) == (from, epoch))
-        {
-            Some(link) => link.appends.push_back(replica.poll_append()?),
-            None => {
-                let snapshot = replica.open_downstream();
-                let (appends, acks, is_accepted) = Default::default();
-                self.links.push(Link {
-                    from,
-                    to,
-                    epoch,
-                    snapshot,
-                    appends,
-                    acks,
-                    is_accepted,
-                });
-                self.links.sort_by_key(|it| (it.epoch, it.from));
-            }
-        }
-        Some(())
-    }
-
-    fn deliver(&mut self, at: usize) -> Option<()> {
-        let link = self.links.get_mut(at)?;
-        let node = &mut self.nodes[link.to];
-        // A link of a later epoch waits until the receiver has read the membership.
-        let replica = node
-            .replica
-            .as_mut()
-            .filter(|it| it.epoch() >= link.epoch)?;
-        let result = if link.snapshot.is_some() {
-            let state = link.snapshot.take_if(|_| node.writing.is_none())?;
-            replica
-                .needs_snapshot(link.epoch, state.index())
-                .map(|is_needed| {
-                    if is_needed {
-                        let stamp = Stamp {
-                            chain: self.record.id,
-                            epoch: link.epoch,
-                        };
-                        node.disk = Disk {
-                            stamp,
-                            state: state.clone(),
-                            writes: Vec::new(),
-                        };
-                        replica.install(link.epoch, state);
-                    }
-                })
-        } else {
-            replica.handle_append(link.appends.pop_front()?)
-        };
-        result.map_err(|_| self.links.remove(at)).ok()
-    }
-
-    fn acknowledge(&mut self, at: usize) -> Option<()> {
-        let link = self.links.get_mut(at)?;
-        let replica = self.nodes[link.to].replica.as_mut()?;
-        if replica.epoch() != link.epoch {
-            return None;
-        } else if !std::mem::replace(&mut link.is_accepted, true) {
-            replica.open_upstream();
-        }
-        link.acks.push_back(replica.poll_ack()?);
-        Some(())
-    }
-
-    fn deliver_ack(&mut self, at: usize) -> Option<()> {
-        let link = self.links.get_mut(at)?;
-        let replica = self.nodes[link.from].replica.as_mut()?;
-        let result = replica.handle_ack(link.acks.pop_front()?);
-        result.map_err(|_| self.links.remove(at)).ok()
-    }
-}
-
-impl Node {
-    fn persist(&mut self) -> Option<()> {
-        let replica = self.replica.as_mut()?;
-        match self.writing.take() {
-            Some(writes) => {
-                self.disk.writes.extend(writes);
-                replica.on_persisted();
-            }
-            None => self.writing = replica.poll_persist(),
-        }
-        Some(())
-    }
-
-    fn restart(&mut self) -> Option<()> {
-        self.replica.is_none().then(|| {
-            let Disk { state, writes, .. } = self.disk.clone();
-            (self.replica, self.lease) = (Some(Replica::new(state, writes).unwrap()), u64::MAX);
-        })
     }
 }
