@@ -14,7 +14,7 @@ const HUNG: Duration = Duration::from_secs(3_600);
 fn for_members(nodes: usize, scenario: impl Fn(&mut Simulation, &[usize], usize)) {
     for seed in 0..tier(1, 40) {
         for position in 0..nodes {
-            println!("seed {seed}, position {position} of {nodes}");
+            println!("position {position} of {nodes}");
             let mut simulation = Simulation::new(seed * 16 + position as u64, nodes);
             simulation.expect_writes(2);
             let members = Vec::from_iter(simulation.world.record.members.iter().map(index_of));
@@ -79,7 +79,9 @@ fn a_slow_disk_changes_no_membership() {
     for_members(3, |it, members, position| {
         let epoch = it.world.record.epoch;
         it.world.nodes[members[position]].disk_delay = LEASE * 3;
-        assert!(it.load(14) > 0);
+        let committed = it.world.visible.index();
+        it.load(10);
+        assert!(it.world.visible.index() > committed);
         assert_eq!(it.world.record.epoch, epoch);
     });
 }

@@ -12,7 +12,6 @@ use crate::world::{Action, Disk};
 
 fn for_seeds(nodes: usize, scenario: impl Fn(&mut Simulation)) {
     for seed in 0..tier(6, 200) {
-        println!("seed {seed}");
         let mut simulation = Simulation::new(seed, nodes);
         simulation.expect_writes(2);
         scenario(&mut simulation);
@@ -134,8 +133,8 @@ fn uncommitted_writes_need_no_operator() {
         it.world.cuts.extend((0..3).map(|to| (head, to)));
         it.load(1);
         it.world.act(Action::Crash(head));
-        it.world.cuts.clear();
         it.idle(2);
+        it.world.cuts.clear();
         let (joins_by_log, last) = (it.world.joins_by_log, it.world.nodes[head].disk.last());
         assert!(last > it.world.visible.index());
         it.expect_writes(3);

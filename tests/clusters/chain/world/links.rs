@@ -13,6 +13,8 @@ pub(crate) struct Link {
     pub(crate) from: usize,
     pub(crate) to: usize,
     epoch: u64,
+    /// The sender's lease. After a restore, an epoch can occur twice.
+    lease: u64,
     phase: Phase,
     snapshot: Option<State<Journal>>,
     appends: VecDeque<Append>,
@@ -34,8 +36,8 @@ impl World {
         let node = &mut self.nodes[from];
         let to = index_of(node.adopted.as_ref()?.successor(node.lease)?);
         let replica = node.replica.as_mut()?;
-        let (epoch, mut links) = (replica.epoch(), self.links.iter_mut());
-        if let Some(link) = links.find(|it| (it.from, it.epoch) == (from, epoch)) {
+        let (epoch, lease, mut links) = (replica.epoch(), node.lease, self.links.iter_mut());
+        if let Some(link) = links.find(|it| (it.lease, it.epoch) == (lease, epoch)) {
             (link.phase == Phase::Open).then_some(())?;
             link.appends.push_back(replica.poll_append()?);
             return Some(());
@@ -48,6 +50,7 @@ impl World {
             from,
             to,
             epoch,
+            lease,
             phase,
             snapshot,
             appends: VecDeque::new(),
@@ -145,6 +148,7 @@ impl World {
     pub(super) fn deliver_ack(&mut self, at: usize) -> Option<()> {
         let link = self.links.get_mut(at)?;
         (!self.cuts.contains(&(link.to, link.from))).then_some(())?;
+        (self.nodes[link.from].lease == link.lease).then_some(())?;
         let replica = self.nodes[link.from].replica.as_mut()?;
         if let Phase::Answered(start) = link.phase {
             (replica.epoch() == link.epoch).then_some(())?;
@@ -168,7 +172,7 @@ impl World {
                 let replica = nodes[at].replica.as_ref();
                 replica.is_some_and(|it| it.epoch() == link.epoch)
             };
-            let is_up = is_current(from) && is_current(to);
+            let is_up = is_current(from) && is_current(to) && nodes[from].lease == link.lease;
             let is_sending = link.phase == Phase::Open || nodes[to].busy_since.is_some();
             if is_up && is_sending && !cuts.contains(&(from, to)) {
                 nodes[to].watchdog.on_predecessor(now);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use aqueduct::time::Time;
 use aqueduct_chain::{
-    Chain, Conflict, Mark, Offer, Overlap, Plan, Replica, Stamp, State, Watchdog, Write,
+    Chain, Conflict, Mark, Offer, Overlap, Plan, Replica, Role, Stamp, State, Watchdog, Write,
 };
 
 use super::LEASE;
@@ -98,7 +98,8 @@ impl Node {
 
     /// Starts or finishes a disk write.
     pub(super) fn persist(&mut self, now: Time, stores_marks: bool) -> Option<()> {
-        if self.writing.is_some() {
+        let has_left = self.replica.as_ref()?.role() == Role::Waiting;
+        if self.writing.is_some() || (has_left && self.busy_since.is_some()) {
             self.use_disk(now)?;
         }
         let replica = self.replica.as_mut()?;
