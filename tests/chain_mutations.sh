@@ -44,11 +44,10 @@ mutate "the boot clock" node/clock.rs 's/.max(Time::ZERO + since_origin)//' cloc
 mutate "the length check" history.rs 's/return Some(false);/return Some(true);/' recovery::
 mutate "the branch check" history.rs 's/.branch? == position.branch?/.branch? >= position.branch? * 0/' \
     recovery::
-mutate "a new branch for each head" replica.rs \
-    's/has_branch: false/has_branch: true/; s/= (false, false, None);/= (false, true, None);/' recovery::
+mutate "new branches" replica.rs 's/self.has_branch = false/self.has_branch = true/' recovery::
 mutate "the stored commit index" replica/join.rs 's/committed.min(replica.last())/0/' recovery::
 mutate "keeping doubtful writes" history.rs 's/=> Overlap::Committed/=> Overlap::All/' \
-    recovery::random failover::a_removed_head
+    recovery::a_write_acknowledged failover::a_removed_head
 mutate "dropping uncommitted writes" history.rs 's/\[self.committed, self.last\]/[self.last, self.last]/' \
     recovery::uncommitted
 mutate "the check of a member's predecessor" replica/join.rs 's/match is_ahead || is_behind/match false/' \

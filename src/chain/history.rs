@@ -1,6 +1,6 @@
 //! Which writes a replica has, in a form that outlives the log.
 //!
-//! A replica that becomes the head starts a *branch* before its first write: an entry of the log
+//! In each epoch, the head starts a *branch* before its first write: an entry of the log
 //! with a random ID. Only that head writes to the branch, so two replicas that have the same branch
 //! at an index have the same writes up to it, whatever the control plane has told them.
 //!

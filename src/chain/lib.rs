@@ -9,8 +9,8 @@
 //! [`StateMachine`]; [`Store`] is a key-value map. The membership and the replicas' leases are kept
 //! in an [`aqueduct_kv`] cluster. `docs/CHAIN.md` has a quick start and the guarantees.
 //!
-//! [`Replica`], [`Chain::next_step`] and [`Watchdog`] are the sans-I/O protocol, for simulations and
-//! custom drivers.
+//! [`Replica`], [`Chain::next_step`] and [`Watchdog`] are the sans-I/O protocol, for simulations
+//! and custom drivers.
 
 mod client;
 mod control;

@@ -186,8 +186,8 @@ impl Chain {
         self.members.get(position.checked_sub(1)?)
     }
 
-    /// Returns whether this record can have been read after `earlier`. If not, the control plane has
-    /// gone back in time, and a replica must give up its lease.
+    /// Returns whether this record can have been read after `earlier`. If not, the control plane
+    /// has gone back in time, and a replica must give up its lease.
     pub fn may_follow(&self, earlier: &Chain) -> bool {
         self == earlier || (self.id == earlier.id && self.epoch > earlier.epoch)
     }

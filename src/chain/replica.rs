@@ -119,7 +119,7 @@ pub struct Replica<S: StateMachine> {
     is_synced: bool,
     /// What the tail had committed then.
     caught_up_at: u64,
-    /// Whether it has started a branch since it became the head.
+    /// Whether it has started a branch in this epoch.
     has_branch: bool,
     retained_bytes: u64,
     transfer: Option<Transfer>,
@@ -198,6 +198,7 @@ impl<S: StateMachine> Replica<S> {
         let is_source = self.role.is_tail() && chain.joiner.is_some();
         self.transfer = is_source.then_some(Transfer::Pending);
         (self.is_synced, self.sent_ack) = (false, None);
+        self.has_branch = false;
         self.advance();
     }
 
@@ -214,7 +215,7 @@ impl<S: StateMachine> Replica<S> {
     /// Gives up the lease and the role. Call it before revoking a lease or taking another.
     pub fn leave(&mut self) {
         (self.epoch, self.role, self.lease_until) = (0, Role::Waiting, Time::ZERO);
-        (self.is_synced, self.has_branch, self.transfer) = (false, false, None);
+        (self.is_synced, self.transfer) = (false, None);
         self.outcomes.clear();
     }
 

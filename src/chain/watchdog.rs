@@ -1,12 +1,11 @@
 //! Decides when a replica that holds a lease must leave because it keeps writes from committing.
 //!
-//! A replica only ever removes itself, so it has stopped serving reads by then. Times are in leases:
+//! A replica only ever removes itself, so it has stopped serving reads by then. It leaves after:
 //!
-//! | After | Of | Who leaves |
-//! |---|---|---|
-//! | 2 | A silent successor | The replica, if its predecessor is silent too or it cannot reach the next member |
-//! | 3 | A silent predecessor | The replica. Its predecessor has stayed, so it has another way |
-//! | 3.5 | A disk operation | The replica, unless it is the only member |
+//! * 2 leases of a silent successor, if its predecessor is silent too or it cannot reach the member
+//!   after the successor.
+//! * 3 leases of a silent predecessor. That has stayed, so it has another way.
+//! * 3.5 leases of one disk operation, unless it is the only member.
 //!
 //! A link that fails in one direction falls silent in the other within a lease.
 
@@ -200,8 +199,8 @@ impl Watchdog {
         now >= self.retry_at && !self.has_waited(self.disk, now, 2)
     }
 
-    /// Returns whether the replica has failed lately. It should then join only a tail that has shown
-    /// that it can reach it.
+    /// Returns whether the replica has failed lately. It should then join only a tail that has
+    /// shown that it can reach it.
     pub fn has_failed(&self) -> bool {
         self.failures > 0
     }

@@ -20,7 +20,7 @@ pub(crate) const READ: u16 = 2;
 pub(crate) const VERSION: u16 = 3;
 /// `()` to [`NodeStatus`].
 pub(crate) const STATUS: u16 = 4;
-/// The first link protocol, for a peer that lacks [`LINK`]: a stream of [`Frame`]s to one of `Ack`s.
+/// A stream of [`Frame`]s to a stream of `Ack`s, for a peer that lacks [`LINK`].
 pub(crate) const LINK_V1: u16 = 5;
 /// [`Frame::Open`], an `Offer` and further frames, to a stream of [`Upward`] messages.
 pub(crate) const LINK: u16 = 6;

@@ -4,8 +4,8 @@ use aqueduct_net::system_clock;
 use aqueduct_proto::time::Time;
 use aqueduct_rpc::task_clock::TaskClock;
 
-/// The later of two clocks: the boot clock, which continues while the host is suspended, and tokio's,
-/// which a test can advance.
+/// The later of two clocks: the boot clock, which continues while the host is suspended, and
+/// tokio's, which a test can advance.
 pub(super) struct Clock {
     tasks: TaskClock,
     boot: fn() -> Time,

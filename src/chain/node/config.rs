@@ -44,8 +44,8 @@ pub struct NodeConfig {
     /// date. **The chain loses the writes that it lacks**, and replicas that have them refuse to
     /// join. Default false.
     pub recover: bool,
-    /// Joins a chain even if that lacks committed writes of this directory, whose data is then moved
-    /// below `aside`. It holds until the replica is a member. Default false.
+    /// Joins a chain even if that lacks committed writes of this directory, whose data is then
+    /// moved below `aside`. It holds until the replica is a member. Default false.
     pub accept_loss: bool,
     /// The key of each replica, which a secure endpoint requires. Only the holder of a replica's key
     /// can replicate under its ID. An ID may have several keys, for rotation. Every other

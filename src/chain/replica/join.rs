@@ -29,8 +29,8 @@ pub enum Plan {
 }
 
 impl<S: StateMachine> Replica<S> {
-    /// Like [`Replica::new`], but applies the writes up to the stored [`Mark::committed`], and keeps
-    /// as many of them as [`Replica::retain`] would.
+    /// Like [`Replica::new`], but applies the writes up to the stored [`Mark::committed`], and
+    /// keeps as many of them as [`Replica::retain`] would.
     ///
     /// # Errors
     /// If a command cannot be decoded.
@@ -56,7 +56,7 @@ impl<S: StateMachine> Replica<S> {
         self.retained_bytes = bytes;
     }
 
-    /// Returns whether the replica has become the head, and has yet to start its branch.
+    /// Returns whether the replica is the head, and has yet to start the branch of this epoch.
     pub fn wants_branch(&self) -> bool {
         self.role.is_head() && !self.has_branch
     }
@@ -129,8 +129,8 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Drops a joiner's uncommitted writes, and lets it catch up from the log of a tail that has all
-    /// its committed ones. No disk write may be in progress.
+    /// Drops a joiner's uncommitted writes, and lets it catch up from the log of a tail that has
+    /// all its committed ones. No disk write may be in progress.
     pub fn resume(&mut self, epoch: u64, source: &Offer) {
         let index = self.committed();
         self.log.truncate(index);
@@ -139,8 +139,8 @@ impl<S: StateMachine> Replica<S> {
         self.caught_up_at = source.committed;
     }
 
-    /// Like [`Replica::open_downstream`], for a successor that has the writes up to `index`. A joiner
-    /// needs no state if the log has the rest.
+    /// Like [`Replica::open_downstream`], for a successor that has the writes up to `index`. A
+    /// joiner needs no state if the log has the rest.
     pub fn open_downstream_after(&mut self, index: u64) -> Option<State<S>> {
         if self.owes_state() && (self.log.base()..=self.last()).contains(&index) {
             self.transfer = Some(Transfer::CatchingUp(index.min(self.committed())));

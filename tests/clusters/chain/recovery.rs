@@ -1,14 +1,14 @@
 //! Seeded simulations of stale directories and restored control planes.
 //!
-//! Every step checks that no acknowledged write leaves the last disk that has it, unless an operator
-//! accepts that.
+//! Every step checks that no acknowledged write leaves the last disk that has it, unless an
+//! operator accepts that.
 
 use aqueduct_chain::{Overlap, Replica, Role, State, Write};
 use aqueduct_testkit::tier;
 
-use crate::journal::Journal;
+use crate::journal::{Journal, Set};
 use crate::simulation::Simulation;
-use crate::world::{Action, Disk};
+use crate::world::{Action, Disk, SESSION};
 
 fn for_seeds(nodes: usize, scenario: impl Fn(&mut Simulation)) {
     for seed in 0..tier(6, 200) {
@@ -143,6 +143,35 @@ fn uncommitted_writes_need_no_operator() {
         assert_eq!((it.refusals(), it.world.serving()), (0, 3));
         assert!(it.world.joins_by_log > joins_by_log);
         assert_eq!(it.world.nodes[head].disk.state.index(), 0, "a full copy");
+    });
+}
+
+#[test]
+fn a_write_acknowledged_just_before_a_crash_is_set_aside() {
+    for_seeds(2, |it| {
+        it.idle(1);
+        let [head, tail] = [Role::Head, Role::Tail].map(|role| it.node_with(role).unwrap());
+        let (copy, now) = (it.world.nodes[tail].disk.clone(), it.world.now);
+        let (id, key, expect) = (9_999, 0, None);
+        let replica = it.world.nodes[head].replica.as_mut().unwrap();
+        let index = replica.propose(now, Set { id, key, expect }.write(SESSION));
+        // No disk has time to record that the write is committed.
+        for _ in 0..10 {
+            for action in it.world.routine_actions() {
+                let has_write = |at: usize| Ok(it.world.nodes[at].disk.last()) == index;
+                if !matches!(action, Action::Persist(at) if has_write(at)) {
+                    it.world.act(action);
+                }
+            }
+        }
+        let replica = it.world.nodes[head].replica.as_mut().unwrap();
+        assert_eq!(replica.poll_outcome().map(|it| it.0), index.ok());
+        it.crash_all();
+        (it.world.nodes[tail].disk, it.is_forked) = (copy, true);
+        it.world.act(Action::Restart(tail));
+        it.idle(2);
+        it.repair();
+        assert_eq!(it.world.nodes[head].disk.aside, [id]);
     });
 }
 
