@@ -270,7 +270,7 @@ impl Shared {
             return Ok(session.clone());
         }
         // The index makes the ID unique. The nonce covers a chain that was recovered from old data.
-        let open = History::open_session(getrandom::u64().unwrap_or(0));
+        let open = Write::Open(History::open_session(getrandom::u64().unwrap_or(0)));
         let Outcome::Opened(id) = self.write(&open, attempts).await? else {
             return Err(ChainError::Incompatible("no session was opened".into()));
         };

@@ -10,14 +10,12 @@
 //!                    11 ---- b ---- 30 its successor
 //! ```
 //!
-//! The entry is a [`Write::Open`] with a reserved prefix, which replicas of the first link protocol
+//! The entry is a `Write::Open` with a reserved prefix, which replicas of the first link protocol
 //! store and forward like any other.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-
-use crate::machine::Write;
 
 /// The upper 16 bits of the nonce that starts a branch.
 const PREFIX: u64 = 0xB4A9 << 48;
@@ -36,14 +34,14 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Returns the entry that starts a branch.
-    pub(crate) fn start(random: u64) -> Write {
-        Write::Open(PREFIX | random & ID_MASK)
+    /// Returns the nonce of an entry that starts a branch.
+    pub(crate) fn start(random: u64) -> u64 {
+        PREFIX | random & ID_MASK
     }
 
-    /// Returns the entry that opens a client's session, which starts no branch.
-    pub(crate) fn open_session(random: u64) -> Write {
-        Write::Open(random >> 1)
+    /// Returns the nonce of a client's session, which starts no branch.
+    pub(crate) fn open_session(random: u64) -> u64 {
+        random >> 1
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -54,16 +52,13 @@ impl History {
         self.starts.last().is_none_or(|(start, _)| *start <= index)
     }
 
-    /// Records the next write.
-    pub(crate) fn push(&mut self, index: u64, write: &Write) {
-        match *write {
-            Write::Open(nonce) if nonce & !ID_MASK == PREFIX && index > self.unreliable => {
-                if self.starts.len() >= BRANCHES_MAX {
-                    self.starts.remove(0);
-                }
-                self.starts.push((index, nonce & ID_MASK));
+    /// Records the next `Write::Open`.
+    pub(crate) fn push(&mut self, index: u64, nonce: u64) {
+        if nonce & !ID_MASK == PREFIX && index > self.unreliable {
+            if self.starts.len() >= BRANCHES_MAX {
+                self.starts.remove(0);
             }
-            _ => {}
+            self.starts.push((index, nonce & ID_MASK));
         }
     }
 
@@ -207,8 +202,8 @@ mod tests {
             unreliable: 5,
             ..History::default()
         };
-        history.push(5, &History::start(0xA));
-        history.push(7, &History::start(0xB));
+        history.push(5, History::start(0xA));
+        history.push(7, History::start(0xB));
         let branches = [6, 7].map(|index| history.position(index).branch);
         assert_eq!(branches, [None, Some(0xB)]);
     }
@@ -217,9 +212,9 @@ mod tests {
     fn a_forgotten_branch_is_unknown() {
         let mut history = History::default();
         for index in 1..=5_000 {
-            history.push(index, &History::start(index));
+            history.push(index, History::start(index));
         }
-        history.push(5_001, &History::open_session(PREFIX));
+        history.push(5_001, History::open_session(PREFIX));
         assert_eq!(history.starts.len(), BRANCHES_MAX);
         assert_eq!(history.position(904).branch, None);
         assert_eq!(history.position(5_001).branch, Some(5_000));

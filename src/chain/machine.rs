@@ -159,7 +159,9 @@ impl<S: StateMachine> State<S> {
     /// Applies the next write. `command` is the result of [`Write::decode`].
     pub(crate) fn apply(&mut self, write: &Write, command: Option<S::Command>) -> Outcome {
         self.index += 1;
-        self.history.push(self.index, write);
+        if let Write::Open(nonce) = write {
+            self.history.push(self.index, *nonce);
+        }
         match (write, command) {
             (Write::Open(nonce), _) => Outcome::Opened(self.sessions.open(*nonce, self.index)),
             (

@@ -5,15 +5,13 @@ mod join;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::sleep;
 
 use super::config::NodeConfig;
-use super::shared::Shared;
+use super::shared::{Job, Shared};
 use crate::error::NodeError;
-use crate::history::Offer;
 use crate::machine::StateMachine;
 use crate::membership::Stamp;
 use crate::replica::BACKLOG_BYTES;
@@ -23,18 +21,6 @@ use crate::storage::Storage;
 const MARK_DELAY: Duration = Duration::from_millis(50);
 
 type Checkpointed = Result<(u64, u64), NodeError>;
-
-/// Disk work besides appending. A sender is told when it is durable.
-pub(super) enum Job {
-    /// Stamps the current data.
-    Claim(Stamp, oneshot::Sender<()>),
-    /// Prepares a joiner for the tail's writes. The result is that of `Upward::Start`.
-    Join(Stamp, Offer, oneshot::Sender<Option<u64>>),
-    /// Stores a part of a snapshot.
-    Chunk { bytes: Bytes, is_first: bool },
-    /// Replaces the data with that snapshot, or says what is wrong with it.
-    Install(Stamp, oneshot::Sender<Result<(), String>>),
-}
 
 enum Work {
     Job(Job),

@@ -10,9 +10,8 @@ use aqueduct_rpc::msg::{self, Hello, Mismatch, RpcError};
 use tokio::time::{sleep, timeout};
 
 use super::config::NodeConfig;
-use super::disk::Job;
 use super::progress;
-use super::shared::{Registration, Shared};
+use super::shared::{Job, Registration, Shared};
 use crate::control::{Control, View};
 use crate::error::NodeError;
 use crate::machine::StateMachine;

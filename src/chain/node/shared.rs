@@ -7,12 +7,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
+use bytes::Bytes;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use super::clock::Clock;
 use super::config::NodeConfig;
-use super::disk::Job;
 use crate::control::Control;
+use crate::history::Offer;
 use crate::machine::{Outcome, StateMachine};
 use crate::membership::{Chain, Stamp};
 use crate::peers::Peers;
@@ -65,6 +66,18 @@ pub(super) struct Core<S: StateMachine> {
 
 /// A session with the control plane, and the ID of its lease.
 pub(super) type Registration = (Control, u64);
+
+/// Disk work besides appending. A sender is told when it is durable.
+pub(super) enum Job {
+    /// Stamps the current data.
+    Claim(Stamp, oneshot::Sender<()>),
+    /// Prepares a joiner for the tail's writes. The result is that of `Upward::Start`.
+    Join(Stamp, Offer, oneshot::Sender<Option<u64>>),
+    /// Stores a part of a snapshot.
+    Chunk { bytes: Bytes, is_first: bool },
+    /// Replaces the data with that snapshot, or says what is wrong with it.
+    Install(Stamp, oneshot::Sender<Result<(), String>>),
+}
 
 impl<S: StateMachine> Core<S> {
     /// Stops serving. Returns the lease, which may now be revoked.

@@ -9,9 +9,8 @@ use tokio::io::{AsyncWriteExt, DuplexStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use super::disk::Job;
 use super::frames::{FrameReader, LinkError};
-use super::shared::Shared;
+use super::shared::{Job, Shared};
 use crate::error::NodeError;
 use crate::machine::StateMachine;
 use crate::membership::Stamp;

@@ -64,7 +64,7 @@ impl<S: StateMachine> Replica<S> {
     /// Starts a branch of the history if one is wanted. Call it before [`Replica::propose`].
     pub fn start_branch(&mut self, random: u64) {
         if self.wants_branch() {
-            self.has_branch = self.push(History::start(random)).is_ok();
+            self.has_branch = self.push(Write::Open(History::start(random))).is_ok();
         }
     }
 
@@ -83,7 +83,9 @@ impl<S: StateMachine> Replica<S> {
         let mut offer = self.state.offer();
         for write in self.uncommitted() {
             offer.last += 1;
-            offer.history.push(offer.last, write);
+            if let Write::Open(nonce) = write {
+                offer.history.push(offer.last, *nonce);
+            }
         }
         offer
     }

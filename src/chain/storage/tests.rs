@@ -156,7 +156,7 @@ async fn a_used_session_proves_a_version_1_commit() {
 #[test]
 fn a_snapshot_with_branches_has_version_2() {
     let mut state = State::<Store>::default();
-    state.apply(&History::start(9), None);
+    state.apply(&Write::Open(History::start(9)), None);
     let bytes = Snapshot { chain: 7, state }.encode().unwrap();
     assert!(
         bytes.starts_with(b"AQCS\x02\x07\x01\x01\x09\x01"),
