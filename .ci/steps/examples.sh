@@ -25,7 +25,7 @@ step_examples() {
             ;;
         chain)
             timeout 120 "$bin/chain" demo --rounds 3
-            timeout 300 tests/chain_cli.sh "$bin/chain"
+            timeout 300 tests/shell/chain_cli.sh "$bin/chain"
             ;;
         keygen) continue ;; # step_secure_examples runs it.
         sim_trace) timeout 120 "$bin/sim_trace" slow-start -o "$scratch/start.sqlog" ;;

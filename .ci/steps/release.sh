@@ -27,7 +27,7 @@ step_upgrade() {
     cargo build --example kv
     timeout 600 tests/shell/kv_upgrade.sh {"$tools/$release/",}target/debug/examples/kv | sed 's/^/= /'
     cargo build -p aqueduct-cli
-    timeout 1800 tests/chain_upgrade.sh target/debug/aqueduct | sed 's/^/= /'
+    timeout 1800 tests/shell/chain_upgrade.sh target/debug/aqueduct | sed 's/^/= /'
 }
 
 # Runs `cargo doc` with JSON output. The first argument is the cargo command.

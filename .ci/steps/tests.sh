@@ -52,7 +52,7 @@ step_several_leaders() {
 
 step_secure_suites() { tests/shell/secure_suites.sh | sed -n 's/^test result/= &/p'; }
 
-step_chain_mutations() { tests/chain_mutations.sh | sed 's/^/= /'; }
+step_chain_mutations() { tests/shell/chain_mutations.sh | sed 's/^/= /'; }
 
 step_chain_kills() {
     timeout 1800 cargo run --release --example chain -- demo --rounds 100 | tail -n 2 | sed 's/^/= /'

@@ -363,7 +363,7 @@ impl Session {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.session.sequencer().on_answer(&self.key);
+        self.session.sequencer().on_response(&self.key);
     }
 }
 

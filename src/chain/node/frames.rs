@@ -30,7 +30,7 @@ impl FrameReader {
             if let Some(message) = self.buffer.pop()? {
                 return Ok(message);
             }
-            let piece = self.body.next_piece().await?;
+            let piece = self.body.next_chunk().await?;
             self.buffer.push(&piece.ok_or("the peer closed the link")?);
             on_data();
         }

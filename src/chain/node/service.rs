@@ -89,7 +89,7 @@ impl<S: StateMachine> ReplicaService<S> {
     async fn dispatch(&self, cx: &CallCx, body: BodyReader) -> Result<Reply, Status> {
         self.check_key(cx)?;
         let method = cx.method;
-        let _permit = match body.is_here() || matches!(method, LINK | LINK_V1) {
+        let _permit = match body.is_buffered() || matches!(method, LINK | LINK_V1) {
             true => None,
             false => self.large_requests.acquire().await.ok(),
         };

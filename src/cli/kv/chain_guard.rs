@@ -7,20 +7,12 @@
 use std::time::Duration;
 
 use aqueduct_kv::{Consistency, KvClient, KvError};
-use clap::Args;
 use tokio::time::Instant;
 
 use super::cli::{Lease, Nodes, Write};
 use crate::cluster::output::{Done, Output};
 
 const POLL: Duration = Duration::from_millis(100);
-
-#[derive(Args)]
-pub(crate) struct ChainGuard {
-    /// Proceed even if this changes the keys or leases of a running chain, which can stop it
-    #[arg(long)]
-    force: bool,
-}
 
 /// Fails if the command would change a running chain's keys or leases.
 pub(crate) async fn check_chains(command: &Write, out: Output) -> Done {

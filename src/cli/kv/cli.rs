@@ -7,7 +7,6 @@ use std::time::Duration;
 use aqueduct_kv::{ClientConfig, Consistency, KvClient, KvError};
 use clap::{Args, Parser, Subcommand};
 
-use super::chain_guard::ChainGuard;
 use crate::cluster::keys::{ClientKeys, NodeKeys};
 use crate::cluster::timing::Timing;
 
@@ -420,4 +419,11 @@ pub(crate) fn format_members(members: &BTreeMap<u64, String>) -> String {
         .iter()
         .map(|(id, address)| format!("{id}={address}"));
     members.collect::<Vec<_>>().join(",")
+}
+
+#[derive(Args)]
+pub(crate) struct ChainGuard {
+    /// Proceed even if this changes the keys or leases of a running chain, which can stop it
+    #[arg(long)]
+    pub(crate) force: bool,
 }

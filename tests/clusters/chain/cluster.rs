@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::history::Recorder;
-use crate::judges::is_linearizable;
+use crate::linearizability::is_linearizable;
 use crate::register::{Call, Reply};
 
 pub(crate) const CLUSTER: u128 = 0xC4;

@@ -8,9 +8,9 @@ mod failover;
 mod history;
 mod invariants;
 mod journal;
-#[path = "../kv/linearizability.rs"]
-mod judges;
 mod keys;
+#[path = "../kv/linearizability.rs"]
+mod linearizability;
 mod model;
 mod progress;
 mod recovery;

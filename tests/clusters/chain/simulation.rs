@@ -10,7 +10,7 @@ use aqueduct_testkit::tier;
 use crate::history::{Open, Recorder};
 use crate::invariants::check;
 use crate::journal::{Journal, Set};
-use crate::judges::is_linearizable;
+use crate::linearizability::is_linearizable;
 use crate::register::{Call, Reply};
 use crate::world::{Action, Disk, LEASE, SESSION, World, index_of};
 

@@ -32,7 +32,7 @@ fn a_released_chain_restarts_from_its_head() {
 }
 
 #[test]
-fn a_released_chain_restarts_from_its_tail() {
+fn chain_from_previous_release_restarts_from_its_tail() {
     run(restart([2, 1]));
 }
 

@@ -2,7 +2,7 @@
 # Upgrades a chain and its control plane one process at a time while clients of both releases write
 # and read, and then reads every acknowledged write from every replica.
 #
-# Usage: tests/chain_upgrade.sh AQUEDUCT_BINARY [head-first|tail-first]
+# Usage: tests/shell/chain_upgrade.sh AQUEDUCT_BINARY [head-first|tail-first]
 # OLD_AQUEDUCT names the command of the old release. Without it, that is built from git.
 set -euo pipefail
 release=caf9491
@@ -10,7 +10,7 @@ new=$(realpath "$1") tests=$(dirname "$(realpath "$0")")
 if [ -z "${OLD_AQUEDUCT:-}" ]; then
     copy=${XDG_CACHE_HOME:-$HOME/.cache}/aqueduct-ci/$release
     mkdir -p "$copy"
-    [ -e "$copy/Cargo.toml" ] || git -C "$tests/.." archive $release | tar -x -C "$copy"
+    [ -e "$copy/Cargo.toml" ] || git -C "$tests/../.." archive $release | tar -x -C "$copy"
     (cd "$copy" && CARGO_TARGET_DIR=target cargo build --locked -p aqueduct-cli)
     export OLD_AQUEDUCT=$copy/target/debug/aqueduct
 fi

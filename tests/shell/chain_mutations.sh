@@ -2,7 +2,7 @@
 # Removes each safety mechanism of chain replication in a copy of the tree, and checks that the
 # tests notice.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 export CARGO_TARGET_DIR=$PWD/target/mutations
 copy=$CARGO_TARGET_DIR/tree
 rm -rf "$copy"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests the command line of the `chain` example. Usage: tests/chain_cli.sh CHAIN_BINARY
+# Tests the command line of the `chain` example. Usage: tests/shell/chain_cli.sh CHAIN_BINARY
 binary=$(realpath "$1")
 source "$(dirname "$0")/kv_nodes.sh"
 chain() { timeout 90 "$binary" "$@" --control "$(at 9)"; }

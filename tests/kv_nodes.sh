@@ -1,1 +1,0 @@
-shell/kv_nodes.sh
