@@ -203,7 +203,7 @@ pub struct Connection {
     remote: SocketAddr,
     path: Path,
     mtu: Mtu,
-    /// The next packet number when the last batch was started, in case sending that batch fails.
+    /// The first packet number of the last batch, kept to undo that batch if sending it fails.
     batch_from: PacketNumber,
 
     send: SendBuffer,
@@ -218,7 +218,7 @@ pub struct Connection {
     tuner: WindowTuner,
     #[serde(skip)]
     account: Account,
-    /// Detects that buffered data is neither read nor acknowledged.
+    /// Detects a stall: buffered data that is not being read or acknowledged.
     stall: StallState,
     /// A write was refused because the endpoint's memory budget is exhausted.
     lacks_memory: bool,
@@ -252,10 +252,10 @@ pub struct Connection {
     unsent_acks: u32,
     /// The number of valid port-unreachable errors since the last packet from the peer.
     unreachables: u8,
-    /// A further port-unreachable error counts only if it quotes this packet number or a later one.
+    /// The lowest packet number that the next port-unreachable error must quote to be counted.
     unreachable_below: PacketNumber,
     /// The latest routing error since the last packet from the peer. If the user timeout expires,
-    /// this error is reported instead.
+    /// this error is reported instead of `TimedOut`.
     soft_error: Option<Unreachable>,
     /// The backoff exponent of the zero-window probe.
     window_probes: u32,
@@ -272,8 +272,8 @@ pub struct Connection {
     reset_code: Option<ResetCode>,
     /// The application has dropped the stream.
     released: bool,
-    /// The dropped stream had unread data, or received more. It sends a RST once its own data is
-    /// acknowledged.
+    /// The application dropped the stream with unread data, or more data arrived after the drop. A
+    /// RST is sent once this side's written data is acknowledged.
     reset_at_end: bool,
     /// A writer is waiting for space in the send buffer.
     writer_waits: bool,
@@ -281,7 +281,8 @@ pub struct Connection {
     write_was_partial: bool,
     /// Whether the driver allows new data to be sent. See [`Connection::set_crowd`].
     send_grant: SendGrant,
-    /// The send buffer is kept small, because the driver schedules this connection with others.
+    /// The send buffer is kept small, because the driver schedules this connection round-robin with
+    /// other connections.
     is_crowded: bool,
     #[serde(skip)]
     pending: Pending,
@@ -295,7 +296,7 @@ struct Peer {
     incarnation: Option<u64>,
 }
 
-/// Requests for packets other than stream data and ACKs.
+/// Flags for the packets that are due to be sent, other than stream data and ACKs.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Wants {
     /// The number of ack-eliciting packets still to send after a probe timeout.
@@ -303,7 +304,7 @@ struct Wants {
     /// A PROBE is due: for example a keep-alive, a zero-window probe, the third packet of the
     /// handshake, or a check of the old path.
     liveness: bool,
-    /// The silly window avoidance has timed out, so a small segment may be sent.
+    /// The override timer of silly window avoidance has expired, so a small segment may be sent.
     small_segment: bool,
     /// The code of a RST to send as the last packet.
     reset: Option<ResetCode>,
@@ -499,8 +500,8 @@ impl Connection {
         self.recovery.oldest_in_flight().is_some()
     }
 
-    /// Returns how many bytes may be in flight now. This is the congestion window, or its
-    /// intermediate value while it is being reduced.
+    /// Returns how many bytes may be in flight now. This is normally the congestion window. While
+    /// the window is being reduced gradually, it is the value that the reduction has reached.
     pub fn flight_limit(&self) -> u64 {
         self.recovery.bytes_in_flight() + self.recovery.cwnd_room()
     }

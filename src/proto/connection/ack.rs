@@ -1,8 +1,9 @@
 //! Tracks received packet numbers, and decides when to send an ACK (docs/WIRE.md, "When to
 //! acknowledge"; RFC 9293 s3.8.6.3, RFC 9000 s13.2).
 //!
-//! The number before the peer's first counts as received, so the set of received numbers is never
-//! empty. Numbers below the replay floor are not stored, and always count as duplicates.
+//! The packet number just before the peer's first one counts as received, so the set of received
+//! numbers is never empty. The replay floor is the lowest number still tracked. Numbers below it
+//! always count as duplicates.
 
 pub(super) mod imm;
 mod ping_pong;
@@ -21,12 +22,12 @@ use ping_pong::PingPong;
 
 /// An ACK is sent immediately once more than this many packets are unacknowledged.
 const PACKETS_MAX: u32 = 64;
-/// An ACK is sent immediately once more than this many bytes are unacknowledged. It equals two GSO
-/// batches, and half of the flight at which a local sender delays small writes
-/// (`outbound/coalesce.rs`).
+/// An ACK is sent immediately once more than this many bytes are unacknowledged. The value equals
+/// two GSO batches. A sender on a local path starts to delay small writes at twice this many bytes
+/// in flight (`outbound/coalesce.rs`).
 const BYTES_MAX: u64 = 128 << 10;
-/// Among this many initial packets, every second DATA packet is acknowledged immediately, because
-/// the sender's congestion window is still small and grows with each ACK.
+/// Until this many packets have been received, every second DATA packet is acknowledged
+/// immediately, because the sender's congestion window is still small and grows with each ACK.
 const EAGER_PACKETS: u64 = 16;
 /// If at most this many bytes are unacknowledged, a requested ACK may wait for the application's
 /// response. More data suggests a bulk sender that is blocked until the ACK arrives.
@@ -39,7 +40,7 @@ const DELAY_MIN: Duration = Duration::from_millis(1);
 pub(super) enum PacketStatus {
     /// The number has not been received.
     New,
-    /// The number was received before, or is below the replay floor.
+    /// The number was received before, or is too old to be tracked (below the replay floor).
     Duplicate,
 }
 
@@ -54,8 +55,8 @@ pub(super) struct ReceivedPackets {
     pub size: usize,
     /// Whether they are DATA packets.
     pub(crate) is_data: bool,
-    /// An immediate ACK is needed: for IMM, FIN, PROBE or PATH, or for data that opens or fills a
-    /// gap in the stream.
+    /// An immediate ACK is needed. That is the case for the IMM (immediate ACK) and FIN flags, for
+    /// PROBE and PATH packets, and for data that opens or fills a gap in the stream.
     pub ack_immediately: bool,
     /// The ECN codepoint that all of the packets carry.
     pub ecn: Option<Ecn>,
@@ -116,7 +117,8 @@ impl Acks {
         }
     }
 
-    /// Returns the largest number received, which is initially the one before the peer's first.
+    /// Returns the largest packet number received. Before any packet has arrived, this is the
+    /// peer's first packet number minus one.
     pub(super) fn largest(&self) -> PacketNumber {
         let end = self
             .received
@@ -140,8 +142,8 @@ impl Acks {
         }
     }
 
-    /// Returns whether every second DATA packet is still acknowledged immediately. During that
-    /// phase, packets must be recorded one at a time.
+    /// Returns whether the connection is in its initial phase, in which every second DATA packet is
+    /// acknowledged immediately. During that phase, packets must be recorded one at a time.
     pub(super) fn is_eager(&self) -> bool {
         self.packets < EAGER_PACKETS
     }
@@ -186,7 +188,7 @@ impl Acks {
         }
     }
 
-    /// Records that this side sent data, which may be a response.
+    /// Records that this side sent data, in order to detect request-response traffic.
     pub(super) fn on_data_sent(&mut self, now: Time) {
         self.ping_pong.on_sent(now, self.longest_delay());
     }
@@ -211,8 +213,8 @@ impl Acks {
         first
     }
 
-    /// Bounds the number of ranges. It raises the floor, so that dropped numbers never count as
-    /// new.
+    /// Drops the oldest ranges of received numbers if there are too many. The replay floor rises
+    /// past them, so that a dropped number never counts as new.
     fn forget_oldest_range(&mut self) {
         while self.received.len() > RECEIVED_RANGES_MAX {
             if let Some(range) = self.received.pop_first() {
@@ -221,8 +223,8 @@ impl Acks {
         }
     }
 
-    /// Drops the numbers below `oldest`, which the sender no longer tracks (docs/WIRE.md, DATA
-    /// `aux`).
+    /// Drops the received packet numbers below `oldest`, because the sender no longer tracks those
+    /// packets (docs/WIRE.md, DATA `aux`).
     pub(super) fn raise_floor(&mut self, oldest: PacketNumber) {
         let floor = oldest.min(self.largest());
         if floor > self.floor {
@@ -231,7 +233,7 @@ impl Acks {
         }
     }
 
-    /// Schedules an immediate ACK that reports that data was dropped for lack of buffer space.
+    /// Schedules an immediate ACK to tell the peer that data was dropped for lack of buffer space.
     pub(super) fn on_dropped(&mut self) {
         self.dropped = true;
         self.schedule_now();

@@ -33,8 +33,9 @@ pub enum ReadError {
     /// No data is available yet.
     #[error("nothing to read yet")]
     Blocked,
-    /// The connection failed, and all data before the failure has been read. It is reported once,
-    /// or by every read in secure mode and after received data was discarded.
+    /// The connection failed, and all data before the failure has been read. Normally only one read
+    /// reports the failure. Every read reports it in secure mode, or if received data was
+    /// discarded.
     #[error(transparent)]
     Failed(CloseReason),
 }
@@ -87,14 +88,14 @@ impl Connection {
         }
     }
 
-    /// Returns whether writes are refused. A released stream counts as closed, because threads may
-    /// still hold it at process exit.
+    /// Returns whether writes are refused. They are also refused after [`Connection::release`],
+    /// because at process exit the stream is released while other threads may still use it.
     pub(super) fn is_write_closed(&self) -> bool {
         self.failed || self.released || self.send_half.is_shut()
     }
 
-    /// Reserves memory for `more` bytes, and returns whether that succeeded. If not, it sets a
-    /// timer to wake the writer, because no ACK may ever arrive to do so.
+    /// Reserves memory for `more` bytes, and returns whether that succeeded. On failure it sets a
+    /// timer to wake the writer, because there may be no later ACK that would wake it.
     fn may_hold(&mut self, more: usize) -> bool {
         let grown = self
             .send
@@ -194,7 +195,8 @@ impl Connection {
             return Ok(0);
         }
         if self.failed {
-            // An attacker can cause a failure, which must never read as the end of the stream.
+            // In secure mode, every read repeats the failure. An attacker can cause a failure, so
+            // it must never look like the end of the stream.
             let lasting = self.secure.as_ref().and_then(|it| it.failure.clone());
             return self
                 .failure

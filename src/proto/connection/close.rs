@@ -25,8 +25,8 @@ pub enum Linger {
 impl Connection {
     // --- closed by the peer ---
 
-    /// Handles a RST. One that refuses the SYN must echo the SYN's packet number. Any other must
-    /// have a number above all those received, and not too far ahead.
+    /// Handles a RST. During the handshake, the RST must echo the SYN's packet number. Afterwards,
+    /// its number must be above the largest one received, by at most `RST_AHEAD_MAX`.
     pub(super) fn on_rst(&mut self, pn: TruncatedNumber, code: ResetCode) {
         if self.phase == Phase::Opening {
             if pn == self.local_first.truncate() {
@@ -55,8 +55,9 @@ impl Connection {
         }
     }
 
-    /// Handles UNKNOWN, which is valid only if it quotes a packet in flight and comes from the
-    /// peer's validated address.
+    /// Handles an UNKNOWN packet, with which the peer reports that it has no such connection. The
+    /// packet is valid only if it quotes a packet in flight and comes from the peer's validated
+    /// address.
     ///
     /// An attacker that replays a packet from another address receives a path challenge there, and
     /// must not be able to close the connection by responding with UNKNOWN.
@@ -69,7 +70,8 @@ impl Connection {
 
     // --- closed by this side ---
 
-    /// Fails the connection. Received data stays readable, and after it `reason` is reported once.
+    /// Fails the connection. Received data stays readable. Once that data has been read, `reason`
+    /// is reported once.
     pub fn fail(&mut self, reason: CloseReason) {
         if self.failed || self.phase == Phase::Closed {
             return;
@@ -111,8 +113,8 @@ impl Connection {
     /// Closes the connection because the application has dropped the stream.
     ///
     /// Written data is delivered according to `linger`, and followed by a FIN. If received data was
-    /// left unread, a RST replaces the FIN. Unlike in RFC 2525 s2.17, that RST follows the written
-    /// data.
+    /// left unread, a RST replaces the FIN. Unlike in RFC 2525 s2.17, that RST is sent only after
+    /// the written data.
     pub fn release(&mut self, now: Time, linger: Linger) {
         self.advance(now);
         if std::mem::replace(&mut self.released, true) {
@@ -177,7 +179,8 @@ impl Connection {
         }
     }
 
-    /// Closes the connection after both FINs. If an ACK is still pending, that is sent first.
+    /// Closes the connection after both FINs. If an ACK is still pending, closing waits until that
+    /// ACK has been sent.
     fn finish(&mut self) {
         if self.acks.is_pending() {
             self.acks.schedule_now();

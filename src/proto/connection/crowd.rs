@@ -1,10 +1,10 @@
 //! The deprecated API with which a driver schedules many connections to one peer round-robin.
 //!
-//! Each connection sends one quantum of new data per turn. Data queued beyond the next quantum only
-//! waits, and has left the CPU cache when it is sent. With a thousand streams it takes a gigabyte.
-//! So the send buffer of a scheduled connection holds one quantum, unless its size is fixed. The
-//! full buffer returns while the peer's window is closed, because a program may write everything
-//! before it reads.
+//! Each connection sends a fixed amount of new data, one quantum, per turn. Queueing more than that
+//! is wasteful: the data leaves the CPU cache before it is sent, and a thousand streams would
+//! buffer a gigabyte. So the send buffer of a scheduled connection holds one quantum, unless the
+//! configuration fixes its size. While the peer's window is closed, the buffer has its full size
+//! again, because a program may write everything before it reads.
 
 #![expect(deprecated, reason = "this module implements the deprecated API")]
 
@@ -65,7 +65,7 @@ impl Connection {
         }
     }
 
-    /// Marks the peer as having a low RTT, as measured by another connection
+    /// Marks the peer as having a low RTT, because another connection to it has measured one
     /// ([`Connection::is_near`]).
     ///
     /// Any higher RTT on this connection is then CPU scheduling delay, and no reason to pace or to
@@ -76,8 +76,8 @@ impl Connection {
         self.recovery.set_low_rtt(self.latest, self.is_crowded);
     }
 
-    /// Returns whether a blocked writer waits for other connections rather than for the peer. If
-    /// so, a little free buffer space is no reason to wake it.
+    /// Returns whether a blocked writer is waiting for other connections to send, rather than for
+    /// the peer. If so, the writer should not be woken when only a little buffer space is free.
     #[deprecated(note = "the receiver now shares its socket buffer among senders")]
     pub fn is_crowded(&self) -> bool {
         self.is_crowded

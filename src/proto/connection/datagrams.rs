@@ -148,8 +148,8 @@ impl Datagrams {
         self.yields = false;
     }
 
-    /// Returns whether the next packet should be a datagram. It first drops those at the head of
-    /// the queue that exceed `max` bytes.
+    /// Returns whether the next packet should be a datagram. Datagrams at the head of the queue
+    /// that exceed `max` bytes are dropped first.
     fn is_next(&mut self, max: usize, has_stream_data: bool) -> bool {
         while self.is_waiting() && self.next_len() > max {
             self.waiting.pop();
@@ -228,9 +228,9 @@ impl Connection {
         self.datagrams.counts.received += 1;
         self.idle.used_at = self.latest;
         let after = self.memory().saturating_add(data.len());
-        // Datagrams are unreliable, so drop this one if the stream is released or memory is short.
-        // Unread datagrams never cause an eviction, so they must not fill the last quarter of the
-        // budget.
+        // Datagrams are unreliable, so drop this one if the application has dropped the stream or
+        // memory is short. A connection is never evicted for its unread datagrams, so they must not
+        // fill the last quarter of the memory budget.
         let is_first = self.datagrams.arrived.items.is_empty();
         let has_room = (is_first || !self.account.is_tight()) && self.account.admits(after);
         self.datagrams.counts.unread += if self.released || !has_room {
@@ -252,14 +252,14 @@ impl Connection {
     }
 
     /// Returns whether a packet of this size may be sent to the current address. Until that address
-    /// is validated, the base size and the anti-amplification limit apply.
+    /// is validated, a packet must fit both the base MTU and the anti-amplification limit.
     fn fits_path(&self, size: u16) -> bool {
         let is_small = !self.path.is_unvalidated() || size <= self.datagram_size();
         is_small && self.path_allows(size.into())
     }
 
-    /// Returns the maximum size of the packet for the next datagram. It includes an ACK block only
-    /// if both fit into a full packet.
+    /// Returns the maximum size of the packet for the next datagram. The size includes an ACK block
+    /// only if the datagram and the block together fit into a full packet.
     pub(super) fn datagram_packet_max(&self) -> u16 {
         let alone = u16::try_from(self.overhead() + self.datagrams.next_len()).unwrap_or(u16::MAX);
         self.datagram_size().max(alone)

@@ -41,7 +41,8 @@ impl Connection {
     /// Discards the unread data, and makes every later read fail.
     pub(super) fn truncate(&mut self, cause: Truncation) {
         match cause {
-            // The peer's data must still be acknowledged until this side's data is delivered.
+            // Keep tracking the peer's data, because it must be acknowledged for as long as this
+            // side is still delivering its own data.
             Truncation::Released => _ = self.assembler.discard(),
             Truncation::Evicted => self.assembler.clear(),
         }

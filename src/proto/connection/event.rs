@@ -22,9 +22,9 @@ pub enum Event {
     Delivered,
     /// The connection failed. Wake all waiting threads and tasks.
     Failed(CloseReason),
-    /// Buffered data has made too little progress since this time, because it is not read or not
-    /// acknowledged. Call [`crate::endpoint::Endpoint::on_stalled`], so that the endpoint can evict
-    /// the connection when memory is short.
+    /// The connection has been stalled since the given time: too little of its buffered data was
+    /// read or acknowledged. Call [`crate::endpoint::Endpoint::on_stalled`], so that the endpoint
+    /// can evict the connection when memory is short.
     Stalled(Time),
     /// The connection will send and receive no more packets. Remove it with
     /// [`crate::endpoint::Endpoint::remove`]. Received data stays readable.
@@ -37,7 +37,8 @@ pub enum Farewell {
     /// This side closed first, so the endpoint acknowledges the peer's late packets for 2 MSL
     /// (docs/WIRE.md, TIME_WAIT).
     TimeWait(LastAck),
-    /// The endpoint only prevents the connection ID from being reused for a minute.
+    /// No TIME_WAIT state is needed. The endpoint only blocks reuse of the connection ID for a
+    /// minute.
     Spent,
 }
 

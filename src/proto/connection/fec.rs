@@ -28,17 +28,19 @@ pub(super) struct Fec {
 
 #[derive(Debug, Default)]
 pub(super) struct Active {
-    /// The end offset of the last protected block, counting the FIN as one byte.
+    /// The end offset of the last block that repair packets cover, counting the FIN as one byte.
     pub(super) protected: Offset,
     /// When the next block may start, if there is data for one.
     pub(super) due: Option<Time>,
     pub(super) encoder: Option<Encoder>,
     /// Copies of the FIN that are still to be sent.
     pub(super) fins: u16,
-    /// After this time, unsent repair packets are dropped, because a retransmission is as fast.
+    /// After this time, unsent repair packets are dropped, because a retransmission would arrive
+    /// just as soon.
     pub(super) expires: Time,
     pub(super) decoder: Option<Decoder>,
-    /// The virtual clock that rate-limits decoding. After a burst, it is ahead of the real time.
+    /// The virtual clock that rate-limits decoding. Each decoding advances it, so after a burst it
+    /// is ahead of the real time.
     pub(super) decode_clock: Time,
 }
 

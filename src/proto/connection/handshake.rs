@@ -14,10 +14,10 @@ use super::ActiveOpen;
 use crate::limits::BACKOFF_MAX;
 use crate::time::Time;
 
-/// The wait for a response to the first SYN. It is shorter than the 1 s of RFC 6298 s2.1, because a
-/// needless SYN costs the server no state and the client no window.
+/// The timeout of the first SYN. It is shorter than the 1 s of RFC 6298 s2.1, because a needless
+/// retransmission is cheap: the server stores no state, and the client does not reduce its window.
 const FIRST_WAIT: Duration = Duration::from_millis(200);
-/// The upper bound of that wait, if a cached RTT lengthens it.
+/// The maximum timeout of the first SYN. A cached RTT can raise the timeout up to this value.
 const FIRST_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The number of SYN timestamps to remember, so that a response to any of them gives an RTT sample.
 const SYN_TIMESTAMPS: usize = 8;
@@ -52,8 +52,8 @@ pub(super) struct SynSent {
     pub service: u64,
     /// The random number that this endpoint chose at startup.
     pub incarnation: u64,
-    /// Whether the SYN carries a deliberately unknown option. It is chosen once, so that
-    /// retransmissions match.
+    /// Whether the SYN carries a deliberately unknown option. This is decided once, so that every
+    /// retransmission of the SYN has the same options.
     pub grease: Option<bool>,
     timestamps: [Option<u32>; SYN_TIMESTAMPS],
     first_wait: Duration,

@@ -7,20 +7,22 @@ use crate::error::{CloseReason, Unreachable};
 use crate::time::{Time, Timer};
 use crate::wire::TruncatedNumber;
 
-/// Consecutive port-unreachable errors, one per probe, that prove the peer's process is gone.
+/// This many port-unreachable errors in a row prove that the peer's process is gone. At most one
+/// error is counted per probe.
 const UNREACHABLES_MAX: u8 = 4;
-/// The minimum time between the probes that confirm a port-unreachable error. A receiver whose NAT
-/// port changed sends its own probe after this much silence, which must arrive before the last
-/// error counts.
+/// The minimum time between the probes that confirm a port-unreachable error. The error may only
+/// mean that the peer's NAT port has changed. Such a peer sends its own probe after this long
+/// without data, and that probe must arrive before the errors fail the connection.
 const LIVENESS_INTERVAL: Duration = Duration::from_millis(10);
-/// The minimum time between those probes in secure mode, where forged errors must not close a
-/// connection whose peer is only slow.
+/// The minimum time between confirming probes in secure mode. It is longer, because forged errors
+/// must not close a connection whose peer is only slow.
 const SECURE_LIVENESS_INTERVAL: Duration = Duration::from_millis(300);
 
 impl Connection {
     /// Handles an ICMP error that quotes the packet with this number, or a SYN if it is `None`.
     ///
-    /// Port unreachable refuses a connect at once, but ends an open connection only if it recurs.
+    /// A port-unreachable error fails a connect at once. It ends an open connection only if it
+    /// recurs.
     /// [`IcmpError::Unreachable`] is handled as [`Unreachable::Host`].
     pub fn handle_icmp(&mut self, now: Time, error: IcmpError, quoted: Option<TruncatedNumber>) {
         if error == IcmpError::Unreachable {
@@ -35,7 +37,9 @@ impl Connection {
         self.close_if_finished(now);
     }
 
-    /// Counts an unauthenticated report that a packet found no connection, and probes again.
+    /// Counts an unauthenticated report that the peer has no such connection, such as an ICMP
+    /// error. Schedules a probe to confirm the report, or fails the connection after enough
+    /// reports.
     pub(super) fn on_absence_reported(
         &mut self,
         now: Time,
@@ -60,8 +64,8 @@ impl Connection {
 
     /// Handles a routing error for the packet with this number, or for a SYN if it is `None`.
     ///
-    /// As in Linux TCP, it fails a connect at once. An open connection continues, and reports the
-    /// error instead of `TimedOut` if its user timeout expires (RFC 1122 s4.2.3.9).
+    /// As in Linux TCP, the error fails a connect at once. An open connection continues, and
+    /// reports the error instead of `TimedOut` if its user timeout expires (RFC 1122 s4.2.3.9).
     pub fn handle_unreachable(
         &mut self,
         now: Time,
@@ -83,19 +87,21 @@ impl Connection {
 
     /// Returns the number of the last packet sent, or `None` if that was a SYN.
     ///
-    /// A driver attributes an error to this packet if the system does not quote one.
+    /// If the OS reports an error without quoting a packet, a driver attributes it to this packet.
     pub fn last_sent(&self) -> Option<TruncatedNumber> {
         (self.phase != Phase::Opening).then(|| self.recovery.next_number().prev().truncate())
     }
 
-    /// Sends the next confirming probe. Only errors about this or later packets count.
+    /// Requests the next probe to confirm a port-unreachable error. From now on, errors about
+    /// earlier packets are ignored.
     pub(super) fn fire_liveness(&mut self) {
         self.unreachable_below = self.recovery.next_number();
         self.wants.liveness = true;
     }
 
-    /// Returns whether the quoted packet is in flight and was sent after the last confirming probe
-    /// was due. A burst of packets causes a burst of errors, which must count once.
+    /// Returns whether an error that quotes this packet should be counted. The packet must be in
+    /// flight, and sent after the last confirming probe was due. This way, the many errors that one
+    /// burst of packets causes are counted only once.
     fn is_next_unreachable(&self, number: TruncatedNumber) -> bool {
         let is_awaited = self.timers.iter().all(|due| due.why != Timer::Liveness);
         let expanded = number.expand(self.recovery.next_number());

@@ -16,7 +16,8 @@ use crate::time::Time;
 pub(super) struct Idle {
     /// When the last valid packet arrived from the peer.
     pub last_received_at: Time,
-    /// When the peer last acknowledged a new packet, or a packet was sent with none in flight.
+    /// The last time that the peer acknowledged a new packet, or that this side sent a packet while
+    /// no other was in flight.
     pub progress_at: Time,
     /// When the peer last acknowledged bytes of the stream.
     pub advanced_at: Time,
@@ -86,8 +87,8 @@ impl Idle {
         }
     }
 
-    /// Handles the user timer. `waiting` is the time since which data has awaited an ACK, if any
-    /// does.
+    /// Handles the timer of the user timeout. `waiting` is when data started waiting for an ACK, or
+    /// `None` if no data is waiting.
     pub(super) fn on_user_timer(&self, now: Time, waiting: Option<Time>) -> TimerAction {
         let (Some(after), Some(since)) = (self.user_timeout, waiting) else {
             return TimerAction::Stop;

@@ -1,7 +1,8 @@
 //! Decides when to probe an idle connection.
 //!
-//! The probe refreshes NAT and firewall state, and triggers an ICMP error or UNKNOWN from a host
-//! whose process has ended. Unlike keep-alive, it never ends a connection because of silence.
+//! The probe refreshes NAT and firewall state. If the peer's process has ended, the probe triggers
+//! an ICMP error or an UNKNOWN packet. Unlike with keep-alive, unanswered probes never end a
+//! connection.
 //!
 //! | Situation | Delay before the next probe |
 //! |---|---|
@@ -18,25 +19,29 @@ use crate::time::{Deadline, Time, Timer};
 
 /// The first delay after a request or an unanswered probe.
 const FIRST_DELAY: Duration = Duration::from_secs(1);
-/// Unanswered probes back off to this many intervals.
+/// While probes go unanswered, their delay doubles up to this multiple of the configured interval.
 const BACKOFF_INTERVALS: u32 = 4;
-/// Deadlines are rounded up to this fraction of the delay, so that connections share wakeups. A
-/// coarser grid would make bursts that overflow a default socket buffer.
+/// Deadlines are rounded up to a grid with about this many steps per delay, so that connections
+/// share wakeups. A coarser grid would send so many probes at once that they overflow a default
+/// socket buffer.
 const GRID_STEPS: u64 = 128;
 
 /// The state of the idle probe of one connection.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct IdleProbe {
-    /// The delay from the last packet received or probe sent, including jitter.
+    /// The time until the next probe, including jitter. It counts from the last packet received or
+    /// the last probe sent, whichever is later.
     delay: Duration,
     /// The configured interval, including jitter.
     idle_delay: Duration,
     sent_at: Time,
     /// The number of probes sent since the last packet from the peer.
     unanswered: u8,
-    /// Probes sent since a request, or `None` if no response is expected.
+    /// The number of probes sent since this side's last request, or `None` if no response is
+    /// expected.
     since_request: Option<u8>,
-    /// Whether data from this side counts as a request: it connected, or it sent data first.
+    /// Whether data sent by this side is treated as a request that expects a response. This is true
+    /// for the client, and for a server that sent data before it received any.
     is_requester: bool,
 }
 
@@ -57,7 +62,8 @@ impl IdleProbe {
         self.unanswered > 0
     }
 
-    /// Adds up to 10% to `interval`. RFC 8085 s3.5 makes the default of 15 s a minimum.
+    /// Sets the delay to `interval` plus up to 10% of jitter. The jitter is never negative, because
+    /// the default interval of 15 s is the minimum that RFC 8085 s3.5 allows.
     pub(super) fn randomize_delay(&mut self, interval: Duration, random: u64) {
         self.idle_delay = interval + interval / 10 * u32::from(random.to_be_bytes()[0]) / 255;
         self.update_delay();
@@ -112,8 +118,9 @@ impl Connection {
         // While data is in flight, the probe timeout already monitors the peer.
         let has_data = self.has_data_outstanding();
         let is_idle = !(has_data && self.is_in_flight());
-        // After the peer's FIN, or once the stream is dropped, no reader is waiting. With an idle
-        // timeout, the responses to probes would prevent it from expiring.
+        // After the peer's FIN, or once the stream is dropped, no reader is waiting, so a probe is
+        // useless. Do not probe if an idle timeout is set either, because the responses would keep
+        // that timeout from expiring.
         let is_useful =
             !self.recv_half.is_complete() && !self.released && self.idle.idle_timeout.is_none();
         (is_idle && is_useful && self.is_confirmed()).then(|| Deadline {

@@ -40,7 +40,7 @@ use crate::wire::{
 const NUMBER_AHEAD_MAX: u64 = 1 << 24;
 /// The exclusive upper bound of packet numbers, as in QUIC (RFC 9000 s12.3).
 const NUMBER_MAX: u64 = 1 << 62;
-/// Bursts of writes that follow each other within this time reuse the send buffer's memory.
+/// If bursts of writes are at most this far apart, the send buffer keeps its memory between them.
 const BURST_GAP_MAX: Duration = Duration::from_millis(20);
 
 /// The packet is invalid or cannot be buffered. It is dropped, and not acknowledged.
@@ -101,8 +101,8 @@ impl Connection {
         self.trace_outcome(now, arrival);
     }
 
-    /// Handles an ACK-only packet. Its sequence number serves to count lost ACKs, and to ignore
-    /// reordered packets when the peer's address changes.
+    /// Handles an ACK-only packet. Its sequence number is used to count lost ACKs, and to keep a
+    /// reordered ACK from changing the peer's address.
     fn on_bare_ack(
         &mut self,
         now: Time,
@@ -274,7 +274,7 @@ impl Connection {
         self.send.snd_nxt().plus(fin)
     }
 
-    /// Rejects an ACK of something that was never sent. Too many of those reset the connection.
+    /// Rejects an ACK of something that was never sent. Too many such ACKs reset the connection.
     fn on_ack_of_unsent(&mut self) -> Result<(), Rejected> {
         self.unsent_acks = self.unsent_acks.saturating_add(1);
         if self.unsent_acks > UNSENT_ACKS_MAX {
@@ -369,8 +369,8 @@ impl Connection {
             return;
         }
         self.pending.delivered = true;
-        // The acknowledged data also freed memory. If that is not enough, the next write sets this
-        // again.
+        // The acknowledged data freed memory. If memory is still short, the next write sets
+        // `lacks_memory` again.
         self.lacks_memory = false;
         if self.writer_waits && self.is_writable() {
             self.writer_waits = false;
@@ -411,7 +411,8 @@ impl Connection {
 
     fn on_inserted(&mut self, inserted: &Inserted) {
         if inserted.out_of_order {
-            // The peer will see the loss, and start to send repair packets.
+            // A gap suggests a loss, to which the peer may respond with FEC repair packets. Keep
+            // recent data, because decoding them needs it.
             self.assembler
                 .keep_history(self.is_fec_useful() && !self.account.is_tight());
         }

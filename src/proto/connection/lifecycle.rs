@@ -29,7 +29,7 @@ pub(super) enum SendHalf {
 }
 
 impl SendHalf {
-    /// Shuts down writing. Returns false if it was not open.
+    /// Shuts down writing. Returns false if writing was already shut down or reset.
     pub(super) fn shut(&mut self) -> bool {
         let opens = *self == SendHalf::Open;
         if opens {

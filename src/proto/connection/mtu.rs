@@ -14,8 +14,8 @@
 //! sent at a time, and only if it is small relative to the queued data and the congestion window,
 //! so short exchanges never probe. Probes carry no data, and their loss is no sign of congestion.
 //!
-//! Only an ACK raises the size. It falls only if the local host refuses a datagram, or if small
-//! packets arrive while large ones do not. Loss alone never lowers it, and neither does ICMP.
+//! Only an ACK raises the size. The size falls only if the local host refuses a datagram, or if
+//! small packets arrive while large ones do not. Loss alone never lowers it, and neither does ICMP.
 //!
 //! Invariant: `refused` is strictly decreasing and stays above `size`. The path MTU is at least
 //! `size`, and less than the last entry of `refused`.
@@ -38,16 +38,16 @@ const FLOOR: u16 = 548;
 /// The first size to probe: Ethernet's 1,500 bytes less the IP and UDP headers.
 const ETHERNET_V4: u16 = 1_472;
 const ETHERNET_V6: u16 = 1_452;
-/// The first size to probe on loopback, which every system supports. Larger datagrams cost less per
-/// byte, but a local relay may forward them to a network as fragments. So they are used only if the
-/// RTT is very low.
+/// The first size to probe on loopback. Every system supports this size. Larger datagrams cost less
+/// per byte, but a local relay may forward them to a network as fragments. So larger sizes are used
+/// only if the RTT is very low.
 const LOOPBACK: u16 = 16_336;
 /// Common path MTUs as UDP payloads: the IPv6 minimum, WireGuard, PPPoE and IPv6, Ethernet, and
-/// jumbo frames. The last two are each followed by a size [`PRECISION`] larger, whose loss ends the
-/// search.
+/// jumbo frames. The Ethernet and jumbo sizes are each followed by a size [`PRECISION`] bytes
+/// larger. If that larger probe is lost, the search can end without bisecting.
 const COMMON_SIZES: [u16; 8] = [1_232, 1_392, 1_420, 1_452, 1_472, 1_488, 8_972, 8_988];
-/// The size of a jumbo frame. Few paths carry it, so it is probed only after the first size has
-/// passed.
+/// The size of a jumbo frame. Few paths carry it, so it is probed only after the first, smaller
+/// probe has been acknowledged.
 const JUMBO: u16 = 8_972;
 /// The search ends within this many bytes of the path MTU.
 const PRECISION: u16 = 16;
@@ -61,8 +61,9 @@ const WINDOW_SHARE: u64 = 8;
 /// The time after which a finished search probes again for a larger MTU (RFC 8899 s5.1.1,
 /// PMTU_RAISE_TIMER).
 const RAISE_INTERVAL: Duration = Duration::from_secs(600);
-/// The consecutive lost probes that confirm a black hole. At 30% random loss, one in 200 million
-/// suspicions is confirmed wrongly. Meanwhile, data is sent in datagrams of [`BASE`] bytes.
+/// This many lost probes in a row confirm a suspected black hole. At 30% random loss, one in 200
+/// million suspicions is confirmed wrongly. While the probes run, data is sent in datagrams of
+/// [`BASE`] bytes.
 const BLACK_HOLE_PROBES: u8 = 16;
 /// After this many large packets are lost with none acknowledged, a probe checks the size in use.
 const LOST_LARGE_MAX: u8 = 16;
@@ -73,10 +74,10 @@ const COOL_DOWN: Duration = Duration::from_secs(60);
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Mtu {
     size: u16,
-    /// The size to fall back to: [`BASE`], or [`FLOOR`] on a path that does not carry it.
+    /// The size to fall back to: [`BASE`], or [`FLOOR`] on a path that does not carry [`BASE`].
     base: u16,
-    /// The number of packets above [`FLOOR`] and up to [`BASE`] that were lost since a packet above
-    /// [`FLOOR`] was last acknowledged.
+    /// The number of lost packets with a size above [`FLOOR`] and up to [`BASE`]. The ACK of any
+    /// packet larger than [`FLOOR`] resets it.
     lost_above_floor: u8,
     /// The first size to probe.
     likely: u16,
@@ -91,10 +92,10 @@ pub(super) struct Mtu {
     /// The search sends no probe before this time.
     next_search_at: Time,
     suspicion: Suspicion,
-    /// The newest packet larger than [`BASE`], other than a probe. It is cleared when that or a
-    /// later large packet is acknowledged.
+    /// The number of the newest packet larger than [`BASE`], excluding MTU probes. It is cleared
+    /// when that packet, or a later large one, is acknowledged.
     newest_large: Option<PacketNumber>,
-    /// The number of packets larger than [`BASE`] that were lost since one was last acknowledged.
+    /// The number of lost packets larger than [`BASE`]. The ACK of such a packet resets it.
     lost_large: u8,
     black_holes: u64,
     /// The application has a datagram that exceeds the current size, so probes are sent regardless
@@ -118,7 +119,8 @@ enum Suspicion {
     Stalled {
         from: PacketNumber,
     },
-    /// Smaller packets arrive, but the evidence is inconclusive. One probe checks the size in use.
+    /// Smaller packets arrive, but that does not yet show that full-size packets are dropped. One
+    /// probe checks the size in use.
     Checking,
     /// Only small packets have arrived. Data uses the base size, while probes test the previous
     /// `size`.
@@ -140,8 +142,8 @@ pub(super) struct SenderState {
 }
 
 impl Mtu {
-    /// Creates the state for a peer at `remote` that accepts `peer_max` bytes. This side sends at
-    /// most `own_max`.
+    /// Creates the state for the peer at `remote`. `peer_max` is the largest datagram that the peer
+    /// accepts, and `own_max` the largest that this side sends.
     pub(super) fn new(remote: SocketAddr, peer_max: u16, own_max: u16) -> Self {
         let is_loopback = remote.ip().is_loopback();
         let ceiling = peer_max.min(own_max).max(BASE);
@@ -203,8 +205,8 @@ impl Mtu {
 
     // --- the search ---
 
-    /// Makes the search run to its end regardless of cost, because the application has a datagram
-    /// that the peer would accept but that exceeds the current size.
+    /// Makes the search run to its end regardless of cost. This is used when the application has a
+    /// datagram that is within the peer's limit, but exceeds the current size.
     pub(super) fn want_larger(&mut self) {
         self.is_wanted = true;
     }
@@ -229,8 +231,8 @@ impl Mtu {
         (size > self.size && self.is_affordable(size, sender)).then_some(size)
     }
 
-    /// Caps a probe on loopback at [`LOOPBACK`], unless the RTT is low and the congestion window is
-    /// large enough, or the application needs more.
+    /// Caps a probe on loopback at [`LOOPBACK`]. The cap is lifted if the application needs a
+    /// larger size, or if the RTT is low and the congestion window is large enough.
     fn cap_on_loopback(&self, size: u16, sender: SenderState) -> u16 {
         let fits = sender.is_near && sender.cwnd >= WORTHWHILE * u64::from(size);
         if self.is_loopback && !fits && !self.is_wanted {
@@ -415,7 +417,7 @@ impl Mtu {
         }
     }
 
-    /// Records a probe timeout. `next` is the number of the first packet that it will send.
+    /// Records a probe timeout. `next` is the number of the first packet sent after the timeout.
     pub(super) fn on_timeout(&mut self, next: PacketNumber) {
         if self.size <= self.base || self.newest_large.is_none() {
             return;
@@ -436,8 +438,8 @@ impl Mtu {
         }
     }
 
-    /// Handles an ACK whose newest packet is `newest`, and whose largest packet had `largest`
-    /// bytes. Returns true if the size in use changed.
+    /// Handles an ACK. Of the packets that it acknowledges, `newest` is the highest number and
+    /// `largest` is the greatest size in bytes. Returns true if the size in use changed.
     pub(super) fn on_acked(&mut self, newest: PacketNumber, largest: u16) -> bool {
         if largest > self.base {
             self.lost_large = 0;
@@ -459,8 +461,8 @@ impl Mtu {
             Suspicion::Checking => false,
             Suspicion::Stalled { from } => {
                 let some_pass = newest >= from && self.newest_large >= Some(from);
-                // A packet between the base size and the size in use may just be the largest that
-                // was sent, so probe before lowering the size.
+                // The acknowledged packet is above the base size, but below the size in use.
+                // Perhaps no larger packet was sent, so probe before lowering the size.
                 if some_pass && largest > self.base {
                     self.suspicion = Suspicion::Checking;
                 }

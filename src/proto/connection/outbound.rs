@@ -38,7 +38,8 @@ impl Connection {
         self.poll_unsealed(now, batch).filter(|_| self.seal(batch))
     }
 
-    /// The first half of [`Connection::poll_transmit`]. [`Connection::seal`] must follow.
+    /// Fills the batch like [`Connection::poll_transmit`], but does not encrypt it. The caller must
+    /// pass the batch to [`Connection::seal`] before sending it.
     #[doc(hidden)]
     pub fn poll_unsealed(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
         debug_assert!(
@@ -93,7 +94,8 @@ impl Connection {
     }
 
     /// Returns what prevents further sending, or `None` if the connection is not open or can send
-    /// now. It depends on what is queued, and not on how full the congestion window is.
+    /// now. The result depends on what data is queued, not just on how full the congestion window
+    /// is.
     fn limit(&self, now: Time) -> Option<Limit> {
         if self.phase != Phase::Open {
             return None;
@@ -137,7 +139,7 @@ impl Connection {
 
     /// Returns whether the anti-amplification limit allows `len` more bytes.
     pub(super) fn path_allows(&self, len: u64) -> bool {
-        // A challenge has no payload.
+        // The size of a path challenge is just the packet overhead, because it has no payload.
         self.path.may_send(len, len_u64(self.overhead()))
     }
 
@@ -248,10 +250,11 @@ impl Connection {
         !is_sending && !has_read_report && !self.wants_window_update() && !self.stall.is_reported()
     }
 
-    /// Schedules an ACK once the application has read all data that was reported as unread, because
-    /// the peer may be waiting for that.
+    /// Schedules an ACK once the application has read all data that an earlier ACK reported as
+    /// unread. The peer may be waiting to learn that its data was read.
     fn schedule_read_report(&mut self, now: Time) {
-        // A peer that is blocked by the receive limit learns this from the next window update.
+        // A peer that is blocked by the receive limit needs no extra ACK, because the next window
+        // update carries the unread count.
         let is_waiting = self.receive_limit.is_applied() && self.peer_has_more();
         if self.reported_unread > 0 && self.assembler.never_read() == 0 && !is_waiting {
             self.reported_unread = 0;
@@ -276,8 +279,8 @@ impl Connection {
     /// Builds a packet after a probe timeout (RFC 9002 s6.2.4). In order of preference, it carries
     /// new data, the oldest data in flight, the FIN, or nothing (a PROBE).
     ///
-    /// The last probe of a timeout prefers the oldest data. If that was lost, the reader gets it
-    /// one RTT sooner.
+    /// The last probe of a timeout prefers the oldest data. If that data was lost, the reader then
+    /// gets it one RTT sooner.
     fn build_timeout_probe(&mut self, now: Time, batch: &mut Batch) -> bool {
         let timeouts = self.recovery.pto_count();
         let floor = self.mtu.floor_probe_size(timeouts);
@@ -285,7 +288,8 @@ impl Connection {
             .filter(|_| self.wants.probes == 1)
             .unwrap_or(self.mtu.timeout_probe_size(timeouts));
         let size = usize::from(size.min(self.datagram_size()));
-        // A router that forwards a batch unsegmented drops all of it if its segments are too large.
+        // Keep a small probe out of a batch of larger packets. A router that forwards a GSO batch
+        // whole drops the entire batch if its segments are too large.
         if !batch.is_empty() && size < batch.segment_size() {
             return false;
         }
@@ -306,8 +310,8 @@ impl Connection {
         built
     }
 
-    /// Builds a PROBE, or the empty DATA packet that replaces it while this side asks the peer to
-    /// buffer the rest of the stream (`remainder.rs`).
+    /// Builds a PROBE. While this side asks the peer to buffer the rest of the stream
+    /// (`remainder.rs`), it builds an empty DATA packet instead, which carries that request.
     fn build_liveness(&mut self, now: Time, size: usize, batch: &mut Batch) -> bool {
         let Some(room) = packet_space(size, batch) else {
             return false;
@@ -376,7 +380,7 @@ impl Connection {
     }
 
     /// Writes an ACK block if one is pending or `always` is set, and returns whether it did. If
-    /// possible, it leaves `reserve` bytes free.
+    /// possible, the block leaves `reserve` bytes of the packet free.
     fn put_ack(
         &mut self,
         now: Time,
@@ -394,8 +398,8 @@ impl Connection {
         if was_blocked && !self.is_peer_window_blocked() {
             self.expect_data(now);
         }
-        // The `dropped` flag stays set while a receive limit is in force, unless the peer is really
-        // blocked by an application that does not read.
+        // The ACK's `dropped` flag also tells the peer that a receive limit is in force. The
+        // exception is when the real window blocks the peer, because the application does not read.
         let has_window = edge.since(ack_offset) >= self.recv_credit.window() / 2;
         let is_limited = offered < edge || (self.receive_limit.is_set() && has_window);
         let unread = u32::try_from(self.assembler.never_read()).unwrap_or(u32::MAX);
@@ -437,8 +441,9 @@ impl Connection {
     /// Records a sent numbered packet for loss detection, the timers and the anti-amplification
     /// limit.
     fn on_numbered_sent(&mut self, now: Time, len: usize, imm: bool, contents: Contents) {
-        // Data abandoned at a port change is still unacknowledged. Otherwise a peer could postpone
-        // the user timeout by alternating between two ports.
+        // Restart the user timeout only if no earlier data awaits an ACK. A change of the peer's
+        // port empties the flight, but leaves its data unacknowledged. So if only the flight were
+        // checked, a peer could postpone the timeout by alternating between two ports.
         if !self.is_in_flight() && !self.follows_unacknowledged(&contents) {
             self.idle.progress_at = now;
         }
@@ -478,8 +483,9 @@ impl Connection {
     }
 }
 
-/// Returns space in the batch for a packet of up to `size` bytes. A batch that started with a small
-/// packet has too little for even an ACK block, so the packet must wait for the next batch.
+/// Returns space in the batch for a packet of up to `size` bytes. The first packet of a batch sets
+/// its segment size. If that packet was small, even an ACK block may not fit, so this returns
+/// `None` and the new packet waits for the next batch.
 fn packet_space(size: usize, batch: &mut Batch) -> Option<&mut [u8]> {
     let least = size.min(DATAGRAM_MIN);
     batch.room(size).filter(|room| room.len() >= least)

@@ -15,7 +15,8 @@ impl Connection {
         !self.is_all_acked() || self.datagrams.is_waiting() || self.idle.has_unacked_datagram
     }
 
-    /// Starts the user timeout and the backoff afresh when data follows unanswered probes.
+    /// Restarts the user timeout and the probe timeout's backoff when new data is queued, so that
+    /// earlier unanswered probes do not count against that data.
     pub(super) fn restart_timeouts_for_data(&mut self, now: Time) {
         let is_outstanding = self.has_data_outstanding();
         let was_outstanding = std::mem::replace(&mut self.idle.was_outstanding, is_outstanding);

@@ -1,8 +1,8 @@
 //! Compacts an idle connection to a fraction of its memory.
 //!
-//! A connection consists of about 300 fields of 8 or 16 bytes, most of them small or absent. While
-//! it holds no data, they are serialized as variable-length integers, and its empty buffers are
-//! freed.
+//! A connection consists of about 300 fields of 8 or 16 bytes, and most hold a small value or
+//! `None`. While the connection holds no data, these fields are serialized as variable-length
+//! integers, and its empty buffers are freed.
 //!
 //! Invariant: packing loses no state, so the peer cannot observe it. Each field that serde skips is
 //! either stored separately in [`Packed`], or checked by [`Connection::idle_since`] to have its
@@ -24,8 +24,8 @@ use crate::time::Time;
 /// controller.
 const USUAL_BYTES_MAX: usize = 1_024;
 
-/// An idle connection in compact form. Its timeout still applies: unpack it to handle that or any
-/// other input.
+/// An idle connection in compact form. Its timers keep running, so unpack it to handle a timeout or
+/// any other input.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;

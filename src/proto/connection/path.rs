@@ -1,9 +1,9 @@
 //! Tracks the peer's address, and validates changes to it (docs/WIRE.md, "Address changes").
 //!
 //! A packet from a new address may be a replay by an attacker. A new port on the same IP address
-//! (NAT rebinding) is used immediately, but until it is validated, at most three times the bytes
-//! received from it are sent to it. A new IP address is used only once it has responded to a
-//! challenge **and** the old path has failed to respond to a probe.
+//! (NAT rebinding) is used immediately. Until that port is validated, this side sends at most three
+//! times as many bytes as it has received from there. A new IP address is used only once it has
+//! responded to a challenge **and** the old path has failed to respond to a probe.
 
 mod local_address;
 pub(super) mod silence;
@@ -26,18 +26,19 @@ const CHALLENGE_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 const AMPLIFICATION_MAX: u64 = 3;
 /// The maximum number of queued responses, which bounds the effect of a flood of challenges.
 const RESPONSES_MAX: usize = 2;
-/// The credit of packets that a peer may trigger, such as path challenges and responses, without
-/// acknowledging any. They are exempt from cwnd, and each takes memory while in flight. A normal
-/// path change needs only a few.
+/// The maximum credit: how many packets a peer may cause this side to send without acknowledging
+/// any. Examples are path challenges and responses. Such packets need a limit, because they are
+/// exempt from cwnd, and each takes memory while in flight. A normal path change needs only a few.
 const UNACKED_MAX: u8 = 64;
 /// The credit that one path change uses: its challenges and the probe of the old path.
 const CHANGE_COST: u8 = CHALLENGES_MAX + 1;
-/// The interval between validations of a new IP address once the credit is used up. Validation must
-/// continue, because a peer that receives nothing for minutes cannot acknowledge anything, and must
-/// be found when its path recovers.
+/// The interval between validations of a new IP address once the credit ([`UNACKED_MAX`]) is used
+/// up. Validation must not stop entirely. A peer that receives nothing for minutes cannot restore
+/// the credit with ACKs, but must still be reachable when its path recovers.
 const THROTTLED_ADDRESS_INTERVAL: Duration = Duration::from_secs(120);
-/// The interval between validations of a new port once the credit is used up. It can be shorter,
-/// because a port change abandons the packets in flight, so they do not accumulate.
+/// The interval between validations of a new port once the credit is used up. It can be shorter
+/// than for a new IP address, because a port change abandons the packets in flight, so they do not
+/// accumulate.
 const THROTTLED_PORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A remote address, and the local address to send from.
@@ -77,7 +78,7 @@ struct Change {
     /// The deadline of the path timer. It moves only when a challenge is sent or the kind changes,
     /// so the peer's packets cannot postpone it.
     due: Time,
-    /// The time until which the old path may respond.
+    /// The deadline for the old path to respond to its probe.
     old_until: Time,
     received: u64,
     sent: u64,
@@ -135,8 +136,8 @@ impl Path {
         doubled.min(CHALLENGE_TIMEOUT_MAX).max(pto)
     }
 
-    /// Adds one credit for each newly acknowledged packet. With more, a peer could grow the set of
-    /// tracked packets without bound by acknowledging only the oldest.
+    /// Adds one credit for each newly acknowledged packet. If an ACK earned more credit than that,
+    /// a peer could grow the set of tracked packets without bound by acknowledging only the oldest.
     pub(super) fn on_acknowledged(&mut self, packets: u64) {
         let more = u8::try_from(packets).unwrap_or(UNACKED_MAX);
         self.credit = self.credit.saturating_add(more).min(UNACKED_MAX);
@@ -183,9 +184,9 @@ impl Path {
         PathAction::Keep
     }
 
-    /// Handles a packet from the old, validated address, which cancels the change. A new port that
-    /// is already in use is kept for one PTO, so that alternating ports do not cause a
-    /// retransmission of the whole flight each time.
+    /// Handles a packet from the old, validated address, which normally cancels the path change.
+    /// However, a new port that is already in use is kept for at least one PTO. Otherwise, with
+    /// alternating ports, every switch would retransmit the whole flight.
     fn on_old_path_packet(&mut self, now: Time, is_newest: bool) -> PathAction {
         let in_use = |change: &Change| change.kind == ChangeKind::Rebound;
         let stays = |change: &Change| in_use(change) && !(is_newest && change.old_until <= now);
@@ -209,7 +210,7 @@ impl Path {
         now >= self.next_change + wait
     }
 
-    /// Returns whether `candidate` has the IP address that is in use.
+    /// Returns whether `candidate` has the same IP address as the current path.
     fn is_other_port(&self, candidate: SocketAddr) -> bool {
         candidate.ip() == self.current.remote.ip()
     }
@@ -294,7 +295,8 @@ impl Path {
         }
     }
 
-    /// Switches to the candidate, which has responded, once the old path's time to respond is over.
+    /// Switches to the validated candidate address, if the old path has missed its deadline to
+    /// respond.
     fn move_if_old_is_silent(&mut self, now: Time) -> PathAction {
         let Some(change) = self.change.take_if(|change| change.old_until <= now) else {
             return PathAction::Keep;
@@ -304,8 +306,8 @@ impl Path {
         PathAction::Moved
     }
 
-    /// Returns the credit of a successful change. Its packets take no more memory, because the
-    /// flight on the old path was abandoned.
+    /// Gives back the credit that a successful path change used. The change's packets no longer
+    /// take memory, because the flight on the old path was abandoned.
     fn refund(&mut self) {
         self.credit = self.credit.saturating_add(CHANGE_COST).min(UNACKED_MAX);
     }
@@ -329,7 +331,8 @@ impl Path {
         self.current = change.old;
         self.unanswered = self.unanswered.saturating_add(1);
         self.change = None;
-        // The packets sent to the abandoned port were not lost to congestion.
+        // `Rebound` discards the packets in flight to the abandoned port, so that their loss does
+        // not count as congestion.
         if in_use {
             PathAction::Rebound
         } else {

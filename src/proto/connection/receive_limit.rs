@@ -1,7 +1,7 @@
 //! Lets a driver offer less than the receive window, so that connections can share a socket buffer.
 //!
-//! The limit may withdraw part of an earlier offer. The peer is free to ignore that, so data up to
-//! the edge of the real window is still accepted.
+//! The limit may move the advertised right edge back. The peer is free to ignore that, so data up
+//! to the edge of the real window is still accepted.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ pub struct Inflow {
     pub received: u64,
     /// How far the receive window would let the peer send.
     pub window_end: u64,
-    /// Whether the peer had more data queued behind `received`.
+    /// Whether the peer had more data queued beyond the offset `received`.
     pub has_more: bool,
     /// The shortest RTT measured, if any. It is zero for a loopback address.
     pub min_rtt: Option<Duration>,
@@ -44,7 +44,7 @@ impl ReceiveLimit {
         self.offered_or(edge)
     }
 
-    /// Returns the right edge last advertised, or the window's `edge` if no limit applied to it.
+    /// Returns the right edge last advertised if the limit had lowered it, and otherwise `edge`.
     pub(super) fn offered_or(&self, edge: Offset) -> Offset {
         self.offered.unwrap_or(edge)
     }
@@ -67,11 +67,11 @@ impl ReceiveLimit {
 }
 
 impl Connection {
-    /// Adapts the sending side to whether the peer reports that it is short of buffer.
+    /// Records whether the peer reports a shortage of buffer space, and adapts sending to that.
     pub(super) fn set_peer_short(&mut self, is_short: bool) {
         if std::mem::replace(&mut self.receive_limit.is_peer_short, is_short) != is_short {
-            // The peer's limit already bounds bursts, and on a busy machine the RTT is mostly
-            // scheduling delay.
+            // A nearby peer that is short of buffer space needs no pacing. Its receive limit
+            // already bounds bursts, and on a busy machine the RTT is mostly scheduling delay.
             let is_near = self
                 .min_rtt_or_loopback()
                 .is_some_and(|rtt| rtt < Inflow::NEAR_RTT);

@@ -17,7 +17,8 @@ pub(super) struct RemainderRequests {
 }
 
 impl Connection {
-    /// Asks the peer to buffer the data that its window excludes, because this process is exiting.
+    /// Asks the peer to buffer the unsent data beyond its receive window, because this process is
+    /// exiting.
     ///
     /// It has no effect before [`Connection::release`]. The peer may decline.
     pub fn hand_over_remainder(&mut self) {
@@ -27,13 +28,15 @@ impl Connection {
         }
     }
 
-    /// Returns the end of the stream, if probes must carry the request.
+    /// Returns the end offset of the stream while this side is asking the peer to buffer the
+    /// remainder. Probes carry that offset as the request.
     pub(super) fn remainder_end(&self) -> Option<Offset> {
         let end = self.send.end();
         (self.remainder.by_local && end > self.send_credit.limit()).then_some(end)
     }
 
-    /// Records the request if this DATA packet is one.
+    /// Checks whether this DATA packet asks this side to buffer the peer's remainder, and records
+    /// that. Such a request is an empty packet without FIN, beyond the highest data received.
     pub(super) fn record_remainder_request(&mut self, data: &Data<'_>, fin: bool) {
         self.remainder.by_peer |=
             data.payload.is_empty() && !fin && data.offset > self.assembler.highest();
@@ -41,8 +44,9 @@ impl Connection {
 
     /// Returns the offset at which the receive window starts.
     ///
-    /// Buffered bytes of a remainder count as read. The peer therefore never has more than one
-    /// window of unused credit, and many peers together cannot overrun the budget.
+    /// While this side buffers the peer's remainder, the window advances as if the buffered bytes
+    /// had been read. The peer therefore never has more than one window of unused credit, and many
+    /// peers together cannot overrun the memory budget.
     pub(super) fn window_start(&self) -> Offset {
         let read = self.assembler.read_offset();
         if self.remainder.by_peer && self.account.is_half_free() {

@@ -1,7 +1,7 @@
 //! Secure mode: a layer below the transport that authenticates and encrypts every packet.
 //!
 //! Invariant: once the peer is authenticated, only packets that [`Connection::open_sealed`] has
-//! accepted reach the transport, and only sealed packets leave it.
+//! accepted reach the transport, and only sealed (encrypted) packets are sent.
 
 mod exchange;
 mod handshake;
@@ -18,7 +18,7 @@ use crate::wire::{self, Batch, Body, Meta, Packet, Succession};
 
 #[derive(Debug, Default)]
 pub(super) struct Secure {
-    /// The random startup number of this endpoint, as announced in its SYN or SYNACK.
+    /// The random number that this endpoint chose at startup, as announced in its SYN or SYNACK.
     pub(super) incarnation: u64,
     /// The state of the TLS handshake. A client keeps it until the server's first encrypted packet.
     handshaking: Option<Box<Handshaking>>,
@@ -41,9 +41,9 @@ impl Connection {
         self.secure.as_ref()?.peer_key.as_ref()
     }
 
-    /// Handles consecutive datagrams for which
-    /// [`Endpoint::find_sealed`](crate::endpoint::Endpoint::find_sealed) has returned this
-    /// connection. All but the last have `stride` bytes. They are decrypted in place.
+    /// Decrypts, in place, and handles consecutive datagrams.
+    /// [`Endpoint::find_sealed`](crate::endpoint::Endpoint::find_sealed) must have matched them to
+    /// this connection. Each datagram but the last has `stride` bytes.
     pub fn handle_sealed(&mut self, now: Time, meta: &Meta, mut rest: &mut [u8], stride: usize) {
         let stride = stride.max(1);
         while !rest.is_empty() {
@@ -56,8 +56,8 @@ impl Connection {
         }
     }
 
-    /// The first half of [`Connection::handle_sealed`]. Returns whether the datagram is authentic
-    /// and new.
+    /// Authenticates and decrypts one datagram in place. Returns true if it is authentic and not a
+    /// replay. The caller should then pass it to [`Connection::handle_opened`].
     #[doc(hidden)]
     pub fn open_sealed(&mut self, datagram: &mut [u8]) -> bool {
         let Some(protection) = self.secure.as_mut().and_then(|it| it.protection.as_mut()) else {
@@ -72,8 +72,8 @@ impl Connection {
         false
     }
 
-    /// The second half of [`Connection::handle_sealed`], for datagrams that
-    /// [`Connection::open_sealed`] has accepted.
+    /// Handles consecutive datagrams that [`Connection::open_sealed`] has decrypted and accepted.
+    /// Each datagram but the last has `stride` bytes.
     #[doc(hidden)]
     pub fn handle_opened(&mut self, now: Time, meta: &Meta, mut datagrams: &[u8], stride: usize) {
         if let Some(secure) = self.secure.as_mut().filter(|_| !datagrams.is_empty()) {
@@ -95,8 +95,8 @@ impl Connection {
         }
     }
 
-    /// Allows the next key update, if this packet acknowledges one that was sent with the current
-    /// key.
+    /// Allows the next key update, if `packet` acknowledges a packet that this side encrypted with
+    /// the current key.
     fn check_key_acked(&mut self, packet: &Packet<'_>) -> Option<()> {
         let protection = self.secure.as_mut()?.protection.as_mut();
         let protection = protection.filter(|it| it.awaits_ack())?;
@@ -126,7 +126,8 @@ impl Connection {
         true
     }
 
-    /// The second half of [`Connection::poll_transmit`]. Returns false if nothing may be sent.
+    /// Encrypts, in place and where required, a batch that [`Connection::poll_unsealed`] has
+    /// filled. If encryption fails, this clears the batch, fails the connection and returns false.
     #[doc(hidden)]
     pub fn seal(&mut self, batch: &mut Batch) -> bool {
         if !batch.wants_seal() || batch.datagrams_mut().all(|it| self.seal_datagram(it)) {
@@ -143,7 +144,8 @@ impl Connection {
             return false;
         };
         let sealed = protection.seal(datagram, self.recovery.next_number());
-        // A side that sends only ACKs gets none back, so it needs a PROBE to confirm the key.
+        // A key update must wait for an ACK of a packet with the current key. A side that sends
+        // only ACKs gets none back, so it sends a PROBE to elicit one.
         if protection.is_update_blocked() && self.phase == Phase::Open && !self.is_in_flight() {
             self.wants.liveness = true;
         }
@@ -156,7 +158,8 @@ impl Connection {
         self.secure.as_mut()?.last_ack.take()
     }
 
-    /// Sets the endpoint's random startup number, which the TLS handshake authenticates.
+    /// Sets the random number that the endpoint chose at startup. The TLS handshake authenticates
+    /// it.
     pub(crate) fn set_incarnation(&mut self, incarnation: u64) {
         if let Some(secure) = &mut self.secure {
             secure.incarnation = incarnation;

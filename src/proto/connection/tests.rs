@@ -58,7 +58,8 @@ pub(super) struct Pair {
     path_max: usize,
     events: [Vec<Event>; 2],
     /// Whether datagrams that arrive together are delivered as one GRO batch. The next three fields
-    /// are their ECN codepoint, whether packet runs use the fast path, and how many packets did.
+    /// apply to such batches: the ECN codepoint to set, whether to use the receive fast path, and
+    /// how many packets have taken that path.
     uses_gro: bool,
     mark: Option<Ecn>,
     uses_fast_path: bool,

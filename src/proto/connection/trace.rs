@@ -14,7 +14,8 @@ use crate::trace::{
 };
 use crate::wire::{self, AckBlock, Batch, Body, Meta, Packet, PacketNumber};
 
-/// The counters before a packet is handled. Their change shows whether it was accepted or dropped.
+/// The packet counters before a packet is handled. Comparing them with the counters afterwards
+/// shows whether the packet was accepted or dropped.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CountersBefore {
     is_numbered: bool,

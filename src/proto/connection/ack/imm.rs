@@ -7,34 +7,39 @@
 
 use serde::{Deserialize, Serialize};
 
-/// This many initial packets set IMM, which covers the first two rounds of slow start.
+/// The first this many packets of a connection set IMM. They span two rounds of slow start.
 const EAGER_PACKETS: u64 = 40;
-/// The last packet of a flight sets IMM if the flight has at least this many packets. A single
-/// request does not, so that the response can carry the ACK.
+/// The last packet of a flight sets IMM if the flight has at least this many packets. A lone
+/// request packet does not set IMM, so that the response can carry its ACK.
 const FLIGHT: u32 = 4;
 /// With a congestion window of at most this many packets, a blocked sender sets IMM on every second
-/// packet, as in TCP (RFC 5681 s4.2). Waiting for four would leave the path idle.
+/// packet, as in TCP (RFC 5681 s4.2). Setting it on every fourth would leave the path idle.
 const SMALL_WINDOW: u64 = 64;
 const SMALL_FLIGHT: u32 = 2;
 /// The number of ACKs to request per congestion window when pacing.
 ///
-/// A paced sender is rarely blocked by its window, so its ACKs would wait for the receiver's timer.
-/// That lengthens the RTT, which slows every window and each doubling in slow start. This many ACKs
-/// keep the added delay below a thirtieth of the RTT. At most every second packet sets IMM (RFC
-/// 5681 s4.2), except within [`TINY_WINDOW`], where one packet is about a tenth of the flight.
+/// A paced sender is rarely blocked by its window, so it would rarely set IMM, and ACKs would wait
+/// for the receiver's timer. That lengthens the RTT, which slows every window and each doubling in
+/// slow start. This many ACKs keep the added delay below a thirtieth of the RTT.
+///
+/// At most every second packet sets IMM (RFC 5681 s4.2). The exception is a window of up to
+/// [`TINY_WINDOW`] packets, where one packet is about a tenth of the flight.
 const PER_PACED_WINDOW: u64 = 32;
 const TINY_WINDOW: u64 = 16;
 /// The most periodic ACKs to request per second, which bounds their cost on fast paths.
 const ACKS_PER_SECOND_MAX: u64 = 4_000;
-/// The ACKs per window that suffice if none is lost (draft-ietf-ccwg-bbr: four per RTT give good
-/// samples). At RTTs from 4 ms, the receiver's timer of a quarter RTT sends that many without IMM.
+/// The number of ACKs per congestion window that suffices if none is lost (draft-ietf-ccwg-bbr:
+/// four per RTT give good samples). If the RTT is at least 4 ms, the receiver sends that many even
+/// without IMM, because its ACK delay is a quarter of the RTT.
 const PER_WINDOW: u64 = 4;
-/// The additional ACKs to request per window, for each ACK lost per ACK received. At loss rate `p`,
-/// all of `n` ACKs are lost with probability `p^n`, which is a millionth for `n` = 14 / (1 - p).
+/// The extra ACKs to request per congestion window are this number times the ratio of lost ACKs to
+/// received ACKs. At loss rate `p`, all of `n` ACKs are lost with probability `p^n`. Choosing `n` =
+/// 14 / (1 - p) keeps that probability below one in a million.
 const PER_LOST: u64 = 14;
 /// The approximate number of recent ACKs that the loss estimate covers.
 const HISTORY_ACKS: u64 = 128;
-/// The most losses counted for one gap in the ACK numbers. At this ratio every packet sets IMM.
+/// The most losses counted for one gap in the ACK numbers. With this many ACKs lost per ACK
+/// received, every packet already sets IMM.
 const LOST_MAX: u64 = 1_000;
 
 /// The properties of an outgoing packet that decide whether it sets IMM.
@@ -48,8 +53,8 @@ pub(in crate::connection) struct OutgoingPacket {
     pub is_first: bool,
     /// More data is queued after this packet.
     pub has_more: bool,
-    /// The next packet is blocked by the receive window, cwnd, the driver or write coalescing.
-    /// Pacing does not count, because it ends without an ACK.
+    /// The next packet is blocked by the receive window, cwnd, the driver or write coalescing. A
+    /// pacing delay does not count as blocked, because the sender needs no ACK to continue.
     pub is_blocked: bool,
     /// The congestion window in bytes.
     pub cwnd: u64,
@@ -117,11 +122,13 @@ impl Imm {
             .map(|interval| self.acks.scale_interval(interval));
         let lossy = self.lossy_interval(packet);
         let interval = paced.into_iter().chain(lossy).min();
-        // The rate limit holds even under heavy ACK loss, because too many ACKs may be its cause.
+        // The limit on ACKs per second applies even under heavy ACK loss, because too many ACKs may
+        // be the cause of that loss.
         interval.map_or(u64::MAX, |interval| interval.max(packet.min_interval()))
     }
 
-    /// Returns the IMM interval, in packets, that compensates for lost ACKs, if many are lost.
+    /// Returns the IMM interval, in packets, that compensates for lost ACKs. Returns `None` if few
+    /// ACKs are lost.
     fn lossy_interval(&self, packet: &OutgoingPacket) -> Option<u64> {
         let lost = self.acks.lost_per_received();
         let wanted = PER_WINDOW + PER_LOST * lost;
@@ -135,7 +142,8 @@ impl Imm {
     }
 }
 
-// These methods divide, so they are called only when needed. Most packets on a fast path need none.
+// These methods perform divisions, which are slow, so they are called only when needed. On a fast
+// network, most packets need none of them.
 impl OutgoingPacket {
     /// Returns the congestion window in packets.
     fn window(&self) -> u64 {
@@ -148,8 +156,8 @@ impl OutgoingPacket {
         if is_small { SMALL_FLIGHT } else { FLIGHT }
     }
 
-    /// Returns the IMM interval, in packets, for a paced sender with more data queued. The end of
-    /// the data is handled as the end of a flight.
+    /// Returns the IMM interval, in packets, for a paced sender with more data queued. When the
+    /// data runs out, the rule for the last packet of a flight applies instead.
     fn paced_interval(&self) -> Option<u64> {
         let pace = self.rate / self.mtu;
         if pace == 0 || !self.has_more {
@@ -224,7 +232,7 @@ mod tests {
         mtu: 1,
     };
 
-    /// Sends 100 such packets, and returns the positions of those that set IMM.
+    /// Sends 100 copies of `packet`, and returns the positions of those that set IMM.
     fn imm_positions(imm: &mut Imm, packet: OutgoingPacket) -> Vec<usize> {
         (1..=100).filter(|_| imm.wants(packet)).collect()
     }

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::time::Time;
 
-/// The consecutive timely responses that enable the longer ACK delay. The number is high, so that a
-/// peer that sometimes waits for an ACK is rarely delayed.
+/// The longer ACK delay is used after this many timely responses in a row. The number is high, so
+/// that a peer that sometimes waits for an ACK is rarely delayed.
 const RESPONSES_MIN: u8 = 16;
 
 /// The state of the request-response detection.
@@ -19,9 +19,10 @@ const RESPONSES_MIN: u8 = 16;
 pub(super) struct PingPong {
     /// When data last arrived, or `None` if this side has sent data since.
     last_received_at: Option<Time>,
-    /// The count of consecutive timely responses. It wraps, so that the detection restarts
-    /// periodically: a peer that waits for each ACK, and gets it with unrelated data, looks like a
-    /// requester until it is acknowledged sooner.
+    /// The count of consecutive timely responses. It wraps around, which restarts the detection
+    /// periodically and corrects false positives. A peer that waits for each ACK looks like it is
+    /// sending requests if unrelated data carries those ACKs. Only a faster ACK reveals the
+    /// mistake.
     responses: u8,
 }
 

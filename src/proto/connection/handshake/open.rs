@@ -98,8 +98,8 @@ impl Connection {
         }
     }
 
-    /// Handles a SYNACK. The first one that echoes one of this side's SYNs opens the connection.
-    /// Duplicates from the same peer are acknowledged, and all others are ignored.
+    /// Handles a SYNACK. The first SYNACK that echoes one of this side's SYNs opens the connection.
+    /// Duplicates from the same peer are acknowledged, and any other SYNACK is ignored.
     pub(in crate::connection) fn on_syn_ack(
         &mut self,
         now: Time,
@@ -132,7 +132,8 @@ impl Connection {
         self.establish(now, params);
     }
 
-    /// Starts waiting for the peer's first packet after its SYNACK, which confirms the handshake.
+    /// Starts waiting for the peer to confirm the handshake, which it does with any packet that
+    /// follows its SYNACK.
     pub(in crate::connection) fn start_confirming(&mut self, now: Time, cookie: Box<[u8]>) {
         self.handshake = Handshake::Confirming { cookie };
         self.timers.set(Timer::Connect, now + CONFIRM_TIMEOUT);
@@ -148,8 +149,8 @@ impl Connection {
         self.establish(now, params);
     }
 
-    /// Handles a SYN. Only a simultaneous open responds, and does so even after it is established,
-    /// because its SYNACK may have been lost.
+    /// Handles a SYN, which gets a response only in a simultaneous open. The response is sent even
+    /// if the connection is already established, because this side's SYNACK may have been lost.
     pub(in crate::connection) fn on_syn(&mut self, packet: &Packet<'_>, opening: &Opening) {
         let small = usize::from(opening.max_datagram) < DATAGRAM_MIN;
         let is_other_connection = self.peer.is_some_and(|peer| peer.cid != opening.cid);
@@ -160,8 +161,9 @@ impl Connection {
             return;
         }
         if is_other_connection {
-            // The peer is connecting with a new ID. If it has restarted, it responds to a PROBE
-            // with UNKNOWN, which closes this connection and frees the token (RFC 9293 s3.5.1).
+            // The peer is connecting with a new connection ID, so it may have restarted. If so, it
+            // responds to a PROBE with UNKNOWN. That closes this connection, and frees the
+            // simultaneous open's token for a new one (RFC 9293 s3.5.1).
             let may_probe =
                 self.phase == Phase::Open && !self.wants.liveness && self.path.spend_credit();
             self.wants.liveness |= may_probe;
@@ -183,7 +185,8 @@ impl Connection {
         }
     }
 
-    /// Handles VERSIONS. The connect fails if it quotes this side's SYN and lacks this version.
+    /// Handles a VERSIONS packet, which lists the protocol versions that the peer supports. The
+    /// connect fails if the packet quotes this side's SYN and does not list this side's version.
     pub(in crate::connection) fn on_versions(&mut self, packet: &Packet<'_>, versions: &[u8]) {
         let about_our_syn = packet.pn == self.local_first.truncate();
         if self.syn_sent().is_some() && about_our_syn && !versions.contains(&VERSION) {

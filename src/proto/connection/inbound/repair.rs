@@ -10,7 +10,7 @@ use crate::time::Time;
 use crate::trace::Event;
 use crate::wire::{Data, Flags};
 
-/// The burst allowance of the rate limit on decoding, as a span of time at the full rate.
+/// Decoding is rate-limited, but one burst may use the allowance of this much time at once.
 const DECODE_BURST: Duration = Duration::from_millis(100);
 
 impl Connection {
@@ -42,7 +42,8 @@ impl Connection {
             tracked: u16::MAX,
         };
         self.process_data(&data, false)?;
-        // The sender ends a block where it has no more data, which is what PSH signals.
+        // Set PSH on the recovered data: the sender ends a block only where it has no more data,
+        // which is what PSH signals.
         let flags = Flags {
             push: true,
             ..Flags::default()
@@ -55,7 +56,8 @@ impl Connection {
         })
     }
 
-    /// Adds the symbols to those of their block, and returns its bytes once there are enough.
+    /// Adds a repair packet's symbols to those collected for its block. Returns the block's bytes
+    /// once there are enough symbols to decode it.
     #[expect(
         clippy::arithmetic_side_effects,
         reason = "arithmetic on `Time` saturates"

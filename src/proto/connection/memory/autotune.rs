@@ -2,17 +2,18 @@
 //!
 //! **Receive window** (dynamic right-sizing). The tuner measures how much the application reads per
 //! RTT. A sender that is not window-limited has at most that much in flight, and in slow start
-//! twice as much one RTT later. While a lost packet is retransmitted, the same amount arrives
-//! again. So the window is three times what the next round is expected to read. Only data that was
-//! read counts, so the window does not grow for a peer that never fills a gap, or for an
-//! application that does not read. The right edge never moves back (RFC 9293 s3.8.6): see
-//! [`RecvCredit`].
+//! twice as much one RTT later. While a lost packet is being retransmitted, another RTT's worth of
+//! data arrives. Allowing as much again for queues, the window is three times what the application
+//! is expected to read in the next RTT. Only data that was read counts, so the window does not grow
+//! for a peer that never fills a gap, or for an application that does not read. The right edge
+//! never moves back (RFC 9293 s3.8.6): see [`RecvCredit`].
 //!
 //! **RTT at a receiver.** A side that only receives gets no ACKs, and so no RTT samples after the
 //! handshake. While much data arrives, it occasionally sends a PROBE to get one.
 //!
 //! **Send buffer.** Its size is twice the congestion window: half for the data in flight, and half
-//! for the writer to fill. On a local path it stays small.
+//! for the writer to fill. On a local path (loopback, or a similarly low RTT) the buffer stays
+//! small.
 //!
 //! [`RecvCredit`]: crate::stream::RecvCredit
 
@@ -25,9 +26,10 @@ use crate::connection::Connection;
 use crate::time::Time;
 use crate::wire::Offset;
 
-/// The window as a multiple of the bytes read per RTT: one in flight, one in the path's queues, and
-/// one for the time of a retransmission. With 2, a sender that has filled a queue stalls until the
-/// first gap is filled (simulated, 20 MB at 100 Mbit/s and 40 ms: 1.90 s, against 1.88 s with 3).
+/// The receive window is this multiple of the bytes read per RTT. One share covers the data in
+/// flight, one the path's queues, and one the data that arrives during a retransmission. With a
+/// multiple of 2, a sender that has filled a queue stalls until the first gap is filled. In a
+/// simulation of 20 MB at 100 Mbit/s and 40 ms, 2 takes 1.90 s and 3 takes 1.88 s.
 const ROUNDS: u64 = 3;
 /// Packets added to the window, because little is read in the first rounds of slow start. It is
 /// somewhat more than the initial window of RFC 6928 s2.
@@ -37,29 +39,32 @@ const SHORT_RTT: Duration = Duration::from_millis(1);
 /// Below this RTT a path counts as local, as loopback always does. On a local path, data reaches
 /// the receiver's socket buffer as soon as it is sent.
 const LOCAL_RTT: Duration = Duration::from_micros(250);
-/// The largest window on a local path. With less, the two sides keep blocking each other, because a
-/// wakeup takes as long as sending 100 KiB. Measured on loopback: 1.1 GB/s with 256 KiB, 1.6 with
-/// 512 KiB, 2.0 with 1 MiB, and no more with 2 MiB.
+/// The largest receive window on a local path. With a smaller window, the two sides keep blocking
+/// each other, because a wakeup takes as long as sending 100 KiB. Measured on loopback: 1.1 GB/s
+/// with 256 KiB, 1.6 GB/s with 512 KiB, 2.0 GB/s with 1 MiB, and no gain with 2 MiB.
 const LOCAL_WINDOW_MAX: u64 = 1 << 20;
-/// The largest send buffer on a local path. A bulk writer keeps the buffer full, and data that
-/// leaves the CPU cache before it is sent costs more than blocking the writer. Measured on
-/// loopback, 1 GiB takes 1.69 CPU seconds without a limit, and 1.45 with 1 MiB.
+/// The largest send buffer on a local path. A bulk writer keeps the buffer full, so in a larger
+/// buffer the data would leave the CPU cache before it is sent. That costs more than blocking the
+/// writer. Measured on loopback, 1 GiB takes 1.69 CPU seconds without a limit, and 1.45 with a
+/// limit of 1 MiB.
 const LOCAL_SEND_MAX: usize = 1 << 20;
-/// The send buffer size while senders are scheduled round-robin: one quantum, plus a margin larger
-/// than a short message. Without the margin, the buffer would empty and be reallocated each time.
+/// The send buffer size while senders are scheduled round-robin: one send quantum (256 KiB), plus a
+/// margin larger than a short message. Without the margin, the buffer would empty and be
+/// reallocated after every quantum.
 const SCHEDULED_SEND_MAX: usize = (256 + 8) << 10;
 /// The minimum length of a round on a local path, where the handshake's RTT underestimates the RTT
 /// under load.
 const LOCAL_ROUND: Duration = Duration::from_millis(1);
-/// The consecutive rounds of large packets after which the window may grow on a local path. With a
-/// large window, small writes are sent one by one, instead of accumulating while the window is
-/// closed. Measured on loopback, that slows 1 KiB writes from 1.1 to 0.15 GB/s.
+/// On a local path, the window grows only after this many consecutive rounds of large packets.
+/// Small writes benefit from a small window, because they accumulate while it is closed. With a
+/// large window they are sent one by one, which slows 1 KiB writes on loopback from 1.1 to 0.15
+/// GB/s.
 const LARGE_ROUNDS: u8 = 8;
-/// The average payload from which packets count as large, in bytes. On loopback it is several small
-/// writes, and elsewhere most of a full packet.
+/// Packets count as large if their average payload is at least this many bytes. The threshold for
+/// loopback equals several small writes. The one for other paths is most of a full packet.
 const LARGE_ON_LOOPBACK: u64 = 4_096;
 const LARGE: u64 = 1_000;
-/// The age of the last RTT sample at which a receiver probes for a new one.
+/// A receiver probes for a new RTT sample once its last sample is this old.
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(1);
 /// The receive window under memory pressure, in bytes. A few packets keep the stream moving.
 pub(crate) const SMALL_WINDOW: u32 = 16 << 10;
@@ -148,8 +153,9 @@ impl WindowTuner {
         }
     }
 
-    /// Sets the size of the socket's receive buffer. Only half of it is used, because the kernel
-    /// also counts its overhead against it, and other connections may share the socket.
+    /// Sets the size of the socket's receive buffer. The window may use only half of that size,
+    /// because the kernel charges its own overhead to the buffer, and other connections may share
+    /// the socket.
     pub(in crate::connection) fn set_socket_buffer(&mut self, bytes: u64) {
         self.short_max = bytes / 2;
     }
@@ -235,8 +241,8 @@ impl WindowTuner {
         }
     }
 
-    /// Returns whether to probe for an RTT sample: the last one is old, and much data has arrived
-    /// since.
+    /// Returns whether to probe for an RTT sample. That is the case if the last sample is old, and
+    /// much data has arrived since.
     fn wants_sample(&mut self, round: &Round) -> bool {
         let is_old = self
             .sampled_at
@@ -245,7 +251,8 @@ impl WindowTuner {
         let flows = round.received > std::mem::replace(&mut self.received_before, round.received);
         let wants = is_old && has_flowed && flows && self.max > self.initial;
         if wants {
-            // Count the request as a sample, so that an unanswered probe is not repeated sooner.
+            // Count the request as a sample, so that an unanswered probe is not repeated until the
+            // next sample is due.
             self.on_sample(round.now, round.received);
         }
         wants

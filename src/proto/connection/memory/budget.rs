@@ -7,9 +7,9 @@
 //! | From 15/16 | SYNs are ignored, and the longest-stalled connections are reset |
 //! | All | Incoming data is dropped |
 //!
-//! Windows may promise more memory than there is. Memory is reserved when data arrives, and data
-//! that does not fit is dropped as if the network had lost it. Only an eviction discards
-//! acknowledged data to free memory.
+//! The advertised receive windows may add up to more than the budget. Memory is reserved when data
+//! arrives, and data that does not fit is dropped as if the network had lost it. Only an eviction
+//! discards acknowledged data to free memory.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -139,8 +139,8 @@ impl Account {
         admitted
     }
 
-    /// Adjusts the reservation to the `memory` bytes in use, even beyond the limit. A small excess
-    /// is kept.
+    /// Adjusts the reservation to the `memory` bytes in use, even if that exceeds the budget's
+    /// limit. A reservation that is only slightly too large is left unchanged.
     pub(in crate::connection) fn settle(&mut self, memory: usize) {
         if memory > self.held || self.held - memory > SLACK_MAX {
             self.set(memory.next_multiple_of(STEP));
@@ -152,8 +152,8 @@ impl Account {
         self.set(memory);
     }
 
-    /// Wraps a receive buffer for the application. It counts against the budget until its last
-    /// slice is dropped.
+    /// Wraps a receive buffer as `Bytes` for the application. The buffer counts against the budget
+    /// until its last slice is dropped.
     pub(in crate::connection) fn lend(&self, slab: Arc<Slab>) -> Bytes {
         if let Some(budget) = &self.budget {
             budget.reserve(SLAB_BYTES);

@@ -1,8 +1,8 @@
 //! Detects stalled connections, and evicts them when the endpoint's memory is exhausted.
 //!
-//! A connection is stalled if it holds data, and too little of it was read or acknowledged during
-//! one [`PERIOD`]. It is checked once a second, so packets cost nothing. See `docs/LIMITS.md`,
-//! "Memory pressure".
+//! A connection is stalled if it holds data, and too little of that data was read or acknowledged
+//! during one [`PERIOD`]. The check runs once a second, so it adds no cost per packet. See
+//! `docs/LIMITS.md`, "Memory pressure".
 
 use crate::connection::discard::Truncation;
 use crate::connection::{Budget, Connection, Phase};
@@ -25,14 +25,15 @@ const PERIOD: Duration = Duration::from_secs(8);
 /// The minimum progress per [`PERIOD`] in bytes, which is 512 per second. With less, one peer could
 /// tie up many receive windows at almost no cost.
 const PROGRESS_MIN: u64 = 4 << 10;
-/// A connection must progress fast enough to clear its data within this many periods of [`PERIOD`],
-/// which is ten minutes.
+/// A connection must progress fast enough to clear its buffered data within this many [`PERIOD`]s
+/// (ten minutes in total).
 const PERIODS_MAX: u64 = 75;
 
 /// What an eviction may discard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Eviction {
-    /// Anything but a stream whose FIN was acknowledged, which its sender regards as delivered.
+    /// Any buffered data, except for a received stream whose FIN was acknowledged. The peer regards
+    /// such a stream as delivered.
     Unconfirmed,
     /// Any buffered data, including a stream whose FIN was acknowledged.
     LastResort,
@@ -56,7 +57,8 @@ pub(in crate::connection) enum StallState {
     Watched(Watch),
 }
 
-/// The progress that a connection had made, and how much more it needs to not count as stalled.
+/// A connection's progress at the start of the current period, and how much more it must make to
+/// avoid counting as stalled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(in crate::connection) struct Watch {
     /// When the connection last made enough progress.
@@ -99,7 +101,8 @@ impl StallState {
         }
     }
 
-    /// Returns whether a stall was reported, and a total progress of `done` bytes has not ended it.
+    /// Returns whether a reported stall still continues. `done` is the total bytes read or
+    /// acknowledged so far.
     fn is_stalled(self, done: u64) -> bool {
         matches!(self, Self::Watched(watch) if watch.is_reported && !watch.has_progressed(done))
     }
@@ -113,7 +116,8 @@ impl Watch {
             since,
             from: now,
             done,
-            // Short messages never reach the minimum, so clearing all held data is always enough.
+            // A connection with only short messages never reaches `PROGRESS_MIN`, so never require
+            // more than the data that it holds.
             required: (held / PERIODS_MAX).max(PROGRESS_MIN).min(held),
             is_reported: false,
         }
@@ -123,8 +127,8 @@ impl Watch {
         done.saturating_sub(self.done) >= self.required
     }
 
-    /// Handles a check that found too little progress. Returns the start of the stall, the first
-    /// time that a whole period has passed.
+    /// Handles a check that found too little progress. Once a whole period has passed, returns when
+    /// the stall began. Each stall is returned only once.
     fn check(&mut self, now: Time, progress: Progress) -> Option<Time> {
         if now - self.from < PERIOD {
             return None;
@@ -168,7 +172,8 @@ impl Connection {
 
     /// Resets the connection to free its memory, if it is still stalled. Returns whether it did.
     ///
-    /// Unless the whole incoming stream has been read or is kept, every later read fails.
+    /// Every later read fails, unless the incoming stream is complete and none of its unread data
+    /// is discarded.
     pub fn evict_with(&mut self, eviction: Eviction) -> bool {
         let is_stalled = self.stall.is_stalled(self.progress().done);
         if !is_stalled || self.phase != Phase::Open {
@@ -177,7 +182,8 @@ impl Connection {
         let unread = len_u64(self.assembler.unread());
         let keeps_received =
             self.recv_half.is_complete() && (eviction == Eviction::Unconfirmed || unread == 0);
-        // A peer cannot pin a large response by leaving one unread byte before its FIN.
+        // Evict anyway if the unacknowledged data exceeds the unread data. Otherwise a peer could
+        // keep a large response in memory by leaving one unread byte before its FIN.
         let unacked = self.send.end().since(self.send.snd_una());
         if keeps_received && unacked <= unread {
             return false;

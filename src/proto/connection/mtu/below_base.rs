@@ -5,25 +5,27 @@
 
 use super::{BASE, FLOOR, Mtu, Suspicion};
 
-/// From this many consecutive probe timeouts on, the last probe of each has [`FLOOR`] bytes.
+/// After this many probe timeouts in a row, the last probe of each timeout has only [`FLOOR`]
+/// bytes.
 const FLOOR_PROBES_FROM: u32 = 3;
-/// The losses that make the base size suspect, if the ACK ended [`FLOOR_PROBES_FROM`] or more probe
-/// timeouts.
+/// This many lost packets suggest that the path does not carry the base size, if an ACK arrives
+/// only after [`FLOOR_PROBES_FROM`] or more probe timeouts.
 const LOST_AFTER_TIMEOUTS: u8 = 3;
-/// The losses that make the base size suspect, if ACKs of small packets prevent such timeouts.
+/// This many lost packets suggest that the path does not carry the base size, even without repeated
+/// probe timeouts. ACKs of small packets can keep those timeouts from expiring.
 const LOST_MAX: u8 = 16;
 
 impl Mtu {
-    /// Returns [`FLOOR`] if the last probe of the `timeouts`th consecutive probe timeout must be
-    /// that small.
+    /// Returns the reduced size, [`FLOOR`], for the last probe after `timeouts` probe timeouts in a
+    /// row. Returns `None` if there have been too few timeouts to reduce the size.
     pub(in crate::connection) fn floor_probe_size(&self, timeouts: u32) -> Option<u16> {
         (timeouts >= FLOOR_PROBES_FROM).then_some(FLOOR)
     }
 
     /// Returns the largest packet that an unreliable datagram may use.
     ///
-    /// An unconfirmed black hole at the base size does not lower it, so that random loss never
-    /// makes a valid length invalid.
+    /// The limit does not fall while a black hole at the base size is only suspected. Otherwise
+    /// random loss could make a valid datagram length invalid.
     pub(in crate::connection) fn datagram_limit(&self) -> u16 {
         if self.is_testing_base() {
             BASE
@@ -45,8 +47,9 @@ impl Mtu {
         }
     }
 
-    /// Handles an acknowledgement that ended `timeouts` probe timeouts and whose largest packet had
-    /// `largest` bytes. Returns true if the size in use changed.
+    /// Checks, on an ACK, whether to fall back to [`FLOOR`]. `largest` is the size of the largest
+    /// packet acknowledged, and `timeouts` is the number of probe timeouts before this ACK. Returns
+    /// true if the size in use changed.
     pub(in crate::connection) fn check_base(&mut self, largest: u16, timeouts: u32) -> bool {
         if largest > FLOOR {
             self.lost_above_floor = 0;

@@ -53,9 +53,9 @@ impl Connection {
     /// and no loss recovery is in progress.
     pub(in crate::connection) fn wanted_mtu_probe(&self, now: Time) -> Option<u16> {
         let is_near = self.is_near();
-        // The receive window limits the flight to whole datagrams, and cwnd grows only as far as it
-        // is used. On a low-RTT path, cwnd would therefore stop just short of what the next probe
-        // requires.
+        // On a low-RTT path, count one extra datagram toward cwnd. The receive window limits the
+        // flight to whole datagrams, and cwnd grows only as far as it is used. So cwnd alone would
+        // stop just short of what the next probe requires.
         let spare = if is_near { self.mtu.size() } else { 0 };
         let sender = SenderState {
             waiting: self.send.end().since(self.send.snd_nxt()),
@@ -70,8 +70,8 @@ impl Connection {
         (may && !self.path.is_changing()).then_some(size)
     }
 
-    /// Updates the MTU after an ACK whose newest packet is `newest`, and whose largest packet had
-    /// `largest` bytes.
+    /// Updates the MTU after an ACK. Of the packets that it acknowledges, `newest` is the highest
+    /// number and `largest` is the greatest size in bytes.
     pub(in crate::connection) fn on_acked_sizes(&mut self, newest: PacketNumber, largest: u16) {
         if self.mtu.on_acked(newest, largest) {
             self.recovery.set_mtu(self.mtu.size());

@@ -16,8 +16,9 @@ const BULK_SENDER: SenderState = SenderState {
 const V4: &str = "192.0.2.1:1";
 const V6: &str = "[2001:db8::1]:1";
 const LO: &str = "127.0.0.1:1";
-/// The most probes that any search needs: the Ethernet size, the jumbo size, the ceiling, 8,988,
-/// and twelve to bisect 56,499 bytes down to 16.
+/// The most probes that any search needs. Four probe the Ethernet size, the jumbo size, the
+/// negotiated maximum and 8,988 bytes. Twelve more bisect the remaining range of 56,499 bytes down
+/// to 16.
 const PROBES_MAX: usize = 16;
 /// The most probes that a search needs if the path MTU is at most Ethernet's.
 const PROBES_ETHERNET: usize = 8;
@@ -283,8 +284,8 @@ fn probe_needs_enough_queued_data_and_cwnd() {
     );
 }
 
-/// A local relay that forwards large datagrams to a network fragments them, and one lost fragment
-/// loses the whole datagram.
+/// The peer on loopback may be a relay that forwards to a network. Large datagrams are then
+/// fragmented, and one lost fragment loses the whole datagram.
 #[test]
 fn largest_loopback_size_needs_low_rtt_and_large_cwnd() {
     let mut mtu = mtu_to(LO, 65_487);

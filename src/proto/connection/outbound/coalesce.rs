@@ -1,18 +1,19 @@
 //! Coalesces small writes on a local path while much data is in flight.
 //!
-//! On a local path, a datagram reaches the peer as soon as it is sent. While a backlog is queued
-//! there, one more datagram does not arrive at the application any sooner, but costs a system call
-//! that could have sent 44. So once [`COALESCE_FLIGHT_MIN`] bytes are in flight, new data waits
-//! until it fills a batch or enough is acknowledged. That wait is short, because a receiver
-//! acknowledges half of that amount immediately.
+//! On a local path (loopback, or a similarly low RTT), a datagram reaches the peer as soon as it is
+//! sent. While the peer has a backlog, sending one more datagram at once does not deliver it any
+//! sooner, but costs a system call that could have sent 44 datagrams. So once
+//! [`COALESCE_FLIGHT_MIN`] bytes are in flight, new data waits until it fills a batch or enough is
+//! acknowledged. That wait is short, because a receiver sends an ACK as soon as it has received
+//! half that many bytes.
 
 use crate::connection::Connection;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DATAGRAMS_MAX};
 use crate::wire::len_u64;
 
-/// The bytes in flight from which only full batches are sent on a local path. They keep the peer
-/// busy for longer than it takes to wake this side. Measured on loopback with a large window, 1 KiB
-/// writes reach 1.1 GB/s with coalescing and 0.15 without.
+/// With at least this many bytes in flight on a local path, only full batches are sent. That much
+/// data keeps the peer busy for longer than it takes to wake this side. Measured on loopback with a
+/// large window, 1 KiB writes reach 1.1 GB/s with coalescing and 0.15 GB/s without.
 const COALESCE_FLIGHT_MIN: u64 = 256 << 10;
 
 impl Connection {

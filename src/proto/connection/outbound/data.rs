@@ -41,7 +41,7 @@ impl Connection {
         // The peer may close the connection on receiving the FIN, so always include an ACK block,
         // in case earlier ones were lost.
         let ending = matches!(self.send_half, SendHalf::FinQueued | SendHalf::FinSent);
-        // Data keeps at least half of the datagram.
+        // The ACK block must leave at least half of the datagram for data.
         let with_ack = self.put_ack(
             now,
             &mut packet,

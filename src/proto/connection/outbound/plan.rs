@@ -88,7 +88,8 @@ impl Connection {
         if !self.is_in_flight() {
             self.arm_zero_window(now);
         }
-        // Only this timer detects that blocked data has stalled (`memory/stall.rs`).
+        // Start the housekeeping timer, because nothing else detects a stall of the blocked data
+        // (`memory/stall.rs`).
         self.arm_housekeeping(now);
         None
     }
@@ -107,8 +108,8 @@ impl Connection {
         unsent > 0 && (small || self.send_credit.is_worth_sending(snd_nxt, unsent, payload))
     }
 
-    /// Plans the FIN, which needs no window. It follows the last byte and the last datagram,
-    /// because a receiver stops waiting for datagrams at the FIN.
+    /// Plans the FIN, which needs no space in the peer's window. It is sent after all stream data
+    /// and all queued datagrams, because a receiver stops waiting for datagrams at the FIN.
     pub(super) fn fin_plan(&self) -> Option<Plan> {
         let sent_all = self.send.snd_nxt() == self.send.end() && !self.datagrams.is_waiting();
         (self.send_half == SendHalf::FinQueued && sent_all).then_some(Plan::Fin)

@@ -12,8 +12,9 @@ use crate::time::{Time, Timer};
 use crate::trace::Event;
 use crate::wire::{Batch, Kind, Offset, len_u64};
 
-/// Repair packets are delayed by the RTT divided by this. Small writes then share a block, and a
-/// short burst of loss does not also take their repair packets.
+/// Repair packets are delayed by the RTT divided by this number. The delay lets several small
+/// writes share one FEC block, and keeps a short burst of loss from dropping both the data and its
+/// repair packets.
 const DELAY_PARTS: u32 = 8;
 const DELAY_MAX: Duration = Duration::from_millis(10);
 

@@ -71,9 +71,9 @@ impl Connection {
     }
 
     pub(super) fn poll_path(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
-        // PATH packets are exempt from cwnd, which may be filled by packets to an address that the
-        // peer has left. `Path` limits their number instead, so that a flood of challenges cannot
-        // exhaust memory.
+        // PATH packets are exempt from cwnd, because packets sent to the peer's former address may
+        // have filled it. Instead, `Path` limits the number of PATH packets, so that a flood of
+        // challenges cannot exhaust memory.
         if self.phase != Phase::Open || !self.path.has_message() {
             return None;
         }

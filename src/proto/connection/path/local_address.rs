@@ -15,8 +15,8 @@ impl Connection {
     /// `sent` is how many datagrams of the last [`Connection::poll_transmit`] were sent, or
     /// `usize::MAX` for all. The others count as never sent, and their data is queued again. The
     /// driver should continue polling: if no data is queued, a PROBE shows the peer the new
-    /// address. During the handshake, this does nothing, because its timers retransmit what is
-    /// needed.
+    /// address. During the handshake, this call does nothing, because the handshake's timers
+    /// retransmit what is needed.
     pub fn handle_moved(&mut self, now: Time, sent: usize) {
         self.advance(now);
         if self.phase != Phase::Open {

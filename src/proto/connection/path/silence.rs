@@ -2,15 +2,16 @@
 //!
 //! A receiver with nothing to acknowledge sends nothing, so the peer would never learn that the
 //! receiver's NAT port or address has changed. After one RTT without expected data, the receiver
-//! therefore sends a PROBE. It is padded, because the peer may send only three times its size to a
-//! new address.
+//! therefore sends a PROBE. The PROBE is padded, because the peer may send a new address only three
+//! times the bytes that it has received from there.
 //!
 //! Data is expected if the stream has a gap, or if the highest data received lacks PSH and the
 //! window is open. So an idle stream, a paused writer or a reader that does not read cause neither
 //! probes nor wakeups.
 //!
-//! Invariant: each interruption causes one probe, and only after [`PACKETS_MIN`] data packets or
-//! [`SILENCE_LONG`]. If the probe is lost, the probe timeout repeats it.
+//! Invariant: each interruption causes one probe. That probe requires either [`PACKETS_MIN`] data
+//! packets since the previous probe, or a pause of [`SILENCE_LONG`]. If the probe is lost, the
+//! probe timeout repeats it.
 
 use std::time::Duration;
 
@@ -27,11 +28,13 @@ const SILENCE_MIN: Duration = Duration::from_millis(10);
 /// The data packets required before the first probe, and between two probes. A sender with a window
 /// of two packets pauses in every round trip, and must not be probed each time.
 const PACKETS_MIN: u32 = 16;
-/// The time without data after which a probe is sent even if fewer packets have arrived, or three
-/// PTOs if that is longer. By then the peer would have sent several probes of its own.
+/// After this long without data, a probe is sent even if fewer than [`PACKETS_MIN`] packets have
+/// arrived. If three PTOs are longer, they apply instead. By then the peer would have sent several
+/// probes of its own.
 const SILENCE_LONG: Duration = Duration::from_millis(1_500);
-/// The padded size of the probe. Three times this size allows the peer one full datagram to an
-/// unvalidated address, and more padding would lengthen the interruption on a slow link.
+/// The padded size of the probe. The peer may send three times this size to an unvalidated address,
+/// which is enough for one full datagram. More padding would lengthen the interruption on a slow
+/// link.
 pub(in crate::connection) const PADDED_PROBE_BYTES: usize = DATAGRAM_FLOOR;
 
 /// The state for detecting an interruption of the incoming data.
@@ -126,8 +129,8 @@ impl Connection {
         }
     }
 
-    /// Returns the longest normal pause in a transfer. It is one RTT, which the data released by
-    /// the last ACK needs to arrive.
+    /// Returns the longest normal pause in a transfer. This is one RTT: the time for an ACK to
+    /// reach the peer, and for the peer's next data to arrive.
     fn silence_max(&self) -> Duration {
         let rtt = self.recovery.rtt().srtt();
         rtt.unwrap_or(self.recovery.pto()).max(SILENCE_MIN)
@@ -145,9 +148,9 @@ impl Connection {
         self.assembler.highest() > self.silence.pushed
     }
 
-    /// Returns whether the receive window may be blocking the peer, because less than a quarter of
-    /// it is open. A sender avoids small windows (RFC 9293 s3.8.6.2), and gets an update when the
-    /// application reads.
+    /// Returns whether the receive window may be blocking the peer, which is assumed if less than a
+    /// quarter of it is open. A sender does not use a small window (RFC 9293 s3.8.6.2), but waits
+    /// for the update that follows the application's next read.
     pub(in crate::connection) fn is_peer_window_blocked(&self) -> bool {
         let edge = self.receive_limit.offered_or(self.recv_credit.edge());
         let room = edge.since(self.assembler.highest());

@@ -12,7 +12,7 @@ use crate::error::SecureError;
 
 /// The payload of a fragment. With its headers and a cookie, it fits the smallest supported MTU.
 const FRAGMENT_BYTES: usize = 400;
-/// Fragments per level and direction, which allows 25 KB of certificates.
+/// The most fragments per TLS encryption level and direction. They allow 25 KB of certificates.
 const FRAGMENTS_MAX: u8 = 64;
 /// The fragment index that marks a TLS alert instead of handshake bytes.
 const ALERT: u8 = 255;
@@ -22,7 +22,7 @@ const RESPONSES_MAX: u8 = 32;
 const CLEAR: u8 = 0;
 const ENCRYPTED: u8 = 1;
 
-/// A fragment's level and index.
+/// A fragment's TLS encryption level, and its index within that level.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct FragmentId([u8; 2]);
 
@@ -45,7 +45,8 @@ pub(super) struct Completed {
     pub(super) peer_key: Option<PeerKey>,
 }
 
-/// A handshake error, and the alert to send. There is none if the peer reported the error.
+/// A handshake error, and the TLS alert to send. The alert is `None` if the peer reported the
+/// error.
 pub(super) type Failure = (SecureError, Option<u8>);
 
 pub(super) struct Exchange {
@@ -177,7 +178,8 @@ impl Exchange {
 
     /// Queues the session's output as fragments, and takes any new keys from it.
     fn write(&mut self) -> Result<(), SecureError> {
-        // After the application keys, the session writes only session tickets, which are not used.
+        // Stop once the application keys exist. After that, the session writes only session
+        // tickets, which are not used.
         while let Some(session) = self
             .session
             .as_mut()

@@ -16,16 +16,17 @@ use crate::limits::{DATAGRAM_FLOOR, TLS_HANDSHAKE_LIFE};
 use crate::time::{Time, Timer};
 use crate::wire::{Batch, Body, Kind, Options, Packet, PacketBuilder, Transmit, VERSION};
 
-/// The minimum of the first retransmission timeout, which is otherwise three RTTs. It leaves time
-/// for signatures and a delayed ACK.
+/// The first retransmission timeout is three RTTs, but at least this long. The minimum leaves time
+/// for computing signatures and for a delayed ACK.
 const RETRANSMIT_MIN: Duration = Duration::from_millis(50);
 /// The cap on the retransmission backoff, unless the first timeout is already longer.
 const RETRANSMIT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct Handshaking {
-    /// The TLS exchange. A server creates it at the first fragment, because its endpoint sets the
-    /// incarnation number only after `accept`.
+    /// The TLS exchange. A server creates it only when the first fragment arrives. The exchange
+    /// needs the endpoint's random startup number (incarnation), which is not set until after
+    /// `accept`.
     exchange: Option<Exchange>,
     /// The parameters of the peer's cleartext SYN or SYNACK, which are not yet authenticated.
     params: PeerParameters,
@@ -248,7 +249,8 @@ impl Connection {
             ..
         } = self.secure.as_mut()?.handshaking.as_deref_mut()?;
         let (id, bytes) = exchange.as_mut()?.next_to_send()?;
-        // The server takes an RTT sample only from the initial number.
+        // Only the first packet sent uses `local_first`. The server takes an RTT sample only from
+        // that number, so a retransmission cannot distort the sample.
         let number = self
             .local_first
             .plus(std::mem::replace(has_sent, true).into());

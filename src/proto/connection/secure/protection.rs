@@ -3,9 +3,10 @@
 //! The nonce is a counter of sealed datagrams. Unlike a packet number, it is never taken back when
 //! a send fails. The counter also selects the key, so an update needs no signal and no response.
 //!
-//! Each key has a span of counters, which is long enough that no outage uses up the keys that the
-//! peer derives ahead. To update sooner, the sender skips the rest of the span. It does that only
-//! once the peer has acknowledged a packet of the current key (RFC 9001 s6.1).
+//! Each key covers a fixed range of counter values, called its span. The peer derives a few keys in
+//! advance, and a span is long enough that no outage uses them all up. To change keys sooner, the
+//! sender skips the rest of the span. It does that only once the peer has acknowledged a packet
+//! encrypted with the current key (RFC 9001 s6.1).
 
 use std::collections::VecDeque;
 
@@ -17,12 +18,13 @@ use crate::wire::{PacketNumber, sealed};
 const REPLAY_WINDOW: u64 = 4_096;
 const WORD_BITS: u64 = 64;
 const WORDS: usize = 65;
-/// Keys that are derived ahead, in case all packets of several keys were lost.
+/// The most keys that a receiver derives in advance, in case all packets of several keys were lost.
 const KEYS_AHEAD_MAX: u64 = 8;
 /// The valid key spans and lifetimes, as base-2 logarithms.
 const LIFE_LOG2: std::ops::RangeInclusive<u8> = 6..=30;
-/// The shortest span that this side announces. The peer then recovers from 2^23 losses in a row,
-/// and every cipher of RFC 9001 s6.6 allows that many packets per key.
+/// The shortest span (counter values per key) that this side announces, as a base-2 logarithm. With
+/// this span, the peer recovers from 2^23 losses in a row. Every cipher of RFC 9001 s6.6 allows
+/// 2^23 packets per key.
 const SPAN_LOG2_MIN: u8 = 20;
 
 #[derive(Debug)]
@@ -40,7 +42,8 @@ pub(super) struct Protection {
     oldest: u64,
     remote_span_log2: u8,
     window: ReplayWindow,
-    /// The window of the previous key, whose counters may be far behind after a skip.
+    /// The replay window of the previous key. It is kept separately, because after the sender skips
+    /// to a new key, the previous key's counters may be far behind.
     previous_window: Option<Box<ReplayWindow>>,
     forgeries_left: u64,
 }
@@ -53,7 +56,8 @@ pub(super) enum Refusal {
     TooManyForged,
 }
 
-/// Returns the span to announce for a key lifetime. Both are logarithms.
+/// Returns the span (counter values per key) to announce for a key lifetime. The argument and the
+/// result are base-2 logarithms.
 pub(super) fn span_log2(life_log2: u8) -> u8 {
     life_log2.max(SPAN_LOG2_MIN)
 }
@@ -89,7 +93,7 @@ impl Protection {
     /// Encrypts a datagram in place. Returns `None` if that failed, and the datagram must not be
     /// sent.
     ///
-    /// No packet from `next_number` on has been sealed yet.
+    /// `next_number` must be above the numbers of all packets encrypted so far.
     pub(super) fn seal(&mut self, datagram: &mut [u8], next_number: PacketNumber) -> Option<()> {
         if self.unacked_from.is_none() && self.used() >= self.life() {
             self.sealed = self.sealed.checked_next_multiple_of(self.span())?;
@@ -110,8 +114,8 @@ impl Protection {
         self.unacked_from.is_some()
     }
 
-    /// Returns whether the last datagram completed a key lifetime, while the update still waits for
-    /// an ACK.
+    /// Returns whether a key update is due but must wait for an ACK. This is true only directly
+    /// after each whole key lifetime of datagrams.
     pub(super) fn is_update_blocked(&self) -> bool {
         self.awaits_ack() && self.used() > 0 && self.used() & (self.life() - 1) == 0
     }
@@ -158,7 +162,7 @@ impl Protection {
         Ok(())
     }
 
-    /// Returns the generation of the highest counter that was accepted.
+    /// Returns the key generation that belongs to the highest counter accepted from the peer.
     fn remote_generation(&self) -> u64 {
         self.window.next.saturating_sub(1) >> self.remote_span_log2
     }

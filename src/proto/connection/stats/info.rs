@@ -66,8 +66,8 @@ pub struct Info {
     /// The latest delivery rate in bytes per second, including headers. It is `None` until the
     /// application has kept the connection busy for a whole RTT.
     pub delivery_rate: Option<u64>,
-    /// The time from the handshake until now, or until the FIN was acknowledged. The four
-    /// `limited_by` fields are parts of it; the rest was spent sending or waiting for the socket.
+    /// The time from the handshake until now, or until the FIN was acknowledged. It includes the
+    /// times in the four `limited_by` fields. The rest was spent sending or waiting for the socket.
     pub time_sending: Duration,
     /// Time with no data to send.
     pub limited_by_application: Duration,
@@ -117,7 +117,8 @@ pub struct Info {
     pub packets_retransmitted: u64,
     /// Bytes of the repair packets sent for forward error correction, including headers.
     pub repair_bytes_sent: u64,
-    /// The times that the peer's repair packets have supplied missing data, of one or more packets.
+    /// How many times the peer's FEC repair packets have recovered missing data. One recovery may
+    /// cover several lost packets.
     pub losses_recovered: u64,
     /// Packets received more than once.
     pub packets_duplicate: u64,

@@ -1,13 +1,14 @@
 use super::*;
 
 const LOOPBACK: [&str; 2] = ["127.0.0.1:1000", "127.0.0.1:2000"];
-/// The payload of a batch of four 16,336-byte datagrams. `BATCHES` of them exceed 256 KiB.
+/// The payload of a batch of four 16,336-byte datagrams. `BATCHES` such batches exceed the 256 KiB
+/// in flight at which coalescing starts.
 const BATCH: usize = 4 * 16_304;
 const BATCHES: usize = 6;
 const SMALL: usize = 1_000;
 
-/// Returns a pair whose client has a large window and enough data in flight for coalescing, and the
-/// number of stream bytes written.
+/// Returns a pair and the number of stream bytes that its client has written. The client has a
+/// large window, and enough data in flight for coalescing.
 fn with_large_flight(addresses: [&str; 2]) -> (Pair, usize) {
     let config = Config::default()
         .with_receive_window(8 << 20)

@@ -11,8 +11,8 @@ fn to_server(pair: &mut Pair, build: impl FnOnce(&mut PacketBuilder<'_>), kind: 
     pair.deliver(true, &buffer[..len]);
 }
 
-/// A peer that floods PATH challenges and acknowledges only the oldest response, at any rate, must
-/// not grow the set of tracked packets without bound.
+/// The peer floods PATH challenges, and acknowledges only the oldest response. However often it
+/// does so, the set of tracked packets must stay bounded.
 #[test]
 fn challenge_flood_keeps_tracked_packets_bounded() {
     for every in [10_000, 16, 2] {
@@ -86,7 +86,8 @@ fn path_challenges_with_an_acknowledgement(every: u64) {
     );
 }
 
-/// If numbers could jump as far as the wire format allows, 2^33 packets would exhaust them.
+/// If packet numbers could jump as far as the wire format allows, 2^33 packets would use up the
+/// whole number space.
 #[test]
 fn packet_number_far_ahead_is_rejected() {
     let mut pair = Pair::open(Config::default());
@@ -150,8 +151,8 @@ fn dropped_stream_times_out_if_peer_never_reads() {
     );
 }
 
-/// A port-unreachable error starts three probes, and each must cause another error before the
-/// connection fails (docs/WIRE.md, "ICMP").
+/// After a port-unreachable error, the connection sends three probes in turn. It fails only if each
+/// probe causes another error (docs/WIRE.md, "ICMP").
 #[test]
 fn duplicate_icmp_errors_count_once() {
     let mut pair = Pair::open(Config::default());

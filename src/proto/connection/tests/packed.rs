@@ -1,4 +1,5 @@
-//! Compares connections that are packed whenever possible with ones that never are.
+//! Checks that packing (compacting an idle connection) does not change behavior. Connections that
+//! are packed whenever possible are compared with connections that are never packed.
 
 use super::*;
 use crate::congestion::{Congestion, NewReno};

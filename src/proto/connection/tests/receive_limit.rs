@@ -18,7 +18,8 @@ fn uploading(limit: u64) -> Pair {
 fn receive_limit_blocks_sender_until_raised_or_lifted() {
     let mut pair = uploading(60_000);
     assert_eq!(pair.client.sent(), 60_000);
-    // The sender's window probes have backed off, so only an update can explain progress.
+    // The sender's window probes have backed off, so any progress now must come from the receiver's
+    // window update.
     pair.server().limit_inflow(Some(120_000));
     pair.run_for(Duration::from_millis(200));
     // The sender holds back a remainder that would not fill a packet.

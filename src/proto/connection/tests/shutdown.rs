@@ -192,8 +192,8 @@ fn four_verified_port_unreachables_fail_the_connection() {
     assert!(pair.now - start < Duration::from_secs(1));
 }
 
-/// After a NAT drops the peer's mapping, every packet causes a port-unreachable error. Only one
-/// error per probe interval may count.
+/// After a NAT drops the peer's mapping, every packet causes a port-unreachable error. Four counted
+/// errors fail the connection, so at most one error per probe interval must be counted.
 #[test]
 fn port_unreachables_count_once_per_probe_interval() {
     let mut pair = Pair::open(Config::default());

@@ -26,8 +26,9 @@ impl Connection {
 impl Connection {
     /// Starts recording trace events.
     ///
-    /// A driver takes them each time that it has polled all transmits. It must not do so between
-    /// [`Connection::poll_transmit`] and reporting a failure to send that batch.
+    /// A driver takes the events each time that it has polled all transmits. If a batch from
+    /// [`Connection::poll_transmit`] fails to send, the driver must report that failure before it
+    /// takes the events.
     ///
     /// ```
     /// # use aqueduct_proto as aqueduct;

@@ -1,7 +1,8 @@
 use super::*;
 
-/// Checks a connection that holds `held` bytes once a second, where `done` gives its progress by
-/// then. Returns each reported stall as the second of the report and the stall's start.
+/// Runs the stall check once a second on a connection that holds `held` bytes. `done` maps each
+/// second to the total progress by then. Returns, for each reported stall, the second of the report
+/// and the time when the stall began.
 fn reported_stalls(held: u64, seconds: u64, done: impl Fn(u64) -> u64) -> Vec<(u64, Time)> {
     let mut stall = StallState::Unwatched;
     (0..seconds)

@@ -17,7 +17,7 @@ fn found() -> Mtu {
     mtu
 }
 
-/// Returns a state after one probe timeout, whose probes are numbered from 20.
+/// Returns a state after one probe timeout. The packets sent after it are numbered from 20.
 fn stalled() -> Mtu {
     let mut mtu = found();
     mtu.on_sent(number(5), SIZE);
@@ -92,7 +92,7 @@ fn ack_of_full_size_packet_clears_suspicion() {
 }
 
 /// Returns a state in which only packets slightly above the base size were sent and acknowledged.
-/// That is no evidence against larger ones, so a probe checks `SIZE`.
+/// That does not show whether larger packets are dropped, so a probe checks `SIZE`.
 fn checking() -> Mtu {
     let mut mtu = stalled();
     for n in 22..40 {
