@@ -146,7 +146,7 @@ fn lost_mtu_probes_cause_no_backoff_or_retransmission() {
 
 /// The path MTU shrinks during a transfer, without any ICMP error.
 #[test]
-fn black_hole_stalls_at_most_three_ptos() {
+fn black_hole_stalls_transfer_at_most_three_ptos() {
     for most in [1_200, 1_280, 1_400] {
         let mut pair = Pair::open(Config::default());
         let data = bytes_of(5, 0, 800_000);
