@@ -35,8 +35,8 @@ pub use cubic::Cubic;
 pub use new_reno::NewReno;
 
 /// The initial window in bytes, unless two datagrams are larger. It fits thirteen 1,200-byte
-/// datagrams and the PROBE that opens a connection. Even with a cookie in each, they carry as much
-/// as ten TCP segments (RFC 6928 s2).
+/// datagrams and the PROBE packet that opens a connection. Even if each datagram includes a cookie,
+/// the thirteen carry as much data as ten TCP segments (RFC 6928 s2).
 const INITIAL_BYTES: u64 = 16_000;
 /// The minimum window in datagrams (RFC 9002 s7.2).
 const MIN_DATAGRAMS: u64 = 2;

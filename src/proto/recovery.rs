@@ -110,7 +110,8 @@ pub struct Recovery {
     reduction: Option<Reduction>,
     /// Whether the latest ACK arrived without a probe timeout, so that the ACK clock is running.
     has_ack_clock: bool,
-    /// Whether the current path is known to be a low-RTT path, whatever the RTT samples show.
+    /// Whether to treat the current path as low-RTT, and so not pace it, whatever the RTT samples
+    /// show.
     is_low_rtt: bool,
     skips: Skips,
     mtu: u16,
@@ -123,15 +124,16 @@ pub struct Recovery {
     /// The first packet sent after the first RTT sample. Older packets do not count toward
     /// persistent congestion.
     sampled_from: Option<PacketNumber>,
-    /// When the last packet in flight was resolved. It is `None` while packets are in flight, and
-    /// before the first is sent.
+    /// When the last packet in flight was acknowledged or lost. It is `None` while packets are in
+    /// flight, and before the first is sent.
     idle_since: Option<Time>,
     #[serde(skip)]
     pending: Option<Box<PendingBatch>>,
     counts: Counts,
-    /// See [`Recovery::take_lost_above_floor`].
+    /// Counts lost packets whose size suggests an unusually small path MTU. See
+    /// [`Recovery::take_lost_above_floor`].
     lost_above_floor: u8,
-    /// Evidence that the path loses packets at random. See `lossy_path.rs`.
+    /// A score that rises with evidence that the path loses packets at random. See `lossy_path.rs`.
     lossy_score: u8,
     /// The connection's trace. Events from outside recovery are recorded here too, to keep their
     /// order.
@@ -444,8 +446,8 @@ impl Recovery {
         self.pacer.renew_burst(self.controller.cwnd());
     }
 
-    /// Ends the idle period, if any, before a packet is sent, and returns its length. After a long
-    /// one the window is stale, so the controller and the pacer restart.
+    /// Ends the idle period, if any, before a packet is sent, and returns the period's length.
+    /// After a long idle period the window is stale, so the controller and the pacer restart.
     fn end_idle(&mut self, now: Time) -> Option<Duration> {
         let since = self.idle_since.take()?;
         let idle = now - since;

@@ -17,7 +17,7 @@ const BBR_RTT_MIN: Duration = Duration::from_millis(2);
 
 /// A controller that runs CUBIC until the choice between CUBIC and BBR is made.
 ///
-/// Both start with the same initial window, so the window carries over.
+/// CUBIC and BBR start with the same initial window, so the window carries over to either.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Auto {
     pub(super) setup: Setup,

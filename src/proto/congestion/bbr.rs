@@ -9,38 +9,40 @@
 //!                                     Down -> Cruise -> Refill -> Up
 //! ```
 //!
-//! The model bounds both the rate and the bytes in flight, on two time scales. The long-term values
-//! are `max_bw`, the highest rate of the last two cycles, and `inflight_longterm`, the flight at
-//! which a probe lost too much. The short-term bounds lower them in response to losses since the
-//! last probe. `control` derives the pacing rate and the window from these, the minimum RTT and the
-//! gains of each state.
+//! The model bounds both the rate and the bytes in flight, on two time scales. The long-term bounds
+//! are `max_bw` and `inflight_longterm`. `max_bw` is the highest rate of the last two ProbeBW
+//! cycles. `inflight_longterm` is the bytes in flight at which a bandwidth probe lost too many
+//! packets. The short-term bounds reduce both further in response to losses since the last probe.
+//! The `control` module derives the pacing rate and the window from these bounds, the minimum RTT
+//! and the gains of each state.
 //!
 //! Variables keep the draft's names, and function comments cite its pseudocode. BDP is the
-//! bandwidth-delay product. Noise is random loss that does not indicate congestion.
+//! bandwidth-delay product. The flight is the bytes in flight. Noise is random loss that does not
+//! indicate congestion. Headroom is capacity that the flow leaves unused for other flows.
 //!
 //! Deviations from the draft, which [`Bbr::by_the_draft`] disables:
 //!
 //! * In Down, Cruise and ProbeRTT, loss without a queue does not lower the short-term bounds if it
 //!   is within the noise level (1%, or the configured loss tolerance). Higher loss without a queue
-//!   lowers the rate only once, to Beta. The draft lowers it by the loss rate in every round
-//!   between probes. A probe may also lose as much as the path loses regardless of the rate
-//!   (`loss_round`).
-//! * Loss ends Startup only with a queue or above 10%, because random loss does not show that the
-//!   pipe is full (`startup`).
+//!   lowers the rate only once, to 70% (Beta). The draft lowers the rate by the loss rate in every
+//!   round between probes. A probe is also allowed the path's background loss, which occurs at any
+//!   sending rate (`loss_round`).
+//! * Loss ends Startup only if there is a queue or the loss rate is above 10%, because random loss
+//!   does not show that the pipe is full (`startup`).
 //! * Startup paces at 4 times the measured rate instead of 2.77 times (`control`).
 //! * The first two flights triple the window unless they see a queue (`head_start`).
 //! * A probe has lost too much only if at least two packets are lost (`probe_bw`).
 //! * Startup ends after the first round that builds a queue without raising the rate (`startup`).
-//! * A probe that builds a queue without raising the rate ends one round earlier, and a probe that
-//!   lost too much leaves headroom at once. Down leaves headroom as Cruise does, but never goes
-//!   below the flight that the path holds without a queue (`probe_bw`, `control`). Competing flows
-//!   get capacity sooner, and the RTT stays lower.
+//! * A probe that builds a queue without raising the rate ends one round earlier. After a probe
+//!   that lost too much, the flow leaves headroom at once. Down leaves headroom as Cruise does, but
+//!   never goes below the flight that the path holds without a queue (`probe_bw`, `control`). As a
+//!   result, competing flows get capacity sooner, and the RTT stays lower.
 //! * Cruise paces as slowly as Down while it drains a queue caused by a slightly high bandwidth
 //!   estimate (`probe_bw`).
 //! * ProbeRTT is skipped if the RTT is already at its minimum when ProbeRTT is due (`min_rtt`).
-//! * The model follows a bandwidth drop behind a deep queue. A cycle that ProbeRTT interrupts may
-//!   count as complete, and ProbeRTT sizes its window from the latest delivery rate (`probe_bw`,
-//!   `probe_rtt`, `min_rtt`).
+//! * The model adapts when the bandwidth drops at a bottleneck with a deep queue. To allow this, a
+//!   cycle that ProbeRTT interrupts can count as complete, and ProbeRTT sizes its window from the
+//!   latest delivery rate (`probe_bw`, `probe_rtt`, `min_rtt`).
 //! * With an RTT above 250 ms, ProbeRTT runs less often than every five seconds (`min_rtt`).
 
 mod arithmetic;
@@ -89,8 +91,8 @@ use undo::Undo;
 const LOSS_THRESH: u64 = 20;
 /// The loss rate that counts as noise on any path, in thousandths.
 const NOISE: u64 = 10;
-/// The highest loss rate that may count as noise, in thousandths, unless a higher one is configured
-/// or measured.
+/// The highest loss rate that can be treated as random, in thousandths. A higher configured or
+/// measured noise level replaces it.
 const NOISE_MAX: u64 = 100;
 
 /// The BBR version 3 congestion controller. Sizes are in bytes, and rates in bytes per second.
@@ -111,7 +113,7 @@ pub struct Bbr {
     initial_cwnd: u64,
     /// The loss rate that counts as noise, in thousandths.
     noise: u64,
-    /// The estimator of random loss, if the noise level is also measured.
+    /// Measures the path's random loss. It is `None` if only the fixed level in `noise` applies.
     random_loss: Option<Box<RandomLoss>>,
     by_the_draft: bool,
     random: Random,
@@ -131,7 +133,8 @@ pub struct Bbr {
     /// The state saved before the losses that the current ACK or timeout revealed.
     before_event: Option<Undo>,
     drain_start_round: u64,
-    /// Whether the last loss round ended in Down, so that the next may still see the probe's queue.
+    /// Whether the last loss round ended in Down. If so, the following round may still see the
+    /// queue that the last bandwidth probe built.
     was_draining: bool,
     /// The smaller of `max_bw` and `bw_shortterm`.
     bw: u64,
@@ -383,8 +386,8 @@ impl Bbr {
         self.min_rtt.update(rs.now, rs.rtt);
     }
 
-    /// Classifies the losses of the round that is ending. Outside ProbeBW and ProbeRTT the path is
-    /// not known well enough, so they count as congestion.
+    /// Classifies the losses of the round that is ending. Outside ProbeBW and ProbeRTT, all losses
+    /// count as congestion, because too little is known about the path.
     fn classify_losses(&mut self) -> LossClass {
         let is_down = self.state == State::ProbeBwDown;
         let is_draining = std::mem::replace(&mut self.was_draining, is_down) || is_down;
@@ -409,7 +412,8 @@ impl Bbr {
         }
     }
 
-    /// Returns the loss that is not congestion, in thousandths. A measured rate gets a margin.
+    /// Returns the loss rate that does not count as congestion, in thousandths. It is the
+    /// configured level or 1.5 times the measured random loss, whichever is higher.
     fn noise(&self) -> u64 {
         let measured = self.random_loss.as_ref().map_or(0, |it| it.per_mille());
         self.noise.max(measured + measured / 2)

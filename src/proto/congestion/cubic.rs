@@ -48,7 +48,8 @@ const CONVERGENCE: Fraction = (85, 100);
 /// The growth of `W_est` in datagrams per round trip, 3 (1 - beta) / (1 + beta). It gives the same
 /// average window as Reno (RFC 9438 s4.3).
 const ALPHA: Fraction = (9, 17);
-/// The growth of `W_est` once it has reached the window before the reduction.
+/// The growth of `W_est` in datagrams per round trip, once `W_est` has regained the window from
+/// before the reduction.
 const ALPHA_LATER: Fraction = (1, 1);
 
 /// The CUBIC congestion controller. All sizes are in bytes.
@@ -68,8 +69,8 @@ const ALPHA_LATER: Fraction = (1, 1);
 pub struct Cubic {
     mtu: u16,
     current: WindowState,
-    /// The HyStart++ state. It is allocated once the RTT is long enough, and freed when the first
-    /// slow start ends.
+    /// The HyStart++ state. It is allocated once the RTT is long enough for HyStart++ to apply, and
+    /// freed when the first slow start ends.
     hystart: Option<Box<HyStart>>,
     rounds: Rounds,
     flight: Flight,
@@ -100,7 +101,8 @@ struct Stage {
     curve: Curve,
     /// The start of the stage, shifted forward by idle and application-limited time.
     began: Time,
-    /// The time of the last ACK, up to which application-limited time has been excluded.
+    /// The time of the last ACK. Application-limited time before it is already excluded from the
+    /// curve.
     counted: Time,
     /// The window that NewReno would have (`W_est`).
     reno: FixedBytes,
@@ -134,13 +136,14 @@ impl Cubic {
     /// Grows the window by the acknowledged bytes, up to `ssthresh`, and returns the bytes left
     /// over.
     fn slow_start(&mut self, sample: &AckSample, begins_round: bool) -> u64 {
-        // HyStart++ applies only to the first slow start. Later ones have `ssthresh` (RFC 9406
-        // s4.3).
+        // HyStart++ applies only to the first slow start. Later slow starts end at a known
+        // `ssthresh` (RFC 9406 s4.3).
         let decision = if self.current.ssthresh == u64::MAX && HyStart::is_applicable(sample) {
             let hystart = self.hystart.get_or_insert_default();
             hystart.on_ack(sample, begins_round)
         } else {
-            // Reset in place: an RTT near the threshold would otherwise allocate at each crossing.
+            // Reset the state without freeing it. Otherwise an RTT that hovers around the minimum
+            // for HyStart++ would cause an allocation at each crossing.
             if let Some(hystart) = &mut self.hystart {
                 **hystart = HyStart::default();
             }
@@ -215,12 +218,12 @@ impl Cubic {
         }
     }
 
-    /// Reduces the window to the fraction `left` of the part that was in use.
+    /// Sets the window to the bytes of it that were in use, multiplied by the fraction `left`.
     fn reduce(&mut self, event: &Congested, left: Fraction) {
         let used = self.flight.used(self.cwnd(), event);
         // Fast convergence lowers only `W_max`, to release bandwidth to new flows (RFC 9438 s4.7).
-        // The curve stays within a datagram of `W_max` for seconds, so a smaller shortfall does not
-        // trigger it.
+        // The curve stays within a datagram of `W_max` for seconds, so fast convergence applies
+        // only if the window fell short of `W_max` by more than a datagram.
         let has_shrunk = used.saturating_add(self.mtu.into()) < self.current.w_max;
         self.current.w_max = if has_shrunk {
             fraction_of(used, CONVERGENCE)
@@ -245,7 +248,8 @@ impl Controller for Cubic {
         true
     }
 
-    // A wrapper that forwards only the old name must get the same result.
+    // A controller that wraps this one may forward only this deprecated method, so it must agree
+    // with `responds_to_ecn`.
     fn answers_marks(&self) -> bool {
         self.responds_to_ecn()
     }
@@ -339,8 +343,9 @@ impl Controller for Cubic {
     /// After the first reduction, paces by the minimum RTT instead of the smoothed RTT, but no
     /// faster than in slow start.
     ///
-    /// A flow that sends more smoothly than its ACKs arrive slips through a full queue, and leaves
-    /// the losses to unpaced flows. It would take 60% of a link shared with the kernel's CUBIC.
+    /// With the smoothed RTT, this flow would send more smoothly than its ACKs arrive. Its packets
+    /// would slip through a full queue while unpaced flows took the losses, and it would take 60%
+    /// of a link shared with the kernel's CUBIC.
     fn pacing_rate(&self, srtt: Duration) -> u64 {
         let min_rtt = self.min_rtt.filter(|_| self.has_reduced);
         let unqueued = min_rtt.map_or(srtt, |min_rtt| min_rtt.min(srtt));

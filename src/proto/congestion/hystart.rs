@@ -7,9 +7,9 @@
 //! queue is then certain, and even a deep buffer would overflow within five rounds.
 //!
 //! Packets are paced, so the RFC's limit L on growth per ACK is infinite. Pacing also allows a
-//! decision in mid-round: a paced flight queues only once it exceeds the path's bandwidth, so the
-//! RTT rises within the round. Eight consecutive high samples give the same signal as the next
-//! round's minimum would, at half the window.
+//! decision in mid-round. Paced packets queue only once their rate exceeds the path's bandwidth, so
+//! the RTT rises within the round. Eight consecutive high samples then start CSS. Waiting for the
+//! next round's minimum would give the same signal only after the window had doubled.
 
 mod run;
 
@@ -26,9 +26,9 @@ const GROWTH_MIN: Duration = Duration::from_millis(4);
 const GROWTH_MAX: Duration = Duration::from_millis(16);
 /// Between these bounds, the threshold is the last round's RTT divided by this (MIN_RTT_DIVISOR).
 const GROWTH_DIVISOR: u32 = 8;
-/// A single sample is high if it exceeds the last round's RTT by that RTT divided by this. The
-/// margin is wide because slow start paces at two windows per RTT, so even a flight that fits the
-/// path queues briefly. At an RTT of 200 ms, that delay exceeds [`GROWTH_MAX`].
+/// A single sample is high if it exceeds the last round's RTT by `RTT / LONG_DIVISOR`. The margin
+/// is wide because slow start paces at two windows per RTT, so even a flight that fits the path
+/// queues briefly. At an RTT of 200 ms, that queuing delay exceeds [`GROWTH_MAX`].
 const LONG_DIVISOR: u32 = 4;
 /// The RTT samples needed to evaluate a round (N_RTT_SAMPLE).
 const SAMPLES_MIN: u32 = 8;
@@ -64,7 +64,8 @@ struct Conservative {
     rounds: u32,
     /// The bytes in flight when the RTT rose, which is where the queue began.
     flight: u64,
-    /// Acknowledged bytes left over from dividing the growth, which carry over to the next ACK.
+    /// The remainder from dividing acknowledged bytes by [`CONSERVATIVE_DIVISOR`]. It carries over
+    /// to the next ACK.
     credit: u64,
 }
 
@@ -197,9 +198,10 @@ fn shorter(least: Option<Duration>, rtt: Duration) -> Duration {
 
 /// Returns the window with which to leave slow start.
 ///
-/// It is `flight`, at which the RTT began to rise, because the window has multiplied since then. If
-/// other traffic caused the delay, the measured bandwidth-delay product may be larger, and is used
-/// instead.
+/// `flight` is the bytes in flight when the RTT began to rise, which estimates what the path holds
+/// without a queue. The current window is too large, because it has kept growing since then. If
+/// other traffic caused the rise, `flight` may be too small, so the result is at least the measured
+/// bandwidth-delay product.
 fn path_bytes(sample: &AckSample, flight: u64) -> u64 {
     let rate = sample.rate.and_then(|rate| rate.rate).unwrap_or(0);
     let product = u128::from(rate) * sample.min_rtt.as_nanos() / 1_000_000_000;
@@ -343,7 +345,8 @@ mod tests {
         assert_eq!((hystart.last_round, hystart.samples), (Some(ms(40)), 1));
     }
 
-    /// In neqo #3506, samples from before conservative slow start ended it at once.
+    /// In neqo #3506, conservative slow start ended at once because of RTT samples taken before it
+    /// began.
     #[test]
     fn conservative_slow_start_ignores_earlier_samples() {
         let mut hystart = conservative(ms(40), ms(50));
@@ -387,8 +390,8 @@ mod tests {
         assert_eq!(decision, Decision::Leave(77_000));
     }
 
-    /// Returns whether slow start ends after the first round of CSS and one more round of `samples`
-    /// RTTs, the lowest being `least` ms.
+    /// Returns whether slow start ends after the first round of CSS and one more round. That round
+    /// has `samples` RTT samples, the lowest being `least` ms. `path` is the minimum RTT in ms.
     fn ends_after(path: u64, least: u64, samples: u64) -> bool {
         let at = |millis| AckSample {
             min_rtt: ms(path),

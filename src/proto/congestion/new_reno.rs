@@ -11,8 +11,8 @@ use crate::time::Time;
 
 /// The tenths of the window that remain after a loss (RFC 5681 s3.1).
 const AFTER_LOSS: u64 = 5;
-/// The tenths that remain after a CE mark. They are more because routers mark while their queues
-/// are still short (RFC 8511 s3.1).
+/// The tenths of the window that remain after a CE mark. More remains than after a loss, because
+/// routers mark while their queues are still short (RFC 8511 s3.1).
 const AFTER_MARK: u64 = 8;
 
 /// The NewReno congestion controller. All sizes are in bytes.
@@ -89,7 +89,7 @@ impl NewReno {
         current.credit = credit % datagrams;
     }
 
-    /// Reduces the window to `tenths` tenths of the part that was in use.
+    /// Sets the window to the bytes of it that were in use, multiplied by `tenths / 10`.
     fn reduce(&mut self, event: &Congested, tenths: u64) {
         let used = self.flight.used(self.current.cwnd, event);
         let left = used / 10 * tenths + used % 10 * tenths / 10;
@@ -107,7 +107,8 @@ impl Controller for NewReno {
         true
     }
 
-    // A wrapper that forwards only the old name must get the same result.
+    // A controller that wraps this one may forward only this deprecated method, so it must agree
+    // with `responds_to_ecn`.
     fn answers_marks(&self) -> bool {
         self.responds_to_ecn()
     }

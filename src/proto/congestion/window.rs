@@ -53,18 +53,18 @@ impl Flight {
 
     /// Returns the part of `cwnd` that was in use, from which a reduction starts.
     ///
-    /// The unused part was never validated against the path (RFC 9438 s4.6, RFC 7661 s4.4.1). The
-    /// flight at the event alone would be too low, because the ACK that reveals a loss has just
-    /// drained it.
+    /// The unused part was never validated against the path (RFC 9438 s4.6, RFC 7661 s4.4.1). Usage
+    /// is the peak bytes in flight over the last two rounds. The value in `event` alone would be
+    /// too low, because the ACK that reveals a loss has just removed packets from flight.
     pub(super) fn used(&self, cwnd: u64, event: &Congested) -> u64 {
         let most = self.current.max(self.previous).max(event.inflight);
         most.min(cwnd)
     }
 }
 
-/// Returns the pacing rate in bytes per second: two windows per RTT while the window `doubles`, and
-/// otherwise 1.25. This spreads the window over the RTT without limiting throughput (RFC 9002
-/// s7.7).
+/// Returns the pacing rate in bytes per second: two windows per RTT if `doubles` is set, as in slow
+/// start, and otherwise 1.25 windows. This spreads the window over the RTT without limiting
+/// throughput (RFC 9002 s7.7).
 pub(super) fn pacing_rate(cwnd: u64, doubles: bool, srtt: Duration) -> u64 {
     let quarters: u128 = if doubles { 8 } else { 5 };
     let bytes = u128::from(cwnd) * quarters * 1_000_000_000 / 4;

@@ -31,7 +31,7 @@ struct NewlyAcked {
     bytes: u64,
     /// The part of `bytes` that may grow the window.
     growth: u64,
-    /// Whether this ACK proves the last loss of the recovery period spurious, like all the others.
+    /// Whether, with this ACK, every loss of the recovery period has proved spurious.
     all_spurious: bool,
     /// Packets on the current path that were sent with ECT(0).
     marked: u64,
@@ -122,15 +122,15 @@ impl Recovery {
         Ok(())
     }
 
-    /// Returns whether the driver has missed a deadline by more than a PTO. The process was then
-    /// probably suspended, and an RTT sample would include the time that the ACK spent in the
-    /// socket buffer.
+    /// Returns whether the event loop has missed the recovery deadline by more than a PTO. The
+    /// process was then probably suspended, and an RTT sample would include the time that the ACK
+    /// spent in the socket buffer.
     fn was_suspended(&self, now: Time) -> bool {
         self.deadline().is_some_and(|due| due.at + self.pto() < now)
     }
 
-    /// Returns whether the ACK delay is so long that this must repeat an earlier ACK that was lost,
-    /// and was elicited by a probe timeout on either side.
+    /// Returns whether the ACK delay is so long that this ACK must be a repeat of a lost ACK. The
+    /// peer sends such a repeat after a probe timeout on either side.
     ///
     /// An RTT sample would then measure the outage. RFC 9002 s5.3 subtracts at most the peer's
     /// maximum ACK delay, so a one-minute outage would raise the PTO above a minute. A delay of up

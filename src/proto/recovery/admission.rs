@@ -9,15 +9,15 @@ use crate::time::Time;
 
 /// Pacing is off below this RTT, where a timer would cost more than it gains.
 const PACED_RTT_MIN: Duration = Duration::from_micros(250);
-/// Until a path has delivered this many bytes, it is paced faster than the controller asks. No rate
-/// is known yet, and a short transfer consists only of these first flights. Spreading each over
-/// half an RTT would delay it by that much.
+/// A path's first flights last until it has delivered this many bytes. They are paced faster than
+/// the controller asks, because no rate is known yet and a short transfer consists only of these
+/// flights. Spreading each flight over half an RTT would delay it by that much.
 const FIRST_FLIGHTS: u64 = 64 << 10;
 /// The pacing rate multiplier for the first flights. The window and the ACK clock still limit them.
 const FIRST_GAIN: u64 = 2;
 /// The first flights are not paced at all if at most this many bytes are queued or in flight. As in
-/// a kernel without pacing, the ACKs of one flight clock the next, and no later flight suffers from
-/// the queue.
+/// a kernel without pacing, the ACKs of one flight clock out the next. The bursts may build a
+/// queue, but such a short transfer has no later flight for the queue to delay.
 const SHORT_TRANSFER_BYTES: u64 = 128 << 10;
 
 impl Recovery {

@@ -31,8 +31,8 @@ impl Recovery {
         self.reduction = is_clocked.then(|| Reduction::new(self.controller.cwnd(), flight, mtu));
     }
 
-    /// Updates PRR for an ACK of `delivered` bytes. `largest` is its newest packet, and `is_clean`
-    /// means that it revealed no loss.
+    /// Updates PRR for an ACK of `delivered` bytes. `largest` is the newest packet acknowledged,
+    /// and `is_clean` means that the ACK revealed no loss.
     ///
     /// An ACK is safe if it reveals no loss and acknowledges a packet sent since the reduction.
     /// Like an advance of SND.UNA in TCP, this shows that retransmissions get through (RFC 9937 s6,
@@ -82,7 +82,8 @@ impl Recovery {
         }
     }
 
-    /// Retires the skipped number once it no longer affects loss detection, and schedules the next.
+    /// Retires the last skipped packet number once it no longer affects loss detection, and
+    /// schedules the next skip.
     pub(super) fn retire_skipped_number(&mut self) {
         let window = self.window_packets();
         let oldest = self.sent.oldest_tracked();

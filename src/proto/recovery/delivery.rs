@@ -11,10 +11,11 @@
 //!   acknowledged         first's .......................... newest's   ack_elapsed
 //! ```
 //!
-//! A sample underestimates the path if it spans a gap, in which the application had nothing to
-//! send. Packets sent after a gap are marked application-limited until one of them is acknowledged.
-//! The draft records the end of the gap in bytes delivered, which must be corrected for every loss.
-//! This module uses a packet number, which needs no correction.
+//! A gap is a time in which the application had nothing to send. A sample that spans a gap
+//! underestimates the path's rate. Packets sent after a gap are therefore marked
+//! application-limited until one of them is acknowledged. The draft records the end of the gap in
+//! bytes delivered, which must be corrected for every loss. This module uses a packet number, which
+//! needs no correction.
 
 use std::time::Duration;
 
@@ -38,12 +39,12 @@ pub(super) struct Delivery {
     delivered_at: Time,
     /// When the newest acknowledged packet was sent.
     first_sent_at: Time,
-    /// The time since which sending has been allowed, but the application has had no data.
+    /// When the sender began to be allowed to send while the application had no data.
     unused_from: Option<Time>,
     /// Whether data is waiting for the pacer.
     is_pacing: bool,
-    /// The first packet after the latest gap. It is cleared when that packet or a later one is
-    /// acknowledged.
+    /// The first packet sent after the application last ran out of data. It is cleared when that
+    /// packet or a later one is acknowledged.
     after_gap: Option<PacketNumber>,
     /// The latest rate that was not application-limited, in bytes per second.
     latest: Option<u64>,

@@ -35,7 +35,8 @@ struct LossTally {
     first_new: Option<PacketNumber>,
     /// The losses that belong to the new recovery period, or to the current one if none starts.
     in_period: u32,
-    /// The first lost retransmission that was sent too early to start a recovery period.
+    /// The first lost retransmission that was sent before the last reduction could take effect.
+    /// Such an early loss does not start a new recovery period.
     early: Option<PacketNumber>,
     too_early: u32,
 }
@@ -54,8 +55,8 @@ impl LossTally {
         self.in_period += 1;
     }
 
-    /// On persistent congestion, lets early retransmissions start a recovery period too, so that
-    /// the window collapse can be undone.
+    /// On persistent congestion, lets even the lost retransmissions counted in `too_early` start a
+    /// recovery period. Without a period, the window collapse could not be undone.
     fn with_persistence(self, persistent: bool) -> Self {
         if !persistent || self.first_new.is_some() || self.early.is_none() {
             return self;
@@ -110,8 +111,8 @@ impl Recovery {
         )
     }
 
-    /// Returns and resets the count of lost packets above `DATAGRAM_FLOOR` but within
-    /// `DATAGRAM_MIN` bytes. Their loss may indicate an unusually small path MTU.
+    /// Returns and resets the count of lost packets that were larger than `DATAGRAM_FLOOR` and at
+    /// most `DATAGRAM_MIN` bytes. Their loss may indicate an unusually small path MTU.
     pub(crate) fn take_lost_above_floor(&mut self) -> u8 {
         std::mem::take(&mut self.lost_above_floor)
     }
@@ -272,8 +273,8 @@ impl Recovery {
     }
 }
 
-/// Clears the MTU probe size of a packet from an earlier path, because its result does not apply to
-/// the current one.
+/// Clears `mtu_probe` if the packet was sent on an earlier path, because the probe's result does
+/// not apply to the current path.
 pub(super) fn drop_stale_mtu_probe(contents: Contents, is_current_path: bool) -> Contents {
     Contents {
         mtu_probe: contents.mtu_probe.filter(|_| is_current_path),

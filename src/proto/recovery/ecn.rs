@@ -29,12 +29,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::wire::{EcnCounts, PacketNumber};
 
-/// The number of packets that a test marks. Losing this many in a row is not considered chance (RFC
-/// 9000 A.4).
+/// The number of packets marked ECT(0) to test a path. Losing this many in a row is not considered
+/// chance (RFC 9000 A.4).
 const TEST_PACKETS: u8 = 10;
-/// ECN is disabled after this many consecutive CE marks at the minimum window, which is about
+/// ECN is disabled after this many consecutive CE marks at the minimum window, which takes about
 /// thirty round trips. The sender cannot slow down further, so a router that is really this
-/// congested must drop its packets.
+/// congested must drop packets instead of marking them.
 const CE_AT_MIN_WINDOW_MAX: u8 = 64;
 
 /// The state of ECN validation on a path.
@@ -102,7 +102,8 @@ pub struct EcnValidation {
     from: PacketNumber,
     /// Marked packets lost since a marked packet was last acknowledged.
     lost_in_row: u8,
-    /// CE marks counted on this path. It matters only until a packet arrives with ECT(0).
+    /// CE marks counted on this path, to detect a path that sets CE on every packet. The count is
+    /// ignored once a packet has arrived with ECT(0).
     congested: u8,
     /// Whether any packet on this path arrived with ECT(0) intact.
     saw_ect0: bool,
@@ -177,7 +178,8 @@ impl EcnValidation {
             }
             EcnState::Testing | EcnState::Capable if report.newly_acked == 0 => 0,
             EcnState::Testing if !report.is_newest => {
-                // Marked packets arrive, but this ACK's counts may be stale. Test with new packets.
+                // Marked packets are getting through, but this ACK may be reordered and its counts
+                // stale. Repeat the test with new packets.
                 self.start(report.next);
                 0
             }

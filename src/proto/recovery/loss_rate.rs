@@ -4,13 +4,16 @@ use serde::{Deserialize, Serialize};
 
 use super::Contents;
 
-/// Both counts are halved at this many packets.
+/// The counts of lost and total packets are both halved when the total reaches this.
 const MEMORY: u16 = 1_024;
-/// The smallest divisor of the rate, so that one early loss does not look like a high rate.
+/// The loss count is divided by at least this many packets, so that one early loss does not look
+/// like a high rate.
 const PACKETS_MIN: u16 = 32;
-/// The estimate is reset after a run without loss in which it predicts this many losses.
+/// The estimate is reset after a loss-free run so long that the estimate predicted more than this
+/// many losses in it.
 const MISSED_MAX: u32 = 32;
-/// FEC repair packets may be lost at twice the overall rate, plus this many to allow for chance.
+/// FEC is considered useless if its repair packets are lost at more than twice the overall rate.
+/// This many extra losses are allowed for chance.
 const REPAIRS_MARGIN: u32 = 4;
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -43,7 +46,8 @@ impl LossRate {
         self.count(contents, 1);
     }
 
-    /// Halves the estimate after a loss with a standing queue, which FEC would only make longer.
+    /// Halves the estimate after a loss that came with a standing queue, because FEC packets would
+    /// only lengthen the queue.
     pub(super) fn on_congestion(&mut self) {
         self.all.lost /= 2;
         self.repairs.lost /= 2;
@@ -73,7 +77,8 @@ impl LossRate {
             return None;
         }
         let rate = f64::from(self.all.lost) / f64::from(self.all.packets.max(PACKETS_MIN));
-        // Repair packets end a burst, so they are the first that a policer or a small buffer drops.
+        // Repair packets come last in a burst, so a policer or a small buffer drops them first. If
+        // they are lost far more often than other packets, FEC cannot help.
         let plausible = 2.0 * rate * f64::from(self.repairs.packets) + f64::from(REPAIRS_MARGIN);
         (f64::from(self.repairs.lost) <= plausible).then_some(rate)
     }

@@ -6,7 +6,8 @@ use std::time::Duration;
 use super::Recovery;
 use crate::congestion::{Algorithm, Bbr, Congestion};
 
-/// Below this RTT, CUBIC reaches a high rate even with the small window that random loss allows.
+/// No switch is made below this RTT, where CUBIC reaches a high rate even with the small window
+/// that random loss allows.
 const RTT_MIN: Duration = Duration::from_micros(250);
 /// The score at which BBR takes over. Each recovery period without a queue adds one.
 const SCORE_MAX: u8 = 16;
@@ -24,7 +25,8 @@ impl Recovery {
         else {
             return;
         };
-        // In an incast, even the smallest RTT includes a full queue.
+        // When many senders overload one link (incast), even the minimum RTT includes a full queue.
+        // The RTT then cannot reveal the queue, so use the loss rate.
         let is_overloaded = self.counts.lost > self.counts.sent / 12;
         self.lossy_score = match min_rtt >= RTT_MIN && srtt < min_rtt * 6 / 5 && !is_overloaded {
             true => self.lossy_score + 1,

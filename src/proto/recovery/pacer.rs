@@ -13,29 +13,31 @@ use crate::congestion::initial_window;
 use crate::limits::{BATCH_BYTES_MAX, BURST_SEGMENTS};
 use crate::time::Time;
 
-/// The bucket holds this much time at the pacing rate, so a wakeup this late loses no credit.
+/// The bucket holds the bytes sent in this time at the pacing rate, so a wakeup this late loses no
+/// credit.
 const BURST_NANOS: u64 = 2_000_000;
 /// The largest bucket, unless a quantum plus one datagram is larger.
 const BURST_BYTES_MAX: u64 = 256 << 10;
 /// While data waits only for the pacer, credit keeps accruing for this long after a quantum is
 /// ready.
 ///
-/// Timers fire this late with a coarse clock (15.6 ms) or on a busy machine. With a 2 ms bucket, a
-/// wakeup that is 8 ms late would lose three quarters of the rate. A rate-based controller would
-/// mistake that for the path's rate, and lower its estimate repeatedly.
+/// Timers can fire this late with a coarse clock (15.6 ms) or on a busy machine. With only the 2 ms
+/// bucket, a wakeup that is 8 ms late would lose three quarters of the rate. A rate-based
+/// controller would mistake the reduced rate for the path's, and lower its estimate repeatedly.
 const LATE_NANOS: u64 = 16_000_000;
-/// A quantum is this much time at the pacing rate, which gives two wakeups per bucket.
+/// A quantum is the bytes sent in this time at the pacing rate, which is half a bucket.
 const QUANTUM_NANOS: u64 = 1_000_000;
 /// Below this rate (100 Mbit/s), quanta are kept short, because rate-limiting routers drop the tail
 /// of a longer burst.
 const FAST_RATE: u64 = 12_500_000;
 /// The most datagrams in a quantum below [`FAST_RATE`].
 const SLOW_QUANTUM_DATAGRAMS: u64 = 8;
-/// The bytes that may be sent between two ACKs without pacing, unless half the window is larger. It
-/// equals a peer's initial receive window.
+/// The bytes that an unpaced sender may send between two ACKs, or half the congestion window if
+/// that is larger. The value equals a peer's initial receive window.
 ///
-/// With a limit of one batch (64 KiB), a two-batch window would never fill, and so never grow. The
-/// peers would alternate one batch and one ACK, each sleeping half the time (1.1 GB/s on loopback).
+/// If the limit were one offload batch (64 KiB), a window of two batches would never fill, and so
+/// never grow. The peers would alternate one batch and one ACK, each sleeping half the time (1.1
+/// GB/s on loopback).
 const UNPACED_BURST: u64 = 256 << 10;
 /// The fewest datagrams in a quantum on a slow path. The bucket holds one datagram more than a
 /// quantum, because every wakeup is slightly late and would otherwise lose credit.
@@ -109,9 +111,9 @@ impl Pacer {
         pacer
     }
 
-    /// Limits bursts to `datagrams`, if that is below the default of 44, which is a whole batch.
-    /// The limit applies to the quantum, the bucket and the first burst, even if late wakeups then
-    /// lose credit.
+    /// Limits bursts to `datagrams` packets. Only values below the default of 44, a whole offload
+    /// batch, have an effect. The limit applies to the quantum, the bucket and the first burst,
+    /// even if late wakeups then lose credit.
     #[must_use]
     pub fn with_burst_max(mut self, datagrams: u16) -> Self {
         self.burst_max = datagrams.max(1);
@@ -248,8 +250,8 @@ impl Pacer {
         self.exhausted = paced && !last && self.credit < to_credit(self.mtu);
     }
 
-    /// Returns the credit at `now`. It accrues up to the bucket size, but a larger first burst is
-    /// kept.
+    /// Returns the credit at `now`. Credit accrues only up to the bucket size, but the initial
+    /// credit for the first burst is kept even if it is larger.
     fn credit_at(&self, now: Time) -> i64 {
         let full = to_credit(self.bucket_size());
         if self.credit >= full {

@@ -1,5 +1,5 @@
-//! A fast path for a run of consecutive, equal-sized packets. The checks made for the packet before
-//! the run also cover the run.
+//! A fast path for sending a run of consecutive, equal-sized packets. The window and the pacer are
+//! checked once for the whole run instead of for each packet.
 
 use crate::congestion::Sent;
 use crate::time::Time;
@@ -7,9 +7,9 @@ use crate::time::Time;
 use super::{EcnState, Recovery, SentPacket};
 
 impl Recovery {
-    /// Returns how many datagrams of `size` bytes may follow the last one sent, leaving window for
-    /// two more. Returns 0 during ECN testing and PRR, where each packet must be checked
-    /// separately.
+    /// Returns how many datagrams of `size` bytes may follow the last one sent, while leaving room
+    /// in the window for two more. Returns 0 during ECN testing and proportional rate reduction,
+    /// where each packet must be checked separately.
     pub fn room_for_more(&self, now: Time, size: u16) -> u64 {
         if self.reduction.is_some() || self.ecn.state() == EcnState::Testing {
             return 0;

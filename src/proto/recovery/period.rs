@@ -1,5 +1,5 @@
-//! A recovery period and its undo state, which is kept from a window reduction until that is undone
-//! or the next one starts (RFC 9002 s7.3.2, RFC 4015, RFC 9438 s4.9).
+//! A recovery period and its undo state (RFC 9002 s7.3.2, RFC 4015, RFC 9438 s4.9). The state is
+//! kept from a window reduction until the reduction is undone or the next period starts.
 //!
 //! ```text
 //!   lost in earlier periods  | lost in this one | sent since the reduction
@@ -29,8 +29,8 @@ pub(super) struct RecoveryPeriod {
     /// Whether the reduction can be undone: it was caused only by loss, and has not been undone
     /// yet.
     can_undo: bool,
-    /// The first packet sent after recovery ended with an ACK at or above
-    /// `first_after_reduction`, or `NOT_YET`.
+    /// The first packet sent after recovery ended, or `NOT_YET`. Recovery ends when a packet at or
+    /// above `first_after_reduction` is acknowledged.
     first_after_recovery: PacketNumber,
 }
 
@@ -58,8 +58,8 @@ impl RecoveryPeriod {
         }
     }
 
-    /// Returns whether the packet was sent after the last reduction, so that its loss calls for
-    /// another.
+    /// Returns whether the packet was sent after the last window reduction, so that its loss calls
+    /// for a new reduction.
     pub(super) fn is_after_reduction(&self, number: PacketNumber) -> bool {
         number >= self.first_after_reduction
     }
@@ -67,8 +67,8 @@ impl RecoveryPeriod {
     /// Returns whether the packet was sent before any ACK could show the effect of the reduction.
     ///
     /// A retransmission sent that early may meet the same full queue as the original, so its loss
-    /// does not reduce the window again. Kernels also reduce no further until recovery completes.
-    /// Lost new data always counts.
+    /// does not reduce the window again. Kernel TCP also reduces no further until recovery
+    /// completes. The exemption is only for retransmissions, not for new data.
     pub(super) fn is_too_early(&self, number: PacketNumber) -> bool {
         number < self.first_after_recovery
     }

@@ -23,9 +23,9 @@ pub(super) fn timeout(rtt: &RttEstimator, delay: Duration) -> Duration {
 /// The probe timer. It restarts when a packet is sent, newly acknowledged or lost, but not on a
 /// duplicate ACK.
 ///
-/// Sending cannot postpone it indefinitely, because it also runs from the oldest packet in flight
-/// (RFC 6298 s5.1, s5.3). RFC 9002 s6.2.1 restarts it on every packet, so a window of two round
-/// trips would be sent in full before the first probe.
+/// Sending cannot postpone the timer indefinitely, because the deadline is also limited by the send
+/// time of the oldest packet in flight (RFC 6298 s5.1, s5.3). RFC 9002 s6.2.1 has no such limit.
+/// There, a window that takes two round trips to send would be sent in full before the first probe.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct ProbeTimer {
     /// When the timer was last restarted, for any reason.
@@ -46,7 +46,8 @@ impl ProbeTimer {
     }
 
     /// Restarts the timer and resets the backoff for a newly acknowledged packet. The restart is
-    /// backdated by the peer's `ack_delay`, which does not delay the ACKs of later packets.
+    /// backdated by the peer's `ack_delay`, because holding back this ACK does not make the ACKs of
+    /// later packets any later.
     pub(super) fn on_newly_acked(&mut self, now: Time, ack_delay: Duration) {
         let acked_at = now - ack_delay;
         self.armed_at = self.armed_at.max(acked_at);
@@ -54,7 +55,8 @@ impl ProbeTimer {
         self.count = 0;
     }
 
-    /// Restarts the timer with more backoff after it fired, even if no probe can be sent now.
+    /// Restarts the timer after it fired, and increases the backoff, even if no probe can be sent
+    /// now.
     pub(super) fn on_fired(&mut self, now: Time) {
         self.rearm(now);
         self.count = self.count.saturating_add(1);
@@ -206,7 +208,8 @@ mod tests {
         );
     }
 
-    /// A packet sent together with the acknowledged one must not wait for the ACK delay twice.
+    /// The timeout for a packet sent together with the acknowledged packet must not include the ACK
+    /// delay twice.
     #[test]
     fn pto_restart_is_backdated_by_ack_delay() {
         let rtt = rtt_of(40);

@@ -24,11 +24,11 @@ use crate::wire::PacketNumber;
 /// The packet threshold, which applies until the path is known to reorder (RFC 9002 s6.1.1,
 /// kPacketThreshold; RFC 5681 s3.2).
 const PACKET_THRESHOLD: u64 = 3;
-/// The widest window, in quarters of the minimum RTT. A wider one would delay retransmissions too
-/// much.
+/// The widest reordering window, in quarters of the minimum RTT. A wider one would delay
+/// retransmissions too much.
 const QUARTERS_MAX: u32 = 4;
-/// The window is reset after this many recovery periods without a spurious loss (RFC 8985 s6.2,
-/// RACK.reo_wnd_persist).
+/// The reordering window is reset after this many recovery periods without a spurious loss (RFC
+/// 8985 s6.2, RACK.reo_wnd_persist).
 const PERSIST: u8 = 16;
 
 /// The reordering observed on a path.
@@ -36,12 +36,12 @@ const PERSIST: u8 = 16;
 pub(super) struct Reordering {
     /// Whether a reordered packet or a spurious loss has been seen.
     seen: bool,
-    /// The window in quarters of the minimum RTT.
+    /// The reordering window in quarters of the minimum RTT.
     quarters: u32,
-    /// The recovery periods left until the window is reset.
+    /// The recovery periods left until the reordering window is reset.
     persist: u8,
-    /// The first packet sent since the window was last widened. This limits widening to once per
-    /// round trip.
+    /// The first packet sent since the reordering window was last widened. This limits widening to
+    /// once per round trip.
     widened_from: PacketNumber,
 }
 
@@ -70,8 +70,8 @@ impl Reordering {
         self.seen = true;
     }
 
-    /// Widens the window because the loss of `number` was spurious. `next` is the next number to be
-    /// sent.
+    /// Widens the reordering window because the loss of packet `number` was spurious. `next` is the
+    /// next number to be sent.
     pub(super) fn on_spurious(&mut self, number: PacketNumber, next: PacketNumber) {
         self.seen = true;
         self.persist = PERSIST;
@@ -166,7 +166,8 @@ mod tests {
         let mut reordering = Reordering::new(number(0));
         let rtt = rtt_of(ms(80));
         for (round, window) in [(1, 40), (2, 60), (3, 80), (4, 80), (5, 80)] {
-            // Ten spurious losses in one flight of a hundred packets widen the window only once.
+            // Ten spurious losses in one flight of a hundred packets widen the reordering window
+            // only once.
             for n in 0..10 {
                 reordering.on_spurious(number(round * 100 + n), number(round * 100 + 100));
             }

@@ -63,7 +63,8 @@ struct Estimate {
 impl RttEstimator {
     /// Returns whether a queue has been adding more than an eighth to the minimum RTT.
     pub(crate) fn has_standing_queue(&self) -> bool {
-        // Jitter raises the variation along with the mean, and a standing queue only the mean.
+        // Jitter raises both the mean RTT and its variation, but a standing queue raises only the
+        // mean. Subtracting the variation therefore discounts jitter.
         let floor = self
             .spreading()
             .unwrap_or_default()
@@ -73,8 +74,9 @@ impl RttEstimator {
 
     /// Adds an RTT sample, which includes the `ack_delay` that the peer reported.
     ///
-    /// The delay is subtracted, but not below `min_rtt`, which itself uses the raw samples (RFC
-    /// 9002 s5.2, s5.3). The caller must cap the delay at the peer's maximum ACK delay.
+    /// The ACK delay is subtracted from the sample, but never so that the result falls below
+    /// `min_rtt`. `min_rtt` itself uses the unadjusted samples (RFC 9002 s5.2, s5.3). The caller
+    /// must cap the delay at the peer's maximum ACK delay.
     pub fn sample(&mut self, rtt: Duration, ack_delay: Duration) {
         let rtt = rtt.max(RTT_MIN);
         let min_rtt = self.min_filter.take(rtt);
@@ -125,8 +127,8 @@ impl RttEstimator {
     /// Returns the RTT to use for pacing, which is the smaller of the smoothed and the latest RTT,
     /// or `None` before the first sample.
     ///
-    /// While a queue drains, the smoothed RTT lags by several round trips. Pacing by it would delay
-    /// a small window by as much as the queue did.
+    /// While a queue drains, the smoothed RTT stays high for several round trips. Pacing by the
+    /// smoothed RTT would then delay a small window as much as the queue did.
     pub fn spreading(&self) -> Option<Duration> {
         self.estimate
             .map(|estimate| estimate.srtt.min(estimate.latest))
@@ -268,7 +270,8 @@ mod tests {
             rtt.min_rtt().unwrap()
         };
         assert_eq!(take(0, 10), ms(10));
-        // The RTT rises. The old minimum lasts between half a window and a whole one.
+        // The RTT rises. The old minimum stays valid for between half of `MIN_RTT_WINDOW` and all
+        // of it.
         for now in 1..300 {
             assert_eq!(take(now, 50), ms(10), "after {now} s");
         }

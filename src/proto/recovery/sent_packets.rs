@@ -8,9 +8,10 @@
 //! ```
 //!
 //! Invariant: no packet newer than the oldest packet in flight is lost. Losses are declared oldest
-//! first, and the cursor never moves back, so it passes each slot once. An acknowledged slot stores
-//! how many slots to skip, so an ACK that repeats a long range jumps over it. The cost of both
-//! operations thus depends on the packets newly resolved, not on the number in flight.
+//! first, so a cursor at the oldest packet in flight only moves forward and passes each slot once.
+//! An acknowledged slot stores how many slots to skip, so an ACK that repeats a long range jumps
+//! over that range. The cost of loss detection and of ACK processing thus depends on the packets
+//! newly lost or acknowledged, not on the number in flight.
 //!
 //! Packets sent together share one send time and delivery state. Packets declared lost together
 //! share one loss time.
@@ -31,11 +32,12 @@ pub(super) use batches::Mark;
 
 pub use batches::Snapshot;
 
-/// The capacity that an empty ring keeps until the connection is idle. It covers a loopback window
-/// (1 MiB) of 1,472-byte datagrams, because there the ring empties after every window.
+/// The number of slots that an empty ring keeps allocated until the connection is idle. On loopback
+/// the ring empties after every window, so this covers a 1 MiB window of 1,472-byte datagrams
+/// without reallocating.
 const SLOTS_KEPT: usize = 1_024;
-/// With nothing in flight, remembered losses are dropped if they keep more than this many slots
-/// alive.
+/// With nothing in flight, lost packets are forgotten early if remembering them keeps more than
+/// this many slots in the ring.
 const IDLE_SLOTS_MAX: usize = 256;
 
 /// The packets that are in flight or were recently declared lost.
@@ -308,7 +310,7 @@ impl SentPackets {
     }
 
     /// Forgets the packets that were declared lost at or before the time that `declared` returns.
-    /// It is called only if a lost packet is remembered.
+    /// `declared` is called only if a lost packet is remembered.
     pub fn forget_lost(&mut self, declared: impl FnOnce() -> Time) {
         let Some(Slot::Tracked(Record { lost: true, .. })) = self.slots.front() else {
             return;
@@ -324,8 +326,8 @@ impl SentPackets {
         self.trim();
     }
 
-    /// Clears the ring and frees its memory if nothing is in flight and remembered losses keep many
-    /// slots alive.
+    /// Clears the ring and frees its memory if nothing is in flight but old lost packets still keep
+    /// more than `IDLE_SLOTS_MAX` slots in it.
     pub fn quiet(&mut self) {
         if self.in_flight == 0 && self.slots.len() > IDLE_SLOTS_MAX {
             self.clear();
@@ -356,8 +358,8 @@ impl SentPackets {
         self.slots.capacity() * size_of::<Slot>() + losses + self.batches.memory()
     }
 
-    /// Moves the cursor to the oldest packet in flight after a slot was resolved, and trims the
-    /// ring.
+    /// Moves the cursor `resolved` to the oldest packet in flight after a packet was acknowledged
+    /// or lost, and trims the ring.
     fn advance_cursor(&mut self) {
         while self.resolved < self.slots.len() && !self.is_in_flight(self.resolved) {
             visit();

@@ -87,12 +87,13 @@ impl Skips {
         (self.state, self.number) = (SkipState::Skipped, number);
     }
 
-    /// Returns the number at which the next skip is due, or `None` until the last skip is retired.
+    /// Returns the number at which the next skip is due, or `None` while the last skipped number
+    /// still affects loss detection.
     fn due(&self) -> Option<PacketNumber> {
         matches!(self.state, SkipState::Due).then_some(self.number)
     }
 
-    /// Returns the last skipped number, unless it has been retired.
+    /// Returns the last skipped number, while it still affects loss detection.
     pub(super) fn skipped(&self) -> Option<PacketNumber> {
         matches!(self.state, SkipState::Skipped).then_some(self.number)
     }
@@ -107,8 +108,8 @@ impl Skips {
         newest_within.is_some_and(|number| number >= *range.start())
     }
 
-    /// Returns 1 if the last skipped number is not retired and lies between `low` and `high`, and
-    /// otherwise 0.
+    /// Returns 1 if the last skipped number lies between `low` and `high` and still affects loss
+    /// detection, and otherwise 0.
     pub(super) fn between(&self, low: PacketNumber, high: PacketNumber) -> u64 {
         u64::from(
             self.skipped()
@@ -116,9 +117,10 @@ impl Skips {
         )
     }
 
-    /// Retires and returns the skipped number once it is below both `oldest`, the oldest tracked
-    /// packet, and `largest`, the largest acknowledged. It then no longer affects loss detection,
-    /// and the next skip is scheduled for a window of `window` packets starting at `next`.
+    /// Retires and returns the skipped number once it no longer affects loss detection. That is
+    /// when it is below both the oldest tracked packet, `oldest`, and the largest acknowledged
+    /// packet, `largest`. The next skip is then scheduled for a window of `window` packets starting
+    /// at `next`.
     pub(super) fn retire(
         &mut self,
         oldest: PacketNumber,
@@ -136,9 +138,9 @@ impl Skips {
         Some(retired)
     }
 
-    /// Reschedules the next skip if the window has shrunk so much that it is more than two windows
-    /// after `next`. The skip only ever moves closer, so a gradually shrinking window cannot
-    /// postpone it.
+    /// Reschedules the next skip if the window has shrunk so much that the skip is now more than
+    /// two windows after `next`. The skip only ever moves closer, so a gradually shrinking window
+    /// cannot postpone it.
     pub(super) fn on_window(&mut self, next: PacketNumber, window: u64) {
         let furthest = next.plus(span(window).1);
         if self.due().is_some_and(|due| due > furthest) {

@@ -422,8 +422,8 @@ fn packets_sent_before_reduction_do_not_grow_window() {
     assert_eq!(script.cwnd(), 6_000);
 }
 
-/// The first ACK reveals a loss, to which CUBIC responds, and gives the RTT sample that selects
-/// BBR.
+/// The first ACK reveals a loss, so CUBIC starts PRR. The same ACK gives the RTT sample that makes
+/// `Auto` choose BBR.
 #[test]
 fn switching_to_bbr_cancels_prr() {
     let mut script = Script::new();
@@ -447,7 +447,7 @@ fn losses_spanning_three_ptos_are_persistent_congestion() {
     script.ack(at(100) + limit, &[5..=5]);
     assert_eq!(script.lost(), [0, 1, 2]);
     assert_eq!(script.cwnd(), 2_400);
-    // The threshold is half of the six datagrams in flight, not half of the whole window.
+    // `ssthresh` is half of the six datagrams in flight, not half of the whole window.
     assert_eq!(script.recovery.snapshot().ssthresh, 3_600);
 }
 
@@ -515,7 +515,7 @@ fn full_window_blocks_data_but_not_probes() {
         assert_eq!(may(&script, MTU, DATA), Admission::Send);
         script.send(at(0), 1);
     }
-    // 400 bytes are left.
+    // The congestion window has 400 bytes of room left.
     assert_eq!(may(&script, 401, DATA), Admission::AwaitAck);
     assert_eq!(may(&script, MTU, SendClass::Probe), Admission::Send);
     script.send(at(0), 1);
@@ -720,7 +720,8 @@ fn process_suspension_gives_no_rtt_sample() {
     );
 }
 
-/// If an outage drops the first ACK, a later repeat measures the outage instead of the RTT.
+/// If an outage drops an ACK, a later repeat of that ACK would measure the outage instead of the
+/// RTT.
 #[test]
 fn ack_delay_above_pto_gives_no_rtt_sample() {
     let pto = Script::with_rtt(30).recovery.pto();

@@ -95,11 +95,12 @@ pub struct Outcome {
 pub enum SendClass {
     /// Stream data, which is subject to the congestion window and pacing.
     Data {
-        /// The bytes queued for sending, including this packet's. If they are less than a quantum,
-        /// the pacer does not wait for a whole one.
+        /// The bytes queued for sending, including this packet's. If they are less than the pacer's
+        /// burst size (its quantum), the pacer waits only for enough credit to send them.
         waiting: u64,
     },
-    /// A probe or control packet. It is exempt from the window and pacing, but is charged to both.
+    /// A probe or control packet. Neither the congestion window nor the pacer delays it, but its
+    /// bytes count against both.
     Probe,
 }
 

@@ -5,9 +5,10 @@
 //!   begin_batch   on_sent on_sent on_sent    unsend(2)
 //!   checkpoint -> 1       2       3      ==> restore the checkpoint, then replay 1
 //! ```
-//! Each batch keeps a checkpoint of the little state that sending changes, and the arguments of
-//! each `on_sent`. The controller is notified of packets only once they have definitely been sent,
-//! but before any later event, so it needs no rollback.
+//! Each batch keeps a checkpoint of the small amount of state that sending changes, and the
+//! arguments of each `on_sent`. The congestion controller needs no rollback, because it is notified
+//! of packets only once they have definitely been sent. That notification still precedes any later
+//! event.
 
 use crate::congestion::{Controller, Sent};
 use crate::time::Time;
@@ -97,9 +98,9 @@ impl Recovery {
         self.pending = Some(pending);
     }
 
-    /// Returns true only the first time that it is called for the idle period that began at
-    /// `since`. This restarts the controller only once, even if the packet that ends the period is
-    /// rolled back.
+    /// Returns true only on the first call for the idle period that began at `since`. The
+    /// controller thus restarts only once, even if the packet that ends the period is rolled back
+    /// and sent again.
     pub(super) fn is_new_idle_period(&mut self, since: Time) -> bool {
         let pending = self.pending.get_or_insert_default();
         pending.reported_idle.replace(since) != Some(since)

@@ -6,18 +6,18 @@ use super::{Bbr, Rs, State};
 
 use std::time::Duration;
 
-/// The percentage of the rate that is left after `PacingMarginPercent`. The margin lets a queue
-/// drain over time.
+/// The flow paces at this percentage of the computed rate, so that a queue drains over time (100
+/// minus `PacingMarginPercent`).
 const PACING_MARGIN: u64 = 99;
 /// The RTT that is assumed before the first sample.
 const NOMINAL_RTT: Duration = Duration::from_millis(1);
-/// A send quantum is this much time at the pacing rate.
+/// A send quantum is the bytes sent in this time at the pacing rate.
 const QUANTUM_TIME: Duration = Duration::from_millis(1);
 /// The largest send quantum in bytes.
 const QUANTUM_MAX: u64 = 64 << 10;
 const QUANTUM_DATAGRAMS_MIN: u64 = 2;
-/// The quanta that the two hosts hold: one is queued, one is being segmented, and one is waiting to
-/// be acknowledged.
+/// The number of send quanta held inside the two hosts: one is queued, one is being segmented, and
+/// one is waiting to be acknowledged.
 const OFFLOAD_QUANTA: u64 = 3;
 /// The minimum window in datagrams (`MinPipeCwnd`): two in transit and two being acknowledged.
 const MIN_PIPE_DATAGRAMS: u64 = 4;
@@ -62,9 +62,9 @@ impl Bbr {
 
     /// Returns the pacing gain in percent, including the deviations from the draft.
     ///
-    /// Startup spreads its window over half an RTT, as slow start does. The window bounds the
-    /// flight in either case, and the draft's gain would only delay each round's last packets by a
-    /// quarter of an RTT.
+    /// Startup spreads its window over half an RTT, as slow start does. The draft's lower gain
+    /// would not reduce the bytes in flight, which the window bounds. It would only delay each
+    /// round's last packets by a quarter of an RTT.
     fn pacing_gain(&self) -> u64 {
         match self.state {
             State::Startup if !self.by_the_draft => STARTUP_PACING_GAIN,
@@ -135,8 +135,9 @@ impl Bbr {
             State::Startup | State::Drain => UNBOUNDED,
             State::ProbeBwDown if self.by_the_draft => self.long_term.inflight_longterm,
             State::ProbeBwRefill | State::ProbeBwUp => self.long_term.inflight_longterm,
-            // The draft leaves no headroom in Down. But if another flow keeps the queue full, Down
-            // lasts until the next probe, and that flow would never gain capacity.
+            // The draft leaves no headroom in Down. But if a competing flow keeps the queue full,
+            // Down lasts until the next probe. Without headroom here, the competing flow would
+            // never gain capacity.
             State::ProbeBwDown | State::ProbeBwCruise | State::ProbeRtt => {
                 self.inflight_with_headroom()
             }
@@ -147,8 +148,8 @@ impl Bbr {
 
     /// Returns the long-term bound minus the headroom for other flows (`InflightWithHeadroom`).
     ///
-    /// Unlike in the draft, the headroom comes only out of the queue, not out of the BDP or the ACK
-    /// aggregation. Otherwise a lossy path would never be filled.
+    /// Unlike in the draft, headroom never takes the result below the BDP plus the ACK aggregation,
+    /// so it only shortens the queue. Otherwise a lossy path would never be filled.
     pub(super) fn inflight_with_headroom(&self) -> u64 {
         let headroom = self.long_term.with_headroom(self.mtu, self.min_pipe_cwnd());
         if self.by_the_draft {

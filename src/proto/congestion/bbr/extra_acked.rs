@@ -61,7 +61,7 @@ impl ExtraAcked {
         recent.map(|&(_, extra)| extra).max().unwrap_or(0)
     }
 
-    /// Updates the maximum for `round`. A new round overwrites the oldest.
+    /// Updates the maximum for `round`. A new round overwrites the oldest entry in the ring.
     fn record(&mut self, extra: u64, round: u64) {
         if self.maxima[self.next].0 != round {
             self.next = (self.next + 1) % SLOTS;

@@ -9,8 +9,8 @@ use super::arithmetic::percent;
 const GROWTH: u64 = 125;
 /// Rounds without growth after which the pipe is full.
 const ROUNDS: u8 = 3;
-/// Rounds without growth after which the pipe is full if a queue is also seen. The first round
-/// reflects packets sent before the probe, and the second reflects the probe.
+/// Rounds without growth after which the pipe is full, if there is also a queue. Two are needed
+/// because the first round's ACKs are for packets sent before the probe began.
 const ROUNDS_WITH_QUEUE: u8 = 2;
 /// A rate below this percentage of the baseline counts as flat, given that a probe sends at 125%.
 const LEAST_GROWTH: u64 = 110;
@@ -24,7 +24,7 @@ pub(super) struct FullPipe {
     pub(super) full_bw_now: bool,
     full_bw: u64,
     full_bw_count: u8,
-    /// Whether the rate in the last round was below [`LEAST_GROWTH`].
+    /// Whether the last round's rate was below [`LEAST_GROWTH`] percent of the baseline `full_bw`.
     is_flat: bool,
 }
 

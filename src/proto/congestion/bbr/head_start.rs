@@ -15,7 +15,7 @@ use crate::limits::BURST_SEGMENTS;
 /// The size of the first two flights in bytes.
 const ALLOWANCE: u64 = 64_000;
 
-/// The remaining acknowledged bytes for which the window triples.
+/// Counts how many more acknowledged bytes may grow the window at the tripling rate.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct HeadStart {
     left: u64,
@@ -24,8 +24,8 @@ pub(super) struct HeadStart {
 impl HeadStart {
     pub(super) const OVER: Self = HeadStart { left: 0 };
 
-    /// Creates the head start, unless a burst limit is configured. Such a limit implies a small
-    /// buffer on the path, which would overflow before it shows up as delay.
+    /// Creates the head start, which is disabled if a burst limit is configured. Such a limit
+    /// implies a small buffer on the path, which would overflow before its queue shows in the RTT.
     pub(super) fn new(setup: Setup) -> Self {
         if setup.max_burst_segments < BURST_SEGMENTS {
             return HeadStart::OVER;
@@ -33,8 +33,9 @@ impl HeadStart {
         HeadStart { left: ALLOWANCE }
     }
 
-    /// Ends the head start on loss or queuing. It uses the connection's totals instead of BBR's
-    /// own, because they include the handshake RTT and any losses before `Auto` chose BBR.
+    /// Ends the head start on loss or queuing. It uses the connection's minimum RTT and loss total
+    /// instead of BBR's own. Only the connection's values include the handshake RTT and any losses
+    /// before `Auto` chose BBR.
     pub(super) fn on_ack(&mut self, sample: &AckSample) {
         let rtt = sample.rtt.unwrap_or(sample.srtt);
         // A flight that does not fill the window requests no immediate ACK, so its RTT may be long

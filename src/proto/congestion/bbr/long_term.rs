@@ -1,5 +1,5 @@
-//! The long-term bound on the bytes in flight (sections 5.3.3.5 and 5.5.10.2). A probe that loses
-//! too much sets it, and a probe that does not raises it.
+//! The long-term bound on the bytes in flight (sections 5.3.3.5 and 5.5.10.2). The bound is set
+//! when a bandwidth probe loses too many packets, and raised by probes without excess loss.
 
 use serde::{Deserialize, Serialize};
 
@@ -68,8 +68,8 @@ impl LongTerm {
         self.bw_probe_up_rounds = (self.bw_probe_up_rounds + 1).min(DOUBLINGS_MAX);
     }
 
-    /// Raises the bound for `newly_acked` bytes that were acknowledged while it limited the probe.
-    /// Bytes short of a whole step carry over.
+    /// Raises the bound for `newly_acked` bytes, acknowledged while the bound was limiting a probe.
+    /// The bound grows in whole datagrams, and leftover bytes carry over to the next call.
     pub(super) fn grow(&mut self, newly_acked: u64, mtu: u64) {
         self.bw_probe_up_acked = self.bw_probe_up_acked.saturating_add(newly_acked);
         let steps = self.bw_probe_up_acked / self.probe_up_acked_per_inc;
@@ -79,8 +79,8 @@ impl LongTerm {
             .saturating_add(steps.saturating_mul(mtu));
     }
 
-    /// Raises a bound that is set to at least `tx_in_flight`, which the path carried without excess
-    /// loss.
+    /// Raises the bound to at least `tx_in_flight`, a flight that the path carried without excess
+    /// loss. An unset bound stays unset.
     pub(super) fn raise_to(&mut self, tx_in_flight: u64) {
         if self.is_bounded() {
             self.inflight_longterm = self.inflight_longterm.max(tx_in_flight);
@@ -103,15 +103,15 @@ mod tests {
         for _round in 0..5 {
             let before = bound.inflight_longterm;
             bound.raise_slope(100_000, MTU);
-            // The size of these 33 ACKs divides none of the steps.
+            // No growth step is a multiple of this ACK size, so leftover bytes must carry over.
             (0..33).for_each(|_| bound.grow(3_031, MTU));
             growth.push((bound.inflight_longterm - before) / MTU);
         }
         assert_eq!(growth, [1, 2, 4, 8, 16]);
     }
 
-    /// quiche #2308 deducted only one step from an ACK worth several, and so counted the rest
-    /// again.
+    /// In quiche #2308, an ACK worth several growth steps had only one step deducted from the byte
+    /// counter, so the remaining bytes were counted again.
     #[test]
     fn acked_bytes_raise_the_bound_only_once() {
         let mut bound = LongTerm::new();

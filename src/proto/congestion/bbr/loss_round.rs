@@ -1,7 +1,7 @@
 //! Counts losses per round trip (section 5.5.10), and classifies them as noise or congestion.
 //!
 //! A loss round starts when the previous one ends, or at the first loss after a loss-free round.
-//! BBR responds to its losses once, at its end.
+//! BBR responds to a round's losses once, when the round ends.
 
 use std::time::Duration;
 
@@ -12,10 +12,11 @@ use super::arithmetic::part;
 use crate::congestion::LostPacket;
 use crate::wire::PacketNumber;
 
-/// Each round decays the history to 7/8. A small window needs several rounds to distinguish 1% loss
-/// from 10%.
+/// The fraction of the loss history that is kept after each round. With a small window, it takes
+/// several rounds to distinguish 1% loss from 10%.
 const MEMORY: (u64, u64) = (7, 8);
-/// A round has a queue if its RTT exceeds the minimum by more than both this and 5%.
+/// A round has a queue if its lowest RTT exceeds the path's minimum by more than this time and by
+/// more than 5%.
 const QUEUE_MIN: Duration = Duration::from_millis(1);
 
 /// The current loss round, and the loss history.
@@ -27,7 +28,8 @@ pub(super) struct LossRound {
     pub(super) loss_round_start: bool,
     /// The round ends on an ACK of a packet that was sent with at least this many bytes delivered.
     loss_round_delivered: u64,
-    /// Whether a first loss has started a round, whose end the next ACK must set.
+    /// Whether a first loss has just started a round. The next ACK then sets
+    /// `loss_round_delivered`.
     begins: bool,
     /// The number of runs of consecutive lost packets.
     ranges: u32,
@@ -38,11 +40,11 @@ pub(super) struct LossRound {
     marked: bool,
     /// The loss in recent rounds, except those with a CE mark or an unexpected queue.
     recent: History,
-    /// The loss in rounds where the flow's rate cannot have caused it.
+    /// The background loss, taken from rounds whose losses the flow's own rate cannot have caused.
     background: History,
 }
 
-/// Exponentially decayed totals of the bytes lost and of all bytes resolved.
+/// Exponentially decayed totals: the bytes lost, and the bytes either lost or acknowledged.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct History {
     lost: u64,
@@ -165,14 +167,14 @@ impl LossRound {
         }
     }
 
-    /// Returns the loss rate of the rounds in which the flow's rate cannot have caused it, in
-    /// thousandths.
+    /// Returns the background loss rate in thousandths. It covers only rounds whose losses the
+    /// flow's own rate cannot have caused.
     pub(super) fn background_per_mille(&self) -> u64 {
         self.background.per_mille()
     }
 
-    /// Returns whether the losses since the packet of `rs` was sent could be random: the round had
-    /// no queue or CE mark, and the loss is consistent with `noise_max`.
+    /// Returns whether the losses in the rate sample `rs` could be random. That requires a round
+    /// with no queue or CE mark, and no more loss than a random rate of `noise_max` explains.
     pub(super) fn could_be_random(&self, rs: &Rs, context: &LossContext) -> bool {
         let seen = History {
             lost: rs.lost,

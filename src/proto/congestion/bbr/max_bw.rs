@@ -23,7 +23,8 @@ impl MaxBwFilter {
         }
     }
 
-    /// Starts a new cycle, and forgets the samples from before the one that has just ended.
+    /// Starts a new cycle. The maximum of the cycle that just ended is kept, and older samples are
+    /// forgotten.
     pub(super) fn advance(&mut self) {
         // A cycle without samples gives no information, so it must not displace the old maximum.
         if self.current > 0 {

@@ -8,12 +8,12 @@ use crate::time::Time;
 
 /// The time between two runs of ProbeRTT (`ProbeRTTInterval`).
 const PROBE_RTT_INTERVAL: Duration = Duration::from_secs(5);
-/// The minimum interval in round trips. ProbeRTT takes two round trips at half the rate, so this
-/// limits its cost to 5%. The draft has no such limit, and loses a sixth of the throughput at an
-/// RTT of one second.
+/// The minimum time between two runs of ProbeRTT, in round trips. ProbeRTT takes two round trips at
+/// half the rate, so this limits its cost to 5% of the throughput. The draft has no such limit, and
+/// loses a sixth of the throughput at an RTT of one second.
 const PROBE_RTT_ROUNDS: u32 = 20;
-/// The filter length in ProbeRTT intervals (`MinRTTFilterLen`). With two, the last result is still
-/// valid during the next ProbeRTT.
+/// How long a minimum RTT stays valid, in ProbeRTT intervals (`MinRTTFilterLen`). With two
+/// intervals, the result of one ProbeRTT is still valid during the next.
 const MIN_RTT_FILTER_LEN: u32 = 2;
 
 /// An RTT within `min_rtt / EMPTY_QUEUE_DIVISOR` of the minimum shows an empty queue.
@@ -84,9 +84,9 @@ impl MinRtt {
         }
     }
 
-    /// Keeps the minimum from expiring while ProbeRTT is still draining the queue, because every
-    /// sample until then includes that queue. The draft lets it expire, so the estimate keeps
-    /// rising after a bandwidth drop behind a deep queue.
+    /// Keeps the minimum RTT from expiring while ProbeRTT is still draining the queue, because
+    /// every sample until then includes queuing delay. The draft lets the minimum expire, so its
+    /// estimate keeps rising after the bandwidth drops at a bottleneck with a deep queue.
     pub(super) fn keep(&mut self, now: Time) {
         let memory = self.interval().saturating_mul(MIN_RTT_FILTER_LEN);
         if let Some(min) = &mut self.min {

@@ -15,14 +15,15 @@ use super::{Bbr, Rs, State};
 use crate::congestion::LostPacket;
 use crate::time::Time;
 
-/// The most round trips between probes. One is subtracted at random half of the time.
+/// The most round trips between probes. Half of the time, at random, the wait is one round shorter.
 const RENO_ROUNDS_MAX: u64 = 63;
 /// The shortest time-based wait between probes. Up to one second is added at random.
 const PROBE_WAIT_MIN: Duration = Duration::from_secs(2);
 const PROBE_WAIT_RANDOM_NANOS: u64 = 1_000_000_000;
 
-/// After a probe loses too much, the bound is set this many percent below the bytes then in flight.
-/// At 25, the flow takes 60% to 67% of a link shared with the kernel's CUBIC.
+/// After a probe loses too much, the long-term bound is set this many percent below the bytes then
+/// in flight. With a value of 25, the flow would take 60% to 67% of a link shared with the kernel's
+/// CUBIC.
 const PROBE_HEADROOM: u64 = 40;
 
 /// An RTT shows a queue if it exceeds the minimum by more than both `min_rtt / QUEUE_DIVISOR` and
@@ -57,8 +58,8 @@ pub(super) struct Cycle {
     is_bw_probe_sample: bool,
     /// Whether the last probe lost too much.
     prev_probe_too_high: bool,
-    /// Whether the last probe stopped as a precaution, at the flight where the one before had lost
-    /// too much.
+    /// Whether the last probe stopped as a precaution. A probe does so when it reaches the
+    /// long-term bound and the preceding probe lost too much.
     prev_probe_precautionary: bool,
     /// Whether Cruise is draining a queue that built up while it held the rate.
     is_draining_queue: bool,
@@ -133,9 +134,11 @@ impl Bbr {
     /// Slows Cruise down while there is a queue.
     ///
     /// The bandwidth estimate is the maximum of many samples, and so slightly too high. At an RTT
-    /// of 40 ms, that adds 20 ms of queue per second, which the draft allows until the next probe.
-    /// This is skipped if losses have already cut the rate, because the lower samples would cut it
-    /// further.
+    /// of 40 ms, the excess adds 20 ms of queue per second, and the draft lets that queue grow
+    /// until the next probe.
+    ///
+    /// Cruise does not slow down if losses have already cut the rate. Slowing down would lower the
+    /// delivery rate samples, and those would cut the rate further.
     fn keep_queue_short(&mut self, rs: &Rs) {
         let is_cut = self.short_term.bw_shortterm < self.max_bw.max_bw();
         self.cycle.is_draining_queue = !self.by_the_draft
@@ -220,8 +223,9 @@ impl Bbr {
     /// Returns whether Up should end (`IsTimeToGoDown`).
     fn is_time_to_go_down(&mut self, rs: &Rs) -> bool {
         let longterm = self.long_term.inflight_longterm;
-        // The bound also caps the window, so the flight never quite reaches it, least of all after
-        // an ACK. Test instead whether another packet would have fit.
+        // The long-term bound also caps the window, so the flight never quite reaches the bound,
+        // especially just after an ACK. Test instead whether another packet would have fit before
+        // the ACK.
         let is_risky = rs.inflight_before.saturating_add(self.mtu) > longterm;
         if self.cycle.prev_probe_too_high && is_risky {
             self.cycle.prev_probe_precautionary = true;
@@ -236,7 +240,7 @@ impl Bbr {
     }
 
     /// Returns whether the probe is building a queue without raising the rate, so that a third
-    /// round would only add delay. The draft has no such test, and queues a whole BDP.
+    /// round of probing would only add delay. The draft has no such test, and queues a whole BDP.
     fn is_queueing_only(&self, rs: &Rs) -> bool {
         !self.by_the_draft && self.has_queue(rs) && self.full_pipe.is_full_with_queue()
     }
@@ -246,7 +250,7 @@ impl Bbr {
         let Some(min_rtt) = self.min_rtt.min_rtt() else {
             return false;
         };
-        // An ACK that repeats a lost one has no RTT sample, so fall back on the smoothed RTT.
+        // An ACK that repeats a lost ACK has no RTT sample, so fall back on the smoothed RTT.
         is_queued(rs.rtt.unwrap_or(rs.srtt), min_rtt)
     }
 
@@ -272,9 +276,10 @@ impl Bbr {
 
     /// Interrupts the cycle for ProbeRTT.
     ///
-    /// After a bandwidth drop behind a deep queue, every cycle is interrupted, so the stale
-    /// `max_bw` would never expire. Unlike in the draft, an interrupted cycle therefore counts as
-    /// complete if its probe has produced feedback, or if the previous cycle was interrupted too.
+    /// If the bandwidth drops at a bottleneck with a deep queue, ProbeRTT interrupts every cycle.
+    /// `max_bw` expires only as cycles complete, so it would stay too high. Unlike in the draft, an
+    /// interrupted cycle therefore counts as complete if packets of its probe have been
+    /// acknowledged, or if the previous cycle was interrupted too.
     pub(super) fn interrupt_cycle(&mut self, rs: &Rs) {
         let is_probed = matches!(
             self.cycle.ack_phase,
@@ -282,8 +287,8 @@ impl Bbr {
         );
         let is_over = self.state.is_probe_bw() && (is_probed || self.cycle.was_interrupted);
         if is_over && !rs.is_idle && !self.by_the_draft {
-            // Samples limited by the last ProbeRTT were ignored, and on such a path there may be no
-            // others.
+            // `max_bw` ignored the samples that the last ProbeRTT limited. When every cycle is
+            // interrupted there may be no other samples, so add the latest rate.
             self.max_bw.update(self.short_term.bw_latest(), false);
             self.max_bw.advance();
         }
@@ -291,8 +296,8 @@ impl Bbr {
         self.cycle.stop_probe();
     }
 
-    /// Handles the end of a probe's feedback. Returns true if it starts another probe at once,
-    /// because this one stopped as a precaution and did not lose too much.
+    /// Handles the end of the ACKs for a probe's packets. If the probe stopped as a precaution and
+    /// did not lose too much, starts another probe at once and returns true.
     fn end_probe_feedback(&mut self, rs: &Rs) -> bool {
         self.cycle.is_bw_probe_sample = false;
         self.cycle.ack_phase = AckPhase::Init;
@@ -323,8 +328,8 @@ impl Bbr {
     }
 
     /// Returns whether more of the flight was lost than a probe may lose (`IsInflightTooHigh`).
-    /// Unlike in the draft, a single lost packet never counts, although it is 2% or more of a
-    /// window of up to fifty.
+    /// Unlike in the draft, a single lost packet is never too much, even though it is 2% or more of
+    /// a window of up to fifty packets.
     pub(super) fn is_inflight_too_high(&self, lost: u64, tx_in_flight: u64) -> bool {
         let single = if self.by_the_draft { 0 } else { self.mtu };
         lost > part(tx_in_flight, self.loss_thresh(), 1_000).max(single)
@@ -343,8 +348,9 @@ impl Bbr {
     }
 
     /// Returns the bytes in flight at which the loss rate crossed the threshold t
-    /// (`InflightAtLoss`). It solves `(lost_prev + prefix) / (inflight_prev + prefix) = t` for a
-    /// prefix of the packet, which may stand for a burst.
+    /// (`InflightAtLoss`). The lost packet may represent a whole burst, so the crossing can lie
+    /// inside it. This solves `(lost_prev + prefix) / (inflight_prev + prefix) = t`, where `prefix`
+    /// is the part of the packet before the crossing.
     fn inflight_at_loss(&self, packet: &LostPacket) -> u64 {
         let inflight_prev = packet.tx_in_flight.saturating_sub(packet.size);
         let lost_prev = packet.lost.saturating_sub(packet.size);
@@ -375,8 +381,8 @@ impl Bbr {
         }
     }
 
-    /// Returns the long-term bound after excess loss at `tx_in_flight`. It leaves headroom, but not
-    /// below what the path holds without a queue.
+    /// Returns the long-term bound after excess loss with `tx_in_flight` bytes in flight. The bound
+    /// is lowered to leave headroom, but not below what the path holds without a queue.
     ///
     /// The draft uses `tx_in_flight` itself, so each probe starts with the queue as full as the
     /// last one left it. Competing with CUBIC in a buffer of one BDP, the flow then takes 70% of

@@ -1,5 +1,5 @@
-//! ProbeRTT drains the queue to measure the minimum RTT, if that has not been renewed for five
-//! seconds (section 5.3.4). It limits the flight to half the BDP for at least 200 ms and one round
+//! ProbeRTT drains the queue to measure the minimum RTT, once that estimate is five seconds old
+//! (section 5.3.4). It limits the bytes in flight to half the BDP for at least 200 ms and one round
 //! trip.
 
 use std::ops::RangeInclusive;
@@ -18,21 +18,22 @@ pub(super) const PROBE_RTT_CWND_GAIN: u64 = 50;
 /// The state of the current or last ProbeRTT.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct ProbeRtt {
-    /// The delivery rate when ProbeRTT began, in bytes per second. After a bandwidth drop it is
-    /// below the model's estimate, half of whose BDP would still leave a queue in the measurement.
+    /// The delivery rate when ProbeRTT began, in bytes per second, which sizes the ProbeRTT window.
+    /// The model's estimate is too high after a bandwidth drop, so a window based on it would leave
+    /// a queue and inflate the measured RTT.
     bw: u64,
     /// The earliest end of ProbeRTT, or `None` while the flight is still draining.
     done_stamp: Option<Time>,
     /// Whether a round trip has passed since the flight drained.
     round_done: bool,
-    /// ProbeRTT limited the packets that were sent while the total bytes delivered were in this
-    /// range. Their rate samples count as application-limited.
+    /// Identifies the packets that ProbeRTT limited, by the total bytes delivered when each was
+    /// sent. Their rate samples count as application-limited.
     held_back: Option<RangeInclusive<u64>>,
 }
 
 impl ProbeRtt {
-    /// Returns whether ProbeRTT limited a packet that was sent with `prior_delivered` bytes
-    /// delivered.
+    /// Returns whether ProbeRTT limited a packet. `prior_delivered` is the total bytes delivered
+    /// when the packet was sent.
     pub(super) fn held_back(&self, prior_delivered: u64) -> bool {
         let held_back = self.held_back.as_ref();
         held_back.is_some_and(|range| range.contains(&prior_delivered))

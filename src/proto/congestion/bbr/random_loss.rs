@@ -1,9 +1,9 @@
 //! Measures the random loss of a path, which occurs at any sending rate.
 //!
 //! A queue overflows only when it is full. So if the RTT shows that the queue fills and drains, the
-//! rounds in which it stayed low give the rate of random loss. Without that evidence nothing counts
-//! as random: behind a policer, a very shallow buffer or a standing queue, the loss of many flows
-//! also persists when one of them slows down.
+//! losses in rounds with a short queue must be random. Without that evidence, no loss counts as
+//! random, even if it persists when this flow slows down. Congestion loss also persists when many
+//! flows share a policer, a very shallow buffer or a standing queue.
 
 use std::time::Duration;
 
@@ -14,25 +14,28 @@ use super::arithmetic::part;
 use super::probe_bw::is_queued;
 use crate::time::Time;
 
-/// The RTT range covers one or two periods of this length, each of which includes a bandwidth
-/// probe.
+/// The lowest and highest RTT peaks are remembered for one or two periods of at least this length.
+/// Each period is long enough to include a bandwidth probe.
 const PERIOD: Duration = Duration::from_secs(4);
 const PERIOD_ROUNDS: u32 = 16;
 /// The estimate needs this many packets, and remembers up to eight times as many.
 const PACKETS_MIN: u64 = 128;
 /// The largest estimate, in thousandths.
 const RANDOM_MAX: u64 = 150;
-/// The largest estimate if the queue never drains, because an AQM may then be dropping the packets.
+/// The largest estimate if the queue never drains, in thousandths. It is lower because active queue
+/// management (AQM) may then be dropping the packets.
 const QUEUED_MAX: u64 = 30;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct RandomLoss {
     round: Round,
-    /// The lowest and highest peak of any round, in the current period and the previous one.
+    /// The lowest and highest of the rounds' peak RTTs, for the current period and the previous
+    /// one.
     ranges: [Option<(Duration, Duration)>; 2],
     period_start: Option<Time>,
     period_rounds: u32,
-    /// Bytes lost in the rounds with a low queue. `all` adds the bytes acknowledged in them.
+    /// Bytes lost in the rounds with a short queue. `all` is the bytes lost or acknowledged in
+    /// those rounds.
     lost: u64,
     all: u64,
     per_mille: u64,
@@ -82,7 +85,7 @@ impl RandomLoss {
         };
     }
 
-    /// Returns the range of the recent rounds' peaks, including this one.
+    /// Records a round's `peak` RTT, and returns the lowest and highest peak of the recent rounds.
     fn widen_range(&mut self, now: Time, peak: Duration) -> (Duration, Duration) {
         self.period_rounds = self.period_rounds.saturating_add(1);
         if now - *self.period_start.get_or_insert(now) > PERIOD

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::Rs;
 use super::arithmetic::{UNBOUNDED, percent};
 
-/// The percentage of a bound that remains, at least, after one round with loss (`Beta`).
+/// One round with loss lowers a bound to no less than this percentage of its value (`Beta`).
 pub(super) const BETA: u64 = 70;
 
 /// The percentage of `max_bw` at which a flow drains its own queue. It equals the pacing gain of
@@ -43,8 +43,8 @@ impl ShortTerm {
         self.inflight_latest = self.inflight_latest.max(rs.delivered);
     }
 
-    /// Restarts the maxima from the ACK that ended a loss round, which is also the first of the
-    /// next.
+    /// Restarts the maxima from the sample of the ACK that ended a loss round. That ACK also begins
+    /// the next round.
     pub(super) fn on_round_end(&mut self, rs: &Rs) {
         self.bw_latest = rs.delivery_rate();
         self.inflight_latest = rs.delivered;
@@ -77,9 +77,10 @@ impl ShortTerm {
             .max(percent(self.inflight_shortterm, BETA));
     }
 
-    /// Lowers the bounds for loss without a queue. The rate is cut only once, as CUBIC would, and
-    /// the flight not below `bdp`, which causes no queue. If congestion has already cut the rate
-    /// further, these floors do not apply.
+    /// Lowers the bounds for loss without a queue. The rate stays at or above [`BETA`] percent of
+    /// `max_bw`, which equals a single CUBIC reduction. The bound on the bytes in flight stays at
+    /// or above `bdp`, because that much causes no queue. These floors do not apply if congestion
+    /// has already cut the rate further.
     pub(super) fn adapt_once(&mut self, max_bw: u64, cwnd: u64, bdp: u64) {
         let least = percent(max_bw, BETA);
         let is_above = self.bw_shortterm >= least;
@@ -90,8 +91,8 @@ impl ShortTerm {
         }
     }
 
-    /// Returns whether the rate has been cut by at most Beta, but by enough to drain the flow's own
-    /// queue.
+    /// Returns whether the rate bound is between [`BETA`] and [`DRAINING`] percent of `max_bw`.
+    /// That is at most one full reduction, but enough to drain the flow's own queue.
     pub(super) fn is_cut_once(&self, max_bw: u64) -> bool {
         (percent(max_bw, BETA)..=percent(max_bw, DRAINING)).contains(&self.bw_shortterm)
     }

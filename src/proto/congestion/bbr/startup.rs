@@ -7,8 +7,8 @@ use super::{Bbr, Rs, State};
 /// Loss can end Startup only if one round has this many runs of lost packets
 /// (`StartupFullLossCnt`).
 const STARTUP_FULL_LOSS_CNT: u32 = 6;
-/// Drain ends after this many rounds even if the queue remains, because the bandwidth was then
-/// overestimated.
+/// Drain ends after this many rounds even if the queue remains. A queue that lasts so long means
+/// that the bandwidth was overestimated.
 const DRAIN_ROUNDS_MAX: u64 = 3;
 
 impl Bbr {
@@ -45,8 +45,8 @@ impl Bbr {
     /// Returns whether doubling the flight in the last round built a queue without raising the
     /// rate. The draft tries for two more rounds, and keeps sending into the full queue.
     ///
-    /// A single delayed ACK also shows a low rate and a long RTT, so `max_bw` must not have grown
-    /// either.
+    /// A single delayed ACK also shows a low rate and a long RTT. To rule that out, the check also
+    /// requires that `max_bw` has not grown.
     fn is_startup_queueing_only(&self, rs: &Rs) -> bool {
         !self.by_the_draft
             && !rs.app_limited
@@ -71,9 +71,9 @@ impl Bbr {
 
     /// Returns whether the round's losses came without a queue and could be random.
     ///
-    /// Startup sends nearly twice the delivery rate. If that is too much, either a queue grows or
-    /// far more is lost. The draft ends Startup on random loss too, which at 5% loss happens at a
-    /// third or a tenth of the path's bandwidth.
+    /// Startup sends at nearly twice the delivery rate. If the path cannot carry that, either a
+    /// queue grows or the loss is far above any random level. The draft ends Startup on random loss
+    /// too. With 5% loss, it then leaves Startup at a third or a tenth of the path's bandwidth.
     fn is_startup_loss_random(&self, rs: &Rs) -> bool {
         !self.by_the_draft && self.losses.could_be_random(rs, &self.loss_context(false))
     }

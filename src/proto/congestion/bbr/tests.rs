@@ -24,7 +24,7 @@ fn default_path() -> Path {
     Path::new(100 * MBIT, 40 * MS, 2_500_000)
 }
 
-/// Returns a flow that has reached Cruise and then `state`.
+/// Returns a flow that has run until Cruise, and then on until `state`.
 fn flow_in(state: State, path: Path) -> Flow {
     let mut flow = Flow::new(path);
     flow.run_until(State::ProbeBwCruise, secs(60));

@@ -12,8 +12,8 @@ const C_NUMERATOR: u128 = 4;
 const C_DENOMINATOR: u128 = 10;
 /// Nanoseconds in a second.
 const SECOND: u128 = 1_000_000_000;
-/// The distance from K is capped at 2^42 ns, so that its cube fits in 128 bits. That is more than
-/// an hour, over which the curve rises by 40 TB.
+/// The cap on `|t - K|` in nanoseconds, so that its cube fits in 128 bits. The cap is more than an
+/// hour, over which the curve rises by 40 TB.
 const DISTANCE_MAX: u128 = 1 << 42;
 
 /// The window that CUBIC aims at, as a function of the time since congestion avoidance began.

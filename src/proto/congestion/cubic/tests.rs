@@ -110,8 +110,8 @@ fn exact(w_max: f64, t: f64) -> f64 {
     0.4 * (t - k).powi(3) + w_max
 }
 
-/// Runs a flow for 2K seconds after a loss at `w_max`, and returns its largest error against the
-/// formula, in datagrams.
+/// Runs a flow after a loss at `w_max`, for twice the time K that the curve takes to regain
+/// `w_max`. Returns the window's largest deviation from the formula, in datagrams.
 fn error_after_loss(w_max: u64, rtt: Duration, step: u64) -> f64 {
     let mut flow = Flow::after_loss_at(w_max, rtt);
     flow.step = step;
@@ -175,7 +175,8 @@ fn curve_is_independent_of_bytes_per_ack() {
     }
 }
 
-/// quinn #2640 applied both factors to the window, which left 0.595 of it instead of 0.7.
+/// quinn #2640 multiplied the window by both beta (0.7) and the fast convergence factor (0.85),
+/// which left 0.595 of it instead of 0.7.
 #[test]
 fn fast_convergence_lowers_w_max_but_not_cwnd() {
     let mut cubic = Flow::after_loss_at(1_000, RTT).cubic;
@@ -422,7 +423,8 @@ fn idle_restart_lowers_window_and_preserves_ssthresh() {
         cubic.on_restart_from_idle(Time::ZERO, delivered);
         assert_eq!((cubic.cwnd(), cubic.ssthresh()), (window, 840_000));
     }
-    // If the window had grown far beyond `ssthresh`, slow start may return most of the way to it.
+    // If the window had grown far beyond `ssthresh`, the restart raises `ssthresh` to three
+    // quarters of that window.
     let mut flow = Flow::after_loss_at(100, RTT);
     while flow.datagrams() < 400.0 {
         flow.round();
@@ -524,7 +526,7 @@ fn mtu_change_keeps_window_in_bytes() {
 fn hystart_exits_at_flight_where_rtt_rose() {
     let mut flow = Flow::new(Duration::from_millis(50));
     flow.rounds(4);
-    // Of the window only whole datagrams are in flight.
+    // Only whole datagrams are in flight, so round the window down.
     let full = flow.cwnd() - flow.cwnd() % DATAGRAM;
     flow.rtt = Duration::from_millis(60);
     flow.round();
@@ -622,7 +624,8 @@ proptest! {
                         ..AckSample::default()
                     });
                     prop_assert!(flow.cwnd() >= before);
-                    // A small window may grow by a datagram for fewer acknowledged bytes.
+                    // A small window may grow by up to a datagram even if fewer bytes were
+                    // acknowledged.
                     prop_assert!(flow.cwnd() - before <= growth + 65_487);
                 }
                 Op::Congested { cause, inflight } => {

@@ -9,7 +9,7 @@ use crate::time::Time;
 
 /// The samples needed for a run, which is as many as for a round (RFC 9406 s4.2, N_RTT_SAMPLE).
 const SAMPLES_MIN: u32 = 8;
-/// A run must last for the minimum RTT divided by this, because a single stall can delay a whole
+/// A run must last at least `min_rtt / SPAN_DIVISOR`, because a single stall can delay a whole
 /// burst of ACKs.
 const SPAN_DIVISOR: u32 = 8;
 

@@ -115,7 +115,8 @@ fn idle_restart_keeps_last_round_of_delivered_bytes() {
     let mut reno = avoiding(100);
     reno.on_restart_from_idle(Time::ZERO, 50_000);
     assert_eq!((reno.cwnd(), reno.ssthresh()), (50_000, 120_000));
-    // If the window had grown beyond `ssthresh`, slow start may return most of the way to it.
+    // If the window had grown beyond `ssthresh`, the restart raises `ssthresh` to three quarters of
+    // that window.
     let mut grown = avoiding(100);
     while grown.cwnd() < 240_000 {
         grown.on_ack(&acked(grown.cwnd()));

@@ -224,8 +224,8 @@ fn loss_does_not_extend_app_limited_phase() {
     flow.drained(at(0), Limit::Application);
     flow.send(at(10), 4);
     flow.drained(at(10), Limit::Cwnd);
-    // Nine of the ten packets before the gap are lost. Counting delivered bytes would detect the
-    // end of the gap much too late.
+    // Nine of the ten packets sent before the application paused are lost. Counting delivered bytes
+    // would end the application-limited phase much too late.
     (0..9).for_each(|_| flow.lose());
     flow.ack(at(20), 9..=9);
     flow.ack(at(30), 10..=10);

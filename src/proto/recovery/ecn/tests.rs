@@ -227,7 +227,8 @@ fn inconclusive_validation_is_repeated() {
     pair.counts.ect0 = 10;
     assert_eq!(pair.ack(10, false), 0);
     assert_eq!(pair.ecn.state(), EcnState::Testing);
-    // The counts for those ten arrive with the first ACK of the next test.
+    // The counts for the ten marked packets arrive with the first ACK of the next validation
+    // attempt.
     assert_eq!(pair.pass(1, 0), 0);
     assert_eq!(pair.ecn.state(), EcnState::Capable);
 }

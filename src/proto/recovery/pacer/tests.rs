@@ -151,7 +151,7 @@ fn extra_credit_accrues_only_while_awaiting_pacer() {
     pacer.on_drained(false);
     let (bytes, _) = burst(&mut pacer, next + Duration::from_millis(500), 1_472);
     assert!(bytes <= pacer.capacity(), "{bytes}");
-    // Credit that a late wakeup did not spend is not kept either.
+    // Extra credit that is left over after a late wakeup is discarded.
     let (_, next) = drain(&mut pacer, Time::from_millis(1_000));
     let late = next + Duration::from_millis(500);
     pacer.on_sent(late, 1_472, false);
@@ -190,8 +190,8 @@ fn burst_limit_keeps_rate_with_punctual_timers() {
     }
 }
 
-/// Polling timers once a millisecond loses no throughput, up to the rate at which two milliseconds
-/// fill the largest bucket.
+/// Polling timers once a millisecond loses no throughput, as long as the largest bucket holds two
+/// milliseconds of data.
 #[test]
 fn millisecond_timers_sustain_a_gigabit() {
     for rate in [100_000, 1_250_000, 12_500_000, 125_000_000] {
@@ -336,7 +336,7 @@ fn average_rate_is_accurate_despite_late_timers() {
                 let began = at;
                 let mut bytes = 0;
                 for _ in 0..2_000 {
-                    // Wake late, but by less than the time that the bucket holds beyond a quantum.
+                    // Wake late, but not so late that the bucket overflows.
                     let slack = (pacer.capacity() - pacer.quantum()) * 1_000_000_000 / rate;
                     let now = at + Duration::from_nanos(slack * late_percent / 100);
                     let (sent, next) = burst(&mut pacer, now, mtu);

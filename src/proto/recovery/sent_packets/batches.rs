@@ -1,8 +1,8 @@
 //! Stores the delivery state once per batch of sent packets.
 //!
 //! The packets of a burst have the same send time and delivered count (draft-ietf-ccwg-bbr,
-//! "Offload Mechanisms"). Each therefore needs only a four-byte index, and 100,000 packets in
-//! flight need only a few thousand snapshots.
+//! "Offload Mechanisms"), so they share one snapshot. Each packet stores only a four-byte index,
+//! and 100,000 packets in flight need only a few thousand snapshots.
 
 use std::collections::VecDeque;
 
@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::limits::BATCH_BYTES_MAX;
 use crate::time::Time;
 
-/// The capacity that an empty ring keeps until the connection is idle. It covers a loopback window
-/// in batches of 16 KiB.
+/// The number of snapshots that an empty ring keeps allocated until the connection is idle. It
+/// covers a 1 MiB loopback window sent in batches of 16 KiB.
 pub(super) const BATCHES_KEPT: usize = 64;
 
 /// The delivery state when a batch was sent (draft-ietf-ccwg-bbr, "Per-packet (P) state").
@@ -98,7 +98,8 @@ impl Batches {
         }
     }
 
-    /// Removes the batches added since `mark`, and restores the one that was newest then.
+    /// Removes the batches added since `mark`, and restores the newest remaining batch to its state
+    /// at `mark`.
     pub(super) fn restore(&mut self, mark: Mark) {
         while self.end() != mark.end && self.ring.pop_back().is_some() {}
         if let (Some(newest), Some(was)) = (self.ring.back_mut(), mark.newest) {

@@ -200,7 +200,8 @@ fn repeated_ack_range_is_skipped_in_one_step() {
 
 #[test]
 fn hostile_ack_ranges_have_bounded_amortized_cost() {
-    // Packet 0 keeps all slots alive, while duplicate ACKs repeat ever shorter ranges.
+    // Packet 0 stays unacknowledged, so no slot is dropped, while duplicate ACKs repeat ever
+    // shorter ranges.
     let mut sent = ring_of(0, 10_001);
     acknowledge(&mut sent, 1..=10_000);
     let mut total = 0;

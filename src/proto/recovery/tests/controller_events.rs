@@ -310,7 +310,8 @@ fn cwnd_limited_is_determined_at_send_time() {
         (spy.last_ack().cwnd_limited, spy.last_ack().growth),
         (false, 0)
     );
-    // Ten packets fill it. Every one of their ACKs counts, although the flight drains meanwhile.
+    // Ten packets fill the window. All ten ACKs count as window-limited, although the flight drains
+    // meanwhile.
     script.send(at(100), 10);
     for n in 9..19 {
         script.ack(at(200), &[n..=n]);

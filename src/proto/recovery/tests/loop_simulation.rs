@@ -96,8 +96,8 @@ impl Path {
 
 #[test]
 fn slow_start_doubles_exactly() {
-    // This RTT is too short for pacing, so each round sends the window's whole datagrams in one
-    // burst.
+    // This RTT is too short for pacing, so each round sends as many datagrams as fit in the window,
+    // in one burst.
     let rtt = Duration::from_micros(200);
     let mut path = Path::new(rtt);
     let (mut window, mut acked) = (16_000, 0);

@@ -107,8 +107,8 @@ fn ack_cost_is_independent_of_flight_size() {
         assert_eq!(small.1, large.1, "both resolve the same number of packets");
         let ratio = large.0 as f64 / small.0 as f64;
         assert!((0.9..=1.1).contains(&ratio), "{ratio}");
-        // Each packet is resolved, passed by the cursor and dropped once. Each repeated range costs
-        // one visit.
+        // Each packet's slot is visited when it is acknowledged or lost, when the cursor passes it,
+        // and when it is dropped. Each repeated ACK range costs one visit.
         let ranges = if lost.is_some() { 33 } else { 1 };
         assert!(large.0 <= large.1 * (4 + ranges), "{large:?}");
     }

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::wire::EcnCounts;
 
-/// An operation that is applied to both sides, before and after the rollback.
+/// An operation that is applied to both senders, before and after the rollback.
 #[derive(Clone, Debug)]
 enum Op {
     Pass(u64),

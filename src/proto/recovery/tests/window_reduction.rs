@@ -159,7 +159,7 @@ fn prr_is_not_used_after_pto() {
     script.ack(at(500), &[10..=10]);
     assert_eq!(script.lost().len(), 10);
     assert!(script.recovery.reduction.is_none());
-    // The window is half of the twelve packets that were in flight, and one still is.
+    // The window is half of the twelve packets that were in flight. One packet is still in flight.
     assert_eq!(script.recovery.cwnd_room(), 7_200 - 1_200);
 }
 
@@ -233,8 +233,8 @@ fn skipped_number_does_not_count_toward_packet_threshold() {
         .windows(2)
         .position(|pair| pair[1] > pair[0] + 1)
         .unwrap();
-    // Two packets after the gap arrive. They put the missing packet three numbers behind, but only
-    // two packets.
+    // The packet just before the skipped number is missing, and the next two packets arrive. It is
+    // then three numbers behind but only two packets behind, so it is not yet lost.
     let arrived: Vec<u64> = sent[..=gap + 2]
         .iter()
         .copied()

@@ -124,7 +124,7 @@ fn loss_with_standing_queue_does_not_collapse_rate() {
 
 #[test]
 fn loss_with_standing_queue_counts_as_congestion() {
-    // Another flow keeps the queue full, and it drops 1% of the packets.
+    // Another flow keeps the queue full, and the queue drops 1% of the packets.
     let mut flow = flow_in(State::ProbeBwCruise, default_path());
     flow.run(300 * MS);
     flow.path.rtt = 60 * MS;

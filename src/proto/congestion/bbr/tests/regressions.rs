@@ -142,8 +142,8 @@ fn startup_losses_do_not_set_short_term_bounds() {
 
 #[test]
 fn reno_coexistence_counts_packets_not_bytes() {
-    // With 20 packets in flight, Reno regains its window in 20 rounds. Counting bytes would give
-    // 24,000.
+    // With 20 packets in flight, Reno regains its window in 20 rounds. Counting bytes instead of
+    // packets would give 24,000 rounds.
     let path = Path::new(20 * MTU * 50, 20 * MS, 10 * 20 * MTU);
     let mut flow = flow_in(State::ProbeBwDown, path);
     let (began, round) = (flow.now, flow.bbr.rounds.round_count);
