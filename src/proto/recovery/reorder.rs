@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn initial_rtt_applies_before_first_sample() {
+    fn time_threshold_uses_initial_rtt_before_first_sample() {
         let reordering = Reordering::new(number(0));
         let threshold = reordering.threshold(&RttEstimator::default());
         assert_eq!(threshold.age, Duration::from_micros(333_000 + 83_250));
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn spurious_loss_widens_window_once_per_round() {
+    fn spurious_loss_widens_reordering_window_once_per_round() {
         let mut reordering = Reordering::new(number(0));
         let rtt = rtt_of(ms(80));
         for (round, window) in [(1, 40), (2, 60), (3, 80), (4, 80), (5, 80)] {
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn window_resets_after_sixteen_recoveries() {
+    fn reordering_window_resets_after_sixteen_recoveries() {
         let mut reordering = Reordering::new(number(0));
         let rtt = rtt_of(ms(80));
         reordering.on_spurious(number(5), number(10));

@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn full_window_applies_to_packets_then_in_flight() {
+    fn packets_sent_until_window_fills_are_cwnd_limited() {
         let mut usage = WindowUsage::new(number(0));
         assert!(!usage.was_full_since(number(0)));
         usage.on_full(number(9));
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn tracks_bytes_delivered_in_recent_round() {
+    fn recent_delivery_is_larger_of_last_two_rounds() {
         let mut usage = WindowUsage::new(number(0));
         // One flight of ten 1,000-byte packets is acknowledged in pairs.
         for pair in 0..5 {

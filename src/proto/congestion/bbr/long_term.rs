@@ -95,7 +95,7 @@ mod tests {
     const MTU: u64 = 1_000;
 
     #[test]
-    fn bound_growth_doubles_each_round() {
+    fn long_term_bound_growth_doubles_each_round() {
         let mut bound = LongTerm::new();
         bound.inflight_longterm = 100_000;
         bound.prepare_growth();
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn unset_bound_stays_unset() {
+    fn unset_long_term_bound_is_never_raised() {
         let mut bound = LongTerm::new();
         bound.raise_to(50_000);
         bound.grow(u64::MAX, MTU);

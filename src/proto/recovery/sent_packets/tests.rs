@@ -147,7 +147,7 @@ fn late_ack_of_lost_packet_is_reported_once() {
 }
 
 #[test]
-fn idle_ring_frees_slots_pinned_by_old_loss() {
+fn idle_ring_frees_slots_kept_for_old_loss() {
     let mut sent = ring_of(0, 1_000);
     sent.lose_oldest(Time::from_millis(2_000));
     acknowledge(&mut sent, 1..=999);

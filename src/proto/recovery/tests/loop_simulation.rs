@@ -95,7 +95,7 @@ impl Path {
 }
 
 #[test]
-fn slow_start_doubles_exactly() {
+fn unpaced_slow_start_doubles_window_each_round() {
     // This RTT is too short for pacing, so each round sends as many datagrams as fit in the window,
     // in one burst.
     let rtt = Duration::from_micros(200);
