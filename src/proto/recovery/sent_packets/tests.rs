@@ -147,7 +147,7 @@ fn late_ack_of_lost_packet_is_reported_once() {
 }
 
 #[test]
-fn idle_ring_frees_slots_pinned_by_old_loss() {
+fn idle_ring_frees_slots_kept_for_old_loss() {
     let mut sent = ring_of(0, 1_000);
     sent.lose_oldest(Time::from_millis(2_000));
     acknowledge(&mut sent, 1..=999);
@@ -200,7 +200,8 @@ fn repeated_ack_range_is_skipped_in_one_step() {
 
 #[test]
 fn hostile_ack_ranges_have_bounded_amortized_cost() {
-    // Packet 0 keeps all slots alive, while duplicate ACKs repeat ever shorter ranges.
+    // Packet 0 stays unacknowledged, so no slot is dropped, while duplicate ACKs repeat ever
+    // shorter ranges.
     let mut sent = ring_of(0, 10_001);
     acknowledge(&mut sent, 1..=10_000);
     let mut total = 0;
