@@ -133,7 +133,7 @@ impl Config {
     /// Checks that every value is in range.
     ///
     /// # Errors
-    /// Returns the first value that is not.
+    /// Returns an error for the first value that is out of range.
     pub fn validate(&self) -> Result<(), ConfigError> {
         const TIMEOUT: &str = "1 ms ..= 365 days";
         check(
@@ -295,10 +295,11 @@ impl Config {
     /// idle connection then causes no packets or wakeups.
     ///
     /// The probe keeps NAT mappings alive and detects a peer whose process has ended. It is sent
-    /// sooner while a request awaits its response, and never if there is an idle timeout. Unlike
-    /// [keep-alive](Config::with_keepalive), it fails a connection only on an ICMP error or a
-    /// reset, not on silence. The default is 15 s, and the range is 1 ms to 365 days. Jitter adds
-    /// up to 10%.
+    /// sooner while a request awaits its response. It is never sent if an idle timeout is set.
+    /// Unlike [keep-alive](Config::with_keepalive), an unanswered probe does not fail the
+    /// connection: only an ICMP error or a reset does.
+    ///
+    /// The default is 15 s, and the range is 1 ms to 365 days. Jitter adds up to 10%.
     #[must_use]
     pub fn with_idle_probe(mut self, interval: Option<Duration>) -> Self {
         self.idle_probe = interval;
@@ -329,9 +330,9 @@ impl Config {
 
     /// Sets the size in bytes to which the send buffer may grow.
     ///
-    /// The buffer follows twice the congestion window, but stops at 1 MiB on loopback and below 250
-    /// µs RTT. Only queued data uses memory. The default is 32 MiB, and the range is
-    /// [`Config::send_buffer`] to 1 GiB.
+    /// The buffer grows to twice the congestion window. On loopback, or if the RTT is below 250 µs,
+    /// it stops growing at 1 MiB. Only queued data uses memory. The default is 32 MiB, and the
+    /// range is [`Config::send_buffer`] to 1 GiB.
     #[must_use]
     pub fn with_send_buffer_max(mut self, bytes: usize) -> Self {
         self.send_buffer_max = bytes;
@@ -473,9 +474,10 @@ impl Config {
 
     /// Sets whether forward error correction (FEC) may be used. The default is `true`.
     ///
-    /// On a path with recent loss and an RTT of at least 5 ms, a sender that has run out of data
-    /// then spends spare congestion window on repair packets, so that a loss does not cost a round
-    /// trip. Turn it off on metered links. If either side does, neither sends repair packets.
+    /// FEC applies on a path with recent loss and an RTT of at least 5 ms. When the sender runs out
+    /// of data, it uses its spare congestion window for repair packets, so that a loss does not
+    /// cost a round trip. Turn FEC off on metered links. If either side turns it off, neither sends
+    /// repair packets.
     #[must_use]
     pub fn with_fec(mut self, fec: bool) -> Self {
         self.fec = fec;
@@ -489,10 +491,13 @@ impl Config {
 
     /// Limits how many datagrams a paced connection sends back to back, from 2 to 44.
     ///
-    /// The default of 44 fills one GSO batch. It adapts: 8 below 100 Mbit/s, more for small
-    /// datagrams, and up to 16 ms of data or 256 KiB after a late wakeup. A lower value is a strict
-    /// limit, which helps with rate limiters that drop the tail of each burst but can cost
-    /// throughput. It does not apply to probes or below 250 µs RTT.
+    /// The default of 44 fills one GSO batch, and is not strict. Bursts shrink to 8 datagrams below
+    /// 100 Mbit/s, and may exceed 44 if the datagrams are small. After a late wakeup, a burst may
+    /// hold up to 16 ms of data, but at most 256 KiB.
+    ///
+    /// A value below 44 is a strict limit. That helps with rate limiters that drop the tail of each
+    /// burst, but can cost throughput. The limit does not apply to probes, or if the RTT is below
+    /// 250 µs.
     ///
     /// ```
     /// # use aqueduct_proto as aqueduct;

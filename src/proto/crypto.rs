@@ -21,7 +21,8 @@ pub trait Provider: fmt::Debug + Send + Sync + 'static {
 
     /// Returns the base 2 logarithm of the number of packets after which a key is updated.
     ///
-    /// Below 20, an update waits for an acknowledgement, and the cipher must allow 2^20 packets.
+    /// If the value is below 20, a key update waits for an acknowledgement, so a key may be used
+    /// for longer. The cipher must then allow 2^20 packets per key.
     fn key_life_log2(&self) -> u8;
 }
 
@@ -36,13 +37,15 @@ pub enum Side {
 
 /// One TLS handshake.
 pub trait Session: Send + Sync {
-    /// Consumes handshake bytes from the peer, in order. `were_encrypted` applies to all of them.
+    /// Consumes handshake bytes from the peer, in order. `were_encrypted` says whether these bytes
+    /// arrived encrypted, and must hold for all of them or for none.
     ///
     /// # Errors
     /// Returns the cause and the TLS alert to send.
     fn read(&mut self, bytes: &[u8], were_encrypted: bool) -> Result<(), (SecureError, u8)>;
 
-    /// Appends handshake bytes to send. A returned key change applies to later bytes.
+    /// Appends the handshake bytes to send to `bytes`. If new keys are returned, they apply only to
+    /// the bytes of later calls.
     fn write(&mut self, bytes: &mut Vec<u8>) -> Option<KeyChange>;
 
     /// Returns whether the peer has been authenticated.
@@ -75,8 +78,8 @@ pub struct Keys {
 
 /// An AEAD key. Its `Debug` output must not reveal the key material.
 pub trait Key: fmt::Debug + Send + Sync {
-    /// Encrypts `body` in place, and overwrites its last [`TAG_BYTES`] with the tag. The caller
-    /// never repeats a `counter`. Returns false if that failed.
+    /// Encrypts `body` in place, and overwrites its last [`TAG_BYTES`] with the tag. Returns false
+    /// if encryption failed. The caller never repeats a `counter`.
     fn seal(&self, counter: u64, header: &[u8], body: &mut [u8]) -> bool;
 
     /// Decrypts `body` in place, except for its tag. Returns false if it is not authentic.

@@ -172,7 +172,8 @@ pub struct Endpoint {
     table: Table,
     /// Caches the last lookup. The datagrams of a GRO batch nearly always share one connection.
     latest: Option<Handle>,
-    /// The number of live accepted connections. Each needs an entry in `spent` when it closes.
+    /// The number of live accepted connections. When one closes, its ID needs an entry in `spent`,
+    /// the table of recently closed IDs.
     passive: usize,
     spent_max: usize,
     time_wait: TimeWait,
@@ -362,9 +363,9 @@ impl Endpoint {
 
     /// Finds the connection that sent the packet quoted by an ICMP error. The quote may be partial.
     ///
-    /// The quote is authenticated by a connection ID, which only the two peers know: the peer's ID
-    /// in a numbered packet, or the local ID in a SYN. The connection then checks that the packet
-    /// number is in flight.
+    /// The quote must contain a connection ID, which only the two peers know: the peer's ID in a
+    /// numbered packet, or the local ID in a SYN. This authenticates the ICMP error. The connection
+    /// then checks that the quoted packet number is in flight.
     pub fn find_quoted(&self, to: SocketAddr, quoted: &[u8]) -> Option<Quoted> {
         match wire::quoted(quoted)? {
             (Kind::Syn, ..) => {
@@ -391,7 +392,7 @@ impl Endpoint {
         self.table.set_peer(handle, peer_cid);
     }
 
-    /// Removes a connection that has ended, and keeps a TIME_WAIT record if `farewell` has one.
+    /// Removes a connection that has ended. Adds a TIME_WAIT entry if `farewell` asks for one.
     pub fn remove(&mut self, now: Time, handle: Handle, farewell: Farewell) {
         let Some(entry) = self.table.remove(handle) else {
             return;

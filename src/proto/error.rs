@@ -70,7 +70,8 @@ impl fmt::Display for ResetCode {
     }
 }
 
-/// Includes the meaning, because `unwrap` and an error returned from `main` print this form.
+/// Prints the meaning of the code as well as its number, because users see the `Debug` form after
+/// `unwrap` or when `main` returns an error.
 impl fmt::Debug for ResetCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "ResetCode({self})")
@@ -108,7 +109,7 @@ pub enum SecureError {
     /// The peer does not use secure mode.
     #[error("the peer uses plaintext, and this side requires secure mode")]
     PlaintextPeer,
-    /// This side does not trust the peer's key or certificate, for this reason.
+    /// This side does not trust the peer's key or certificate. The field gives the reason.
     #[error("the peer is not trusted: {0}")]
     Untrusted(Box<str>),
     /// The peer does not accept this side's key or certificate.
@@ -201,11 +202,12 @@ pub enum CloseReason {
     /// The peer reset the connection.
     #[error("the peer reset the connection ({0})")]
     Reset(ResetCode),
-    /// The peer has closed both directions.
+    /// The peer finished sending and then reset the connection, so it will read no more data. This
+    /// corresponds to `EPIPE` in TCP.
     #[error("the peer has closed the connection")]
     ReadSideGone,
-    /// The connection closed normally, so the peer will no longer report what its application
-    /// reads.
+    /// The connection closed normally before the peer reported that its application had read all
+    /// data. No further report can arrive.
     #[error("the connection closed before the peer reported reading all data")]
     Ended,
     /// The peer has no state for the connection, usually because it restarted.
@@ -226,7 +228,8 @@ pub enum CloseReason {
     /// The event loop of the socket has stopped.
     #[error("the event loop of this socket has stopped")]
     LoopEnded,
-    /// The peer was reported unreachable while connecting, or before the user timeout expired.
+    /// The peer was reported unreachable, either while connecting or during an outage that lasted
+    /// until the user timeout.
     #[error(transparent)]
     Unreachable(Unreachable),
     /// The handle was inherited through `fork`, and only the parent process can use it.

@@ -14,7 +14,8 @@ pub use encoder::Encoder;
 pub use format::{Block, Repair};
 pub(crate) use redundancy::repair_packets;
 
-/// The SIMD engines are about twice as fast, but first fill 8 MB of tables, which takes 17 ms.
+/// The Reed-Solomon engine without SIMD. The SIMD engines are about twice as fast, but must first
+/// fill 8 MB of tables, which takes 17 ms.
 type Engine = reed_solomon_simd::engine::Naive;
 
 #[cfg(test)]

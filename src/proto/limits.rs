@@ -30,8 +30,9 @@ pub const RECEIVED_RANGES_MAX: usize = 256;
 pub const GAPS_MAX: usize = 1_024;
 /// The size of the buffer for one receive call, which fits the largest GRO batch.
 pub const SLAB_BYTES: usize = 1 << 16;
-/// Bytes beyond its window that a receiver buffers for a peer whose process is exiting. Linux
-/// limits a TCP send buffer, which outlives its process, to the same size by default.
+/// The most bytes that a receiver buffers beyond its window when the peer's process is exiting.
+/// This matches Linux's default limit on a TCP send buffer, whose data is also delivered after the
+/// process exits.
 pub const REMAINDER_BYTES_MAX: u64 = 4 << 20;
 /// The unit in which memory for received data is allocated.
 pub const CHUNK_BYTES: usize = 2_048;
@@ -74,8 +75,8 @@ pub const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// How long a connection stays in FIN_WAIT_2 after the application has dropped it.
 pub const FIN_WAIT_2_LIFE: Duration = Duration::from_secs(60);
 
-/// The most trace events that a connection buffers. The driver collects them after every input, and
-/// the limit exceeds what one ACK or timeout produces with 200,000 packets in flight.
+/// The most trace events that a connection buffers. The driver collects them after every input.
+/// Even with 200,000 packets in flight, one ACK or timeout produces fewer events than this.
 pub const TRACE_RECORDS_MAX: usize = 1 << 18;
 /// How long the TLS handshake may take, at either side.
 pub const TLS_HANDSHAKE_LIFE: Duration = Duration::from_secs(30);

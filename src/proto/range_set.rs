@@ -1,8 +1,8 @@
 //! Protocol internals: a sorted set of disjoint `u64` ranges.
 //!
-//! Changes at the upper end take constant time. Others need a binary search and shift at most half
-//! of the ranges. The set is unbounded, so check [`RangeSet::len`] and [`RangeSet::touches`] before
-//! inserting peer input.
+//! Changes at the upper end take constant time. Other changes need a binary search and shift at
+//! most half of the ranges. The set has no size limit, so check [`RangeSet::len`] and
+//! [`RangeSet::touches`] before inserting a range that the peer chose.
 
 use std::collections::VecDeque;
 use std::iter::once;

@@ -137,7 +137,8 @@ pub enum Timer {
     Pacing,
     /// A delayed acknowledgement is due.
     AckDelay,
-    /// The peer's window is closed or too small to use, and must be probed (RFC 9293 s3.8.6.1).
+    /// The peer's window must be probed, because it is closed or too small to use (RFC 9293
+    /// s3.8.6.1).
     ZeroWindow,
     /// Keep-alive (RFC 1122 s4.2.3.6).
     KeepAlive,

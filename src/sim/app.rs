@@ -249,7 +249,8 @@ impl Io<'_> {
         self.app_state.report.read += u64::try_from(data.len()).expect("a length");
     }
 
-    /// Checks that `Ok(0)` hides no acknowledged bytes, even if an error was reported earlier.
+    /// Checks that the application has read every received byte when a read reports the end of the
+    /// stream. This applies even if an error was reported earlier.
     fn check_nothing_discarded(&mut self) {
         let (read, received) = (self.app_state.report.read, self.connection.arrived());
         if read < received && !self.app_state.is_read_shut {
@@ -294,7 +295,8 @@ impl Io<'_> {
         self.ledger.flow_mut(self.app_state.flow).is_finished = true;
     }
 
-    /// Marks both directions as aborted, so that written bytes need no longer reach the reader.
+    /// Marks both directions as aborted, so that the simulator no longer requires written bytes to
+    /// reach the reader.
     fn mark_truncated(&mut self) {
         self.ledger.flow_mut(self.app_state.flow).is_truncated = true;
         if let Some(flow) = self.peer_flow() {

@@ -25,7 +25,7 @@ pub struct Report {
     pub closed_at: Option<Time>,
 }
 
-/// The state, outside the connection itself, that an application's calls modify.
+/// The simulator's record of an application's calls, kept separately from the connection.
 #[derive(Debug)]
 pub(super) struct AppState {
     pub(super) report: Report,

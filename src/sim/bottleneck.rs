@@ -1,8 +1,8 @@
 //! A rate-limited queue that several links share, so that their flows compete.
 //!
 //! A datagram on a link routed [through](super::Link::through) a bottleneck passes the policer,
-//! waits in the queue and is sent at the bottleneck's rate. Its own link's delay applies after
-//! that, so flows that share a queue can have different RTTs.
+//! waits in the queue and is sent at the bottleneck's rate. The delay of the datagram's own link is
+//! added afterwards, so flows that share a queue can have different RTTs.
 //!
 //! ```text
 //!   link a: loss, corruption, rate --+                                  +-- delay, jitter of a
@@ -272,8 +272,8 @@ impl BottleneckState {
         self.done_at
     }
 
-    /// Dequeues the datagram whose transmission ends now, and returns it with the end time of the
-    /// next transmission. Returns `None` if a rate change has made this event stale.
+    /// Dequeues the datagram whose transmission ends now. Also returns when the next datagram's
+    /// transmission will end. Returns `None` if a rate change has moved the end to another time.
     pub(super) fn serve(&mut self, now: Time) -> Option<(Transmitted, Option<Time>)> {
         if self.done_at != now {
             return None;

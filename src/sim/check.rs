@@ -23,8 +23,8 @@ const OVERHEAD_BYTES: usize = (128 << 10) + 2 * DATAGRAM_BYTES_QUEUED_MAX;
 const CLOCK_UNIT: Duration = Duration::from_micros(1);
 /// The largest possible UDP payload.
 const DATAGRAM_LIMIT: u64 = 65_507;
-/// The anti-amplification limit: a connection may send an unvalidated address this many times the
-/// bytes that it received from that address.
+/// The anti-amplification limit. For each byte received from an unvalidated address, a connection
+/// may send this many bytes to that address.
 const AMPLIFICATION_FACTOR: u64 = 3;
 
 /// Observes the packets that one connection sends and receives, and checks its invariants.
@@ -34,8 +34,8 @@ pub(super) struct Checker {
     last_number: Option<PacketNumber>,
     /// The peer's flow control limit, as a stream offset.
     send_limit: u64,
-    /// The right edge of the receive window that this side last advertised. The next field is the
-    /// offset that it last acknowledged.
+    /// The right edge of the receive window that this side last advertised. `acknowledged`, below,
+    /// is the stream offset that this side last acknowledged.
     window_edge: u64,
     acknowledged: u64,
     state: Option<TcpState>,
@@ -49,8 +49,8 @@ pub(super) struct Checker {
     numbered: u64,
     /// The memory limit for the connection, in bytes, including both buffers.
     memory_max: usize,
-    /// Extra bytes of memory allowed once the peer has asked the connection to buffer the remainder
-    /// of the stream beyond its window.
+    /// Extra bytes of memory that the connection may use once the peer has asked it to buffer the
+    /// rest of the stream beyond the receive window.
     remainder_max: usize,
     /// The highest offset that the peer has acknowledged.
     acked_by_peer: u64,
@@ -123,7 +123,8 @@ impl Checker {
         }
     }
 
-    /// Accounts for a SYN that only the endpoint has seen.
+    /// Records the window from the peer's SYN, which was delivered to the endpoint and never passed
+    /// this checker.
     pub(super) fn on_syn_window(&mut self, window: u32) {
         self.send_limit = self.send_limit.max(window.into());
     }
@@ -335,7 +336,7 @@ impl Checker {
     }
 
     /// Checks that every sent packet is counted as acknowledged, lost or in flight, and that the
-    /// other statistics agree. It applies only to live connections, because closing discards the
+    /// other statistics agree. Call it only for a live connection, because closing discards the
     /// packets in flight.
     pub(super) fn check_packets(&self, info: &Info) -> Result<(), String> {
         let wrong = |what: &str| {

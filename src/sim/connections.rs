@@ -72,7 +72,7 @@ impl Sim {
         Ok(self.start(from, handle, connection, (&config, Box::new(app))))
     }
 
-    /// Opens a rendezvous connection. The other host must do the same with the same token.
+    /// Starts a simultaneous open. The other host must do the same, with the same token.
     ///
     /// # Errors
     /// As [`Endpoint::connect_rendezvous`](aqueduct_proto::endpoint::Endpoint::connect_rendezvous).

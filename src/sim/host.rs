@@ -50,8 +50,8 @@ impl Clock {
         Time::from_nanos(now.as_nanos() / step * step)
     }
 
-    /// Returns when a timer that is set `now` for the deadline `at` fires. The delay depends only
-    /// on the deadline, so setting the timer again does not change it.
+    /// Returns the time at which a timer fires, if it is set at time `now` for the deadline `at`.
+    /// Its lateness depends only on the deadline, so setting the timer again does not change it.
     pub(super) fn due(&self, now: Time, at: Time) -> Time {
         let step = nanos(self.step).max(1);
         let at = Time::from_nanos(at.as_nanos().div_ceil(step).saturating_mul(step)).max(now);
@@ -198,14 +198,15 @@ pub(super) struct ConnectionSlot {
     pub(super) app_state: AppState,
     pub(super) checker: Checker,
     pub(super) tracer: Tracer,
-    /// The host at the peer's first address.
+    /// The host that had the peer's address when the connection began.
     pub(super) peer_host: Option<HostId>,
     /// When the armed timer fires. Queued timer events for any other time are stale.
     pub(super) timer: Option<Time>,
     pub(super) wake: Option<Time>,
     /// Whether the connection has been removed from its endpoint.
     pub(super) is_removed: bool,
-    /// An incoming secure connection that the application cannot see yet.
+    /// Whether this is an incoming secure connection whose peer is not yet authenticated. The
+    /// application cannot see such a connection.
     pub(super) is_unauthenticated: bool,
 }
 

@@ -100,7 +100,7 @@ pub struct Sim {
     connections: Vec<ConnectionSlot>,
     ledger: Ledger,
     violation: Option<String>,
-    /// Whether a RST is being handled. It must not trigger another RST.
+    /// Whether a RST is being handled, in which case sending another RST is a violation.
     is_reset: bool,
     batch: Batch,
     touched: Vec<usize>,
@@ -145,7 +145,7 @@ impl Sim {
         &self.network.trace
     }
 
-    /// Returns the datagram record, to change how much it keeps.
+    /// Returns the trace mutably, to change how many datagrams it keeps.
     pub fn trace_mut(&mut self) -> &mut Trace {
         &mut self.network.trace
     }
@@ -371,7 +371,7 @@ impl Sim {
         true
     }
 
-    /// Runs until no event remains but idle probes. Returns false if `limit` passes first.
+    /// Runs until the only remaining events are idle probes. Returns false if `limit` passes first.
     pub fn run_to_end(&mut self, limit: Duration) -> bool {
         self.run_until(limit, |sim| {
             sim.network.queue.iter().all(|event| match event {

@@ -155,7 +155,8 @@ impl Link {
         self
     }
 
-    /// Sets the probability that a datagram is followed by a copy of one of 64 earlier ones.
+    /// Sets the probability that a datagram is followed by a replay of an earlier one. The link
+    /// keeps 64 earlier datagrams to choose from.
     #[must_use]
     pub fn replay(mut self, probability: f64) -> Self {
         self.replay = probability;
@@ -448,7 +449,8 @@ impl LinkState {
         out.push(LinkOutput::Held(sent_at + HOLD_MAX, id));
     }
 
-    /// Counts one more datagram as passing the held ones, and delivers those whose wait is over.
+    /// Records that one more datagram has overtaken those held for reordering. Delivers each held
+    /// datagram that has now been overtaken often enough.
     fn release_overtaken(&mut self, at: Time, out: &mut Vec<LinkOutput>) {
         let mut index = 0;
         while let Some(held) = self.held.get_mut(index) {

@@ -61,8 +61,8 @@
 //! | `ack 0-3,5`, `ack none` | an ACK block for these packets, or for none |
 //! | `ack all` | injected: acknowledges every packet sent so far |
 //! | `ack every` | injected: like `ack all`, but includes skipped packet numbers |
-//! | `up N` | all bytes below this offset were received; persists across packets |
-//! | `cr N` | the flow control limit as an offset; persists, and is initially 65,536 |
+//! | `up N` | all bytes below this offset were received; later packets keep the value |
+//! | `cr N` | the flow control limit as an offset, initially 65,536; later packets keep the value |
 //! | `unread N` `delay S` `dropped` | the other fields of an ACK block |
 //! | `num N` | the sequence number of an ACK packet |
 //! | `cookie` | carries a cookie; injected packets echo the endpoint's |
@@ -91,7 +91,7 @@
 //! |---|---|
 //! | `config NAME VALUE` | changes a setting (see below) before the endpoint is first used |
 //! | `listen`, `unlisten`, `backlog full` | sets whether incoming connections are accepted |
-//! | `connect`, `rendezvous TOKEN` | opens a connection to address `a` |
+//! | `connect`, `rendezvous TOKEN` | connects to address `a`, normally or by simultaneous open |
 //! | `write N` | writes the next N bytes of content |
 //! | `write N = M` | expects the result M: a count, `blocked`, `closed` or an error kind |
 //! | `read N` | reads exactly N bytes and verifies them |

@@ -10,8 +10,8 @@ use super::random::{FNV_OFFSET_BASIS, fnv1a_extend};
 
 /// The number of bytes kept of each datagram, enough for the base header and most of an ACK block.
 const KEPT_BYTES: usize = 64;
-/// The number of bytes hashed of each datagram. This is the base header, whose checksum covers the
-/// rest.
+/// The number of bytes hashed of each datagram. Hashing the base header is enough, because its
+/// checksum covers the rest of the datagram.
 const HASHED_BYTES: usize = 32;
 
 /// A record of every datagram sent and delivered.

@@ -20,8 +20,8 @@
 pub enum BusyPoll {
     /// Sleeps immediately, which uses the least CPU time.
     Off,
-    /// Spins for about twice the recent response time, as long as a quarter of the waits end during
-    /// the spin. Never spins on a machine, or under a quota, with one CPU.
+    /// Spins for about twice the recent response time, provided that at least a quarter of the
+    /// waits end during the spin. Never spins if the machine or a quota allows only one CPU.
     #[default]
     Adaptive,
     /// Spins for up to 50 µs on every wait.

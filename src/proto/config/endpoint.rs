@@ -57,7 +57,7 @@ impl EndpointConfig {
     /// Checks that every value is in range.
     ///
     /// # Errors
-    /// Returns the first value that is not.
+    /// Returns an error for the first value that is out of range.
     pub fn validate(&self) -> Result<(), ConfigError> {
         check(
             (1..=1 << 20).contains(&self.backlog),
@@ -153,9 +153,9 @@ impl EndpointConfig {
 
     /// Sets the memory budget in bytes for the unread and unacknowledged data of all connections.
     ///
-    /// Above three quarters, windows shrink. Near the limit, new connections wait and stalled ones
-    /// are reset; see `docs/LIMITS.md`. Shards divide it equally. The default is 1 GiB, and the
-    /// minimum is 1 MiB per shard.
+    /// Receive windows shrink once three quarters of the budget are in use. Near the limit, new
+    /// connections wait and stalled ones are reset; see `docs/LIMITS.md`. Shards get equal parts of
+    /// the budget. The default is 1 GiB, and the minimum is 1 MiB per shard.
     #[must_use]
     pub fn with_memory(mut self, bytes: usize) -> Self {
         self.memory = bytes;

@@ -39,7 +39,7 @@ impl fmt::Display for Value {
     }
 }
 
-/// Returns an error unless the setting `is_valid`.
+/// Returns an error for the setting if `is_valid` is false.
 pub(super) fn check(
     is_valid: bool,
     name: &'static str,

@@ -17,7 +17,7 @@ pub enum ConnectError {
         "cannot connect to {0}: the port is used in reflection attacks; see `EndpointConfig::with_allow_reflector_ports`"
     )]
     ReflectorPort(SocketAddr),
-    /// A rendezvous token of 0, or one that another connection uses.
+    /// The token for a simultaneous open is 0, or another connection is using it.
     #[error("the rendezvous token is 0 or in use")]
     BadToken,
     /// The configuration has a value that is out of range.

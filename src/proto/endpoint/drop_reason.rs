@@ -12,7 +12,7 @@ pub enum DropReason {
     Checksum,
     /// The packet is for an unknown connection, and its type never gets a response.
     NoConnection,
-    /// A SYN carried a rendezvous token that no local connection is waiting for.
+    /// A SYN carried a simultaneous-open token that no local connection is waiting for.
     UnknownToken,
     /// A connection attempt arrived while the backlog was full. The peer will retry.
     BacklogFull,
@@ -23,10 +23,10 @@ pub enum DropReason {
     /// The third packet of a handshake arrived while the table of recently closed connections had
     /// no room for another entry.
     SpentFull,
-    /// A packet for a connection in TIME_WAIT needed no response, or one had just been sent.
+    /// A packet for a connection in TIME_WAIT needed no response, or a response had just been sent.
     TimeWait,
-    /// The source or destination never gets a response: a broadcast or multicast address, or the
-    /// port of a service that reflects traffic.
+    /// Replying would be unsafe: the source or destination is a broadcast or multicast address, or
+    /// the source port belongs to a service used in reflection attacks.
     Unanswerable,
     /// The per-second limit on responses to unknown peers was reached.
     RateLimited,

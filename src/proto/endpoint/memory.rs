@@ -1,8 +1,8 @@
 //! Chooses the connections to evict when the endpoint's memory is exhausted.
 //!
-//! Stalled connections go first, the longest stalled first. A stream whose FIN was acknowledged is
-//! discarded only if that has not helped for [`LAST_RESORT_AFTER`], because its sender has been
-//! told that it was delivered.
+//! Only stalled connections are evicted, starting with the one that has been stalled longest. A
+//! stream whose FIN was acknowledged is spared at first, because its sender regards it as
+//! delivered. It is discarded only if memory stays exhausted for [`LAST_RESORT_AFTER`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,8 +11,9 @@ use super::{Endpoint, Handle};
 use crate::connection::{Budget, Connection, Eviction};
 use crate::time::Time;
 
-/// How long memory must be exhausted, and a connection stalled, before acknowledged data is
-/// discarded. A reader that pauses for a minute loses nothing.
+/// A stream whose FIN was acknowledged is discarded only after memory has been exhausted for this
+/// long, and its connection has been stalled for this long. A reader that pauses for a minute
+/// therefore loses nothing.
 const LAST_RESORT_AFTER: Duration = Duration::from_secs(90);
 
 /// The stalled connections. Each is in at most one queue.
@@ -74,16 +75,17 @@ impl Endpoint {
         }
     }
 
-    /// Returns the next connection for [`Connection::evict_with`] while memory is exhausted.
+    /// Returns the next connection to evict with [`Connection::evict_with`], if memory is
+    /// exhausted.
     ///
-    /// After each received datagram, call it until it returns `None`.
+    /// After each received datagram, call this method until it returns `None`.
     pub fn poll_eviction_at(&mut self, now: Time) -> Option<(Handle, Eviction)> {
         if let Some(handle) = self.poll_eviction() {
             return Some((handle, Eviction::Unconfirmed));
         }
         let stalled = &mut self.stalled;
         let is_overdue = |start: Time| super::since(now, start) >= LAST_RESORT_AFTER;
-        // Once begun, the last resort continues until enough memory is free.
+        // Once last-resort evictions have begun, they continue until enough memory is free.
         let is_due = stalled.is_evicting && stalled.exhausted_since.is_some_and(is_overdue);
         let oldest = stalled.spared.first();
         if let Some((_, handle)) = oldest.filter(|(since, _)| is_due && is_overdue(*since)) {
@@ -95,8 +97,9 @@ impl Endpoint {
         None
     }
 
-    /// Like [`Endpoint::poll_eviction_at`], but only for [`Connection::evict`]. A driver that uses
-    /// this never discards a stream whose FIN was acknowledged.
+    /// Like [`Endpoint::poll_eviction_at`], but without last-resort evictions, for use with
+    /// [`Connection::evict`]. A driver that uses this method never discards a stream whose FIN was
+    /// acknowledged.
     pub fn poll_eviction(&mut self) -> Option<Handle> {
         let stalled = &mut self.stalled;
         stalled.is_evicting = if stalled.is_evicting {

@@ -77,7 +77,8 @@ impl Endpoint {
             return self.syn(incoming);
         };
         let handle = match glance.kind {
-            // UNKNOWN echoes the ID from a packet that this side sent, which is the peer's ID.
+            // An UNKNOWN packet echoes the destination ID of a packet that this side sent, so it
+            // carries the peer's ID.
             Kind::Unknown => self.table.find_by_peer(dcid),
             _ => self.find(dcid),
         };
@@ -198,7 +199,7 @@ impl Endpoint {
         })
     }
 
-    /// Handles an encrypted packet for which there is no connection, and so no key to verify it.
+    /// Handles an encrypted packet that has no live connection. There is no key to verify it with.
     fn sealed<'d>(
         &mut self,
         incoming: &mut Incoming<'_, 'd>,
@@ -267,7 +268,8 @@ impl Endpoint {
         }
     }
 
-    /// Like [`may_reply`], but a peer that was connected at a reflector port gets its last ACK.
+    /// Like [`may_reply`], but also allows a reply to a port used in reflection attacks if the
+    /// closed connection's peer used such a port. That peer still needs the final ACK.
     fn may_reply_in_time_wait(&self, meta: &Meta, dcid: ConnectionId) -> Result<(), DropReason> {
         if meta.from.port() != 0 && self.time_wait.was_at_reflector(dcid, meta.from.ip()) {
             return check_unicast(meta);
@@ -290,8 +292,8 @@ impl Endpoint {
                 BadCookie::Forged => DropReason::CookieForged,
                 BadCookie::Expired => DropReason::CookieExpired,
             })?;
-        // A replayed cookie would reopen a closed connection and deliver its request twice. The
-        // UNKNOWN reply also informs a client that missed the reset.
+        // A replayed cookie must not reopen a closed connection, which would deliver its request
+        // twice. Reply with UNKNOWN, in case the client missed the connection's RST.
         if self.spent.contains(dcid) {
             return self.reply(incoming, StatelessReply::Unknown, dcid, widen(packet.pn));
         }
@@ -304,7 +306,8 @@ impl Endpoint {
             Listening::Yes if self.budget.is_exhausted() => return Err(DropReason::OutOfMemory),
             Listening::Yes => {}
         }
-        // Every accepted connection will need an entry in `spent` when it closes.
+        // Reserve room in `spent`, the table of recently closed IDs, for every accepted connection
+        // that is still open.
         if self.passive.saturating_add(self.spent.len()) >= self.spent_max {
             return Err(DropReason::SpentFull);
         }
@@ -352,7 +355,8 @@ fn passive_open(meta: &Meta, local_cid: ConnectionId, verified: &VerifiedCookie)
     }
 }
 
-/// Zero-extends a packet number. This is enough for an echo, which is truncated again when sent.
+/// Zero-extends a packet number that a reply will echo. The high bits do not matter, because the
+/// number is truncated again when it is sent.
 fn widen(number: TruncatedNumber) -> PacketNumber {
     PacketNumber::new(u64::from(number.get()))
 }

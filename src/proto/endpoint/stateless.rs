@@ -1,9 +1,10 @@
 //! Stateless replies to packets that belong to no connection, and their rate limit.
 //!
-//! To prevent reflection attacks, a reply is never longer than the packet that caused it, is
-//! rate-limited, and is never sent to a broadcast or multicast address or a reflector port. RST,
-//! UNKNOWN, ACK, SYNACK and VERSIONS never get a reply, so that two endpoints cannot be made to
-//! reply to each other forever (CVE-2024-2169).
+//! To prevent reflection attacks, replies are rate-limited and never longer than the packet that
+//! caused them. They are never sent to a broadcast or multicast address, or to a reflector port
+//! (the port of a UDP service that such attacks use). RST, UNKNOWN, ACK, SYNACK and VERSIONS never
+//! get a reply, so that two endpoints cannot be made to reply to each other forever
+//! (CVE-2024-2169).
 
 use std::net::IpAddr;
 
@@ -36,7 +37,8 @@ pub(super) fn is_unicast(ip: IpAddr) -> bool {
     !(ip.is_multicast() || ip.is_unspecified() || is_broadcast)
 }
 
-/// Checks that a packet may get a reply: it is unicast, and not from a reflector port.
+/// Checks that a packet may get a reply: it must be unicast, and must not come from a port used in
+/// reflection attacks.
 pub(super) fn may_reply(meta: &Meta) -> Result<(), DropReason> {
     if is_reflector(meta.from.port()) {
         return Err(DropReason::Unanswerable);
@@ -152,8 +154,8 @@ impl std::fmt::Debug for ReplyLimiter {
 pub(super) enum StatelessReply {
     /// Reports that the connection does not exist. Echoes the packet's ID and number.
     Unknown,
-    /// A RST addressed to the peer's ID. It echoes the packet number of a refused SYN, and
-    /// otherwise carries this side's next packet number.
+    /// A RST addressed to the peer's ID. If it refuses a SYN, it echoes that SYN's packet number.
+    /// Otherwise it carries this side's next packet number.
     Reset(ResetCode),
     /// Lists the supported versions, in reply to a SYN of an unsupported version.
     Versions {

@@ -1,4 +1,5 @@
-//! The connection table, which maps local IDs, peer IDs and rendezvous tokens to a [`Handle`].
+//! The connection table, which maps local IDs, peer IDs and simultaneous-open tokens to a
+//! [`Handle`].
 //!
 //! The maps use a random hash key, so that a peer cannot choose colliding IDs. They are never
 //! iterated. Slots are reused, and a generation number distinguishes the connections of one slot.
@@ -55,7 +56,7 @@ pub(super) struct Entry {
     pub(super) peer: Option<ConnectionId>,
     /// The peer's address when the connection began.
     pub(super) remote: SocketAddr,
-    /// The rendezvous token, or 0.
+    /// The token of a simultaneous open, or 0 for any other connection.
     pub(super) token: u64,
     /// Whether the connection was accepted, and so has a cookie that could be replayed.
     pub(super) is_passive: bool,
@@ -103,7 +104,7 @@ impl Table {
         self.handle(*self.by_peer.get(&peer)?)
     }
 
-    /// Looks up an opening or open connection by its rendezvous token.
+    /// Looks up an opening or open connection by its simultaneous-open token.
     pub(super) fn find_by_token(&self, token: u64) -> Option<Handle> {
         self.handle(*self.by_token.get(&token)?)
     }

@@ -1,4 +1,5 @@
-//! State kept for closed connections: TIME_WAIT entries, and spent IDs that must not be reopened.
+//! State kept for closed connections: TIME_WAIT entries, and the IDs of recently closed connections
+//! ("spent" IDs), which a replayed cookie must not reopen.
 //!
 //! Neither reserves a port or blocks a new connection, which has a new ID. Expiry times are rounded
 //! up to whole seconds, so the timer fires at most once per second however many connections close.
@@ -18,9 +19,9 @@ use crate::wire::{AckFields, ConnectionId, Kind, Offset, PacketBuilder, PacketNu
 /// The size of the ACK that a TIME_WAIT entry sends.
 pub(super) const ACK_BYTES: usize = 60;
 
-/// The application has read everything.
+/// An entry flag: the application has read all received data.
 const ALL_READ: u8 = 1;
-/// The peer uses a reflector port, from which unsolicited packets get no reply.
+/// An entry flag: the peer's port is one used in reflection attacks, which normally gets no reply.
 const AT_REFLECTOR: u8 = 2;
 
 /// A time in whole seconds since the origin of the clock.
@@ -72,9 +73,10 @@ pub(super) enum LateAction {
 pub(super) struct TimeWait {
     life: Duration,
     entries: HashMap<ConnectionId, Entry, KeyedHasher>,
-    /// The encrypted ACKs of the entries of secure connections.
+    /// For each secure connection in the table, its final ACK in encrypted form.
     sealed_acks: HashMap<ConnectionId, Box<[u8]>, KeyedHasher>,
-    /// IDs by expiry time. An entry that a FIN extended is requeued when its old time is reached.
+    /// The IDs by expiry time. If a FIN extends an entry's life, its ID is moved only when the old
+    /// expiry time is reached.
     due: BTreeMap<Second, Vec<ConnectionId>>,
     max: usize,
 }
@@ -110,7 +112,7 @@ impl TimeWait {
         self.entries.contains_key(&cid)
     }
 
-    /// Returns whether the entry's peer was at a reflector port of `ip`.
+    /// Returns whether the entry's peer had the address `ip` and a port used in reflection attacks.
     pub(super) fn was_at_reflector(&self, cid: ConnectionId, ip: IpAddr) -> bool {
         let entry = self.entries.get(&cid);
         entry.is_some_and(|entry| entry.flags & AT_REFLECTOR != 0 && entry.ip == mapped(ip))
@@ -177,8 +179,9 @@ impl TimeWait {
         let entry = self.entries.get_mut(&cid)?;
         let largest = PacketNumber::new(u64::from(entry.largest));
         let next = PacketNumber::new(u64::from(entry.next_number));
-        // The entry does not store how much was read. Reporting everything as unread is safe,
-        // because the peer ignores a report of less progress than an earlier ACK.
+        // The entry records only whether the application read everything. If it did not, report all
+        // data as unread. That is safe, because the peer ignores an ACK that reports fewer bytes
+        // read than an earlier one.
         let most = u32::try_from(entry.ack_offset.get().saturating_sub(1)).unwrap_or(u32::MAX);
         let fields = AckFields {
             delay: Duration::ZERO,
@@ -220,8 +223,8 @@ impl TimeWait {
         shrink(&mut self.sealed_acks);
     }
 
-    /// Evicts one of the entries that expire first, preferring one older than three probe timeouts.
-    /// Only a few are examined. Returns false if there is nothing to evict.
+    /// Evicts an entry. Examines the few entries that expire first, and prefers one that is older
+    /// than three probe timeouts. Returns false if there is nothing to evict.
     fn evict(&mut self, now: Time) -> bool {
         const SCAN_MAX: usize = 16;
         let now = second(now);

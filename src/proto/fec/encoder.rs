@@ -20,8 +20,9 @@ pub struct Encoder {
 }
 
 impl Encoder {
-    /// Encodes the bytes at `start`, for packets with payloads of `room` bytes and this loss rate.
-    /// Returns `None` if the block needs no protection or is too large.
+    /// Encodes the block `data`, which begins at stream offset `start`. `room` is the payload size
+    /// of a packet in bytes, and `loss` is the path's loss rate. Returns `None` if the block needs
+    /// no protection or is too large.
     pub fn new(start: Offset, mut data: Vec<u8>, room: usize, loss: f64) -> Option<Self> {
         if data.is_empty() || data.len() > REPAIR_BLOCK_BYTES_MAX {
             return None;
@@ -35,7 +36,8 @@ impl Encoder {
         let packets = u16::try_from(data.len().div_ceil(room)).ok()?;
         let mut total = Some(repair_packets(packets, loss)).filter(|it| *it > 0)?;
         if HEADER_BYTES + data.len() > room {
-            // Losing a packet also loses the symbols that it shares with its neighbors.
+            // Packet and symbol boundaries need not align, so a lost packet can cost one extra
+            // symbol.
             let symbols = usize::from(total) * (room.div_ceil(SYMBOL_BYTES) + 1);
             total = u16::try_from(symbols.min(REPAIR_SYMBOLS_MAX)).ok()?;
             block.symbols = total;
@@ -55,7 +57,8 @@ impl Encoder {
         self.block
     }
 
-    /// Returns the size of the next payload, or `None` if none is left or fits in `room` bytes.
+    /// Returns the size of the next payload, or `None` if everything was sent or nothing fits in
+    /// `room` bytes.
     pub fn next_len(&self, room: usize) -> Option<usize> {
         let (left, room) = (
             usize::from(self.total - self.sent),
@@ -68,7 +71,7 @@ impl Encoder {
         (1..=room).contains(&len).then_some(HEADER_BYTES + len)
     }
 
-    /// Takes the next payload of at most `room` bytes, as its header and the rest.
+    /// Takes the next payload of at most `room` bytes, and returns its repair header and its data.
     pub fn take(&mut self, room: usize) -> Option<([u8; HEADER_BYTES], &[u8])> {
         let len = self.next_len(room)? - HEADER_BYTES;
         let (first, count) = match self.block.symbols {

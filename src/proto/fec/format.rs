@@ -12,7 +12,7 @@ const MARK: u64 = 1 << 63;
 
 pub(super) type Symbol = [u8; SYMBOL_BYTES];
 
-/// A range of the stream, and the size of its code.
+/// A range of the stream that is protected as a unit, and its number of recovery symbols.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Block {
     pub(super) start: Offset,
@@ -32,7 +32,7 @@ impl Block {
         self.start.plus(self.len.into())
     }
 
-    /// Returns the `offset` field of its repair packets.
+    /// Returns the value of the `offset` field in this block's repair packets.
     pub fn id(self) -> u64 {
         self.start.get() | MARK
     }
@@ -87,7 +87,7 @@ impl<'d> Repair<'d> {
         is_valid.then_some(Repair { block, first, data })
     }
 
-    /// Returns the block that it protects.
+    /// Returns the block that this packet protects.
     pub fn block(&self) -> Block {
         self.block
     }

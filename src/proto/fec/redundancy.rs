@@ -11,7 +11,8 @@ pub(crate) fn repair_packets(packets: u16, loss: f64) -> u16 {
     if loss > LOSS_MAX {
         return 0;
     }
-    // The negative binomial distribution of the losses before `packets` packets have arrived.
+    // The number of losses before `packets` packets have arrived has a negative binomial
+    // distribution. `exactly` is the probability of exactly `repairs` losses.
     let mut exactly = (0..packets).fold(1.0, |all, _| all * (1.0 - loss));
     let (mut repairs, mut at_most) = (0, exactly);
     while at_most < 1.0 - FAILURE_MAX {

@@ -24,8 +24,8 @@ use crate::stream::chunks::ChunkStore;
 use crate::stream::slab_refs::{KEPT_MIN, SlabRefs};
 use crate::wire::{Offset, Slab, len_u64};
 
-/// The most bytes that one read copies into a new allocation. Allocators cache blocks of this size,
-/// but return larger ones to the system each time.
+/// The most bytes that one read copies into a new allocation. Allocators cache freed blocks of this
+/// size, but return larger blocks to the operating system each time.
 const COPIED_MAX: usize = 64 << 10;
 
 /// The receive buffer of a stream.
@@ -96,9 +96,9 @@ impl Assembler {
         Self::default()
     }
 
-    /// Starts a receive (GRO) batch of `len` bytes. The segments inserted until
-    /// [`Assembler::end_train`] lie in `slab`. If the batch is large, they are referenced there
-    /// instead of being copied.
+    /// Starts a receive (GRO) batch of `len` bytes, which was received into `slab`. Call
+    /// [`Assembler::end_train`] after inserting its segments. If the batch is large, the segments
+    /// stay in `slab` instead of being copied.
     ///
     /// ```
     /// # use aqueduct_proto as aqueduct;
@@ -261,7 +261,8 @@ impl Assembler {
         bytes.into()
     }
 
-    /// Reads up to `max` in-order bytes without copying, if they are in a slab and long enough.
+    /// Reads up to `max` in-order bytes without copying. Returns `None` unless the next bytes are
+    /// still in their receive buffer (a slab) and are enough to be worth sharing.
     ///
     /// `share` converts a slab to `Bytes`. It is called once per slab, and the results of this
     /// method are slices of that value.

@@ -18,13 +18,16 @@ use serde::{Deserialize, Serialize};
 use crate::limits::CHUNK_BYTES;
 use crate::wire::Offset;
 
-/// The lower bound on the limit of spare chunks: 64 KiB, which one receive call can deliver.
+/// The number of empty chunks that may always be kept for reuse. They total 64 KiB, which one
+/// receive call can deliver.
 ///
 /// A reader that keeps up empties all chunks after each batch. Reallocating them each time would
-/// triple the cost of a segment (measured: 180 ns, not 64). [`ChunkStore::shrink`] frees them.
+/// triple the cost of a segment (measured: 180 ns instead of 64 ns). [`ChunkStore::shrink`] frees
+/// them.
 const SPARE_MIN: usize = 32;
-/// The upper bound on spare chunks: 1 MiB, the window on loopback. A loopback reader consumes 160
-/// KiB at a time, and allocating that much costs a tenth of the receiver's CPU time.
+/// The most empty chunks kept for reuse. They total 1 MiB, which is the window on loopback. A
+/// loopback reader consumes 160 KiB at a time, and reallocating that much each time costs a tenth
+/// of the receiver's CPU time.
 const SPARE_MAX: usize = 512;
 
 type Chunk = Box<[u8; CHUNK_BYTES]>;
@@ -141,7 +144,8 @@ impl ChunkStore {
         }
     }
 
-    /// Returns the limit on spare chunks: seven eighths of the peak in use, within fixed bounds.
+    /// Returns how many empty chunks may be kept for reuse: seven eighths of the peak number in
+    /// use, within fixed bounds.
     fn spare_max(&self) -> usize {
         (self.held_max - self.held_max / 8).clamp(SPARE_MIN, SPARE_MAX)
     }

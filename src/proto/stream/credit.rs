@@ -53,9 +53,11 @@ impl SendCredit {
         moved
     }
 
-    /// Moves the right edge back for a peer that is short of buffer. Call it before `update`.
+    /// Moves the right edge back, for a peer that is short of buffer space. Call it before
+    /// `update`.
     ///
-    /// Only an ACK that advances `ack_offset` counts, because any other may have been reordered.
+    /// Does nothing unless the ACK advances `ack_offset`, because any other ACK may be an old one
+    /// that was reordered.
     pub(crate) fn withdraw(&mut self, ack_offset: Offset, window: Window) {
         if ack_offset > self.acked {
             self.limit = self.limit.min(ack_offset.plus(window.get().into()));
@@ -74,8 +76,8 @@ impl SendCredit {
 
     /// Returns whether enough of the window is open at `snd_nxt` to send a packet.
     ///
-    /// It must fit all `unsent` bytes, a full payload of `mss` bytes, or half of the largest window
-    /// seen (RFC 9293 s3.8.6.2.1).
+    /// The open part of the window must fit all `unsent` bytes, a full payload of `mss` bytes, or
+    /// half of the largest window seen (RFC 9293 s3.8.6.2.1).
     pub fn is_worth_sending(&self, snd_nxt: Offset, unsent: u64, mss: u64) -> bool {
         let room = self.limit.since(snd_nxt);
         let enough = unsent.min(mss).min(self.largest_window / 2).max(1);
@@ -129,11 +131,12 @@ impl RecvCredit {
 
     /// Returns whether to send a window update immediately.
     ///
-    /// That is so if [`RecvCredit::advertise`] would advance the edge, and the peer has less than a
-    /// quarter of the window left, or too little to send a packet.
+    /// An update is due if [`RecvCredit::advertise`] would advance the edge and the peer is running
+    /// out of window. The peer is running out if it has less than a quarter of the window left, or
+    /// too little to send a packet.
     ///
-    /// The last condition matters when the window holds only a few packets. Silly window avoidance
-    /// would then stall the sender while more than a quarter remains.
+    /// The second case matters when the window holds only a few packets. Silly window avoidance can
+    /// then stall the sender even though more than a quarter of the window remains.
     pub fn wants_update(&self, rcv_nxt: Offset, read_offset: Offset, mss: u64) -> bool {
         let left = self.edge.since(rcv_nxt);
         let is_short = left < self.min_step(mss).max(self.window / 4);

@@ -54,8 +54,9 @@ pub struct SendBuffer {
     bursts: Bursts,
 }
 
-/// Decides whether an empty buffer keeps a large ring. A bulk writer that falls behind the network
-/// empties the buffer again and again, and should not have to regrow it each time.
+/// The recent pattern of writes, which decides whether a large ring buffer stays allocated when it
+/// becomes empty. A bulk writer that is slower than the network empties the buffer repeatedly, and
+/// should not have to regrow it each time.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Bursts {
     /// The ring is released when the buffer becomes empty.
@@ -88,8 +89,8 @@ impl SendBuffer {
         taken
     }
 
-    /// Like [`SendBuffer::write`], but references a long slice instead of copying it. The slice
-    /// stays pinned, and counts as memory used, until all of it is acknowledged.
+    /// Like [`SendBuffer::write`], but references a long slice instead of copying it. The whole
+    /// slice stays allocated, and counts as memory used, until all of it is acknowledged.
     pub fn write_bytes(&mut self, data: &Bytes) -> usize {
         let taken = data.len().min(self.free());
         if !Store::links(taken) {
@@ -99,8 +100,8 @@ impl SendBuffer {
         taken
     }
 
-    /// Returns the ring capacity needed to copy `more` bytes. A ring that must grow at least
-    /// doubles, up to the buffer's capacity.
+    /// Returns the ring capacity needed to copy `more` bytes. If the ring must grow, its capacity
+    /// at least doubles, but never exceeds the send buffer's capacity.
     fn ring_for(&self, more: usize) -> usize {
         let needed = self.bytes.ring_len() + more;
         let held = self.bytes.ring_capacity();
@@ -298,7 +299,8 @@ impl SendBuffer {
 
     /// Frees the memory of an empty buffer. Call it when the connection has been idle for a while.
     ///
-    /// Until then an empty buffer keeps 2 KiB, or its whole ring while large bursts follow closely.
+    /// Until this call, an empty buffer keeps 2 KiB. It keeps its whole ring buffer if large bursts
+    /// of writes follow each other closely.
     pub fn shrink(&mut self) {
         self.bursts = Bursts::Isolated;
         self.bytes.shrink(0);
@@ -339,7 +341,8 @@ impl SendBuffer {
         }
     }
 
-    /// Frees spare memory once all data is acknowledged. The ring is kept between close bursts.
+    /// Frees spare memory once all data is acknowledged. The ring buffer is kept if bursts of
+    /// writes follow each other closely.
     fn on_all_acked(&mut self) {
         let was_large = self.bytes.ring_capacity() > IDLE_BYTES_MAX;
         if self.bursts != Bursts::Continuing {

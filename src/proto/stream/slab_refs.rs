@@ -1,13 +1,13 @@
-//! Zero-copy receive: in-order data that stays in the slab into which it was received.
+//! Zero-copy receive: in-order data stays in the receive buffer (a slab) into which it arrived.
 //!
 //! ```text
 //!   parts   [ start, where in its slab ] [ .. ] [ .. ] | [ .. ] [ .. ]
 //!   slabs   [ slab, 3 parts ]                          | [ slab, 2 parts ]
 //! ```
 //!
-//! A part (the payload of one segment) pins its whole slab. A slab is therefore retained only if
-//! this stream's data fills half of it, which limits pinned memory to twice the window. See
-//! [`SlabRefs::memory`].
+//! A part is the payload of one segment. It keeps its whole slab allocated ("pinned"). A slab is
+//! therefore retained only if this stream's data fills at least half of it, which limits pinned
+//! memory to twice the window. See [`SlabRefs::memory`].
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -18,12 +18,13 @@ use bytes::Bytes;
 use crate::limits::SLAB_BYTES;
 use crate::wire::{Offset, Slab};
 
-/// Shorter segments are copied, because tracking many small parts would cost as much as copying.
+/// The shortest segment that stays in its slab. Shorter ones are copied, because tracking many
+/// small parts would cost as much as copying.
 const PART_MIN: usize = 512;
 /// A slab is retained only if it holds at least this many bytes of the stream.
 pub(super) const KEPT_MIN: usize = SLAB_BYTES / 2;
-/// The shortest slice that is returned without copying. A shorter one is not worth a separate read
-/// call, or letting the application pin a slab.
+/// The shortest slice that is returned without copying. A shorter slice would not justify a
+/// separate read call, or letting the application keep a whole slab allocated.
 const LENT_MIN: usize = 8 << 10;
 
 /// The parts of the stream that are stored in slabs, in stream order.
@@ -122,8 +123,8 @@ impl SlabRefs {
         len >= PART_MIN && self.holds_current()
     }
 
-    /// Returns the extra memory that the next segment may pin: a whole slab, if it is the first
-    /// segment retained in that slab.
+    /// Returns the extra memory that retaining the next segment may cost. This is a whole slab if
+    /// no segment of the current slab is retained yet.
     pub(super) fn room_for_next(&self) -> usize {
         if self.current.is_some() && !self.holds_current() {
             SLAB_BYTES

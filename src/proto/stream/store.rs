@@ -7,8 +7,9 @@
 //!     one piece per section; the list is empty while all data is in the ring
 //! ```
 //!
-//! A linked piece pins the caller's whole slice until its last byte is dropped, so its full length
-//! counts as memory used even when part of it has been acknowledged.
+//! A linked piece keeps the caller's whole slice allocated ("pinned") until its last byte is
+//! dropped. Its full length therefore counts as memory used, even when part of it has been
+//! acknowledged.
 
 use std::collections::VecDeque;
 
@@ -16,7 +17,8 @@ use bytes::Bytes;
 
 use crate::wire::len_u64;
 
-/// Shorter slices are copied, because tracking them would cost more than the copy.
+/// The shortest slice that is referenced instead of copied. Tracking a shorter one would cost more
+/// than the copy.
 const LINKED_MIN: usize = 2_048;
 
 /// A queue of bytes, each either copied or linked.
@@ -31,11 +33,12 @@ pub(super) struct Store {
     ring_first: u64,
     /// The number of bytes stored.
     len: usize,
-    /// The total length of the slices that linked pieces pin.
+    /// The total length of the caller's slices that are still referenced.
     pinned: usize,
 }
 
-/// A run of bytes with one location. It ends where the next piece starts.
+/// A run of bytes stored in one place: the ring or one linked slice. It ends where the next piece
+/// starts.
 struct Piece {
     start: u64,
     location: Location,
@@ -110,12 +113,12 @@ impl Store {
         self.ring.len()
     }
 
-    /// Returns the total length of the pinned slices.
+    /// Returns the total length of the caller's slices that are still referenced.
     pub(super) fn pinned(&self) -> usize {
         self.pinned
     }
 
-    /// Returns the memory used in bytes, including pinned slices.
+    /// Returns the memory used in bytes, including the referenced slices.
     pub(super) fn memory(&self) -> usize {
         self.ring.capacity() + self.pinned + self.pieces.capacity() * size_of::<Piece>()
     }
@@ -124,8 +127,8 @@ impl Store {
     pub(super) fn slices(&self, from: usize, to: usize) -> impl Iterator<Item = &[u8]> {
         let position = self.first + len_u64(from);
         let next = self.pieces.partition_point(|piece| piece.start <= position);
-        // `next` is the first piece that starts after `from`, so the piece before it holds that
-        // byte.
+        // `next` is the first piece that starts after `from`, so the piece before it holds the byte
+        // at `from`.
         let (mut at, mut index) = (from, next);
         let mut back: &[u8] = &[];
         std::iter::from_fn(move || {

@@ -15,7 +15,7 @@ use crate::wire::ConnectionId;
 /// The side of a connection at which a trace was recorded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum Role {
-    /// The side that connected. In a rendezvous, both sides are clients.
+    /// The side that connected. In a simultaneous open, both sides are clients.
     Client,
     /// The side that accepted.
     Server,

@@ -62,7 +62,7 @@ pub enum Event {
         /// The size of the packet.
         bytes: usize,
     },
-    /// Repair packets supplied the missing parts of this stream data.
+    /// The missing parts of this stream range were reconstructed from repair packets.
     Recovered(Range<Offset>),
     /// A timer expired.
     TimerFired(Timer),
@@ -84,7 +84,7 @@ pub enum Event {
         /// The name of the new state in RFC 9293.
         name: &'static str,
     },
-    /// The factor that limits the sender changed.
+    /// The sender is now limited by a different factor, which the value names.
     Limited(&'static str),
     /// The maximum datagram size changed.
     Mtu {

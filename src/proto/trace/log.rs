@@ -130,7 +130,8 @@ impl Log {
         }
     }
 
-    /// Removes the `Sent` events from packet number `from` on, because those packets were not sent.
+    /// Removes the `Sent` events of packets numbered `from` or higher, because those packets were
+    /// built but never sent.
     pub(crate) fn unsend(&mut self, from: PacketNumber) {
         if let Some(buffer) = &mut self.buffer {
             buffer.unsend(from);

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-/// Recovery and congestion control metrics, for plotting over time. A field is `None` if it is
-/// unknown or unchanged.
+/// Recovery and congestion control metrics, for plotting over time.
+///
+/// `None` means that there is nothing to report: the value is unknown, or has not changed since the
+/// previous event. `Some(0)` is a reported value like any other.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Metrics {
     /// The minimum RTT.
@@ -18,20 +20,20 @@ pub struct Metrics {
     pub pto_count: Option<u32>,
     /// The congestion window in bytes, including headers.
     pub cwnd: Option<u64>,
-    /// The slow-start threshold in bytes, including headers, or `None` before the first loss.
+    /// The slow-start threshold in bytes, including headers. It is unknown before the first loss.
     pub ssthresh: Option<u64>,
     /// Bytes in flight, including headers.
     pub bytes_in_flight: Option<u64>,
     /// Packets in flight.
     pub packets_in_flight: Option<u64>,
-    /// The pacing rate in bytes per second, or 0 if the connection is not paced.
+    /// The pacing rate in bytes per second. `Some(0)` means that the connection is not paced.
     pub pacing_rate: Option<u64>,
     /// The delivery rate in bytes per second, including headers.
     pub delivery_rate: Option<u64>,
 }
 
 impl Metrics {
-    /// Updates `self` from `present`, and returns only the values that changed.
+    /// Copies the known values of `present` into `self`, and returns only those that changed.
     pub fn news(&mut self, present: &Metrics) -> Metrics {
         Metrics {
             min_rtt: news(&mut self.min_rtt, present.min_rtt),

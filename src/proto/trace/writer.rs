@@ -10,7 +10,7 @@ use crate::trace::{About, Record};
 
 /// The buffer is flushed when it reaches this many bytes.
 const CHUNK: usize = 64 << 10;
-/// The buffer is also flushed by the first event that comes this long after the previous flush.
+/// The buffer is also flushed when an event is written at least this long after the previous flush.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A writer for one trace in qlog 0.3 format, as a JSON text sequence (RFC 7464).

@@ -177,7 +177,8 @@ impl<'d> AckRanges<'d> {
 /// Iterates over the encoded ranges in descending order, and stops after an error.
 #[derive(Clone, Debug)]
 struct Walk<'d> {
-    /// The end of the highest range and its length minus 1, until that range is returned.
+    /// The highest range, as its largest number and its length minus 1. `None` once that range has
+    /// been returned.
     top: Option<(PacketNumber, u32)>,
     /// The start of the range returned last.
     start: PacketNumber,
@@ -186,7 +187,8 @@ struct Walk<'d> {
 }
 
 impl Walk<'_> {
-    /// Returns the end of the next range, or `None` for an end below 0, and its length minus 1.
+    /// Returns the next range as its largest number and its length minus 1. The number is `None` if
+    /// it would be negative.
     fn next_end(&mut self) -> Option<(Option<PacketNumber>, u32)> {
         if let Some((largest, run)) = self.top.take() {
             return Some((Some(largest), run));

@@ -14,7 +14,8 @@ use super::{
 use crate::crypto::TAG_BYTES;
 use crate::limits::{ACK_RANGES_ENCODE_MAX, COOKIE_BYTES_MAX, SYN_BYTES};
 
-/// A packet under construction. Order: header fields, opening, ack, options, payload, finish.
+/// A packet under construction. Write its parts in this order: header fields, handshake fields
+/// (`opening`), ACK block, options, payload. Then call `finish`.
 ///
 /// Calls that would produce an undecodable packet, such as a payload in an ACK, an ACK block in a
 /// SYN, or parts in the wrong order, are bugs in the caller and panic in debug builds.
@@ -94,7 +95,8 @@ impl<'b> PacketBuilder<'b> {
         }
     }
 
-    /// Leaves room for a tag and omits the checksum, because the packet will be sealed.
+    /// Leaves room for an authentication tag and omits the checksum, because the packet will be
+    /// encrypted.
     pub(crate) fn reserve_tag(&mut self) {
         self.trailer = TAG_BYTES;
     }
@@ -175,7 +177,8 @@ impl<'b> PacketBuilder<'b> {
         let spare = self.room().saturating_sub(ecn_len + reserve);
         let count = match is_whole {
             true => self.further_ranges(*top.start(), ranges, spare / RANGE_LEN),
-            // The next gap is relative to the start of this range, which was truncated.
+            // The first range was too long to encode in full. Omit the lower ranges, because each
+            // gap is measured from the start of the range above it.
             false => 0,
         };
         if let Some(counts) = fields.ecn {

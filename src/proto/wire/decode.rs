@@ -178,7 +178,8 @@ impl Base {
         Ok(())
     }
 
-    /// Returns the error for a packet of another version. A valid SYN is singled out for a reply.
+    /// Returns the error for a packet of another version. A valid SYN gets a distinct error, so
+    /// that the caller can reply to it.
     #[cold]
     fn foreign(&self, len: usize) -> DecodeError {
         if Kind::from_bits(self.kind_bits) != Some(Kind::Syn) {

@@ -27,7 +27,7 @@ pub struct Opening {
     pub window: Window,
     /// The sender's clock in microseconds. A SYNACK echoes the value from the SYN.
     pub clock: u32,
-    /// A rendezvous token, or 0. A SYNACK echoes the value from the SYN.
+    /// The token of a simultaneous open, or 0. A SYNACK echoes the value from the SYN.
     pub service: u64,
 }
 
@@ -50,8 +50,8 @@ pub struct Options<'d> {
     pub incarnation: Option<u64>,
     /// Whether the packet contained an unknown critical option (decoding only).
     pub unknown_critical: bool,
-    /// Whether to add the meaningless option 0x2A, which exercises the peer's skipping of unknown
-    /// options (encoding only).
+    /// Whether to add the meaningless option 0x2A, to check that the peer skips unknown options
+    /// (encoding only).
     pub grease: bool,
 }
 

@@ -27,8 +27,9 @@ pub fn checksum(datagram: &[u8]) -> u32 {
     split(datagram).map_or(0, |(_, computed)| computed)
 }
 
-/// Computes the checksum of a datagram whose checksum field is still zero. A single pass saves a
-/// fifth of the time (107 ns instead of 135 for 1,472 bytes).
+/// Computes the checksum of a datagram whose checksum field is still zero. The field need not be
+/// skipped, so one pass is enough. That saves a fifth of the time (107 ns instead of 135 ns for
+/// 1,472 bytes).
 pub(super) fn checksum_of_new(datagram: &[u8]) -> u32 {
     crc32fast::hash(datagram)
 }

@@ -31,7 +31,7 @@ pub(super) mod at {
     pub(in crate::wire) const OFFSET: usize = 24;
 }
 
-/// Bits of the flags byte. The key phase is reserved, and ignored.
+/// Bits of the flags byte. The key phase bit is reserved, and receivers ignore it.
 pub(super) mod flag {
     pub(in crate::wire) const FIN: u8 = 0x01;
     pub(in crate::wire) const ACK: u8 = 0x02;

@@ -17,7 +17,8 @@ pub struct Flags {
     pub fin: bool,
     /// IMM: acknowledge this packet at once.
     pub imm: bool,
-    /// PSH: the packet ends an application write or the sender's send quantum. DATA only.
+    /// PSH: the packet is the last of an application write, or of a burst that the sender sends at
+    /// once (its send quantum). DATA only.
     pub push: bool,
     /// RETX: the payload was sent before.
     pub retransmitted: bool,
@@ -111,7 +112,8 @@ pub struct Data<'d> {
     pub offset: Offset,
     /// The stream data.
     pub payload: &'d [u8],
-    /// This packet's number minus the oldest number that its sender still tracks, capped at 65,535.
+    /// The distance from this packet's number back to the oldest packet number that its sender
+    /// still tracks, capped at 65,535.
     pub tracked: u16,
 }
 

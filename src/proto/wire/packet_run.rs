@@ -108,8 +108,8 @@ pub struct Succession<'d> {
 }
 
 impl<'d> Succession<'d> {
-    /// Returns the leading datagrams of `rest` that continue the packet `before` and have valid
-    /// checksums, or `None` if there are none.
+    /// Returns the run at the start of `rest`: the datagrams that follow consecutively from the
+    /// packet `before` and have valid checksums. Returns `None` if there are none.
     pub fn after(before: &[u8], rest: &'d [u8]) -> Option<Self> {
         let read = |datagram: &[u8], expected| {
             PlainData::read(datagram) == Some(expected) && integrity::is_intact(datagram)

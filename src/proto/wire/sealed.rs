@@ -4,8 +4,9 @@
 //!   | base header, authenticated | the rest of the packet, encrypted | tag |
 //! ```
 //!
-//! The channel is 255, and the checksum field holds the low half of the nonce counter. Before it is
-//! sealed and after it is opened, it is an ordinary packet whose padding covers the tag.
+//! The channel is 255, and the checksum field holds the low half of the nonce counter. Before
+//! encryption and after decryption, the datagram is an ordinary packet, and the space for the tag
+//! counts as padding.
 
 use super::layout::{BASE_LEN, at};
 use super::{ConnectionId, TruncatedNumber, glance, low_u32, quoted};

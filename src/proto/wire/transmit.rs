@@ -186,7 +186,7 @@ impl Batch {
         self.wants_seal
     }
 
-    /// Returns the datagrams for sealing.
+    /// Returns the datagrams so that they can be encrypted in place.
     pub(crate) fn datagrams_mut(&mut self) -> impl Iterator<Item = &mut [u8]> {
         self.wants_seal = false;
         self.buffer[..self.used].chunks_mut(self.segment.max(1))

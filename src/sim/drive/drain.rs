@@ -59,8 +59,8 @@ impl Sim {
             let is_refused = self.batch.segment_size() > interface;
             if is_refused {
                 connection.handle_refused(clock, &self.batch, 0);
-                // The size cannot be reduced below the floor, so such packets count as sent and
-                // lost.
+                // The connection cannot shrink its datagrams below `DATAGRAM_FLOOR`. A refused
+                // datagram of that size or less therefore counts as sent and lost.
                 if self.batch.segment_size() > DATAGRAM_FLOOR {
                     continue;
                 }
@@ -202,8 +202,8 @@ impl Sim {
         let deadline = connection
             .poll_timeout()
             .map(|deadline| timing.due(now, deadline.at));
-        // If an earlier timer is already queued, it rearms when it fires. A later one becomes
-        // stale.
+        // Queue an event only if the deadline is earlier than the armed timer, whose event then
+        // becomes stale. Otherwise the armed timer fires first, and is rearmed then.
         if let Some(at) = deadline.filter(|at| slot.timer.is_none_or(|armed| *at < armed)) {
             slot.timer = Some(at);
             self.network

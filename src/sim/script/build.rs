@@ -15,7 +15,7 @@ use super::line::parse_seconds;
 use super::notation::Notation;
 use super::numbers::Numbers;
 
-/// The label of the content that the endpoint writes. `THEIRS` is that of the scripted peer.
+/// Selects the test data that the endpoint writes. `THEIRS` selects the scripted peer's data.
 pub(super) const OURS: u64 = 1;
 pub(super) const THEIRS: u64 = 2;
 /// The first packet number of the scripted peer.

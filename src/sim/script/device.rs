@@ -10,7 +10,7 @@ use aqueduct_proto::endpoint::{Endpoint, Handle, Listening, Route};
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::{Batch, Meta, Packet};
 
-/// The start time of a script. It is late enough that earlier times can still be represented.
+/// The start time of a script. It is not zero, so that times before the start can be represented.
 const START: Time = Time::from_millis(1_000);
 /// The limit on timeouts at one instant. A correct connection never reaches it.
 const SPINS_MAX: u32 = 1_000;

@@ -31,7 +31,7 @@ impl Numbers {
         index + distance.saturating_sub(newest)
     }
 
-    /// Returns the distance from the first packet number of the packet with this script index.
+    /// Takes a script index, and returns how far that packet's number is above the first number.
     pub(super) fn distance(&self, index: i64) -> i64 {
         let known = usize::try_from(index)
             .ok()
@@ -45,7 +45,8 @@ impl Numbers {
         distance.unwrap_or(i64::MAX)
     }
 
-    /// Converts an inclusive range of script indexes to ranges of consecutive distances.
+    /// Converts an inclusive range of script indexes to ranges of packet numbers, relative to the
+    /// first number. A skipped number splits the range.
     pub(super) fn ranges(&self, low: i64, high: i64) -> Vec<(i64, i64)> {
         if high >= self.count() + 1_000 || low < 0 {
             return vec![(self.distance(low), self.distance(high))];

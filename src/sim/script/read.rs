@@ -171,7 +171,8 @@ fn write_ranges(ranges: impl Iterator<Item = RangeInclusive<PacketNumber>>) -> S
     let mut parts: Vec<String> = ranges
         .filter_map(|range| {
             let high = range.end().get().checked_sub(FIRST)?;
-            // The number just before the first always counts as received, so omit it.
+            // An ACK block may include the number just below the first packet number, although no
+            // such packet was sent. Omit it.
             let low = range.start().get().max(FIRST) - FIRST;
             Some(if low == high {
                 format!("{low}")

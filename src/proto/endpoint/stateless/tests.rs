@@ -93,7 +93,8 @@ fn suppressed_replies_do_not_consume_the_limit() {
     assert_eq!(answered, 990);
 }
 
-/// On a developer's machine, a restarted server may have a hundred loopback clients.
+/// A server that restarts on a developer's machine may have to reply to a hundred loopback clients
+/// at once.
 #[test]
 fn loopback_is_exempt_from_per_network_limit() {
     for client in ["127.0.0.1:4000", "[::1]:4000", "[::ffff:127.0.0.1]:4000"] {

@@ -66,7 +66,8 @@ impl Model {
             return;
         }
         self.peers.retain(|claim| claim.0 != handle);
-        // The first connection keeps the ID. A later one does not inherit it when the first closes.
+        // A peer ID maps to the first connection that used it. A later connection does not inherit
+        // the ID when the first one closes.
         let is_free = self.peers.iter().all(|claim| claim.1 != peer);
         if is_free {
             self.peers.push((handle, peer));

@@ -142,7 +142,8 @@ fn replies_are_limited_per_network_and_socket() {
     assert!(bytes <= 65_536, "{bytes}");
 }
 
-/// Neither DATA nor a SYN gets a reply if it involves a reflector port or a non-unicast address.
+/// Neither DATA nor a SYN gets a reply if it comes from a port used in reflection attacks, or if
+/// its source or destination is not unicast.
 #[test]
 fn reflector_and_multicast_addresses_get_no_reply() {
     let mut host = Host::new(Listening::Yes);

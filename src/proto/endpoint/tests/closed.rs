@@ -1,4 +1,4 @@
-//! Tests of the state kept for closed connections: TIME_WAIT entries and spent IDs.
+//! Tests of the state kept for closed connections: TIME_WAIT entries and recently closed IDs.
 
 use super::*;
 
@@ -35,7 +35,8 @@ fn time_wait_acks_only_numbered_packets() {
         assert_eq!(ranges.largest(), PacketNumber::new(0x1_0000_0005));
         assert_eq!(ranges.iter().count(), 1);
     }
-    // A RST is ignored (RFC 1337). So is an ACK, or two entries could reply to each other forever.
+    // TIME_WAIT ignores a RST (RFC 1337). It also ignores an ACK, or two peers in TIME_WAIT could
+    // reply to each other forever.
     for packet in reply_packets(cid) {
         let reason = host.receive(secs(9), from, &packet).drop_reason();
         assert_eq!(reason, DropReason::TimeWait);
@@ -141,7 +142,9 @@ fn time_wait_lasts_at_least_three_ptos() {
     assert_eq!(host.endpoint.time_wait_len(), 0);
 }
 
-/// At any time, a live connection, TIME_WAIT, a spent ID or cookie expiry blocks the replay.
+/// Replays the third packet of a handshake every second. It must never open a second connection:
+/// either the first is still open, or the endpoint remembers that it closed, or the cookie has
+/// expired.
 #[test]
 fn replayed_cookie_never_reopens_a_connection() {
     for farewell in [Farewell::Spent, wait(address(CLIENT))] {
@@ -202,7 +205,8 @@ fn full_closed_id_table_blocks_new_connections() {
         handles.push(host.endpoint.admit(arrival).0);
         thirds.push(third(&syn_ack));
     }
-    // Live connections count against the limit, because each will need an entry when it closes.
+    // Open connections count against the size limit of the table of closed IDs, because each will
+    // need an entry there when it closes.
     let fourth = host.syn_ack(secs(0), from, &Syn::new(4).bytes());
     let reason = host.receive(secs(0), from, &third(&fourth)).drop_reason();
     assert_eq!(reason, DropReason::SpentFull);

@@ -101,7 +101,7 @@ fn duplicate_syn_creates_only_one_connection() {
         first,
         "byte for byte"
     );
-    // Later in the same epoch, only the cookie differs.
+    // A later SYN under the same cookie key gets a SYNACK that differs only in its cookie.
     let later = host.syn_ack(secs(8), from, &syn);
     let first = SynAck::read(&first);
     assert_ne!(later.cookie, first.cookie);
@@ -303,9 +303,9 @@ fn cookie_is_bound_to_client_and_lifetime() {
     for (second, reason) in [
         (131, DropReason::CookieExpired),
         (179, DropReason::CookieExpired),
-        // By now the key has been retired too.
+        // By this time the cookie's key is no longer accepted either.
         (240, DropReason::CookieExpired),
-        // The cookie is also rejected if the clock has gone back to an earlier epoch.
+        // The cookie is also rejected if the clock has gone back to an earlier key period.
         (3, DropReason::CookieExpired),
     ] {
         assert_eq!(
@@ -314,11 +314,12 @@ fn cookie_is_bound_to_client_and_lifetime() {
         );
     }
     assert!(host.endpoint.is_empty());
-    // The cookie is still valid at the end of its lifetime, under the previous epoch's key.
+    // The cookie is still valid at the end of its lifetime, although the key has changed once.
     host.receive(secs(130), from, &packet).arrival();
 }
 
-/// The endpoint only verifies and decodes such packets. The connection makes all other checks.
+/// For a live connection, the endpoint only verifies the checksum and decodes the packet. The
+/// connection makes all other checks.
 #[test]
 fn only_intact_packets_reach_a_live_connection() {
     let mut host = Host::new(Listening::Yes);

@@ -280,7 +280,8 @@ impl Model {
         (len > 0).then(|| offsets(start, start + len))
     }
 
-    /// Sets the bytes in `range` whose state is in `of` to `to`, and returns their number.
+    /// Finds the bytes in `range` whose state is one of `of`, and changes their state to `to`.
+    /// Returns how many there were.
     fn mark(&mut self, range: &Range<usize>, of: &[Byte], to: Byte) -> usize {
         let marked = self.bytes.iter_mut().take(range.end).skip(range.start);
         marked

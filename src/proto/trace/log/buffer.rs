@@ -89,7 +89,8 @@ impl EventBuffer {
 
     pub(super) fn compare(&mut self, at: Time, mut current: StateSnapshot) {
         if let Some(previous) = self.previous.filter(|_| current.limit.is_empty()) {
-            // Keep the previous limit, so that a brief unlimited period does not produce events.
+            // Nothing limits the sender right now. Keep reporting the previous limiting factor, so
+            // that a brief gap does not produce events.
             current.limit = previous.limit;
         }
         let previous = self.previous.replace(current);

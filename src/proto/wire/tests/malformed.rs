@@ -51,7 +51,8 @@ fn unsupported_version_syn_yields_fields_for_reply() {
         let len = answer.finish();
         assert_eq!(len, 33);
         assert_eq!((buffer[0], buffer[32]), ((version << 4) | 15, VERSION));
-        // Switch the reply to our version to decode it, as the client would decode its own version.
+        // The reply carries the client's version. Change it to ours, so that our decoder accepts
+        // it.
         buffer[0] = (VERSION << 4) | 15;
         let answer = decode(&buffer[..len]).expect("VERSIONS");
         assert_eq!((answer.dcid, answer.pn.get()), (Some(cid(CLIENT)), 1_000));

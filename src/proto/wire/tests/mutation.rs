@@ -58,7 +58,8 @@ fn single_byte_corruption_is_detected_without_panic() {
     assert!(cases > 200_000);
 }
 
-/// Asserts that a sample decodes, except for VERSIONS, which replies to a SYN of version 2.
+/// Asserts that a sample decodes. The VERSIONS sample is exempt, because it echoes the unsupported
+/// version 2.
 fn decode_or_versions(name: &str, datagram: &[u8]) {
     match decode(datagram) {
         Ok(_) => {}
@@ -78,7 +79,8 @@ fn truncated_datagrams_are_rejected() {
             exercise(&cut);
             repair(&mut cut);
             exercise(&cut);
-            // A truncated packet decodes only if just padding is missing. A SYN needs its padding.
+            // A truncated packet decodes only if nothing but padding is missing. A SYN does not
+            // decode without its padding.
             let is_whole = len >= contents && name != "VERSIONS" && !name.starts_with("SYN");
             assert_eq!(decode(&cut).is_ok(), is_whole, "{name}: cut to {len}");
             cases += 1;

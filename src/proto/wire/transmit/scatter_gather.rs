@@ -6,8 +6,8 @@
 //!   send buffer            | piece        | piece         |
 //! ```
 //!
-//! This is used only for a datagram that fills a batch by itself, as on loopback. For many small
-//! datagrams, the kernel's handling of two slices each costs as much as the copy.
+//! This is used only for a datagram that fills a batch by itself, as on loopback. Small datagrams
+//! gain nothing, because passing two slices per datagram to the kernel costs as much as the copy.
 
 use std::ops::Range;
 
