@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn index_equals_distance_before_first_packet() {
+    fn index_equals_distance_when_nothing_was_sent() {
         let numbers = numbers(&[]);
         assert_eq!((numbers.index(3), numbers.distance(3)), (3, 3));
     }

@@ -44,7 +44,7 @@ fn time_wait_acks_only_numbered_packets() {
 }
 
 #[test]
-fn time_wait_acks_reflector_only_if_connected() {
+fn time_wait_acks_reflector_port_only_for_peer() {
     let mut host = Host::new(Listening::No);
     let (service, other) = (address("192.0.2.1:7"), address("192.0.2.1:4000"));
     let [to_service, to_other] = [service, other].map(|peer| {

@@ -441,7 +441,7 @@ fn handshake_replies_are_routed_by_syn_id() {
 }
 
 #[test]
-fn rendezvous_syn_is_routed_by_token() {
+fn simultaneous_open_syn_is_routed_by_token() {
     let from = address(CLIENT);
     for listening in [Listening::No, Listening::Yes, Listening::Full] {
         let mut host = Host::new(listening);
@@ -477,7 +477,7 @@ fn rendezvous_syn_is_routed_by_token() {
 }
 
 #[test]
-fn rendezvous_with_small_datagram_limit_is_refused() {
+fn simultaneous_open_with_small_datagram_limit_is_refused() {
     let mut host = Host::new(Listening::No);
     host.endpoint.open(address(CLIENT), 3).expect("opens");
     let mut syn = Syn::new(8);

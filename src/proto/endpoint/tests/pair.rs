@@ -193,7 +193,7 @@ fn connect_without_listener_is_refused() {
 }
 
 #[test]
-fn rendezvous_creates_one_connection_per_side() {
+fn simultaneous_open_creates_one_connection_per_side() {
     let mut peers = [
         Peer::new("192.0.2.1:4000", 1),
         Peer::new("192.0.2.2:4000", 2),
