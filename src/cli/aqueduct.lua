@@ -114,7 +114,7 @@ local function options(tvb, tree, at, header_len)
     end
 end
 
--- Adds what follows the base header of a packet that is not sealed.
+-- Adds what follows the base header of a packet that is not encrypted.
 local function contents(tvb, tree, kind, is_repair)
     local at, header_len, len = HEADER, tvb(20, 1):uint() * 4, tvb(2, 2):uint()
     if kind == SYN or kind == SYNACK then

@@ -53,7 +53,7 @@ impl Interrupt {
     pub(crate) fn watch(&self, stream: &Stream) -> std::io::Result<Watched> {
         let key = self.0.next_key.fetch_add(1, Ordering::Relaxed);
         lock(&self.0.streams).insert(key, stream.try_clone()?);
-        // If Ctrl-C came before the insertion, the handler has missed this stream.
+        // If Ctrl-C came before the stream was registered, the handler did not shut it down.
         if self.is_requested() {
             shut_down(stream);
         }

@@ -64,8 +64,8 @@ pub fn main() -> ExitCode {
     result.map_or_else(Error::report, |()| ExitCode::SUCCESS)
 }
 
-/// Blocks SIGHUP if it is ignored, as under `nohup`. ctrlc would otherwise install a handler for
-/// it, which would stop the program.
+/// Blocks SIGHUP if the process was started with it ignored, as under `nohup`. Otherwise the
+/// `ctrlc` crate would install a SIGHUP handler, and the signal would stop the program.
 #[cfg(target_os = "linux")]
 fn respect_nohup() {
     use nix::sys::signal::{SigSet, Signal};

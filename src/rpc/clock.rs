@@ -9,13 +9,13 @@
 //!   a3 and b1 are concurrent, because no path connects them.
 //! ```
 //!
-//! * [`Lamport`] is one counter. An event that happened before another has a smaller value, but not
-//!   conversely. [`Stamp`] adds the process name for a total order.
-//! * [`VectorClock`] has a counter per process. One is smaller exactly when its event happened
-//!   before, and concurrent events are unordered. [`OwnClock`] is the thread-safe clock of this
-//!   process.
+//! * [`Lamport`] is one counter. If event A happened before event B, A has the smaller value. A
+//!   smaller value does not prove that order. [`Stamp`] adds the process name for a total order.
+//! * [`VectorClock`] has a counter per process. A's clock is smaller than B's exactly when A
+//!   happened before B, so concurrent events are unordered. [`OwnClock`] is the thread-safe vector
+//!   clock of this process.
 //!
-//! Both trust their peers, within [`STAMP_MAX`] and [`ENTRIES_MAX`].
+//! Both kinds trust the timestamps from peers, up to the limits [`STAMP_MAX`] and [`ENTRIES_MAX`].
 
 mod lamport;
 mod own;

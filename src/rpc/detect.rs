@@ -1,7 +1,7 @@
 //! Failure detectors, pings and heartbeats.
 //!
-//! A silent peer may be dead, paused or unreachable. These types turn silence into a timely
-//! suspicion with few false alarms.
+//! A peer that sends nothing may be dead, paused or unreachable. These types decide when to suspect
+//! such a peer, promptly and with few false alarms.
 //!
 //! * [`Deadline`] uses a fixed timeout.
 //! * [`PhiAccrual`] adapts to past heartbeat intervals (Hayashibara 2004).

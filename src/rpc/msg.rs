@@ -5,8 +5,8 @@
 //! * [`Pool`] reconnects, and keeps urgent calls apart from bulk transfers.
 //! * [`Hello`] identifies each side. A wrong peer is refused before any call runs.
 //! * [`RpcError::maybe_executed`] says whether a retry could duplicate an effect. At-most-once
-//!   execution ([`RpcServer::with_at_most_once`]) makes every retry safe. [`IdemKey`] and
-//!   [`DedupTable`] do so for a service that stores or replicates its own records.
+//!   execution ([`RpcServer::with_at_most_once`]) makes every retry safe. A service that stores or
+//!   replicates its own record of executed calls can use [`IdemKey`] and [`DedupTable`] instead.
 //! * [`Session`] is the sans-I/O state machine beneath them.
 //!
 //! `docs/RPC.md` describes the behavior and the frame format.

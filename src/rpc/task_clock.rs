@@ -1,5 +1,5 @@
-//! The clock of the async drivers. It uses tokio's time, so pausing that in a test also pauses
-//! deadlines.
+//! The clock of the async drivers. It uses tokio's clock, so a test that pauses tokio's clock also
+//! pauses the deadlines.
 
 use std::time::Duration;
 

@@ -14,7 +14,8 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyError {
-    /// A file could not be read or created. An existing file is `AlreadyExists`.
+    /// A file could not be read or created. If a file to create exists, the kind is
+    /// `AlreadyExists`.
     #[error("{}: {error}", path.display())]
     Io {
         /// The file.
@@ -60,8 +61,8 @@ impl KeyError {
     }
 }
 
-/// Reads a text file without its byte order mark. Bytes that are not UTF-8 are replaced, so that
-/// they are harmless in a comment.
+/// Reads a text file without its byte order mark. Invalid UTF-8 is replaced instead of rejected,
+/// because it may occur in a comment in the file.
 pub(crate) fn read_text(path: &Path) -> Result<Zeroizing<String>, KeyError> {
     // Preallocate enough for a private key, so that no reallocation leaves a copy of it in memory.
     let mut bytes = Zeroizing::new(Vec::with_capacity(16 << 10));

@@ -19,7 +19,8 @@ pub(crate) const END: &str = "-----END PUBLIC KEY-----";
 /// `#` on, any line ending and a byte order mark are allowed.
 ///
 /// # Errors
-/// If the file cannot be read, has no key, or has a bad entry, whose line is then named.
+/// If the file cannot be read, has no key, or has a bad entry. The error gives a bad entry's line
+/// number.
 pub fn read_public_keys(path: impl AsRef<Path>) -> Result<Vec<PeerKey>, KeyError> {
     parse_public_keys(&read_text(path.as_ref())?, path)
 }
@@ -31,7 +32,7 @@ pub fn read_public_keys(path: impl AsRef<Path>) -> Result<Vec<PeerKey>, KeyError
 pub fn parse_public_keys(text: &str, origin: impl AsRef<Path>) -> Result<Vec<PeerKey>, KeyError> {
     let invalid = |line, what| KeyError::invalid(origin.as_ref(), line, what);
     let mut keys = Vec::new();
-    // The starting line number and the base64 so far of the PEM block being read.
+    // The PEM block being read: the number of its first line, and its base64 text so far.
     let mut block: Option<(usize, String)> = None;
     let lines = text.lines().flat_map(|line| line.split('\r'));
     for (number, line) in (1..).zip(lines) {
@@ -68,7 +69,8 @@ pub fn parse_public_keys(text: &str, origin: impl AsRef<Path>) -> Result<Vec<Pee
 fn decode(base64: &str) -> Option<PeerKey> {
     let der = SubjectPublicKeyInfoDer::from(BASE64_STANDARD.decode(base64).ok()?);
     RawPublicKeyEntity::try_from(&der).ok()?;
-    // A `SubjectPublicKeyInfo` starts with a sequence, and a private key with its version.
+    // Reject a private key. Inside the outer DER header, a `SubjectPublicKeyInfo` starts with a
+    // SEQUENCE (0x30), whereas a private key starts with its version number.
     let header_len = 2 + der
         .get(1)
         .map_or(0, |it| usize::from(it.saturating_sub(0x80)));

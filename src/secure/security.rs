@@ -135,11 +135,12 @@ impl Security {
         self
     }
 
-    /// Sets after how many packets this side updates its key. It is rounded up to a power of two
-    /// from 64 to the default, 2^22.
+    /// Sets how many packets this side sends before it updates its key. The number is rounded up to
+    /// a power of two between 64 and 2^22. The default is 2^22.
     ///
-    /// Below 2^20, an update also waits until the peer has acknowledged a packet of the current key
-    /// (RFC 9001 s6.1). A key then lasts at least one round trip, and at most 2^20 packets.
+    /// If the number is below 2^20, an update also waits until the peer has acknowledged a packet
+    /// sent with the current key (RFC 9001 s6.1). A key then lasts at least one round trip, and at
+    /// most 2^20 packets.
     #[must_use]
     pub fn with_packets_per_key(mut self, packets: u32) -> Self {
         let packets = packets.clamp(64, 1 << KEY_LIFE_LOG2).next_power_of_two();

@@ -45,7 +45,8 @@ pub(crate) struct NodeKeys {
 }
 
 impl NodeKeys {
-    /// Binds an endpoint that trusts the nodes, the clients and `others`. Returns the nodes' keys too.
+    /// Binds an endpoint that trusts the keys of the nodes and clients, and the keys in `others`.
+    /// Also returns the nodes' keys.
     pub(crate) async fn bind(
         &self,
         (id, listen): (u64, &str),

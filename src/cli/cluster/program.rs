@@ -11,8 +11,8 @@ pub(crate) fn set(name: &'static str, is_subcommand: bool) {
     PROGRAM.get_or_init(|| (name, is_subcommand));
 }
 
-/// Limits how long an unreachable node can delay the exit. This is safe because a request is
-/// reported as done only after its response has arrived.
+/// Limits how long the exit waits for an unreachable node to acknowledge sent data. This is safe
+/// because a request is reported as done only after its response has arrived.
 pub(crate) fn limit_exit_drain() {
     aqueduct::set_exit_drain(Duration::from_secs(2));
 }

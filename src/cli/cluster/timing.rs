@@ -13,8 +13,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(clap::Args)]
 pub(crate) struct Timing {
-    /// The longest round-trip time between nodes, such as 80ms. Fixes the shortest timeouts, which
-    /// otherwise follow the measured latency. Replacing a failed leader takes about 20 times as long
+    /// The longest round-trip time (RTT) between nodes, such as 80ms. Sets the minimum timeouts,
+    /// which otherwise follow the measured latency. Replacing a failed leader takes about 20 RTTs
     #[arg(long, value_name = "TIME", value_parser = rtt)]
     rtt: Option<Duration>,
 }
@@ -24,8 +24,8 @@ impl Timing {
         self.rtt.map_or_else(RaftProfile::lan, RaftProfile::wan)
     }
 
-    /// Returns a lease duration long enough for a chain replica to outlast an election in the
-    /// control plane.
+    /// Returns a duration for a chain replica's lease, long enough that the lease does not expire
+    /// while the control plane elects a leader.
     pub(crate) fn lease(&self) -> Duration {
         self.profile().election_max * 10 / 3
     }

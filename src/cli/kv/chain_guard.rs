@@ -1,8 +1,8 @@
 //! Prevents a mistyped command from stopping a chain whose control plane is this store.
 //!
 //! A chain counts as running while a key `chain/NAME/live/LEASE` is attached to the lease `LEASE`.
-//! Other keys below `chain/` are not guarded. Neither is the configuration of a stopped chain,
-//! because recovery needs to delete it.
+//! Other keys below `chain/` are not guarded. The configuration of a stopped chain is not guarded
+//! either, because recovery needs to delete it.
 
 use std::time::Duration;
 

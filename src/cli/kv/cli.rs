@@ -52,7 +52,7 @@ impl Nodes {
         Ok(config)
     }
 
-    /// Opens a session, which writes need.
+    /// Creates a client with a session. Writes require a session.
     pub(crate) async fn connect(&self) -> Result<KvClient, String> {
         let connected = KvClient::connect(self.nodes.clone(), self.config()?).await;
         connected.map_err(|error| match error {
@@ -86,7 +86,7 @@ impl From<Freshness> for Consistency {
     }
 }
 
-/// Which node a directory belongs to.
+/// A node's ID and data directory.
 #[derive(Args)]
 pub(crate) struct Directory {
     /// The node's ID, unique in the cluster
@@ -104,8 +104,8 @@ pub(crate) struct NodeArguments {
     /// The UDP address to listen on, such as 127.0.0.1:7001
     #[arg(long)]
     pub(crate) listen: String,
-    /// The cluster's initial members, as ID=ADDRESS,... The one with the lowest ID creates the
-    /// cluster unless it exists. Without this, a new node waits to be added with `add-learner`
+    /// The cluster's initial members, as ID=ADDRESS,... The member with the lowest ID creates the
+    /// cluster if needed. Without --join, a new node waits to be added with `add-learner`
     #[arg(long, value_delimiter = ',')]
     pub(crate) join: Vec<String>,
     /// Replace the stored addresses of the members with those in --join
@@ -336,12 +336,12 @@ pub(crate) enum Members {
     /// Let a member start over with an empty directory, and wait until it has caught up
     ReplaceMember {
         id: u64,
-        /// The address of the replacement, if it differs
+        /// The address of the replacement node [default: the member's current address]
         address: Option<String>,
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// Change the address of one member. To move most or all, see `node --readdress`
+    /// Change the address of one member. To move most or all members, see `node --readdress`
     SetAddress {
         id: u64,
         address: String,
@@ -360,7 +360,8 @@ pub(crate) enum Recovery {
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// Create the directory of ONE node of a new cluster from a backup. The others start empty
+    /// Restore a backup into the directory of ONE node of a new cluster. The other nodes start
+    /// empty
     Restore {
         file: PathBuf,
         #[command(flatten)]
@@ -374,8 +375,8 @@ pub(crate) enum Recovery {
     Recover {
         #[command(flatten)]
         directory: Directory,
-        /// The members of the new cluster, as ID=ADDRESS,... The others start empty. Without this,
-        /// the node is the only member
+        /// The members of the new cluster, as ID=ADDRESS,... All but the recovered node start
+        /// empty. By default, the recovered node is the only member
         #[arg(long, value_delimiter = ',')]
         join: Vec<String>,
     },

@@ -144,7 +144,8 @@ impl Cluster {
         self.client.report(address).await.ok()?.founding_id
     }
 
-    /// Returns false only if both founding IDs are known, and differ.
+    /// Returns whether the node at `address` belongs to this cluster, by comparing the random IDs
+    /// chosen when their clusters were created. Returns true if either ID is unknown.
     async fn is_same_cluster(&self, address: &str) -> bool {
         let ours = match self.leader().await {
             Some(leader) => self.founding_id(&leader).await,

@@ -83,7 +83,8 @@ pub(crate) async fn run(arguments: NodeArguments, out: Output) -> Done {
     }
     tasks.shutdown().await;
     let mut node = node;
-    // An HTTP request holds the node only while it reads the report.
+    // Wait for sole ownership of the node. The wait is short, because an HTTP request holds a
+    // reference only while it reads the node's report.
     let node = loop {
         match Arc::try_unwrap(node) {
             Ok(node) => break node,

@@ -141,8 +141,8 @@ fn line(status: &NodeStatus) -> String {
     )
 }
 
-/// Returns the `majority` column: whether a leader reaches a majority, or `-` for other nodes,
-/// which cannot know.
+/// Returns the `majority` column. For a leader, it says whether the leader can reach a majority.
+/// Other nodes cannot know that, and show `-`.
 fn majority(status: &NodeStatus) -> &'static str {
     match (status.state.as_str(), status.has_quorum) {
         ("Leader", true) => "yes",

@@ -4,10 +4,10 @@ use serde::Serialize;
 
 use super::protocol::{Direction, Sent};
 
-/// The fraction of time spent window-limited that indicates too small a window. It is low because
-/// BBR adapts its pacing to a small window.
+/// A flow counts as window-limited if the receive window limits the sender for more than this
+/// fraction of the time. The threshold is low because BBR slows its pacing to match a small window.
 const WINDOW_SHARE: f64 = 0.2;
-/// The highest loss rate that bandwidth probing on a full link explains.
+/// The highest loss rate that is expected from the sender's own bandwidth probing on a full link.
 const LOSS: f64 = 0.03;
 /// Every IPv6 path carries datagrams of this size. In smaller ones, header overhead is significant.
 const DATAGRAM_BYTES: u16 = 1_200;

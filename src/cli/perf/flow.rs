@@ -1,4 +1,4 @@
-//! The sender and the receiver of a load, over either transport.
+//! Sends and receives the test traffic, over aqueduct or TCP.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;

@@ -51,7 +51,7 @@ pub(crate) struct Options {
     /// Measure only uploads or downloads [default: both]
     #[arg(long)]
     direction: Option<protocol::Direction>,
-    /// The length of each measurement, of which the first quarter does not count
+    /// The duration of each measurement. Its first quarter is a warm-up and is not counted
     #[arg(long, default_value = "8s", value_parser = time)]
     time: Duration,
     /// Let the sending application write at most this many Mbit/s

@@ -1,8 +1,9 @@
 //! The messages of `perf`.
 //!
-//! A client starts each connection with [`PREFACE`] and a [`Request`]. Its first connection is over
-//! aqueduct and gets a token. A TCP connection must present that token while the first is open, so
-//! only clients with an allowed key can load the server. A message is JSON after a 16-bit length.
+//! A client starts each connection with [`PREFACE`] and a [`Request`]. The client's first
+//! connection uses aqueduct, and the server replies on it with a token. Each TCP connection must
+//! present that token while the first connection is still open. Thus only clients with an allowed
+//! key can load the server. Each message is a 16-bit length followed by JSON.
 
 use std::io::{self, Read, Write};
 use std::ops::RangeInclusive;
@@ -47,8 +48,9 @@ pub(super) struct Greeting {
     pub(super) algorithm: Option<String>,
 }
 
-/// A flow of zeros. After an upload, the server sends [`Received`]. During a download over
-/// aqueduct, it sends [`Sent`] in datagrams, which do not wait behind the stream.
+/// The test traffic of one measurement, which is a stream of zeros. After an upload, the server
+/// sends [`Received`]. During a download over aqueduct, the server sends [`Sent`] in datagrams,
+/// which do not wait behind the stream's data.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub(super) struct Load {
     pub(super) direction: Direction,

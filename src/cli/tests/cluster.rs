@@ -5,7 +5,8 @@ use aqueduct_testkit::relay::{Impairments, Relay};
 use crate::process::{Process, Sandbox};
 use crate::store::free_addresses;
 
-/// Starts two nodes that reach each other with an RTT of 80 ms. Returns their addresses too.
+/// Starts two nodes with an RTT of 80 ms between them. Returns their processes, the relays that add
+/// the delay, and the addresses for `--nodes`.
 fn distant_nodes(
     sandbox: &Sandbox,
     first_port: u16,

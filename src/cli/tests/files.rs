@@ -124,7 +124,7 @@ fn symbolic_links_are_neither_sent_nor_followed() {
     }
 }
 
-/// With a round trip per file, this would take minutes.
+/// If the sender waited one round trip per file, this transfer would take minutes.
 #[test]
 fn small_files_are_pipelined() {
     let sandbox = place_with_tree();

@@ -18,7 +18,8 @@ pub(super) const BATCH_MAX: usize = 1_024;
 const THREADS_MAX: usize = 16;
 
 pub(super) enum Change {
-    /// A file whose digest is verified. It has no partial file if it existed already.
+    /// A file whose digest is verified, with its partial file. The partial file is `None` if the
+    /// receiver already had an identical file.
     File(Arrival, Option<Box<(Claim, Closed)>>),
     /// A directory with a new subdirectory.
     Directory(PathBuf),

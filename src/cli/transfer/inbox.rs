@@ -4,8 +4,9 @@
 //! digest is verified, it becomes `NAME` atomically. Only two other files are ever changed:
 //!
 //! * `NAME` is replaced if the receiver runs with `--force`.
-//! * `NAME.part`, the partial file of release 0.1.0, becomes the new partial file if the sender
-//!   asks to resume and confirms by its SHA-256 that it is a non-empty prefix of the offered file.
+//! * `NAME.part` is the name that release 0.1.0 used for a partial file. It is renamed to the
+//!   reserved name if the sender asks to resume, and confirms by SHA-256 that the content is a
+//!   non-empty prefix of the offered file.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -158,7 +159,8 @@ pub(crate) struct Claim {
     target: PathBuf,
     part: PathBuf,
     legacy: PathBuf,
-    /// The length that `legacy` had, if it was renamed to `part`.
+    /// The original length of the file at `legacy`, if that file was renamed to `part` for
+    /// resuming.
     adopted: Option<u64>,
 }
 
@@ -204,8 +206,9 @@ impl Claim {
             .or_else(|| Candidate::examine(&self.legacy, 1..=size))
     }
 
-    /// Returns the existing target file if it has `size` bytes, the sender accepts an identical
-    /// file, and no replacement has been started.
+    /// Returns the existing target file, if it may be identical to the offered file. It must have
+    /// `size` bytes, and the sender must accept an identical file as sent. Returns `None` if an
+    /// earlier transfer has started to overwrite the file.
     pub(crate) fn existing(&self, size: u64) -> Option<Candidate> {
         let is_replaced = self.inbox.overwrite && self.part.exists();
         (self.attributes.may_exist && !is_replaced)
@@ -270,7 +273,7 @@ impl Claim {
         })
     }
 
-    /// Removes the partial file. If it was adopted from `NAME.part`, restores that file instead.
+    /// Removes the partial file. If it was renamed from `NAME.part`, restores `NAME.part` instead.
     pub(crate) fn discard(self, part: Part) {
         let result = match self.adopted {
             Some(length) => part

@@ -1,4 +1,5 @@
-//! Reads the files of one sender, while another thread commits and confirms the earlier ones.
+//! Reads one sender's files from the stream. A second thread makes the completed files durable and
+//! confirms them to the sender.
 
 use std::io::{self, Read};
 use std::net::Shutdown;
@@ -183,15 +184,17 @@ impl<'s> Incoming<'s> {
                 frame => Err(unexpected(frame)),
             };
         }
-        // The sender sends a small file without comparing it.
+        // The sender skips the comparison for a small file, so it may still be identical. A large
+        // file is known to differ by now, so check that it may be overwritten.
         if size > DATA_MAX as u64 {
             claim.check_free()?;
         }
         self.store(claim, None, size, Some(digest), buffer)
     }
 
-    /// Writes the data after `prefix` to the partial file and verifies its digest. Discards the
-    /// partial file if its digest equals `existing`, that of the file already in place.
+    /// Writes the data after `prefix` to the partial file and verifies its digest. `existing` is
+    /// the digest of the file already at the target path. If the two digests are equal, the partial
+    /// file is discarded.
     fn store(
         &self,
         mut claim: Claim,

@@ -65,8 +65,9 @@ impl Candidate {
         self.hasher.digest()
     }
 
-    /// Opens the file for appending. Returns `None` if it is read-only, has changed since it was
-    /// hashed, or has another hard link, whose content would change too.
+    /// Opens the file for appending. Returns `None` if the file is read-only or has changed since
+    /// it was hashed. Also returns `None` if it has another hard link, because appending would
+    /// change the content under that name too.
     pub(crate) fn reopen(&self) -> Option<Part> {
         let is_unchanged = |now: Metadata| {
             is_same_file(&self.metadata, &now)

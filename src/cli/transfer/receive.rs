@@ -193,7 +193,7 @@ fn accept(listener: &Listener, events: &Sender<Event>, once: bool) {
 }
 
 /// Sends `failure` to the sender, then discards input until the sender stops. Closing a stream with
-/// unread data would reset it, and the sender might never read the message.
+/// unread data would reset the stream, and the sender might never read the failure.
 fn say_farewell(stream: &Stream, failure: &Failure) -> io::Result<()> {
     let problem = match failure {
         Failure::Interrupted => Problem::Other,

@@ -27,9 +27,9 @@ const REPLIES_MAX: usize = 2 * UNCONFIRMED_MAX + 4;
 const THE_END: &str = "the end of the transfer";
 /// The timeout for closing the stream after the transfer.
 const CLOSE: Duration = Duration::from_secs(5);
-/// How many times a sender retries a file that the receiver is receiving from another sender, with
-/// `BUSY_PAUSE` between attempts. The other sender may be an earlier run that was killed without
-/// closing its connection, which the receiver's keep-alive detects in about 5 s.
+/// How many times to retry a file that another sender is currently sending to the same receiver.
+/// Attempts are `BUSY_PAUSE` apart. The other sender may be an earlier run that was killed without
+/// closing its connection. The receiver's keep-alive detects that in about 5 s.
 const BUSY_RETRIES: u32 = 15;
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -74,7 +74,7 @@ impl Sender {
         arrived: &mut dyn FnMut(&Arrival, Repairs),
     ) -> Result<(), Failure> {
         let (wake, woken) = mpsc::channel();
-        // The callback outlives this function, so `send` may fail on a closed channel.
+        // The callback outlives this function, so ignore the error if the channel has closed.
         self.interrupt
             .subscribe(move || wake.send(()).unwrap_or_default());
         let (mut done, mut retries) = (0, BUSY_RETRIES);

@@ -128,8 +128,9 @@ impl Source {
         })
     }
 
-    /// Replaces the protocol error with which a receiver of release 0.1.0 rejects an unsupported
-    /// file name by an error that names the cause. Returns other failures unchanged.
+    /// A receiver of release 0.1.0 rejects an unsupported file name with a generic protocol error.
+    /// This replaces that error with one that names the cause, and returns other failures
+    /// unchanged.
     pub(super) fn explain(&self, failure: Failure) -> Failure {
         match failure {
             Failure::AtPeer {

@@ -142,7 +142,7 @@ async fn exchange(remote: &mut Stream) -> io::Result<()> {
     };
     let (mut up, mut down) = (Box::pin(up), Box::pin(down));
     tokio::select! {
-        // After a failed write, the response may still be readable.
+        // Finish reading even if sending failed, because the server may already have responded.
         sent = &mut up => sent.and(down.as_mut().await)?,
         received = &mut down => {
             received?;

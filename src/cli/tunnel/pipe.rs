@@ -20,7 +20,8 @@ pub(super) const AT_LIMIT: u16 = 257;
 pub(super) const NO_TARGET: u16 = 258;
 
 const BUFFER_BYTES: usize = 64 << 10;
-/// How long forwarding the data received before a reset may stall before it is abandoned.
+/// After one stream is reset, the data already received from it is still forwarded to the other
+/// stream. If forwarding makes no progress for this long, the rest of the data is dropped.
 const STALL: Duration = Duration::from_secs(2);
 
 /// Copies between the two streams until both directions have ended. Both streams are reset on any
@@ -66,7 +67,8 @@ async fn carry(local: TcpStream, remote: Stream) -> io::Result<()> {
     }
     SockRef::from(&local).set_linger(None)?;
     drop(local);
-    // The connection counts toward the limit until its data is delivered.
+    // Wait for the peer's ACK, so that the connection counts toward `--max-connections` until its
+    // data is delivered.
     remote.wait_delivered(Delivered::Acked).await?;
     remote.set_linger(None)
 }
@@ -123,8 +125,8 @@ impl State {
     }
 }
 
-/// Writes to `to`, and returns the write's result as the inner value. Returns an outer error if
-/// `from` was reset and `to` accepts no more data.
+/// Writes all of `data` to `to`. The inner result is the result of the write. The outer result is
+/// an error if `from` was reset and `to` then accepts no data for [`STALL`].
 async fn write_all(
     from: &impl Socket,
     to: &impl Socket,

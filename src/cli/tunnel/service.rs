@@ -17,7 +17,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 // The options that both ends of a tunnel have.
 #[derive(clap::Args, Clone, Copy)]
 pub(crate) struct Options {
-    /// Send no forward error correction, which on a lossy path can triple the bytes of small messages
+    /// Disable forward error correction. On a lossy path, it can triple the traffic of small
+    /// messages
     #[arg(long)]
     pub(super) no_fec: bool,
     /// Reset further connections while this many are open
@@ -37,7 +38,8 @@ pub(super) fn signals() -> Result<mpsc::Receiver<()>, Error> {
     Ok(receiver)
 }
 
-/// Serves connections until a signal arrives. `accept` owns the listener, so the signal closes it.
+/// Serves connections until a signal arrives. The `accept` closure owns the listener, and is
+/// dropped on the signal to close the listener.
 pub(super) async fn run<S, F>(
     mut signals: mpsc::Receiver<()>,
     options: Options,

@@ -1,4 +1,5 @@
-//! Lamport clocks: one counter that exceeds those of all causally earlier events (Lamport 1978).
+//! Lamport clocks, which give each event a number greater than that of every causally earlier event
+//! (Lamport 1978).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -6,11 +7,12 @@ use serde::{Deserialize, Serialize};
 
 /// The largest accepted timestamp. A billion events per second would reach it in 292 years.
 pub const STAMP_MAX: u64 = 1 << 63;
-/// One message may raise a counter to this value at once. No honest process counts this far.
+/// Up to this value, one message may raise a counter by any amount. No correct process counts this
+/// far.
 const JUMP_LIMIT: u64 = 1 << 62;
-/// The most that one message may raise a counter above [`JUMP_LIMIT`]. A faulty peer needs 2^30
-/// messages to exhaust the remaining range, and a process that fell behind catches up in as many
-/// messages as the faulty peer sent.
+/// The most that one message may add to a counter beyond [`JUMP_LIMIT`]. A faulty peer thus needs
+/// 2^30 messages to exhaust the remaining range. If it pushes one process ahead with N messages,
+/// any other process catches up after N messages from that process.
 const STEP_MAX: u64 = 1 << 32;
 
 /// A Lamport clock: a monotonic logical counter that threads can share.
@@ -73,8 +75,8 @@ impl Lamport {
         Ok(self.advance(check_range(stamp)?))
     }
 
-    /// Merges `seen` within the per-message limit, and returns the next timestamp. No two threads
-    /// get the same one.
+    /// Merges the received timestamp `seen` with [`merge_bounded`], and returns the next timestamp.
+    /// No two threads get the same timestamp.
     fn advance(&self, seen: u64) -> u64 {
         let next = |now: u64| increment(merge_bounded(now, seen));
         let order = Ordering::SeqCst;
@@ -83,7 +85,8 @@ impl Lamport {
     }
 }
 
-/// Returns the greater of the local and the received counter, limited by what one message may add.
+/// Returns the greater of the local counter `now` and the received counter `seen`. Beyond
+/// [`JUMP_LIMIT`], the increase is capped at [`STEP_MAX`].
 pub(super) fn merge_bounded(now: u64, seen: u64) -> u64 {
     now.max(seen.min(now.max(JUMP_LIMIT).saturating_add(STEP_MAX)))
 }

@@ -31,7 +31,8 @@ pub trait Detector {
     #[doc(alias("on_heartbeat"))]
     fn heard(&mut self, now: Time);
 
-    /// Records other traffic at `at`, which proves life but is not an interval sample.
+    /// Records traffic other than a heartbeat, received at `at`. It shows that the peer is alive,
+    /// but is not used to estimate the heartbeat interval.
     fn evidence(&mut self, at: Time);
 
     /// Discounts a period during which this process was paused.
@@ -50,7 +51,8 @@ pub trait Detector {
     fn next_check(&self, now: Time) -> Option<Time>;
 }
 
-/// A detector that reports a peer dead after a fixed silence, and suspect after half of it.
+/// A detector with a fixed timeout. A peer that sends nothing becomes suspect after half of the
+/// timeout, and dead after the whole timeout.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_rpc::*}; }
@@ -95,7 +97,8 @@ impl Detector for Deadline {
         self.heard_at = self.heard_at.map(|at| (at + paused).min(now));
     }
 
-    /// Returns the silence as a fraction of the timeout. At 1, the peer is considered dead.
+    /// Returns the time since the peer was last heard from, as a fraction of the timeout. At 1, the
+    /// peer is considered dead.
     fn level(&self, now: Time) -> f64 {
         let silence = self.heard_at.map_or(Duration::ZERO, |at| now - at);
         silence.as_secs_f64() / self.timeout.as_secs_f64().max(f64::MIN_POSITIVE)

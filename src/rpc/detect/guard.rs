@@ -6,8 +6,8 @@ use aqueduct_proto::time::Time;
 
 /// Detects pauses of this process from late wakeups.
 ///
-/// After a pause every peer seems silent. Discounting that time follows Lifeguard (arXiv
-/// 1707.00788).
+/// After a pause, every peer seems to have stopped sending. The paused time is therefore not
+/// counted against the peers, as in Lifeguard (arXiv 1707.00788).
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_rpc::*}; }
@@ -41,7 +41,8 @@ impl PauseGuard {
         self.due
     }
 
-    /// Records a wakeup. Returns the length of the pause if it was more than half an interval late.
+    /// Records a wakeup. If the wakeup is more than half an interval late, returns the length of
+    /// the pause.
     pub fn on_wakeup(&mut self, now: Time) -> Option<Duration> {
         let late = self.due.map_or(Duration::ZERO, |due| now - due);
         self.due = Some(now + self.interval);

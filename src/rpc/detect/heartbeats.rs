@@ -16,8 +16,8 @@ pub struct HeartbeatsConfig {
     pub interval: Duration,
     /// The settings of each node's detector.
     pub phi: PhiConfig,
-    /// How long a node's application may read nothing while it has unread data before the node is
-    /// considered stalled.
+    /// A node is considered stalled if its application leaves received data waiting, and reads none
+    /// of it, for this long.
     pub stall_after: Duration,
 }
 
@@ -122,7 +122,8 @@ impl<N: Ord + Clone> Heartbeats<N> {
         self.nodes.remove(node);
     }
 
-    /// Records a heartbeat. Returns false for an unknown node or an old incarnation.
+    /// Records a heartbeat. `incarnation` is the random number that the node chose at startup.
+    /// Returns false if the node is not monitored, or the heartbeat is from before a restart.
     pub fn on_heartbeat(&mut self, now: Time, node: &N, incarnation: u64) -> bool {
         let Some(state) = self.nodes.get_mut(node) else {
             return false;
@@ -139,7 +140,7 @@ impl<N: Ord + Clone> Heartbeats<N> {
         true
     }
 
-    /// Records transport evidence. Call it whenever that may have changed.
+    /// Records what the transport knows about a node. Call it whenever `evidence` may have changed.
     pub fn observe(&mut self, now: Time, node: &N, evidence: &Evidence) {
         if let Some(state) = self.nodes.get_mut(node) {
             state.on_evidence(now, evidence);
@@ -148,7 +149,8 @@ impl<N: Ord + Clone> Heartbeats<N> {
 
     /// Returns the next event. Call it until `None`, no later than [`Heartbeats::next_check`].
     ///
-    /// A much later call counts as a pause of this process, and that time is discounted.
+    /// If the call comes much later, this process is assumed to have been paused, and the delay is
+    /// not counted against the nodes.
     pub fn poll(&mut self, now: Time) -> Option<PeerEvent<N>> {
         if let Some(paused) = self.guard.on_wakeup(now) {
             for node in self.nodes.values_mut() {
@@ -193,7 +195,8 @@ impl<N: Ord + Clone> Heartbeats<N> {
         self.nodes.get(node).map(|node| node.level(now))
     }
 
-    /// Returns a node's incarnation, or `None` if the node has not been heard from.
+    /// Returns the random number that a node chose at its latest startup, or `None` if the node has
+    /// not been heard from.
     pub fn incarnation(&self, node: &N) -> Option<u64> {
         self.nodes.get(node)?.incarnation()
     }

@@ -34,7 +34,8 @@ pub(super) struct MonitorCore<N> {
 pub(super) struct Link {
     stream: Stream,
     beats: u64,
-    /// The stream was closed when it was attached, so its queued heartbeats are no sign of life.
+    /// Whether the stream was already closed when it was attached. If so, heartbeats still queued
+    /// on it do not show that the node is alive.
     was_closed: bool,
     /// The end of the stream has been reported, so it is no longer polled.
     has_ended: bool,
@@ -99,8 +100,9 @@ impl Link {
     /// `Unsupported` if the stream is open and the peer accepts no datagrams.
     pub(super) fn new(stream: &Stream) -> io::Result<Self> {
         let len_max = stream.datagram_len_max();
-        // A closed stream also reports no datagram size. Reading the size first ensures that a
-        // concurrent failure is not mistaken for missing datagram support.
+        // `len_max` is `None` both without datagram support and on a closed stream. Check for a
+        // close after reading `len_max`, so that a concurrent failure is not mistaken for missing
+        // support.
         let was_closed = stream.failure().is_some()
             || matches!(stream.info().state, TcpState::Closed | TcpState::TimeWait);
         if !was_closed && len_max.is_none_or(|len_max| len_max < BEAT_BYTES) {

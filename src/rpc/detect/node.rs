@@ -42,7 +42,7 @@ impl Evidence {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[doc(alias("DownReason"))]
 pub enum Verdict {
-    /// Its port is closed, it does not know the connection, or it closed the connection.
+    /// The node's port is closed, or the node has closed the connection or no longer knows it.
     ProcessDead,
     /// Nothing arrives. A broken path, a dead host and a paused process look the same.
     PathDead,
@@ -69,8 +69,8 @@ pub(super) enum Assessment {
     Down(Verdict),
 }
 
-/// The number of previous incarnations remembered per node, so that their late heartbeats are
-/// ignored.
+/// How many earlier incarnations (runs of a node's process) are remembered per node, so that their
+/// late heartbeats are ignored.
 const OLD_INCARNATIONS_MAX: usize = 4;
 
 /// How a heartbeat's incarnation relates to those already seen.

@@ -1,8 +1,8 @@
 //! The phi accrual failure detector (Hayashibara et al., 2004).
 //!
 //! Heartbeat intervals are assumed to be normally distributed. `phi` is `-log10(p)`, where `p` is
-//! the probability that a heartbeat still arrives after the current silence. A `phi` of 8 means one
-//! in a hundred million.
+//! the probability that a live peer would be silent for as long as this peer has been. A `phi` of 8
+//! means a probability of one in a hundred million.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,8 +13,8 @@ use super::detector::{Detector, Liveness, liveness_at, next_transition};
 
 /// The upper bound on [`PhiConfig::window`].
 const WINDOW_MAX: usize = 10_000;
-/// The bound on a silence's distance from the mean, in standard deviations. It also bounds the
-/// search in [`deviations_of`].
+/// The most standard deviations by which the time without a heartbeat is taken to differ from the
+/// mean interval. It also bounds the search in [`deviations_of`].
 const DEVIATIONS_MAX: f64 = 64.0;
 
 /// Settings for a [`PhiAccrual`] detector.
@@ -27,8 +27,8 @@ pub struct PhiConfig {
     pub suspect: f64,
     /// The number of intervals in the sample window, from 1 to 10,000.
     pub window: usize,
-    /// A lower bound on the standard deviation, so that a steady path does not cause false alarms
-    /// later.
+    /// A lower bound on the standard deviation. Without it, very regular heartbeats would make a
+    /// small delay cause a false alarm.
     pub min_std: Duration,
     /// Extra silence to tolerate, for lost heartbeats and pauses.
     pub pause: Duration,
@@ -125,7 +125,7 @@ impl PhiAccrual {
         nanoseconds(variance.isqrt()).max(self.config.min_std)
     }
 
-    /// Returns the length of silence at which the suspicion level reaches `phi`.
+    /// Returns how long the peer must be silent for the suspicion level to reach `phi`.
     pub fn silence_of(&self, phi: f64) -> Duration {
         let deviations = deviations_of(phi);
         let spread = self.std().as_secs_f64() * deviations;
@@ -159,7 +159,8 @@ impl PhiAccrual {
 
 impl Detector for PhiAccrual {
     fn heard(&mut self, now: Time) {
-        // Do not sample an outage as an interval, because that would delay detecting the next one.
+        // Do not record an outage as a heartbeat interval, because that would delay the detection
+        // of the next outage.
         let was_dead = matches!(self.liveness(now), Liveness::Dead { .. });
         let skip = std::mem::take(&mut self.skips_sample) || was_dead;
         if let Some(before) = self.beat_at.filter(|_| !skip) {

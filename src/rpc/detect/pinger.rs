@@ -133,8 +133,8 @@ impl<D: Detector> Pinger<D> {
     pub fn next_check(&self, now: Time) -> Option<Time> {
         let ping = self.next_ping.unwrap_or(now);
         let check = self.detector.next_check(now).unwrap_or(ping);
-        // The first poll is due at once, even if traffic postpones the ping, because the guard can
-        // only detect a pause after its first wakeup.
+        // The first poll is due at once, even if traffic has postponed the ping. The `PauseGuard`
+        // cannot detect a pause until it has been polled once.
         Some(ping.min(check).min(self.guard.due().unwrap_or(now)))
     }
 }

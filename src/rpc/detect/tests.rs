@@ -348,7 +348,7 @@ fn resumed_node_stalls_only_without_heartbeats() {
         since_heard: Some(Duration::from_millis(5)),
         ..Evidence::default()
     };
-    // Try silences on both sides of the detector's suspicion threshold.
+    // Try pauses both shorter and longer than the detector needs to suspect the node.
     let silences = (200..1_000).step_by(10).chain([5_000]);
     for (beats, silence) in silences.flat_map(|silence| [(Some(1), silence), (None, silence)]) {
         let mut harness = Harness::new();

@@ -20,7 +20,7 @@ use super::slots::Slots;
 use crate::detect::Evidence;
 
 /// The most bytes of large responses that may be queued after their handlers have returned. It
-/// equals what the peer accepts at once.
+/// equals the peer's initial flow-control window for the connection.
 const UNSENT_MAX: u64 = CONNECTION_WINDOW;
 
 /// How long a client's write may make no progress. Servers use their `body_timeout` instead.
@@ -61,10 +61,10 @@ pub(super) struct Calls<S> {
     pub(super) responses: BTreeMap<u64, PartialResponse>,
     /// The cancellation signals of incoming calls.
     pub(super) cancels: BTreeMap<u64, S>,
-    /// The calls in `cancels` that survive the loss of the connection, because a retry can fetch
-    /// their response.
+    /// The calls in `cancels` whose handlers keep running if the connection is lost, because a
+    /// retry can fetch the stored response.
     pub(super) detached: BTreeSet<u64>,
-    /// The keys for at-most-once calls, if the peer offers that.
+    /// The source of idempotency keys, if the peer offers at-most-once execution.
     pub(super) slots: Option<Slots>,
     /// The callbacks of outstanding pings. They are dropped when the session closes.
     pings: BTreeMap<u64, OnPong>,
@@ -83,7 +83,7 @@ pub(super) enum Action<S> {
     Pong(OnPong, Duration),
     Request(Request, S),
     Oneway(u16, Ext, Bytes),
-    /// Deferred because raising a signal may wake tasks.
+    /// Raises a handler's cancellation signal. This may wake tasks, so the lock must not be held.
     Raise(S),
 }
 
@@ -104,7 +104,7 @@ impl<S: Signal> Calls<S> {
 
     /// Returns the result of the handshake, or `None` if the peer's HELLO has not arrived yet.
     pub(super) fn handshake(&self) -> Option<Result<(), RpcError>> {
-        // Check this first, because HELLO and the end of the stream may have arrived together.
+        // Check for a close first, because HELLO and the end of the stream may arrive together.
         if let Some(error) = &self.closed {
             return Some(Err(error.clone()));
         }
@@ -114,7 +114,7 @@ impl<S: Signal> Calls<S> {
         self.peer.is_some().then_some(Ok(()))
     }
 
-    /// Returns the status of the connection, with what its transport knows.
+    /// Returns the status of the connection, including the transport's `evidence` about the peer.
     pub(super) fn health(&self, evidence: Option<Evidence>) -> Health {
         Health {
             is_open: self.session.is_open(),
@@ -200,9 +200,9 @@ impl<S: Signal> Calls<S> {
 
     /// Queues the response to an incoming call.
     ///
-    /// Returns a large response as `Err` if too much is already queued. The handler must then keep
-    /// its slot and stream the response, so that a peer that reads nothing is held to its share of
-    /// handlers.
+    /// Returns a large response as `Err` if too much is already queued. The handler must then
+    /// stream the response, and keeps its handler slot meanwhile. A peer that reads nothing is thus
+    /// limited by the number of slots that one connection may use.
     pub(super) fn respond(&mut self, id: u64, body: Bytes) -> Result<(), Bytes> {
         let queued = len_u64(self.session.queued()) + len_u64(body.len());
         if body.len() > INLINE_BYTES_MAX && queued > UNSENT_MAX {
@@ -230,7 +230,8 @@ impl<S: Signal> Calls<S> {
         }
     }
 
-    /// Returns the signals of the handlers that the loss of the connection leaves running.
+    /// Removes and returns the cancellation signals of the handlers that keep running after the
+    /// connection is lost.
     pub(super) fn take_detached(&mut self) -> Vec<S> {
         let ids = std::mem::take(&mut self.detached).into_iter();
         ids.filter_map(|id| self.cancels.get(&id).cloned())

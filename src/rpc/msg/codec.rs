@@ -54,7 +54,7 @@ pub trait Codec {
     /// Decodes a value.
     ///
     /// # Errors
-    /// If the bytes are invalid or followed by more.
+    /// If the bytes are not a valid value, or there are trailing bytes after the value.
     fn decode<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, CodecError>;
 }
 
@@ -112,8 +112,8 @@ impl CodecError {
     }
 }
 
-/// Reports that the call may have been executed, so it is safe anywhere in a handler. Use
-/// [`CodecError::refuse`] before the handler has had any effect.
+/// The status tells the caller that the call may have been executed, so this conversion is safe
+/// anywhere in a handler. If the handler has had no effect yet, use [`CodecError::refuse`].
 impl From<CodecError> for Status {
     fn from(error: CodecError) -> Self {
         Status::new(code::MALFORMED, error.to_string())

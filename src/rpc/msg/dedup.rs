@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ext::IdemKey;
 
-/// The limits of a [`DedupTable`]. Each client's oldest open call is exempt.
+/// The limits of a [`DedupTable`]. A client's oldest unanswered call is admitted even at a limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DedupLimits {
     /// The maximum number of clients.
@@ -126,8 +126,9 @@ impl DedupTable {
             return Seen::Stale;
         }
         let is_full = client.answers.len() >= limits.answers || client.bytes >= limits.bytes;
-        // The oldest open call is exempt from the limits. Until it completes, the client cannot
-        // acknowledge later responses, so no space would ever be freed.
+        // Admit the client's oldest unanswered call even at the limits. Acknowledgements are
+        // cumulative, so the client cannot acknowledge later responses until this call completes.
+        // If it were refused, those responses would fill the table forever.
         let is_oldest = key.seq == client.ack_below;
         match client.answers.get(&key.seq) {
             Some(Some(response)) => Seen::Done(Bytes::copy_from_slice(response)),

@@ -36,8 +36,8 @@ pub struct Status {
     pub code: u16,
     /// A human-readable message.
     pub text: String,
-    /// Whether this attempt was refused without being executed. An earlier attempt may have been,
-    /// so use [`RpcError::maybe_executed`] to decide on a retry.
+    /// Whether this attempt was refused without being executed. An earlier attempt may still have
+    /// been executed, so use [`RpcError::maybe_executed`] to decide whether to retry.
     pub refused: bool,
 }
 

@@ -16,8 +16,9 @@ pub const BODY_WINDOW_MAX: u64 = 32 << 20;
 /// The part of the connection window reserved for bodies with less than a chunk in flight, so that
 /// unread bodies cannot block a short response.
 const RESERVE: u64 = CONNECTION_WINDOW / 4;
-/// The further credit that a body leaves for each older body with data to send. Handlers start in
-/// call order, so the newest bodies may have no reader yet, and must not use up the window.
+/// The connection credit that a body must leave unused for each older body with data to send, in
+/// addition to [`RESERVE`]. Handlers start in call order, so the newest bodies may have no reader
+/// yet, and must not use up the connection's window.
 const SHARE: u64 = CONNECTION_WINDOW / 64;
 /// The maximum number of older bodies for which a [`SHARE`] is reserved.
 const SHARES_MAX: u64 = 32;
@@ -166,8 +167,8 @@ impl BodyQueue {
         !self.ready.is_empty()
     }
 
-    /// Returns the ID of the newest body that may use the connection's window, after setting aside
-    /// the reserve and the shares of older bodies.
+    /// Returns the ID of the newest body that may use the connection's window. A body may use only
+    /// the credit beyond [`RESERVE`] and one [`SHARE`] for each older body with data to send.
     fn newest_admitted(&self) -> u64 {
         let Some(room) = self.credit.checked_sub(RESERVE + 1) else {
             return 0;
@@ -246,8 +247,8 @@ impl RecvWindow {
         RecvWindow::new(BODY_WINDOW, len_u64(CHUNK_BYTES))
     }
 
-    /// Creates the connection's window. Credit is returned after half a [`SHARE`], because the
-    /// sender may have only one share to use.
+    /// Creates the connection's window. Credit is returned each time half a [`SHARE`] has been
+    /// read, because the sender may have only one `SHARE` of credit available.
     pub(super) fn of_connection() -> Self {
         RecvWindow::new(CONNECTION_WINDOW, SHARE / 2)
     }
@@ -284,8 +285,8 @@ impl RecvWindow {
         more > 0
     }
 
-    /// Returns the bytes to grant in a CREDIT frame that is being sent. The window opens only now,
-    /// so a peer that never reads cannot keep sending.
+    /// Returns the bytes to grant in a CREDIT frame that is being sent. The window reopens here,
+    /// not when the data is read, so a peer that reads no frames cannot keep sending.
     pub(super) fn grant(&mut self) -> u32 {
         self.allowed += self.read;
         u32::try_from(std::mem::take(&mut self.read)).expect("a window is far below 4 GiB")

@@ -7,7 +7,8 @@ use super::slots::SessionId;
 
 const MAGIC: u32 = 0x4151_4d31;
 const VERSION: u16 = 1;
-/// Starts the offer of at-most-once execution that may follow the names: "AMO" and version 1.
+/// The marker of an offer of at-most-once execution: "AMO" and version 1. The offer is optional,
+/// and follows the names in a HELLO.
 const AT_MOST_ONCE: u32 = 0x414d_4f01;
 /// The maximum length of a node or service name in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
@@ -159,7 +160,8 @@ impl Hello {
         bytes.into()
     }
 
-    /// Encodes the HELLO, followed by an offer of at-most-once execution if there is a session.
+    /// Encodes the HELLO. If `session` is set, appends an offer of at-most-once execution with that
+    /// ID.
     pub(super) fn encode_with(&self, session: Option<SessionId>) -> Bytes {
         let mut bytes = Vec::from(self.encode());
         if let Some(session) = session {
@@ -169,7 +171,8 @@ impl Hello {
         bytes.into()
     }
 
-    /// Decodes a HELLO and its offer. Other trailing bytes are ignored, for later versions.
+    /// Decodes a HELLO and its offer of at-most-once execution, if any. Other trailing bytes are
+    /// ignored, so that later versions can add fields.
     pub(super) fn decode_with(mut bytes: Bytes) -> Option<(Self, Option<SessionId>)> {
         let hello = Hello::decode(&mut bytes)?;
         let is_offer = bytes.try_get_u32() == Ok(AT_MOST_ONCE);
@@ -177,7 +180,7 @@ impl Hello {
         Some((hello, client.map(|client| SessionId::split(client).0)))
     }
 
-    /// Consumes the fields up to the end of the names.
+    /// Decodes the fixed fields and the names of a HELLO, and leaves any later bytes unread.
     pub(super) fn decode(mut bytes: impl Buf) -> Option<Self> {
         if bytes.try_get_u32().ok()? != MAGIC || bytes.try_get_u16().ok()? != VERSION {
             return None;

@@ -224,8 +224,8 @@ impl Link {
             match stream.write(rest) {
                 Ok(len) => {
                     rest = &rest[len..];
-                    // Progress resets the stall timer, unless the session is closed. Its last
-                    // frames have a fixed time limit.
+                    // Progress resets the stall timer. A closed session is the exception, because
+                    // it has a fixed time to send its last frames.
                     stalled_since = stalled_since.filter(|_| self.lock().session.is_closed());
                     // Check deadlines after each partial write, because on a slow path the batch
                     // may take longer than a call's timeout.

@@ -12,8 +12,8 @@ use super::session::{Request, Session};
 
 /// The size of a read from the stream.
 pub(super) const READ_BYTES: usize = 64 << 10;
-/// The target size of a write, which is two full GSO batches. An urgent frame waits only for this
-/// much, plus the stream's send buffer.
+/// The target size of a write, which is two full GSO batches. An urgent frame waits behind at most
+/// one such write and the data in the stream's send buffer.
 pub(super) const WRITE_BYTES: usize = 128 << 10;
 
 /// Appends the session's output to `batch`, until that reaches [`WRITE_BYTES`].
@@ -46,7 +46,8 @@ pub(super) trait LinkCore: Sized + Send + Sync + 'static {
     /// Returns the handler of incoming messages. A client has none.
     fn handler(&self) -> Option<&Handler<Self>>;
 
-    /// Wakes any part of the driver that [`LinkCore::with`] does not wake when the session ends.
+    /// Called when the session ends, to wake any part of the driver that [`LinkCore::with`] does
+    /// not wake.
     fn on_closed(&self) {}
 
     /// Ends the session and fails its open calls.

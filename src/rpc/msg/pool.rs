@@ -1,8 +1,9 @@
 //! The blocking connection pool. It reconnects automatically, and keeps separate connections for
 //! each traffic class.
 //!
-//! Bodies on one connection are interleaved, but bytes that are in the stream's buffer or were lost
-//! still delay everything behind them. Separate connections avoid this head-of-line blocking.
+//! Bodies on one connection are interleaved. But data already in the stream's send buffer, or
+//! awaiting retransmission, still delays everything behind it. Separate connections avoid this
+//! head-of-line blocking.
 
 use std::fmt;
 use std::io;
@@ -40,8 +41,8 @@ impl PooledClient for RpcClient {
 ///
 /// By default, a call waits for a connection and is retried until its deadline. It is retried only
 /// if it was not executed, or has an idempotency key from [`Pool::with_at_most_once`] or
-/// [`CallOptions::idem`]. Connections open in the background, so an attempt outlives a caller that
-/// stops waiting.
+/// [`CallOptions::idem`]. Connections open in the background, so a connection attempt continues
+/// even if its caller stops waiting.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_rpc::*}; }
@@ -78,8 +79,8 @@ struct Shared {
 }
 
 impl Pool {
-    /// Creates a pool that uses `connect` to open up to `per_class` connections per class (at least
-    /// 1).
+    /// Creates a pool that uses `connect` to open up to `per_class` connections (at least 1) for
+    /// each traffic [`Class`].
     ///
     /// The pool neither waits nor retries. See [`PoolConfig::fail_fast`].
     ///
@@ -147,8 +148,8 @@ impl Pool {
         hello: Hello,
         config: PoolConfig,
     ) -> Self {
-        // Limit the attempt, because its caller stops waiting and the name may by then resolve to
-        // another address.
+        // Limit the duration of a connection attempt. By the time its caller stops waiting, the
+        // name may resolve to another address.
         let timeout = config.attempt_timeout(stream.connect_timeout());
         let stream = stream.with_connect_timeout(timeout);
         let connect = move |_| Stream::connect_with(&target.resolve()?[..], &stream);
@@ -172,7 +173,7 @@ impl Pool {
         self
     }
 
-    /// Returns the least loaded connection of a class, or opens one if the limit allows.
+    /// Returns the least loaded connection of a traffic class, or opens one if the limit allows.
     ///
     /// # Errors
     /// The last attempt's error, or [`RpcError::Overloaded`] if too many callers wait.
@@ -183,8 +184,8 @@ impl Pool {
     /// Like [`Pool::client`], for a call whose deadline is `end`.
     fn client_until(&self, class: Class, end: Time) -> Result<RpcClient, RpcError> {
         let shared = &self.shared;
-        // Declared before the lock guard so that it is dropped later, because dropping a client
-        // runs the callbacks of its calls.
+        // Declare this before the lock guard, so that the removed clients are dropped after
+        // unlocking. Dropping a client runs the callbacks of its calls.
         let mut removed = Vec::new();
         let mut core = shared.lock();
         let now = system_clock::now();
@@ -259,13 +260,13 @@ impl Pool {
         self.shared.lock().open()
     }
 
-    /// Returns the status of a class.
+    /// Returns the status of the connections of a traffic class.
     pub fn state(&self, class: Class) -> PoolState {
         self.shared.change(|core, now| core.state(now, class))
     }
 
-    /// Closes idle connections, and returns the time until the next may expire. Every call does
-    /// this too.
+    /// Closes connections that have been idle for too long, and returns the time until another may
+    /// expire. Each RPC through the pool also closes such connections.
     pub fn sweep(&self) -> Option<Duration> {
         self.shared
             .change(|core, now| core.sweep(now).map(|at| at - now))
@@ -328,7 +329,7 @@ impl Shared {
         Ok(core)
     }
 
-    /// Waits for the whole delay, whatever changes in the pool.
+    /// Sleeps for the whole `delay`, even if the pool's state changes meanwhile.
     fn sleep(&self, delay: Duration) {
         let waited = self
             .changed

@@ -1,5 +1,5 @@
 //! The sans-I/O state of a pool. It decides which connection a call uses, and when connections are
-//! opened and closed.
+//! opened and closed. Each traffic [`Class`], such as control or bulk, has its own connections.
 //!
 //! ```text
 //!            choose                      on_opened
@@ -9,7 +9,7 @@
 //!             +-------- backoff <-- if it failed soon after opening
 //! ```
 //!
-//! The blocking and async pools drive it, and open the connections.
+//! The blocking and async pools drive this state machine, and open the connections for it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,22 +21,22 @@ use super::client::ClientConfig;
 use super::error::RpcError;
 use super::session::CALLS_MAX;
 
-/// How often waiting callers poll for a usable connection, because a finished call wakes none of
-/// them.
+/// How often waiting callers poll for a usable connection. They must poll because they are not
+/// woken when a call finishes.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often to check whether the calls of draining connections have finished.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a call waits for an additional connection before it shares a busy one.
 const SHARE_AFTER: Duration = Duration::from_millis(250);
 
-/// A connection that fails sooner than this counts as a failed attempt, even if the maximum backoff
-/// is shorter.
+/// A connection that fails within this time of opening counts as a failed connection attempt. This
+/// applies even if the maximum backoff is shorter than this time.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
 /// The time allowed for a connection attempt even if its caller waits less. It covers a few RTTs of
 /// a long path and one loss.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(3);
-/// The most draining connections, which are kept only for their outstanding responses. This bounds
-/// the cost of a server that keeps sending GOAWAY and never responds.
+/// The maximum number of draining connections, which accept no new calls but still await responses.
+/// This bounds the cost of a server that keeps sending GOAWAY and never responds.
 const DRAINING_MAX: usize = 64;
 
 /// Settings for a connection pool.
@@ -44,14 +44,16 @@ const DRAINING_MAX: usize = 64;
 pub struct PoolConfig {
     /// The settings of each connection.
     pub client: ClientConfig,
-    /// The maximum number of connections per class, at least 1. Default 1.
+    /// The maximum number of connections per traffic [`Class`], at least 1. Default 1.
     pub per_class: usize,
-    /// The maximum number of connections across all classes, at least 1. Default 64.
+    /// The maximum number of connections across all traffic classes, at least 1. Default 64.
     pub connections: usize,
-    /// How long a call waits for a connection, within its own timeout. Zero allows one attempt. An
-    /// attempt continues for at least 3 s for later callers. Default [`PoolConfig::AUTO_WAIT`].
+    /// How long a call waits for a connection, within the call's own timeout. With zero, it waits
+    /// for one connection attempt. An attempt may run for at least 3 s even if its caller stops
+    /// waiting, so that later callers can use it. Default [`PoolConfig::AUTO_WAIT`].
     pub wait: Duration,
-    /// Callers per class that may wait. Further ones get [`RpcError::Overloaded`]. Default 1,024.
+    /// The maximum number of callers per traffic [`Class`] that may wait for a connection. Further
+    /// callers get [`RpcError::Overloaded`]. Default 1,024.
     pub waiting: usize,
     /// The maximum number of retries of a call that was not executed or has an idempotency key,
     /// within its timeout. Default [`PoolConfig::AUTO_RETRIES`].
@@ -86,8 +88,8 @@ impl Default for PoolConfig {
 }
 
 impl PoolConfig {
-    /// The value of [`wait`](PoolConfig::wait) that waits until the call's deadline, or for 10 s if
-    /// there is none. It differs from an explicit 10 s by one nanosecond.
+    /// The special value of [`wait`](PoolConfig::wait) that waits until the call's deadline, or for
+    /// 10 s if there is none. Its extra nanosecond distinguishes it from an explicit 10 s.
     pub const AUTO_WAIT: Duration = Duration::new(10, 1);
     /// The value of [`repeats`](PoolConfig::repeats) that retries until the call's deadline, or 3
     /// times if there is none.
@@ -108,8 +110,9 @@ impl PoolConfig {
         self
     }
 
-    /// Limits the timeout `own` of a connection attempt to the time that its caller waits, but
-    /// leaves enough for the attempt to succeed for later callers.
+    /// Returns the timeout of a connection attempt, given the stream's connect timeout `own`. It is
+    /// capped at the time that a caller waits. The cap is at least [`ATTEMPT_TIMEOUT_MIN`], so that
+    /// the attempt can still succeed for later callers.
     pub(super) fn attempt_timeout(&self, own: Duration) -> Duration {
         if self.wait.is_zero() {
             own
@@ -141,7 +144,7 @@ impl PoolConfig {
     }
 }
 
-/// The status of a pool's connections in one class.
+/// The status of a pool's connections for one traffic [`Class`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PoolState {
     /// Connections that are ready for calls.
@@ -172,8 +175,8 @@ pub(super) trait PooledClient: Clone {
 pub(super) enum Choice<C> {
     /// Use this connection.
     Take(C),
-    /// Open a connection and report the result. If a time is given, choose again by then, because
-    /// an existing connection may be shared.
+    /// Open a connection and report the result. If a time is given and the attempt is still running
+    /// then, call `choose` again, which may share a busy connection instead.
     Connect(Option<Time>),
     /// Wait until a connection attempt ends, or until the given time.
     Wait(Option<Time>),
@@ -204,7 +207,7 @@ struct Group<C> {
     failures: u64,
 }
 
-/// The connections of all classes.
+/// The state of a pool: its connections, grouped by traffic [`Class`].
 #[derive(Debug)]
 pub(super) struct PoolCore<C> {
     config: PoolConfig,
@@ -212,8 +215,8 @@ pub(super) struct PoolCore<C> {
     seed: u64,
     /// The connections that accept no new calls but still await responses, oldest first.
     draining: Vec<C>,
-    /// The removed connections. They must be dropped outside the lock, because that runs the
-    /// callbacks of their calls.
+    /// The removed connections. They must be dropped outside the lock, because dropping a
+    /// connection runs the callbacks of its calls.
     removed: Vec<C>,
 }
 
@@ -253,7 +256,7 @@ impl<C: PooledClient> PoolCore<C> {
         })
     }
 
-    /// Returns the next step for a caller that needs a connection of this class.
+    /// Returns the next step for a caller that needs a connection of this traffic class.
     pub(super) fn choose(&mut self, now: Time, class: Class) -> Choice<C> {
         self.sweep(now);
         let per_class = self.config.per_class.max(1);
@@ -290,8 +293,9 @@ impl<C: PooledClient> PoolCore<C> {
         Choice::Connect(has_one.then(|| now + SHARE_AFTER))
     }
 
-    /// Returns whether the total limit allows another connection. If the class has none, an idle
-    /// connection of another class is closed to make room.
+    /// Returns whether the pool-wide limit allows another connection. If the pool is at the limit
+    /// and this traffic class has no connection, closes an idle connection of another class to make
+    /// room.
     fn make_room(&mut self, class: Class) -> bool {
         let limit = self.config.connections.max(1);
         let all = |group: &Group<C>| group.connections.len() + group.connecting;
@@ -436,8 +440,8 @@ impl<C: PooledClient> PoolCore<C> {
                 }
                 stays
             });
-            // Back off from a server that accepts connections and closes them at once, as from one
-            // that refuses them.
+            // A server that accepts connections and closes them at once causes the same backoff as
+            // a server that refuses them.
             if let Some(error) = early {
                 group.on_failed(now, error);
             }
@@ -447,8 +451,8 @@ impl<C: PooledClient> PoolCore<C> {
         draining.into_iter().chain(next).min()
     }
 
-    /// Removes connections, but keeps those with open calls until the calls finish, because their
-    /// callers may hold no handle.
+    /// Removes connections. A connection with open calls is kept until they finish, because the
+    /// pool may hold the last handle that keeps it open.
     fn drain_or_remove(&mut self, ended: Vec<C>) {
         let is_busy = |client: &C| client.calls() > 0;
         let (mut draining, removed): (Vec<C>, Vec<C>) = ended.into_iter().partition(is_busy);
@@ -499,7 +503,8 @@ fn is_transient(error: &RpcError) -> bool {
     !matches!(error, RpcError::WrongPeer(_) | RpcError::Protocol(_))
 }
 
-/// A traffic class. Classes use separate connections, and any number is valid.
+/// A traffic class. Calls of different classes use separate connections, so that bulk transfers do
+/// not delay urgent calls. Any number is a valid class.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Class(pub u8);
 

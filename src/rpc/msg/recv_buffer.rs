@@ -13,13 +13,14 @@ pub(super) struct RecvBuffer {
     /// Small chunks are coalesced, so any two neighbors together exceed [`CHUNK_BYTES`].
     pub(super) chunks: VecDeque<BytesMut>,
     end: Option<Result<(), RpcError>>,
-    /// The unread bytes from the first frame, which do not count against the windows.
+    /// The number of unread bytes from the body's first frame. They do not count against the
+    /// flow-control windows.
     inline: usize,
 }
 
 /// The result of reading from a body's buffer.
 pub(super) enum Next {
-    /// Data, and how many of its bytes count against the windows.
+    /// Data, and how many of its bytes count against the flow-control windows.
     Chunk(Bytes, usize),
     /// The body is complete or has failed.
     End(Result<(), RpcError>),
@@ -34,12 +35,12 @@ impl RecvBuffer {
         buffer
     }
 
-    /// Appends data that counts against the windows.
+    /// Appends data that counts against the flow-control windows.
     pub(super) fn push(&mut self, data: Bytes) {
         self.append(data);
     }
 
-    /// Appends data from the first frame, which does not count against the windows.
+    /// Appends data from the body's first frame, which is exempt from flow control.
     pub(super) fn push_inline(&mut self, data: Bytes) {
         self.inline += data.len();
         self.append(data);
@@ -74,7 +75,7 @@ impl RecvBuffer {
         self.end.is_some()
     }
 
-    /// Returns the number of buffered bytes that count against the windows.
+    /// Returns the number of buffered bytes that count against the flow-control windows.
     pub(super) fn unread(&self) -> usize {
         let held: usize = self.chunks.iter().map(BytesMut::len).sum();
         held.saturating_sub(self.inline)

@@ -1,8 +1,9 @@
 //! The server's side of at-most-once execution: a reply cache (RFC 8881 s2.10.6.1).
 //!
-//! A call is executed only if its session is known and its slot has not seen its sequence number.
-//! The server creates every session under a new random ID, and a session never forgets a sequence
-//! number. Eviction and restarts can therefore fail a retry, but cannot execute it again.
+//! The server gives each connection a session with a new random ID. A call's key names a session,
+//! one of its slots, and a sequence number. The call is executed only if the session is known and
+//! the sequence number is new for that slot. A session never forgets a sequence number. Eviction
+//! and restarts can therefore make a retry fail, but cannot execute a call twice.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,12 +17,14 @@ use super::ext::IdemKey;
 use super::session::Request;
 use super::slots::SessionId;
 
-/// One session may use this fraction of the bytes, so that it cannot evict all other responses.
+/// One session may use at most `1 / SESSION_SHARE` of the cache's bytes, so that it cannot evict
+/// all other responses.
 const SESSION_SHARE: usize = 4;
 
 /// The memory limits of [at-most-once execution](super::RpcServer::with_at_most_once).
 ///
-/// At a limit, the oldest records are evicted. A retry that needs one fails, and is not executed.
+/// At a limit, the oldest records are evicted. A retry whose record was evicted fails without being
+/// executed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AtMostOnceConfig {
     response_bytes: usize,
@@ -38,15 +41,16 @@ impl Default for AtMostOnceConfig {
 }
 
 impl AtMostOnceConfig {
-    /// Sets the total size of stored responses. The calls of one connection may use a quarter, and
-    /// a larger response is not stored. Default 64 MiB.
+    /// Sets the maximum total size of stored responses. One connection may use a quarter of it, and
+    /// a response larger than that quarter is not stored. Default 64 MiB.
     #[must_use]
     pub fn with_response_bytes(mut self, bytes: usize) -> Self {
         self.response_bytes = bytes;
         self
     }
 
-    /// Sets how many closed connections keep their records, at most 256 each. Default 4,096.
+    /// Sets how many closed connections keep their records of executed calls. Each connection has
+    /// at most 256 records. Default 4,096.
     #[must_use]
     pub fn with_closed_connections(mut self, connections: usize) -> Self {
         self.closed_connections = connections;
@@ -139,7 +143,8 @@ impl Drop for Registration {
     }
 }
 
-/// A call whose handler is running. Dropping it records an execution without a response.
+/// A call whose handler is running. If it is dropped without `finish`, the call is recorded as
+/// executed, with no stored response.
 pub(super) struct Execution {
     cache: ReplyCache,
     key: IdemKey,
@@ -147,7 +152,8 @@ pub(super) struct Execution {
 }
 
 impl Execution {
-    /// Records the handler's result. It is copied, because it may be part of a larger allocation.
+    /// Records the handler's result. The response is copied, so that the cache does not keep alive
+    /// a larger allocation that the response is a slice of.
     pub(super) fn finish(mut self, result: Result<&Bytes, &Status>) {
         let bytes_max = self.cache.lock().session_bytes_max();
         self.outcome = match result {
@@ -287,7 +293,8 @@ impl Table {
         }
     }
 
-    /// Returns the oldest response of a session over its share, or of a table over its limit.
+    /// Returns the slot whose response to evict next, if a limit is exceeded. If session `id` is
+    /// over its own limit, that is its oldest response. Otherwise it is the oldest in the table.
     fn next_to_evict(&self, id: SessionId) -> Option<(SessionId, u8)> {
         let session = self.sessions.get(&id)?;
         if session.bytes > self.session_bytes_max() {

@@ -1,5 +1,5 @@
-//! Decides whether a pool retries a call, and after what delay. Both pools drive this state
-//! machine.
+//! Decides whether a pool retries a call, and after what delay. The blocking and async pools both
+//! drive this state machine.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use super::hello::Mismatch;
 use super::pool_core::PoolConfig;
 use super::slots::{Slot, Slots};
 
-/// Retries that may follow a lost connection without a delay. It is also the default limit of a
-/// call that has no deadline.
+/// The number of retries that follow a lost connection without a delay. It is also the default
+/// retry limit of a call that has no deadline.
 const FAST_RETRIES: u32 = 3;
 /// The shortest delay that the pool chooses by itself, so that retries never spin.
 const DELAY_MIN: Duration = Duration::from_millis(5);
@@ -82,7 +82,8 @@ impl Retry {
         }
     }
 
-    /// Returns the delay before the next attempt, or the call's error if there is none.
+    /// Records a failed attempt. Returns the delay before the next attempt, or the call's final
+    /// error if the call is not retried.
     pub(super) fn on_error(&mut self, now: Time, error: RpcError) -> Result<Duration, RpcError> {
         let delay = self.delay(now, &error);
         self.retries = self.retries.saturating_add(1);
@@ -93,7 +94,8 @@ impl Retry {
         delay.ok_or_else(|| self.fail(error))
     }
 
-    /// Returns the call's error, which may have been executed if any attempt may have been.
+    /// Returns the call's final error. It reports that the call may have been executed if that is
+    /// true of any attempt.
     pub(super) fn fail(&self, last: RpcError) -> RpcError {
         if self.maybe_executed && !last.maybe_executed() {
             return RpcError::Unknown(format!(
@@ -114,8 +116,8 @@ impl Retry {
             _ => self.backoff.next_delay().max(DELAY_MIN),
         };
         // Shorten the delay near the deadline, so that the call can use all of its time. Skip an
-        // attempt whose response could not arrive in time, because it would turn "not executed"
-        // into an unknown outcome.
+        // attempt whose response could not arrive in time. Such an attempt would time out, and turn
+        // a definite "not executed" into an unknown outcome.
         let half = (self.deadline - now) / 2;
         let needed = match self.maybe_executed || error.maybe_executed() {
             true => DELAY_MIN,
@@ -125,7 +127,8 @@ impl Retry {
     }
 }
 
-/// Rejects a caller's own key in an at-most-once pool, whose server would not know it.
+/// Fails if the caller has set its own idempotency key. An at-most-once server accepts only keys
+/// from the sessions that it has issued.
 pub(super) fn check_no_key(options: &CallOptions) -> Result<(), RpcError> {
     let why = "an at-most-once pool assigns idempotency keys; leave `CallOptions::idem` unset";
     match options.idem {
@@ -143,7 +146,8 @@ enum Remedy {
     BackOff,
 }
 
-/// Returns `None` if a retry would fail again, or could execute the call twice.
+/// Returns how to retry after `error`, or `None` if a retry would fail again or could execute the
+/// call twice.
 fn remedy(error: &RpcError, has_key: bool) -> Option<Remedy> {
     match error {
         RpcError::NotSent(_) | RpcError::Closed(_) => Some(Remedy::Reconnect),

@@ -1,9 +1,10 @@
 //! Schedules handlers so that no connection can starve the others.
 //!
-//! A connection may start a handler while it has fewer running than there are free slots. A single
-//! connection thus gets half of the slots, and the next one half of the rest. This leaves room for
-//! new connections without knowing their number (dynamic thresholds, Choudhury and Hahne 1998).
-//! Queued calls are served round-robin. On overflow, the longest queue loses its newest call.
+//! Each running handler occupies one of a fixed number of slots. A connection may start another
+//! handler only while it occupies fewer slots than are free. One busy connection thus gets half of
+//! the slots, and a second gets half of the rest. This leaves room for new connections without
+//! knowing their number (dynamic thresholds, Choudhury and Hahne 1998). Queued calls are served
+//! round-robin. On overflow, the longest queue loses its newest call.
 
 use std::collections::{BTreeMap, VecDeque};
 

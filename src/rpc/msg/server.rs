@@ -33,14 +33,14 @@ pub struct ServerConfig {
     pub hello_timeout: Duration,
     /// The maximum number of concurrent handlers. One connection gets at most half. Default 64.
     pub threads: usize,
-    /// Calls that may wait for a handler. Beyond this, the connection with the most loses its
-    /// newest. Default 1,024.
+    /// The maximum number of calls that wait for a handler. Beyond this, the server refuses the
+    /// newest call of the connection with the most waiting calls. Default 1,024.
     pub waiting: usize,
     /// The maximum size in bytes of a request that is passed to a handler in one piece. Default
     /// 16 MiB.
     pub request_max: usize,
-    /// How long a client may stall while sending a request or reading a response. A request that is
-    /// read whole must advance 16 KiB in this time. Default 30 s.
+    /// How long a client may stall while sending a request or reading a response. If the server
+    /// collects a request in memory, at least 16 KiB must arrive in each such period. Default 30 s.
     pub body_timeout: Duration,
     /// The maximum number of concurrent connections, each of which uses two threads. Further
     /// connections are closed. Default 1,024.
@@ -98,7 +98,8 @@ pub struct CallCx {
     pub peer_key: Option<PeerKey>,
     deadline: Option<Time>,
     cancelled: Arc<AtomicBool>,
-    /// The call outlives its connection, which therefore cannot signal the deadline.
+    /// Whether the call keeps running if its connection is lost. The connection then cannot cancel
+    /// it at the deadline, so the context checks the deadline itself.
     is_detached: bool,
 }
 
@@ -214,14 +215,14 @@ impl RpcServer {
     /// Executes each call with an idempotency key at most once, for pools that use
     /// [`Pool::with_at_most_once`](super::Pool::with_at_most_once). Call it before serving.
     ///
-    /// A retry gets the stored response or error of the first execution. If that was evicted or
-    /// streamed, or the server has restarted, it fails with
-    /// [`code::SESSION_EXPIRED`](crate::msg::code::SESSION_EXPIRED). So does a key that this server
-    /// did not issue, such as one from a [`Sequencer`](crate::msg::Sequencer). Calls without a key
-    /// are unaffected.
+    /// A retry gets the stored response or error of the first execution. The retry fails with
+    /// [`code::SESSION_EXPIRED`](crate::msg::code::SESSION_EXPIRED) if the response was evicted or
+    /// streamed, or the server has restarted. A call gets the same error if this server did not
+    /// issue its key, as with a key from a [`Sequencer`](crate::msg::Sequencer). Calls without a
+    /// key are unaffected.
     ///
-    /// If such a call has a deadline, a broken connection does not cancel its handler. A handler
-    /// that returns [`Status::refused`] declares that it had no effect, and may run again.
+    /// If a call has a key and a deadline, a broken connection does not cancel its handler. A
+    /// handler that returns [`Status::refused`] declares that it had no effect, and may run again.
     ///
     /// ```
     /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_proto::*, aqueduct_rpc::*}; }

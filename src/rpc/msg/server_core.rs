@@ -80,8 +80,9 @@ impl<E: Executor> ServerCore<E> {
         }
     }
 
-    /// Admits a connection whose peer has authenticated with `key`. `start` must start its driver,
-    /// given a function that creates the session and the handler for incoming messages.
+    /// Admits a connection whose peer has authenticated with `key`. `start` must start the
+    /// connection's driver. It receives two arguments: a function that creates the session, and the
+    /// handler for incoming messages.
     ///
     /// # Errors
     /// If the connection limit is reached, or the system's random generator or `start` fails.
@@ -215,8 +216,8 @@ impl RunningCall {
         })
     }
 
-    /// Records the result of an at-most-once call. It is `None` for a streamed response, which is
-    /// not stored.
+    /// Records the result of an at-most-once call in the reply cache. The result is `None` for a
+    /// streamed response, which is not stored.
     pub(super) fn finish<L: LinkCore>(
         self,
         link: &Arc<L>,

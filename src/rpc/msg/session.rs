@@ -43,8 +43,8 @@ use keep_alive::KeepAlive;
 
 /// The maximum number of calls in progress in each direction.
 ///
-/// A call counts while it awaits a response, while its handler runs, and until its response has
-/// been sent.
+/// An outgoing call counts while it awaits a response. An incoming call counts until its handler
+/// has finished and its response has been sent.
 pub const CALLS_MAX: usize = 256;
 /// The most body bytes in a call's first frame, which is also the limit of a one-way message.
 pub const INLINE_BYTES_MAX: usize = 64 << 10;
@@ -156,9 +156,9 @@ pub struct Session {
     hello_deadline: Option<Time>,
     /// If set, the session refuses the peer with this reason as soon as its HELLO arrives.
     refusal: Option<String>,
-    /// The at-most-once session that this side's HELLO offers.
+    /// The session ID for at-most-once execution that this side offers in its HELLO.
     pub(super) offer: Option<SessionId>,
-    /// The at-most-once session that the peer's HELLO offered.
+    /// The session ID for at-most-once execution that the peer offered in its HELLO.
     pub(super) peer_offer: Option<SessionId>,
 }
 
@@ -298,7 +298,7 @@ impl Session {
         self.body_queue.queued()
     }
 
-    /// Returns whether any incoming call has no response yet, or one that has not been sent.
+    /// Returns whether any incoming call is unanswered, or has a response that is not fully sent.
     pub fn is_serving(&self) -> bool {
         !self.served.is_empty() || !self.unsent.is_empty()
     }
@@ -448,8 +448,8 @@ impl Session {
 
     /// Raises an incoming body's window, up to [`BODY_WINDOW_MAX`].
     ///
-    /// The window limits the bytes per RTT. The connection's window grows with that of its widest
-    /// body, and neither shrinks.
+    /// The window limits how many bytes the peer can send per RTT. The connection's window grows
+    /// with the largest body window. Neither window ever shrinks.
     pub fn widen(&mut self, id: u64, window: u64) {
         let window = window.min(BODY_WINDOW_MAX);
         if !self.recv_window_of(id).is_some_and(|it| it.widen(window)) {
@@ -466,8 +466,8 @@ impl Session {
 
     // --- Helpers ---
 
-    /// Adds a logical timestamp to an outgoing frame. If it does not fit, the frame is sent without
-    /// one.
+    /// Adds a logical timestamp to an outgoing frame, unless the timestamp does not fit in the
+    /// frame's extensions.
     fn stamp(&self, ext: &mut Ext) {
         let Some(clock) = &self.clock else { return };
         let mut stamped = ext.clone();

@@ -1,8 +1,9 @@
 //! The client's side of at-most-once execution: keys from a slot table (RFC 8881 s2.10.6.1).
 //!
-//! The server offers each connection a session. A call occupies one of the session's slots until it
-//! ends, and each use of a slot has the next sequence number. Reusing a slot thus acknowledges its
-//! last response, and a slow call delays no other.
+//! The server offers each connection a session with 256 slots. A call occupies one slot until the
+//! call ends, and each use of a slot increments the slot's sequence number. Reusing a slot thus
+//! tells the server to discard the slot's previous response. The slots are independent, so a slow
+//! call does not delay other calls.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -8,8 +8,8 @@ use serde::de::DeserializeOwned;
 use super::ext::{EXT_BYTES_MAX, Ext};
 use crate::clock::{ClockError, Lamport, OwnClock, VectorClock};
 
-/// The encoded size up to which a vector clock accepts new processes. It leaves room in a frame for
-/// all other extensions.
+/// A vector clock accepts new processes only while its encoding fits in this many bytes. This
+/// leaves room in a frame for all other extensions.
 const VECTOR_BYTES_MAX: usize = EXT_BYTES_MAX - 128;
 /// The number of bytes by which a process's varint counter can still grow.
 const COUNT_GROWTH: usize = 9;
@@ -73,7 +73,8 @@ where
             bytes + COUNT_GROWTH * clock.len() > VECTOR_BYTES_MAX
         };
         match self.merge_recv_unless(&stamp, is_too_long) {
-            // A full clock is not this peer's fault, so keep the connection open.
+            // The local clock has no room for more processes. That is not this peer's fault, so
+            // keep the connection open.
             Err(ClockError::Full) => {
                 tracing::warn!("the vector clock is full; ignoring new processes")
             }

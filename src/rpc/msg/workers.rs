@@ -57,8 +57,8 @@ impl<J: Job> Workers<J> {
         }
     }
 
-    /// Queues a connection's job. Returns a rejected job if there is no capacity, which may be this
-    /// one or an earlier one of another connection.
+    /// Queues a connection's job. If the queue overflows, returns the rejected job, which is either
+    /// `job` or a queued job of another connection.
     pub(super) fn run(&self, connection: u64, job: J) -> Option<J> {
         let mut state = self.shared.lock();
         if state.has_stopped {

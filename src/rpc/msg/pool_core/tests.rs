@@ -99,7 +99,7 @@ fn failed_connection_attempts_back_off_exponentially() {
     assert!((40..=60).contains(&delays[0]), "{delays:?}");
     assert!((160..=240).contains(&delays[2]), "{delays:?}");
     assert!((800..=1_200).contains(&delays[7]), "{delays:?}");
-    // Each class has its own backoff, and a connection that lasts resets it.
+    // Each traffic class has its own backoff, which is reset once a connection stays open.
     open(&mut pool, now, B);
     let client = open(&mut pool, now, A);
     assert_eq!(pool.state(now, A).last_error, None);
@@ -227,7 +227,8 @@ fn caller_waits_while_all_connections_are_full() {
     assert!(Rc::ptr_eq(&only, &taken(&mut pool, poll_at, A)));
 }
 
-/// The connection itself then fails the call as overloaded.
+/// A pool that never waits returns a connection even at its call limit. The connection then fails
+/// the call as overloaded.
 #[test]
 fn fail_fast_pool_returns_a_full_connection() {
     let mut pool = pool(|config| *config = PoolConfig::fail_fast(ClientConfig::default(), 1));

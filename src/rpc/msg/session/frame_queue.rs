@@ -6,8 +6,9 @@ use bytes::Bytes;
 
 use crate::msg::frame::{Frame, Kind};
 
-/// The limit on queued replies, at which the session stops reading. It applies separately to frames
-/// that this side initiates, where it rejects further one-way messages.
+/// The limit on queued frames, counted separately for replies and for frames that this side
+/// initiates. At the limit of replies, the session stops reading. At the limit of initiated frames,
+/// it rejects further one-way messages.
 const FRAMES_MAX: usize = 1_024;
 /// The maximum number of queued PONG frames. Further pings are ignored.
 const PONGS_MAX: usize = 8;
@@ -15,7 +16,7 @@ const PONGS_MAX: usize = 8;
 /// The frames that wait to be sent.
 ///
 /// Replies to the peer (RESPONSE, ERROR and PONG) are counted separately, and only they pause
-/// reading. If a side's own messages did so too, both sides could stop reading and deadlock.
+/// reading. If a side's own messages also paused reading, both sides could stop and deadlock.
 #[derive(Debug, Default)]
 pub(super) struct FrameQueue {
     frames: VecDeque<QueuedFrame>,

@@ -215,7 +215,7 @@ fn outgoing_calls_respect_count_and_size_limits() {
     ));
 }
 
-/// Otherwise two sides with full send queues would both stop reading and deadlock.
+/// If queued one-way messages paused reading, two sides with full send queues would deadlock.
 #[test]
 fn queued_notifications_never_pause_reading() {
     let mut session = Server::new().0;
@@ -227,8 +227,8 @@ fn queued_notifications_never_pause_reading() {
     assert!(session.wants_input());
 }
 
-/// Returns how many bytes of a promptly read response arrive, while `unread` other responses are
-/// not read and `idle` ones send nothing.
+/// Reads one response promptly, and returns how many of its bytes arrive. Meanwhile, `unread` other
+/// responses are never read, and `idle` other responses send nothing.
 fn read_beside(unread: usize, idle: usize) -> usize {
     let mut pair = Pair::open();
     let ids: Vec<u64> = (0..=unread + idle)
@@ -302,7 +302,8 @@ fn vector_of(name: String) -> Bytes {
     clock.to_bytes().expect("serializable").into()
 }
 
-/// If the clock stored names that fill a frame, no later call of the process would fit.
+/// Peers send vector clocks with very long or very many process names. If the local clock stored
+/// them all, its timestamp would be too large for any later call.
 #[test]
 fn large_peer_timestamps_do_not_prevent_calls() {
     let long = [8_180, 8_100, 4_000, 4_000].map(|len| vector_of("x".repeat(len)));

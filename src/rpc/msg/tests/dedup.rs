@@ -91,8 +91,8 @@ fn full_table_admits_the_oldest_open_call() {
     }
 }
 
-/// A key's acknowledgement is fixed when it is created, so a retry must update it to be recognized
-/// as the oldest call.
+/// A key's `ack_below` is set when the key is created. A retry must update that field, or the
+/// server does not recognize the call as the client's oldest unanswered one.
 #[test]
 fn retry_key_carries_the_current_acknowledgement() {
     let mut table = DedupTable::new(DedupLimits {

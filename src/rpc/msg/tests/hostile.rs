@@ -84,7 +84,7 @@ fn long_error_and_goaway_texts_are_truncated() {
     assert!(!text.is_empty() && text.len() <= 1_024);
 }
 
-/// Otherwise a peer could send forever without reading anything.
+/// If the window reopened before CREDIT was sent, a peer could send forever without reading.
 #[test]
 fn window_reopens_only_after_credit_is_sent() {
     let mut frames = vec![long_request(1), chunk(1, 1 << 19), chunk(1, 1 << 19)];
@@ -200,7 +200,7 @@ fn hello_names_are_limited_to_64_bytes() {
     assert!((0..bytes.len()).all(|len| Hello::decode(bytes.slice(..len)).is_none()));
 }
 
-/// The constructor must panic, rather than the first connection.
+/// An invalid HELLO must cause a panic in the constructor, not later at the first connection.
 #[test]
 #[should_panic(expected = "a HELLO with values out of range")]
 fn server_constructor_panics_on_invalid_hello() {
@@ -235,7 +235,8 @@ fn unsent_responses_count_toward_the_call_limit() {
                 output(&mut server.0);
             }
         }
-        // In the first case, 8 MiB have been sent, but no response is complete.
+        // Even if the peer reads, the connection's window stops the long responses after 8 MiB,
+        // before any of them is complete.
         assert_eq!(answered, CALLS_MAX, "{} bytes each", response.len());
 
         // Reading and cancelling the responses makes room for new calls.

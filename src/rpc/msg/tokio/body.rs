@@ -28,7 +28,7 @@ struct StallTimer {
 }
 
 impl StallTimer {
-    /// Returns whether the timeout has expired. Otherwise the task is woken when it does.
+    /// Returns whether the timeout has expired. If it has not, the task is woken when it expires.
     fn poll(&mut self, cx: &mut Context<'_>) -> bool {
         let Some(limit) = self.limit else {
             return false;

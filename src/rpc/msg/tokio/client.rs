@@ -277,7 +277,7 @@ impl RpcClient {
         self.failure().is_none()
     }
 
-    /// Returns the source of at-most-once keys, if the server offers that.
+    /// Returns the source of idempotency keys, if the server offers at-most-once execution.
     pub(super) fn slots(&self) -> Option<Slots> {
         self.link().lock().core.slots.clone()
     }

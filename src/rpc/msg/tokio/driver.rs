@@ -15,8 +15,8 @@ use super::link::Link;
 use crate::msg::calls::linger;
 use crate::msg::link_core::{LinkCore, READ_BYTES, WRITE_BYTES, fill_batch};
 
-/// The number of I/O rounds before the task yields. One round can read 4,096 minimal frames, which
-/// take a few milliseconds to process.
+/// The number of write-and-read rounds before the task yields. One round can read 4,096 frames of
+/// the minimum size, which take a few milliseconds to process.
 const ROUNDS_MAX: usize = 2;
 
 /// Spawns the task that drives `link`. It fails the connection if `io` accepts no data for
@@ -62,7 +62,7 @@ struct Timer {
 }
 
 impl Timer {
-    /// Returns whether `at` has passed. Otherwise the task is woken when it does.
+    /// Returns whether the deadline `at` has passed. If it has not, the task is woken at `at`.
     fn poll(&mut self, at: Time, instant: Instant, cx: &mut Context<'_>) -> bool {
         if self.armed_for != Some(at) {
             self.armed_for = Some(at);
@@ -223,8 +223,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         self.link.close(why);
     }
 
-    /// Returns whether the task can exit: the session has ended, and its last frames are written or
-    /// can no longer be.
+    /// Returns whether the task can exit: the session has ended, and its last frames either have
+    /// been written or cannot be written any more.
     fn is_over(&mut self, cx: &mut Context<'_>) -> bool {
         if self.is_broken {
             return true;

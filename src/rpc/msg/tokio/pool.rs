@@ -43,8 +43,8 @@ impl PooledClient for RpcClient {
 ///
 /// By default, a call waits for a connection and is retried until its deadline. It is retried only
 /// if it was not executed, or has an idempotency key from [`Pool::with_at_most_once`] or
-/// [`CallOptions::idem`]. Connections open in the background, so an attempt outlives a caller that
-/// stops waiting.
+/// [`CallOptions::idem`]. Connections open in the background, so a connection attempt continues
+/// even if its caller stops waiting.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_rpc::*}; }
@@ -90,8 +90,8 @@ struct Shared {
 }
 
 impl Pool {
-    /// Creates a pool that uses `connect` to open up to `per_class` connections per class (at least
-    /// 1).
+    /// Creates a pool that uses `connect` to open up to `per_class` connections (at least 1) for
+    /// each traffic [`Class`].
     ///
     /// The pool neither waits nor retries. See [`PoolConfig::fail_fast`].
     ///
@@ -172,8 +172,8 @@ impl Pool {
         hello: Hello,
         config: PoolConfig,
     ) -> Self {
-        // Limit the attempt, because its caller stops waiting and the name may by then resolve to
-        // another address.
+        // Limit the duration of a connection attempt. By the time its caller stops waiting, the
+        // name may resolve to another address.
         let timeout = config.attempt_timeout(stream.connect_timeout());
         let known = Arc::new((target, stream.with_connect_timeout(timeout)));
         let connect = move |_| {
@@ -203,7 +203,7 @@ impl Pool {
         self
     }
 
-    /// Returns the least loaded connection of a class, or opens one if the limit allows.
+    /// Returns the least loaded connection of a traffic class, or opens one if the limit allows.
     ///
     /// # Errors
     /// The last attempt's error, or [`RpcError::Overloaded`] if too many callers wait.
@@ -298,7 +298,7 @@ impl Pool {
         self.shared.lock().open()
     }
 
-    /// Returns the status of a class.
+    /// Returns the status of the connections of a traffic class.
     pub fn state(&self, class: Class) -> PoolState {
         self.shared.with(|core, now| core.state(now, class))
     }
@@ -347,7 +347,7 @@ async fn sweep(pool: std::sync::Weak<Shared>) {
     }
 }
 
-/// Counts a caller as waiting until it is dropped.
+/// A guard that counts a caller as waiting for a connection, until the guard is dropped.
 struct Waiter<'p> {
     shared: &'p Shared,
     class: Class,
@@ -369,7 +369,8 @@ impl Drop for Waiter<'_> {
     }
 }
 
-/// A connection attempt. Dropping it records a failure, so that the pool always learns the result.
+/// A connection attempt. Dropping it unfinished records a failure, so that the pool always learns
+/// the result.
 struct Attempt<'p> {
     shared: &'p Shared,
     class: Class,

@@ -87,14 +87,14 @@ impl RpcServer {
     /// Executes each call with an idempotency key at most once, for pools that use
     /// [`Pool::with_at_most_once`](super::Pool::with_at_most_once). Call it before serving.
     ///
-    /// A retry gets the stored response or error of the first execution. If that was evicted or
-    /// streamed, or the server has restarted, it fails with
-    /// [`code::SESSION_EXPIRED`](crate::msg::code::SESSION_EXPIRED). So does a key that this server
-    /// did not issue, such as one from a [`Sequencer`](crate::msg::Sequencer). Calls without a key
-    /// are unaffected.
+    /// A retry gets the stored response or error of the first execution. The retry fails with
+    /// [`code::SESSION_EXPIRED`](crate::msg::code::SESSION_EXPIRED) if the response was evicted or
+    /// streamed, or the server has restarted. A call gets the same error if this server did not
+    /// issue its key, as with a key from a [`Sequencer`](crate::msg::Sequencer). Calls without a
+    /// key are unaffected.
     ///
-    /// If such a call has a deadline, a broken connection does not cancel its handler. A handler
-    /// that returns [`Status::refused`] declares that it had no effect, and may run again.
+    /// If a call has a key and a deadline, a broken connection does not cancel its handler. A
+    /// handler that returns [`Status::refused`] declares that it had no effect, and may run again.
     ///
     /// ```
     /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_proto::*, aqueduct_rpc::*}; }

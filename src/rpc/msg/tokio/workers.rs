@@ -34,8 +34,8 @@ impl<J: Job> Workers<J> {
         })
     }
 
-    /// Queues a connection's job to run in the current runtime. Returns a rejected job if there is
-    /// no capacity, which may be this one or an earlier one of another connection.
+    /// Queues a connection's job to run in the current runtime. If the queue overflows, returns the
+    /// rejected job, which is either `job` or a queued job of another connection.
     pub(super) fn run(self: &Arc<Self>, connection: u64, job: J) -> Option<J> {
         let mut state = self.lock();
         if state.has_stopped {
@@ -105,8 +105,9 @@ impl<J: Job> Permit<J> {
         }
     }
 
-    /// Returns the next job for this task. If there is none, the slot is freed under the same lock,
-    /// so that no job is left waiting for it.
+    /// Returns the next job for this task. If there is none, frees the handler slot before
+    /// unlocking. Otherwise a job queued in between could wait for the slot with no task to start
+    /// it.
     fn next(&mut self) -> Option<J> {
         let mut state = self.workers.lock();
         state.scheduler.end(self.connection.take()?);

@@ -33,7 +33,8 @@ pub struct CallCx {
     pub(super) clock: TaskClock,
     pub(super) deadline: Option<Time>,
     pub(super) cancelled: CancellationToken,
-    /// The call outlives its connection, which therefore cannot signal the deadline.
+    /// Whether the call keeps running if its connection is lost. The connection then cannot cancel
+    /// it at the deadline, so the context checks the deadline itself.
     pub(super) is_detached: bool,
 }
 
