@@ -29,7 +29,7 @@ fn distant_nodes(
 }
 
 #[test]
-fn distant_nodes_serve_with_default_settings() {
+fn high_rtt_cluster_serves_requests_with_default_timeouts() {
     let sandbox = Sandbox::new();
     let (nodes, _relays, addresses) = distant_nodes(&sandbox, 18_000, "--insecure");
     let run = |command| {
@@ -43,7 +43,7 @@ fn distant_nodes_serve_with_default_settings() {
 }
 
 #[test]
-fn distant_nodes_serve_writes_when_told_their_rtt() {
+fn high_rtt_cluster_serves_requests_with_rtt_flag() {
     let sandbox = Sandbox::new();
     let (_nodes, _relays, addresses) = distant_nodes(&sandbox, 19_000, "--rtt 80ms --insecure");
     let run = |command| {

@@ -44,7 +44,7 @@ fn changing_a_running_chain_needs_force() {
 }
 
 #[test]
-fn deleting_a_killed_chain_needs_no_flag() {
+fn deleting_a_killed_chain_does_not_need_force() {
     let sandbox = Sandbox::new();
     let store = Store::start(&sandbox, 23_000);
     let replica = store.replica(2_000);
@@ -55,7 +55,7 @@ fn deleting_a_killed_chain_needs_no_flag() {
 }
 
 #[test]
-fn readers_use_a_chain_but_cannot_change_it() {
+fn read_only_client_cannot_delete_chain_configuration() {
     let sandbox = Sandbox::new();
     sandbox.run("keygen replica").expect(0, "");
     let address = free_addresses(24_000).next().unwrap();

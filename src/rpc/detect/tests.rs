@@ -343,7 +343,7 @@ fn transport_distinguishes_dead_from_stalled_process() {
 
 /// A paused process that resumes sends ACKs before its next heartbeat is due.
 #[test]
-fn resumed_node_stalls_only_without_heartbeats() {
+fn resumed_node_is_reported_stalled_only_without_heartbeats() {
     let heard = Evidence {
         since_heard: Some(Duration::from_millis(5)),
         ..Evidence::default()

@@ -248,7 +248,7 @@ fn unread_body_does_not_block_other_bodies() {
 /// A single handler reads the bodies one after another. Together they exceed the connection's
 /// window.
 #[test]
-fn queued_requests_do_not_starve_the_active_one() {
+fn unread_request_bodies_do_not_starve_running_handler() {
     for lens in [vec![1 << 20; 20], vec![6 << 20, 3 << 20, 9 << 20, 1 << 20]] {
         let mut pair = Pair::open();
         let calls: Vec<u64> = lens.iter().map(|len| pair.call(pattern(1, *len))).collect();

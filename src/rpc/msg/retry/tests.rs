@@ -93,7 +93,7 @@ fn zero_backoff_does_not_spin() {
 }
 
 #[test]
-fn refused_call_leaves_time_for_last_response() {
+fn last_retry_leaves_time_for_its_response() {
     let rtt = Duration::from_millis(300);
     let starts = attempts(&PoolConfig::default(), &refused(code::OVERLOADED), rtt);
     assert!(*starts.last().unwrap() + rtt < Duration::from_secs(30));
@@ -134,7 +134,7 @@ fn error_reports_an_earlier_possible_execution() {
 }
 
 #[test]
-fn key_changes_only_before_a_possible_execution() {
+fn retry_keeps_idempotency_key_after_possible_execution() {
     let mut retry = start(&PoolConfig::default(), None);
     let mut attempt = |session: u128, error| {
         let slots = Slots::new(SessionId::split(session << 8).0);
