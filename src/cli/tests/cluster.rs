@@ -5,7 +5,8 @@ use aqueduct_testkit::relay::{Impairments, Relay};
 use crate::process::{Process, Sandbox};
 use crate::store::free_addresses;
 
-/// Starts two nodes that reach each other with an RTT of 80 ms. Returns their addresses too.
+/// Starts two nodes with an RTT of 80 ms between them. Returns their processes, the relays that add
+/// the delay, and the addresses for `--nodes`.
 fn distant_nodes(
     sandbox: &Sandbox,
     first_port: u16,
@@ -28,7 +29,7 @@ fn distant_nodes(
 }
 
 #[test]
-fn distant_nodes_serve_with_default_settings() {
+fn high_rtt_cluster_serves_requests_with_default_timeouts() {
     let sandbox = Sandbox::new();
     let (nodes, _relays, addresses) = distant_nodes(&sandbox, 18_000, "--insecure");
     let run = |command| {
@@ -42,7 +43,7 @@ fn distant_nodes_serve_with_default_settings() {
 }
 
 #[test]
-fn distant_nodes_serve_writes_when_told_their_rtt() {
+fn high_rtt_cluster_serves_requests_with_rtt_flag() {
     let sandbox = Sandbox::new();
     let (_nodes, _relays, addresses) = distant_nodes(&sandbox, 19_000, "--rtt 80ms --insecure");
     let run = |command| {

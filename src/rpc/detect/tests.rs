@@ -343,12 +343,12 @@ fn transport_distinguishes_dead_from_stalled_process() {
 
 /// A paused process that resumes sends ACKs before its next heartbeat is due.
 #[test]
-fn resumed_node_stalls_only_without_heartbeats() {
+fn resumed_node_is_reported_stalled_only_without_heartbeats() {
     let heard = Evidence {
         since_heard: Some(Duration::from_millis(5)),
         ..Evidence::default()
     };
-    // Try silences on both sides of the detector's suspicion threshold.
+    // Try pauses both shorter and longer than the detector needs to suspect the node.
     let silences = (200..1_000).step_by(10).chain([5_000]);
     for (beats, silence) in silences.flat_map(|silence| [(Some(1), silence), (None, silence)]) {
         let mut harness = Harness::new();

@@ -18,14 +18,14 @@ pub struct ServerConfig {
     pub hello_timeout: Duration,
     /// The maximum number of concurrent handlers. One connection gets at most half. Default 64.
     pub threads: usize,
-    /// Calls that may wait for a handler. Beyond this, the connection with the most loses its
-    /// newest. Default 1,024.
+    /// The maximum number of calls that wait for a handler. Beyond this, the server refuses the
+    /// newest call of the connection with the most waiting calls. Default 1,024.
     pub waiting: usize,
     /// The maximum size in bytes of a request that is passed to a handler in one piece. Default
     /// 16 MiB.
     pub request_max: usize,
-    /// How long a client may stall while sending a request or reading a response. A request that is
-    /// read whole must advance 16 KiB in this time. Default 30 s.
+    /// How long a client may stall while sending a request or reading a response. If the server
+    /// collects a request in memory, at least 16 KiB must arrive in each such period. Default 30 s.
     pub body_timeout: Duration,
     /// The maximum number of concurrent connections, each of which uses two threads. Further
     /// connections are closed. Default 1,024.
