@@ -40,8 +40,9 @@ impl Binding {
         dropped::close_excess();
         try_each(addr, |bind| {
             let open = || open_shards(bind, &endpoint, start);
-            // Closing the old socket instead would reset the peers of half-closed connections. Only
-            // the kernel knows for certain that it is in this namespace, so try to bind first.
+            // If a dropped binding still has connections here, take over its socket: closing it
+            // would reset the peers of half-closed connections. Try to bind first, because only the
+            // kernel knows for certain whether that socket is in this network namespace.
             if dropped::has_connections(bind) {
                 let in_use = || io::ErrorKind::AddrInUse.into();
                 if let Ok(shards) = open().or_else(|_| reclaim_shards(bind, &endpoint, in_use())) {
@@ -128,7 +129,8 @@ fn parts(shards: &[BoundShard]) -> dropped::Parts {
     parts.collect()
 }
 
-/// Closes what dropped bindings have left at `local`. Returns false if connections still use it.
+/// Closes the sockets that a dropped binding has left at `local`. Returns false, and closes
+/// nothing, if they still have connections.
 #[cfg(feature = "tokio")]
 pub(super) fn vacate(local: SocketAddr) -> bool {
     let is_used = dropped::has_connections(local);
@@ -138,7 +140,8 @@ pub(super) fn vacate(local: SocketAddr) -> bool {
     !is_used
 }
 
-/// Calls `open`. If it lacks a port or a descriptor, closes lingering sockets and calls it again.
+/// Calls `open`. If that fails because the port is taken, or no port or descriptor is free, closes
+/// the sockets left by dropped streams and listeners, and calls `open` again.
 pub(super) fn retry_after_cleanup<T>(
     port: Option<u16>,
     open: impl Fn() -> io::Result<T>,
@@ -199,7 +202,7 @@ fn open_shards(
     Ok(shards)
 }
 
-/// Takes over the sockets of a dropped binding, if they caused `error`.
+/// Takes over the sockets of a dropped binding, if they are why binding failed with `error`.
 fn reclaim_shards(
     bind: SocketAddr,
     endpoint: &Arc<EndpointConfig>,
@@ -222,7 +225,8 @@ fn reclaim_shards(
     Err(io::Error::new(io::ErrorKind::AddrInUse, why))
 }
 
-/// A shard and its socket. After this is dropped, the shard ends with its last connection.
+/// A shard and its socket. Once this value is dropped, the shard ends when its last connection
+/// closes.
 pub(super) struct BoundShard {
     pub(super) shard: Arc<Shard>,
     pub(super) udp: Arc<Udp>,

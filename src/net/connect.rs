@@ -11,7 +11,7 @@ use super::error::{blocked_error, failed};
 use super::race::{Race, Step};
 use crate::runtime::{self, Blocked, ConnectionState, Limit, OwnedConnection, Side};
 
-/// A thread can block on only one connection attempt, so it polls the others at this interval.
+/// How often older connection attempts are polled, because a thread can block on only one attempt.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Connects to the addresses in a [`Race`] and returns the first connection that opens. If all

@@ -1,8 +1,8 @@
 //! Copies between the application's buffers and a connection, in bounded steps.
 //!
 //! A copy holds the connection's lock. If the event loop needs that lock, every other connection of
-//! the shard waits too. So one step is at most [`STEP_MAX`] bytes, and the pages of a source, which
-//! may have to come from a disk, are touched before the lock is taken.
+//! the shard waits too. So one step copies at most [`STEP_MAX`] bytes. A write also touches the
+//! pages of its source before it takes the lock, because they may have to be read from disk.
 
 use std::io::{IoSlice, IoSliceMut};
 
@@ -70,7 +70,8 @@ impl<'a> WriteStep<'a> {
         Ok(taken)
     }
 
-    /// Like `write`, for a step after the first. It leaves an error to the application's next call.
+    /// Like `write`, for a step after the first. If the connection has failed, this returns 0, so
+    /// that the application's next call reports the error.
     pub(crate) fn write_more(self, connection: &mut Connection) -> Result<usize, WriteError> {
         match connection.is_failed() {
             true => Ok(0),
@@ -93,7 +94,8 @@ pub(crate) fn read_step(
         if start == end {
             continue;
         }
-        // An error is reported only once. This call returns data, so leave it to the next call.
+        // Reading an empty connection could consume its error, which is reported only once. This
+        // call already has data to return, so leave any error to the next call.
         if !(is_first && filled == 0) && connection.unread() == 0 {
             break;
         }

@@ -229,7 +229,8 @@ impl Endpoint {
         shards.flat_map(|shard| shard.connections()).collect()
     }
 
-    /// Resets all connections, of which there were `before` when the close began.
+    /// Resets all remaining connections. `before` is the number of connections when the close
+    /// began.
     pub(super) fn abort_remaining(&self, before: usize) -> Report {
         let left = self.connections();
         for conn in &left {

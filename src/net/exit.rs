@@ -12,7 +12,7 @@ use self::flush::Timeouts;
 use crate::delivery::{Delivered, wait};
 use crate::runtime;
 
-/// The default limits. A peer may pause for a minute, and the exit still ends within the 90 s that
+/// The default limits. The stall timeout lets a peer pause for a minute, but is below the 90 s that
 /// systemd allows a service to stop.
 const NORMAL: Timeouts = Timeouts {
     total: None,
@@ -61,9 +61,10 @@ pub fn set_exit_drain(timeout: Duration) {
 /// program for Windows must create this guard at the start of `main`.
 ///
 /// A peer buffers up to 4 MiB beyond its window for an exiting process, so the exit seldom waits
-/// for the peer's application. Otherwise delivery continues while a peer acknowledges or reads
-/// data. After 75 s without progress (3 s in a panic hook), or at the limit of [`set_exit_drain`],
-/// the remaining connections are reset and a line on stderr reports the undelivered bytes.
+/// for the peer's application. If more data remains, the exit waits as long as a peer acknowledges
+/// or reads data. After 75 s without progress (3 s in a panic hook), or at the limit of
+/// [`set_exit_drain`], the remaining connections are reset and a line on stderr reports the
+/// undelivered bytes.
 ///
 /// Threads that still hold a stream can no longer write to it. Their reads fail if any received
 /// data was discarded.

@@ -380,8 +380,8 @@ mod tests {
             drop(std::sync::Condvar::new().wait_timeout(guard, time).unwrap());
         };
         for wait in [0, 1, 5, 20].map(Duration::from_millis) {
-            // Let the background thread take the driver lock. On request it releases the lock, and
-            // may then sleep.
+            // Let the background thread take the driver lock. `Waiting::enter` then requests the
+            // lock, so the background thread releases it and may go to sleep.
             sleep(Duration::from_millis(10));
             let waiting = Waiting::enter(&shard, WaitTarget::Nothing, BusyPoll::Off);
             sleep(wait);

@@ -1,8 +1,8 @@
 //! Non-blocking streams and listeners that follow `mio::net`, on Linux.
 //!
-//! A stream registers two descriptors that a background thread signals when it may be readable or
-//! writable. Events are edge-triggered: repeat an operation until `WouldBlock` before waiting
-//! again.
+//! A stream registers two descriptors, which a background thread signals when the stream may be
+//! readable or writable. Events are edge-triggered: repeat an operation until `WouldBlock` before
+//! waiting again.
 //!
 //! ```
 //! # use aqueduct_net as aqueduct;

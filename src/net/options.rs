@@ -58,9 +58,9 @@ impl Stream {
 
     /// Sends every write at once if `nodelay` is true.
     ///
-    /// Otherwise, from the fifth write of a rapid series on, small writes are combined for up to
-    /// 250 µs. A flush or a read sends them at once. Unlike with Nagle's algorithm, nothing waits
-    /// for an acknowledgement.
+    /// Otherwise, the first four writes of a rapid series are sent at once, and later small writes
+    /// are held for up to 250 µs to be combined. A flush or a read sends the held data at once.
+    /// Unlike with Nagle's algorithm, nothing waits for an acknowledgement.
     ///
     /// # Errors
     /// Never fails.

@@ -21,7 +21,8 @@ use aqueduct_proto::time::Time;
 pub(super) const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// The most addresses that are tried for one name. Any others are ignored.
 const ADDRESSES_MAX: usize = 64;
-/// The most concurrent attempts, each with its own socket. A further one waits until one fails.
+/// The most concurrent attempts, each with its own socket. At this limit, the next attempt starts
+/// only when a running one fails.
 const RUNNING_MAX: usize = 16;
 
 /// Decides which address is tried next, and when.

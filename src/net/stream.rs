@@ -22,8 +22,8 @@ use crate::runtime::{self, ConnectionRef, Limit, OwnedConnection, Shard, Side, S
 
 /// A reliable byte stream over UDP, like `std::net::TcpStream`.
 ///
-/// As with TCP, a failure is reported once, and later reads return `Ok(0)`. [`Stream::failure`]
-/// distinguishes that from the end of the stream.
+/// As with TCP, a failure is reported once, and later reads return `Ok(0)`. Use [`Stream::failure`]
+/// to tell a failed connection from the normal end of the stream.
 ///
 /// Dropping the last handle delivers written data in the background and then closes the connection.
 /// A normal exit waits for that delivery; see [`ExitGuard`](crate::ExitGuard).
@@ -193,9 +193,9 @@ impl Stream {
 
     /// Reads up to `max` bytes. The result is empty at the end of the stream.
     ///
-    /// A segment of 8 KiB or more is returned without copying. It pins a 64 KiB receive buffer,
-    /// which counts against the endpoint's memory budget. Smaller segments are copied together, up
-    /// to 64 KiB, and so is everything under memory pressure.
+    /// A segment of 8 KiB or more is returned without copying. It keeps a 64 KiB receive buffer
+    /// allocated, which counts against the endpoint's memory budget. Smaller segments are copied
+    /// into one result of up to 64 KiB. Under memory pressure, all segments are copied.
     ///
     /// # Errors
     /// The same as for a read.
@@ -205,8 +205,9 @@ impl Stream {
 
     /// Queues data from a shared buffer and returns the number of bytes accepted.
     ///
-    /// From 2 KiB, the data is not copied but held until it is acknowledged. Only the slice counts
-    /// against the memory budget, even if it keeps a larger allocation alive.
+    /// If `data` is 2 KiB or more, it is not copied: the stream keeps a reference until the data is
+    /// acknowledged. Only the slice counts against the memory budget, even if it keeps a larger
+    /// allocation alive.
     ///
     /// # Errors
     /// The same as for a write.
@@ -260,7 +261,7 @@ impl Stream {
     }
 
     /// Writes everything unless the stream is non-blocking, a timeout passes or the connection
-    /// fails. The kernel does the same, and programs rely on it.
+    /// fails. A blocking write to a TCP socket does the same, and programs rely on that.
     fn write_whole(&self, bufs: &[IoSlice<'_>]) -> io::Result<usize> {
         let len: usize = bufs.iter().map(|buf| buf.len()).sum();
         let began = runtime::now();
@@ -344,7 +345,7 @@ pub(super) fn loopback_if_unspecified(mut addr: SocketAddr) -> SocketAddr {
 }
 
 /// Normalizes an address to the form in which the kernel reports a packet's source, so that the two
-/// compare equal. It has no flow label, and a scope ID only if it is link-local.
+/// compare equal. That form has no flow label, and has a scope ID only for a link-local address.
 pub(super) fn normalize_addr(mut addr: SocketAddr) -> SocketAddr {
     if let SocketAddr::V6(addr) = &mut addr {
         addr.set_flowinfo(0);

@@ -28,7 +28,8 @@
 //! # }
 //! ```
 //!
-//! [`Socket`], [`lookup_host`] and [`tcp`] replace `TcpSocket` and the items of the same names.
+//! [`Socket`] replaces `TcpSocket`. [`lookup_host`] and [`tcp`] replace tokio's items of the same
+//! names.
 //!
 //! # Runtime
 //!
@@ -36,8 +37,9 @@
 //! task cannot run for about 10 ms, because the runtime is blocked or parked, a fallback thread
 //! does its work. Writes are sent by the calling task.
 //!
-//! A background thread takes over when the runtime is dropped. One also drives connections on other
-//! systems, and those opened outside a runtime, so these types work with any executor.
+//! A background thread takes over when the runtime is dropped. Background threads also drive all
+//! connections on other systems, and connections opened outside a runtime. So these types work with
+//! any executor.
 //!
 //! # Cancel safety
 //! Each async method documents its cancel safety. Cancelling never loses or duplicates data or

@@ -1,7 +1,10 @@
 //! Addresses whose listener or endpoint was dropped while its socket is still open.
 //!
-//! Accepted streams share the listener's socket, and closed ones need it a little longer. TCP lets
-//! the address be bound again meanwhile, so a new binding takes over such a socket or closes it.
+//! Accepted streams share the listener's socket, and closed streams need it a little longer. TCP
+//! lets the address be bound again meanwhile, so a new binding takes over such a socket or closes
+//! it.
+//!
+//! A dropped binding is *expendable* when it has no streams and nothing left to deliver.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -65,7 +68,7 @@ impl Dropped {
     }
 }
 
-/// Records a dropped binding. Its shards must already be disowned.
+/// Records a dropped binding. The caller must already have called [`Shard::disown`] on its shards.
 pub(super) fn remember(parts: &Parts) {
     let Some((_, udp)) = parts.iter().find(|(_, udp)| udp.is_open()) else {
         return;
@@ -82,13 +85,15 @@ pub(super) fn remember(parts: &Parts) {
     }
 }
 
-/// Closes the oldest expendable sockets, so that they use a small share of the descriptor limit.
+/// Closes the oldest expendable bindings, until the rest use only a small share of the process's
+/// descriptor limit.
 pub(super) fn close_excess() {
     let mut dropped = lock(&DROPPED);
     dropped.retain(Dropped::is_open);
     let lingering = dropped.iter().filter(|it| !it.has_streams()).count();
     let excess = lingering.saturating_sub(lingering_max() / DESCRIPTORS_PER_SHARD);
-    // A peer notices if its half-closed connection disappears, so those go last.
+    // A peer notices if its half-closed connection disappears, so close the bindings without
+    // connections first.
     let mut closing = take_expendable(&mut dropped, excess, |it| !it.has_connections());
     let left = excess - closing.len();
     closing.extend(take_expendable(&mut dropped, left, |_| true));
@@ -142,7 +147,8 @@ pub(super) fn has_connections(local: SocketAddr) -> bool {
         .any(|it| it.is_at(local) && it.has_connections())
 }
 
-/// Takes over the sockets that are still bound to `local`, if they have the right number of shards.
+/// Takes over the sockets of a dropped binding of `local`, if it has as many shards as `config`
+/// asks for.
 pub(super) fn reclaim(local: SocketAddr, config: &Arc<EndpointConfig>) -> Option<Parts> {
     let mut all = lock(&DROPPED);
     all.retain(Dropped::is_open);

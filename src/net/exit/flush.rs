@@ -22,9 +22,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The time limits of one exit.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timeouts {
-    /// The limit on the whole wait. It replaces `stall`.
+    /// The limit on the whole wait. If it is set, `stall` does not apply.
     pub(super) total: Option<Duration>,
-    /// The longest wait for data without progress.
+    /// How long to wait for unacknowledged data while no connection makes progress.
     pub(super) stall: Duration,
     /// The longest wait for a lock.
     pub(super) lock: Duration,
@@ -54,7 +54,8 @@ pub(super) fn close_and_deliver(timeouts: Timeouts) {
     }
 }
 
-/// Returns the connections that have yet to deliver, and the number of shards that are blocked.
+/// Closes the listeners and streams of all shards. Returns the connections that still have
+/// something to deliver, and the number of shards that did not finish because they are blocked.
 ///
 /// Each shard is closed on a separate thread, so that a blocked shard does not delay the others.
 fn close_shards(lock_timeout: Duration) -> (Vec<Pending>, usize) {

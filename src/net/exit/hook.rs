@@ -1,7 +1,9 @@
 //! Flushes the streams when the process exits normally.
 //!
-//! The exiting thread only signals a helper thread and waits under the watchdog. The helper is
-//! started in advance, because some versions of `std` cannot start a thread in an exit handler.
+//! The flush runs on a dedicated *flush thread*, because it may block forever on a lock. The exit
+//! handler only wakes that thread, and waits as long as heartbeats arrive (see `watchdog.rs`). The
+//! thread is started in advance, because some versions of `std` cannot start one in an exit
+//! handler.
 
 use std::panic::catch_unwind;
 use std::process;
@@ -16,14 +18,14 @@ use super::timeouts;
 use super::watchdog::Latch;
 use crate::runtime::{self, sys::lock};
 
-/// The process that last called [`install`]. A forked child that opened nothing must not run the
-/// handler, because it may have inherited locked mutexes.
+/// The ID of the process that last called [`install`]. A forked child that has opened no socket
+/// must not run the exit handler, because it may have inherited locked mutexes.
 static OWNER: AtomicU32 = AtomicU32::new(0);
-/// Wakes the helper thread of [`OWNER`].
+/// The channel that wakes the flush thread of the process in [`OWNER`].
 static HELPER: Mutex<Option<Sender<Timeouts>>> = Mutex::new(None);
 static FLUSHING: Latch = Latch::new(1);
 
-/// Registers the exit handler, and starts the helper thread once per process.
+/// Registers the exit handler, and starts the flush thread once per process.
 pub(super) fn install() {
     static REGISTER: Once = Once::new();
     let id = process::id();
@@ -41,7 +43,8 @@ pub(super) fn install() {
             flush(timeouts);
         }
     });
-    // Dropping a sender inherited through `fork` would lock its channel, which may stay locked.
+    // Leak the old sender, which was inherited through `fork`. Dropping it would take its channel's
+    // lock, which a thread of the parent may have held during the fork.
     std::mem::forget(std::mem::replace(&mut *slot, helper.ok().map(|()| sender)));
     REGISTER.call_once(|| {
         #[expect(unsafe_code, reason = "std has no exit hook")]
@@ -63,7 +66,9 @@ extern "C" fn run() {
     let timeouts = timeouts(is_panicking);
     let helper = lock(&HELPER).take();
     if helper.is_some_and(|helper| helper.send(timeouts).is_ok()) {
-        // The helper itself waits for one lock timeout before it skips a blocked shard.
+        // If a shard is blocked, the flush thread goes without a heartbeat for `timeouts.lock`
+        // before it skips that shard. Wait twice as long, so that it can still flush the other
+        // shards.
         FLUSHING.wait(timeouts.lock * 2);
     } else if !is_panicking {
         flush(timeouts);

@@ -1,8 +1,8 @@
 //! Bounds the exit's wait for work that may block forever.
 //!
-//! The exiting thread may hold one of the library's locks, as in a panic hook, and so may a thread
-//! that will never run again. Work that takes locks therefore runs on other threads and sends
-//! heartbeats, and the exit abandons it when they stop.
+//! One of the library's locks may never be released: its holder may be the exiting thread, as in a
+//! panic hook, or a thread that will never run again. Work that takes locks therefore runs on other
+//! threads and sends heartbeats. The exit abandons the work when the heartbeats stop.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex, PoisonError};

@@ -19,8 +19,8 @@ use crate::Listener as Blocking;
 pub struct Listener {
     inner: Blocking,
     readiness: Readiness,
-    /// The notifiers for the next stream. They are created before a connection is dequeued, so that
-    /// running out of descriptors does not lose it.
+    /// The notifiers for the next accepted stream. They are created before its connection is
+    /// dequeued, so that running out of descriptors does not lose the connection.
     next: Mutex<Option<StreamReadiness>>,
 }
 

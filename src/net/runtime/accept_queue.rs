@@ -45,8 +45,8 @@ impl<T> AcceptQueue<T> {
         }
     }
 
-    /// Adds a connection without waking a waiter. A shard refers to the queue only while its
-    /// listener exists, so nothing is added after `close`.
+    /// Adds a connection without waking a waiter. It is never called after `close`, because a shard
+    /// refers to the queue only while the listener exists.
     pub(crate) fn push(&self, owner: T) {
         lock(&self.state).waiting.push_back(owner);
     }

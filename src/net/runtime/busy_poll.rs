@@ -3,10 +3,11 @@
 //! A wait that ends during busy polling is a *hit*, because it saved a wakeup. The polling time, or
 //! *budget*, of the next wait depends on the share of recent hits:
 //!
-//! * Half or more: the maximum. The few slower waits, as when the peer was preempted, should not
-//!   cost two extra wakeups.
-//! * A quarter or more: twice the mean duration of short waits.
-//! * Fewer: zero. Polling is tried again after a pause, which doubles after each failed trial.
+//! * Half or more: the maximum. Then an occasional slower wait, as when the peer was preempted, can
+//!   still end without a sleep. Sleeping would cost two extra wakeups.
+//! * A quarter or more: twice the mean duration of the waits that ended within [`BUDGET_MAX`].
+//! * Fewer: zero. After a *pause*, a *trial* of a few waits polls again. The pause doubles after
+//!   each trial without a hit.
 //!
 //! Invariant: a wait polls for at most [`BUDGET_MAX`] before it sleeps.
 
@@ -31,9 +32,11 @@ const HITS_MANY: u32 = HISTORY_LEN / 2;
 /// The number of waits that get the maximum budget after a pause. One hit among them resumes
 /// polling.
 const TRIAL: u32 = 4;
-/// The first pause, in waits. A trial costs at most four budgets, or 3 µs per paused wait.
+/// The length of the first pause, in waits. The trial after it polls for at most 200 µs, which
+/// averages 3 µs per wait of the pause.
 const PAUSE_MIN: u32 = 64;
-/// The longest pause, in waits. A trial then costs a thousandth as much as the paused waits.
+/// The length of the longest pause, in waits. A trial then costs a thousandth of what polling in
+/// all those waits would.
 const PAUSE_MAX: u32 = 4_096;
 
 /// The busy-polling history of a shard.
@@ -130,8 +133,8 @@ pub(crate) fn mode(configured: BusyPoll) -> BusyPoll {
     }
 }
 
-/// Whether a peer can run while this thread polls. A thread that is pinned to one CPU counts too if
-/// the machine has more, because the peer may run on those.
+/// Whether a peer can run while this thread polls. This is true even for a thread that is
+/// restricted to one CPU, if the machine has other CPUs for the peer.
 fn has_multiple_cpus() -> bool {
     thread::available_parallelism().map_or(1, usize::from) >= 2 || is_pinned_on_multicore()
 }

@@ -27,15 +27,15 @@ use super::udp::UdpIo;
 use super::udp::credit::{Grant, Share};
 use super::waiters::{Limit, Waiters};
 
-/// The most unread bytes for which the flush is left to the waiting reader. More than this is bulk
-/// data rather than a message.
+/// Up to this many unread bytes, the event loop may leave a connection's flush to the thread that
+/// is waiting to read them. More than this is bulk data rather than a message.
 const SHORT_MESSAGE: usize = 1_200;
 
 /// Consecutive probe timeouts after which the socket's local address is checked. A single timeout
 /// usually just means a lost packet.
 const SILENT_TIMEOUTS: u32 = 2;
 
-/// A socket whose backpressure queues hold connections.
+/// A UDP socket that queues connections while it has no space for their packets.
 pub(crate) type Udp = UdpIo<SharedConnection>;
 
 /// One connection and everything that threads need to share it.
@@ -46,19 +46,21 @@ pub(crate) struct SharedConnection {
     /// The local address. Its IP is unspecified if the actual one is not known.
     pub(crate) local: SocketAddr,
     udp: Arc<Udp>,
-    /// The socket that replaced `udp` after the stream was dropped.
+    /// The shared socket that the connection migrated to after its stream was dropped. It replaces
+    /// `udp`.
     moved_to: OnceLock<Arc<Udp>>,
     /// Whether the application has dropped its last handle.
     is_released: AtomicBool,
     context: Arc<ShardContext>,
     state: Mutex<ConnectionState>,
-    /// Held by a thread that waits for `state`, so that a long copy can let that thread in between
-    /// its steps.
+    /// Held by a thread while it waits to lock `state`. A long copy locks this between its steps,
+    /// so that the waiting thread gets `state` first.
     turnstile: Mutex<()>,
     readers: Waiters,
     /// Threads and tasks that wait to write, or for the handshake.
     writers: Waiters,
-    /// Threads and tasks that wait for delivery. They are woken by every ACK, unlike writing tasks.
+    /// Threads and tasks that wait for delivery. Every ACK wakes them, whereas it need not wake the
+    /// tasks in `writers`.
     delivery_waiters: Waiters,
 }
 
@@ -73,8 +75,8 @@ pub(crate) struct ConnectionState {
     latest: Time,
     /// The deadline that is registered in the shard's timers.
     deadline: Option<Time>,
-    /// Bytes by which the last flush exceeded its quantum. The next flush sends that much less
-    /// (deficit round robin).
+    /// Bytes that the last flush sent beyond its limit, the quantum. The next flush sends that much
+    /// less (deficit round robin).
     deficit: usize,
     /// The connection is on the event loop's list of connections to flush.
     pub(super) touched: bool,
@@ -82,7 +84,8 @@ pub(crate) struct ConnectionState {
     parked: bool,
     /// The connection waits for space in a device queue.
     congested: bool,
-    /// Its part of the socket's receive buffer. Boxed, because most connections never need one.
+    /// The connection's share of the socket's receive buffer. Boxed, because most connections never
+    /// need one.
     share: Option<Box<Share>>,
     pub(super) coalescer: Coalescer,
     /// The thread that is driving the event loop while it waits for this connection.
@@ -175,7 +178,7 @@ impl SharedConnection {
     /// Locks the connection. A caller that modifies it must flush it.
     pub(crate) fn lock(&self) -> MutexGuard<'_, ConnectionState> {
         self.state.try_lock().unwrap_or_else(|error| {
-            // If the mutex is poisoned, the error holds its guard.
+            // If the mutex is poisoned, the error holds the guard, so drop it before locking again.
             drop(error);
             let _turnstile = lock(&self.turnstile);
             lock(&self.state)
@@ -188,7 +191,8 @@ impl SharedConnection {
         drop(lock(&self.turnstile));
     }
 
-    /// Runs a closure that needs no flush afterwards. An idle connection is compacted again.
+    /// Runs a closure that needs no flush afterwards. If the connection is idle, it is then packed
+    /// into its compact form again.
     pub(crate) fn inspect<T>(&self, query: impl FnOnce(&mut ConnectionState) -> T) -> T {
         let mut state = self.lock();
         let result = query(&mut state);
@@ -215,13 +219,14 @@ impl SharedConnection {
         !std::mem::replace(&mut state.touched, true)
     }
 
-    /// Whether the due timeout would blame the peer, so that the socket must be read first.
+    /// Whether a timer has expired that a packet from the peer could have cancelled. If so, the
+    /// socket must be read before the timer fires.
     pub(crate) fn is_overdue(&self, now: Time) -> bool {
         self.lock().connection().is_overdue(now)
     }
 
-    /// Handles a deadline that was removed from the shard's timers. If the connection is overdue,
-    /// the caller must have read its socket first.
+    /// Handles a deadline that was removed from the shard's timers. If [`Self::is_overdue`] is
+    /// true, the caller must have read the connection's socket first.
     pub(crate) fn fire(&self, now: Time) -> MutexGuard<'_, ConnectionState> {
         let mut state = self.lock();
         let now = state.now(now);
@@ -233,8 +238,9 @@ impl SharedConnection {
         state
     }
 
-    /// Replaces the socket if the peer is silent because this host has lost its address. With IPv4
-    /// every send reports that, but Linux keeps sending from an IPv6 address that it no longer has.
+    /// Replaces the socket if the peer has stopped responding because this host has lost its
+    /// address. With IPv4, every send would report the loss as an error. But Linux keeps sending
+    /// from an IPv6 address that it no longer has.
     fn check_local_address(&self, state: &mut ConnectionState, now: Time) {
         let is_silent = state.connection().pto_count() >= SILENT_TIMEOUTS;
         if is_silent
@@ -252,15 +258,15 @@ impl SharedConnection {
         state
     }
 
-    /// Locks the connection and hands it receive credit.
+    /// Locks the connection and grants it a share of the socket's receive buffer.
     pub(crate) fn admit(&self, grant: Grant) -> MutexGuard<'_, ConnectionState> {
         let mut state = self.lock();
         state.share.get_or_insert_default().admit(grant);
         state
     }
 
-    /// Locks the connection and ends its wait for a device queue, once its batch is sent or
-    /// dropped.
+    /// Locks the connection and ends its wait for space in a device queue. Call this once the batch
+    /// that the device refused has been sent or dropped.
     pub(crate) fn end_backpressure(&self) -> MutexGuard<'_, ConnectionState> {
         let mut state = self.lock();
         state.congested = false;

@@ -25,11 +25,13 @@ use super::sys::{AtomicBool, Condvar, Mutex, MutexGuard, Registry, Standby, lock
 
 /// After a deferred handover, the background thread takes the lock within two ticks.
 pub(crate) const TICK: Duration = Duration::from_millis(1);
-/// How many times the background thread returns to standby after an application thread has driven.
-/// After that it keeps the lock, which saves two system calls per event.
+/// How many times the background thread releases the lock after handling events, counted from when
+/// an application thread last drove the loop. After that, the background thread keeps the lock,
+/// which saves two system calls per event.
 const STANDBY_ROUNDS: u8 = 8;
-/// How many reads or writes may block while a thread in `accept` drives, before that thread must
-/// hand over. A connection for a single request ends before a handover would pay off.
+/// While a thread in `accept` drives the loop, this many reads or writes may block without
+/// requesting the lock from it. A connection that carries a single request ends before a handover
+/// would pay off.
 const WAITS_SERVED_BY_ACCEPTOR: u8 = 4;
 
 /// Guards the state of an event loop.
@@ -40,7 +42,8 @@ pub(crate) struct DriverLock<T> {
     standby: OnceLock<Standby>,
     /// A thread that has requested the lock waits here.
     handed_over: Condvar,
-    /// A task has waited on the shard. Tasks cannot drive, so no handover is deferred from then on.
+    /// Whether a task has ever waited on the shard. If so, no handover is deferred, because a
+    /// waiting task cannot drive the loop.
     has_tasks: AtomicBool,
 }
 
@@ -88,8 +91,9 @@ pub(crate) enum Handover {
     Immediate,
     /// As soon as the loop has an event.
     OnEvent,
-    /// After a [`TICK`] in which no application thread has driven. This is for a sole waiter that
-    /// is expected to block again soon, and which a second thread would only slow down.
+    /// After a [`TICK`] in which no application thread has driven the loop. This is used when the
+    /// only waiting thread is expected to block again soon. The background thread would only slow
+    /// it down.
     Deferred,
 }
 
@@ -218,7 +222,7 @@ impl<T> DriverLock<T> {
         }
     }
 
-    /// Releases the lock. `handover` applies unless a thread has requested it.
+    /// Releases the lock. `handover` is ignored if an application thread has requested the lock.
     pub(crate) fn release(&self, loop_state: Box<T>, handover: Handover) {
         let mut state = self.lock();
         state.put(loop_state);
@@ -248,7 +252,8 @@ impl<T> DriverLock<T> {
         Ok(())
     }
 
-    /// Ends the loop. Returns its state, unless a thread holds it, for the caller to drop.
+    /// Ends the loop. Returns its state for the caller to drop, or `None` if a thread holds the
+    /// lock.
     pub(crate) fn end(&self) -> Option<Box<T>> {
         let mut state = self.lock();
         state.ended = true;
@@ -294,7 +299,8 @@ impl<T> DriverLock<T> {
     pub(crate) fn release_from_task(&self, loop_state: Box<T>) -> bool {
         let mut state = self.lock();
         state.put(loop_state);
-        // Notify only on request, because it makes a system call even without a waiter.
+        // Notify only if a thread has requested the lock, because notifying makes a system call
+        // even without a waiter.
         if state.is_requested {
             self.handed_over.notify_all();
         } else if !state.is_task_driven {
@@ -407,8 +413,8 @@ impl<T> DriverLock<T> {
         }
     }
 
-    /// Deregisters a thread, and releases the lock if it holds it. Calls `wake_task` if a tokio
-    /// task must resume driving.
+    /// Deregisters a waiting thread, and releases the lock if that thread holds it. Calls
+    /// `wake_task` if a tokio task must resume driving.
     pub(crate) fn leave(
         &self,
         ticket: &mut Ticket<T>,
@@ -496,8 +502,8 @@ pub(crate) struct Ticket<T> {
 }
 
 impl<T> Ticket<T> {
-    /// Whether the thread may busy-poll. It may not if several readers or writers were waiting on
-    /// entry, because they need the CPU.
+    /// Whether the thread may busy-poll. It may not if several readers or writers were waiting when
+    /// it registered, because they need the CPU.
     pub(crate) fn may_spin(&self) -> bool {
         self.is_alone
     }

@@ -34,24 +34,26 @@ use super::sys::socket::{RecvBatch, is_icmp_error};
 /// The most datagrams that one iteration receives, including empty and malformed ones. The GRO
 /// batch that reaches the limit is still processed whole.
 const DATAGRAMS_PER_ITERATION: usize = 64;
-/// The most connections for which one iteration receives. Their applications can then respond
-/// within the shortest ACK delay, so the responses carry the ACKs.
+/// An iteration stops receiving once this many connections have packets. Their applications can
+/// then respond within the shortest ACK delay, so the responses carry the ACKs.
 pub(crate) const CONNECTIONS_PER_ITERATION: usize = 32;
 /// The most deadlines that one iteration fires. Without a bound, an overloaded loop would send
 /// probes instead of reading the ACKs that make them unnecessary.
 const DEADLINES_PER_ITERATION: usize = 64;
-/// A datagram counts once per this many bytes. On loopback, 64 full-size datagrams exceed a window,
-/// so the sender would stall while they are received, and the first ones would be evicted from the
-/// CPU cache before the application reads them.
+/// A large datagram counts toward [`DATAGRAMS_PER_ITERATION`] once per this many bytes. Otherwise,
+/// on loopback, one iteration could receive 64 full-size datagrams, which is more than a window.
+/// The sender would stall meanwhile, and the first datagrams would leave the CPU cache before the
+/// application reads them.
 const DATAGRAM_BYTES: usize = 8 << 10;
-/// The most datagrams that are read before a timeout that blames the peer fires. An 8 MiB socket
-/// buffer holds this many at 2 KiB each. The limit keeps a flood from postponing timeouts forever.
+/// Before a timer fires that a packet from the peer could cancel, up to this many datagrams are
+/// read. An 8 MiB socket buffer holds this many at 2 KiB each. The limit keeps a flood from
+/// postponing timeouts forever.
 const DATAGRAMS_BEFORE_TIMEOUT: usize = 4_096;
 /// The most consecutive iterations that read only sockets known to be ready, without polling for
 /// events. This bounds the delay for the other sockets.
 const SKIPPED_POLLS_MAX: u32 = 8;
-/// If a batch of fewer datagrams contains what the driving thread waits for, the iteration stops
-/// receiving, so that the thread gets it without another system call.
+/// A batch with fewer datagrams than this is short. If a short batch contains what the driving
+/// thread waits for, the iteration stops receiving, which saves that thread a system call.
 const SHORT_BATCH: usize = 8;
 
 /// Whether the event loop continues after an iteration.
@@ -99,8 +101,8 @@ impl<'a> EventLoop<'a> {
 
     /// Runs one iteration, waiting as `options` specifies.
     ///
-    /// The clock is read after the wait, after each received batch, and before a timeout that
-    /// blames the peer.
+    /// The clock is read after the wait, after each received batch, and before firing a timer that
+    /// a packet from the peer could cancel.
     pub(crate) fn iterate(&mut self, options: &mut WaitOptions) -> io::Result<Flow> {
         if !self.state.ready.is_empty()
             && self.state.with_errors.is_empty()
@@ -123,8 +125,8 @@ impl<'a> EventLoop<'a> {
 
     /// Receives from the last active socket without polling for events, which minimizes latency.
     ///
-    /// A full iteration must follow before the driver sleeps. With `bulk_is_data`, it never returns
-    /// `Bulk`.
+    /// A full iteration must follow before the driver sleeps. If `bulk_is_data` is true, a large
+    /// batch is reported as `Data` instead of `Bulk`.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     pub(crate) fn poll_hot(&mut self, bulk_is_data: bool) -> (Flow, HotPoll) {
         let Some(hot) = self.state.hot.clone() else {
@@ -155,8 +157,8 @@ impl<'a> EventLoop<'a> {
             .find_map(|conn| conn.data_for_task())
     }
 
-    /// Finishes the work that the poll would not report again, and arms the timer. Returns false if
-    /// some of it is left.
+    /// Reads the sockets whose events were already consumed, since polling would not report them
+    /// again, and arms the timer. Returns false if work is left.
     pub(crate) fn finish_pending(&mut self) -> bool {
         if self.state.has_consumed_event {
             let now = clock::now();
@@ -284,7 +286,8 @@ impl<'a> EventLoop<'a> {
                 Err(error) => {
                     udp.is_ready.store(false, Ordering::Relaxed);
                     if error.kind() != io::ErrorKind::WouldBlock {
-                        // Datagrams may still be queued, and only a new registration reports them.
+                        // Datagrams may still be queued. Register the socket again, because
+                        // otherwise no event would report them.
                         udp.watch_writable(&self.shard.context.registry);
                     }
                 }
@@ -306,7 +309,8 @@ impl<'a> EventLoop<'a> {
         }
     }
 
-    /// Routes a received batch to its connections. Returns how many datagrams it counts as.
+    /// Routes a received batch to its connections. Returns how much it counts toward
+    /// [`DATAGRAMS_PER_ITERATION`].
     fn deliver(&mut self, udp: &Arc<Udp>, now: Time, batch: &RecvBatch) -> usize {
         if batch.len == 0 {
             return 1;
@@ -381,9 +385,9 @@ impl<'a> EventLoop<'a> {
         }
     }
 
-    /// Fires the timeouts that blame a peer, after reading their sockets until they are empty or
-    /// `most` datagrams are read. The missing ACK may have arrived after the poll, or may be queued
-    /// behind more datagrams than one iteration reads.
+    /// Fires the expired timers that a packet from the peer could cancel. It first reads their
+    /// sockets until they are empty or `most` datagrams are read. The missing ACK may have arrived
+    /// after the poll, or may be queued behind more datagrams than one iteration reads.
     fn fire_overdue(&mut self, now: Time, most: usize) {
         if self.state.overdue.is_empty() {
             return;
@@ -408,8 +412,8 @@ impl<'a> EventLoop<'a> {
     }
 }
 
-/// Whether a receive error leaves the socket readable: an interrupt, or an ICMP error about a
-/// packet.
+/// Whether the socket may still have datagrams after this receive error. That is so after an
+/// interrupt, or an ICMP error about a sent packet.
 fn is_transient(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::Interrupted || is_icmp_error(error)
 }

@@ -56,14 +56,15 @@ pub(crate) struct Shard {
     pub(crate) driver_lock: DriverLock<LoopState>,
     /// Set if other shards share this shard's address.
     group: OnceLock<ShardGroup>,
-    /// See [`Shard::notify_when_expendable`].
+    /// Called when the shard has no owner, no streams and nothing to deliver. See
+    /// [`Shard::notify_when_expendable`].
     on_expendable: OnceLock<fn()>,
     /// Threads and tasks that wait until the shard has no connections.
     idle: Waiters,
     /// The process that created the shard. A forked child inherits the memory and the sockets, but
     /// no thread that drives them.
     process: Process,
-    /// Set if a runtime drives the shard, or has done so.
+    /// Set if a tokio task drives the shard, or has done so.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     pub(super) task: OnceLock<Arc<task_state::TaskState>>,
 }
@@ -81,14 +82,14 @@ pub(crate) struct ShardState {
     orphans: Orphans,
     /// The earliest deadline of a task that waits in `idle`.
     wake_idle_at: Option<Time>,
-    /// When to check whether a disowned shard has become expendable.
+    /// When to check whether the shard, which has no owner, has delivered everything.
     check_expendable_at: Option<Time>,
     /// Sockets with packets that met backpressure, each listed once, ordered by their retry times.
     retries: Vec<(Time, Arc<Udp>)>,
     pub(crate) backlog: Option<Arc<Backlog>>,
     pub(crate) handshakes: Handshakes,
-    /// Whether new connections are still possible, because an endpoint, the process or a runtime
-    /// owns the shard.
+    /// Whether an endpoint, the process or a runtime owns the shard, and so may open new
+    /// connections. A shard without an owner is *disowned*.
     owned: bool,
     /// The end of the last TIME_WAIT period. Until then, a peer may still need a reply.
     time_wait_end: Time,
@@ -270,9 +271,9 @@ impl Shard {
         }
     }
 
-    /// Schedules a retry of the packets that a socket has queued. The writable event is not enough:
-    /// it comes only when the send buffer is half empty, which takes long on a slow device, while
-    /// another connection's packet would fit much sooner.
+    /// Schedules a retry of the packets that a socket has queued. The writable event is not enough,
+    /// because it comes only when the send buffer is half empty. On a slow device that takes long,
+    /// and another connection's packet would fit much sooner.
     pub(crate) fn on_stall(&self, state: &mut ShardState, now: Time, udp: &Arc<Udp>) {
         if udp.is_stalled() {
             udp.watch_writable(&self.context.registry);
@@ -334,9 +335,9 @@ impl Shard {
         self.context.mailbox.send(Command::CheckFinished);
     }
 
-    /// Closes the sockets now if there are no connections and none is in TIME_WAIT, so that their
-    /// address can be bound again without waiting for the event loop. No thread may be opening a
-    /// socket in this shard concurrently.
+    /// Closes the sockets now if the shard has no connections, even in TIME_WAIT. Their address can
+    /// then be bound again without waiting for the event loop. No thread may be opening a socket in
+    /// this shard concurrently.
     pub(crate) fn close_unused(&self) {
         let mut state = self.lock();
         let now = state.now(clock::now());

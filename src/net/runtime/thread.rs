@@ -30,8 +30,8 @@ pub(crate) fn spawn(name: String, run: impl FnOnce() + Send + 'static) -> io::Re
 }
 
 /// Calls `spawn` with all signals blocked except faults and `SIGPROF`, so that the new thread
-/// inherits that mask. The application may have blocked signals in order to wait for them, and a
-/// library thread must not receive them instead.
+/// inherits that mask. The application may have blocked signals in order to wait for them, and they
+/// must not be delivered to a library thread instead.
 #[cfg(all(target_os = "linux", not(model)))]
 pub(crate) fn without_signals<T>(spawn: impl FnOnce() -> T) -> T {
     use nix::sys::signal::{SigSet, SigmaskHow, Signal};

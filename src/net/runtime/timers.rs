@@ -66,11 +66,12 @@ impl Timers {
         next
     }
 
-    /// Requests an event for the end of the sleep, or for `limit` if that is earlier. If there will
-    /// be none, returns the timeout to use instead.
+    /// Arms the timer for the end of the sleep, or for `limit` if that is earlier. If the timer
+    /// cannot be armed, returns the timeout that the poll must use instead.
     pub(crate) fn arm(&mut self, now: Time, limit: Option<Time>) -> Option<Duration> {
         let until = self.asleep_until.min(limit.unwrap_or(Time::MAX));
-        // Setting the timer again for a later deadline would discard its expiry.
+        // Record the armed time. Otherwise a new deadline after `limit` would set the timer again,
+        // which could discard an expiry that the loop has not yet seen.
         self.asleep_until = until;
         (until != Time::MAX && !self.timer.set(now, until)).then(|| until - now)
     }

@@ -38,10 +38,10 @@ pub(crate) struct UdpIo<W> {
     pub(crate) local: SocketAddr,
     /// The receive buffer size in the kernel's accounting, or 0 if it is unknown.
     pub(crate) receive_buffer: usize,
-    /// Divides the receive buffer among connections after an overflow, unless the socket is
-    /// `single`.
+    /// Divides the receive buffer among connections after it has overflowed. Unused if the socket
+    /// carries only one stream.
     pub(crate) credit: SharedCredit<W>,
-    /// Whether the socket carries a single stream, and closes after it.
+    /// Whether the socket carries only one stream, and closes when that stream ends.
     pub(crate) single: bool,
     /// The options that the socket was opened with.
     pub(crate) options: SocketOptions,
@@ -172,7 +172,7 @@ impl<W> UdpIo<W> {
         *lock(&self.owner) = Some(handle);
     }
 
-    /// Returns the connection of a socket that serves only one.
+    /// Returns the socket's connection, if the socket carries only one stream.
     pub(crate) fn owner(&self) -> Option<Handle> {
         lock(&self.owner).filter(|_| self.single)
     }
@@ -303,8 +303,8 @@ impl<W> UdpIo<W> {
     }
 
     /// Registers for writable events if the socket is stalled, and deregisters otherwise. It holds
-    /// the send queue's lock, so that the last of two concurrent callers registers the current
-    /// state.
+    /// the send queue's lock, so that if two threads call it at once, the later one registers the
+    /// current state.
     pub(crate) fn watch_writable(&self, registry: &Registry) {
         let _send_queue = lock(&self.send_queue);
         let interest = self.interest();
@@ -376,8 +376,8 @@ impl<W> UdpIo<W> {
         for (index, datagram) in bytes.chunks(segment.max(1)).enumerate() {
             let sent = self.send_once(to, datagram, segment);
             check_progress(sent, index * segment)?;
-            // A batch that is too large or has no route fails with the same error as unsupported
-            // GSO. Only a successful single datagram shows that GSO was the cause.
+            // The error for unsupported GSO also occurs if a batch is too large or has no route. So
+            // disable GSO only once a single datagram has been sent successfully.
             if sent.is_ok() && std::mem::take(&mut refused) {
                 self.pause_offload(now, to.to.ip());
             }
@@ -441,8 +441,8 @@ impl<W> UdpIo<W> {
     }
 }
 
-/// Decides whether a send result stops its batch at offset `at`. Backpressure, oversized datagrams
-/// and a missing route do. Any other failure is treated as packet loss.
+/// Returns an error if this send result must stop its batch at offset `at`. Backpressure, oversized
+/// datagrams and a missing route stop a batch. Any other failure is treated as packet loss.
 fn check_progress(sent: Result<(), SendFailure>, at: usize) -> Result<(), PartialSend> {
     let why = match sent {
         Err(SendFailure::Full) => StopReason::Full,

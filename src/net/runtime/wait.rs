@@ -56,7 +56,8 @@ impl<'s> Waiting<'s> {
         self.ticket.role() == Role::Follower
     }
 
-    /// Acquires the driver lock or, if it is held, runs one iteration that ends by `until`.
+    /// Acquires the driver lock. If this thread already holds it, runs one iteration of the event
+    /// loop instead, which ends by `until`.
     ///
     /// The caller must hold no other lock. An error or panic in the loop ends the shard, which
     /// reports an error to every waiter.
@@ -87,8 +88,8 @@ impl<'s> Waiting<'s> {
         }
     }
 
-    /// Prepares the event loop for a time without a driver, if this thread holds the driver lock.
-    /// Returns when the background thread must take over.
+    /// If this thread holds the driver lock, finishes pending work so that the loop can be left
+    /// without a driver. The result says how soon the background thread must take over.
     fn wind_down(&mut self) -> Handover {
         let Some(loop_state) = self.ticket.held() else {
             return Handover::Immediate;
@@ -119,7 +120,8 @@ impl<'s> Waiting<'s> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        // This flushes other connections, so a panic ends the loop as it does in `drive`.
+        // Winding down flushes other connections, so a panic in it must end the loop, as in
+        // `drive`.
         let handover = catch_unwind(AssertUnwindSafe(|| self.wind_down()));
         if handover.is_err() {
             self.stop();

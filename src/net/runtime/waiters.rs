@@ -4,8 +4,9 @@
 //! under the mutex that guards the awaited condition.
 //!
 //! With a thousand sleeping threads, a futex wake scans dozens of them in the kernel's hash bucket.
-//! It stops early only if it asks for one thread and finds it. So a [`Wakeup`] skips threads that
-//! are already being woken, and uses `notify_one` unless two threads have ever waited at once.
+//! The scan stops early only if the call wakes a single thread and finds it. So a [`Wakeup`] skips
+//! threads that are already being woken, and uses `notify_one` unless two threads have ever waited
+//! at once.
 
 #[cfg(all(feature = "tokio", target_os = "linux"))]
 pub(super) mod batch;
@@ -79,8 +80,8 @@ impl Waiters {
         (guard, true)
     }
 
-    /// Whether any thread or task is waiting. The result is exact while the mutex is held, and
-    /// `wake` may follow after it is released.
+    /// Whether any thread or task is waiting. The result is exact while the mutex is held. The
+    /// caller may release the mutex before it calls `wake`.
     pub(crate) fn any(&self) -> bool {
         #[cfg(feature = "_tasks")]
         if self.tasks.any() {
@@ -145,7 +146,8 @@ impl Waiters {
     }
 }
 
-/// A wakeup to deliver after the mutex is released, because the woken threads need it at once.
+/// A wakeup to deliver after the mutex is released, because the woken threads lock that mutex at
+/// once.
 #[must_use]
 #[derive(Debug)]
 pub(crate) struct Wakeup<'w> {

@@ -9,7 +9,8 @@ use crate::runtime::WakerSlot;
 /// The state of the read or the write direction of an async stream.
 pub(super) struct Direction {
     pub(super) slot: WakerSlot,
-    /// Whether the last operation completed. As in tokio, readiness persists until one would block.
+    /// Whether the last operation completed. As in tokio, the direction stays ready until an
+    /// operation would block.
     pub(super) may_try: AtomicBool,
     /// The stream's progress (bytes arrived, or the write limit) when `try_io` last returned
     /// `WouldBlock`. The direction is not ready again until that value changes.

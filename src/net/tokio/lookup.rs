@@ -12,8 +12,8 @@ use crate::runtime::without_signals;
 
 /// Resolves a host name, like `tokio::net::lookup_host`, but with any executor.
 ///
-/// In a runtime, the lookup uses its blocking pool. Otherwise the caller starts a thread for it,
-/// which therefore has the caller's network namespace. A literal address needs no thread.
+/// In a runtime, the lookup uses the runtime's blocking pool. Otherwise it runs on a new thread,
+/// which inherits the caller's network namespace. A literal address needs no thread.
 ///
 /// ```
 /// # use aqueduct_net as aqueduct;
@@ -49,7 +49,8 @@ pub async fn lookup_host<A: ToSocketAddrs>(
     .await
 }
 
-/// A runtime without drivers, whose drop does not wait for its threads.
+/// A runtime without I/O or timers, used only for its blocking pool. Dropping it does not wait for
+/// its threads.
 struct BlockingPool(Option<Runtime>);
 
 impl Drop for BlockingPool {

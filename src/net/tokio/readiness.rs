@@ -86,8 +86,8 @@ impl Stream {
 
     fn readiness(&self, state: &mut ConnectionState, interest: Interest) -> Option<Ready> {
         if interest.is_writable() && !self.write.may_write(state.connection()) {
-            // Another handle may have used the buffer space that this one was woken for, so request
-            // a new wakeup.
+            // Another handle may have used the buffer space that this handle was woken for, so
+            // request a new wakeup.
             state.connection().wait_for_room();
         }
         let connection = state.connection();
@@ -141,8 +141,8 @@ impl Stream {
                 self.read.clear_ready_at(arrived);
             }
             if interest.is_writable() {
-                // Memory can be freed without any change of the write limit, so do not wait for
-                // one.
+                // If the write was refused for lack of memory, do not wait for the write limit to
+                // change. Memory can be freed while that limit stays the same.
                 let lacks_memory = self.conn().lock().connection().lacks_memory();
                 self.write
                     .clear_ready_at(if lacks_memory { u64::MAX } else { limit });

@@ -60,7 +60,8 @@ struct State {
     linger: Option<Duration>,
     reuseaddr: bool,
     reuseport: bool,
-    /// Whether the UDP socket has a device or TOS, which another socket would lack.
+    /// Whether the application has set a device or TOS on the UDP socket. A replacement socket
+    /// would lack them.
     has_ip_options: bool,
     address: Address,
 }
@@ -145,8 +146,8 @@ impl Socket {
 
     /// Connects to `addr`.
     ///
-    /// If the socket was bound or has a device or TOS, the stream keeps it until the connection
-    /// ends. It then does not follow a change of this host's address.
+    /// If this socket was bound, or has a device or TOS set, the stream uses it until the
+    /// connection ends. Such a stream does not migrate when this host's address changes.
     ///
     /// # Errors
     /// As [`Stream::connect`]. `InvalidInput` for an address of the other family, and `AddrInUse`

@@ -115,8 +115,8 @@ impl Stream {
 
     /// Converts into a blocking stream in non-blocking mode.
     ///
-    /// A background thread then drives it, along with the streams that share its socket or were
-    /// connected earlier in the same runtime.
+    /// A background thread then drives this stream. It also takes over the streams that share this
+    /// stream's socket, or that were connected earlier in the same runtime.
     ///
     /// # Errors
     /// If that thread cannot be started.

@@ -50,7 +50,8 @@ impl TaskSpin {
         now < wait.began + wait.budget
     }
 
-    /// Ends the current wait because packets arrived. `mode` is that of their connection, if known.
+    /// Ends the current wait because packets arrived. `mode` is the busy-poll mode of their
+    /// connection, if known.
     pub(crate) fn on_arrival(&mut self, now: Time, mode: Option<BusyPoll>) {
         self.mode = mode.unwrap_or(self.mode);
         if let Some(Wait { began, budget }) = self.wait.take() {

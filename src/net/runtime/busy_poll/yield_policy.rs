@@ -1,9 +1,9 @@
 //! Decides when a busy-polling thread yields its CPU.
 //!
 //! The scheduler tends to run a thread on the CPU of the thread that woke it. A thread that polls
-//! for a response then blocks the thread that would send it. Polling never succeeds, so both
-//! threads sleep, and they stay on one CPU. Yielding lets the response be sent and keeps both
-//! threads runnable, so the scheduler soon moves them apart.
+//! for a response then occupies the CPU that the responding thread needs. Polling never succeeds,
+//! so both threads sleep, and they stay on one CPU. Yielding lets the response be sent and keeps
+//! both threads runnable, so the scheduler soon moves them apart.
 //!
 //! However, yielding to a CPU-bound thread loses a whole time slice, whereas a sleeping thread
 //! would have been woken at once.
@@ -16,13 +16,14 @@ use aqueduct_proto::time::Time;
 
 /// Empty polls before a yield. By then, a peer on another CPU has usually responded.
 const POLLS_PER_YIELD: u32 = 16;
-/// A yield that takes longer than this let another thread run. The system call itself is faster.
+/// If a yield takes longer than this, another thread must have run. The system call alone is
+/// faster.
 const UNCONTENDED_MAX: Duration = Duration::from_micros(4);
 /// A thread that keeps the CPU for longer than this is CPU-bound, not a peer that responds.
 const RESPONSE_MAX: Duration = Duration::from_micros(700);
 /// The longest plausible time slice. A longer yield means that the process was stopped.
 const SLICE_MAX: Duration = Duration::from_millis(30);
-/// After losing a time slice, the thread does not yield for this multiple of its length.
+/// After losing a time slice, the thread does not yield for the lost time multiplied by this.
 const BACKOFF_FACTOR: u32 = 32;
 
 /// The outcome of a shard's recent yields.

@@ -9,7 +9,8 @@ use aqueduct_proto::time::Time;
 
 use super::{ConnectionState, SharedConnection};
 
-/// The longest time between two writes of one burst. It includes sending the first.
+/// The longest time between two writes of one burst, including the time spent sending the earlier
+/// write.
 const GAP_MAX: Duration = Duration::from_micros(100);
 /// Writes at the start of a burst that are sent at once, such as a header and its body.
 const IMMEDIATE_WRITES: u8 = 4;
@@ -21,7 +22,7 @@ const HELD_BYTES_MAX: u64 = 32 << 10;
 /// Detects bursts of writes.
 #[derive(Debug, Default)]
 pub(crate) struct Coalescer {
-    /// The operation that is about to conclude was a successful write.
+    /// Whether the application's current call has written data successfully.
     pub(crate) has_written: bool,
     last_write: Time,
     /// Writes in the current burst.

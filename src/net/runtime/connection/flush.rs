@@ -22,22 +22,23 @@ const FLUSH_ROUNDS_MAX: usize = 8;
 pub(crate) struct FlushOutcome {
     pub(crate) opened: Option<ConnectionId>,
     pub(crate) closed: Option<Farewell>,
-    /// The encrypted ACK for the TIME_WAIT entry of this local ID.
+    /// The connection's local ID, and the encrypted ACK for its TIME_WAIT entry.
     pub(crate) sealed_ack: Option<(ConnectionId, Box<[u8]>)>,
     /// The socket has queued packets that it could not send.
     pub(crate) is_held: bool,
-    /// The connection has held data without progress since this time.
+    /// The time since which the connection's buffered data has made no progress.
     pub(crate) stalled: Option<Time>,
     readers: bool,
     writers: bool,
     delivered: bool,
     wake_loop: bool,
-    /// The quantum was used up, so there may be more to send.
+    /// The flush reached its limit of `quantum` bytes, so there may be more to send.
     pub(crate) more: bool,
 }
 
 impl SharedConnection {
-    /// Flushes this connection. The caller must then grant any receive credit that this has freed.
+    /// Flushes this connection. This may free credit for the socket's receive buffer, which the
+    /// caller must then grant to waiting connections.
     pub(crate) fn flush(
         self: &Arc<Self>,
         mut state: MutexGuard<'_, ConnectionState>,
@@ -56,8 +57,8 @@ impl SharedConnection {
             outcome.more = self.transmit(&mut state, now, &mut batch, quantum, &mut outcome);
             state.take_events(&mut outcome);
             let due = state.connection().poll_timeout();
-            // Leave a timeout that blames the peer to the event loop, because the peer's ACK may be
-            // in the socket, unread.
+            // If a packet from the peer could cancel the expired timer, leave the timer to the
+            // event loop. That packet may be in the socket, unread.
             let fires = due.is_some_and(|due| due.at <= now) && !state.connection().is_overdue(now);
             if !fires || outcome.more || rounds.next().is_none() {
                 break due;
@@ -180,8 +181,8 @@ impl SharedConnection {
         }
     }
 
-    /// Registers the retry timer after a write was refused for lack of memory. Without it, no
-    /// packet from the peer might ever wake the writer.
+    /// Registers the retry timer after a write was refused for lack of memory. The writer needs the
+    /// timer, because the peer may never send a packet that wakes it.
     pub(in crate::runtime) fn schedule_memory_retry(&self, state: &mut ConnectionState) {
         if state.connection().lacks_memory() {
             let mut outcome = FlushOutcome::default();

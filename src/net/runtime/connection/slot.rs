@@ -9,16 +9,17 @@ use aqueduct_proto::time::Time;
 /// The idle time after which a connection is first packed. It is short because applications often
 /// open many connections at once, and allocators rarely return peak memory to the system.
 const FIRST_COMPACT_AFTER: Duration = Duration::from_millis(20);
-/// The idle time for a connection that has been active since it was packed. It is longer so that
-/// request-response traffic is not packed between messages. The connection frees its buffers at
-/// this time anyway, so packing needs no extra wakeup.
+/// The idle time after which a connection is packed again, once it has had new traffic. It is
+/// longer, so that a request-response connection is not packed between messages. The connection
+/// frees its buffers at this time anyway, so packing needs no extra wakeup.
 const COMPACT_AFTER: Duration = Duration::from_secs(1);
-/// The most spare allocations. This covers the probes that 10,000 idle connections send in one
-/// wakeup.
+/// The most allocations that are kept for reuse. That is enough to unpack the connections whose
+/// idle probes are due in one wakeup, when 10,000 are idle.
 const SPARES_MAX: usize = 128;
 
-/// The allocations of packed connections, for reuse. They are too large for the allocator's
-/// per-thread cache, and each idle probe needs one. Only `try_lock` is used on this mutex.
+/// The allocations that packing has freed, kept for unpacking. They are too large for the
+/// allocator's per-thread cache, and each idle probe needs one. Only `try_lock` is used on this
+/// mutex.
 #[expect(clippy::vec_box, reason = "the boxes are what is reused")]
 static SPARES: Mutex<Vec<Box<Connection>>> = Mutex::new(Vec::new());
 

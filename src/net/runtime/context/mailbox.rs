@@ -105,8 +105,8 @@ impl Mailbox {
         }
     }
 
-    /// Wakes the loop even if a wakeup is pending. The driver task may have consumed that event,
-    /// failed to take the driver lock, and gone back to waiting.
+    /// Wakes the loop even if a wakeup is pending. The driver task may have consumed the pending
+    /// wakeup's event, failed to take the driver lock, and gone back to waiting.
     pub(crate) fn force_wake(&self) {
         self.woken.store(true, Ordering::Release);
         self.signal();

@@ -45,8 +45,8 @@ impl EventLoop<'_> {
 
 /// Passes an ICMP error to the connection whose packet it quotes.
 ///
-/// Returns `None` if this shard has no such connection. The inner value is the connection, if the
-/// caller must add it to the flush list.
+/// Returns `None` if this shard has no such connection, `Some(Some(conn))` if the caller must add
+/// `conn` to the flush list, and `Some(None)` otherwise.
 pub(super) fn route_icmp(
     shard: &Shard,
     udp: &Arc<Udp>,

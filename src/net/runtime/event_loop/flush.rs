@@ -12,8 +12,8 @@ use crate::runtime::sys::{MutexGuard, clock};
 /// batch, so that fair scheduling does not split batches.
 pub(super) const QUANTUM: usize = 64 << 10;
 
-/// How often the clock is read while flushing. A stale send time would inflate the RTT, and could
-/// expire a probe timeout at once.
+/// The clock is read again after this many connections have been flushed. A stale send time would
+/// inflate the RTT, and could expire a probe timeout at once.
 const FLUSHES_PER_CLOCK_READING: usize = 16;
 
 impl EventLoop<'_> {
@@ -45,9 +45,9 @@ impl EventLoop<'_> {
         }
     }
 
-    /// Wakes the waiters in `accept`, once per iteration. If a thread were woken for each
-    /// connection, it would preempt the loop while the loop holds the shard's lock, and then block
-    /// again on a request that is still in the socket.
+    /// Wakes the waiters in `accept`, once per iteration. A thread that was woken for each
+    /// connection would preempt the loop while the loop holds the shard's lock. It would then block
+    /// again, because its client's request would still be in the socket.
     pub(super) fn wake_acceptors(&mut self) {
         let admitted = std::mem::take(&mut self.state.admitted);
         if admitted == 0 {
@@ -104,8 +104,8 @@ impl EventLoop<'_> {
         udp.park_again(waiting.collect());
     }
 
-    /// Lets a connection send one quantum after backpressure. If it has more, it goes behind the
-    /// other waiting connections.
+    /// Lets a connection send up to [`QUANTUM`] bytes after backpressure. If it has more, it goes
+    /// behind the other waiting connections.
     fn resume(
         &mut self,
         conn: &Arc<SharedConnection>,

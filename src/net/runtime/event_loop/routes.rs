@@ -134,16 +134,17 @@ impl<'a, 'd> Routes<'a, 'd> {
         (len > 0).then_some(datagram)
     }
 
-    /// Takes the run of consecutive packets that follows the last datagram on the same connection.
+    /// Takes the next datagrams, as long as they are consecutive packets of the same connection as
+    /// the last routed one.
     fn take_packet_run(&mut self) -> Option<Succession<'d>> {
         let packets = Succession::after(self.latest, self.rest)?;
         self.rest = &self.rest[packets.bytes().len()..];
         Some(packets)
     }
 
-    /// Passes `first` and the following packets for the same connection to it under one lock, since
-    /// a batch nearly always belongs to one connection. Returns the first route that leads
-    /// elsewhere.
+    /// Delivers `first` to its connection, along with the packets for that connection that follow
+    /// it. The connection is locked only once, since a batch nearly always belongs to one
+    /// connection. Returns the route and length of the next datagram that is not for it.
     fn deliver_to_connection(
         &mut self,
         handle: Handle,
@@ -153,8 +154,8 @@ impl<'a, 'd> Routes<'a, 'd> {
     ) -> Option<(Route<'d>, usize)> {
         let conn = self.state.conn(handle).cloned();
         // A connection ignores packets that arrive on a socket other than its own, unless it is
-        // migrating there. Any server can send UNKNOWN, so that does not prove that the peer was
-        // reached.
+        // migrating there. An UNKNOWN packet does not complete a migration, because it may come
+        // from any server and not from the peer.
         let is_from_peer = !matches!(first.body, Body::Unknown);
         let Some(conn) = conn.filter(|conn| {
             Arc::ptr_eq(conn.udp(), self.udp)

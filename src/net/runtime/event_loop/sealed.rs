@@ -17,12 +17,14 @@ pub(super) struct SealedBatch<'a> {
     pub(super) meta: &'a Meta,
     pub(super) bytes: &'a mut [u8],
     pub(super) stride: usize,
-    /// The shards that an unknown connection may belong to.
+    /// The shards that share this address. A datagram for an unknown connection may be for one of
+    /// them.
     pub(super) group: Option<&'a ShardGroup>,
 }
 
 impl SealedBatch<'_> {
-    /// Routes all datagrams, with the same results as [`Routes::deliver`].
+    /// Routes all datagrams, and adds their connections to the flush list. Returns the number of
+    /// connections that were added to the accept queue.
     pub(super) fn deliver(
         self,
         (shard, state): (&Arc<Shard>, &mut ShardState),

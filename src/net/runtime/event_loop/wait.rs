@@ -63,8 +63,8 @@ impl EventLoop<'_> {
             now = clock::now();
         }
         if now < options.spin_until && options.limit.is_none_or(|limit| now < limit) {
-            // A deadline interrupted the polling with budget left. Polling resumes in the next
-            // iteration, so this does not count as a sleep.
+            // A deadline ended busy polling before its time was used up. Polling resumes in the
+            // next iteration, so this does not count as a sleep.
             self.poll_events()?;
             return Ok(0);
         }

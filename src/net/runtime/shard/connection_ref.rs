@@ -49,7 +49,8 @@ impl ConnectionRef {
             return;
         }
         self.with(|state, now| {
-            // Mark it under the lock, so that no thread sees it released before its FIN is queued.
+            // Mark the connection as released under its lock, so that no thread sees the mark
+            // before the FIN is queued.
             if self.mark_released() {
                 let linger = state.options.linger.map_or(Linger::Background, Linger::For);
                 state.connection().release(now, linger);

@@ -101,8 +101,8 @@ impl ShardGroup {
         owner != self.own && self.send_to(owner, packet(), false)
     }
 
-    /// Forwards an ICMP error. A quoted SYN identifies its shard, and other errors go to all
-    /// shards.
+    /// Forwards an ICMP error. If it quotes a SYN, it goes to the shard that sent the SYN.
+    /// Otherwise it goes to all other shards.
     pub(crate) fn forward_error(&self, to: SocketAddr, error: Icmp, quoted: &[u8]) {
         let packet = || ForwardedPacket::Error {
             to,

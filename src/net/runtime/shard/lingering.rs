@@ -1,8 +1,10 @@
 //! Bounds the sockets that outlive the application's handles.
 //!
 //! A closed TCP socket frees its descriptor at once. Here the socket of a dropped stream or
-//! listener stays open to deliver data and finish the close, within a small share of the descriptor
-//! limit.
+//! listener *lingers*: it stays open to deliver data and finish the close. Lingering sockets may
+//! use only a small share of the descriptor limit.
+//!
+//! A shard is *disowned* once the endpoint, listener or runtime that owned it has been dropped.
 
 use std::sync::Arc;
 use std::time::Duration;

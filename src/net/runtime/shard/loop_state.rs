@@ -20,7 +20,8 @@ pub(crate) struct LoopState {
     pub(crate) receiver: Receiver,
     /// Sockets that may be readable, served round-robin.
     pub(crate) ready: VecDeque<Arc<Udp>>,
-    /// A socket in `ready` got there by an event, so the poll will not report its datagrams again.
+    /// Whether a socket was added to `ready` because of an event. Polling will not report that
+    /// socket's datagrams again.
     pub(crate) has_consumed_event: bool,
     /// Sockets whose error queue may have entries.
     pub(crate) with_errors: Vec<Arc<Udp>>,
@@ -36,12 +37,14 @@ pub(crate) struct LoopState {
     pub(crate) touched: VecDeque<Arc<SharedConnection>>,
     /// The number of connections added to the accept queue since its waiters were last woken.
     pub(crate) admitted: usize,
-    /// Connections whose timeout will blame the peer, unless a reply is found in their socket.
+    /// Connections with an expired timer that a packet from the peer could cancel. Their sockets
+    /// are read before the timers fire.
     pub(crate) overdue: Vec<Arc<SharedConnection>>,
     /// The busy-polling history.
     pub(crate) spin: Spin,
     pub(crate) yield_policy: YieldPolicy,
-    /// The number of consecutive brief waits by application threads.
+    /// How many consecutive waits of application threads ended without sleeping, or within a tick
+    /// during a bulk transfer.
     pub(crate) brief_waits: u8,
     /// Connections flushed since a tokio task last reset this count.
     pub(crate) served: usize,

@@ -1,9 +1,9 @@
 //! Frees the descriptors of dropped streams that have not finished closing.
 //!
-//! Beyond [`lingering_max`], such a connection migrates to a shared socket, which its peer sees as
-//! a NAT rebinding. A load balancer sees a new flow, and may send it to another server. So a
-//! connection with undelivered data first sends a probe from the shared socket, and closes its own
-//! socket only when the peer's reply arrives on the shared one.
+//! If more than [`lingering_max`] such streams hold a socket, the oldest migrate to a shared
+//! socket. The peer sees that as a NAT rebinding. But a load balancer sees a new flow, and may send
+//! it to another server. So a connection with undelivered data first sends a probe from the shared
+//! socket, and closes its own socket only when the peer's reply arrives on the shared one.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -30,7 +30,8 @@ const UNUSED_LIFE: Duration = Duration::from_secs(1);
 pub(super) struct Orphans {
     /// Connections that have not begun to migrate, oldest first.
     waiting: VecDeque<Handle>,
-    /// Connections that have sent a probe, with its time. They may have migrated or closed since.
+    /// Connections that have sent a probe, each with the time it was sent. They may have migrated
+    /// or closed since.
     probed: VecDeque<(Time, Handle)>,
     /// The sockets to migrate to, one for each namespace and address family.
     shared: Vec<SharedSocket>,
@@ -102,7 +103,7 @@ impl Shard {
         self.limit_lingering(lingering_max());
     }
 
-    /// Closes the sockets of dropped streams beyond `max`, without losing data.
+    /// Closes the sockets of dropped streams, without losing data, so that at most `max` stay open.
     pub(crate) fn limit_lingering(self: &Arc<Self>, max: usize) {
         let mut state = self.lock();
         let now = state.now(clock::now());
@@ -132,7 +133,8 @@ impl Shard {
             return false;
         };
         let mut held = conn.lock();
-        // The server accepts the handshake cookie only from the original address.
+        // Do not migrate before the handshake is confirmed, because the server accepts the
+        // handshake cookie only from the original address.
         if !held.connection().is_confirmed() || shared.is_stalled() || is_sending(conn, &held) {
             return false;
         }
@@ -147,7 +149,7 @@ impl Shard {
             return false;
         };
         drop(held);
-        // Any other failure to send the probe is treated as packet loss.
+        // A full send buffer needs a retry. Any other failure is treated as loss of the probe.
         if shared.send(now, &to, &state.reply) == Sent::Stalled {
             self.on_stall(state, now, &shared);
             self.schedule_housekeeping(state);
@@ -186,12 +188,13 @@ impl Shard {
         let own = conn.udp().token;
         conn.move_to(shared);
         state.sockets.close(&self.context.registry, own);
-        // The last packet that the peer saw may have come from the old port, so send one from the
-        // new.
+        // The last packet that the peer saw may have come from the old port, so send a probe from
+        // the new port.
         held.connection().probe();
     }
 
-    /// Returns the shared socket for a connection. Only a thread in its namespace can open it.
+    /// Returns the shared socket that a connection can migrate to. If none exists yet, only a
+    /// thread in the connection's network namespace can open one.
     fn join_shared_socket(
         &self,
         state: &mut ShardState,

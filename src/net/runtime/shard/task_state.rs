@@ -11,14 +11,14 @@ use crate::runtime::sys::{Mutex, lock};
 pub(crate) struct TaskState {
     /// The number of waits since an application task last found data by polling the sockets itself.
     pub(crate) empty_polls: AtomicU32,
-    /// The driver has woken several tasks, and runs again after them.
+    /// Whether the driver task has just woken several tasks, and will run again after them.
     pub(crate) is_loaded: AtomicBool,
     /// Tasks that the driver has yet to wake.
     held: Mutex<Vec<Waker>>,
 }
 
 impl TaskState {
-    /// Stores wakers, which are woken when this value's own waker is.
+    /// Stores wakers. They are all woken when the `Waker` made from this `TaskState` is woken.
     pub(crate) fn hold(&self, wakers: &mut Vec<Waker>) {
         lock(&self.held).append(wakers);
     }

@@ -1,7 +1,8 @@
 //! The identity of a network namespace.
 //!
 //! On Linux each thread has its own namespace, and a socket stays in the one where it was opened.
-//! Any thread may drive a connection, so it must check this before it opens a socket for one.
+//! Any thread may drive a connection, so a thread must check that it is in the connection's
+//! namespace before it opens a socket for that connection.
 
 /// A network namespace. It is unknown on other systems, and without `/proc`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,7 +23,8 @@ impl Namespace {
         Namespace(None)
     }
 
-    /// Whether the calling thread is in this namespace. True if either is unknown.
+    /// Whether the calling thread is in this namespace. Also true if this namespace or the thread's
+    /// is unknown.
     pub(crate) fn is_current(self) -> bool {
         let both = self.0.zip(Namespace::current().0);
         both.is_none_or(|(own, current)| own == current)

@@ -13,8 +13,8 @@ impl Process {
         Ok(Process(guard))
     }
 
-    /// Whether this value identifies an ancestor of the calling process, which is then a forked
-    /// child.
+    /// Whether the calling process is a forked descendant of the process that this value
+    /// identifies.
     #[inline]
     pub(crate) fn is_inherited(&self) -> bool {
         self.0.clone().detected_fork()

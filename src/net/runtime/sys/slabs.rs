@@ -1,11 +1,14 @@
-//! A pool of receive buffers, or slabs. A slab is reused only when no connection references it.
+//! A pool of receive buffers, or slabs. A slab is *pinned* while a connection references data in
+//! it. A pinned slab is not reused.
 
 use std::sync::Arc;
 
 use aqueduct_proto::wire::Slab;
 
-/// The most slabs in the pool, pinned or free. They hold twice a large loopback window (1 MiB). If
-/// connections pin more, each further slab is allocated for one receive and freed once it is read.
+/// The most slabs in the pool, whether or not connections still reference them. At 64 KiB each they
+/// total 2 MiB, which is twice the 1 MiB of a large window on loopback. If connections reference
+/// more slabs, each extra one is allocated for a single receive, and freed once its data has been
+/// read.
 const KEPT_MAX: usize = 32;
 
 /// The receive buffers of one event loop.

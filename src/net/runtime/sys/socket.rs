@@ -90,8 +90,8 @@ impl Icmp {
 
 /// Asks the routing table why `to` is unreachable, without sending anything.
 ///
-/// The error of a send on a shared socket is no proof, because it may concern another peer.
-/// A thread outside `namespace` has other routes, and gets `None`.
+/// A failed send on a shared socket does not tell, because its error may concern another peer.
+/// Returns `None` on a thread outside `namespace`, because that thread has different routes.
 pub(crate) fn route_error(to: SocketAddr, namespace: Namespace) -> Option<Unreachable> {
     if !namespace.is_current() {
         return None;

@@ -45,7 +45,8 @@ impl Standby {
         })
     }
 
-    /// Makes the loop's next event end a wait, once. Returns false if the system call fails.
+    /// Makes the event loop's next event wake the thread in [`Standby::wait`], once. Returns false
+    /// if the system call fails.
     pub(crate) fn watch(&self) -> bool {
         self.set_interest(EpollFlags::EPOLLIN)
     }

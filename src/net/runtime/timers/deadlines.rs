@@ -12,7 +12,7 @@ use aqueduct_proto::time::Time;
 
 /// The number of stale entries that is always tolerated. Rebuilding for fewer is not worth it.
 const STALE_MIN: usize = 64;
-/// The most outdated entries that one call of `pop_due` handles before they expire.
+/// The most outdated entries that one call of `pop_due` updates or removes before they are due.
 const AHEAD_MAX: usize = 64;
 
 /// One connection's deadline.
@@ -77,7 +77,8 @@ impl Deadlines {
     /// Removes and returns a connection whose deadline has expired.
     ///
     /// Busy connections all keep postponing their deadlines. So when one entry expires, this also
-    /// updates the outdated entries that follow it, which would each cause a needless wakeup.
+    /// updates the outdated entries that follow it. Otherwise each of them would cause a needless
+    /// wakeup.
     pub(crate) fn pop_due(&mut self, now: Time) -> Option<Handle> {
         if self.earliest()? > now {
             return None;

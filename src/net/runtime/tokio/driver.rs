@@ -5,8 +5,8 @@
 //! application task that needs data may then run the loop itself ([`poll_now`]), and so may a
 //! blocked thread.
 //!
-//! Invariant: any other holder of the driver lock wakes the task through the mailbox on release, if
-//! the task missed an event meanwhile or if work or deadlines remain.
+//! Invariant: when any other holder releases the driver lock, it wakes the driver task through the
+//! mailbox if that task missed an event meanwhile, or if work or deadlines remain.
 //!
 //! While the runtime is blocked or parked, the [`fallback`](super::fallback) thread runs the loop.
 //! When the runtime shuts down, dropping the task starts a background thread for the remaining
@@ -43,11 +43,12 @@ use crate::runtime::waiters::batch;
 
 /// The most iterations that one poll of the task runs before it yields to other tasks.
 const ITERATIONS_PER_POLL: usize = 4;
-/// After this many consecutive empty polls, application tasks mostly stop polling the sockets
-/// before they wait. In request-response traffic, such a poll costs a system call and never finds
-/// data.
+/// An application task polls the sockets before it waits. After this many consecutive polls find no
+/// data, most such polls are skipped. In request-response traffic, they cost a system call and
+/// never find data.
 const EMPTY_POLLS_MAX: u32 = 2;
-/// While those polls are being skipped, one wait in this many still polls.
+/// While application tasks skip polling the sockets before they wait, one wait in this many still
+/// polls.
 const EMPTY_POLLS_PAUSE: u32 = 32;
 
 /// For each runtime, the shard of the streams that own their socket.
@@ -136,7 +137,8 @@ struct Driver {
 enum PollScope {
     /// All sockets, in a full iteration.
     All,
-    /// The last active socket first. A full iteration follows unless that has data for a task.
+    /// The last active socket first. A full iteration follows unless that socket had data for a
+    /// task.
     HotFirst,
     /// Only the last active socket, while busy-polling.
     HotOnly,
@@ -144,8 +146,8 @@ enum PollScope {
 
 /// Whether the task yields as soon as it has woken a reader, and finishes its work afterwards.
 ///
-/// That shortens the response time. But when a task yields on a worker that has nothing else to do,
-/// tokio wakes another worker.
+/// Yielding shortens the response time. But when a task yields on a worker that has nothing else to
+/// do, tokio wakes another worker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Yielding {
     /// Always yield, because there is no other worker to wake.
@@ -209,8 +211,8 @@ impl Driver {
             let is_loaded = woken > 1 && advance != Advance::Ended;
             self.shared.is_loaded.store(is_loaded, Ordering::Relaxed);
             if woken > 1 {
-                // Defer the held wakers. The worker wakes them when it next polls for I/O, as it
-                // would for TCP sockets.
+                // Only the first task was woken directly. The worker thread wakes the others when
+                // it next polls for I/O, as it would for TCP sockets.
                 let waker = Waker::from(self.shared.clone());
                 let _ = pin!(yield_now()).poll(&mut Context::from_waker(&waker));
             }
@@ -226,9 +228,10 @@ impl Driver {
                 if self.has_other_workers {
                     self.reactor.mute();
                 }
-                // Use `yield_now` instead of waking this task directly. A current-thread runtime
-                // polls the `block_on` future, which may be the reader, only when no task is ready.
-                // A multi-thread runtime wakes another worker for a task that wakes itself.
+                // Use `yield_now` instead of waking this task directly, for two reasons. The reader
+                // may be the `block_on` future, which a current-thread runtime polls only when no
+                // task is ready. And a multi-thread runtime wakes another worker for a task that
+                // wakes itself.
                 let _ = pin!(yield_now()).poll(cx);
                 return Poll::Pending;
             }
@@ -305,8 +308,8 @@ fn serve(shard: &Arc<Shard>) -> bool {
     true
 }
 
-/// Whether a task that would block should poll the sockets first. This is mostly false while such
-/// polls find nothing.
+/// Whether a task that would block should poll the sockets first. If recent polls found nothing,
+/// this is true only once in [`EMPTY_POLLS_PAUSE`] waits.
 pub(crate) fn is_poll_due(shard: &Shard) -> bool {
     shard.task.get().is_some_and(|task| {
         let empty_polls = task.empty_polls.load(Ordering::Relaxed);
@@ -329,8 +332,8 @@ pub(crate) fn on_poll(shard: &Shard, has_found: bool) {
     }
 }
 
-/// Runs the loop without blocking. Also returns what the last active socket yielded, if `scope`
-/// reads that first.
+/// Runs the loop without blocking, and returns its state. If `scope` reads the last active socket
+/// first, also returns what was found there.
 fn advance(shard: &Arc<Shard>, scope: PollScope, yielding: Yielding) -> (Advance, HotPoll) {
     let Some(mut loop_state) = shard.driver_lock.take_for_task() else {
         let is_over = shard.context.has_ended() || !shard.driver_lock.is_task_driven();
@@ -352,8 +355,8 @@ fn advance(shard: &Arc<Shard>, scope: PollScope, yielding: Yielding) -> (Advance
         found = poll_hot;
         let has_data = matches!(found, HotPoll::Data(_)) && yielding != Yielding::Avoided;
         if has_data || (scope == PollScope::HotOnly && found == HotPoll::Nothing) {
-            // Let the reader run first. The rest of the work is done while its response is in
-            // flight.
+            // Let the reading task run first. The loop does its remaining work while that task's
+            // response is in flight.
             let was_missed = shard.driver_lock.release_from_task(loop_state);
             let should_continue = has_data || was_missed;
             let advance = if should_continue {

@@ -2,9 +2,9 @@
 //!
 //! One thread per process watches every shard that a task drives. A shard is in one of two modes:
 //!
-//! * While its task runs, the thread checks every [`GRACE`] that it still does.
-//! * After a whole period without the task, the thread finishes any work that was left, and waits
-//!   on the shard's epoll descriptor. An idle shard therefore causes no wakeups.
+//! * While the shard's task keeps running, the thread checks on it every [`GRACE`].
+//! * If the task has not run between two checks, the thread finishes any work that was left, and
+//!   waits on the shard's epoll descriptor. An idle shard therefore causes no wakeups.
 //!
 //! If an event arrives and the task does not run within [`GRACE`], the shard is *stalled*. The
 //! thread then serves each event at once, until the task runs again.
@@ -26,8 +26,8 @@ use crate::runtime::shard::Shard;
 use crate::runtime::sys::{Mutex, Process, clock, lock};
 use crate::runtime::thread;
 
-/// How long a task may leave its shard waiting. It is below the default ACK delay, which every
-/// peer tolerates.
+/// How long a shard may wait for its driver task before the fallback thread steps in. This is below
+/// the default ACK delay, which every peer tolerates.
 const GRACE: Duration = Duration::from_millis(5);
 /// The epoll key of [`Fallback::wakeup`]. The keys of shards start at 1.
 const WAKEUP: u64 = 0;
@@ -258,7 +258,8 @@ impl Worker {
         };
         // A waker that panics must not stop the service of other shards.
         let served = catch_unwind(AssertUnwindSafe(|| (self.serve)(&shard)));
-        // If another thread runs the loop, the next event gets the grace period again.
+        // If another thread is running the loop, the shard no longer counts as stalled. At the next
+        // event, the task again gets `GRACE` to run.
         entry.has_missed_event &= served.unwrap_or(false);
         self.fallback.set_interest(key, &shard, EpollFlags::EPOLLIN);
     }

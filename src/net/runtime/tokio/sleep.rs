@@ -24,7 +24,8 @@ pub(crate) struct Sleep {
 }
 
 impl Sleep {
-    /// Returns `Ready` once `until` has passed. Outside a runtime, it does not wake the task then.
+    /// Returns `Ready` once `until` has passed. Outside a runtime, no wakeup is scheduled for that
+    /// time.
     pub(crate) fn poll(&mut self, until: Time, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if until <= clock::now() {
             self.timer = None;

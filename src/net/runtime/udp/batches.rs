@@ -1,4 +1,4 @@
-//! A pool of send buffers, so that their number follows the sending threads, not the connections.
+//! A pool of send buffers, so that one is needed per sending thread instead of per connection.
 
 use aqueduct_proto::wire::Batch;
 

@@ -4,12 +4,13 @@
 //! socket holds. On a short path all of that arrives at once, and congestion control cannot help:
 //! the minimum windows of a hundred senders already overflow a stock buffer.
 //!
-//! So once the kernel has dropped a datagram, senders with a backlog get credit round-robin. The
-//! credit that is granted and not yet used stays within a *pool* that fits the buffer. The limit is
-//! lifted when no sender has had to wait for some seconds.
+//! So once the kernel has dropped a datagram, senders with a backlog take turns to get *credit*:
+//! permission to send a number of bytes. The credit that is granted and not yet used stays within a
+//! *pool* that fits the buffer. This limit is lifted after some seconds in which no sender had to
+//! wait.
 //!
-//! Invariant: while a connection is queued, another one holds a grant with a deadline. The
-//! thread that flushes that connection calls [`SharedCredit::next`].
+//! Invariant: while a connection is queued for credit, another one holds a grant with a deadline.
+//! The thread that flushes the grant's holder calls [`SharedCredit::next`].
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -21,25 +22,26 @@ use aqueduct_proto::time::Time;
 
 use crate::runtime::sys::{AtomicBool, Mutex, lock};
 
-/// The bounds on a grant while other senders wait, which is otherwise half of the pool. A small
-/// grant costs too many wakeups, and one above the initial receive window would be unfair.
+/// While other senders wait, a grant is half of the pool, clamped to these bounds. A small grant
+/// costs too many wakeups, and one above the initial receive window would be unfair.
 const GRANT_MIN: u64 = 60 << 10;
 const GRANT_MAX: u64 = 256 << 10;
 /// The bytes that a sender without a backlog may always send. They are not charged to the pool.
 const ALLOWANCE: u64 = 32 << 10;
 /// How long a grant counts against the pool. A dead or slow sender delays others by at most this.
 const LEASE: Duration = Duration::from_millis(20);
-/// A sender with at least this RTT is exempt, because its data in flight is mostly in the network
-/// and not in the socket buffer.
+/// A sender with at least this RTT needs no credit, because its data in flight is mostly in the
+/// network and not in the socket buffer.
 const LOW_RTT: Duration = Inflow::NEAR_RTT;
-/// A busy machine can inflate a low RTT up to this. Such a path is measured again before it is
-/// exempted.
+/// A busy machine can inflate a low RTT up to this. So an RTT between [`LOW_RTT`] and this is
+/// measured again before its sender may send without credit.
 const DOUBTFUL_RTT: Duration = Duration::from_millis(30);
 /// The number of probes that measure a doubtful RTT. They are a [`LEASE`] apart.
 const RTT_PROBES: u8 = 8;
 /// The time without a drop or a waiting sender after which the limit is lifted.
 const LIFT_AFTER: Duration = Duration::from_secs(4);
-/// A larger pool would only lengthen the queue in the socket, until senders retransmit.
+/// The largest pool, in bytes. More would only lengthen the queue in the socket, until senders
+/// retransmit.
 const POOL_MAX: u64 = 2 << 20;
 
 /// The pool of one socket, and the connections `W` that wait for it.
@@ -133,7 +135,8 @@ impl Share {
 
 impl<W> SharedCredit<W> {
     pub(crate) fn new(receive_buffer: usize) -> Self {
-        // The kernel charges about 2,300 bytes for an Ethernet frame.
+        // The kernel charges about 2,300 bytes of buffer for a 1,500-byte Ethernet frame, so only
+        // about three fifths of the buffer holds payload.
         let payload = u64::try_from(receive_buffer / 5 * 3).unwrap_or(u64::MAX);
         SharedCredit {
             pool: payload.clamp(GRANT_MIN, POOL_MAX),
@@ -196,8 +199,8 @@ impl<W> SharedCredit<W> {
         };
         let is_short = left <= share.granted.max(GRANT_MIN) / 2 && share.limit < inflow.window_end;
         if !inflow.has_more {
-            // Short messages never wait. A sender with more data reports its backlog within this
-            // allowance.
+            // A sender without a backlog gets the allowance, so short messages never wait. If it
+            // has more to send, the packets within the allowance will report that.
             (share.limit, share.charged) = (inflow.received + ALLOWANCE, 0);
         } else if let Some(bytes) = reserved {
             share.grant(now, inflow, bytes);

@@ -6,8 +6,8 @@ use aqueduct_proto::wire::Transmit;
 
 use super::UdpIo;
 
-/// The most slices in one datagram, including the header. With more, they are short enough that
-/// copying is cheaper.
+/// The most slices in one datagram, including the header. If there are more, the slices are so
+/// short that copying them is cheaper.
 const SLICES_MAX: usize = 8;
 
 impl<W> UdpIo<W> {

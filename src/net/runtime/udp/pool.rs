@@ -1,6 +1,7 @@
 //! The open sockets of a shard, and the schedule for closing them.
 //!
-//! A socket never serves a second stream, because the network would take both for one flow.
+//! A stream's own socket is never reused for a later stream, because the network would treat both
+//! streams as one flow.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

@@ -14,10 +14,12 @@ use crate::runtime::sys::{Registry, lock};
 const REOPEN_PAUSE: Duration = Duration::from_millis(100);
 
 impl<W> UdpIo<W> {
-    /// Replaces a single stream's socket if this host now reaches the peer from another address.
+    /// Replaces this socket with a new one, if this host now reaches the peer from a different
+    /// local address. Returns true if the socket was replaced.
     ///
-    /// Returns true if it did. Otherwise the old socket stays, and works again if its address
-    /// returns. A pinned or shared socket is never replaced.
+    /// Otherwise the old socket stays, and works again if the host regains its address. A socket is
+    /// never replaced if streams can share it, or if the application chose its address, device or
+    /// TOS.
     pub(crate) fn reopen(&self, now: Time, registry: &Registry) -> bool {
         if !self.is_replaceable() || !self.may_reopen(now) {
             return false;
@@ -46,7 +48,9 @@ impl<W> UdpIo<W> {
         bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
     }
 
-    /// Whether this thread can open an equivalent socket.
+    /// Whether this thread may replace the socket. The socket must carry only one stream, have no
+    /// address, device or TOS that the application chose, and be in this thread's network
+    /// namespace.
     fn is_replaceable(&self) -> bool {
         self.single && !self.options.is_pinned && self.options.namespace.is_current()
     }

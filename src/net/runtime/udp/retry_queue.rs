@@ -16,8 +16,8 @@ use crate::runtime::sys::{AtomicBool, Mutex, lock};
 /// Retries without progress after which a batch is treated as lost. A virtual device whose other
 /// end drops packets returns the same error every time.
 const TRIES_MAX: u8 = 3;
-/// The most refusals in one round of retries. Each costs a copy of a batch, and the event loop has
-/// other work to do.
+/// A round of retries stops after the device queue has refused this many sends. Each refused send
+/// costs a copy of a batch, and the event loop has other work to do.
 const REFUSALS_MAX: usize = 8;
 
 /// The batches that wait for a device queue, at most one per connection.
@@ -91,9 +91,9 @@ impl<W> UdpIo<W> {
         self.retry_queue.any.store(true, Ordering::Release);
     }
 
-    /// Retries the queued packets, and returns the connections that may resume. If there are any,
-    /// the socket still counts as congested, so that it does not close before they send their final
-    /// packets.
+    /// Retries the queued packets, and returns the connections that may resume. If it returns any,
+    /// the socket counts as congested until the next retry. That keeps the socket open while they
+    /// send their final packets.
     pub(crate) fn retry(&self, now: Time) -> Vec<Arc<W>> {
         let (mut freed, mut refusals) = (Vec::new(), 0);
         let mut left = std::mem::take(&mut *lock(&self.retry_queue.entries));

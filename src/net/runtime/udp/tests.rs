@@ -187,8 +187,8 @@ fn concurrent_stall_keeps_write_interest() {
     );
 }
 
-/// The first error may come from an ICMP message. Only the second shows that the interface rejects
-/// the size.
+/// The first "too large" error may come from an ICMP message. Only a second one shows that the
+/// interface rejects the size.
 #[test]
 fn oversized_datagram_is_reported_after_second_failure() {
     use SendFailure::{Offload, TooLarge};
@@ -237,7 +237,7 @@ fn missing_route_is_reported_after_second_failure() {
     assert!(rig.is_silent());
     assert!(!rig.udp.is_stalled(), "nothing is queued");
 
-    // A missing route makes a batch fail like unsupported GSO, which must not disable GSO.
+    // A missing route gives a batch the same error as unsupported GSO does. GSO must stay enabled.
     lock(&rig.udp.faults).extend([Offload, NoRoute, NoRoute]);
     assert_eq!(rig.try_send(now, &[100, 100]), Sent::NoRoute { before: 0 });
     assert!(!rig.udp.is_paused(now, "127.0.0.1".parse().unwrap()));

@@ -40,8 +40,8 @@ impl ConnectionRef {
         if self.shard.is_inherited() {
             return Err(Blocked::Forked);
         }
-        // Declared before the guard so that it is dropped after it, because its drop locks
-        // connections.
+        // Dropping `waiting` locks connections. It is declared before the lock guard, so that it is
+        // dropped after the guard.
         let mut waiting: Option<Waiting> = None;
         let mut state = self.lock();
         let mut deadline = None;
@@ -121,8 +121,8 @@ impl Backlog {
         shard: Option<&Arc<Shard>>,
         limit: Limit,
     ) -> Result<(OwnedConnection, bool), Blocked> {
-        // Declared before the guard so that it is dropped after it, because its drop locks
-        // connections.
+        // Dropping `waiting` locks connections. It is declared before the lock guard, so that it is
+        // dropped after the guard.
         let mut waiting: Option<Waiting> = None;
         let mut state = self.lock();
         let limit = if state.nonblocking { Limit::Now } else { limit };

@@ -1,7 +1,7 @@
 //! Collects the wakeups of tasks, so that they can be delivered together.
 //!
-//! When a tokio task wakes a second task, the runtime also wakes an idle worker thread. That thread
-//! often runs the one task and sleeps again, which costs more than a small request does.
+//! When a tokio task wakes more than one task, the runtime also wakes an idle worker thread. That
+//! thread often runs a single task and sleeps again, which costs more than a small request does.
 
 use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

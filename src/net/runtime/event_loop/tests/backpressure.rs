@@ -26,7 +26,8 @@ impl Rig {
     }
 }
 
-/// Otherwise a connection that always has data would refill the socket and starve the others.
+/// If it resumed first, a connection that always has data would refill the socket and starve the
+/// others.
 #[test]
 fn connection_that_filled_the_socket_resumes_last() {
     let mut rig = Rig::new();
@@ -81,7 +82,8 @@ fn batch_is_dropped_after_repeated_enobufs() {
     write(&conn, 1_000);
     for tries in 1..=3 {
         assert!(rig.client.udp.has_queued_packets(), "after {tries} tries");
-        // The last retry also tries the datagrams individually, which takes a second fault.
+        // The last retry also sends the datagrams individually, so it consumes a second injected
+        // error.
         rig.client
             .udp
             .fail(vec![Congested; if tries < 3 { 1 } else { 2 }]);

@@ -4,7 +4,8 @@ use super::*;
 
 const BURST: u8 = 100;
 
-/// Freezes the client connection's clock by setting it an hour ahead, since it never decreases.
+/// Freezes the client connection's clock by setting it an hour ahead. It stays there, because a
+/// connection's time never decreases.
 fn frozen() -> (Rig, Time) {
     let rig = Rig::new();
     let later = clock::now() + Duration::from_secs(3_600);

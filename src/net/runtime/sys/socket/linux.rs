@@ -5,8 +5,9 @@
 //! * has no space for `SO_RXQ_OVFL` in its control buffer;
 //! * does not read the error queue;
 //! * passes the destination on every send, which costs a connected socket a route lookup;
-//! * probes the kernel's features with two IPv6 sockets each time. That costs ten times as much as
-//!   opening the socket, since the kernel patches its code for the first GRO socket of a family.
+//! * probes the kernel's features with two IPv6 sockets whenever a socket is opened. That costs ten
+//!   times as much as opening the socket, since the kernel patches its code for the first GRO
+//!   socket of a family.
 
 mod headers;
 mod marking;
@@ -43,7 +44,7 @@ use crate::runtime::sys::slabs::Slabs;
 /// A UDP socket.
 #[derive(Debug)]
 pub(crate) struct Socket {
-    /// Dropped first, so that the port is recorded before it is free.
+    /// Dropped first, so that the port's last use is recorded before another socket can bind it.
     _port: PortUse,
     pub(super) io: std::net::UdpSocket,
     v4: bool,
@@ -54,7 +55,8 @@ pub(crate) struct Socket {
     marking: Marking,
     /// The upper six bits of the TOS byte.
     dscp: u8,
-    /// Before Linux 4.18, a batch would be sent as one datagram without any error.
+    /// Whether the kernel supports GSO. Before Linux 4.18, it would send a batch as one datagram
+    /// without any error.
     pub(super) has_gso: bool,
 }
 
@@ -104,7 +106,8 @@ impl Socket {
     /// Takes over a socket that is bound to `options.bind`.
     pub(crate) fn adopt(io: std::net::UdpSocket, options: &SocketOptions) -> io::Result<Self> {
         adopt_plain(&io, options)?;
-        // ECN shares its byte with the application's DSCP, which every mark must preserve.
+        // The ECN bits share the TOS byte with the application's DSCP. Read the DSCP, so that
+        // setting the ECN bits can preserve it.
         let tos = match options.bind {
             SocketAddr::V4(_) => SockRef::from(&io).tos_v4(),
             SocketAddr::V6(_) => SockRef::from(&io).tclass_v6(),

@@ -63,8 +63,9 @@ pub(super) fn adopt_plain(socket: &std::net::UdpSocket, options: &SocketOptions)
         return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
     }
     socket.set_nonblocking(true)?;
-    // A privileged owner may have forced buffers above the system's limit, and any request would
-    // shrink them. So use a temporary socket to find out what size a request would yield.
+    // A privileged application may have forced the buffers above the system's limit, and then any
+    // request would shrink them. So use a temporary socket to find out what size a request would
+    // yield.
     let sample = new_nonblocking(Domain::for_address(options.bind))?;
     enlarge_buffers(&sample, options.buffer);
     if socket.recv_buffer_size()? < sample.recv_buffer_size()? {

@@ -22,7 +22,7 @@ use crate::runtime::sys::{Mutex, lock};
 /// A UDP socket.
 #[derive(Debug)]
 pub(crate) struct Socket {
-    /// Dropped first, so that the port is recorded before it is free.
+    /// Dropped first, so that the port's last use is recorded before another socket can bind it.
     _port: PortUse,
     io: mio::net::UdpSocket,
     /// `None` where the system lacks the options for ECN and local addresses, as Wine does.

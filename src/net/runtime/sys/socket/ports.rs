@@ -1,8 +1,8 @@
 //! Chooses ephemeral ports that the network does not associate with an earlier flow.
 //!
-//! A NAT or load balancer sees no end of a UDP flow. It keeps the mapping for minutes, and sends a
-//! new connection from the same port wherever the last one went. The kernel picks UDP ports at
-//! random, so it repeats one after about 200 sockets.
+//! A NAT or load balancer cannot see when a UDP flow ends. It keeps the mapping for minutes, and
+//! sends a new connection from the same port wherever the last one went. The kernel picks UDP ports
+//! at random, so it repeats one after about 200 sockets.
 //!
 //! Instead, each destination walks through the whole ephemeral range in an order of its own (as in
 //! RFC 6056 s3.3.4), and skips ports that were used lately. The tables have a fixed size and no
@@ -24,7 +24,8 @@ use crate::runtime::sys::{Namespace, clock};
 
 /// How long a NAT may remember a flow. RFC 4787 REQ-5 recommends five minutes.
 const MEMORY_SECONDS: u16 = 300;
-/// The most ports that are examined. If none of them is fresh, the least recently used is chosen.
+/// The most ports that are examined. If all were used within [`MEMORY_SECONDS`], the least recently
+/// used is chosen.
 const CANDIDATES_MAX: usize = 64;
 /// The most binds that may fail with `AddrInUse` before the choice is left to the system.
 const BINDS_MAX: usize = 64;
@@ -32,7 +33,7 @@ const BINDS_MAX: usize = 64;
 const RANGE_LIFE: Duration = Duration::from_millis(10);
 
 const PORTS: usize = 1 << 16;
-/// Slots for the flows of connected sockets.
+/// The size of the table that records when each pair of port and peer was last used.
 const FLOW_SLOTS: usize = 4 * PORTS;
 const CURSORS: usize = 4_096;
 
@@ -40,7 +41,8 @@ static HISTORY: History = History::new();
 static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 static RANGE: Mutex<Option<(Namespace, Time, Arc<PortRange>)>> = Mutex::new(None);
 
-/// Binds `socket` to the address in `options`, on the port that its peer has not seen for longest.
+/// Binds `socket` to the address in `options`, choosing a port that has not been used recently for
+/// its peer.
 ///
 /// Returns false, with the socket unbound, if the system has to choose.
 pub(crate) fn bind_fresh(socket: &socket2::Socket, options: &SocketOptions) -> bool {
@@ -127,7 +129,8 @@ impl History {
         self.by_any[usize::from(port)].store(now, Relaxed);
     }
 
-    /// Returns the seconds since `peer` may last have seen `port`, at most [`MEMORY_SECONDS`].
+    /// Returns how many seconds ago `port` may last have been used for `peer`, capped at
+    /// [`MEMORY_SECONDS`].
     fn age(&self, port: u16, peer: Option<usize>, now: u16) -> u16 {
         let age = |slot: &AtomicU16| match slot.load(Relaxed) {
             0 => MEMORY_SECONDS,
@@ -141,7 +144,8 @@ impl History {
         }
     }
 
-    /// Takes the next fresh port in the peer's permutation, or else the oldest of the next few.
+    /// Takes the next port in the peer's permutation that was not used recently. If the next
+    /// [`CANDIDATES_MAX`] all were, takes the least recently used of them.
     fn choose(&self, range: &PortRange, peer: Option<SocketAddr>, now: u16) -> Option<u16> {
         let peer = peer.map(hash);
         // Include the process ID, so that a forked child does not repeat its parent's order.
@@ -214,7 +218,8 @@ impl PortRange {
         u32::from(self.ports.end() - self.ports.start()) + 1
     }
 
-    /// Excludes reserved ports, and ports used in reflection attacks, whose SYNs servers ignore.
+    /// Whether `port` may be chosen. Reserved ports may not. Nor may ports used in reflection
+    /// attacks, because servers ignore SYNs from them.
     fn allows(&self, port: u16) -> bool {
         !is_reflector(port) && !self.reserved.iter().any(|span| span.contains(&port))
     }

@@ -20,10 +20,10 @@ pub(super) struct Marking {
 }
 
 impl Marking {
-    /// Returns the socket's default bits. Hold the guard while sending a message that needs
-    /// `wanted`.
+    /// Returns the socket's default ECN bits. `wanted` is the bits that the next message needs.
+    /// Hold the guard while sending that message.
     ///
-    /// To change the default to `wanted`, it calls `set`, which returns whether that succeeded.
+    /// If the default should change to `wanted`, this calls `set`, which returns true on success.
     pub(super) fn hold(&self, wanted: u8, set: impl FnOnce() -> bool) -> RwLockReadGuard<'_, u8> {
         let mut mismatches = self.mismatches.load(Ordering::Relaxed);
         if mismatches == MISMATCHES_MAX {
