@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn queued_packets_delay_socket_close_one_second() {
+    fn queued_packets_postpone_close_for_one_second() {
         let mut rig = Rig::new();
         let udp = rig.open();
         udp.fill();

@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn later_wakeups_are_deferred_even_after_panic() {
+    fn collect_defers_later_wakeups_despite_panic() {
         let (counter, mut held) = (Arc::new(Counter::default()), Vec::new());
         let wake_three = || (0..3).for_each(|_| wake(counter.clone().into()));
         let woken = || counter.0.load(Ordering::Relaxed);
