@@ -1,6 +1,7 @@
 //! The open sockets of a shard, and the schedule for closing them.
 //!
-//! A socket never serves a second stream, because the network would take both for one flow.
+//! A stream's own socket is never reused for a later stream, because the network would treat both
+//! streams as one flow.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -209,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn queued_packets_delay_socket_close_one_second() {
+    fn queued_packets_postpone_close_for_one_second() {
         let mut rig = Rig::new();
         let udp = rig.open();
         udp.fill();

@@ -1,7 +1,7 @@
 //! Collects the wakeups of tasks, so that they can be delivered together.
 //!
-//! When a tokio task wakes a second task, the runtime also wakes an idle worker thread. That thread
-//! often runs the one task and sleeps again, which costs more than a small request does.
+//! When a tokio task wakes more than one task, the runtime also wakes an idle worker thread. That
+//! thread often runs a single task and sleeps again, which costs more than a small request does.
 
 use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn later_wakeups_are_deferred_even_after_panic() {
+    fn collect_defers_later_wakeups_despite_panic() {
         let (counter, mut held) = (Arc::new(Counter::default()), Vec::new());
         let wake_three = || (0..3).for_each(|_| wake(counter.clone().into()));
         let woken = || counter.0.load(Ordering::Relaxed);
