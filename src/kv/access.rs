@@ -20,7 +20,8 @@ pub struct Access {
     /// The key of each node, including this one. Only a peer with that key can vote and replicate
     /// under that ID. An ID may have several keys, for rotation.
     pub nodes: Vec<(u64, PeerKey)>,
-    /// The keys that may also change the membership and take backups, as the nodes' keys may.
+    /// The keys of administrators, who may also change the membership and take backups. The keys in
+    /// `nodes` have these rights too.
     pub admins: Vec<PeerKey>,
     /// The keys that may only read and watch.
     pub readers: Vec<PeerKey>,

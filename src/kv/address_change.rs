@@ -10,8 +10,8 @@ use super::shared::{Leader, NodeShared};
 
 const RETRY: Duration = Duration::from_millis(50);
 
-/// Proposes the new addresses while this node is the leader. Removes each local override once the
-/// membership has the same address, so that later changes take effect.
+/// Proposes the new addresses while this node is the leader. Once the membership has a node's new
+/// address, removes the local override for that node, so that later address changes take effect.
 pub(super) async fn run(shared: Arc<NodeShared>, mut moved: BTreeMap<u64, String>) {
     while !moved.is_empty() && !shared.has_stopped() {
         tokio::time::sleep(RETRY).await;

@@ -13,7 +13,7 @@ pub struct Versioned {
     pub create_rev: u64,
     /// The revision at which the key was last written.
     pub mod_rev: u64,
-    /// The lease whose end deletes the record.
+    /// The lease that the record is attached to. The record is deleted when that lease ends.
     pub lease: Option<u64>,
     /// The key is write-once and cannot be changed.
     #[doc(alias = "write_once")]
@@ -95,7 +95,7 @@ impl Answer {
     }
 }
 
-/// The bytes that each cached response counts in addition to the value that it carries.
+/// The fixed size in bytes that is charged for each cached response, in addition to its value.
 const RESULT_OVERHEAD: usize = 64;
 
 /// The result of one operation in a transaction.
@@ -195,7 +195,7 @@ pub enum Change {
         /// The TTL in milliseconds, or `None` if the lease ended.
         ttl_ms: Option<u64>,
     },
-    /// A session was opened, acknowledged responses or ended.
+    /// A session was opened or ended, or its client acknowledged responses.
     Session {
         /// The session ID.
         client: u128,

@@ -46,7 +46,7 @@ pub enum BackupError {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Backup {
-    /// The founding ID of the cluster that it was taken from, if that had one.
+    /// The founding ID of the cluster that the backup was taken from, if that cluster had one.
     pub founding_id: Option<u128>,
     /// The state.
     pub state: StateMachine,

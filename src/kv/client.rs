@@ -38,9 +38,9 @@ pub struct ClientConfig {
     pub cluster: u128,
     /// The total timeout of a call, including retries. Default 10 s.
     pub timeout: Duration,
-    /// The timeout of one attempt. Default 1 s. The first attempts of a read, which any node can
-    /// serve, get as little as a quarter of it. It doubles within a call whenever an attempt times
-    /// out.
+    /// The timeout of one attempt. Default 1 s. It doubles within a call whenever an attempt times
+    /// out. A read can be served by any node, so its first attempts are shorter, starting at a
+    /// quarter of this timeout.
     #[doc(alias = "attempt_timeout")]
     pub attempt: Duration,
     /// The node to try first for reads and watches. The default is the last known leader. Every
@@ -85,8 +85,8 @@ pub enum KvError {
     /// The state machine refused the command.
     #[error(transparent)]
     Refused(Refusal),
-    /// The prefix may have had events that no node still has. Read the current state and watch from
-    /// its revision.
+    /// Events under the watched prefix may have been discarded by every node. Read the current
+    /// state and watch from its revision.
     #[error("the requested events are no longer available; read again and watch from there")]
     Compacted,
     /// The lease was lost, along with everything attached to it.
@@ -452,8 +452,8 @@ impl ClientShared {
         self.seen.fetch_max(index, Ordering::Relaxed);
     }
 
-    /// Sends a request to the leader, with retries. Advances the session's token to the response's
-    /// log index, so that later sequential reads see at least the state that the response reflects.
+    /// Sends a request to the leader, with retries. Records the response's log index as seen by
+    /// this session, so that later sequential reads return a state that is at least as new.
     async fn write(&self, request: &Request) -> Result<Answer, KvError> {
         let pending = self
             .router

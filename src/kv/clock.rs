@@ -49,7 +49,7 @@ pub struct Renewal {
     term: u64,
 }
 
-/// The error of renewing something that has expired, or of renewing on a non-leader.
+/// The error when the lease or session to renew has expired, or this node is not the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the lease or session has expired, or this node is not the leader")]
 pub struct NotHeld;
@@ -169,8 +169,8 @@ impl LeaseClock {
         Ok(ttl)
     }
 
-    /// Returns the next expiry command to propose. One that is not applied is returned again after
-    /// 1 s.
+    /// Returns the next expiry command to propose. If a command has not been applied after 1 s, it
+    /// is returned again.
     pub fn poll_expired(&mut self, now: Time) -> Option<Cmd> {
         let term = self.term?;
         let (at, id) = self.due.first().copied()?;

@@ -46,7 +46,7 @@ pub enum Cmd {
         key: Bytes,
         /// The new value.
         value: Bytes,
-        /// The lease whose end deletes the record.
+        /// The lease to attach the record to. The record is deleted when that lease ends.
         lease: Option<u64>,
     },
     /// Deletes a record if it exists.
@@ -62,7 +62,7 @@ pub enum Cmd {
         expect: Expect,
         /// What to write; `None` deletes.
         value: Option<Bytes>,
-        /// The lease whose end deletes the record.
+        /// The lease to attach the record to. The record is deleted when that lease ends.
         lease: Option<u64>,
     },
     /// Creates a key that can never be changed or deleted.
@@ -83,8 +83,8 @@ pub enum Cmd {
     LeaseRevoke {
         /// The lease ID.
         id: u64,
-        /// For an expiry, the term of the leader that observed it; the command has no effect in
-        /// another term. `None` for a revocation by the holder.
+        /// `None` if the holder revokes the lease. For an expiry, this is the term of the leader
+        /// that observed the expiry, and the command has no effect in any other term.
         term: Option<u64>,
     },
     /// Opens a session. It has no effect on a session that is already open.
@@ -97,7 +97,7 @@ pub enum Cmd {
         /// The session ID.
         client: u128,
     },
-    /// Expires a silent session. It has no effect in another term.
+    /// Expires an inactive session. It has no effect if it is appended in a term other than `term`.
     SessionExpire {
         /// The session ID.
         client: u128,
@@ -121,8 +121,9 @@ impl Cmd {
 
 /// Detects conflicts between commands that are batched into one log entry.
 ///
-/// Such commands share a revision. Revisions identify record versions, leases and lock holders, so
-/// no two commands of a batch may touch the same key or both involve leases.
+/// Such commands share a revision. Revisions identify record versions, leases and lock holders.
+/// Therefore no two commands of a batch may touch the same key, and at most one may involve a
+/// lease.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ConflictSet {
     keys: BTreeSet<Bytes>,
@@ -255,7 +256,7 @@ pub enum Op {
         key: Bytes,
         /// The new value.
         value: Bytes,
-        /// The lease whose end deletes the record.
+        /// The lease to attach the record to. The record is deleted when that lease ends.
         lease: Option<u64>,
     },
     /// Deletes a record if it exists.

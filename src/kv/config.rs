@@ -29,11 +29,12 @@ pub struct NodeConfig {
     pub limits: Limits,
     /// The number of log entries between snapshots. Default 10,000.
     pub snapshot_after: u64,
-    /// The bytes of log entries after which a snapshot is taken sooner. A larger state raises this
-    /// to its own size. Default 16 MiB.
+    /// A snapshot is also taken once this many bytes of entries have been logged since the last
+    /// one. If the state is larger than this, the state's size is the threshold. Default 16 MiB.
     pub snapshot_after_bytes: u64,
-    /// New addresses of members, for when too many have moved to change them online. The node uses
-    /// them at once, and stores them in the membership when it is the leader. Empty by default.
+    /// New addresses of members. Use it if so many members have moved that no majority is reachable
+    /// to commit the change. The node uses the addresses at once, and stores them in the membership
+    /// when it is the leader. Empty by default.
     #[doc(alias = "address_overrides")]
     pub moved: BTreeMap<u64, String>,
     /// The roles of peer keys. A secure endpoint requires at least the nodes' keys, and a plaintext

@@ -207,7 +207,8 @@ impl Disk {
         Ok(state)
     }
 
-    /// Records the directory ID. Returns false if another is recorded and may not be replaced.
+    /// Records the data directory's ID. Returns false if a different ID is already recorded and
+    /// `may_replace` is false.
     pub(super) fn bind(&self, directory: u128, may_replace: bool) -> Result<bool, StoreError> {
         match self
             .meta(DIRECTORY)?
@@ -219,7 +220,8 @@ impl Disk {
         }
     }
 
-    /// Returns the summary of changes, if the stored one ends at this revision.
+    /// Returns the stored summary of when keys last changed, if that summary ends at revision
+    /// `rev`.
     pub(super) fn summary(&self, rev: u64) -> Result<Option<Summary>, StoreError> {
         let stored = self.meta(SUMMARY)?.map(|it| decode::<(u64, Summary)>(&it));
         Ok(stored.transpose()?.filter(|it| it.0 == rev).map(|it| it.1))
@@ -480,7 +482,8 @@ fn save_changes(transaction: &WriteTransaction, changes: &[Change]) -> Result<()
                     None => leases.remove(id)?,
                 };
             }
-            // Remove all cached responses. Those that remain follow as separate changes.
+            // Remove all of the session's cached responses. The unacknowledged ones are inserted
+            // again by the `Change::Result` items that follow.
             Change::Session { client, ack_below } => {
                 match ack_below {
                     Some(ack_below) => sessions.insert(client, ack_below)?,

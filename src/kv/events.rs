@@ -41,8 +41,8 @@ pub enum Watched {
         /// The revision to continue from.
         upto: u64,
     },
-    /// The prefix may have had events that the node no longer has. Read the current state and watch
-    /// from its revision.
+    /// The node may have discarded events under the watched prefix. Read the current state and
+    /// watch from its revision.
     Compacted,
 }
 
@@ -51,7 +51,7 @@ pub enum Watched {
 pub(super) struct EventLog {
     events: VecDeque<Event>,
     bytes: usize,
-    /// Changes up to this revision are only in the summary.
+    /// The events up to this revision have been discarded. Only the [`Summary`] still covers them.
     compacted_rev: u64,
     summary: Summary,
     /// The number and size of the events since all watchers were last woken.
@@ -80,8 +80,10 @@ impl EventLog {
         self.summary
     }
 
-    /// Returns true each time that half the log's capacity has been filled with new events. Waiting
-    /// watchers should then advance their revision, so that they need not rely on the summary.
+    /// Returns true each time that new events have filled half the log's capacity. The caller
+    /// should then wake all waiting watchers, so that they advance their revisions before the log
+    /// discards the events at those revisions. Otherwise they would have to rely on the less
+    /// precise summary.
     pub(super) fn take_turnover(&mut self) -> bool {
         let is_due = self.turnover.0 >= EVENTS_MAX / 2 || self.turnover.1 >= BYTES_MAX / 2;
         if is_due {
@@ -203,7 +205,7 @@ impl Watcher {
 impl Drop for Watcher {
     fn drop(&mut self) {
         let mut waiting = self.watchers.lock();
-        // Two references are the map's and this one, so no other watch uses the prefix.
+        // If only the map and this watcher hold references, no other watch uses the prefix.
         if Arc::strong_count(&self.notify) == 2 {
             waiting.remove(&self.prefix);
         }

@@ -1,14 +1,15 @@
 //! Fencing tokens, which protect a resource from stale lock holders.
 //!
-//! A paused holder does not notice that its lease has expired. Each holder therefore has an
-//! increasing token, and the resource rejects tokens below the highest that it has seen.
+//! A paused holder does not notice that its lease has expired. Each new holder therefore gets a
+//! higher token, and the resource rejects tokens below the highest that it has seen.
 //!
 //! ```text
 //!   A: token 33 ----- paused -------------------> write(33)  refused
 //!   B:                      token 34 -> write(34) taken
 //! ```
 
-/// The highest token that a resource has seen. Store it with the resource, and as durably.
+/// The highest token that a resource has seen. Store it with the resource, and as durably as the
+/// resource's own data.
 ///
 /// ```
 /// # mod aqueduct { pub use aqueduct_kv as kv; }

@@ -6,8 +6,9 @@ use aqueduct_proto::time::Time;
 
 /// A holder's conservative view of its lease.
 ///
-/// It counts 90% of the TTL from when the request was *sent*, so it expires before the leader's
-/// deadline if each clock drifts by at most 5%.
+/// The holder considers the lease valid for 90% of the TTL, counted from when it *sent* the
+/// request. The view therefore expires before the leader's deadline, provided that each clock
+/// drifts by at most 5%.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_kv as kv, aqueduct_proto::*}; }

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::answer::Refusal;
 use super::command::{Cmd, Op, Txn};
 
-/// The bytes that each record counts in addition to its key and value, so that the number of tiny
-/// records is bounded too.
+/// The fixed size in bytes that is charged for each record, in addition to its key and value. It
+/// bounds the number of tiny records.
 pub(super) const RECORD_OVERHEAD: usize = 64;
 
 /// Limits on requests and stored data, with their defaults.
@@ -42,7 +42,8 @@ pub struct Limits {
     /// The maximum number of sessions. Default 4,096.
     pub sessions: usize,
     /// The number of unacknowledged responses per session at which further commands are refused.
-    /// The session ends at twice this number. Default 256.
+    /// The refusals are cached as responses too, and the session is closed once it has twice this
+    /// number. Default 256.
     pub session_results: usize,
     /// The bytes of unacknowledged responses per session at which further commands are refused.
     /// Default 1 MiB.

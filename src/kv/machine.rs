@@ -53,8 +53,9 @@ openraft::declare_raft_types!(
 
 /// A node's state machine for openraft, held in memory and persisted with redb. Clones share it.
 ///
-/// After a crash, the state is that of the last complete snapshot or later, and openraft replays
-/// the log from there. A corrupt snapshot never changes the state; its sender builds a new one.
+/// After a crash, the state is at least as new as the last complete snapshot, and openraft replays
+/// the log from there. Receiving a corrupt snapshot never changes the state, and the sending node
+/// builds a new snapshot.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_kv as kv, aqueduct_raft as raft}; }
@@ -175,8 +176,9 @@ impl KvStore {
         self.shared.current().leases.renew(now, renewal).is_ok()
     }
 
-    /// Returns whether retrying a failed renewal may succeed: the lease or session exists, and
-    /// either this node tracks no deadlines or its deadline has not passed.
+    /// Returns whether retrying a failed renewal may succeed. That requires that the lease or
+    /// session still exists. If this node is tracking deadlines as the leader, the deadline must
+    /// also not have passed.
     pub(super) fn may_renew(&self, id: ExpiryId) -> bool {
         let current = self.shared.current();
         let exists = match id {
@@ -242,7 +244,8 @@ impl Shared {
         Ok(answers)
     }
 
-    /// Replaces the state with that of a received snapshot, which must already be published.
+    /// Replaces the state with that of a received snapshot. The snapshot's file must already be
+    /// stored as the current snapshot.
     fn install(&self, state: StateMachine) -> Result<(), StoreError> {
         let engine = Engine::read(state.engine())?;
         let disk = self.disk();

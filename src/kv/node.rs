@@ -28,8 +28,8 @@ use super::{address_change, directory, partition, purge};
 const INITIALIZE_WAIT: Duration = Duration::from_secs(1);
 /// How long `shutdown` waits for the last tasks to release the files.
 const CLOSE_WAIT: Duration = Duration::from_secs(5);
-/// The connection limit: one per session at the default limit, as many again for clients without a
-/// session, and those of other nodes.
+/// The connection limit. It allows 4,096 clients with a session (the default session limit), 4,096
+/// clients without one, and 1,024 connections from other nodes.
 const CONNECTIONS_MAX: usize = 8_192 + 1_024;
 
 /// How long to wait for proposed expiries to be applied before checking the deadlines again.
@@ -331,8 +331,8 @@ async fn expire_leases(shared: Arc<NodeShared>) {
             let expiry = Request::without_session(cmd);
             expiries.push(shared.proposer.submit(expiry).await);
         }
-        // An expiry that is not applied in time is proposed again. It has no effect under a new
-        // leader.
+        // Ignore a timeout, because an expiry that is not applied in time is proposed again. An
+        // expiry that is appended under a new leader has no effect.
         let _ = tokio::time::timeout(EXPIRY_PROPOSAL_TIMEOUT, async {
             for expiry in expiries {
                 let _ = expiry.await;

@@ -17,11 +17,11 @@ use super::protocol::{Outcome, WriteOutcome, Written};
 use openraft::BasicNode;
 use openraft::error::ChangeMembershipError;
 
-/// The longest that one entry delays the next.
+/// How long to wait for an entry to complete before proposing the next entry anyway.
 ///
-/// openraft alternates between disk writes and replication responses, so two concurrent entries
-/// each take as long as both together. The limit keeps an entry that cannot commit without a
-/// majority from blocking the queue forever.
+/// Entries are normally proposed one at a time. openraft alternates between disk writes and
+/// replication responses, so two concurrent entries would each take as long as both together. The
+/// limit keeps an entry that cannot commit without a majority from blocking the queue forever.
 const ENTRY_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The capacity of the command queue. Further callers wait for space.
 const QUEUE_CAPACITY: usize = 1_024;

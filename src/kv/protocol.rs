@@ -23,14 +23,14 @@ pub(super) const WATCH: u16 = 0x0204;
 pub(super) const STATUS: u16 = 0x0205;
 /// Takes a [`Members`] change, and returns an empty [`Outcome`].
 pub(super) const MEMBERS: u16 = 0x0206;
-/// Takes an optional address to exclude. Returns an [`Outcome`] of the leader's address, as soon as
-/// a leader at another address is known.
+/// Takes an optional address to exclude. Waits until a leader at any other address is known, and
+/// returns an [`Outcome`] of that leader's address.
 pub(super) const LEADER: u16 = 0x0207;
 /// Returns an [`Outcome`] of [`NodeReport`].
 pub(super) const REPORT: u16 = 0x0208;
 /// Takes a [`Consistency`], and streams the bytes of a backup file.
 pub(super) const BACKUP: u16 = 0x0209;
-/// The status code with which a node refuses a backup to a caller that is no administrator.
+/// The status code for refusing a backup because the caller is not an administrator.
 pub(super) const NOT_ADMINISTRATOR: u16 = 257;
 
 /// The maximum request size in bytes, which fits the largest transaction with its comparisons.
@@ -63,8 +63,8 @@ pub(super) enum Outcome<T> {
 /// The result of a command.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Written {
-    /// The index of the log entry that produced the response. A node that has applied it is at
-    /// least as current as the client.
+    /// The index of the log entry that produced the response. A node that has applied this entry
+    /// has a state at least as new as what the client has seen.
     pub(super) index: u64,
     pub(super) answer: Answer,
 }

@@ -2,8 +2,9 @@
 //! size of the state.
 //!
 //! A follower that receives a snapshot needs all entries after it, however long the transfer takes.
-//! Otherwise it would need the next snapshot at once. So, within limits, no entry that a reachable
-//! follower lacks is purged. An unreachable follower gets a snapshot when it returns.
+//! If those entries were purged, the follower would need another snapshot at once. Entries that a
+//! reachable follower lacks are therefore kept, up to a limit. An unreachable follower gets a
+//! snapshot when it returns.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,14 +13,16 @@ use openraft::{LogId, LogIdOptionExt};
 
 use super::shared::NodeShared;
 
-/// The most log that is kept for a slow follower, in snapshot intervals.
+/// The most entries that are kept for a slow follower, as a multiple of the number of entries
+/// between two snapshots.
 const SNAPSHOTS_MAX: u64 = 64;
-/// The most log that is kept for a slow follower, in bytes. A large state raises this limit,
-/// because its transfer takes longer.
+/// The most bytes of entries that are kept for a slow follower. A large state raises this limit,
+/// because its snapshot takes longer to transfer.
 const FOLLOWER_BYTES: u64 = 128 << 20;
-/// The bytes of log that are kept before a snapshot, for a follower that misses a few entries.
+/// The bytes of entries that are kept even though the snapshot covers them, so that a follower that
+/// misses a few entries needs no snapshot.
 const KEPT_BYTES: u64 = 4 << 20;
-/// A follower that has been silent for longer is unreachable.
+/// A follower counts as unreachable if nothing has arrived from it for this long.
 const SILENCE: Duration = Duration::from_secs(5);
 const INTERVAL: Duration = Duration::from_millis(100);
 
@@ -28,7 +31,8 @@ pub(super) async fn run(shared: Arc<NodeShared>, every: u64, snapshot_after_byte
     let (log, metrics) = (&shared.log, shared.raft.data_metrics());
     // The largest that the state has been since the last snapshot.
     let mut peak = 0;
-    // The peak before this start is unknown, so the snapshot's size serves as an estimate.
+    // The state's peak size before the node started is unknown, so estimate it from the snapshot's
+    // size.
     let mut inherited = shared.store.snapshot_bytes();
     let mut snapshot_before = metrics.borrow().snapshot;
     while !shared.has_stopped() {
@@ -72,9 +76,11 @@ pub(super) fn is_reachable(shared: &NodeShared, id: u64) -> bool {
     !health.is_refused && heard.into_iter().flatten().any(|since| since < SILENCE)
 }
 
-/// Returns the last entry to purge. `behind` is the last index of the slowest reachable follower.
-/// The byte limits call for purging up to `usual`, and up to `least` even if that follower still
-/// needs the entries.
+/// Returns the index of the last entry to purge.
+///
+/// Normally the log is purged up to `usual`, but not beyond `behind`, the last index of the slowest
+/// reachable follower. Entries up to `least` are purged even if that follower still needs them. The
+/// caller derives `usual` and `least` from the byte limits.
 fn upto(snapshot: u64, every: u64, behind: Option<u64>, [usual, least]: [u64; 2]) -> Option<u64> {
     let usual = usual.max(snapshot.saturating_sub(every));
     let least = least.max(snapshot.saturating_sub(every.saturating_mul(SNAPSHOTS_MAX)));

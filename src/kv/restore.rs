@@ -23,7 +23,7 @@ use super::state::{Position, StateMachine};
 const SAVED: &str = "recovery.backup";
 /// The year 2020, in microseconds since the Unix epoch.
 const CLOCK_MIN: u64 = 1_577_836_800_000_000;
-/// The distance between the old and the new revision if the clock is wrong.
+/// How far to advance the revision if the system clock is wrong and cannot supply the new revision.
 const REVISION_GAP: u64 = 1 << 40;
 
 /// An error from [`restore`] or [`recover`].
@@ -246,14 +246,15 @@ async fn install(
     })
 }
 
-/// Returns a position beyond any that a cluster can have reached since `source`.
+/// Returns a log position beyond any that a cluster can have reached since the position `source`.
 ///
-/// No cluster writes an entry per microsecond, so this also holds when the same backup is restored
-/// again later. The result stays below 2^53, which JSON readers represent exactly.
+/// The new index is the Unix time in microseconds. No cluster writes an entry per microsecond, so
+/// the index is high enough even if the same backup is restored again later. It stays below 2^53,
+/// so JSON readers represent it exactly.
 fn successor(source: Position) -> Option<Position> {
     let now = system_clock::wall().unwrap_or_default().as_micros();
     let now = u64::try_from(now).ok()?;
-    // A clock that is behind the source, or was never set, is wrong.
+    // The clock is wrong if its reading is below the source's index or before the year 2020.
     let index = if now > source.index.max(CLOCK_MIN) {
         now
     } else {

@@ -180,7 +180,8 @@ impl KvService {
     }
 }
 
-/// Completes a renewal after a majority has confirmed that this node was the leader when it began.
+/// Completes a renewal. Call it after a majority has confirmed that this node was the leader when
+/// the renewal began.
 fn finish_renewal(
     store: &KvStore,
     id: ExpiryId,
@@ -188,8 +189,8 @@ fn finish_renewal(
 ) -> Outcome<bool> {
     match renewal {
         Ok(renewal) if store.renew(renewal) => Outcome::Done(true),
-        // The grant was applied only meanwhile, or leadership has just changed. The client should
-        // retry.
+        // The lease or session was created only after the renewal began, or leadership has just
+        // changed. The client should retry.
         _ if store.may_renew(id) => Outcome::NotLeader(None),
         _ => Outcome::Done(false),
     }
@@ -230,7 +231,8 @@ mod tests {
     use crate::limits::Limits;
     use aqueduct_raft::PeerIdentity;
 
-    /// A refusal would make the client report a lock as lost while its lease is still valid.
+    /// If the node refused the renewal instead, the client would report a lock as lost while its
+    /// lease is still valid.
     #[tokio::test]
     async fn renewal_is_retried_after_leadership_loss() {
         let directory = tempfile::tempdir().expect("a temporary directory");

@@ -22,7 +22,8 @@ pub(super) struct NodeShared {
     pub(super) net: RaftNet<KvTypes>,
     pub(super) reads: ReadBatcher<KvTypes>,
     pub(super) proposer: Proposer,
-    /// True while the node is partitioned, so that the cluster may commit entries that it misses.
+    /// True while the node is partitioned. The cluster may then commit entries that this node
+    /// misses.
     pub(super) is_partitioned: watch::Receiver<bool>,
     /// Held exclusively during a leadership transfer, so that the successor can catch up.
     pub(super) writes: RwLock<()>,

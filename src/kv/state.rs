@@ -88,7 +88,8 @@ impl StateMachine {
 
     /// Applies the commands of one entry in order.
     ///
-    /// They share a revision, so no two may touch the same key or both involve leases.
+    /// The commands share a revision, so no two may touch the same key, and at most one may involve
+    /// a lease.
     ///
     /// # Panics
     /// As [`apply`](Self::apply).

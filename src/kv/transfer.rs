@@ -1,9 +1,10 @@
 //! [`SnapshotFile`], a snapshot that is being sent to or received from another node.
 //!
-//! openraft purges the log as soon as it learns of a snapshot, and installs the snapshot later. So
-//! a received file must be verified and durable before then. Closing the file (`shutdown`) does
-//! that, and [`RaftService`](aqueduct_raft::RaftService) closes it first. A node that crashes in
-//! between restarts from the snapshot, and one that receives a corrupt snapshot loses nothing.
+//! openraft purges the log as soon as it learns of a snapshot, and installs the snapshot later. A
+//! received file must therefore be verified and durable before openraft learns of it. Closing the
+//! file (`shutdown`) does both, and [`RaftService`](aqueduct_raft::RaftService) closes the file
+//! before passing it to openraft. A node that crashes between the purge and the installation
+//! restarts from the snapshot. A node that receives a corrupt snapshot loses nothing.
 
 use std::fmt;
 use std::fs::File;
@@ -36,7 +37,7 @@ enum Stage {
     Receiving(Option<TempFile>),
     /// The received file is being verified and published.
     Verifying(JoinHandle<Result<StateMachine, StoreError>>),
-    /// The file is durable and published, and contains this state.
+    /// The file is durably stored as the node's current snapshot, and contains this state.
     Published(Box<StateMachine>),
 }
 
@@ -218,8 +219,8 @@ pub(super) fn is_intact(file: &mut File) -> io::Result<bool> {
 struct Checksum {
     /// The file's length in bytes.
     len: u64,
-    /// The bytes that remain before the trailing checksum. `None` after a seek elsewhere than to
-    /// the start, which prevents verification.
+    /// The bytes that remain before the trailing checksum. It is `None` after a seek to any
+    /// position but the start, because the checksum can then not be verified.
     left: Option<u64>,
     crc: u32,
     stored: Vec<u8>,

@@ -8,7 +8,7 @@ use crate::history::{EncodedId, Owner};
 use crate::ledger::Ledger;
 use crate::refusal::RefusalCause;
 
-/// The description of its own data that a node sends in an IDENTIFY request or response.
+/// What a node reports about its own data in an IDENTIFY request or response.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct IdentityRecord {
     pub(crate) name: EncodedId,
@@ -29,8 +29,8 @@ pub(crate) enum Activity {
 }
 
 impl IdentityRecord {
-    /// Returns whether the node belongs to a cluster. Until it does, its records of peers are
-    /// provisional.
+    /// Returns whether the node belongs to a cluster. Until the node belongs to one, its records of
+    /// its peers are provisional.
     pub(crate) fn is_established(&self) -> bool {
         self.has_data || self.ledger.founding.is_some() || self.ledger.predecessor.is_some()
     }
@@ -54,9 +54,9 @@ impl IdentityRecord {
         founding.is_none_or(|founding| self.started_at < founding.at)
     }
 
-    /// Returns whether the peer's ID has been readmitted, but no member has contacted this peer
-    /// since. The removed node may still be connecting, so only the node that a member reaches at
-    /// the configured address may take the ID.
+    /// Returns whether this peer may not use its readmitted node ID yet, because no member has
+    /// contacted the peer since the readmission. The removed node may still be connecting under
+    /// that ID, so only the node that a member reaches at the configured address may take it.
     pub(crate) fn withholds_readmitted_id(&self, peer: &IdentityRecord) -> bool {
         let record = self.ledger.peers.get(&peer.name);
         record.is_some_and(|it| {
@@ -89,8 +89,8 @@ pub(crate) fn decide(me: &IdentityRecord, peer: &IdentityRecord) -> Decision {
     }
 }
 
-/// Compares a node's data directory with the record that `witness` has of it, and returns the
-/// mismatch, if any.
+/// Compares `node`'s data directory with what `witness` has recorded about that directory, and
+/// returns the mismatch, if any.
 fn data_mismatch(node: &IdentityRecord, witness: &IdentityRecord) -> Option<RefusalCause> {
     let own = &node.ledger;
     let record = witness.ledger.peers.get(&node.name);
@@ -112,8 +112,9 @@ fn data_mismatch(node: &IdentityRecord, witness: &IdentityRecord) -> Option<Refu
 
 /// Returns whether the nodes belong to clusters that were created separately.
 ///
-/// A cluster briefly has two founding IDs if its first leader fails before announcing one. The
-/// nodes then have a record of at least one common directory, because their quorums overlap.
+/// Different founding IDs do not prove that. One cluster briefly has two IDs if its first leader
+/// fails before announcing the ID that it chose. In that case the two leaders' quorums overlap, so
+/// both nodes have a record of at least one common data directory.
 fn are_foreign(a: &IdentityRecord, b: &IdentityRecord, has_fault: bool) -> bool {
     if !a.is_established() || !b.is_established() {
         return false;
@@ -149,7 +150,8 @@ fn reason_to_stop(node: &IdentityRecord, rival: &IdentityRecord) -> Option<Refus
     }
     if let Some((mine, other)) = own.predecessor.zip(theirs.predecessor) {
         let is_later = match &theirs.founding {
-            // A node that is left over from an earlier restore does not count.
+            // Ignore a rival that is left over from an earlier restore: it has no leader, and its
+            // cluster was founded before this node was restored.
             Some(founding) => rival.activity != Activity::Leaderless || founding.at > mine.at,
             None => other.at < mine.at,
         };
@@ -189,7 +191,8 @@ pub(crate) fn merge_peer_ledger(me: &mut IdentityRecord, peer: &IdentityRecord) 
         ledger.founding = foundings.into_iter().flatten().min();
         ledger.predecessor = ledger.predecessor.or(theirs.predecessor);
     }
-    // The peer adopts our `readmitted_at` value for it when it receives our identity record.
+    // Keep the higher `readmitted_at`. If ours is higher, the peer adopts it when it receives our
+    // identity record.
     let mut record = theirs.own_record();
     let known = ledger.peers.get(&peer.name);
     record.readmitted_at = known

@@ -1,9 +1,10 @@
 //! [`elections`]: an election timer with staggered slots and pre-vote.
 //!
 //! openraft 0.9 has no pre-vote (Ongaro's thesis, section 9.6), so a node that returns from a
-//! partition deposes a healthy leader. It also draws each node's random timeout only once, so two
-//! nodes can split the vote repeatedly, and it adds that timeout to the leader lease. Here, the
-//! first voter sends its pre-vote as soon as the lease expires:
+//! partition deposes a healthy leader. openraft also draws each node's random timeout only once, so
+//! two nodes can split the vote repeatedly. Finally, it waits for that timeout on top of the leader
+//! lease. This timer instead gives each voter its own start time, called a slot. The voter with the
+//! first slot sends its pre-vote as soon as the lease expires:
 //!
 //! ```text
 //!   last heartbeat | lease: election_max | slot: 0, 1, 2, ... half heartbeats | pre-vote | vote
@@ -44,7 +45,7 @@ pub trait PreVoteTransport<C: RaftTypeConfig>: Clone + Send + Sync + 'static {
         Duration::ZERO
     }
 
-    /// Registers the Raft instance that receives late votes.
+    /// Registers the Raft instance to notify of votes that arrive after openraft's timeout.
     #[doc(hidden)]
     fn attach(&self, _raft: &Arc<Raft<C>>) {}
 }
@@ -53,7 +54,8 @@ pub trait PreVoteTransport<C: RaftTypeConfig>: Clone + Send + Sync + 'static {
 ///
 /// The vote is granted if the candidate's log is up to date, and this node has heard no leader for
 /// `election_timeout_max` and no candidate for `election_timeout_min`. A leader with a quorum
-/// refuses. So does a node in its own election slot, unless the candidate's slot is earlier.
+/// refuses. A node that is about to campaign itself also refuses, unless the candidate comes
+/// earlier in the election order.
 ///
 /// # Errors
 /// If Raft has stopped.
@@ -78,8 +80,8 @@ pub(crate) async fn handle_pre_vote<C: RaftTypeConfig>(
     Ok(VoteResponse::new(&view.vote, view.last_log, grants))
 }
 
-/// Returns the time since a leader or candidate was heard or, on a leader, since a quorum
-/// responded.
+/// Returns the time since this node last heard from a leader or candidate. On a leader, returns the
+/// time since a quorum last responded.
 ///
 /// # Errors
 /// If Raft has stopped.
@@ -128,8 +130,9 @@ pub async fn elections<C: RaftTypeConfig>(
         let left = view.slot_start().saturating_sub(view.quiet_for());
         if !left.is_zero() || !view.may_campaign() {
             pre_vote_backoff.reset();
-            // Sleep for at least one slot, so that a node that cannot campaign does not spin, and
-            // for at most one lease, because the extension may end during the wait.
+            // Sleep for at least one slot, so that a node that cannot campaign does not spin. Sleep
+            // for at most one lease, because extended timeouts may return to normal during the
+            // wait.
             sleep(left.min(timeouts.lease).max(timeouts.slot)).await;
         } else if !wins_pre_vote(&view, &transport).await {
             let soon = timeouts.slot / 2;
@@ -152,8 +155,8 @@ pub async fn elections<C: RaftTypeConfig>(
     }
 }
 
-/// Returns whether no leader or candidate appeared during the pre-vote. Campaigning would depose
-/// such a node.
+/// Returns true if no leader or candidate appeared during the pre-vote. If one did, campaigning now
+/// would depose it.
 async fn is_still_due<C: RaftTypeConfig>(raft: &Raft<C>, then: &View<C>) -> bool {
     let now = View::of(raft).await;
     now.is_ok_and(|now| now.is_quiet_since(then))

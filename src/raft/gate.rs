@@ -1,4 +1,5 @@
-//! [`Gate`]: keeps a node's ledger in its log, and tracks which peers are admitted.
+//! [`Gate`]: tracks which peers may exchange Raft messages with this node. It also stores the
+//! node's ledger (its records of its own and its peers' data directories) in the log file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -33,9 +34,11 @@ struct State {
     identity: IdentityRecord,
     /// The ledger as it is on disk, if it has been written since the node started.
     saved: Option<Ledger>,
-    /// The HELLO incarnation and the run nonce of each admitted peer.
+    /// For each admitted peer, two random numbers that identify its process: the incarnation from
+    /// its HELLO, and the nonce of the latest start in its ledger.
     admitted: BTreeMap<EncodedId, (u64, u64)>,
-    /// The incarnation of each peer that keeps no ledger for this Raft group.
+    /// The peers that are admitted without a check, because they keep no ledger for this Raft
+    /// group. The value is the incarnation (random startup number) from the peer's HELLO.
     exempt: BTreeMap<EncodedId, u64>,
 }
 
@@ -147,7 +150,8 @@ impl Gate {
             decision = decide(identity, theirs);
             match decision {
                 Decision::Admit => merge_peer_ledger(identity, theirs),
-                // Persist this, because the evidence may be gone after a restart.
+                // Persist that this directory is stale, because after a restart no peer may be able
+                // to show it again.
                 Decision::Stop(RefusalCause::Stale | RefusalCause::OriginalIsRunning) => {
                     identity.ledger.is_stale = true;
                 }
@@ -189,10 +193,11 @@ impl Gate {
         self.refusal.borrow().is_none() && (hello.features & IDENTIFY_FEATURE == 0 || is_admitted())
     }
 
-    /// Returns false while a readmitted node is catching up.
+    /// Returns false while this node is catching up after it was removed and readmitted.
     ///
-    /// Such a node has forgotten its votes. It may vote again once it has the entries that removed
-    /// it, because it then refuses every candidate of the earlier membership.
+    /// Such a node has forgotten its votes. It may vote again once its log has the entries that
+    /// removed it from the cluster. Its log is then newer than that of any candidate from the
+    /// earlier membership, so it refuses them all.
     pub(crate) fn may_vote(&self) -> bool {
         self.read(|identity| {
             identity.ledger.history.position().entries >= identity.ledger.readmitted_at
@@ -227,7 +232,9 @@ impl Gate {
         });
     }
 
-    /// Gives the cluster a founding ID, if it has none and this leader knows a majority of voters.
+    /// Gives the cluster a founding ID, a random number that distinguishes it from separately
+    /// created clusters. Does nothing if it has one, or if this leader lacks records of a majority
+    /// of the voters.
     pub(crate) fn assign_founding_id(&self, voters: &BTreeSet<EncodedId>) {
         self.change(|identity| {
             if identity.ledger.founding.is_some() {
@@ -258,7 +265,8 @@ impl Gate {
 }
 
 impl State {
-    /// Revokes the admission of each peer whose latest known run is not the one that was admitted.
+    /// Revokes the admission of each peer whose latest recorded start differs from the start that
+    /// was admitted, for example because the peer has restarted.
     fn revoke_outdated(&mut self) {
         let peers = &self.identity.ledger.peers;
         self.admitted.retain(|name, (_, nonce)| {
@@ -275,14 +283,15 @@ impl fmt::Debug for Gate {
 }
 
 impl<C: RaftTypeConfig> RedbLog<C> {
-    /// Returns the founding ID that the log had when it was opened or, if its cluster has not had
-    /// a leader yet, the one that it [supersedes](RedbLog::supersede).
+    /// Returns the founding ID that the log had when it was opened. If the log's cluster has not
+    /// had a leader yet, returns the ID of the cluster that it [supersedes](RedbLog::supersede).
     pub fn founding_id(&self) -> Option<u128> {
         let ledger = self.link().as_opened().0?;
         ledger.founding_id().or_else(|| ledger.predecessor?.id)
     }
 
-    /// Marks a new log as the start of a cluster that replaces the one with this founding ID.
+    /// Marks a new log as the start of a new cluster, which replaces the cluster with this founding
+    /// ID.
     ///
     /// Use it to restore a backup, and reopen the log before starting Raft. Nodes of the replaced
     /// cluster stop when they meet a node of the new one.

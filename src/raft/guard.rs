@@ -4,24 +4,25 @@
 //! still receives them refuses all other candidates. If the other nodes need that follower's vote,
 //! the cluster stalls although a quorum is connected (Cloudflare's 2020 outage; openraft#2080).
 //!
-//! The leader cannot detect this case, so it stops sending for one lease plus one election timeout.
-//! That costs nothing if no leader is elected, because it could not commit without a quorum anyway.
+//! The leader cannot tell whether it is blocking an election, so it pauses: it sends nothing for
+//! one lease plus one election timeout. The pause costs nothing even if no other leader is elected,
+//! because a leader without a quorum cannot commit anyway.
 //!
 //! ```text
-//!   last quorum ack | 2 x election_max | silent | sending | silent | ... until a quorum responds
+//!   last quorum ack | 2 x election_max | paused | sending | paused | ... until a quorum responds
 //! ```
 
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 
-/// A sans-I/O rule that periodically silences a leader without a quorum, so that others can elect
-/// one.
+/// A sans-I/O rule that makes a leader without a quorum stop sending periodically, so that the
+/// other nodes can elect a new leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct QuorumGuard {
     /// The quorum counts as lost after this time without a response.
     quorum_timeout: Duration,
-    /// The length of each silent period and each sending period.
+    /// How long the leader pauses, and also how long it sends between two pauses.
     period: Duration,
     phase: Phase,
 }
@@ -50,8 +51,9 @@ impl QuorumGuard {
 
     /// Returns whether this node may send at `now`, which must not decrease.
     ///
-    /// `since_quorum` is the time since a quorum last responded or, if none has, since the
-    /// leadership or membership began. It is `None` on a non-leader.
+    /// `since_quorum` is the time since a quorum last responded. If no quorum has responded yet, it
+    /// is the time since this node became the leader or the membership changed. It is `None` on a
+    /// non-leader.
     ///
     /// ```
     /// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_raft as raft}; }
@@ -138,7 +140,8 @@ mod tests {
         }
         assert!(silences.len() >= 7, "pauses recur: {silences:?}");
         for silence in silences {
-            // The silence must cover a follower's lease plus its longest election timeout.
+            // The leader must send nothing for long enough that a follower's lease and then its
+            // longest election timeout can expire.
             assert!(silence >= ELECTION_MAX * 2, "{silence:?}");
             assert!(silence <= ELECTION_MAX * 2 + TICK, "{silence:?}");
         }

@@ -16,7 +16,8 @@ pub(crate) const RECORDS_MAX: usize = 1_024;
 /// An encoded node ID.
 pub(crate) type EncodedId = Vec<u8>;
 
-/// A log position. A node that keeps its data never falls behind a position that it has reported.
+/// A position in the Raft log. A node's log never falls behind a position that the node has
+/// reported, unless the node loses data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct LogPosition {
     pub(crate) term: u64,
@@ -40,7 +41,8 @@ impl LogPosition {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Run {
     nonce: u64,
-    /// The log position at the end of the run or, for the latest run, the durably committed one.
+    /// The log position at the end of the run. For the latest run, this is the position that is
+    /// durably committed so far.
     position: LogPosition,
 }
 
@@ -129,8 +131,8 @@ pub(crate) enum Owner {
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// The number of committed entries when the ID was last readmitted, or 0. A record with a
-    /// greater number replaces one with a smaller number.
+    /// The number of committed entries when the ID was last readmitted, or 0 if it never was. When
+    /// two records are merged, the record with the greater number replaces the other.
     pub(crate) readmitted_at: u64,
     pub(crate) owner: Owner,
 }
@@ -143,7 +145,8 @@ impl Record {
         }
     }
 
-    /// Returns a summary without the log positions, which change too often to announce each change.
+    /// Returns the parts of the record whose changes are announced to peers. Log positions are left
+    /// out, because they change too often.
     pub(crate) fn summary(&self) -> (u64, bool, Option<u64>) {
         let nonce = self.history().map(History::nonce);
         (self.readmitted_at, self.owner == Owner::Barred, nonce)

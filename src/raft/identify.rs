@@ -31,7 +31,7 @@ pub(crate) struct Identifier {
     reservation: Mutex<Option<Reservation>>,
 }
 
-/// An empty node's promise to take part in one new cluster only.
+/// A promise by a node without data to take part in only one new cluster.
 struct Reservation {
     founder: EncodedId,
     /// A checksum of the voters' IDs.
@@ -60,8 +60,8 @@ impl Identifier {
         *lock(&self.leader_heard_at) = Some(self.clock.now());
     }
 
-    /// Reserves this node for a new cluster. Fails with the ID of another creating node, if that
-    /// node has recently reserved this one for a different set of voters.
+    /// Reserves this node for the new cluster that `founder` is creating. If another founder has
+    /// recently reserved this node for a different set of voters, fails with that founder's ID.
     pub(crate) fn reserve(&self, founder: &[u8], voters: u32) -> Result<(), EncodedId> {
         let (mut reservation, at) = (lock(&self.reservation), self.clock.now());
         let rival = reservation.as_ref().filter(|it| {

@@ -1,7 +1,7 @@
 //! Measures disk and network latency, and derives how much to add to the profile's timeouts.
 //!
-//! The extension only makes timeouts longer. No safety property depends on it, and nodes need not
-//! agree on it.
+//! The added time is called the extension. It only makes timeouts longer. No safety property
+//! depends on it, and nodes need not agree on it.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,8 +10,9 @@ use std::time::Duration;
 use aqueduct_proto::time::Time;
 use aqueduct_rpc::task_clock::TaskClock;
 
-/// The extension as a multiple of the excess latency. A voter hears from a new leader after two
-/// disk writes and one RTT, and the rest is a margin.
+/// The timeout extension is this multiple of the latency in excess of the heartbeat interval. A
+/// voter hears from a new leader after two disk writes and one RTT, which accounts for a factor of
+/// three. The rest is a margin.
 pub(crate) const EXTENSION_FACTOR: u32 = 4;
 /// The cap on a sample, which bounds the extension that a paused process can cause.
 const SAMPLE_MAX: Duration = Duration::from_secs(5);
@@ -25,7 +26,8 @@ const QUORUM_SAMPLE_TTL: Duration = Duration::from_secs(300);
 /// What a sample measures. A peer is identified by its address.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Source {
-    /// The duration of a log commit, if the log is connected to the network.
+    /// The duration of a commit to the local log. It is measured only if the log was passed to
+    /// `RaftNetBuilder::log`.
     Disk,
     /// The time that this node takes to store a peer's vote or entries, including queueing. It is
     /// measured for any log store.
@@ -95,8 +97,8 @@ impl Latency {
         }
     }
 
-    /// Discards the samples of peers. Only leaders and candidates measure those, so a follower
-    /// would never update them.
+    /// Discards the latency samples of peers. Only leaders and candidates take such samples, so a
+    /// follower would never update them.
     pub(crate) fn forget_peers(&self) {
         let is_local = |source: &Source| matches!(source, Source::Disk | Source::Request);
         self.lock().slow.retain(|source, _| is_local(source));

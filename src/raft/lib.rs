@@ -4,7 +4,7 @@
 //! * [`RedbLog`] stores the log and vote, with checksums.
 //! * [`RaftNet`] calls other nodes, and [`RaftService`] and [`RaftServer`] respond.
 //! * [`RaftProfile`] sets the shortest timeouts. They grow on slow disks and long paths.
-//! * [`elections`] adds pre-vote, and [`QuorumGuard`] silences a leader without a quorum.
+//! * [`elections`] adds pre-vote, and [`QuorumGuard`] pauses a leader without a quorum.
 //! * [`ReadBatcher`] batches linearizable reads.
 //! * [`PeerIdentity`] ties files and connections to one cluster and node.
 //! * [`RaftNetBuilder::log`] keeps out nodes that return with missing, older or foreign data.

@@ -157,9 +157,10 @@ impl<C: RaftTypeConfig> RedbLog<C> {
         config: &LogConfig,
     ) -> Result<Self, OpenError> {
         let mut contents = open::read::<C>(&db, identity)?;
-        // A leader replicates entries before they are durable locally. openraft 0.9 lets a
-        // restarted leader continue in the same term, where it could reuse the IDs of entries that
-        // it has lost and others have. Marking its own vote as uncommitted forces a new election.
+        // A leader replicates entries before they are durable locally, so after a crash its
+        // followers may have entries that it has lost. openraft 0.9 lets a restarted leader
+        // continue in the same term, where it could reuse the IDs of those entries. To force a new
+        // election, mark the node's vote for itself as uncommitted.
         let me = Postcard.decode::<C::NodeId>(&identity.node).ok();
         if let Some(vote) = &mut contents.vote {
             vote.committed &= vote.leader_id().voted_for() != me;
@@ -234,7 +235,8 @@ impl<C: RaftTypeConfig> RedbLog<C> {
         }
     }
 
-    /// Returns an index from which the entries take at most `bytes`. Purge what precedes it.
+    /// Returns an index such that the entries from there on take at most `bytes`. Purge the entries
+    /// before it to shrink the log to that size.
     pub fn first_within(&self, bytes: u64) -> u64 {
         let contents = &self.lock().contents;
         let first = contents.sizes.first_within(bytes);

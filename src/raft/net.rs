@@ -143,8 +143,8 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
         self
     }
 
-    /// Sets how long a snapshot transfer may stall, and its installation may take. The defaults are
-    /// 10 s and 60 s.
+    /// Sets two snapshot timeouts. `idle` limits how long a transfer may make no progress (default
+    /// 10 s), and `install` limits how long the installation may take (default 60 s).
     pub fn snapshot_timeouts(mut self, idle: Duration, install: Duration) -> Self {
         self.settings.snapshot_idle = idle;
         self.settings.snapshot_install = install;
@@ -166,7 +166,8 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
         self
     }
 
-    /// Seeds the backoff jitter and the incarnation, for simulations. By default they are random.
+    /// Seeds the backoff jitter and the incarnation (the number that identifies this start of the
+    /// node), for simulations. By default both are random.
     pub fn seed(mut self, seed: u64) -> Self {
         self.settings.seed = seed;
         self
@@ -388,7 +389,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
         lock(&self.shared.guard).has_quorum()
     }
 
-    /// Returns how much longer than its profile this node waits for a quorum, because it has
+    /// Returns the time that this node adds to its profile's quorum timeout, because it has
     /// measured a slow disk or a long path. Add it to your own timeouts for the cluster.
     pub fn timeout_extension(&self) -> Duration {
         self.shared.latency.quorum_extension()
@@ -402,7 +403,8 @@ impl<C: RaftTypeConfig> RaftNet<C> {
 
     /// Overrides the membership's address for a node. `None` removes the override.
     ///
-    /// Call it before starting Raft, when too many nodes have moved to commit the new addresses.
+    /// Call it before starting Raft, if so many nodes have moved that no quorum is reachable to
+    /// commit the new addresses.
     pub fn override_address(&self, id: C::NodeId, address: Option<String>) {
         let mut addresses = lock(&self.shared.addresses);
         match address {

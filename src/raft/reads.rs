@@ -1,9 +1,9 @@
 //! [`ReadBatcher`]: shares one leadership confirmation among concurrent linearizable reads.
 //!
 //! A read is linearizable if a quorum confirms this node's leadership after the read began, and the
-//! entries committed by then are applied. One confirmation serves every read that began before it.
-//! Reads that arrive while a confirmation is in flight therefore wait for the next one, and share
-//! it.
+//! entries committed by then are applied. One confirmation serves every read that began before the
+//! confirmation started. Reads that arrive while a confirmation is in flight therefore wait for the
+//! next confirmation, and all share it.
 
 use std::fmt;
 use std::pin::Pin;

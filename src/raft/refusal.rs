@@ -18,7 +18,7 @@ pub enum RefusalCause {
     Superseded,
     /// The directory was restored or recovered, but the original cluster is still running.
     OriginalIsRunning,
-    /// The directory was restored or recovered, and so was another node's.
+    /// This directory and another node's directory were each restored or recovered separately.
     RestoredTwice,
     /// The leader's log lacks entries that this node has applied.
     Diverged,

@@ -98,8 +98,9 @@ impl<C: RaftTypeConfig> RaftService<C> {
     /// Serves another group, whose network was built with
     /// [`RaftNetBuilder::group`](super::RaftNetBuilder::group).
     ///
-    /// The data of the nodes is checked only for the group that created this service. In secure
-    /// mode, that group's [node keys](super::RaftNetBuilder::node_keys) apply to all groups.
+    /// Peers are checked for missing, stale or foreign data only in the group that created this
+    /// service. In secure mode, that group's [node keys](super::RaftNetBuilder::node_keys) apply to
+    /// all groups.
     pub fn add_group(&self, group: u64, raft: Raft<C>) {
         let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
         groups.insert(group, Group::new(Arc::new(raft), None));
@@ -230,7 +231,8 @@ where
         let (group, request) = self.request::<VoteRequest<C::NodeId>>(peer, body, |it| &it.vote)?;
         group.check_may_vote()?;
         let begun = self.latency.clock.now();
-        // Time spent waiting for Raft shows a candidate that storing its own vote is slow.
+        // Record the time spent waiting for the local Raft as disk latency. If this node is itself
+        // a candidate, a long wait shows that storing its own vote is slow.
         let extension = || {
             self.latency.record_stall(self.latency.clock.now() - begun);
             self.latency.election_extension()
@@ -269,7 +271,8 @@ where
             for _ in 0..rounds.min(2) {
                 group.raft.trigger().elect().await.map_err(fatal)?;
             }
-            // Raft handles messages in order, so the lease has ended once this returns.
+            // Raft handles messages in order. Once this query returns, the elections have therefore
+            // started, which ends the old leader's lease on this node.
             current_vote().await.map_err(fatal)?;
         }
         Ok(())

@@ -30,7 +30,7 @@ pub const PRE_VOTE: u16 = 0x0105;
 pub(crate) const IDENTIFY: u16 = 0x0108;
 /// The method with which a leader asks a follower to start an election.
 pub(crate) const CAMPAIGN: u16 = 0x0109;
-/// The method with which a node that creates a cluster claims an empty member.
+/// The method that reserves a node without data for the cluster that the caller is creating.
 pub(crate) const RESERVE: u16 = 0x010a;
 
 /// The message version for openraft 0.9.
@@ -185,7 +185,8 @@ pub(super) fn encode_response<T: Serialize>(response: &Result<T, Fault>) -> Byte
     body.into()
 }
 
-/// Decodes a response. The outer error means that it is malformed, and the inner one is the peer's.
+/// Decodes a response. The outer error means that the response is malformed. The inner error is one
+/// that the peer reported.
 pub(super) fn decode_response<T: DeserializeOwned>(
     mut body: Bytes,
 ) -> Result<Result<T, Fault>, CodecError> {
@@ -230,9 +231,9 @@ impl Trailer {
 
 /// Returns whether the entries cannot follow `prev_log_id` in this leader's log.
 ///
-/// openraft 0.9 reads the log for a follower while the log changes, and sends what it finds.
-/// Entries may have been purged meanwhile or, if this node was deposed, replaced by a later leader.
-/// A peer that accepted such a request would diverge permanently.
+/// openraft 0.9 reads entries for a follower while the log may be changing, and sends whatever it
+/// finds. Entries may have been purged meanwhile. If this node was deposed, a later leader may also
+/// have replaced them. A peer that accepted such a request would diverge permanently.
 pub(crate) fn has_inconsistent_entries<C: RaftTypeConfig>(rpc: &AppendEntriesRequest<C>) -> bool {
     let mut before = rpc.prev_log_id.as_ref();
     for entry in &rpc.entries {

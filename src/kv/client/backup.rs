@@ -63,8 +63,8 @@ impl KvClient {
         Err(io::Error::other(KvError::Unavailable { tried, why }))
     }
 
-    /// Downloads a backup from one node. The outer error is a local I/O error. After the inner
-    /// error, another node may succeed.
+    /// Downloads a backup from one node. The outer error is a local I/O error. The inner error
+    /// concerns only that node, so the caller may try another.
     async fn download(
         &self,
         address: &str,

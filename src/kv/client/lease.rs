@@ -137,8 +137,8 @@ impl KvClient {
         }
     }
 
-    /// Reads the lock's queue, no older than this session's own entry. Also returns the revision of
-    /// the first page.
+    /// Reads the lock's queue from a state that already includes this session's own queue entry.
+    /// Also returns the revision at which the first page was read.
     async fn queue(&self, recipe: &Recipe) -> Result<(Vec<(Bytes, Versioned)>, u64), KvError> {
         let (mut queue, mut at) = (Vec::<(Bytes, Versioned)>::new(), None);
         loop {
@@ -147,8 +147,8 @@ impl KvClient {
             // it.
             let seen = Consistency::Sequential(self.token());
             let found = self.range(recipe.queue().clone(), after, seen).await?;
-            // A watch from the first page's revision also sees deletions made while later pages are
-            // read.
+            // Keep the first page's revision, so that a watch that starts there also sees the
+            // deletions made while later pages are read.
             let at = *at.get_or_insert(found.applied_index);
             queue.extend(found.records);
             if !found.has_more {
@@ -226,7 +226,8 @@ async fn renew_until_lost(
 ) {
     let current_view = || *view.lock().unwrap_or_else(PoisonError::into_inner);
     while current_view().is_held(boot()) {
-        // tokio's timers stop while the system sleeps, and the lease's clock does not.
+        // tokio's timers stop while the system is suspended, but the lease's clock keeps running.
+        // Sleep in short steps, so that a suspend is noticed soon.
         let until_renewal = current_view().renew_at() - boot();
         if !until_renewal.is_zero() {
             tokio::time::sleep(until_renewal.min(CLOCK_CHECK)).await;

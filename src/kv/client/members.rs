@@ -36,7 +36,8 @@ impl KvClient {
     ///
     /// # Errors
     /// [`KvError::Invalid`] if the node is unknown, another member has the address, or the other
-    /// reachable voters are no majority. Use [`NodeConfig::moved`](crate::NodeConfig::moved) then.
+    /// reachable voters do not form a majority. In the last case, use
+    /// [`NodeConfig::moved`](crate::NodeConfig::moved).
     ///
     /// # Cancel safety
     /// As [`KvClient::add_learner`].

@@ -105,7 +105,8 @@ enum CallError {
     Rpc(#[from] RpcError),
 }
 
-/// The source of a failure. A call reports the last failure of the highest kind.
+/// The source of a failure, in ascending order of priority. A call that fails reports its most
+/// recent failure of the highest priority.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Cause {
     NoResponse,
@@ -198,8 +199,9 @@ impl Router {
                 });
             };
             tried += 1;
-            // If any node can serve the request, the first attempts are short, because a node that
-            // has just crashed sends no error.
+            // If any node can serve the request, keep the first attempts short. A node that has
+            // just crashed sends no error, so only the timeout moves the client on to the next
+            // node.
             let step = match target {
                 Target::Any => (attempt / 4 * tried).min(attempt),
                 Target::Watcher | Target::Leader => attempt,
@@ -213,7 +215,8 @@ impl Router {
                 Err(failed) => failed,
             };
             tracing::debug!(address, why = failed.why, "asking another node");
-            // A node times out a read after three quarters of the attempt's time.
+            // Treat three quarters of the attempt's time as a timeout, because that is when a node
+            // gives up on a read.
             if target != Target::Watcher && self.shared.clock.now() - begun >= attempt / 4 * 3 {
                 attempt = attempt.saturating_mul(2).min(self.timeout()).max(attempt);
             }
@@ -237,8 +240,8 @@ impl Router {
         }
     }
 
-    /// Fetches the member list from one node after another until the leader responds. Any other
-    /// node may have been removed long ago, and have an outdated list.
+    /// Fetches the member list from one node after another until the leader responds. A
+    /// non-leader's list may be outdated, because that node may have been removed long ago.
     pub(super) async fn sync_members(&self) -> Result<(), KvError> {
         let wait = self.shared.wait(self.shared.config.attempt);
         let (mut tried, mut outcome) = (0, Err(NO_ADDRESS.to_owned()));

@@ -1,8 +1,8 @@
 //! Assigns sequence numbers to a session's commands, and limits how many are outstanding.
 //!
-//! The cluster caches each response until the client acknowledges it. A sequence number is
-//! therefore released however its command ends, even by cancellation. A new command waits while it
-//! would be too far ahead of the oldest outstanding one.
+//! The cluster caches each response until the client acknowledges it. The client therefore releases
+//! a sequence number for acknowledgement whenever its command ends, even by cancellation. A new
+//! command waits while its number would be too far ahead of the oldest outstanding number.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -23,7 +23,7 @@ pub(super) struct SequenceWindow {
 #[derive(Debug)]
 struct State {
     sequencer: Sequencer,
-    /// The key of the most recent command.
+    /// The idempotency key (session ID and sequence number) of the most recent command.
     newest: Option<IdemKey>,
 }
 
@@ -60,7 +60,8 @@ impl SequenceWindow {
     fn try_take(self: &Arc<Self>) -> Option<Ticket> {
         let mut state = self.lock();
         if let Some(newest) = &state.newest {
-            // A retry acknowledges everything below the oldest outstanding command.
+            // The `ack_below` of a retry key is the sequence number of the oldest outstanding
+            // command.
             let oldest = state.sequencer.retry_key(newest).ack_below;
             if newest.seq + 1 >= oldest + WINDOW {
                 return None;

@@ -1,8 +1,9 @@
 //! [`Summary`]: when keys last changed, for events that are no longer kept.
 //!
-//! It lets a node prove that a watcher of a quiet prefix has missed nothing, however old the
-//! watcher's revision is. When the summary is full, similar keys are replaced by their common
-//! prefix. It may then report a change that did not happen, but never hides one.
+//! The summary lets a node prove that a watcher of an unchanged prefix has missed nothing, however
+//! old the watcher's revision is. When the summary is full, similar keys are replaced by their
+//! common prefix. The summary may then report a change that did not happen, but it never hides a
+//! real change.
 
 use std::collections::BTreeMap;
 
@@ -59,8 +60,8 @@ impl Summary {
         known.is_prefix |= touch.is_prefix;
     }
 
-    /// Shrinks the summary by merging adjacent keys whose common prefix has at least the median
-    /// length.
+    /// Shrinks the summary by merging the most similar adjacent keys. Two keys are merged if their
+    /// common prefix is at least as long as the median for all adjacent pairs.
     fn coarsen(&mut self) {
         let touches: Vec<_> = std::mem::take(&mut self.touches).into_iter().collect();
         let mut lengths: Vec<_> = touches

@@ -18,7 +18,7 @@ pub(super) struct Dirty {
     keys: BTreeSet<Bytes>,
     leases: BTreeSet<u64>,
     sessions: BTreeSet<u128>,
-    /// An estimate of the work of writing all of it.
+    /// An estimate, in bytes, of the cost of writing all these changes to the file.
     pub(super) bytes: usize,
 }
 

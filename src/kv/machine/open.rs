@@ -29,8 +29,8 @@ impl KvStore {
     ) -> Result<Self, StoreError> {
         let directory = directory.as_ref();
         create_directory(directory)?;
-        // Open the database first. That fails if another process uses the directory, whose
-        // temporary files must then not be removed.
+        // Open the database before cleaning up temporary files. Opening fails if another process
+        // uses the directory, which protects that process's temporary files.
         let disk = Disk::open(&directory.join("state.redb"))?;
         KvStore::on(disk, directory, owner, limits)
     }
@@ -89,8 +89,8 @@ impl KvStore {
 
 /// Loads the snapshot if it is newer than the state, as after a crash during its installation.
 ///
-/// A corrupt snapshot is removed. The state is used then, and the node later checks that the log
-/// continues from it.
+/// A corrupt snapshot is removed, and the stored state is used instead. The node later checks that
+/// the log continues from that state.
 fn newer_snapshot(
     files: &SnapshotDir,
     state: &StateMachine,

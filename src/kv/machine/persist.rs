@@ -11,8 +11,8 @@ use crate::files::TempFile;
 
 /// The size of a batch for the state file.
 const BATCH_BYTES: usize = 2 << 20;
-/// The unsaved bytes at which applying entries blocks until a snapshot or compaction releases the
-/// file.
+/// Once this many bytes are unsaved, applying entries waits for the state file, even if a snapshot
+/// or compaction is using it.
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
 
 impl Shared {
@@ -21,7 +21,7 @@ impl Shared {
         self.disk.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes a batch if `dirty_bytes` are enough for one.
+    /// Writes the unsaved changes if their size, `dirty_bytes`, has reached the batch size.
     pub(super) fn flush_if_due(&self, dirty_bytes: usize) -> Result<(), StoreError> {
         let disk = match dirty_bytes {
             ..BATCH_BYTES => None,
@@ -63,7 +63,8 @@ impl Shared {
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        // A panic may have left an entry half applied. The log has everything in either case.
+        // Do not save after a panic, which may have left an entry half applied. Skipping the save
+        // loses nothing, because the log has every entry.
         if !self.state.is_poisoned() {
             if let Err(error) = self.flush(&self.disk(), true) {
                 tracing::debug!(%error, "the state was not saved on close");
@@ -91,7 +92,8 @@ impl KvStore {
         exported.await.map_err(|error| error.to_string())
     }
 
-    /// Ties the state to a log's directory ID. Returns false if it has data from another one.
+    /// Ties the state to a log's directory ID. Returns false if the state already has data and is
+    /// tied to a different ID.
     pub(crate) fn bind(&self, directory: u128) -> Result<bool, StoreError> {
         let is_empty = self.applied_index() == 0;
         self.shared.disk().bind(directory, is_empty)

@@ -23,8 +23,8 @@ const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval at which a node's reachability is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The exclusive right to change the membership, which keeps a request's checks valid until it
-/// proposes the change.
+/// The exclusive right to change the membership. Holding it ensures that no other change happens
+/// between validating a request and proposing it.
 type Permit = Arc<OwnedSemaphorePermit>;
 
 impl KvService {
@@ -57,7 +57,8 @@ impl KvService {
 
     async fn add_learner(&self, permit: &Permit, id: u64, addr: String) -> Result<(), Outcome<()>> {
         let members = self.node.members();
-        // A learner whose data was refused is also removed and added again.
+        // An existing learner is removed and added again if its address differs or its data was
+        // refused.
         let is_refused = self
             .node
             .net
@@ -121,8 +122,8 @@ impl KvService {
                 "{addr} is the address of node {other}"
             )));
         }
-        // The new address applies before it is committed and may be wrong, so the other voters must
-        // form a majority.
+        // The new address takes effect before the change is committed, and it may be wrong. The
+        // other voters must therefore form a majority without the node that moves.
         for voters in members.get_joint_config() {
             let is_unavailable =
                 |voter| voter != node.id && (voter == id || !is_reachable(node, voter));
@@ -159,7 +160,7 @@ impl KvService {
             .await
     }
 
-    /// Refuses to promote a readmitted learner that could not vote yet.
+    /// Refuses to promote a readmitted learner that has not caught up enough to vote.
     async fn check_caught_up(
         &self,
         voters: &BTreeSet<u64>,
@@ -179,9 +180,11 @@ impl KvService {
         Ok(())
     }
 
-    /// Rejects a different change that excludes this leader while an unfinished change already
-    /// excludes it. The leader would be no member after the first entry, and could not propose the
-    /// second.
+    /// Rejects a new set of voters while an unfinished change is removing this leader. Only
+    /// repeating the unfinished change is allowed.
+    ///
+    /// A change takes two log entries. After the first entry of a different change, this leader
+    /// would no longer be a member, and could not propose the second entry.
     fn check_unfinished(&self, voters: &BTreeSet<u64>) -> Result<(), Outcome<()>> {
         match self.node.members().get_joint_config().as_slice() {
             [_, next] if next != voters && !next.contains(&self.node.id) => {
@@ -195,8 +198,9 @@ impl KvService {
 
     /// Rejects the removal of this leader unless the other voters can elect a leader without it.
     ///
-    /// It may crash while only it has the entry that removes it. openraft then lets it neither
-    /// campaign nor vote for nodes that lack that entry (Ongaro's thesis, section 4.2.2).
+    /// The leader may crash before any other node has the entry that removes it. openraft then lets
+    /// the old leader neither campaign nor vote for nodes that lack that entry (Ongaro's thesis,
+    /// section 4.2.2).
     async fn check_leader_removal(&self, timeout: Duration) -> Result<(), Outcome<()>> {
         let (node, id) = (&self.node, self.node.id);
         for voters in node.members().get_joint_config() {
@@ -243,8 +247,8 @@ impl KvService {
         changing.await.unwrap_or_else(|_| Err(stopped()))
     }
 
-    /// Returns the unreachable voters if the others are no majority. openraft would start such a
-    /// change anyway, and could then neither commit nor undo it.
+    /// Returns the unreachable voters if the reachable ones do not form a majority. openraft would
+    /// start a change to such voters anyway, and could then neither commit nor undo it.
     async fn silent_majority(&self, voters: &BTreeSet<u64>, timeout: Duration) -> Option<Vec<u64>> {
         let (node, members) = (&self.node, self.node.members());
         // openraft itself rejects voters that are not members.
@@ -254,7 +258,8 @@ impl KvService {
     }
 }
 
-/// Returns the result of [`missing`] after giving the nodes time to respond.
+/// Gives the nodes time to respond, and returns the unavailable voters if the rest still do not
+/// form a majority.
 async fn still_missing(
     voters: &BTreeSet<u64>,
     is_silent: impl Fn(u64) -> bool + Copy,

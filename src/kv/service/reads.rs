@@ -195,8 +195,9 @@ impl KvService {
         }
     }
 
-    /// Waits for events after a revision. On timeout, returns the revision up to which there were
-    /// none. A partitioned node may miss events, so it returns `NoQuorum` instead.
+    /// Waits for events after a revision. If none occur before the timeout, returns no events and
+    /// the revision to continue from. A partitioned node may miss events, so it returns `NoQuorum`
+    /// instead.
     pub(super) async fn watch(&self, watch: Watch) -> Outcome<Watched> {
         if self.node.has_stopped() {
             return stopped();

@@ -58,7 +58,8 @@ struct Node {
     paused_until: u64,
     /// Pending proposals with the times at which they reach the log. They are never withdrawn.
     proposals: Vec<(u64, Cmd)>,
-    /// Pending leadership changes: when the node notices each, and its term if it is the leader.
+    /// Leadership changes that the node has not noticed yet. Each has the time at which the node
+    /// will notice it, and the new term if the node becomes the leader.
     notices: Vec<(u64, Option<u64>)>,
 }
 
@@ -208,7 +209,8 @@ impl LeaseSim {
         self.random.below(count) == 0
     }
 
-    /// Deposes the leader, which notices late. If there is none, elects one in a new term.
+    /// Deposes the leader, which notices that only later. If there is no leader, elects one in a
+    /// new term.
     fn change_leader(&mut self) {
         let late = self.now + self.ms(3_000);
         if let Some(old) = self.leader.take() {
@@ -474,8 +476,8 @@ impl LeaseSim {
         });
     }
 
-    /// Checks that a holder that considers its lease valid really has the lease, and the lock too
-    /// if it has a token.
+    /// Checks that a holder really has its lease if it believes so. If the holder has a fencing
+    /// token, it must really have the lock too.
     fn check(&self, at: usize) -> Result<(), String> {
         let holder = &self.holders[at];
         let local = holder.clock.at(self.now);

@@ -251,7 +251,8 @@ pub(super) fn queue(state: &StateMachine, mutex: &Mutex) -> Vec<(Bytes, Versione
     records.collect()
 }
 
-/// The order of arrival decides, not the lease ID. A lock with a longer name is independent.
+/// Waiters get the lock in order of arrival, not of lease ID. Another lock whose name starts with
+/// this lock's name does not affect them.
 #[test]
 fn waiters_acquire_the_lock_in_fifo_order() {
     let mut log = Log::new();

@@ -105,7 +105,7 @@ fn each_snapshot_defect_has_a_specific_error() {
     assert!(matches!(refused, SnapshotError::Limits { found } if *found == Limits::default()));
 }
 
-/// The items are well-formed and the checksum matches, but they are misordered, duplicated or
+/// The checksum matches and each item is well-formed, but the items are misordered, duplicated or
 /// inconsistent.
 #[test]
 fn misordered_or_inconsistent_snapshot_is_refused() {

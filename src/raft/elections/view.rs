@@ -18,8 +18,8 @@ pub(super) struct Timeouts {
     pub(super) lease: Duration,
     /// How long a node refuses other candidates after voting. An election should end in this time.
     pub(super) campaign: Duration,
-    /// The time between the election slots of two voters. It allows for a pre-vote and an election
-    /// if nothing is slow.
+    /// The delay between the times at which two successive voters start to campaign. It is long
+    /// enough for a pre-vote and an election, unless a disk or path is slow.
     pub(super) slot: Duration,
 }
 
@@ -88,7 +88,8 @@ impl<C: RaftTypeConfig> View<C> {
         })
     }
 
-    /// Lengthens the timeouts, and each election slot by the latency that caused the extension.
+    /// Adds `extension` to the timeouts. Each election slot grows by less: only by the excess
+    /// latency from which `extension` was computed.
     pub(super) fn extended(mut self, extension: Duration) -> Self {
         self.timeouts.lease += extension;
         self.timeouts.campaign += extension;
@@ -116,7 +117,7 @@ impl<C: RaftTypeConfig> View<C> {
         }
     }
 
-    /// Returns the length of the silence after which this node's election slot begins.
+    /// Returns how long this node must hear from no leader or candidate before it campaigns.
     pub(super) fn slot_start(&self) -> Duration {
         self.lease_duration() + self.timeouts.slot * self.slot_index()
     }
@@ -134,8 +135,8 @@ impl<C: RaftTypeConfig> View<C> {
     pub(super) fn would_vote_for(&self, request: &VoteRequest<C::NodeId>) -> bool {
         let is_lease_over = self.quiet_for() >= self.lease_duration();
         let is_up_to_date = request.last_log_id >= self.last_log;
-        // Ignore the term. A candidate with a lower term learns the higher one by campaigning, and
-        // it may be the only node that has all entries.
+        // Ignore the candidate's term, because the candidate may be the only node that has all
+        // entries. If its term is too low, it learns the higher term by campaigning.
         is_lease_over && is_up_to_date && !self.has_priority_over(request)
     }
 
@@ -153,10 +154,11 @@ impl<C: RaftTypeConfig> View<C> {
             && other.is_some_and(|other| self.slot_index() < self.slot_index_of(&other))
     }
 
-    /// Returns whether this node is in its election window, which lasts four slots.
+    /// Returns whether this node's election slot began less than four slot lengths ago.
     ///
-    /// Other nodes may have heard the leader up to 1.5 heartbeats later than this one. The window
-    /// is no longer than that needs, so that a node that receives no responses cannot block others.
+    /// That period must cover the slots of other nodes, which may have heard the leader up to 1.5
+    /// heartbeats later than this node. It is no longer than necessary, because this node refuses
+    /// other candidates meanwhile, even if its own pre-votes get no responses.
     pub(super) fn is_in_own_slot(&self) -> bool {
         let slot = self.slot_start()..self.slot_start() + self.timeouts.slot * 4;
         slot.contains(&self.quiet_for())

@@ -35,7 +35,8 @@ pub(super) const LEDGER: &str = "ledger";
 pub(super) enum Commit {
     /// Not synced until the next durable commit.
     Lazy,
-    /// With one `fsync`. Later corruption looks like a torn write, so it needs a receipt.
+    /// With one `fsync`. If such a commit is corrupted later, it looks like a torn write. The
+    /// receipt file (see the `receipt` module) is needed to tell the two apart.
     OnePhase,
     /// With two calls of `fsync`.
     TwoPhase,

@@ -48,7 +48,7 @@ struct OnDisk {
 }
 
 impl LogFile {
-    /// Fails if the log at `path` lacks the commit that its receipt file records.
+    /// Fails if the log at `path` has lost a commit that its receipt file records as durable.
     pub(super) fn new(db: Db, sweep: Sweep, path: Option<PathBuf>) -> Result<Self, OpenError> {
         let mut file = LogFile {
             db,

@@ -25,7 +25,7 @@ pub(crate) trait LogLink: Send + Sync + RefUnwindSafe {
     /// Returns the stored ledger, and where the log ended when it was opened.
     fn as_opened(&self) -> (Option<Ledger>, LogPosition);
     /// Returns the committed position, and whether the log has an entry from an elected leader. The
-    /// position is durable once a later `save` has completed.
+    /// position may not be durable until a later call of `save` has completed.
     fn progress(&self) -> (LogPosition, bool);
     /// Queues a durable write of the ledger behind all earlier writes.
     fn save(&self, ledger: &Ledger) -> Saved;
@@ -36,7 +36,8 @@ pub(crate) trait LogLink: Send + Sync + RefUnwindSafe {
     fn report_commits(&self, latency: Arc<Latency>);
 }
 
-/// The first index of each append that was reported to openraft as durable, but is not yet.
+/// Tracks the appends that were reported to openraft as durable but have not reached the disk yet.
+/// It holds the first index of each.
 #[derive(Clone, Debug)]
 pub(crate) struct Unflushed(watch::Sender<Result<VecDeque<u64>, String>>);
 

@@ -1,9 +1,10 @@
 //! The receipt file, which lets a commit take one `fsync` instead of two.
 //!
-//! After a crash, redb discards a one-phase commit whose checksums fail, as a torn write. That is
-//! wrong if the commit was completed and corrupted later. Each durable commit therefore has a
-//! number, which is written to this file *after* the `fsync`. A log that is behind its receipt has
-//! lost acknowledged data. The receipt is not synced: losing it only loses this check.
+//! After a crash, redb treats a one-phase commit with bad checksums as a torn write, and discards
+//! it. That is wrong if the commit had completed and was corrupted later. Each durable commit
+//! therefore has a number, which is written to the receipt file *after* the `fsync`. If the log's
+//! last commit number is below the receipt's, the log has lost acknowledged data. The receipt is
+//! not synced, because losing it only disables this check.
 //!
 //! The file holds `crc32c u32 | version u8 | log ID u64 | commit number u64`, big-endian.
 

@@ -6,8 +6,8 @@ const STEP_BYTES: u64 = 64 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Sizes {
-    /// Checkpoints of an index and the total size of the entries before it. The first checkpoint
-    /// covers the start of the log.
+    /// Checkpoints, each with an entry's index and the total size of the entries before that index.
+    /// The first checkpoint is at or before the start of the log.
     steps: VecDeque<(u64, u64)>,
     total: u64,
 }

@@ -2,14 +2,16 @@
 //!
 //! redb reads each entry that it removes, and openraft sends no heartbeats during a purge. Removing
 //! 256 MiB in one transaction takes longer than an election timeout. A purge therefore records its
-//! end index, which is all that readers and the next start need. The purge and later appends each
-//! remove a portion, also after a restart. Truncation, in contrast, must remove entries at once.
+//! end index, which is enough for readers and a restarted node to skip the purged entries. The
+//! purge and each later append then remove some of those entries. This process is called a sweep,
+//! and continues after a restart. Truncation, in contrast, must remove entries at once.
 //!
 //! Invariant: while a sweep is unfinished, an append removes more than it adds.
 
 use redb::{ReadableTable, StorageError, Table};
 
-/// The bytes that a step removes in addition to the amount appended. This takes a few milliseconds.
+/// Each sweep step removes as many bytes as were just appended, plus this many. Removing this many
+/// takes a few milliseconds.
 const STEP_BYTES: usize = 1 << 20;
 /// Smaller entries count as this many bytes.
 const ENTRY_BYTES_MIN: usize = 1 << 10;

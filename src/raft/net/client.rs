@@ -152,8 +152,8 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         option: RPCOption,
     ) -> Outcome<C, AppendEntriesResponse<C::NodeId>, RaftFailure<C>> {
         self.progress().heartbeats.retain_for(&rpc);
-        // openraft counts this node towards the quorum before its disk has the entries, so wait for
-        // them before announcing the commit.
+        // openraft counts this node towards the quorum before the entries are on this node's disk.
+        // Wait until they are durable before telling the peer that they are committed.
         if let (Some(unflushed), Some(committed)) = (&self.shared.unflushed, &rpc.leader_commit) {
             let flushed = unflushed.wait(committed.index).await;
             flushed.map_err(|why| RPCError::Unreachable(unreachable(&why)))?;

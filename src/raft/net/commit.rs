@@ -16,8 +16,9 @@ use aqueduct_proto::time::Time;
 use openraft::raft::AppendEntriesRequest;
 use openraft::{LogId, RaftLogId, RaftTypeConfig, Vote};
 
-/// The maximum age of a confirmation that may be reused. It is short, because openraft takes each
-/// success as proof that the peer is alive.
+/// How long after a peer confirmed its log position a commit notification may succeed without
+/// waiting for that peer. It is short, because openraft takes each success as proof that the peer
+/// is alive.
 const MAX_AGE: Duration = Duration::from_millis(20);
 
 /// The log position that a peer confirmed last.
@@ -25,7 +26,7 @@ pub(super) struct Confirmed<C: RaftTypeConfig> {
     vote: Vote<C::NodeId>,
     last: Option<LogId<C::NodeId>>,
     committed: Option<LogId<C::NodeId>>,
-    /// The time of the request or, once the peer has responded, of the response.
+    /// When the request was sent or, once the peer has responded, when the response arrived.
     at: Time,
 }
 

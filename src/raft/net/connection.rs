@@ -1,4 +1,5 @@
-//! The connection to a peer for one class of calls. It opens on demand, and reopens after failures.
+//! The connection to a peer for one class of calls (control, log or snapshot). It opens on demand,
+//! and reopens after failures.
 //!
 //! A separate task connects. A caller waits only until its own deadline, but the handshake
 //! continues, so that a later call can use the connection.
@@ -102,8 +103,9 @@ impl Target {
         Ok(found)
     }
 
-    /// Starts a handshake, and another one periodically until one of them ends. The SYN
-    /// retransmissions of a single handshake back off, so they would find a healed path late.
+    /// Starts a handshake, and periodically starts another until one of them ends. A single
+    /// handshake would be slow to notice that the path works again, because its SYN retransmissions
+    /// back off.
     async fn handshake(self) -> Result<RpcClient, String> {
         // Resolve only once, because an abandoned lookup keeps occupying a blocking thread.
         let to = self.resolve().await?;
@@ -113,7 +115,8 @@ impl Target {
         // complete the later ones in time.
         handshakes.spawn(self.clone().connect(to.clone()));
         let mut delays = tokio::time::interval(self.backoff_max * 2);
-        // After a pause of the process, read the responses before starting more handshakes.
+        // If this process was suspended, read the pending responses before starting more
+        // handshakes.
         delays.set_missed_tick_behavior(MissedTickBehavior::Delay);
         delays.tick().await;
         loop {

@@ -1,8 +1,9 @@
 //! Transfers leadership, which openraft 0.9 cannot do by itself.
 //!
-//! A follower refuses to vote during its leader's lease, unless it has campaigned since. With up
-//! to three voters, the votes of the successor and the old leader suffice. With more, the leader
-//! first has enough other followers campaign, and the successor then campaigns in a later term.
+//! A follower refuses to vote during its leader's lease, unless the follower has itself campaigned
+//! since the lease began. With up to three voters, the votes of the successor and the old leader
+//! suffice. With more voters, the leader first asks enough other followers to campaign, which frees
+//! them to vote. The successor then campaigns in a later term.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -22,9 +23,10 @@ where
     /// Makes another voter the leader, and returns its ID. Call it before a planned shutdown.
     ///
     /// Stop proposing entries first, and keep serving Raft requests until this returns. The result
-    /// is `None` if this node is not the leader, or no successor is elected within twice the
-    /// maximum election timeout and [its extension](RaftNet::timeout_extension). A leader that was
-    /// elected less than one election timeout ago first waits for the rest of it.
+    /// is `None` if this node is not the leader, or if no successor is elected in time. The time
+    /// limit is twice the sum of the maximum election timeout and [its
+    /// extension](RaftNet::timeout_extension). A newly elected leader first waits until one
+    /// election timeout has passed since its election.
     ///
     /// # Cancel safety
     /// An election that has started continues.
@@ -64,7 +66,8 @@ where
         }
     }
 
-    /// Returns the connected voters, most advanced first, if the first has every entry.
+    /// Returns the connected voters, ordered from the longest log to the shortest. Returns `None`
+    /// unless this node is the leader and the first voter has all of its entries.
     fn up_to_date(&self, metrics: &Metrics<C>) -> Option<Vec<C::NodeId>> {
         let matched = |id: &C::NodeId| {
             metrics
@@ -126,8 +129,8 @@ where
     }
 }
 
-/// Waits for the end of the lease that follows this leader's election. openraft's leader refuses
-/// votes during it, so a successor would depose the leader without being elected.
+/// Waits for the end of the lease that follows this leader's election. An openraft leader refuses
+/// votes during that lease, so a successor would depose the leader without being elected.
 async fn wait_until_able_to_vote<C: RaftTypeConfig>(raft: &Raft<C>) {
     let lease = Duration::from_millis(raft.config().election_timeout_max);
     let age = raft.with_raft_state(|state| state.vote_last_modified().map(|at| at.elapsed()));

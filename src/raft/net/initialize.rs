@@ -18,7 +18,8 @@ use crate::history::EncodedId;
 use crate::refusal::RefusalCause;
 use crate::wire::RESERVE;
 
-/// How long to wait for all members, before a majority is enough.
+/// How long to wait for every member to respond. After this time, responses from a majority are
+/// enough to create the cluster.
 const WAIT_FOR_ALL: Duration = Duration::from_secs(8);
 
 type Failure<C> = RaftError<
@@ -33,11 +34,12 @@ where
     /// Creates a cluster of these voters unless one exists, and returns whether it did.
     ///
     /// Unlike `Raft::initialize`, this is safe to call at every start. It first asks the other
-    /// members whether they have data, and gives an existing leader time to make contact. It waits
-    /// 8 s for all members, and after that for a majority. The node must be serving Raft requests.
+    /// members whether they have data, and gives an existing leader time to make contact. During
+    /// the first 8 s, it creates the cluster only if every member has responded. After 8 s,
+    /// responses from a majority are enough. This node must already be serving Raft requests.
     ///
     /// If another node is creating a cluster with different but overlapping voters, at least one of
-    /// the two is [refused](RaftNet::refused).
+    /// the two creating nodes is [refused](RaftNet::refused).
     ///
     /// # Errors
     /// If Raft has stopped, or this node is not among `nodes`.
@@ -102,8 +104,8 @@ where
             .collect()
     }
 
-    /// Reserves this node and the empty ones for the new cluster. Returns how many agreed, or the
-    /// ID of another node that is creating a cluster.
+    /// Asks this node and the nodes in `empty` to promise that they will join no other new cluster.
+    /// Returns how many agreed, or the ID of another node that is creating a cluster.
     async fn reserve(
         &self,
         nodes: &BTreeMap<C::NodeId, C::Node>,
@@ -126,7 +128,8 @@ where
         for response in responses.join_all().await {
             match response {
                 Ok(Some(rival)) => return Err(rival),
-                // A node of an older release does not know the request.
+                // A node of an older release refuses RESERVE as an unknown method. Count it as
+                // agreeing.
                 Ok(None) | Err((CallFailure::Refused(_), _)) => reserved += 1,
                 Err(_) => {}
             }

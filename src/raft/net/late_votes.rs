@@ -1,9 +1,10 @@
 //! Counts the votes that arrive after openraft has stopped waiting for them.
 //!
-//! openraft waits `election_timeout_min` for a vote, which a slow disk or a long path exceeds in
-//! every term. A vote is a durable promise for its term, so it is valid however late it arrives.
-//! Once a quorum has granted one, the candidate passes the committed vote to its own Raft. That
-//! makes it the leader, unless it has seen a higher vote.
+//! openraft waits only `election_timeout_min` for a vote. With a slow disk or a long path, the
+//! votes take longer than that in every term. A vote is a durable promise for its term, so it is
+//! valid however late it arrives. Once a quorum has granted its vote, the candidate marks the vote
+//! as committed and passes it to its own Raft. The candidate then becomes the leader, unless it has
+//! seen a higher vote.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -75,7 +76,8 @@ impl<C: RaftTypeConfig> Shared<C> {
             }
             request.vote.committed = true;
         } else if is_late && response.vote.leader_id().get_term() > request.vote.leader_id().term {
-            // As in openraft, a refusal tells the candidate of a higher term.
+            // The voter refused and has a higher term. Pass that term on to this node's Raft, as
+            // openraft does for a refusal that arrives in time.
             request.vote = response.vote;
             request.vote.committed = false;
         } else {
@@ -94,7 +96,8 @@ impl<C: RaftTypeConfig> Shared<C> {
     ) -> Option<BTreeSet<C::NodeId>> {
         let mut tally = lock(&self.tally);
         tally.take_if(|it| it.vote < *vote);
-        // openraft stores its own vote before it requests others.
+        // A new tally starts with this node's own vote, which openraft stores before it requests
+        // the others.
         let tally = tally.get_or_insert_with(|| VoteTally {
             vote: vote.clone(),
             granted: BTreeSet::from([self.id.clone()]),

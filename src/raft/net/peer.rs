@@ -26,7 +26,8 @@ use crate::wire::APPEND;
 
 /// How long a peer that acknowledges packets may take to respond on the control connection.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A connection is not silent before this many RTTs have passed, which allows a retransmission.
+/// A connection counts as unresponsive only after this many RTTs without a packet from the peer.
+/// That leaves time for a retransmission.
 const SILENT_RTTS: u32 = 4;
 
 /// The kind of a call. Each class has its own connection.
@@ -117,8 +118,9 @@ impl Peer {
         srtt.unwrap_or_default()
     }
 
-    /// Returns how long a connection may be silent: `silence`, or more on a long path. A slow disk
-    /// extends the limit, because reconnecting waits for disk writes.
+    /// Returns how long a connection may receive nothing before it counts as unresponsive. The
+    /// limit is `silence`, or more on a long path. A slow disk also extends the limit, because
+    /// reconnecting would have to wait for disk writes.
     pub(super) fn silence_limit(&self, class: Class, silence: Duration) -> Duration {
         silence.max(self.srtt(class) * SILENT_RTTS)
             + self.latency.election_extension() / EXTENSION_FACTOR
@@ -130,8 +132,8 @@ impl Peer {
         self.latency.record(source, self.clock.now() - sent);
     }
 
-    /// Returns whether the connection is closed, or has received nothing within the silence limit
-    /// for `time`.
+    /// Returns whether the connection is closed, or has received nothing for longer than `time`.
+    /// [`Self::silence_limit`] extends `time` for a long path or a slow disk.
     pub(super) fn is_silent(&self, class: Class, time: Duration) -> bool {
         let health = self.connection(class).health();
         let evidence = health.and_then(|(health, _)| health.evidence);
@@ -173,8 +175,9 @@ impl Peer {
         self.decode(class, number, body)
     }
 
-    /// Calls on the control connection, and waits while the peer's transport responds, because its
-    /// Raft may be waiting for the disk. `silence` also limits the wait for a connection.
+    /// Makes a call on the control connection. Keeps waiting as long as packets arrive from the
+    /// peer, because the peer's Raft may be waiting for its disk. `silence` limits both the time
+    /// without a packet and the wait for a connection.
     pub(super) async fn call_while_alive<T: DeserializeOwned>(
         &self,
         method: u16,
@@ -204,7 +207,8 @@ impl Peer {
             is_late = true;
         };
         let body = result.map_err(|error| (Failure::of(error, true), Some(number)))?;
-        // The call includes waits for the disk, and the smoothed RTT lags when a path gets shorter.
+        // Both values can overestimate the RTT, so take the smaller. The call's duration includes
+        // waits for the disk, and the smoothed RTT lags when a path gets shorter.
         let rtt = self.srtt(Class::Control).min(self.clock.now() - called);
         self.latency.record(Source::Path(self.addr.clone()), rtt);
         self.decode(Class::Control, number, body)

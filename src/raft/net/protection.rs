@@ -1,4 +1,4 @@
-//! The part of [`RaftNet`] that keeps nodes with missing, stale or foreign data out.
+//! The part of [`RaftNet`] that refuses nodes whose data is missing, stale or from another cluster.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -68,8 +68,8 @@ impl<C: RaftTypeConfig> RaftNet<C> {
         self.directory_id().await.map(drop)
     }
 
-    /// Returns false on the leader while a readmitted learner lacks the entries that removed it.
-    /// Such a node does not vote.
+    /// On the leader, returns false while a readmitted learner lacks the log entries that recorded
+    /// its earlier removal. Such a node does not vote.
     pub fn may_promote(&self, id: &C::NodeId) -> bool {
         let readmitted_at = self.shared.gate().and_then(|gate| {
             gate.read(|identity| {
@@ -144,7 +144,8 @@ pub(super) async fn supervise<C: RaftTypeConfig>(
 
 async fn gossip<C: RaftTypeConfig>(shared: &Shared<C>, identifier: &Identifier, raft: &Raft<C>) {
     let (gate, mut metrics) = (&identifier.gate, raft.server_metrics());
-    // An exchange with a silent peer must not delay the others. Each ends within its timeout.
+    // Run the IDENTIFY exchanges concurrently, so that an unresponsive peer does not delay the
+    // others. Each exchange ends within its own timeout.
     let mut exchanges = JoinSet::new();
     loop {
         let server = metrics.borrow_and_update().clone();
@@ -153,7 +154,8 @@ async fn gossip<C: RaftTypeConfig>(shared: &Shared<C>, identifier: &Identifier, 
         gate.prune(&members);
         if server.state == ServerState::Leader {
             gate.assign_founding_id(&membership.voter_ids().map(|id| encode_id(&id)).collect());
-            // Save the founding ID here, because a single voter has no IDENTIFY exchange to do it.
+            // Save the founding ID here. An IDENTIFY exchange would save it too, but the only node
+            // of a cluster never performs one.
             let _ = gate.durable_identity(Activity::Leading).await;
             let peers = lock(&shared.peers).clone();
             for peer in membership.nodes().filter_map(|(id, _)| peers.get(id)) {

@@ -27,8 +27,8 @@ impl<C: RaftTypeConfig> Quorum<C> {
         self.data.borrow().replication.as_ref()?.get(id)?.clone()
     }
 
-    /// Returns the time since a quorum last responded or, if none has, since this node began to
-    /// wait for one. Returns `None` if this node is not the leader.
+    /// Returns the time since a quorum last responded. If no quorum has responded yet, returns the
+    /// time since this node began to wait for one. Returns `None` if this node is not the leader.
     pub(super) fn since(&mut self, now: Time) -> Option<Duration> {
         let since_ack = self.data.borrow().millis_since_quorum_ack;
         let server = self.server.borrow();
@@ -38,8 +38,9 @@ impl<C: RaftTypeConfig> Quorum<C> {
     }
 }
 
-/// The vote of a leader that has no response from a quorum yet, and the time when it began to wait.
-/// openraft reports no time in that case, which occurs after an election and after adding voters.
+/// Records when a leader began to wait for its first response from a quorum, along with the
+/// leader's vote. This wait occurs after an election and after adding voters, and openraft's
+/// metrics report no quorum time during it.
 #[derive(Debug)]
 struct QuorumWait<V>(Option<(V, Time)>);
 
@@ -71,7 +72,8 @@ mod tests {
 
     const ELECTION_MAX: Duration = Duration::from_millis(300);
 
-    /// A leader must not keep its quorum forever after a change to voters that are unreachable.
+    /// After a membership change to unreachable voters, the leader must eventually consider its
+    /// quorum lost.
     #[test]
     fn guard_pauses_leader_that_never_reached_quorum() {
         let mut guard = QuorumGuard::new(ELECTION_MAX);

@@ -20,9 +20,11 @@ use crate::wire::{Header, SNAPSHOT, Trailer};
 /// The size of one chunk and one read. Each file read runs on another thread, and this size
 /// amortizes that cost.
 const CHUNK_BYTES: usize = 1 << 20;
-/// How many times progress is polled within the timeout for the response.
+/// How many times the sender checks for progress during one timeout period, while it waits for the
+/// response.
 const PROGRESS_POLLS: u32 = 16;
-/// The fewest bytes that count as progress. Pings are delivered too, but amount to less than this.
+/// The fewest delivered bytes that count as progress. The threshold keeps pings, which amount to
+/// fewer bytes, from counting.
 const PROGRESS_BYTES_MIN: u64 = 1 << 10;
 /// The size limit of the response, which is a vote or an error message.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;

@@ -17,8 +17,9 @@ use crate::wire::PRE_VOTE;
 impl Peer {
     /// Sends a request, and retries if the connection breaks.
     ///
-    /// A restarted peer resets the old connection at once, and is able to vote. openraft asks each
-    /// node only once per election, so losing that vote could cost another election.
+    /// A peer that has restarted resets the old connection at once, but can vote on a new one.
+    /// openraft asks each node only once per election, so without the retry the lost vote could
+    /// cost another election.
     pub(super) async fn call_with_retry<T: DeserializeOwned>(
         &self,
         method: u16,

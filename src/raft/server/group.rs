@@ -12,7 +12,8 @@ use crate::identify::Identifier;
 use crate::refusal::RefusalCause;
 use crate::wire::{Fault, FaultKind};
 
-/// A group's identifier, and the background task that lives as long as the group is served.
+/// The object that performs a group's IDENTIFY exchanges, and the background task that lives as
+/// long as the group is served.
 pub(crate) type Protection = (Arc<Identifier>, JoinSet<()>);
 
 pub(super) struct Group<C: RaftTypeConfig> {
@@ -60,8 +61,8 @@ impl<C: RaftTypeConfig> Group<C> {
         }
     }
 
-    /// Fails if one of `ids`, which are from the leader's log, shows that the leader lacks the
-    /// entry that this node applied last. That happens only after other nodes have lost data.
+    /// Fails if the leader's log lacks the entry that this node applied last, judging by the log
+    /// IDs `ids` that the leader sent. That happens only after other nodes have lost data.
     pub(super) async fn check_history(
         &self,
         peer: &Hello,

@@ -18,14 +18,16 @@ use crate::wire::{Fault, FaultKind, HEADER_BYTES, META_BYTES_MAX, TRAILER_BYTES,
 /// The most bytes that are buffered for one write, whatever length a chunk declares. Each file
 /// write runs on another thread, and this size amortizes that cost.
 const WRITE_BYTES_MAX: usize = 1 << 20;
-/// The most frames in one write, which is twice the number of full frames that fit. The count is
-/// limited because even a short frame keeps its receive buffer allocated.
+/// The most frames in one write. It is twice the number of full frames that fit in
+/// `WRITE_BYTES_MAX`. The count is limited because even a short frame keeps its receive buffer
+/// allocated.
 const FRAMES_MAX: usize = 128;
 /// The size of the buffer that coalesces frames if they are short, or if the destination does not
 /// support vectored writes.
 const BUFFER_BYTES: usize = 256 << 10;
-/// The receive window is the most data that was written within this time. That fills any path with
-/// a shorter RTT, yet never queues so much for a slow path or disk that the sender sees a stall.
+/// The receive window is set to the most bytes that were written during one period of this length.
+/// Such a window fills any path whose RTT is shorter than the period. It is also small enough that,
+/// with a slow path or disk, the sender does not mistake the queued data for a stall.
 const WINDOW_TIME: Duration = Duration::from_secs(1);
 
 /// Measures the bytes written per [`WINDOW_TIME`].
@@ -43,8 +45,9 @@ impl WriteRate {
         }
     }
 
-    /// Returns the bytes written in the current measurement, given the total. A measurement longer
-    /// than [`WINDOW_TIME`] is scaled down to it, and a new one starts.
+    /// Returns the bytes written in the current measurement, given the total so far. If the
+    /// measurement has lasted longer than [`WINDOW_TIME`], scales the result down to that period
+    /// and starts a new measurement.
     fn recent_bytes(&mut self, written: u64) -> u64 {
         let (bytes, took) = (written - self.before, self.clock.now() - Time::ZERO);
         if took <= WINDOW_TIME {

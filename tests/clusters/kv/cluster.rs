@@ -381,7 +381,8 @@ fn k7_minority_serves_only_eventual_reads() {
         ));
         let later = config.timeout + Duration::from_secs(1);
         let alone = KvClient::without_session(vec![address], config).unwrap();
-        // Timers of one runtime fire in order, so this holds on a slow machine too.
+        // Timers of one runtime fire in order, so the client's own timeout fires before this longer
+        // one, even on a slow machine.
         let strict = tokio::time::timeout(later, alone.find("a", Consistency::Linearizable));
         let strict = strict.await.expect("it ends by its own deadline");
         assert!(
@@ -430,8 +431,8 @@ fn successive_lock_holders_get_increasing_tokens() {
     });
 }
 
-/// A group's leader that disappears is replaced when its lease expires, even across a Raft
-/// failover.
+/// The leader here is a client that won `KvClient::campaign`. If it disappears, another client
+/// replaces it when its lease expires, even across a Raft failover.
 #[test]
 fn group_leadership_ends_when_its_lease_expires() {
     run(async {

@@ -243,8 +243,8 @@ fn atomic_register_histories_are_linearizable() {
     }
 }
 
-/// Alters one response of a linearizable history. The checkers must agree on every result, and must
-/// reject a good share of them.
+/// Alters one response in each of many linearizable histories. The two checkers must agree on every
+/// altered history, and must reject a good share of those histories.
 #[test]
 fn checkers_agree_on_altered_histories() {
     let mut wrong = 0;

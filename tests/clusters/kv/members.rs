@@ -28,7 +28,7 @@ fn reader(seeds: Vec<String>) -> KvClient {
     KvClient::without_session(seeds, config).unwrap()
 }
 
-/// With these voters, nothing could ever be committed again, not even their removal.
+/// If most voters were unreachable, nothing could ever be committed again, not even their removal.
 #[test]
 fn mostly_unreachable_voter_set_is_refused() {
     run(async {
@@ -161,8 +161,8 @@ async fn one_voter_and_a_learner() -> (Cluster, KvClient, u64) {
     (cluster, client, voter)
 }
 
-/// Otherwise a crash of the leader during the change would prevent all elections, as `sim::members`
-/// shows.
+/// The other voters must form a majority without the leader. If they did not, a crash of the leader
+/// during its removal would prevent all elections, as `sim::members` shows.
 #[test]
 fn removing_the_leader_requires_a_remaining_majority() {
     run(async {
@@ -183,8 +183,8 @@ fn removing_the_leader_requires_a_remaining_majority() {
     });
 }
 
-/// A change takes two entries. If it stopped after the first, both the old and the new voters would
-/// remain required.
+/// A membership change takes two log entries. If it stopped after the first entry, every commit
+/// would still need a majority of both the old and the new voters.
 #[test]
 fn cancelled_membership_change_still_completes() {
     run(async {
@@ -215,8 +215,8 @@ fn cancelled_membership_change_still_completes() {
     });
 }
 
-/// After the first entry of the second change the leader would be no member, and openraft would
-/// fail an assertion on the next entry.
+/// If a different change were accepted, its first entry would complete the leader's removal.
+/// openraft would then fail an assertion when the leader proposed the second entry.
 #[test]
 fn unfinished_leader_removal_blocks_a_different_change() {
     run(async {

@@ -159,8 +159,8 @@ fn k2_exactly_one_cas_succeeds_across_failover() {
     });
 }
 
-/// The leader is paused during an election and does not know of it. A client that contacts only
-/// this node must get the newest value or an error.
+/// The leader is paused while the other nodes elect a new one, so it resumes believing that it
+/// still leads. A client that contacts only the old leader must get the newest value or an error.
 #[test]
 fn r11_resumed_leader_process_serves_no_stale_read() {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
@@ -241,8 +241,8 @@ async fn overwrite(client: KvClient, stop: Arc<AtomicBool>) -> usize {
     written
 }
 
-/// Snapshots and log purges run throughout. Each node's peak memory in the second half must be
-/// close to that in the first.
+/// Snapshots and log purges run throughout. Each node's peak memory in the second half of the test
+/// must be close to its peak in the first half.
 #[test]
 #[cfg(target_os = "linux")]
 fn r22_memory_stays_flat_under_load() {

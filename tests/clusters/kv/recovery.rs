@@ -129,7 +129,8 @@ fn recovery_keeps_all_entries_of_the_survivor() {
             "{result:?}"
         );
         cluster.start_node(survivor).await;
-        // The survivor is now needed for a majority. It may not learn of the commit.
+        // With `other` stopped, the next write needs the survivor for a majority. The survivor
+        // therefore stores the entry, but might not learn that it was committed.
         cluster.stop_node(other).await;
         let revision = client.put("last", "kept").await.unwrap();
         cluster.stop_all().await;

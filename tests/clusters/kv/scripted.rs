@@ -98,8 +98,9 @@ fn waiter(lease: u64, place: u64) -> (Bytes, Versioned) {
     (Mutex::lock("job", "", lease).key().clone(), record)
 }
 
-/// Serves a lock queue of two pages, whose holder is deleted at revision 15. The first page is as
-/// of revision 20, and the second is as stale as the request allows.
+/// Serves a lock queue in two pages. The lock holder's record is deleted at revision 15. The first
+/// page reflects revision 20. The second page is as stale as the request allows, so it still lists
+/// the holder if the request accepts a revision below 15.
 fn page(read: &[u8]) -> Found {
     let (consistency, _range, _prefix, after): (_, u8, Bytes, Option<Bytes>) =
         Postcard.decode(read).unwrap();

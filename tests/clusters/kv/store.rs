@@ -87,7 +87,7 @@ fn assert_applied(store: &KvStore, last: u64) {
     });
 }
 
-/// This happens if two nodes are given the same directory.
+/// A second open is attempted if two nodes are given the same directory by mistake.
 #[test]
 fn store_cannot_be_opened_twice() {
     let directory = tempfile::tempdir().unwrap();

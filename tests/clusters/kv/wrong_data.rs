@@ -15,11 +15,11 @@ use crate::history::Recorder;
 use crate::linearizability::is_linearizable;
 
 impl Cluster {
-    /// Starts a node as a service manager would: the first one tries to create the cluster.
+    /// Starts a node as a service manager would: node 1 tries to create the cluster at every start.
     async fn start_as_usual(&mut self, id: u64) {
         self.start_node(id).await;
         if id == 1 {
-            // This fails if the node is refused first.
+            // Ignore the result. The call fails if a peer has already refused this node's data.
             let _ = self.nodes[&1].initialize(self.members()).await;
         }
     }
@@ -33,7 +33,7 @@ impl Cluster {
         }
     }
 
-    /// Writes a key, and waits until all nodes have it and know each other's current run.
+    /// Writes a key, and waits until all nodes have it and have recorded each other's latest start.
     pub(crate) async fn settle(&self, client: &KvClient) {
         client.put("settled", "yes").await.unwrap();
         self.catch_up(client).await;
@@ -147,8 +147,8 @@ enum Fault {
     Foreign,
 }
 
-/// Restarts up to all but one of the nodes with wrong data while clients run. Each is refused, and
-/// then gets its own directory back or is replaced.
+/// Restarts some nodes with wrong data while clients run, leaving at least one node intact. Each
+/// restarted node is refused, and then gets its own directory back or is replaced.
 async fn survive_wrong_data(seed: u64) {
     let mut random = Random::new(seed);
     let count = 3 + seed % 2 * 2;
@@ -165,8 +165,8 @@ async fn survive_wrong_data(seed: u64) {
     ));
     for round in 0..3 {
         let fault = [Fault::Empty, Fault::Older, Fault::Foreign][round];
-        // Only a cluster that still has a leader can tell which of two founding IDs is the right
-        // one.
+        // Give data from another cluster to at most a minority. Without a leader, the nodes could
+        // not tell which of the two clusters is the right one.
         let most = if let Fault::Foreign = fault {
             count / 2
         } else {

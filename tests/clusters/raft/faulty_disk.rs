@@ -30,8 +30,8 @@ struct Image {
     /// The next sync waits until this channel closes.
     stall: Option<mpsc::Receiver<()>>,
     sync_time: std::time::Duration,
-    /// The number of changes and syncs until the power fails, or `None` if it does not. All files
-    /// of one machine share the count.
+    /// The number of changes and syncs until the power fails, or `None` if no failure is scheduled.
+    /// All files of one machine share the count.
     power: Arc<Mutex<Option<usize>>>,
 }
 

@@ -30,8 +30,8 @@ struct Applied {
 pub(crate) struct Machine {
     applied: Arc<Mutex<Applied>>,
     snapshot: Arc<Mutex<Option<Vec<u8>>>>,
-    /// The MiB of padding to add to a sent snapshot, or found intact in the last received one.
-    /// Padding makes a snapshot large without a large log.
+    /// The size of a snapshot's padding in MiB. A sender adds this much, and a receiver stores here
+    /// how much arrived intact. Padding makes a snapshot large without a large log.
     pub(crate) padding_mib: Arc<AtomicUsize>,
 }
 

@@ -430,7 +430,8 @@ fn commit_notification_does_not_wait_for_response() {
         loop {
             let appended = append(&mut peer, large(), TTL).await.unwrap();
             assert_eq!(appended, AppendEntriesResponse::Success);
-            // Retry if the test was delayed until the peer's confirmation expired.
+            // The notification succeeds at once only shortly after the peer confirmed the append.
+            // Retry if the test was delayed for longer than that.
             if peer
                 .append_entries(notification.clone(), RPCOption::new(TTL))
                 .await

@@ -50,7 +50,8 @@ fn leader_survives_follower_that_lost_entries() {
             );
             write(&nodes, 3, &mut written).await;
             let follower = nodes.remove((leader(&nodes).await + 1) % 3);
-            // A copy of a running node's disk has the same start history as the original.
+            // Copy the disk while the node runs. The copy then records the same node starts as the
+            // original, so only its log position can show that it is stale.
             let (id, copy) = (follower.id, FaultyDisk::holding(follower.disk.bytes()));
             write(&nodes, 3, &mut written).await;
             let at = leader(&nodes).await;
@@ -153,7 +154,8 @@ fn leadership_is_handed_over_without_an_election_timeout() {
             let mut written = Vec::new();
             write(&nodes, 2, &mut written).await;
             let old = &nodes[leader(&nodes).await];
-            // The old leader keeps sending heartbeats, so no timeout can be the cause.
+            // The old leader keeps sending heartbeats, so an election timeout cannot be what elects
+            // the successor.
             let successor = old.net.hand_over(&old.raft).await.expect("a successor");
             assert_ne!(successor, old.id);
             assert_eq!(
@@ -220,7 +222,8 @@ fn corrupt_last_commit_is_distinguished_from_torn_write() {
         last_index(&corrupt, &receipt),
         Err(OpenError::Corrupt { .. })
     ));
-    // A torn write has no receipt, so the log rolls back. Losing only the receipt is harmless.
+    // Without a receipt, the corrupt commit looks like a torn write, so the log reverts to the
+    // previous commit. An intact log opens even if its receipt is damaged.
     assert_eq!(last_index(&corrupt, &[]).unwrap(), Some(1));
     for receipt in [&receipt[..], &receipt[..9], &[0xff; 40]] {
         assert_eq!(last_index(&whole, receipt).unwrap(), Some(2));

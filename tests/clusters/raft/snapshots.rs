@@ -98,8 +98,8 @@ fn r17_large_entries_during_snapshot_cause_no_election() {
             let at = leader(&nodes).await;
             nodes[at].raft.client_write(string.clone()).await.unwrap();
             written.push(string);
-            // Write one entry per second during the transfer, because the nodes keep about a dozen
-            // copies of each in memory.
+            // Write only one entry per second during the transfer. That limits memory use, because
+            // the nodes keep about a dozen copies of each 8 MiB entry.
             let wait = node.raft.wait(Some(Duration::from_secs(1)));
             let _ = wait
                 .metrics(|now| now.snapshot.is_some(), "the snapshot arrived")

@@ -1,15 +1,15 @@
 //! Sends entries to a peer, even if that takes longer than openraft's deadline.
 //!
-//! openraft allows an append one heartbeat interval and then starts again. A slower append would
-//! never arrive, and the follower would time out and start an election. The call therefore
-//! continues past the deadline, and openraft's retry joins it. Meanwhile, the follower receives
-//! heartbeats, and openraft is told of a partial success up to the entry before those in flight.
+//! openraft allows an append one heartbeat interval, and then cancels and retries it. A slower
+//! append would never arrive, and the follower would time out and start an election. The call
+//! therefore continues past the deadline, and openraft's retry waits for that same call. Meanwhile,
+//! the follower receives heartbeats, and openraft is told of a partial success that covers only the
+//! entries before the append.
 //!
 //! ```text
-//!   openraft     append 7..9 ----> partial (6)   append 7..9 ----> partial (6)   append 7..9 -->
-//! ok
-//!   log          [======================== entries 7..9 ======================================]
-//!   control             [heartbeat]                     [heartbeat]
+//!   openraft   append 7..9 ---> partial (6)   append 7..9 ---> partial (6)   append 7..9 --> ok
+//!   log        [======================== entries 7..9 ====================================]
+//!   control           [heartbeat]                    [heartbeat]
 //! ```
 
 use std::pin::Pin;
@@ -40,7 +40,7 @@ type Call<C> = Pin<Box<dyn Future<Output = AppendResult<C>> + Send>>;
 /// An append that is in flight to a peer.
 pub(super) struct InFlightAppend<C: RaftTypeConfig> {
     vote: Vote<C::NodeId>,
-    /// The entry before the first one.
+    /// The ID of the entry that precedes this append's first entry.
     prev: Option<LogId<C::NodeId>>,
     last: Option<LogId<C::NodeId>>,
     entries: usize,
@@ -106,8 +106,8 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         );
         let heartbeats = &mut self.progress().heartbeats;
         if heartbeats.is_waiting() {
-            // A peer with a stalled disk has acknowledged all packets by now. Without a ping, it
-            // would look as silent as a dead peer.
+            // A peer with a stalled disk has acknowledged all packets by now, and sends nothing
+            // more. Make it acknowledge a ping, so that it is not mistaken for a dead peer.
             peer.connection(Class::Log).send_ping();
         }
         heartbeats.send(&peer, body, timeout * 2);
@@ -144,8 +144,8 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         })
     }
 
-    /// Encodes a heartbeat that carries the commit index, and checks that the peer has the entry
-    /// before those in flight.
+    /// Encodes a heartbeat that carries the commit index. The heartbeat succeeds only if the peer
+    /// has the entry that precedes the entries in flight.
     fn encode_heartbeat(
         &self,
         in_flight: &InFlightAppend<C>,
@@ -201,7 +201,8 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         }
         let is_open = self.peer.connection(Class::Log).open_number().is_some();
         if is_open && self.is_overdue(&in_flight) && self.peer.is_silent(Class::Log, timeout * 2) {
-            // The control connection works but the log connection is silent, so the append is lost.
+            // The control connection works, but nothing arrives on the log connection. Treat the
+            // append as lost.
             return Err(self.close_silent(Class::Log, timeout));
         }
         self.shrink_budget(&in_flight);
@@ -240,7 +241,8 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         self.peer.clock.now() - in_flight.begun > limit(Class::Log).max(limit(Class::Control))
     }
 
-    /// Closes a silent connection, and returns the error to report to openraft.
+    /// Closes a connection on which the peer has stopped responding, and returns the error to
+    /// report to openraft.
     fn close_silent(
         &self,
         class: Class,

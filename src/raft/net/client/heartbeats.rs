@@ -1,8 +1,9 @@
 //! Heartbeats that outlive openraft's deadline of one heartbeat interval.
 //!
-//! Each call sends a new heartbeat, so a follower hears its leader equally often on any path. If
-//! the response is late, the call returns that of an earlier heartbeat with the same vote and log
-//! position. openraft confirms each read through a new client, which has no earlier heartbeats.
+//! Each call sends a new heartbeat, so a follower hears its leader equally often whatever the RTT.
+//! If the new heartbeat's response is late, the call returns the response to an earlier heartbeat
+//! with the same vote and log position. This is safe for reads: openraft confirms each read through
+//! a new client, which has no earlier heartbeats.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,7 +53,8 @@ impl<C: RaftTypeConfig> Heartbeats<C> {
         !self.calls.is_empty()
     }
 
-    /// Sends a heartbeat, which fails once the peer has been silent for `silence`.
+    /// Sends a heartbeat, which fails if no packet arrives from the peer for the duration
+    /// `silence`.
     pub(super) fn send(&mut self, peer: &Arc<Peer>, body: Bytes, silence: Duration) {
         if self.calls.len() >= IN_FLIGHT_MAX {
             return;
@@ -70,7 +72,8 @@ impl<C: RaftTypeConfig> Heartbeats<C> {
         });
     }
 
-    /// Waits up to `timeout` for the last heartbeat, and returns the newest result.
+    /// Waits up to `timeout` for the result of the heartbeat that was sent last. Returns the result
+    /// of the most recent heartbeat that has completed.
     pub(super) async fn newest(&mut self, timeout: Duration) -> Option<HeartbeatResult<C>> {
         let mut newest: Option<(u64, HeartbeatResult<C>)> = None;
         let collect = async {

@@ -66,7 +66,8 @@ impl Load {
         }
     }
 
-    /// Returns the longest gap between two acknowledged writes that ends after `around`.
+    /// Returns the longest gap between consecutive acknowledged writes, among the gaps that end
+    /// after `around`.
     pub(super) fn gap(&self, around: Instant) -> Duration {
         let times = self.acknowledged.lock().unwrap();
         let gaps = times.windows(2).filter(|pair| pair[1] > around);

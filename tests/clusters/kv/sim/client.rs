@@ -235,8 +235,8 @@ impl Client {
         open.reply(reply);
     }
 
-    /// Swaps a key on the revision that the client last saw. Values are unique, so this is recorded
-    /// as a swap on the value.
+    /// Does a compare-and-swap that expects the key's revision that the client last saw. Values are
+    /// unique, so the history can record it as expecting that revision's value.
     pub(crate) async fn swap(&mut self, recorder: &Recorder, key: &str, value: u64) {
         let Some((rev, seen)) = self.last.get(key).copied() else {
             return self.call(recorder, key, Call::Get).await;

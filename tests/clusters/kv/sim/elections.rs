@@ -23,7 +23,8 @@ async fn replaced(world: &World, dead: u64) -> Duration {
     }
 }
 
-/// The bound is the leader's lease, plus one election slot per other node, plus message delays.
+/// The failover may take at most the leader's lease, plus one election slot (the delay between two
+/// candidates) per other node, plus message delays.
 #[test]
 fn r4_failover_follows_leader_lease_expiry_promptly() {
     for nodes in [3_u32, 5] {

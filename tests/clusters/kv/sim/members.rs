@@ -95,9 +95,9 @@ fn r12_membership_changes_under_faults_stay_linearizable() {
     assert!(changes > 0, "the voters have changed");
 }
 
-/// Shows why the store refuses to remove the leader of two voters. Once it has the change's last
-/// entry, it no longer campaigns, and does not vote for a node that lacks that entry. If openraft
-/// ever elects a leader here, the refusal can be dropped.
+/// Shows why the store refuses to remove the leader if there are only two voters. Once the leader
+/// has the change's last entry, it no longer campaigns, and does not vote for a node that lacks
+/// that entry. If a future openraft elects a leader in this case, the store can allow the removal.
 #[test]
 fn r12_crash_during_leader_removal_needs_remaining_majority() {
     for nodes in [2, 3] {

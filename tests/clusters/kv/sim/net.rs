@@ -2,7 +2,8 @@
 //! connection to a node ([`Peer`]).
 //!
 //! As in production (`RaftPeer`), a call that gets no response within three quarters of its timeout
-//! reports the peer as unreachable, and `QuorumGuard` silences a leader that has no quorum.
+//! reports the peer as unreachable, and `QuorumGuard` pauses the sending of a leader that has no
+//! quorum.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};

@@ -292,7 +292,7 @@ fn r10_cluster_recovers_after_unwinnable_elections() {
     run_scenario(5, async |world, mut client| {
         let leads = leader(&world).await?.id;
         let others = others(&world, leads);
-        // The hub does not get the newest entry.
+        // `hub` will be the only node that reaches a quorum. Make it miss the newest entry.
         let hub = others[0];
         world.partition(&[hub]);
         put(&mut client, 1).await?;
@@ -307,7 +307,7 @@ fn r10_cluster_recovers_after_unwinnable_elections() {
 }
 
 /// The old leader reaches only one follower, which also reaches the other nodes. That follower must
-/// stop following it.
+/// stop following the old leader, so that a new one can be elected.
 #[test]
 fn r10_leader_reaching_one_follower_is_replaced() {
     run_scenario(5, async |world, mut client| {

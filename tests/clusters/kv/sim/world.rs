@@ -20,7 +20,8 @@ use super::process::{Process, SeededRng};
 use crate::faulty_disk::{Faults, FaultyDisk};
 use crate::identity;
 
-/// The number of entries between snapshots, and the number that are kept before a snapshot.
+/// The number of entries between snapshots. `KEPT` is the number of entries that stay in the log
+/// although a snapshot covers them.
 const SNAPSHOT_AFTER: u64 = 60;
 const KEPT: u64 = 10;
 /// The number of syncs by which the disk lags under [`Mutation::Sync`], which equals two commits.

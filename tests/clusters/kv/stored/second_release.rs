@@ -1,5 +1,5 @@
-//! Tests the data of three killed nodes of release caf9491, and their backup. The keys under
-//! `early/` are in each node's snapshot, and the others are in its log.
+//! Tests data that release caf9491 wrote: the directories of three killed nodes, and a backup. The
+//! keys under `early/` are in each node's snapshot, and the other keys are in its log.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -106,7 +106,8 @@ fn peer_with_stalled_disk_keeps_its_connections() {
     });
 }
 
-/// openraft confirms each read through a new client.
+/// openraft confirms each read through a new client. A late response to another client's earlier
+/// heartbeat must not count as that confirmation.
 #[test]
 fn late_heartbeats_count_only_for_their_own_client() {
     block_on(async {
