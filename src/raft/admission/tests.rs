@@ -89,7 +89,7 @@ fn follower_refuses_wiped_node_known_through_leader() {
 }
 
 #[test]
-fn older_copy_is_refused_until_readmitted() {
+fn node_with_stale_directory_is_refused_until_readmitted() {
     let [mut one, mut two, three] = cluster(1, &[]);
     let mut original = restarted(&three, 2);
     assert_eq!(exchange(&mut original, &mut one), ADMITTED);
@@ -124,7 +124,7 @@ fn older_copy_is_refused_until_readmitted() {
 }
 
 #[test]
-fn older_copy_is_refused_after_peers_merge_records() {
+fn stale_directory_is_refused_after_peers_merge_records() {
     let [mut one, mut two, three] = cluster(1, &[]);
     assert_eq!(exchange(&mut restarted(&three, 2), &mut one), ADMITTED);
     let mut copy = restarted(&three, 3);
@@ -181,7 +181,7 @@ fn two_founding_ids_of_one_cluster_converge() {
 }
 
 #[test]
-fn restore_supersedes_cluster_unless_it_kept_running() {
+fn restore_supersedes_original_cluster_unless_original_kept_running() {
     let [one, mut two, _] = cluster(1, &[]);
     let mut recovered = restored(1, &one, 50);
     assert_eq!(

@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn leader_measures_silence_from_last_quorum_response() {
+    fn leader_measures_time_since_last_quorum_response() {
         let mut view = view(1, Vote::new_committed(3, 1), &[&[1, 2, 3]]);
         assert_eq!(view.quiet_for(), Duration::MAX);
         view.is_leader = true;

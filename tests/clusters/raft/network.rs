@@ -157,7 +157,7 @@ fn r2_slow_peer_times_out_but_keeps_its_connection() {
 }
 
 #[test]
-fn r21_calls_resume_three_heartbeats_after_black_hole() {
+fn r21_calls_resume_soon_after_black_hole_ends() {
     block_on(async {
         let profile = RaftProfile::from_measured(Duration::ZERO, Duration::from_secs(1));
         let endpoint = Endpoint::bind("127.0.0.1:0").await.unwrap();

@@ -118,7 +118,7 @@ fn conflicting_initializations_create_only_one_cluster() {
 }
 
 #[test]
-fn leader_replicates_during_sync_but_commits_after() {
+fn leader_replicates_during_fsync_but_commits_after_fsync() {
     block_on(async {
         let nodes = cluster(3, &Cuts::default()).await;
         let mut written = Vec::new();

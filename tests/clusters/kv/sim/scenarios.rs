@@ -309,7 +309,7 @@ fn r10_cluster_recovers_after_unwinnable_elections() {
 /// The old leader reaches only one follower, which also reaches the other nodes. That follower must
 /// stop following the old leader, so that a new one can be elected.
 #[test]
-fn r10_leader_reaching_one_follower_is_replaced() {
+fn r10_leader_that_reaches_only_one_follower_is_replaced() {
     run_scenario(5, async |world, mut client| {
         let old = leader(&world).await?.id;
         let mut others = others(&world, old);

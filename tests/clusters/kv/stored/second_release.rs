@@ -105,7 +105,7 @@ fn emptied_node_is_refused_after_upgrade() {
 }
 
 #[test]
-fn rolled_back_log_is_refused_after_upgrade() {
+fn upgraded_node_refuses_older_copy_of_its_log() {
     run(async {
         let archive = Archive::unpack("store");
         fs::rename(archive.path("earlier-log.redb"), archive.path("1/log.redb")).unwrap();
