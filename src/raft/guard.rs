@@ -64,11 +64,11 @@ impl QuorumGuard {
     /// let ms = Duration::from_millis;
     /// let mut guard = QuorumGuard::new(ms(300));
     /// let begin = Time::ZERO;
-    /// assert!(guard.may_speak(begin, Some(ms(600))));
-    /// assert!(!guard.may_speak(begin + ms(1), Some(ms(601))), "silent for 600 ms");
-    /// assert!(guard.may_speak(begin + ms(601), Some(ms(1_201))), "then sends for 600 ms");
-    /// assert!(!guard.may_speak(begin + ms(1_201), Some(ms(1_801))));
-    /// assert!(guard.may_speak(begin + ms(1_202), Some(ms(20))), "a quorum responds");
+    /// assert!(guard.may_send(begin, Some(ms(600))));
+    /// assert!(!guard.may_send(begin + ms(1), Some(ms(601))), "silent for 600 ms");
+    /// assert!(guard.may_send(begin + ms(601), Some(ms(1_201))), "then sends for 600 ms");
+    /// assert!(!guard.may_send(begin + ms(1_201), Some(ms(1_801))));
+    /// assert!(guard.may_send(begin + ms(1_202), Some(ms(20))), "a quorum responds");
     /// ```
     pub fn may_send(&mut self, now: Time, since_quorum: Option<Duration>) -> bool {
         self.may_send_extended(now, since_quorum, Duration::ZERO)

@@ -59,7 +59,7 @@ const LARGE_REQUESTS_MAX: usize = 16;
 /// #    C::SnapshotData: AsyncRead + AsyncWrite + AsyncSeek + Unpin,
 /// {
 ///     async fn call(&self, cx: CallCx, body: BodyReader) -> Result<Reply, Status> {
-///         if RaftService::<C>::takes(cx.method) {
+///         if RaftService::<C>::handles(cx.method) {
 ///             return self.raft.call(cx, body).await;
 ///         }
 ///         Ok(Reply::stream(body))
