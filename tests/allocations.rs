@@ -17,8 +17,8 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 const MIB: usize = 1 << 20;
 /// The number of bytes transferred in one measurement.
 const MEASURED_BYTES: usize = 64 * MIB;
-/// The most measurements to take while waiting for one without allocations. Early ones may
-/// allocate, because windows and queues are still growing.
+/// The maximum number of measurements. The test repeats them until one sees no allocation, because
+/// windows and queues still grow during the first few.
 const MEASUREMENTS_MAX: usize = 100;
 
 /// Fills `block` with the pattern, starting at stream offset `from`. The pattern's period of 251
@@ -49,7 +49,8 @@ fn send(mut writer: Stream, stop: &AtomicBool) {
     }
 }
 
-/// Reads `MEASURED_BYTES` bytes, and returns the number of allocations that all threads made meanwhile.
+/// Reads `MEASURED_BYTES` bytes, and returns the number of allocations that all threads made
+/// meanwhile.
 fn allocations(reader: &mut Stream, pattern: &[u8], buffer: &mut [u8], at: &mut usize) -> usize {
     let region = Region::new(ALLOCATOR);
     let end = *at + MEASURED_BYTES;

@@ -138,8 +138,8 @@ fn unread_streams_do_not_block_competing_streams() {
     const STREAMS: u64 = 64;
     const BYTES: usize = 2 << 20;
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    // This endpoint's streams assume that the peer's socket buffer is as small as their own, so a
-    // few of them are enough to fill it.
+    // A sender assumes that the peer's socket buffer is as large as its own. With this small
+    // buffer, a few streams are enough to reach that assumed limit.
     let small = EndpointConfig::new().with_socket_buffer(256 << 10);
     let clients = Endpoint::builder().endpoint_config(small);
     let clients = clients.bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
@@ -170,8 +170,8 @@ fn unread_streams_do_not_block_competing_streams() {
     });
 }
 
-/// Returns the error expected when an `Endpoint` connects to a closed port. Only Linux reports to
-/// an unconnected socket which peer an ICMP error concerns.
+/// Returns the error expected when an `Endpoint` connects to a closed port. An endpoint's UDP
+/// socket is unconnected, and only Linux tells such a socket which peer an ICMP error concerns.
 fn closed_port_from_endpoint() -> ErrorKind {
     if cfg!(target_os = "linux") && std::env::var_os("AQUEDUCT_EMULATE").is_none() {
         ErrorKind::ConnectionRefused
@@ -260,8 +260,8 @@ fn reads_and_writes_honor_their_timeouts() {
     );
 }
 
-/// A waiting thread drives the event loop for other streams too. It must hand all of them back when
-/// its wait times out.
+/// A waiting thread drives the event loop for other streams too. When its wait times out, another
+/// thread must take over all of those streams.
 #[test]
 fn timed_out_wait_does_not_stall_other_streams() {
     let (done, is_done) = mpsc::channel();

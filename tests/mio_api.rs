@@ -12,7 +12,8 @@ use mio::{Events, Interest, Poll, Token};
 const LISTENER: Token = Token(0);
 /// The number of concurrent clients.
 const CLIENTS: usize = 8;
-/// The bytes sent in each direction. They exceed the buffers, so both writers get `WouldBlock`.
+/// The number of bytes sent in each direction. It exceeds the buffers, so both writers get
+/// `WouldBlock`.
 const LEN: usize = 3 << 20;
 
 fn both() -> Interest {

@@ -8,16 +8,17 @@
 mod asynchronous;
 mod blocking;
 
-/// The number of bytes that the basic case transfers. It exceeds the send and receive buffers.
+/// The number of bytes in the bidirectional transfer test. It exceeds the send and receive buffers.
 const BASIC: usize = 8 << 20;
 /// The number of round trips in the ping-pong case.
 const ROUNDS: u64 = 500;
 /// The number of racing threads or tasks.
 const RACERS: usize = 10;
-/// The number of reads or writes that each racer attempts.
+/// The number of reads or writes that each racing thread or task attempts.
 const TRIES: usize = 10;
 
-/// The count and the sum of transferred bytes. Neither depends on which racer moved which bytes.
+/// The count and the sum of transferred bytes. Neither depends on which thread or task moved which
+/// bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Tally {
     bytes: u64,

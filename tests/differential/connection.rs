@@ -1,8 +1,9 @@
 //! A kernel connection and an aqueduct connection that receive the same calls.
 //!
 //! After each call, the test waits until its effect has reached the other end in both transports,
-//! so that no result depends on timing. The state kept here only decides what to wait for and
-//! where a declared difference applies. The expected results come from the kernel.
+//! so that no result depends on timing. The expected results come from the kernel. This module
+//! tracks the connection's state only to decide what to wait for, and when one of the accepted
+//! differences in `differences.rs` applies.
 
 use std::io::ErrorKind;
 use std::net::{Shutdown, TcpStream};
@@ -19,7 +20,7 @@ use crate::sockets::{DEADLINE, Event, Outcome, Socket, now, wait_until};
 /// The timeout of a blocking read that has nothing to return.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(2);
 
-/// One handle of each transport.
+/// A kernel TCP stream and the corresponding aqueduct stream.
 pub(crate) struct Handle {
     pub(crate) kernel: TcpStream,
     pub(crate) aqueduct: Stream,
@@ -39,7 +40,7 @@ impl Handle {
 /// One end of the connection.
 #[derive(Default)]
 struct End {
-    /// Empty after the last drop.
+    /// The open handles to this end. Empty once all have been dropped.
     handles: Vec<Handle>,
     is_nonblocking: bool,
     has_zero_linger: bool,
@@ -49,8 +50,8 @@ struct End {
     received: usize,
     /// Unread bytes that both transports hold.
     queued: usize,
-    /// Bytes that arrived after `shutdown(Read)`, behind the queued ones. Only the kernel has to
-    /// keep them.
+    /// "Late data": bytes that arrived after `shutdown(Read)`, and so follow the queued bytes. The
+    /// kernel keeps them, but aqueduct may discard them.
     late: Vec<u8>,
 }
 
@@ -75,7 +76,8 @@ impl End {
         Ok(())
     }
 
-    /// Once only late data is left, reads it from the kernel, as aqueduct has discarded it.
+    /// Discards from the kernel's stream the data that arrived after `shutdown(Read)`, because
+    /// aqueduct has already discarded it. Does nothing until all earlier data has been read.
     fn discard_late_data(&mut self, log: &mut Log) -> Result<(), String> {
         if self.queued > 0 || self.late.is_empty() {
             return Ok(());
@@ -116,7 +118,7 @@ impl Connection {
         self.ends.iter().any(|end| !end.handles.is_empty())
     }
 
-    /// Applies `step`, to the other end if the chosen one has no handle left.
+    /// Applies `step` to the end that it names. If that end has no handle left, uses the other end.
     pub(crate) fn apply(&mut self, step: Step, log: &mut Log) -> Result<(), String> {
         let side = step.side ^ usize::from(self.ends[step.side].handles.is_empty());
         let end = &mut self.ends[side];
@@ -182,7 +184,9 @@ impl Connection {
             log.counts.record(Difference::EmptyRead);
             return log.require(&Outcome::Data(Vec::new()), &aqueduct);
         }
-        // A read that starts in queued data may run on into late data, as the kernel's does.
+        // aqueduct may stop at the end of the queued data, or continue into the data that arrived
+        // after `shutdown(Read)`, as the kernel does. If it stopped, limit the kernel's read to
+        // match.
         let stops_at_late_data = !end.late.is_empty()
             && matches!(&aqueduct, Outcome::Data(data) if data.len() == end.queued);
         let visible = match stops_at_late_data {
@@ -198,7 +202,8 @@ impl Connection {
                 end.late.drain(..data.len().saturating_sub(end.queued));
                 end.queued = end.queued.saturating_sub(data.len());
             }
-            // A timeout and non-blocking mode give the same error, and differ only in time.
+            // A read that times out and a non-blocking read both return `WouldBlock`, so only the
+            // elapsed time tells them apart.
             Outcome::Error(ErrorKind::WouldBlock) if must_wait != (elapsed >= timeout / 2) => {
                 return Err(format!(
                     "aqueduct took {elapsed:?} with a timeout of {timeout:?}"

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-/// A declared difference.
+/// A documented way in which aqueduct differs from kernel TCP.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Difference {
     EmptyRead,
@@ -12,7 +12,7 @@ pub(crate) enum Difference {
     ShutdownAfterClose,
 }
 
-/// Every difference, in the order of the enum, with its row and its reason.
+/// Every difference, in the order of the enum, with its row in docs/SEMANTICS.md and its reason.
 const DECLARED: [(Difference, &str, &str); 4] = [
     (
         Difference::EmptyRead,

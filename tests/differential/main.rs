@@ -22,8 +22,8 @@ mod operations;
 mod sequence;
 mod sockets;
 
-/// Sequences mostly wait for timers, so many run at once. This many threads stay below the usual
-/// limit of 1,024 file descriptors.
+/// The number of sequences that run at once. Sequences mostly wait for timers, so many can run in
+/// parallel. With this many, the process stays below the usual limit of 1,024 file descriptors.
 const THREADS: usize = 16;
 
 /// The calls of one sequence and their results.
@@ -50,7 +50,7 @@ impl Log {
         Ok(kernel)
     }
 
-    /// Requires the result that the manual declares for aqueduct.
+    /// Requires that aqueduct's result is `declared`, the result that docs/SEMANTICS.md specifies.
     fn require(&mut self, declared: &Outcome, aqueduct: &Outcome) -> Result<(), String> {
         if declared != aqueduct {
             return Err(format!(

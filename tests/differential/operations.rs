@@ -6,10 +6,10 @@ use std::time::Duration;
 use aqueduct_testkit::random::Random;
 
 const STEPS_MAX: usize = 40;
-/// The most bytes written in one direction. Both transports can queue them at the receiver, so no
-/// result depends on buffer sizes.
+/// The most bytes written in one direction. Both transports can queue this much at the receiver, so
+/// no result depends on buffer sizes.
 pub(crate) const BYTES_MAX: usize = 32 << 10;
-/// A linger time that no sequence reaches.
+/// A linger time so long that it never expires during a test.
 const LONG_LINGER: Duration = Duration::from_secs(600);
 
 /// An operation. Lengths are in bytes.
@@ -28,7 +28,8 @@ pub(crate) enum Operation {
     Rebind,
 }
 
-/// An operation and its target. The indices wrap around, so any subsequence is valid too.
+/// An operation and the handle that it applies to. Indices wrap around, so a sequence stays valid
+/// when steps are removed from it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Step {
     pub(crate) operation: Operation,

@@ -1,4 +1,4 @@
-//! Runs one sequence against a listener of each transport, and shrinks one that fails.
+//! Runs a sequence of calls over kernel TCP and aqueduct, and minimizes a sequence that fails.
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -11,7 +11,8 @@ use crate::connection::{Connection, Handle};
 use crate::operations::{Operation, Step};
 use crate::sockets::{DEADLINE, connect_kernel, now, wait_until};
 
-/// Ports below the ephemeral range, which no other socket is given during a rebind.
+/// The ports for listeners. They are below the ephemeral range, so the kernel cannot assign one to
+/// another socket while a listener is being rebound.
 const PORTS: std::ops::Range<u16> = 20_000..30_000;
 
 /// Runs `steps`, starting with one connection.
@@ -43,8 +44,8 @@ pub(crate) fn run(steps: &[Step], log: &mut Log) -> Result<(), String> {
     Ok(())
 }
 
-/// Removes steps from a failing sequence while it still fails, for a limited time. Returns the
-/// calls of the shortest one, if any step could be removed.
+/// Minimizes a failing sequence by removing steps, for a limited time. Returns the call log of the
+/// shortest sequence that still fails, or `None` if no step could be removed.
 pub(crate) fn shrink(mut steps: Vec<Step>) -> Option<String> {
     let start = now();
     let mut shortest = None;

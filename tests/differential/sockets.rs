@@ -103,7 +103,7 @@ pub(crate) fn connect_kernel(address: SocketAddr) -> io::Result<TcpStream> {
 /// Something that an operation causes at one end of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Event {
-    /// The stream has received `total` bytes, of which the kernel holds `queued`.
+    /// The stream has received `total` bytes. The kernel's stream holds `queued` unread bytes.
     Data { total: usize, queued: usize },
     /// A FIN has arrived at a stream that has not sent its own.
     Fin,

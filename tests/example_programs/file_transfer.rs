@@ -440,8 +440,8 @@ fn sender_fails_when_the_receiver_is_killed() {
     );
 }
 
-/// This test takes 60 s. It relies on the example's own timeouts, because the library's default is
-/// longer than `finish` waits.
+/// This test takes 60 s, until the example's own timeouts expire. The library's default timeout
+/// would not end the processes before `Running::finish` stops waiting for them.
 #[test]
 fn black_hole_times_out_sender_and_receiver() {
     let dirs = TestDirs::new();

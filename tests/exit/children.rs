@@ -1,4 +1,4 @@
-//! The ways in which a child writes its data and exits.
+//! The child processes of the exit tests. Each writes data and exits in a different way.
 
 use std::io::{self, Read, Write};
 use std::net::Shutdown;
@@ -135,7 +135,8 @@ pub(crate) fn run_role(role: &str, peer: String) {
         .expect("buffer space");
 }
 
-/// Writes to the parent, and then runs `callback` in another event loop, under its shard's lock.
+/// Writes to the parent. Then has a different event loop run `callback` while that loop holds its
+/// shard's lock.
 fn run_under_lock(peer: String, callback: fn()) {
     let _open = send(peer);
     let congestion = Congestion::custom(move |_| {
@@ -155,7 +156,8 @@ fn hang() {
     }
 }
 
-/// Starts a thread that reads a complete upload slowly, and prints how it ended.
+/// Starts a thread that slowly reads a stream whose data has all arrived. When the reads stop
+/// returning data, the thread prints the result of one more read.
 fn keep_reading() {
     let listener = Listener::bind("127.0.0.1:0").expect("a free port");
     let mut sender = connect(listener.local_addr().expect("bound").to_string());

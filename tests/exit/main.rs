@@ -1,7 +1,7 @@
 //! Tests what happens to streams when a process exits or forks.
 //!
-//! A test harness would put other threads between `main` and the code under test. This binary is
-//! therefore its own harness, and runs itself as each child.
+//! The standard test harness would run the code under test on threads other than `main`. This
+//! binary is therefore its own harness, and starts each child process by running itself.
 
 mod children;
 
@@ -155,8 +155,9 @@ fn a_held_lock_blocks_only_its_shard(role: &str) {
     assert_rest_arrives(stream, Vec::new(), BYTES);
 }
 
-/// The parent reads too slowly to reopen its window, and does so for longer than the ten seconds
-/// after which the child would print a notice.
+/// The parent reads one byte per second, which is too slow to reopen its receive window. The
+/// exiting child must count this as progress, and not print the notice that follows a ten-second
+/// stall.
 fn slow_reader_receives_all_data() {
     let (child, mut stream) = start(children::WRITES_MUCH);
     let mut got = vec![0; 12];

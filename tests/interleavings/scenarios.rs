@@ -9,9 +9,11 @@
 //! * No leak: all connections, sockets and threads are gone at the end.
 //!
 //! `AQUEDUCT_MODEL=20000 cargo test --test interleavings` sets the runs per scenario, and
-//! `AQUEDUCT_SEED` replays a failure. Removing a single wakeup from the driver lock, mailbox,
-//! waiters, accept queue or timers usually fails within 100 runs, and the rarest known case needs
-//! 8,000. The model cannot detect the removal of a wakeup that another one repeats.
+//! `AQUEDUCT_SEED` replays a failure.
+//!
+//! If a single wakeup is removed from the driver lock, mailbox, waiters, accept queue or timers, a
+//! scenario usually fails within 100 runs. The rarest known case needs 8,000 runs. The model cannot
+//! detect a missing wakeup if a second wakeup has the same effect.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr};
@@ -156,8 +158,8 @@ fn shard_without_waiters_completes_handshakes_promptly() {
         let (listener, address) = listener(&config);
         without_timers(|| {
             for _ in 0..2 {
-                // Each `accept` may drive the listener's loop, which must keep running for the next
-                // connect.
+                // `accept` may drive the listener's event loop on this thread. After it returns,
+                // the loop must keep running to answer the next connect.
                 let mut client = Stream::connect_with(address, &config).expect("connect");
                 client.write_all(b"x").expect("open");
                 receive(&mut listener.accept().expect("accept").0, b"x");
@@ -354,8 +356,8 @@ fn background_thread_retransmits_without_waiters() {
         let (listener, address) = listener(&with(BusyPoll::Off));
         let server = spawn(move || receive(&mut listener.accept().expect("accept").0, b"lost"));
         let mut client = Stream::connect(address).expect("connect");
-        // Wait until the background thread sleeps, so that the write must wake it for an earlier
-        // deadline.
+        // Wait until the background thread sleeps. The write then sets an earlier timer, so it must
+        // wake that thread.
         sleep(Duration::from_millis(40));
         lose(1);
         client.write_all(b"lost").expect("open");
@@ -364,8 +366,8 @@ fn background_thread_retransmits_without_waiters() {
     });
 }
 
-/// Some sends meet a full socket or device queue. The refused packets, and the data that other
-/// threads wrote meanwhile, must be sent promptly.
+/// Some sends fail because the socket buffer or device queue is full. Those packets, and the data
+/// that other threads wrote meanwhile, must still be sent promptly.
 #[test]
 fn senders_resume_after_backpressure() {
     explore_without_loss(|| {

@@ -71,7 +71,8 @@ fn the_handshake_survives_every_pattern_of_loss() {
     let configs = Keys::new()
         .configs()
         .map(|it| it.with_connect_timeout(LIMIT));
-    // With twelve SYNs lost in a row, the backoff would exceed the connect timeout.
+    // Each bit of `mask` drops one datagram. Skip masks that drop the first twelve SYNs, because
+    // the backoff would then exceed the connect timeout.
     for mask in (0..1_u32 << tier(9, 14)).filter(|mask| mask.trailing_ones() < 12) {
         println!("mask {mask:#b}");
         let mut path = Path::new(1);

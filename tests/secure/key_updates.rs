@@ -38,7 +38,7 @@ fn connection_survives_outage_spanning_many_key_updates() {
         is_down.set(true);
         path.sim.run_for(Duration::from_secs(1));
         is_down.set(false);
-        // The outage must span more than the eight keys that a receiver derives in advance.
+        // A receiver derives eight keys in advance. The lost packets must span more keys than that.
         assert!(lost.get() > 10 * 64, "only {} were lost", lost.get());
         path.assert_delivers(key, BYTES);
     }

@@ -1,4 +1,4 @@
-//! Two keys that trust each other.
+//! A client key and a server key, with settings in which each side trusts the other.
 
 use aqueduct::Config;
 use aqueduct_secure::{PrivateKey, Security};

@@ -187,8 +187,8 @@ fn replayed_packets_have_no_effect() {
     let (key, [up, down]) = idle(&mut path);
     let (peer, attacker) = (path.sim.peer(key).unwrap(), "192.0.2.66:6".parse().unwrap());
     let mut before = path.sim.info(peer).unwrap();
-    // Replay from the client's address and from another. Further down, also reflect the server's
-    // own packets.
+    // Replay the client's packets from its own address and from the attacker's. Further down, the
+    // server's packets are also sent back to the server.
     for from in [path.sim.address(path.client), attacker] {
         for packet in sealed(&up) {
             path.sim.inject(from, path.server, &packet);
@@ -262,7 +262,8 @@ fn cleartext_packets_cannot_affect_secure_connection() {
                 .inject(path.sim.address(path.server), path.client, &buffer[..len]);
             path.sim.run_for(Duration::from_millis(400));
         }
-        // UNKNOWN is never sealed, and only triggers a probe.
+        // An UNKNOWN packet (the reply to an unknown connection ID) is never encrypted. It is
+        // therefore not counted as rejected, and only triggers a probe.
         let counted = if kind == Kind::Unknown { 0 } else { 10 };
         assert_eq!(dropped(&path) - before, counted, "{kind:?}");
     }

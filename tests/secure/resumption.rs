@@ -16,7 +16,8 @@ const NAME: &str = "host.example";
 /// Enough exchanges for a handshake and its session tickets.
 const ROUNDS: usize = 8;
 
-/// Returns configurations that resume, through tickets or through the server's session store.
+/// Returns rustls configurations that allow session resumption. They use tickets if `has_ticketer`
+/// is true, and otherwise the server's session store.
 fn resuming(has_ticketer: bool) -> (ClientConfig, ServerConfig) {
     let issued = rcgen::generate_simple_self_signed([NAME.to_owned()]).unwrap();
     let key = PrivatePkcs8KeyDer::from(issued.signing_key.serialize_der());

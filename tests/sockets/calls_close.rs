@@ -249,7 +249,7 @@ fn draining_server_is_idle_after_all_responses() {
 }
 
 /// The server responds and then resets the connection. The client's writes fail before it has read
-/// the response, which must still be delivered.
+/// the response. The caller must still receive that response.
 #[test]
 fn response_is_delivered_after_writes_fail() {
     let _serial = serialize_tests();

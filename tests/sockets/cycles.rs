@@ -71,7 +71,8 @@ fn connection_churn_leaks_no_memory_or_descriptors() {
     }
     let grown = growth_kib(before);
     println!("{total} cycles; {before:?} became {:?}", resource_usage());
-    // TIME_WAIT lasts 60 s, so the records of all cycles may remain. Nothing else may.
+    // TIME_WAIT lasts 60 s, so every cycle may still have its TIME_WAIT record. No other memory may
+    // remain allocated.
     let entries = u64::try_from(total).expect("a count") * BYTES_PER_CYCLE / 1_024;
     assert!(
         grown < SLACK_KIB + entries,

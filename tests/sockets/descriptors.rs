@@ -46,7 +46,7 @@ fn has_descriptors() -> bool {
 /// Drops `count` streams with undelivered data. Checks that their descriptors are released and that
 /// the data still arrives.
 fn drop_unfinished(count: usize, config: &Config) {
-    // The window is too small for the data, so every dropped stream stays unfinished.
+    // The receive window is too small for the data, so every stream is dropped with data unsent.
     let narrow = config.clone().with_receive_window(4_096);
     let listener = Listener::bind_with("127.0.0.1:0", &narrow).expect("a free port");
     let mut servers = Vec::new();
@@ -135,7 +135,8 @@ fn dropped_listener_closes_with_its_last_stream() {
             servers.push(server);
         }
         assert!(!has_descriptors());
-        // No later bind prompts a cleanup, and the clients stay open.
+        // Dropping the server streams must be enough to close the sockets. The clients stay open,
+        // and no later `bind` triggers a cleanup.
         drop(servers);
         eventually("the sockets are closed", has_descriptors);
         for (seed, client) in &mut clients {

@@ -17,7 +17,8 @@ use crate::path_mtu::Link;
 use crate::serialize_tests;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The number of streams to drop. It exceeds the limit on dropped streams that keep their socket.
+/// The number of streams to drop. Only a limited number of dropped streams may keep their own
+/// socket, and this exceeds that limit.
 const DROPPED: u64 = 300;
 
 /// Runs `act` on a thread in the namespace of one host.

@@ -1,7 +1,7 @@
 //! Tests in which a host loses its address or interface during a transfer, and then regains it or
 //! gets a new address.
 //!
-//! They have the same requirements as `path_mtu`, and print SKIPPED if those are not met.
+//! The tests need root and `ip` to create network namespaces, and otherwise print SKIPPED.
 
 use crate::path_mtu::{Link, download, transfer};
 use crate::serialize_tests;
@@ -29,8 +29,8 @@ fn assert_upload_survives(link: &Link, to: &str, change: impl FnOnce(&Link)) {
     assert_eq!(sizes[0], 1_472);
 }
 
-/// A client that only reads detects the loss of its address when the download stalls, because
-/// sending the resulting probe fails.
+/// The client only reads. When the download stalls, it tries to send a probe. That send fails,
+/// which tells the client that its address is gone.
 #[test]
 fn download_survives_a_local_address_change() {
     let _serial = serialize_tests();

@@ -23,7 +23,7 @@ const PEER: &str = "AQUEDUCT_TEST_PATH_PEER";
 const EXPECTED: &str = "AQUEDUCT_TEST_PATH_FINDS";
 /// The size of a transfer, in bytes. Discovery finishes within it unless the machine is busy.
 const BYTES: usize = 24 << 20;
-/// Until discovery finishes, the writer sends extra chunks of this size, up to the limit below.
+/// Until discovery finishes, the writer sends up to `CHUNKS_MAX` extra chunks of this size.
 const CHUNK: usize = 256 << 10;
 const CHUNKS_MAX: usize = 1_024;
 
@@ -89,8 +89,8 @@ fn read(at: SocketAddr) {
     println!("complete {}", got.len());
 }
 
-/// Uploads in two halves, extending each until discovery reaches the expected result. After each
-/// half, prints the path MTU and waits for a line on stdin.
+/// Uploads in two halves. Each half continues with extra data until path MTU discovery reaches the
+/// expected result. After each half, prints the path MTU and waits for a line on stdin.
 fn write(to: SocketAddr) {
     let expected = Path::from_text(&env::var(EXPECTED).unwrap_or_default());
     let mut stream = Stream::connect(to).expect("a listener");
@@ -279,7 +279,8 @@ pub(crate) fn transfer(link: &Link, to: &str, between: impl FnOnce(&Link)) -> ([
     search(link, to, &[], between)
 }
 
-/// Works like [`transfer`], but extends each half until discovery reaches the expected result.
+/// Uploads in two halves and calls `between` after the first, as [`transfer`] does. Each half
+/// continues with extra data until path MTU discovery reaches the expected result.
 fn search(
     link: &Link,
     to: &str,
@@ -331,7 +332,7 @@ pub(crate) fn download(link: &Link, from: &str, between: impl FnOnce(&Link)) -> 
     true
 }
 
-/// Asserts that `found` is at most `carries`, and less than 16 bytes below it.
+/// Asserts that `found` is at most `payload_max`, and less than 16 bytes below it.
 fn assert_found(found: u32, payload_max: u32) {
     assert!(
         (payload_max - 15..=payload_max).contains(&found),

@@ -21,7 +21,8 @@ fn sharded() -> Endpoint {
         .expect("a socket for each")
 }
 
-/// Writes `LEN` bytes of the pattern for `seeds.0`, while reading and checking that for `seeds.1`.
+/// Writes `LEN` bytes of the test pattern for `seeds.0`. Meanwhile, reads the peer's data and
+/// checks it against the pattern for `seeds.1`.
 fn exchange(mut stream: Stream, seeds: (u64, u64)) {
     let mut writer = stream.try_clone().expect("a second handle");
     thread::scope(|scope| {
@@ -57,8 +58,8 @@ fn exchange_on_many_streams(clients: &Endpoint, server: &Endpoint) {
     });
 }
 
-/// Connects and waits for an ACK. Until then, the stream would ignore a reset from an endpoint that
-/// does not know the connection.
+/// Connects, writes, and waits for the ACK. Before its first ACK, a stream ignores the reset that
+/// an endpoint sends for an unknown connection.
 fn connect_and_await_ack(clients: &Endpoint, to: SocketAddr) -> Stream {
     let mut stream = clients.connect(to).expect("connected");
     stream.write_all(b"hello").expect("written");
@@ -130,8 +131,9 @@ fn icmp_errors_and_resets_reach_the_owning_shard() {
     });
 }
 
-/// When a socket of an `SO_REUSEPORT` group closes, the kernel gives its index to another one. All
-/// shards must therefore keep their sockets until the last stream has closed.
+/// When a socket of an `SO_REUSEPORT` group closes, the kernel gives its index to another socket,
+/// so packets would reach the wrong shard. All shards must therefore keep their sockets until the
+/// last stream has closed.
 #[test]
 fn streams_that_outlive_their_endpoint_keep_their_sockets() {
     let _serial = serialize_tests();

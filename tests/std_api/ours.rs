@@ -12,12 +12,12 @@ pub(crate) use aqueduct::{Listener as TcpListener, Stream as TcpStream};
 /// True if `TcpStream` and `TcpListener` are the types of `std::net`.
 pub(crate) const KERNEL: bool = false;
 
-/// Sets the linger time. Mirrors the helper in `kernel`.
+/// Sets the linger time. `kernel.rs` has the same function for kernel TCP.
 pub(crate) fn set_linger(stream: &TcpStream, linger: Option<Duration>) -> io::Result<()> {
     stream.set_linger(linger)
 }
 
-/// Returns the linger time. Mirrors the helper in `kernel`.
+/// Returns the linger time. `kernel.rs` has the same function for kernel TCP.
 pub(crate) fn linger(stream: &TcpStream) -> io::Result<Option<Duration>> {
     stream.linger()
 }

@@ -1,5 +1,5 @@
-//! Reads the process's memory, descriptor and thread counts from `/proc`. Without it, the checks
-//! are skipped.
+//! Reads the process's memory, descriptor and thread counts from `/proc`. On systems without
+//! `/proc`, the checks that need them are skipped.
 
 use std::fmt::Display;
 use std::fs;
@@ -15,7 +15,7 @@ pub struct ResourceUsage {
     pub threads: usize,
 }
 
-/// Returns the current resource use, or reports a skipped check and returns `None` without `/proc`.
+/// Returns the current resource use. Without `/proc`, reports a skipped check and returns `None`.
 pub fn resource_usage() -> Option<ResourceUsage> {
     let usage = read_proc();
     if usage.is_none() {

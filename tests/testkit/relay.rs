@@ -1,8 +1,8 @@
 //! A UDP relay that drops, delays, reorders, duplicates and corrupts datagrams on loopback.
 //!
 //! Clients send to [`Relay::local_addr`]. Each gets its own socket toward the target, as behind a
-//! NAT. The fate of the n-th datagram in one direction of one client depends only on the seed, so a
-//! run repeats its faults but not its timing.
+//! NAT. For each client and direction, the seed alone decides which faults the n-th datagram gets.
+//! The same seed therefore reproduces the faults of a run, but not its timing.
 
 mod faults;
 mod worker;

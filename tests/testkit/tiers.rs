@@ -1,4 +1,4 @@
-//! The quick and full test tiers, and tests that a machine cannot run.
+//! Selects between the quick and the full test tier, and reports tests that a machine cannot run.
 
 use std::env;
 use std::fmt::Display;

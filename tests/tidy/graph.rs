@@ -1,8 +1,8 @@
 //! The import graph of a crate.
 //!
-//! An import is an edge between two sibling modules, each taken with all its descendants.
-//! Re-exports are followed to the defining module. A module and its own descendants are one unit:
-//! a type's methods may be spread over child modules.
+//! An import is an edge between two sibling modules, where each module includes its descendants.
+//! Re-exports are followed to the defining module. Imports between a module and its own descendants
+//! are not edges, because a type's methods may be spread over child modules.
 
 use std::collections::{BTreeMap, BTreeSet};
 

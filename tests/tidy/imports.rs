@@ -1,4 +1,5 @@
-//! Imports go one way. Cargo enforces this between crates, and these tests within them.
+//! Checks that imports form no cycles and follow the layering. Cargo forbids cycles between crates,
+//! and these tests check the modules within a crate.
 
 use crate::assert_none;
 use crate::graph::{self, Edges};
@@ -6,7 +7,7 @@ use crate::source::{files, implementation};
 
 const ADVICE: &str = "Move the shared item to a lower module, or pass it in as an argument.";
 
-/// The modules of the runtime. Each may import only earlier ones.
+/// The modules of the runtime. Each may import only the modules listed before it.
 const RUNTIME: &[&str] = &[
     "sys",
     "timers",
@@ -24,7 +25,7 @@ const RUNTIME: &[&str] = &[
     "wait",
 ];
 
-/// Modules of the protocol core that any of `PROTO` may import.
+/// The base modules of the protocol core. Every module in `PROTO` may import them.
 const PROTO_BASE: &[&str] = &["time", "range_set", "config", "limits", "error", "crypto"];
 
 /// The other modules of the protocol core, each with the additional modules that it may import.

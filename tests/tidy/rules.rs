@@ -8,7 +8,8 @@ const FILE_LINES_MAX: usize = 800;
 /// The only library files that read a clock.
 const CLOCKS: &[&str] = &["src/net/runtime/sys/clock.rs", "src/rpc/task_clock.rs"];
 
-/// Code whose output depends only on its input: the core, and what every replica executes.
+/// Code whose output must depend only on its input: the protocol core, and the code that every
+/// replica executes.
 const DETERMINISTIC: &[&str] = &[
     "src/proto",
     "src/chain/history.rs",
@@ -63,7 +64,8 @@ fn r15_clock_reads_and_sleeps_are_restricted() {
     );
 }
 
-/// Covers the packages outside the workspace too, which do not inherit its lints.
+/// Workspace lints do not apply to packages outside the workspace, so this test checks the source
+/// text of all packages.
 #[test]
 fn no_code_is_unsafe_unfinished_or_ignored() {
     let mut found = Vec::new();

@@ -168,7 +168,8 @@ fn cancelled_close_still_delivers_the_data() {
             let (mut client, mut server) = pair().await;
             client.write_all(&bytes(5, 300_000)).await.unwrap();
             // The data exceeds the receive window, so `close` cannot finish before the server
-            // reads. Nothing need wake it either, so this loop polls it without waiting.
+            // reads. The future may never be woken meanwhile, so poll it without waiting for a
+            // wakeup.
             let mut close = Box::pin(client.close());
             for _ in 0..polls {
                 assert!(within_polls(1, &mut close).await.is_none());
@@ -200,7 +201,8 @@ fn wait_delivered_can_be_cancelled_and_retried() {
     });
 }
 
-/// If the addresses were tried in sequence, the first attempt would outlast the test's watchdog.
+/// `connect` must try the second address while the first is still not responding. Waiting for the
+/// first attempt to time out would take longer than the test's watchdog allows.
 #[test]
 fn silent_address_does_not_block_the_next() {
     in_each_flavor(async || {

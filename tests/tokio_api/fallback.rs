@@ -24,7 +24,8 @@ fn flushed_data_is_sent_while_its_task_blocks() {
             let mut stream = Stream::connect(address).await.unwrap();
             stream.write_all(&bytes(1, 900_000)).await.unwrap();
             stream.flush().await.unwrap();
-            // Another thread reads, so that no call on this one can drive the runtime's shard.
+            // Read on another thread, because a blocking call on this thread could drive the
+            // runtime's event loop and hide a stall.
             let reader = std::thread::spawn(move || {
                 let mut got = vec![0; 900_000];
                 listener.accept().unwrap().0.read_exact(&mut got).unwrap();
@@ -41,7 +42,8 @@ fn a_parked_runtime_still_accepts_and_acknowledges() {
     with_watchdog(|| {
         let runtime = Flavor::CurrentThread.build();
         let listener = runtime.block_on(Listener::bind("127.0.0.1:0")).unwrap();
-        // Each round hands the shard from the fallback thread to the task and back.
+        // In each round, the task takes over the event loop from the fallback thread, which drives
+        // it while the runtime is parked, and then hands it back.
         for round in 0..20 {
             let mut client = aqueduct::Stream::connect(listener.local_addr().unwrap()).unwrap();
             client.write_all(&bytes(round, 100_000)).unwrap();

@@ -105,8 +105,8 @@ fn blocking_streams_progress_while_runtime_is_idle() {
     });
 }
 
-/// A thread that blocks in `read` drives the same shard as the runtime does for its tasks. Both
-/// must make progress.
+/// A thread blocked in `read` and the runtime's tasks use streams of the same shard, so they share
+/// one event loop. Both must make progress.
 #[test]
 fn a_thread_and_tasks_share_a_shard() {
     in_each_flavor(|| async {

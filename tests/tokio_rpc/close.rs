@@ -222,7 +222,7 @@ async fn pings_detect_a_silent_peer() {
     );
     assert!((seconds(3)..=seconds(4)).contains(&took), "{took:?}");
     assert!(!client.is_open() && client.ping().await.is_err());
-    // The server detects the failure too, after its default of 30 s.
+    // The server detects the failure too, after its default timeout of 30 s.
     tokio::time::sleep(seconds(31)).await;
     assert_eq!(fixture.server.connections(), 0);
     fixture.cancelled(1).await;

@@ -376,8 +376,8 @@ async fn expired_queued_call_is_never_started() {
     assert_eq!(fixture.shared.begun.available_permits(), 0);
 }
 
-/// The server buffers unread responses up to a limit. Beyond that, each one holds one of its
-/// client's handler slots, for at most 30 s.
+/// The server buffers unread responses up to a limit. Beyond that limit, each unread response
+/// occupies one of the handler slots available to its client, for at most 30 s.
 #[tokio::test(start_paused = true)]
 async fn unread_responses_are_bounded_and_block_no_calls() {
     let fixture = TestServer::new();
@@ -400,7 +400,7 @@ async fn unread_responses_are_bounded_and_block_no_calls() {
         assert!(quick.await.unwrap().unwrap() == body, "{len} bytes");
     }
 
-    // This client may use half of the handlers, and each of those holds one unread response.
+    // This client may use half of the handler slots. An unread response now occupies each of them.
     let many = unread(200);
     tokio::time::sleep(Duration::from_secs(5)).await;
     let begun = fixture.shared.begun.available_permits();
@@ -423,8 +423,8 @@ async fn unread_responses_are_bounded_and_block_no_calls() {
     assert_eq!(client.call(ECHO, "x".into()).await.unwrap(), "x");
 }
 
-/// There are more concurrent uploads than handlers, so some are not being read. One further upload
-/// is slow.
+/// There are more concurrent uploads than handlers, so some uploads wait unread. Neither they nor
+/// one additional slow upload may block the running calls.
 #[tokio::test(start_paused = true)]
 async fn queued_uploads_do_not_block_running_ones() {
     const LEN: usize = 4 << 20;
@@ -449,7 +449,8 @@ async fn queued_uploads_do_not_block_running_ones() {
     }
 }
 
-/// The peer stops reading. The session ends at its deadline, and its task exits 5 s later.
+/// The peer never reads, so the server cannot flush its output. The connection's task must still
+/// exit, 5 s after the RPC session has ended.
 #[tokio::test(start_paused = true)]
 async fn connection_task_exits_although_peer_never_reads() {
     let (ours, mut theirs) = duplex(1 << 10);

@@ -93,8 +93,8 @@ fn pool_reaches_a_late_or_moved_server() {
         // Stop the server, and start another one at a new address.
         task.abort();
         drop((task.await, fixture));
-        // Wait until the pool notices the close. An earlier call would count as possibly executed,
-        // and would not be retried.
+        // Wait until the pool notices the close. A call sent on the old connection would count as
+        // possibly executed, and would not be retried.
         while pool.state(A).open > 0 {
             tokio::task::yield_now().await;
         }

@@ -129,7 +129,9 @@ fn retry_gets_the_stored_response_or_error() {
     });
 }
 
-/// The slow call must also not delay the other calls, although they outnumber the session's slots.
+/// The connection is reset while a slow call runs. Its retry must wait for that execution instead
+/// of starting another. Meanwhile, 300 fast calls must complete, which is more calls than the
+/// at-most-once session can track at a time.
 #[test]
 fn retry_waits_for_the_running_execution() {
     each_api(|api| {
@@ -327,7 +329,8 @@ fn idempotency_key_is_bound_to_its_client() {
     });
 }
 
-/// Reports each call's key, and streams the response if the method is 2.
+/// A service that echoes the request, and sends each call's idempotency key to the test. For method
+/// 2, it streams the response.
 struct Mirror(mpsc::Sender<Option<msg::IdemKey>>);
 
 impl Service for Mirror {
@@ -377,10 +380,12 @@ fn replay_needs_same_node_and_whole_response() {
     });
 }
 
-/// The server still considers the first connection open when the retry arrives.
+/// The path starts dropping all packets before the response is sent, so the client retries on a new
+/// connection. The server still considers the first connection open when the retry arrives.
 #[test]
 fn retry_succeeds_after_a_black_hole() {
-    // The connections in the black hole would delay the exit of this test program.
+    // The connections whose packets are dropped cannot finish closing, and would delay the exit of
+    // this test program.
     aqueduct::set_exit_drain(Duration::ZERO);
     each_api(|api| {
         let host = Host::new(api, &Config::default());

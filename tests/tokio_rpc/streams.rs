@@ -156,7 +156,7 @@ fn calls_fail_when_their_runtime_shuts_down() {
             assert!(!client.is_open() && client.health().evidence.is_none());
             let error = client.call(ECHO, Bytes::new()).await.unwrap_err();
             assert!(!error.maybe_executed());
-            // The peer hears it, too: the stream was closed.
+            // The runtime's shutdown closed the client's stream, so the server cancels the handler.
             fixture.cancelled(1).await;
         });
     });

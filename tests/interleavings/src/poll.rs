@@ -88,13 +88,15 @@ struct EdgeState {
     pending: BTreeMap<Token, Interest>,
     /// When the [`TimerFd`] expires.
     timer: Option<Time>,
-    /// Whether the [`Standby`] waits for events, and whether it has been woken.
+    /// Whether a pending event ends [`Standby::wait`]. The next field records a call to
+    /// [`Standby::wake`].
     is_watched: bool,
     is_woken: bool,
 }
 
 impl Edges {
-    /// Sleeps until `is_done`, or for `timeout`. The timer becomes an event when it expires.
+    /// Sleeps until `is_done` returns true or `timeout` passes. If the [`TimerFd`] expires
+    /// meanwhile, adds a pending event for it.
     fn wait(
         &self,
         timeout: Option<Duration>,
@@ -153,7 +155,8 @@ impl TimerFd {
     }
 }
 
-/// Replaces the runtime's Linux `Standby`.
+/// Replaces the runtime's Linux `Standby`, where the background thread sleeps while it does not run
+/// the event loop.
 #[derive(Debug)]
 pub(crate) struct Standby(Arc<Edges>);
 

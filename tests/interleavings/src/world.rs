@@ -165,7 +165,8 @@ pub(super) fn enter() {
     world().threads += 1;
 }
 
-/// Counts a thread's exit, after which all remaining threads may be blocked.
+/// Counts a thread's exit. This can leave only blocked threads, in which case the clock must
+/// advance.
 pub(super) fn leave() {
     world().threads -= 1;
     CHANGED.notify_all();
@@ -200,7 +201,7 @@ pub fn elapsed() -> Duration {
     world().now - Time::from_millis(1)
 }
 
-/// Returns how long all threads have been blocked at once, so that only a timer could continue.
+/// Returns the total virtual time during which every thread was blocked, waiting for a timer.
 pub fn blocked() -> Duration {
     world().blocked
 }

@@ -38,7 +38,8 @@ fn row_02_writing_to_closed_peer_gives_broken_pipe() {
         let (mut ours, peer) = pair(addr);
         drop(peer);
         assert_eq!(ours.read(&mut [0; 8]).expect("EOF"), 0);
-        // The first write may succeed, because only the reset that it triggers reveals the close.
+        // The first write may succeed. The writer learns that the peer has closed only from the
+        // reset that this write triggers.
         let mut last = ours.write(b"anybody there?");
         if KERNEL {
             assert!(last.is_ok(), "the kernel takes the first write");

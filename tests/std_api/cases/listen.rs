@@ -10,7 +10,8 @@ use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually, with_watc
 use super::super::listen_for_two;
 use super::{TcpListener, TcpStream, kind, pair_with};
 
-/// A connect timeout that is long enough for a busy machine, and short enough to let expire.
+/// A connect timeout that is long enough for a busy machine, but short enough for a test to wait
+/// until it expires.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[test]

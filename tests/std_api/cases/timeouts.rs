@@ -7,7 +7,8 @@ use aqueduct_testkit::wait::each_ip;
 
 use super::{kind, pair};
 
-/// A whole number of kernel ticks at the usual tick rates. The kernel rounds other timeouts up.
+/// A short timeout. The kernel rounds timeouts up to whole ticks, so this is a whole number of
+/// ticks at the usual tick rates.
 const SHORT: Duration = Duration::from_millis(40);
 
 #[test]

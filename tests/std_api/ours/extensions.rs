@@ -593,7 +593,8 @@ fn io_can_race_with_shutdown_and_drop() {
         (&server).read_exact(&mut got).expect("open");
         server.shutdown(Shutdown::Both).expect("open");
         drop(server);
-        // This fails if the reset caused by the server's unread data has already arrived.
+        // If the server had unread data, dropping it reset the connection. This shutdown fails if
+        // that reset has already arrived.
         let _ = client.shutdown(Shutdown::Both);
         drop(client);
         stop.store(true, Ordering::SeqCst);
@@ -603,7 +604,8 @@ fn io_can_race_with_shutdown_and_drop() {
     });
 }
 
-/// If the addresses were tried in sequence, the first attempt would outlast the test's watchdog.
+/// `connect` must try the second address while the first is still not responding. Waiting for the
+/// first attempt to time out would take longer than the test's watchdog allows.
 #[test]
 fn silent_address_does_not_block_the_next() {
     each_ip(|addr| {

@@ -69,7 +69,7 @@ pub(super) fn flip(datagram: &mut [u8], position: u64) {
     datagram[byte] ^= 1 << (bit % 8);
 }
 
-/// The pairs of source and destination between which relays drop everything.
+/// The simulated partitions: relays drop all datagrams for these (source, destination) pairs.
 #[derive(Clone, Debug, Default)]
 pub struct Cuts(Arc<Mutex<BTreeSet<(SocketAddr, SocketAddr)>>>);
 

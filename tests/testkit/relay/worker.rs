@@ -16,7 +16,8 @@ use super::faults::{Faults, Impairments, flip};
 use super::{Shared, WAKER};
 use crate::random::Random;
 
-/// The maximum number of clients. A new client then replaces the least recently active one.
+/// The maximum number of clients. At the limit, a new client replaces the least recently active
+/// client.
 const CLIENTS_MAX: usize = 1_024;
 /// The maximum number of delayed datagrams. Further ones are dropped.
 const DELAYED_MAX: usize = 65_536;
@@ -47,7 +48,8 @@ pub(super) struct Worker {
     ready: BTreeSet<Token>,
     delayed: BinaryHeap<Reverse<Delayed>>,
     next_order: u64,
-    /// When the rate limit next allows a datagram toward the clients (0) and the target (1).
+    /// When the rate limit next allows a datagram. Index 0 is toward the clients, and index 1 is
+    /// toward the target.
     free_at: [Instant; 2],
 }
 
