@@ -314,7 +314,7 @@ fn shutdown_from_another_thread_wakes_reader() {
 }
 
 #[test]
-fn a_read_may_begin_while_an_accept_ends() {
+fn read_completes_when_racing_with_an_accept() {
     explore_without_loss(|| {
         let (listener, address) = listener(&with(BusyPoll::Off));
         let mut first = Stream::connect(address).expect("connect");
@@ -422,7 +422,7 @@ fn peer_close_or_reset_ends_a_read() {
 }
 
 #[test]
-fn timeouts_end_waits_in_time() {
+fn connect_and_read_time_out_on_schedule() {
     explore_unbounded(|| {
         let nowhere = "127.0.0.1:9".parse().expect("an address");
         let begin = elapsed();

@@ -291,7 +291,7 @@ fn a_restarted_peer_is_detected_within_seconds() {
 }
 
 #[test]
-fn authentic_migration_datagram_and_reset_take_effect() {
+fn secure_connection_supports_migration_datagrams_and_reset() {
     let mut path = Path::new(1);
     let (key, _) = idle(&mut path);
     let peer = path.sim.peer(key).unwrap();

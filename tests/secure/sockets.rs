@@ -134,7 +134,7 @@ fn accept_skips_unlisted_keys_and_stalled_handshakes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tokio_streams_echo() {
+async fn secure_tokio_streams_echo_data() {
     let keys = Keys::new();
     let [client, server] = keys.configs();
     let listener = aqueduct::tokio::Listener::bind_with(LOOPBACK, &server)

@@ -86,7 +86,7 @@ fn retry_count_is_unlimited_unless_configured() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn default_wait_lasts_until_the_deadline() {
+async fn pool_waits_for_connection_until_deadline_by_default() {
     let (auto, explicit) = (PoolConfig::default().wait, Duration::from_secs(10));
     for (wait, timeout, expected) in [
         (auto, Some(25), 25),
@@ -183,7 +183,7 @@ fn deadline_cancels_a_disconnected_handler() {
 }
 
 #[test]
-fn deadline_wakes_a_disconnected_task() {
+fn deadline_wakes_async_handler_after_client_disconnects() {
     in_a_runtime(async || {
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -258,7 +258,7 @@ fn replaced_server_does_not_execute_a_retry() {
 }
 
 #[test]
-fn evicted_response_fails_the_retry() {
+fn retry_fails_if_stored_response_was_evicted() {
     each_api(|api| {
         let (host, pool) = host_and_pool(api);
         let small = AtMostOnceConfig::default().with_response_bytes(40);
@@ -344,7 +344,7 @@ impl Service for Mirror {
 }
 
 #[test]
-fn replay_needs_same_node_and_whole_response() {
+fn server_replays_only_unstreamed_responses_to_original_client() {
     in_a_runtime(async || {
         let (report, keys) = mpsc::channel();
         let server =
@@ -414,7 +414,7 @@ fn retry_succeeds_after_a_black_hole() {
 }
 
 #[test]
-fn hundred_clients_execute_once_despite_resets() {
+fn concurrent_calls_execute_once_despite_resets() {
     each_api(|api| {
         let host = Host::new(api, &Config::default());
         let counts = Arc::new(Mutex::new(BTreeMap::<Bytes, u32>::new()));

@@ -142,7 +142,7 @@ fn provided_socket_keeps_its_options() {
 }
 
 #[test]
-fn unsuitable_provided_socket_is_rejected() {
+fn provided_socket_must_be_bound_udp_and_unsharded() {
     let unbound = Socket::new(Domain::IPV4, Type::DGRAM, None).expect("a socket");
     let tcp = Socket::from(std::net::TcpListener::bind("127.0.0.1:0").expect("a free port"));
     for socket in [unbound, tcp] {
