@@ -69,8 +69,8 @@ fn batches(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// Measures the worst case from a hostile peer: single bytes separated by gaps, in an order that
-/// moves many ranges.
+/// Measures the worst case that a hostile peer can cause. It sends single bytes with gaps between
+/// them, out of order, so that each insertion moves many stored ranges.
 fn scattered_bytes(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("assembler");
     group.throughput(Throughput::Elements(1_000));

@@ -46,7 +46,7 @@ impl Host {
         let slab = match Arc::get_mut(&mut self.slab) {
             Some(slab) => slab,
             None => {
-                // The stream still references the previous slab.
+                // The stream still references the previous receive buffer, so allocate a new one.
                 self.slab = Arc::new(Slab::new());
                 Arc::get_mut(&mut self.slab).expect("it is new")
             }

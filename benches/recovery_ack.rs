@@ -104,8 +104,8 @@ fn in_order(c: &mut Criterion) {
     group.finish();
 }
 
-/// Loses one packet in 64, so that every block has 32 ranges with tracked lost packets between
-/// them.
+/// Loses one packet in 64. Every ACK block then has 32 ranges, and the sender still tracks the lost
+/// packets between those ranges.
 fn with_losses(c: &mut Criterion) {
     let mut group = c.benchmark_group("recovery_ack/one_in_64_lost");
     group.throughput(Throughput::Elements(64));
@@ -149,11 +149,12 @@ fn nanos_each(flow: &mut Flow) -> f64 {
     begin.elapsed().as_secs_f64() * 1e9 / f64::from(EACH)
 }
 
-/// Checks the cost with 200,000 packets in flight against the cost with 100.
+/// Checks that a packet costs at most twice as much with 200,000 in flight as with 100.
 ///
-/// It uses the median of back-to-back pairs, so that other load on the machine affects both
-/// equally. The limit allows only for cache misses, since the 4.8 MB ring exceeds the inner caches.
-/// A unit test of loss recovery checks that the number of slots visited differs by at most 10%.
+/// The two cases are timed back to back, so that other load on the machine affects both equally,
+/// and the median ratio is used. The factor of two allows only for cache misses: the 4.8 MB ring of
+/// sent packets exceeds the inner CPU caches. A unit test of loss recovery checks that the number
+/// of ring slots visited differs by at most 10%.
 fn ratio(_: &mut Criterion) {
     const RATIO_MAX: f64 = 2.0;
     let (mut small, mut large) = (Flow::new(100), Flow::new(200_000));

@@ -24,9 +24,10 @@ const CLIENT_PROCESSES: usize = 4;
 const THREADS_PER_CLIENT: u64 = 4;
 /// The interval at which the oldest client process is killed. Each lives for four intervals.
 const KILL_INTERVAL: Duration = Duration::from_millis(500);
-/// Limits the number of sockets that a client's relay opens.
+/// The connections that each client thread makes. This bounds the number of sockets that the
+/// client's relay opens.
 const CONNECTIONS_PER_THREAD: usize = 100;
-/// The default `net.core.rmem_max`, which the uploads overflow.
+/// The default `net.core.rmem_max`. The uploads overflow a socket buffer of this size.
 const STOCK_BUFFER: usize = 212_992;
 /// A timeout longer than the server needs to detect a killed client and finish closing.
 const DRAIN: Duration = Duration::from_secs(120);
@@ -151,7 +152,8 @@ fn server(minutes: u32) -> io::Result<()> {
     drop(clients);
     let (connections, mib) = (CONNECTIONS.load(Relaxed), BYTES.load(Relaxed) >> 20);
     println!("{seed} clients killed, {connections} connections, {mib} MiB verified each way");
-    // Compare with the second quarter, because the first fills the tables of closed connections.
+    // Compare the last quarter of the run with the second. During the first quarter, the tables of
+    // closed connections are still filling up.
     if (0..3).any(|index| peaks[3][index] > peaks[1][index] * 5 / 4) {
         return Err(io::Error::other("the server grew by more than a quarter"));
     }

@@ -116,7 +116,7 @@ fn print(servers: &[Server], figures: &[Figures]) {
                 format!("{}, writes of {name}", carrier.name()),
                 figure.rates.show(megabytes),
                 ratio(figure.rates.median(), figures[0].rates.median()),
-                // `micros` divides by 1,000 again, so this prints milliseconds.
+                // `micros` also divides by 1,000, so the two divisions yield milliseconds.
                 figure.processor.show(|nanos| micros(nanos / 1_000)),
             ]);
         }

@@ -123,7 +123,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Streams 64 MiB in the bulk class while making small calls in the control class.
+/// Streams 64 MiB as a bulk call (`Class::BULK`), and meanwhile makes small calls in a separate
+/// traffic class (`Class::CONTROL`).
 fn beside_a_long_one(pool: &Pool) -> Result<(), Box<dyn Error>> {
     let bulk = pool.client(Class::BULK)?;
     let (mut request, mut answer) = bulk.call_streaming(COUNT, &CallOptions::default())?;

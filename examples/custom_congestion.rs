@@ -33,7 +33,7 @@ impl Controller for Aimd {
     }
 }
 
-/// Sends bytes over loopback under a controller of its own.
+/// Send data over loopback with a custom congestion controller
 #[derive(Parser, Debug)]
 struct Options {
     /// Bytes to send.

@@ -9,28 +9,28 @@ use aqueduct::config::Config;
 use aqueduct::sim::{Link, Loss, Sim, apps};
 use clap::Parser;
 
-/// Sends bytes through a simulated link and says how it went.
+/// Simulate a transfer over a lossy link and print its progress
 #[derive(Parser, Debug)]
 struct Options {
-    /// Share of datagrams that is lost.
+    /// Fraction of the sender's datagrams that are lost
     #[arg(long, default_value_t = 0.01)]
     loss: f64,
-    /// Mean length of a burst of loss, datagrams; 1 for single losses.
+    /// Mean length of a loss burst in datagrams; 1 for independent losses
     #[arg(long, default_value_t = 1.0)]
     burst: f64,
-    /// Rate of the link, Mbit/s.
+    /// Link rate in Mbit/s
     #[arg(long, default_value_t = 50)]
     rate: u64,
-    /// Time from one end to the other, ms.
+    /// One-way delay in milliseconds
     #[arg(long, default_value_t = 20)]
     delay: u64,
-    /// Jitter that reorders, ms.
+    /// Random extra delay in milliseconds, which reorders datagrams
     #[arg(long, default_value_t = 0)]
     jitter: u64,
-    /// Bytes to send.
+    /// Bytes to send
     #[arg(long, default_value_t = 20_000_000)]
     bytes: u64,
-    /// All that is random follows from it.
+    /// Seed of all random choices
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }

@@ -66,7 +66,8 @@
 //! # Before you deploy
 //!
 //! * The stream is **not encrypted or authenticated** unless you call [`Config::with_security`].
-//! * A normal exit delivers written data, but a crash does not. Windows needs an [`ExitGuard`].
+//! * Written data is still delivered if the process exits normally, but not if it crashes. On
+//!   Windows, delivery at exit needs an [`ExitGuard`].
 //! * `docs/GUIDE.md` covers deployment, and `docs/SEMANTICS.md` lists the differences from TCP.
 //!
 //! # Application API
@@ -125,7 +126,7 @@ pub use aqueduct_proto::{
 pub use aqueduct_proto::{
     config, congestion, connection, crypto, endpoint, error, limits, time, wire,
 };
-// No custom driver needs these. They are public for benchmarks and fuzzers.
+// These modules are public only for benchmarks and fuzzers. Custom drivers do not need them.
 #[doc(hidden)]
 pub use aqueduct_proto::{fec, range_set, recovery, stream};
 #[cfg(feature = "raft")]

@@ -279,8 +279,8 @@ struct Client {
     lost: u64,
 }
 
-/// Sends batches of up to `write` bytes while `wants_more(bytes sent)` is true. Returns the
-/// measurements and the number of bytes sent.
+/// Sends batches of up to `write` bytes for as long as `wants_more` returns true for the number of
+/// bytes sent so far. Returns the measurements and the number of bytes sent.
 pub fn send_bulk(
     mode: BareUdp,
     socket: Socket,

@@ -23,7 +23,7 @@ pub trait Benchmark: Args {
     /// The values of the flags under `--quick`.
     const QUICK: Self;
 
-    /// Returns the transport without reliability that the comparison includes, if any.
+    /// Returns the unreliable transport (bare UDP) to include in the comparison, if any.
     fn baseline() -> Option<Box<dyn Carrier>> {
         None
     }

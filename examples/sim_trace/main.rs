@@ -43,7 +43,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    // Only the sender's connection is traced, so the file is handed out once.
+    // Only the sender's connection is traced, so the trace callback takes the file only once.
     let file = Mutex::new(Some(file));
     let traces = Traces::new(move |_| {
         let file = file.lock().ok().and_then(|mut file| file.take());

@@ -84,7 +84,8 @@ fn expected(input: &Input) -> Option<Vec<(u64, u64)>> {
     pairs.collect()
 }
 
-/// Returns the number with these low 32 bits that is nearest to `expected`, or the higher in a tie.
+/// Expands the low 32 bits of a number to the full value that is nearest to `expected`. If two
+/// values are equally near, returns the higher.
 fn nearest(bits: u32, expected: u64) -> i128 {
     let expected = i128::from(expected);
     let epoch = expected >> 32;

@@ -7,7 +7,7 @@ use aqueduct::kv::{Limits, read_backup, read_snapshot, write_snapshot};
 const HEADER_BYTES: usize = 26;
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    // Random changes would otherwise fail at the snapshot's checksum.
+    // Also try a copy with a corrected checksum, because random changes fail the checksum test.
     let mut corrected = bytes.to_vec();
     if let Some((content, sum)) = corrected
         .get_mut(HEADER_BYTES..)

@@ -13,7 +13,7 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     if let Ok(chain) = Chain::decode(bytes) {
         assert_eq!(Chain::decode(&chain.encode()), Ok(chain));
     }
-    // Random input would otherwise fail at the magic number and the checksum.
+    // Add a valid magic number and checksum, without which random input would be rejected at once.
     let mut state = State::default();
     for start in [b"AQCS\x01", b"AQCS\x02"] {
         let mut file = [start, bytes].concat();

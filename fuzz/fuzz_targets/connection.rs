@@ -96,8 +96,8 @@ struct Driver {
     connection: Connection,
     batch: Batch,
     memory_max: usize,
-    /// Extra memory allowed once the peer has asked this side to buffer the remainder of the stream
-    /// beyond its window.
+    /// The extra memory allowed after an exiting peer has asked this side to buffer the rest of the
+    /// stream, beyond the receive window.
     remainder_max: usize,
 }
 

@@ -1,8 +1,8 @@
 //! Tries to open a connection without a valid cookie, and to obtain a reply that is larger than the
 //! request.
 //!
-//! Each run has one valid cookie, which is not part of the fuzzer's input. An incoming connection
-//! that does not carry it means that the endpoint accepted a forgery.
+//! Each run has one valid cookie, which is not part of the fuzzer's input. If a connection opens
+//! without that cookie, the endpoint has accepted a forgery.
 
 #![no_main]
 
@@ -27,8 +27,8 @@ struct Input {
 
 #[derive(Arbitrary, Debug)]
 enum Attempt {
-    /// The valid cookie with one byte and the connection ID XORed, sent `later` ms after it was
-    /// issued, from `port`.
+    /// The valid cookie, with the byte at `at` XORed with `mask` and the connection ID XORed with
+    /// `other_id`. It is sent from `port`, `later` ms after it was issued.
     Changed {
         at: u8,
         mask: u8,

@@ -7,7 +7,8 @@ use aqueduct::secure::parse_public_keys;
 const KEY: &str = "MCowBQYDK2VwAyEAGb9ECWmEzf6FQbrBZ9w7lshQhqowtrbLDFw4rXAxZuE=";
 
 libfuzzer_sys::fuzz_target!(|text: &str| {
-    // Expand single characters to a key and PEM markers, which random input would rarely contain.
+    // Random input rarely contains a valid key or PEM markers, so substitute them for certain
+    // single characters.
     let text = text
         .replace('K', KEY)
         .replace('<', "-----BEGIN PUBLIC KEY-----");

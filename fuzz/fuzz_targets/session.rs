@@ -60,7 +60,7 @@ struct FrameSpec {
 /// The optional bytes that follow the names in a HELLO frame.
 #[derive(Arbitrary, Debug)]
 struct HelloTail {
-    /// The version of an at-most-once offer.
+    /// The version of at-most-once execution that the peer offers, if any.
     offer: Option<u8>,
     rest: Vec<u8>,
 }

@@ -20,7 +20,8 @@ pub(crate) struct Server {
     pub(crate) now: Time,
     pub(crate) endpoint: Endpoint,
     pub(crate) connections: BTreeMap<Handle, Connection>,
-    /// The connections evicted for lack of memory, each with the packets then sent to its peer.
+    /// The connections evicted for lack of memory, each with the packets that the eviction sent to
+    /// its peer.
     pub(crate) evicted: Vec<(Handle, Vec<Vec<u8>>)>,
     config: Arc<Config>,
     batch: Batch,
@@ -177,7 +178,7 @@ pub(crate) struct Attacker {
     pub(crate) cid: ConnectionId,
     /// The server's connection ID.
     pub(crate) server_cid: ConnectionId,
-    /// The server's first packet number. An ACK of the number before it acknowledges nothing.
+    /// The server's first packet number. An ACK of `server_first - 1` acknowledges nothing.
     pub(crate) server_first: PacketNumber,
     pub(crate) next: PacketNumber,
     pub(crate) handle: Handle,

@@ -287,7 +287,8 @@ fn attack_09_optimistic_acks_are_detected() {
     let runs: Vec<_> = (0..RUNS).map(|seed| ack_optimistically(seed, 3)).collect();
     let caught = runs.iter().filter(|run| run.caught.is_some()).count();
     let peak = runs.iter().map(|run| run.cwnd_max).max().expect("some");
-    // The initial window, doubled in each of the three rounds.
+    // The window that an honest receiver allows: the initial window, doubled in each of three
+    // rounds.
     let honest = 16_000 << 3;
     println!("{caught} of {RUNS} caught within three rounds, window at most {peak} of {honest}");
     assert!(caught >= 999, "{caught}");

@@ -19,7 +19,7 @@ const WINDOW: u32 = 1 << 20;
 /// The payload bytes per DATA packet.
 const PAYLOAD_LEN: usize = 1_024;
 
-/// The quick tier runs each attack with an eighth of the peers and of the budget.
+/// Scales a peer count or a budget: returns `full` with `AQUEDUCT_FULL=1`, and otherwise an eighth.
 fn scaled(full: u32) -> u32 {
     tier(full.div_ceil(8), full)
 }
@@ -84,7 +84,8 @@ fn attack_14_unread_connections_stay_within_budget() {
         u64::try_from(budget() >> 10).expect("small"),
     );
     println!("{peers} unread connections: {grown} KiB more, budget {limit} KiB");
-    // Allow 4 KiB per connection for tracking received packets, which another test bounds.
+    // Allow 4 KiB per connection for tracking received packets. Another test checks that this
+    // tracking uses bounded memory.
     assert!(grown <= limit + u64::from(peers) * 4, "{grown} KiB");
     assert!(server.evicted.is_empty(), "no connection has stalled yet");
     // All acknowledged data is readable.

@@ -78,7 +78,7 @@ const STEADY: [(u64, u64, f64); 6] = [
     (500, 10, 1.0),
 ];
 
-/// Returns the outcome of a single flow on each `STEADY` path, with half of that path's RTT.
+/// Runs a single flow on each `STEADY` path. Returns pairs of the outcome and half the path's RTT.
 fn steady(congestion: &Congestion) -> Vec<(Outcome, Duration)> {
     let outcome = |(rate, rtt, bdps)| {
         let mut testbed = Testbed::new(31, drop_tail(mbit(rate), ms(rtt), bdps));
@@ -89,7 +89,8 @@ fn steady(congestion: &Congestion) -> Vec<(Outcome, Duration)> {
     cases(STEADY).map(outcome).collect()
 }
 
-/// The draft leaves 1% of the link unused as a pacing margin, and 2% for ProbeRTT.
+/// BBR as the draft specifies it leaves 1% of the link unused as a pacing margin, and 2% for
+/// ProbeRTT.
 #[test]
 fn unmodified_bbr_fills_path() {
     for (got, _) in steady(&by_the_draft()) {
@@ -97,8 +98,8 @@ fn unmodified_bbr_fills_path() {
     }
 }
 
-/// This crate's BBR measures the minimum RTT without idling the link. Only the pacing margin is
-/// unused, and bandwidth probes use part of that.
+/// This crate's BBR measures the minimum RTT without idling the link. It leaves only the 1% pacing
+/// margin unused, and its bandwidth probes fill part of that margin.
 #[test]
 fn bbr_fills_path_with_short_queue() {
     for (got, half) in steady(&Congestion::Bbr) {
@@ -177,7 +178,8 @@ fn startup_reaches_high_rate_despite_loss() {
 
 #[test]
 fn configured_loss_tolerance_preserves_goodput() {
-    // In thousandths: the actual loss rate, and the maximum setting, which the benchmarks use.
+    // Tolerances are in thousandths. 50 equals the path's loss rate. 150 is the maximum setting,
+    // which the benchmarks use.
     for tolerance in cases([50, 150]) {
         let mut testbed = Testbed::new(33, drop_tail(mbit(100), ms(40), 1.0));
         let plan = FlowPlan::new(Congestion::Bbr, ms(40)).loss(Loss::random(0.05));
@@ -290,8 +292,8 @@ fn bbr_adapts_to_tenfold_rate_change() {
     }
 }
 
-/// The queue keeps its size, which is 2 s at the new rate. A flow that misses the change keeps it
-/// full.
+/// The link rate drops tenfold, but the queue keeps its size in bytes, so it now holds at least 2 s
+/// of data. A flow that does not notice the drop keeps that queue full.
 #[test]
 fn bbr_drains_deep_queue_after_rate_drop() {
     for (from, to, rtt) in cases([(100, 10, ms(40)), (50, 5, ms(100))]) {

@@ -9,7 +9,7 @@ use crate::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
 use crate::reference::{reference_cubic, reference_reno};
 
 /// Runs `n` flows of each controller, and returns the goodput of `ours` divided by that of
-/// `reference`. Measures for two minutes after a warm-up of one.
+/// `reference`. Measures for two minutes after a one-minute warm-up.
 fn share(ours: &Congestion, reference: &Congestion, n: usize, (rate, rtt, bdps): Path) -> f64 {
     let mut testbed = Testbed::new(21, drop_tail(mbit(rate), rtt, bdps));
     for number in 0..2 * n {

@@ -56,7 +56,7 @@ impl Transfers {
     }
 }
 
-/// With 20 ms more for a response, the limits correspond to 0.25, 0.45 and 2.3 s.
+/// The limits cover only the upload. Adding 20 ms for a response gives 0.25, 0.45 and 2.3 s.
 #[test]
 fn one_percent_loss_adds_little_transfer_time() {
     for (bytes, count, most) in [
@@ -98,7 +98,8 @@ fn late_timers_barely_slow_transfers() {
 }
 
 /// For comparison, unpaced kernel TCP with an initial window of ten segments takes 0.17, 0.33 and
-/// 1.9 s, including the response. BBR's limits are lower because it starts faster.
+/// 1.9 s for these sizes, including a response. `Auto` selects BBR here, and has lower limits than
+/// CUBIC because BBR starts faster.
 #[test]
 fn lossless_transfers_meet_time_limits() {
     for (congestion, most) in [

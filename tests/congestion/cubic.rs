@@ -20,7 +20,8 @@ const CURVE_TOLERANCE: f64 = 1.5;
 /// The datagram size in bytes.
 const DATAGRAM: f64 = 1_200.0;
 
-/// Returns the mean window in packets at loss rate `p`, which is at least NewReno's (RFC 9438 s5).
+/// Returns CUBIC's predicted mean window in packets at loss rate `p`. The result is never below
+/// NewReno's window (RFC 9438 s5).
 fn predicted_window(p: f64, rtt: Duration) -> f64 {
     let cubic = 1.0538 * (rtt.as_secs_f64() / p).powf(0.75);
     cubic.max((1.5 / p).sqrt())

@@ -67,7 +67,8 @@ fn default_controller_fills_aggregating_link() {
     }
 }
 
-/// The warm-up leaves nine RTTs, enough for ten packets to double to the 520 that fill 5 Mbit/s.
+/// The warm-up leaves nine RTTs for slow start. That is enough for the window to grow from ten
+/// packets to the 520 that fill 5 Mbit/s.
 #[test]
 fn default_controller_fills_one_second_rtt_path() {
     for seed in cases(76..79) {
@@ -82,7 +83,8 @@ fn default_controller_fills_one_second_rtt_path() {
     }
 }
 
-/// `Auto` selects CUBIC at this RTT, and BBR must reach the same utilization.
+/// At this RTT, `Auto` selects CUBIC. The test also runs BBR, which must reach the same
+/// utilization.
 #[test]
 fn default_controller_fills_50_microsecond_rtt_path() {
     let rtt = Duration::from_micros(50);
@@ -140,8 +142,9 @@ fn default_controller_queues_no_more_than_cubic() {
     }
 }
 
-/// Uses the BBR draft's loss model from `bbr.rs`. That model does not cover loss above the draft's
-/// 2% threshold, where probes end early, so only a lower bound of 90% of it is checked.
+/// Compares the goodput with the model of BBR under loss that `bbr.rs` describes. The model does
+/// not cover loss above the BBR draft's 2% threshold, where probes end early. The test therefore
+/// only requires at least 90% of the modeled goodput.
 #[test]
 fn goodput_under_heavy_loss_meets_bbr_model() {
     for (rtt, rounds) in cases([(30, 62.0_f64), (100, 25.0), (200, 12.0)]) {

@@ -57,12 +57,12 @@ pub(crate) fn config(congestion: Congestion) -> Config {
 
 /// An application that writes indefinitely.
 ///
-/// It keeps about `BACKLOG / 2` unsent bytes buffered, which is enough never to starve the sender
-/// and little enough to keep the run cheap.
+/// It keeps about `BACKLOG / 2` unsent bytes buffered. The sender then never runs out of data, and
+/// the simulation stays cheap.
 #[derive(Debug, Default)]
 pub(crate) struct BulkSender;
 
-/// Twice the number of unsent bytes above which [`BulkSender`] stops writing.
+/// [`BulkSender`] stops writing while more than half this many bytes are unsent.
 const BACKLOG: u64 = 512 << 10;
 
 impl App for BulkSender {
@@ -79,8 +79,8 @@ impl App for BulkSender {
                 Err(_) => return,
             }
         }
-        // A writer is woken only after a blocked write, so poll instead. At the current rate, this
-        // wakes four times before the backlog would drain.
+        // The simulator wakes a writer only after a blocked write, so set a timer instead. It fires
+        // after a quarter of the time that sending the buffered data takes at the current rate.
         let rate = io.info().pacing_rate.max(1);
         let lasts = Duration::from_micros((BACKLOG / 8).saturating_mul(1_000_000) / rate);
         io.wake_after(lasts.clamp(MILLISECOND, ms(50)));

@@ -46,8 +46,8 @@ fn data_resumes_within_one_probe_interval_after_outage() {
     }
 }
 
-/// Cuts the path for 5 s. Returns the time from healing until the reader gets data, and the probe
-/// interval at the moment of healing.
+/// Cuts the path for 5 s. Returns how long the reader waits for data after the path is restored,
+/// and the sender's probe interval at the moment it is restored.
 fn blackout(congestion: Congestion, cut: (bool, bool), offset: Duration) -> (Duration, Duration) {
     let mut testbed = run_flow(31, congestion, secs(5) + offset);
     let (sender, receiver) = (testbed.flows[0].sender, testbed.flows[0].receiver);
@@ -83,9 +83,11 @@ fn mtu_drop_stalls_at_most_three_ptos() {
     }
 }
 
-/// Lowers the MTU to 1,280 bytes, which leaves 1,232 bytes of UDP payload over IPv6. Returns the
-/// time from when the sender stalls until the reader gets data again, the reader's longest stall,
-/// and the probe timeout before the change.
+/// Lowers the MTU to 1,280 bytes, which leaves 1,232 bytes of UDP payload over IPv6. Returns:
+///
+/// 1. The time from the start of the sender's stall until the reader gets data again.
+/// 2. The reader's longest stall.
+/// 3. The probe timeout before the change.
 fn lower_mtu(congestion: Congestion, offset: Duration) -> (Duration, Duration, Duration) {
     let mut testbed = run_flow(32, congestion, secs(5) + offset);
     assert!(testbed.info(0).path_mtu > 1_232, "{:?}", testbed.info(0));

@@ -169,7 +169,8 @@ impl Cubic {
         self.w_max = self.windows.cwnd;
     }
 
-    /// Returns the current congestion avoidance stage, which its first ACK starts (RFC 9438 s4.2).
+    /// Returns the current congestion avoidance stage, or starts one at `now` if there is none. A
+    /// stage begins with its first ACK (RFC 9438 s4.2).
     fn stage(&mut self, now: Time) -> Stage {
         let cwnd = self.windows.cwnd;
         let w_max = self.w_max.max(cwnd);
@@ -326,7 +327,8 @@ impl Reference {
     }
 }
 
-/// Pairs `choice` with its reference model, and returns it with the log of both windows.
+/// Wraps `choice` and its reference model in one controller. Returns that controller and the log of
+/// both windows.
 pub(crate) fn with_reference(choice: Congestion) -> (Congestion, Log) {
     let log = Log::default();
     let kept = Arc::clone(&log);

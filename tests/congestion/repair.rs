@@ -216,7 +216,7 @@ fn repair_packets_do_not_overload_a_full_path() {
             ..Run::new(size, interval, 0.0)
         };
         let [with, without] = [run.run(), run.without_fec(0).run()];
-        // The loss includes that of the repair packets themselves.
+        // `loss()` also counts lost repair packets.
         assert!(
             with.retransmitted() <= without.retransmitted() + 0.02
                 && with.loss() <= without.loss() + 0.04,

@@ -138,7 +138,8 @@ fn all_short_call_interleavings_close_connection() {
     assert_eq!(races, 25 * 2 * 2 + 400 * 6 * 2 + 6_400 * 20);
 }
 
-/// The full tier samples one in this many four-call races. `AQUEDUCT_RACES=all` runs them all.
+/// With `AQUEDUCT_FULL=1`, one in this many four-call races runs. `AQUEDUCT_RACES=all` runs them
+/// all.
 const FULL_TIER_STRIDE: usize = 5;
 
 #[test]

@@ -246,7 +246,7 @@ fn one_way_partition_is_detected_by_receiver() {
         pair.events(1)
             .contains(&PeerEvent::Down(PEER, Verdict::PathDead))
     );
-    // The client still receives the server's heartbeats, so it does not report it as down.
+    // The client still receives heartbeats, so it does not report the server as down.
     let events = pair.events(0);
     assert!(!events.iter().any(is_down), "{events:?}");
 

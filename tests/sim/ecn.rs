@@ -210,7 +210,7 @@ fn faulty_ecn_path_disables_ecn() {
 }
 
 /// The path drops the first packets because they are ECN-capable. The probe sent after the timeout
-/// is not, so it gets through.
+/// is not ECN-capable, so it gets through.
 #[test]
 fn dropped_ecn_packets_cost_one_timeout() {
     let mut pair = Pair::new(5, path().ecn(EcnFault::Drop));
@@ -284,7 +284,7 @@ fn only_ecn_aware_controllers_send_ect() {
     }
 }
 
-/// On a low-RTT path the default selects CUBIC, and enables ECN from then on.
+/// On a low-RTT path, the default controller selects CUBIC and enables ECN from then on.
 #[test]
 fn default_controller_uses_ecn_at_low_rtt() {
     let mut pair = Pair::new(8, path().delay(Duration::from_micros(300)));

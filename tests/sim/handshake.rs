@@ -158,7 +158,7 @@ fn connect_fails_at_its_deadline_and_not_before() {
     );
 }
 
-/// The stream is dropped before the SYNACK arrives, and the client does not respond to it.
+/// The stream is dropped before the SYNACK arrives, so the client does not respond to the SYNACK.
 #[test]
 fn stream_dropped_while_connecting_is_never_accepted() {
     let mut pair = Pair::new(7, Link::new().delay(ms(30)));

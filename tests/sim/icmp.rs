@@ -1,4 +1,5 @@
-//! ICMP port unreachable refuses a new connection, but ends an open one only after confirmation.
+//! An ICMP port unreachable message fails a connection attempt at once. It closes an established
+//! connection only after the error has been confirmed.
 
 use aqueduct::error::CloseReason;
 use aqueduct::sim::Link;

@@ -59,7 +59,8 @@ fn idle_connection_probes_about_every_15_seconds() {
         pair.sim.run_for(secs(3_600));
         let mut gaps = gaps(&times);
         gaps.sort();
-        // Probes that cross are both answered, one round trip later.
+        // If both sides probe at once, the client also sends an ACK soon after its own probe.
+        // Ignore those short gaps.
         gaps.retain(|gap| *gap > ms(50));
         let (least, most) = (gaps[0], gaps[gaps.len() - 1]);
         assert!(
@@ -96,7 +97,7 @@ fn idle_probes_keep_nat_mapping_alive() {
 
 #[test]
 fn a_reader_notices_a_killed_or_restarted_peer() {
-    // The longer the request has waited, the longer the probe interval.
+    // The probe interval grows while a request waits for its response, so detection takes longer.
     for (waited, limit) in [
         (ms(100), ms(1_300)),
         (secs(5), secs(5)),
@@ -144,7 +145,8 @@ fn unanswered_idle_probes_back_off_without_closing() {
             .all(|gap| (secs(53)..secs(68)).contains(gap))
     );
 
-    // Data gets the whole user timeout, and is retransmitted without the probes' backoff.
+    // New data gets the whole user timeout. Its retransmissions do not inherit the backoff of the
+    // unanswered idle probes.
     assert_eq!(pair.sim.with(key, |io| io.write(&[1; 10])), Some(Ok(10)));
     pair.sim.run_for(ms(100));
     pair.sim.unfilter(pair.client, pair.server);

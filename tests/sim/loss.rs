@@ -149,7 +149,8 @@ fn heavy_ack_loss_causes_few_retransmissions() {
     assert!(bytes < 2_000_000 * 115 / 100, "{bytes} bytes sent");
 }
 
-/// With 90% of the ACKs lost, the sender sees the gaps in their numbers and requests more ACKs.
+/// With 90% of the ACKs lost, the sender sees gaps in the packet numbers of the ACKs that arrive,
+/// and requests more frequent ACKs.
 #[test]
 fn heavy_ack_loss_keeps_85_percent_of_throughput() {
     let run = |seed: u64, loss: f64| {
@@ -305,7 +306,7 @@ fn transfer_survives_repeated_outages() {
     println!("1 MB at 2 Mbit/s through a path that is there 2 of 7 s: {took:?}");
 }
 
-/// Drops every subset of the six packets that the server sends from its FIN on.
+/// Drops every subset of six consecutive packets from the server, starting with its FIN.
 #[test]
 fn close_completes_despite_lost_final_acks() {
     for mask in 0..64_u64 {

@@ -1,4 +1,4 @@
-//! Uploads to a server that is busy and short of memory.
+//! Uploads to a server that is short of memory and whose application reads late.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use aqueduct_secure::{PrivateKey, Security};
 
 use crate::{ms, secs};
 
-/// The smallest budget that an endpoint accepts.
+/// The smallest memory budget that an endpoint accepts, in bytes.
 pub(crate) const BUDGET: usize = 1 << 20;
 const LABEL: u64 = 9;
 
@@ -82,7 +82,7 @@ fn sender(bytes: u64, exits: bool) -> impl App {
     }
 }
 
-/// A server whose application reads only when the test does.
+/// A server whose application never reads by itself. The test reads by calling [`Self::read`].
 struct BusyServer {
     sim: Sim,
     client: HostId,
@@ -131,7 +131,8 @@ impl BusyServer {
         self.sim.connection(reader).expect("held").is_failed()
     }
 
-    /// Reads what has arrived of an upload. Returns its length, and the result that ended it.
+    /// Reads all data of an upload that has arrived. Returns the number of bytes read, and the
+    /// result of the last read (EOF or an error).
     fn read(&mut self, key: ConnectionKey) -> (usize, Result<usize, ReadError>) {
         let read = |io: &mut Io<'_>| {
             let (mut total, mut buffer) = (0, [0; 8_192]);
@@ -193,7 +194,8 @@ fn every_read_fails_after_an_eviction() {
         }
         for key in evicted {
             let reader = it.sim.peer(key).expect("accepted");
-            // The write consumes the one-time error, but reads must still fail.
+            // A connection error is normally reported only once. This write consumes it, but reads
+            // must still fail after an eviction.
             assert!(it.sim.with(reader, |io| io.write(b"?").is_err()).unwrap());
             let peeked = it.sim.with(reader, |io| io.peek(&mut [0])).unwrap();
             for end in [peeked, it.read(key).1, it.read(key).1] {

@@ -18,7 +18,7 @@ use aqueduct_testkit::tier;
 use crate::memory_pressure::{BUDGET, Uploads};
 use crate::{ms, secs};
 
-/// The number of scenarios in the full tier. `AQUEDUCT_SCENARIOS` overrides it.
+/// The number of scenarios with `AQUEDUCT_FULL=1`. `AQUEDUCT_SCENARIOS` overrides it.
 const SCENARIOS: u64 = 5_000;
 /// The maximum number of threads that run scenarios.
 const THREADS_MAX: u64 = 16;
@@ -39,7 +39,7 @@ enum Disturbance {
     RefuseSends(Duration),
     /// Sets the path MTU.
     Mtu(usize),
-    /// Scales the link rate by this many tenths.
+    /// Multiplies the link rate by this value divided by ten.
     Rate(u64),
     /// Sets the one-way delay.
     Delay(Duration),
@@ -517,11 +517,13 @@ fn config(scenario: &Scenario, end: usize) -> Config {
     }
 }
 
-/// Checks that every error has a cause, and that orderly connections delivered all their data.
+/// Checks that the scenario explains every error. If it has no restart, abort, linger or drop (it
+/// is "orderly"), also checks that all data was delivered.
 fn check(scenario: &Scenario, sim: &Sim, keys: &[ConnectionKey]) {
     for &key in keys {
         let report = sim.report(key);
-        // The server learns of an eviction only if it has not dropped the stream yet.
+        // The server's application sees an eviction only if it has not dropped the stream yet, so
+        // also recognize an eviction by the client's error.
         let is_reset = matches!(
             report.failure,
             Some(CloseReason::Reset(ResetCode::RESOURCES) | CloseReason::Forgotten)

@@ -67,7 +67,7 @@ fn download_survives_port_change_at_start() {
     }
 }
 
-/// The connection moves to a new IP address once that responds and the old address does not.
+/// The connection moves to a new IP address once the new address responds and the old one does not.
 #[test]
 fn connection_migrates_when_old_address_is_dead() {
     let mut pair = Pair::new(3, path());
@@ -259,10 +259,11 @@ fn window_limited_port_change_stalls_at_most_two_rtts() {
     }
 }
 
-/// A new IP address is used only after the old one has had a probe timeout to respond. Otherwise
-/// anyone who has seen a packet could hijack the stream. The receiver probes within one RTT, the
-/// server challenges the new address while it probes the old one, and the data then takes half an
-/// RTT to arrive.
+/// A new IP address is used only after the old address has failed to respond for one probe timeout.
+/// Otherwise anyone who has seen a packet could hijack the stream.
+///
+/// The stall has three parts. The client probes within one RTT. The server then challenges the new
+/// address while it probes the old one. Finally, the data takes half an RTT to arrive.
 #[test]
 fn address_change_stalls_two_rtts_plus_one_pto() {
     for congestion in algorithms() {
@@ -376,7 +377,7 @@ fn reader_does_not_probe_quiet_connections() {
         pair.sim.listen(pair.server, config(), make);
         let probes = count_probes(&mut pair);
         let reader = Transfer::sink().ending(Ending::Stay);
-        // The last reader reads in small chunks, so its window closes in between.
+        // In the last case the reader reads small chunks, so its window closes between reads.
         let reader = if case == 2 {
             reader.reads_of(1_000).reads_every(secs(3))
         } else {

@@ -81,7 +81,7 @@ fn bulk(mut pair: Pair, congestion: Congestion) -> (Duration, Duration) {
     let key = pair.sim.connect(pair.client, pair.server, config, app);
     // Covers the handshake and the four RTTs that slow start needs to fill the path.
     pair.sim.run_for(ms(100));
-    // Each early flight is paced over a quarter of an RTT. Without pacing this would be zero.
+    // Each early flight is paced over a quarter of an RTT. Without pacing, `paced` would be zero.
     let paced = info(&pair, key).limited_by_pacing;
     assert!(paced > ms(5), "slow start is paced: {paced:?}");
     // Wait for the peer's receive window to grow.
@@ -111,7 +111,7 @@ fn cubic_bulk_transfer_is_cwnd_limited() {
     assert!(cwnd > ms(4_000), "{cwnd:?} and {pacing:?}");
 }
 
-/// When ACKs arrive in bursts, the sender is limited first by pacing and then by cwnd after each.
+/// ACKs arrive in bursts. After each burst, the sender is limited first by pacing and then by cwnd.
 #[test]
 fn ack_bursts_make_sender_cwnd_and_pacing_limited() {
     let mut pair = path(3);

@@ -27,8 +27,8 @@ fn simulator_panics_when_time_stops_advancing() {
     pair.sim.run_for(secs(1));
 }
 
-/// The protocol needs 548 bytes. A smaller interface MTU stalls the transfer, but violates none of
-/// the simulator's invariants.
+/// The protocol needs datagrams of at least 548 bytes. A smaller interface MTU stalls the transfer,
+/// but violates none of the simulator's invariants.
 #[test]
 fn tiny_interface_mtu_stalls_without_panic() {
     let mut pair = Pair::new(3, Link::new().delay(ms(5)));

@@ -3,7 +3,7 @@
 
 use aqueduct::sim::script;
 
-/// Each state with the script that reaches it. `BOTH` stands for the constant of that name.
+/// Each state with the script that reaches it. In a script, `BOTH` is replaced by [`BOTH`].
 const STATES: [(&str, &str); 11] = [
     ("LISTEN", "listen\n"),
     ("SYN_SENT", "connect\n0.0 > S\n0.18..0.22 > S\n"),
@@ -38,7 +38,8 @@ const POSITIONS: [(&str, &str); 5] = [
     ("900000:900050", "pn 30000000"),
 ];
 
-/// ACK blocks for nothing new, all data sent, more than was sent, and all data plus the local FIN.
+/// ACK blocks that acknowledge, in order: nothing new, all data sent, more than was sent, and all
+/// data plus the local FIN.
 const ACKS: [&str; 4] = [
     "ack 0 up 50",
     "ack 0-1 up 100",
@@ -47,8 +48,8 @@ const ACKS: [&str; 4] = [
 ];
 const ACK_OF_FIN: usize = 3;
 
-/// UNKNOWN packets that name an acknowledged packet, one in flight, the local FIN, and two packets
-/// that were never sent.
+/// UNKNOWN packets, by which a peer reports that it has no such connection. In order, they name an
+/// acknowledged packet, a packet in flight, the local FIN, and two packets that were never sent.
 const UNKNOWN: [&str; 5] = ["U pn 0", "U pn 1", "U pn 2", "U pn 40", "U pn 160"];
 
 /// Returns true if the segment is allowed to close the connection.
@@ -191,7 +192,8 @@ fn check_case(
         "R" => format!("R {number}"),
         _ => format!("{} {number} {acknowledged}", segment.replace("POS", range)),
     };
-    // In these states the peer knows no local connection ID, so it sends a wrong one or garbage.
+    // In LISTEN and SYN_SENT, the peer may not know a valid connection ID. Such packets get a wrong
+    // ID, or are replaced by garbage.
     let packet = match (state, segment) {
         ("LISTEN", "S") => packet,
         ("LISTEN", "R") => "R cid wrong".to_owned(),

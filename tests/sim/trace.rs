@@ -355,7 +355,8 @@ fn assert_header_complete(header: &Value) {
     assert!(common["ODCID"].is_string() && common["protocol_type"].is_array());
 }
 
-/// Events named after those of draft-ietf-quic-qlog-quic-events have the fields that it requires.
+/// Each event that takes its name from draft-ietf-quic-qlog-quic-events has the fields that the
+/// draft requires.
 #[test]
 fn every_event_has_required_qlog_fields() {
     let run = run(11, Congestion::Cubic, true);

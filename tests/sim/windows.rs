@@ -107,8 +107,8 @@ fn receive_window_does_not_grow_for_slow_reader() {
 }
 
 /// A stalled reader buffers no more than its initial window, and fills the link once it resumes.
-/// BBR's bound is lower because it drains the queue for 200 ms every 5 s and paces 1% below the
-/// link rate.
+/// The test requires less throughput of BBR, because BBR drains the queue for 200 ms every 5 s and
+/// paces 1% below the link rate.
 #[test]
 fn stalled_reader_fills_link_after_resuming() {
     for (congestion, time, least) in [(Congestion::Cubic, 2, 950), (Congestion::Bbr, 5, 930)] {
@@ -130,7 +130,7 @@ fn stalled_reader_fills_link_after_resuming() {
 }
 
 /// A receiver that sends no data has only the handshake's RTT sample. When the RTT grows tenfold,
-/// it must probe to measure it again.
+/// the receiver must send a probe to measure the new RTT.
 #[test]
 fn receive_window_adapts_to_rtt_increase() {
     let mut pair = long_path(6, 100_000_000, ms(20));

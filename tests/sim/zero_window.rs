@@ -49,7 +49,7 @@ fn stalled_reader_receives_all_data() {
     assert!(pair.sim.is_delivered(key));
 }
 
-/// The window update is lost, and a zero-window probe recovers it.
+/// The window update is lost, so the sender learns of the open window through a zero-window probe.
 #[test]
 fn window_probe_recovers_lost_window_update() {
     let reader = || Transfer::sink().reads_after(secs(5)).expecting(3);

@@ -67,7 +67,7 @@ async fn work(client: RpcClient, session: u128, time: Duration) -> Outcome<Vec<u
     Ok(times)
 }
 
-/// Makes a call whose response is a success flag, and fails if that is false.
+/// Makes a call whose response is a success flag. Returns an error if the flag is false.
 pub(crate) async fn call(client: &RpcClient, method: u16, body: Bytes) -> Outcome<()> {
     let response = client.call(method, body).await?;
     let is_done: bool = Postcard.decode(&response)?;

@@ -1,8 +1,9 @@
 //! Benchmarks a three-node replicated store over aqueduct and over kernel TCP.
 //!
 //! `cargo bench --bench store` prints the write rate and median latency for each transport and
-//! number of clients. With `--reads`, it also shows the gain from batching linearizable reads. The
-//! plain transports use the same nodes, calls and connections. Rounds are interleaved.
+//! number of clients. With `--reads`, it also shows the gain from batching linearizable reads.
+//! The `aqueduct` and `tcp` transports use the same nodes, calls and connections. The transports
+//! take turns in each round.
 //!
 //! To measure a real or emulated path, run nodes 2 and 3 at address A with `-- --serve --there A`.
 //! Then run node 1 and the clients at B with `-- --here B --there A --rtt-ms 50`. With
@@ -61,7 +62,7 @@ struct Arguments {
     /// The RTT between the two addresses in milliseconds, which sets the election timeouts
     #[arg(long, default_value_t = 0)]
     rtt_ms: u64,
-    /// Measure the transfer of a snapshot of this many MiB, and its effect on writes, instead
+    /// Instead of the write benchmark, measure sending a snapshot of this many MiB during writes
     #[arg(long)]
     snapshot_mib: Option<u64>,
     /// Measure reads as well

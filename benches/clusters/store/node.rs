@@ -1,4 +1,5 @@
-//! A store node built from the same parts as `KvNode`, with a network for either transport.
+//! A store node built from the same parts as `KvNode`, with a Raft network that runs over either
+//! aqueduct or kernel TCP.
 //!
 //! Like `RaftNet`, it has one connection per peer for heartbeats and votes, and one for entries.
 //! Both transports carry the same calls in the same RPC protocol.
@@ -80,7 +81,7 @@ pub(crate) async fn start(
 struct Node {
     raft: Raft<KvTypes>,
     reads: Reads,
-    /// Handles the Raft requests of peers with [`Transport::Store`].
+    /// Handles Raft requests from other nodes when the transport is [`Transport::Store`].
     peers: Option<RaftService<KvTypes>>,
 }
 
@@ -138,7 +139,7 @@ impl RaftNetworkFactory<KvTypes> for Net {
     }
 }
 
-/// The connections to one node, keyed by whether they carry entries.
+/// The two connections to one node. The key is true for the connection that carries log entries.
 struct Peer {
     connector: Connector,
     addr: String,

@@ -1,7 +1,7 @@
 //! Measures how much concurrent linearizable reads gain from sharing leadership confirmations.
 //!
-//! This uses only `RaftNet`. openraft creates new clients for each confirmation, so the plain
-//! network would reconnect every time.
+//! This runs only over `RaftNet`. openraft creates new clients for each confirmation, so the
+//! benchmark's own minimal Raft network would reconnect every time.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -30,7 +30,7 @@ const CLIENTS: usize = 64;
 pub(crate) enum Confirmation {
     Unbatched,
     Batched,
-    /// No confirmation, which is the upper bound for any batching.
+    /// The read skips the confirmation. This gives the highest rate that batching could reach.
     Skipped,
 }
 

@@ -40,8 +40,8 @@ const TRACE_TARGETS: [&str; 2] = [
     "aqueduct_raft::server::receive",
 ];
 
-/// A tracing layer that prints each snapshot's throughput in the receiving process, and records the
-/// transfer's start and end in the sending one.
+/// A tracing layer that observes snapshot transfers. In the receiving process, it prints each
+/// snapshot's throughput. In the sending process, it records when the transfer starts and ends.
 #[derive(Clone)]
 pub(crate) struct TransferLog {
     bytes: u64,
@@ -64,7 +64,7 @@ impl TransferLog {
         Ok(transfers)
     }
 
-    /// Returns when sending the last snapshot started and ended.
+    /// Returns the start and end time of the most recent snapshot transfer.
     fn last(&self) -> Option<Range<Instant>> {
         let logged_at = self
             .logged_at

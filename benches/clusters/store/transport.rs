@@ -25,7 +25,7 @@ pub(crate) const CLUSTER: u128 = 0xA9;
 pub(crate) fn hello() -> Hello {
     Hello {
         cluster: CLUSTER,
-        // The message version of `RaftNet` with `single-term-leader`.
+        // The message version that `RaftNet` uses when openraft has `single-term-leader` enabled.
         wire: 0x0109,
         ..Hello::default()
     }

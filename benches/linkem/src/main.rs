@@ -191,7 +191,8 @@ impl Opts {
             f
         };
         let rate = get("rate", RATE, 0.0);
-        // The RTT is the sum of both propagation delays. It converts queue sizes given in BDP.
+        // The RTT is the sum of both propagation delays. It is needed to convert a queue size from
+        // bandwidth-delay products to bytes.
         let both: f64 = ["up", "down"]
             .iter()
             .map(|d| {

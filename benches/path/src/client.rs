@@ -23,7 +23,8 @@ pub(crate) struct Flow {
     pub(crate) goodput: f64,
     /// The goodput in Mbit/s, including the warm-up period.
     pub(crate) overall: f64,
-    /// The fraction of packets that were retransmitted. For kernel TCP it covers all of its flows.
+    /// The fraction of packets that were retransmitted. For kernel TCP, this is measured over all
+    /// TCP flows together.
     pub(crate) retransmitted: f64,
     /// The transport's final statistics, as text.
     #[serde(default, skip_serializing_if = "String::is_empty")]

@@ -48,8 +48,8 @@ enum Command {
         /// Duration of single-flow measurements in seconds
         #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(plan::START + 1..))]
         seconds: u64,
-        /// Number of concurrent measurements of up to 100 Mbit/s. Four times as many run
-        /// concurrently at up to 15 Mbit/s
+        /// Number of measurements to run at once on paths of up to 100 Mbit/s. On paths of up to 15
+        /// Mbit/s, four times as many run at once
         #[arg(long, default_value_t = 1)]
         jobs: usize,
         /// Number of repetitions of each measurement, each with a different random loss pattern

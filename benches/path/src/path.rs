@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 /// The server's address inside the emulator.
 const SERVER: &str = "10.88.0.1:5000";
-/// Sysctls that give kernel TCP enough buffer for the longest path, so that its algorithm limits it
-/// rather than its default buffer sizes.
+/// Sysctls that give kernel TCP enough buffer for the longest path. Its throughput is then limited
+/// by congestion control, not by the default buffer sizes.
 const KERNEL: [&str; 4] = [
     "net.ipv4.tcp_rmem=4096 131072 67108864",
     "net.ipv4.tcp_wmem=4096 65536 67108864",

@@ -17,7 +17,8 @@ pub(crate) const START: u64 = 3;
 /// The head start in milliseconds of the first of two competing flows.
 const APART: u64 = 1_000;
 
-/// The stacks of the matrix. Each pair is aqueduct and kernel TCP with the same algorithm.
+/// The transports compared on every path. Each pair is aqueduct and kernel TCP with the same
+/// congestion control algorithm.
 pub(crate) const PAIRS: [(&str, &str); 3] = [
     ("aqueduct:newreno", "tcp:reno"),
     ("aqueduct:cubic", "tcp:cubic"),
@@ -102,8 +103,8 @@ pub(crate) fn join(stacks: &[Stack]) -> String {
     names.join(" ")
 }
 
-/// Returns the paths of the matrix. They combine every rate with every RTT, and rotate through the
-/// queue sizes for each loss rate.
+/// Returns the paths of the `matrix` plan. Every rate is combined with every RTT and several loss
+/// rates. The queue size rotates from one combination to the next.
 pub(crate) fn cells() -> Vec<Path> {
     let mut cells = Vec::new();
     for (i, rate) in RATES.into_iter().enumerate() {
@@ -156,9 +157,10 @@ pub(crate) fn matrix(seconds: u64) -> Vec<Task> {
 
 /// Returns a path of 50 Mbit/s and 40 ms, with a queue of `queue` BDP.
 ///
-/// It has jitter to avoid phase effects, which real paths do not show. With a constant delay, an
-/// ACK-clocked flow's packets arrive just before the queue has space, so that flow suffers the
-/// losses of both (Floyd and Jacobson, "On Traffic Phase Effects in Packet-Switched Gateways").
+/// The path has jitter to avoid phase effects, which real paths do not show. With a constant delay,
+/// an ACK-clocked flow's packets always arrive just before the queue has space. That flow then
+/// suffers all the drops, and its competitor none (Floyd and Jacobson, "On Traffic Phase Effects in
+/// Packet-Switched Gateways").
 fn shared(queue: f64) -> Path {
     Path {
         rate: 50.0,

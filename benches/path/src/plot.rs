@@ -1,4 +1,4 @@
-//! Plots each metric of the matrix, with one point per path and stack.
+//! Plots each metric of the `matrix` plan, with one point per path and transport.
 
 use std::io;
 use std::path::Path as File;

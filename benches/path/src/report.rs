@@ -214,8 +214,8 @@ fn latency(results: &Results, text: &mut String) {
     }
 }
 
-/// Returns the index and the value of `figure` for each path of the matrix that has a result for
-/// `stack`.
+/// Returns the points to plot for `stack`: the index of each path in the `matrix` plan, and the
+/// value of `figure` on that path. Paths without a result are skipped.
 pub(crate) fn series(
     results: &Results,
     stack: &str,

@@ -64,7 +64,8 @@ pub(crate) struct Wanted {
 }
 
 impl Wanted {
-    /// Returns the tasks ordered by seed, so that an interrupted run has repeated them all equally.
+    /// Returns the tasks ordered by seed. If a run is interrupted, every measurement then has about
+    /// the same number of repetitions.
     fn tasks(&self) -> Vec<Task> {
         let planned = (1..=self.seeds).flat_map(|seed| {
             let tasks = self.plans.iter().flat_map(|plan| plan.tasks(self.seconds));

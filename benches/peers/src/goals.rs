@@ -67,8 +67,8 @@ const GOALS: &[(Measure, Bound, Unit)] = &[
     ((Connects, "aqueduct", "a second"), AtLeast(1.5), Peer(TCP)),
     ((Connects64, "aqueduct", "a second"), AtLeast(1.0), Peer(TCP)),
     ((Idle, "aqueduct", "server, B"), AtMost(2_048.0), Itself),
-    // The two status requests also wake the server. Per-connection timers would cause hundreds of
-    // wake-ups.
+    // The limit allows for the benchmark's two requests for resource usage, which wake the server.
+    // Per-connection timers would cause hundreds of wake-ups.
     ((Idle, "aqueduct", "server, wake-ups"), AtMost(50.0), Itself),
     ((Many, "aqueduct", "MB/s"), AtLeast(0.8), Of((Bulk, "aqueduct", "MB/s"))),
     ((Many, "aqueduct", "Jain"), AtLeast(0.95), Itself),

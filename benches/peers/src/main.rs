@@ -11,7 +11,7 @@
 //!   on 64 connections at once.
 //! * `idle`: user memory, kernel memory and CPU time of 10,000 idle connections.
 //! * `many`: total throughput and Jain's fairness index of 1,000 concurrent senders.
-//! * Server workloads over veth, which `--help` lists from `thread-per-connection` on.
+//! * Server workloads over veth. `--help` lists them, starting with `thread-per-connection`.
 //!
 //! Each round runs every variant once, in two new processes, and the receiver verifies every byte.
 //! The tables show the median and range over all rounds. A full run takes 20 minutes; `--scenario`,

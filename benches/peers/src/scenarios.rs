@@ -277,8 +277,8 @@ async fn spawn_for_each<P: Peer>(
 
 fn report_failure(served: io::Result<()>) {
     match served {
-        // Ignore resets, because a finished client exits without closing. A client that is reset
-        // earlier reports the error itself.
+        // Ignore resets, because a finished client exits without closing. If a connection is reset
+        // before the client has finished, the client reports the error.
         Err(error) if error.kind() != io::ErrorKind::ConnectionReset => {
             eprintln!("the server: {error}")
         }

@@ -1,7 +1,7 @@
 //! Incast: many client processes start to upload at the same moment.
 //!
-//! The measuring client starts them as copies of itself. All figures cover the whole upload,
-//! including its first burst.
+//! The measuring client starts these processes as copies of itself. All results cover the whole
+//! upload, including its first burst.
 
 use std::env;
 use std::io::{self, BufRead, BufReader, Write};

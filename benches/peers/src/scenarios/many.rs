@@ -21,7 +21,7 @@ pub(super) const WRITE: usize = 64 << 10;
 /// The delay before any connection sends. Starting the remaining threads while others are already
 /// sending would take a minute.
 const START_DELAY: Duration = Duration::from_secs(2);
-/// The warm-up lasts for the measurement period divided by this.
+/// The measurement period is divided by this number to give the warm-up time.
 const WARM_UP: u32 = 2;
 /// Multiplies the usual duration, because a thousand flows take longer to converge.
 const TIMES: u32 = 3;

@@ -13,7 +13,8 @@ use crate::stream::{Buffer, Peer, Stream, read_exact};
 use crate::system::now;
 
 pub(crate) const MESSAGE: usize = 64;
-/// The warm-up, whose samples are discarded, lasts for the total time divided by this.
+/// The total time is divided by this number to give the warm-up time. Samples from the warm-up are
+/// discarded.
 const WARM_UP: u32 = 10;
 
 /// Returns the median and the 99th percentile in microseconds.

@@ -20,7 +20,8 @@ use crate::system::now;
 
 /// The size of a request under full load.
 const MESSAGE: usize = 256;
-/// Larger than any message, so that tokio's TCP sees a short read and saves a system call.
+/// The read size. It exceeds every message, so a read never fills the buffer. tokio's TCP then
+/// knows that the socket is empty, and saves a system call.
 pub(super) const READ_MAX: usize = 1_024;
 /// The size of a request in the paced and connection-per-request scenarios.
 const SHORT_MESSAGE: usize = 64;
