@@ -230,7 +230,7 @@ fn evicting_stalled_response_keeps_request_readable() {
 }
 
 #[test]
-fn busy_server_buffers_data_of_exiting_peer() {
+fn non_reading_server_buffers_data_of_exiting_peer() {
     for config in both_modes() {
         let link = Link::new().loss(Loss::random(0.05));
         let config = config.with_send_buffer(8 << 20);

@@ -156,7 +156,7 @@ fn transfer_survives_paused_receiver_and_full_socket() {
 }
 
 #[test]
-fn tiny_round_trips_work() {
+fn transfer_completes_with_microsecond_rtts() {
     for micros in [0, 1, 10, 50] {
         let link = Link::new()
             .delay(std::time::Duration::from_micros(micros))
