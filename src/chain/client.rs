@@ -26,7 +26,8 @@ use crate::wire::{ChainName, NodeStatus, READ, STATUS, WRITE};
 
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// Reads in flight, and writes in flight. Together they stay within what one connection allows.
+/// The limit on reads in flight, and separately on writes in flight. Both together stay within what
+/// one connection allows.
 const CALLS_MAX: usize = 120;
 
 /// Settings for a [`ChainClient`].
@@ -93,7 +94,7 @@ struct Shared {
 #[derive(Debug)]
 struct Session(Mutex<Sequencer>);
 
-/// A command's number. Dropping it lets the chain forget the response.
+/// A command's sequence number. Dropping the ticket lets the chain forget the response.
 struct Ticket {
     session: Arc<Session>,
     key: IdemKey,
@@ -269,7 +270,8 @@ impl Shared {
         if let Some(session) = &*current {
             return Ok(session.clone());
         }
-        // The index makes the ID unique. The nonce covers a chain that was recovered from old data.
+        // The write's index makes the session ID unique. The nonce keeps it unique if the chain is
+        // recovered from old data and reuses indexes.
         let open = Write::Open(History::open_session(getrandom::u64().unwrap_or(0)));
         let Outcome::Opened(id) = self.write(&open, attempts).await? else {
             return Err(ChainError::Incompatible("no session was opened".into()));

@@ -1,7 +1,7 @@
 //! A chain's keys in the control plane.
 //!
-//! `chain/NAME/config` is the membership record. `chain/NAME/live/LEASE` exists from before a
-//! replica is listed there until its lease ends.
+//! `chain/NAME/config` is the membership record. A replica creates `chain/NAME/live/LEASE` before
+//! the record lists it, and that key exists until the lease ends.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -56,7 +56,8 @@ impl Control {
                 .kv
                 .range(self.prefix.clone(), after, Consistency::Linearizable);
             let page = page.await?;
-            // The record sorts first, so a later page cannot lack a lease that is yet to be listed.
+            // The record sorts first, so the `live` keys are read with it or after it. A listed
+            // lease is therefore missing only if it has ended.
             if is_first {
                 view.rev = page.applied_index;
             }

@@ -1,4 +1,4 @@
-//! Which writes a replica has, in a form that outlives the log.
+//! Identifies the writes that a replica has, even after a snapshot has replaced its log.
 //!
 //! In each epoch, the head starts a *branch* before its first write: an entry of the log
 //! with a random ID. Only that head writes to the branch, so two replicas that have the same branch
@@ -10,8 +10,8 @@
 //!                    11 ---- b ---- 30 its successor
 //! ```
 //!
-//! The entry is a `Write::Open` with a reserved prefix, which replicas of the first link protocol
-//! store and forward like any other.
+//! The entry that starts a branch is a `Write::Open` whose nonce has a reserved prefix. Replicas
+//! that only know `LINK_V1` store and forward it like any other write.
 
 use std::fmt;
 
@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 /// The upper 16 bits of the nonce that starts a branch.
 const PREFIX: u64 = 0xB4A9 << 48;
 const ID_MASK: u64 = (1 << 48) - 1;
-/// Beyond this, the oldest branch is forgotten.
+/// The most branches that a history keeps. Adding another drops the oldest.
 const BRANCHES_MAX: usize = 4_096;
 
 /// The index at which each known branch starts, and its ID.
@@ -28,7 +28,8 @@ const BRANCHES_MAX: usize = 4_096;
 #[serde(try_from = "Vec<(u64, u64)>")]
 pub(crate) struct History {
     starts: Vec<(u64, u64)>,
-    /// Branches up to this index are ignored, because a head may have written without starting one.
+    /// Branches that start at or before this index are ignored. Those writes come from log records
+    /// of version 1, when a head could write without starting a branch.
     #[serde(skip)]
     pub(crate) unreliable: u64,
 }
@@ -52,7 +53,7 @@ impl History {
         self.starts.last().is_none_or(|(start, _)| *start <= index)
     }
 
-    /// Records the next `Write::Open`.
+    /// Records a branch at `index` if the nonce of that `Write::Open` starts one.
     pub(crate) fn push(&mut self, index: u64, nonce: u64) {
         if nonce & !ID_MASK == PREFIX && index > self.unreliable {
             if self.starts.len() >= BRANCHES_MAX {
@@ -106,13 +107,13 @@ pub struct Offer {
     pub(crate) history: History,
 }
 
-/// How many of a replica's writes its source has.
+/// How many of a replica's writes are also held by its source, the replica that it copies from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Overlap {
     /// All of them.
     All,
-    /// Those that the replica knows to be committed, but perhaps not the others.
+    /// The source has the writes that the replica knows to be committed, but perhaps not the rest.
     Committed,
     /// The source has enough writes, but one side does not know the branch.
     Unknown,
@@ -155,7 +156,8 @@ impl Offer {
         }
     }
 
-    /// Returns whether it has the write at a position and all before, if that is known.
+    /// Returns whether this offer includes the write at `position` and all earlier writes, or
+    /// `None` if either side does not know the branch.
     pub(crate) fn has(&self, position: Position) -> Option<bool> {
         if position.index == 0 {
             return Some(true);

@@ -10,7 +10,8 @@ use crate::sessions::{Lookup, Sessions};
 
 /// The largest encoded command, query, response or answer.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 4 << 20;
-/// What a write counts in a window besides its command. It exceeds the encoded header.
+/// The bytes that a write counts against the window in addition to its command. This exceeds the
+/// size of its encoded header.
 const WRITE_OVERHEAD_BYTES: usize = 128;
 
 /// A deterministic state machine, of which every replica runs a copy.
@@ -125,7 +126,7 @@ pub struct State<S> {
     index: u64,
     sessions: Sessions,
     machine: S,
-    /// A [`Snapshot`](crate::Snapshot) stores it beside the rest.
+    /// Skipped here, because a [`Snapshot`](crate::Snapshot) encodes it separately.
     #[serde(skip)]
     pub(crate) history: History,
 }

@@ -4,9 +4,10 @@
 //! the record. The invariant is that each listed member has every committed write on its disk:
 //!
 //! * A member is removed only after its lease has ended, so it has stopped serving reads.
-//! * Only the tail adds a member, once that has caught up and commits wait for it.
+//! * Only the tail adds a member, and only once the joiner has caught up and no write can commit
+//!   without it.
 //! * A replica that has restarted or lost its lease never returns to its position. It joins at the
-//!   tail, unless no member is left running and it is one of those listed.
+//!   tail, unless no member is running and the record still lists it as a member.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -45,7 +46,8 @@ pub struct Member {
     pub address: String,
     /// The ID of its lease.
     pub lease: u64,
-    /// The epoch of its data. A directory with an earlier [`Stamp`] is out of date.
+    /// The epoch in which it got its data. If its directory has an earlier [`Stamp`], the directory
+    /// is out of date.
     pub since: u64,
 }
 
@@ -203,8 +205,8 @@ impl Chain {
         }
     }
 
-    /// Decides what a replica does next. `live` has the leases that had not ended when this record
-    /// was read, or later.
+    /// Decides what a replica does next. `live` holds the leases that had not ended. It must have
+    /// been read together with this record or after it.
     pub fn next_step(&self, live: &BTreeSet<u64>, me: &Candidate) -> Step {
         let is_live = |member: &Member| live.contains(&member.lease);
         let role = self.role(me.lease);

@@ -31,7 +31,8 @@ use crate::wire::NodeStatus;
 /// A running replica. It serves clients and other replicas on one address.
 ///
 /// The first replica of a name creates the chain, and later ones join it at the tail. Dropping the
-/// node stops it like a crash; [`ChainNode::shutdown`] spares the chain the wait for its lease.
+/// node stops it like a crash, so the chain waits for its lease to end. [`ChainNode::shutdown`]
+/// avoids that wait.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_chain as chain, aqueduct_kv as kv, aqueduct_net::*}; }
@@ -135,13 +136,13 @@ impl<S: StateMachine> ChainNode<S> {
     }
 
     /// Returns the last epoch in which the directory was up to date. The replica with the highest
-    /// one and, among equals, the highest [`NodeStatus::last`] has the most recent writes.
+    /// epoch has the most recent writes. Break a tie by the highest [`NodeStatus::last`].
     pub fn data_epoch(&self) -> u64 {
         self.shared.lock().stamp.epoch
     }
 
-    /// Returns where the replica last set aside data that the chain may lack, if it has since it
-    /// started.
+    /// Returns the path at which the replica last saved data that the chain may lack, or `None` if
+    /// it has saved none since it started.
     pub fn last_set_aside(&self) -> Option<PathBuf> {
         self.shared.lock().set_aside.clone()
     }

@@ -21,9 +21,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct Peers {
     name: ChainName,
     transport: Config,
-    /// If there are any, a replica must have the key of its ID.
+    /// Replica IDs and their keys. Unless this is empty, a replica must present a key of its ID.
     keys: Vec<(u64, PeerKey)>,
-    /// By lease, so that a restarted replica inherits neither a connection nor a backoff.
+    /// Keyed by lease ID, so that a restarted replica inherits neither a connection nor a backoff.
     pools: Mutex<BTreeMap<u64, Pool>>,
 }
 

@@ -25,10 +25,11 @@ use crate::membership::{Chain, Role};
 
 /// The uncommitted bytes at which the head stops accepting writes.
 const WINDOW_BYTES: u64 = 1 << 20;
-/// The same limit for other replicas. It exceeds all that the head can have in flight, so a full
-/// replica never waits for a `stable` index that is queued behind further writes.
+/// The uncommitted bytes at which any other replica stops accepting writes. This exceeds all that
+/// the head can have in flight. Otherwise a full replica could wait for a `stable` index that is
+/// queued behind writes that it cannot accept.
 const RECEIVE_BYTES: u64 = 2 * (WINDOW_BYTES + MESSAGE_BYTES_MAX as u64);
-/// The size at which a message or a disk write takes no further writes.
+/// A batch for one message or one disk write is complete once it reaches this size.
 pub(crate) const BATCH_BYTES: usize = 256 << 10;
 /// The committed bytes that the tail keeps for a joiner. Beyond this, commits wait for the joiner.
 pub(crate) const BACKLOG_BYTES: u64 = 64 << 20;
@@ -59,10 +60,10 @@ pub struct Ack {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum Rejection {
-    /// The message is from another epoch than this one.
+    /// The message is from another epoch. The value is the replica's epoch.
     #[error("the replica is in epoch {0}")]
     Epoch(u64),
-    /// The request needs another role than this one.
+    /// The request needs another role. The value is the replica's role.
     #[error("the replica's role is {0}")]
     Role(Role),
     /// The replica's lease has expired.
@@ -81,8 +82,8 @@ pub enum Rejection {
 pub enum Read {
     /// Query the state now.
     Now,
-    /// Query the state once this index is committed, or the index of a [`Replica::version`] that
-    /// the tail returns from now on.
+    /// Query the state once this index is committed. Alternatively, ask the tail for its
+    /// [`Replica::version`] now, and query the state once that index is committed.
     After(u64),
 }
 
@@ -94,7 +95,8 @@ enum Transfer {
     Snapshot(u64),
     /// The joiner has acknowledged this index.
     CatchingUp(u64),
-    /// The same, and only its acknowledgements commit writes for the rest of the epoch.
+    /// The joiner has acknowledged this index. For the rest of the epoch, writes commit only when
+    /// the joiner acknowledges them.
     HandingOver(u64),
 }
 
@@ -117,9 +119,9 @@ pub struct Replica<S: StateMachine> {
     lease_until: Time,
     /// Whether a joiner has installed a snapshot or resumed in this epoch.
     is_synced: bool,
-    /// What the tail had committed then.
+    /// The tail's committed index when this joiner synced. Reaching it counts as caught up.
     caught_up_at: u64,
-    /// Whether it has started a branch in this epoch.
+    /// Whether this replica, as the head, has started a branch of the history in this epoch.
     has_branch: bool,
     retained_bytes: u64,
     transfer: Option<Transfer>,
@@ -202,7 +204,7 @@ impl<S: StateMachine> Replica<S> {
         self.advance();
     }
 
-    /// Lets the replica serve clients until a time before which its lease cannot end.
+    /// Lets the replica serve clients until `until`. The lease must not be able to end before then.
     pub fn extend_lease(&mut self, until: Time) {
         self.lease_until = self.lease_until.max(until);
     }
@@ -426,7 +428,8 @@ impl<S: StateMachine> Replica<S> {
         self.caught_up_at = index;
     }
 
-    /// Returns whether the joiner has every committed write, and will for the rest of the epoch.
+    /// Returns whether the joiner has every committed write, and no further write can commit
+    /// without the joiner in this epoch.
     pub fn may_promote(&self) -> bool {
         matches!(self.transfer, Some(Transfer::HandingOver(index)) if index >= self.committed())
     }
@@ -494,7 +497,7 @@ impl<S: StateMachine> Replica<S> {
         self.is_synced || matches!(self.role, Role::Middle | Role::Tail)
     }
 
-    /// Returns whether no other replica can have committed more.
+    /// Returns whether this replica decides what is committed, so that no other can be ahead of it.
     fn commits(&self) -> bool {
         self.role.is_tail() && !matches!(self.transfer, Some(Transfer::HandingOver(_)))
     }
@@ -506,7 +509,8 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// The head forwards in the batches of its disk. Sending sooner would commit nothing sooner.
+    /// Returns the last index that may be forwarded. The head forwards a write only when it hands
+    /// the write to its disk, because sending it earlier would not commit it earlier.
     fn sendable(&self) -> u64 {
         match self.role.is_head() {
             true => self.persisting,
@@ -520,7 +524,8 @@ impl<S: StateMachine> Replica<S> {
         self.log.bytes_after(index).saturating_sub(uncommitted)
     }
 
-    /// Commits what this replica may decide on, and drops the writes that no successor needs.
+    /// Commits writes if this replica is the tail or a synced joiner, and drops the writes that no
+    /// successor needs.
     fn advance(&mut self) {
         match self.transfer {
             Some(Transfer::HandingOver(index)) => self.commit(index),

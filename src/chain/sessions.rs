@@ -83,7 +83,8 @@ impl Sessions {
         }
     }
 
-    /// Returns false if a session of `earlier` has gone back, or is missing without need.
+    /// Returns whether these sessions can be a later state of `earlier`. They cannot if a session's
+    /// latest write is older here, or if a session is missing although eviction is unlikely.
     pub(crate) fn may_follow(&self, earlier: &Sessions) -> bool {
         let may_have_evicted = self.open.len() >= SESSIONS_MAX / 2 || self.bytes >= BYTES_MAX / 2;
         earlier.open.iter().all(|(id, earlier)| {

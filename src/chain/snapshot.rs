@@ -69,7 +69,7 @@ impl<S: StateMachine> Snapshot<S> {
     }
 }
 
-/// A stored form whose checksum is right.
+/// An encoded snapshot whose checksum has been verified.
 pub(crate) struct Encoded<R> {
     reader: R,
     content_bytes: u64,
@@ -119,7 +119,8 @@ impl<R: Read + Seek> Encoded<R> {
         if reader.read_exact(&mut start).is_err() || !start.starts_with(&MAGIC) {
             return Err(FormatError::invalid("it is not a chain snapshot"));
         }
-        // One value can be as long as the file. Pages that are never used take no memory.
+        // The scratch buffer must hold the longest value, which can be as long as the file. Its
+        // untouched pages take no memory.
         let mut scratch = vec![0; usize::try_from(reader.limit()).map_err(FormatError::invalid)?];
         let input = (&mut reader, &mut scratch[..]);
         let decoded = match start[4] {
@@ -142,7 +143,7 @@ fn no_state(name: &str, why: impl std::fmt::Display) -> FormatError {
     FormatError::invalid(format!("it holds no state of {name}: {why}"))
 }
 
-/// Keeps the error of a writer, which postcard would report as a full buffer.
+/// A writer that saves its I/O error, because postcard reports every such error as a full buffer.
 struct Remembering<W> {
     inner: W,
     error: Option<io::Error>,

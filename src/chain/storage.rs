@@ -28,7 +28,8 @@ use crate::replica::Mark;
 use crate::sessions::Sessions;
 use crate::snapshot::{Encoded, Snapshot};
 
-/// The writes after the index `after`, which replace those of earlier records.
+/// A batch of writes that follow the index `after`. It replaces any writes after that index in
+/// earlier records.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum Record {
     V1 {
@@ -45,7 +46,7 @@ enum Record {
     },
 }
 
-/// A node ID of zero bytes, with which log IDs are stored alike under all features of openraft.
+/// A zero-sized node ID. It makes the encoding of log IDs independent of openraft's features.
 #[derive(
     Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize,
 )]
@@ -143,7 +144,8 @@ impl Storage {
         Ok((storage, contents))
     }
 
-    /// Checks that the snapshot and the log fit together, and drops what they have in common.
+    /// Checks that the snapshot and the log fit together, and drops the logged writes that the
+    /// snapshot already covers.
     fn reconcile<S: StateMachine>(
         &mut self,
         snapshot: Option<Snapshot<S>>,
@@ -209,7 +211,7 @@ impl Storage {
         self.append_record(stamp, self.last, writes).await
     }
 
-    /// Stores a mark, and removes the writes that it does not count as committed.
+    /// Stores a mark, and removes the writes after `mark.committed`.
     pub(crate) async fn truncate(&mut self, mark: Mark) -> Result<(), NodeError> {
         self.last = mark.committed;
         self.append(Vec::new(), mark).await
@@ -301,12 +303,13 @@ impl Storage {
         self.log_bytes > threshold.max(self.snapshot_bytes)
     }
 
-    /// Returns a function that stores a snapshot, and returns the arguments of `on_checkpoint`.
+    /// Returns a blocking function that stores a snapshot. Pass its result to `on_checkpoint`.
     pub(crate) fn checkpoint<S: StateMachine>(
         &mut self,
         state: State<S>,
     ) -> impl FnOnce() -> Result<(u64, u64), NodeError> + use<S> {
-        // Counting from here keeps uncommitted writes from causing one checkpoint after another.
+        // Count log bytes from zero again. Uncommitted writes stay in the log, and would otherwise
+        // trigger one checkpoint after another.
         self.log_bytes = 0;
         let (path, steps) = (self.directory.join(UNFINISHED), self.steps());
         let chain = self.stamp.chain;
@@ -317,7 +320,8 @@ impl Storage {
         }
     }
 
-    /// Purges the records that a snapshot covers, except for the last, which has the stamp.
+    /// Purges the records that a snapshot at `index` covers. The newest record always stays,
+    /// because it holds the stamp.
     pub(crate) async fn on_checkpoint(&mut self, index: u64, bytes: u64) -> Result<(), NodeError> {
         self.snapshot_bytes = bytes;
         let older = self
@@ -383,8 +387,10 @@ impl Storage {
     }
 }
 
-/// Returns the index of the last session that a command uses. It is committed, since a client has
-/// learned its ID. Records of version 1 have no other evidence.
+/// Returns the index of the latest `Write::Open` whose session a command in `writes` uses, or 0.
+///
+/// That write is committed, because a client has learned the session's ID. Records of version 1
+/// store no committed index, so this is their only evidence of a commit.
 fn last_used_session<S: StateMachine>(state: &State<S>, writes: &[Write]) -> u64 {
     let opened_at = |write: &Write| {
         let &Write::Command { session, .. } = write else {

@@ -1,11 +1,12 @@
 //! Decides when a replica that holds a lease must leave because it keeps writes from committing.
 //!
-//! A replica only ever removes itself, so it has stopped serving reads by then. It leaves after:
+//! A replica only ever removes itself, so it can stop serving reads first. It leaves after:
 //!
-//! * 2 leases of a silent successor, if its predecessor is silent too or it cannot reach the member
-//!   after the successor.
-//! * 3 leases of a silent predecessor. That has stayed, so it has another way.
-//! * 3.5 leases of one disk operation, unless it is the only member.
+//! * 2 lease periods without a message from its successor, if its predecessor is silent too or it
+//!   cannot reach the member after the successor.
+//! * 3 lease periods without a message from its predecessor. The predecessor has not left under the
+//!   first rule, so the chain can continue without this replica.
+//! * 3.5 lease periods in one disk operation, unless it is the only member.
 //!
 //! A link that fails in one direction falls silent in the other within a lease.
 
@@ -15,9 +16,9 @@ use aqueduct_proto::time::Time;
 
 use crate::membership::{Chain, Member, Role};
 
-/// The longest wait before a replica joins again is two to this power, in leases.
+/// A replica waits at most 2 to this power lease periods before it joins again.
 const BACKOFF_EXPONENT_MAX: u32 = 5;
-/// The leases for which a replica must stay a member before its earlier failures are forgotten.
+/// After this many lease periods as a member, a replica's earlier failures are forgotten.
 const SETTLED_LEASES: u32 = 16;
 
 /// What keeps a replica from making progress.
@@ -47,13 +48,13 @@ pub struct Watchdog {
     lease: Duration,
     role: Role,
     predecessor: Option<Neighbor>,
-    /// Never a joiner, which leaves by itself.
+    /// The next member. A joiner is not watched here, because it leaves by itself if it fails.
     successor: Option<Neighbor>,
     /// The member after the successor, and when it last responded.
     bypass: Option<(Member, Time)>,
-    /// The number of completed disk operations, and since when another is in progress.
+    /// While the disk is busy: the number of completed operations, and when that last changed.
     disk: Option<(u64, Time)>,
-    /// The committed index, and since when later writes wait.
+    /// While writes wait to commit: the committed index, and when that last changed.
     commits: Option<(u64, Time)>,
     ticked_at: Time,
     member_since: Time,
@@ -86,7 +87,8 @@ impl Watchdog {
         }
     }
 
-    /// Adopts a membership, as the holder of `lease`. A neighbor that stays gets no more time.
+    /// Adopts a membership, as the holder of `lease`. An unchanged neighbor's timeout keeps
+    /// running.
     pub fn configure(&mut self, now: Time, chain: &Chain, lease: u64) {
         let neighbor = |known: Option<Neighbor>, &Member { id, lease, .. }| {
             let known = known.filter(|it| it.lease == lease);
@@ -143,15 +145,15 @@ impl Watchdog {
         self.bypass.as_ref().filter(|_| is_silent).map(|it| &it.0)
     }
 
-    /// Records that the result of [`Watchdog::bypass`] has responded.
+    /// Records a response from the member that [`Watchdog::bypass`] returned.
     pub fn on_bypass(&mut self, now: Time) {
         self.bypass.iter_mut().for_each(|it| it.1 = now);
     }
 
     /// Records the replica's progress, several times per lease.
     ///
-    /// `disk` counts completed disk operations, if one is in progress. `committed` is the committed
-    /// index, if later writes wait.
+    /// `disk` is the number of completed disk operations, or `None` if the disk is idle.
+    /// `committed` is the committed index, or `None` if no write is waiting to commit.
     pub fn tick(&mut self, now: Time, has_lease: bool, disk: Option<u64>, committed: Option<u64>) {
         let was_paused = now - std::mem::replace(&mut self.ticked_at, now) > self.lease;
         let since = |known: Option<(u64, Time)>, count| {
@@ -160,7 +162,9 @@ impl Watchdog {
         };
         self.disk = disk.map(|count| since(self.disk, count));
         self.commits = committed.map(|index| since(self.commits, index));
-        // Without the control plane, nothing removes a neighbor that has crashed.
+        // Restart the neighbors' timeouts after a pause of this process, or without a lease. While
+        // the control plane is down, a crashed neighbor cannot be removed, so its silence is no
+        // reason for this replica to leave.
         if was_paused || !has_lease {
             self.on_predecessor(now);
             self.on_successor(now);
@@ -183,7 +187,7 @@ impl Watchdog {
             .or(predecessor.map(Fault::Predecessor))
     }
 
-    /// Returns what has held up the replica for long enough to tell an operator.
+    /// Returns a fault that has lasted long enough to report to an operator.
     pub fn fault(&self, now: Time) -> Option<Fault> {
         let has_writes = self.role.is_member() && self.has_waited(self.commits, now, 4);
         (self.has_waited(self.disk, now, 4).then_some(Fault::Disk))
@@ -199,8 +203,8 @@ impl Watchdog {
         now >= self.retry_at && !self.has_waited(self.disk, now, 2)
     }
 
-    /// Returns whether the replica has failed lately. It should then join only a tail that has
-    /// shown that it can reach it.
+    /// Returns whether the replica has recently left because of a failure. If so, it should ask to
+    /// join only after the tail has shown that it can reach this replica.
     pub fn has_failed(&self) -> bool {
         self.failures > 0
     }

@@ -12,22 +12,22 @@ use crate::machine::MESSAGE_BYTES_MAX;
 use crate::membership::Role;
 use crate::replica::{Ack, Append, BATCH_BYTES};
 
-/// `Write` to `Outcome`.
+/// Takes a `Write` and returns its `Outcome`.
 pub(crate) const WRITE: u16 = 1;
-/// The state machine's query to its answer.
+/// Takes a query of the state machine and returns its answer.
 pub(crate) const READ: u16 = 2;
-/// A chain ID to the tail's `Ack`.
+/// Takes a chain ID and returns the tail's `Ack`.
 pub(crate) const VERSION: u16 = 3;
-/// `()` to [`NodeStatus`].
+/// Takes `()` and returns a [`NodeStatus`].
 pub(crate) const STATUS: u16 = 4;
-/// A stream of [`Frame`]s to a stream of `Ack`s, for a peer that lacks [`LINK`].
+/// Takes a stream of [`Frame`]s and returns a stream of `Ack`s. Used if a peer lacks [`LINK`].
 pub(crate) const LINK_V1: u16 = 5;
-/// [`Frame::Open`], an `Offer` and further frames, to a stream of [`Upward`] messages.
+/// Takes [`Frame::Open`], an `Offer` and further frames. Returns a stream of [`Upward`] messages.
 pub(crate) const LINK: u16 = 6;
-/// A `Member` to whether the replica can call it.
+/// Takes a `Member` and returns whether the replica can call that member.
 pub(crate) const REACH: u16 = 7;
 
-/// The version of these messages, apart from the range that Raft uses.
+/// The version of these messages. It lies outside the range of versions that Raft uses.
 const WIRE_VERSION: u16 = 0x4301;
 /// The largest request, response or frame.
 pub(crate) const BODY_BYTES_MAX: usize = MESSAGE_BYTES_MAX + 2 * BATCH_BYTES;
@@ -79,7 +79,8 @@ pub enum Frame {
 pub enum Upward {
     /// A sign of life.
     Heartbeat,
-    /// The response to the offer: the index after which it takes writes, or none for a snapshot.
+    /// The response to the offer: the index after which the successor needs writes, or `None` if it
+    /// needs a snapshot.
     Start(Option<u64>),
     /// An acknowledgement.
     Ack(Ack),

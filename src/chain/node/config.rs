@@ -32,20 +32,23 @@ pub struct NodeConfig {
     pub advertise: Option<String>,
     /// The duration of its lease, from 100 ms to 1 h. Default 1 s.
     ///
-    /// Writes pause for about this long when a replica fails. It should be the same on all replicas,
-    /// and at least ten RTTs to the control plane and three of that plane's election timeouts.
+    /// Writes pause for about this long when a replica fails. It should be the same on all
+    /// replicas. It should last at least ten RTTs to the control plane, and at least three of the
+    /// control plane's election timeouts.
     pub lease: Duration,
-    /// The bytes of writes after which a snapshot replaces the log. A larger state raises this to
-    /// its own size. As many, up to 64 MiB, stay in memory for returning replicas. Default 16 MiB.
+    /// The bytes of writes after which a snapshot replaces the log. If the state is larger, its
+    /// size is used instead. The same amount of committed writes, up to 64 MiB, stays in memory for
+    /// returning replicas. Default 16 MiB.
     pub snapshot_after_bytes: u64,
     /// The largest snapshot that it accepts when it joins. Default 2 GiB.
     pub snapshot_bytes_max: u64,
-    /// Restarts a chain without a running member from this directory, although that may be out of
-    /// date. **The chain loses the writes that it lacks**, and replicas that have them refuse to
-    /// join. Default false.
+    /// If no member is running, restarts the chain from this directory, even if the directory is
+    /// out of date. **The chain loses the writes that this directory lacks**, and replicas that
+    /// have them refuse to join. Default false.
     pub recover: bool,
-    /// Joins a chain even if that lacks committed writes of this directory, whose data is then
-    /// moved below `aside`. It holds until the replica is a member. Default false.
+    /// Joins the chain even if the chain lacks writes that this directory has committed. The
+    /// directory's data is then moved below `aside`. The setting applies until the replica first
+    /// becomes a member. Default false.
     pub accept_loss: bool,
     /// The key of each replica, which a secure endpoint requires. Only the holder of a replica's key
     /// can replicate under its ID. An ID may have several keys, for rotation. Every other

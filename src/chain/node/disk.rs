@@ -17,7 +17,7 @@ use crate::membership::Stamp;
 use crate::replica::BACKLOG_BYTES;
 use crate::storage::Storage;
 
-/// How long a new mark waits for a write to be stored with.
+/// How long a changed `Mark` waits to be stored with the next write, before it is stored alone.
 const MARK_DELAY: Duration = Duration::from_millis(50);
 
 type Checkpointed = Result<(u64, u64), NodeError>;

@@ -95,7 +95,8 @@ impl<S: StateMachine> Downstream<'_, S> {
         }
     }
 
-    /// Serves a successor that reads no history and sends no heartbeats. It counts as alive.
+    /// Serves a successor that only knows `LINK_V1`. It reads no history and sends no heartbeats,
+    /// so it counts as alive while the link is open.
     async fn link_v1(&self) -> Result<Infallible, LinkError> {
         let (writer, mut reader) = self.open(LINK_V1).await?;
         let mut state = self.with(Replica::open_downstream)?;
@@ -129,7 +130,8 @@ impl<S: StateMachine> Downstream<'_, S> {
         Ok((writer, FrameReader::new(reader)))
     }
 
-    /// Fails after a lease of silence, so that the successor stops hearing this replica too.
+    /// Returns the successor's next message, or fails if nothing arrives for one lease. That closes
+    /// the link, so the successor stops hearing from this replica too.
     async fn next(&self, reader: &mut FrameReader) -> Result<Upward, LinkError> {
         timeout(self.shared.config.lease, reader.next(|| self.heard())).await?
     }
@@ -138,7 +140,8 @@ impl<S: StateMachine> Downstream<'_, S> {
         self.shared.lock().watchdog.on_successor(self.shared.now());
     }
 
-    /// Fails if the replica is already in the next epoch, whose messages belong on another link.
+    /// Changes the replica. Fails if it has left this link's epoch, because the messages of a later
+    /// epoch belong on a new link.
     fn with<T>(&self, change: impl FnOnce(&mut Replica<S>) -> T) -> Result<T, &'static str> {
         let result = self.shared.with(|core| {
             (core.replica.epoch() == self.chain.epoch).then(|| change(&mut core.replica))

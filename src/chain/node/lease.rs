@@ -18,7 +18,8 @@ use crate::machine::StateMachine;
 use crate::membership::{Candidate, Chain, Role, Stamp, Step, Wait};
 
 const RETRY: Duration = Duration::from_millis(50);
-/// Short enough to report an unreachable control plane soon. Every call is retried.
+/// The timeout of a call to the control plane. It is short, so that an unreachable control plane is
+/// reported soon. Every call is retried.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 struct Participant<'a, S: StateMachine> {
@@ -202,7 +203,8 @@ impl<S: StateMachine> Participant<'_, S> {
         }
     }
 
-    /// A replica that has failed asks to join only when that is likely to succeed.
+    /// Returns whether to propose `chain`. Only this replica's own request to join is held back:
+    /// after a failure, it waits for the backoff, and until it and the tail can reach each other.
     async fn may_propose(&self, chain: &Chain) -> bool {
         let shared = self.shared;
         let me = chain.joiner.as_ref().filter(|it| it.lease == self.lease);
@@ -223,7 +225,8 @@ impl<S: StateMachine> Participant<'_, S> {
         true
     }
 
-    /// Adds what an operator needs to choose the replica with the most recent writes.
+    /// Describes `wait`. If the chain is down, adds the epoch and last write of this replica's
+    /// data, from which an operator chooses the replica to recover.
     fn describe(&self, wait: &Wait) -> String {
         let core = self.shared.lock();
         match (wait, core.stamp.epoch, core.replica.last()) {

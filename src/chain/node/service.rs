@@ -26,7 +26,7 @@ const CONNECTIONS_MAX: usize = 8_192;
 const LARGE_REQUESTS_MAX: usize = 32;
 /// Acknowledgements are cumulative, so few need to be queued.
 const ACK_BUFFER_BYTES: usize = 256;
-/// Connections that are opened at once for replicas that want to join.
+/// The most connections that are open at once to check whether a would-be joiner is reachable.
 const PROBES_MAX: usize = 16;
 const NOT_PREDECESSOR: &str = "only the predecessor's key may replicate";
 
@@ -74,7 +74,8 @@ impl<S: StateMachine> Service for ReplicaService<S> {
 }
 
 impl<S: StateMachine> ReplicaService<S> {
-    /// Refuses a caller before it holds any resource. A link's key is checked again in its epoch.
+    /// Refuses an unauthorized caller before it holds any resource. For a link, `link` later checks
+    /// that the key is that of the predecessor in the link's epoch.
     fn check_key(&self, cx: &CallCx) -> Result<(), Status> {
         let (shared, key) = (&self.shared, cx.peer_key.as_ref());
         if key.is_none() && !shared.config.replica_keys.is_empty() {
@@ -109,7 +110,7 @@ impl<S: StateMachine> ReplicaService<S> {
                 Err(rejection) => Err(rejection),
             }),
             LINK | LINK_V1 => {
-                // This also bounds the memory of links that have yet to identify themselves.
+                // The permit also bounds the memory of links whose first frame has not arrived yet.
                 let _permit = self.large_requests.acquire().await;
                 let link = timeout(self.shared.config.lease, self.link(cx, body)).await;
                 link.unwrap_or_else(|_| Err(refused("the replica is in an earlier epoch")))
@@ -185,7 +186,7 @@ impl<S: StateMachine> ReplicaService<S> {
         }
     }
 
-    /// Returns whether this replica can call the one that asks.
+    /// Returns whether this replica can open a connection back to the caller, `member`.
     async fn reach(&self, cx: &CallCx, member: &Member) -> Result<bool, Status> {
         if !self.shared.peers.is_key_of(member, cx.peer_key.clone()) {
             return Err(refused("the key does not belong to that replica ID"));

@@ -56,7 +56,7 @@ pub(super) struct Core<S: StateMachine> {
     pub(super) accepts_loss: bool,
     pub(super) set_aside: Option<PathBuf>,
     pub(super) is_disk_busy: bool,
-    /// Whether the disk task knows that it has a mark to store.
+    /// Whether the disk task already plans to store a changed `Mark`, and so needs no wakeup.
     pub(super) is_mark_due: bool,
     pub(super) registration: Option<Registration>,
     pub(super) problem: Option<String>,
@@ -67,15 +67,15 @@ pub(super) struct Core<S: StateMachine> {
 /// A session with the control plane, and the ID of its lease.
 pub(super) type Registration = (Control, u64);
 
-/// Disk work besides appending. A sender is told when it is durable.
+/// Disk work other than appending. The job's `oneshot::Sender` gets the result once it is durable.
 pub(super) enum Job {
     /// Stamps the current data.
     Claim(Stamp, oneshot::Sender<()>),
-    /// Prepares a joiner for the tail's writes. The result is that of `Upward::Start`.
+    /// Prepares a joiner for the tail's writes. The result is the value for `Upward::Start`.
     Join(Stamp, Offer, oneshot::Sender<Option<u64>>),
     /// Stores a part of a snapshot.
     Chunk { bytes: Bytes, is_first: bool },
-    /// Replaces the data with that snapshot, or says what is wrong with it.
+    /// Replaces the data with the received snapshot, or says what is wrong with the snapshot.
     Install(Stamp, oneshot::Sender<Result<(), String>>),
 }
 

@@ -68,7 +68,10 @@ async fn serve<S: StateMachine>(
     }
 }
 
-/// An offer is no sign of life: it also arrives from a predecessor that hears no response.
+/// Reads the predecessor's offer, and returns the value for `Upward::Start`.
+///
+/// The offer does not count as a sign of life, because a predecessor that receives none of this
+/// replica's responses still sends offers.
 async fn answer_offer<S: StateMachine>(
     shared: &Shared<S>,
     link: &mut Link,
@@ -134,7 +137,8 @@ impl<S: StateMachine> Upstream<'_, S> {
         }
     }
 
-    /// Awaits local work, during which the predecessor's frames go unread and it is not suspected.
+    /// Awaits local work. The predecessor's frames go unread meanwhile, so the wait must not count
+    /// as silence from the predecessor.
     async fn busy<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         loop {
@@ -162,7 +166,8 @@ impl<S: StateMachine> Upstream<'_, S> {
                 Some(ack) => frame(&Upward::Ack(ack)),
                 None => {
                     let woken = timeout(shared.heartbeat(), shared.wake_upstream.notified()).await;
-                    // Silence tells the predecessor that its frames do not arrive.
+                    // Stop sending heartbeats when nothing arrives, so that the predecessor notices
+                    // that its frames are lost.
                     let hears = shared.now() - *self.heard_at.borrow() < shared.config.lease / 2;
                     if woken.is_ok() || self.is_v1 || !hears {
                         continue;

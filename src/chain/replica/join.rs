@@ -5,13 +5,15 @@ use crate::history::{History, Offer, Overlap};
 use crate::machine::{State, StateMachine, Write};
 use crate::membership::Role;
 
-/// What a replica stores with its writes, so that it can judge its data after a restart.
+/// Progress that a replica stores with its writes, so that it knows after a restart which of them
+/// are committed and how recent they are.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub struct Mark {
     /// The index of the last write that it knows to be committed.
     pub committed: u64,
-    /// The epoch for its [`Stamp`](crate::Stamp), if its data is up to date in one.
+    /// The epoch to put in the directory's [`Stamp`](crate::Stamp). `None` keeps the stored epoch,
+    /// because the data is not up to date in the current one.
     pub epoch: Option<u64>,
 }
 
@@ -19,18 +21,18 @@ pub struct Mark {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Plan {
-    /// It takes the writes after this index.
+    /// The replica accepts the writes after this index.
     Continue(u64),
-    /// It is a joiner, and this is how much of its data the tail has.
+    /// The replica is a joiner. The value says how much of its data the tail has.
     Join(Overlap),
-    /// Its writes do not fit the predecessor's, as after a restore of the control plane. It must
-    /// leave the chain.
+    /// The replica's writes contradict the predecessor's, as can happen after a restore of the
+    /// control plane. The replica must leave the chain.
     Leave,
 }
 
 impl<S: StateMachine> Replica<S> {
-    /// Like [`Replica::new`], but applies the writes up to the stored [`Mark::committed`], and
-    /// keeps as many of them as [`Replica::retain`] would.
+    /// Like [`Replica::new`], but applies the writes up to `committed`, the stored
+    /// [`Mark::committed`]. `retained_bytes` is passed to [`Replica::retain`].
     ///
     /// # Errors
     /// If a command cannot be decoded.
@@ -61,15 +63,16 @@ impl<S: StateMachine> Replica<S> {
         self.role.is_head() && !self.has_branch
     }
 
-    /// Starts a branch of the history if one is wanted. Call it before [`Replica::propose`].
+    /// Starts a branch of the history if [`Replica::wants_branch`]. Call it before
+    /// [`Replica::propose`].
     pub fn start_branch(&mut self, random: u64) {
         if self.wants_branch() {
             self.has_branch = self.push(Write::Open(History::start(random))).is_ok();
         }
     }
 
-    /// Returns what to store with the results of [`Replica::poll_persist`] so far. Store it soon
-    /// after it has changed, even without further writes.
+    /// Returns the mark to store with the writes that [`Replica::poll_persist`] has returned so
+    /// far. When the mark changes, store it soon, even if there are no further writes.
     pub fn mark(&self) -> Mark {
         let has_caught_up = self.is_synced && self.persisting >= self.caught_up_at;
         Mark {
@@ -78,7 +81,7 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Describes this replica's writes. It is the first message to the successor.
+    /// Describes this replica's writes. The offer is the first message to the successor.
     pub fn offer(&self) -> Offer {
         let mut offer = self.state.offer();
         for write in self.uncommitted() {
@@ -122,8 +125,8 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Returns the mark to store before [`Replica::resume`], along with removing the writes after
-    /// [`Mark::committed`] from the disk.
+    /// Returns the mark to store before calling [`Replica::resume`]. The same disk write must
+    /// remove the writes after [`Mark::committed`].
     pub fn mark_to_resume(&self, epoch: u64, source: &Offer) -> Mark {
         Mark {
             committed: self.committed(),
@@ -131,8 +134,8 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Drops a joiner's uncommitted writes, and lets it catch up from the log of a tail that has
-    /// all its committed ones. No disk write may be in progress.
+    /// Drops a joiner's uncommitted writes, so that it can catch up from the tail's log. The tail
+    /// must have all of the joiner's committed writes, and no disk write may be in progress.
     pub fn resume(&mut self, epoch: u64, source: &Offer) {
         let index = self.committed();
         self.log.truncate(index);
@@ -142,7 +145,7 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Like [`Replica::open_downstream`], for a successor that has the writes up to `index`. A
-    /// joiner needs no state if the log has the rest.
+    /// joiner needs no snapshot if this replica's log still has all later writes.
     pub fn open_downstream_after(&mut self, index: u64) -> Option<State<S>> {
         if self.owes_state() && (self.log.base()..=self.last()).contains(&index) {
             self.transfer = Some(Transfer::CatchingUp(index.min(self.committed())));

@@ -19,7 +19,7 @@ const ASIDE: &str = "aside";
 /// A file is synced after this many bytes, so that no single sync makes the disk look hung.
 const UNSYNCED_BYTES_MAX: u64 = 4 << 20;
 
-/// Counts completed disk operations, which tells a slow disk from a hung one.
+/// Counts completed disk operations, so that the watchdog can tell a slow disk from a hung one.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Steps(Arc<AtomicU64>);
 

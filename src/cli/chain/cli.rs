@@ -125,8 +125,8 @@ pub(crate) struct NodeArguments {
     #[command(flatten)]
     pub(crate) timing: Timing,
     /// Restart a chain that has no running member, from this replica's data. The chain loses the
-    /// writes that it lacks, and replicas that have them refuse to join. Use this for one start
-    /// only
+    /// writes that this replica lacks, and replicas that have them refuse to join. Use this for one
+    /// start only
     #[arg(long)]
     pub(crate) recover: bool,
     /// Join a chain even if it lacks committed writes of this replica, whose data is then moved to

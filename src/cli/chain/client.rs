@@ -71,7 +71,8 @@ pub(crate) async fn run(command: ClientCommand, out: Output) -> Done {
     }
 }
 
-/// The library would read from another member instead.
+/// Fails if `from` names a replica that is not a member. The library would silently read from
+/// another member instead.
 pub(crate) fn check_member(client: &ChainClient<Store>, from: ReadFrom) -> Done {
     match from {
         ReadFrom::Replica(id) if client.chain().members.iter().all(|it| it.id != id) => {
@@ -81,7 +82,7 @@ pub(crate) fn check_member(client: &ChainClient<Store>, from: ReadFrom) -> Done 
     }
 }
 
-/// Reads no more than it takes to exceed the limit.
+/// Returns the value, or else reads standard input, stopping just past the size limit.
 fn value_or_stdin(value: Option<String>) -> Result<Vec<u8>, String> {
     if let Some(value) = value {
         return Ok(value.into_bytes());
@@ -109,7 +110,7 @@ async fn status(client: &ChainClient<Store>, out: Output) -> Done {
             Ok(status) => status.problem,
             Err(error) => Some(error.to_string()),
         };
-        // A replica's own disk explains what the others see.
+        // Prefer a disk fault as the cause, because it also explains the other replicas' problems.
         let cause = problem.as_ref().filter(|_| is_serving);
         if let Some(cause) = cause.filter(|it| stall.is_none() || **it == Fault::Disk.to_string()) {
             stall = Some(format!("writes cannot commit; replica {id}: {cause}"));

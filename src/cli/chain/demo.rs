@@ -19,7 +19,7 @@ use crate::cluster::signal::interrupted;
 
 const WRITERS: usize = 8;
 const REPLICAS: u16 = 3;
-/// How long any step may take, besides two leases.
+/// Each step may take this long, plus two lease periods.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The number of acknowledged writes of each writer.
@@ -28,7 +28,7 @@ type Counts = Arc<[AtomicU64; WRITERS]>;
 struct Demo {
     arguments: DemoArguments,
     target: Target,
-    /// By port.
+    /// The child processes, keyed by port.
     processes: BTreeMap<u16, Child>,
     writers: JoinSet<ChainError>,
     counts: Counts,
@@ -80,7 +80,8 @@ impl Demo {
             let (id, role) = (u16::try_from(victim.id)?, chain.role(victim.lease));
             let begin = Instant::now();
             self.kill(self.replica_port(id))?;
-            // Unlike the writers' requests, this one cannot have passed the victim already.
+            // Time a new write. The writers' requests may have passed the victim before it was
+            // killed.
             client.put("demo/round", round.to_string()).await?;
             let outage = begin.elapsed();
             out.print(

@@ -17,7 +17,8 @@ use crate::cluster::signal::interrupted;
 use crate::cluster::timing::warn_of_long_paths;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Shorter problems, such as waiting for another replica to join, are not worth a warning.
+/// A problem causes a warning after this many checks in a row. Shorter ones, such as waiting for
+/// another replica to join, are normal.
 const CHECKS_BEFORE_WARNING: u32 = 15;
 
 const LEASE_LOST: &str = "this replica lost its lease, and will join again. If that repeats on a \
@@ -149,7 +150,7 @@ async fn print_changes(node: &ChainNode<Store>, out: Output) -> Infallible {
             continue;
         };
         checks = CHECKS_BEFORE_WARNING.min(checks + 1);
-        // Errors of one kind differ in their details.
+        // Compare only the text before the colon, so that changing details cause no new warning.
         let kind = problem.split(':').next().map(str::to_owned);
         if checks == CHECKS_BEFORE_WARNING && std::mem::replace(&mut warned, kind) != warned {
             let is_down = problem.starts_with(&Wait::DataLost.to_string())

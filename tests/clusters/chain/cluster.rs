@@ -32,7 +32,7 @@ pub(crate) struct Cluster<S: StateMachine = Store> {
     pub(crate) nodes: BTreeMap<u64, ChainNode<S>>,
     pub(crate) control: Vec<KvNode>,
     pub(crate) addresses: Vec<String>,
-    /// The default is long enough never to end by accident.
+    /// The replicas' lease period. The default is long enough that no lease ends by accident.
     pub(crate) lease: Duration,
     directories: TempDir,
 }
@@ -200,7 +200,7 @@ impl Load {
         load
     }
 
-    /// Waits for some writes that start from now on.
+    /// Waits until some writes that started after this call have completed.
     pub(crate) async fn progress(&self) {
         let wanted = self.writes.load(Ordering::Relaxed) + 20;
         until(|| self.writes.load(Ordering::Relaxed) >= wanted).await;

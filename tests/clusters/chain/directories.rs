@@ -76,7 +76,7 @@ fn a_replica_keeps_its_writes_until_an_operator_accepts_their_loss() {
         cluster.stop(1).await;
         client.put("k", "only on 2").await.unwrap();
         let committed = cluster.nodes[&2].status().committed;
-        // A crash, after the idle replica has had time to store its mark.
+        // Crash the replica, once it has been idle long enough to store its committed index.
         sleep(Duration::from_millis(500)).await;
         copy(&cluster.directory(2), &cluster.directory(9));
         cluster.stop(2).await;
@@ -85,7 +85,8 @@ fn a_replica_keeps_its_writes_until_an_operator_accepts_their_loss() {
         config.recover = true;
         cluster.launch(config).await.serving().await.unwrap();
 
-        // The chain is behind at first, and then as long with other writes.
+        // The chain first has fewer writes than the replica, and then equally many but different
+        // ones.
         for chain_index in [committed - 2, committed] {
             let refused = cluster.launch(cluster.config(2)).await.serving().await;
             let Err(NodeError::Conflict(Conflict { replica, chain, .. })) = refused else {

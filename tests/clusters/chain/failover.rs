@@ -169,7 +169,7 @@ fn a_replica_that_only_the_control_plane_can_hear_leaves_the_chain() {
         );
         written.unwrap();
         assert!(!node.status().is_serving);
-        // It does not ask to join while the tail cannot reach it.
+        // The removed replica does not ask to join while the tail cannot reach it.
         let epoch = head.status().epoch;
         let is_waiting = |it: String| it.contains("cannot reach each other");
         until(|| node.status().problem.is_some_and(is_waiting) || head.status().epoch > epoch)
@@ -212,7 +212,8 @@ fn a_removed_head_sets_its_uncommitted_writes_aside() {
     });
 }
 
-/// The next replica that reads a snapshot takes this, and hangs until its sender is dropped.
+/// The next replica that reads a snapshot takes this receiver, and hangs until the sender is
+/// dropped.
 static HANG: Mutex<Option<mpsc::Receiver<()>>> = Mutex::new(None);
 
 #[derive(Clone, Default, Serialize, Deserialize)]

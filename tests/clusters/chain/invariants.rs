@@ -1,4 +1,4 @@
-//! H9: what must hold after every step of a [`World`].
+//! The invariants that must hold after every step of a [`World`].
 
 use aqueduct_chain::{Read, Replica, StateMachine};
 
@@ -30,7 +30,7 @@ pub(crate) fn check(world: &World, keys: &[u64]) {
     for member in &world.record.members {
         let node = &world.nodes[usize::try_from(member.id).unwrap()];
         let durable = node.disk.last();
-        // A wiped disk is exempt. It has no session, and its replica cannot resume.
+        // A wiped disk is exempt. It lacks even the first write, and cannot restart the chain.
         assert!(
             durable >= visible.index() || durable == 0,
             "a committed write is not durable"
@@ -43,7 +43,8 @@ pub(crate) fn check(world: &World, keys: &[u64]) {
     }
 }
 
-/// The successor's history is a prefix of the predecessor's, and what it lacks is uncommitted there.
+/// Checks that the successor's history is a prefix of the predecessor's, and that the predecessor
+/// has committed no write that the successor lacks.
 fn check_prefix(predecessor: &Replica<Journal>, successor: &Replica<Journal>) {
     assert!((predecessor.committed()..=predecessor.last()).contains(&successor.last()));
     let write_at = |index: u64| {

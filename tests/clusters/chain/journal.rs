@@ -11,7 +11,7 @@ pub(crate) struct Journal {
     registers: std::collections::BTreeMap<u64, u64>,
 }
 
-/// Sets a register to `id`, which is unique, if `expect` is absent or holds.
+/// Sets a register to the command's unique `id`, unless `expect` is given and does not match.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub(crate) struct Set {
     pub(crate) id: u64,

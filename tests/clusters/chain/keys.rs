@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use crate::cluster::{CHAIN, CLUSTER, run};
 
-/// Keys that all trust each other. Keys 1 and 2 belong to these IDs, and key 0 to a client.
+/// Keys that all trust each other. Key 0 belongs to a client, and keys 1 and 2 to IDs 1 and 2.
 struct Keys([PrivateKey; 3]);
 
 impl Keys {

@@ -1,4 +1,5 @@
-//! H1: every interleaving of three replicas and one failure, with two writes, or one and a broken link.
+//! Checks every interleaving of three replicas and one failure. A run has either two writes, or one
+//! write and a broken link.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -27,7 +28,8 @@ impl Search {
             next.push(self.clone());
             let next = next.last_mut().unwrap();
             change(next);
-            // Starting later would only resemble a slower disk or link.
+            // Start disk writes and sends at once. A later start would only act like a slower disk
+            // or link, which the search already covers.
             next.world.start_work();
         };
         for action in self.world.routine_actions() {
@@ -56,7 +58,8 @@ impl Search {
         next
     }
 
-    /// Merges each action with the next where the state between them allows nothing new.
+    /// Performs an action, and at once its follow-up action if pausing between the two would allow
+    /// no new behavior.
     fn act(&mut self, action: Action) {
         self.world.act(action);
         match action {
@@ -82,7 +85,7 @@ impl Search {
         }
     }
 
-    /// Lets a node's lease end. Unless it crashes, it goes on without noticing.
+    /// Ends a node's lease. Unless the node crashes, it keeps running without noticing.
     fn fail(&mut self, at: usize, crashes: bool) {
         self.failures -= 1;
         if crashes {

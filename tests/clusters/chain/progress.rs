@@ -10,7 +10,8 @@ use crate::world::{Action, LEASE, index_of};
 
 const HUNG: Duration = Duration::from_secs(3_600);
 
-/// Runs a scenario with each member of a chain as the faulty one, given all members in order.
+/// Runs a scenario once for each member of a chain. The scenario gets all members in order, and the
+/// member to make faulty.
 fn for_members(nodes: usize, scenario: impl Fn(&mut Simulation, &[usize], usize)) {
     for seed in 0..tier(1, 40) {
         for position in 0..nodes {

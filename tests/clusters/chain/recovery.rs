@@ -1,7 +1,7 @@
 //! Seeded simulations of stale directories and restored control planes.
 //!
-//! Every step checks that no acknowledged write leaves the last disk that has it, unless an
-//! operator accepts that.
+//! Every step checks that no acknowledged write is removed from the last disk that has it, unless
+//! an operator accepts the loss.
 
 use aqueduct_chain::{Overlap, Replica, Role, State, Write};
 use aqueduct_testkit::tier;
@@ -64,7 +64,8 @@ impl Simulation {
         nodes.max_by_key(|(_, it)| rank(&it.disk)).unwrap().0
     }
 
-    /// Lets a replica restart the chain and take some writes, and expects the others to refuse it.
+    /// Lets the replica `stale` restart the chain and accept some writes. Expects the others to
+    /// refuse to join.
     fn return_first(&mut self, stale: usize) {
         self.is_forked = true;
         self.world.act(Action::Restart(stale));

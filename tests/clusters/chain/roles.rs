@@ -36,7 +36,7 @@ enum Role {
     /// TLS trusts its certificate, which has no role.
     Unlisted,
     Admin,
-    /// Node 1 of the store, and replica 1, the tail. These serve the calls.
+    /// Node 1 of the store, and replica 1, the tail. These are the servers that the test calls.
     OtherNode,
     /// Node 2, and replica 2, the head.
     NamedNode,
@@ -70,7 +70,8 @@ const NODE_METHODS: &[Method] = &[
     (0x0209, "BACKUP", Admin),
 ];
 
-/// A chain has no readers or administrators: the store's are clients like any other.
+/// A chain has no reader or administrator roles, so it treats those of the store as ordinary
+/// clients.
 const REPLICA_METHODS: &[Method] = &[
     (1, "WRITE", Reader),
     (2, "READ", Reader),
@@ -261,7 +262,7 @@ fn each_role_reaches_exactly_its_replica_methods() {
 
 /// Returns a Raft request in the name of a node, if the method's requests carry a vote.
 fn request_of(node: u64, method: &str) -> Option<Vec<u8>> {
-    // The term is over, so a request that is admitted changes nothing.
+    // The vote is from a past term, so a request that is admitted changes nothing.
     let (vote, meta) = (
         Vote::new(0, node),
         SnapshotMeta::<u64, BasicNode>::default(),

@@ -15,7 +15,7 @@ use crate::register::{Call, Reply};
 use crate::world::{Action, Disk, LEASE, SESSION, World, index_of};
 
 const CLIENTS: usize = 4;
-/// Keys are used for a while, so that each history stays short.
+/// Clients move on to a new key after this many operations, so that each history stays short.
 const OPERATIONS_PER_KEY: u64 = 12;
 pub(crate) const ROUNDS_PER_LEASE: usize = 8;
 
@@ -36,7 +36,7 @@ pub(crate) struct Simulation {
 }
 
 enum Request {
-    /// With the node, its lease and the index of the latest attempt.
+    /// A write, with the node, the node's lease and the log index of its latest attempt.
     Write(Set, Option<(usize, u64, u64)>),
     Read(u64),
     DirtyRead {
@@ -107,8 +107,8 @@ impl Simulation {
         }
     }
 
-    /// Runs a part of a lease in which nothing is delayed for long, and the watchdogs run. Returns
-    /// the number of acknowledged writes.
+    /// Simulates a fraction of a lease period with only short delays, and runs the watchdogs.
+    /// Returns the number of acknowledged writes.
     pub(crate) fn round(&mut self) -> usize {
         let before = self.acknowledged.len();
         self.tick(LEASE / u32::try_from(ROUNDS_PER_LEASE).unwrap());

@@ -1,4 +1,5 @@
-//! Two replicas of caf9491 and their control plane, all of which were killed.
+//! Opens the directories that two replicas of release caf9491 and their control plane left when
+//! they were killed.
 //!
 //! Replica 1 has all writes in its log, and replica 2 has the first half in its snapshot. Each
 //! command is the only one of its session.

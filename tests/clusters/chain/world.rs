@@ -33,7 +33,7 @@ pub(crate) struct World {
     pub(crate) links: Vec<Link>,
     /// The latest state that any member has committed.
     pub(crate) visible: State<Journal>,
-    /// The pairs of nodes whose packets do not get from the first to the second.
+    /// The pairs `(from, to)` of nodes between which packets are dropped, in that direction.
     pub(crate) cuts: BTreeSet<(usize, usize)>,
     pub(crate) dropped: Vec<Dropped>,
     pub(crate) joins_by_log: usize,
@@ -41,7 +41,7 @@ pub(crate) struct World {
     is_minimal: bool,
 }
 
-/// A command that a joiner has removed from the last replica's data that had it.
+/// A command that a joiner dropped when no other replica's data had it.
 #[derive(Clone, Hash, Debug)]
 pub(crate) struct Dropped {
     pub(crate) id: u64,
@@ -57,7 +57,8 @@ pub(crate) fn index_of(member: &Member) -> usize {
     usize::try_from(member.id).unwrap()
 }
 
-/// The number is that of a node, or from `Deliver` on that of a link.
+/// One step of the world. The number is a node's index, or a link's index in `Deliver` and later
+/// variants.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Action {
     /// Starts or finishes a disk write.
@@ -167,7 +168,7 @@ impl World {
         self.leases.retain(|_, deadline| *deadline > self.now);
     }
 
-    /// Returns the number of running replicas that take themselves for members.
+    /// Returns the number of running replicas that believe that they are members.
     pub(crate) fn serving(&self) -> usize {
         let replicas = self.nodes.iter().flat_map(|it| &it.replica);
         replicas.filter(|it| it.role().is_member()).count()
@@ -305,7 +306,7 @@ impl World {
     fn crash(&mut self, at: usize) -> Option<()> {
         let node = &mut self.nodes[at];
         (node.replica, node.writing, node.adopted, node.busy_since) = (None, None, None, None);
-        // What it has sent may still arrive.
+        // Messages that the crashed node has sent may still arrive.
         self.links.retain(|link| link.to != at);
         Some(())
     }

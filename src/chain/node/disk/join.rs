@@ -1,4 +1,5 @@
-//! The only code that replaces a replica's data. It first checks what the source lacks.
+//! The only code that replaces a replica's data. It first checks which of the replica's writes the
+//! source (the tail) lacks.
 
 use super::Disk;
 use crate::error::{FormatError, NodeError};
@@ -34,7 +35,7 @@ impl<S: StateMachine> Disk<S> {
         Ok(Some(mark.committed))
     }
 
-    /// Installs the received snapshot. The inner error says why it is of no use.
+    /// Installs the received snapshot. The inner error says why the snapshot is unusable.
     pub(super) async fn install(&mut self, stamp: Stamp) -> Result<Result<(), String>, NodeError> {
         let Some(file) = self.storage.received().await? else {
             return Ok(Err("it is empty".into()));
@@ -57,7 +58,7 @@ impl<S: StateMachine> Disk<S> {
         };
         self.check(overlap)?;
         let (committed, uncommitted) = self.uncommitted();
-        // The old state and the new one are never in memory together.
+        // Drop the old state before decoding the new one, so that only one is in memory.
         self.shared
             .with(|core| core.replica.install(0, State::default()));
         let decoding = blocking(move || {
@@ -67,7 +68,8 @@ impl<S: StateMachine> Disk<S> {
         let (state, file) = decoding.await?;
         self.set_aside(overlap, (committed, uncommitted)).await?;
         if self.storage.has_writes() {
-            // After a crash, uncommitted writes would seem to continue the snapshot.
+            // Remove the uncommitted writes first. After a crash, they would otherwise be read as
+            // the writes that follow the new snapshot.
             let epoch = None;
             self.storage.truncate(Mark { committed, epoch }).await?;
         }
@@ -90,7 +92,7 @@ impl<S: StateMachine> Disk<S> {
         }
     }
 
-    /// Keeps a copy of all that the source may lack.
+    /// Saves the data that the source may lack in the `aside` directory.
     async fn set_aside(
         &mut self,
         overlap: Overlap,

@@ -13,7 +13,7 @@ pub(crate) struct Link {
     pub(crate) from: usize,
     pub(crate) to: usize,
     epoch: u64,
-    /// The sender's lease. After a restore, an epoch can occur twice.
+    /// The sender's lease. The epoch alone is ambiguous after a restore of the control plane.
     lease: u64,
     phase: Phase,
     snapshot: Option<State<Journal>>,
@@ -114,7 +114,8 @@ impl World {
         self.on_replaced(to, &before, result)
     }
 
-    /// Stops a replica that refuses, or notes the commands that are in no replica's data any more.
+    /// Handles a joiner's attempt to replace its data. On a conflict, stops the joiner. Otherwise
+    /// records the dropped commands that no replica has any more.
     fn on_replaced(&mut self, at: usize, old: &Disk, result: Result<(), Conflict>) -> Option<()> {
         if let Err(conflict) = result {
             self.nodes[at].refusal = Some(conflict.to_string());

@@ -10,7 +10,8 @@ use aqueduct_chain::{
 use super::LEASE;
 use crate::journal::Journal;
 
-/// Enough for some dozen writes, so that replicas return both by log and by snapshot.
+/// Holds a few dozen writes, so that some returning replicas catch up from the log and others need
+/// a snapshot.
 const RETAINED_BYTES: u64 = 8_000;
 
 #[derive(Clone, Hash, Debug)]
@@ -21,7 +22,7 @@ pub(crate) struct Node {
     pub(crate) lease: u64,
     /// How long each disk operation takes.
     pub(crate) disk_delay: Duration,
-    /// Why it has stopped. Only an operator starts it again.
+    /// Why the replica refused to join and stopped. Only an operator starts it again.
     pub(crate) refusal: Option<String>,
     pub(crate) accepts_loss: bool,
     pub(crate) recovers: bool,
