@@ -26,13 +26,15 @@ mutate() {
     cat "$file.original" >"$file"
 }
 
-mutate "the lease check" replica.rs 's/now < self.lease_until/now < Time::MAX/' model:: simulation::h3
+mutate "the lease check" replica.rs 's/now < self.lease_until/now < Time::MAX/' \
+    model:: simulation::an_isolated_replica
 mutate "the wait for the lease" node/lease.rs \
     's/extend_lease(view.lost_at())/extend_lease(view.lost_at() + shared.config.lease * 3)/' \
-    failover::h3
-mutate "the epoch check" replica.rs 's/if epoch != self.epoch {/if false {/' simulation::h5
+    failover::an_isolated_replica
+mutate "the epoch check" replica.rs 's/if epoch != self.epoch {/if false {/' \
+    simulation::a_delayed_write
 mutate "retransmission" replica.rs 's/= (self.needed_after(), 0);/= (self.last(), 0);/' \
-    model:: simulation::h2
+    model:: simulation::no_write_is_lost
 mutate "the handover to a joiner" replica.rs \
     's/true => Transfer::HandingOver(committed)/true => Transfer::CatchingUp(committed)/
      s/Some(Transfer::HandingOver(index)) if index >= self.committed()/Some(Transfer::CatchingUp(_))/' \

@@ -36,7 +36,7 @@ async fn expect_wait(cluster: &mut Cluster, id: u64, wait: Wait) {
 }
 
 #[test]
-fn h7_only_the_last_member_with_its_current_data_restarts_the_chain() {
+fn only_the_last_members_current_data_restarts_the_chain() {
     run(async {
         let mut cluster = Cluster::new(1).await;
         cluster.add(1..=2).await;

@@ -21,7 +21,7 @@ async fn with_short_leases(control_nodes: u64) -> Cluster {
 }
 
 #[test]
-fn h2_h8_histories_are_linearizable_while_replicas_crash_and_return() {
+fn histories_are_linearizable_while_replicas_crash_and_return() {
     use Role::{Head, Middle, Tail};
     run(async {
         let mut cluster = with_short_leases(1).await;
@@ -54,7 +54,7 @@ fn h2_h8_histories_are_linearizable_while_replicas_crash_and_return() {
 }
 
 #[test]
-fn h3_h5_a_replica_cut_off_from_the_control_plane_stops_serving_before_it_is_replaced() {
+fn an_isolated_replica_stops_serving_before_its_removal() {
     run(async {
         let mut cluster = with_short_leases(1).await;
         let relay = Relay::start(
@@ -99,7 +99,7 @@ fn h3_h5_a_replica_cut_off_from_the_control_plane_stops_serving_before_it_is_rep
 }
 
 #[test]
-fn h4_replicas_join_under_load_although_their_source_crashes() {
+fn replicas_join_under_load_although_their_source_crashes() {
     run(async {
         let mut cluster = with_short_leases(1).await;
         cluster.add(1..=2).await;
@@ -127,7 +127,7 @@ fn h4_replicas_join_under_load_although_their_source_crashes() {
 }
 
 #[test]
-fn h6_a_failover_completes_although_the_control_plane_loses_its_leader() {
+fn failover_survives_losing_the_control_plane_leader() {
     run(async {
         let mut cluster = with_short_leases(3).await;
         cluster.add(1..=3).await;

@@ -101,7 +101,7 @@ impl Search {
 }
 
 #[test]
-fn h1_every_interleaving_keeps_the_invariants_and_commits_what_the_head_has() {
+fn every_interleaving_keeps_the_invariants_and_commits() {
     // Two writes and a broken link together take more than five minutes.
     cases([(1, 0), (1, 1), (2, 0)]).for_each(|(writes, breaks)| explore(writes, breaks));
 }

@@ -329,7 +329,7 @@ fn for_seeds(nodes: usize, scenario: impl Fn(&mut Simulation)) -> usize {
 }
 
 #[test]
-fn h2_no_write_is_lost_whichever_replicas_crash() {
+fn no_write_is_lost_whichever_replicas_crash() {
     use Role::{Head, Middle, Tail};
     let cases: [&[Role]; 6] = [
         &[Head],
@@ -348,7 +348,7 @@ fn h2_no_write_is_lost_whichever_replicas_crash() {
 }
 
 #[test]
-fn h3_h5_an_isolated_replica_neither_reads_stale_data_nor_writes() {
+fn an_isolated_replica_neither_reads_stale_data_nor_writes() {
     for role in [Role::Head, Role::Middle, Role::Tail] {
         for_seeds(3, |it| {
             it.isolated = it.node_with(role);
@@ -361,7 +361,7 @@ fn h3_h5_an_isolated_replica_neither_reads_stale_data_nor_writes() {
 }
 
 #[test]
-fn h5_a_delayed_write_of_a_removed_head_is_rejected() {
+fn a_delayed_write_of_a_removed_head_is_rejected() {
     let mut it = Simulation::new(0, 3);
     let [head, middle] = [Role::Head, Role::Middle].map(|role| it.node_with(role).unwrap());
     let (set, now) = (
@@ -418,7 +418,7 @@ fn h5_a_delayed_write_of_a_removed_head_is_rejected() {
 }
 
 #[test]
-fn h4_a_join_survives_the_crash_of_its_source() {
+fn a_join_survives_the_crash_of_its_source() {
     for_seeds(4, |it| {
         it.crash(Role::Middle);
         it.run_until(|it| it.world.record.members.len() == 3);
@@ -433,7 +433,7 @@ fn h4_a_join_survives_the_crash_of_its_source() {
 }
 
 #[test]
-fn h7_only_a_listed_member_with_its_data_restarts_the_chain() {
+fn only_a_listed_member_with_its_data_restarts_the_chain() {
     for_seeds(3, |it| {
         let [head, tail] = [Role::Head, Role::Tail].map(|role| it.node_with(role).unwrap());
         it.crash(Role::Middle);
@@ -454,7 +454,7 @@ fn h7_only_a_listed_member_with_its_data_restarts_the_chain() {
 }
 
 #[test]
-fn h8_h9_reads_at_any_replica_are_linearizable_under_random_faults() {
+fn reads_at_any_replica_are_linearizable_under_random_faults() {
     let version_reads = for_seeds(4, |it| {
         for _ in 0..40 {
             let at = it.any_node();
