@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn both_suspend_and_virtual_time_count() {
+    async fn clock_counts_both_suspend_and_virtual_time() {
         static UPTIME: AtomicU64 = AtomicU64::new(100);
         let clock =
             Clock::with(|| Time::ZERO + Duration::from_secs(UPTIME.load(Ordering::Relaxed)));

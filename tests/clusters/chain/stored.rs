@@ -28,7 +28,7 @@ const WRITES: u8 = 36;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-fn a_released_chain_restarts_from_its_head() {
+fn chain_from_previous_release_restarts_from_its_head() {
     run(restart([1, 2]));
 }
 
