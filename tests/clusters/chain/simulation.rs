@@ -15,7 +15,7 @@ use crate::register::{Call, Reply};
 use crate::world::{Action, Disk, LEASE, SESSION, World, index_of};
 
 const CLIENTS: usize = 4;
-/// Keys are used for a while, so that each history stays short.
+/// Clients move on to a new key after this many operations, so that each history stays short.
 const OPERATIONS_PER_KEY: u64 = 12;
 pub(crate) const ROUNDS_PER_LEASE: usize = 8;
 
@@ -36,7 +36,7 @@ pub(crate) struct Simulation {
 }
 
 enum Request {
-    /// With the node, its lease and the index of the latest attempt.
+    /// A write, with the node, the node's lease and the log index of its latest attempt.
     Write(Set, Option<(usize, u64, u64)>),
     Read(u64),
     DirtyRead {
@@ -107,8 +107,8 @@ impl Simulation {
         }
     }
 
-    /// Runs a part of a lease in which nothing is delayed for long, and the watchdogs run. Returns
-    /// the number of acknowledged writes.
+    /// Simulates a fraction of a lease period with only short delays, and runs the watchdogs.
+    /// Returns the number of acknowledged writes.
     pub(crate) fn round(&mut self) -> usize {
         let before = self.acknowledged.len();
         self.tick(LEASE / u32::try_from(ROUNDS_PER_LEASE).unwrap());
@@ -329,7 +329,7 @@ fn for_seeds(nodes: usize, scenario: impl Fn(&mut Simulation)) -> usize {
 }
 
 #[test]
-fn h2_no_write_is_lost_whichever_replicas_crash() {
+fn no_write_is_lost_whichever_replicas_crash() {
     use Role::{Head, Middle, Tail};
     let cases: [&[Role]; 6] = [
         &[Head],
@@ -348,7 +348,7 @@ fn h2_no_write_is_lost_whichever_replicas_crash() {
 }
 
 #[test]
-fn h3_h5_an_isolated_replica_neither_reads_stale_data_nor_writes() {
+fn an_isolated_replica_neither_reads_stale_data_nor_writes() {
     for role in [Role::Head, Role::Middle, Role::Tail] {
         for_seeds(3, |it| {
             it.isolated = it.node_with(role);
@@ -361,7 +361,7 @@ fn h3_h5_an_isolated_replica_neither_reads_stale_data_nor_writes() {
 }
 
 #[test]
-fn h5_a_delayed_write_of_a_removed_head_is_rejected() {
+fn a_delayed_write_of_a_removed_head_is_rejected() {
     let mut it = Simulation::new(0, 3);
     let [head, middle] = [Role::Head, Role::Middle].map(|role| it.node_with(role).unwrap());
     let (set, now) = (
@@ -418,7 +418,7 @@ fn h5_a_delayed_write_of_a_removed_head_is_rejected() {
 }
 
 #[test]
-fn h4_a_join_survives_the_crash_of_its_source() {
+fn a_join_survives_the_crash_of_its_source() {
     for_seeds(4, |it| {
         it.crash(Role::Middle);
         it.run_until(|it| it.world.record.members.len() == 3);
@@ -433,7 +433,7 @@ fn h4_a_join_survives_the_crash_of_its_source() {
 }
 
 #[test]
-fn h7_only_a_listed_member_with_its_data_restarts_the_chain() {
+fn only_a_listed_member_with_its_data_restarts_the_chain() {
     for_seeds(3, |it| {
         let [head, tail] = [Role::Head, Role::Tail].map(|role| it.node_with(role).unwrap());
         it.crash(Role::Middle);
@@ -454,7 +454,7 @@ fn h7_only_a_listed_member_with_its_data_restarts_the_chain() {
 }
 
 #[test]
-fn h8_h9_reads_at_any_replica_are_linearizable_under_random_faults() {
+fn reads_at_any_replica_are_linearizable_under_random_faults() {
     let version_reads = for_seeds(4, |it| {
         for _ in 0..40 {
             let at = it.any_node();

@@ -1,4 +1,5 @@
-//! Two replicas of caf9491 and their control plane, all of which were killed.
+//! Opens the directories that two replicas of release caf9491 and their control plane left when
+//! they were killed.
 //!
 //! Replica 1 has all writes in its log, and replica 2 has the first half in its snapshot. Each
 //! command is the only one of its session.
@@ -27,7 +28,7 @@ const WRITES: u8 = 36;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-fn a_released_chain_restarts_from_its_head() {
+fn chain_from_previous_release_restarts_from_its_head() {
     run(restart([1, 2]));
 }
 
