@@ -13,7 +13,7 @@ use aqueduct_benchkit::cpu;
 use aqueduct_testkit::memory::resource_usage;
 
 const CONNECTIONS: u32 = 10_000;
-/// The measurement period: three times the mean interval between probes, including jitter.
+/// The measurement period: three times the mean interval between idle probes, including jitter.
 const WINDOW: Duration = Duration::from_millis(46_500);
 /// The delay before measuring. It lets the idle connections release their buffers, and aligns
 /// `WINDOW` with three whole rounds of probes.

@@ -149,7 +149,8 @@ fn nanos_each(flow: &mut Flow) -> f64 {
     begin.elapsed().as_secs_f64() * 1e9 / f64::from(EACH)
 }
 
-/// Checks that a packet costs at most twice as much with 200,000 in flight as with 100.
+/// Checks that sending and acknowledging a packet takes at most twice as long with 200,000 packets
+/// in flight as with 100.
 ///
 /// The two cases are timed back to back, so that other load on the machine affects both equally,
 /// and the median ratio is used. The factor of two allows only for cache misses: the 4.8 MB ring of

@@ -57,7 +57,8 @@ fn push_and_acknowledge(c: &mut Criterion) {
     group.finish();
 }
 
-/// Repeats an already acknowledged range while an older packet is still outstanding.
+/// Measures an ACK that repeats an already acknowledged range while an older packet is still
+/// outstanding.
 fn repeat(c: &mut Criterion) {
     let mut group = c.benchmark_group("sent_packets/repeated_range");
     for span in [2_000, 200_000] {

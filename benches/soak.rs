@@ -22,7 +22,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const CLIENT_PROCESSES: usize = 4;
 const THREADS_PER_CLIENT: u64 = 4;
-/// The interval at which the oldest client process is killed. Each lives for four intervals.
+/// The interval at which the oldest client process is killed. A client lives for four intervals.
 const KILL_INTERVAL: Duration = Duration::from_millis(500);
 /// The connections that each client thread makes. This bounds the number of sockets that the
 /// client's relay opens.
@@ -152,8 +152,8 @@ fn server(minutes: u32) -> io::Result<()> {
     drop(clients);
     let (connections, mib) = (CONNECTIONS.load(Relaxed), BYTES.load(Relaxed) >> 20);
     println!("{seed} clients killed, {connections} connections, {mib} MiB verified each way");
-    // Compare the last quarter of the run with the second. During the first quarter, the tables of
-    // closed connections are still filling up.
+    // Compare the peak resource usage in the last quarter of the test with that in the second
+    // quarter. During the first quarter, the tables of closed connections are still filling up.
     if (0..3).any(|index| peaks[3][index] > peaks[1][index] * 5 / 4) {
         return Err(io::Error::other("the server grew by more than a quarter"));
     }

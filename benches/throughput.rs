@@ -88,7 +88,8 @@ fn measure(sizes: &Sizes, servers: &[Server]) -> io::Result<()> {
             .iter()
             .flat_map(|write| servers.iter().map(move |c| (write, c)));
         for (figure, ((name, write), (carrier, peer))) in figures.iter_mut().zip(kinds) {
-            // The connection number must not be 0, which is the bare UDP server's initial value.
+            // The connection number must not be 0, because the bare UDP server starts with 0 as its
+            // current connection number.
             let number = nanos(begin.elapsed());
             let bulk = carrier.bulk(peer.address(), number, *write, total)?;
             let rate = per_second(bulk.arrived, bulk.elapsed);
@@ -116,7 +117,7 @@ fn print(servers: &[Server], figures: &[Figures]) {
                 format!("{}, writes of {name}", carrier.name()),
                 figure.rates.show(megabytes),
                 ratio(figure.rates.median(), figures[0].rates.median()),
-                // `micros` also divides by 1,000, so the two divisions yield milliseconds.
+                // `micros` divides by 1,000 again, so the nanoseconds are printed as milliseconds.
                 figure.processor.show(|nanos| micros(nanos / 1_000)),
             ]);
         }

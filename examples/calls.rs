@@ -56,7 +56,8 @@ impl Service for Bank {
 }
 
 impl Bank {
-    /// Adds to the balance. The at-most-once server never calls this again for a retry.
+    /// Adds to the balance. The server executes calls at most once, so a client's retry does not
+    /// run this method again.
     fn deposit(&self, body: BodyReader) -> Result<Reply, Status> {
         let amount: u64 = Json.decode(&whole(body)?).map_err(CodecError::refuse)?;
         let before = self.balance.fetch_add(amount, Ordering::Relaxed);

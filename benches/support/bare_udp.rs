@@ -30,7 +30,8 @@ use crate::{now, peer};
 
 /// A UDP payload size that fits in an Ethernet frame, with space for tunnel headers.
 const DATAGRAM: usize = 1_452;
-/// The header length: connection number, offset, and a CRC of both and the data (or zero).
+/// The header length in bytes. The header holds the connection number, the offset, and a CRC-32 of
+/// those two fields and the payload. The CRC field is zero if checksums are off.
 const HEADER: usize = 20;
 const CRC_AT: usize = 16;
 /// The datagrams per system call, chosen to fit within the GSO limit of 64 KiB.
@@ -197,7 +198,7 @@ impl Socket {
     }
 }
 
-/// Returns the CRC-32 of a datagram's header, without its CRC field, and data.
+/// Returns the CRC-32 of a datagram's header and data, excluding the header's CRC field.
 fn checksum(head: &[u8], data: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(head);
@@ -279,8 +280,9 @@ struct Client {
     lost: u64,
 }
 
-/// Sends batches of up to `write` bytes for as long as `wants_more` returns true for the number of
-/// bytes sent so far. Returns the measurements and the number of bytes sent.
+/// Sends batches for as long as `wants_more` returns true for the number of bytes sent so far.
+/// `write` is the maximum size of a batch in bytes. Returns the measurements and the number of
+/// bytes sent.
 pub fn send_bulk(
     mode: BareUdp,
     socket: Socket,
@@ -303,7 +305,8 @@ pub fn send_bulk(
     let mut has_more = true;
     while has_more {
         has_more = wants_more(offset);
-        // Request ACKs for the first and last batch, to sample the server's CPU time at both ends.
+        // Request ACKs for the first and last batch, to sample the server's CPU time at the start
+        // and the end of the transfer.
         offset = client.send(offset, write, offset == 0 || !has_more)?;
         client.wait_for_acks(offset, WINDOW)?;
         first = first.or(client.last_ack.map(|answer| answer.processor));
@@ -365,7 +368,7 @@ impl Client {
         Ok(end)
     }
 
-    /// Waits until at most `window` of the `sent` bytes are unacknowledged.
+    /// Waits until at most `window` bytes are unacknowledged. `sent` is the total sent so far.
     fn wait_for_acks(&mut self, sent: u64, window: u64) -> io::Result<()> {
         let mut buffer = [0; 64];
         loop {

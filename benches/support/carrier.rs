@@ -13,11 +13,11 @@ pub trait Carrier {
     fn name(&self) -> &'static str;
     /// Runs the server forever.
     fn serve(&self) -> io::Result<()>;
-    /// See [`works::bulk`].
+    /// Measures a bulk transfer. See [`works::bulk`].
     fn bulk(&self, server: SocketAddr, number: u64, write: usize, total: u64) -> io::Result<Bulk>;
-    /// See [`works::ping_pong`].
+    /// Measures round-trip times. See [`works::ping_pong`].
     fn ping_pong(&self, server: SocketAddr, size: usize, count: u64) -> io::Result<Vec<u64>>;
-    /// See [`works::connects`].
+    /// Times `count` consecutive connections. See [`works::connects`].
     fn connects(&self, server: SocketAddr, count: u64) -> io::Result<Option<Duration>>;
 }
 

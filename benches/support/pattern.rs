@@ -2,7 +2,7 @@
 //!
 //! Every stream repeats the same random block of prime length, from a different starting point. The
 //! sender therefore generates nothing, and the receiver needs only one comparison. Bytes that are
-//! lost, duplicated or moved by less than one period cause a mismatch.
+//! lost, duplicated or moved by less than the block length cause a mismatch.
 
 use aqueduct_testkit::random::Random;
 use bytes::Bytes;

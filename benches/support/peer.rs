@@ -51,7 +51,7 @@ impl Peer {
 pub struct Running(pub Child);
 
 impl Running {
-    /// Returns the first line of its piped output, or fails after `timeout`.
+    /// Returns the first line of the child's piped standard output, or fails after `timeout`.
     pub fn first_line(&mut self, timeout: Duration) -> io::Result<String> {
         let Some(output) = self.0.stdout.take() else {
             return Err(io::Error::other("the process has no output"));
@@ -61,8 +61,8 @@ impl Running {
             let mut output = BufReader::new(output);
             let mut line = String::new();
             let read = output.read_line(&mut line).map(|_| line);
-            // The receiver may have timed out. Keep reading, so that a full pipe cannot block the
-            // child.
+            // The thread that waits for the first line may have timed out, so ignore a failed send.
+            // Keep reading, so that a full pipe cannot block the child.
             let _ = sender.send(read);
             let _ = output.read_to_end(&mut Vec::new());
         });

@@ -35,7 +35,7 @@ pub struct Bulk {
 ///
 /// # Errors
 ///
-/// Fails if the listener does. An error on one connection is only printed.
+/// Fails if the listener returns an error. An error on one connection is only printed.
 pub fn serve<T: Transport>(transport: &T) -> io::Result<()> {
     let (listener, address) = transport.listen()?;
     peer::announce(address)?;
@@ -68,7 +68,8 @@ fn serve_one(
     Ok(())
 }
 
-/// Waits for the client to close first, so that it is not reset while still reading.
+/// Waits for the client to close first, so that the client does not get a reset while it is still
+/// reading.
 fn wait_for_close(stream: &mut impl Read) -> io::Result<()> {
     let _ = stream.read(&mut [0])?;
     Ok(())
@@ -114,7 +115,8 @@ fn serve_ping_pong(stream: &mut (impl Read + Write), buffer: &mut [u8]) -> io::R
     }
 }
 
-/// Sends `total` bytes in writes of `write` bytes, and waits until the server has all of them.
+/// Sends `total` bytes, and waits until the server has all of them. `write` is the size of each
+/// write in bytes.
 ///
 /// # Errors
 ///

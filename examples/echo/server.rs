@@ -30,7 +30,7 @@ pub(crate) fn run(address: SocketAddr, interrupt: &Interrupt) -> Result<(), Stri
     let interrupt = interrupt.clone();
     thread::spawn(move || {
         let error = accept(&listener, &interrupt);
-        // The main thread may have ended already.
+        // Ignore a failed send, because the main thread may have stopped waiting for the result.
         let _ = end.send(Err(format!("cannot accept clients: {error}")));
     });
     ended.recv().unwrap_or(Ok(()))

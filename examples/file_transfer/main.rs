@@ -105,7 +105,8 @@ enum Command {
 fn main() -> ExitCode {
     let arguments = match Arguments::try_parse() {
         Ok(arguments) => arguments,
-        // The message may quote a file name that looks like an option.
+        // Escape the usage error before printing it, because it may quote an untrusted file name
+        // that was mistaken for an option.
         Err(error) if error.use_stderr() => {
             for line in error.to_string().split_terminator('\n') {
                 eprintln!("{}", escaped(line));

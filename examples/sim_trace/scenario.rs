@@ -11,7 +11,7 @@ use clap::ValueEnum;
 
 /// A transfer size, in bytes, that no scenario has time to complete.
 const ENDLESS: u64 = 1 << 40;
-/// The UDP payload size of a 1,280-byte IPv4 packet.
+/// The reduced path MTU in the black hole scenario: the UDP payload of a 1,280-byte IPv4 packet.
 const NARROW: usize = 1_252;
 
 /// A scenario to simulate.

@@ -9,7 +9,7 @@ use aqueduct::wire::Offset;
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;
 
-/// How far below `rcv_nxt` a segment may begin.
+/// How many bytes before the next expected offset (`rcv_nxt`) a segment may begin.
 const BEHIND: usize = 4_096;
 
 #[derive(Arbitrary, Debug)]
@@ -20,7 +20,7 @@ struct Input {
 
 #[derive(Arbitrary, Debug)]
 enum Op {
-    /// A segment at `rcv_nxt - BEHIND + at`.
+    /// Inserts a segment that starts at the stream offset `rcv_nxt - BEHIND + at`.
     Insert {
         at: u16,
         len: u16,

@@ -21,7 +21,8 @@ use libfuzzer_sys::fuzz_target;
 
 const LOCAL_FIRST: u64 = 1_000;
 const PEER_FIRST: u64 = 2_000;
-/// The limit on outputs after one input. A correct connection never reaches it.
+/// The limit on how often the connection is polled for output after one input. A correct connection
+/// runs out of output sooner.
 const ROUNDS_MAX: usize = 10_000;
 
 #[derive(Arbitrary, Debug)]
@@ -148,7 +149,8 @@ impl Driver {
             + 2 * window
             + 4 * CHUNK_BYTES
             + 2 * DATAGRAM_BYTES_QUEUED_MAX
-            // Forward error correction keeps data that was read, and symbols for both directions.
+            // Forward error correction keeps a copy of data that the application has already read,
+            // and coding symbols for both directions.
             + aqueduct::limits::REPAIR_BLOCK_BYTES_MAX
             + 2 * 65 * aqueduct::limits::REPAIR_SYMBOLS_MAX;
         Driver {

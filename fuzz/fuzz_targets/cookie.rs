@@ -27,8 +27,9 @@ struct Input {
 
 #[derive(Arbitrary, Debug)]
 enum Attempt {
-    /// The valid cookie, with the byte at `at` XORed with `mask` and the connection ID XORed with
-    /// `other_id`. It is sent from `port`, `later` ms after it was issued.
+    /// The valid cookie, with the byte at index `at` XORed with `mask` and the connection ID XORed
+    /// with `other_id`. It is sent from `port`. The field `later` is the time in milliseconds since
+    /// the cookie was issued.
     Changed {
         at: u8,
         mask: u8,

@@ -18,7 +18,8 @@ use aqueduct::sim::{ConnectionKey, Fate, Io, Link, Sim};
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;
 
-/// The limit on simulator events per wait. It covers a connection's lifetime but keeps runs fast.
+/// The limit on simulator events per wait. It is enough for a connection's whole lifetime, but
+/// keeps each fuzz input fast.
 const STEPS_MAX: u32 = 20_000;
 
 #[derive(Arbitrary, Debug)]

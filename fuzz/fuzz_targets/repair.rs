@@ -1,5 +1,5 @@
-//! Checks that arbitrary repair packets are safe to decode, and that genuine ones recover the data
-//! that was sent.
+//! Checks that arbitrary repair packets (forward error correction) are safe to decode, and that
+//! genuine ones recover the data that was sent.
 
 #![no_main]
 
@@ -8,7 +8,8 @@ use aqueduct::sim::content;
 use aqueduct::stream::Assembler;
 use aqueduct::wire::Offset;
 
-/// A block's start and length, the packet size, the lost packets as a bit set, and a forged packet.
+/// The fuzzer's input: the start and length of a forward error correction block, the packet size,
+/// the lost packets as a bit set, and a forged repair packet.
 type Input<'d> = (u16, u16, u16, u128, &'d [u8]);
 
 libfuzzer_sys::fuzz_target!(|input: Input<'_>| {

@@ -102,7 +102,8 @@ pub(crate) fn parse() -> Result<Command, ExitCode> {
             if !error.use_stderr() {
                 error.exit();
             }
-            // The message may quote a file name that looks like an option.
+            // Print through `log`, which escapes control characters. The usage error may quote an
+            // untrusted file name that was mistaken for an option.
             error.to_string().lines().for_each(log);
             ExitCode::from(2)
         })

@@ -13,14 +13,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, copy_buf};
 use crate::Outcome;
 use aqueduct_benchkit::now;
 
-/// The ports of the server that discards its input, and of the one that writes it to a file.
+/// The port of the server that discards its input.
 const DISCARD_PORT: u16 = 17_346;
+/// The port of the server that writes its input to a file.
 const FILE_PORT: u16 = 17_347;
 /// The size of one file read or write, which is the same as for a snapshot.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Starts both servers. Each sends one byte after it has received a whole stream, so the sender
-/// notices any failure.
+/// Starts two servers: one discards its input, and one writes it to a file. Each sends one byte
+/// after it has received a whole stream, so the sender notices any failure.
 pub(crate) async fn serve(ip: IpAddr, data: &Path) -> Outcome<()> {
     let listener = Listener::bind((ip, DISCARD_PORT)).await?;
     tokio::spawn(async move {
@@ -54,7 +55,7 @@ async fn receive_to_file(mut stream: Stream, path: &Path) -> Outcome<()> {
     Ok(tokio::fs::remove_file(path).await?)
 }
 
-/// Creates a file of this size.
+/// Creates a file of length `bytes` in the directory `data`, and returns its path.
 pub(crate) fn file(bytes: u64, data: &Path) -> Outcome<PathBuf> {
     let path = data.join("sent");
     let mut file = std::fs::File::create(&path)?;

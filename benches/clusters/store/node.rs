@@ -139,7 +139,8 @@ impl RaftNetworkFactory<KvTypes> for Net {
     }
 }
 
-/// The two connections to one node. The key is true for the connection that carries log entries.
+/// The two connections to one node: one for log entries (map key `true`), and one for heartbeats
+/// and votes (map key `false`).
 struct Peer {
     connector: Connector,
     addr: String,

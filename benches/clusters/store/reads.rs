@@ -59,7 +59,7 @@ impl Reads {
 
 #[derive(Clone)]
 enum Client {
-    /// A task in the leader's process.
+    /// A client that runs as a task in the leader's process, so it reads without RPC.
     Local(Reads),
     Remote(RpcClient),
 }

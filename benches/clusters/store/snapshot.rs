@@ -45,7 +45,7 @@ const TRACE_TARGETS: [&str; 2] = [
 #[derive(Clone)]
 pub(crate) struct TransferLog {
     bytes: u64,
-    /// The time at which each message was last logged.
+    /// Maps the text of each tracing event to the time at which it was last logged.
     logged_at: Arc<Mutex<BTreeMap<String, Instant>>>,
 }
 

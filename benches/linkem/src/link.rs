@@ -8,7 +8,7 @@ use std::collections::BinaryHeap;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
-    /// The rate in bits per second. Zero means unlimited, with no queue.
+    /// The bottleneck rate in bits per second. Zero means unlimited, with no queue.
     pub rate: u64,
     /// One-way delay after the bottleneck.
     pub delay_ns: u64,
@@ -224,8 +224,8 @@ impl Link {
         self.stats.in_pkts += 1;
         self.stats.in_bytes += len;
         // Draw all random numbers first, so that the outcome for one packet does not shift the
-        // sequence for the next. Draw them only for TCP and UDP, because the kernel's own traffic
-        // (IPv6 neighbor discovery, multicast) has unpredictable timing.
+        // random sequence for the next packet. Draw them only for TCP and UDP, because the kernel's
+        // own traffic (IPv6 neighbor discovery, multicast) has unpredictable timing.
         let (mut lost, mut jit, mut ro, mut dup, mut cor, mut w) = (false, 0.0, 1.0, 1.0, 1.0, 0);
         if matches!(transport(pkt), Some((_, 6 | 17))) {
             lost = self.lost();

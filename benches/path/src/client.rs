@@ -31,8 +31,9 @@ pub(crate) struct Flow {
     pub(crate) info: String,
 }
 
-/// Runs one flow per stack concurrently, starting them `apart` from each other. Each flow's goodput
-/// is measured from `skip` to `until` after its own start.
+/// Runs one flow per transport stack concurrently. `apart` is the delay between the starts of
+/// consecutive flows. Each flow's goodput is measured between the times `skip` and `until`, both
+/// counted from its own start.
 pub(crate) fn flows(
     to: SocketAddr,
     stacks: &[Stack],

@@ -52,7 +52,7 @@ fn entrance(server: SocketAddr) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, server.port()).into()
 }
 
-/// Connects through [`client`], which may still be starting.
+/// Connects through the local kcptun [`client`] process. Retries, because it may still be starting.
 pub(crate) fn connect(server: SocketAddr) -> io::Result<TcpStream> {
     for _ in 0..100 {
         if let Ok(stream) = TcpStream::connect(entrance(server)) {

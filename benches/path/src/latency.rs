@@ -17,7 +17,7 @@ use crate::order::Order;
 use crate::stack::Stack;
 
 const CLUSTER: u128 = 1;
-/// The RTT of the `latency` plan.
+/// The RTT of the emulated path on which latency is measured.
 const RTT: Duration = Duration::from_millis(80);
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
@@ -89,8 +89,8 @@ pub(crate) fn with_followers(
     })
 }
 
-/// Runs the Raft leader for the followers at `to`. Returns the duration in seconds of each of
-/// `times` consecutive writes.
+/// Runs the Raft leader for the followers at the address `to`, and makes consecutive writes.
+/// `times` is their number. Returns the duration of each write in seconds.
 pub(crate) fn commits(
     to: SocketAddr,
     stack: &Stack,

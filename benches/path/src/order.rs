@@ -6,7 +6,8 @@ use std::time::Duration;
 /// The client's request, which determines when the flow ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
-    /// The server counts the bytes received from `skip` to `until` after the request, and responds.
+    /// The server counts the bytes that arrive between the times `skip` and `until`, both measured
+    /// from the request, and then responds.
     Timed { skip: Duration, until: Duration },
     /// The server responds after receiving this many bytes.
     Sized { bytes: u64 },

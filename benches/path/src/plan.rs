@@ -35,8 +35,8 @@ pub(crate) struct Task {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Work {
-    /// Concurrent flows that start `apart` milliseconds from each other, and are measured from
-    /// `skip` to `until` seconds.
+    /// Concurrent flows. `apart` is the delay in milliseconds between their starts. Each flow is
+    /// measured between the times `skip` and `until`, in seconds after its own start.
     Flows {
         stacks: Vec<Stack>,
         apart: u64,
@@ -120,7 +120,8 @@ pub(crate) fn cells() -> Vec<Path> {
                     seed: 1,
                 });
             };
-            // Without loss the queue size matters most, so test 1 BDP and one of the other sizes.
+            // Without loss the queue size matters most, so test two sizes: one bandwidth-delay
+            // product, and either the smaller or the larger size.
             add(LOSSES[0], QUEUES[1]);
             add(LOSSES[0], QUEUES[2 * ((i + j) % 2)]);
             add(LOSSES[1], QUEUES[(i + j) % 3]);
@@ -155,7 +156,7 @@ pub(crate) fn matrix(seconds: u64) -> Vec<Task> {
         .collect()
 }
 
-/// Returns a path of 50 Mbit/s and 40 ms, with a queue of `queue` BDP.
+/// Returns a path of 50 Mbit/s and 40 ms, whose queue holds `queue` bandwidth-delay products.
 ///
 /// The path has jitter to avoid phase effects, which real paths do not show. With a constant delay,
 /// an ACK-clocked flow's packets always arrive just before the queue has space. That flow then

@@ -80,7 +80,8 @@ fn matrix(results: &Results, text: &mut String) {
     }
 }
 
-/// Returns the ratio of aqueduct's goodput to kernel TCP's, for each loss pattern.
+/// Returns the ratio of aqueduct's goodput to kernel TCP's for each pair of runs. The two runs of a
+/// pair use the same random seed for packet loss.
 fn goodput_ratios(runs: &[[&Result; 2]]) -> Vec<f64> {
     let ratio = |[ours, kernel]: &[&Result; 2]| ours.flows[0].overall / kernel.flows[0].overall;
     runs.iter().map(ratio).collect()
@@ -110,7 +111,7 @@ fn cell(runs: &[[&Result; 2]]) -> String {
     columns.join(" | ")
 }
 
-/// Writes the table of the `figures` and `lossy` plans.
+/// Writes the table of single-flow results, which come from the `figures` and `lossy` plans.
 fn single(results: &Results, text: &mut String) {
     let rows = results
         .all

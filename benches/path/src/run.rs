@@ -15,7 +15,8 @@ use crate::results::{Result, Results};
 
 /// Measurements up to this rate in Mbit/s leave the CPUs mostly idle, so several can run at once.
 const LIGHT: f64 = 100.0;
-/// Up to this rate in Mbit/s, [`VERY_LIGHT_PER_JOB`] concurrent measurements count as one job.
+/// Measurements up to this rate in Mbit/s need so little CPU time that [`VERY_LIGHT_PER_JOB`] of
+/// them run at once for each job that `--jobs` allows.
 const VERY_LIGHT: f64 = 15.0;
 const VERY_LIGHT_PER_JOB: usize = 4;
 /// The delay between starting concurrent measurements, because each is busiest in slow start.
@@ -64,8 +65,8 @@ pub(crate) struct Wanted {
 }
 
 impl Wanted {
-    /// Returns the tasks ordered by seed. If a run is interrupted, every measurement then has about
-    /// the same number of repetitions.
+    /// Returns the tasks ordered by seed, so that all measurements run once before any is repeated.
+    /// If the benchmark is interrupted, they all have about the same number of repetitions.
     fn tasks(&self) -> Vec<Task> {
         let planned = (1..=self.seeds).flat_map(|seed| {
             let tasks = self.plans.iter().flat_map(|plan| plan.tasks(self.seconds));

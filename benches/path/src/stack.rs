@@ -39,7 +39,8 @@ impl FromStr for Stack {
                 control: control.to_owned(),
             }),
             "aqueduct" => {
-                // `bbr+150` sets a loss tolerance of 150 per thousand.
+                // A suffix, as in `bbr+150`, sets the packet loss that the congestion controller
+                // tolerates, in packets per thousand.
                 let (control, tolerance) = control.split_once('+').unwrap_or((control, "0"));
                 congestion(control)?;
                 let tolerance = tolerance

@@ -26,7 +26,7 @@ enum Bound {
 #[derive(Clone, Copy)]
 enum Unit {
     Itself,
-    /// The same metric of another variant.
+    /// The baseline is the same metric, measured for the variant with this name.
     Peer(&'static str),
     Of(Measure),
 }

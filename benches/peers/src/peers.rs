@@ -33,7 +33,7 @@ pub(crate) struct Variant {
     make: Make,
 }
 
-/// Constructs a variant, given the directory that contains the TLS certificate.
+/// Constructs a transport variant, given the directory that contains the TLS certificate.
 type Make = fn(&Path) -> io::Result<Box<dyn Workloads>>;
 
 impl Variant {

@@ -13,8 +13,9 @@ use crate::results::{Results, median};
 const WIDTH: u32 = 1_000;
 const BAR: i32 = 20;
 const HEAD: i32 = 44;
-/// The x coordinate at which bars start. `LONGEST` leaves space for a label after the longest bar.
+/// The x coordinate at which bars start.
 const LEFT: i32 = 190;
+/// The length of the longest bar. It leaves space for a label after the bar.
 const LONGEST: f64 = 660.0;
 
 /// Writes an SVG plot of all results to `file`.

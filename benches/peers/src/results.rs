@@ -28,6 +28,8 @@ pub(crate) struct Results {
 }
 
 impl Results {
+    /// Loads the results that are stored in `file`.
+    ///
     /// # Errors
     ///
     /// Fails if the file cannot be read or parsed.
@@ -43,6 +45,8 @@ impl Results {
             .any(|one| one.scenario == scenario && one.variant == variant && one.round == round)
     }
 
+    /// Adds a measurement, and appends it to the results file.
+    ///
     /// # Errors
     ///
     /// Fails if the file cannot be written.

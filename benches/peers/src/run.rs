@@ -1,5 +1,5 @@
-//! Runs the measurements that have no result yet, in interleaved rounds with new processes for
-//! each.
+//! Runs the measurements that have no result yet, in interleaved rounds. Each measurement gets a
+//! new server process and a new client process.
 
 use std::env;
 use std::io;
@@ -15,8 +15,8 @@ use crate::results::{Outcome, Results};
 use crate::scenarios::{Figures, Scenario};
 use crate::system;
 
-/// The time allowed beyond a measurement's nominal duration. It covers opening 10,000 connections
-/// in sequence.
+/// The time allowed beyond a measurement's nominal duration. It is long enough to open 10,000
+/// connections in sequence.
 const TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Runs all measurements that the options select.

@@ -123,13 +123,13 @@ pub(crate) fn figures<const N: usize>(named: [(&str, f64); N]) -> Figures {
         .collect()
 }
 
-/// The server and the client side of a variant.
+/// The server and the client side of the workloads, for one transport configuration.
 pub(crate) trait Workloads {
     /// Serves one scenario until the process exits.
     ///
     /// # Errors
     ///
-    /// Fails if the listener does.
+    /// Fails if the listener returns an error.
     fn serve(&self, scenario: Scenario, at: SocketAddr, amount: &Amount) -> io::Result<()>;
 
     /// Runs the client side of one measurement.

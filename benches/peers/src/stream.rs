@@ -65,7 +65,8 @@ pub(crate) trait Stream: Send + 'static {
     }
 }
 
-/// The destination of a read. A transport either copies into `space` or stores its own `bytes`.
+/// The destination of a read. A transport either copies the data into the field `space`, or stores
+/// its own buffer in the field `bytes` without copying.
 pub(crate) struct Buffer {
     pub(crate) space: Box<[u8]>,
     pub(crate) bytes: Bytes,

@@ -75,7 +75,7 @@ async fn main() -> Result<(), Error> {
 }
 
 /// Formats a table cell: the time until half of the responses had arrived, and until all had. Both
-/// are medians over the rounds.
+/// are medians over the repetitions of the measurement.
 fn cell(rounds: &[Times]) -> String {
     let median = |pick: &dyn Fn(&Times) -> Duration| {
         let mut all: Vec<Duration> = rounds.iter().map(pick).collect();

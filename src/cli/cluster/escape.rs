@@ -4,10 +4,12 @@
 
 /// The longest value that an error message shows in full.
 const VALUE_BYTES_MAX: usize = 200;
-/// The longest message shown in full. It is enough for a cause, advice and a few paths.
+/// The longest error message that is shown in full. It is enough for a cause, advice and a few file
+/// paths.
 const MESSAGE_BYTES_MAX: usize = 2_000;
 
-/// Escapes backslashes, invalid UTF-8, and characters that end or reorder a line.
+/// Escapes backslashes, invalid UTF-8, and characters that end a line or change the direction of
+/// its text.
 pub(crate) fn one_line(bytes: &[u8]) -> String {
     escape(bytes, is_special)
 }

@@ -33,7 +33,8 @@ impl Output {
         Ok(())
     }
 
-    /// Prints a value unchanged, except that control characters do not reach a terminal.
+    /// Prints a stored value unchanged, except that control characters are escaped if standard
+    /// output is a terminal.
     pub(crate) fn print_value(self, value: &[u8], object: Value) -> Done {
         if self.json || io::stdout().is_terminal() {
             return self.print_escaped(&for_terminal(value), object);

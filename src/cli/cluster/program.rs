@@ -21,7 +21,7 @@ pub(crate) fn name() -> &'static str {
     PROGRAM.get().map_or("aqueduct", |(name, _)| name)
 }
 
-/// Returns a command that starts the program again with these arguments, without keys.
+/// Returns a command that starts the program again with these arguments, without encryption keys.
 pub(crate) fn command(arguments: &[impl AsRef<std::ffi::OsStr>]) -> io::Result<Command> {
     let mut command = Command::new(std::env::current_exe()?);
     match PROGRAM.get() {

@@ -1,4 +1,5 @@
-//! Prevents a mistyped command from stopping a chain whose control plane is this store.
+//! Prevents a mistyped `kv` command from stopping a chain replication cluster that keeps its
+//! configuration and leases in this store.
 //!
 //! A chain counts as running while a key `chain/NAME/live/LEASE` is attached to the lease `LEASE`.
 //! Other keys below `chain/` are not guarded. The configuration of a stopped chain is not guarded

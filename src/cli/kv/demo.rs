@@ -79,7 +79,7 @@ async fn write(client: KvClient, written: Arc<AtomicU64>) -> Result<(), aqueduct
     }
 }
 
-/// Waits until `more` further writes were acknowledged.
+/// Waits until the count of acknowledged writes, `written`, has grown by the value of `more`.
 async fn wait_for(written: &AtomicU64, more: u64) -> Result<(), Box<dyn Error>> {
     let (wanted, end) = (
         written.load(Ordering::SeqCst) + more,

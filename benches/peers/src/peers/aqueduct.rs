@@ -114,7 +114,7 @@ impl Peer for Aqueduct {
     }
 }
 
-/// A stream, and whether it is read and written through `Bytes`.
+/// A stream, with a flag that selects the zero-copy `read_bytes` and `write_bytes` methods.
 pub(crate) struct Shared {
     connection: Connection,
     shares: bool,

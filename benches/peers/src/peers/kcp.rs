@@ -22,6 +22,8 @@ pub(crate) struct Kcp {
 }
 
 impl Kcp {
+    /// Creates the KCP transport and its runtime.
+    ///
     /// # Errors
     ///
     /// Fails if the runtime cannot be started.

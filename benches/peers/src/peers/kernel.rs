@@ -25,8 +25,8 @@ impl Kernel {
         Kernel(algorithm)
     }
 
-    /// Creates a socket, and selects the algorithm before the handshake. Selecting it later would
-    /// leave BBR's pacing enabled on systems where BBR is the default.
+    /// Creates a socket, and selects the congestion control algorithm before the handshake.
+    /// Selecting it later would leave BBR's pacing enabled on systems where BBR is the default.
     pub(super) fn socket(&self, address: SocketAddr) -> io::Result<Socket> {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
         socket.set_tcp_congestion(self.0.as_bytes())?;

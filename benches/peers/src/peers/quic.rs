@@ -23,8 +23,9 @@ use crate::stream::{Buffer, Peer, Stream, Tasks};
 pub(super) const NAME: &str = "localhost";
 const CERTIFICATE: &str = "certificate.der";
 const KEY: &str = "key.der";
-/// The file names of the certificate and the key in PEM format.
+/// The name of the file that holds the certificate in PEM format.
 pub(super) const CERTIFICATE_TEXT: &str = "certificate.pem";
+/// The name of the file that holds the private key in PEM format.
 pub(super) const KEY_TEXT: &str = "key.pem";
 
 /// A QUIC client and server configuration. Both processes load the same certificate.

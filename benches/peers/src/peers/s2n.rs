@@ -28,6 +28,8 @@ pub(crate) struct S2n {
 }
 
 impl S2n {
+    /// Sets up s2n-quic with the certificate in `directory`.
+    ///
     /// # Errors
     ///
     /// Fails on an I/O or TLS error.

@@ -102,7 +102,8 @@ impl Peer for Tls {
 impl Stream for Box<dyn Duplex> {
     async fn read<'b>(&mut self, into: &'b mut Buffer, max: usize) -> io::Result<&'b [u8]> {
         match Read::read(self, &mut into.space[..max]) {
-            // Streams are dropped without a close_notify alert.
+            // The benchmark drops its streams without a TLS close_notify alert, so treat this error
+            // as the end of the stream.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(&[]),
             read => Ok(&into.space[..read?]),
         }

@@ -43,7 +43,8 @@ pub(super) async fn rest<P: Peer>(
     let full = (Report::own(), ask(&*peer, server).await?);
     let kernel = kernel.zip(system::socket_memory());
     pause(peer.tasks(), WATCH).await;
-    // Read only the CPU time. A full report counts 10,000 sockets, which itself uses CPU time.
+    // Read only this process's CPU time. A full `Report` would also count its 10,000 sockets, which
+    // itself uses CPU time.
     let own = nanos(system::processor_time()) - full.0.processor;
     let watched = ask(&*peer, server).await?.since(&full.1);
     let count = count as f64;

@@ -23,7 +23,8 @@ pub(super) const WRITE: usize = 64 << 10;
 const START_DELAY: Duration = Duration::from_secs(2);
 /// The measurement period is divided by this number to give the warm-up time.
 const WARM_UP: u32 = 2;
-/// Multiplies the usual duration, because a thousand flows take longer to converge.
+/// The factor by which this scenario runs longer than the configured duration, because a thousand
+/// flows take longer to converge.
 const TIMES: u32 = 3;
 
 /// Starts `count` senders, and returns their total throughput and fairness.

@@ -17,7 +17,7 @@ pub(crate) const MESSAGE: usize = 64;
 /// discarded.
 const WARM_UP: u32 = 10;
 
-/// Returns the median and the 99th percentile in microseconds.
+/// Returns the median and the 99th percentile of the round-trip times, in microseconds.
 pub(crate) fn round_trips(mut times: Vec<Duration>) -> Figures {
     times.sort_unstable();
     let at = |percent: usize| {

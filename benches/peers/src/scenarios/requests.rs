@@ -202,7 +202,7 @@ pub(super) fn saturate<P: Peer>(
     failures.try_recv().map_or(measured, Err)
 }
 
-/// Reads the meter, or returns [`Usage::UNKNOWN`] if there is none.
+/// Returns the CPU and memory usage that `meter` reports, or [`Usage::UNKNOWN`] without a meter.
 async fn read_meter(meter: &mut Option<Meter<impl Stream>>) -> io::Result<Usage> {
     match meter {
         Some(meter) => meter.read().await,
