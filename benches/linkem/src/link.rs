@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn no_rate_means_no_queue() {
+    fn link_with_unlimited_rate_queues_no_packets() {
         let (l, out) = run(
             Config {
                 delay_ns: MS,

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lease_grows_with_the_rtt() {
+    fn chain_lease_duration_grows_with_the_rtt() {
         let lease = |ms: Option<u64>| {
             Timing {
                 rtt: ms.map(Duration::from_millis),
