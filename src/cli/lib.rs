@@ -74,7 +74,7 @@ fn respect_nohup() {
         .lines()
         .find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
     if ignored.is_some_and(|signals| signals & 1 == 1) {
-        // Threads inherit the mask.
+        // Threads that start later inherit this thread's signal mask.
         let _ = SigSet::from(Signal::SIGHUP).thread_block();
     }
 }

@@ -52,7 +52,8 @@ pub(crate) fn listen(address: SocketAddr) -> io::Result<Listener> {
     Ok(listener)
 }
 
-/// Connects to the first of `addresses` that responds, and applies [`watch`] to the stream.
+/// Connects to the first of `addresses` that responds, and sets the stream's user timeout and
+/// keep-alive with [`watch`].
 pub(crate) fn connect(addresses: &[SocketAddr]) -> io::Result<Stream> {
     let stream = Stream::connect_with(addresses, CONFIG.get_or_init(Config::new))?;
     watch(&stream)?;

@@ -17,8 +17,8 @@ use super::protocol::{
 #[derive(Clone, Default, Debug)]
 #[non_exhaustive]
 pub struct Access {
-    /// The key of each node, including this one. Only a peer with that key can vote and replicate
-    /// under that ID. An ID may have several keys, for rotation.
+    /// The ID and key of each node, including this one. A peer can vote and replicate under an ID
+    /// only if it has a key listed for that ID. An ID may have several keys, for rotation.
     pub nodes: Vec<(u64, PeerKey)>,
     /// The keys of administrators, who may also change the membership and take backups. The keys in
     /// `nodes` have these rights too.

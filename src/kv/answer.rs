@@ -50,7 +50,8 @@ pub enum Answer {
     Txn {
         /// The revision of the transaction and of all records that it wrote.
         rev: u64,
-        /// Whether the comparisons held, so that `then` ran instead of `els`.
+        /// Whether all comparisons were true, so that the transaction's `then` branch ran instead
+        /// of its `els` branch.
         #[doc(alias = "succeeded")]
         held: bool,
         /// The result of each operation in the branch that ran.

@@ -37,7 +37,7 @@ pub enum BackupError {
     /// The header's checksum does not match.
     #[error("the backup is damaged in its header")]
     Header,
-    /// The content is corrupt or truncated, or has other limits.
+    /// The content is corrupt or truncated, or was written by a store with different `Limits`.
     #[error("the backup is unusable")]
     Content(#[from] SnapshotError),
 }
@@ -46,16 +46,17 @@ pub enum BackupError {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Backup {
-    /// The founding ID of the cluster that the backup was taken from, if that cluster had one.
+    /// The random ID that the backed-up cluster was given when it was created, if it had one.
     pub founding_id: Option<u128>,
     /// The state.
     pub state: StateMachine,
 }
 
-/// Reads and verifies a whole backup. Invalid input causes no memory use beyond the limits.
+/// Reads and verifies a whole backup. Even invalid input cannot use more memory than `limits`
+/// allows.
 ///
 /// # Errors
-/// If it is invalid or incomplete, or has different limits.
+/// Fails if the backup is invalid or incomplete, or was written by a store with different limits.
 pub fn read_backup(input: &mut impl Read, limits: &Limits) -> Result<Backup, BackupError> {
     let founding_id = read_header(input)?;
     let state = read_snapshot(input, limits)?;

@@ -317,7 +317,8 @@ impl KvClient {
         self.read(Read { consistency, query }).await
     }
 
-    /// Reads one page of the keys that start with `prefix`, starting after `after`.
+    /// Reads one page of the keys that start with `prefix`. If a key is passed as `after`, the page
+    /// begins with the first key that follows it.
     ///
     /// # Cancel safety
     /// This method is cancel safe.

@@ -57,7 +57,8 @@ pub struct NotHeld;
 #[derive(Clone, Copy, Debug)]
 struct Entry {
     ttl: Duration,
-    /// The deadline or, once that has passed, the time to propose the expiry again.
+    /// When the lease or session expires. Once it has expired, this is when to propose the expiry
+    /// command again.
     at: Time,
     is_expired: bool,
 }

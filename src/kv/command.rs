@@ -233,7 +233,7 @@ pub struct Txn {
     pub cmp: Vec<Compare>,
     /// The operations to apply if all comparisons hold.
     pub then: Vec<Op>,
-    /// The operations to apply otherwise.
+    /// The operations to apply if any comparison fails.
     pub els: Vec<Op>,
 }
 

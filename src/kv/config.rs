@@ -22,8 +22,8 @@ pub struct NodeConfig {
     /// The data directory.
     #[doc(alias = "data_dir")]
     pub folder: PathBuf,
-    /// The shortest timeouts, which grow on slow disks and long paths. The default is
-    /// [`RaftProfile::lan`].
+    /// The minimum Raft timeouts. The node lengthens them if its disk is slow or the RTT is long.
+    /// The default is [`RaftProfile::lan`].
     pub profile: RaftProfile,
     /// The store's limits, which must be equal on all nodes and cannot change.
     pub limits: Limits,

@@ -18,7 +18,8 @@ pub(super) fn open(config: &NodeConfig) -> Result<(KvStore, RedbLog<KvTypes>), N
     }
     let me = PeerIdentity::of(config.cluster, &config.id)?;
     let log = config.folder.join(LOG);
-    // Open an existing log first, so that no files are created in another node's directory.
+    // Open an existing log first, which checks its owner. No files are then created in a directory
+    // that belongs to another node.
     let existing = log
         .try_exists()?
         .then(|| RedbLog::open(&log, &me))

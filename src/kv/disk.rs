@@ -44,7 +44,7 @@ const META: TableDefinition<'static, &'static str, &'static [u8]> = TableDefinit
 
 /// The file's format version. A file without the `format` record has the same tables.
 const VERSION: u16 = 1;
-/// Unused space that is not worth a compaction.
+/// The unused bytes in the database file that are tolerated without a compaction.
 const SLACK_BYTES: u64 = 16 << 20;
 
 const FORMAT: &str = "format";
@@ -282,7 +282,8 @@ impl Disk {
         is_intact.then_some(state).ok_or_else(|| damaged("tables"))
     }
 
-    /// Commits changes. The commit is durable only if `summary` is given.
+    /// Commits changes. The commit is synced to disk only if the caller passes a `summary` of when
+    /// keys last changed.
     pub(super) fn save(
         &self,
         changes: &[Change],
@@ -290,8 +291,8 @@ impl Disk {
         engine: &Bytes,
         summary: Option<&Summary>,
     ) -> Result<(), StoreError> {
-        // The caller has discarded these changes, so after a failed write any later commit would
-        // leave a gap.
+        // After a failed write, refuse all later commits. The caller has discarded the changes of
+        // the failed write, so the stored state would have a gap.
         if self.has_failed.replace(true) {
             return Err(io::Error::other("an earlier write to `state.redb` failed").into());
         }
@@ -317,10 +318,12 @@ impl Disk {
         self.file.as_ref().map(File::try_clone).transpose()
     }
 
-    /// Shrinks the file if it is much larger than a snapshot of `live` bytes.
+    /// Shrinks the file if it is much larger than its content. `live` is the size of a snapshot of
+    /// that content, in bytes.
     pub(super) fn compact_if_sparse(&mut self, live: u64) -> Result<(), StoreError> {
         let metadata = self.file.as_ref().map(File::metadata).transpose()?;
-        // redb rounds each value up to a power of two, and grows the file by doubling.
+        // Allow a factor of six, because redb rounds each value's size up to a power of two, and
+        // grows the file by doubling.
         if metadata.is_some_and(|file| file.len() > 6 * live + SLACK_BYTES) {
             match self.db.compact() {
                 // Compaction fails while a backup reads the database. The next snapshot tries

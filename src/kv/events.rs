@@ -51,7 +51,8 @@ pub enum Watched {
 pub(super) struct EventLog {
     events: VecDeque<Event>,
     bytes: usize,
-    /// The events up to this revision have been discarded. Only the [`Summary`] still covers them.
+    /// The events up to this revision have been discarded. For them, only the [`Summary`] of when
+    /// keys last changed remains.
     compacted_rev: u64,
     summary: Summary,
     /// The number and size of the events since all watchers were last woken.

@@ -77,7 +77,8 @@ struct Shared {
     state: Mutex<Current>,
     disk: Mutex<Disk>,
     files: Arc<SnapshotDir>,
-    /// Declared after `disk`, so that it is dropped after the file is closed.
+    /// Publishes the index of the last applied entry. It is declared after `disk`, so that
+    /// subscribers see the channel close only after the file is closed.
     applied: watch::Sender<u64>,
     watchers: Arc<Watchers>,
     /// Notified when the earliest lease or session deadline moves earlier.
@@ -251,7 +252,8 @@ impl Shared {
         let disk = self.disk();
         disk.replace(&state)?;
         let applied = state.applied();
-        // A leader never installs a snapshot, so this discards no deadlines.
+        // This discards no lease or session deadlines, because only a leader tracks them, and a
+        // leader never installs a snapshot.
         let installed = Current::new(state, engine);
         let before = std::mem::replace(&mut *self.current(), installed);
         drop(disk);

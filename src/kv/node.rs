@@ -177,7 +177,8 @@ impl KvNode {
         let (log, store) = (self.shared.log.closed(), self.shared.store.closed());
         drop(self);
         let _ = tokio::time::timeout(CLOSE_WAIT, log).await;
-        // The application may still hold a clone of the store.
+        // Wait only briefly for the store to close, because the application may still hold a clone
+        // of it.
         let _ = tokio::time::timeout(CLOSE_WAIT / 5, store).await;
         ended.map_err(raft)
     }
@@ -311,7 +312,8 @@ async fn serve(shared: Arc<NodeShared>, raft: RaftService<KvTypes>, listener: Li
 /// Returns a random seed for the election timer.
 fn random_seed() -> u64 {
     let mut bytes = [0; 8];
-    // Without randomness, nodes time out together. That slows elections but is safe.
+    // If the system's RNG fails, the seed stays 0 and nodes may time out together. That slows
+    // elections but is safe.
     let _ = getrandom::fill(&mut bytes);
     u64::from_ne_bytes(bytes)
 }

@@ -64,7 +64,7 @@ pub(super) enum Outcome<T> {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Written {
     /// The index of the log entry that produced the response. A node that has applied this entry
-    /// has a state at least as new as what the client has seen.
+    /// serves reads that include the command's effect.
     pub(super) index: u64,
     pub(super) answer: Answer,
 }
@@ -168,7 +168,8 @@ pub struct NodeStatus {
 pub struct NodeReport {
     /// The Raft state and the membership.
     pub status: NodeStatus,
-    /// The term of the last log entry. Logs compare by this term, and then by their last index.
+    /// The term of the last log entry. To find the most up-to-date log, compare this term first,
+    /// and then the last log index.
     pub last_log_term: u64,
     /// The random ID that the cluster got when it was created, restored or recovered.
     pub founding_id: Option<u128>,

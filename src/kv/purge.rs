@@ -26,10 +26,11 @@ const KEPT_BYTES: u64 = 4 << 20;
 const SILENCE: Duration = Duration::from_secs(5);
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// Runs until Raft stops. openraft itself takes a snapshot after `every` entries.
+/// Takes snapshots and purges the log until Raft stops. `every` is the number of entries after
+/// which openraft takes a snapshot by itself.
 pub(super) async fn run(shared: Arc<NodeShared>, every: u64, snapshot_after_bytes: u64) {
     let (log, metrics) = (&shared.log, shared.raft.data_metrics());
-    // The largest that the state has been since the last snapshot.
+    // The largest size of the state since the last snapshot, in bytes.
     let mut peak = 0;
     // The state's peak size before the node started is unknown, so estimate it from the snapshot's
     // size.
@@ -78,9 +79,10 @@ pub(super) fn is_reachable(shared: &NodeShared, id: u64) -> bool {
 
 /// Returns the index of the last entry to purge.
 ///
-/// Normally the log is purged up to `usual`, but not beyond `behind`, the last index of the slowest
-/// reachable follower. Entries up to `least` are purged even if that follower still needs them. The
-/// caller derives `usual` and `least` from the byte limits.
+/// The parameter `usual` is the index up to which the log is normally purged. Purging stops earlier
+/// at `behind`, the last index of the slowest reachable follower. Entries up to the index `least`
+/// are purged even if that follower still needs them. The caller derives `usual` and `least` from
+/// the byte limits.
 fn upto(snapshot: u64, every: u64, behind: Option<u64>, [usual, least]: [u64; 2]) -> Option<u64> {
     let usual = usual.max(snapshot.saturating_sub(every));
     let least = least.max(snapshot.saturating_sub(every.saturating_mul(SNAPSHOTS_MAX)));

@@ -62,14 +62,15 @@ pub enum LockState {
 }
 
 impl Mutex {
-    /// Creates the recipe by which `owner` acquires the lock `name` with this lease. Its keys have
-    /// the form `lock/NAME/LEASE`.
+    /// Creates the command builder with which `owner` acquires the lock `name` under this lease.
+    /// The lock's keys have the form `lock/NAME/LEASE`.
     pub fn lock(name: &str, owner: impl Into<Bytes>, lease: u64) -> Self {
         Mutex::at(format!("lock/{name}/"), owner.into(), lease)
     }
 
-    /// Creates the recipe by which `candidate` becomes the leader of the group `name`. Its keys
-    /// have the form `leader/NAME/LEASE`, and any client can read who the leader is.
+    /// Creates the command builder with which `candidate` becomes the leader of the group `name`.
+    /// The group's keys have the form `leader/NAME/LEASE`, and any client can read who the leader
+    /// is.
     pub fn leadership(name: &str, candidate: impl Into<Bytes>, lease: u64) -> Self {
         Mutex::at(format!("leader/{name}/"), candidate.into(), lease)
     }
@@ -105,8 +106,8 @@ impl Mutex {
         }
     }
 
-    /// Extracts the queue position from the response to [`acquire`](Self::acquire), unless it was
-    /// refused.
+    /// Extracts the queue position from the response to [`acquire`](Self::acquire). Returns `None`
+    /// if the command was refused.
     pub fn queue_position(&self, answer: &Answer) -> Option<u64> {
         match answer {
             Answer::Written { rev } => Some(*rev),

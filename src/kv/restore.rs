@@ -21,7 +21,8 @@ use super::state::{Position, StateMachine};
 
 /// The name of the temporary backup that lets an interrupted recovery be repeated.
 const SAVED: &str = "recovery.backup";
-/// The year 2020, in microseconds since the Unix epoch.
+/// The earliest plausible reading of the system clock: the start of 2020, in microseconds since the
+/// Unix epoch.
 const CLOCK_MIN: u64 = 1_577_836_800_000_000;
 /// How far to advance the revision if the system clock is wrong and cannot supply the new revision.
 const REVISION_GAP: u64 = 1 << 40;
@@ -65,7 +66,7 @@ pub enum RestoreError {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Restored {
-    /// The last revision of the source.
+    /// The last revision of the backup or node that the data came from.
     pub source_revision: u64,
     /// The revision after which the new cluster continues.
     pub revision: u64,
@@ -154,8 +155,8 @@ fn load(path: &Path, config: &NodeConfig) -> Result<Backup, RestoreError> {
     })
 }
 
-/// Returns the state after applying all entries of the log. Entries that this node does not know to
-/// be committed may still have been acknowledged.
+/// Returns the state after applying all entries of the log. This includes entries that this node
+/// does not know to be committed, because the leader may have acknowledged them to a client.
 async fn salvage(config: &NodeConfig) -> Result<Backup, RestoreError> {
     let no_data = || RestoreError::NoData(config.folder.clone());
     if !config.folder.join(LOG).exists() {

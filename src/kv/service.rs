@@ -146,7 +146,8 @@ impl KvService {
     }
 
     async fn write(&self, request: Request) -> WriteOutcome {
-        // Keep commands out of the log that the state machine would refuse in any state.
+        // If the state machine would refuse the command in any state, refuse it here, so that it
+        // does not enter the log.
         if let Err(refusal) = self.node.store.limits().check(&request.cmd) {
             let answer = Answer::Refused(refusal);
             return Outcome::Done(Written { index: 0, answer });
@@ -231,8 +232,8 @@ mod tests {
     use crate::limits::Limits;
     use aqueduct_raft::PeerIdentity;
 
-    /// If the node refused the renewal instead, the client would report a lock as lost while its
-    /// lease is still valid.
+    /// A node that loses leadership during a renewal must tell the client to retry. If it refused
+    /// the renewal instead, the client would report a lock as lost while its lease is still valid.
     #[tokio::test]
     async fn renewal_is_retried_after_leadership_loss() {
         let directory = tempfile::tempdir().expect("a temporary directory");

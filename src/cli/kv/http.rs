@@ -36,7 +36,7 @@ pub(crate) async fn serve(listener: TcpListener, node: Weak<KvNode>) {
             connections.join_next().await;
         }
         let Ok((stream, _)) = listener.accept().await else {
-            // The process may be out of descriptors.
+            // Pause after a failed accept, because the process may be out of file descriptors.
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };

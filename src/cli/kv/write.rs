@@ -152,8 +152,8 @@ fn value_or_stdin(value: Option<String>) -> Result<Vec<u8>, Box<dyn Error>> {
     Ok(value)
 }
 
-/// Builds the error message "`start` holds VALUE". With `--json`, the value is not quoted or
-/// shortened.
+/// Builds the error message "START holds VALUE" from the text in `start` and the record's value.
+/// With `--json`, the value is not quoted or shortened.
 fn holds(start: &str, record: Option<Versioned>, out: Output) -> Escaped {
     let value = record.map_or("nothing".into(), |record| {
         let (text, quoted) = (

@@ -10,7 +10,7 @@ use plotters::prelude::{
 
 use super::report::{Report, Test};
 
-/// From Okabe and Ito's palette for color-blind readers.
+/// The line colors, from Okabe and Ito's palette for color-blind readers.
 const COLORS: [RGBColor; 4] = [
     RGBColor(0, 114, 178),
     RGBColor(86, 180, 233),

@@ -88,7 +88,8 @@ impl Write for &Connection {
 
 fn or_zero_on_timeout(result: io::Result<usize>) -> io::Result<usize> {
     match result {
-        // Windows reports a timeout of a TCP socket as `TimedOut`.
+        // Unix reports a socket timeout as `WouldBlock`. Windows reports that of a TCP socket as
+        // `TimedOut`, which the next arm handles.
         Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {
             Ok(0)
         }
@@ -153,7 +154,7 @@ fn since(before: &Info, now: &Info, window_bytes: u64) -> Sent {
     }
 }
 
-/// Reads for the duration of the load, counted from the first byte.
+/// Reads test traffic for the duration that `load` specifies, counted from the first byte.
 pub(super) fn receive(mut from: &Connection, load: Load) -> io::Result<Received> {
     let (mut buffer, mut received) = (vec![0; BUFFER_BYTES], Received::default());
     from.read_exact(&mut buffer[..1])?;

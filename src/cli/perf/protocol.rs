@@ -37,7 +37,8 @@ pub(super) enum Direction {
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub(super) struct Request {
     pub(super) token: Token,
-    /// The load to run. If `None`, the server sends a [`Greeting`] and then echoes every byte.
+    /// The test traffic to run on this connection. If `None`, the server sends a [`Greeting`] and
+    /// then echoes every byte.
     pub(super) load: Option<Load>,
 }
 
@@ -70,12 +71,13 @@ pub(super) struct Received {
 /// The statistics from an aqueduct sender's `info()` since the warm-up.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Sent {
-    /// The `limited_by_*` fields are the fractions of time in which each cause limited the sender.
+    /// The fraction of the time in which the application limited the sender.
     pub(super) limited_by_application: f64,
+    /// The fraction of the time in which the receive window limited the sender.
     pub(super) limited_by_window: f64,
     pub(super) packets_sent: u64,
     pub(super) packets_lost: u64,
-    /// The largest UDP payload.
+    /// The largest UDP payload that the path carries, in bytes.
     pub(super) path_mtu: u16,
     /// The largest receive window seen, including unread data.
     pub(super) window_bytes: u64,

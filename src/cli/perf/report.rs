@@ -32,7 +32,8 @@ pub(super) struct Test {
     pub(super) goodput_mbps: f64,
     pub(super) idle_rtt_ms: Option<Latency>,
     pub(super) loaded_rtt_ms: Option<Latency>,
-    /// This field and the next two are measured only for aqueduct.
+    /// The packet loss in percent. Like `sender` and `socket_drops`, it is measured only for
+    /// aqueduct.
     pub(super) loss_percent: Option<f64>,
     pub(super) sender: Option<Sent>,
     pub(super) socket_drops: u64,

@@ -24,7 +24,8 @@ const KEEPALIVE: Keepalive = Keepalive {
     count: 6,
 };
 
-/// The tokens of the clients that are connected over aqueduct.
+/// The tokens issued to clients that are connected over aqueduct. A TCP connection must present one
+/// of them.
 static TOKENS: Mutex<BTreeSet<Token>> = Mutex::new(BTreeSet::new());
 
 fn tokens() -> MutexGuard<'static, BTreeSet<Token>> {
@@ -67,7 +68,8 @@ fn accept(next: impl Fn() -> io::Result<(Connection, SocketAddr)>) -> ! {
             Ok((connection, peer)) if Arc::strong_count(&open) <= CONNECTIONS_MAX => {
                 let counted = open.clone();
                 thread::spawn(move || {
-                    // A client ends each connection with a reset.
+                    // A client ends each connection with a reset, so log only protocol and
+                    // permission errors.
                     match connection.configured().and_then(|it| serve(&it, peer)) {
                         Err(error)
                             if matches!(

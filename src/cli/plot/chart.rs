@@ -16,12 +16,15 @@ use plotters::style::{Color, IntoFont, RGBColor, ShapeStyle, WHITE};
 use super::history::History;
 use super::series::Series;
 
-/// The heights in pixels of the title, the time-sequence panel, and each other panel.
+/// The height of the title in pixels.
 const TITLE: u32 = 26;
+/// The height of the time-sequence panel in pixels.
 const FIRST: u32 = 300;
+/// The height of each remaining panel in pixels.
 const OTHER: u32 = 180;
-/// The margins in pixels for the axis labels, left of a panel and below the last panel.
+/// The margin in pixels for the axis labels to the left of a panel.
 const LEFT: u32 = 84;
+/// The margin in pixels for the axis labels below the last panel.
 const BELOW: u32 = 34;
 /// The width in pixels of the legend to the right of a panel.
 const RIGHT: u32 = 118;

@@ -22,11 +22,11 @@ pub(crate) struct History {
     pub(crate) cwnd: Series,
     pub(crate) ssthresh: Series,
     pub(crate) bytes_in_flight: Series,
-    /// In milliseconds, like the other two RTT series.
+    /// The latest RTT sample. It is in milliseconds, as are `smoothed_rtt` and `min_rtt`.
     pub(crate) latest_rtt: Series,
     pub(crate) smoothed_rtt: Series,
     pub(crate) min_rtt: Series,
-    /// In Mbit/s, like `pacing_rate`.
+    /// The measured delivery rate. It is in Mbit/s, as is `pacing_rate`.
     pub(crate) delivery_rate: Series,
     pub(crate) pacing_rate: Series,
     pub(crate) packets_sent: u64,

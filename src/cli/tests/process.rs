@@ -1,4 +1,5 @@
-//! Starts the command in a directory that has the keys `server`, `client` and `unknown`.
+//! Starts the `aqueduct` command in a directory that holds three key pairs, named `server`,
+//! `client` and `unknown`.
 
 use std::io::{BufRead, BufReader, Read};
 use std::net::SocketAddr;

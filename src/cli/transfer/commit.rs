@@ -11,7 +11,7 @@ use super::inbox::Claim;
 use super::part::Closed;
 use super::report::Arrival;
 
-/// The maximum number of changes in a batch.
+/// The maximum number of received files and new directories that are synced in one batch.
 pub(super) const BATCH_MAX: usize = 1_024;
 /// The maximum number of threads that sync at once. A journaling file system combines concurrent
 /// syncs into one commit.
@@ -21,7 +21,7 @@ pub(super) enum Change {
     /// A file whose digest is verified, with its partial file. The partial file is `None` if the
     /// receiver already had an identical file.
     File(Arrival, Option<Box<(Claim, Closed)>>),
-    /// A directory with a new subdirectory.
+    /// A directory that must be synced because a subdirectory was created in it.
     Directory(PathBuf),
 }
 

@@ -159,8 +159,8 @@ pub(crate) struct Claim {
     target: PathBuf,
     part: PathBuf,
     legacy: PathBuf,
-    /// The original length of the file at `legacy`, if that file was renamed to `part` for
-    /// resuming.
+    /// The original length of `NAME.part` (the path in `legacy`), if that file was renamed to the
+    /// partial file's reserved name to resume from it.
     adopted: Option<u64>,
 }
 
@@ -206,16 +206,17 @@ impl Claim {
             .or_else(|| Candidate::examine(&self.legacy, 1..=size))
     }
 
-    /// Returns the existing target file, if it may be identical to the offered file. It must have
-    /// `size` bytes, and the sender must accept an identical file as sent. Returns `None` if an
-    /// earlier transfer has started to overwrite the file.
+    /// Returns the existing target file, if it may be identical to the offered file. That requires
+    /// a length of `size` bytes, and a sender that lets an identical file count as delivered.
+    /// Returns `None` if an earlier transfer has started to overwrite the file.
     pub(crate) fn existing(&self, size: u64) -> Option<Candidate> {
         let is_replaced = self.inbox.overwrite && self.part.exists();
         (self.attributes.may_exist && !is_replaced)
             .then(|| Candidate::examine(&self.target, size..=size))?
     }
 
-    /// Opens the partial file. It starts with `prefix`, which the sender must have confirmed.
+    /// Opens the partial file. Its initial content is `prefix`, which the sender must have
+    /// confirmed to match the start of the offered file.
     ///
     /// # Errors
     ///

@@ -29,7 +29,7 @@ pub(super) struct Incoming<'s> {
     stream: &'s Stream,
     /// Held while writing a frame, so that the frames of the two threads do not interleave.
     writing: Mutex<()>,
-    /// The number of changes that are not committed yet.
+    /// The number of received files and new directories that have not been made durable yet.
     pending: AtomicUsize,
 }
 
@@ -75,7 +75,8 @@ impl<'s> Incoming<'s> {
         queue: mpsc::Receiver<Change>,
         arrived: &mut dyn FnMut(&Arrival),
     ) -> Result<(), Failure> {
-        // Keep committing after a confirmation fails: complete files are still worth keeping.
+        // If sending a confirmation fails, keep making files durable. Complete files are still
+        // worth keeping.
         let mut confirmed = Ok(());
         while let Ok(first) = queue.recv() {
             let batch = Vec::from_iter([first].into_iter().chain(queue.try_iter()).take(BATCH_MAX));
@@ -184,8 +185,9 @@ impl<'s> Incoming<'s> {
                 frame => Err(unexpected(frame)),
             };
         }
-        // The sender skips the comparison for a small file, so it may still be identical. A large
-        // file is known to differ by now, so check that it may be overwritten.
+        // The sender does not compare digests in advance for a small file, so the existing file may
+        // still be identical. A large file is known to differ by now, so check that it may be
+        // overwritten.
         if size > DATA_MAX as u64 {
             claim.check_free()?;
         }

@@ -10,8 +10,8 @@ use super::protocol::NAME_MAX;
 const PARTIAL_SUFFIX: &str = ".file_transfer-v1.part";
 /// How many bytes of the original name a partial file's name includes, so that users recognize it.
 const STEM_MAX: usize = 100;
-/// The number of hex digits of the name's SHA-256 in a partial file's name. They distinguish names
-/// with the same stem.
+/// The number of hex digits of the original name's SHA-256 that a partial file's name includes.
+/// They distinguish original names that start with the same `STEM_MAX` bytes.
 const HASH_DIGITS: usize = 16;
 
 /// A single path component that names a regular file on this system.
@@ -60,7 +60,8 @@ impl FileName {
     }
 }
 
-/// Returns the bytes of `name` in an offer. Only Unix can send names that are not UTF-8.
+/// Returns the bytes that represent `name` in an `Offer` frame. Only Unix can send names that are
+/// not UTF-8.
 pub(crate) fn to_wire(name: &OsStr) -> Result<&[u8], &'static str> {
     if !cfg!(unix) && name.to_str().is_none() {
         return Err("its name is not UTF-8");
@@ -79,7 +80,7 @@ fn to_os_string(name: &[u8]) -> Option<OsString> {
     name.map(OsString::from)
 }
 
-/// Applies the rules that hold on every operating system.
+/// Checks a file name against the rules that hold on every operating system.
 fn check(name: &[u8]) -> Result<(), &'static str> {
     if name.is_empty() {
         return Err("the name is empty");
@@ -101,7 +102,7 @@ fn check(name: &[u8]) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Applies the additional rules of Windows.
+/// Checks a file name against the additional rules of Windows.
 fn check_for_windows(name: &[u8]) -> Result<(), &'static str> {
     let name = std::str::from_utf8(name).map_err(|_| "the name is not UTF-8")?;
     if name.contains(|char| char < ' ' || r#"\:<>"|?*"#.contains(char)) {

@@ -164,8 +164,8 @@ impl Part {
     }
 }
 
-/// A complete partial file that awaits its commit. It holds no file descriptor, so a batch can
-/// contain many.
+/// A complete partial file that is waiting to be synced and renamed. It holds no file descriptor,
+/// so many such files can wait at once.
 pub(crate) struct Closed(Metadata);
 
 impl Closed {
@@ -206,13 +206,13 @@ fn has_other_links(metadata: &Metadata) -> bool {
     std::os::unix::fs::MetadataExt::nlink(metadata) > 1
 }
 
-/// Stable Rust exposes file identity only on Unix.
+/// Compares only the file types, because stable Rust exposes file identity only on Unix.
 #[cfg(not(unix))]
 fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
     one.file_type() == other.file_type()
 }
 
-/// Stable Rust exposes link counts only on Unix.
+/// Always returns false, because stable Rust exposes hard link counts only on Unix.
 #[cfg(not(unix))]
 fn has_other_links(_: &Metadata) -> bool {
     false

@@ -15,7 +15,7 @@ const BAR: &str =
 const BAR_BYTES_MIN: u64 = 256 << 10;
 
 /// Returns `text` with escapes in place of invalid UTF-8 and of characters that could control a
-/// terminal, start a new line or reorder one.
+/// terminal, start a new line or change the text direction.
 pub(crate) fn escaped(text: impl AsRef<[u8]>) -> String {
     let mut shown = String::new();
     for chunk in text.as_ref().utf8_chunks() {
@@ -56,7 +56,7 @@ impl Terminal {
             return ProgressBar::hidden();
         }
         let bar = self.bars.add(ProgressBar::new(size).with_position(done));
-        // Otherwise the bytes that a resumed transfer skips would count toward its speed.
+        // Reset the speed estimate, so that it excludes the bytes that a resumed transfer skips.
         bar.reset_eta();
         if let Ok(style) = ProgressStyle::with_template(BAR) {
             bar.set_style(style);

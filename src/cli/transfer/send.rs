@@ -108,7 +108,8 @@ impl Sender {
         }
     }
 
-    /// Sends all but the first `done` files over one stream, until the first failure.
+    /// Sends the files over one stream, until the first failure. `done` is the number of files to
+    /// skip because an earlier attempt delivered them.
     fn send_once(
         &self,
         sources: &Sources,
@@ -177,9 +178,10 @@ struct Session<'s> {
     arrived: &'s mut dyn FnMut(&Arrival, Repairs),
     bar: ProgressBar,
     buffer: Vec<u8>,
-    /// The number of offers whose `Part` response has not arrived.
+    /// The number of offered files for which the receiver has not yet sent a `Part` frame, which
+    /// describes its partial copy of the file.
     unanswered: usize,
-    /// The length and digest from the latest `Part` response.
+    /// The length and digest of the receiver's partial file, from the latest `Part` frame.
     part: Option<(u64, Digest)>,
     unconfirmed: VecDeque<(Arrival, Stopwatch)>,
     /// The stream's retransmission counters when the latest file was confirmed.

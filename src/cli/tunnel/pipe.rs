@@ -99,7 +99,8 @@ impl State {
     async fn direction(&self, from: &impl Socket, to: &impl Socket) -> io::Result<()> {
         let written = loop {
             from.ready(Interest::READABLE).await?;
-            // Allocate only now, so that an idle connection holds no buffer.
+            // Allocate only once the socket is readable, so that an idle connection holds no
+            // buffer.
             let mut data = Vec::with_capacity(BUFFER_BYTES);
             match from.try_read(&mut data) {
                 // A socket reports its error only once. If a write has consumed the error, a read

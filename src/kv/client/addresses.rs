@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 
-/// The maximum number of addresses that are kept in addition to the seeds.
+/// The maximum number of addresses that are kept in addition to the seed addresses, which the
+/// application supplied.
 const LEARNED_MAX: usize = 64;
 
 /// The seed addresses, which are never removed, and the addresses learned from member lists and
@@ -41,7 +42,8 @@ impl Addresses {
             let at = self.add(&next);
             self.order.rotate_left(at);
         } else if self.order.front().is_some_and(|current| current == address) {
-            // Rotate only in this case, because a concurrent call may already have moved on.
+            // Rotate only if the failed address is still first, because a concurrent call may
+            // already have moved on to the next address.
             self.order.rotate_left(1);
         }
     }

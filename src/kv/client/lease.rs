@@ -71,7 +71,7 @@ impl KvClient {
     /// [`KvError::NotHeld`] if the lease has ended, or another [`KvError`].
     ///
     /// # Cancel safety
-    /// It may have been applied, and is safe to repeat.
+    /// A cancelled renewal may have been applied, and is safe to repeat.
     pub async fn renew_lease(&self, id: u64) -> Result<(), KvError> {
         let is_renewed = self.shared.renew(Renew::Lease(id)).await?;
         is_renewed.then_some(()).ok_or(KvError::NotHeld)
@@ -91,7 +91,7 @@ impl KvClient {
         self.acquire(recipe, lease).await
     }
 
-    /// Waits to become the leader of a group, under the name `me`.
+    /// Waits to become the leader of a group. `me` is the name to publish as the leader's.
     ///
     /// # Errors
     /// As [`KvClient::lock`].
@@ -121,7 +121,8 @@ impl KvClient {
         })
     }
 
-    /// Joins the lock's queue, waits until it holds the lock, and returns the fencing token.
+    /// Joins the lock's queue, waits until this client holds the lock, and returns the fencing
+    /// token.
     async fn wait_for_lock(&self, recipe: &Recipe) -> Result<u64, KvError> {
         let answer = self.execute(recipe.acquire()).await?;
         let position = recipe
@@ -273,7 +274,8 @@ impl LockGuard {
         self.lease.is_held()
     }
 
-    /// Returns the lock's command builder, for guarded transactions.
+    /// Returns the lock's command builder, to build transactions that apply only while the lock is
+    /// held.
     pub fn recipe(&self) -> &Recipe {
         &self.recipe
     }

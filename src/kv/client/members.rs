@@ -53,7 +53,7 @@ impl KvClient {
     /// [`KvError::Invalid`] if a limit is exceeded or the node is a voter at another address.
     ///
     /// # Cancel safety
-    /// It may have been applied, and is safe to repeat.
+    /// A cancelled change may have been applied, and is safe to repeat.
     pub async fn add_learner(&self, id: u64, addr: &str) -> Result<(), KvError> {
         let addr = addr.to_owned();
         self.change_members(Members::AddLearner { id, addr }).await

@@ -28,7 +28,8 @@ use super::addresses::Addresses;
 use super::{ClientConfig, KvError, is_unexecuted};
 use crate::protocol::{ANSWER_BYTES_MAX, LEADER, NodeStatus, Outcome, REQUEST_BYTES_MAX, STATUS};
 
-/// The backoff after the second failed attempt. It doubles each time, up to the maximum below.
+/// The backoff after the second failed attempt. It doubles with each further failure, up to
+/// `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 const BACKOFF_MAX: Duration = Duration::from_millis(160);
 /// How long the preferred node ([`ClientConfig::near`]) is skipped after a failed attempt.
@@ -90,7 +91,8 @@ struct Deadline {
 }
 
 impl Deadline {
-    /// Returns the timeout of a step that starts now.
+    /// Returns the timeout for a step of an attempt, such as connecting, that starts at `now`. It
+    /// never extends past the call's deadline.
     fn left(self, now: Time) -> Duration {
         self.step.min(self.end - now)
     }
@@ -215,8 +217,8 @@ impl Router {
                 Err(failed) => failed,
             };
             tracing::debug!(address, why = failed.why, "asking another node");
-            // Treat three quarters of the attempt's time as a timeout, because that is when a node
-            // gives up on a read.
+            // An attempt that used three quarters of its time counts as timed out, because a node
+            // abandons a read at that point.
             if target != Target::Watcher && self.shared.clock.now() - begun >= attempt / 4 * 3 {
                 attempt = attempt.saturating_mul(2).min(self.timeout()).max(attempt);
             }
@@ -391,8 +393,9 @@ impl Router {
         }
     }
 
-    /// Asks all other nodes for a leader whose address is not `except`, and returns the first one
-    /// reported. An empty string excludes no node. Returns `None` if all the requests fail.
+    /// Asks all other nodes for the leader, and returns the first address reported. `except` is an
+    /// address to ignore as leader, or empty to ignore none. Returns `None` if all the requests
+    /// fail.
     async fn other_leader(&self, except: &str) -> Option<String> {
         let request = Postcard.encode(&Some(except)).ok()?;
         let mut pending = JoinSet::new();
@@ -486,7 +489,8 @@ impl Shared {
             .await
             .map_err(not_sent)?;
         stream.set_keepalive(Some(KEEPALIVE)).map_err(not_sent)?;
-        // The server checks this side's key only after `connect` has returned.
+        // The server checks this side's key only after `connect` has returned. Keep a second handle
+        // to the stream, to learn whether a later failure was a rejected key.
         let probe = stream.blocking().try_clone().map_err(not_sent)?;
         let client = RpcClient::over(stream, hello, config).await;
         client.map_err(|error| match probe.failure() {

@@ -17,7 +17,7 @@ const KEY_BYTES_MAX: usize = 128;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 struct Touch {
     rev: u64,
-    /// The entry stands for all keys that start with it.
+    /// Whether this entry's key is a prefix, which stands for all keys that start with it.
     is_prefix: bool,
 }
 
@@ -45,7 +45,8 @@ impl Summary {
         }
     }
 
-    /// Returns true only if no key with this prefix changed after the revision.
+    /// Returns true only if no key with this prefix changed at a revision later than the argument
+    /// `after`.
     pub(super) fn is_unchanged(&self, prefix: &[u8], after: u64) -> bool {
         let may_match = |(key, touch): (&Bytes, &Touch)| {
             touch.rev > after

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use crate::answer::Change;
 use crate::state::StateMachine;
 
-/// What an item adds to the size of a batch, in addition to its key and value.
+/// The estimated fixed cost in bytes of writing one changed item to the state file, in addition to
+/// its key and value.
 const ITEM_BYTES: usize = 4 << 10;
 
 #[derive(Debug, Default)]
@@ -39,7 +40,7 @@ impl Dirty {
         }
     }
 
-    /// Returns the changes that bring the file up to `state`.
+    /// Returns the changes that make the state file match `state`.
     pub(super) fn into_changes(self, state: &StateMachine) -> Vec<Change> {
         let records = self.keys.into_iter().map(|key| Change::Record {
             record: state.record(&key).cloned(),

@@ -9,10 +9,10 @@ use super::{Engine, KvStore, KvTypes, Shared, run_blocking};
 use crate::disk::{Disk, StoreError};
 use crate::files::TempFile;
 
-/// The size of a batch for the state file.
+/// The number of unsaved bytes at which changes are written to the state file as one batch.
 const BATCH_BYTES: usize = 2 << 20;
-/// Once this many bytes are unsaved, applying entries waits for the state file, even if a snapshot
-/// or compaction is using it.
+/// Once this many bytes are unsaved, applying entries blocks until they are written, even if that
+/// means waiting for a snapshot or compaction to release the state file.
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
 
 impl Shared {
@@ -43,7 +43,8 @@ impl Shared {
 
     /// Builds a snapshot while entries continue to be applied.
     pub(super) fn build(&self) -> Result<Snapshot<KvTypes>, StoreError> {
-        // Sync most of the file without the lock, so that the durable commit below is short.
+        // Sync most of the file without holding the database lock, so that the durable commit below
+        // is short.
         let file = self.disk().file()?;
         file.map_or(Ok(()), |file| file.sync_data())?;
         let copy = {
@@ -92,8 +93,8 @@ impl KvStore {
         exported.await.map_err(|error| error.to_string())
     }
 
-    /// Ties the state to a log's directory ID. Returns false if the state already has data and is
-    /// tied to a different ID.
+    /// Ties the state to a Raft log, by recording the data directory ID that the log stores.
+    /// Returns false if the state already has data and is tied to a different ID.
     pub(crate) fn bind(&self, directory: u128) -> Result<bool, StoreError> {
         let is_empty = self.applied_index() == 0;
         self.shared.disk().bind(directory, is_empty)

@@ -33,9 +33,10 @@ pub(crate) fn members_of(state: &StateMachine) -> Result<BTreeMap<u64, String>, 
         .collect())
 }
 
-/// Moves a state to position `at` with new voters, as if `leader` had written that entry.
+/// Makes the log position `at` the state's last applied entry and sets new voters, as if `leader`
+/// had written that entry.
 ///
-/// Sessions end, so that their clients learn that the history has changed.
+/// This ends all sessions, so that their clients learn that the history has changed.
 pub(crate) fn rebase(
     state: &mut StateMachine,
     at: Position,
