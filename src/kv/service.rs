@@ -235,7 +235,7 @@ mod tests {
     /// A node that loses leadership during a renewal must tell the client to retry. If it refused
     /// the renewal instead, the client would report a lock as lost while its lease is still valid.
     #[tokio::test]
-    async fn renewal_is_retried_after_leadership_loss() {
+    async fn session_renewal_is_retried_after_leadership_loss() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let me = PeerIdentity::of(7, &1_u64).expect("it has an encoding");
         let store = KvStore::open(directory.path(), &me, Limits::default());

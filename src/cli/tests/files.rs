@@ -146,7 +146,7 @@ fn small_files_are_pipelined() {
 }
 
 #[test]
-fn receive_once_does_not_print_its_error_twice() {
+fn receiver_with_once_flag_does_not_repeat_its_error() {
     let sandbox = Sandbox::new();
     let (receiver, address) =
         sandbox.serve(&format!("receive 127.0.0.1:0 --into . --once {SERVER}"));

@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn write_probe_preserves_existing_files() {
+    fn inbox_writability_check_preserves_existing_files() {
         let directory = tempfile::tempdir().unwrap();
         let name = format!("{PROBE}{}", std::process::id());
         fs::write(directory.path().join(&name), "precious").unwrap();

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dropping_a_ticket_advances_the_acknowledgement() {
+    fn dropping_a_ticket_acknowledges_its_sequence_number() {
         let window = Arc::new(SequenceWindow::new(7));
         let take = || window.try_take().expect("the window is not full");
         let (first, second) = (take(), take());
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn oldest_outstanding_command_limits_the_window() {
+    fn oldest_outstanding_command_limits_new_sequence_numbers() {
         let window = Arc::new(SequenceWindow::new(7));
         let oldest = window.try_take().expect("the window is not full");
         while window.try_take().is_some() {}
