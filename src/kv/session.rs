@@ -19,7 +19,7 @@ pub(super) struct Sessions {
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Session {
-    /// The client has received all responses below this sequence number.
+    /// The client has received the responses to all commands with a lower sequence number.
     ack_below: u64,
     results: BTreeMap<u64, Answer>,
     bytes: usize,
@@ -69,7 +69,8 @@ impl Sessions {
         true
     }
 
-    /// Processes a command's acknowledgement, and decides whether the command is to be executed.
+    /// Discards the cached responses that a command acknowledges, and decides whether the command
+    /// is to be executed.
     pub(super) fn begin(
         &mut self,
         limits: &Limits,

@@ -25,7 +25,8 @@ pub(super) struct NodeShared {
     /// True while the node is partitioned. The cluster may then commit entries that this node
     /// misses.
     pub(super) is_partitioned: watch::Receiver<bool>,
-    /// Held exclusively during a leadership transfer, so that the successor can catch up.
+    /// Locked exclusively during a leadership transfer, which holds back new writes so that the
+    /// next leader can catch up.
     pub(super) writes: RwLock<()>,
 }
 

@@ -50,7 +50,7 @@ pub enum SnapshotError {
     /// The snapshot is truncated.
     #[error("the snapshot is truncated after {at} bytes")]
     Truncated {
-        /// Its length in bytes.
+        /// The length of the truncated snapshot in bytes.
         at: u64,
     },
     /// The file is not a snapshot.
@@ -66,9 +66,9 @@ pub enum SnapshotError {
     #[error("the snapshot is damaged at byte {at}: {what}")]
     #[doc(alias = "Corrupt")]
     Damaged {
-        /// Where the item begins.
+        /// The byte offset at which the invalid item begins.
         at: u64,
-        /// What is wrong there.
+        /// What is wrong with the item.
         what: &'static str,
     },
     /// The checksum does not match.
@@ -176,7 +176,7 @@ impl<'w, W: Write> SnapshotWriter<'w, W> {
         self.item(SESSION, &(client, ack_below))
     }
 
-    /// Writes a cached response of the last session.
+    /// Writes a cached response that belongs to the most recently written session.
     pub fn result(&mut self, seq: u64, answer: &Answer) -> io::Result<()> {
         self.item(RESULT, &(seq, answer))
     }

@@ -33,7 +33,7 @@ pub struct SnapshotFile {
 enum Stage {
     /// The file is being read for sending.
     Sending(Checksum),
-    /// The file is being received. `None` after it has been rejected.
+    /// The file is being received. Holds `None` after the file has been rejected.
     Receiving(Option<TempFile>),
     /// The received file is being verified and published.
     Verifying(JoinHandle<Result<StateMachine, StoreError>>),

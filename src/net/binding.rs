@@ -40,9 +40,10 @@ impl Binding {
         dropped::close_excess();
         try_each(addr, |bind| {
             let open = || open_shards(bind, &endpoint, start);
-            // If a dropped binding still has connections here, take over its socket: closing it
-            // would reset the peers of half-closed connections. Try to bind first, because only the
-            // kernel knows for certain whether that socket is in this network namespace.
+            // If a dropped binding still has connections at this address, take over its socket:
+            // closing it would reset the peers of half-closed connections. Try to bind first,
+            // because only the kernel knows for certain whether that socket is in this network
+            // namespace.
             if dropped::has_connections(bind) {
                 let in_use = || io::ErrorKind::AddrInUse.into();
                 if let Ok(shards) = open().or_else(|_| reclaim_shards(bind, &endpoint, in_use())) {
@@ -87,7 +88,7 @@ impl Binding {
         })
     }
 
-    /// Fails in a forked child.
+    /// Fails if called in a child process that was forked after the address was bound.
     pub(super) fn check_process(&self) -> io::Result<()> {
         check_process(&self.shards[0].shard, self.local())
     }
@@ -202,7 +203,7 @@ fn open_shards(
     Ok(shards)
 }
 
-/// Takes over the sockets of a dropped binding, if they are why binding failed with `error`.
+/// Takes over the sockets of a dropped binding, if they caused the bind failure `error`.
 fn reclaim_shards(
     bind: SocketAddr,
     endpoint: &Arc<EndpointConfig>,

@@ -52,8 +52,8 @@ pub(super) fn no_address() -> io::Error {
     )
 }
 
-/// Waits until an attempt opens or fails, and removes it from `attempts`. Returns `None` at
-/// `until`, or when the older attempts must be polled again.
+/// Waits until a connection attempt opens or fails, and removes it from `attempts`. Returns `None`
+/// at the deadline `until`, or when the older attempts must be polled again.
 fn wait(
     attempts: &mut Vec<OwnedConnection>,
     until: Option<Time>,

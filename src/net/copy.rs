@@ -14,7 +14,7 @@ use crate::runtime::ConnectionRef;
 pub(crate) const STEP_MAX: usize = 256 << 10;
 const PAGE: usize = 4 << 10;
 
-/// One step of a write.
+/// One step of a write, which copies at most `STEP_MAX` bytes with the connection locked.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WriteStep<'a> {
     bufs: &'a [IoSlice<'a>],
@@ -22,7 +22,8 @@ pub(crate) struct WriteStep<'a> {
 }
 
 impl<'a> WriteStep<'a> {
-    /// Prepares to write from byte `from` of `bufs`. The caller must not hold the lock.
+    /// Prepares to write `bufs`, starting at the byte offset `from`. The caller must not hold the
+    /// connection's lock.
     pub(crate) fn new(conn: &ConnectionRef, bufs: &'a [IoSlice<'a>], from: usize) -> Self {
         let step = WriteStep { bufs, from };
         let mut len = 0;
@@ -49,7 +50,7 @@ impl<'a> WriteStep<'a> {
         chunks.filter(|chunk| !chunk.is_empty())
     }
 
-    /// Writes what fits. Returns an error only if no bytes were accepted.
+    /// Writes as much as fits in the send buffer. Returns an error only if no bytes were accepted.
     pub(crate) fn write(self, connection: &mut Connection) -> Result<usize, WriteError> {
         let mut taken = 0;
         for chunk in self.chunks() {
@@ -108,7 +109,8 @@ pub(crate) fn read_step(
     Ok(filled)
 }
 
-/// Continues a read whose first step returned `first` bytes, while data is available.
+/// Continues a read while data is available. `first` is the number of bytes that its first step
+/// returned.
 pub(crate) fn read_rest(conn: &ConnectionRef, bufs: &mut [IoSliceMut<'_>], first: usize) -> usize {
     let (mut total, mut last) = (first, first);
     while last == STEP_MAX {
@@ -119,7 +121,8 @@ pub(crate) fn read_rest(conn: &ConnectionRef, bufs: &mut [IoSliceMut<'_>], first
     total
 }
 
-/// Continues a write whose first step accepted `first` bytes, until the send buffer is full.
+/// Continues a write until the send buffer is full. `first` is the number of bytes that its first
+/// step accepted.
 #[cfg(feature = "_tasks")]
 pub(crate) fn write_rest(conn: &ConnectionRef, bufs: &[IoSlice<'_>], first: usize) -> usize {
     let (mut total, mut last) = (first, first);

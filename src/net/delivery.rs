@@ -28,7 +28,8 @@ pub(super) fn wait(
     )
 }
 
-/// Returns `Ok` if all data is delivered, an error if it never will be, and `None` while it may be.
+/// Returns `Ok` if all data is delivered, an error if it never will be, and `None` while delivery
+/// is still possible.
 pub(super) fn delivery(
     state: &mut ConnectionState,
     what: Delivered,

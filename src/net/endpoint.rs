@@ -20,7 +20,7 @@ use crate::runtime::{self, ConnectionRef, OwnedConnection};
 /// A UDP socket that carries any number of incoming and outgoing connections.
 ///
 /// Clones refer to the same endpoint. Its streams outlive it, and the socket closes after the last
-/// one. [`EndpointBuilder::shards`] spreads the work over several threads.
+/// stream. [`EndpointBuilder::shards`] spreads the work over several threads.
 ///
 /// ```
 /// # use aqueduct_net as aqueduct;
@@ -112,7 +112,7 @@ impl Endpoint {
             .map_err(connect_error)
     }
 
-    /// Returns the configuration of its connections.
+    /// Returns the configuration of the endpoint's connections.
     pub fn config(&self) -> &Config {
         &self.config
     }
@@ -120,8 +120,8 @@ impl Endpoint {
     /// Performs a simultaneous open with a peer that calls this method with the same nonzero
     /// `token`.
     ///
-    /// Neither side needs a listener, and one stream results. Only the first address of this
-    /// socket's family is tried.
+    /// Neither side needs a listener, and one stream results. Only the first address in `addr` that
+    /// has this socket's address family is tried.
     ///
     /// # Errors
     /// As [`Stream::connect`], or `InvalidInput` if the token is zero or in use.
@@ -198,7 +198,8 @@ impl Endpoint {
     }
 
     fn wait_until_idle(&self, until: Time) -> bool {
-        // During the wait for one shard, an earlier one may have gained a connection.
+        // During the wait for one shard, a shard that was already checked may have gained a
+        // connection.
         let are_idle = |until| {
             self.binding
                 .shards()

@@ -12,14 +12,15 @@ use self::flush::Timeouts;
 use crate::delivery::{Delivered, wait};
 use crate::runtime;
 
-/// The default limits. The stall timeout lets a peer pause for a minute, but is below the 90 s that
-/// systemd allows a service to stop.
+/// The default time limits for delivering data at exit. The stall timeout lets a peer pause for a
+/// minute, but is below the 90 s that systemd allows a service to stop.
 const NORMAL: Timeouts = Timeouts {
     total: None,
     stall: Duration::from_secs(75),
     lock: Duration::from_secs(5),
 };
-/// The limits for an exit from a panic hook, whose thread may be the one that drives an event loop.
+/// The time limits for an exit from a panic hook. They are short, because the panicking thread may
+/// be the one that drives an event loop.
 const PANICKING: Timeouts = Timeouts {
     total: None,
     stall: Duration::from_secs(3),

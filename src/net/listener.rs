@@ -134,7 +134,8 @@ impl Listener {
             binding, backlog, ..
         } = &*self.listening;
         binding.check_process()?;
-        // A thread can drive only one event loop, so with several shards it drives none.
+        // A thread can drive only one event loop, so the accepting thread drives none if the
+        // listener has several shards.
         let sole_shard = match &binding.shards[..] {
             [sole_shard] => Some(&sole_shard.shard),
             _ => None,

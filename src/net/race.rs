@@ -30,7 +30,7 @@ const RUNNING_MAX: usize = 16;
 pub(super) struct Race {
     waiting: VecDeque<SocketAddr>,
     running: usize,
-    /// The earliest start of the next attempt, while others are running.
+    /// The earliest time at which the next connection attempt may start while others are running.
     next_at: Time,
 }
 

@@ -15,7 +15,7 @@ use crate::backup::header;
 use crate::files::TempFile;
 use crate::protocol::{Consistency, Outcome};
 
-/// The request holds only a [`Consistency`].
+/// The size limit of a backup request, which holds only a [`Consistency`].
 const REQUEST_BYTES_MAX: usize = 16;
 
 impl KvService {

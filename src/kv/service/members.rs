@@ -57,8 +57,8 @@ impl KvService {
 
     async fn add_learner(&self, permit: &Permit, id: u64, addr: String) -> Result<(), Outcome<()>> {
         let members = self.node.members();
-        // An existing learner is removed and added again if its address differs or its data was
-        // refused.
+        // An existing learner is removed and added again if its address differs or this leader
+        // refuses it as a peer because of the data that it holds.
         let is_refused = self
             .node
             .net
@@ -160,7 +160,8 @@ impl KvService {
             .await
     }
 
-    /// Refuses to promote a readmitted learner that has not caught up enough to vote.
+    /// Refuses to promote a learner that has rejoined the cluster and has not caught up enough to
+    /// vote.
     async fn check_caught_up(
         &self,
         voters: &BTreeSet<u64>,

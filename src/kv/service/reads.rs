@@ -120,7 +120,8 @@ impl KvService {
                 // Another cluster's leader may have taken over the address.
                 return Err(RpcError::NotSent("the node there is not admitted".into()));
             }
-            // The request takes two round trips, or three if it queues behind another read.
+            // The request takes two round trips (one to the leader, one from the leader to a
+            // majority), or three if it queues behind another read.
             let srtt = client.health().evidence.and_then(|it| it.srtt);
             let options = CallOptions {
                 timeout: Some(timeout + srtt.unwrap_or_default() * 4),
@@ -172,8 +173,8 @@ impl KvService {
         }
     }
 
-    /// Waits for a leader whose address is not `except`, and returns its address. A client passes
-    /// the address at which it got no response.
+    /// Waits for a leader whose address is not `except`, and returns its address. A client sets
+    /// `except` to the address at which it got no response.
     pub(super) async fn leader(&self, except: Option<String>) -> Outcome<String> {
         let mut changes = self.node.raft.server_metrics();
         let mut is_partitioned = self.node.is_partitioned.clone();
@@ -206,7 +207,7 @@ impl KvService {
         tokio::select! {
             biased;
             watched = self.events(watch) => Outcome::Done(watched),
-            // This also completes when the node stops.
+            // `wait_for` also completes when the node stops.
             _ = is_partitioned.wait_for(|is| *is) => Outcome::NoQuorum,
         }
     }

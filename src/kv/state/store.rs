@@ -11,7 +11,7 @@ use crate::limits::{Limits, RECORD_OVERHEAD};
 /// Records by key, and leases by ID.
 ///
 /// Invariant: a lease lists exactly the keys whose records refer to it, and `bytes` is the total
-/// cost of all records.
+/// size of all records, as counted for the store's size limit.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Store {
     records: BTreeMap<Bytes, Versioned>,
@@ -116,7 +116,7 @@ impl Store {
     }
 
     pub(super) fn grant(&mut self, limits: &Limits, id: u64, ttl_ms: u64) -> Result<(), Refusal> {
-        // A lease's ID is its revision, so one log entry can grant only one lease.
+        // A lease's ID is the revision that granted it, so one log entry can grant only one lease.
         if self.leases.len() >= limits.leases || self.leases.contains_key(&id) {
             return Err(Refusal::Leases);
         }
@@ -190,8 +190,8 @@ impl Store {
         self.journal.push((key, before));
     }
 
-    /// Updates the size and the lease's key list for a replaced or deleted record. `lease` is the
-    /// key's new lease.
+    /// Updates the store's total size and the old lease's key list after the record `before` was
+    /// replaced or deleted. `lease` is the key's new lease.
     fn forget(&mut self, key: &Bytes, before: Option<&Versioned>, lease: Option<u64>) {
         let Some(before) = before else { return };
         self.bytes -= cost(key, &before.value);

@@ -246,7 +246,8 @@ fn revoking_a_lease_deletes_its_keys() {
     assert_eq!(log.refusal(put_with("a", "x", one)), Some(Refusal::NoLease));
 }
 
-/// A deadline is valid only in its term, because each new leader restarts every TTL.
+/// A lease's deadline is valid only in the Raft term in which it was set, because each new leader
+/// restarts every TTL.
 #[test]
 fn expiry_from_another_term_is_ignored() {
     let mut log = Log::new();

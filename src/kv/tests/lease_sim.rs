@@ -12,7 +12,8 @@ use crate::tests::leases::queue;
 
 use super::*;
 
-/// The durations of a simulation step, a lease and a run, in milliseconds.
+/// The duration of one simulation step. `TTL` is that of a lease, and `RUN` that of the whole
+/// simulation. All are in milliseconds.
 const STEP: u64 = 10;
 const TTL: u64 = 2_000;
 const RUN: u64 = 60_000;
@@ -25,7 +26,8 @@ pub(super) enum Mutation {
     Terms,
     /// Renewals succeed without confirmation by a majority.
     Confirmation,
-    /// A holder counts the full TTL, from when it received the renewal's response.
+    /// A lease holder assumes that its lease lasts the full TTL from when it received the renewal's
+    /// response.
     View,
     /// The protected resource accepts every fencing token.
     Fence,
@@ -118,7 +120,7 @@ pub(super) struct LeaseSim {
     pub(super) fenced: usize,
 }
 
-/// Returns one holder's recipe for the election in which all holders compete.
+/// Returns the lock with which one holder competes in the election that all holders share.
 fn lock(holder: usize, lease: u64) -> Mutex {
     Mutex::leadership("group", format!("candidate {holder}"), lease)
 }
@@ -406,8 +408,8 @@ impl LeaseSim {
             Some((lease, view)) => {
                 self.renew(at, lease, view, local);
                 match self.holders[at].token {
-                    // A write can be delayed arbitrarily, so checking the lease first would not
-                    // protect it.
+                    // A write can be delayed arbitrarily, so checking the lease before sending it
+                    // would not protect the resource.
                     Some(token) => {
                         self.send(Message::Write { holder: at, token });
                     }
@@ -476,8 +478,8 @@ impl LeaseSim {
         });
     }
 
-    /// Checks that a holder really has its lease if it believes so. If the holder has a fencing
-    /// token, it must really have the lock too.
+    /// Checks that a holder that believes it has a lease really has one. If the holder has a
+    /// fencing token, it must really have the lock too.
     fn check(&self, at: usize) -> Result<(), String> {
         let holder = &self.holders[at];
         let local = holder.clock.at(self.now);

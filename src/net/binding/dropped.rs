@@ -14,7 +14,8 @@ use aqueduct_proto::config::EndpointConfig;
 use crate::runtime::sys::{Mutex, Namespace, lock};
 use crate::runtime::{Shard, Udp, lingering_max};
 
-/// The descriptors of a shard: its socket, epoll instance with two duplicates, waker and timer.
+/// The number of file descriptors per shard: its socket, epoll instance with two duplicates, waker
+/// and timer.
 const DESCRIPTORS_PER_SHARD: usize = 6;
 
 /// The dropped bindings, oldest first. Take this lock before any shard's lock.
@@ -85,8 +86,8 @@ pub(super) fn remember(parts: &Parts) {
     }
 }
 
-/// Closes the oldest expendable bindings, until the rest use only a small share of the process's
-/// descriptor limit.
+/// Closes the oldest expendable bindings (no streams, nothing left to deliver), until the rest use
+/// only a small share of the process's descriptor limit.
 pub(super) fn close_excess() {
     let mut dropped = lock(&DROPPED);
     dropped.retain(Dropped::is_open);
@@ -101,18 +102,20 @@ pub(super) fn close_excess() {
     closing.iter().for_each(Dropped::close);
 }
 
-/// Closes the expendable bindings of a port in the caller's namespace.
+/// Closes the dropped bindings of `port` in the caller's network namespace that have no streams and
+/// nothing left to deliver.
 pub(super) fn close_port(port: u16) {
     close_where(|it| it.local.port() == port && it.namespace.is_current());
 }
 
-/// Closes the expendable binding of `local` in the caller's namespace.
+/// Closes the dropped binding of `local` in the caller's network namespace, if it has no streams
+/// and nothing left to deliver.
 #[cfg(feature = "tokio")]
 pub(super) fn close_at(local: SocketAddr) {
     close_where(|it| it.is_at(local));
 }
 
-/// Closes all expendable bindings.
+/// Closes all dropped bindings that have no streams and nothing left to deliver.
 pub(super) fn close_all() {
     close_where(|_| true);
 }
@@ -122,7 +125,8 @@ fn close_where(matches: impl Fn(&Dropped) -> bool) {
     closing.iter().for_each(Dropped::close);
 }
 
-/// Removes and returns up to `most` expendable bindings that match, oldest first.
+/// Removes and returns the matching bindings that can close without loss, oldest first. The
+/// parameter `most` limits their number.
 fn take_expendable(
     all: &mut Vec<Dropped>,
     most: usize,
@@ -164,7 +168,7 @@ pub(super) fn reclaim(local: SocketAddr, config: &Arc<EndpointConfig>) -> Option
     if parts.len() == dropped.parts.len() {
         return Some(parts);
     }
-    // Some shards of the group have already closed, so the group has no connections.
+    // Some of this binding's shards have already closed, so it has no connections.
     for shard in dropped.shards() {
         shard.disown();
         shard.close_now();

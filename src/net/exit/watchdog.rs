@@ -12,12 +12,13 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 static HEARTBEATS: AtomicU64 = AtomicU64::new(0);
 
-/// Reports that the work is not blocked.
+/// Tells the exiting thread that the work it is waiting for is not blocked.
 pub(super) fn heartbeat() {
     HEARTBEATS.fetch_add(1, Ordering::Relaxed);
 }
 
-/// Counts down the threads that have yet to finish. It uses no thread-local.
+/// Counts down the threads that have yet to finish. It uses no thread-local storage, which an
+/// exiting thread may already have destroyed.
 #[derive(Debug)]
 pub(super) struct Latch {
     running: Mutex<usize>,

@@ -41,7 +41,7 @@ impl Listener {
         Listener::from_std(Blocking::bind_with(addr, config)?)
     }
 
-    /// Converts from the blocking type. Other handles are unaffected.
+    /// Converts a blocking listener. Other handles to that listener are unaffected.
     ///
     /// # Errors
     /// If the process is out of file descriptors.

@@ -65,7 +65,7 @@ impl Stream {
         Ok(stream)
     }
 
-    /// Converts from the blocking type. Other handles are unaffected.
+    /// Converts a blocking stream. Other handles to that stream are unaffected.
     ///
     /// # Errors
     /// If the process is out of file descriptors.

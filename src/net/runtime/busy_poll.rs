@@ -25,37 +25,41 @@ use aqueduct_proto::config::BusyPoll;
 const BUDGET_MAX: Duration = Duration::from_micros(50);
 /// The number of waits whose outcome is kept, one for each bit of [`Spin::hits`].
 const HISTORY_LEN: u32 = u16::BITS;
-/// With fewer hits than this in the history, polling pauses.
-const HITS_MIN: u32 = HISTORY_LEN / 4;
-/// With this many hits in the history, misses are rare enough to allow the maximum budget.
-const HITS_MANY: u32 = HISTORY_LEN / 2;
-/// The number of waits that get the maximum budget after a pause. One hit among them resumes
+/// Busy polling pauses if fewer than this many of the recent waits were hits, that is, ended while
 /// polling.
+const HITS_MIN: u32 = HISTORY_LEN / 4;
+/// If at least this many of the recent waits ended while polling, misses are rare enough to allow
+/// the maximum polling time.
+const HITS_MANY: u32 = HISTORY_LEN / 2;
+/// The length of a trial: the number of waits that get the maximum polling time after a pause in
+/// busy polling. If one of them ends while polling, busy polling resumes.
 const TRIAL: u32 = 4;
-/// The length of the first pause, in waits. The trial after it polls for at most 200 µs, which
-/// averages 3 µs per wait of the pause.
+/// The length of the first pause in busy polling, in waits. The trial of polling that follows takes
+/// at most 200 µs, which averages 3 µs per wait of the pause.
 const PAUSE_MIN: u32 = 64;
-/// The length of the longest pause, in waits. A trial then costs a thousandth of what polling in
-/// all those waits would.
+/// The length of the longest pause in busy polling, in waits. The trial of polling that follows
+/// costs a thousandth of what polling in all those waits would.
 const PAUSE_MAX: u32 = 4_096;
 
 /// The busy-polling history of a shard.
 #[derive(Clone, Debug)]
 pub(crate) struct Spin {
-    /// The moving average of waits that ended within [`BUDGET_MAX`]. A new sample has weight 1/8.
+    /// The moving average duration of the waits that ended within [`BUDGET_MAX`]. A new sample has
+    /// weight 1/8.
     mean: Duration,
-    /// One bit for each recent wait that polled, set for a hit. The lowest bit is the newest.
+    /// One bit for each recent wait that polled, set if the wait ended without a sleep. The lowest
+    /// bit is the newest.
     hits: u16,
-    /// The number of waits left in the current pause.
+    /// The number of waits left in the current pause in busy polling.
     pause: u32,
-    /// The length of the next pause, in waits.
+    /// The length of the next pause in busy polling, in waits.
     next_pause: u32,
-    /// The number of waits left in the current trial.
+    /// The number of waits left in the trial of busy polling that follows a pause.
     trial: u32,
 }
 
 impl Spin {
-    /// Creates a history that gives the first waits the maximum budget.
+    /// Creates a history that gives the first waits the maximum polling time.
     pub(crate) fn new() -> Self {
         Spin {
             mean: BUDGET_MAX / 2,
@@ -101,7 +105,8 @@ impl Spin {
         }
     }
 
-    /// Resumes polling if the trial had a hit. If it ended without one, starts a longer pause.
+    /// Resumes busy polling if one of the trial waits after a pause ended while polling. If the
+    /// trial is over and none did, starts a longer pause.
     fn evaluate_trial(&mut self) {
         let recent = self.hits & ((1 << TRIAL) - 1);
         if recent.count_ones() * HISTORY_LEN >= HITS_MIN * TRIAL {
@@ -184,7 +189,7 @@ mod tests {
         Duration::from_micros(micros)
     }
 
-    /// Simulates a wait for an event that occurs after `after`. Returns the time spent polling.
+    /// Simulates a wait for an event whose delay is `after`. Returns the time spent polling.
     fn wait(spin: &mut Spin, after: Duration) -> Duration {
         let budget = spin.budget(ADAPTIVE);
         let slept = after > budget;

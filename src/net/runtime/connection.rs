@@ -31,8 +31,8 @@ use super::waiters::{Limit, Waiters};
 /// is waiting to read them. More than this is bulk data rather than a message.
 const SHORT_MESSAGE: usize = 1_200;
 
-/// Consecutive probe timeouts after which the socket's local address is checked. A single timeout
-/// usually just means a lost packet.
+/// The number of consecutive probe timeouts after which the connection checks that the host still
+/// has the socket's local address. A single timeout usually just means a lost packet.
 const SILENT_TIMEOUTS: u32 = 2;
 
 /// A UDP socket that queues connections while it has no space for their packets.
@@ -59,8 +59,8 @@ pub(crate) struct SharedConnection {
     readers: Waiters,
     /// Threads and tasks that wait to write, or for the handshake.
     writers: Waiters,
-    /// Threads and tasks that wait for delivery. Every ACK wakes them, whereas it need not wake the
-    /// tasks in `writers`.
+    /// Threads and tasks that wait for delivery. They are separate from `writers` because every ACK
+    /// wakes them, whereas not every ACK needs to wake a writing task.
     delivery_waiters: Waiters,
 }
 
@@ -75,8 +75,8 @@ pub(crate) struct ConnectionState {
     latest: Time,
     /// The deadline that is registered in the shard's timers.
     deadline: Option<Time>,
-    /// Bytes that the last flush sent beyond its limit, the quantum. The next flush sends that much
-    /// less (deficit round robin).
+    /// Bytes that the last flush sent beyond its send quantum (the limit for one flush). The next
+    /// flush sends that much less (deficit round robin).
     deficit: usize,
     /// The connection is on the event loop's list of connections to flush.
     pub(super) touched: bool,
@@ -238,9 +238,9 @@ impl SharedConnection {
         state
     }
 
-    /// Replaces the socket if the peer has stopped responding because this host has lost its
-    /// address. With IPv4, every send would report the loss as an error. But Linux keeps sending
-    /// from an IPv6 address that it no longer has.
+    /// Replaces the socket if the peer has stopped responding because this host has lost the
+    /// socket's local address. With IPv4, every send would report the loss as an error. But Linux
+    /// keeps sending from an IPv6 address that it no longer has.
     fn check_local_address(&self, state: &mut ConnectionState, now: Time) {
         let is_silent = state.connection().pto_count() >= SILENT_TIMEOUTS;
         if is_silent

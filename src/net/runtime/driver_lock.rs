@@ -23,7 +23,8 @@ use aqueduct_proto::endpoint::Handle;
 
 use super::sys::{AtomicBool, Condvar, Mutex, MutexGuard, Registry, Standby, lock};
 
-/// After a deferred handover, the background thread takes the lock within two ticks.
+/// The interval at which the background thread checks the driver lock after a deferred handover. It
+/// takes a lock that stays free within two such ticks.
 pub(crate) const TICK: Duration = Duration::from_millis(1);
 /// How many times the background thread releases the lock after handling events, counted from when
 /// an application thread last drove the loop. After that, the background thread keeps the lock,
@@ -42,8 +43,8 @@ pub(crate) struct DriverLock<T> {
     standby: OnceLock<Standby>,
     /// A thread that has requested the lock waits here.
     handed_over: Condvar,
-    /// Whether a task has ever waited on the shard. If so, no handover is deferred, because a
-    /// waiting task cannot drive the loop.
+    /// Whether an async task has ever waited on the shard. If so, the background thread never
+    /// delays taking a released lock, because a waiting task cannot drive the loop.
     has_tasks: AtomicBool,
 }
 
@@ -64,7 +65,8 @@ struct State<T> {
     waits_since_accept: u8,
     /// How many times application threads have released the lock.
     releases: u64,
-    /// How many of the [`STANDBY_ROUNDS`] remain.
+    /// How many more times the background thread releases the lock after handling events, before it
+    /// keeps the lock. See [`STANDBY_ROUNDS`].
     standby_rounds: u8,
     /// The background thread sleeps without a timeout.
     asleep: bool,
@@ -185,7 +187,7 @@ impl<T> DriverLock<T> {
     /// must end.
     pub(crate) fn take_for_background(&self) -> Option<Box<T>> {
         let mut state = self.lock();
-        // Whether a whole tick has passed without a release.
+        // `is_quiet`: whether a whole `TICK` has passed in which no thread released the lock.
         let (mut is_quiet, mut has_event) = (false, false);
         loop {
             if state.ended {
@@ -244,7 +246,8 @@ impl<T> DriverLock<T> {
         let mut state = self.lock();
         if self.standby.get().is_none() {
             let standby = Standby::new(registry)?;
-            // The new thread first locks the mutex held here, so it will find the standby set.
+            // The new thread first locks the mutex held here, so it cannot read `standby` before it
+            // is set.
             spawn()?;
             self.standby.get_or_init(|| standby);
         }
@@ -294,7 +297,8 @@ impl<T> DriverLock<T> {
         loop_state
     }
 
-    /// Releases the lock. Returns true if the task failed to take it meanwhile, and must run again.
+    /// Releases the lock. Returns true if the driver task failed to take the lock while it was
+    /// held, and must therefore run again.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     pub(crate) fn release_from_task(&self, loop_state: Box<T>) -> bool {
         let mut state = self.lock();

@@ -52,8 +52,9 @@ const DATAGRAMS_BEFORE_TIMEOUT: usize = 4_096;
 /// The most consecutive iterations that read only sockets known to be ready, without polling for
 /// events. This bounds the delay for the other sockets.
 const SKIPPED_POLLS_MAX: u32 = 8;
-/// A batch with fewer datagrams than this is short. If a short batch contains what the driving
-/// thread waits for, the iteration stops receiving, which saves that thread a system call.
+/// A receive batch with fewer datagrams than this counts as short. If a short batch contains what
+/// the driving thread waits for, the iteration stops receiving, which saves that thread a system
+/// call.
 const SHORT_BATCH: usize = 8;
 
 /// Whether the event loop continues after an iteration.
@@ -157,8 +158,8 @@ impl<'a> EventLoop<'a> {
             .find_map(|conn| conn.data_for_task())
     }
 
-    /// Reads the sockets whose events were already consumed, since polling would not report them
-    /// again, and arms the timer. Returns false if work is left.
+    /// Reads the sockets whose readiness events were already consumed, since polling would not
+    /// report them again, and arms the timer. Returns false if work is left.
     pub(crate) fn finish_pending(&mut self) -> bool {
         if self.state.has_consumed_event {
             let now = clock::now();
@@ -242,8 +243,9 @@ impl<'a> EventLoop<'a> {
 
     // --- step 2: receive ---
 
-    /// Receives from the ready sockets round-robin, until all are empty, `most` datagrams have been
-    /// read or `target` may be satisfied. Returns the number of datagrams.
+    /// Receives from the ready sockets round-robin, until all are empty, the datagram limit `most`
+    /// is reached, or what the driver waits for (`target`) may have arrived. Returns the number of
+    /// datagrams.
     fn receive(&mut self, now: Time, most: usize, target: WaitTarget) -> usize {
         for udp in std::mem::take(&mut self.state.with_errors) {
             if self.receive_errors(&udp, now) {
@@ -386,8 +388,9 @@ impl<'a> EventLoop<'a> {
     }
 
     /// Fires the expired timers that a packet from the peer could cancel. It first reads their
-    /// sockets until they are empty or `most` datagrams are read. The missing ACK may have arrived
-    /// after the poll, or may be queued behind more datagrams than one iteration reads.
+    /// connections' sockets, until those are empty or the datagram limit `most` is reached. The
+    /// reason is that the missing ACK may have arrived after the poll, or may be queued behind more
+    /// datagrams than one iteration reads.
     fn fire_overdue(&mut self, now: Time, most: usize) {
         if self.state.overdue.is_empty() {
             return;

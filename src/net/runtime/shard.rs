@@ -272,8 +272,8 @@ impl Shard {
     }
 
     /// Schedules a retry of the packets that a socket has queued. The writable event is not enough,
-    /// because it comes only when the send buffer is half empty. On a slow device that takes long,
-    /// and another connection's packet would fit much sooner.
+    /// because it comes only when the send buffer is half empty. On a slow device that takes a long
+    /// time, whereas another connection's packet would fit much sooner.
     pub(crate) fn on_stall(&self, state: &mut ShardState, now: Time, udp: &Arc<Udp>) {
         if udp.is_stalled() {
             udp.watch_writable(&self.context.registry);
@@ -335,9 +335,9 @@ impl Shard {
         self.context.mailbox.send(Command::CheckFinished);
     }
 
-    /// Closes the sockets now if the shard has no connections, even in TIME_WAIT. Their address can
-    /// then be bound again without waiting for the event loop. No thread may be opening a socket in
-    /// this shard concurrently.
+    /// Closes the sockets now if the shard has no connections, without waiting for TIME_WAIT to
+    /// end. Their address can then be bound again without waiting for the event loop. No thread may
+    /// be opening a socket in this shard concurrently.
     pub(crate) fn close_unused(&self) {
         let mut state = self.lock();
         let now = state.now(clock::now());
@@ -348,7 +348,7 @@ impl Shard {
         }
     }
 
-    /// Schedules the sockets to close if the shard is disowned and has no connections. Returns true
+    /// Schedules the sockets to close if the shard has no owner and no connections. Returns true
     /// once they are closed and the loop can end.
     pub(crate) fn check_finished(&self) -> bool {
         let mut state = self.lock();

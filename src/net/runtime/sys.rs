@@ -51,7 +51,7 @@ pub(crate) use model::{
     Waker, current_id,
 };
 
-/// Does nothing, because the model's scheduler may switch threads at any step.
+/// Does nothing, because in model tests the simulated scheduler may switch threads at any step.
 #[cfg(model)]
 pub(super) fn yield_now() {}
 

@@ -14,12 +14,14 @@ use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 
-/// Empty polls before a yield. By then, a peer on another CPU has usually responded.
+/// The number of empty polls before the thread yields its CPU. By then, a peer on another CPU has
+/// usually responded.
 const POLLS_PER_YIELD: u32 = 16;
 /// If a yield takes longer than this, another thread must have run. The system call alone is
 /// faster.
 const UNCONTENDED_MAX: Duration = Duration::from_micros(4);
-/// A thread that keeps the CPU for longer than this is CPU-bound, not a peer that responds.
+/// If another thread keeps the CPU for longer than this after a yield, it is taken to be CPU-bound,
+/// not a peer that is sending a response.
 const RESPONSE_MAX: Duration = Duration::from_micros(700);
 /// The longest plausible time slice. A longer yield means that the process was stopped.
 const SLICE_MAX: Duration = Duration::from_millis(30);

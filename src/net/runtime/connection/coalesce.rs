@@ -12,9 +12,10 @@ use super::{ConnectionState, SharedConnection};
 /// The longest time between two writes of one burst, including the time spent sending the earlier
 /// write.
 const GAP_MAX: Duration = Duration::from_micros(100);
-/// Writes at the start of a burst that are sent at once, such as a header and its body.
+/// The number of writes at the start of a burst that are sent at once, such as a header and its
+/// body.
 const IMMEDIATE_WRITES: u8 = 4;
-/// The longest time that data is held.
+/// The longest time that written data is held back to be combined with later writes.
 const HOLD_MAX: Duration = Duration::from_micros(250);
 /// Data is no longer held once this many bytes are unsent, because they justify a system call.
 const HELD_BYTES_MAX: u64 = 32 << 10;
@@ -40,7 +41,8 @@ impl Coalescer {
         self.writes > IMMEDIATE_WRITES
     }
 
-    /// Ends the burst, because the application did something else. Returns true if data is held.
+    /// Ends the burst of writes, because the application did something other than write. Returns
+    /// true if data is being held back.
     pub(crate) fn end_burst(&mut self) -> bool {
         self.writes = 0;
         self.is_holding

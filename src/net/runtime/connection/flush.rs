@@ -24,7 +24,7 @@ pub(crate) struct FlushOutcome {
     pub(crate) closed: Option<Farewell>,
     /// The connection's local ID, and the encrypted ACK for its TIME_WAIT entry.
     pub(crate) sealed_ack: Option<(ConnectionId, Box<[u8]>)>,
-    /// The socket has queued packets that it could not send.
+    /// The socket holds packets that it could not send yet.
     pub(crate) is_held: bool,
     /// The time since which the connection's buffered data has made no progress.
     pub(crate) stalled: Option<Time>,
@@ -37,8 +37,9 @@ pub(crate) struct FlushOutcome {
 }
 
 impl SharedConnection {
-    /// Flushes this connection. This may free credit for the socket's receive buffer, which the
-    /// caller must then grant to waiting connections.
+    /// Sends this connection's pending packets, wakes its waiters and updates its deadline. This
+    /// may free credit for the socket's receive buffer, which the caller must then grant to waiting
+    /// connections.
     pub(crate) fn flush(
         self: &Arc<Self>,
         mut state: MutexGuard<'_, ConnectionState>,

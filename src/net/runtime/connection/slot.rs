@@ -6,8 +6,9 @@ use std::time::Duration;
 use aqueduct_proto::connection::{Connection, Packed};
 use aqueduct_proto::time::Time;
 
-/// The idle time after which a connection is first packed. It is short because applications often
-/// open many connections at once, and allocators rarely return peak memory to the system.
+/// The idle time after which a connection is first packed into its compact form. It is short
+/// because applications often open many connections at once, and allocators rarely return peak
+/// memory to the system.
 const FIRST_COMPACT_AFTER: Duration = Duration::from_millis(20);
 /// The idle time after which a connection is packed again, once it has had new traffic. It is
 /// longer, so that a request-response connection is not packed between messages. The connection
@@ -41,8 +42,8 @@ impl ConnectionSlot {
         }
     }
 
-    /// Packs the connection if it has been idle for long enough. If it is idle but not yet due,
-    /// returns when it will be.
+    /// Packs the connection into its compact form if it has been idle for long enough. If it has
+    /// been idle for less time, returns when it should be packed.
     pub(crate) fn compact(&mut self, now: Time) -> Option<Time> {
         let since = self.unpacked.as_ref()?.idle_since()?;
         let was_reactivated = self.packed_idle_since.is_some_and(|before| before != since);

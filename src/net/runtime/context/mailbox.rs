@@ -12,7 +12,8 @@ use crate::runtime::sys::{AtomicBool, Mutex, Waker, lock};
 /// The limits on queued packets from other shards. Further ones are dropped, as by a full socket.
 const FORWARDED_MAX: usize = 1_024;
 const FORWARDED_BYTES_MAX: usize = 4 << 20;
-/// A lower limit for packets that are forwarded to all shards, because every shard processes them.
+/// A lower limit on the number of queued packets, for those that are forwarded to all shards,
+/// because every shard must process them.
 const BROADCASTS_MAX: usize = 64;
 
 /// A request to an event loop.

@@ -45,9 +45,10 @@ impl EventLoop<'_> {
         }
     }
 
-    /// Wakes the waiters in `accept`, once per iteration. A thread that was woken for each
-    /// connection would preempt the loop while the loop holds the shard's lock. It would then block
-    /// again, because its client's request would still be in the socket.
+    /// Wakes the waiters in `accept`, once per iteration rather than once per connection. A thread
+    /// that was woken for each connection would preempt the loop while the loop holds the shard's
+    /// lock. That thread would then block again, because its client's request would still be in the
+    /// socket.
     pub(super) fn wake_acceptors(&mut self) {
         let admitted = std::mem::take(&mut self.state.admitted);
         if admitted == 0 {

@@ -142,9 +142,10 @@ impl<'a, 'd> Routes<'a, 'd> {
         Some(packets)
     }
 
-    /// Delivers `first` to its connection, along with the packets for that connection that follow
-    /// it. The connection is locked only once, since a batch nearly always belongs to one
-    /// connection. Returns the route and length of the next datagram that is not for it.
+    /// Delivers the packet `first` to its connection, along with the packets for that connection
+    /// that directly follow in the batch. The connection is locked only once, since a batch nearly
+    /// always belongs to one connection. Returns the route and length of the next datagram that is
+    /// not for this connection.
     fn deliver_to_connection(
         &mut self,
         handle: Handle,

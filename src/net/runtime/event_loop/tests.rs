@@ -141,9 +141,9 @@ impl Rig {
             .packets_in_flight
     }
 
-    /// Sends two packets, and leaves their ACK unread in the client's socket behind `before` junk
-    /// datagrams. The client's last poll precedes the ACK. Returns the client's count of sent
-    /// packets and its probe deadline.
+    /// Sends two packets, and leaves their ACK unread in the client's socket behind junk datagrams,
+    /// whose number is `before`. The client's last poll precedes the ACK. Returns the client's
+    /// count of sent packets and its probe deadline.
     fn queue_ack_behind(&mut self, before: usize) -> (u64, Time) {
         self.conn
             .with(|state, _| state.connection().write(&[7; 2_200]).unwrap());

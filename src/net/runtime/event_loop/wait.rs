@@ -1,5 +1,5 @@
-//! The first step of an iteration: busy-poll within the budget, then sleep until an event or a
-//! deadline.
+//! The first step of an event loop iteration: busy-poll for a limited time, then sleep until an
+//! event or a deadline.
 
 use std::io;
 use std::time::Duration;

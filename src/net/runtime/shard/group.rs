@@ -25,7 +25,7 @@ const UNKNOWN_LEN: usize = 32;
 pub(crate) struct ShardGroup {
     all: Box<[Weak<ShardContext>]>,
     own: usize,
-    /// This member's socket.
+    /// The socket of this member shard.
     pub(crate) udp: Arc<Udp>,
     has_left: AtomicBool,
     shared: Arc<Mutex<GroupState>>,
@@ -36,7 +36,7 @@ pub(crate) struct ShardGroup {
 struct GroupState {
     /// The number of members that have connections or may still get some.
     busy: usize,
-    /// The latest end of TIME_WAIT among the members that have left.
+    /// The latest end of TIME_WAIT among the member shards that have finished and left the group.
     time_wait_end: Time,
 }
 

@@ -33,8 +33,8 @@ pub(crate) enum Admission {
 }
 
 impl Handshakes {
-    /// Finds space for a handshake. If the table is full, evicts the oldest one if it has stalled
-    /// or its IP address holds more than half of the table.
+    /// Finds space for a handshake. If the table is full, evicts the oldest handshake, provided
+    /// that it has stalled or that its IP address holds more than half of the table.
     pub(crate) fn reserve(&mut self, now: Time, ip: IpAddr) -> Admission {
         if self.0.len() < TLS_HANDSHAKES_MAX {
             return Admission::Free;

@@ -18,16 +18,18 @@ use crate::runtime::context::mailbox::Command;
 use crate::runtime::sys::clock;
 use crate::runtime::sys::process::descriptor_limit;
 
-/// How often a disowned shard without streams checks whether it has delivered everything.
+/// How often a shard with no owner and no streams checks whether it has delivered everything.
 const EXPENDABLE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Returns how many lingering sockets one shard may keep.
+/// Returns how many sockets one shard may keep open after the application has dropped their streams
+/// or listeners.
 pub(crate) fn lingering_max() -> usize {
     (descriptor_limit() / 32).clamp(1, 256)
 }
 
 impl Shard {
-    /// Gives a disowned shard a new owner. Returns false if `udp` has been closed.
+    /// Gives a new owner to a shard whose owner was dropped. Returns false if `udp` has been
+    /// closed.
     pub(crate) fn reclaim(&self, udp: &Arc<Udp>, config: &Arc<EndpointConfig>) -> bool {
         let mut state = self.lock();
         if !state.udp(udp.token).is_some_and(|it| Arc::ptr_eq(it, udp)) {
@@ -58,7 +60,8 @@ impl Shard {
         self.any_connection(is_unacked) || self.lock().sockets.has_queued_packets()
     }
 
-    /// Makes the loop call `notify` once this disowned shard has no streams and nothing to deliver.
+    /// Makes the loop call `notify` once this shard, whose owner was dropped, has no streams and
+    /// nothing to deliver.
     pub(crate) fn notify_when_expendable(&self, notify: fn()) {
         self.on_expendable.get_or_init(|| notify);
         self.schedule_expendable_check();
@@ -92,7 +95,8 @@ impl Shard {
         state.connections.iter().flatten().any(|conn| test(conn))
     }
 
-    /// Closes the sockets of a disowned shard now, without waiting for its peers to close.
+    /// Closes the sockets of a shard whose owner was dropped, without waiting for its peers to
+    /// close.
     pub(crate) fn close_now(self: &Arc<Self>) {
         for conn in self.connections() {
             conn.with(|state, _| state.connection().fail(CloseReason::Ended));

@@ -43,8 +43,8 @@ pub(crate) struct LoopState {
     /// The busy-polling history.
     pub(crate) spin: Spin,
     pub(crate) yield_policy: YieldPolicy,
-    /// How many consecutive waits of application threads ended without sleeping, or within a tick
-    /// during a bulk transfer.
+    /// How many consecutive waits of application threads were brief. A wait is brief if it ends
+    /// without sleeping or, during a bulk transfer, within the driver lock's `TICK`.
     pub(crate) brief_waits: u8,
     /// Connections flushed since a tokio task last reset this count.
     pub(crate) served: usize,

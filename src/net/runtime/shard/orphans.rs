@@ -20,7 +20,7 @@ use crate::runtime::sys::clock;
 use crate::runtime::sys::socket::SocketOptions;
 use crate::runtime::udp::Sent;
 
-/// The least time between two probes of one connection.
+/// The least time between two probes that a migrating connection sends from the shared socket.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long an unused shared socket stays open.
 const UNUSED_LIFE: Duration = Duration::from_secs(1);
@@ -28,10 +28,10 @@ const UNUSED_LIFE: Duration = Duration::from_secs(1);
 /// The dropped streams of a shard that had their own socket.
 #[derive(Debug, Default)]
 pub(super) struct Orphans {
-    /// Connections that have not begun to migrate, oldest first.
+    /// Connections that have not begun to migrate to a shared socket, oldest first.
     waiting: VecDeque<Handle>,
-    /// Connections that have sent a probe, each with the time it was sent. They may have migrated
-    /// or closed since.
+    /// Connections that have sent a probe from a shared socket, each with the time it was sent.
+    /// They may have migrated or closed since.
     probed: VecDeque<(Time, Handle)>,
     /// The sockets to migrate to, one for each namespace and address family.
     shared: Vec<SharedSocket>,
@@ -81,7 +81,8 @@ impl Orphans {
         unused
     }
 
-    /// Removes and returns the waiting connections beyond `max`, and those due for another probe.
+    /// Removes and returns the connections that should try to migrate now: the oldest waiting ones
+    /// beyond the limit `max`, and those due for another probe.
     fn take_excess(&mut self, now: Time, max: usize) -> Vec<Handle> {
         let due = self
             .probed
@@ -127,7 +128,8 @@ impl Shard {
         }
     }
 
-    /// Migrates a connection, or sends its probe. Returns false if it can do neither yet.
+    /// Migrates a connection to a shared socket, or first sends a probe from that socket. Returns
+    /// false if it can do neither yet.
     fn begin_migration(&self, state: &mut ShardState, conn: &SharedConnection, now: Time) -> bool {
         let Some(shared) = self.join_shared_socket(state, conn) else {
             return false;

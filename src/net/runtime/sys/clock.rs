@@ -66,7 +66,7 @@ pub fn wall() -> Option<Duration> {
     since.ok()
 }
 
-/// Returns `None`, because the model has no wall clock.
+/// Returns `None`, because the simulated system of the model tests has no wall clock.
 #[cfg(model)]
 pub fn wall() -> Option<Duration> {
     None

@@ -27,8 +27,8 @@ impl Slabs {
         }
     }
 
-    /// Returns an unreferenced slab to receive into. It prefers the last one used, then the first
-    /// free one, so that few slabs are in use and they stay in the CPU cache.
+    /// Returns an unreferenced slab to receive into. It prefers the most recently used slab, then
+    /// the first free one, so that few slabs are in use and they stay in the CPU cache.
     pub(crate) fn space(&mut self) -> &mut [u8] {
         if Arc::get_mut(&mut self.latest).is_none() {
             let free = self

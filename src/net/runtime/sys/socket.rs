@@ -90,8 +90,9 @@ impl Icmp {
 
 /// Asks the routing table why `to` is unreachable, without sending anything.
 ///
-/// A failed send on a shared socket does not tell, because its error may concern another peer.
-/// Returns `None` on a thread outside `namespace`, because that thread has different routes.
+/// A failed send on a shared socket does not reveal the reason, because its error may concern
+/// another peer. Returns `None` on a thread outside `namespace`, because that thread has different
+/// routes.
 pub(crate) fn route_error(to: SocketAddr, namespace: Namespace) -> Option<Unreachable> {
     if !namespace.is_current() {
         return None;
@@ -234,7 +235,8 @@ impl SocketOptions {
 
 #[cfg(any(not(target_os = "linux"), feature = "_portable", model))]
 impl Socket {
-    /// Would allow other sockets to bind this socket's address.
+    /// Always fails on this platform. On Linux, it allows other sockets to bind this socket's
+    /// address.
     ///
     /// # Errors
     /// Always `Unsupported`, because only Linux lets a program choose which socket gets a packet.
@@ -243,7 +245,8 @@ impl Socket {
         Err(io::Error::new(io::ErrorKind::Unsupported, text))
     }
 
-    /// Would make the kernel deliver each packet to the socket of its shard.
+    /// Always fails on this platform. On Linux, it makes the kernel deliver each packet to the
+    /// socket of its shard.
     ///
     /// # Errors
     /// As [`Socket::enable_reuse_port`].

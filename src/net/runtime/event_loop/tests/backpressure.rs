@@ -26,8 +26,8 @@ impl Rig {
     }
 }
 
-/// If it resumed first, a connection that always has data would refill the socket and starve the
-/// others.
+/// If the connection that filled the socket resumed first and always had data, it would refill the
+/// socket and starve the other connections.
 #[test]
 fn connection_that_filled_the_socket_resumes_last() {
     let mut rig = Rig::new();

@@ -11,11 +11,12 @@ use super::{SocketOptions, ports};
 const BUFFER_MIN: usize = 64 << 10;
 
 /// The largest send buffer to request. Queued data delays all later packets on the socket,
-/// especially on a slow device. This much keeps the fastest device busy until the loop's next
+/// especially on a slow device. This size keeps the fastest device busy until the event loop's next
 /// iteration.
 const SEND_BUFFER_MAX: usize = 512 << 10;
 
-/// How many times the system is asked for a different port. Each attempt opens a socket.
+/// The most times that the system is asked for a different port because it chose a recently used
+/// one. Each attempt opens a socket.
 const REBINDS_MAX: usize = 8;
 
 /// Opens and binds a socket. `SO_REUSEADDR` stays off, so that a second bind of the port fails.
@@ -64,8 +65,8 @@ pub(super) fn adopt_plain(socket: &std::net::UdpSocket, options: &SocketOptions)
     }
     socket.set_nonblocking(true)?;
     // A privileged application may have forced the buffers above the system's limit, and then any
-    // request would shrink them. So use a temporary socket to find out what size a request would
-    // yield.
+    // request for a new size would shrink them. So use a temporary socket to find out what size a
+    // request would yield.
     let sample = new_nonblocking(Domain::for_address(options.bind))?;
     enlarge_buffers(&sample, options.buffer);
     if socket.recv_buffer_size()? < sample.recv_buffer_size()? {

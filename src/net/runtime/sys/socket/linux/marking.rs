@@ -8,14 +8,16 @@
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
-/// After this many consecutive sends with different ECN bits, the socket's default changes.
+/// After this many consecutive sends whose ECN bits differ from the socket's default, the default
+/// changes.
 const MISMATCHES_MAX: u8 = 3;
 
 /// The default ECN bits of one socket, initially Not-ECT.
 #[derive(Debug, Default)]
 pub(super) struct Marking {
     bits: RwLock<u8>,
-    /// The number of consecutive sends with different bits. Concurrent sends may miscount.
+    /// The number of consecutive sends whose ECN bits differed from the default. Concurrent sends
+    /// may miscount.
     mismatches: AtomicU8,
 }
 
@@ -27,7 +29,8 @@ impl Marking {
     pub(super) fn hold(&self, wanted: u8, set: impl FnOnce() -> bool) -> RwLockReadGuard<'_, u8> {
         let mut mismatches = self.mismatches.load(Ordering::Relaxed);
         if mismatches == MISMATCHES_MAX {
-            // Saving a control message is not worth waiting for another thread's system call.
+            // Changing the default only saves a control message, which is not worth waiting for
+            // another thread's send to finish.
             let bits = self.bits.try_write().ok();
             if let Some(mut bits) = bits.filter(|bits| **bits != wanted && set()) {
                 *bits = wanted;
