@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn loop_keeps_running_after_abandoned_lock_request() {
+    fn event_loop_survives_abandoned_driver_lock_request() {
         use std::time::Duration;
 
         use crate::runtime::{WaitTarget, Waiting};

@@ -25,7 +25,7 @@ fn k4_lease_never_expires_early() {
 
 /// Disables each safety rule in turn, and requires a failure with at least one seed.
 #[test]
-fn k4_each_rule_is_needed() {
+fn k4_each_lease_safety_rule_is_needed() {
     for mutation in [
         Mutation::Terms,
         Mutation::Confirmation,

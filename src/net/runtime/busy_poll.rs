@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn budget_is_twice_the_mean_short_wait() {
+    fn polling_time_is_twice_the_mean_of_short_waits() {
         let mut spin = Spin::new();
         assert_eq!(spin.budget(ADAPTIVE), BUDGET_MAX);
         for round in 0..300 {
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn budget_is_maximal_when_most_waits_are_short() {
+    fn polling_time_is_maximal_when_most_waits_are_short() {
         let mut spin = Spin::new();
         for round in 0..300 {
             wait(&mut spin, micros(if round % 4 == 0 { 900 } else { 6 }));
