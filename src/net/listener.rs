@@ -134,7 +134,8 @@ impl Listener {
             binding, backlog, ..
         } = &*self.listening;
         binding.check_process()?;
-        // A thread can drive only one event loop, so with several shards it drives none.
+        // A thread can drive only one event loop, so the accepting thread drives none if the
+        // listener has several shards.
         let sole_shard = match &binding.shards[..] {
             [sole_shard] => Some(&sole_shard.shard),
             _ => None,
@@ -366,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn loop_keeps_running_after_abandoned_lock_request() {
+    fn event_loop_survives_abandoned_driver_lock_request() {
         use std::time::Duration;
 
         use crate::runtime::{WaitTarget, Waiting};
