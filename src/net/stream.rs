@@ -146,8 +146,8 @@ impl Stream {
 
     /// Shuts down reading, writing or both. Repeating it has no effect.
     ///
-    /// After `Write`, the peer reads all data and then the end of the stream. After `Read`, queued
-    /// data stays readable and later data is discarded.
+    /// After `Shutdown::Write`, the peer reads all data and then the end of the stream. After
+    /// `Shutdown::Read`, queued data stays readable and later data is discarded.
     ///
     /// # Errors
     /// `NotConnected` if the connection has failed.

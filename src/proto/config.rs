@@ -91,7 +91,8 @@ pub struct Config {
     #[cfg(feature = "trace")]
     pub(crate) traces: Option<Traces>,
     pub(crate) busy_poll: BusyPoll,
-    /// A provider is never modified, so a panic cannot leave it inconsistent.
+    /// The security provider, if any. `AssertUnwindSafe` is justified because a provider is never
+    /// modified, so a panic cannot leave it inconsistent.
     pub(crate) security: Option<Arc<AssertUnwindSafe<Box<dyn Provider>>>>,
 }
 
@@ -403,7 +404,8 @@ impl Config {
         self.udp_payload_max
     }
 
-    /// Sets the largest unreliable datagram in bytes that the peer may send. Zero disables them.
+    /// Sets the largest unreliable datagram in bytes that the peer may send. Zero disables
+    /// receiving such datagrams.
     ///
     /// The default is 65,455, and the maximum is 65,475.
     #[must_use]
@@ -491,9 +493,9 @@ impl Config {
 
     /// Limits how many datagrams a paced connection sends back to back, from 2 to 44.
     ///
-    /// The default of 44 fills one GSO batch, and is not strict. Bursts shrink to 8 datagrams below
-    /// 100 Mbit/s, and may exceed 44 if the datagrams are small. After a late wakeup, a burst may
-    /// hold up to 16 ms of data, but at most 256 KiB.
+    /// The default of 44 fills one GSO batch, and is not a strict limit. With it, bursts shrink to
+    /// 8 datagrams below 100 Mbit/s, and may exceed 44 if the datagrams are small. After a late
+    /// wakeup, a burst may hold up to 16 ms of data, but at most 256 KiB.
     ///
     /// A value below 44 is a strict limit. That helps with rate limiters that drop the tail of each
     /// burst, but can cost throughput. The limit does not apply to probes, or if the RTT is below

@@ -103,10 +103,11 @@ pub(crate) enum Sent {
     Stalled,
     /// The device queue refused these datagrams. They are lost unless passed to [`UdpIo::hold`].
     Congested(Unsent),
-    /// The datagrams exceed the interface's MTU. The first `before` datagrams were sent.
+    /// The datagrams exceed the interface's MTU. The field `before` counts the datagrams that were
+    /// sent before the failure.
     TooLarge { before: usize },
-    /// This host has no route to the peer, or has lost the socket's address. The first `before`
-    /// datagrams were sent, and the others are treated as lost.
+    /// This host has no route to the peer, or has lost the socket's address. The field `before`
+    /// counts the datagrams that were sent before the failure. The others are treated as lost.
     NoRoute { before: usize },
 }
 
@@ -241,7 +242,7 @@ impl<W> UdpIo<W> {
         Transmit { from_ip, ..*to }
     }
 
-    /// Whether the send buffer is full. Callers must not build packets while it is.
+    /// Whether the send buffer is full. Callers must not build packets while it is full.
     pub(crate) fn is_stalled(&self) -> bool {
         self.stalled.load(Ordering::Acquire)
     }

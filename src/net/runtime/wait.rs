@@ -27,7 +27,7 @@ pub(crate) struct Waiting<'s> {
     ticket: Ticket<LoopState>,
     target: WaitTarget,
     busy_poll: BusyPoll,
-    /// Set by the first iteration.
+    /// Set when this thread runs its first event loop iteration.
     driving: Option<Driving>,
     /// The thread is in the middle of a bulk transfer.
     is_streaming: bool,
@@ -120,8 +120,8 @@ impl<'s> Waiting<'s> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        // Winding down flushes other connections, so a panic in it must end the loop, as in
-        // `drive`.
+        // `wind_down` flushes other connections, so a panic in it must end the event loop, as a
+        // panic in `drive` does.
         let handover = catch_unwind(AssertUnwindSafe(|| self.wind_down()));
         if handover.is_err() {
             self.stop();

@@ -139,7 +139,8 @@ impl Waiters {
         if !is_shared() {
             self.condvar.notify_one();
         }
-        // Check again: a second thread may have begun to wait, and consumed the first one's wakeup.
+        // Check again: a second thread may have begun to wait, and consumed the wakeup that was
+        // meant for the first thread.
         if is_shared() {
             self.condvar.notify_all();
         }
@@ -167,8 +168,8 @@ impl Wakeup<'_> {
 }
 
 impl Drop for Wakeup<'_> {
-    /// Wakes the threads even if a waker has panicked, because no later `Wakeup` would include
-    /// them.
+    /// Wakes the threads even if a task's waker has panicked, because no later `Wakeup` would
+    /// include those threads.
     fn drop(&mut self) {
         if let Some(threads) = self.threads {
             threads.notify();

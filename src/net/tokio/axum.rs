@@ -34,8 +34,8 @@ impl axum::serve::Listener for Listener {
     async fn accept(&mut self) -> (Stream, SocketAddr) {
         match Listener::accept(self).await {
             Ok(accepted) => accepted,
-            // A peer cannot cause an error. The event loop has ended, so no connection will ever
-            // arrive.
+            // A peer cannot cause an `accept` error, so this one means that the event loop has
+            // ended and no connection will ever arrive.
             Err(error) => {
                 tracing::error!(%error, "the listener has stopped accepting connections");
                 std::future::pending().await

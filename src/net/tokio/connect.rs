@@ -60,7 +60,7 @@ impl Drop for Attempt {
     }
 }
 
-/// The attempts of one `connect`.
+/// The connection attempts of one `connect` call.
 struct Attempts<B> {
     race: Race,
     begin: B,

@@ -154,7 +154,7 @@ impl Endpoint {
                     return false;
                 }
             }
-            // An earlier shard may have gained a connection meanwhile.
+            // During the wait, a shard that was already checked may have gained a connection.
             if self.inner.wait_idle(Duration::ZERO) {
                 return true;
             }
@@ -179,7 +179,7 @@ impl Endpoint {
         Listener::from_std(self.inner.listen()?)
     }
 
-    /// Returns the configuration of its connections.
+    /// Returns the configuration of the endpoint's connections.
     pub fn config(&self) -> &aqueduct_proto::Config {
         self.inner.config()
     }

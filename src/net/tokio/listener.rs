@@ -87,7 +87,8 @@ impl Listener {
         )?)
     }
 
-    /// Converts from the blocking type. Its driver and other handles are unaffected.
+    /// Converts a blocking listener. Other handles to that listener, and the thread or task that
+    /// drives it, are unaffected.
     ///
     /// # Errors
     /// Never fails.
@@ -220,8 +221,8 @@ mod tests {
         )
     }
 
-    /// The panic occurs in the driver task, or in an application task that polls the sockets
-    /// itself.
+    /// Checks that an event loop panic fails every waiting task. The panic occurs in the driver
+    /// task, or in an application task that polls the sockets itself.
     async fn assert_panic_fails_all_tasks() {
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();

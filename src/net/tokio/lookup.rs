@@ -33,7 +33,8 @@ use crate::runtime::without_signals;
 pub async fn lookup_host<A: ToSocketAddrs>(
     host: A,
 ) -> io::Result<impl Iterator<Item = SocketAddr>> {
-    // The trait is sealed, so only tokio can resolve `host`, and it needs a blocking pool.
+    // `ToSocketAddrs` is sealed, so only tokio can resolve `host`, and tokio needs a blocking pool
+    // for that.
     let mut lookup = pin!(tokio::net::lookup_host(host));
     if Handle::try_current().is_ok() {
         return lookup.await;

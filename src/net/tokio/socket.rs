@@ -48,7 +48,7 @@ const BACKLOG_MAX: u32 = 1 << 20;
 /// ```
 pub struct Socket {
     udp: socket2::Socket,
-    /// The unspecified address of its family, with port 0.
+    /// The unspecified address of the socket's address family, with port 0.
     any: SocketAddr,
     namespace: Namespace,
     state: Mutex<State>,

@@ -105,7 +105,8 @@ impl Stream {
         Ok(Stream::new(inner, false))
     }
 
-    /// Converts from the blocking type. Its driver and other handles are unaffected.
+    /// Converts a blocking stream. Other handles to that stream, and the thread or task that drives
+    /// it, are unaffected.
     ///
     /// # Errors
     /// Never fails.

@@ -30,7 +30,7 @@
 //! * Loss ends Startup only if there is a queue or the loss rate is above 10%, because random loss
 //!   does not show that the pipe is full (`startup`).
 //! * Startup paces at 4 times the measured rate instead of 2.77 times (`control`).
-//! * The first two flights triple the window unless they see a queue (`head_start`).
+//! * In the first two round trips, the window triples unless the RTT shows a queue (`head_start`).
 //! * A probe has lost too much only if at least two packets are lost (`probe_bw`).
 //! * Startup ends after the first round that builds a queue without raising the rate (`startup`).
 //! * A probe that builds a queue without raising the rate ends one round earlier. After a probe
@@ -87,12 +87,12 @@ use rounds::Rounds;
 use short_term::ShortTerm;
 use undo::Undo;
 
-/// The loss rate above which a probe has sent too much, in thousandths (`LossThresh`).
+/// The loss rate above which a bandwidth probe has sent too much, in thousandths (`LossThresh`).
 const LOSS_THRESH: u64 = 20;
-/// The loss rate that counts as noise on any path, in thousandths.
+/// The loss rate that counts as noise (random loss, not congestion) on any path, in thousandths.
 const NOISE: u64 = 10;
-/// The highest loss rate that can be treated as random, in thousandths. A higher configured or
-/// measured noise level replaces it.
+/// The highest loss rate that can be treated as random, in thousandths. If the configured or
+/// measured rate of random loss is higher, that rate is the limit instead.
 const NOISE_MAX: u64 = 100;
 
 /// The BBR version 3 congestion controller. Sizes are in bytes, and rates in bytes per second.
@@ -111,7 +111,7 @@ const NOISE_MAX: u64 = 100;
 pub struct Bbr {
     mtu: u64,
     initial_cwnd: u64,
-    /// The loss rate that counts as noise, in thousandths.
+    /// The loss rate that counts as random rather than as congestion, in thousandths.
     noise: u64,
     /// Measures the path's random loss. It is `None` if only the fixed level in `noise` applies.
     random_loss: Option<Box<RandomLoss>>,
@@ -130,21 +130,22 @@ pub struct Bbr {
     cycle: Cycle,
     probe_rtt: ProbeRtt,
     undo: Undo,
-    /// The state saved before the losses that the current ACK or timeout revealed.
+    /// The state before the losses that the current ACK or timeout revealed, saved in case those
+    /// losses prove spurious.
     before_event: Option<Undo>,
     drain_start_round: u64,
-    /// Whether the last loss round ended in Down. If so, the following round may still see the
-    /// queue that the last bandwidth probe built.
+    /// Whether the last round trip of loss accounting ended in ProbeBW's Down phase. If so, the
+    /// following round trip may still see the queue that the last bandwidth probe built.
     was_draining: bool,
     /// The smaller of `max_bw` and `bw_shortterm`.
     bw: u64,
     cwnd: u64,
     /// The window before ProbeRTT or persistent congestion reduced it.
     prior_cwnd: u64,
-    /// `None` before the first acknowledgement.
+    /// The pacing rate in bytes per second, or `None` before the first acknowledgement.
     pacing_rate: Option<u64>,
     send_quantum: u64,
-    /// Whether there has been persistent congestion, and no loss-free round since.
+    /// Whether there has been persistent congestion, and no loss-free round trip since.
     timed_out: bool,
     /// Whether the application had nothing more to send after the last packet.
     ran_out_of_data: bool,
@@ -211,7 +212,7 @@ struct Rs {
     lost: u64,
     /// Whether the sample was limited by the application or by ProbeRTT.
     app_limited: bool,
-    /// Whether the sample was limited by the application itself.
+    /// Whether the sample was limited by the application itself, rather than by ProbeRTT.
     is_idle: bool,
 }
 
@@ -351,9 +352,9 @@ impl Bbr {
         }
     }
 
-    /// Lowers the short-term bounds unless the round's losses were noise
-    /// (`AdaptLowerBoundsFromCongestion`). After persistent congestion, a round without loss
-    /// restores the window.
+    /// Lowers the short-term bounds on rate and bytes in flight, unless the losses of the round
+    /// trip that just ended were random (`AdaptLowerBoundsFromCongestion`). After persistent
+    /// congestion, a round trip without loss restores the window.
     fn end_loss_round(&mut self) {
         let is_loss = std::mem::take(&mut self.losses.is_loss_in_round);
         if !is_loss && std::mem::take(&mut self.timed_out) {
@@ -386,8 +387,9 @@ impl Bbr {
         self.min_rtt.update(rs.now, rs.rtt);
     }
 
-    /// Classifies the losses of the round that is ending. Outside ProbeBW and ProbeRTT, all losses
-    /// count as congestion, because too little is known about the path.
+    /// Classifies the losses of the round trip that is ending as random or congestive. Outside
+    /// ProbeBW and ProbeRTT, all losses count as congestion, because too little is known about the
+    /// path.
     fn classify_losses(&mut self) -> LossClass {
         let is_down = self.state == State::ProbeBwDown;
         let is_draining = std::mem::replace(&mut self.was_draining, is_down) || is_down;
@@ -398,7 +400,7 @@ impl Bbr {
         self.losses.classify(self.loss_context(is_draining))
     }
 
-    /// Returns the inputs for classifying a round's losses.
+    /// Returns the inputs for classifying a round trip's losses as random or congestive.
     fn loss_context(&self, is_draining: bool) -> LossContext {
         let is_lossy = |it: &RandomLoss| it.was_low() && it.per_mille() >= NOISE;
         LossContext {
@@ -419,8 +421,9 @@ impl Bbr {
         self.noise.max(measured + measured / 2)
     }
 
-    /// Returns the loss rate that a probe may cause, in thousandths. It is `LossThresh` plus the
-    /// path's background loss, or twice the noise level if that is more.
+    /// Returns the loss rate that a bandwidth probe may cause, in thousandths. It is `LossThresh`
+    /// plus the path's background loss, or twice the tolerated random loss (`noise`) if that is
+    /// more.
     fn loss_thresh(&self) -> u64 {
         if self.by_the_draft {
             return LOSS_THRESH;

@@ -45,7 +45,8 @@ pub(crate) fn prepare(endpoint: Endpoint) -> io::Result<Arc<Shard>> {
     Ok(shard)
 }
 
-/// Disowns the common shard at the end of a model run, so that its thread can exit.
+/// Gives up ownership of the process-wide shard at the end of a model test, so that its thread can
+/// exit.
 #[cfg(model)]
 pub(crate) fn disown_common() {
     if let Some(shard) = lock(&COMMON).take() {

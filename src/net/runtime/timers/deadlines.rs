@@ -21,7 +21,8 @@ struct Slot {
     generation: u32,
     /// The connection's current deadline, or `Time::MAX` for none.
     wanted: Time,
-    /// The time of its live heap entry, or `Time::MAX` for none. It is never later than `wanted`.
+    /// The time of the connection's live heap entry, or `Time::MAX` for none. It is never later
+    /// than `wanted`.
     armed: Time,
 }
 
@@ -68,8 +69,8 @@ impl Deadlines {
         }
     }
 
-    /// Returns when to call `pop_due` next. It may be before the earliest deadline, but never
-    /// after.
+    /// Returns when to call `pop_due` next. That time may be before the earliest deadline, but
+    /// never after.
     pub(crate) fn earliest(&self) -> Option<Time> {
         self.heap.peek().map(|Reverse((at, _))| *at)
     }

@@ -112,7 +112,7 @@ fn prepare(endpoint: Endpoint, owner: ShardOwner) -> io::Result<(Arc<Shard>, Dri
 enum ShardOwner {
     /// An endpoint, which disowns the shard when it is dropped.
     Endpoint,
-    /// The runtime. The shard is disowned when the runtime drops the driver task.
+    /// The tokio runtime, whose ownership of the shard ends when it drops the driver task.
     Runtime,
 }
 
@@ -150,7 +150,7 @@ enum PollScope {
 /// do, tokio wakes another worker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Yielding {
-    /// Always yield, because there is no other worker to wake.
+    /// Always yield, because the runtime has no other worker thread that a yield could wake.
     Free,
     /// Yield only for a short message, after which the task would yield anyway to busy-poll.
     WhileSpinning,
@@ -211,8 +211,8 @@ impl Driver {
             let is_loaded = woken > 1 && advance != Advance::Ended;
             self.shared.is_loaded.store(is_loaded, Ordering::Relaxed);
             if woken > 1 {
-                // Only the first task was woken directly. The worker thread wakes the others when
-                // it next polls for I/O, as it would for TCP sockets.
+                // Only the first of the waiting application tasks was woken directly. The worker
+                // thread wakes the others when it next polls for I/O, as it would for TCP sockets.
                 let waker = Waker::from(self.shared.clone());
                 let _ = pin!(yield_now()).poll(&mut Context::from_waker(&waker));
             }
@@ -313,7 +313,7 @@ fn serve(shard: &Arc<Shard>) -> bool {
 pub(crate) fn is_poll_due(shard: &Shard) -> bool {
     shard.task.get().is_some_and(|task| {
         let empty_polls = task.empty_polls.load(Ordering::Relaxed);
-        // Under load, receiving more would only lengthen the runtime's queue.
+        // Under load, receiving more would only lengthen the runtime's queue of runnable tasks.
         !task.is_loaded.load(Ordering::Relaxed)
             && (empty_polls < EMPTY_POLLS_MAX || empty_polls % EMPTY_POLLS_PAUSE == 0)
     })

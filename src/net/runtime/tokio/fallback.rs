@@ -32,11 +32,13 @@ const GRACE: Duration = Duration::from_millis(5);
 /// The epoll key of [`Fallback::wakeup`]. The keys of shards start at 1.
 const WAKEUP: u64 = 0;
 
-/// The task has run since the last check.
+/// The state of a driver task that has run since the fallback thread last checked on it.
 const RAN: u8 = 0;
-/// A check is scheduled, and the task has not run since the last one.
+/// The state of a driver task that has not run since the fallback thread's last check, while
+/// another check is scheduled.
 const CHECKING: u8 = 1;
-/// No check is scheduled, so the task must report when it runs.
+/// The state of a driver task for which no check is scheduled. The task must notify the fallback
+/// thread when it runs.
 const ARMED: u8 = 2;
 
 /// Runs a shard's event loop without blocking. Returns false if another thread is running it.
@@ -57,7 +59,7 @@ struct Fallback {
 #[derive(Debug)]
 enum Message {
     Add(u64, Entry),
-    /// The task has run while its state was [`ARMED`].
+    /// The driver task with this key has run while its state was [`ARMED`].
     Resumed(u64),
     Remove(u64),
 }
@@ -66,7 +68,7 @@ enum Message {
 struct Entry {
     shard: Weak<Shard>,
     state: Arc<AtomicU8>,
-    /// An event arrived, and the task has not run since.
+    /// An event arrived, and the shard's driver task has not run since.
     has_missed_event: bool,
 }
 
@@ -99,7 +101,7 @@ impl Watch {
         })
     }
 
-    /// Records that the task has run. Call this last in each poll.
+    /// Records that the driver task has run. Call this last in each poll.
     pub(super) fn on_polled(&self) {
         if self.state.swap(RAN, Ordering::AcqRel) == ARMED {
             self.fallback.send(Message::Resumed(self.key));

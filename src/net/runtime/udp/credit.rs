@@ -22,13 +22,16 @@ use aqueduct_proto::time::Time;
 
 use crate::runtime::sys::{AtomicBool, Mutex, lock};
 
-/// While other senders wait, a grant is half of the pool, clamped to these bounds. A small grant
-/// costs too many wakeups, and one above the initial receive window would be unfair.
+/// The bounds on one grant of receive credit while other senders wait. Within them, a grant is half
+/// of the pool. A small grant costs too many wakeups, and one above the initial receive window
+/// would be unfair.
 const GRANT_MIN: u64 = 60 << 10;
 const GRANT_MAX: u64 = 256 << 10;
-/// The bytes that a sender without a backlog may always send. They are not charged to the pool.
+/// The bytes that a sender with no further data queued may always send. They are not charged to the
+/// socket's credit pool.
 const ALLOWANCE: u64 = 32 << 10;
-/// How long a grant counts against the pool. A dead or slow sender delays others by at most this.
+/// How long a grant of credit counts against the socket's credit pool. A dead or slow sender delays
+/// others by at most this.
 const LEASE: Duration = Duration::from_millis(20);
 /// A sender with at least this RTT needs no credit, because its data in flight is mostly in the
 /// network and not in the socket buffer.
@@ -36,15 +39,18 @@ const LOW_RTT: Duration = Inflow::NEAR_RTT;
 /// A busy machine can inflate a low RTT up to this. So an RTT between [`LOW_RTT`] and this is
 /// measured again before its sender may send without credit.
 const DOUBTFUL_RTT: Duration = Duration::from_millis(30);
-/// The number of probes that measure a doubtful RTT. They are a [`LEASE`] apart.
+/// The number of probes that measure an RTT again because load may have inflated it. They are a
+/// [`LEASE`] apart.
 const RTT_PROBES: u8 = 8;
-/// The time without a drop or a waiting sender after which the limit is lifted.
+/// The time without a dropped datagram or a waiting sender after which the socket stops limiting
+/// credit.
 const LIFT_AFTER: Duration = Duration::from_secs(4);
-/// The largest pool, in bytes. More would only lengthen the queue in the socket, until senders
-/// retransmit.
+/// The largest credit pool of a socket, in bytes. More would only lengthen the queue in the socket,
+/// until senders retransmit.
 const POOL_MAX: u64 = 2 << 20;
 
-/// The pool of one socket, and the connections `W` that wait for it.
+/// The pool of receive credit of one socket, and the connections (of type `W`) that wait for
+/// credit.
 #[derive(Debug)]
 pub(crate) struct SharedCredit<W> {
     pool: u64,
@@ -55,14 +61,14 @@ pub(crate) struct SharedCredit<W> {
 
 #[derive(Debug)]
 struct State<W> {
-    /// When a datagram was last dropped, or a sender left the queue.
+    /// When a datagram was last dropped, or a sender last left the queue for credit.
     contended_at: Time,
     /// The sum of [`Share::charged`], plus grants that are reserved but not yet applied.
     charged: u64,
     queue: VecDeque<Weak<W>>,
 }
 
-/// One connection's part of the pool.
+/// One connection's part of its socket's credit pool.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Share {
     /// The stream offset up to which the peer may send, or 0 without a limit.
@@ -82,7 +88,7 @@ enum QueueState {
     #[default]
     NotQueued,
     Queued,
-    /// The connection has left the queue, and a grant is reserved for it.
+    /// The connection has left the queue for credit, and a grant is reserved for it.
     Admitted,
 }
 
@@ -161,13 +167,13 @@ impl<W> SharedCredit<W> {
         self.is_active.load(Ordering::Acquire)
     }
 
-    /// Returns the size of a grant while others wait.
+    /// Returns the bytes of credit in one grant while other senders are waiting.
     fn grant_size(&self) -> u64 {
         (self.pool / 2).clamp(GRANT_MIN, GRANT_MAX)
     }
 
-    /// Accounts for what a connection has received, and returns the limit to advertise. If the
-    /// connection needs credit and there is none, it is queued.
+    /// Accounts for what a connection has received, and returns the flow-control limit to
+    /// advertise. If the connection needs credit and there is none, it is queued.
     pub(crate) fn update(
         &self,
         now: Time,
@@ -199,8 +205,9 @@ impl<W> SharedCredit<W> {
         };
         let is_short = left <= share.granted.max(GRANT_MIN) / 2 && share.limit < inflow.window_end;
         if !inflow.has_more {
-            // A sender without a backlog gets the allowance, so short messages never wait. If it
-            // has more to send, the packets within the allowance will report that.
+            // A sender with no further data queued gets `ALLOWANCE` bytes of credit, so short
+            // messages never wait. If it has more to send, the packets within that allowance will
+            // say so.
             (share.limit, share.charged) = (inflow.received + ALLOWANCE, 0);
         } else if let Some(bytes) = reserved {
             share.grant(now, inflow, bytes);

@@ -15,7 +15,8 @@ use crate::runtime::sys::lock;
 
 /// How long datagrams are sent individually after a path has rejected a GSO batch.
 pub(super) const OFFLOAD_PAUSE: Duration = Duration::from_secs(60);
-/// The most destinations that are remembered. Beyond this, the oldest gets GSO again.
+/// The most destinations for which GSO can be disabled at a time. Beyond this, the oldest gets GSO
+/// again.
 pub(super) const OFFLOAD_PATHS_MAX: usize = 64;
 
 /// Whether the environment disables GSO.

@@ -1,4 +1,4 @@
-//! Replaces a stream's socket when the host has lost its address.
+//! Replaces a stream's socket when the host has lost the socket's local address.
 
 use std::io;
 use std::net::UdpSocket;
@@ -33,7 +33,7 @@ impl<W> UdpIo<W> {
         }
     }
 
-    /// Whether the socket is replaceable and this host no longer has its address.
+    /// Whether the socket is replaceable and this host no longer has the socket's local address.
     pub(crate) fn has_lost_address(&self) -> bool {
         if !self.is_replaceable() {
             return false;

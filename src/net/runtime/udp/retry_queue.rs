@@ -13,8 +13,8 @@ use aqueduct_proto::time::Time;
 use super::{StopReason, UdpIo, Unsent};
 use crate::runtime::sys::{AtomicBool, Mutex, lock};
 
-/// Retries without progress after which a batch is treated as lost. A virtual device whose other
-/// end drops packets returns the same error every time.
+/// The number of retries without progress after which a batch is treated as lost. The limit is
+/// needed because a virtual device whose other end drops packets returns the same error every time.
 const TRIES_MAX: u8 = 3;
 /// A round of retries stops after the device queue has refused this many sends. Each refused send
 /// costs a copy of a batch, and the event loop has other work to do.

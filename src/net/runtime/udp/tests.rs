@@ -160,7 +160,7 @@ fn closed_socket_discards_sends() {
 }
 
 /// Interleaves `EventLoop::flush_socket` with another thread's `Shard::on_stall`, in the order that
-/// could lose the write interest.
+/// could lose the socket's registration for writable events.
 #[test]
 fn concurrent_stall_keeps_write_interest() {
     let mut rig = Rig::new(&[SendFailure::Full]);

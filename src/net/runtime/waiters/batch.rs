@@ -13,7 +13,8 @@ thread_local! {
     static HELD: RefCell<Vec<Waker>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Wakes a task. Inside [`collect`], all wakers after the first are held instead.
+/// Wakes a task. Inside [`collect`], only the first task is woken at once, and later wakers are
+/// stored for delivery afterwards.
 pub(super) fn wake(waker: Waker) {
     let count = COUNT.get();
     COUNT.set(count.map(|count| count + 1));

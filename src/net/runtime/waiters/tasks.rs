@@ -8,7 +8,7 @@ use std::task::Waker;
 
 use crate::runtime::sys::{AtomicUsize, Mutex, lock};
 
-/// The index of a slot that is not in use.
+/// The index that a `WakerSlot` holds while it has no entry in the table of wakers.
 const NONE: usize = usize::MAX;
 
 /// A task's entry in a single [`Tasks`]. Its owner must release it with [`Tasks::leave`].

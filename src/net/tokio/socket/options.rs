@@ -122,7 +122,7 @@ impl Socket {
         Ok(self.state().linger)
     }
 
-    /// Records the value, for programs written for TCP.
+    /// Only stores the value, so that programs written for TCP can call this method.
     ///
     /// TIME_WAIT holds no port, and a dropped listener's address can always be bound again.
     /// `SO_REUSEADDR` is not set, because for UDP it would let another socket take the packets.
@@ -265,7 +265,8 @@ impl Socket {
     }
 }
 
-/// Returns the buffer size that a request yields.
+/// Returns the buffer size that results from requesting `size` bytes: clamped to the valid range,
+/// and doubled on Linux.
 fn granted(size: u32) -> u32 {
     let is_doubled = cfg!(any(target_os = "android", target_os = "linux"));
     let size = size.saturating_mul(if is_doubled { 2 } else { 1 });

@@ -23,7 +23,8 @@ const OFFLOAD_QUANTA: u64 = 3;
 const MIN_PIPE_DATAGRAMS: u64 = 4;
 /// The pacing gain of Startup in percent. It sends a window of twice the BDP in half an RTT.
 const STARTUP_PACING_GAIN: u64 = 400;
-/// Extra datagrams in flight during Up, without which a path with a small BDP could not be probed.
+/// Extra datagrams in flight during ProbeBW's Up phase, without which a path with a small BDP could
+/// not be probed.
 const PROBE_DATAGRAMS: u64 = 2;
 
 impl State {
@@ -129,7 +130,8 @@ impl Bbr {
         self.quantization_budget(inflight.saturating_add(extra))
     }
 
-    /// Caps the window at the long-term and short-term bounds (`BoundCwndForModel`).
+    /// Caps the window at the long-term and short-term bounds on the bytes in flight
+    /// (`BoundCwndForModel`).
     fn bound_cwnd_for_model(&mut self) {
         let longterm = match self.state {
             State::Startup | State::Drain => UNBOUNDED,
@@ -146,7 +148,8 @@ impl Bbr {
         self.cwnd = self.cwnd.min(bound.max(self.min_pipe_cwnd()));
     }
 
-    /// Returns the long-term bound minus the headroom for other flows (`InflightWithHeadroom`).
+    /// Returns the long-term bound on the bytes in flight, minus the headroom that is left for
+    /// other flows (`InflightWithHeadroom`).
     ///
     /// Unlike in the draft, headroom never takes the result below the BDP plus the ACK aggregation,
     /// so it only shortens the queue. Otherwise a lossy path would never be filled.

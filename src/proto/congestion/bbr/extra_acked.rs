@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::arithmetic::bytes_in;
 use crate::time::Time;
 
-/// The length of the maximum filter in rounds, once the pipe has been full (`ExtraAckedFilterLen`).
+/// The number of round trips over which the maximum is taken, once the pipe has been full
+/// (`ExtraAckedFilterLen`).
 const FILTER_ROUNDS: u64 = 10;
 const SLOTS: usize = 10;
 
@@ -49,12 +50,14 @@ impl ExtraAcked {
         self.delivered = 0;
     }
 
-    /// Selects the long filter, which applies once the pipe has been full.
+    /// Sets whether the estimate is the maximum over ten round trips instead of one. Ten apply once
+    /// the pipe has been full.
     pub(super) fn set_steady(&mut self, steady: bool) {
         self.steady = steady;
     }
 
-    /// Returns the estimate as of `round`.
+    /// Returns the estimated ACK aggregation in bytes, as of the round trip with the number
+    /// `round`.
     pub(super) fn extra_acked(&self, round: u64) -> u64 {
         let window = if self.steady { FILTER_ROUNDS } else { 1 };
         let recent = self.maxima.iter().filter(|(at, _)| at + window > round);

@@ -5,14 +5,18 @@ use serde::{Deserialize, Serialize};
 
 use super::arithmetic::percent;
 
-/// A rate of at least this percentage of the baseline shows that more bandwidth is available.
+/// A delivery rate of at least this percentage of the baseline rate (`full_bw`) shows that more
+/// bandwidth is available.
 const GROWTH: u64 = 125;
-/// Rounds without growth after which the pipe is full.
+/// The number of round trips without growth of the delivery rate after which the pipe counts as
+/// full.
 const ROUNDS: u8 = 3;
-/// Rounds without growth after which the pipe is full, if there is also a queue. Two are needed
-/// because the first round's ACKs are for packets sent before the probe began.
+/// The number of round trips without growth of the delivery rate after which the pipe counts as
+/// full, if there is also a queue. Two are needed because the first round trip's ACKs are for
+/// packets sent before the bandwidth probe began.
 const ROUNDS_WITH_QUEUE: u8 = 2;
-/// A rate below this percentage of the baseline counts as flat, given that a probe sends at 125%.
+/// A delivery rate below this percentage of the baseline rate (`full_bw`) counts as flat, given
+/// that a bandwidth probe sends at 125%.
 const LEAST_GROWTH: u64 = 110;
 
 /// The full pipe detector.
@@ -53,12 +57,12 @@ impl FullPipe {
         }
     }
 
-    /// Returns whether `rate` is at least 25% above the baseline.
+    /// Returns whether `rate` is at least 25% above the baseline delivery rate (`full_bw`).
     pub(super) fn is_growth(&self, rate: u64) -> bool {
         rate >= percent(self.full_bw, GROWTH)
     }
 
-    /// Returns whether the last round failed to raise the rate by 25%.
+    /// Returns whether the last round trip failed to raise the delivery rate by 25%.
     pub(super) fn has_stopped_growing(&self) -> bool {
         self.full_bw_count > 0
     }

@@ -12,7 +12,8 @@ use super::probe_bw::is_queued;
 use crate::congestion::{AckSample, Setup};
 use crate::limits::BURST_SEGMENTS;
 
-/// The size of the first two flights in bytes.
+/// The number of acknowledged bytes for which the window triples per round trip. It is the data
+/// sent in the first two round trips.
 const ALLOWANCE: u64 = 64_000;
 
 /// Counts how many more acknowledged bytes may grow the window at the tripling rate.
@@ -24,8 +25,9 @@ pub(super) struct HeadStart {
 impl HeadStart {
     pub(super) const OVER: Self = HeadStart { left: 0 };
 
-    /// Creates the head start, which is disabled if a burst limit is configured. Such a limit
-    /// implies a small buffer on the path, which would overflow before its queue shows in the RTT.
+    /// Creates the state for tripling the window at the start. Tripling is disabled if a burst
+    /// limit is configured. Such a limit implies a small buffer on the path, which would overflow
+    /// before its queue shows in the RTT.
     pub(super) fn new(setup: Setup) -> Self {
         if setup.max_burst_segments < BURST_SEGMENTS {
             return HeadStart::OVER;
@@ -33,12 +35,12 @@ impl HeadStart {
         HeadStart { left: ALLOWANCE }
     }
 
-    /// Ends the head start on loss or queuing. It uses the connection's minimum RTT and loss total
-    /// instead of BBR's own. Only the connection's values include the handshake RTT and any losses
-    /// before `Auto` chose BBR.
+    /// Stops tripling the window on loss or queuing. It uses the connection's minimum RTT and loss
+    /// total instead of BBR's own, because only the connection's values include the handshake RTT
+    /// and any losses before `Auto` chose BBR.
     pub(super) fn on_ack(&mut self, sample: &AckSample) {
         let rtt = sample.rtt.unwrap_or(sample.srtt);
-        // A flight that does not fill the window requests no immediate ACK, so its RTT may be long
+        // A sender that does not fill the window requests no immediate ACK, so the RTT may be long
         // without a queue.
         let has_queued = || sample.cwnd_limited && is_queued(rtt, sample.min_rtt);
         if self.lasts() && (sample.lost > 0 || has_queued()) {
@@ -51,7 +53,8 @@ impl HeadStart {
         self.left > 0
     }
 
-    /// Returns the window growth for `newly_acked` bytes, and deducts them from the allowance.
+    /// Returns the window growth for `newly_acked` bytes, and deducts them from the bytes for which
+    /// the window may still triple.
     pub(super) fn growth(&mut self, newly_acked: u64) -> u64 {
         let more = newly_acked.min(self.left);
         self.left -= more;

@@ -5,21 +5,24 @@ use serde::{Deserialize, Serialize};
 
 use super::arithmetic::{UNBOUNDED, percent};
 
-/// The percentage of the bound that a cruising flow leaves to other flows (`Headroom`).
+/// The percentage of the long-term bound on bytes in flight that a flow leaves to other flows while
+/// it is not probing (`Headroom`).
 pub(super) const HEADROOM: u64 = 15;
-/// The growth per round doubles at most this many times.
+/// During a bandwidth probe, the long-term bound's growth per round trip doubles at most this many
+/// times.
 const DOUBLINGS_MAX: u32 = 30;
 
 /// The long-term bound in bytes, and the state of its growth during a probe.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct LongTerm {
-    /// The bound, which is `UNBOUNDED` until a probe loses too much.
+    /// The bound on the bytes in flight, which is `UNBOUNDED` until a bandwidth probe loses too
+    /// many packets.
     pub(super) inflight_longterm: u64,
     /// The bytes that must be acknowledged to raise the bound by one datagram.
     probe_up_acked_per_inc: u64,
     /// Acknowledged bytes that have not raised the bound yet.
     bw_probe_up_acked: u64,
-    /// The rounds of the current probe in which the bound has grown.
+    /// The number of round trips of the current bandwidth probe in which the bound has grown.
     bw_probe_up_rounds: u32,
 }
 
@@ -50,13 +53,13 @@ impl LongTerm {
             .max(min_pipe_cwnd)
     }
 
-    /// Resets the growth to its smallest step before a probe.
+    /// Resets the bound's growth to its smallest step before a bandwidth probe.
     pub(super) fn prepare_growth(&mut self) {
         self.bw_probe_up_rounds = 0;
         self.bw_probe_up_acked = 0;
     }
 
-    /// Stops the growth at the end of a probe.
+    /// Stops the bound's growth at the end of a bandwidth probe.
     pub(super) fn stop_growth(&mut self) {
         self.probe_up_acked_per_inc = UNBOUNDED;
     }
@@ -79,8 +82,8 @@ impl LongTerm {
             .saturating_add(steps.saturating_mul(mtu));
     }
 
-    /// Raises the bound to at least `tx_in_flight`, a flight that the path carried without excess
-    /// loss. An unset bound stays unset.
+    /// Raises the bound to at least `tx_in_flight`, a number of bytes in flight that the path
+    /// carried without excess loss. An unset bound stays unset.
     pub(super) fn raise_to(&mut self, tx_in_flight: u64) {
         if self.is_bounded() {
             self.inflight_longterm = self.inflight_longterm.max(tx_in_flight);

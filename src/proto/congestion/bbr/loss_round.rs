@@ -1,7 +1,9 @@
-//! Counts losses per round trip (section 5.5.10), and classifies them as noise or congestion.
+//! Counts losses per round trip (section 5.5.10), and classifies them as noise (random loss) or
+//! congestion.
 //!
-//! A loss round starts when the previous one ends, or at the first loss after a loss-free round.
-//! BBR responds to a round's losses once, when the round ends.
+//! A *loss round* is the round trip over which losses are counted. It starts when the previous one
+//! ends, or at the first loss after a loss-free round. BBR responds to a round's losses once, when
+//! the round ends.
 
 use std::time::Duration;
 
@@ -12,24 +14,26 @@ use super::arithmetic::part;
 use crate::congestion::LostPacket;
 use crate::wire::PacketNumber;
 
-/// The fraction of the loss history that is kept after each round. With a small window, it takes
-/// several rounds to distinguish 1% loss from 10%.
+/// The fraction of the loss history that is kept after each round trip. With a small window, it
+/// takes several round trips to distinguish 1% loss from 10%.
 const MEMORY: (u64, u64) = (7, 8);
-/// A round has a queue if its lowest RTT exceeds the path's minimum by more than this time and by
-/// more than 5%.
+/// A round trip counts as having a queue if its lowest RTT sample exceeds the path's minimum by
+/// more than this time and by more than 5%.
 const QUEUE_MIN: Duration = Duration::from_millis(1);
 
-/// The current loss round, and the loss history.
+/// The losses of the current round trip (the loss round), and the history of earlier losses.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct LossRound {
-    /// Whether the round has had a loss or a CE mark.
+    /// Whether the current round trip has had a loss or a CE mark.
     pub(super) is_loss_in_round: bool,
-    /// Whether the current ACK ends the round.
+    /// Whether the current ACK ends the round trip over which losses are being counted, and so
+    /// starts the next one.
     pub(super) loss_round_start: bool,
-    /// The round ends on an ACK of a packet that was sent with at least this many bytes delivered.
+    /// The current round trip of loss counting ends with the ACK of a packet that was sent when at
+    /// least this many bytes had been delivered.
     loss_round_delivered: u64,
-    /// Whether a first loss has just started a round. The next ACK then sets
-    /// `loss_round_delivered`.
+    /// Whether a first loss has just started a new round trip of loss counting. The next ACK then
+    /// sets `loss_round_delivered`.
     begins: bool,
     /// The number of runs of consecutive lost packets.
     ranges: u32,
@@ -38,9 +42,10 @@ pub(super) struct LossRound {
     acked: u64,
     min_rtt: Option<Duration>,
     marked: bool,
-    /// The loss in recent rounds, except those with a CE mark or an unexpected queue.
+    /// The loss in recent round trips, except those with a CE mark or an unexpected queue.
     recent: History,
-    /// The background loss, taken from rounds whose losses the flow's own rate cannot have caused.
+    /// The path's background loss, taken from round trips whose losses the flow's own rate cannot
+    /// have caused.
     background: History,
 }
 
@@ -51,10 +56,10 @@ struct History {
     all: u64,
 }
 
-/// The inputs for classifying a round's losses.
+/// The inputs for classifying one round trip's losses as random or congestive.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LossContext {
-    /// The loss rate that counts as noise, in thousandths.
+    /// The loss rate that counts as random rather than as congestion, in thousandths.
     pub(super) noise: u64,
     /// The loss rate above which the flow is sending too much even without a queue, in thousandths.
     pub(super) noise_max: u64,
@@ -64,19 +69,21 @@ pub(super) struct LossContext {
     pub(super) min_rtt: Option<Duration>,
     /// The maximum datagram size in bytes.
     pub(super) mtu: u64,
-    /// Whether the flow is draining its last probe's queue, so that a queue does not imply
-    /// competing traffic.
+    /// Whether the flow is draining the queue that its last bandwidth probe built, so that a queue
+    /// does not imply competing traffic.
     pub(super) is_draining: bool,
-    /// Whether the rate has already been cut so far that it cannot explain further losses.
+    /// Whether the sending rate has already been cut so far that it cannot be the cause of further
+    /// losses.
     pub(super) is_cut: bool,
 }
 
-/// The classification of a round's losses.
+/// The classification of one round trip's losses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LossClass {
-    /// The loss is within the noise level, or there was none.
+    /// The loss is within the tolerated rate of random loss, or there was none.
     Noise,
-    /// The loss exceeds the noise level, but there was no queue that could have overflowed.
+    /// The loss exceeds the tolerated rate of random loss, but there was no queue that could have
+    /// overflowed.
     Unexplained,
     /// The loss came with a queue or a CE mark, or is too high to be random.
     Congestion,
@@ -104,7 +111,8 @@ impl LossRound {
         self.is_loss_in_round = true;
     }
 
-    /// Records an ACK and determines whether it ends the round. Call it before updating the model.
+    /// Records an ACK and determines whether it ends the round trip over which losses are being
+    /// counted. Call it before updating BBR's model.
     pub(super) fn on_ack(&mut self, rs: &Rs) {
         if std::mem::take(&mut self.begins) {
             self.loss_round_delivered = rs.total;
@@ -120,7 +128,8 @@ impl LossRound {
         }
     }
 
-    /// Resets the round's counters if the ACK ended it. Call it after updating the model.
+    /// Resets the loss counters if the current ACK ended their round trip. Call it after updating
+    /// BBR's model.
     pub(super) fn on_ack_end(&mut self) {
         if self.loss_round_start {
             self.forget();
@@ -139,7 +148,8 @@ impl LossRound {
         (self.min_rtt, self.marked) = (None, false);
     }
 
-    /// Returns the number of runs of lost packets in this round, so that a burst counts once.
+    /// Returns the number of runs of consecutive lost packets in this round trip, so that a burst
+    /// counts once.
     pub(super) fn ranges(&self) -> u32 {
         self.ranges
     }
@@ -203,8 +213,8 @@ impl History {
         self.all = (self.all / of * kept).saturating_add(all);
     }
 
-    /// Returns whether the loss is at most three standard deviations above what random loss at
-    /// `noise` thousandths would cause.
+    /// Returns whether the loss is at most three standard deviations above what random loss would
+    /// cause. `noise` is the rate of that random loss, in thousandths.
     fn is_within_noise(&self, noise: u64, mtu: u64) -> bool {
         let expected = u128::from(self.all) * u128::from(noise) / 1_000;
         let excess = u128::from(self.lost).saturating_sub(expected);

@@ -29,9 +29,9 @@ struct Stamped {
 /// The two minimum RTT filters.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct MinRtt {
-    /// The minimum over two intervals, normally ten seconds.
+    /// The minimum RTT over two ProbeRTT intervals, normally ten seconds.
     min: Option<Stamped>,
-    /// The minimum over one interval (`probe_rtt_min_delay`, `probe_rtt_min_stamp`).
+    /// The minimum RTT over one ProbeRTT interval (`probe_rtt_min_delay`, `probe_rtt_min_stamp`).
     recent: Option<Stamped>,
     /// Whether `recent` had expired at the last ACK.
     probe_rtt_expired: bool,

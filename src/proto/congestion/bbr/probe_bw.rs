@@ -15,15 +15,16 @@ use super::{Bbr, Rs, State};
 use crate::congestion::LostPacket;
 use crate::time::Time;
 
-/// The most round trips between probes. Half of the time, at random, the wait is one round shorter.
+/// The most round trips between bandwidth probes. Half of the time, at random, the wait is one
+/// round trip shorter.
 const RENO_ROUNDS_MAX: u64 = 63;
-/// The shortest time-based wait between probes. Up to one second is added at random.
+/// The shortest time-based wait between bandwidth probes. Up to one second is added at random.
 const PROBE_WAIT_MIN: Duration = Duration::from_secs(2);
 const PROBE_WAIT_RANDOM_NANOS: u64 = 1_000_000_000;
 
-/// After a probe loses too much, the long-term bound is set this many percent below the bytes then
-/// in flight. With a value of 25, the flow would take 60% to 67% of a link shared with the kernel's
-/// CUBIC.
+/// After a bandwidth probe loses too many packets, the long-term bound on the bytes in flight is
+/// set this many percent below the bytes then in flight. With a value of 25, the flow would take
+/// 60% to 67% of a link shared with the kernel's CUBIC.
 const PROBE_HEADROOM: u64 = 40;
 
 /// An RTT shows a queue if it exceeds the minimum by more than both `min_rtt / QUEUE_DIVISOR` and
@@ -31,7 +32,8 @@ const PROBE_HEADROOM: u64 = 40;
 const QUEUE_DIVISOR: u32 = 8;
 const QUEUE_MIN: Duration = Duration::from_millis(1);
 
-/// Which part of a probe the current ACKs reflect. They lag the sender's state by one round trip.
+/// Which part of a bandwidth probe the current ACKs reflect. They lag the sender's state by one
+/// round trip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum AckPhase {
     /// The ACKs are unrelated to a probe.
@@ -40,7 +42,7 @@ enum AckPhase {
     Refilling,
     /// Up has started, but its packets are not acknowledged yet.
     ProbeStarting,
-    /// The ACKs are for packets sent in Up.
+    /// The ACKs are for packets sent in ProbeBW's Up phase.
     ProbeFeedback,
     /// Up has ended, but the ACKs are still for its packets.
     ProbeStopping,
@@ -54,12 +56,12 @@ pub(super) struct Cycle {
     cycle_stamp: Time,
     bw_probe_wait: Duration,
     rounds_since_probe_up: u64,
-    /// Whether the current losses are of packets sent by a probe.
+    /// Whether the current losses are of packets sent by a bandwidth probe.
     is_bw_probe_sample: bool,
-    /// Whether the last probe lost too much.
+    /// Whether the last bandwidth probe lost too many packets.
     prev_probe_too_high: bool,
-    /// Whether the last probe stopped as a precaution. A probe does so when it reaches the
-    /// long-term bound and the preceding probe lost too much.
+    /// Whether the last bandwidth probe stopped as a precaution. A probe does so when it reaches
+    /// the long-term bound on the bytes in flight and the preceding probe lost too many packets.
     prev_probe_precautionary: bool,
     /// Whether Cruise is draining a queue that built up while it held the rate.
     is_draining_queue: bool,
@@ -83,7 +85,8 @@ impl Cycle {
         }
     }
 
-    /// Returns whether Cruise is pacing as slowly as Down to drain a queue.
+    /// Returns whether the Cruise phase is draining a queue, by pacing as slowly as the Down phase
+    /// does.
     pub(super) fn is_draining_queue(&self) -> bool {
         self.is_draining_queue
     }
@@ -205,14 +208,15 @@ impl Bbr {
         self.cycle.rounds_since_probe_up >= reno_rounds.min(RENO_ROUNDS_MAX)
     }
 
-    /// Returns whether the flight has drained to the BDP and leaves headroom (`IsTimeToCruise`).
+    /// Returns whether the bytes in flight have fallen to the BDP and leave headroom for other
+    /// flows (`IsTimeToCruise`).
     fn is_time_to_cruise(&self, rs: &Rs) -> bool {
         let headroom = self.inflight_with_headroom();
         rs.inflight <= headroom && rs.inflight <= self.inflight_at(self.max_bw.max_bw())
     }
 
-    /// Ends the probe as successful if it is complete. Losses that are detected later can still
-    /// mark it as too high.
+    /// Ends the bandwidth probe as successful if it is complete. Losses that are detected later can
+    /// still show that it sent too much.
     fn go_down_in_time(&mut self, rs: &Rs) {
         if self.is_time_to_go_down(rs) {
             self.cycle.prev_probe_too_high = false;
@@ -223,9 +227,9 @@ impl Bbr {
     /// Returns whether Up should end (`IsTimeToGoDown`).
     fn is_time_to_go_down(&mut self, rs: &Rs) -> bool {
         let longterm = self.long_term.inflight_longterm;
-        // The long-term bound also caps the window, so the flight never quite reaches the bound,
-        // especially just after an ACK. Test instead whether another packet would have fit before
-        // the ACK.
+        // The long-term bound also caps the window, so the bytes in flight never quite reach the
+        // bound, especially just after an ACK. Test instead whether another packet would have fit
+        // before the ACK.
         let is_risky = rs.inflight_before.saturating_add(self.mtu) > longterm;
         if self.cycle.prev_probe_too_high && is_risky {
             self.cycle.prev_probe_precautionary = true;
@@ -296,8 +300,9 @@ impl Bbr {
         self.cycle.stop_probe();
     }
 
-    /// Handles the end of the ACKs for a probe's packets. If the probe stopped as a precaution and
-    /// did not lose too much, starts another probe at once and returns true.
+    /// Handles the end of the ACKs for a bandwidth probe's packets. If the probe was cut short at
+    /// the long-term bound as a precaution and did not lose too many packets, starts another probe
+    /// at once and returns true.
     fn end_probe_feedback(&mut self, rs: &Rs) -> bool {
         self.cycle.is_bw_probe_sample = false;
         self.cycle.ack_phase = AckPhase::Init;
@@ -327,16 +332,16 @@ impl Bbr {
         }
     }
 
-    /// Returns whether more of the flight was lost than a probe may lose (`IsInflightTooHigh`).
-    /// Unlike in the draft, a single lost packet is never too much, even though it is 2% or more of
-    /// a window of up to fifty packets.
+    /// Returns whether a larger share of the bytes in flight was lost than a bandwidth probe may
+    /// lose (`IsInflightTooHigh`). Unlike in the draft, a single lost packet is never too much,
+    /// even though it is 2% or more of a window of up to fifty packets.
     pub(super) fn is_inflight_too_high(&self, lost: u64, tx_in_flight: u64) -> bool {
         let single = if self.by_the_draft { 0 } else { self.mtu };
         lost > part(tx_in_flight, self.loss_thresh(), 1_000).max(single)
     }
 
-    /// Ends the probe if this loss exceeds the threshold. This is the part of `HandleLostPacket`
-    /// that concerns probes.
+    /// Ends the bandwidth probe if this lost packet takes its loss rate above the threshold. This
+    /// is the part of `HandleLostPacket` that concerns probes.
     pub(super) fn handle_lost_probe(&mut self, packet: &LostPacket) {
         if !self.cycle.is_bw_probe_sample
             || !self.is_inflight_too_high(packet.lost, packet.tx_in_flight)

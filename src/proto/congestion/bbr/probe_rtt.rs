@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use super::{Bbr, Rs, State};
 use crate::time::Time;
 
-/// The minimum time spent with the reduced flight (`ProbeRTTDuration`).
+/// The minimum time for which ProbeRTT keeps the bytes in flight reduced (`ProbeRTTDuration`).
 const PROBE_RTT_DURATION: Duration = Duration::from_millis(200);
-/// The window as a percentage of the BDP (`ProbeRTTCwndGain`).
+/// The window during ProbeRTT, as a percentage of the BDP (`ProbeRTTCwndGain`).
 pub(super) const PROBE_RTT_CWND_GAIN: u64 = 50;
 
 /// The state of the current or last ProbeRTT.
@@ -22,9 +22,10 @@ pub(super) struct ProbeRtt {
     /// The model's estimate is too high after a bandwidth drop, so a window based on it would leave
     /// a queue and inflate the measured RTT.
     bw: u64,
-    /// The earliest end of ProbeRTT, or `None` while the flight is still draining.
+    /// The earliest end of ProbeRTT, or `None` while the bytes in flight are still above its
+    /// window.
     done_stamp: Option<Time>,
-    /// Whether a round trip has passed since the flight drained.
+    /// Whether a round trip has passed since the bytes in flight fell to the ProbeRTT window.
     round_done: bool,
     /// Identifies the packets that ProbeRTT limited, by the total bytes delivered when each was
     /// sent. Their rate samples count as application-limited.
@@ -39,12 +40,12 @@ impl ProbeRtt {
         held_back.is_some_and(|range| range.contains(&prior_delivered))
     }
 
-    /// Returns whether the flight is still too large to measure the minimum RTT.
+    /// Returns whether too many bytes are still in flight to measure the minimum RTT.
     pub(super) fn is_draining(&self) -> bool {
         self.done_stamp.is_none()
     }
 
-    /// Marks samples as application-limited until the current flight is delivered
+    /// Marks rate samples as application-limited until the bytes now in flight are delivered
     /// (`MarkConnectionAppLimited`).
     fn mark(&mut self, rs: &Rs) {
         let until = rs.total.saturating_add(rs.inflight).max(1);
@@ -76,8 +77,8 @@ impl Bbr {
         }
     }
 
-    /// Waits for the flight to drain, and then for one round trip and the minimum duration
-    /// (`HandleProbeRTT`).
+    /// Waits for the bytes in flight to fall to the ProbeRTT window, and then for one round trip
+    /// and the minimum duration (`HandleProbeRTT`).
     fn handle_probe_rtt(&mut self, rs: &Rs) {
         self.probe_rtt.mark(rs);
         if self.probe_rtt.done_stamp.is_some() {

@@ -14,28 +14,31 @@ use super::arithmetic::part;
 use super::probe_bw::is_queued;
 use crate::time::Time;
 
-/// The lowest and highest RTT peaks are remembered for one or two periods of at least this length.
-/// Each period is long enough to include a bandwidth probe.
+/// The minimum length of one measurement period. The lowest and highest of the per-round-trip RTT
+/// peaks are remembered for one or two periods. Each period is long enough to include a bandwidth
+/// probe.
 const PERIOD: Duration = Duration::from_secs(4);
 const PERIOD_ROUNDS: u32 = 16;
-/// The estimate needs this many packets, and remembers up to eight times as many.
+/// The estimate of random loss needs at least this many packets, and remembers up to eight times as
+/// many.
 const PACKETS_MIN: u64 = 128;
-/// The largest estimate, in thousandths.
+/// The upper limit on the estimated rate of random loss, in thousandths.
 const RANDOM_MAX: u64 = 150;
-/// The largest estimate if the queue never drains, in thousandths. It is lower because active queue
-/// management (AQM) may then be dropping the packets.
+/// The upper limit on the estimated rate of random loss if the queue never drains, in thousandths.
+/// It is lower than `RANDOM_MAX` because active queue management (AQM) may then be dropping the
+/// packets.
 const QUEUED_MAX: u64 = 30;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct RandomLoss {
     round: Round,
-    /// The lowest and highest of the rounds' peak RTTs, for the current period and the previous
-    /// one.
+    /// The lowest and highest of the per-round-trip RTT peaks, for the current measurement period
+    /// and the previous one.
     ranges: [Option<(Duration, Duration)>; 2],
     period_start: Option<Time>,
     period_rounds: u32,
-    /// Bytes lost in the rounds with a short queue. `all` is the bytes lost or acknowledged in
-    /// those rounds.
+    /// Bytes lost in the round trips with a short queue. `all` is the bytes lost or acknowledged in
+    /// those round trips.
     lost: u64,
     all: u64,
     per_mille: u64,
@@ -85,7 +88,8 @@ impl RandomLoss {
         };
     }
 
-    /// Records a round's `peak` RTT, and returns the lowest and highest peak of the recent rounds.
+    /// Records the highest RTT of one round trip (`peak`), and returns the lowest and highest such
+    /// peak of the recent round trips.
     fn widen_range(&mut self, now: Time, peak: Duration) -> (Duration, Duration) {
         self.period_rounds = self.period_rounds.saturating_add(1);
         if now - *self.period_start.get_or_insert(now) > PERIOD
@@ -100,12 +104,13 @@ impl RandomLoss {
         self.ranges[1].into_iter().fold(current, widen)
     }
 
-    /// Returns the estimate in thousandths, or 0 without evidence.
+    /// Returns the estimated rate of random loss in thousandths, or 0 without evidence that any
+    /// loss is random.
     pub(super) fn per_mille(&self) -> u64 {
         self.per_mille
     }
 
-    /// Returns whether the queue has been too low to overflow in the last round.
+    /// Returns whether the bottleneck queue was too short to overflow in the last round trip.
     pub(super) fn was_low(&self) -> bool {
         self.was_low
     }

@@ -10,7 +10,8 @@ pub(super) struct Rounds {
     pub(super) round_count: u64,
     /// Whether the current ACK is the first of a new round trip.
     pub(super) round_start: bool,
-    /// The round ends on an ACK of a packet that was sent with at least this many bytes delivered.
+    /// The current round trip ends with the ACK of a packet that was sent when at least this many
+    /// bytes had been delivered.
     next_round_delivered: u64,
 }
 
@@ -25,7 +26,8 @@ impl Rounds {
         }
     }
 
-    /// Restarts the current round at `delivered` bytes, without counting a round.
+    /// Restarts the current round trip without incrementing the count. `delivered` is the total
+    /// bytes delivered so far.
     pub(super) fn begin(&mut self, delivered: u64) {
         self.next_round_delivered = delivered;
     }

@@ -6,11 +6,12 @@ use serde::{Deserialize, Serialize};
 use super::Rs;
 use super::arithmetic::{UNBOUNDED, percent};
 
-/// One round with loss lowers a bound to no less than this percentage of its value (`Beta`).
+/// One round trip with loss lowers a short-term bound to no less than this percentage of its value
+/// (`Beta`).
 pub(super) const BETA: u64 = 70;
 
-/// The percentage of `max_bw` at which a flow drains its own queue. It equals the pacing gain of
-/// Down.
+/// The sending rate at which a flow drains its own queue, as a percentage of `max_bw`. It equals
+/// the pacing gain of ProbeBW's Down phase.
 const DRAINING: u64 = 90;
 
 /// The short-term bounds, and the latest delivery samples on which they are based.
@@ -20,9 +21,9 @@ pub(super) struct ShortTerm {
     pub(super) bw_shortterm: u64,
     /// The bound on the bytes in flight.
     pub(super) inflight_shortterm: u64,
-    /// The largest delivery rate of this loss round.
+    /// The highest delivery rate in the current round trip of loss counting.
     bw_latest: u64,
-    /// The most bytes delivered in any one rate sample of this loss round.
+    /// The most bytes delivered in any one rate sample of the current round trip of loss counting.
     inflight_latest: u64,
 }
 
@@ -37,20 +38,22 @@ impl ShortTerm {
         }
     }
 
-    /// Adds an ACK's sample to the maxima of this loss round.
+    /// Adds an ACK's rate sample to the current round trip's maxima, `bw_latest` and
+    /// `inflight_latest`.
     pub(super) fn on_ack(&mut self, rs: &Rs) {
         self.bw_latest = self.bw_latest.max(rs.delivery_rate());
         self.inflight_latest = self.inflight_latest.max(rs.delivered);
     }
 
-    /// Restarts the maxima from the sample of the ACK that ended a loss round. That ACK also begins
-    /// the next round.
+    /// Restarts `bw_latest` and `inflight_latest` from the sample of the ACK that ended a round
+    /// trip of loss counting. That ACK also begins the next round trip.
     pub(super) fn on_round_end(&mut self, rs: &Rs) {
         self.bw_latest = rs.delivery_rate();
         self.inflight_latest = rs.delivered;
     }
 
-    /// Clears the maxima of this loss round (`ResetCongestionSignals`).
+    /// Clears the current round trip's maxima, `bw_latest` and `inflight_latest`
+    /// (`ResetCongestionSignals`).
     pub(super) fn reset_latest(&mut self) {
         self.bw_latest = 0;
         self.inflight_latest = 0;
@@ -97,12 +100,14 @@ impl ShortTerm {
         (percent(max_bw, BETA)..=percent(max_bw, DRAINING)).contains(&self.bw_shortterm)
     }
 
-    /// Returns the highest delivery rate of this loss round, or 0 before the first sample.
+    /// Returns the highest delivery rate in the current round trip of loss counting, or 0 before
+    /// the first sample.
     pub(super) fn bw_latest(&self) -> u64 {
         self.bw_latest
     }
 
-    /// Returns the most bytes delivered in any one rate sample of this loss round.
+    /// Returns the most bytes delivered in any one rate sample of the current round trip of loss
+    /// counting.
     pub(super) fn inflight_latest(&self) -> u64 {
         self.inflight_latest
     }

@@ -4,8 +4,8 @@
 use super::undo::Interrupted;
 use super::{Bbr, Rs, State};
 
-/// Loss can end Startup only if one round has this many runs of lost packets
-/// (`StartupFullLossCnt`).
+/// Loss can end Startup only if one round trip has at least this many separate runs of consecutive
+/// lost packets (`StartupFullLossCnt`).
 const STARTUP_FULL_LOSS_CNT: u32 = 6;
 /// Drain ends after this many rounds even if the queue remains. A queue that lasts so long means
 /// that the bandwidth was overestimated.
@@ -17,8 +17,8 @@ impl Bbr {
         self.state = State::Startup;
     }
 
-    /// Updates the full pipe detector once per round, unless it was application-limited
-    /// (`CheckFullBWReached`).
+    /// Updates the full pipe detector once per round trip, unless the rate sample was
+    /// application-limited (`CheckFullBWReached`).
     pub(super) fn check_full_bw_reached(&mut self, rs: &Rs) {
         if self.rounds.round_start && !rs.app_limited {
             if let Some(rate) = rs.rate {
@@ -42,8 +42,9 @@ impl Bbr {
         }
     }
 
-    /// Returns whether doubling the flight in the last round built a queue without raising the
-    /// rate. The draft tries for two more rounds, and keeps sending into the full queue.
+    /// Returns whether doubling the bytes in flight in the last round trip built a queue without
+    /// raising the rate. The draft tries for two more round trips, and keeps sending into the full
+    /// queue.
     ///
     /// A single delayed ACK also shows a low rate and a long RTT. To rule that out, the check also
     /// requires that `max_bw` has not grown.

@@ -46,8 +46,8 @@ fn share(flow: &Flow, bytes: u64, time: Duration) -> u64 {
     bytes * 100 / arithmetic::bytes_in(flow.path.rate, time)
 }
 
-/// Returns the loss event for packet `number`, sent with `tx_in_flight` bytes in flight, of which
-/// `lost` have been lost.
+/// Returns the loss event for packet `number`. It was sent with `tx_in_flight` bytes in flight, and
+/// the argument `lost` says how many of those bytes have been lost.
 fn lost_packet(flow: &Flow, number: u64, tx_in_flight: u64, lost: u64) -> LostPacket {
     LostPacket {
         now: flow.now,

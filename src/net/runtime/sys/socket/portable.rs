@@ -29,7 +29,8 @@ pub(crate) struct Socket {
     pub(super) state: Option<UdpSocketState>,
     v4: bool,
     peer: Option<SocketAddr>,
-    /// The system rejects a destination address on a connected socket, as macOS and the BSDs do.
+    /// Whether sends omit the destination address, because the system rejects one on a connected
+    /// socket, as macOS and the BSDs do.
     omits_address: AtomicBool,
     /// An ICMP error that a send or receive reported, until [`Socket::receive_error`] takes it.
     icmp: Mutex<Option<Icmp>>,

@@ -24,8 +24,8 @@ use crate::runtime::sys::{Namespace, clock};
 
 /// How long a NAT may remember a flow. RFC 4787 REQ-5 recommends five minutes.
 const MEMORY_SECONDS: u16 = 300;
-/// The most ports that are examined. If all were used within [`MEMORY_SECONDS`], the least recently
-/// used is chosen.
+/// The most ports that are examined for one choice of an ephemeral port. If all were used within
+/// [`MEMORY_SECONDS`], the least recently used is chosen.
 const CANDIDATES_MAX: usize = 64;
 /// The most binds that may fail with `AddrInUse` before the choice is left to the system.
 const BINDS_MAX: usize = 64;
@@ -63,13 +63,14 @@ pub(crate) fn bind_fresh(socket: &socket2::Socket, options: &SocketOptions) -> b
     false
 }
 
-/// Whether `port` starts a new flow to `peer`, or to any peer if that is `None`.
+/// Whether `port` has not been used recently for `peer`, or for any peer if `peer` is `None`. A NAT
+/// then sees a new flow.
 pub(super) fn is_fresh(port: u16, peer: Option<SocketAddr>) -> bool {
     let age = HISTORY.age(port, peer.map(hash), stamp(clock::now()));
     age >= MEMORY_SECONDS && !is_reflector(port)
 }
 
-/// Records the last use of a socket's port when it is dropped.
+/// A guard that, when dropped, records the time at which a socket's port was last used.
 #[derive(Debug)]
 pub(super) struct PortUse {
     port: u16,
@@ -98,7 +99,8 @@ fn hash(peer: SocketAddr) -> usize {
     HASHER.hash_one((peer.ip().to_canonical(), peer.port())) as usize
 }
 
-/// When ports were last used. A peer is given by its hash, and `None` is an unconnected socket.
+/// The times at which ports were last used. The methods identify a peer by its hash, and take
+/// `None` for an unconnected socket.
 struct History {
     by_flow: [AtomicU16; FLOW_SLOTS],
     by_unconnected: [AtomicU16; PORTS],
@@ -179,10 +181,10 @@ struct PortRange {
 }
 
 impl PortRange {
-    /// Returns `None` where the range cannot be read.
+    /// Returns the namespace's ephemeral port range, or `None` where it cannot be read.
     fn of(namespace: Namespace) -> Option<Arc<PortRange>> {
         let now = clock::now();
-        // Never wait: in a forked child, the holder of the lock does not exist.
+        // Never wait for the lock: in a forked child, the thread that holds it does not exist.
         if let Ok(Some((of, read_at, range))) = RANGE.try_lock().as_deref() {
             if *of == namespace && now < *read_at + RANGE_LIFE {
                 return Some(range.clone());

@@ -282,7 +282,7 @@ fn drops_of_a_full_receive_buffer_are_counted() {
     for _ in 0..200 {
         a.send(&destination, &[7; 1_200], 1_200).unwrap();
     }
-    // The count comes with a datagram that was queued after the drops.
+    // The kernel reports the drop count only with a datagram that was queued after the drops.
     let mut receiver = Receiver::new();
     let mut drops = 0;
     while let Ok(batch) = b.receive(&mut receiver) {

@@ -81,7 +81,8 @@ fn a06_probe_up_exits_on_loss_when_app_limited() {
     });
     assert!(flow.bbr.state.is_probe_bw_but_up());
     assert!(flow.bbr.cycle.prev_probe_too_high());
-    // The flight was small only because the application limited it, so it sets no bound.
+    // Few bytes were in flight only because the application limited them, so the loss sets no
+    // long-term bound.
     assert!(!flow.bbr.long_term.is_bounded());
 }
 
@@ -221,7 +222,8 @@ fn a16_adapts_to_tenfold_bandwidth_drop() {
     assert!(share(&flow, delivered, secs(5)) >= 90);
 }
 
-/// The buffer holds at least two seconds at the lower rate, so ProbeRTT interrupts every cycle.
+/// The bottleneck's buffer holds at least two seconds of data at the lower rate, so ProbeRTT
+/// interrupts every ProbeBW cycle.
 #[test]
 fn a16_adapts_to_bandwidth_drop_behind_deep_queue() {
     for (rate, slower, rtt) in [(100, 10, 40), (100, 1, 40), (20, 10, 250)] {
