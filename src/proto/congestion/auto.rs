@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn choice_needs_rtt_sample_and_is_made_once() {
+    fn algorithm_choice_needs_rtt_sample_and_is_made_once() {
         let mut algorithm = auto();
         first_ack(&mut algorithm, None);
         assert!(matches!(algorithm, Algorithm::Auto(_)));
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn mtu_change_before_choice_carries_over() {
+    fn mtu_change_carries_over_to_chosen_algorithm() {
         let mut algorithm = auto();
         algorithm.on_mtu(1_400);
         first_ack(&mut algorithm, Some(Duration::from_millis(40)));

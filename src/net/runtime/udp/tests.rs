@@ -162,7 +162,7 @@ fn closed_socket_discards_sends() {
 /// Interleaves `EventLoop::flush_socket` with another thread's `Shard::on_stall`, in the order that
 /// could lose the socket's registration for writable events.
 #[test]
-fn concurrent_stall_keeps_write_interest() {
+fn concurrent_stall_keeps_socket_registered_for_writable_events() {
     let mut rig = Rig::new(&[SendFailure::Full]);
     let registry = rig.poll.registry().try_clone().unwrap();
     let now = Time::from_millis(1);

@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn growth_threshold_is_25_percent() {
+    fn delivery_rate_growth_threshold_is_25_percent() {
         let mut pipe = FullPipe::default();
         pipe.on_round(1_000);
         pipe.on_round(1_000);

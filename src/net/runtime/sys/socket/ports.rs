@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn unusable_ranges_yield_no_port() {
+    fn unusable_port_ranges_yield_no_port() {
         static HISTORY: History = History::new();
         for (ports, reserved) in [("", ""), ("9 8", ""), ("1 65536", ""), ("1 2", "x")] {
             assert_eq!(PortRange::parse(ports, reserved), None);

@@ -80,7 +80,7 @@ fn senders_get_equal_credit_within_the_pool() {
 }
 
 #[test]
-fn a_silent_sender_delays_others_for_one_lease() {
+fn silent_sender_delays_others_until_its_grant_expires() {
     let mut socket = Socket::overflowed(2);
     assert_eq!([0, 1].map(|id| socket.credit_of(id)), [POOL, 0]);
     socket.now = socket.senders[0].share.deadline().unwrap();

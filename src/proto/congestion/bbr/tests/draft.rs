@@ -32,7 +32,7 @@ fn a02_startup_exits_on_loss_when_app_limited() {
 }
 
 #[test]
-fn a03_drain_exits_when_flight_reaches_bdp() {
+fn a03_drain_exits_when_bytes_in_flight_reach_bdp() {
     let mut flow = Flow::new(default_path());
     flow.run_until(State::Drain, secs(2));
     assert_eq!(State::Drain.pacing_gain(), 50);
@@ -124,7 +124,7 @@ fn a09_probe_down_times_out_into_refill() {
 }
 
 #[test]
-fn a10_probe_rtt_halves_flight_for_200_ms() {
+fn a10_probe_rtt_halves_bytes_in_flight_for_200_ms() {
     let mut flow = flow_in(State::ProbeBwCruise, default_path());
     // Other flows keep a standing queue, so the RTT never returns to its minimum.
     flow.path.rtt = 45 * MS;
