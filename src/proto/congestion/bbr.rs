@@ -134,7 +134,7 @@ pub struct Bbr {
     /// losses prove spurious.
     before_event: Option<Undo>,
     drain_start_round: u64,
-    /// Whether the last round trip of loss accounting ended in ProbeBW's Down phase. If so, the
+    /// Whether the last round trip of loss counting ended in ProbeBW's Down phase. If so, the
     /// following round trip may still see the queue that the last bandwidth probe built.
     was_draining: bool,
     /// The smaller of `max_bw` and `bw_shortterm`.
