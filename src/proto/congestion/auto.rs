@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{AckSample, Cubic, Setup};
 
-/// BBR is chosen at or above this RTT.
+/// BBR is chosen if the path's RTT is at least this, and CUBIC if it is lower.
 const BBR_RTT_MIN: Duration = Duration::from_millis(2);
 
 /// A controller that runs CUBIC until the choice between CUBIC and BBR is made.
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn choice_needs_rtt_sample_and_is_made_once() {
+    fn algorithm_choice_needs_rtt_sample_and_is_made_once() {
         let mut algorithm = auto();
         first_ack(&mut algorithm, None);
         assert!(matches!(algorithm, Algorithm::Auto(_)));
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn mtu_change_before_choice_carries_over() {
+    fn mtu_change_carries_over_to_chosen_algorithm() {
         let mut algorithm = auto();
         algorithm.on_mtu(1_400);
         first_ack(&mut algorithm, Some(Duration::from_millis(40)));

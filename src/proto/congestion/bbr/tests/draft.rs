@@ -32,7 +32,7 @@ fn a02_startup_exits_on_loss_when_app_limited() {
 }
 
 #[test]
-fn a03_drain_exits_when_flight_reaches_bdp() {
+fn a03_drain_exits_when_bytes_in_flight_reach_bdp() {
     let mut flow = Flow::new(default_path());
     flow.run_until(State::Drain, secs(2));
     assert_eq!(State::Drain.pacing_gain(), 50);
@@ -81,7 +81,8 @@ fn a06_probe_up_exits_on_loss_when_app_limited() {
     });
     assert!(flow.bbr.state.is_probe_bw_but_up());
     assert!(flow.bbr.cycle.prev_probe_too_high());
-    // The flight was small only because the application limited it, so it sets no bound.
+    // Few bytes were in flight only because the application limited them, so the loss sets no
+    // long-term bound.
     assert!(!flow.bbr.long_term.is_bounded());
 }
 
@@ -123,7 +124,7 @@ fn a09_probe_down_times_out_into_refill() {
 }
 
 #[test]
-fn a10_probe_rtt_halves_flight_for_200_ms() {
+fn a10_probe_rtt_halves_bytes_in_flight_for_200_ms() {
     let mut flow = flow_in(State::ProbeBwCruise, default_path());
     // Other flows keep a standing queue, so the RTT never returns to its minimum.
     flow.path.rtt = 45 * MS;
@@ -221,7 +222,8 @@ fn a16_adapts_to_tenfold_bandwidth_drop() {
     assert!(share(&flow, delivered, secs(5)) >= 90);
 }
 
-/// The buffer holds at least two seconds at the lower rate, so ProbeRTT interrupts every cycle.
+/// The bottleneck's buffer holds at least two seconds of data at the lower rate, so ProbeRTT
+/// interrupts every ProbeBW cycle.
 #[test]
 fn a16_adapts_to_bandwidth_drop_behind_deep_queue() {
     for (rate, slower, rtt) in [(100, 10, 40), (100, 1, 40), (20, 10, 250)] {
