@@ -203,7 +203,8 @@ pub struct Connection {
     remote: SocketAddr,
     path: Path,
     mtu: Mtu,
-    /// The first packet number of the last batch, kept to undo that batch if sending it fails.
+    /// The first packet number of the last batch of packets given to the driver, kept to undo that
+    /// batch if sending it fails.
     batch_from: PacketNumber,
 
     send: SendBuffer,
@@ -252,7 +253,8 @@ pub struct Connection {
     unsent_acks: u32,
     /// The number of valid port-unreachable errors since the last packet from the peer.
     unreachables: u8,
-    /// The lowest packet number that the next port-unreachable error must quote to be counted.
+    /// The next ICMP port-unreachable error is counted only if it quotes at least this packet
+    /// number.
     unreachable_below: PacketNumber,
     /// The latest routing error since the last packet from the peer. If the user timeout expires,
     /// this error is reported instead of `TimedOut`.
@@ -301,8 +303,8 @@ struct Peer {
 struct Wants {
     /// The number of ack-eliciting packets still to send after a probe timeout.
     probes: u8,
-    /// A PROBE is due: for example a keep-alive, a zero-window probe, the third packet of the
-    /// handshake, or a check of the old path.
+    /// A PROBE packet is due. It serves, for example, as a keep-alive, a zero-window probe, the
+    /// third packet of the handshake, or a check of the peer's previous address.
     liveness: bool,
     /// The override timer of silly window avoidance has expired, so a small segment may be sent.
     small_segment: bool,

@@ -39,8 +39,8 @@ type Fraction = (u64, u64);
 
 /// The fraction of the window that remains after a loss (beta, RFC 9438 s4.6).
 const AFTER_LOSS: Fraction = (7, 10);
-/// The fraction that remains after a CE mark. It is larger because routers mark while their queues
-/// are still short (RFC 8511 s3.1).
+/// The fraction of the window that remains after a CE mark. It is larger than after a loss, because
+/// routers mark while their queues are still short (RFC 8511 s3.1).
 const AFTER_MARK: Fraction = (85, 100);
 /// The fast convergence factor (1 + beta) / 2, applied if the window did not regain the last
 /// `W_max` (RFC 9438 s4.7).
@@ -101,8 +101,8 @@ struct Stage {
     curve: Curve,
     /// The start of the stage, shifted forward by idle and application-limited time.
     began: Time,
-    /// The time of the last ACK. Application-limited time before it is already excluded from the
-    /// curve.
+    /// The time of the last ACK. Any application-limited time before that ACK has already been
+    /// excluded from the cubic curve's elapsed time.
     counted: Time,
     /// The window that NewReno would have (`W_est`).
     reno: FixedBytes,
@@ -218,7 +218,7 @@ impl Cubic {
         }
     }
 
-    /// Sets the window to the bytes of it that were in use, multiplied by the fraction `left`.
+    /// Reduces the window to a fraction, given by `left`, of the window bytes that were in use.
     fn reduce(&mut self, event: &Congested, left: Fraction) {
         let used = self.flight.used(self.cwnd(), event);
         // Fast convergence lowers only `W_max`, to release bandwidth to new flows (RFC 9438 s4.7).

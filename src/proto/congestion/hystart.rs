@@ -20,21 +20,25 @@ use serde::{Deserialize, Serialize};
 use super::AckSample;
 use run::Run;
 
-/// The lower bound on the RTT increase that starts CSS (MIN_RTT_THRESH).
+/// The lower bound on the RTT increase that is needed to start conservative slow start
+/// (MIN_RTT_THRESH).
 const GROWTH_MIN: Duration = Duration::from_millis(4);
-/// The upper bound on the RTT increase that is needed to start CSS (MAX_RTT_THRESH).
+/// The upper bound on the RTT increase that is needed to start conservative slow start
+/// (MAX_RTT_THRESH).
 const GROWTH_MAX: Duration = Duration::from_millis(16);
-/// Between these bounds, the threshold is the last round's RTT divided by this (MIN_RTT_DIVISOR).
+/// The RTT increase that starts conservative slow start is the previous round's minimum RTT divided
+/// by this (MIN_RTT_DIVISOR), clamped between `GROWTH_MIN` and `GROWTH_MAX`.
 const GROWTH_DIVISOR: u32 = 8;
 /// A single sample is high if it exceeds the last round's RTT by `RTT / LONG_DIVISOR`. The margin
 /// is wide because slow start paces at two windows per RTT, so even a flight that fits the path
 /// queues briefly. At an RTT of 200 ms, that queuing delay exceeds [`GROWTH_MAX`].
 const LONG_DIVISOR: u32 = 4;
-/// The RTT samples needed to evaluate a round (N_RTT_SAMPLE).
+/// The number of RTT samples needed before a round's minimum RTT is compared with earlier RTTs
+/// (N_RTT_SAMPLE).
 const SAMPLES_MIN: u32 = 8;
-/// CSS divides the growth of slow start by this (CSS_GROWTH_DIVISOR).
+/// Conservative slow start divides the window growth of slow start by this (CSS_GROWTH_DIVISOR).
 const CONSERVATIVE_DIVISOR: u64 = 4;
-/// The rounds spent in CSS, including the partial first one (CSS_ROUNDS).
+/// The round trips spent in conservative slow start, including the partial first one (CSS_ROUNDS).
 const CONSERVATIVE_ROUNDS: u32 = 5;
 /// HyStart++ is off below this RTT, where host scheduling noise is as large as [`GROWTH_MIN`].
 const SRTT_MIN: Duration = Duration::from_millis(1);
@@ -46,7 +50,8 @@ pub(super) struct HyStart {
     last_round: Option<Duration>,
     /// The minimum RTT of the current round.
     this_round: Option<Duration>,
-    /// The number of RTT samples in this round, or since CSS last started or ended.
+    /// The number of RTT samples in this round, or since conservative slow start last began or
+    /// ended.
     samples: u32,
     /// The current run of consecutive high RTT samples.
     run: Run,
@@ -56,11 +61,12 @@ pub(super) struct HyStart {
 /// The state of conservative slow start.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Conservative {
-    /// The lowest of the RTT samples that started CSS.
+    /// The lowest of the RTT samples that triggered conservative slow start.
     baseline: Duration,
-    /// The minimum RTT of the current round, counting only samples taken in CSS.
+    /// The minimum RTT of the current round, counting only samples taken in conservative slow
+    /// start.
     least: Option<Duration>,
-    /// The rounds that have ended in CSS.
+    /// The number of rounds that have ended since conservative slow start began.
     rounds: u32,
     /// The bytes in flight when the RTT rose, which is where the queue began.
     flight: u64,
@@ -125,7 +131,7 @@ impl HyStart {
         let samples = std::mem::take(&mut self.samples);
         let conservative = self.conservative.as_mut()?;
         let least = conservative.least.take();
-        // The first round of CSS was only partly measured.
+        // Conservative slow start begins in mid-round, so its first round is only partly measured.
         let is_whole = conservative.rounds > 0 && samples >= SAMPLES_MIN;
         conservative.rounds += 1;
         let doubled = min_rtt + min_rtt.max(2 * GROWTH_MIN);
@@ -133,7 +139,7 @@ impl HyStart {
         (is_sure || conservative.rounds >= CONSERVATIVE_ROUNDS).then_some(conservative.flight)
     }
 
-    /// Enters or leaves CSS, once there are enough RTT samples.
+    /// Enters or leaves conservative slow start, once there are enough RTT samples.
     fn update_phase(&mut self, sample: &AckSample) {
         let has_enough = self.samples >= SAMPLES_MIN;
         match self.conservative {
@@ -154,7 +160,7 @@ impl HyStart {
         }
     }
 
-    /// Enters CSS with `least` as the baseline RTT.
+    /// Enters conservative slow start with `least` as the baseline RTT.
     fn slow_down(&mut self, sample: &AckSample, least: Duration) {
         self.conservative = Some(Conservative {
             baseline: least,
@@ -163,7 +169,7 @@ impl HyStart {
             flight: sample.rate.map_or(0, |rate| rate.tx_in_flight),
             credit: 0,
         });
-        // The decision to leave CSS must use only samples taken in CSS.
+        // The decision to leave conservative slow start must use only samples taken during it.
         self.samples = 0;
     }
 
@@ -244,7 +250,8 @@ mod tests {
         Duration::from_millis(millis)
     }
 
-    /// Returns a state that has just entered CSS, because the RTT rose from `before` to `after`.
+    /// Returns a `HyStart` that has just entered conservative slow start, because the RTT rose from
+    /// `before` to `after`.
     fn conservative(before: Duration, after: Duration) -> HyStart {
         let mut hystart = HyStart::default();
         round(&mut hystart, before, 8);
@@ -290,8 +297,8 @@ mod tests {
         assert!(!hystart.is_conservative());
     }
 
-    /// Runs a round with one ACK every 2 ms and these RTTs in milliseconds. Returns, for each ACK,
-    /// whether the flow is then in CSS.
+    /// Runs a round with one ACK every 2 ms, whose RTTs in milliseconds are `rtts`. Returns, for
+    /// each ACK, whether the flow is then in conservative slow start.
     fn paced(hystart: &mut HyStart, from: u64, rtts: &[u64]) -> Vec<bool> {
         let mut slow = Vec::new();
         for (nth, rtt) in (0..).zip(rtts) {
@@ -309,9 +316,9 @@ mod tests {
         paced(&mut hystart, 0, &[40; 8]);
         let growing: Vec<u64> = (40..60).collect();
         let slow = paced(&mut hystart, 40, &growing);
-        // CSS starts at the eighth sample of 50 ms or more.
+        // Conservative slow start begins at the eighth sample of 50 ms or more.
         assert_eq!(slow.iter().position(|slow| *slow), Some(17), "{slow:?}");
-        // The next round has a queue from its start, so CSS continues.
+        // The next round has a queue from its start, so conservative slow start continues.
         let slow = paced(&mut hystart, 100, &[52; 12]);
         assert!(slow.iter().all(|slow| *slow));
     }
@@ -390,15 +397,16 @@ mod tests {
         assert_eq!(decision, Decision::Leave(77_000));
     }
 
-    /// Returns whether slow start ends after the first round of CSS and one more round. That round
-    /// has `samples` RTT samples, the lowest being `least` ms. `path` is the minimum RTT in ms.
+    /// Returns whether slow start ends after the first round of conservative slow start and one
+    /// more round. The extra round has `samples` RTT samples, the lowest being `least` ms. `path`
+    /// is the path's minimum RTT in ms.
     fn ends_after(path: u64, least: u64, samples: u64) -> bool {
         let at = |millis| AckSample {
             min_rtt: ms(path),
             ..sample(ms(millis))
         };
         let mut hystart = conservative(ms(path), ms(path + 5));
-        // The rest of the round in which CSS started does not count.
+        // The rest of the round in which conservative slow start began cannot end slow start.
         for _ in 0..8 {
             hystart.on_ack(&at(2 * path + 20), false);
         }

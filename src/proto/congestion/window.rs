@@ -45,13 +45,14 @@ impl Flight {
         self.current = self.current.max(used);
     }
 
-    /// Starts a new round.
+    /// Starts measuring the peak bytes in flight for a new round trip.
     pub(super) fn on_round(&mut self, sample: &AckSample) {
         self.previous = self.current;
         self.current = sample.inflight;
     }
 
-    /// Returns the part of `cwnd` that was in use, from which a reduction starts.
+    /// Returns how many bytes of `cwnd` were in use. A window reduction is calculated from this
+    /// value.
     ///
     /// The unused part was never validated against the path (RFC 9438 s4.6, RFC 7661 s4.4.1). Usage
     /// is the peak bytes in flight over the last two rounds. The value in `event` alone would be

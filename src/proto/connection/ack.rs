@@ -29,8 +29,9 @@ const BYTES_MAX: u64 = 128 << 10;
 /// Until this many packets have been received, every second DATA packet is acknowledged
 /// immediately, because the sender's congestion window is still small and grows with each ACK.
 const EAGER_PACKETS: u64 = 16;
-/// If at most this many bytes are unacknowledged, a requested ACK may wait for the application's
-/// response. More data suggests a bulk sender that is blocked until the ACK arrives.
+/// If at most this many bytes are unacknowledged, an ACK that the sender asked to get immediately
+/// may wait briefly, so that the application's response can carry it. More data suggests a bulk
+/// sender that is blocked until the ACK arrives.
 const HELD_BYTES_MAX: u64 = 1_200;
 /// The minimum delay of a delayed ACK.
 const DELAY_MIN: Duration = Duration::from_millis(1);
@@ -205,7 +206,8 @@ impl Acks {
         self.max_delay.min(quarter.max(DELAY_MIN))
     }
 
-    /// Returns whether this packet has a CE mark and the previous one did not (RFC 9000 s13.2.1).
+    /// Returns whether this packet has an ECN congestion mark (CE) and the previous packet did not
+    /// (RFC 9000 s13.2.1).
     fn is_first_mark(&mut self, ecn: Option<Ecn>) -> bool {
         let marked = ecn == Some(Ecn::Ce);
         let first = marked && !self.marked;

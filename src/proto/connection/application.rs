@@ -94,8 +94,9 @@ impl Connection {
         self.failed || self.released || self.send_half.is_shut()
     }
 
-    /// Reserves memory for `more` bytes, and returns whether that succeeded. On failure it sets a
-    /// timer to wake the writer, because there may be no later ACK that would wake it.
+    /// Reserves memory for as many additional bytes as `more` specifies, and returns whether that
+    /// succeeded. On failure it sets a timer to wake the writer, because there may be no later ACK
+    /// that would wake it.
     fn may_hold(&mut self, more: usize) -> bool {
         let grown = self
             .send

@@ -157,7 +157,7 @@ impl Connection {
         });
     }
 
-    // --- after every input ---
+    // --- checks for a finished connection, run after every input ---
 
     /// Closes the connection if it is finished, or starts the FIN_WAIT_2 timer of a dropped stream.
     pub(super) fn close_if_finished(&mut self, now: Time) {

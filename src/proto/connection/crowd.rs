@@ -20,7 +20,8 @@ pub enum Crowd {
     None,
     /// Other connections are waiting, but this one has at most a short message, and may send it.
     Pass,
-    /// Other connections are waiting, and this one may send its quantum.
+    /// Other connections are waiting, and this one may send its quantum: a fixed amount of new
+    /// data.
     Turn,
     /// Like `Turn`, for the last batch of the quantum. Its last packet requests an immediate ACK,
     /// and tells the peer not to expect more data.
@@ -53,8 +54,8 @@ impl Connection {
             Crowd::Last => SendGrant::Last,
             Crowd::Wait => SendGrant::Wait,
         };
-        // A connection may run out of data between two quanta, so `Pass` keeps the current buffer
-        // size.
+        // `Pass` keeps the current send buffer size, because a bulk sender may briefly run out of
+        // data between two of its round-robin turns.
         let is_contended = crowd.is_scheduled() || (crowd == Crowd::Pass && self.is_crowded);
         let is_tuned = self.config.send_buffer() < self.config.send_buffer_max();
         let is_crowded = is_contended && is_tuned && self.window_probes == 0;
@@ -70,7 +71,7 @@ impl Connection {
     ///
     /// Any higher RTT on this connection is then CPU scheduling delay, and no reason to pace or to
     /// keep datagrams small (RFC 9040 s7). This applies only while the connection is scheduled with
-    /// `set_crowd`, whose quanta bound the data in flight.
+    /// `set_crowd`, because that round-robin scheduling bounds the data in flight.
     #[deprecated(note = "the receiver now shares its socket buffer among senders")]
     pub fn set_near(&mut self) {
         self.recovery.set_low_rtt(self.latest, self.is_crowded);

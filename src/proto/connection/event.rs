@@ -59,7 +59,7 @@ pub struct LastAck {
     pub next_number: PacketNumber,
     /// The sequence number of the next ACK packet.
     pub ack_number: u64,
-    /// Three probe timeouts, which is the minimum lifetime of the entry.
+    /// The minimum lifetime of the TIME_WAIT entry, which is three times the probe timeout (PTO).
     pub three_pto: std::time::Duration,
 }
 
@@ -72,7 +72,8 @@ pub(super) struct Pending {
     pub delivered: bool,
     pub failed: Option<CloseReason>,
     pub stalled: Option<Time>,
-    /// Boxed to keep the connection small, because it is set only once.
+    /// The pending `Closed` event. It is boxed to keep the connection small, since it is set only
+    /// once.
     pub closed: Option<Box<Farewell>>,
 }
 

@@ -28,9 +28,10 @@ pub(super) struct Fec {
 
 #[derive(Debug, Default)]
 pub(super) struct Active {
-    /// The end offset of the last block that repair packets cover, counting the FIN as one byte.
+    /// The stream offset up to which FEC repair packets cover the data, counting the FIN as one
+    /// byte.
     pub(super) protected: Offset,
-    /// When the next block may start, if there is data for one.
+    /// When encoding of the next FEC block may start, or `None` if there is no data for a block.
     pub(super) due: Option<Time>,
     pub(super) encoder: Option<Encoder>,
     /// Copies of the FIN that are still to be sent.

@@ -11,11 +11,13 @@ use crate::wire::TruncatedNumber;
 /// error is counted per probe.
 const UNREACHABLES_MAX: u8 = 4;
 /// The minimum time between the probes that confirm a port-unreachable error. The error may only
-/// mean that the peer's NAT port has changed. Such a peer sends its own probe after this long
-/// without data, and that probe must arrive before the errors fail the connection.
+/// mean that the peer's NAT port has changed. In that case the peer sends a probe from its new port
+/// after this long without data, and the interval lets that probe arrive before repeated errors
+/// fail the connection.
 const LIVENESS_INTERVAL: Duration = Duration::from_millis(10);
-/// The minimum time between confirming probes in secure mode. It is longer, because forged errors
-/// must not close a connection whose peer is only slow.
+/// The minimum time, in secure mode, between the probes that confirm a port-unreachable error. It
+/// is longer than in plain mode, because forged errors must not close a connection whose peer is
+/// only slow.
 const SECURE_LIVENESS_INTERVAL: Duration = Duration::from_millis(300);
 
 impl Connection {
@@ -99,9 +101,10 @@ impl Connection {
         self.wants.liveness = true;
     }
 
-    /// Returns whether an error that quotes this packet should be counted. The packet must be in
-    /// flight, and sent after the last confirming probe was due. This way, the many errors that one
-    /// burst of packets causes are counted only once.
+    /// Returns whether a port-unreachable error that quotes this packet counts toward failing the
+    /// connection. The packet must be in flight, and must have been sent after the last probe to
+    /// confirm such an error was due. This way, the many errors that one burst of packets causes
+    /// are counted only once.
     fn is_next_unreachable(&self, number: TruncatedNumber) -> bool {
         let is_awaited = self.timers.iter().all(|due| due.why != Timer::Liveness);
         let expanded = number.expand(self.recovery.next_number());

@@ -101,8 +101,9 @@ impl Idle {
         }
     }
 
-    /// Handles the keep-alive timer. Probing does not start while stream data is `unacked`, because
-    /// retransmissions and the user timeout then monitor the peer.
+    /// Handles the keep-alive timer. `unacked` is true if stream data is unacknowledged. Probing
+    /// does not start in that case, because retransmissions and the user timeout already monitor
+    /// the peer.
     pub(super) fn on_keepalive_timer(&mut self, now: Time, unacked: bool) -> TimerAction {
         let Some(keepalive) = self.keepalive else {
             return TimerAction::Stop;

@@ -17,7 +17,8 @@ use serde::{Deserialize, Serialize};
 use super::{Connection, Phase};
 use crate::time::{Deadline, Time, Timer};
 
-/// The first delay after a request or an unanswered probe.
+/// The delay before the first idle probe after this side has sent a request, or after a probe has
+/// gone unanswered.
 const FIRST_DELAY: Duration = Duration::from_secs(1);
 /// While probes go unanswered, their delay doubles up to this multiple of the configured interval.
 const BACKOFF_INTERVALS: u32 = 4;
@@ -97,8 +98,8 @@ impl IdleProbe {
         };
     }
 
-    /// Returns the deadline. With unsent data, the full interval applies, because zero-window
-    /// probes already monitor the peer.
+    /// Returns when the next idle probe is due. While data is waiting to be sent, the delay is the
+    /// full configured interval, because zero-window probes already monitor the peer.
     fn due(&self, last_received_at: Time, has_unsent_data: bool) -> Time {
         let delay = if has_unsent_data {
             self.idle_delay

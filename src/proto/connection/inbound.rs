@@ -55,7 +55,8 @@ struct Accepted {
 
 impl Connection {
     /// Starts a receive (GRO) batch. Until [`Connection::end_train`], all packets must lie within
-    /// the first `len` bytes of `slab`. Their data may then be kept there instead of being copied.
+    /// the first `len` bytes of `slab`. The connection may then keep references into `slab` instead
+    /// of copying their data.
     pub fn begin_train(&mut self, slab: &Arc<Slab>, len: usize) {
         self.assembler.begin_train(slab, len);
     }
@@ -132,8 +133,8 @@ impl Connection {
             return;
         }
         let is_newest = number > self.acks.largest();
-        // No correct sender skips that far ahead. The limit also keeps the numbers from
-        // overflowing.
+        // No correct sender skips more than `NUMBER_AHEAD_MAX` packet numbers. The limits also keep
+        // packet numbers from overflowing.
         if number.since(self.acks.largest()) > NUMBER_AHEAD_MAX || number.get() >= NUMBER_MAX {
             self.counters.packets_rejected = self.counters.packets_rejected.saturating_add(1);
             return;
@@ -179,8 +180,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Stops reporting the packet numbers that the sender no longer tracks (docs/WIRE.md, DATA
-    /// `aux`).
+    /// Stops listing in ACKs the packet numbers that the sender no longer tracks (docs/WIRE.md,
+    /// DATA `aux`).
     fn forget_untracked(&mut self, number: PacketNumber, tracked: u16) {
         if tracked < u16::MAX {
             self.acks.raise_floor(number.minus(u64::from(tracked)));
@@ -390,7 +391,8 @@ impl Connection {
         let is_first_fin = fin && self.recv_half.on_fin(end);
         let limit = self.recv_credit.edge();
         let Some(inserted) = self.insert(data, limit) else {
-            // The final size from the FIN stays recorded, although the data must be retransmitted.
+            // The data is dropped and must be retransmitted. If the packet had a FIN, the stream's
+            // final size stays recorded.
             self.acks.on_dropped();
             return Err(Rejected);
         };

@@ -31,9 +31,9 @@ use serde::{Deserialize, Serialize};
 use crate::time::Time;
 use crate::wire::PacketNumber;
 
-/// The initial size (RFC 8899 s5.1.2, BASE_PLPMTU).
+/// The initial maximum datagram size in bytes (RFC 8899 s5.1.2, BASE_PLPMTU).
 const BASE: u16 = 1_200;
-/// The smallest size (RFC 8899 s5.1.2, MIN_PLPMTU).
+/// The lowest value to which the maximum datagram size can fall (RFC 8899 s5.1.2, MIN_PLPMTU).
 const FLOOR: u16 = 548;
 /// The first size to probe: Ethernet's 1,500 bytes less the IP and UDP headers.
 const ETHERNET_V4: u16 = 1_472;
@@ -61,13 +61,14 @@ const WINDOW_SHARE: u64 = 8;
 /// The time after which a finished search probes again for a larger MTU (RFC 8899 s5.1.1,
 /// PMTU_RAISE_TIMER).
 const RAISE_INTERVAL: Duration = Duration::from_secs(600);
-/// This many lost probes in a row confirm a suspected black hole. At 30% random loss, one in 200
-/// million suspicions is confirmed wrongly. While the probes run, data is sent in datagrams of
+/// This many lost MTU probes in a row confirm a suspected black hole. At 30% random loss, one in
+/// 200 million suspicions is confirmed wrongly. While the probes run, data is sent in datagrams of
 /// [`BASE`] bytes.
 const BLACK_HOLE_PROBES: u8 = 16;
-/// After this many large packets are lost with none acknowledged, a probe checks the size in use.
+/// After this many packets larger than `BASE` are lost with none acknowledged, a probe checks
+/// whether the path still carries the current MTU.
 const LOST_LARGE_MAX: u8 = 16;
-/// The time after a black hole during which no search starts.
+/// The time after an MTU black hole during which no larger MTU is probed.
 const COOL_DOWN: Duration = Duration::from_secs(60);
 
 /// The datagram size in use, and the state of the search for a larger one.
@@ -103,24 +104,24 @@ pub(super) struct Mtu {
     is_wanted: bool,
 }
 
-/// A size that failed, and how many times it was tried.
+/// A datagram size that was lost or refused by the local host, and how many times it was tried.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Refused {
     size: u16,
     tries: u8,
 }
 
-/// The state of black hole detection for the size in use.
+/// The state of detecting whether the path has stopped carrying datagrams of the current MTU.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 enum Suspicion {
     None,
-    /// A probe timeout has expired since a packet of the size in use was last acknowledged. `from`
-    /// is the number of the first packet sent after that timeout.
+    /// A probe timeout has expired since a full-size packet was last acknowledged. `from` is the
+    /// number of the first packet sent after that timeout.
     Stalled {
         from: PacketNumber,
     },
     /// Smaller packets arrive, but that does not yet show that full-size packets are dropped. One
-    /// probe checks the size in use.
+    /// probe checks the current MTU.
     Checking,
     /// Only small packets have arrived. Data uses the base size, while probes test the previous
     /// `size`.
@@ -185,8 +186,8 @@ impl Mtu {
     /// Returns the size of the next packet after `timeouts` consecutive probe timeouts.
     ///
     /// The first timeout sends one full packet and one of the base size, whose ACKs show which
-    /// sizes still pass. Later timeouts use only the base size, because the path may admit just one
-    /// packet.
+    /// sizes still pass. Later timeouts use only the base size, because the path may deliver only
+    /// one packet, which must then not be too large.
     pub(super) fn timeout_probe_size(&self, timeouts: u32) -> u16 {
         match self.suspicion {
             _ if timeouts > 1 => self.base,
@@ -203,10 +204,10 @@ impl Mtu {
         )
     }
 
-    // --- the search ---
+    // --- the search for a larger MTU ---
 
-    /// Makes the search run to its end regardless of cost. This is used when the application has a
-    /// datagram that is within the peer's limit, but exceeds the current size.
+    /// Makes the search for a larger MTU run to its end regardless of cost. This is used when the
+    /// application has a datagram that is within the peer's limit, but exceeds the current MTU.
     pub(super) fn want_larger(&mut self) {
         self.is_wanted = true;
     }
@@ -281,7 +282,7 @@ impl Mtu {
         self.in_flight = Some(size);
     }
 
-    /// Handles the ACK of a probe of this size. Returns true if the size in use changed.
+    /// Handles the ACK of a probe of this size. Returns true if the MTU changed.
     pub(super) fn on_probe_acked(&mut self, size: u16) -> bool {
         self.clear_in_flight(size);
         if self.suspicion == Suspicion::Checking && size >= self.size {
@@ -294,7 +295,7 @@ impl Mtu {
         true
     }
 
-    /// Handles the loss of a probe of this size. Returns true if the size in use changed.
+    /// Handles the loss of a probe of this size. Returns true if the MTU changed.
     pub(super) fn on_probe_lost(&mut self, now: Time, size: u16) -> bool {
         self.clear_in_flight(size);
         let is_check = self.suspicion == Suspicion::Checking && size == self.size;
@@ -318,7 +319,7 @@ impl Mtu {
     }
 
     /// Handles the local host's refusal to send a datagram of this size, which needs no
-    /// confirmation by probes. Returns true if the size in use changed.
+    /// confirmation by probes. Returns true if the MTU changed.
     pub(super) fn on_local_refusal(&mut self, now: Time, size: u16) -> bool {
         self.clear_in_flight(size);
         if size <= FLOOR {
@@ -389,8 +390,9 @@ impl Mtu {
         }
     }
 
-    /// Records `tries` failures of a size. The search pauses once the smallest failed size has been
-    /// tried often enough, and is within [`PRECISION`] of the size in use.
+    /// Records that datagrams of `size` bytes failed `tries` times. The MTU search pauses once the
+    /// smallest failed size has been tried often enough, and is within [`PRECISION`] of the current
+    /// MTU.
     fn refuse(&mut self, now: Time, size: u16, tries: u8) {
         match self.refused.last_mut() {
             Some(least) if least.size == size => least.tries = least.tries.saturating_add(tries),
@@ -439,7 +441,7 @@ impl Mtu {
     }
 
     /// Handles an ACK. Of the packets that it acknowledges, `newest` is the highest number and
-    /// `largest` is the greatest size in bytes. Returns true if the size in use changed.
+    /// `largest` is the greatest size in bytes. Returns true if the MTU changed.
     pub(super) fn on_acked(&mut self, newest: PacketNumber, largest: u16) -> bool {
         if largest > self.base {
             self.lost_large = 0;
@@ -461,8 +463,8 @@ impl Mtu {
             Suspicion::Checking => false,
             Suspicion::Stalled { from } => {
                 let some_pass = newest >= from && self.newest_large >= Some(from);
-                // The acknowledged packet is above the base size, but below the size in use.
-                // Perhaps no larger packet was sent, so probe before lowering the size.
+                // The acknowledged packet is larger than the base size, but smaller than the
+                // current MTU. Perhaps no larger packet was sent, so probe before lowering the MTU.
                 if some_pass && largest > self.base {
                     self.suspicion = Suspicion::Checking;
                 }

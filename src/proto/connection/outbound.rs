@@ -70,8 +70,9 @@ impl Connection {
         transmit
     }
 
-    /// Records what limits the sender. If there is nothing to transmit, the socket has accepted all
-    /// earlier packets, so the limit is also reported to the congestion controller.
+    /// Records what limits the sender. If there is nothing to transmit, it also reports that limit
+    /// to the congestion controller, because the socket is then known to have accepted all earlier
+    /// packets.
     fn record_limit(&mut self, now: Time, is_busy: bool) {
         let is_done = self.phase == Phase::Closed || self.send_half == SendHalf::FinAcked;
         if is_done {
@@ -398,8 +399,9 @@ impl Connection {
         if was_blocked && !self.is_peer_window_blocked() {
             self.expect_data(now);
         }
-        // The ACK's `dropped` flag also tells the peer that a receive limit is in force. The
-        // exception is when the real window blocks the peer, because the application does not read.
+        // The ACK's `dropped` flag also tells the peer that this side advertises a smaller window
+        // than it could (a receive limit). The flag is not set for that reason when the real window
+        // blocks the peer because the application does not read.
         let has_window = edge.since(ack_offset) >= self.recv_credit.window() / 2;
         let is_limited = offered < edge || (self.receive_limit.is_set() && has_window);
         let unread = u32::try_from(self.assembler.never_read()).unwrap_or(u32::MAX);
@@ -441,9 +443,10 @@ impl Connection {
     /// Records a sent numbered packet for loss detection, the timers and the anti-amplification
     /// limit.
     fn on_numbered_sent(&mut self, now: Time, len: usize, imm: bool, contents: Contents) {
-        // Restart the user timeout only if no earlier data awaits an ACK. A change of the peer's
-        // port empties the flight, but leaves its data unacknowledged. So if only the flight were
-        // checked, a peer could postpone the timeout by alternating between two ports.
+        // Restart the user timeout only if no earlier data awaits an ACK. Checking for packets in
+        // flight is not enough: when the peer's port changes, no packet counts as in flight any
+        // more, but the data stays unacknowledged. A peer could then postpone the timeout by
+        // alternating between two ports.
         if !self.is_in_flight() && !self.follows_unacknowledged(&contents) {
             self.idle.progress_at = now;
         }
@@ -491,7 +494,8 @@ fn packet_space(size: usize, batch: &mut Batch) -> Option<&mut [u8]> {
     batch.room(size).filter(|room| room.len() >= least)
 }
 
-/// Returns the bytes that an ACK block leaves free in a datagram of `size` bytes.
+/// Returns how many bytes of a `size`-byte datagram the ACK block should leave free for other
+/// contents.
 fn ack_reserve(size: usize) -> usize {
     size.min(DATAGRAM_MIN) / 2
 }

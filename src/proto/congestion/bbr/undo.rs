@@ -14,7 +14,7 @@ pub(super) enum Interrupted {
 /// The state before the losses of a recovery period.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Undo {
-    /// The probing state that those losses ended, if any.
+    /// The bandwidth-probing state that the losses of this recovery period ended, if any.
     interrupted: Option<Interrupted>,
     cwnd: u64,
     bw_shortterm: u64,

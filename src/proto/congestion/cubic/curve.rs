@@ -8,7 +8,7 @@ use super::super::cube_root::cube_root;
 
 /// The constant C is 0.4 datagrams per second cubed (RFC 9438 s5).
 const C_NUMERATOR: u128 = 4;
-/// See [`C_NUMERATOR`].
+/// The denominator of CUBIC's constant C, which is 0.4. See [`C_NUMERATOR`].
 const C_DENOMINATOR: u128 = 10;
 /// Nanoseconds in a second.
 const SECOND: u128 = 1_000_000_000;

@@ -258,7 +258,8 @@ fn reduction_starts_from_used_part_of_window() {
     assert_eq!(flow.cwnd(), full * 7 / 10);
 }
 
-/// The target is capped even if the curve is far ahead (rfc8312bis #14).
+/// The target window is capped at 1.5 times the current one, even if the cubic curve is far above
+/// that (rfc8312bis #14).
 #[test]
 fn window_grows_at_most_50_percent_per_rtt() {
     let mut flow = Flow::after_loss_at(100, RTT);
@@ -437,8 +438,8 @@ fn idle_restart_lowers_window_and_preserves_ssthresh() {
 #[test]
 fn low_rtt_path_uses_reno_friendly_growth() {
     let mut flow = Flow::after_loss_at(100, Duration::from_millis(1));
-    // Regaining 30 datagrams at 9/17 per round takes 57 rounds. After that, growth is one per
-    // round.
+    // Regaining the 30 datagrams that the loss removed from the window takes 57 round trips, at
+    // 9/17 of a datagram each. After that, the window grows by one datagram per round trip.
     flow.rounds(57);
     let back = flow.datagrams();
     assert!((99.0..=101.0).contains(&back), "{back}");

@@ -7,10 +7,11 @@ use serde::{Deserialize, Serialize};
 use crate::congestion::AckSample;
 use crate::time::Time;
 
-/// The samples needed for a run, which is as many as for a round (RFC 9406 s4.2, N_RTT_SAMPLE).
+/// The number of consecutive high RTT samples that indicate a queue. RFC 9406 needs as many samples
+/// to evaluate a round trip (s4.2, N_RTT_SAMPLE).
 const SAMPLES_MIN: u32 = 8;
-/// A run must last at least `min_rtt / SPAN_DIVISOR`, because a single stall can delay a whole
-/// burst of ACKs.
+/// Consecutive high RTT samples indicate a queue only if they span at least `min_rtt /
+/// SPAN_DIVISOR`, because a single stall can delay a whole burst of ACKs.
 const SPAN_DIVISOR: u32 = 8;
 
 /// A run of consecutive high RTT samples, which is empty by default.
@@ -22,7 +23,8 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// Adds a high sample to the run, or resets the run if `is_long` is false.
+    /// Adds `rtt` to the run of consecutive high RTT samples if `is_long` is true. Otherwise
+    /// empties the run.
     pub(super) fn extend(&mut self, now: Time, rtt: Duration, is_long: bool) {
         if !is_long {
             *self = Run::default();
@@ -38,7 +40,8 @@ impl Run {
         }
     }
 
-    /// Returns the run's lowest RTT if it has enough samples and has lasted long enough.
+    /// Returns the lowest of the consecutive high RTT samples, if they are numerous enough and span
+    /// enough time to indicate a queue.
     pub(super) fn least(&self, sample: &AckSample) -> Option<Duration> {
         let is_enough = self.samples >= SAMPLES_MIN;
         let is_long = sample.now - self.began >= sample.min_rtt / SPAN_DIVISOR;
@@ -52,7 +55,8 @@ mod tests {
 
     const RTT: Duration = Duration::from_millis(40);
 
-    /// Adds `rtts` at intervals of `apart`, and returns the lowest if they form a run.
+    /// Adds `rtts` as RTT samples, with the time `apart` between them. Returns the lowest RTT of
+    /// the resulting run of high samples, if that run indicates a queue.
     fn run(apart: Duration, rtts: &[u64]) -> Option<Duration> {
         let (mut run, mut now) = (Run::default(), Time::ZERO);
         for rtt in rtts {

@@ -7,13 +7,15 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The first this many packets of a connection set IMM. They span two rounds of slow start.
+/// This many packets at the start of a connection set IMM to request an immediate ACK. They span
+/// two round trips of slow start.
 const EAGER_PACKETS: u64 = 40;
 /// The last packet of a flight sets IMM if the flight has at least this many packets. A lone
 /// request packet does not set IMM, so that the response can carry its ACK.
 const FLIGHT: u32 = 4;
-/// With a congestion window of at most this many packets, a blocked sender sets IMM on every second
-/// packet, as in TCP (RFC 5681 s4.2). Setting it on every fourth would leave the path idle.
+/// With a congestion window of at most this many packets, a blocked sender requests an immediate
+/// ACK (IMM) on every second packet, as in TCP (RFC 5681 s4.2). Requesting one on every fourth
+/// would leave the path idle.
 const SMALL_WINDOW: u64 = 64;
 const SMALL_FLIGHT: u32 = 2;
 /// The number of ACKs to request per congestion window when pacing.
@@ -26,7 +28,8 @@ const SMALL_FLIGHT: u32 = 2;
 /// [`TINY_WINDOW`] packets, where one packet is about a tenth of the flight.
 const PER_PACED_WINDOW: u64 = 32;
 const TINY_WINDOW: u64 = 16;
-/// The most periodic ACKs to request per second, which bounds their cost on fast paths.
+/// The maximum number of ACKs per second to request in the middle of a flight, which bounds their
+/// cost on fast paths.
 const ACKS_PER_SECOND_MAX: u64 = 4_000;
 /// The number of ACKs per congestion window that suffices if none is lost (draft-ietf-ccwg-bbr:
 /// four per RTT give good samples). If the RTT is at least 4 ms, the receiver sends that many even
@@ -36,7 +39,7 @@ const PER_WINDOW: u64 = 4;
 /// received ACKs. At loss rate `p`, all of `n` ACKs are lost with probability `p^n`. Choosing `n` =
 /// 14 / (1 - p) keeps that probability below one in a million.
 const PER_LOST: u64 = 14;
-/// The approximate number of recent ACKs that the loss estimate covers.
+/// The approximate number of recent ACKs over which the ACK loss rate is estimated.
 const HISTORY_ACKS: u64 = 128;
 /// The most losses counted for one gap in the ACK numbers. With this many ACKs lost per ACK
 /// received, every packet already sets IMM.
@@ -150,14 +153,14 @@ impl OutgoingPacket {
         self.cwnd / self.mtu
     }
 
-    /// Returns the minimum length of a flight whose last packet sets IMM.
+    /// Returns how many packets a flight must have for its last packet to set IMM.
     fn flight(&self) -> u32 {
         let is_small = self.has_more && self.window() <= SMALL_WINDOW;
         if is_small { SMALL_FLIGHT } else { FLIGHT }
     }
 
-    /// Returns the IMM interval, in packets, for a paced sender with more data queued. When the
-    /// data runs out, the rule for the last packet of a flight applies instead.
+    /// Returns the IMM interval, in packets, for a paced sender with more data queued. It does not
+    /// apply once the queue is empty: the last packet of a long enough flight sets IMM anyway.
     fn paced_interval(&self) -> Option<u64> {
         let pace = self.rate / self.mtu;
         if pace == 0 || !self.has_more {

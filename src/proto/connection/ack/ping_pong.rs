@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::time::Time;
 
-/// The longer ACK delay is used after this many timely responses in a row. The number is high, so
-/// that a peer that sometimes waits for an ACK is rarely delayed.
+/// ACKs are delayed for longer, so that responses can carry them, once this side has responded to
+/// received data in time this many times in a row. The number is high, so that a peer that
+/// sometimes waits for an ACK is rarely delayed.
 const RESPONSES_MIN: u8 = 16;
 
 /// The state of the request-response detection.
@@ -19,10 +20,11 @@ const RESPONSES_MIN: u8 = 16;
 pub(super) struct PingPong {
     /// When data last arrived, or `None` if this side has sent data since.
     last_received_at: Option<Time>,
-    /// The count of consecutive timely responses. It wraps around, which restarts the detection
-    /// periodically and corrects false positives. A peer that waits for each ACK looks like it is
-    /// sending requests if unrelated data carries those ACKs. Only a faster ACK reveals the
-    /// mistake.
+    /// How many times in a row this side has responded to received data before the ACK was due.
+    ///
+    /// The count wraps around, which periodically restores the short ACK delay and so corrects
+    /// false positives. For example, a peer that waits for each ACK seems to be sending requests if
+    /// unrelated data carries those ACKs. Only a faster ACK reveals that mistake.
     responses: u8,
 }
 

@@ -4,8 +4,8 @@ use crate::connection::ack::imm::OutgoingPacket;
 use crate::connection::{Connection, SendGrant};
 
 impl Connection {
-    /// Returns whether the next packet sets IMM, the request for an immediate ACK. `ends` is true
-    /// if that packet ends the stream or a send quantum.
+    /// Returns whether the next packet sets IMM, the request for an immediate ACK. The `ends` flag
+    /// is set if that packet is the last of the stream or of a send quantum.
     pub(in crate::connection) fn wants_imm(&mut self, ends: bool, is_last_of_batch: bool) -> bool {
         let waits_for_batch = is_last_of_batch && self.is_coalescing();
         let packet = OutgoingPacket {

@@ -15,7 +15,7 @@ use crate::wire::{ConnectionId, Opening, Options, Packet, PacketNumber, VERSION,
 
 /// This many consecutive probe timeouts indicate an outage rather than random loss.
 const OUTAGE_PTO_COUNT: u32 = 2;
-/// The default for a SYN or SYNACK without the MAX_ACK_DELAY option.
+/// The peer's maximum ACK delay if its SYN or SYNACK has no MAX_ACK_DELAY option.
 pub(in crate::connection) const DEFAULT_ACK_DELAY: Duration = Duration::from_millis(8);
 
 /// The cap on the peer's MAX_ACK_DELAY, so that a peer cannot stretch this side's timers.

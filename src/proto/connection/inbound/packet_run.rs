@@ -71,8 +71,9 @@ impl Connection {
         }
     }
 
-    /// Returns the first packet's number if the run qualifies for the fast path: it is in order,
-    /// fits the window and the memory budget, and needs no per-packet handling.
+    /// Returns the first packet's number if these consecutive packets qualify for the fast path:
+    /// they are in order, fit the receive window and the memory budget, and need no per-packet
+    /// handling.
     fn fast_path_number(&mut self, meta: &Meta, packets: &Succession<'_>) -> Option<PacketNumber> {
         let (first, last) = (packets.first(), packets.last());
         let number = self.acks.expand(first.pn);

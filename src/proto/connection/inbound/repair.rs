@@ -10,7 +10,8 @@ use crate::time::Time;
 use crate::trace::Event;
 use crate::wire::{Data, Flags};
 
-/// Decoding is rate-limited, but one burst may use the allowance of this much time at once.
+/// FEC decoding is rate-limited. A single burst may do as much decoding as the limit allows in this
+/// much time.
 const DECODE_BURST: Duration = Duration::from_millis(100);
 
 impl Connection {
@@ -42,8 +43,8 @@ impl Connection {
             tracked: u16::MAX,
         };
         self.process_data(&data, false)?;
-        // Set PSH on the recovered data: the sender ends a block only where it has no more data,
-        // which is what PSH signals.
+        // Set PSH on the recovered data. The sender ends a FEC block only where it has no more
+        // data, and PSH signals exactly that.
         let flags = Flags {
             push: true,
             ..Flags::default()
@@ -67,7 +68,8 @@ impl Connection {
             return None;
         }
         let fec = self.fec.activate();
-        // Repair packets follow each other closely, so only the newest block is collected.
+        // The repair packets of one FEC block are sent close together, so only those of the newest
+        // block are kept.
         fec.decoder
             .take_if(|it| it.block().start() < repair.block().start());
         let decoder = fec

@@ -31,8 +31,8 @@ use crate::wire::Offset;
 /// multiple of 2, a sender that has filled a queue stalls until the first gap is filled. In a
 /// simulation of 20 MB at 100 Mbit/s and 40 ms, 2 takes 1.90 s and 3 takes 1.88 s.
 const ROUNDS: u64 = 3;
-/// Packets added to the window, because little is read in the first rounds of slow start. It is
-/// somewhat more than the initial window of RFC 6928 s2.
+/// The number of packets added to the tuned receive window, because little is read in the first
+/// round trips of slow start. It is somewhat more than the initial window of RFC 6928 s2.
 const EXTRA_PACKETS: u64 = 16;
 /// Below this RTT, all data in flight is in the receiver's socket buffer.
 const SHORT_RTT: Duration = Duration::from_millis(1);
@@ -52,13 +52,13 @@ const LOCAL_SEND_MAX: usize = 1 << 20;
 /// margin larger than a short message. Without the margin, the buffer would empty and be
 /// reallocated after every quantum.
 const SCHEDULED_SEND_MAX: usize = (256 + 8) << 10;
-/// The minimum length of a round on a local path, where the handshake's RTT underestimates the RTT
-/// under load.
+/// The minimum time between two adjustments of the receive window on a local path. Elsewhere they
+/// are one RTT apart, but on a local path the handshake's RTT underestimates the RTT under load.
 const LOCAL_ROUND: Duration = Duration::from_millis(1);
-/// On a local path, the window grows only after this many consecutive rounds of large packets.
-/// Small writes benefit from a small window, because they accumulate while it is closed. With a
-/// large window they are sent one by one, which slows 1 KiB writes on loopback from 1.1 to 0.15
-/// GB/s.
+/// On a local path, the receive window grows only after the packets were large in this many
+/// consecutive tuning rounds, each about one RTT long. Small writes benefit from a small window,
+/// because they accumulate while it is closed. With a large window they are sent one by one, which
+/// slows 1 KiB writes on loopback from 1.1 to 0.15 GB/s.
 const LARGE_ROUNDS: u8 = 8;
 /// Packets count as large if their average payload is at least this many bytes. The threshold for
 /// loopback equals several small writes. The one for other paths is most of a full packet.
@@ -78,20 +78,24 @@ pub(in crate::connection) struct WindowTuner {
     max: u64,
     /// The largest window on a low-RTT path, where the socket buffer must hold all data in flight.
     short_max: u64,
-    /// The start of the current round, its earliest end, and the read offset at its start.
+    /// When the current tuning round began.
     round_at: Time,
+    /// The earliest time at which the current tuning round may end.
     due_at: Time,
+    /// The application's read offset at the start of the current tuning round.
     read_at: Offset,
-    /// The bytes read during the previous round.
+    /// The bytes that the application read during the previous tuning round.
     drained_before: u64,
-    /// The time of the last RTT sample, and `rcv_nxt` at that time.
+    /// The time of the last RTT sample.
     sampled_at: Option<Time>,
+    /// `rcv_nxt` at the time of the last RTT sample.
     received_at: Offset,
-    /// `rcv_nxt` at the start of the round.
+    /// `rcv_nxt` at the start of the current tuning round.
     received_before: Offset,
-    /// The count of received packets at the start of the round.
+    /// The count of received packets at the start of the current tuning round.
     packets_before: u64,
-    /// The number of consecutive rounds of large packets, up to [`LARGE_ROUNDS`].
+    /// The number of consecutive tuning rounds with a large average packet size, up to
+    /// [`LARGE_ROUNDS`].
     large_rounds: u8,
 }
 
@@ -166,12 +170,13 @@ impl WindowTuner {
         self.received_at = received;
     }
 
-    /// Returns whether the current round is over. This is the only per-packet cost of tuning.
+    /// Returns whether it is time to tune the window again. This check is the only per-packet cost
+    /// of tuning.
     pub(in crate::connection) fn is_due(&self, now: Time) -> bool {
         now >= self.due_at
     }
 
-    /// Ends a round, and computes the new window.
+    /// Ends a tuning round, which lasts about one RTT, and computes the new receive window.
     pub(in crate::connection) fn on_round(&mut self, round: Round) -> Tuned {
         let least = if round.is_local() {
             LOCAL_ROUND
@@ -182,7 +187,8 @@ impl WindowTuner {
         let drained = round.read.since(self.read_at);
         self.count_large_rounds(&round, drained);
         let follows_pause = round.now - self.round_at >= rtt * 2;
-        // After a pause, the previous round is no basis for predicting growth.
+        // After a pause, the bytes read in the previous tuning round say nothing about how fast the
+        // read rate is growing.
         let before = if follows_pause || self.drained_before == 0 {
             drained
         } else {
@@ -199,8 +205,8 @@ impl WindowTuner {
         }
     }
 
-    /// Returns the window for a round in which the application is expected to read `expected`
-    /// bytes.
+    /// Returns the receive window for the next RTT, given the predicted number of bytes that the
+    /// application will read in it (`expected`).
     fn window(&self, round: &Round, expected: u64) -> u64 {
         if round.is_tight {
             return self.initial.min(SMALL_WINDOW.into());
@@ -215,7 +221,7 @@ impl WindowTuner {
         round.window.min(window_max).max(self.initial).max(grown)
     }
 
-    /// Counts consecutive rounds of large packets.
+    /// Counts the consecutive tuning rounds in which the average packet was large.
     fn count_large_rounds(&mut self, round: &Round, drained: u64) {
         let packets = round.packets - self.packets_before;
         self.packets_before = round.packets;

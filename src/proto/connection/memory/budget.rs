@@ -97,7 +97,8 @@ impl Budget {
 /// connection's memory.
 #[derive(Debug, Default)]
 pub(in crate::connection) struct Account {
-    /// `None` for a connection without an endpoint, which has no limit.
+    /// The endpoint's budget, or `None` for a connection without an endpoint, whose memory is
+    /// unlimited.
     budget: Option<Arc<Budget>>,
     held: usize,
 }

@@ -19,11 +19,12 @@ use serde::{Deserialize, Serialize};
 use crate::connection::memory::autotune::SMALL_WINDOW;
 use crate::connection::memory::budget::Account;
 
-/// The period over which progress is measured. It outlasts a brief pause of a reader or of the
-/// network, and covers several datagrams at 10 kbit/s.
+/// A connection that holds data is stalled if too little of it is read or acknowledged within this
+/// time. The time outlasts a brief pause of a reader or of the network, and covers several
+/// datagrams at 10 kbit/s.
 const PERIOD: Duration = Duration::from_secs(8);
-/// The minimum progress per [`PERIOD`] in bytes, which is 512 per second. With less, one peer could
-/// tie up many receive windows at almost no cost.
+/// The minimum bytes that must be read or acknowledged per [`PERIOD`] to avoid a stall, which is
+/// 512 per second. With less, one peer could tie up many receive windows at almost no cost.
 const PROGRESS_MIN: u64 = 4 << 10;
 /// A connection must progress fast enough to clear its buffered data within this many [`PERIOD`]s
 /// (ten minutes in total).
@@ -57,23 +58,24 @@ pub(in crate::connection) enum StallState {
     Watched(Watch),
 }
 
-/// A connection's progress at the start of the current period, and how much more it must make to
-/// avoid counting as stalled.
+/// How many bytes had been read or acknowledged when a connection's current stall measurement
+/// began, and how many more are needed for it not to count as stalled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(in crate::connection) struct Watch {
-    /// When the connection last made enough progress.
+    /// The last time that enough data had been read or acknowledged to rule out a stall.
     since: Time,
-    /// The start of the current period. `done` is the progress at that time.
+    /// The start of the current measurement period.
     from: Time,
+    /// The total bytes read or acknowledged at the start of the current measurement period.
     done: u64,
-    /// The progress required within one period, in bytes.
+    /// The bytes that must be read or acknowledged within one `PERIOD` to avoid a stall.
     required: u64,
     /// The stall has been reported to the endpoint.
     is_reported: bool,
 }
 
 impl StallState {
-    /// Returns whether a timer must check again, even if the connection has no activity.
+    /// Returns whether a timer must repeat the stall check, even if the connection has no activity.
     pub(in crate::connection) fn is_watched(self) -> bool {
         matches!(self, StallState::Watched(watch) if !watch.is_reported)
     }
@@ -109,7 +111,8 @@ impl StallState {
 }
 
 impl Watch {
-    /// Starts a period at `now`, for a connection that last made enough progress at `since`.
+    /// Starts a stall measurement period at `now`. The `since` argument is the last time that
+    /// enough data had been read or acknowledged to rule out a stall.
     fn new(since: Time, now: Time, progress: Progress) -> Self {
         let Progress { held, done } = progress;
         Watch {
@@ -127,8 +130,8 @@ impl Watch {
         done.saturating_sub(self.done) >= self.required
     }
 
-    /// Handles a check that found too little progress. Once a whole period has passed, returns when
-    /// the stall began. Each stall is returned only once.
+    /// Handles a check that found too few bytes read or acknowledged. Once that has lasted for a
+    /// whole `PERIOD`, returns when the stall began. Each stall is returned only once.
     fn check(&mut self, now: Time, progress: Progress) -> Option<Time> {
         if now - self.from < PERIOD {
             return None;

@@ -8,8 +8,9 @@ use super::{BASE, FLOOR, Mtu, Suspicion};
 /// After this many probe timeouts in a row, the last probe of each timeout has only [`FLOOR`]
 /// bytes.
 const FLOOR_PROBES_FROM: u32 = 3;
-/// This many lost packets suggest that the path does not carry the base size, if an ACK arrives
-/// only after [`FLOOR_PROBES_FROM`] or more probe timeouts.
+/// The number of lost packets that suggests that the path does not carry the base size of 1,200
+/// bytes. This threshold applies to an ACK that arrives after [`FLOOR_PROBES_FROM`] or more probe
+/// timeouts.
 const LOST_AFTER_TIMEOUTS: u8 = 3;
 /// This many lost packets suggest that the path does not carry the base size, even without repeated
 /// probe timeouts. ACKs of small packets can keep those timeouts from expiring.
@@ -38,7 +39,7 @@ impl Mtu {
         matches!(self.suspicion, Suspicion::Testing { size: BASE, .. })
     }
 
-    /// Counts lost packets above [`FLOOR`] and up to [`BASE`].
+    /// Counts lost packets whose size is above [`FLOOR`] and at most [`BASE`].
     pub(in crate::connection) fn on_lost_above_floor(&mut self, packets: u8) {
         if self.base == FLOOR {
             self.on_lost(packets.into());
@@ -47,9 +48,9 @@ impl Mtu {
         }
     }
 
-    /// Checks, on an ACK, whether to fall back to [`FLOOR`]. `largest` is the size of the largest
-    /// packet acknowledged, and `timeouts` is the number of probe timeouts before this ACK. Returns
-    /// true if the size in use changed.
+    /// Checks, on an ACK, whether to lower the MTU to [`FLOOR`]. `largest` is the size of the
+    /// largest packet acknowledged, and `timeouts` is the number of probe timeouts before this ACK.
+    /// Returns true if the MTU changed.
     pub(in crate::connection) fn check_base(&mut self, largest: u16, timeouts: u32) -> bool {
         if largest > FLOOR {
             self.lost_above_floor = 0;

@@ -53,9 +53,9 @@ impl Connection {
     /// and no loss recovery is in progress.
     pub(in crate::connection) fn wanted_mtu_probe(&self, now: Time) -> Option<u16> {
         let is_near = self.is_near();
-        // On a low-RTT path, count one extra datagram toward cwnd. The receive window limits the
-        // flight to whole datagrams, and cwnd grows only as far as it is used. So cwnd alone would
-        // stop just short of what the next probe requires.
+        // On a low-RTT path, add one datagram to cwnd when deciding whether to probe. The receive
+        // window limits the flight to whole datagrams, and cwnd grows only as far as it is used. So
+        // cwnd alone would stop just short of what the next probe requires.
         let spare = if is_near { self.mtu.size() } else { 0 };
         let sender = SenderState {
             waiting: self.send.end().since(self.send.snd_nxt()),

@@ -16,9 +16,9 @@ const BULK_SENDER: SenderState = SenderState {
 const V4: &str = "192.0.2.1:1";
 const V6: &str = "[2001:db8::1]:1";
 const LO: &str = "127.0.0.1:1";
-/// The most probes that any search needs. Four probe the Ethernet size, the jumbo size, the
-/// negotiated maximum and 8,988 bytes. Twelve more bisect the remaining range of 56,499 bytes down
-/// to 16.
+/// The most probes that any MTU search needs. Four probes try the Ethernet size, the jumbo size,
+/// the negotiated maximum and 8,988 bytes. Twelve more bisect the remaining range of 56,499 bytes
+/// down to 16.
 const PROBES_MAX: usize = 16;
 /// The most probes that a search needs if the path MTU is at most Ethernet's.
 const PROBES_ETHERNET: usize = 8;
@@ -175,8 +175,8 @@ proptest! {
         prop_assert!(search.sent.iter().all(|size| *size <= ceiling));
     }
 
-    /// Under any ACKs, losses and local refusals, the size stays between the base and the ceiling,
-    /// and memory stays bounded.
+    /// Under any ACKs, losses and local refusals, the MTU stays between the base size and the
+    /// negotiated maximum, and memory stays bounded.
     #[test]
     fn size_stays_within_bounds_for_any_input(
         ceiling in 1_200_u16..=65_487,

@@ -1,4 +1,4 @@
-//! Tests of when the first flights triple the window.
+//! Tests of the conditions under which each of BBR's first two flights triples the window.
 
 use super::*;
 use crate::congestion::{Algorithm, Congestion};

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// A controller driven by synthetic ACKs, each of which is a whole round.
+/// A controller driven by synthetic ACKs, each of which completes one round trip.
 struct Scripted {
     bbr: Bbr,
     now: Time,
@@ -20,7 +20,8 @@ impl Scripted {
         }
     }
 
-    /// Runs one round of 40 ms. `change` can modify its ACK.
+    /// Simulates one 40 ms round trip with delivery rate `rate`. `change` can modify the ACK
+    /// sample.
     fn round(&mut self, rate: u64, change: impl Fn(&mut AckSample)) {
         self.now += 40 * MS;
         let prior = self.total;
@@ -90,7 +91,8 @@ fn startup_counts_loss_bursts_not_lost_packets() {
         let mut scripted = Scripted::new();
         scripted.round(50 * MBIT, |_| ());
         scripted.lose(30, step);
-        // The first ACK starts the loss round, and the second ends it.
+        // BBR counts losses per round trip. The first ACK starts that round trip, and the second
+        // ends it.
         scripted.round(70 * MBIT, many_lost);
         scripted.round(90 * MBIT, many_lost);
         let ended = scripted.bbr.state != State::Startup;
@@ -396,7 +398,8 @@ fn app_limited_flow_has_bounded_window() {
     assert!((50_000..=200_000).contains(&cwnd), "{cwnd}");
 }
 
-/// In s2n-quic #1543, a single loss ended a probe, because it exceeds 2% of a small window.
+/// In s2n-quic #1543, a single loss ended a bandwidth probe, because one packet is more than the 2%
+/// loss threshold of a small window.
 #[test]
 fn single_loss_does_not_end_probe() {
     let path = Path::new(20 * MTU * 50, 20 * MS, 10 * 20 * MTU);

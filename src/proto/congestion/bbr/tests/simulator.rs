@@ -12,7 +12,7 @@ use crate::congestion::{
 use crate::time::Time;
 use crate::wire::PacketNumber;
 
-/// The packet threshold for declaring a loss.
+/// A packet is declared lost once a packet this many numbers later is acknowledged.
 const REORDERING: u64 = 3;
 
 /// The simulated path, which tests may change while a flow runs.
@@ -26,7 +26,7 @@ pub(super) struct Path {
     pub(super) queue: u64,
     /// Random losses per million packets.
     pub(super) loss_ppm: u64,
-    /// Acknowledgements arrive only at multiples of this.
+    /// The ACK aggregation interval: ACKs arrive only at times that are multiples of it.
     pub(super) aggregation: Duration,
     /// The burst size of a policer in bytes. It drops traffic above `rate` instead of queuing it.
     pub(super) policer_burst: Option<u64>,

@@ -88,7 +88,8 @@ fn window_stays_ahead_of_slow_start() {
     for _ in 0..9 {
         drained *= 2;
         let window = reader.round(RTT, drained);
-        // The next round reads twice as much, and the flight doubles again during that round.
+        // The application reads twice as much in the next RTT, and the data in flight doubles again
+        // meanwhile.
         assert!(window >= 4 * drained.min(8 << 20), "{window} for {drained}");
     }
 }

@@ -9,7 +9,7 @@ fn number(number: u64) -> PacketNumber {
     PacketNumber::new(number)
 }
 
-/// Returns a state whose search has ended at `SIZE`.
+/// Returns an `Mtu` whose search has found a path MTU of `SIZE`.
 fn found() -> Mtu {
     let mut mtu = mtu_to(V4, 65_487);
     Path::of(SIZE).search(&mut mtu, Time::ZERO);
@@ -79,7 +79,8 @@ fn ack_of_packet_before_timeout_keeps_size() {
     assert_eq!(mtu.size(), SIZE);
 }
 
-/// A packet of exactly the size in use must count as evidence (quinn #2791 compared with `>`).
+/// The ACK of a packet exactly as large as the current MTU must count as evidence against a black
+/// hole (quinn #2791 compared with `>`).
 #[test]
 fn ack_of_full_size_packet_clears_suspicion() {
     for size in [SIZE, SIZE + 1, 9_000] {
