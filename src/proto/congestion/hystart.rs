@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn decision_needs_eight_rtt_samples() {
+    fn entering_conservative_slow_start_needs_eight_rtt_samples() {
         let mut hystart = HyStart::default();
         round(&mut hystart, ms(40), 8);
         round(&mut hystart, ms(80), 7);
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn one_low_rtt_sample_keeps_slow_start() {
+    fn one_low_rtt_sample_prevents_conservative_slow_start() {
         let mut hystart = HyStart::default();
         round(&mut hystart, ms(40), 8);
         round(&mut hystart, ms(80), 7);
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn intermittent_high_rtts_keep_slow_start() {
+    fn intermittent_high_rtts_do_not_trigger_conservative_slow_start() {
         let mut hystart = HyStart::default();
         paced(&mut hystart, 0, &[40; 8]);
         let rtts: Vec<u64> = (0..200).map(|n| if n % 8 == 0 { 44 } else { 60 }).collect();

@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn halves_map_to_rfc_9293_states() {
+    fn send_and_receive_states_map_to_tcp_states() {
         use TcpState::*;
         let expected = [
             (

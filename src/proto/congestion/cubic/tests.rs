@@ -506,7 +506,7 @@ fn pacing_gain_drops_after_slow_start() {
 }
 
 #[test]
-fn pacing_ignores_queuing_delay_up_to_double_gain() {
+fn pacing_uses_min_rtt_up_to_slow_start_rate() {
     let mut flow = Flow::after_loss_at(100, RTT);
     flow.round();
     let pace = |srtt| flow.cubic.pacing_rate(srtt);
@@ -524,7 +524,7 @@ fn mtu_change_keeps_window_in_bytes() {
 }
 
 #[test]
-fn hystart_exits_at_flight_where_rtt_rose() {
+fn hystart_exit_window_is_flight_size_when_rtt_rose() {
     let mut flow = Flow::new(Duration::from_millis(50));
     flow.rounds(4);
     // Only whole datagrams are in flight, so round the window down.

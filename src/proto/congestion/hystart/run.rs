@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn eight_high_samples_form_a_run() {
+    fn eight_consecutive_high_rtts_indicate_a_queue() {
         let rtts = [60, 50, 47, 49, 60, 70, 70, 80];
         let millisecond = Duration::from_millis(1);
         assert_eq!(run(millisecond, &rtts), Some(Duration::from_millis(47)));
@@ -80,13 +80,13 @@ mod tests {
     }
 
     #[test]
-    fn one_low_sample_resets_the_run() {
+    fn one_low_rtt_resets_count_of_high_rtts() {
         let rtts = [60, 60, 60, 60, 44, 60, 60, 60, 60];
         assert_eq!(run(Duration::from_millis(2), &rtts), None);
     }
 
     #[test]
-    fn burst_of_delayed_acks_is_not_a_run() {
+    fn burst_of_delayed_acks_does_not_indicate_a_queue() {
         assert_eq!(run(Duration::from_micros(100), &[60; 40]), None);
         assert_eq!(run(Duration::ZERO, &[60; 4_000]), None);
     }

@@ -111,7 +111,7 @@ fn idle_restart_returns_to_initial_window() {
 }
 
 #[test]
-fn idle_restart_keeps_last_round_of_delivered_bytes() {
+fn window_after_idle_covers_bytes_delivered_in_last_round() {
     let mut reno = avoiding(100);
     reno.on_restart_from_idle(Time::ZERO, 50_000);
     assert_eq!((reno.cwnd(), reno.ssthresh()), (50_000, 120_000));
@@ -127,7 +127,7 @@ fn idle_restart_keeps_last_round_of_delivered_bytes() {
 }
 
 #[test]
-fn ce_leaves_80_percent_except_in_slow_start() {
+fn ce_keeps_80_percent_of_window_outside_slow_start() {
     let mut reno = avoiding(20);
     reno.on_congestion(&congested(Cause::Mark));
     assert_eq!((reno.cwnd(), reno.ssthresh()), (19_200, 19_200));

@@ -107,7 +107,7 @@ fn ack_delay_is_a_clamped_quarter_rtt() {
 }
 
 #[test]
-fn gaps_ce_imm_and_volume_trigger_immediate_ack() {
+fn gap_ce_mark_imm_or_many_bytes_trigger_immediate_ack() {
     let cases: [(&str, ReceivedPackets); 4] = [
         ("gap", packet(EAGER_PACKETS + 1)),
         (

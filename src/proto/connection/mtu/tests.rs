@@ -95,7 +95,7 @@ impl Path {
 }
 
 #[test]
-fn base_and_floor_match_protocol_limits() {
+fn base_and_minimum_mtu_match_protocol_limits() {
     assert_eq!(usize::from(BASE), crate::limits::DATAGRAM_MIN);
     assert_eq!(usize::from(FLOOR), crate::limits::DATAGRAM_FLOOR);
     assert!(COMMON_SIZES.is_sorted() && COMMON_SIZES[0] > BASE);
@@ -178,7 +178,7 @@ proptest! {
     /// Under any ACKs, losses and local refusals, the MTU stays between the base size and the
     /// negotiated maximum, and memory stays bounded.
     #[test]
-    fn size_stays_within_bounds_for_any_input(
+    fn mtu_stays_within_bounds_for_any_input(
         ceiling in 1_200_u16..=65_487,
         ops in prop::collection::vec((0_u8..8, any::<u16>()), 1..600),
     ) {
@@ -323,7 +323,7 @@ fn new_path_restarts_the_search() {
 }
 
 #[test]
-fn late_ack_of_lost_probe_raises_size() {
+fn late_ack_of_lost_probe_raises_mtu() {
     let mut mtu = mtu_to(V4, 1_472);
     mtu.on_probe_sent(1_472);
     mtu.on_probe_lost(at(1), 1_472);

@@ -72,7 +72,7 @@ fn loss_within_configured_tolerance_keeps_goodput() {
 }
 
 #[test]
-fn probe_that_only_queues_ends_after_two_rounds() {
+fn bandwidth_probe_without_rate_growth_ends_after_two_rounds() {
     let mut flow = flow_in(State::ProbeBwUp, default_path());
     let began = flow.bbr.rounds.round_count;
     flow.run_until(State::ProbeBwDown, secs(1));
@@ -81,7 +81,7 @@ fn probe_that_only_queues_ends_after_two_rounds() {
 }
 
 #[test]
-fn buffer_overflow_sets_bound_just_above_bdp() {
+fn queue_overflow_sets_inflight_bound_just_above_bdp() {
     let mut flow = flow_in(State::ProbeBwUp, default_path());
     flow.path.queue = flow.path.bdp() / 10;
     flow.run_until(State::ProbeBwDown, secs(1));

@@ -112,7 +112,7 @@ fn fixed_window_is_not_tuned() {
 }
 
 #[test]
-fn burst_after_pause_predicts_no_growth() {
+fn burst_after_pause_is_not_mistaken_for_slow_start() {
     let mut reader = Reader::new(&Config::default());
     reader.round(RTT, 10);
     let window = reader.round(Duration::from_secs(60), 250_000);

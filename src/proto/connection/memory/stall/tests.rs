@@ -67,7 +67,7 @@ fn steady_short_messages_are_not_a_stall() {
 }
 
 #[test]
-fn connection_without_buffered_data_is_not_watched() {
+fn connection_without_buffered_data_needs_no_stall_check() {
     let mut stall = StallState::Unwatched;
     let at = |second: u64| Time::from_millis(second * 1_000);
     stall.check(at(0), Progress { held: 1, done: 0 });
@@ -88,7 +88,7 @@ fn a_brief_pause_is_not_a_stall() {
 }
 
 #[test]
-fn stall_ends_only_after_enough_progress() {
+fn stall_ends_only_after_minimum_bytes_of_progress() {
     let mut stall = StallState::Unwatched;
     let progress = |done| Progress {
         held: 64 << 10,

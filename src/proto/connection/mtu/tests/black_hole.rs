@@ -54,7 +54,7 @@ fn repeated_timeouts_probe_with_base_size() {
 }
 
 #[test]
-fn unanswered_timeouts_do_not_lower_size() {
+fn probe_timeouts_without_acks_do_not_lower_mtu() {
     let mut mtu = stalled();
     for from in (30..500).step_by(10) {
         mtu.on_timeout(number(from));
@@ -73,7 +73,7 @@ fn unanswered_timeouts_do_not_lower_size() {
 }
 
 #[test]
-fn ack_of_packet_before_timeout_keeps_size() {
+fn ack_of_packet_sent_before_timeout_keeps_mtu() {
     let mut mtu = stalled();
     assert!(!mtu.on_acked(number(19), BASE));
     assert_eq!(mtu.size(), SIZE);
@@ -82,7 +82,7 @@ fn ack_of_packet_before_timeout_keeps_size() {
 /// The ACK of a packet exactly as large as the current MTU must count as evidence against a black
 /// hole (quinn #2791 compared with `>`).
 #[test]
-fn ack_of_full_size_packet_clears_suspicion() {
+fn ack_of_full_size_packet_clears_black_hole_suspicion() {
     for size in [SIZE, SIZE + 1, 9_000] {
         let mut mtu = stalled();
         assert!(!mtu.on_acked(number(20), size));
@@ -113,7 +113,7 @@ fn checking() -> Mtu {
 }
 
 #[test]
-fn ack_of_intermediate_size_triggers_one_probe() {
+fn ack_of_mid_size_packet_triggers_one_mtu_probe() {
     let mut mtu = checking();
     assert!(!mtu.on_probe_acked(SIZE));
     assert_eq!((mtu.size(), mtu.suspicion), (SIZE, Suspicion::None));
@@ -131,7 +131,7 @@ fn ack_of_intermediate_size_triggers_one_probe() {
 }
 
 #[test]
-fn timeouts_of_small_packets_keep_size() {
+fn timeouts_of_small_packets_do_not_lower_mtu() {
     let mut mtu = found();
     mtu.on_sent(number(5), 100);
     assert_eq!(mtu.newest_large, None);
@@ -145,7 +145,7 @@ fn timeouts_of_small_packets_keep_size() {
 
 /// A burst of loss in which some small packets arrive is no black hole (quinn #1855, #2212).
 #[test]
-fn acks_of_only_small_packets_keep_size() {
+fn acks_of_only_small_packets_do_not_lower_mtu() {
     let mut mtu = found();
     for n in 0..10_000 {
         mtu.on_sent(number(2 * n), SIZE);
@@ -208,7 +208,7 @@ fn local_refusal_is_not_a_black_hole() {
 }
 
 #[test]
-fn base_size_packets_raise_no_suspicion() {
+fn base_size_packets_raise_no_black_hole_suspicion() {
     let mut mtu = mtu_to(V4, 65_487);
     mtu.on_sent(number(1), BASE);
     assert_eq!(mtu.newest_large, None);
