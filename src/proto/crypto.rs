@@ -38,7 +38,7 @@ pub enum Side {
 /// One TLS handshake.
 pub trait Session: Send + Sync {
     /// Consumes handshake bytes from the peer, in order. `were_encrypted` says whether these bytes
-    /// arrived encrypted, and must hold for all of them or for none.
+    /// arrived encrypted. One call must not mix encrypted and cleartext bytes.
     ///
     /// # Errors
     /// Returns the cause and the TLS alert to send.

@@ -442,7 +442,8 @@ impl Endpoint {
         self.drops.get(reason)
     }
 
-    /// Returns the random number that identifies this run of the endpoint to its peers.
+    /// Returns the random number that the endpoint chose at startup, by which peers can detect a
+    /// restart.
     pub fn incarnation(&self) -> u64 {
         self.incarnation
     }

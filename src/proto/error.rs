@@ -94,10 +94,10 @@ pub enum Unreachable {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PeerFault {
-    /// It repeatedly acknowledged packets that were never sent.
+    /// The peer repeatedly acknowledged packets that were never sent.
     #[error("it acknowledged packets that were never sent")]
     AcknowledgedUnsent,
-    /// It sent two different final sizes, or data beyond the final size.
+    /// The peer sent two different final sizes for its stream, or data beyond the final size.
     #[error("it changed the final size of its stream")]
     FinalSize,
 }

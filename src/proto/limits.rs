@@ -70,7 +70,8 @@ pub const ANSWER_SLOTS: usize = 4_096;
 pub const UNSENT_ACKS_MAX: u32 = 8;
 /// How far the packet number of a RST may exceed the largest received number.
 pub const RST_AHEAD_MAX: u64 = 1 << 24;
-/// The longest probe backoff (RFC 6298 s2.5 allows 60 s).
+/// The longest interval that exponential backoff may reach between two probes (RFC 6298 s2.5 allows
+/// 60 s).
 pub const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// How long a connection stays in FIN_WAIT_2 after the application has dropped it.
 pub const FIN_WAIT_2_LIFE: Duration = Duration::from_secs(60);
@@ -85,7 +86,7 @@ pub const TLS_HANDSHAKES_MAX: usize = 1_024;
 /// The most stream bytes that one FEC block covers. A receiver retains this many bytes after they
 /// are read, for decoding.
 pub const REPAIR_BLOCK_BYTES_MAX: usize = 48 << 10;
-/// The most recovery symbols of one block, of 64 bytes each.
+/// The most recovery symbols of one FEC block. Each symbol has 64 bytes.
 pub const REPAIR_SYMBOLS_MAX: usize = 512;
 /// The most FEC blocks that one connection decodes per second. Each takes about 1 ms of CPU time.
 pub const REPAIR_DECODES_PER_SECOND: u32 = 100;

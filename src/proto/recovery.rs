@@ -296,7 +296,8 @@ impl Recovery {
             (!self.is_window_full()).then(|| self.pacer.ready_at(now, mtu, room).unwrap_or(now));
         self.delivery.on_drained(limit, open_at);
         self.pacer.on_drained(limit == Limit::Pacing);
-        // Skip only between batches, because the packet numbers of a batch must be consecutive.
+        // A packet number is sometimes skipped to detect forged ACKs. Do that only between batches,
+        // because the packet numbers of a batch must be consecutive.
         self.skip_number_if_due();
     }
 

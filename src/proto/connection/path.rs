@@ -18,27 +18,30 @@ use crate::wire::{Meta, PathMessage};
 
 /// The number of challenges after which a candidate address is abandoned.
 const CHALLENGES_MAX: u8 = 3;
-/// The challenge timeout doubles with each candidate that fails to respond, up to this limit.
-/// Otherwise a path whose RTT has grown far beyond the estimate could never be validated. RFC 9002
-/// s6.2.2 starts new paths with the same timeout.
+/// The path challenge timeout doubles with each candidate address that fails to respond, up to this
+/// limit. Without the doubling, a path whose RTT has grown far beyond the estimate could never be
+/// validated. RFC 9002 s6.2.2 starts new paths with a timeout equal to this limit.
 const CHALLENGE_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 /// The anti-amplification limit: bytes sent to an unvalidated address per byte received from it.
 const AMPLIFICATION_MAX: u64 = 3;
-/// The maximum number of queued responses, which bounds the effect of a flood of challenges.
+/// The maximum number of queued responses to path challenges, which bounds the effect of a flood of
+/// challenges.
 const RESPONSES_MAX: usize = 2;
 /// The maximum credit: how many packets a peer may cause this side to send without acknowledging
 /// any. Examples are path challenges and responses. Such packets need a limit, because they are
 /// exempt from cwnd, and each takes memory while in flight. A normal path change needs only a few.
 const UNACKED_MAX: u8 = 64;
-/// The credit that one path change uses: its challenges and the probe of the old path.
+/// The number of packets that one path change charges against `UNACKED_MAX`: its challenges and the
+/// probe of the old path.
 const CHANGE_COST: u8 = CHALLENGES_MAX + 1;
-/// The interval between validations of a new IP address once the credit ([`UNACKED_MAX`]) is used
-/// up. Validation must not stop entirely. A peer that receives nothing for minutes cannot restore
-/// the credit with ACKs, but must still be reachable when its path recovers.
+/// The interval between validations of a new IP address, once the peer has triggered
+/// [`UNACKED_MAX`] packets without acknowledging them. Validation must not stop entirely: a peer
+/// that receives nothing for minutes cannot acknowledge anything, but must still be reachable when
+/// its path recovers.
 const THROTTLED_ADDRESS_INTERVAL: Duration = Duration::from_secs(120);
-/// The interval between validations of a new port once the credit is used up. It can be shorter
-/// than for a new IP address, because a port change abandons the packets in flight, so they do not
-/// accumulate.
+/// The interval between validations of a new port, once the peer has triggered `UNACKED_MAX`
+/// packets without acknowledging them. It can be shorter than for a new IP address, because a port
+/// change abandons the packets in flight, so they do not accumulate.
 const THROTTLED_PORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A remote address, and the local address to send from.
@@ -59,10 +62,10 @@ pub(super) struct Path {
     responses: Vec<(Route, u64)>,
     /// How many more packets the peer may trigger before it must acknowledge some.
     credit: u8,
-    /// The number of consecutive candidates that did not respond.
+    /// The number of consecutive candidate addresses that did not respond to their path challenges.
     unanswered: u8,
-    /// No new validation starts before this time, so that the last candidate has one PTO to
-    /// respond.
+    /// No new path validation starts before this time, so that the previous candidate address has
+    /// one PTO to respond.
     next_change: Time,
 }
 
@@ -75,8 +78,8 @@ struct Change {
     nonce: u64,
     challenges: u8,
     challenge_due: bool,
-    /// The deadline of the path timer. It moves only when a challenge is sent or the kind changes,
-    /// so the peer's packets cannot postpone it.
+    /// The deadline of the path timer. It moves only when a challenge is sent or the `ChangeKind`
+    /// changes, so the peer's packets cannot postpone it.
     due: Time,
     /// The deadline for the old path to respond to its probe.
     old_until: Time,
@@ -136,14 +139,16 @@ impl Path {
         doubled.min(CHALLENGE_TIMEOUT_MAX).max(pto)
     }
 
-    /// Adds one credit for each newly acknowledged packet. If an ACK earned more credit than that,
-    /// a peer could grow the set of tracked packets without bound by acknowledging only the oldest.
+    /// Lets the peer trigger one more packet, such as a path response, for each packet that it has
+    /// newly acknowledged. If an ACK earned more than that, a peer could grow the set of tracked
+    /// packets without bound by acknowledging only the oldest.
     pub(super) fn on_acknowledged(&mut self, packets: u64) {
         let more = u8::try_from(packets).unwrap_or(UNACKED_MAX);
         self.credit = self.credit.saturating_add(more).min(UNACKED_MAX);
     }
 
-    /// Spends one credit on a packet that the peer triggered. Returns false if none is left.
+    /// Counts a packet that the peer triggered, such as a path response, against the limit on such
+    /// packets. Returns false if the limit is already reached.
     pub(super) fn spend_credit(&mut self) -> bool {
         let may = self.credit > 0;
         self.credit = self.credit.saturating_sub(1);
@@ -306,8 +311,9 @@ impl Path {
         PathAction::Moved
     }
 
-    /// Gives back the credit that a successful path change used. The change's packets no longer
-    /// take memory, because the flight on the old path was abandoned.
+    /// After a successful path change, stops counting its packets against the limit on packets that
+    /// the peer may trigger. They no longer take memory, because the flight on the old path was
+    /// abandoned.
     fn refund(&mut self) {
         self.credit = self.credit.saturating_add(CHANGE_COST).min(UNACKED_MAX);
     }

@@ -44,7 +44,8 @@ impl ReceiveLimit {
         self.offered_or(edge)
     }
 
-    /// Returns the right edge last advertised if the limit had lowered it, and otherwise `edge`.
+    /// Returns the last advertised right edge of the receive window if the driver's limit had
+    /// lowered it, and otherwise `edge`.
     pub(super) fn offered_or(&self, edge: Offset) -> Offset {
         self.offered.unwrap_or(edge)
     }
@@ -57,7 +58,8 @@ impl ReceiveLimit {
         self.offered.is_some()
     }
 
-    /// Returns whether the peer's remaining credit is less than half of what could be offered now.
+    /// Returns whether a window update is needed: the peer may still send less than half of the
+    /// bytes that could be offered to it now.
     pub(super) fn wants_update(&self, received: Offset, edge: Offset) -> bool {
         self.offered.is_some_and(|offered| {
             let possible = self.limit.map_or(edge, |limit| limit.min(edge));

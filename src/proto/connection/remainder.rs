@@ -9,7 +9,7 @@ use super::Connection;
 use crate::limits::REMAINDER_BYTES_MAX;
 use crate::wire::{Data, Offset};
 
-/// Which sides have asked the other to buffer their remainder.
+/// Which sides have asked the other to buffer the unsent rest of their closed stream.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct RemainderRequests {
     by_local: bool,
@@ -28,15 +28,16 @@ impl Connection {
         }
     }
 
-    /// Returns the end offset of the stream while this side is asking the peer to buffer the
-    /// remainder. Probes carry that offset as the request.
+    /// Returns the end offset of the stream while this side is asking the peer to buffer the unsent
+    /// rest of it. Probes carry that offset as the request.
     pub(super) fn remainder_end(&self) -> Option<Offset> {
         let end = self.send.end();
         (self.remainder.by_local && end > self.send_credit.limit()).then_some(end)
     }
 
-    /// Checks whether this DATA packet asks this side to buffer the peer's remainder, and records
-    /// that. Such a request is an empty packet without FIN, beyond the highest data received.
+    /// Records whether this DATA packet asks this side to buffer the unsent rest of the peer's
+    /// closed stream. Such a request is an empty packet without FIN, beyond the highest data
+    /// received.
     pub(super) fn record_remainder_request(&mut self, data: &Data<'_>, fin: bool) {
         self.remainder.by_peer |=
             data.payload.is_empty() && !fin && data.offset > self.assembler.highest();
@@ -44,9 +45,9 @@ impl Connection {
 
     /// Returns the offset at which the receive window starts.
     ///
-    /// While this side buffers the peer's remainder, the window advances as if the buffered bytes
-    /// had been read. The peer therefore never has more than one window of unused credit, and many
-    /// peers together cannot overrun the memory budget.
+    /// While this side buffers the rest of an exiting peer's stream, the window advances as if the
+    /// buffered bytes had been read. The peer therefore never has more than one window of unused
+    /// credit, and many peers together cannot overrun the memory budget.
     pub(super) fn window_start(&self) -> Offset {
         let read = self.assembler.read_offset();
         if self.remainder.by_peer && self.account.is_half_free() {

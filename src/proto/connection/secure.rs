@@ -105,7 +105,8 @@ impl Connection {
         (largest <= sent).then(|| protection.on_acked(largest))
     }
 
-    /// Handles an unencrypted packet. Returns false if the cleartext handshake should process it.
+    /// Handles an unencrypted packet. Returns false if the packet is left for the ordinary
+    /// SYN/SYNACK handshake code to process.
     pub(super) fn on_unsealed(&mut self, now: Time, meta: &Meta, packet: &Packet<'_>) -> bool {
         self.advance(now);
         match (self.phase, &packet.body) {

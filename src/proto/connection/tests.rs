@@ -57,12 +57,13 @@ pub(super) struct Pair {
     /// The largest datagram that the path carries. Larger ones are silently dropped.
     path_max: usize,
     events: [Vec<Event>; 2],
-    /// Whether datagrams that arrive together are delivered as one GRO batch. The next three fields
-    /// apply to such batches: the ECN codepoint to set, whether to use the receive fast path, and
-    /// how many packets have taken that path.
+    /// Whether datagrams that arrive together are delivered as one GRO batch.
     uses_gro: bool,
+    /// The ECN codepoint to set on datagrams that are delivered in GRO batches.
     mark: Option<Ecn>,
+    /// Whether GRO batches use the receive fast path.
     uses_fast_path: bool,
+    /// How many packets have taken the receive fast path.
     fast_path_packets: usize,
     /// The addresses of the client and of the server.
     addresses: [SocketAddr; 2],

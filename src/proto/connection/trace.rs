@@ -71,8 +71,8 @@ impl Connection {
         self.trace_changes(now);
     }
 
-    /// Traces the packets of a batch, if one was built. The first `timeout_probes` of them follow a
-    /// probe timeout.
+    /// Traces the packets of a batch, if one was built. `timeout_probes` is how many packets at the
+    /// start of the batch were sent because of a probe timeout.
     pub(super) fn trace_sent(
         &mut self,
         now: Time,

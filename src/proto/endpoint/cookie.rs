@@ -26,7 +26,8 @@ use crate::limits::{COOKIE_BYTES_MAX, COOKIE_KEY_PERIOD, COOKIE_LIFE};
 use crate::time::Time;
 use crate::wire::{ConnectionId, Opening, Packet, PacketNumber, Window};
 
-/// The version of the layout above. Increment it whenever the layout changes.
+/// The version of the cookie layout shown in the module documentation. Increment it whenever that
+/// layout changes.
 const VERSION: u8 = 1;
 const BODY_BYTES: usize = 55;
 /// The size of a cookie in bytes.
@@ -95,7 +96,7 @@ pub(super) enum BadCookie {
 
 /// Issues and verifies cookies, without any per-client state.
 pub(super) struct Cookies {
-    /// The key from which the key of each epoch is derived.
+    /// The root key. The cookie key of each key rotation period (epoch) is derived from it.
     root: Key,
     /// The key from which connection IDs and initial packet numbers are derived.
     identity: Key,
@@ -205,7 +206,7 @@ impl fmt::Debug for Cookies {
     }
 }
 
-/// Returns the current key epoch.
+/// Returns the current epoch: the number of cookie key rotation periods since the clock's origin.
 fn epoch(now: Time) -> u64 {
     const SECONDS: u64 = COOKIE_KEY_PERIOD.as_secs();
     whole_seconds(now) / SECONDS

@@ -16,11 +16,13 @@ use crate::time::Time;
 /// therefore loses nothing.
 const LAST_RESORT_AFTER: Duration = Duration::from_secs(90);
 
-/// The stalled connections. Each is in at most one queue.
+/// The stalled connections, which are the candidates for eviction. Each connection is in at most
+/// one of the queues.
 #[derive(Debug, Default)]
 pub(super) struct Stalled {
     waiting: StallQueue,
-    /// The connections that survived [`Eviction::Unconfirmed`].
+    /// The stalled connections that survived [`Eviction::Unconfirmed`], for example because they
+    /// hold a received stream whose FIN was acknowledged.
     spared: StallQueue,
     /// Whether eviction is in progress: memory was exhausted, and too little has been freed since.
     is_evicting: bool,

@@ -33,7 +33,8 @@ impl Offer {
         self.options.features.unwrap_or(0) & Options::SECURE != 0
     }
 
-    /// Returns the parameters for a new connection, with a small window if memory `is_tight`.
+    /// Returns the parameters for a new connection. `is_tight` means that memory is short, in which
+    /// case the window is small.
     pub(super) fn narrowed(self, is_tight: bool) -> Self {
         let window = if is_tight {
             self.window.min(Window::new(SMALL_WINDOW))

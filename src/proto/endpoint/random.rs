@@ -124,7 +124,8 @@ mod tests {
             .collect();
         for bit in 0..64 {
             let ones = ids.iter().filter(|id| **id >> bit & 1 == 1).count();
-            // The tolerance is five standard deviations of 500.
+            // The count of set bits has a standard deviation of 500, and the tolerance is five
+            // times that.
             assert!(ones.abs_diff(COUNT / 2) < 2_500, "bit {bit}: {ones}");
         }
         // Chi-square test of the low bytes. With 255 degrees of freedom, the 99.99% point is 347.

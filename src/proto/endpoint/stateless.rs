@@ -83,7 +83,8 @@ impl Count {
 pub(super) struct ReplyLimiter {
     key: Key,
     all: Count,
-    /// Allocated on the first reply, because most endpoints never send one.
+    /// The reply counts per source network. The table is allocated on the first reply, because most
+    /// endpoints never send one.
     networks: Vec<Count>,
 }
 
@@ -165,7 +166,7 @@ pub(super) enum StatelessReply {
 }
 
 impl StatelessReply {
-    /// Writes the reply to `room` and returns its length.
+    /// Writes the reply into the buffer `room` and returns its length.
     pub(super) fn write(self, room: &mut [u8], dcid: ConnectionId, pn: PacketNumber) -> usize {
         let kind = match self {
             StatelessReply::Unknown => Kind::Unknown,

@@ -39,9 +39,10 @@ struct Entry {
     next_number: u32,
     /// The second at which the entry expires.
     expires: Second,
-    /// Three probe timeouts, in seconds. A full table avoids evicting entries younger than this.
+    /// Three times the probe timeout (PTO), in seconds. A full table avoids evicting entries
+    /// younger than this.
     three_pto_secs: u8,
-    /// [`ALL_READ`] and [`AT_REFLECTOR`].
+    /// A bit set of [`ALL_READ`] and [`AT_REFLECTOR`].
     flags: u8,
     /// The time of the last reply, as the low 16 bits of a count of milliseconds.
     replied_at: u16,
@@ -223,8 +224,8 @@ impl TimeWait {
         shrink(&mut self.sealed_acks);
     }
 
-    /// Evicts an entry. Examines the few entries that expire first, and prefers one that is older
-    /// than three probe timeouts. Returns false if there is nothing to evict.
+    /// Evicts an entry. Examines the few entries that expire first, and prefers one whose age
+    /// exceeds three times its probe timeout (PTO). Returns false if there is nothing to evict.
     fn evict(&mut self, now: Time) -> bool {
         const SCAN_MAX: usize = 16;
         let now = second(now);

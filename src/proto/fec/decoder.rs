@@ -35,13 +35,14 @@ impl Decoder {
         }
     }
 
-    /// Returns whether there are enough symbols to replace those that `stream` lacks.
+    /// Returns whether enough recovery symbols have arrived to reconstruct the parts of the block
+    /// that are missing from `stream`.
     pub fn is_ready(&self, stream: &Assembler) -> bool {
         let missing = self.held(stream).filter(|is_held| !is_held).count();
         missing <= self.symbols.iter().flatten().count()
     }
 
-    /// Returns all bytes of the block, or `None` if it is not ready.
+    /// Returns all bytes of the block, or `None` if too few symbols have arrived to decode it.
     pub fn decode(&self, stream: &Assembler) -> Option<Vec<u8>> {
         let (sources, len) = (self.block.source_symbols(), usize::from(self.block.len));
         let mut decoder = DefaultRateDecoder::new(

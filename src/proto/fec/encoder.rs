@@ -14,7 +14,7 @@ pub struct Encoder {
     block: Block,
     /// The block itself, or its recovery symbols.
     data: Vec<u8>,
-    /// How many of the `total` copies or symbols have been sent.
+    /// How many copies of the block, or recovery symbols, have been sent so far, out of `total`.
     sent: u16,
     total: u16,
 }

@@ -6,13 +6,15 @@ const FAILURE_MAX: f64 = 0.001;
 /// policer, redundancy would only increase it.
 const LOSS_MAX: f64 = 0.15;
 
-/// Returns the number of repair packets needed to protect `packets` packets at loss rate `loss`.
+/// Returns the number of repair packets needed to protect a block. `packets` is the number of data
+/// packets in the block, and `loss` is the path's loss rate.
 pub(crate) fn repair_packets(packets: u16, loss: f64) -> u16 {
     if loss > LOSS_MAX {
         return 0;
     }
-    // The number of losses before `packets` packets have arrived has a negative binomial
-    // distribution. `exactly` is the probability of exactly `repairs` losses.
+    // The number of packets lost before enough have arrived to decode the block has a negative
+    // binomial distribution. The variable `exactly` is the probability that this number equals
+    // `repairs`.
     let mut exactly = (0..packets).fold(1.0, |all, _| all * (1.0 - loss));
     let (mut repairs, mut at_most) = (0, exactly);
     while at_most < 1.0 - FAILURE_MAX {

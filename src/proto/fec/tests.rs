@@ -21,7 +21,8 @@ fn payloads(data: &[u8], loss: f64) -> Vec<Vec<u8>> {
     .collect()
 }
 
-/// Returns a stream that lacks the `lost` bytes of `data`, and whose reader has kept up.
+/// Returns a receive buffer that has received `data` except for the ranges in `lost`, and whose
+/// reader has read everything available.
 fn stream_without(data: &[u8], lost: &[Range<usize>]) -> Assembler {
     let mut stream = Assembler::new();
     stream.keep_history(true);

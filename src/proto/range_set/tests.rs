@@ -169,7 +169,8 @@ impl Model {
     }
 }
 
-/// Returns the maximal ranges within `of` whose numbers satisfy `holds`.
+/// Returns the maximal subranges of the range `of` in which the predicate `holds` is true for every
+/// number.
 fn runs(holds: impl Fn(u64) -> bool, of: Range<u64>) -> Vec<Range<u64>> {
     let mut runs: Vec<Range<u64>> = Vec::new();
     for number in of.filter(|&number| holds(number)) {

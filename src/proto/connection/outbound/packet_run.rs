@@ -66,7 +66,8 @@ impl Connection {
         self.recovery.on_more_sent(now, &packet, count);
     }
 
-    /// Returns how many packets can follow `before` until one needs the normal path.
+    /// Returns how many full DATA packets the fast path can add after the packet given as `before`,
+    /// until one needs the normal path.
     fn packet_run_max(&self, now: Time, before: &PlainData, batch: &Batch) -> u64 {
         #[cfg(test)]
         if ONE_BY_ONE.get() {

@@ -6,7 +6,7 @@ use crate::recovery::{Admission, SendClass};
 use crate::time::{Time, Timer};
 use crate::wire::{Batch, len_u64};
 
-/// The longest ACK block, with 32 further ranges and ECN counters.
+/// The size in bytes of the longest ACK block, which has 32 additional ranges and ECN counts.
 const ACK_BLOCK_MAX: u64 = 28 + 8 * 32 + 12;
 
 /// A packet with this much payload is worth sending even if it is not full. On loopback a full
@@ -28,7 +28,7 @@ pub(super) enum Plan {
     Datagram,
     /// A repair packet of forward error correction.
     Repair,
-    /// The FIN again, in case it is lost.
+    /// An extra copy of the FIN, sent without waiting for the original to be declared lost.
     FinCopy,
     /// A PROBE packet, which carries no data and elicits an ACK.
     Liveness,
@@ -37,7 +37,7 @@ pub(super) enum Plan {
 }
 
 impl Connection {
-    /// Returns the first candidate that has something to send and may send it now.
+    /// Returns the highest-priority kind of packet that is pending and may be sent now.
     pub(super) fn next_plan(&mut self, now: Time, batch: &Batch) -> Option<Plan> {
         if self.is_amplification_limited() {
             return None;

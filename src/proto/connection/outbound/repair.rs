@@ -19,8 +19,8 @@ const DELAY_PARTS: u32 = 8;
 const DELAY_MAX: Duration = Duration::from_millis(10);
 
 impl Connection {
-    /// Plans a repair packet or a copy of the FIN. Both are sent only if `is_drained`, which means
-    /// that no other data is queued.
+    /// Plans a FEC repair packet or a copy of the FIN. Either is sent only if `is_drained` is true,
+    /// which means that no other data is queued.
     pub(super) fn repair_plan(&mut self, now: Time, is_drained: bool) -> Option<Plan> {
         let loss = self.recovery.loss_rate().filter(|_| self.is_fec_useful())?;
         let (rtt, sent_end) = (self.recovery.rtt().expected(), self.sent_end());

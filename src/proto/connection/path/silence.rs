@@ -23,13 +23,15 @@ use crate::time::{Time, Timer};
 use crate::wire::{Data, Flags};
 use crate::wire::{Offset, len_u64};
 
-/// The minimum time without data before a probe. Shorter pauses are normal on a busy machine.
+/// The minimum pause in the incoming data before the receiver sends a PROBE. Shorter pauses are
+/// normal on a busy machine.
 const SILENCE_MIN: Duration = Duration::from_millis(10);
-/// The data packets required before the first probe, and between two probes. A sender with a window
-/// of two packets pauses in every round trip, and must not be probed each time.
+/// How many data packets must have arrived, since the last PROBE if there was one, before a short
+/// pause in the data triggers a PROBE. A sender with a window of two packets pauses in every round
+/// trip, and must not be probed each time.
 const PACKETS_MIN: u32 = 16;
-/// After this long without data, a probe is sent even if fewer than [`PACKETS_MIN`] packets have
-/// arrived. If three PTOs are longer, they apply instead. By then the peer would have sent several
+/// After this long without data, or three PTOs if that is longer, the receiver sends a PROBE even
+/// if fewer than [`PACKETS_MIN`] packets have arrived. By then the peer would have sent several
 /// probes of its own.
 const SILENCE_LONG: Duration = Duration::from_millis(1_500);
 /// The padded size of the probe. The peer may send three times this size to an unvalidated address,
@@ -61,7 +63,8 @@ impl Silence {
         }
     }
 
-    /// Returns whether the next PROBE must be padded, so that the response may carry data.
+    /// Returns whether the next PROBE must be padded, so that the anti-amplification limit lets the
+    /// peer respond with data.
     pub(in crate::connection) fn is_probing(&self) -> bool {
         self.is_probing
     }

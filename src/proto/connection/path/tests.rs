@@ -148,8 +148,8 @@ fn alternating_addresses_trigger_one_challenge_per_pto() {
     );
 }
 
-/// A peer that acknowledges nothing uses up its credit of path challenges, and then gets no
-/// challenge for two minutes.
+/// A peer that acknowledges nothing reaches the limit on the path challenges that it may trigger,
+/// and then gets no challenge for two minutes.
 #[test]
 fn path_validations_pause_without_acks() {
     let mut path = path();

@@ -16,7 +16,8 @@ const FRAGMENT_BYTES: usize = 400;
 const FRAGMENTS_MAX: u8 = 64;
 /// The fragment index that marks a TLS alert instead of handshake bytes.
 const ALERT: u8 = 255;
-/// The most times that a server retransmits its flight in response to repeated fragments.
+/// The most times that a server retransmits its TLS handshake messages in response to the client's
+/// repeated fragments.
 const RESPONSES_MAX: u8 = 32;
 
 const CLEAR: u8 = 0;

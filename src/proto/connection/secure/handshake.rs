@@ -101,7 +101,8 @@ impl Connection {
         Some(())
     }
 
-    /// Returns one side's cleartext parameters in a canonical form.
+    /// Encodes the parameters of one side's cleartext SYN or SYNACK in a canonical form, so that
+    /// TLS can authenticate them.
     fn encode_params(&self, params: &PeerParameters) -> Vec<u8> {
         let wide = |number: u128| u64::try_from(number).unwrap_or(u64::MAX);
         let fields = [
@@ -125,8 +126,8 @@ impl Connection {
         fields.into_iter().flat_map(u64::to_be_bytes).collect()
     }
 
-    /// Handles an unencrypted packet before the peer is authenticated. Returns false if the
-    /// cleartext handshake should see it.
+    /// Handles an unencrypted packet before the peer is authenticated. Returns false if the packet
+    /// is left for the ordinary SYN/SYNACK handshake code to process.
     pub(super) fn on_handshake_packet(&mut self, now: Time, packet: &Packet<'_>) -> bool {
         let first = self.handshaking().map(|it| it.params.first.truncate());
         match packet.body {

@@ -20,11 +20,12 @@ const WORD_BITS: u64 = 64;
 const WORDS: usize = 65;
 /// The most keys that a receiver derives in advance, in case all packets of several keys were lost.
 const KEYS_AHEAD_MAX: u64 = 8;
-/// The valid key spans and lifetimes, as base-2 logarithms.
+/// The valid range, as base-2 logarithms, for a key's lifetime in datagrams and for the number of
+/// nonce counter values assigned to each key.
 const LIFE_LOG2: std::ops::RangeInclusive<u8> = 6..=30;
-/// The shortest span (counter values per key) that this side announces, as a base-2 logarithm. With
-/// this span, the peer recovers from 2^23 losses in a row. Every cipher of RFC 9001 s6.6 allows
-/// 2^23 packets per key.
+/// The smallest number of nonce counter values per key that this side announces, as a base-2
+/// logarithm. With this many, the peer can still derive the right key after 2^23 losses in a row.
+/// Every cipher of RFC 9001 s6.6 allows 2^23 packets per key.
 const SPAN_LOG2_MIN: u8 = 20;
 
 #[derive(Debug)]
@@ -32,12 +33,13 @@ pub(super) struct Protection {
     local: Box<dyn Key>,
     /// A key update is due after 2 to the power of this many datagrams.
     local_life_log2: u8,
-    /// The counter of the next datagram.
+    /// The nonce counter of the next datagram to encrypt.
     sealed: u64,
     /// The first packet number sent with the current key, or `None` once such a packet is
     /// acknowledged.
     unacked_from: Option<PacketNumber>,
-    /// The keys from generation `oldest` on: the previous, the current, and any derived ahead.
+    /// The keys that decrypt the peer's packets: the previous, the current, and any derived in
+    /// advance. The first belongs to key generation `oldest`.
     remote: VecDeque<Box<dyn Key>>,
     oldest: u64,
     remote_span_log2: u8,
@@ -56,15 +58,15 @@ pub(super) enum Refusal {
     TooManyForged,
 }
 
-/// Returns the span (counter values per key) to announce for a key lifetime. The argument and the
-/// result are base-2 logarithms.
+/// Returns how many nonce counter values to assign to each key, given a key's lifetime in
+/// datagrams. The argument and the result are base-2 logarithms.
 pub(super) fn span_log2(life_log2: u8) -> u8 {
     life_log2.max(SPAN_LOG2_MIN)
 }
 
 impl Protection {
-    /// Creates the state from this side's key lifetime and the peer's announced span, both as
-    /// base-2 logarithms.
+    /// Creates the state. `local` is this side's key lifetime in datagrams, and `remote` is the
+    /// number of nonce counter values per key that the peer announced. Both are base-2 logarithms.
     pub(super) fn new(keys: Keys, [local, remote]: [u8; 2]) -> Result<Self, SecureError> {
         let is_safe =
             |log2| LIFE_LOG2.contains(&log2) && (1 << log2) <= keys.local.confidentiality_limit();
@@ -114,8 +116,8 @@ impl Protection {
         self.unacked_from.is_some()
     }
 
-    /// Returns whether a key update is due but must wait for an ACK. This is true only directly
-    /// after each whole key lifetime of datagrams.
+    /// Returns whether a key update is due but must wait for an ACK. It returns true only when the
+    /// number of datagrams encrypted with the current key is an exact multiple of the key lifetime.
     pub(super) fn is_update_blocked(&self) -> bool {
         self.awaits_ack() && self.used() > 0 && self.used() & (self.life() - 1) == 0
     }
@@ -132,7 +134,7 @@ impl Protection {
         1 << span_log2(self.local_life_log2)
     }
 
-    /// Returns how many counters of the current span are used.
+    /// Returns how many nonce counter values have been used with the current key.
     fn used(&self) -> u64 {
         self.sealed & (self.span() - 1)
     }
@@ -162,7 +164,7 @@ impl Protection {
         Ok(())
     }
 
-    /// Returns the key generation that belongs to the highest counter accepted from the peer.
+    /// Returns the key generation that belongs to the highest nonce counter accepted from the peer.
     fn remote_generation(&self) -> u64 {
         self.window.next.saturating_sub(1) >> self.remote_span_log2
     }
@@ -191,7 +193,7 @@ impl Protection {
     }
 }
 
-/// The counters that were accepted recently (RFC 6479).
+/// The nonce counters of recently accepted datagrams, kept to reject replays (RFC 6479).
 #[derive(Clone, Debug)]
 struct ReplayWindow {
     /// One more than the highest counter accepted.

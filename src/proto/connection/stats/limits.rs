@@ -141,7 +141,7 @@ mod tests {
         limits.record(now, None);
         let mut kind = 0;
         for step in 0..10_000_u64 {
-            // Walk irregularly through the limits, in steps of 0 to 12 nanoseconds.
+            // Switch between the sender's limits irregularly, at intervals of 0 to 12 nanoseconds.
             let nanos = step * step % 13;
             expected[kind] += nanos;
             now += Duration::from_nanos(nanos);

@@ -67,7 +67,8 @@ fn local_small_writes_coalesce_behind_large_flight() {
         sent(&pair) - before <= 5,
         "the writes are sent in large datagrams"
     );
-    // The remaining data needs no further write, because ACKs release it.
+    // The data held back for coalescing is sent without a further write, once ACKs shrink the
+    // flight.
     pair.settle();
     let read = read_all(pair.server());
     assert!(pair.client.is_all_acked());

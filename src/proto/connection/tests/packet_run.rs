@@ -45,7 +45,7 @@ fn congestion() -> impl Strategy<Value = Congestion> {
 
 impl Pair {
     /// Delivers datagrams as GRO does: consecutive ones of the same direction and size share a
-    /// buffer. If `self.uses_fast_path` is set, packet runs use the fast path.
+    /// buffer. If `self.uses_fast_path` is set, consecutive DATA packets use the receive fast path.
     pub(super) fn deliver_gro_batches(&mut self, due: &[InFlight]) {
         let mut rest = due;
         while let Some(first) = rest.first() {

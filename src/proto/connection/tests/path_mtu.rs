@@ -60,8 +60,8 @@ fn window_smaller_than_mtu_does_not_block_sending() {
 /// the same bytes are resent immediately in smaller datagrams.
 #[test]
 fn emsgsize_resends_data_in_smaller_datagrams() {
-    // The search sends one probe per RTT. A small window slows the transfer, so that the search
-    // ends first.
+    // The MTU search sends one probe per RTT. A small window slows the transfer, so that the search
+    // ends before the transfer does.
     let mut pair = Pair::open(Config::default().with_receive_window(64 << 10));
     let data = bytes_of(3, 0, 1_000_000);
     pair.client.write(&data).expect("buffer space");
@@ -127,7 +127,7 @@ fn partly_refused_batch_keeps_its_sent_datagrams() {
     assert_eq!(pair.client.info(pair.now).packets_sent, sent - unsent);
 }
 
-/// If only MTU probes are lost, the size and cwnd stay unchanged, and no data is retransmitted.
+/// If only MTU probes are lost, the MTU and cwnd stay unchanged, and no data is retransmitted.
 #[test]
 fn lost_mtu_probes_cause_no_backoff_or_retransmission() {
     let mut pair = Pair::open(Config::default());

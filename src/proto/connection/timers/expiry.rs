@@ -63,7 +63,7 @@ impl Connection {
             Timer::FinWait2 => self.end_fin_wait_2(),
             Timer::Silence => self.fire_silence(now),
             Timer::Rest => self.fire_housekeeping(now),
-            // These only wake the driver, which then polls transmits.
+            // These timers only wake the driver, which then polls for packets to send.
             Timer::Pacing | Timer::Loss | Timer::Probe | Timer::AckDelay => {}
         }
     }
@@ -155,7 +155,7 @@ impl Connection {
         is_waiting.then_some(self.idle.progress_at)
     }
 
-    /// Returns whether the user timer is needed.
+    /// Returns whether the user timeout currently applies, so that its timer must run.
     pub(in crate::connection) fn is_awaiting_delivery(&self) -> bool {
         self.waiting_since().is_some()
     }
@@ -230,7 +230,8 @@ impl Connection {
             .set_if_stopped(Timer::Rest, now + HOUSEKEEPING_DELAY);
     }
 
-    /// Starts the user timer, counting from `since`, unless it is running.
+    /// Starts the timer of the user timeout, unless it is running. The timeout counts from the time
+    /// given as `since`.
     pub(in crate::connection) fn arm_user_timer(&mut self, since: Time) {
         if let Some(after) = self.idle.user_timeout {
             self.timers.set_if_stopped(Timer::User, since + after);

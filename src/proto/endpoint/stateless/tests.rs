@@ -80,7 +80,8 @@ fn suppressed_replies_do_not_consume_the_limit() {
         let taken = limit.take(now, &meta("192.0.2.1:4000"));
         assert_eq!(taken.is_ok(), count < 10);
     }
-    // The replies refused to that network did not count against the socket's total.
+    // The replies that the per-network limit suppressed did not count against the socket's total
+    // limit.
     let mut answered = 0;
     for network in 0..5_000_u32 {
         let ip = std::net::Ipv4Addr::from(0x0a00_0000 + (network << 8));

@@ -29,7 +29,8 @@ enum Op {
         peer: Option<u64>,
         token: u64,
     },
-    /// `handle` selects one of all handles issued so far, including stale ones.
+    /// Sets a connection's peer ID. `handle` selects one of all handles issued so far, including
+    /// stale ones.
     SetPeer {
         handle: prop::sample::Index,
         peer: u64,

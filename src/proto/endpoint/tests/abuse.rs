@@ -193,7 +193,8 @@ fn reflector_and_multicast_addresses_get_no_reply() {
     }
 }
 
-/// No datagram from an unknown peer, whether random or nearly valid, gets a longer reply.
+/// No datagram from an unknown peer, whether random or nearly valid, gets a reply longer than
+/// itself.
 #[test]
 fn replies_are_never_longer_than_requests() {
     let mut rng = Random::new(17);

@@ -76,7 +76,7 @@ fn time_wait_acks_are_rate_limited() {
         }
     }
     assert_eq!(replies, 10);
-    // The rate limit is per entry, so a flood for one entry does not affect another.
+    // The ACK rate limit is per TIME_WAIT entry, so a flood for one entry does not affect another.
     host.receive(secs(1), from, &fin(other.local_cid, 1))
         .reply();
 }

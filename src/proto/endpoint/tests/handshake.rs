@@ -120,7 +120,7 @@ fn duplicate_syn_creates_only_one_connection() {
     assert_eq!(host.endpoint.len(), 1);
 }
 
-/// See RFC 5961 s4.
+/// A SYN must not reset or alter an established connection (RFC 5961 s4).
 #[test]
 fn syn_does_not_affect_live_connection() {
     let mut host = Host::new(Listening::Yes);

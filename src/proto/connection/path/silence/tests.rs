@@ -22,8 +22,8 @@ fn probes(pair: &Pair, since: usize) -> Vec<usize> {
     probes.map(|(_, _, bytes)| bytes.len()).collect()
 }
 
-/// Makes the client write `bytes`, and drops its packets from the `cut`th DATA packet on. Returns
-/// the index in `pair.sent` at which that upload starts.
+/// Makes the client write `bytes`, and drops its packets starting at the DATA packet whose position
+/// is `cut`. Returns the index in `pair.sent` at which that upload starts.
 fn cut_upload(pair: &mut Pair, bytes: usize, cut: usize) -> usize {
     // First transfer the sixteen packets that are required before a probe.
     pair.client.write(&[7; 30_000]).expect("buffer space");
