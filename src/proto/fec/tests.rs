@@ -62,7 +62,7 @@ fn redundancy_grows_with_loss_and_block_size() {
 }
 
 #[test]
-fn planned_losses_are_recovered_at_any_alignment() {
+fn losses_within_redundancy_are_recovered_at_any_symbol_alignment() {
     for len in [20_000, 20_480, REPAIR_BLOCK_BYTES_MAX] {
         let data = content(len);
         let payloads = payloads(&data, 0.05);
@@ -92,7 +92,7 @@ fn single_packet_block_is_sent_as_copies() {
 }
 
 #[test]
-fn released_bytes_count_as_missing() {
+fn decoding_fails_once_already_read_bytes_are_freed() {
     let data = content(20_000);
     let mut stream = stream_without(&data, std::slice::from_ref(&(19_000..20_000)));
     assert!(decode(&payloads(&data, 0.05), &stream) == Some(data.clone()));

@@ -189,7 +189,7 @@ fn peer_triggered_packets_are_bounded_by_acks() {
 
 /// A NAT whose mapping expires between keep-alives assigns a new port for each one, indefinitely.
 #[test]
-fn successful_validation_refunds_its_credit() {
+fn successful_validations_do_not_exhaust_challenge_limit() {
     let mut path = path();
     for n in 1..=200 {
         let now = Time::ZERO + PTO * 2 * n;
@@ -249,7 +249,7 @@ fn validated_port_is_restored_after_one_pto() {
 }
 
 #[test]
-fn migration_needs_response_and_silent_old_path() {
+fn migration_needs_challenge_response_and_silent_old_path() {
     let mut path = path();
     let action = newest(&mut path, "198.51.100.9:5", 100);
     assert_eq!(

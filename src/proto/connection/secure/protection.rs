@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn peer_may_announce_a_short_key_span() {
+    fn peer_may_announce_few_nonces_per_key() {
         let mut receiver = protection([6, 6]).unwrap();
         let mut datagrams = vec![[0; 48]; 2_000];
         for (counter, datagram) in (0..).zip(&mut datagrams) {

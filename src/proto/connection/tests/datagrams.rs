@@ -328,7 +328,7 @@ fn queued_datagrams_precede_the_fin() {
 }
 
 #[test]
-fn queued_datagrams_precede_the_reset_for_unread_data() {
+fn drop_with_unread_data_sends_queued_datagrams_before_reset() {
     let mut pair = Pair::open(Config::default());
     pair.server().write(b"unread").expect("open");
     pair.settle();

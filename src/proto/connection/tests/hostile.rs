@@ -104,7 +104,7 @@ fn packet_number_far_ahead_is_rejected() {
 
 /// The ACK of an MTU probe that was sent on the old path is no evidence about the new path.
 #[test]
-fn old_path_probe_does_not_raise_new_path_mtu() {
+fn acked_probe_on_old_path_does_not_raise_mtu() {
     let mut pair = Pair::open(Config::default());
     pair.client.write(&vec![1; 100_000]).expect("buffer space");
     pair.transmit();

@@ -83,7 +83,7 @@ fn connection_with_buffered_data_cannot_be_packed() {
 }
 
 #[test]
-fn opening_failed_or_custom_connection_cannot_be_packed() {
+fn failure_pending_handshake_or_custom_controller_prevents_packing() {
     assert_eq!(Pair::new(Config::new()).client.idle_since(), None);
 
     let own = Congestion::custom(|setup| Box::new(NewReno::new(setup.mtu)));

@@ -95,7 +95,7 @@ fn emsgsize_resends_data_in_smaller_datagrams() {
 }
 
 #[test]
-fn interface_below_base_size_does_not_loop() {
+fn interface_mtu_below_base_causes_no_resend_loop() {
     let mut pair = Pair::open(Config::default());
     pair.client.write(&[1; 100_000]).expect("buffer space");
     pair.run_for(Duration::from_millis(200));

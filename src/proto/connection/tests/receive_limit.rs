@@ -30,7 +30,7 @@ fn receive_limit_blocks_sender_until_raised_or_lifted() {
 }
 
 #[test]
-fn data_beyond_the_limit_is_accepted() {
+fn data_beyond_the_receive_limit_is_accepted() {
     let mut pair = uploading(1);
     let sent = usize::try_from(pair.client.sent()).unwrap();
     assert!((2..30_000).contains(&sent), "the first flight: {sent}");
@@ -39,7 +39,7 @@ fn data_beyond_the_limit_is_accepted() {
 }
 
 #[test]
-fn reordered_ack_does_not_withdraw_credit() {
+fn reordered_ack_does_not_shrink_send_window() {
     let mut credit = SendCredit::new(Window::new(0));
     credit.update(Offset::new(500), Window::new(1_000));
     for stale in [400, 500] {

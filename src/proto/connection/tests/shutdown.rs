@@ -216,7 +216,7 @@ fn port_unreachables_count_once_per_probe_interval() {
 }
 
 #[test]
-fn unknown_reply_must_quote_a_packet_in_flight() {
+fn unknown_connection_reply_must_quote_a_packet_in_flight() {
     use crate::wire::{Kind, PacketBuilder};
     let mut pair = Pair::open(Config::default());
     pair.filter = Box::new(|_, _, _| false);

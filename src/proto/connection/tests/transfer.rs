@@ -254,7 +254,7 @@ fn peer_packet_after_outage_triggers_immediate_retransmission() {
 }
 
 #[test]
-fn send_buffer_is_kept_only_across_short_gaps() {
+fn send_buffer_memory_is_kept_only_across_short_pauses() {
     let mut pair = Pair::open(Config::default());
     let mut memory_after_burst = |pause| {
         pair.run_for(pause);

@@ -115,7 +115,7 @@ fn keys_differ_by_epoch_and_by_endpoint() {
 }
 
 #[test]
-fn ids_depend_on_address_port_and_client() {
+fn issued_ids_depend_on_client_address_port_and_id() {
     let cookies = cookies(1);
     let issue = |from: &str, cid: u64| {
         let params = SynParams {
@@ -167,7 +167,7 @@ fn issued_connection_ids_are_unique_and_unbiased() {
 }
 
 #[test]
-fn comparison_checks_every_byte_and_length() {
+fn constant_time_comparison_checks_every_byte_and_length() {
     assert!(is_equal(b"abc", b"abc"));
     assert!(!is_equal(b"abc", b"abd"));
     assert!(!is_equal(b"xbc", b"abc"));

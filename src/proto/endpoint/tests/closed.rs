@@ -44,7 +44,7 @@ fn time_wait_acks_only_numbered_packets() {
 }
 
 #[test]
-fn time_wait_acks_reflector_port_only_for_peer() {
+fn time_wait_replies_to_reflector_port_only_for_original_peer() {
     let mut host = Host::new(Listening::No);
     let (service, other) = (address("192.0.2.1:7"), address("192.0.2.1:4000"));
     let [to_service, to_other] = [service, other].map(|peer| {
@@ -176,7 +176,7 @@ fn replayed_cookie_never_reopens_a_connection() {
 }
 
 #[test]
-fn closed_connection_id_gets_unknown_reply() {
+fn closed_id_gets_unknown_connection_reply() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let syn_ack = host.syn_ack(secs(0), from, &Syn::new(8).bytes());

@@ -285,7 +285,7 @@ fn unsupported_version_syn_gets_versions_reply() {
 }
 
 #[test]
-fn cookie_is_bound_to_client_and_lifetime() {
+fn cookie_works_only_for_its_client_until_expiry() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let syn_ack = host.syn_ack(secs(100), from, &Syn::new(8).bytes());
@@ -347,7 +347,7 @@ fn only_intact_packets_reach_a_live_connection() {
 }
 
 #[test]
-fn unknown_reply_is_routed_by_peer_id() {
+fn unknown_connection_reply_is_routed_by_peer_id() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let (handle, open) = host.open(secs(0), from, 8);
@@ -419,7 +419,7 @@ fn reflector_ports_are_refused_only_if_configured() {
 }
 
 #[test]
-fn handshake_replies_are_routed_by_syn_id() {
+fn handshake_replies_are_routed_by_connection_id_in_syn() {
     let mut host = Host::new(Listening::No);
     let from = address(CLIENT);
     let (handle, open, _) = host.endpoint.open(from, 0).expect("opens");
