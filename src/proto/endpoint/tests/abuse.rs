@@ -83,7 +83,7 @@ fn syn_flood_neither_allocates_nor_blocks_clients() {
 
 /// Only numbered packets get an UNKNOWN reply, which is never longer than the packet.
 #[test]
-fn only_numbered_packets_get_unknown_reply() {
+fn only_numbered_packets_get_unknown_connection_reply() {
     for listening in [Listening::No, Listening::Yes, Listening::Full] {
         let mut host = Host::new(listening);
         let from = address(CLIENT);
@@ -193,7 +193,8 @@ fn reflector_and_multicast_addresses_get_no_reply() {
     }
 }
 
-/// No datagram from an unknown peer, whether random or nearly valid, gets a longer reply.
+/// No datagram from an unknown peer, whether random or nearly valid, gets a reply longer than
+/// itself.
 #[test]
 fn replies_are_never_longer_than_requests() {
     let mut rng = Random::new(17);
