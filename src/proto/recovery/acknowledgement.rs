@@ -25,11 +25,11 @@ struct NewlyAcked {
     largest: Option<(PacketNumber, Option<Time>)>,
     /// The newest packet that was still in flight on the current path, and its delivery state.
     newest: Option<(PacketNumber, Snapshot)>,
-    /// The size of the largest datagram on the current path, in bytes.
+    /// The size in bytes of the largest newly acknowledged datagram sent on the current path.
     largest_size: u16,
     /// Bytes acknowledged on the current path.
     bytes: u64,
-    /// The part of `bytes` that may grow the window.
+    /// The part of the newly acknowledged `bytes` that may grow the congestion window.
     growth: u64,
     /// Whether, with this ACK, every loss of the recovery period has proved spurious.
     all_spurious: bool,
@@ -39,7 +39,7 @@ struct NewlyAcked {
     congested: u64,
 }
 
-/// The byte counts before the ACK block was processed.
+/// The bytes in flight and the total bytes delivered, before the ACK block was processed.
 #[derive(Clone, Copy, Debug)]
 struct BeforeAck {
     inflight: u64,
@@ -250,7 +250,7 @@ impl Recovery {
 }
 
 impl NewlyAcked {
-    /// Keeps the packet's delivery state if it is the newest packet so far.
+    /// Stores the packet's delivery state if it has the highest number seen so far in this ACK.
     fn keep_newest(&mut self, number: PacketNumber, packet: &Resolved) {
         if self.newest.is_none_or(|(newest, _)| number > newest) {
             self.newest = Some((number, packet.sent));

@@ -13,11 +13,12 @@ const PACED_RTT_MIN: Duration = Duration::from_micros(250);
 /// the controller asks, because no rate is known yet and a short transfer consists only of these
 /// flights. Spreading each flight over half an RTT would delay it by that much.
 const FIRST_FLIGHTS: u64 = 64 << 10;
-/// The pacing rate multiplier for the first flights. The window and the ACK clock still limit them.
+/// The pacing rate multiplier until a path has delivered `FIRST_FLIGHTS` bytes. The congestion
+/// window and the ACK clock still limit sending.
 const FIRST_GAIN: u64 = 2;
-/// The first flights are not paced at all if at most this many bytes are queued or in flight. As in
-/// a kernel without pacing, the ACKs of one flight clock out the next. The bursts may build a
-/// queue, but such a short transfer has no later flight for the queue to delay.
+/// A path's first `FIRST_FLIGHTS` bytes are not paced at all if at most this many bytes are queued
+/// or in flight. As in a kernel without pacing, the ACKs of one flight clock out the next. The
+/// bursts may build a queue, but such a short transfer has no later flight for the queue to delay.
 const SHORT_TRANSFER_BYTES: u64 = 128 << 10;
 
 impl Recovery {
@@ -54,8 +55,8 @@ impl Recovery {
         self.is_low_rtt
     }
 
-    /// Returns whether the path is still in its first flights, without loss or a configured burst
-    /// limit.
+    /// Returns whether the path has delivered fewer than `FIRST_FLIGHTS` bytes, has lost none, and
+    /// has no configured burst limit.
     fn is_in_first_flights(&self) -> bool {
         self.delivery.delivered() < FIRST_FLIGHTS
             && self.delivery.lost() == 0

@@ -82,8 +82,8 @@ impl Recovery {
         }
     }
 
-    /// Retires the last skipped packet number once it no longer affects loss detection, and
-    /// schedules the next skip.
+    /// Forgets the last skipped packet number once it no longer affects loss detection, and chooses
+    /// the next packet number to skip.
     pub(super) fn retire_skipped_number(&mut self) {
         let window = self.window_packets();
         let oldest = self.sent.oldest_tracked();

@@ -39,7 +39,8 @@ pub(super) struct Delivery {
     delivered_at: Time,
     /// When the newest acknowledged packet was sent.
     first_sent_at: Time,
-    /// When the sender began to be allowed to send while the application had no data.
+    /// Since when the congestion window and the pacer have allowed sending while the application
+    /// had no data.
     unused_from: Option<Time>,
     /// Whether data is waiting for the pacer.
     is_pacing: bool,

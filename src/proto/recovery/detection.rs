@@ -28,7 +28,8 @@ pub(super) struct NewlyLost {
     pub(super) is_congestion: bool,
 }
 
-/// Sorts the losses of one pass by whether they require a window reduction.
+/// Classifies the losses found in one pass of loss detection by whether they require a congestion
+/// window reduction.
 #[derive(Debug, Default)]
 struct LossTally {
     /// The first loss that starts a new recovery period.
@@ -55,8 +56,9 @@ impl LossTally {
         self.in_period += 1;
     }
 
-    /// On persistent congestion, lets even the lost retransmissions counted in `too_early` start a
-    /// recovery period. Without a period, the window collapse could not be undone.
+    /// On persistent congestion, starts a recovery period even if the only new losses are
+    /// retransmissions sent before the last window reduction took effect (`too_early`). Without a
+    /// recovery period, the window collapse could not be undone.
     fn with_persistence(self, persistent: bool) -> Self {
         if !persistent || self.first_new.is_some() || self.early.is_none() {
             return self;
@@ -126,9 +128,9 @@ impl Recovery {
         })
     }
 
-    /// Declares lost every packet that has passed a threshold. The controller is notified of each
-    /// loss, and of at most one congestion event per round trip (RFC 9002 s7.3.2). `flight` is the
-    /// bytes in flight before the ACK or timeout.
+    /// Declares lost every packet that has passed the packet or time threshold. The controller is
+    /// notified of each loss, and of at most one congestion event per round trip (RFC 9002 s7.3.2).
+    /// `flight` is the bytes in flight before the ACK or timeout.
     pub(super) fn detect_losses(&mut self, now: Time, flight: u64, out: &mut Outcome) -> NewlyLost {
         let inflight = self.bytes_in_flight;
         let threshold = self.reordering.threshold(&self.rtt);
@@ -259,8 +261,8 @@ impl Recovery {
         });
     }
 
-    /// Adds a lost packet to the run of losses, and returns whether the run is now persistent
-    /// congestion (RFC 9002 s7.6.2).
+    /// Adds a packet to the run of consecutive lost packets, and returns whether that run now lasts
+    /// long enough to be persistent congestion (RFC 9002 s7.6.2).
     fn is_persistent(&mut self, packet: Oldest) -> bool {
         let counts_from = self.sampled_from.map(|from| from.max(self.path_from));
         if counts_from.is_none_or(|from| packet.number < from) {

@@ -96,9 +96,9 @@ pub struct EcnValidation {
     counted: EcnCounts,
     /// Marked packets sent on any path that the peer has not counted yet.
     uncounted: u64,
-    /// Packets marked in this test.
+    /// Packets marked ECT(0) in the current test of whether the path carries ECN.
     tested: u8,
-    /// The first packet of the current test. Losses of older packets are ignored.
+    /// The first packet of the current ECN test of the path. Losses of older packets are ignored.
     from: PacketNumber,
     /// Marked packets lost since a marked packet was last acknowledged.
     lost_in_row: u8,

@@ -16,7 +16,8 @@ impl Recovery {
         !matches!(self.choice, Congestion::Custom(_)) && !self.log.is_on()
     }
 
-    /// Restores the configured algorithm, which is not serialized.
+    /// Restores the configured congestion control algorithm after deserialization, because it is
+    /// not serialized.
     pub(crate) fn on_unpacked(&mut self, choice: Congestion) {
         self.choice = choice;
     }

@@ -77,7 +77,8 @@ struct Span {
 }
 
 impl LostRun {
-    /// Adds a lost packet, and returns how long after the run's first packet it was sent.
+    /// Adds a packet to the run of consecutive lost packets. Returns the time between sending the
+    /// first packet of that run and sending this one.
     pub(super) fn on_lost(&mut self, packet: Oldest) -> Duration {
         let span = match self.span {
             Some(span) if span.next == packet.number => span,
@@ -94,15 +95,16 @@ impl LostRun {
         packet.sent_at - span.began
     }
 
-    /// Continues the run past a lost probe or a skipped number, neither of which indicates
-    /// congestion.
+    /// Keeps the run of consecutive lost packets unbroken across a lost probe or a skipped packet
+    /// number, neither of which indicates congestion.
     pub(super) fn skip_over(&mut self, number: PacketNumber) {
         if let Some(span) = self.span.as_mut().filter(|span| span.next == number) {
             span.next = number.next();
         }
     }
 
-    /// Discards the run if it contains `number`, whose loss has proved spurious.
+    /// Discards the run of consecutive lost packets if it contains `number`, whose loss has proved
+    /// spurious.
     pub(super) fn on_late_ack(&mut self, number: PacketNumber) {
         if self
             .span
@@ -112,7 +114,7 @@ impl LostRun {
         }
     }
 
-    /// Discards the run.
+    /// Discards the run of consecutive lost packets.
     pub(super) fn clear(&mut self) {
         self.span = None;
     }

@@ -9,8 +9,8 @@ const MEMORY: u16 = 1_024;
 /// The loss count is divided by at least this many packets, so that one early loss does not look
 /// like a high rate.
 const PACKETS_MIN: u16 = 32;
-/// The estimate is reset after a loss-free run so long that the estimate predicted more than this
-/// many losses in it.
+/// The estimated loss rate is reset when no packet has been lost for so long that the rate predicts
+/// more than this many losses in that time.
 const MISSED_MAX: u32 = 32;
 /// FEC is considered useless if its repair packets are lost at more than twice the overall rate.
 /// This many extra losses are allowed for chance.
@@ -71,7 +71,8 @@ impl LossRate {
         }
     }
 
-    /// Returns the rate, or `None` if there is no recent loss that FEC could recover.
+    /// Returns the estimated loss rate, or `None` if there is no recent loss that FEC could
+    /// recover.
     pub(super) fn get(&self) -> Option<f64> {
         if self.all.lost == 0 {
             return None;

@@ -6,16 +6,19 @@ use std::time::Duration;
 use super::Recovery;
 use crate::congestion::{Algorithm, Bbr, Congestion};
 
-/// No switch is made below this RTT, where CUBIC reaches a high rate even with the small window
-/// that random loss allows.
+/// `Congestion::Auto` does not switch to BBR below this RTT, where CUBIC reaches a high rate even
+/// with the small window that random loss allows.
 const RTT_MIN: Duration = Duration::from_micros(250);
-/// The score at which BBR takes over. Each recovery period without a queue adds one.
+/// The random-loss score at which BBR replaces CUBIC. Each recovery period that starts without
+/// queueing delay adds one to the score.
 const SCORE_MAX: u8 = 16;
-/// Each recovery period with a queue subtracts this from the score.
+/// Subtracted from the random-loss score for each recovery period that starts with queueing delay,
+/// which indicates real congestion.
 const QUEUE_PENALTY: u8 = 4;
 
 impl Recovery {
-    /// Scores a new recovery period, and switches to BBR if the score reaches [`SCORE_MAX`].
+    /// Updates the random-loss score when a recovery period starts, and switches from CUBIC to BBR
+    /// if the score reaches [`SCORE_MAX`].
     pub(super) fn reconsider_cubic(&mut self) {
         let is_chosen = matches!(
             (&self.choice, &self.controller),

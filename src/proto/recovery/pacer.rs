@@ -13,24 +13,26 @@ use crate::congestion::initial_window;
 use crate::limits::{BATCH_BYTES_MAX, BURST_SEGMENTS};
 use crate::time::Time;
 
-/// The bucket holds the bytes sent in this time at the pacing rate, so a wakeup this late loses no
-/// credit.
+/// The token bucket holds the bytes sent in this time at the pacing rate, so a sender that wakes up
+/// this late loses no sending credit.
 const BURST_NANOS: u64 = 2_000_000;
-/// The largest bucket, unless a quantum plus one datagram is larger.
+/// The largest token bucket size, unless a quantum (the bytes released at a time) plus one datagram
+/// is larger.
 const BURST_BYTES_MAX: u64 = 256 << 10;
-/// While data waits only for the pacer, credit keeps accruing for this long after a quantum is
-/// ready.
+/// While data waits only for the pacer, sending credit keeps accruing for this long after the next
+/// batch (quantum) is due.
 ///
 /// Timers can fire this late with a coarse clock (15.6 ms) or on a busy machine. With only the 2 ms
 /// bucket, a wakeup that is 8 ms late would lose three quarters of the rate. A rate-based
 /// controller would mistake the reduced rate for the path's, and lower its estimate repeatedly.
 const LATE_NANOS: u64 = 16_000_000;
-/// A quantum is the bytes sent in this time at the pacing rate, which is half a bucket.
+/// The pacer releases this much time's worth of bytes at once (one quantum), which is half of the
+/// token bucket.
 const QUANTUM_NANOS: u64 = 1_000_000;
-/// Below this rate (100 Mbit/s), quanta are kept short, because rate-limiting routers drop the tail
-/// of a longer burst.
+/// Below this rate (100 Mbit/s), the pacer releases only a few datagrams at a time, because
+/// rate-limiting routers drop the tail of a longer burst.
 const FAST_RATE: u64 = 12_500_000;
-/// The most datagrams in a quantum below [`FAST_RATE`].
+/// The most datagrams that the pacer releases at a time below [`FAST_RATE`].
 const SLOW_QUANTUM_DATAGRAMS: u64 = 8;
 /// The bytes that an unpaced sender may send between two ACKs, or half the congestion window if
 /// that is larger. The value equals a peer's initial receive window.
@@ -39,10 +41,11 @@ const SLOW_QUANTUM_DATAGRAMS: u64 = 8;
 /// never grow. The peers would alternate one batch and one ACK, each sleeping half the time (1.1
 /// GB/s on loopback).
 const UNPACED_BURST: u64 = 256 << 10;
-/// The fewest datagrams in a quantum on a slow path. The bucket holds one datagram more than a
-/// quantum, because every wakeup is slightly late and would otherwise lose credit.
+/// The fewest datagrams that the pacer releases at a time (one quantum) on a slow path. The token
+/// bucket holds one datagram more than a quantum, because every wakeup is slightly late and would
+/// otherwise lose credit.
 const DATAGRAMS_MIN: u64 = 2;
-/// Credit for one byte.
+/// The sending credit for one byte. Credit is counted in billionths of a byte.
 const BYTE: i64 = 1_000_000_000;
 
 /// A token bucket pacer. With a rate of 0, it never delays a packet.
@@ -74,7 +77,7 @@ pub struct Pacer {
     capacity: u64,
     /// The bytes released at a time.
     quantum: u64,
-    /// The quantum that the controller requests, if any, in bytes.
+    /// How many bytes the congestion controller wants released at a time, if it has a preference.
     wanted: Option<u64>,
     /// The sending credit in billionths of a byte. Packets that bypass the pacer can make it
     /// negative.
@@ -83,7 +86,8 @@ pub struct Pacer {
     burst: u64,
     /// When `credit` was last updated.
     updated: Time,
-    /// Whether a quantum has been used up, so that the sender must wait for a whole new one.
+    /// Whether the last released batch of bytes (quantum) is used up, so that the sender must wait
+    /// for credit for a whole new one.
     exhausted: bool,
     /// Whether data is waiting only for the pacer, so that any further delay is a late wakeup.
     has_backlog: bool,
@@ -273,8 +277,8 @@ impl Pacer {
         late.min(BURST_BYTES_MAX).max(self.capacity)
     }
 
-    /// Recomputes the bucket and the quantum for the current rate. A quantum is a whole number of
-    /// datagrams that fit in one batch.
+    /// Recomputes the token bucket size and the quantum (the bytes released at a time) for the
+    /// current rate. A quantum is a whole number of datagrams that fit in one offload batch.
     fn resize(&mut self) {
         let batch = u64::try_from(BATCH_BYTES_MAX).unwrap_or(u64::MAX);
         let burst_max = u64::from(self.burst_max);

@@ -14,17 +14,20 @@ use serde::{Deserialize, Serialize};
 use crate::congestion::Cause;
 use crate::wire::PacketNumber;
 
-/// Means that no packet sent since the reduction has been acknowledged yet.
+/// The value of `first_after_recovery` until a packet sent since the window reduction is
+/// acknowledged.
 const NOT_YET: PacketNumber = PacketNumber::new(u64::MAX);
 
 /// Tracks the losses behind the last window reduction, and whether they were all spurious.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct RecoveryPeriod {
-    /// The first packet declared lost in this period.
+    /// The first packet declared lost in this recovery period.
     first: PacketNumber,
-    /// The first packet sent since the reduction. Losing an older one causes no further reduction.
+    /// The first packet sent since the congestion window was reduced. Losing an older packet causes
+    /// no further reduction.
     first_after_reduction: PacketNumber,
-    /// How many packets were declared lost in this period and have not been acknowledged since.
+    /// How many packets were declared lost in this recovery period and have not been acknowledged
+    /// since.
     lost: u32,
     /// Whether the reduction can be undone: it was caused only by loss, and has not been undone
     /// yet.
@@ -35,7 +38,8 @@ pub(super) struct RecoveryPeriod {
 }
 
 impl RecoveryPeriod {
-    /// Returns the state before any reduction. `first` is the first packet number.
+    /// Returns the state before any congestion window reduction. `first` is the first packet
+    /// number.
     pub(super) fn none(first: PacketNumber) -> Self {
         RecoveryPeriod {
             first,
@@ -46,8 +50,8 @@ impl RecoveryPeriod {
         }
     }
 
-    /// Starts a period after a reduction. `first` is the first lost packet, and `next` the next one
-    /// to be sent.
+    /// Starts a recovery period after a congestion window reduction. `first` is the first lost
+    /// packet, and `next` is the next packet to be sent.
     pub(super) fn begin(cause: Cause, first: PacketNumber, next: PacketNumber) -> Self {
         RecoveryPeriod {
             first,
@@ -73,18 +77,18 @@ impl RecoveryPeriod {
         number < self.first_after_recovery
     }
 
-    /// Returns the first packet sent since the reduction.
+    /// Returns the first packet sent since the congestion window was reduced.
     pub(super) fn first_after_reduction(&self) -> PacketNumber {
         self.first_after_reduction
     }
 
-    /// Adds `packets` losses to this period.
+    /// Adds `packets` lost packets to this recovery period.
     pub(super) fn on_lost(&mut self, packets: u32) {
         self.lost = self.lost.saturating_add(packets);
     }
 
     /// Records an ACK for a packet that was declared lost. Returns true if every loss of this
-    /// period has now proved spurious.
+    /// recovery period has now proved spurious.
     pub(super) fn on_spurious(&mut self, number: PacketNumber) -> bool {
         if !self.can_undo
             || number < self.first
@@ -95,14 +99,14 @@ impl RecoveryPeriod {
         }
         self.lost -= 1;
         if self.lost == 0 {
-            // The reduction is undone, so any further loss must start a new period.
+            // The window reduction is undone, so any further loss must start a new recovery period.
             *self = RecoveryPeriod::none(self.first);
         }
         self.lost == 0
     }
 
-    /// Prevents undo, because a CE mark in the same round trip or a lost retransmission shows that
-    /// the congestion was real.
+    /// Prevents the window reduction from being undone, because a CE mark in the same round trip or
+    /// a lost retransmission shows that the congestion was real.
     pub(super) fn forbid_undo(&mut self) {
         self.can_undo = false;
     }
@@ -126,7 +130,7 @@ mod tests {
         PacketNumber::new(n)
     }
 
-    /// Returns a period in which three of ten packets were lost, starting at number 4.
+    /// Returns a recovery period in which three of ten packets were lost, starting at number 4.
     fn period(cause: Cause) -> RecoveryPeriod {
         let mut period = RecoveryPeriod::begin(cause, number(4), number(10));
         period.on_lost(3);

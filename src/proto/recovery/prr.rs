@@ -56,7 +56,8 @@ impl Reduction {
         self.allowance
     }
 
-    /// Returns whether `inflight` plus the allowance reaches the target.
+    /// Returns whether `inflight` plus the bytes that may be sent now reaches the reduced
+    /// congestion window.
     pub(super) fn is_complete(&self, inflight: u64) -> bool {
         inflight.saturating_add(self.allowance) >= self.target
     }
@@ -78,12 +79,13 @@ impl Reduction {
         } else {
             self.bounded(progress)
         };
-        // Allow the first retransmission even if the share is less than a datagram.
+        // Allow the first retransmission even if this ACK releases less than a datagram.
         let least = if self.sent == 0 { progress.mtu } else { 0 };
         self.allowance = allowed.max(least);
     }
 
-    /// Returns the allowance that keeps `sent / delivered` equal to `target / flight`.
+    /// Returns how many bytes may be sent now to keep `sent / delivered` equal to `target /
+    /// flight`.
     fn proportional(&self) -> u64 {
         let share = u128::from(self.delivered) * u128::from(self.target);
         let share = share.div_ceil(u128::from(self.flight));
@@ -92,9 +94,10 @@ impl Reduction {
             .saturating_sub(self.sent)
     }
 
-    /// Returns the allowance when the flight is below the target: the bytes delivered, plus one
-    /// datagram for a safe ACK. Allowance that is still waiting for the pacer carries over, whereas
-    /// RFC 9937 assumes that it is sent at once.
+    /// Returns how many bytes may be sent when the bytes in flight are below the target: the bytes
+    /// delivered, plus one datagram if the ACK is a `SafeACK` (RFC 9937). Bytes that were allowed
+    /// earlier but still wait for the pacer stay allowed, whereas RFC 9937 assumes that they are
+    /// sent at once.
     fn bounded(&self, progress: Progress) -> u64 {
         let conserved = self.delivered.saturating_sub(self.sent);
         let unspent = if self.sent == 0 { 0 } else { self.allowance };
@@ -156,7 +159,7 @@ mod tests {
         assert_eq!(reduction.allowance(), MTU);
         reduction.on_sent(MTU);
         assert_eq!(reduction.allowance(), 0);
-        // One datagram is allowed even if the share of the first ACK is smaller.
+        // One datagram is allowed even if the first ACK's proportional share is less than that.
         let mut reduction = Reduction::new(0, 10 * MTU, MTU);
         reduction.on_delivered(Progress {
             bytes: 1,

@@ -208,8 +208,8 @@ mod tests {
         );
     }
 
-    /// The timeout for a packet sent together with the acknowledged packet must not include the ACK
-    /// delay twice.
+    /// When a delayed ACK restarts the probe timer, the deadline for the packets still in flight
+    /// must not include the ACK delay twice.
     #[test]
     fn pto_restart_is_backdated_by_ack_delay() {
         let rtt = rtt_of(40);

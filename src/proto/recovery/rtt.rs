@@ -47,7 +47,8 @@ pub struct RttEstimator {
 /// the minima of the current and the previous half are kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct WindowedMin {
-    /// When the current half began, or `None` before the first call to `advance`.
+    /// When the current half of the time window began, or `None` before the first call to
+    /// `advance`.
     began: Option<Time>,
     current: Option<Duration>,
     previous: Option<Duration>,

@@ -80,7 +80,8 @@ enum Slot {
     Tracked(Record),
     /// The packet is acknowledged, and so are the `skip - 1` packets below it.
     Acked {
-        /// Slots to step down, at least 1.
+        /// How many consecutive slots, from this one down, are known to be acknowledged. At least
+        /// 1.
         skip: u32,
     },
 }
@@ -107,7 +108,7 @@ struct Record {
 /// Packets declared lost at the same time.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Losses {
-    /// The newest packet of the group.
+    /// The newest of the packets that were declared lost at this time.
     through: PacketNumber,
     at: Time,
 }
@@ -245,8 +246,8 @@ impl SentPackets {
     /// Jumps over the acknowledged slots from `index` down, and returns one past the next slot to
     /// visit.
     ///
-    /// It also merges this skip with the next one (path compression), so that arbitrary repeated
-    /// ranges become cheap too.
+    /// It also adds the jump distance of the slot that it lands on to this slot's (path
+    /// compression), so that arbitrary repeated ACK ranges become cheap too.
     fn step_over(&mut self, index: usize, skip: u32) -> usize {
         let below = below(index, skip);
         let Some(next) = below.checked_sub(1) else {
@@ -298,13 +299,13 @@ impl SentPackets {
         Some(resolved)
     }
 
-    /// Returns a checkpoint of the batch state, for [`SentPackets::restore`].
+    /// Returns a checkpoint of the per-batch delivery snapshots, for [`SentPackets::restore`].
     pub(super) fn mark(&self) -> Mark {
         self.batches.mark()
     }
 
-    /// Rolls the batch state back to `mark`. Every packet sent since must have been removed, and
-    /// nothing else may have changed.
+    /// Rolls the per-batch delivery snapshots back to the checkpoint `mark`. Every packet sent
+    /// since must have been removed, and nothing else may have changed.
     pub(super) fn restore(&mut self, mark: Mark) {
         self.batches.restore(mark);
     }
@@ -445,7 +446,8 @@ fn below(index: usize, skip: u32) -> usize {
     (index + 1).saturating_sub(skip)
 }
 
-/// Converts a skip distance to `u32`, saturating. A shorter skip is slower but still correct.
+/// Converts a number of acknowledged slots to jump over to `u32`, saturating. A shorter jump is
+/// slower but still correct.
 fn to_skip(slots: usize) -> u32 {
     u32::try_from(slots).unwrap_or(u32::MAX)
 }

@@ -22,14 +22,14 @@ const KEY: u64 = 0x736b_6970_6e75_6d62;
 /// nothing, because the packets around them are no longer tracked.
 const REMEMBERED: usize = 8;
 
-/// The recently skipped packet numbers, and the schedule for the next skip.
+/// The recently skipped packet numbers, and the packet number to skip next.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Skips {
     seed: u64,
-    /// How many random skip positions have been drawn.
+    /// How many times a packet number to skip has been chosen at random.
     count: u32,
     state: SkipState,
-    /// The number that `state` describes.
+    /// The packet number to skip next, or the one skipped last, depending on `state`.
     number: PacketNumber,
     /// The numbers skipped before, newest first. Zero marks an unused entry.
     earlier: Option<Box<[u64; REMEMBERED]>>,
@@ -38,7 +38,7 @@ pub(super) struct Skips {
 /// What `Skips::number` means.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 enum SkipState {
-    /// The next skip is due at or after this number.
+    /// A packet number is to be skipped once the sender reaches `Skips::number`.
     Due,
     /// This number was skipped and still affects loss detection.
     Skipped,
@@ -48,8 +48,8 @@ enum SkipState {
 }
 
 impl Skips {
-    /// Schedules the first skip from `seed`, which the peer must not know. `first` is the
-    /// connection's first packet number, and `window` is the congestion window in packets.
+    /// Chooses the first packet number to skip from `seed`, which the peer must not know. `first`
+    /// is the connection's first packet number, and `window` is the congestion window in packets.
     pub(super) fn new(seed: u64, first: PacketNumber, window: u64) -> Self {
         let mut skips = Skips {
             seed,
@@ -76,8 +76,9 @@ impl Skips {
 
     /// Returns whether `next` should be skipped, with `in_flight` packets in flight.
     ///
-    /// Nothing is skipped with fewer than two. Optimistic ACKs cannot grow a window that holds a
-    /// single packet, and request-response traffic should not pay for an extra ACK.
+    /// No number is skipped with fewer than two packets in flight. Optimistic ACKs cannot grow a
+    /// window that holds a single packet, and request-response traffic should not pay for an extra
+    /// ACK.
     pub(super) fn is_due(&self, next: PacketNumber, in_flight: usize) -> bool {
         in_flight > 1 && self.due().is_some_and(|due| next >= due)
     }
@@ -87,8 +88,8 @@ impl Skips {
         (self.state, self.number) = (SkipState::Skipped, number);
     }
 
-    /// Returns the number at which the next skip is due, or `None` while the last skipped number
-    /// still affects loss detection.
+    /// Returns the packet number to skip next, or `None` while the last skipped number still
+    /// affects loss detection.
     fn due(&self) -> Option<PacketNumber> {
         matches!(self.state, SkipState::Due).then_some(self.number)
     }
@@ -117,10 +118,10 @@ impl Skips {
         )
     }
 
-    /// Retires and returns the skipped number once it no longer affects loss detection. That is
-    /// when it is below both the oldest tracked packet, `oldest`, and the largest acknowledged
-    /// packet, `largest`. The next skip is then scheduled for a window of `window` packets starting
-    /// at `next`.
+    /// Returns the last skipped packet number once it no longer affects loss detection, and chooses
+    /// the next number to skip. That happens when the skipped number is below both `oldest`, the
+    /// oldest tracked packet, and `largest`, the largest acknowledged one. `next` is the next
+    /// packet to be sent, and `window` is the congestion window in packets.
     pub(super) fn retire(
         &mut self,
         oldest: PacketNumber,
@@ -138,9 +139,9 @@ impl Skips {
         Some(retired)
     }
 
-    /// Reschedules the next skip if the window has shrunk so much that the skip is now more than
-    /// two windows after `next`. The skip only ever moves closer, so a gradually shrinking window
-    /// cannot postpone it.
+    /// Chooses a new packet number to skip if the congestion window has shrunk so much that the
+    /// planned number is more than two windows after `next`. The planned number only ever moves
+    /// closer, so a gradually shrinking window cannot postpone it.
     pub(super) fn on_window(&mut self, next: PacketNumber, window: u64) {
         let furthest = next.plus(span(window).1);
         if self.due().is_some_and(|due| due > furthest) {
@@ -148,7 +149,8 @@ impl Skips {
         }
     }
 
-    /// Schedules the next skip at random, between half a window and two windows after `next`.
+    /// Chooses the next packet number to skip at random, between half a congestion window and two
+    /// windows after `next`.
     fn draw(&mut self, next: PacketNumber, window: u64) {
         let (least, most) = span(window);
         let mut hasher = SipHasher13::new_with_keys(self.seed, KEY);
@@ -160,7 +162,7 @@ impl Skips {
     }
 }
 
-/// Returns the minimum and maximum distance to the next skip, in packets.
+/// Returns the minimum and maximum distance to the next skipped packet number, in packets.
 fn span(window: u64) -> (u64, u64) {
     let least = (window / 2).max(1);
     (least, window.saturating_mul(2).max(least))
@@ -218,8 +220,8 @@ mod tests {
         let mut skips = Skips::new(1, number(0), 10);
         skips.on_skipped(number(12));
         assert!(!skips.is_due(number(1_000), 10));
-        // The skip is not retired while an older packet is tracked, or until a newer one is
-        // acknowledged.
+        // The skipped number still affects loss detection while an older packet is tracked, or
+        // until a newer one is acknowledged.
         assert_eq!(
             skips.retire(number(11), Some(number(20)), number(30), 10),
             None
@@ -237,7 +239,8 @@ mod tests {
         assert!(skips.is_due(number(50), 10));
     }
 
-    /// About one number per window is skipped even just after the window has collapsed.
+    /// About one packet number per congestion window is skipped, even just after the window has
+    /// collapsed.
     #[test]
     fn window_collapse_moves_next_skip_closer() {
         for seed in 0..1_000 {
@@ -246,15 +249,16 @@ mod tests {
             skips.on_window(next, 2);
             let due = skips.due().unwrap();
             assert!(due > next && due <= next.plus(4), "{due:?}");
-            // The schedule stays the same if the skip is still within two windows, or if the window
-            // grows.
+            // The packet number to skip stays the same if it is still within two windows, or if the
+            // window grows.
             skips.on_window(next, 2);
             skips.on_window(next, 20_000);
             assert_eq!(skips.due(), Some(due));
         }
     }
 
-    /// Window changes only move the skip closer, so it cannot be postponed indefinitely.
+    /// A change of the congestion window can only bring the next skipped packet number closer, so
+    /// skipping cannot be postponed indefinitely.
     #[test]
     fn shrinking_window_never_postpones_skip() {
         for seed in 0..200 {

@@ -471,7 +471,8 @@ fn short_or_interrupted_loss_is_not_persistent_congestion() {
     assert_eq!(script.cwnd(), 3_600);
 }
 
-/// A path challenge goes to an address that the peer may never have used.
+/// A path challenge goes to an address that the peer may never have used, so its ACK or loss says
+/// nothing about the current path.
 #[test]
 fn path_challenge_affects_neither_window_nor_rtt() {
     let challenge = Contents {

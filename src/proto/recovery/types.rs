@@ -70,8 +70,8 @@ impl SentPacket {
 
 /// The effects of an ACK or a timeout on the stream.
 ///
-/// The caller drains and reuses it. The lists and `lost_large` accumulate, while the other fields
-/// are overwritten.
+/// The caller drains and reuses this value. `acked`, `lost` and `lost_large` accumulate across
+/// calls, while the other fields are overwritten.
 #[derive(Debug, Default)]
 pub struct Outcome {
     /// The contents of newly acknowledged packets, including those already declared lost.

@@ -23,7 +23,8 @@ use super::types::{Outcome, SentPacket};
 use super::window_usage::WindowUsage;
 use super::{Counts, Pacer, Recovery};
 
-/// The most packets not yet reported to the controller: one batch, plus one.
+/// The most sent packets not yet reported to the congestion controller: one full send batch, plus
+/// one packet.
 const PENDING_MAX: usize = 65;
 
 /// The rollback state of the current batch. It is boxed so that an idle connection can free it.
@@ -43,7 +44,8 @@ impl PendingBatch {
     }
 }
 
-/// The controller event of a packet, and the arguments needed to replay its `on_sent`.
+/// A sent packet that can still be rolled back: the event to report to the congestion controller,
+/// and the arguments needed to replay its `on_sent` call.
 #[derive(Clone, Copy, Debug)]
 struct PendingPacket {
     event: Sent,
@@ -99,14 +101,15 @@ impl Recovery {
     }
 
     /// Returns true only on the first call for the idle period that began at `since`. The
-    /// controller thus restarts only once, even if the packet that ends the period is rolled back
-    /// and sent again.
+    /// congestion controller is thus told only once to restart from idle, even if the first packet
+    /// after the idle period is rolled back and sent again.
     pub(super) fn is_new_idle_period(&mut self, since: Time) -> bool {
         let pending = self.pending.get_or_insert_default();
         pending.reported_idle.replace(since) != Some(since)
     }
 
-    /// Queues the controller event of a sent packet until its batch is committed.
+    /// Delays reporting a sent packet to the congestion controller until its batch can no longer be
+    /// rolled back.
     pub(super) fn queue_sent_event(&mut self, event: Sent, imm: bool, last: bool) {
         let pending = self.pending.get_or_insert_default();
         pending.packets.push(PendingPacket { event, imm, last });

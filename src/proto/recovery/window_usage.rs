@@ -15,7 +15,7 @@ pub(super) struct WindowUsage {
     /// The last packet that filled the window. ACKs of later packets do not show that a larger
     /// window would have been used.
     full_through: Option<PacketNumber>,
-    /// The first packet sent in the current round trip. Its ACK starts the next one.
+    /// The first packet sent in the current round trip. Its ACK starts the next round trip.
     round_from: PacketNumber,
     /// Total bytes delivered when the current round trip began.
     round_began: u64,
@@ -86,12 +86,13 @@ mod tests {
             usage.on_acked(number(pair * 2 + 1), number(10), pair * 2_000);
         }
         assert_eq!(usage.recent_round_bytes(10_000), 10_000);
-        // The next round has only three packets, so the previous round still sets the result.
+        // The next round trip delivers only three packets, so the result is still the larger total
+        // of the previous one.
         for n in 10..13 {
             usage.on_acked(number(n), number(13), n * 1_000);
             assert_eq!(usage.recent_round_bytes((n + 1) * 1_000), 10_000);
         }
-        // After a second small round, the large one is forgotten.
+        // After a second round trip with three packets, the one with ten is forgotten.
         for n in 13..16 {
             usage.on_acked(number(n), number(16), n * 1_000);
         }

@@ -129,8 +129,8 @@ impl Assembler {
         }
     }
 
-    /// Ends the receive batch. If this stream's data fills less than half of the slab, the data is
-    /// copied and the slab is released.
+    /// Ends the receive batch. If this stream's data fills less than half of the batch's receive
+    /// buffer (its slab), the data is copied out and that buffer is released.
     pub fn end_train(&mut self) {
         let chunks = &mut self.chunks;
         self.slab_refs.end(|at, data| chunks.write(at, data));
@@ -322,8 +322,8 @@ impl Assembler {
         len
     }
 
-    /// Returns the number of in-order bytes that are unread or were discarded. They are contiguous,
-    /// because the application reads nothing after a discard.
+    /// Returns the number of in-order bytes that are unread or were discarded. They form one
+    /// contiguous range, because the application reads nothing after a discard.
     pub fn never_read(&self) -> u64 {
         self.discarded.saturating_add(len_u64(self.unread()))
     }
@@ -395,7 +395,7 @@ impl Assembler {
     }
 
     /// Returns the most memory that inserting a segment could allocate, in bytes. This is 0 if the
-    /// segment would stay in a slab that is already retained.
+    /// segment would stay in a receive buffer (a slab) that the stream already holds.
     pub fn room_for(&self, at: Offset, len: usize) -> usize {
         let is_next = at == self.rcv_nxt && self.out_of_order.is_empty();
         if len == 0 || (is_next && self.slab_refs.has_room_for(len)) {

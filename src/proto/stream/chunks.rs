@@ -41,7 +41,7 @@ pub(super) struct ChunkStore {
     chunks: VecDeque<Option<Chunk>>,
     /// The number of allocated chunks in `chunks`.
     held: usize,
-    /// The peak of `held` since the last shrink.
+    /// The most chunks that were allocated in `chunks` at once since the last call to `shrink`.
     held_max: usize,
     #[serde(skip)]
     spare: Vec<Chunk>,

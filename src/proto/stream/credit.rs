@@ -135,8 +135,9 @@ impl RecvCredit {
     /// out of window. The peer is running out if it has less than a quarter of the window left, or
     /// too little to send a packet.
     ///
-    /// The second case matters when the window holds only a few packets. Silly window avoidance can
-    /// then stall the sender even though more than a quarter of the window remains.
+    /// The check for too little to send a packet matters when the window holds only a few packets.
+    /// Silly window avoidance can then stall the sender even though more than a quarter of the
+    /// window remains.
     pub fn wants_update(&self, rcv_nxt: Offset, read_offset: Offset, mss: u64) -> bool {
         let left = self.edge.since(rcv_nxt);
         let is_short = left < self.min_step(mss).max(self.window / 4);

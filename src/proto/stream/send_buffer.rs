@@ -62,9 +62,11 @@ enum Bursts {
     /// The ring is released when the buffer becomes empty.
     #[default]
     Isolated,
-    /// A large burst has ended, and nothing has been acknowledged since.
+    /// A large burst of writes has been fully acknowledged, and nothing has been acknowledged
+    /// since.
     Paused,
-    /// This burst closely followed another, so the ring is kept.
+    /// The current burst of writes closely followed another, so the ring buffer stays allocated
+    /// when it becomes empty.
     Continuing,
 }
 
@@ -280,8 +282,9 @@ impl SendBuffer {
         self.lost = RangeSet::new();
     }
 
-    /// Detects back-to-back bursts. Call it before acknowledging data, with `is_recent` set if the
-    /// previous data was acknowledged recently.
+    /// Detects back-to-back bursts of writes, for which the ring buffer stays allocated. Call it
+    /// before acknowledging data, with `is_recent` set if the previous data was acknowledged
+    /// recently.
     pub(crate) fn before_ack(&mut self, is_recent: bool) {
         if self.bytes.len() > 0 && self.bursts == Bursts::Paused {
             self.bursts = if is_recent {

@@ -18,8 +18,8 @@ use bytes::Bytes;
 use crate::limits::SLAB_BYTES;
 use crate::wire::{Offset, Slab};
 
-/// The shortest segment that stays in its slab. Shorter ones are copied, because tracking many
-/// small parts would cost as much as copying.
+/// The shortest segment that stays in its receive buffer (a slab). Shorter ones are copied, because
+/// tracking many small payloads would cost as much as copying them.
 const PART_MIN: usize = 512;
 /// A slab is retained only if it holds at least this many bytes of the stream.
 pub(super) const KEPT_MIN: usize = SLAB_BYTES / 2;
@@ -27,7 +27,7 @@ pub(super) const KEPT_MIN: usize = SLAB_BYTES / 2;
 /// separate read call, or letting the application keep a whole slab allocated.
 const LENT_MIN: usize = 8 << 10;
 
-/// The parts of the stream that are stored in slabs, in stream order.
+/// The segment payloads ("parts") that are still in their receive buffers (slabs), in stream order.
 #[derive(Default)]
 pub(super) struct SlabRefs {
     parts: VecDeque<Part>,
@@ -45,11 +45,11 @@ struct Part {
     len: usize,
 }
 
-/// A slab that contains unread parts.
+/// A receive buffer (slab) that contains unread segment payloads.
 struct PinnedSlab {
     source: Source,
     parts: usize,
-    /// The total length of its parts, including those already read.
+    /// The total length of the segment payloads kept in this slab, including those already read.
     kept: usize,
 }
 
@@ -133,8 +133,8 @@ impl SlabRefs {
         }
     }
 
-    /// Ends the batch. If too little of the slab is used, passes its parts to `copy` and releases
-    /// it.
+    /// Ends the receive batch. If this stream's data fills less than half of the slab, passes each
+    /// of its payloads to `copy` and releases the slab.
     pub(super) fn end(&mut self, mut copy: impl FnMut(Offset, &[u8])) {
         let is_held = self.holds_current();
         self.current = None;
@@ -152,16 +152,16 @@ impl SlabRefs {
         }
     }
 
-    /// Returns the start of the first part between `from` and `to`, both exclusive, that is long
-    /// enough for [`SlabRefs::lend`].
+    /// Returns the start of the first retained payload between `from` and `to`, both exclusive,
+    /// that is long enough for [`SlabRefs::lend`].
     pub(super) fn next_lendable(&self, from: Offset, to: Offset) -> Option<Offset> {
         let mut parts = self.parts.iter().take_while(|part| part.start < to);
         let part = parts.find(|part| part.start > from && part.len >= LENT_MIN)?;
         Some(part.start)
     }
 
-    /// Returns up to `max` bytes of the first part without copying or consuming them, if the part
-    /// starts at `at` and is long enough. `share` converts the slab to `Bytes`.
+    /// Returns up to `max` bytes of the first retained payload without copying or consuming them,
+    /// if it starts at `at` and is long enough (`LENT_MIN`). `share` converts the slab to `Bytes`.
     pub(super) fn lend(
         &mut self,
         at: Offset,
@@ -183,8 +183,8 @@ impl SlabRefs {
         }
     }
 
-    /// Visits `from..to` in order. Calls `each` with the data that is in slabs, and `between` with
-    /// the ranges that are not.
+    /// Visits the stream range `from..to` in order. The `each` callback gets the data that is in
+    /// slabs, and the `between` callback gets the ranges that are not.
     pub(super) fn walk<T>(
         &self,
         from: Offset,
@@ -225,7 +225,7 @@ impl SlabRefs {
         }
     }
 
-    /// Drops the data below `offset`, and releases slabs that have no parts left.
+    /// Drops the data below `offset`, and releases slabs that have no payloads left.
     pub(super) fn release_below(&mut self, offset: Offset) {
         while let Some(part) = self.parts.front_mut() {
             if part.start >= offset {
@@ -247,7 +247,7 @@ impl SlabRefs {
         }
     }
 
-    /// Drops all parts.
+    /// Drops all retained payloads.
     pub(super) fn clear(&mut self) {
         *self = SlabRefs {
             current: self.current.take(),

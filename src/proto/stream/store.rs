@@ -21,15 +21,17 @@ use crate::wire::len_u64;
 /// than the copy.
 const LINKED_MIN: usize = 2_048;
 
-/// A queue of bytes, each either copied or linked.
+/// A queue of bytes, each either copied into a ring buffer or referenced in the caller's `Bytes`
+/// ("linked").
 #[derive(Default)]
 pub(super) struct Store {
     /// The data of all copied pieces.
     ring: VecDeque<u8>,
     /// The location of each run of bytes. Empty while all data is in the ring.
     pieces: VecDeque<Piece>,
-    /// The stream position of the first byte. `ring_first` counts the bytes dropped from the ring.
+    /// The stream position of the first stored byte.
     first: u64,
+    /// The number of bytes dropped from the front of `ring` so far.
     ring_first: u64,
     /// The number of bytes stored.
     len: usize,
@@ -37,8 +39,8 @@ pub(super) struct Store {
     pinned: usize,
 }
 
-/// A run of bytes stored in one place: the ring or one linked slice. It ends where the next piece
-/// starts.
+/// Consecutive bytes stored in one place: the ring buffer, or one slice referenced in the caller's
+/// `Bytes`. A piece ends where the next one starts.
 struct Piece {
     start: u64,
     location: Location,
@@ -74,7 +76,7 @@ impl Store {
         self.len += data.len();
     }
 
-    /// Returns whether a slice of `len` bytes should be linked instead of copied.
+    /// Returns whether a slice of `len` bytes should be referenced instead of copied.
     pub(super) fn links(len: usize) -> bool {
         len >= LINKED_MIN
     }
@@ -186,7 +188,8 @@ impl Store {
         (&front[from..to.min(seam)], &back[..to.saturating_sub(seam)])
     }
 
-    /// Drops the first `count` bytes, and releases linked slices that are fully dropped.
+    /// Drops the first `count` bytes, and releases each referenced slice once all its bytes are
+    /// dropped.
     pub(super) fn drop_front(&mut self, count: usize) {
         let mut left = count;
         while left > 0 {
@@ -237,7 +240,7 @@ impl Store {
         }
     }
 
-    /// Frees the ring if it is empty and its capacity exceeds `kept` bytes.
+    /// Frees the ring buffer if it is empty and its capacity in bytes exceeds the `kept` argument.
     pub(super) fn shrink(&mut self, kept: usize) {
         if self.ring.is_empty() && self.ring.capacity() > kept {
             self.ring = VecDeque::new();

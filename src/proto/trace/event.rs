@@ -55,7 +55,8 @@ pub enum Event {
     Congested(&'static str),
     /// A window reduction was reverted because all of its losses were spurious.
     Undone,
-    /// A repair packet was sent. Its `Sent` event shows a DGRAM.
+    /// A forward error correction (FEC) repair packet was sent. Its `Sent` event shows it as a
+    /// DGRAM packet.
     RepairSent {
         /// The stream data that it protects.
         block: Range<Offset>,
@@ -99,7 +100,8 @@ pub enum Event {
     Path(SocketAddr),
     /// The connection ended. The reason is `None` after an orderly close.
     Closed(Option<CloseReason>),
-    /// Events were not collected in time, so the events after this one are missing.
+    /// The trace is truncated here: the event buffer was not drained in time, so later events are
+    /// missing.
     Cut,
 }
 

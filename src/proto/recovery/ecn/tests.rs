@@ -47,7 +47,8 @@ impl Pair {
         self.ecn.on_marked_lost(number, next);
     }
 
-    /// Acknowledges `newly` marked packets with the receiver's current counts.
+    /// Delivers an ACK with the receiver's current ECN counts. The argument `newly` is how many
+    /// ECT(0) packets it acknowledges for the first time.
     fn ack(&mut self, newly: u64, is_newest: bool) -> u64 {
         let report = EcnReport {
             counts: Some(self.counts),
@@ -284,7 +285,7 @@ fn outage_restarts_validation_without_failing_it() {
     assert_eq!(pair.ecn.state(), EcnState::Testing);
     assert_eq!(pair.pass(1, 0), 0);
     assert_eq!(pair.ecn.state(), EcnState::Capable);
-    // Validation does fail if the packets of the repeated test are lost too.
+    // Validation does fail if the marked packets sent to test the path again are lost too.
     let cut: Vec<_> = (0..20).map(|_| pair.send()).collect();
     for number in cut {
         pair.lose(number);

@@ -91,8 +91,8 @@ fn slow_rates_cap_quantum_at_eight_datagrams() {
     }
 }
 
-/// A rate-limiting router drops the tail of a longer burst, so the limit must hold at the start,
-/// after a pause and after a late wakeup.
+/// A rate-limiting router drops the tail of a burst that exceeds the configured limit, so the limit
+/// must hold at the start, after a pause and after a late wakeup.
 #[test]
 fn bursts_never_exceed_the_configured_limit() {
     for rate in [1_000_000, 12_500_000, 125_000_000] {
@@ -399,8 +399,8 @@ fn op() -> impl Strategy<Value = Op> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: tier(32, 256), failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// The reference model is a bucket without quanta, which tracks how far the sender is ahead of
-    /// the rate.
+    /// Compares the pacer with a reference model: a plain token bucket that does not batch packets,
+    /// and tracks how far the sender is ahead of the pacing rate.
     #[test]
     fn sender_exceeds_rate_by_at_most_one_bucket(ops in prop::collection::vec(op(), 1..400)) {
         let mut pacer = paced(1_472, 5_000_000);
@@ -447,8 +447,8 @@ proptest! {
     }
 }
 
-/// picoquic #1548 charged every packet as a full one, so a flow of short packets got a tenth of its
-/// rate.
+/// Guards against the bug in picoquic #1548, whose pacer charged every packet as full-sized, so
+/// that a flow of short packets got a tenth of its rate.
 #[test]
 fn short_packets_are_charged_their_actual_size() {
     let rate = 1_000_000;

@@ -318,7 +318,7 @@ fn cwnd_limited_is_determined_at_send_time() {
         assert!(spy.last_ack().cwnd_limited, "packet {n}");
         assert_eq!(spy.last_ack().growth, 1_200);
     }
-    // The next round does not fill the window.
+    // The packets of the next round trip do not fill the window.
     script.send(at(200), 3);
     script.ack(at(300), &[19..=21]);
     assert!(!spy.last_ack().cwnd_limited);

@@ -7,7 +7,8 @@ use super::*;
 const SIZE: u16 = 65_000;
 /// Packets per flight. Each flight is acknowledged one RTT after it is sent.
 const FLIGHT: u64 = 40;
-/// The total bytes delivered by the end of the test. It starts with `BEFORE` already delivered.
+/// The total bytes delivered by the end of the test, including the `BEFORE` bytes that count as
+/// delivered when the test starts.
 const TOTAL: u64 = 10_000_000_000_000;
 const BEFORE: u64 = 9_700_000_000_000;
 
@@ -74,8 +75,9 @@ fn counters_stay_exact_after_ten_terabytes() {
     println!("{flights} flights, {snapshot:?}");
 }
 
-/// Returns the slots visited and the packets resolved by `acks` single-packet ACKs, with `flight`
-/// packets in flight. If `lost` is set, one packet in that many is dropped.
+/// Processes `acks` single-packet ACKs with `flight` packets in flight. Returns how many slots of
+/// the sent-packet ring were visited, and how many packets were acknowledged or lost. If `lost` is
+/// set, one packet in that many is dropped.
 fn visits(flight: usize, acks: u64, lost: Option<u64>) -> (u64, u64) {
     let mut script = Script::with_rtt(50);
     script.send(at(0), flight);
@@ -97,8 +99,9 @@ fn visits(flight: usize, acks: u64, lost: Option<u64>) -> (u64, u64) {
     (sent_packets::visits() - before, settled)
 }
 
-/// The work per ACK is proportional to the packets that it resolves, not to those in flight. It is
-/// counted in slot visits, so the result is the same on every machine.
+/// The work per ACK is proportional to the packets newly acknowledged or lost, not to those in
+/// flight. Work is counted in visits to slots of the sent-packet ring, so the result is the same on
+/// every machine.
 #[test]
 fn ack_cost_is_independent_of_flight_size() {
     for lost in [None, Some(64)] {

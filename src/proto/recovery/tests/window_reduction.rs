@@ -43,7 +43,8 @@ fn partly_spurious_losses_keep_the_reduction() {
     assert_eq!(script.recovery.snapshot().packets_spurious, 1);
 }
 
-/// The queue that dropped a flight is still full when the first retransmissions reach it.
+/// The queue that dropped the original packets is still full when the first retransmissions reach
+/// it, so losing those must not reduce the window again.
 #[test]
 fn losing_early_retransmission_does_not_reduce_again() {
     let repair = |n| Contents {
@@ -163,7 +164,8 @@ fn prr_is_not_used_after_pto() {
     assert_eq!(script.recovery.cwnd_room(), 7_200 - 1_200);
 }
 
-/// Sends `count` packets with skipping enabled, and also returns the numbers that they used.
+/// Sends `count` packets with packet number skipping enabled, and also returns the numbers that
+/// they used.
 fn skipping(count: u64) -> (Recovery, Vec<u64>, Outcome) {
     let mut recovery = Recovery::new(number(0), Congestion::NewReno, Setup::new(MTU));
     recovery.on_handshake_rtt(ms(100));

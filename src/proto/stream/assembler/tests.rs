@@ -174,7 +174,7 @@ fn segments_reassemble_in_every_order() {
 const UNIT: usize = 700;
 const UNITS: usize = 8;
 
-/// An assembler and its expected contents: the first copy received of each unit.
+/// An assembler and its expected contents: for each block of `UNIT` bytes, the first copy received.
 #[derive(Default)]
 struct Overlap {
     assembler: Assembler,

@@ -264,7 +264,8 @@ impl Model {
             .unwrap_or(self.bytes.len())
     }
 
-    /// Counts up to `max` consecutive bytes from `start` whose state is in `of`.
+    /// Counts up to `max` consecutive bytes from `start` whose state is listed in the `of`
+    /// argument.
     fn run(&self, start: usize, max: usize, of: &[Byte]) -> usize {
         self.bytes[start..]
             .iter()
@@ -273,15 +274,16 @@ impl Model {
             .count()
     }
 
-    /// Marks a run of bytes as in flight.
+    /// Marks up to `max` consecutive bytes from `start` as in flight, stopping at the first byte
+    /// whose state is not listed in the `of` argument.
     fn take(&mut self, start: usize, max: usize, of: &[Byte]) -> Option<Range<Offset>> {
         let len = self.run(start, max, of);
         self.bytes[start..start + len].fill(Byte::InFlight);
         (len > 0).then(|| offsets(start, start + len))
     }
 
-    /// Finds the bytes in `range` whose state is one of `of`, and changes their state to `to`.
-    /// Returns how many there were.
+    /// Finds the bytes in `range` whose state is listed in the `of` argument, and gives them the
+    /// new state `to`. Returns how many there were.
     fn mark(&mut self, range: &Range<usize>, of: &[Byte], to: Byte) -> usize {
         let marked = self.bytes.iter_mut().take(range.end).skip(range.start);
         marked
