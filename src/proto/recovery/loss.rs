@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn loss_run_duration_spans_its_send_times() {
+    fn consecutive_losses_are_timed_by_their_send_times() {
         let mut run = LostRun::default();
         assert_eq!(run.on_lost(packet(5, 100)), Duration::ZERO);
         assert_eq!(run.on_lost(packet(6, 130)), Duration::from_millis(30));
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn late_ack_resets_the_loss_run() {
+    fn late_ack_resets_run_of_consecutive_losses() {
         let mut run = LostRun::default();
         run.on_lost(packet(5, 100));
         run.on_lost(packet(6, 200));

@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn only_packets_sent_after_reduction_trigger_another() {
+    fn only_packets_sent_after_reduction_reduce_window_again() {
         let none = RecoveryPeriod::none(number(1));
         assert!(none.is_after_reduction(number(1)));
         let period = period(Cause::Loss);
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn packets_count_as_early_until_recovery_ends() {
+    fn packets_sent_during_recovery_count_as_too_early() {
         let mut period = period(Cause::Loss);
         assert!(period.is_too_early(number(1_000)));
         assert!(period.on_acked(number(10), number(20)));

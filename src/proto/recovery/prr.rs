@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn halving_sends_one_packet_per_two_acks() {
+    fn halving_the_window_sends_one_packet_per_two_acks() {
         let mut flow = Flow::new(50, 100, 1);
         for acked in 1..=99 {
             flow.ack(false);

@@ -141,7 +141,7 @@ impl Script {
 }
 
 #[test]
-fn third_later_ack_declares_packet_lost() {
+fn packet_is_lost_once_three_later_ones_are_acked() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 6);
     script.ack(at(100), &[1..=1]);

@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn recent_delivery_is_larger_of_last_two_rounds() {
+    fn recent_bytes_are_maximum_of_last_two_round_trips() {
         let mut usage = WindowUsage::new(number(0));
         // One flight of ten 1,000-byte packets is acknowledged in pairs.
         for pair in 0..5 {

@@ -235,7 +235,7 @@ fn inconclusive_validation_is_repeated() {
 }
 
 #[test]
-fn later_ack_covers_counts_of_lost_ack() {
+fn later_ack_supplies_ecn_counts_of_lost_ack() {
     let mut pair = Pair::new();
     for _ in 0..10 {
         pair.send();

@@ -200,7 +200,7 @@ fn continuous_flight_is_never_reported_idle() {
 }
 
 #[test]
-fn idle_restart_reports_bytes_of_last_round() {
+fn idle_restart_reports_bytes_delivered_in_last_round_trip() {
     let spy = Spy::default();
     let mut script = spy.script();
     for round in 0..3 {
@@ -384,7 +384,7 @@ fn pacer_uses_the_controllers_send_quantum() {
 }
 
 #[test]
-fn auto_chooses_again_on_each_new_path() {
+fn auto_chooses_an_algorithm_on_each_new_path() {
     let mut script = Script::new();
     script.recovery = Recovery::new(number(0), Congestion::Auto, Setup::new(MTU));
     script.recovery.skips = Skips::new(0, number(u64::MAX), 0);

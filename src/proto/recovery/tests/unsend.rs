@@ -181,7 +181,7 @@ proptest! {
 /// After a long idle period, the window shrinks only once, however often the socket rejects the
 /// first packet.
 #[test]
-fn unsent_packet_restarts_from_idle_only_once() {
+fn idle_window_shrinks_once_despite_repeated_rollbacks() {
     let mut side = Side::new(&Congestion::NewReno);
     for _ in 0..4 {
         let count = side.recovery.window_packets();

@@ -46,7 +46,7 @@ fn partly_spurious_losses_keep_the_reduction() {
 /// The queue that dropped the original packets is still full when the first retransmissions reach
 /// it, so losing those must not reduce the window again.
 #[test]
-fn losing_early_retransmission_does_not_reduce_again() {
+fn losing_early_retransmission_does_not_reduce_window_again() {
     let repair = |n| Contents {
         repair: true,
         ..contents(n)
