@@ -54,9 +54,10 @@ impl IdentityRecord {
         founding.is_none_or(|founding| self.started_at < founding.at)
     }
 
-    /// Returns whether this peer may not use its readmitted node ID yet, because no member has
-    /// contacted the peer since the readmission. The removed node may still be connecting under
-    /// that ID, so only the node that a member reaches at the configured address may take it.
+    /// Returns whether this peer must be kept from using a node ID that was removed and then
+    /// readmitted, because no member has contacted the peer since the readmission. The removed node
+    /// may still be connecting under that ID, so only the node that a member reaches at the
+    /// configured address may take it.
     pub(crate) fn withholds_readmitted_id(&self, peer: &IdentityRecord) -> bool {
         let record = self.ledger.peers.get(&peer.name);
         record.is_some_and(|it| {
@@ -89,8 +90,8 @@ pub(crate) fn decide(me: &IdentityRecord, peer: &IdentityRecord) -> Decision {
     }
 }
 
-/// Compares `node`'s data directory with what `witness` has recorded about that directory, and
-/// returns the mismatch, if any.
+/// Compares `node`'s data directory with what another node, `witness`, has recorded about that
+/// directory, and returns the mismatch, if any.
 fn data_mismatch(node: &IdentityRecord, witness: &IdentityRecord) -> Option<RefusalCause> {
     let own = &node.ledger;
     let record = witness.ledger.peers.get(&node.name);
@@ -112,9 +113,10 @@ fn data_mismatch(node: &IdentityRecord, witness: &IdentityRecord) -> Option<Refu
 
 /// Returns whether the nodes belong to clusters that were created separately.
 ///
-/// Different founding IDs do not prove that. One cluster briefly has two IDs if its first leader
-/// fails before announcing the ID that it chose. In that case the two leaders' quorums overlap, so
-/// both nodes have a record of at least one common data directory.
+/// Different founding IDs (the random ID that a cluster's first leader chooses) do not prove
+/// separate creation. One cluster briefly has two IDs if its first leader fails before announcing
+/// the ID that it chose. In that case the two leaders' quorums overlap, so both nodes have a record
+/// of at least one common data directory.
 fn are_foreign(a: &IdentityRecord, b: &IdentityRecord, has_fault: bool) -> bool {
     if !a.is_established() || !b.is_established() {
         return false;
@@ -159,7 +161,8 @@ fn reason_to_stop(node: &IdentityRecord, rival: &IdentityRecord) -> Option<Refus
             return Some(RefusalCause::RestoredTwice);
         }
     }
-    // Data without a founding ID comes from an older release, and sorts before all other data.
+    // Data without a founding ID (its cluster's random ID) comes from an older release, and counts
+    // as older than all data that has one.
     let is_younger = theirs.founding < own.founding;
     let assumed_empty = (own.founding.as_ref()).is_some_and(|it| it.absent.contains(&rival.name));
     if is_younger && assumed_empty && own.predecessor.is_none() && !node.knows(rival) {
@@ -169,7 +172,8 @@ fn reason_to_stop(node: &IdentityRecord, rival: &IdentityRecord) -> Option<Refus
     (rival_leads && rival.knows(node) && is_weaker).then_some(RefusalCause::Foreign)
 }
 
-/// Merges an admitted peer's ledger into this node's ledger.
+/// Merges an admitted peer's ledger (its records of the nodes' data directories) into this node's
+/// ledger.
 pub(crate) fn merge_peer_ledger(me: &mut IdentityRecord, peer: &IdentityRecord) {
     let is_provisional = !me.is_established();
     let (ledger, theirs) = (&mut me.ledger, &peer.ledger);
@@ -191,8 +195,8 @@ pub(crate) fn merge_peer_ledger(me: &mut IdentityRecord, peer: &IdentityRecord) 
         ledger.founding = foundings.into_iter().flatten().min();
         ledger.predecessor = ledger.predecessor.or(theirs.predecessor);
     }
-    // Keep the higher `readmitted_at`. If ours is higher, the peer adopts it when it receives our
-    // identity record.
+    // Keep the record of the later readmission (the higher `readmitted_at`). If ours is later, the
+    // peer adopts it when it receives our identity record.
     let mut record = theirs.own_record();
     let known = ledger.peers.get(&peer.name);
     record.readmitted_at = known

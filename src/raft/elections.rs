@@ -1,4 +1,4 @@
-//! [`elections`]: an election timer with staggered slots and pre-vote.
+//! [`elections`]: an election timer with staggered start times and pre-vote.
 //!
 //! openraft 0.9 has no pre-vote (Ongaro's thesis, section 9.6), so a node that returns from a
 //! partition deposes a healthy leader. openraft also draws each node's random timeout only once, so
@@ -130,9 +130,10 @@ pub async fn elections<C: RaftTypeConfig>(
         let left = view.slot_start().saturating_sub(view.quiet_for());
         if !left.is_zero() || !view.may_campaign() {
             pre_vote_backoff.reset();
-            // Sleep for at least one slot, so that a node that cannot campaign does not spin. Sleep
-            // for at most one lease, because extended timeouts may return to normal during the
-            // wait.
+            // Sleep for at least `timeouts.slot`, the delay between two voters' campaigns, so that
+            // a node that cannot campaign does not spin. Sleep for at most one leader lease,
+            // because timeouts that were extended for slow disks or paths may return to normal
+            // during the wait.
             sleep(left.min(timeouts.lease).max(timeouts.slot)).await;
         } else if !wins_pre_vote(&view, &transport).await {
             let soon = timeouts.slot / 2;

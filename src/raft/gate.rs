@@ -25,17 +25,20 @@ pub(crate) struct Gate {
     /// Formats an encoded node ID.
     format_id: fn(&[u8]) -> String,
     state: Mutex<State>,
-    /// Notified when the ledger has a change that peers should receive at once.
+    /// Notified when this node's records of data directories (its ledger) have a change that peers
+    /// should receive at once.
     pub(crate) changed: Notify,
     pub(crate) refusal: watch::Sender<Option<Refusal>>,
 }
 
 struct State {
     identity: IdentityRecord,
-    /// The ledger as it is on disk, if it has been written since the node started.
+    /// This node's records of data directories (its ledger) as they are on disk, if they have been
+    /// written since the node started.
     saved: Option<Ledger>,
-    /// For each admitted peer, two random numbers that identify its process: the incarnation from
-    /// its HELLO, and the nonce of the latest start in its ledger.
+    /// For each admitted peer, two random numbers that identify its running process: the
+    /// incarnation from its HELLO message, and the nonce that it recorded in its data directory at
+    /// its latest start.
     admitted: BTreeMap<EncodedId, (u64, u64)>,
     /// The peers that are admitted without a check, because they keep no ledger for this Raft
     /// group. The value is the incarnation (random startup number) from the peer's HELLO.
@@ -178,7 +181,8 @@ impl Gate {
         }
     }
 
-    /// Admits a peer that keeps no ledger for this Raft group.
+    /// Admits a peer without a check, because it keeps no records of data directories (no ledger)
+    /// for this Raft group.
     pub(crate) fn exempt(&self, hello: &Hello) {
         (self.lock().exempt).insert(hello.node.to_vec(), hello.incarnation);
     }
@@ -283,8 +287,10 @@ impl fmt::Debug for Gate {
 }
 
 impl<C: RaftTypeConfig> RedbLog<C> {
-    /// Returns the founding ID that the log had when it was opened. If the log's cluster has not
-    /// had a leader yet, returns the ID of the cluster that it [supersedes](RedbLog::supersede).
+    /// Returns the cluster's founding ID as of when the log was opened. This is a random number,
+    /// chosen by the first leader, that distinguishes separately created clusters. If the log's
+    /// cluster has not had a leader yet, returns the ID of the cluster that it
+    /// [supersedes](RedbLog::supersede).
     pub fn founding_id(&self) -> Option<u128> {
         let ledger = self.link().as_opened().0?;
         ledger.founding_id().or_else(|| ledger.predecessor?.id)

@@ -74,7 +74,8 @@ impl QuorumGuard {
         self.may_send_extended(now, since_quorum, Duration::ZERO)
     }
 
-    /// As [`QuorumGuard::may_send`], with every period longer by `extension`.
+    /// As [`QuorumGuard::may_send`], with the quorum timeout, each pause and the time between
+    /// pauses all longer by `extension`.
     pub(crate) fn may_send_extended(
         &mut self,
         now: Time,

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-/// The number of earlier runs that a history keeps.
+/// The number of earlier runs (starts of a node on its data directory) that a history keeps.
 pub(crate) const RUNS_MAX: usize = 16;
 /// The limit on nodes in the peer table, including former members.
 pub(crate) const RECORDS_MAX: usize = 1_024;
@@ -41,24 +41,25 @@ impl LogPosition {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Run {
     nonce: u64,
-    /// The log position at the end of the run. For the latest run, this is the position that is
-    /// durably committed so far.
+    /// The log position when the node stopped at the end of this run. For the latest run, this is
+    /// the position that is durably committed so far.
     position: LogPosition,
 }
 
-/// The identity and latest runs of one data directory.
+/// The identity of one data directory, and its latest runs. A run lasts from one start of the node
+/// until it stops.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct History {
     pub(crate) directory: u128,
-    /// The number of runs before `latest`.
+    /// How many times a node was started on this directory before the `latest` run.
     count: u64,
-    /// The most recent of the runs before `latest`, oldest first.
+    /// The most recent runs (starts of the node) before `latest`, oldest first.
     earlier: VecDeque<Run>,
     latest: Run,
 }
 
 impl History {
-    /// Starts the first run of a new directory.
+    /// Creates the history of a new data directory, and records the node's first start.
     pub(crate) fn new(directory: u128, nonce: u64) -> Self {
         let position = LogPosition::default();
         History {
@@ -69,7 +70,7 @@ impl History {
         }
     }
 
-    /// Starts another run. `found` is the position of the log when it was opened.
+    /// Records another start of the node. `found` is the position of the log when it was opened.
     pub(crate) fn restart(&mut self, nonce: u64, found: LogPosition) {
         self.earlier.push_back(Run {
             position: found,
@@ -90,19 +91,21 @@ impl History {
         self.latest.position = self.latest.position.join(position);
     }
 
-    /// Returns the random number that identifies the latest run.
+    /// Returns the random number that identifies the node's latest start.
     pub(crate) fn nonce(&self) -> u64 {
         self.latest.nonce
     }
 
-    /// Returns whether this history includes the latest run of `older`, and so descends from it.
+    /// Returns whether this history includes the latest node start recorded in `older`, and so
+    /// descends from it.
     pub(crate) fn continues(&self, older: &History) -> bool {
         let Some(distance) = self.count.checked_sub(older.count) else {
             return false;
         };
         let includes = match usize::try_from(distance).unwrap_or(usize::MAX) {
             0 => self.latest.nonce == older.latest.nonce,
-            // A run that is too old to be listed cannot be checked, and is accepted.
+            // A node start that is too old to be listed in `earlier` cannot be checked, and is
+            // accepted.
             distance => self
                 .earlier
                 .iter()
@@ -125,7 +128,7 @@ pub(crate) enum Owner {
     /// Any directory. The next one that connects takes the ID.
     Vacant,
     Known(History),
-    /// No directory, because the node has lost data that it acknowledged.
+    /// No data directory may use the ID, because the node has lost data that it acknowledged.
     Barred,
 }
 

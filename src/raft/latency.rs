@@ -1,4 +1,5 @@
-//! Measures disk and network latency, and derives how much to add to the profile's timeouts.
+//! Measures disk and network latency, and derives how much to add to the timeouts of the
+//! `RaftProfile`.
 //!
 //! The added time is called the extension. It only makes timeouts longer. No safety property
 //! depends on it, and nodes need not agree on it.
@@ -14,7 +15,7 @@ use aqueduct_rpc::task_clock::TaskClock;
 /// voter hears from a new leader after two disk writes and one RTT, which accounts for a factor of
 /// three. The rest is a margin.
 pub(crate) const EXTENSION_FACTOR: u32 = 4;
-/// The cap on a sample, which bounds the extension that a paused process can cause.
+/// The cap on a latency sample, which bounds how much a paused process can lengthen the timeouts.
 const SAMPLE_MAX: Duration = Duration::from_secs(5);
 /// How long a sample extends the election timeouts. Samples must expire, because an idle cluster
 /// writes nothing and would never notice that its disks are fast again.
@@ -23,7 +24,7 @@ const ELECTION_SAMPLE_TTL: Duration = Duration::from_secs(3);
 /// quorum lost during the first slow write after an idle period.
 const QUORUM_SAMPLE_TTL: Duration = Duration::from_secs(300);
 
-/// What a sample measures. A peer is identified by its address.
+/// What a latency sample measures. A peer is identified by its address.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Source {
     /// The duration of a commit to the local log. It is measured only if the log was passed to
@@ -42,7 +43,7 @@ pub(crate) enum Source {
 #[derive(Debug)]
 pub(crate) struct Latency {
     pub(crate) clock: TaskClock,
-    /// The latency that the profile allows for.
+    /// The heartbeat interval, which is the latency that the configured timeouts already allow for.
     heartbeat: Duration,
     state: Mutex<State>,
 }
@@ -69,7 +70,8 @@ impl Latency {
         if sample <= self.heartbeat {
             state.slow.remove(&source);
             if source == Source::Disk {
-                // A leader receives no requests, so it would never replace this sample.
+                // A leader receives no votes or entries to store, so it would never replace its
+                // `Source::Request` sample.
                 state.slow.remove(&Source::Request);
             }
             return;

@@ -10,7 +10,7 @@ use crate::history::{EncodedId, History, Owner, PeerTable, RECORDS_MAX, Record};
 /// The creation of a cluster, as recorded by its first leader. Older ones sort first.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct Founding {
-    /// Milliseconds since the Unix epoch.
+    /// When the cluster was created, in milliseconds since the Unix epoch.
     pub(crate) at: u64,
     pub(crate) id: u128,
     /// The voters that were unreachable at the time, and were assumed to have no data.
@@ -20,7 +20,8 @@ pub(crate) struct Founding {
 /// The cluster that a restored or recovered cluster replaces.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Predecessor {
-    /// The founding ID, unless the data came from a release that had none.
+    /// The random ID that the replaced cluster got when it was created, unless its data came from a
+    /// release without such IDs.
     pub(crate) id: Option<u128>,
     /// When it was replaced, in milliseconds since the Unix epoch.
     pub(crate) at: u64,
@@ -31,7 +32,7 @@ pub(crate) struct Ledger {
     pub(crate) history: History,
     /// See [`Record::readmitted_at`].
     pub(crate) readmitted_at: u64,
-    /// A peer has shown that this directory is an older copy.
+    /// Whether a peer has shown that this node's data directory is an outdated copy.
     pub(crate) is_stale: bool,
     pub(crate) founding: Option<Founding>,
     pub(crate) predecessor: Option<Predecessor>,

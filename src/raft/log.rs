@@ -105,7 +105,7 @@ struct Shared<C: RaftTypeConfig> {
     db: Db,
     /// This node's ID, if it can be decoded.
     me: Option<C::NodeId>,
-    /// Dropped after the file is closed.
+    /// Dropped after the file is closed, which completes the future from `RedbLog::closed`.
     open: watch::Sender<()>,
 }
 
@@ -116,7 +116,8 @@ struct State<C: RaftTypeConfig> {
     backlog: usize,
     /// The write of the committed index, which is deferred until the next transaction.
     deferred: Option<Write>,
-    /// Present if a leader's appends may complete before they are durable.
+    /// Tracks the appends that are not on disk yet. It is `Some` only if a leader's appends may
+    /// complete before they are durable.
     unflushed: Option<Unflushed>,
     failed: Option<String>,
 }
@@ -124,7 +125,8 @@ struct State<C: RaftTypeConfig> {
 type Outcome<C, T> = Result<T, StorageError<<C as RaftTypeConfig>::NodeId>>;
 
 impl<C: RaftTypeConfig> RedbLog<C> {
-    /// Opens or creates the log at `path`, and a small file at `path` plus `.receipt`.
+    /// Opens or creates the log at `path`. A small file at `path` plus `.receipt` records the last
+    /// durable commit, so that a lost commit is detected.
     ///
     /// This reads and verifies the whole log, which takes a few seconds per gigabyte.
     ///
@@ -136,8 +138,8 @@ impl<C: RaftTypeConfig> RedbLog<C> {
         Self::start(db, Some(path.to_owned()), identity, &LogConfig::default())
     }
 
-    /// Opens or creates a log on a redb backend. A second backend over the same data lets a
-    /// corruption error name the entry.
+    /// Opens or creates a log on a redb backend. If the log is corrupt, an optional second backend
+    /// over the same data is used to find which entry is affected.
     ///
     /// # Errors
     /// As [`RedbLog::open`].

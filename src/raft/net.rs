@@ -114,8 +114,9 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
         self
     }
 
-    /// Sets the timeouts for the quorum guard and reconnection, and the latency above which
-    /// timeouts are extended. The default is [`RaftProfile::lan`].
+    /// Sets the timing profile, which determines when a leader without a quorum pauses, the
+    /// reconnection backoff, and the latency above which timeouts are extended. The default is
+    /// [`RaftProfile::lan`].
     pub fn profile(mut self, profile: &RaftProfile) -> Self {
         self.settings.heartbeat = profile.heartbeat;
         self.settings.election_max = profile.election_max;
@@ -266,8 +267,11 @@ pub(super) struct Shared<C: RaftTypeConfig> {
     peers: Mutex<BTreeMap<C::NodeId, Arc<Peer>>>,
     /// Addresses that take precedence over those in the membership.
     addresses: Mutex<BTreeMap<C::NodeId, String>>,
-    /// This and `unflushed` are present if the network is connected to a log.
+    /// Checks each peer's data directory against this node's records. It is `Some` if the network
+    /// was built with a log.
     identifier: Option<Arc<Identifier>>,
+    /// Tracks the appends that are not on disk yet. It is `Some` if the network was built with a
+    /// log.
     unflushed: Option<Unflushed>,
     latency: Arc<Latency>,
     /// Weak, because Raft owns the network.
@@ -299,7 +303,8 @@ impl<C: RaftTypeConfig> RaftNet<C> {
     /// Returns a builder for the network of node `me`. The endpoint may be shared with other users.
     pub fn builder(endpoint: Endpoint, me: PeerIdentity) -> RaftNetBuilder<C> {
         let mut seed = [0; 8];
-        // If this fails, nodes back off in lockstep, which is slower but harmless.
+        // If this fails, the seed stays zero and nodes back off in lockstep, which is slower but
+        // harmless.
         let _ = getrandom::fill(&mut seed);
         let lan = RaftProfile::lan();
         RaftNetBuilder {

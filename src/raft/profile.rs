@@ -64,7 +64,8 @@ impl RaftProfile {
         RaftProfile::from_measured(rtt, FSYNC)
     }
 
-    /// Returns a profile for the measured p99 of the RTT and of a commit.
+    /// Returns a profile for the measured 99th percentiles of the RTT and of the time that a commit
+    /// to disk takes.
     ///
     /// See [`ClassHealth::rtt`](super::ClassHealth::rtt), which is a mean, and
     /// [`RedbLog::commit_p99`](super::RedbLog::commit_p99). The heartbeat is two RTTs plus a

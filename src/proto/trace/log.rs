@@ -99,7 +99,7 @@ impl Log {
         }
     }
 
-    /// Records the metrics that have changed.
+    /// Records an event with the metrics in `present` that differ from those last recorded.
     pub(crate) fn record_metrics(&mut self, at: Time, present: &Metrics) {
         if let Some(buffer) = &mut self.buffer {
             buffer.compare_metrics(at, present);

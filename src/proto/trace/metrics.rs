@@ -33,7 +33,8 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Copies the known values of `present` into `self`, and returns only those that changed.
+    /// Updates `self` with the known values of the current metrics, `present`, and returns only the
+    /// values that changed.
     pub fn news(&mut self, present: &Metrics) -> Metrics {
         Metrics {
             min_rtt: news(&mut self.min_rtt, present.min_rtt),

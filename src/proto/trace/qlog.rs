@@ -157,8 +157,8 @@ impl Millis {
 }
 
 impl Serialize for Millis {
-    /// Serializes the nearest `f64`, whose shortest representation is the exact decimal value as
-    /// long as the time is below 2^53 ns (about a hundred days).
+    /// Serializes the time in milliseconds as an `f64`. The printed decimal is exact to the
+    /// nanosecond as long as the time is below 2^53 ns (about a hundred days).
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let [high, low] = [self.0 >> 32, self.0 & 0xffff_ffff]
             .map(|half| f64::from(u32::try_from(half).unwrap_or(u32::MAX)));

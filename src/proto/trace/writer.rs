@@ -42,7 +42,7 @@ const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 /// ));
 /// ```
 pub struct Writer<W: io::Write> {
-    /// `None` after an error.
+    /// The output, or `None` after a write error.
     output: Option<W>,
     buffer: Vec<u8>,
     began: Time,

@@ -61,7 +61,8 @@ pub struct AckFields {
 }
 
 impl AckFields {
-    /// The largest encodable delay, 65,535 units. Longer delays are reported as this value.
+    /// The largest encodable ACK delay, 65,535 units of 8 µs. Longer delays are reported as this
+    /// value.
     pub const DELAY_MAX: Duration = Duration::from_micros(524_280);
 }
 
@@ -116,8 +117,8 @@ impl<'d> AckBlock<'d> {
         })
     }
 
-    /// Expands and validates the packet numbers. `ack_pn` becomes the number nearest to
-    /// `largest_sent`.
+    /// Expands the truncated packet numbers to full ones and validates them. `ack_pn` becomes the
+    /// full number with the same low bits that is nearest to `largest_sent`.
     ///
     /// The result may include numbers above `largest_sent`. The caller must check for unsent
     /// packets.
@@ -196,7 +197,8 @@ impl Walk<'_> {
         let mut reader = Reader(self.ranges);
         let (gap, len) = (reader.u32()?, reader.u32()?);
         self.ranges = reader.0;
-        // gap + 1 numbers are missing below `start`, so the next received one is gap + 2 below it.
+        // The `gap` field means that `gap + 1` packet numbers are missing below `start`, so the
+        // next received number is `gap + 2` below `start`.
         let distance = u64::from(gap).saturating_add(2);
         Some((self.start.checked_minus(distance), len))
     }

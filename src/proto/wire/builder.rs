@@ -101,7 +101,8 @@ impl<'b> PacketBuilder<'b> {
         self.trailer = TAG_BYTES;
     }
 
-    /// Overrides the protocol version. Only for VERSIONS, which echoes the version of the SYN.
+    /// Overrides the protocol version. Use it only for a VERSIONS packet, which echoes the version
+    /// of the SYN that it answers.
     pub fn version(&mut self, version: u8) {
         debug_assert!(
             version == VERSION || self.kind == Kind::Versions,
@@ -325,7 +326,8 @@ impl<'b> PacketBuilder<'b> {
         base
     }
 
-    /// Writes up to `max` ranges below `start`, and returns how many were written.
+    /// Writes up to `max` additional ACK ranges below packet number `start`, and returns how many
+    /// were written.
     fn further_ranges(
         &mut self,
         mut start: PacketNumber,

@@ -27,7 +27,8 @@ pub struct Opening {
     pub window: Window,
     /// The sender's clock in microseconds. A SYNACK echoes the value from the SYN.
     pub clock: u32,
-    /// The token of a simultaneous open, or 0. A SYNACK echoes the value from the SYN.
+    /// The token on which both peers agreed for a simultaneous open, or 0 otherwise. A SYNACK
+    /// echoes the value from the SYN.
     pub service: u64,
 }
 

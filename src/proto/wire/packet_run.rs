@@ -64,7 +64,8 @@ impl PlainData {
         PlainData::read(datagram.split_last_chunk::<TAG_BYTES>()?.0)
     }
 
-    /// Returns the header of the next packet in a run, which has the same payload length.
+    /// Returns the header of the DATA packet that directly follows this one and has the same
+    /// payload length.
     #[must_use]
     pub fn next(self) -> Self {
         PlainData {
@@ -108,8 +109,9 @@ pub struct Succession<'d> {
 }
 
 impl<'d> Succession<'d> {
-    /// Returns the run at the start of `rest`: the datagrams that follow consecutively from the
-    /// packet `before` and have valid checksums. Returns `None` if there are none.
+    /// Returns the leading datagrams of `rest` that are consecutive DATA packets continuing from
+    /// the datagram in the `before` argument, and have valid checksums. Returns `None` if there are
+    /// none.
     pub fn after(before: &[u8], rest: &'d [u8]) -> Option<Self> {
         let read = |datagram: &[u8], expected| {
             PlainData::read(datagram) == Some(expected) && integrity::is_intact(datagram)
@@ -228,7 +230,7 @@ mod tests {
             .map(|(at, payload)| (at.get(), payload.len()))
             .collect();
         assert_eq!(payloads, [(100, 100), (200, 100)]);
-        // A truncated datagram is not part of the run.
+        // A truncated datagram ends the run of consecutive packets, and is not part of it.
         assert_eq!(following(&batch[..3 * LEN - 1]), 1);
     }
 

@@ -152,7 +152,8 @@ impl TruncatedNumber {
         self.0
     }
 
-    /// Returns the packet number with these low bits that is nearest to `expected` (RFC 9000 A.3).
+    /// Returns the full packet number that has these low bits and is nearest to `expected` (RFC
+    /// 9000 A.3).
     ///
     /// A tie goes to the higher number. The result never wraps around 0 or 2^64.
     pub const fn expand(self, expected: PacketNumber) -> PacketNumber {

@@ -88,8 +88,9 @@ impl<C: RaftTypeConfig> View<C> {
         })
     }
 
-    /// Adds `extension` to the timeouts. Each election slot grows by less: only by the excess
-    /// latency from which `extension` was computed.
+    /// Adds `extension`, the allowance for slow disks and long paths, to the timeouts. The delay
+    /// between two voters' campaigns (`slot`) grows by less: only by the excess latency from which
+    /// `extension` was computed.
     pub(super) fn extended(mut self, extension: Duration) -> Self {
         self.timeouts.lease += extension;
         self.timeouts.campaign += extension;
@@ -125,7 +126,8 @@ impl<C: RaftTypeConfig> View<C> {
     /// Returns the timeout for pre-vote responses.
     ///
     /// The failed leader is unlikely to respond, and waiting for it delays the election. The
-    /// timeout therefore starts at two slots, and grows with the time since this node's slot began.
+    /// timeout therefore starts at only twice the delay between two voters' campaigns (`slot`), and
+    /// grows with the time since this node became due to campaign.
     pub(super) fn pre_vote_timeout(&self) -> Duration {
         let overdue = self.quiet_for().saturating_sub(self.slot_start());
         overdue.clamp(self.timeouts.slot * 2, self.timeouts.lease)
@@ -140,12 +142,14 @@ impl<C: RaftTypeConfig> View<C> {
         is_lease_over && is_up_to_date && !self.has_priority_over(request)
     }
 
-    /// Returns whether no leader or candidate has been active since `then`.
+    /// Returns whether no leader or candidate has been active since the earlier view `then` was
+    /// taken.
     pub(super) fn is_quiet_since(&self, then: &Self) -> bool {
         self.vote == then.vote && self.quiet_for() >= then.quiet_for()
     }
 
-    /// Returns whether this node is about to campaign, and has an earlier slot than the requester.
+    /// Returns whether this node is about to campaign, and comes before the requester in the
+    /// election order.
     fn has_priority_over(&self, request: &VoteRequest<C::NodeId>) -> bool {
         let other = request.vote.leader_id().voted_for();
         self.may_campaign()
@@ -154,11 +158,12 @@ impl<C: RaftTypeConfig> View<C> {
             && other.is_some_and(|other| self.slot_index() < self.slot_index_of(&other))
     }
 
-    /// Returns whether this node's election slot began less than four slot lengths ago.
+    /// Returns whether this node became due to campaign less than four slots ago. A slot is the
+    /// delay between two voters' campaigns.
     ///
-    /// That period must cover the slots of other nodes, which may have heard the leader up to 1.5
-    /// heartbeats later than this node. It is no longer than necessary, because this node refuses
-    /// other candidates meanwhile, even if its own pre-votes get no responses.
+    /// Those four slots must cover the start times of other nodes, which may have heard the leader
+    /// up to 1.5 heartbeats later than this node. The time is no longer than necessary, because
+    /// this node refuses other candidates meanwhile, even if its own pre-votes get no responses.
     pub(super) fn is_in_own_slot(&self) -> bool {
         let slot = self.slot_start()..self.slot_start() + self.timeouts.slot * 4;
         slot.contains(&self.quiet_for())
@@ -270,7 +275,8 @@ mod tests {
         assert_eq!(first.len(), 4, "each voter goes first in some term");
     }
 
-    /// The slots coincide because one node heard the leader 25 ms later than the other.
+    /// Two nodes become due to campaign at the same time, because one heard the leader 25 ms later
+    /// than the other.
     #[test]
     fn overlapping_election_slots_favor_one_candidate() {
         let vote = Vote::new_committed(6, 3);
@@ -290,7 +296,8 @@ mod tests {
     }
 
     /// One node has voted in a failed election, so its term is higher. The other may be the only
-    /// node with all entries, and must campaign to learn that term.
+    /// node with all entries, so it must win the pre-vote: it learns the higher term only by
+    /// campaigning.
     #[test]
     fn pre_vote_ignores_candidates_lower_term() {
         let mut ahead = view(2, Vote::new(4, 2), &[&[1, 2, 3]]);

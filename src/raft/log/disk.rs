@@ -14,7 +14,8 @@ use redb::{Database, Durability, ReadableDatabase, TableDefinition};
 
 use super::sweep::Sweep;
 
-/// The size of redb's cache, which serves reads of entries that are older than the cached tail.
+/// The size of redb's cache, which serves reads of entries too old for the log's own cache of
+/// recent entries (`Tail`).
 pub(super) const CACHE_BYTES: usize = 32 << 20;
 
 pub(super) const LOG: TableDefinition<'static, u64, &'static [u8]> = TableDefinition::new("log");
@@ -56,13 +57,13 @@ pub(super) enum Write {
     /// Removes the entries from `since` on.
     Truncate { since: u64 },
     /// Purges the entries below `until`, and also removes all later ones if `truncates` is set.
-    /// `id` is the sealed ID of the last purged entry.
+    /// `id` is the ID of the last purged entry, encoded with a checksum.
     Purge {
         until: u64,
         id: Bytes,
         truncates: bool,
     },
-    /// Removes some purged entries.
+    /// Deletes from the file some of the entries that an earlier `Purge` only marked as purged.
     Sweep,
     /// Changes nothing. Its completion shows that all earlier writes are durable.
     Barrier,
@@ -139,7 +140,8 @@ pub(super) fn commit<'w>(
     Ok(())
 }
 
-/// Reads the sealed entries in this range, up to `bytes_max` bytes but at least one entry.
+/// Reads the entries in this range, still encoded with their checksums. Returns up to `bytes_max`
+/// bytes, but at least one entry.
 pub(super) fn entries(
     db: &Database,
     indices: Range<u64>,
@@ -159,7 +161,7 @@ pub(super) fn entries(
     Ok(found)
 }
 
-/// Reads a sealed metadata record.
+/// Reads a metadata record, still encoded with its checksum.
 pub(super) fn meta(db: &Database, name: &str) -> Result<Option<Bytes>, redb::Error> {
     let meta = db.begin_read()?.open_table(META)?;
     Ok(meta

@@ -36,7 +36,8 @@ impl Db {
 pub(super) struct LogFile {
     db: Db,
     sweep: Sweep,
-    /// `None` on a custom backend, which has no receipt file and uses two-phase commits instead.
+    /// The state of a log that is a real file. It is `None` on a custom redb backend, which has no
+    /// receipt file to record the last durable commit and uses two-phase commits instead.
     on_disk: Option<OnDisk>,
 }
 
@@ -77,8 +78,8 @@ impl LogFile {
             commit: 0,
         });
         if stored.is_none() {
-            // Use a two-phase commit, so that crash recovery never rolls back to a state without a
-            // serial number.
+            // Use a two-phase commit, so that crash recovery never rolls back to a state without
+            // the commit number that is compared with the receipt file.
             let writes = [serial_record(serial)?];
             let written = disk::commit(
                 &file.db.get(),

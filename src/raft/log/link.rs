@@ -22,7 +22,8 @@ type Saved = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
 /// A handle to a log that does not keep its file open.
 pub(crate) trait LogLink: Send + Sync + RefUnwindSafe {
-    /// Returns the stored ledger, and where the log ended when it was opened.
+    /// Returns the stored ledger (this node's records of the cluster's data directories), and where
+    /// the log ended when it was opened.
     fn as_opened(&self) -> (Option<Ledger>, LogPosition);
     /// Returns the committed position, and whether the log has an entry from an elected leader. The
     /// position may not be durable until a later call of `save` has completed.

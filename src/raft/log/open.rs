@@ -33,8 +33,9 @@ pub(super) struct Contents<C: RaftTypeConfig> {
     pub(super) last: Option<LogId<C::NodeId>>,
     pub(super) tail: Tail,
     pub(super) sizes: Sizes,
-    /// The ledger and the end of the log when the file was opened.
+    /// The stored records of the cluster's data directories, as of when the file was opened.
     pub(super) ledger: Option<Ledger>,
+    /// Where the log ended when the file was opened.
     pub(super) opened_at: LogPosition,
 }
 
@@ -92,8 +93,8 @@ pub fn begin_database(path: &Path) -> io::Result<()> {
         error => io::Error::other(error),
     })?);
     fs::rename(&unfinished, path)?;
-    // Without this, a power loss could remove the file and the vote in it. The directory may be new
-    // too.
+    // Sync the file's directory entry, or a power loss could remove the file and the vote in it.
+    // The directory may be new too, so its own entry is synced next.
     sync_name(path)?;
     if let Some(directory) = path.parent() {
         // Ignore errors, because the directory's parent need not be readable.
@@ -129,8 +130,8 @@ pub(super) fn open_backend(
     })
 }
 
-/// With `check`, redb verifies every page. That finds corruption of the B-tree, which the checksums
-/// of the entries do not cover.
+/// Returns the redb settings for a log. If `check` is set, redb verifies every page on opening.
+/// That finds corruption of the B-tree, which the checksums of the entries do not cover.
 fn builder(check: bool) -> Builder {
     let mut builder = Builder::new();
     builder

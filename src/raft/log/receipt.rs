@@ -16,7 +16,7 @@ use super::seal::{seal, unseal};
 
 const VERSION: u8 = 1;
 
-/// A durable commit of one log file.
+/// Identifies one durable commit of one log file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) struct Serial {
     /// A random ID, which distinguishes this log from a deleted one whose receipt file remains.

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 pub(super) const CHECKSUM_BYTES: usize = 4;
 
-/// An error from decoding a sealed value.
+/// An error from decoding a stored value and verifying its checksum.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum UnsealError {
     /// The checksum does not match.

@@ -78,8 +78,8 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for RedbLog<C> {
         Ok(state.contents.vote.clone())
     }
 
-    /// Defers writing the index until the next transaction. Waits until the committed entries are
-    /// durable, because a leader may have replicated them before writing them.
+    /// Defers writing the committed index until the next transaction. Waits until the committed
+    /// entries are durable, because a leader may have replicated them before writing them.
     async fn save_committed(&mut self, committed: Option<LogId<C::NodeId>>) -> Outcome<C, ()> {
         let failed = |what| failure(ErrorSubject::Store, ErrorVerb::Write, what);
         let unflushed = self.lock().unflushed.clone();

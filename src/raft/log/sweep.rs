@@ -10,10 +10,10 @@
 
 use redb::{ReadableTable, StorageError, Table};
 
-/// Each sweep step removes as many bytes as were just appended, plus this many. Removing this many
-/// takes a few milliseconds.
+/// Each step of deleting purged entries removes as many bytes as were just appended, plus this
+/// many. Removing this many takes a few milliseconds.
 const STEP_BYTES: usize = 1 << 20;
-/// Smaller entries count as this many bytes.
+/// When limiting the work of one deletion step, a smaller entry counts as this many bytes.
 const ENTRY_BYTES_MIN: usize = 1 << 10;
 
 /// The range of purged entries that may still be in the file.
@@ -23,7 +23,7 @@ pub(super) struct Sweep {
 }
 
 impl Sweep {
-    /// Starts a sweep of the entries below `until`.
+    /// Starts deleting the purged entries below `until` from the file, in small steps.
     pub(super) fn below(until: u64) -> Self {
         Sweep { until: Some(until) }
     }

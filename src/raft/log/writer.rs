@@ -229,7 +229,8 @@ impl Core {
 #[derive(Debug, Default)]
 pub(super) struct CommitTimes {
     recent: Mutex<VecDeque<Duration>>,
-    /// Receives each duration, once the log is connected to a network.
+    /// Also receives each commit duration, so that a slow disk lengthens the timeouts. It is set
+    /// when the log is passed to `RaftNetBuilder::log`.
     pub(super) latency: OnceLock<Arc<Latency>>,
 }
 

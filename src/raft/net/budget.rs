@@ -1,10 +1,11 @@
 //! [`Budget`]: limits the size of an `AppendEntries`, so that it arrives before its deadline.
 
-/// The minimum budget in bytes, which any path is assumed to carry in one round trip.
+/// The lowest byte limit for one `AppendEntries`. Any path is assumed to carry this much in one
+/// round trip.
 pub(super) const BUDGET_MIN: usize = 64 << 10;
 
-/// The byte limit for the entries of one call. It halves after a late call, and grows after
-/// successful ones.
+/// The byte limit for the entries of one `AppendEntries` call. It halves after a call misses its
+/// deadline, and grows after successful calls.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Budget {
     now: usize,

@@ -76,7 +76,8 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         }
     }
 
-    /// Returns the error for a control call that is still in flight at its deadline.
+    /// Returns the error to report to openraft when a call on the control connection (votes and
+    /// heartbeats) is still in flight at its deadline.
     fn pending<E: std::error::Error>(
         &self,
         action: RPCTypes,

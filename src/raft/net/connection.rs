@@ -59,7 +59,8 @@ impl Target {
         }
     }
 
-    /// Connects, and performs the IDENTIFY exchange.
+    /// Connects, and performs the IDENTIFY exchange, in which the nodes check each other's data
+    /// directories.
     async fn open(&self) -> Result<RpcClient, String> {
         let opened = tokio::time::timeout(self.connect_timeout, self.clone().handshake()).await;
         let client = opened.map_err(|_| "the handshake timed out".to_owned())??;
@@ -147,7 +148,7 @@ enum Phase {
         why: String,
     },
     Opening,
-    /// The number distinguishes this connection from earlier ones.
+    /// The connection is open. The `u64` distinguishes it from earlier connections to the peer.
     Open(RpcClient, u64),
 }
 
@@ -187,7 +188,8 @@ impl Connection {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the open connection and its number. Connects if needed, and waits up to `timeout`.
+    /// Returns the open connection, and the number that distinguishes it from earlier ones.
+    /// Connects if needed, and waits up to `timeout`.
     pub(super) async fn client(
         self: &Arc<Self>,
         timeout: Duration,
@@ -269,8 +271,8 @@ impl Connection {
         self.lock().tracker.on_response();
     }
 
-    /// Classifies a failed call, and closes the connection with this number if the failure requires
-    /// it.
+    /// Classifies a failed call, and closes the connection if the failure requires it. `number`
+    /// identifies the connection that the call used, so that a newer one is not closed.
     pub(super) fn on_failure(&self, failure: &Failure, number: Option<u64>) -> FailureHandling {
         let handling = self.lock().tracker.classify(failure);
         if handling.resets_connection {
@@ -302,7 +304,8 @@ impl Connection {
         }
     }
 
-    /// Returns the number of the open connection.
+    /// Returns the number that distinguishes the open connection from earlier ones, or `None` if
+    /// none is open.
     pub(super) fn open_number(&self) -> Option<u64> {
         match &*self.phase.borrow() {
             Phase::Open(_, number) => Some(*number),

@@ -110,7 +110,7 @@ where
         }
     }
 
-    /// Asks a follower to raise its term by `rounds`.
+    /// Asks a follower to start `rounds` elections in a row, each of which raises its term by one.
     async fn ask_to_campaign(
         &self,
         metrics: &Metrics<C>,

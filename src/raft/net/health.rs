@@ -38,6 +38,7 @@ pub struct PeerHealth {
     /// Why the last attempt to connect failed. It may contain text from the peer.
     #[doc(alias = "last_error")]
     pub problem: Option<String>,
-    /// Whether that attempt failed because the peer's data contradicts the cluster's records.
+    /// Whether the last attempt to connect failed because the peer's data contradicts the cluster's
+    /// records.
     pub is_refused: bool,
 }

@@ -87,7 +87,9 @@ impl<C: RaftTypeConfig> Shared<C> {
         let _ = raft.vote(request).await;
     }
 
-    /// Returns the nodes that have granted `vote`, or `None` if openraft can count them itself.
+    /// Records that `voter` granted `vote`, and returns all nodes that have granted it. Returns
+    /// `None` if `vote` is outdated, or if no vote was late, so that openraft can count them
+    /// itself.
     fn count(
         &self,
         vote: &Vote<C::NodeId>,

@@ -24,7 +24,8 @@ use openraft::raft::AppendEntriesResponse;
 use super::lock;
 use crate::wire::APPEND;
 
-/// How long a peer that acknowledges packets may take to respond on the control connection.
+/// How long a peer that still acknowledges packets may take to respond to a vote request or
+/// heartbeat (a call on the control connection).
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection counts as unresponsive only after this many RTTs without a packet from the peer.
 /// That leaves time for a retransmission.
@@ -44,7 +45,7 @@ pub(super) enum Class {
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) addr: String,
-    /// In the order of [`Class`].
+    /// One connection for each kind of call, in the order of the [`Class`] variants.
     connections: [Arc<Connection>; 3],
     pub(super) budget: Mutex<Budget>,
     pub(super) commits: Mutex<CommitNotifier>,
@@ -111,7 +112,7 @@ impl Peer {
         }
     }
 
-    /// Returns the smoothed RTT of a connection, or zero if it is not open.
+    /// Returns the smoothed RTT of the connection for this kind of call, or zero if it is not open.
     pub(super) fn srtt(&self, class: Class) -> Duration {
         let health = self.connection(class).health();
         let srtt = health.and_then(|(health, _)| health.evidence?.srtt);
@@ -250,7 +251,7 @@ const NOTIFY_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Debug, Default)]
 pub(super) struct CommitNotifier {
     pub(super) next: Option<Bytes>,
-    /// Whether anything was committed during the current interval.
+    /// Whether anything was committed during the current `NOTIFY_INTERVAL`.
     is_busy: bool,
     is_notifying: bool,
 }

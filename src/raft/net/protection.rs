@@ -130,7 +130,8 @@ impl<C: RaftTypeConfig> Shared<C> {
     }
 }
 
-/// Distributes the ledger while this node leads, and shuts Raft down if this node is refused.
+/// While this node leads, distributes its records of the nodes' data directories (the ledger) to
+/// its peers. Shuts Raft down if a peer refuses this node's data.
 pub(super) async fn supervise<C: RaftTypeConfig>(
     net: RaftNet<C>,
     identifier: Arc<Identifier>,
@@ -154,8 +155,8 @@ async fn gossip<C: RaftTypeConfig>(shared: &Shared<C>, identifier: &Identifier, 
         gate.prune(&members);
         if server.state == ServerState::Leader {
             gate.assign_founding_id(&membership.voter_ids().map(|id| encode_id(&id)).collect());
-            // Save the founding ID here. An IDENTIFY exchange would save it too, but the only node
-            // of a cluster never performs one.
+            // Save the cluster's founding ID to disk here. An IDENTIFY exchange with a peer would
+            // save it too, but a single-node cluster never performs one.
             let _ = gate.durable_identity(Activity::Leading).await;
             let peers = lock(&shared.peers).clone();
             for peer in membership.nodes().filter_map(|(id, _)| peers.get(id)) {

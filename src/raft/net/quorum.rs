@@ -39,8 +39,8 @@ impl<C: RaftTypeConfig> Quorum<C> {
 }
 
 /// Records when a leader began to wait for its first response from a quorum, along with the
-/// leader's vote. This wait occurs after an election and after adding voters, and openraft's
-/// metrics report no quorum time during it.
+/// leader's vote. This wait occurs after an election and after adding voters. During it, openraft's
+/// `millis_since_quorum_ack` metric is `None`.
 #[derive(Debug)]
 struct QuorumWait<V>(Option<(V, Time)>);
 

@@ -43,7 +43,7 @@ pub(super) struct SendOptions {
 pub(super) enum SendError<N: NodeId> {
     /// The local snapshot cannot be read.
     Storage(Box<StorageError<N>>),
-    /// The call failed, on the connection with this number.
+    /// The call failed. The `u64`, if any, identifies which connection to the peer it used.
     Call(Failure, Option<u64>),
 }
 

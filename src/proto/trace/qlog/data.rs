@@ -365,7 +365,7 @@ impl Closed {
     }
 }
 
-/// A block of forward error correction.
+/// The event data for a block of stream data protected by forward error correction.
 #[derive(Serialize)]
 pub(super) struct Repair {
     offset: u64,

@@ -90,7 +90,8 @@ impl<'p> Packet<'p> {
 ///
 /// qvis draws an arrow only for packets that it can match by type and number.
 fn label(seen: &PacketSeen) -> Option<u64> {
-    /// Above any real number, and still exact in JavaScript.
+    /// The base of the synthetic packet numbers given to ACK packets. It is above any real packet
+    /// number, and small enough to be exact as a JavaScript number.
     const ACK_LABELS: u64 = 1 << 52;
     match (seen.kind, &seen.ack) {
         (Kind::Syn | Kind::SynAck, _) => Some(0),

@@ -30,7 +30,8 @@ fn expand(datagram: &[u8], largest_sent: u64, first: u64) -> Result<Vec<(u64, u6
     Ok(pairs.collect())
 }
 
-/// Expands ranges in `i128`, which cannot overflow, as a reference. Returns `None` if invalid.
+/// The reference model: expands encoded ACK ranges in `i128`, which cannot overflow. Returns `None`
+/// if they are invalid.
 fn naive(largest: i128, run: u32, ranges: &[(u32, u32)], first: i128) -> Option<Vec<(u64, u64)>> {
     let mut all = vec![(largest - i128::from(run), largest)];
     for (gap, len) in ranges {

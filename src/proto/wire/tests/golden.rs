@@ -4,7 +4,8 @@ use super::samples::one_of_each;
 
 const SPECIFICATION: &str = include_str!("../../../../docs/WIRE.md");
 
-/// Name, length of the datagram, and its bytes up to the padding.
+/// For each packet type: its name, the length of its sample datagram, and that datagram's bytes in
+/// hex, without the padding.
 const GOLDEN: [(&str, usize, &str); 10] = [
     (
         "SYN",

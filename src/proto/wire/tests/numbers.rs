@@ -15,7 +15,8 @@ fn nearest(bits: u32, expected: u64) -> u64 {
 fn truncated_number_expands_to_nearest_candidate() {
     let mut cases = 0u32;
     for epoch in [0, 1, 2, 0x1234, (1 << 31) - 1, (1 << 32) - 1] {
-        // The low 24 bits matter only at a boundary, so a few values of them are enough.
+        // The loop below tries every value of the top 8 bits of both 32-bit numbers. Their low 24
+        // bits matter only in boundary cases, so a few values are enough.
         for (low_expected, low_bits) in [(0, 0), (0, 1), (1, 0), (0x00ff_ffff, 0), (7, 0xff_fff0)] {
             for pair in 0..=u16::MAX {
                 let [high, bits] = pair.to_be_bytes().map(u64::from);

@@ -177,7 +177,8 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         let response = result.map_err(|failed| self.failed(kind, failed, timeout))?;
         lock(&self.peer.budget).on_response(in_flight.bytes);
         Ok(match response {
-            // The request has more entries than the append that was in flight.
+            // openraft's current request has more entries than the append that just succeeded, so
+            // report success only for the entries that were sent.
             AppendEntriesResponse::Success if in_flight.last != wanted => {
                 AppendEntriesResponse::PartialSuccess(in_flight.last.clone())
             }
@@ -201,8 +202,8 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         }
         let is_open = self.peer.connection(Class::Log).open_number().is_some();
         if is_open && self.is_overdue(&in_flight) && self.peer.is_silent(Class::Log, timeout * 2) {
-            // The control connection works, but nothing arrives on the log connection. Treat the
-            // append as lost.
+            // Heartbeats get responses, but nothing arrives on the separate connection that carries
+            // log entries. Treat the append as lost.
             return Err(self.close_silent(Class::Log, timeout));
         }
         self.shrink_budget(&in_flight);
@@ -235,7 +236,8 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         Err(RPCError::Timeout(timeout))
     }
 
-    /// Returns whether the append has taken longer than the measured latency explains.
+    /// Returns whether the append has taken longer than the measured RTT and disk latency can
+    /// explain.
     fn is_overdue(&self, in_flight: &InFlightAppend<C>) -> bool {
         let limit = |class| self.peer.silence_limit(class, Duration::ZERO);
         self.peer.clock.now() - in_flight.begun > limit(Class::Log).max(limit(Class::Control))
@@ -253,7 +255,7 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         self.failed((class, RPCTypes::AppendEntries), (failure, number), timeout)
     }
 
-    /// Shrinks the byte budget if an append of several entries is overdue.
+    /// Lowers the byte limit for later appends if this append has several entries and is overdue.
     fn shrink_budget(&self, in_flight: &InFlightAppend<C>) {
         if in_flight.entries > 1 && self.is_overdue(in_flight) {
             lock(&self.peer.budget).on_late(in_flight.bytes);
