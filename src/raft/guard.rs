@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn leader_pauses_for_lease_plus_election_timeout() {
+    fn pause_without_quorum_lasts_lease_plus_election_timeout() {
         let seen = without_quorum(Duration::from_secs(10));
         let mut silences = Vec::new();
         let mut begun = None;
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn first_pause_starts_after_two_election_timeouts() {
+    fn leader_first_pauses_after_two_election_timeouts_without_quorum() {
         let seen = without_quorum(Duration::from_secs(2));
         let first = seen.iter().find(|(_, sends)| !sends);
         let (at, _) = first.expect("the leader pauses");

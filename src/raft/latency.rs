@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_fast_sample_ends_timeout_extension() {
+    async fn one_low_latency_sample_restores_normal_timeouts() {
         let latency = Latency::new(TaskClock::start(), ms(50));
         latency.record(Source::Disk, ms(150));
         latency.record_stall(ms(100));

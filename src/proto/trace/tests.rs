@@ -59,7 +59,7 @@ fn disabled_log_constructs_no_events() {
 }
 
 #[test]
-fn overflowing_log_ends_with_one_cut_event() {
+fn overflowing_log_ends_with_one_truncation_event() {
     let mut log = started();
     for _ in 0..TRACE_RECORDS_MAX + 1_000 {
         log.record(at(1), || Event::Undone);
@@ -110,7 +110,7 @@ fn unsent_packets_are_removed_from_log() {
 }
 
 #[test]
-fn outcome_is_set_on_the_received_event() {
+fn packet_outcome_is_stored_in_its_received_event() {
     let mut log = started();
     log.record(at(1), || Event::Received {
         packet: packet(3),

@@ -78,7 +78,7 @@ fn restored(id: u8, from: &IdentityRecord, at: u64) -> IdentityRecord {
 }
 
 #[test]
-fn follower_refuses_wiped_node_known_through_leader() {
+fn follower_uses_leaders_records_to_refuse_wiped_node() {
     let [_, mut two, three] = cluster(1, &[]);
     assert_eq!(exchange(&mut empty(3, 9), &mut two), first_stops(Replaced));
     assert_eq!(
@@ -181,7 +181,7 @@ fn two_founding_ids_of_one_cluster_converge() {
 }
 
 #[test]
-fn restore_supersedes_original_cluster_unless_original_kept_running() {
+fn restored_cluster_supersedes_original_unless_original_kept_running() {
     let [one, mut two, _] = cluster(1, &[]);
     let mut recovered = restored(1, &one, 50);
     assert_eq!(

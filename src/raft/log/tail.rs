@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn overwritten_entry_stays_cached_until_rewritten() {
+    fn replacement_entry_stays_cached_until_it_is_durable() {
         let mut tail = Tail::default();
         tail.push(5, 1, vec![0; TAIL_BYTES_MAX + 1].into());
         tail.truncate(5);
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn truncate_and_purge_keep_entries_between() {
+    fn entries_between_purge_and_truncation_points_stay_cached() {
         let mut tail = Tail::default();
         for index in 3..10 {
             tail.push(index, 1, entry(index));

@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn budget_shrinks_when_late_and_regrows_on_success() {
+    fn byte_limit_shrinks_after_late_append_and_regrows() {
         let mut budget = Budget::new(1 << 20);
         budget.on_late(1 << 20);
         assert_eq!(budget.hint(10, 1 << 20), Some(5));

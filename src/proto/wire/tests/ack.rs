@@ -96,7 +96,7 @@ fn extreme_ack_ranges_match_reference_model() {
 }
 
 #[test]
-fn ack_may_include_number_just_below_initial() {
+fn ack_may_include_number_just_below_initial_packet_number() {
     let nothing = raw(999, 0, &[]);
     assert_eq!(expand(&nothing, 999, 1_000), Ok(vec![(999, 999)]));
     assert_eq!(expand(&nothing, 1_001, 1_001), Err(InvalidAck));

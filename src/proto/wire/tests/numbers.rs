@@ -36,7 +36,7 @@ fn truncated_number_expands_to_nearest_candidate() {
 }
 
 #[test]
-fn expansion_is_exact_within_half_the_range() {
+fn truncated_number_expands_exactly_within_half_its_range() {
     const HALF: u64 = 1 << 31;
     for base in [HALF, (1 << 32) - 1, 1 << 32, (1 << 32) + HALF, 1 << 62] {
         for distance in 0..=u64::from(u16::MAX) {
@@ -52,7 +52,7 @@ fn expansion_is_exact_within_half_the_range() {
 }
 
 #[test]
-fn expansion_tie_picks_the_higher_number() {
+fn truncated_number_expands_to_higher_candidate_on_tie() {
     let here = number(5 << 32);
     let bits = TruncatedNumber::new(1 << 31);
     assert_eq!(bits.expand(here).get(), (5 << 32) + (1 << 31));
