@@ -15,7 +15,8 @@ fn nearest(bits: u32, expected: u64) -> u64 {
 fn truncated_number_expands_to_nearest_candidate() {
     let mut cases = 0u32;
     for epoch in [0, 1, 2, 0x1234, (1 << 31) - 1, (1 << 32) - 1] {
-        // The low 24 bits matter only at a boundary, so a few values of them are enough.
+        // The loop below tries every value of the top 8 bits of both 32-bit numbers. Their low 24
+        // bits matter only in boundary cases, so a few values are enough.
         for (low_expected, low_bits) in [(0, 0), (0, 1), (1, 0), (0x00ff_ffff, 0), (7, 0xff_fff0)] {
             for pair in 0..=u16::MAX {
                 let [high, bits] = pair.to_be_bytes().map(u64::from);
@@ -35,7 +36,7 @@ fn truncated_number_expands_to_nearest_candidate() {
 }
 
 #[test]
-fn expansion_is_exact_within_half_the_range() {
+fn truncated_number_expands_exactly_within_half_its_range() {
     const HALF: u64 = 1 << 31;
     for base in [HALF, (1 << 32) - 1, 1 << 32, (1 << 32) + HALF, 1 << 62] {
         for distance in 0..=u64::from(u16::MAX) {
@@ -51,7 +52,7 @@ fn expansion_is_exact_within_half_the_range() {
 }
 
 #[test]
-fn expansion_tie_picks_the_higher_number() {
+fn truncated_number_expands_to_higher_candidate_on_tie() {
     let here = number(5 << 32);
     let bits = TruncatedNumber::new(1 << 31);
     assert_eq!(bits.expand(here).get(), (5 << 32) + (1 << 31));
