@@ -22,7 +22,7 @@ pub type ReadError<C> = RaftError<
 
 pub(crate) type Confirmed<C> = Result<Option<LogId<<C as RaftTypeConfig>::NodeId>>, ReadError<C>>;
 
-/// Confirms leadership once.
+/// A function that confirms this node's leadership once per call.
 type Confirm<C> =
     Arc<dyn Fn(Raft<C>) -> Pin<Box<dyn Future<Output = Confirmed<C>> + Send>> + Send + Sync>;
 
@@ -112,8 +112,8 @@ impl<C: RaftTypeConfig> fmt::Debug for ReadBatcher<C> {
     }
 }
 
-/// Runs an async operation in rounds, one at a time. Each caller gets the result of a round that
-/// started after it joined.
+/// Runs an async operation repeatedly, one execution (a "round") at a time. Each caller gets the
+/// result of a round that started after its call.
 struct Rounds<T> {
     state: Mutex<State<T>>,
 }
@@ -139,7 +139,8 @@ impl<T: Clone + Send + 'static> Rounds<T> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for the result of the next round. Returns `None` if the runtime shuts down first.
+    /// Waits for the result of the next round, that is, the next execution of the function `round`.
+    /// Returns `None` if the runtime shuts down first.
     async fn join<F>(self: &Arc<Self>, round: impl Fn() -> F + Send + Sync + 'static) -> Option<T>
     where
         F: Future<Output = T> + Send + 'static,
@@ -167,7 +168,8 @@ impl<T: Clone + Send + 'static> Rounds<T> {
         }
     }
 
-    /// Takes the waiters for the next round, or marks the task as stopped if there are none.
+    /// Takes the callers that wait for the operation's next execution. If there are none, marks the
+    /// task that executes it as stopped.
     fn next(&self) -> Option<Vec<oneshot::Sender<T>>> {
         let mut state = self.lock();
         let waiting = std::mem::take(&mut state.waiting);
@@ -211,7 +213,8 @@ mod tests {
                     );
                 });
             }
-            // Let this wave join while a round is running, before the next wave starts.
+            // Let this group of readers start waiting while the operation is running, before the
+            // next group starts.
             for _ in 0..5 {
                 tokio::task::yield_now().await;
             }

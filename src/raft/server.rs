@@ -34,8 +34,8 @@ use super::wire::{
     SNAPSHOT, VOTE, encode_response, wire_version,
 };
 
-/// The limit on concurrent requests of more than 64 KiB. Further ones wait, and buffer little more
-/// than 64 KiB each.
+/// The limit on concurrent requests larger than 64 KiB. Further large requests wait, and each
+/// buffers little more than 64 KiB while it waits.
 const LARGE_REQUESTS_MAX: usize = 16;
 
 /// The RPC service that passes requests to one or more local Raft groups. Clones share the groups.
@@ -70,7 +70,7 @@ pub struct RaftService<C: RaftTypeConfig> {
     settings: Settings,
     latency: Arc<Latency>,
     groups: Arc<RwLock<BTreeMap<u64, Arc<Group<C>>>>>,
-    /// Permits for large requests.
+    /// Limits the number of concurrent requests larger than 64 KiB.
     large_requests: Arc<Semaphore>,
 }
 
@@ -253,7 +253,8 @@ where
         }
     }
 
-    /// Handles RESERVE. Returns the ID of another node that has already reserved this one, if any.
+    /// Handles a RESERVE request, which reserves this node for the cluster that the sender is
+    /// creating. If another node has already reserved this node, returns that other node's ID.
     fn reserve(&self, peer: &Hello, body: Bytes) -> Result<Option<EncodedId>, Fault> {
         let (group, voters) = self.admitted_request(peer, body)?;
         Ok(group

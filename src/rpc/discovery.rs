@@ -1,7 +1,7 @@
 //! Name resolution that is repeated for every connection.
 //!
 //! Addresses, `"name:port"` and `("name", port)` implement [`Resolve`]. Implement it yourself to
-//! use a service registry. The results are raced as in
+//! use a service registry. Connection attempts to the resolved addresses race, as in
 //! [`Stream::connect`](aqueduct_net::Stream::connect).
 
 use std::io;

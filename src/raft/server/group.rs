@@ -12,8 +12,8 @@ use crate::identify::Identifier;
 use crate::refusal::RefusalCause;
 use crate::wire::{Fault, FaultKind};
 
-/// The object that performs a group's IDENTIFY exchanges, and the background task that lives as
-/// long as the group is served.
+/// The object that compares a group's records of data directories with peers (IDENTIFY), and the
+/// background task that lives as long as the group is served.
 pub(crate) type Protection = (Arc<Identifier>, JoinSet<()>);
 
 pub(super) struct Group<C: RaftTypeConfig> {

@@ -37,7 +37,7 @@ struct WriteRate {
 }
 
 impl WriteRate {
-    /// Starts a measurement at a total of `written` bytes.
+    /// Starts a measurement. `written` is the total number of bytes written so far.
     fn new(written: u64) -> Self {
         WriteRate {
             clock: TaskClock::start(),

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 /// The largest accepted timestamp. A billion events per second would reach it in 292 years.
 pub const STAMP_MAX: u64 = 1 << 63;
-/// Up to this value, one message may raise a counter by any amount. No correct process counts this
-/// far.
+/// A received timestamp may raise a counter to this value in one step. No correct process counts
+/// this far.
 const JUMP_LIMIT: u64 = 1 << 62;
 /// The most that one message may add to a counter beyond [`JUMP_LIMIT`]. A faulty peer thus needs
 /// 2^30 messages to exhaust the remaining range. If it pushes one process ahead with N messages,

@@ -20,7 +20,7 @@ use super::vector::{ClockError, VectorClock};
 #[derive(Debug)]
 pub struct OwnClock<N: Ord> {
     node: N,
-    /// Invariant: it has an entry for `node`.
+    /// The current timestamp. Invariant: it has an entry for this process, `self.node`.
     clock: Mutex<VectorClock<N>>,
 }
 

@@ -26,7 +26,7 @@ const VERSION: u8 = 1;
 pub struct Beat {
     /// The time until the next heartbeat, from 1 to 65,535 ms.
     pub interval: Duration,
-    /// A random number that the process chooses at startup.
+    /// A random number that the sending process chooses at startup. A change reveals a restart.
     pub incarnation: u64,
     /// The sequence number, starting at 1.
     pub number: u64,

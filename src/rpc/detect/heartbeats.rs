@@ -48,13 +48,13 @@ impl Default for HeartbeatsConfig {
 pub enum PeerEvent<N> {
     /// The peer is reachable, for the first time or again.
     Up(N),
-    /// The node has been silent for longer than usual. The value is `phi`.
+    /// The node has been silent for longer than usual. The `f64` is the suspicion level (`phi`).
     Suspect(N, f64),
     /// The node's transport responds, but its application sends no heartbeats or reads nothing.
     Stalled(N),
     /// The node is considered dead. If it returns, `Up` or `Restarted` follows.
     Down(N, Verdict),
-    /// The node is up with a new incarnation, whether or not `Down` was reported.
+    /// The node is up and its process has restarted, whether or not `Down` was reported before.
     Restarted(N),
 }
 
@@ -93,7 +93,8 @@ pub struct Heartbeats<N> {
     new_detector: PhiAccrual,
     guard: PauseGuard,
     nodes: BTreeMap<N, Node>,
-    /// Holds at most two events per node: `Restarted` and one later event.
+    /// The events that have not been returned yet. There are at most two per node: `Restarted` and
+    /// one later event.
     events: VecDeque<PeerEvent<N>>,
 }
 

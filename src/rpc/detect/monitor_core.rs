@@ -42,7 +42,8 @@ pub(super) struct Link {
 }
 
 impl<N: Ord + Clone> MonitorCore<N> {
-    /// Creates the state with a random incarnation.
+    /// Creates the state, and chooses the random number that identifies this run of the process in
+    /// heartbeats (its incarnation).
     ///
     /// # Errors
     /// If the system's random generator fails.

@@ -73,14 +73,15 @@ pub(super) enum Assessment {
 /// late heartbeats are ignored.
 const OLD_INCARNATIONS_MAX: usize = 4;
 
-/// How a heartbeat's incarnation relates to those already seen.
+/// How a heartbeat's incarnation, which identifies one run of the sender's process, relates to the
+/// incarnations already seen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Incarnation {
-    /// The current incarnation, or the first one seen.
+    /// The heartbeat is from the current run of the node's process, or from the first run seen.
     Same,
-    /// A new incarnation, which means that the node has restarted.
+    /// The heartbeat is from a new run of the node's process, so the node has restarted.
     New,
-    /// An incarnation that has been replaced.
+    /// The heartbeat is from before the node's latest restart.
     Old,
 }
 
@@ -94,8 +95,8 @@ pub(super) struct Node {
     old_incarnations: Vec<u64>,
     /// The process is known to be gone.
     is_gone: bool,
-    /// A connection to the node has failed. The detectors cannot report this for a node that has
-    /// never sent anything.
+    /// Whether a connection to the node has failed. This is recorded separately, because the
+    /// silence detectors never report a node that has not yet sent anything.
     has_failed: bool,
     /// The bytes that the node's application had read at the last observation.
     read: u64,
@@ -121,7 +122,7 @@ impl Node {
         }
     }
 
-    /// Records a heartbeat. A new incarnation resets the detectors.
+    /// Records a heartbeat. If it shows that the node has restarted, resets the detectors.
     pub(super) fn on_beat(
         &mut self,
         now: Time,

@@ -13,8 +13,9 @@ use super::detector::{Detector, Liveness, liveness_at, next_transition};
 
 /// The upper bound on [`PhiConfig::window`].
 const WINDOW_MAX: usize = 10_000;
-/// The most standard deviations by which the time without a heartbeat is taken to differ from the
-/// mean interval. It also bounds the search in [`deviations_of`].
+/// The limit on the difference between the time without a heartbeat and the mean interval, in
+/// standard deviations. Larger differences are clamped. It also bounds the search in
+/// [`deviations_of`].
 const DEVIATIONS_MAX: f64 = 64.0;
 
 /// Settings for a [`PhiAccrual`] detector.
@@ -23,7 +24,7 @@ pub struct PhiConfig {
     /// The `phi` at which the peer is considered dead. The default of 8 corresponds to one false
     /// alarm in 100 million heartbeats, assuming normally distributed intervals.
     pub threshold: f64,
-    /// The `phi` at which the peer becomes suspect.
+    /// The suspicion level (`phi`) at which the peer becomes suspect.
     pub suspect: f64,
     /// The number of intervals in the sample window, from 1 to 10,000.
     pub window: usize,
@@ -179,7 +180,8 @@ impl Detector for PhiAccrual {
         self.heard_at = self.heard_at.map(|at| (at + paused).min(now));
     }
 
-    /// Returns `phi`.
+    /// Returns the suspicion level `phi`: `-log10` of the probability that a live peer would be
+    /// silent for this long.
     fn level(&self, now: Time) -> f64 {
         let Some(heard_at) = self.heard_at else {
             return 0.0;

@@ -18,7 +18,7 @@ pub enum PingEvent {
     Ping(u64),
     /// The peer is reachable, for the first time or again.
     Up,
-    /// The peer has been silent for longer than usual.
+    /// The peer has been silent for longer than usual. The value is the suspicion level.
     Suspect(f64),
     /// The peer is considered dead. Pings continue in case it returns.
     Down,

@@ -49,8 +49,8 @@ fn silence_for_phi_inverts_the_suspicion_level() {
     }
 }
 
-/// One, two and three standard deviations are a `phi` of 0.8, 1.64 and 2.87. The approximation's
-/// error is below 0.05.
+/// One, two and three standard deviations above the mean correspond to a `phi` of 0.8, 1.64 and
+/// 2.87. The approximation's error is below 0.05.
 #[test]
 fn phi_matches_the_normal_distribution_tail() {
     let mut peer = PhiAccrual::new(PhiConfig::default());
@@ -247,14 +247,14 @@ fn restart_is_reported_and_old_incarnation_ignored() {
     );
     assert_eq!(harness.advance(500, Some(2)), []);
     assert_eq!(harness.nodes.incarnation(&'b'), Some(2));
-    // The node goes down and returns with a new incarnation.
+    // The node goes down and returns after a restart, with a new incarnation number.
     assert!(
         harness
             .advance(1_000, None)
             .contains(&PeerEvent::Down('b', Verdict::PathDead))
     );
     assert_eq!(harness.advance(500, Some(3)), [PeerEvent::Restarted('b')]);
-    // The node goes down and returns with the same incarnation.
+    // The node goes down and returns without a restart, so its incarnation number is the same.
     harness.advance(1_000, None);
     assert_eq!(harness.advance(500, Some(3)), [PeerEvent::Up('b')]);
     // Many restarts queue only one event.

@@ -14,8 +14,8 @@ use super::link::Link;
 use super::link_core::{CloseOnDrop, LinkCore};
 use super::recv_buffer::{Next, append_within};
 
-/// Reads a request or response body. Dropping it discards the rest, and cancels the call if it is
-/// an unfinished response.
+/// Reads a request or response body. Dropping the reader discards the rest of the body. Dropping it
+/// before the end of a response also cancels the call.
 #[derive(Debug)]
 pub struct BodyReader {
     link: Option<Arc<Link>>,

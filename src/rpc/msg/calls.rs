@@ -28,7 +28,7 @@ pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a closed session may take to send its last frames.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// Returns the time allowed for a closed session's last frames, given the write timeout.
+/// Returns how long a closed session may take to send its last frames, given the write timeout.
 pub(super) fn linger(write_timeout: Duration) -> Duration {
     write_timeout.min(LINGER)
 }
@@ -61,8 +61,8 @@ pub(super) struct Calls<S> {
     pub(super) responses: BTreeMap<u64, PartialResponse>,
     /// The cancellation signals of incoming calls.
     pub(super) cancels: BTreeMap<u64, S>,
-    /// The calls in `cancels` whose handlers keep running if the connection is lost, because a
-    /// retry can fetch the stored response.
+    /// The IDs of the incoming calls whose handlers keep running if the connection is lost, because
+    /// a retry can fetch the stored response. Each also has an entry in `cancels`.
     pub(super) detached: BTreeSet<u64>,
     /// The source of idempotency keys, if the peer offers at-most-once execution.
     pub(super) slots: Option<Slots>,

@@ -52,8 +52,8 @@ impl Default for ClientConfig {
     }
 }
 
-/// Returns a pinger that pings after `after` seconds of silence, and reports the peer dead after
-/// `dead_after` seconds.
+/// Returns a pinger. `after` is the silence in seconds before it sends a ping, and `dead_after` is
+/// the silence in seconds before it reports the peer dead.
 pub(super) fn pings(after: u64, dead_after: u64) -> Pinger<Deadline> {
     let detector = Deadline::new(Duration::from_secs(dead_after));
     Pinger::new(Duration::from_secs(after), detector)

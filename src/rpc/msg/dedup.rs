@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::ext::IdemKey;
 
-/// The limits of a [`DedupTable`]. A client's oldest unanswered call is admitted even at a limit.
+/// The limits of a [`DedupTable`]. A client's oldest unanswered call is admitted even if that
+/// client has reached its limits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DedupLimits {
     /// The maximum number of clients.
@@ -219,8 +220,8 @@ impl Sequencer {
         }
     }
 
-    /// Returns the key for a retry, with an up-to-date acknowledgement that can free space at the
-    /// server.
+    /// Returns the key for retrying the call that was sent with `key`. The new key acknowledges the
+    /// responses received since then, which can free space at the server.
     pub fn retry_key(&self, key: &IdemKey) -> IdemKey {
         let oldest = self.open.first().copied().unwrap_or(key.seq);
         IdemKey {

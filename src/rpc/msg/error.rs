@@ -62,8 +62,8 @@ impl Status {
         }
     }
 
-    /// Returns whether the call may have been executed. A refusal because of the idempotency key
-    /// implies an earlier attempt, which may have been executed.
+    /// Returns whether the call may have been executed. If it was refused because of its
+    /// idempotency key, there was an earlier attempt, which may have been executed.
     pub(super) fn maybe_executed(&self) -> bool {
         let is_known = [code::IN_PROGRESS, code::STALE, code::SESSION_EXPIRED].contains(&self.code);
         !self.refused || is_known

@@ -16,14 +16,16 @@ mod tag {
     pub(super) const GROUP: u8 = 6;
 }
 
-/// An idempotency key. Calls with the same key have one effect (RIFL; Raft paper, section 8).
+/// An idempotency key. Calls with the same key are executed at most once (RIFL; Raft paper, section
+/// 8).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct IdemKey {
     /// The client's random ID.
     pub client: u128,
     /// The call's sequence number, from 1.
     pub seq: u64,
-    /// The client has received all responses below this number, so the server can discard them.
+    /// The client has received the responses to all calls with a lower sequence number than this,
+    /// so the server can discard those responses.
     pub ack_below: u64,
 }
 

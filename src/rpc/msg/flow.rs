@@ -20,7 +20,8 @@ const RESERVE: u64 = CONNECTION_WINDOW / 4;
 /// addition to [`RESERVE`]. Handlers start in call order, so the newest bodies may have no reader
 /// yet, and must not use up the connection's window.
 const SHARE: u64 = CONNECTION_WINDOW / 64;
-/// The maximum number of older bodies for which a [`SHARE`] is reserved.
+/// The maximum number of older bodies for which a newer body leaves connection credit unused, one
+/// [`SHARE`] each.
 const SHARES_MAX: u64 = 32;
 /// The most body bytes in one CHUNK frame, which bounds how long other frames wait behind it.
 pub(super) const CHUNK_BYTES: usize = 16 << 10;
@@ -232,7 +233,7 @@ impl BodyQueue {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RecvWindow {
     window: u64,
-    /// The bytes that must be read before a CREDIT frame is sent.
+    /// The number of bytes that the application must read before a CREDIT frame is sent.
     step: u64,
     /// The bytes that the peer may still send.
     allowed: u64,
@@ -247,8 +248,8 @@ impl RecvWindow {
         RecvWindow::new(BODY_WINDOW, len_u64(CHUNK_BYTES))
     }
 
-    /// Creates the connection's window. Credit is returned each time half a [`SHARE`] has been
-    /// read, because the sender may have only one `SHARE` of credit available.
+    /// Creates the connection's window. The sender may have as little as one [`SHARE`] of credit
+    /// available, so credit is returned each time half that many bytes have been read.
     pub(super) fn of_connection() -> Self {
         RecvWindow::new(CONNECTION_WINDOW, SHARE / 2)
     }

@@ -192,7 +192,8 @@ impl Parser {
         self.max = max;
     }
 
-    /// Appends input. To bound memory, call [`Parser::next`] until it is empty before pushing more.
+    /// Appends input. To bound memory, call [`Parser::next`] until it yields no frame before
+    /// pushing more.
     pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }

@@ -12,8 +12,8 @@ const VERSION: u16 = 1;
 const AT_MOST_ONCE: u32 = 0x414d_4f01;
 /// The maximum length of a node or service name in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
-/// The maximum size of a HELLO payload, with room for later versions. It limits every frame until
-/// the peer is accepted.
+/// The maximum size of a HELLO payload, with room for later versions. Until the peer's HELLO is
+/// accepted, this limit applies to every incoming frame.
 pub(super) const HELLO_BYTES_MAX: u32 = 4 << 10;
 
 /// The identity and parameters that each side sends first.
@@ -74,7 +74,7 @@ pub enum Mismatch {
     Cluster {
         /// The peer's cluster ID.
         got: u128,
-        /// The expected value.
+        /// The expected cluster ID.
         want: u128,
     },
     /// The peer is not the expected node.
@@ -92,7 +92,7 @@ pub enum Mismatch {
     Wire {
         /// The peer's version.
         got: u16,
-        /// The expected value.
+        /// The expected version.
         want: u16,
     },
     /// The pool requires at-most-once execution, and the server does not offer it.

@@ -85,7 +85,8 @@ impl Link {
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Locks the writer's wakeup time. Hold it only briefly, and only while the core is locked.
+    /// Locks the writer's wakeup time. Hold this lock only briefly, and only while holding the lock
+    /// on the connection state (`Core`).
     fn waits_until(&self) -> MutexGuard<'_, Option<Time>> {
         self.waits_until
             .lock()
@@ -104,7 +105,7 @@ impl Link {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Like [`Link::wait`], but returns `None` if `until` has passed.
+    /// Like [`Link::wait`], but returns `None` if the deadline `until` has passed.
     pub(super) fn wait_until<'c>(
         &self,
         core: MutexGuard<'c, Core>,
@@ -121,7 +122,8 @@ impl Link {
         Some(waited.unwrap_or_else(PoisonError::into_inner).0)
     }
 
-    /// Waits until all responses have been sent. Returns false if `until` passes first.
+    /// Waits until all responses have been sent. Returns false if the deadline `until` passes
+    /// first.
     pub(super) fn wait_idle(&self, until: Time) -> bool {
         let mut core = self.lock();
         while core.session.is_serving() {

@@ -16,7 +16,8 @@ pub(super) const READ_BYTES: usize = 64 << 10;
 /// one such write and the data in the stream's send buffer.
 pub(super) const WRITE_BYTES: usize = 128 << 10;
 
-/// Appends the session's output to `batch`, until that reaches [`WRITE_BYTES`].
+/// Appends the session's output to `batch`, until the batch holds at least [`WRITE_BYTES`] or no
+/// output is left.
 pub(super) fn fill_batch(session: &mut Session, batch: &mut Vec<u8>) {
     while batch.len() < WRITE_BYTES && session.poll_output_into(batch) {}
 }
@@ -40,7 +41,7 @@ pub(super) trait LinkCore: Sized + Send + Sync + 'static {
     /// dispatches its events.
     fn with<T>(self: &Arc<Self>, change: impl FnOnce(&mut Calls<Self::Signal>, Time) -> T) -> T;
 
-    /// Runs `read` under the lock, without waking anything.
+    /// Runs the closure `read` under the lock, without waking anything.
     fn inspect<T>(&self, read: impl FnOnce(&Calls<Self::Signal>) -> T) -> T;
 
     /// Returns the handler of incoming messages. A client has none.

@@ -24,16 +24,16 @@ use super::session::CALLS_MAX;
 /// How often waiting callers poll for a usable connection. They must poll because they are not
 /// woken when a call finishes.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How often to check whether the calls of draining connections have finished.
+/// How often to check whether the calls have finished on connections that accept no new calls.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a call waits for an additional connection before it shares a busy one.
 const SHARE_AFTER: Duration = Duration::from_millis(250);
 
 /// A connection that fails within this time of opening counts as a failed connection attempt. This
-/// applies even if the maximum backoff is shorter than this time.
+/// threshold is not reduced if the maximum backoff is shorter.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
-/// The time allowed for a connection attempt even if its caller waits less. It covers a few RTTs of
-/// a long path and one loss.
+/// The minimum time allowed for a connection attempt, even if its caller stops waiting sooner. It
+/// covers a few RTTs of a long path and one packet loss.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 /// The maximum number of draining connections, which accept no new calls but still await responses.
 /// This bounds the cost of a server that keeps sending GOAWAY and never responds.
@@ -110,9 +110,9 @@ impl PoolConfig {
         self
     }
 
-    /// Returns the timeout of a connection attempt, given the stream's connect timeout `own`. It is
-    /// capped at the time that a caller waits. The cap is at least [`ATTEMPT_TIMEOUT_MIN`], so that
-    /// the attempt can still succeed for later callers.
+    /// Returns the timeout of a connection attempt. The parameter `own` is the stream's connect
+    /// timeout, which is capped at the time that a caller waits. The cap is at least
+    /// [`ATTEMPT_TIMEOUT_MIN`], so that the attempt can still succeed for later callers.
     pub(super) fn attempt_timeout(&self, own: Duration) -> Duration {
         if self.wait.is_zero() {
             own
@@ -175,8 +175,8 @@ pub(super) trait PooledClient: Clone {
 pub(super) enum Choice<C> {
     /// Use this connection.
     Take(C),
-    /// Open a connection and report the result. If a time is given and the attempt is still running
-    /// then, call `choose` again, which may share a busy connection instead.
+    /// The caller must open a connection and report the result. If a time is given and the attempt
+    /// is still running then, it calls `choose` again, which may select a busy connection instead.
     Connect(Option<Time>),
     /// Wait until a connection attempt ends, or until the given time.
     Wait(Option<Time>),
@@ -200,10 +200,10 @@ struct Group<C> {
     began: Time,
     waiting: usize,
     backoff: Backoff,
-    /// The earliest time for the next attempt.
+    /// The earliest time for the next connection attempt.
     retry_at: Time,
     last_error: Option<RpcError>,
-    /// The total number of failed attempts.
+    /// The total number of failed connection attempts.
     failures: u64,
 }
 
@@ -336,7 +336,8 @@ impl<C: PooledClient> PoolCore<C> {
         group.on_failed(now, error);
     }
 
-    /// Returns the number of failed attempts so far. Callers compare it to detect a new failure.
+    /// Returns the number of failed connection attempts so far. Callers compare it with an earlier
+    /// value to detect a new failure.
     pub(super) fn failures(&mut self, now: Time, class: Class) -> u64 {
         self.sweep(now);
         self.group(class).failures
@@ -346,7 +347,7 @@ impl<C: PooledClient> PoolCore<C> {
     pub(super) fn wait_deadline(&self, now: Time, end: Time) -> Time {
         let wait = self.config.wait;
         if wait.is_zero() {
-            // The caller waits for the result of one attempt.
+            // The caller waits for the result of one connection attempt.
             end
         } else if wait == PoolConfig::AUTO_WAIT && end < Time::MAX {
             end
@@ -355,9 +356,9 @@ impl<C: PooledClient> PoolCore<C> {
         }
     }
 
-    /// Returns the error with which a waiting caller must give up, or `None` if it may continue.
-    /// `failures` is the failure count when it began waiting, and `until` is its deadline. A caller
-    /// never gives up while a connection has capacity.
+    /// Returns the error with which a caller must stop waiting for a connection, or `None` if it
+    /// may continue. `failures` is the number of failed connection attempts when it began waiting,
+    /// and `until` is its deadline. There is no error while a connection can take another call.
     pub(super) fn wait_error(
         &mut self,
         now: Time,
@@ -385,7 +386,8 @@ impl<C: PooledClient> PoolCore<C> {
         (is_final || now >= until).then_some(error)
     }
 
-    /// Counts a waiting caller. Returns false if the limit is reached.
+    /// Counts a caller that starts waiting for a connection. Returns false if too many already
+    /// wait.
     pub(super) fn begin_wait(&mut self, class: Class) -> bool {
         let limit = self.config.waiting;
         let group = self.group(class);

@@ -10,7 +10,8 @@ use super::flow::CHUNK_BYTES;
 /// The received but unread part of a body. The body's flow-control window bounds its size.
 #[derive(Debug, Default)]
 pub(super) struct RecvBuffer {
-    /// Small chunks are coalesced, so any two neighbors together exceed [`CHUNK_BYTES`].
+    /// The unread data. Small chunks are coalesced, so any two neighbors together exceed
+    /// [`CHUNK_BYTES`].
     pub(super) chunks: VecDeque<BytesMut>,
     end: Option<Result<(), RpcError>>,
     /// The number of unread bytes from the body's first frame. They do not count against the

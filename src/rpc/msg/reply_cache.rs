@@ -66,7 +66,7 @@ pub(super) struct Owner {
     pub(super) node: Bytes,
 }
 
-/// The records of one server. Clones share them.
+/// One server's records of executed calls and their responses. Clones share the records.
 #[derive(Clone)]
 pub(super) struct ReplyCache(Arc<Mutex<Table>>);
 
@@ -100,7 +100,8 @@ impl ReplyCache {
     }
 }
 
-/// A connection's access to the cache. Its session can be evicted once this is dropped.
+/// A connection's access to the reply cache. Once this is dropped, the records of the connection's
+/// calls can be evicted.
 pub(super) struct Registration {
     cache: ReplyCache,
     id: SessionId,
@@ -184,11 +185,12 @@ struct Table {
     /// The slots that hold response bytes, oldest first.
     stored: BTreeMap<u64, (SessionId, u8)>,
     bytes: usize,
-    /// The last number given to an entry of `closed` or `stored`. Numbers start at 1.
+    /// The latest value of the counter that orders the keys of `closed` and `stored` by age. The
+    /// first key gets 1.
     counter: u64,
 }
 
-/// The records of one session.
+/// The records of the calls whose idempotency keys were issued for one connection (its session).
 #[derive(Default)]
 struct Records {
     owner: Owner,
@@ -196,7 +198,7 @@ struct Records {
     bytes: usize,
 }
 
-/// The latest call in a slot.
+/// The record of the latest call in one slot of a session. A slot carries one call at a time.
 struct Record {
     seq: u64,
     method: u16,
@@ -269,7 +271,8 @@ impl Table {
         None
     }
 
-    /// Records an outcome, unless the session was evicted or the client has reused the slot.
+    /// Records a call's outcome, unless its session was evicted or the client has reused the call's
+    /// slot for a later call.
     fn finish(&mut self, key: &IdemKey, outcome: State) {
         let (id, slot) = SessionId::split(key.client);
         let Some(session) = self.sessions.get_mut(&id) else {
@@ -306,7 +309,8 @@ impl Table {
         (self.bytes > self.config.response_bytes).then_some(*oldest)
     }
 
-    /// Frees a slot's response, and keeps its sequence number.
+    /// Frees the response stored in a session's slot. The slot keeps its sequence number, so that
+    /// the call is not executed again.
     fn discard(&mut self, id: SessionId, slot: u8) {
         let Some(session) = self.sessions.get_mut(&id) else {
             return;

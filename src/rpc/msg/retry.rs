@@ -18,7 +18,7 @@ const FAST_RETRIES: u32 = 3;
 /// The shortest delay that the pool chooses by itself, so that retries never spin.
 const DELAY_MIN: Duration = Duration::from_millis(5);
 
-/// The attempts of one call.
+/// The retry state of one call.
 #[derive(Debug)]
 pub(super) struct Retry {
     options: CallOptions,
@@ -29,7 +29,7 @@ pub(super) struct Retry {
     backoff: Backoff,
     attempt_start: Time,
     maybe_executed: bool,
-    /// The key of an at-most-once call.
+    /// The reply cache slot that provides the idempotency key of an at-most-once call.
     slot: Option<Slot>,
 }
 
@@ -61,10 +61,12 @@ impl Retry {
         self.deadline
     }
 
-    /// Gives an at-most-once call a key from the `slots` of the connection that it is about to use.
-    /// Once an attempt may have been executed, the call keeps that attempt's key.
+    /// Gives an at-most-once call an idempotency key. `slots` is the source of keys of the
+    /// connection that the call is about to use. Once an attempt may have been executed, the call
+    /// keeps that attempt's key.
     pub(super) fn assign_key(&mut self, slots: Option<&Slots>) -> Result<(), RpcError> {
-        // Checked for every attempt: a retry may reach another server, which would ignore the key.
+        // Check for at-most-once support on every attempt, because a retry may reach another
+        // server, which would ignore the key.
         let slots = slots.ok_or(RpcError::WrongPeer(Mismatch::AtMostOnce))?;
         if self.slot.is_none() {
             self.slot = Some(slots.acquire().ok_or(RpcError::Overloaded)?);

@@ -148,8 +148,8 @@ mod tests {
         }
     }
 
-    /// Both connections have a queued job. When a job of the first ends, the scheduler must start
-    /// at least one of them.
+    /// Both connections have a queued job. When a running job of the first connection ends, the
+    /// scheduler must start at least one of the queued jobs.
     #[test]
     fn finished_job_lets_queued_jobs_start() {
         let mut scheduler = Scheduler::new(5, 1_000);

@@ -215,7 +215,7 @@ impl RpcServer {
     }
 
     /// Starts a graceful shutdown. Running calls finish, and new calls and connections are refused
-    /// with `why`.
+    /// with `why` as the reason.
     pub fn go_away(&self, why: &str) {
         self.core.go_away(why);
     }
@@ -339,8 +339,8 @@ impl Shared {
         }
     }
 
-    /// Streams the response that `write` produces. If that fails, dropping the writer aborts the
-    /// call.
+    /// Streams the response that the closure `write` produces. If the closure fails, dropping the
+    /// body writer aborts the call.
     fn stream_out(
         &self,
         link: &Arc<Link>,

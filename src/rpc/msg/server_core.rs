@@ -80,12 +80,13 @@ impl<E: Executor> ServerCore<E> {
         }
     }
 
-    /// Admits a connection whose peer has authenticated with `key`. `start` must start the
-    /// connection's driver. It receives two arguments: a function that creates the session, and the
-    /// handler for incoming messages.
+    /// Admits a connection whose peer has authenticated with `key`. The closure `start` must start
+    /// the connection's driver. It receives two arguments: a function that creates the session, and
+    /// the handler for incoming messages.
     ///
     /// # Errors
-    /// If the connection limit is reached, or the system's random generator or `start` fails.
+    /// If the connection limit is reached, the system's random generator fails, or the closure
+    /// `start` fails.
     pub(super) fn admit(
         &self,
         hello: &Hello,

@@ -139,7 +139,7 @@ pub struct Session {
     calls: BTreeMap<u64, Call>,
     served: BTreeMap<u64, Served>,
     /// The incoming calls whose responses are not completely sent. They count toward [`CALLS_MAX`],
-    /// or a peer that reads no responses could accumulate any number of them.
+    /// so that a peer that reads no responses cannot accumulate any number of them.
     unsent: BTreeSet<u64>,
     next_id: u64,
     last_peer_id: u64,
@@ -420,7 +420,7 @@ impl Session {
         self.body_queue.push(id, data)
     }
 
-    /// Ends the body.
+    /// Marks the outgoing body of call `id` as complete.
     pub fn end_body(&mut self, id: u64) {
         let is_response = !self.is_ours(id) && self.served.remove(&id).is_some();
         if self.body_queue.end(id) && is_response {

@@ -114,7 +114,7 @@ impl Execution {
     }
 }
 
-/// Calls `check` for every possible execution with this number of events.
+/// Calls `check` for every possible execution with the given numbers of processes and events.
 pub(super) fn every_execution(processes: usize, events: usize, check: &mut impl FnMut(&Execution)) {
     fn extend(execution: &Execution, left: usize, check: &mut impl FnMut(&Execution)) {
         if left == 0 {

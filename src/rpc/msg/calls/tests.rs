@@ -48,8 +48,8 @@ impl Pair {
     }
 }
 
-/// The connection's window is 8 MiB, so the ninth call would stall if refused bodies did not return
-/// their credit.
+/// The connection's flow-control window is 8 MiB, so the ninth call would stall if the bodies of
+/// refused calls did not return their flow-control credit.
 #[test]
 fn refused_calls_release_their_buffers_and_credit() {
     let mut pair = Pair::open();
@@ -124,8 +124,8 @@ fn size_limit_covers_first_frame_of_streamed_response() {
     };
 }
 
-/// Responses that the peer does not read are queued up to a limit. Further large ones stay with
-/// their handlers, while small ones are still sent.
+/// Responses that the peer does not read are queued up to a limit. Beyond it, a handler keeps its
+/// large response and must stream it, while small responses are still sent.
 #[test]
 fn unread_large_responses_apply_backpressure_to_handlers() {
     let mut pair = Pair::open();

@@ -28,7 +28,7 @@ fn idle_link() -> Arc<Link> {
 /// A slow stream that accepts one byte per write.
 struct Trickle {
     is_late: Arc<AtomicBool>,
-    /// The bytes accepted before the call timed out.
+    /// The number of bytes that this stream accepted before the RPC call timed out.
     before: usize,
 }
 

@@ -139,7 +139,8 @@ fn connections_that_close_immediately_trigger_backoff() {
     );
 }
 
-/// While one connection is open, the backoff for a second one delays no caller.
+/// If opening a second connection has failed, its backoff delays no caller while the first
+/// connection is open.
 #[test]
 fn open_connection_is_used_during_backoff() {
     let mut pool = pool(|config| config.per_class = 2);
@@ -204,10 +205,11 @@ fn slow_connect_falls_back_to_a_busy_connection() {
         panic!("expected a time to share the busy connection")
     };
     assert_eq!(again, at(251));
-    // The next caller opens a third connection, which does not extend the wait.
+    // The next caller starts opening a third connection. That does not postpone the time at which
+    // callers fall back to the busy one.
     assert!(matches!(pool.choose(at(200), A), Choice::Connect(_)));
     assert!(Rc::ptr_eq(&first, &taken(&mut pool, at(251), A)));
-    // While a connection is open, failed attempts are not reported to callers.
+    // While a connection is open, failed attempts to open others are not reported to callers.
     pool.on_failed(at(300), A, error());
     assert_eq!(pool.wait_error(at(300), A, (0, at(10_000))), None);
 }

@@ -6,9 +6,9 @@ use bytes::Bytes;
 
 use crate::msg::frame::{Frame, Kind};
 
-/// The limit on queued frames, counted separately for replies and for frames that this side
-/// initiates. At the limit of replies, the session stops reading. At the limit of initiated frames,
-/// it rejects further one-way messages.
+/// The limit on queued frames. It applies separately to replies and to frames that this side
+/// initiates. When the replies reach the limit, the session stops reading. When the initiated
+/// frames reach it, the session rejects further one-way messages.
 const FRAMES_MAX: usize = 1_024;
 /// The maximum number of queued PONG frames. Further pings are ignored.
 const PONGS_MAX: usize = 8;

@@ -295,7 +295,8 @@ impl Session {
             Some(false) => return Err("body flow-control window exceeded"),
             None => {
                 self.check_known(id)?;
-                // The call has ended, but the sender does not know that yet. Return the credit.
+                // The call has ended, but the sender does not know that yet. Discard the chunk and
+                // return its flow-control credit.
                 self.consumed(id, data.len());
             }
         }

@@ -64,8 +64,8 @@ impl Session {
         }
     }
 
-    /// Sends a ping and returns the number of its [`Event::Pong`], or `None` if the session is not
-    /// open or too many pings are pending.
+    /// Sends a ping and returns its number, which the matching [`Event::Pong`] will carry. Returns
+    /// `None` if the session is not open or too many pings are pending.
     pub fn ping(&mut self, now: Time) -> Option<u64> {
         if !self.is_open() {
             return None;

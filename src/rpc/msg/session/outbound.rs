@@ -6,7 +6,7 @@ use super::{Phase, Session};
 use crate::msg::flow::{BodyFrame, RecvWindow};
 use crate::msg::frame::{Frame, Kind};
 
-/// An outgoing frame. Frames from the control queue are already encoded.
+/// An outgoing frame. Frames that have waited in the session's `FrameQueue` are already encoded.
 enum Output {
     Encoded(Bytes),
     Frame(Frame),
