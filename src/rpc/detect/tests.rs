@@ -40,7 +40,7 @@ fn suspicion_grows_monotonically_during_silence() {
 }
 
 #[test]
-fn silence_for_phi_inverts_the_suspicion_level() {
+fn silence_computed_for_a_phi_produces_that_phi() {
     let peer = steady(PhiConfig::for_interval(BEAT), 5_000);
     for phi in [0.1, 0.5, 1.0, 3.0, 8.0, 16.0, 50.0] {
         let silence = peer.silence_of(phi);
@@ -237,7 +237,7 @@ fn local_pause_causes_no_false_suspicion() {
 }
 
 #[test]
-fn restart_is_reported_and_old_incarnation_ignored() {
+fn restart_is_reported_and_heartbeats_from_before_it_ignored() {
     let mut harness = Harness::new();
     harness.advance(1_000, Some(1));
     assert_eq!(harness.advance(500, Some(2)), [PeerEvent::Restarted('b')]);

@@ -117,7 +117,7 @@ fn unused_connections_do_not_evict_records() {
 }
 
 #[test]
-fn slots_are_bounded_and_reused() {
+fn idempotency_key_slots_are_bounded_and_reused() {
     let slots = Slots::new(SessionId::split(1 << 8).0);
     let mut taken: Vec<_> = std::iter::from_fn(|| slots.acquire()).take(999).collect();
     assert_eq!(taken.len(), 256);
@@ -127,7 +127,7 @@ fn slots_are_bounded_and_reused() {
 }
 
 #[test]
-fn hello_offer_is_versioned_and_optional() {
+fn at_most_once_offer_is_versioned_and_optional() {
     let (hello, session) = (Hello::default(), SessionId::split(0xab00).0);
     let (plain, offer) = (hello.encode(), hello.encode_with(Some(session)));
     assert_eq!(

@@ -123,7 +123,7 @@ fn only_unexecuted_or_keyed_calls_are_retried() {
 }
 
 #[test]
-fn error_reports_an_earlier_possible_execution() {
+fn final_error_reports_that_earlier_attempt_may_have_run() {
     let mut retry = start(&PoolConfig::default(), Some(KEY));
     assert!(!retry.fail(not_sent()).maybe_executed());
     retry.on_error(Time::ZERO, unknown()).unwrap();
