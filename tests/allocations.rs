@@ -21,16 +21,16 @@ const MEASURED_BYTES: usize = 64 * MIB;
 /// windows and queues still grow during the first few.
 const MEASUREMENTS_MAX: usize = 100;
 
-/// Fills `block` with the pattern, starting at stream offset `from`. The pattern's period of 251
-/// bytes divides no buffer size used here.
+/// Fills `block` with the test pattern, starting at stream offset `from`. The pattern repeats every
+/// 251 bytes, which divides no buffer size used here.
 fn fill(block: &mut [u8], from: usize) {
     for (at, byte) in (from..).zip(block) {
         *byte = (at % 251) as u8;
     }
 }
 
-/// Returns true if `bytes` is the pattern at stream offset `from`. `pattern` must be at least one
-/// period longer than `bytes`.
+/// Returns true if `bytes` equals the test pattern at stream offset `from`. `pattern` must be
+/// longer than `bytes` by at least the pattern's period of 251 bytes.
 fn is_pattern(pattern: &[u8], from: usize, bytes: &[u8]) -> bool {
     let start = from % 251;
     bytes == &pattern[start..start + bytes.len()]

@@ -14,8 +14,8 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyError {
-    /// A file could not be read or created. If a file to create exists, the kind is
-    /// `AlreadyExists`.
+    /// A file could not be read or created. If creating it failed because it exists, the error kind
+    /// is `AlreadyExists`.
     #[error("{}: {error}", path.display())]
     Io {
         /// The file.

@@ -25,7 +25,7 @@ pub fn read_public_keys(path: impl AsRef<Path>) -> Result<Vec<PeerKey>, KeyError
     parse_public_keys(&read_text(path.as_ref())?, path)
 }
 
-/// Like [`read_public_keys`], for text. Errors name `origin` as the file.
+/// Like [`read_public_keys`], but parses a string. `origin` is the file name to show in errors.
 ///
 /// # Errors
 /// If the text has no key, or a bad entry.
@@ -94,9 +94,9 @@ fn diagnose(entry: &str) -> &'static str {
 mod tests {
     use super::*;
 
-    /// RFC 8410 s10.1.
+    /// The example public key from RFC 8410 s10.1.
     const KEY: &str = "MCowBQYDK2VwAyEAGb9ECWmEzf6FQbrBZ9w7lshQhqowtrbLDFw4rXAxZuE=";
-    /// RFC 8410 s10.3.
+    /// The example private key from RFC 8410 s10.3.
     const PRIVATE: &str = "MC4CAQAwBQYDK2VwBCIEINTuctv5E1hK1bbY8fdp+K06/nwoy/HU++CXqI9EdVhC";
 
     #[test]

@@ -36,7 +36,7 @@ impl Pinned {
     }
 }
 
-/// Implements the methods that both verifier traits have.
+/// Implements the signature methods that rustls's client and server certificate verifiers share.
 macro_rules! signature_methods {
     () => {
         fn verify_tls12_signature(

@@ -93,7 +93,8 @@ impl Security {
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(own)));
         (client.alpn_protocols, server.alpn_protocols) = (vec![ALPN.into()], vec![ALPN.into()]);
-        // An IP address is not sent as SNI.
+        // Use an IP address as the placeholder server name, because rustls does not send an IP
+        // address as SNI.
         Ok(Security::client(client, Ipv4Addr::UNSPECIFIED.into()).and_server(server))
     }
 
@@ -121,7 +122,7 @@ impl Security {
         none.and_server(config)
     }
 
-    /// Adds a configuration for listening, for an endpoint that does both.
+    /// Adds a configuration for listening, for an endpoint that both connects and listens.
     ///
     /// Resumption and early data are turned off.
     #[must_use]

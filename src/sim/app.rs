@@ -205,7 +205,7 @@ impl Io<'_> {
         self.app_state.wake_wanted = Some(at);
     }
 
-    /// Schedules a wake-up of the application after `time`.
+    /// Schedules a wake-up of the application after a delay of `time`.
     pub fn wake_after(&mut self, time: Duration) {
         self.wake_at(self.now + time);
     }

@@ -94,14 +94,15 @@ impl Transfer {
         Transfer::send(0).ending(Ending::AfterPeer)
     }
 
-    /// Selects the [`content`] stream to send. The default is 0.
+    /// Selects the data to send by its label, which seeds the [`content`] generator. The default is
+    /// 0.
     #[must_use]
     pub fn label(mut self, label: u64) -> Self {
         self.label = label;
         self
     }
 
-    /// Asserts that the peer sends the [`content`] stream with this label.
+    /// Asserts that the peer sends the data that [`content`] generates for this label.
     #[must_use]
     pub fn expecting(mut self, label: u64) -> Self {
         self.expected = Some(label);

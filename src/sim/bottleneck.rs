@@ -273,7 +273,8 @@ impl BottleneckState {
     }
 
     /// Dequeues the datagram whose transmission ends now. Also returns when the next datagram's
-    /// transmission will end. Returns `None` if a rate change has moved the end to another time.
+    /// transmission will end. Returns `None` if the transmission does not end now, because a rate
+    /// change has rescheduled it.
     pub(super) fn serve(&mut self, now: Time) -> Option<(Transmitted, Option<Time>)> {
         if self.done_at != now {
             return None;

@@ -34,9 +34,9 @@ pub(super) struct Checker {
     last_number: Option<PacketNumber>,
     /// The peer's flow control limit, as a stream offset.
     send_limit: u64,
-    /// The right edge of the receive window that this side last advertised. `acknowledged`, below,
-    /// is the stream offset that this side last acknowledged.
+    /// The right edge of the receive window that this side last advertised.
     window_edge: u64,
+    /// The stream offset that this side last acknowledged.
     acknowledged: u64,
     state: Option<TcpState>,
     addresses: Vec<Address>,
@@ -136,7 +136,7 @@ impl Checker {
     }
 
     /// Checks that a transmit kept the bytes in flight within the congestion window, except for up
-    /// to two probes.
+    /// to two probe packets.
     pub(super) fn after_sending(&self, connection: &Connection) -> Result<(), String> {
         let load = connection.load();
         let grown = load
@@ -377,8 +377,8 @@ fn is_numbered(packet: &Packet<'_>) -> bool {
     )
 }
 
-/// Returns whether RFC 9293 figure 5 leads from `from` to `to` in any number of steps. A RST can
-/// lead to CLOSED from any state.
+/// Returns whether the TCP state diagram (RFC 9293 figure 5) allows the state `to` to follow the
+/// state `from`, in any number of steps. A RST can lead to CLOSED from any state.
 fn is_valid_transition(from: TcpState, to: TcpState) -> bool {
     use TcpState::*;
     if from == to || to == Closed {

@@ -15,7 +15,7 @@ use super::random::Rng;
 use super::{ConnectionKey, HostId, Sim};
 
 impl Sim {
-    /// Listens on a host, and calls `make` to create the application of each incoming connection.
+    /// Listens on a host. The closure `make` creates the application of each incoming connection.
     pub fn listen<A: App + 'static>(
         &mut self,
         host: HostId,

@@ -23,12 +23,12 @@ pub enum Loss {
         /// Probability that a bad link turns good before a datagram. This is the reciprocal of the
         /// mean length of a bad period.
         to_good: f64,
-        /// Probability of loss while good.
+        /// Probability of loss while the link is in the good state.
         loss_in_good: f64,
-        /// Probability of loss while bad.
+        /// Probability of loss while the link is in the bad state.
         loss_in_bad: f64,
     },
-    /// The datagrams with these indexes, counted from 0 in each direction.
+    /// Loss of the datagrams with these indexes, counted from 0 in each direction.
     Numbered(Vec<u64>),
     /// Loss of every nth datagram, counting from 1.
     EveryNth(u64),
@@ -40,7 +40,8 @@ impl Loss {
         Loss::Random(probability)
     }
 
-    /// Loses the fraction `mean` of all datagrams, in bursts of the given mean length.
+    /// Creates a model with burst loss. `mean` is the fraction of all datagrams that is lost, and
+    /// `length` is the mean number of datagrams in a burst.
     pub fn bursts(mean: f64, length: f64) -> Self {
         let to_good = 1.0 / length.max(1.0);
         let to_bad = to_good * mean / (1.0 - mean).max(f64::EPSILON);
@@ -52,7 +53,7 @@ impl Loss {
         }
     }
 
-    /// Returns the long-run loss rate, or `None` for an explicit list.
+    /// Returns the long-run loss rate, or `None` if the model is a list of datagram indexes.
     pub fn mean(&self) -> Option<f64> {
         match *self {
             Loss::None => Some(0.0),
@@ -205,19 +206,19 @@ impl<'d> Passing<'d> {
 /// A filter's decision about a datagram.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Fate {
-    /// Forwards it.
+    /// Forwards the datagram.
     Pass,
-    /// Drops it.
+    /// Drops the datagram.
     Drop,
-    /// Forwards it with this many extra copies.
+    /// Forwards the datagram with this many extra copies.
     Copies(u32),
-    /// Forwards it after a delay.
+    /// Forwards the datagram after a delay.
     Delay(Duration),
-    /// Forwards these bytes instead.
+    /// Forwards these bytes instead of the datagram.
     Replace(Vec<u8>),
-    /// Forwards it with this ECN field.
+    /// Forwards the datagram with this ECN field.
     Remark(Option<Ecn>),
-    /// Forwards it and these additional datagrams, with the same source and destination.
+    /// Forwards the datagram and these additional ones, with the same source and destination.
     Inject(Vec<Vec<u8>>),
 }
 

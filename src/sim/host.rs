@@ -83,7 +83,7 @@ impl Sim {
         self.hosts[host.0].clock.step = step;
     }
 
-    /// Delays each of a host's timers by up to `late`, as on a busy machine.
+    /// Delays each of a host's timers, as on a busy machine. `late` is the maximum delay.
     pub fn set_timer_lateness(&mut self, host: HostId, late: Duration) {
         self.hosts[host.0].clock.late = late;
     }
@@ -192,7 +192,8 @@ impl Host {
 /// One end of a connection: its state machine, its application and the simulator's records.
 pub(super) struct ConnectionSlot {
     pub(super) handle: Handle,
-    /// `None` once the connection has closed and the application can no longer read from it.
+    /// The state machine. It is `None` once the connection has closed and the application can no
+    /// longer read from it.
     pub(super) connection: Option<Connection>,
     pub(super) app: Option<Box<dyn App>>,
     pub(super) app_state: AppState,

@@ -29,7 +29,8 @@ pub(super) struct Flow {
     pub(super) largest_sent: Option<u64>,
 }
 
-/// All flows of a simulation, indexed by the writer's connection ID.
+/// The records of every stream direction (`Flow`) in a simulation, indexed by the writer's
+/// connection ID.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     flows: Vec<Flow>,

@@ -77,7 +77,8 @@ use host::{ConnectionSlot, Host, Process};
 use ledger::Ledger;
 use network::{Network, SimEvent};
 
-/// The limit on events at one instant. A run that exceeds it is in an endless loop.
+/// The limit on events at one instant of virtual time. A simulation that exceeds it is in an
+/// endless loop.
 const EVENTS_AT_ONCE_MAX: u64 = 4_000_000;
 
 /// The identifier of a simulated host.
@@ -204,7 +205,7 @@ impl Sim {
         self.network.links[self.route(from, to)].stats
     }
 
-    /// Passes every datagram in one direction to `decide` before it enters the link.
+    /// Passes every datagram in one direction to the closure `decide` before it enters the link.
     ///
     /// # Panics
     /// If there is no such link.
@@ -309,7 +310,8 @@ impl Sim {
         self.hosts[host.0].process = Process::Dead;
     }
 
-    /// Delivers a datagram to `to` immediately, with the source address `from`.
+    /// Delivers a datagram immediately. `to` is the receiving host, and `from` is the source
+    /// address.
     pub fn inject(&mut self, from: SocketAddr, to: HostId, datagram: &[u8]) {
         self.arrive(to, from, None, datagram);
     }
@@ -371,7 +373,9 @@ impl Sim {
         true
     }
 
-    /// Runs until the only remaining events are idle probes. Returns false if `limit` passes first.
+    /// Runs until the only remaining events are the timers of closed or idle connections. An idle
+    /// connection keeps probing its peer, so its timer never stops. Returns false if `limit` passes
+    /// first.
     pub fn run_to_end(&mut self, limit: Duration) -> bool {
         self.run_until(limit, |sim| {
             sim.network.queue.iter().all(|event| match event {
@@ -385,7 +389,7 @@ impl Sim {
         })
     }
 
-    /// Fails the run with a message, the latest datagrams and the seed.
+    /// Fails the simulation with a message, the latest datagrams and the seed.
     ///
     /// # Panics
     /// Always.
@@ -416,7 +420,8 @@ impl Sim {
     }
 }
 
-/// Prints how to replay the run after a panic, whether from an invariant or a test's assertion.
+/// Prints how to replay the simulation after a panic, whether from an invariant or a test's
+/// assertion.
 impl Drop for Sim {
     fn drop(&mut self) {
         if std::thread::panicking() {

@@ -224,7 +224,8 @@ pub(super) enum LinkOutput {
     At(Time, Datagram),
     /// The datagram reaches the shared bottleneck at this time.
     Bottleneck(Time, Datagram),
-    /// The datagram with this ID is held for reordering, and must be released by this time.
+    /// The datagram is held back for reordering. The fields are the time by which it must be
+    /// released, and its ID.
     Held(Time, u64),
 }
 

@@ -26,7 +26,7 @@ pub(super) enum SimEvent {
     BottleneckArrival { link: usize, datagram: Datagram },
     /// A bottleneck finishes transmitting a datagram.
     Transmitted { bottleneck: usize },
-    /// The hold time of a reordered datagram expires.
+    /// A datagram that was held back for reordering has waited for the maximum time.
     Release { link: usize, id: u64 },
     /// An ICMP port unreachable error for this datagram reaches its sender.
     PortUnreachable { host: HostId, datagram: Datagram },
@@ -307,7 +307,8 @@ impl Network {
         self.queue.push(at, SimEvent::Transmitted { bottleneck });
     }
 
-    /// Completes a bottleneck's current transmission, unless a rate change made the event stale.
+    /// Completes a bottleneck's current transmission, unless a rate change has moved its end to
+    /// another time.
     pub(super) fn serve(&mut self, now: Time, bottleneck: usize) {
         let Some((transmitted, next)) = self.bottlenecks[bottleneck].serve(now) else {
             return;

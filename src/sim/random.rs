@@ -20,7 +20,8 @@ pub struct Rng {
 }
 
 impl Rng {
-    /// Creates the generator for the component `name` of a simulation with this seed.
+    /// Creates the generator for one component of a simulation, from the simulation's seed and the
+    /// component's name.
     pub fn new(seed: u64, name: &str) -> Self {
         let mut mixed = mix(seed ^ fnv1a(name.as_bytes()));
         let state = [(); 4].map(|()| {

@@ -263,7 +263,7 @@ impl Attacker {
         })
     }
 
-    /// Builds an ACK packet that acknowledges only the packet `only`.
+    /// Builds an ACK packet that acknowledges a single packet, whose number is the argument `only`.
     pub(crate) fn ack_one(&self, number: u64, fields: &AckFields, only: PacketNumber) -> Vec<u8> {
         self.with_number(Kind::Ack, self.next, |packet, _| {
             packet.offset(number);
@@ -271,7 +271,8 @@ impl Attacker {
         })
     }
 
-    /// Builds an ACK packet that acknowledges every packet up to `to`.
+    /// Builds an ACK packet that acknowledges every packet whose number is at most the argument
+    /// `to`.
     pub(crate) fn ack(&self, number: u64, fields: &AckFields, to: PacketNumber) -> Vec<u8> {
         self.with_number(Kind::Ack, self.next, |packet, this| {
             packet.offset(number);

@@ -229,13 +229,14 @@ fn attack_09_acks_of_unsent_packets_close_connection() {
 
 /// The result of an optimistic ACK attack, which acknowledges packets as soon as they are sent.
 struct OptimisticAckResult {
-    /// The round in which the connection was reset.
+    /// The round of ten ACKs, counted from 1, in which the server reset the connection.
     caught: Option<u32>,
     /// The largest congestion window before the reset.
     cwnd_max: u64,
 }
 
-/// Runs the attack for `rounds` of ten ACKs each. With an honest receiver, cwnd doubles per round.
+/// Acknowledges packets as soon as they are sent, for the given number of rounds of ten ACKs each.
+/// With an honest receiver, cwnd doubles per round.
 fn ack_optimistically(seed: u64, rounds: u32) -> OptimisticAckResult {
     let config = Config::default();
     let mut server = Server::seeded(config, aqueduct::config::EndpointConfig::default(), seed);
@@ -287,8 +288,8 @@ fn attack_09_optimistic_acks_are_detected() {
     let runs: Vec<_> = (0..RUNS).map(|seed| ack_optimistically(seed, 3)).collect();
     let caught = runs.iter().filter(|run| run.caught.is_some()).count();
     let peak = runs.iter().map(|run| run.cwnd_max).max().expect("some");
-    // The window that an honest receiver allows: the initial window, doubled in each of three
-    // rounds.
+    // The congestion window that the sender would reach with an honest receiver: the initial
+    // window, doubled in each of three rounds of ACKs.
     let honest = 16_000 << 3;
     println!("{caught} of {RUNS} caught within three rounds, window at most {peak} of {honest}");
     assert!(caught >= 999, "{caught}");

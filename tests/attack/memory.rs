@@ -19,12 +19,13 @@ const WINDOW: u32 = 1 << 20;
 /// The payload bytes per DATA packet.
 const PAYLOAD_LEN: usize = 1_024;
 
-/// Scales a peer count or a budget: returns `full` with `AQUEDUCT_FULL=1`, and otherwise an eighth.
+/// Scales a peer count or a memory budget. Returns the argument unchanged if `AQUEDUCT_FULL=1` is
+/// set, and otherwise an eighth of it.
 fn scaled(full: u32) -> u32 {
     tier(full.div_ceil(8), full)
 }
 
-/// The endpoint's budget in bytes.
+/// Returns the endpoint's memory budget in bytes.
 fn budget() -> usize {
     usize::try_from(scaled(64 << 20)).expect("small")
 }
@@ -179,7 +180,7 @@ fn attack_16_zero_window_peers_stay_within_budget() {
     let before = resource_usage();
     let attackers = attacker_group(&mut server, peers, 0);
     let (mut queued, mut refused) = (0, 0);
-    // The applications write in rounds, between which the connections stall.
+    // Write to a tenth of the connections at a time, and let them stall before the next tenth.
     for group in attackers.chunks(attackers.len() / 10) {
         for attacker in group {
             let connection = server.connections.get_mut(&attacker.handle).expect("live");

@@ -10,7 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::ext::IdemKey;
 
-/// The random 120-bit ID of a session. With a slot number, it forms [`IdemKey::client`].
+/// The random 120-bit ID under which a server records one connection's at-most-once calls. Together
+/// with an 8-bit slot number, it forms [`IdemKey::client`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct SessionId(u128);
 
@@ -25,7 +26,8 @@ impl SessionId {
     }
 }
 
-/// The 256 slots of a session. Clones share them.
+/// The source of one connection's idempotency keys: 256 slots, each used by one call at a time.
+/// Clones share the slots.
 #[derive(Clone, Debug)]
 pub(super) struct Slots {
     session: SessionId,
@@ -70,7 +72,8 @@ impl Slots {
     }
 }
 
-/// The slot of one call. Dropping it frees the slot.
+/// The reply cache slot that one call occupies, which provides its idempotency key. Dropping this
+/// value frees the slot.
 #[derive(Debug)]
 pub(super) struct Slot {
     slots: Slots,

@@ -28,7 +28,8 @@ const COUNT_GROWTH: usize = 9;
 /// let server = ServerConfig { clock: Some(clock), ..ServerConfig::default() };
 /// ```
 pub trait Stamping: Debug + Send + Sync {
-    /// Adds a timestamp to an outgoing frame. It is omitted if it does not fit.
+    /// Adds a timestamp to an outgoing frame's extensions. The timestamp is omitted if it would
+    /// exceed their size limit.
     fn stamp(&self, ext: &mut Ext);
 
     /// Merges the timestamp of an incoming frame, if it has one.

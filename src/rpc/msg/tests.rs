@@ -436,8 +436,8 @@ fn reordered_responses_keep_causal_timestamps() {
     );
 }
 
-/// Process a calls b, and b calls c. Their timestamps must show that order, and that d is
-/// concurrent.
+/// Process `a` calls `b`, and `b` calls `c`. The timestamps must show that order, and that the
+/// events of a fourth process, `d`, are concurrent with these calls.
 #[test]
 fn vector_clocks_travel_with_calls() {
     use crate::clock::{OwnClock, VectorClock};

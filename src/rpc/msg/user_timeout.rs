@@ -1,4 +1,5 @@
-//! The user timeout of the streams that carry calls.
+//! The user timeout of the streams that carry calls: how long sent data may go unacknowledged, as
+//! with `TCP_USER_TIMEOUT`.
 
 use std::time::Duration;
 

@@ -91,8 +91,8 @@ impl<J: Job> Shared<J> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Assigns slots to queued jobs, and wakes or spawns threads for them. `free` is the number of
-    /// threads that are about to check the queue anyway.
+    /// Assigns handler slots to queued jobs, and wakes or spawns threads for them. `free` is the
+    /// number of threads that need no wakeup, because they are about to check the queue anyway.
     fn begin(self: &Arc<Self>, state: &mut State<J>, free: usize) {
         while let Some(next) = state.scheduler.begin() {
             state.ready.push_back(next);

@@ -59,13 +59,14 @@ impl QueueMeter {
         self.counts[index] += 1;
     }
 
-    /// Records a transmission that lasts from `from` to `until`.
+    /// Records a transmission that starts at the time `from` and ends at the time `until`.
     pub(super) fn on_busy(&mut self, from: Time, until: Time) {
         self.busy += until - from;
         self.busy_until = until;
     }
 
-    /// Moves the end of the current transmission to `after`, following a rate change.
+    /// Updates the end time of the current transmission following a rate change. `after` is the new
+    /// end time.
     pub(super) fn on_busy_until(&mut self, after: Time) {
         let before = std::mem::replace(&mut self.busy_until, after);
         self.busy = (self.busy + (after - before)).saturating_sub(before - after);
@@ -96,7 +97,7 @@ impl QueueMeter {
         }
     }
 
-    /// Returns the fraction of the period that the bottleneck spent transmitting.
+    /// Returns the fraction of the measurement period that the bottleneck spent transmitting.
     pub fn utilisation(&self) -> f64 {
         let window = self.window().as_secs_f64();
         let busy = self.busy.saturating_sub(self.busy_until - self.now);
@@ -118,7 +119,8 @@ impl QueueMeter {
         self.longest
     }
 
-    /// Returns the `share` (0 to 1) quantile of the queuing delay, accurate to 1/64.
+    /// Returns a quantile of the queuing delay, with a relative error of at most 1/64. `share`
+    /// selects the quantile, from 0 to 1.
     pub fn delay_percentile(&self, share: f64) -> Duration {
         let wanted = (self.count as f64 * share).ceil();
         let mut seen = 0;

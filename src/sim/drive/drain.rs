@@ -9,7 +9,8 @@ use aqueduct_proto::wire::{self, Batch, Body, Kind, Transmit};
 use crate::network::SimEvent;
 use crate::{HostId, Sim};
 
-/// The limit on rounds of output after one input. A correct connection never reaches it.
+/// How many times one flush may repeat its loop of sending datagrams and handling events. A correct
+/// connection never reaches this limit.
 const ROUNDS_MAX: u32 = 1_000;
 
 impl Sim {
@@ -202,8 +203,9 @@ impl Sim {
         let deadline = connection
             .poll_timeout()
             .map(|deadline| timing.due(now, deadline.at));
-        // Queue an event only if the deadline is earlier than the armed timer, whose event then
-        // becomes stale. Otherwise the armed timer fires first, and is rearmed then.
+        // Queue a timer event only if the new deadline is earlier than the armed timer. The armed
+        // timer's event then becomes stale. A later deadline needs no event yet, because the armed
+        // timer fires first and is rearmed then.
         if let Some(at) = deadline.filter(|at| slot.timer.is_none_or(|armed| *at < armed)) {
             slot.timer = Some(at);
             self.network

@@ -19,7 +19,8 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    /// Records a rate change. Data that is already queued is still sent at the rate `old`.
+    /// Records a rate change. `old` is the previous rate, at which the data that is already queued
+    /// is still sent.
     pub(super) fn on_change(&mut self, old: u64) {
         if self
             .earlier

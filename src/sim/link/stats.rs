@@ -21,7 +21,7 @@ pub struct LinkStats {
     pub overflowed: u64,
     /// Datagrams dropped by the bottleneck's policer.
     pub policed: u64,
-    /// Datagrams dropped because they carried an ECN mark.
+    /// Datagrams dropped because they were ECN-capable (`EcnFault::Drop`).
     pub ecn_dropped: u64,
     /// Datagrams that the link itself marked with ECN CE.
     pub marked: u64,

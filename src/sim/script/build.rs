@@ -15,8 +15,9 @@ use super::line::parse_seconds;
 use super::notation::Notation;
 use super::numbers::Numbers;
 
-/// Selects the test data that the endpoint writes. `THEIRS` selects the scripted peer's data.
+/// The label that selects the test data that the endpoint under test writes.
 pub(super) const OURS: u64 = 1;
+/// The label that selects the test data that the scripted peer sends.
 pub(super) const THEIRS: u64 = 2;
 /// The first packet number of the scripted peer.
 pub(super) const FIRST: u64 = 1_000;
@@ -211,7 +212,7 @@ impl Peer {
             Some("wrong") => return Ok(ConnectionId::new(0xBAD0_BAD0_BAD0_BAD0)),
             Some(other) => return Err(format!("cid {other}: only `wrong` is known")),
             None if kind == Kind::Syn => return Ok(None),
-            // UNKNOWN echoes the destination connection ID of the endpoint's packet.
+            // An UNKNOWN packet echoes the destination connection ID of the endpoint's packet.
             None if kind == Kind::Unknown => return Ok(Some(self.cid)),
             None => {}
         }

@@ -188,7 +188,7 @@ impl Device {
             .min()
     }
 
-    /// Advances the clock to `to`, and fires every timer that expires by then.
+    /// Advances the clock to the given time, and fires every timer that expires by then.
     pub(super) fn advance(&mut self, to: Time) -> Result<(), String> {
         let mut spins = 0;
         while let Some(due) = self.deadline().filter(|due| *due <= to) {

@@ -11,7 +11,7 @@ const FIELDS: [&str; 22] = [
     "pn", "ack", "up", "cr", "unread", "delay", "num", "cookie", "win", "maxdg", "service",
     "clock", "code", "highest", "size", "tracked", "nonce", "from", "to", "conn", "cid", "content",
 ];
-/// Further keywords that take a value, and apply only to injected packets.
+/// The keywords that take a value and apply only to injected packets. They are not in `FIELDS`.
 const INJECTED: [&str; 2] = ["flip", "version"];
 /// The keywords that take no value.
 const FLAGS: [&str; 8] = [
@@ -107,7 +107,8 @@ impl Notation {
             .any(|(name, is_set)| name == flag && *is_set)
     }
 
-    /// Checks that `sent` matches this expected packet. The error names the first difference.
+    /// Checks that a packet from the endpoint, `sent`, matches this expected packet. The error
+    /// names the first difference.
     pub(super) fn matches(&self, sent: &Notation) -> Result<(), String> {
         if sent.has("F") && !self.has("F") {
             return Err("an unexpected FIN".to_owned());
@@ -115,8 +116,8 @@ impl Notation {
         self.covers(sent)
     }
 
-    /// Checks that `sent` has the kind, range, flags and fields listed here. Unlike `matches`, it
-    /// allows an unlisted FIN.
+    /// Checks that a packet from the endpoint, `sent`, has the kind, range, flags and fields that
+    /// this pattern lists. Unlike the method `matches`, it allows a FIN that the pattern omits.
     pub(super) fn covers(&self, sent: &Notation) -> Result<(), String> {
         if self.kind != sent.kind {
             return Err(format!("{}, not {}", sent.kind, self.kind));

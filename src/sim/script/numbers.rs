@@ -10,7 +10,7 @@ pub(super) struct Numbers {
 }
 
 impl Numbers {
-    /// Records a sent packet whose number is `distance` above the first.
+    /// Records a sent packet. `distance` is its packet number minus the endpoint's first one.
     pub(super) fn record(&mut self, distance: u64) {
         if let Err(index) = self.sent.binary_search(&distance) {
             self.sent.insert(index, distance);
@@ -22,8 +22,9 @@ impl Numbers {
         i64::try_from(self.sent.len()).unwrap_or(i64::MAX)
     }
 
-    /// Returns the script index of the packet whose number is `distance` above the first. Numbers
-    /// beyond the newest packet are assumed to have no gaps.
+    /// Returns the index by which a script refers to a packet. `distance` is its packet number
+    /// minus the endpoint's first one. Numbers beyond the newest packet are assumed to have no
+    /// gaps.
     pub(super) fn index(&self, distance: u64) -> u64 {
         let below = self.sent.partition_point(|&sent| sent < distance);
         let index = u64::try_from(below).unwrap_or(u64::MAX);
@@ -31,7 +32,8 @@ impl Numbers {
         index + distance.saturating_sub(newest)
     }
 
-    /// Takes a script index, and returns how far that packet's number is above the first number.
+    /// Takes the index by which a script refers to a packet, and returns its packet number minus
+    /// the endpoint's first one.
     pub(super) fn distance(&self, index: i64) -> i64 {
         let known = usize::try_from(index)
             .ok()

@@ -19,7 +19,8 @@ impl Peer {
         if !integrity::is_intact(bytes) {
             return Err("sent a wrong checksum".to_owned());
         }
-        // VERSIONS echoes the version of the SYN that caused it, so it may not be decodable.
+        // A VERSIONS packet echoes the protocol version of the SYN that caused it, so the normal
+        // decoder may reject it.
         if bytes.first().is_some_and(|first| first & 15 == 15) {
             let mut sent = Notation::new("V");
             sent.set("size", bytes.len());

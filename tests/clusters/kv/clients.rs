@@ -77,7 +77,8 @@ fn every_response_advances_the_session_token() {
     });
 }
 
-/// A waiting contender writes nothing, even while keys with similar names change.
+/// A client that waits for a lock writes nothing to the log, even while keys with names similar to
+/// the lock's change.
 #[test]
 fn lock_waiters_append_no_log_entries() {
     run(async {

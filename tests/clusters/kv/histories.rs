@@ -7,7 +7,8 @@ use crate::history::{History, Recorder, Timed};
 use crate::linearizability::is_linearizable;
 use crate::register::{Call, Operation, Register, Reply};
 
-/// Builds a history from `(called, returned, call, reply)`. A `returned` of 0 means no response.
+/// Builds a history from tuples of call time, response time, call and reply. A response time of 0
+/// means that no response arrived.
 fn history(operations: &[(u64, u64, Call, Option<Reply>)]) -> History {
     let timed = operations
         .iter()

@@ -10,8 +10,8 @@ use crate::register::{Call, Operation, Reply};
 pub(crate) struct Timed {
     pub(crate) operation: Operation,
     pub(crate) called: u64,
-    /// `None` if no response arrived. The operation may then take effect at any later time, or
-    /// never.
+    /// When the response arrived, or `None` if none did. Without a response, the operation may take
+    /// effect at any later time, or never.
     pub(crate) returned: Option<u64>,
 }
 

@@ -32,7 +32,8 @@ impl porcupine_rs::Model for Register {
     }
 }
 
-/// Checks with `porcupine-rs`. Operations without a response are treated as returning at the end.
+/// Checks linearizability with `porcupine-rs`. Operations without a response are treated as
+/// returning at the end of the history.
 fn by_porcupine(history: &History) -> bool {
     let time = |at: u64| i64::try_from(at).unwrap();
     let operations = history.iter().map(|timed| porcupine_rs::Operation {
@@ -66,7 +67,8 @@ fn events(history: &History) -> Vec<(u64, usize, bool)> {
 /// A possible state of the register, with the pending operations that have taken effect in it.
 type Possible = (Register, BTreeSet<usize>);
 
-/// Checks in one pass over the events, tracking the set of all possible states.
+/// Checks linearizability in one pass over the calls and responses, tracking the set of all
+/// possible register states.
 fn by_states(history: &History) -> bool {
     let mut possible = HashSet::from([(Register::default(), BTreeSet::new())]);
     let mut open = BTreeSet::new();
@@ -85,8 +87,8 @@ fn by_states(history: &History) -> bool {
     true
 }
 
-/// Returns all states that are reachable by applying pending operations until `must` has taken
-/// effect.
+/// Returns all states that are reachable by applying pending operations until the operation with
+/// the index `must` has taken effect.
 fn close(
     history: &History,
     possible: &HashSet<Possible>,

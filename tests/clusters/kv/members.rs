@@ -80,7 +80,8 @@ fn learner_can_be_readdressed_and_removed() {
     });
 }
 
-/// A node with other limits would disagree with the rest on which commands succeed.
+/// A node configured with different store limits would disagree with the other nodes on which
+/// commands succeed.
 #[test]
 fn node_with_different_limits_receives_no_entries() {
     run(async {
@@ -215,8 +216,9 @@ fn cancelled_membership_change_still_completes() {
     });
 }
 
-/// If a different change were accepted, its first entry would complete the leader's removal.
-/// openraft would then fail an assertion when the leader proposed the second entry.
+/// The change that removes the leader has written only the first of its two log entries. If a
+/// different change were accepted now, its first entry would complete the removal. openraft would
+/// then fail an assertion when the removed leader proposed that change's second entry.
 #[test]
 fn unfinished_leader_removal_blocks_a_different_change() {
     run(async {

@@ -227,8 +227,9 @@ fn queued_notifications_never_pause_reading() {
     assert!(session.wants_input());
 }
 
-/// Reads one response promptly, and returns how many of its bytes arrive. Meanwhile, `unread` other
-/// responses are never read, and `idle` other responses send nothing.
+/// Reads one response promptly, and returns how many of its bytes arrive. The arguments count the
+/// other responses in progress: `unread` those that are never read, and `idle` those that send
+/// nothing.
 fn read_beside(unread: usize, idle: usize) -> usize {
     let mut pair = Pair::open();
     let ids: Vec<u64> = (0..=unread + idle)

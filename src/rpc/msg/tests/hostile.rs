@@ -102,7 +102,8 @@ fn window_reopens_only_after_credit_is_sent() {
     let text = half_way(false).violation();
     assert_eq!(text, "body flow-control window exceeded");
 
-    // The same holds for the connection's window, with the body of a cancelled call.
+    // The connection's window also reopens only after CREDIT is sent. Check that with the body of a
+    // cancelled call.
     frames.truncate(1);
     let mut server = Server::new();
     server.send(&frames[0]);

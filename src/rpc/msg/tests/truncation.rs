@@ -79,8 +79,8 @@ impl Cut {
     }
 }
 
-/// Returns the offsets at which to cut: every byte near both ends, where the frame boundaries are,
-/// and a sample in between.
+/// Returns the offsets at which to cut a stream of `len` bytes: every byte near both ends, where
+/// the frame boundaries are, and a sample in between.
 fn cut_offsets(len: usize) -> impl Iterator<Item = usize> {
     let ends = 300;
     (0..len).filter(move |at| *at < ends || *at + ends >= len || at % 311 == 0)

@@ -37,7 +37,8 @@ impl StallTimer {
         timer.as_mut().poll(cx).is_ready()
     }
 
-    /// Records progress, and restarts the timeout once there has been enough.
+    /// Records that `len` bytes were transferred, and restarts the timeout once `progress_min`
+    /// bytes have accumulated.
     fn on_progress(&mut self, len: usize) {
         self.received += len;
         if self.received >= self.progress_min {
@@ -46,8 +47,8 @@ impl StallTimer {
     }
 }
 
-/// Reads a request or response body. Dropping it discards the rest, and cancels the call if it is
-/// an unfinished response.
+/// Reads a request or response body. Dropping the reader discards the rest of the body. Dropping it
+/// before the end of a response also cancels the call.
 #[derive(Debug)]
 pub struct BodyReader {
     link: Option<Arc<Link>>,

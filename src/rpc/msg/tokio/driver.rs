@@ -15,7 +15,7 @@ use super::link::Link;
 use crate::msg::calls::linger;
 use crate::msg::link_core::{LinkCore, READ_BYTES, WRITE_BYTES, fill_batch};
 
-/// The number of write-and-read rounds before the task yields. One round can read 4,096 frames of
+/// How many times the task writes and reads before it yields. One read can return 4,096 frames of
 /// the minimum size, which take a few milliseconds to process.
 const ROUNDS_MAX: usize = 2;
 
@@ -47,7 +47,8 @@ pub(super) struct Driver<S> {
     write_timeout: Duration,
     /// The timer that runs while a write is blocked.
     stalled: Option<Pin<Box<Sleep>>>,
-    /// The timer that limits how long the last frames of either side may take.
+    /// The timer that limits how long a closing connection may take to write or read its last
+    /// frames.
     linger: Option<Pin<Box<Sleep>>>,
     /// Writing has failed. The peer's last frames may still be readable.
     is_unwritable: bool,
@@ -147,8 +148,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         is_over
     }
 
-    /// Flushes streams that buffer writes, such as TLS. Always returns false, because a flush needs
-    /// no further round.
+    /// Flushes streams that buffer writes, such as TLS. Always returns false (no progress), because
+    /// a flush gives the driver no reason to write or read again.
     fn flush(&mut self, cx: &mut Context<'_>) -> bool {
         if self.is_unflushed {
             match Pin::new(&mut self.io).poll_flush(cx) {

@@ -42,8 +42,8 @@ pub(super) struct State {
     transport: Option<Stream>,
 }
 
-/// The locked state. It drops replaced wakers after unlocking, because their destructors may take
-/// the lock.
+/// A lock guard for the connection's state. Wakers that are replaced under the lock are dropped
+/// only after unlocking, because their destructors may take the lock.
 pub(super) struct Guard<'l> {
     state: MutexGuard<'l, State>,
     replaced: Vec<Waker>,
@@ -135,7 +135,7 @@ impl Link {
         self.clock
     }
 
-    /// Handles the expiry of the deadline `at`.
+    /// Handles the session's timeouts once its deadline, given by `at`, has expired.
     pub(super) fn on_deadline(self: &Arc<Self>, at: Time) {
         let mut state = self.lock();
         let now = self.clock.now().max(at);

@@ -225,7 +225,8 @@ impl Pool {
         let mut waiter: Option<Waiter<'_>> = None;
         loop {
             let mut changed = pin!(shared.changed.notified());
-            // Register before checking the state, so that no notification is missed.
+            // Register for change notifications before checking the pool's state, so that none is
+            // missed.
             changed.as_mut().enable();
             let now = shared.clock.now();
             let wait_error = |_: &Waiter<'_>| {

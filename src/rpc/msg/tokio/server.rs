@@ -157,8 +157,8 @@ impl RpcServer {
         self.start(io, None, &self.core.hello)
     }
 
-    /// Like [`RpcServer::serve_io`], for a peer authenticated as `node`. A HELLO with another name
-    /// is refused.
+    /// Like [`RpcServer::serve_io`], for a peer that has authenticated with the name `node`. A
+    /// HELLO with another name is refused.
     ///
     /// # Errors
     /// As [`RpcServer::serve_stream`], or `InvalidInput` unless the name has 1 to 64 bytes.
@@ -196,7 +196,7 @@ impl RpcServer {
     }
 
     /// Starts a graceful shutdown. Running calls finish, and new calls and connections are refused
-    /// with `why`.
+    /// with `why` as the reason.
     pub fn go_away(&self, why: &str) {
         self.core.go_away(why);
     }
@@ -343,8 +343,8 @@ impl Shared {
                 }
             }
             Ok(Reply::Stream(body)) => {
-                // Stop on cancellation, or a body that never yields data would hold the handler
-                // slot forever.
+                // Stop streaming if the call is cancelled, so that a body that never yields data
+                // cannot hold the handler slot forever.
                 let sent = pin!(copy(self.writer(link, id), body));
                 race(sent, pin!(cancelled.cancelled())).await;
             }
