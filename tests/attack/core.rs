@@ -297,7 +297,7 @@ fn attack_09_optimistic_acks_are_detected() {
 }
 
 #[test]
-fn attack_10_divided_acks_grow_window_once() {
+fn attack_10_many_acks_of_one_packet_grow_cwnd_once() {
     let _guard = serialize_tests();
     let mut server = Server::new(Config::default());
     let attacker = Attacker::open(&mut server, address(1), 11, WINDOW);

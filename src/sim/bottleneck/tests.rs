@@ -104,7 +104,7 @@ fn shared_queue_is_fifo_across_links() {
 }
 
 #[test]
-fn queue_drops_excess_unless_empty() {
+fn queue_drops_overflow_but_accepts_any_size_when_empty() {
     let mut fixture = Fixture::new(slow().queue_bytes(3_000));
     let taken = [1_000; 4].map(|len| fixture.enter(Time::ZERO, 0, len));
     assert_eq!(taken, [true, true, true, false]);

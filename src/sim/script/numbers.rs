@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn index_equals_distance_when_nothing_was_sent() {
+    fn unsent_packet_numbers_are_assumed_to_have_no_gaps() {
         let numbers = numbers(&[]);
         assert_eq!((numbers.index(3), numbers.distance(3)), (3, 3));
     }

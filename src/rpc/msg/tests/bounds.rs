@@ -168,7 +168,7 @@ fn zero_copy_input_matches_copied_input() {
 }
 
 #[test]
-fn cancelled_calls_count_until_their_handlers_are_done() {
+fn cancelled_calls_count_toward_limit_until_handlers_finish() {
     let mut server = Server::new();
     for id in 0..1_000_u64 {
         server.send(&Frame::new(Kind::Request, 2 * id + 1));

@@ -17,7 +17,7 @@ fn flight(pair: &mut Pair) -> Vec<u8> {
 }
 
 #[test]
-fn bytes_in_flight_follow_the_enlarged_window() {
+fn enlarged_window_allows_more_bytes_in_flight() {
     let mut pair = Pair::open();
     let body = pattern(1, 60 << 20);
     let id = pair.call(body.clone());
