@@ -44,8 +44,8 @@ fn echo_byte(mut server: &Stream) {
 
 #[test]
 fn idle_connections_stay_within_their_memory_limit() {
-    // The quick tier uses a sixteenth of the connections, which gives the hash tables the same load
-    // factor as in the full tier.
+    // Without `AQUEDUCT_FULL`, use a sixteenth of the connections. That gives the hash tables the
+    // same load factor as the full number does.
     let connections: usize = tier(6_250, 100_000);
     let server = Endpoint::builder()
         .endpoint_config(EndpointConfig::default())

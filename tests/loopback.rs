@@ -138,8 +138,8 @@ fn unread_streams_do_not_block_competing_streams() {
     const STREAMS: u64 = 64;
     const BYTES: usize = 2 << 20;
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    // A sender assumes that the peer's socket buffer is as large as its own. With this small
-    // buffer, a few streams are enough to reach that assumed limit.
+    // A sender limits its data in flight on the assumption that the peer's socket buffer is as
+    // large as its own. With this small buffer, a few streams are enough to reach that limit.
     let small = EndpointConfig::new().with_socket_buffer(256 << 10);
     let clients = Endpoint::builder().endpoint_config(small);
     let clients = clients.bind((Ipv4Addr::LOCALHOST, 0)).unwrap();

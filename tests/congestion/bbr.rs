@@ -29,7 +29,8 @@ struct Outcome {
     lost: f64,
 }
 
-/// Runs a single flow with `config`, and measures it for `measured` after a warm-up of `warm_up`.
+/// Runs a single flow with `config`. `warm_up` is the time before the measurement, and `measured`
+/// is the length of the measurement.
 fn single_flow_with(
     testbed: &mut Testbed,
     plan: FlowPlan,
@@ -119,13 +120,13 @@ fn one_percent_loss_barely_reduces_goodput() {
     }
 }
 
-/// In the draft, the rate falls by the loss rate p in each round of ProbeBW_CRUISE. Over the N
-/// rounds of a cycle it averages (1 - (1-p)^N) / (N p). The model does not apply from 2% loss on,
-/// where bandwidth probes end early.
+/// In the BBR draft, the sending rate falls by the loss rate p in each round trip of
+/// ProbeBW_CRUISE. Over the N round trips of a probing cycle, it averages (1 - (1-p)^N) / (N p) of
+/// the lossless rate. This model does not apply from 2% loss on, where bandwidth probes end early.
 ///
-/// For large N p the rate falls less than modeled, because each round uses the maximum of its
-/// samples instead of their mean. At 30 ms and 1% the result is 1.22 times the model, so the upper
-/// bound is not checked there. docs/BENCHMARKS.md lists this as a missed goal.
+/// For large N p the rate falls less than modeled, because each round trip uses the maximum of its
+/// rate samples instead of their mean. At 30 ms RTT and 1% loss the result is 1.22 times the model,
+/// so the upper bound is not checked there. docs/BENCHMARKS.md lists this as a missed goal.
 #[test]
 fn unmodified_bbr_matches_loss_model() {
     for (rtt, rounds) in cases([(30, 62.0_f64), (100, 25.0), (200, 12.0)]) {

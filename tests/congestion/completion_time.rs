@@ -56,7 +56,8 @@ impl Transfers {
     }
 }
 
-/// The limits cover only the upload. Adding 20 ms for a response gives 0.25, 0.45 and 2.3 s.
+/// The time limits cover only the upload. With 20 ms added for a response, they correspond to 0.25,
+/// 0.45 and 2.3 s for the three transfer sizes.
 #[test]
 fn one_percent_loss_adds_little_transfer_time() {
     for (bytes, count, most) in [
@@ -97,9 +98,9 @@ fn late_timers_barely_slow_transfers() {
     }
 }
 
-/// For comparison, unpaced kernel TCP with an initial window of ten segments takes 0.17, 0.33 and
-/// 1.9 s for these sizes, including a response. `Auto` selects BBR here, and has lower limits than
-/// CUBIC because BBR starts faster.
+/// The default controller (`Auto`) selects BBR here, and has tighter time limits than CUBIC because
+/// BBR starts faster. For comparison, unpaced kernel TCP with an initial window of ten segments
+/// takes 0.17, 0.33 and 1.9 s for 100 kB, 1 MB and 20 MB, including a response.
 #[test]
 fn lossless_transfers_meet_time_limits() {
     for (congestion, most) in [

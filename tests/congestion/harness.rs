@@ -177,7 +177,7 @@ pub(crate) struct Snapshot {
     pub(crate) inflight: u64,
     pub(crate) srtt: Duration,
     pub(crate) pacing_rate: u64,
-    /// Bytes acknowledged since the beginning.
+    /// Bytes acknowledged since the flow started.
     pub(crate) acked: u64,
     pub(crate) packets_lost: u64,
     /// Bytes of all flows in the bottleneck's queue.

@@ -12,7 +12,7 @@ fn queue(megabits: u64, bytes: u64) -> Bottleneck {
         .queue_bytes(bytes)
 }
 
-/// Returns the goodput in Mbit/s, with the loss in both directions.
+/// Runs one flow with `loss` in both directions, and returns its goodput in Mbit/s.
 fn goodput(bottleneck: Bottleneck, rtt: u64, loss: Loss, jitter: u64, seconds: u64) -> f64 {
     let mut testbed = Testbed::new(1, bottleneck);
     let flow = testbed.start(

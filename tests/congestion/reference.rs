@@ -14,7 +14,7 @@ use aqueduct::congestion::{
 };
 use aqueduct::time::Time;
 
-/// The state that both algorithms have. Windows are in segments.
+/// The state that NewReno and CUBIC have in common. Windows are in segments.
 #[derive(Clone, Copy, Debug)]
 struct Windows {
     mss: f64,
@@ -42,7 +42,8 @@ impl Windows {
         (segments * self.mss) as u64
     }
 
-    /// Grows the window by `acked` up to `ssthresh`, and returns the excess (RFC 5681 s3.1).
+    /// Grows the window by `acked` segments, up to `ssthresh`. Returns the segments left over for
+    /// congestion avoidance (RFC 5681 s3.1).
     fn slow_start(&mut self, acked: f64) -> f64 {
         if self.cwnd >= self.ssthresh {
             return acked;

@@ -8,8 +8,8 @@ use aqueduct_testkit::{cases, tier};
 use crate::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
 use crate::reference::{WindowPair, with_reference};
 
-/// The allowed difference from the reference window. It is the larger of `segments` segments and
-/// the fraction `share` of that window.
+/// The allowed difference from the reference window: the larger of an absolute limit (`segments`)
+/// and a fraction of the reference window (`share`).
 struct Tolerance {
     segments: f64,
     share: f64,

@@ -28,7 +28,7 @@ pub(crate) struct Trial {
     pub(crate) packets: u64,
 }
 
-/// The results of a trial.
+/// The measurements from running one `Trial`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Response {
     /// The mean congestion window over time, in packets.

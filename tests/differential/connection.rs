@@ -180,7 +180,8 @@ impl Connection {
         let aqueduct = receive(&mut handle.aqueduct, length, peek, timeout);
         let elapsed = start.elapsed();
         if length == 0 && end.queued == 0 && (self.is_reset || !(has_ended || end.is_read_shut)) {
-            // The kernel is not called, because it would wait or consume a pending error.
+            // Skip this zero-length read on the kernel's stream, where it would block or consume a
+            // pending error.
             log.counts.record(Difference::EmptyRead);
             return log.require(&Outcome::Data(Vec::new()), &aqueduct);
         }

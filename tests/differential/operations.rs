@@ -28,8 +28,8 @@ pub(crate) enum Operation {
     Rebind,
 }
 
-/// An operation and the handle that it applies to. Indices wrap around, so a sequence stays valid
-/// when steps are removed from it.
+/// An operation and the stream handle that it applies to. The connection and handle indices wrap
+/// around, so a sequence stays valid when steps are removed from it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Step {
     pub(crate) operation: Operation,

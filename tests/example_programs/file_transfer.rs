@@ -141,7 +141,7 @@ fn sha256(bytes: &[u8]) -> Digest {
 }
 
 /// Offers a file, and returns the reply. If the receiver accepts, also sends `Start` with the
-/// offset that it proposed.
+/// offset that the receiver proposed.
 fn offer(mut stream: &Stream, name: &str, size: usize) -> Frame {
     let size = u64::try_from(size).unwrap();
     Frame::Offer {

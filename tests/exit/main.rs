@@ -179,7 +179,7 @@ fn paused_reader_receives_all_data(seconds: u64) {
     let (mut child, stream) = start(children::WRITES_MUCH);
     let notice = next_line(&mut child);
     assert!(notice.starts_with("aqueduct: waiting up to 6"), "{notice}");
-    // The child printed the notice after ten seconds, so only the rest of the pause remains.
+    // The child printed its stall notice ten seconds into the pause, so sleep only for the rest.
     sleep_for(Duration::from_secs(seconds - 10));
     assert_rest_arrives(stream, Vec::new(), MANY_BYTES);
     assert_eq!(finish(child), "");

@@ -43,8 +43,8 @@ impl Path {
             .connect(self.client, self.server, client, app(1, 2))
     }
 
-    /// Lets `decide` choose what happens to each datagram, in both directions. It also receives the
-    /// datagram's index, from one counter that both directions share.
+    /// Lets `decide` choose what happens to each datagram, in both directions. `decide` also gets
+    /// the datagram's index, from one counter that both directions share.
     pub(crate) fn attack(&mut self, decide: impl FnMut(usize, &Passing<'_>) -> Fate + 'static) {
         let shared = Rc::new(RefCell::new((0, decide)));
         for (from, to) in [(self.client, self.server), (self.server, self.client)] {

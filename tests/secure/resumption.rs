@@ -13,7 +13,7 @@ use aqueduct_secure::{Security, default_provider};
 use crate::keys::Keys;
 
 const NAME: &str = "host.example";
-/// Enough exchanges for a handshake and its session tickets.
+/// The number of message exchanges that is enough for a TLS handshake and its session tickets.
 const ROUNDS: usize = 8;
 
 /// Returns rustls configurations that allow session resumption. They use tickets if `has_ticketer`

@@ -138,8 +138,8 @@ fn all_short_call_interleavings_close_connection() {
     assert_eq!(races, 25 * 2 * 2 + 400 * 6 * 2 + 6_400 * 20);
 }
 
-/// With `AQUEDUCT_FULL=1`, one in this many four-call races runs. `AQUEDUCT_RACES=all` runs them
-/// all.
+/// With `AQUEDUCT_FULL=1`, the test runs one in this many of the interleavings with four calls per
+/// side. `AQUEDUCT_RACES=all` runs them all.
 const FULL_TIER_STRIDE: usize = 5;
 
 #[test]

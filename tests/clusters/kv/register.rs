@@ -6,8 +6,8 @@ pub(crate) enum Call {
     Get,
     Put(u64),
     Delete,
-    /// Compare-and-swap. An `expect` of `None` requires an absent key, and a `value` of `None`
-    /// deletes it.
+    /// Compare-and-swap. If `expect` is `None`, the key must be absent. If `value` is `None`, the
+    /// swap deletes the key.
     Swap {
         expect: Option<u64>,
         value: Option<u64>,

@@ -64,7 +64,8 @@ fn first_append(leader: &str, follower: &str) -> AppendEntriesRequest<KvTypes> {
     }
 }
 
-/// Confirming a read takes one round trip to the leader, and another from there to a majority.
+/// A follower's read needs two round trips: one to the leader, and one from the leader to a
+/// majority. The read index timeout must allow for both.
 #[test]
 fn read_index_timeout_allows_for_high_rtt() {
     const RTT: Duration = Duration::from_millis(300);
@@ -86,7 +87,8 @@ fn read_index_timeout_allows_for_high_rtt() {
     });
 }
 
-/// Returns the record of a contender with this lease and queue position.
+/// Returns the key and record of a client that is queued for a lock, with this lease and queue
+/// position.
 fn waiter(lease: u64, place: u64) -> (Bytes, Versioned) {
     let record = Versioned {
         value: Bytes::new(),

@@ -105,7 +105,7 @@ struct Work {
     values: Arc<AtomicU64>,
 }
 
-/// Runs random operations until the workload is stopped, and returns their number.
+/// Runs random operations until the workload is stopped, and returns how many it ran.
 async fn work(mut client: Client, world: World, work: Work) -> Result<usize, String> {
     let mut done = 0;
     while !work.stop.load(Ordering::Relaxed) {

@@ -288,8 +288,8 @@ fn received_snapshot_survives_crash_before_install() {
     });
 }
 
-/// The sender detects the corruption at the latest while reading the file. The first transfer may
-/// fail, but the second uses a new file.
+/// The sender detects that its snapshot file is corrupt, at the latest while sending it. The first
+/// transfer may therefore fail, but the second uses a rebuilt file.
 #[test]
 fn corrupt_snapshot_is_rebuilt_from_the_state() {
     for damaged in [0, 30, 400, -1] {
@@ -331,8 +331,8 @@ fn intact_state_opens_despite_corrupt_snapshot() {
     });
 }
 
-/// Corruption must be detected, because the file's content becomes the state and reaches other
-/// nodes in snapshots.
+/// A corrupt state file must be detected, because its content becomes the node's state and reaches
+/// other nodes in snapshots.
 #[test]
 fn state_file_bit_flips_never_yield_wrong_data() {
     let directory = tempfile::tempdir().unwrap();

@@ -102,7 +102,7 @@ fn reinitialized_cluster_stops_when_original_node_returns() {
             fs::remove_dir_all(cluster.path(id)).unwrap();
             cluster.start_node(id).await;
         }
-        // Calling openraft directly skips the wait for node 3.
+        // Initialize through openraft directly, because `KvNode::initialize` would wait for node 3.
         let nodes = cluster
             .members()
             .into_iter()

@@ -23,7 +23,7 @@ struct Image {
     durable: Vec<u8>,
     /// The changes since the last sync.
     unsynced: Vec<Change>,
-    /// The changes of syncs that `Faults::syncs_late` has delayed.
+    /// For each sync that `Faults::syncs_late` has delayed, the changes that it will make durable.
     late: VecDeque<Vec<Change>>,
     syncs: usize,
     faults: Faults,

@@ -30,8 +30,8 @@ struct Applied {
 pub(crate) struct Machine {
     applied: Arc<Mutex<Applied>>,
     snapshot: Arc<Mutex<Option<Vec<u8>>>>,
-    /// The size of a snapshot's padding in MiB. A sender adds this much, and a receiver stores here
-    /// how much arrived intact. Padding makes a snapshot large without a large log.
+    /// The size of a snapshot's padding in MiB. Padding makes a snapshot large without a large log.
+    /// On a sender, this is how much to add. On a receiver, it is how much arrived intact.
     pub(crate) padding_mib: Arc<AtomicUsize>,
 }
 

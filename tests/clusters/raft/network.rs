@@ -430,8 +430,8 @@ fn commit_notification_does_not_wait_for_response() {
         loop {
             let appended = append(&mut peer, large(), TTL).await.unwrap();
             assert_eq!(appended, AppendEntriesResponse::Success);
-            // The notification succeeds at once only shortly after the peer confirmed the append.
-            // Retry if the test was delayed for longer than that.
+            // The notification skips waiting for a response only if it comes shortly after the peer
+            // confirmed the append. Retry if this thread was delayed too long in between.
             if peer
                 .append_entries(notification.clone(), RPCOption::new(TTL))
                 .await

@@ -177,7 +177,8 @@ impl Node {
         Node::start_with(id, addr, disk, cuts, true).await
     }
 
-    /// Starts a node whose network is connected to its log only if `is_protected`.
+    /// Starts a node. If `is_protected` is true, gives the `RaftNet` access to the node's log,
+    /// which it needs to detect lost data.
     pub(crate) async fn start_with(
         id: u64,
         addr: Option<SocketAddr>,

@@ -50,8 +50,8 @@ fn leader_survives_follower_that_lost_entries() {
             );
             write(&nodes, 3, &mut written).await;
             let follower = nodes.remove((leader(&nodes).await + 1) % 3);
-            // Copy the disk while the node runs. The copy then records the same node starts as the
-            // original, so only its log position can show that it is stale.
+            // Copy the disk while the node runs. The copy then has the same record of the node's
+            // restarts as the original, so only its shorter log can show that it is stale.
             let (id, copy) = (follower.id, FaultyDisk::holding(follower.disk.bytes()));
             write(&nodes, 3, &mut written).await;
             let at = leader(&nodes).await;
@@ -96,7 +96,7 @@ fn conflicting_initializations_create_only_one_cluster() {
         for id in 1..=3 {
             nodes.push(Node::start_with(id, None, FaultyDisk::default(), &cuts, true).await);
         }
-        // Each founder lists only itself and the third node.
+        // Each of the two nodes that initialize a cluster lists only itself and the third node.
         let found = async |founder: &Node| {
             let members = [founder, &nodes[2]].map(|it| (it.id, BasicNode::new(it.addr)));
             let created = founder.net.initialize(&founder.raft, members.into()).await;
@@ -168,7 +168,8 @@ fn leadership_is_handed_over_without_an_election_timeout() {
     }
 }
 
-/// openraft's leader refuses votes for one lease after its own election.
+/// In openraft, a new leader refuses to vote for others until one leader lease has passed since its
+/// election.
 #[test]
 fn new_leader_delays_handover_until_lease_expires() {
     block_on(async {
@@ -188,7 +189,8 @@ fn new_leader_delays_handover_until_lease_expires() {
     });
 }
 
-/// Returns the bytes of a log and its receipt file, as a crash after three commits leaves them.
+/// Returns the bytes of a log and of its receipt file, which holds the number of the last durable
+/// commit. Both are as a crash after three commits leaves them.
 fn crashed_log(directory: &Path) -> [Vec<u8>; 2] {
     let path = directory.join("running.redb");
     let mut log = RedbLog::<Types>::open(&path, &identity(1)).unwrap();

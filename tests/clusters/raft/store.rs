@@ -275,7 +275,8 @@ fn stored(path: &Path) -> u64 {
         .unwrap()
 }
 
-/// Raft blocks during a purge, so removing 256 MiB in one transaction would cause an election.
+/// Raft blocks during a purge, so removing 256 MiB in one transaction would stall it long enough to
+/// cause an election.
 #[test]
 fn large_purge_is_incremental_and_survives_reopening() {
     block_on(async {

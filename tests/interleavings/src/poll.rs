@@ -88,9 +88,9 @@ struct EdgeState {
     pending: BTreeMap<Token, Interest>,
     /// When the [`TimerFd`] expires.
     timer: Option<Time>,
-    /// Whether a pending event ends [`Standby::wait`]. The next field records a call to
-    /// [`Standby::wake`].
+    /// Whether a pending event ends [`Standby::wait`].
     is_watched: bool,
+    /// Whether [`Standby::wake`] has been called since the last wait ended.
     is_woken: bool,
 }
 

@@ -109,8 +109,8 @@ pub(super) fn ticket() -> u64 {
     world().ticket()
 }
 
-/// Registers the calling thread as a waiter on the condition variable `at`. It can be woken from
-/// now on, even before it calls [`sleep`].
+/// Registers the calling thread as a waiter on the condition variable with ID `at`, and returns a
+/// ticket to pass to [`sleep`]. The thread can be woken from now on, even before it sleeps.
 pub(super) fn register_waiter(at: u64, timeout: Option<Duration>) -> u64 {
     let mut world = world();
     let ticket = world.ticket();
@@ -141,7 +141,8 @@ pub(super) fn sleep(ticket: u64) -> Woken {
     }
 }
 
-/// Wakes all waiters on the condition variable `at`, or a random one of them.
+/// Wakes the waiters on the condition variable with ID `at`: every waiter if `all` is true, or else
+/// a random one.
 pub(super) fn wake(at: u64, all: bool) {
     let mut world = world();
     let mut waiters: Vec<&mut Sleeper> = world.sleepers.iter_mut().collect();

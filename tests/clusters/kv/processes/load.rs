@@ -57,7 +57,7 @@ impl Load {
         self.acknowledged.lock().unwrap().len()
     }
 
-    /// Waits until `more` further writes are acknowledged.
+    /// Waits until the number of acknowledged writes has grown by `more`.
     pub(super) async fn wait_for_writes(&mut self, more: usize) {
         let wanted = self.written() + more;
         while self.written() < wanted {
@@ -66,8 +66,8 @@ impl Load {
         }
     }
 
-    /// Returns the longest gap between consecutive acknowledged writes, among the gaps that end
-    /// after `around`.
+    /// Returns the longest gap between consecutive acknowledged writes. Ignores gaps that end
+    /// before the instant `around`.
     pub(super) fn gap(&self, around: Instant) -> Duration {
         let times = self.acknowledged.lock().unwrap();
         let gaps = times.windows(2).filter(|pair| pair[1] > around);

@@ -29,7 +29,7 @@ fn child() {
     let directory = words.next().unwrap().to_owned();
     let listen = words.next().unwrap().to_owned();
     let addresses: Vec<String> = words.map(str::to_owned).collect();
-    // Exit when the parent does, which closes standard input even if it is killed.
+    // Exit when the parent does. Standard input then reaches EOF, even if the parent was killed.
     std::thread::spawn(|| {
         let _ = std::io::stdin().read_to_end(&mut Vec::new());
         std::process::exit(1);

@@ -26,7 +26,7 @@ const CLIENTS: u64 = 1_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadLevel {
     Linearizable,
-    /// Sees at least this log index.
+    /// The read must reflect at least this log index.
     Sequential(u64),
     Eventual,
 }
@@ -115,7 +115,8 @@ impl Client {
         client
     }
 
-    /// Makes one attempt at the current node, and picks a random node for the next if it fails.
+    /// Sends a request once, to the current node. If that fails, picks a random node for the next
+    /// attempt.
     async fn ask<T, F: Future<Output = Option<T>>>(
         &mut self,
         ask: impl FnOnce(Node) -> F,
@@ -235,8 +236,8 @@ impl Client {
         open.reply(reply);
     }
 
-    /// Does a compare-and-swap that expects the key's revision that the client last saw. Values are
-    /// unique, so the history can record it as expecting that revision's value.
+    /// Does a compare-and-swap that expects the revision at which this client last saw the key.
+    /// Values are unique, so the history can record the expected value instead of the revision.
     pub(crate) async fn swap(&mut self, recorder: &Recorder, key: &str, value: u64) {
         let Some((rev, seen)) = self.last.get(key).copied() else {
             return self.call(recorder, key, Call::Get).await;

@@ -52,8 +52,8 @@ fn r4_failover_follows_leader_lease_expiry_promptly() {
     }
 }
 
-/// Without pre-vote, openraft 0.9 lets the returning node campaign with a higher term, which
-/// deposes the leader.
+/// A node that rejoins after a partition must not disturb the leader. Without pre-vote, openraft
+/// 0.9 would let it campaign with a higher term, which deposes the leader.
 #[test]
 fn r7_rejoining_node_does_not_depose_the_leader() {
     run_scenario(5, async |world, mut client| {

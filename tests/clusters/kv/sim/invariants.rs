@@ -25,8 +25,8 @@ pub(crate) struct Invariants(Arc<Mutex<Observed>>);
 
 #[derive(Debug, Default)]
 struct Observed {
-    /// The leader of each leader ID. The ID is a term, or a term and a node if openraft allows
-    /// several leaders per term.
+    /// The node that won each of openraft's leader IDs. A leader ID is a term, or a (term, node)
+    /// pair if openraft allows several leaders per term.
     leaders: BTreeMap<CommittedLeaderId<u64>, u64>,
     /// The predecessor and content of each entry.
     entries: BTreeMap<LogId<u64>, (Option<LogId<u64>>, Bytes)>,

@@ -23,8 +23,9 @@ fn latest_leader(world: &World) -> Option<Node> {
     leaders.max_by_key(|node| node.raft.metrics().borrow().current_term)
 }
 
-/// Returns whether the leader stays a member until it has proposed both entries of this change.
-/// openraft asserts this, and the store's service checks it.
+/// Returns whether the leader stays a member until it has proposed both entries of the change to
+/// `voters`: the joint configuration and the final one. openraft asserts this, and the store's
+/// service checks it.
 fn stays_for_both_entries(leader: &RaftMetrics<u64, BasicNode>, voters: &BTreeSet<u64>) -> bool {
     let members = leader.membership_config.membership();
     let next = members.get_joint_config().last().unwrap();
@@ -95,9 +96,10 @@ fn r12_membership_changes_under_faults_stay_linearizable() {
     assert!(changes > 0, "the voters have changed");
 }
 
-/// Shows why the store refuses to remove the leader if there are only two voters. Once the leader
-/// has the change's last entry, it no longer campaigns, and does not vote for a node that lacks
-/// that entry. If a future openraft elects a leader in this case, the store can allow the removal.
+/// Shows why the store refuses to remove the leader if there are only two voters. The leader
+/// crashes while it alone has the final configuration entry. After its restart it does not
+/// campaign, because that entry removes it, and it does not vote for a node that lacks the entry.
+/// If a future openraft elects a leader in this case, the store can allow the removal.
 #[test]
 fn r12_crash_during_leader_removal_needs_remaining_majority() {
     for nodes in [2, 3] {

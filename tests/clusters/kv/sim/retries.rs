@@ -45,7 +45,8 @@ fn concurrent_retries_apply_once_across_restarts() {
     });
 }
 
-/// The new leader knows of the write only from a snapshot, and must not execute it again.
+/// The new leader knows of a write only from a snapshot, and must not execute the write again when
+/// the client retries.
 #[test]
 fn r18_retry_after_snapshot_and_election_applies_once() {
     run_scenario(3, async |world, mut client| {

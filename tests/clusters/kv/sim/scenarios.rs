@@ -210,8 +210,8 @@ fn last_log(world: &World, id: u64) -> Option<u64> {
     world.node(id)?.raft.metrics().borrow().last_log_index
 }
 
-/// Figure 8 of the Raft paper: S1's entry from an old term reaches a majority in a later term, and
-/// S5 still overwrites it.
+/// Figure 8 of the Raft paper: server S1's entry from an old term reaches a majority in a later
+/// term, and server S5 still overwrites it.
 #[test]
 fn r9_replication_alone_commits_no_old_term_entry() {
     run_scenario(5, async |world, mut client| {
@@ -434,7 +434,8 @@ fn r12_writes_continue_while_all_nodes_are_replaced() {
     });
 }
 
-/// The leader crashes at many different points between the joint configuration and the final one.
+/// Each time, the leader crashes at a different point between the joint configuration and the
+/// final one.
 #[test]
 fn r12_cluster_survives_crash_during_membership_change() {
     run_scenario(3, async |world, mut client| {

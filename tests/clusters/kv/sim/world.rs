@@ -20,9 +20,9 @@ use super::process::{Process, SeededRng};
 use crate::faulty_disk::{Faults, FaultyDisk};
 use crate::identity;
 
-/// The number of entries between snapshots. `KEPT` is the number of entries that stay in the log
-/// although a snapshot covers them.
+/// The number of entries between snapshots.
 const SNAPSHOT_AFTER: u64 = 60;
+/// The number of entries that stay in the log although a snapshot covers them.
 const KEPT: u64 = 10;
 /// The number of syncs by which the disk lags under [`Mutation::Sync`], which equals two commits.
 const SYNCS_LATE: usize = 4;

@@ -1,5 +1,5 @@
-//! The archives that `fixtures/caf9491.sh` creates. Each holds data, and JSON files with what that
-//! release printed about it.
+//! The archives that `fixtures/caf9491.sh` creates. Each holds data written by release caf9491, and
+//! JSON files with what that release printed about the data.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// The cluster ID of the `aqueduct` command.
+/// The cluster ID that the `aqueduct` command uses.
 pub(super) const CLUSTER: u128 = 0x6b76_6578;
 
 pub(super) type Records = BTreeMap<Bytes, Versioned>;

@@ -47,7 +47,7 @@ fn founding_id(archive: &Archive) -> Option<u128> {
 fn assert_whole(state: &StateMachine, archive: &Archive) {
     let records = archive.records("records.json");
     assert_eq!((records_of(state), records.len()), (records.clone(), 17));
-    // These are `early/leased`, `late/leased` and the lock.
+    // The records with a lease are `early/leased`, `late/leased` and the lock.
     let leased = records
         .iter()
         .filter_map(|(key, it)| Some((it.lease?, key)));
@@ -77,7 +77,7 @@ fn second_release_store_opens_with_all_data() {
                 node.store().wait_applied(client.token()).await;
                 let state = node.store().read(Clone::clone);
                 assert_whole(&state, &archive);
-                // The other session is that of the lock's holder.
+                // One session belongs to this client, and one to the lock's holder.
                 assert_eq!(state.session_count(), 2);
                 let report = node.report();
                 assert_eq!(report.founding_id, founding_id(&archive));
