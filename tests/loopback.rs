@@ -384,7 +384,7 @@ fn close_reports_acked_and_undelivered_bytes() {
 }
 
 #[test]
-fn waiting_for_peer_read_fails_after_clean_close() {
+fn waiting_until_peer_has_read_fails_after_clean_close() {
     let (mut local, remote) = pair();
     local.write_all(&pattern(0, 100)).unwrap();
     local.shutdown(Shutdown::Write).unwrap();
@@ -487,7 +487,7 @@ fn wildcard_listener_replies_from_the_contacted_address() {
 }
 
 #[test]
-fn only_dual_stack_endpoint_connects_across_families() {
+fn only_dual_stack_endpoint_connects_to_other_ip_version() {
     let closed = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let closed_addr = closed.local_addr().unwrap();
     drop(closed);

@@ -63,7 +63,7 @@ fn bursts_of_loss_under_jitter_are_not_congestion() {
 }
 
 #[test]
-fn low_rtt_lossy_path_switches_from_cubic() {
+fn default_controller_leaves_cubic_on_lossy_low_rtt_path() {
     let got = goodput(queue(200, 100_000), 1, Loss::random(0.02), 0, 1);
     assert!(got >= 180.0, "{got}");
 }

@@ -152,7 +152,7 @@ fn threaded_proxy_never_waits_for_a_timer() {
 }
 
 #[test]
-fn shard_without_waiters_completes_handshakes_promptly() {
+fn handshakes_complete_promptly_when_no_thread_is_waiting() {
     explore_unbounded(|| {
         let config = with(BusyPoll::Off);
         let (listener, address) = listener(&config);
@@ -330,7 +330,7 @@ fn read_completes_when_racing_with_an_accept() {
 }
 
 #[test]
-fn loop_keeps_running_after_lock_requester_times_out() {
+fn event_loop_keeps_running_after_read_times_out() {
     explore_unbounded(|| {
         let (listener, address) = listener(&with(BusyPoll::Off));
         let mut client = Stream::connect(address).expect("connect");

@@ -201,7 +201,7 @@ fn an_orphan_in_fin_wait_2_is_freed() {
 
 /// Data sent to a stream that the peer has dropped is answered with a reset.
 #[test]
-fn data_sent_to_dropped_stream_is_reset() {
+fn sending_to_dropped_stream_causes_reset() {
     let mut pair = Pair::new(11, path());
     pair.listen(|| Transfer::send(0).ending(Ending::Drop));
     let key = pair.connect(|_: &mut Io<'_>| {});

@@ -73,7 +73,7 @@ fn r1_openraft_storage_suite_passes_on_custom_backend() {
 
 /// If a snapshot's last entry conflicts with the log, all later log entries are invalid too.
 #[test]
-fn purge_with_conflicting_entry_clears_log() {
+fn purging_up_to_conflicting_log_id_clears_whole_log() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("log.redb");
     block_on(async {

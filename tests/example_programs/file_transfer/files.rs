@@ -47,7 +47,7 @@ fn an_unrelated_dot_part_file_is_kept() {
 }
 
 #[test]
-fn special_file_named_dot_part_is_ignored() {
+fn special_file_with_part_extension_is_ignored() {
     let makers: [fn(&Path); 4] = [
         make_fifo,
         |path| fs::create_dir(path).unwrap(),

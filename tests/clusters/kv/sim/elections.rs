@@ -26,7 +26,7 @@ async fn replaced(world: &World, dead: u64) -> Duration {
 /// The failover may take at most the leader's lease, plus one election slot (the delay between two
 /// candidates) per other node, plus message delays.
 #[test]
-fn r4_failover_follows_leader_lease_expiry_promptly() {
+fn r4_new_leader_is_elected_soon_after_lease_expires() {
     for nodes in [3_u32, 5] {
         run_scenario(nodes.into(), async |world, mut client| {
             let turns = profile().heartbeat / 2 * (nodes - 1);
