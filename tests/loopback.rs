@@ -138,8 +138,8 @@ fn unread_streams_do_not_block_competing_streams() {
     const STREAMS: u64 = 64;
     const BYTES: usize = 2 << 20;
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    // A sender assumes that the peer's socket buffer is as large as its own. With this small
-    // buffer, a few streams are enough to reach that assumed limit.
+    // A sender limits its data in flight on the assumption that the peer's socket buffer is as
+    // large as its own. With this small buffer, a few streams are enough to reach that limit.
     let small = EndpointConfig::new().with_socket_buffer(256 << 10);
     let clients = Endpoint::builder().endpoint_config(small);
     let clients = clients.bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
@@ -384,7 +384,7 @@ fn close_reports_acked_and_undelivered_bytes() {
 }
 
 #[test]
-fn waiting_for_peer_read_fails_after_clean_close() {
+fn waiting_until_peer_has_read_fails_after_clean_close() {
     let (mut local, remote) = pair();
     local.write_all(&pattern(0, 100)).unwrap();
     local.shutdown(Shutdown::Write).unwrap();
@@ -487,7 +487,7 @@ fn wildcard_listener_replies_from_the_contacted_address() {
 }
 
 #[test]
-fn only_dual_stack_endpoint_connects_across_families() {
+fn only_dual_stack_endpoint_connects_to_other_ip_version() {
     let closed = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let closed_addr = closed.local_addr().unwrap();
     drop(closed);

@@ -12,7 +12,7 @@ fn queue(megabits: u64, bytes: u64) -> Bottleneck {
         .queue_bytes(bytes)
 }
 
-/// Returns the goodput in Mbit/s, with the loss in both directions.
+/// Runs one flow with `loss` in both directions, and returns its goodput in Mbit/s.
 fn goodput(bottleneck: Bottleneck, rtt: u64, loss: Loss, jitter: u64, seconds: u64) -> f64 {
     let mut testbed = Testbed::new(1, bottleneck);
     let flow = testbed.start(
@@ -63,7 +63,7 @@ fn bursts_of_loss_under_jitter_are_not_congestion() {
 }
 
 #[test]
-fn low_rtt_lossy_path_switches_from_cubic() {
+fn default_controller_leaves_cubic_on_lossy_low_rtt_path() {
     let got = goodput(queue(200, 100_000), 1, Loss::random(0.02), 0, 1);
     assert!(got >= 180.0, "{got}");
 }

@@ -73,7 +73,7 @@ fn r1_openraft_storage_suite_passes_on_custom_backend() {
 
 /// If a snapshot's last entry conflicts with the log, all later log entries are invalid too.
 #[test]
-fn purge_with_conflicting_entry_clears_log() {
+fn purging_up_to_conflicting_log_id_clears_whole_log() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("log.redb");
     block_on(async {
@@ -275,7 +275,8 @@ fn stored(path: &Path) -> u64 {
         .unwrap()
 }
 
-/// Raft blocks during a purge, so removing 256 MiB in one transaction would cause an election.
+/// Raft blocks during a purge, so removing 256 MiB in one transaction would stall it long enough to
+/// cause an election.
 #[test]
 fn large_purge_is_incremental_and_survives_reopening() {
     block_on(async {

@@ -26,7 +26,7 @@ async fn replaced(world: &World, dead: u64) -> Duration {
 /// The failover may take at most the leader's lease, plus one election slot (the delay between two
 /// candidates) per other node, plus message delays.
 #[test]
-fn r4_failover_follows_leader_lease_expiry_promptly() {
+fn r4_new_leader_is_elected_soon_after_lease_expires() {
     for nodes in [3_u32, 5] {
         run_scenario(nodes.into(), async |world, mut client| {
             let turns = profile().heartbeat / 2 * (nodes - 1);
@@ -52,8 +52,8 @@ fn r4_failover_follows_leader_lease_expiry_promptly() {
     }
 }
 
-/// Without pre-vote, openraft 0.9 lets the returning node campaign with a higher term, which
-/// deposes the leader.
+/// A node that rejoins after a partition must not disturb the leader. Without pre-vote, openraft
+/// 0.9 would let it campaign with a higher term, which deposes the leader.
 #[test]
 fn r7_rejoining_node_does_not_depose_the_leader() {
     run_scenario(5, async |world, mut client| {
