@@ -25,7 +25,7 @@ fn config_with(congestion: Congestion) -> Config {
     Config::default().with_congestion(congestion)
 }
 
-/// Starts an upload that leaves its connection open.
+/// Starts an upload whose connection stays open after the last byte.
 fn begin(pair: &mut Pair, bytes: u64, config: Config) -> ConnectionKey {
     pair.listen(|| Transfer::sink().expecting(8).ending(Ending::Stay));
     let app = Transfer::send(bytes).label(8).ending(Ending::Stay);
@@ -250,7 +250,7 @@ fn ecn_is_revalidated_on_new_path() {
     assert_eq!(pair.sim.info(sender).expect("open").ecn, EcnState::Capable);
 }
 
-/// Packets are sent as ECN-capable only if the congestion controller responds to marks.
+/// Packets are sent as ECN-capable (ECT) only if the congestion controller responds to ECN marks.
 #[test]
 fn only_ecn_aware_controllers_send_ect() {
     for (congestion, marks) in [

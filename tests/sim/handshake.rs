@@ -93,7 +93,8 @@ fn drop_mask(mask: u64) -> impl FnMut(&aqueduct::sim::Passing<'_>) -> Fate {
     }
 }
 
-/// The loss occurs in bursts and in both directions.
+/// Fifty handshakes must all complete on a path that loses 30% of the packets, in bursts and in
+/// both directions.
 #[test]
 fn fifty_connections_open_at_thirty_percent_loss() {
     for seed in seeds(1, 4) {

@@ -166,7 +166,7 @@ fn unanswered_probes_do_not_trigger_user_timeout() {
     let app = Transfer::sink().ending(Ending::Stay);
     let key = pair.sim.connect(pair.client, pair.server, config, app);
     pair.sim.run_for(secs(1));
-    // The reader probes because data stops in mid-transfer.
+    // Pause the sender. Data then stops in mid-transfer, which makes the reader send probes.
     pair.sim.pause(pair.server, secs(600));
     pair.sim.run_for(secs(590));
     let info = pair.sim.info(key).expect("it is open");

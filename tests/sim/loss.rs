@@ -99,8 +99,8 @@ fn lost_retransmission_is_recovered_without_timeout() {
     assert!(took < ms(1_400), "{took:?}");
 }
 
-/// Lost ACKs cost little time and cause no retransmissions. The overshoot of slow start varies by
-/// 150 kB between seeds even without ACK loss, so the test compares sums over many seeds.
+/// Lost ACKs cost little time and cause no retransmissions. The test compares totals over many
+/// seeds, because even without ACK loss the overshoot of slow start varies by 150 kB between seeds.
 #[test]
 fn ack_loss_adds_little_time_or_traffic() {
     for congestion in [Congestion::Cubic, Congestion::Bbr] {
@@ -181,7 +181,7 @@ fn heavy_ack_loss_keeps_85_percent_of_throughput() {
     }
 }
 
-/// Losing the last packet of a flight delays it by at most one probe timeout plus one RTT.
+/// Losing the last packet of a flight delays its data by at most one probe timeout plus one RTT.
 #[test]
 fn tail_loss_costs_one_pto_plus_one_rtt() {
     for congestion in [
@@ -239,8 +239,9 @@ fn lose_tails(congestion: &Congestion) {
     }
 }
 
-/// Every timeout probe requests an immediate ACK, whether it carries old or new data, because the
-/// next timeout relies on that. The interval between probes doubles (RFC 9002 s6.2.1).
+/// Every probe that the probe timeout (PTO) sends requests an immediate ACK, whether it carries old
+/// or new data, because the next PTO assumes that the ACK is not delayed. The interval between
+/// probes doubles (RFC 9002 s6.2.1).
 #[test]
 fn timeout_probes_request_immediate_ack_and_back_off() {
     let mut pair = Pair::new(6, path());

@@ -22,7 +22,7 @@ pub(crate) struct Uploads {
     bytes: u64,
     interval: Duration,
     pause: Duration,
-    /// The senders exit after their last write.
+    /// Whether each sender's process exits after its last write.
     exits: bool,
 }
 
@@ -110,7 +110,8 @@ impl BusyServer {
         self.sim.connect(self.client, self.server, config, app)
     }
 
-    /// Opens connections that write once `delay` has passed, and never close.
+    /// Opens `count` connections, waits for `delay`, and then writes `bytes` bytes on each. The
+    /// connections stay open.
     fn open_uploads(&mut self, count: usize, bytes: usize, delay: Duration) -> Vec<ConnectionKey> {
         let keys = Vec::from_iter((0..count).map(|_| self.connect(|_: &mut Io<'_>| {})));
         self.sim.run_for(delay);

@@ -154,9 +154,9 @@ fn check_rtt_after_partition(
     let flows = |sim: &Sim| sim.bytes_delivered() > delivered;
     let case = format!("{directions:?}, {offset:?}, {time:?}");
     assert!(pair.sim.run_until(secs(61), flows), "{case}");
-    // Probe intervals double, so the last interval equals the sum of all earlier intervals (at most
-    // `time`) plus one timeout. Two more timeouts allow for the time before the partition and for
-    // the probe's own round trip.
+    // The wait is bounded by the last probe interval. Intervals double, so the last one equals the
+    // sum of all earlier ones (at most `time`) plus one probe timeout. Two more timeouts allow for
+    // the time before the partition and for the probe's own round trip.
     let waited = pair.sim.now() - begin;
     let timeout = before[0].max(before[1]);
     assert!(waited <= time + 3 * timeout, "{case}: {waited:?}");

@@ -39,7 +39,7 @@ enum Disturbance {
     RefuseSends(Duration),
     /// Sets the path MTU.
     Mtu(usize),
-    /// Multiplies the link rate by this value divided by ten.
+    /// Scales the link rate by this many tenths, so 10 leaves it unchanged.
     Rate(u64),
     /// Sets the one-way delay.
     Delay(Duration),
@@ -156,7 +156,7 @@ fn sometimes(rng: &mut Rng, probability: f64, times: &[Duration]) -> Duration {
     }
 }
 
-/// Returns a random bottleneck that is no faster than `clean`.
+/// Returns a random bottleneck that is no faster than the fault-free link `clean`.
 fn bottleneck(rng: &mut Rng, clean: &Link) -> Bottleneck {
     let megabyte = clean.serialization(1_000_000).as_secs_f64();
     let rate = if megabyte > 0.0 {
@@ -517,8 +517,8 @@ fn config(scenario: &Scenario, end: usize) -> Config {
     }
 }
 
-/// Checks that the scenario explains every error. If it has no restart, abort, linger or drop (it
-/// is "orderly"), also checks that all data was delivered.
+/// Checks that every connection error has a cause in the scenario. If the scenario is "orderly" (it
+/// has no restart, abort, linger or drop), also checks that all data was delivered.
 fn check(scenario: &Scenario, sim: &Sim, keys: &[ConnectionKey]) {
     for &key in keys {
         let report = sim.report(key);
@@ -533,11 +533,12 @@ fn check(scenario: &Scenario, sim: &Sim, keys: &[ConnectionKey]) {
             continue;
         }
         if report.failure.is_some() {
-            // An orderly connection over a path that heals must not fail, unless its handshake
-            // timed out.
+            // In a scenario without restart, abort, linger or drop, a connection must not fail
+            // unless its handshake timed out, because the path heals.
             let explained = !scenario.is_orderly() || report.written + report.read == 0;
-            // The client allows 30 s between the SYNACK and the server's next packet. A TLS server
-            // that times out sends the alert `user_canceled`.
+            // A handshake can also time out after the SYNACK, because the client waits only 30 s
+            // for the server's next packet. A TLS server that times out sends alert 90
+            // (`user_canceled`).
             let timed_out = matches!(
                 report.failure,
                 Some(CloseReason::TimedOut { .. } | CloseReason::Secure(SecureError::Alert(90)))

@@ -53,7 +53,8 @@ fn download_survives_repeated_port_changes() {
     assert_eq!(pair.sim.report(key).read, 6_000_000);
 }
 
-/// If the port changes before data is flowing, the reader probes after 1.5 s.
+/// If the client's port changes before a download's data is flowing, the client sends a probe after
+/// 1.5 s, from which the server learns the new port.
 #[test]
 fn download_survives_port_change_at_start() {
     for millis in (50..250).step_by(10) {
@@ -319,7 +320,8 @@ fn migration_completes_after_long_one_way_outage() {
     }
 }
 
-/// Each port change retransmits all data in flight, but must not restart the user timeout.
+/// Each port change makes the sender retransmit all data in flight, but must not restart the user
+/// timeout.
 #[test]
 fn port_changes_do_not_postpone_user_timeout() {
     let mut pair = Pair::new(8, path());

@@ -28,7 +28,7 @@ fn permille(part: Duration, whole: Duration) -> u128 {
     part.as_nanos() * 1_000 / whole.as_nanos()
 }
 
-/// Returns the four counters, which together cover all the time spent sending.
+/// Returns the four `limited_by_*` counters, which add up to the total time spent sending.
 fn limited_times(info: &Info) -> [Duration; 4] {
     [
         info.limited_by_application,
@@ -79,7 +79,7 @@ fn bulk(mut pair: Pair, congestion: Congestion) -> (Duration, Duration) {
     let config = Config::default().with_congestion(congestion);
     let app = Transfer::send(u64::MAX / 4).label(3);
     let key = pair.sim.connect(pair.client, pair.server, config, app);
-    // Covers the handshake and the four RTTs that slow start needs to fill the path.
+    // This time covers the handshake and the four RTTs that slow start needs to fill the path.
     pair.sim.run_for(ms(100));
     // Each early flight is paced over a quarter of an RTT. Without pacing, `paced` would be zero.
     let paced = info(&pair, key).limited_by_pacing;

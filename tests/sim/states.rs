@@ -1,9 +1,11 @@
-//! Injects each kind of segment, at each position and with each acknowledgement, in each connection
-//! state. The expected results are adapted from RFC 9293 s3.10.7, RFC 5961 and RFC 1337.
+//! Injects each kind of segment in each connection state, at several positions relative to the
+//! receive window and with several ACK values. The expected results are adapted from RFC 9293
+//! s3.10.7, RFC 5961 and RFC 1337.
 
 use aqueduct::sim::script;
 
-/// Each state with the script that reaches it. In a script, `BOTH` is replaced by [`BOTH`].
+/// Each connection state, with the packet script that reaches it. The word `BOTH` in a script
+/// stands for the script in the constant [`BOTH`].
 const STATES: [(&str, &str); 11] = [
     ("LISTEN", "listen\n"),
     ("SYN_SENT", "connect\n0.0 > S\n0.18..0.22 > S\n"),
@@ -139,7 +141,8 @@ fn required_outcome(
     }
 }
 
-/// Returns the candidate state that the script ends in, by asserting each one in turn.
+/// Finds out which of the `candidates` states the script ends in, by running it with an assertion
+/// for each one in turn.
 fn state_after(text: &str, candidates: &[&'static str]) -> Result<&'static str, String> {
     let mut last = String::new();
     for candidate in candidates {

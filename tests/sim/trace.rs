@@ -432,7 +432,8 @@ fn trace_is_complete_when_connection_closes() {
     assert_eq!(named(&records, "connectivity:connection_closed").count(), 1);
 }
 
-/// qvis draws an arrow for a sent packet only if the peer's trace has the same type and number.
+/// The trace viewer qvis draws an arrow for a sent packet only if the peer's trace has a received
+/// packet of the same type and number.
 #[test]
 fn every_received_packet_matches_sent_packet() {
     let run = run(3, Congestion::Cubic, true);

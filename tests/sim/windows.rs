@@ -107,8 +107,8 @@ fn receive_window_does_not_grow_for_slow_reader() {
 }
 
 /// A stalled reader buffers no more than its initial window, and fills the link once it resumes.
-/// The test requires less throughput of BBR, because BBR drains the queue for 200 ms every 5 s and
-/// paces 1% below the link rate.
+/// The test's throughput threshold is lower for BBR than for CUBIC, because BBR drains the queue
+/// for 200 ms every 5 s and paces 1% below the link rate.
 #[test]
 fn stalled_reader_fills_link_after_resuming() {
     for (congestion, time, least) in [(Congestion::Cubic, 2, 950), (Congestion::Bbr, 5, 930)] {

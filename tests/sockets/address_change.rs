@@ -112,8 +112,8 @@ fn download_survives_rebinding_of_a_silent_client() {
             });
             let mut got = vec![0; BYTES];
             for (number, chunk) in got.chunks_mut(BYTES / CHANGES).enumerate() {
-                // Rebind only between chunks, because the client probes only if a transfer
-                // stalls midway.
+                // Do not change the port before the first chunk, because the client sends a probe
+                // only if a transfer stalls midway.
                 if number > 0 {
                     relay.rebind();
                 }

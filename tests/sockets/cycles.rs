@@ -13,10 +13,11 @@ use aqueduct_testkit::wait::with_watchdog;
 
 use crate::serialize_tests;
 
-/// The number of cycles in the full tier. The environment variable `AQUEDUCT_CYCLES` overrides it.
+/// The number of connect-transfer-close cycles with `AQUEDUCT_FULL=1`. The environment variable
+/// `AQUEDUCT_CYCLES` overrides it.
 const CYCLES: usize = 100_000;
-/// A generous bound on the bytes that one cycle leaves behind: a TIME_WAIT record and a retired
-/// connection ID, including map overhead.
+/// A generous bound on the bytes that one closed connection leaves behind: a TIME_WAIT record and a
+/// record of its former connection ID, including map overhead.
 const BYTES_PER_CYCLE: u64 = 300;
 /// Additional growth allowed for the allocator, stacks and buffers, in KiB.
 const SLACK_KIB: u64 = 16 << 10;

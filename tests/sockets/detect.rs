@@ -146,8 +146,8 @@ fn killed_process_is_detected_within_a_second() {
         let mut watched = MonitoredChild::start(addr);
         let killed_at = now();
         watched.child.kill().expect("SIGKILL");
-        // The kernel reports the closed port before the heartbeats time out. A timeout alone would
-        // give `PathDead`.
+        // The kernel reports the closed port before the heartbeats time out, which shows that the
+        // process died. A heartbeat timeout alone would give the verdict `PathDead`.
         let event = watched.next_alarm(10 * SECOND);
         let after = killed_at.elapsed();
         println!("{event:?} after {after:?}");

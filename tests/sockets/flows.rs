@@ -82,7 +82,8 @@ fn narrow_port_range_is_exhausted_before_reuse() {
         let listener = Listener::bind("127.0.0.1:700").expect("a free port");
         let connect = |to| Stream::connect_timeout(&to, TIMEOUT).expect("a port");
         let used = ports(&listener, 200, connect);
-        // Port 11211 (memcached) is skipped, because a server would ignore a SYN from it.
+        // Port 11211 (memcached) is never used as a source port, because a server ignores SYNs from
+        // it to prevent reflection attacks.
         let usable = (11_200..11_300).filter(|port| !matches!(port, 11_211 | 11_250..=11_258));
         let first_round = BTreeSet::from_iter(used[..90].iter().copied());
         assert_eq!(first_round, usable.collect());

@@ -21,7 +21,8 @@ const PEER: &str = "AQUEDUCT_TEST_PATH_PEER";
 /// The environment variable with the discovery results that the writer waits for, in the format of
 /// [`Path::to_text`]. It is empty if the test expects none.
 const EXPECTED: &str = "AQUEDUCT_TEST_PATH_FINDS";
-/// The size of a transfer, in bytes. Discovery finishes within it unless the machine is busy.
+/// The size of a transfer, in bytes. Path MTU discovery finishes during such a transfer unless the
+/// machine is busy.
 const BYTES: usize = 24 << 20;
 /// Until discovery finishes, the writer sends up to `CHUNKS_MAX` extra chunks of this size.
 const CHUNK: usize = 256 << 10;
@@ -36,7 +37,8 @@ struct Path {
 }
 
 impl Path {
-    /// Returns true if discovery has reached this result, to within 16 bytes.
+    /// Returns true if the discovered payload `size` is within 16 bytes of the expected one, and
+    /// `holes` is the expected number of black holes.
     fn is_found(self, size: u16, holes: u64) -> bool {
         let least = self.payload_max - 15;
         (least..=self.payload_max).contains(&size.into()) && holes == self.holes

@@ -100,7 +100,8 @@ fn both_ends_write_a_complete_trace() {
     assert_eq!(stream_bytes(&server, "transport:packet_received"), bytes);
     assert_eq!(last(&client, "packets_in_flight"), Some(0));
     assert!(last(&client, "congestion_window").is_some());
-    // Both reference times come from the wall clock, so they must agree to within a day.
+    // Each trace's `reference_time` comes from the wall clock, so the two must agree to within a
+    // day.
     let reference = |records: &[Value]| {
         let common = &records[0]["trace"]["common_fields"];
         common["reference_time"].as_f64().unwrap()

@@ -13,7 +13,8 @@ use crate::serialize_tests;
 const IS_CHILD: &str = "AQUEDUCT_TEST_UNREACHABLE";
 const NAME: &str = "unreachable::a_connect_fails_with_the_routing_error";
 
-/// Addresses inside the test's own namespaces, and the error for each.
+/// Destinations that cannot be reached from the test's own network namespaces, each with the error
+/// that `connect` must return.
 const CASES: [(&str, ErrorKind); 6] = [
     // This host has no route.
     ("10.78.9.1:7000", ErrorKind::NetworkUnreachable),

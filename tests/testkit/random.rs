@@ -41,7 +41,8 @@ impl Random {
         (self.next() >> 11) as f64 / (1_u64 << 53) as f64
     }
 
-    /// Returns true with the given probability. Draws no number if that is zero.
+    /// Returns true with the given probability. If the probability is zero, does not advance the
+    /// generator.
     pub fn happens(&mut self, probability: f64) -> bool {
         probability > 0.0 && self.fraction() < probability
     }

@@ -18,7 +18,7 @@ pub fn tier<T>(quick: T, full: T) -> T {
     if is_set("AQUEDUCT_FULL") { full } else { quick }
 }
 
-/// Yields every case of a sweep in the full tier, and only the first in the quick tier.
+/// Yields all of the test cases if `AQUEDUCT_FULL=1`, and otherwise only the first.
 pub fn cases<T>(all: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
     all.into_iter().take(tier(1, usize::MAX))
 }

@@ -57,19 +57,19 @@ pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     panic!("did not happen within ten seconds: {what}");
 }
 
-/// Returns byte `at` of the pseudorandom stream `seed`. It depends on the offset, so misplaced data
-/// is detected.
+/// Returns the byte at offset `at` of the pseudorandom test data for `seed`. Bytes vary with the
+/// offset, so misplaced data is detected.
 pub fn byte_at(seed: u64, at: usize) -> u8 {
     let mixed = (at as u64 / 8 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ seed;
     mixed.wrapping_mul(0xd6e8_feb8_6659_fd93).to_be_bytes()[at % 8]
 }
 
-/// Returns the first `len` bytes of the stream `seed`.
+/// Returns the first `len` bytes of the pseudorandom test data for `seed`.
 pub fn bytes(seed: u64, len: usize) -> Vec<u8> {
     (0..len).map(|at| byte_at(seed, at)).collect()
 }
 
-/// Asserts that `got` is a prefix of the stream `seed`.
+/// Asserts that `got` is a prefix of the pseudorandom test data for `seed`.
 #[track_caller]
 pub fn assert_bytes(seed: u64, got: &[u8]) {
     let wrong = got

@@ -73,7 +73,8 @@ struct Names {
 }
 
 impl Names {
-    /// Returns the last module of this crate on `path`, and whether `path` names that module.
+    /// Resolves `path` as written in the module `from`. Returns the innermost module of this crate
+    /// that it reaches, and whether `path` names that module itself rather than an item in it.
     fn resolve(&self, from: &Path, path: &[String]) -> (Path, bool) {
         let mut module = from.clone();
         for segment in path {

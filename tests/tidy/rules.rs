@@ -29,7 +29,8 @@ const DETERMINISTIC: &[&str] = &[
     "src/kv/state",
 ];
 
-/// Deterministic files that may use hash maps: they seed the hasher and never iterate.
+/// The files of deterministic code that may use hash maps, because they seed the hasher and never
+/// iterate over a map.
 const HASH_MAPS: &[&str] = &[
     "src/proto/endpoint/table.rs",
     "src/proto/endpoint/time_wait.rs",

@@ -94,8 +94,8 @@ fn peek_and_datagram_loops_yield_to_the_runtime() {
     });
 }
 
-/// After its closure returns `WouldBlock`, `async_io` must not call it again until more data
-/// arrives.
+/// After the closure passed to `async_io` returns `WouldBlock`, it must not be called again until
+/// more data arrives.
 #[test]
 fn async_io_retries_only_after_more_data() {
     in_each_flavor(|| async {

@@ -299,7 +299,7 @@ async fn stalled_or_dropped_body_ends_the_call() {
     assert!(matches!(error, RpcError::Remote(_)), "{error}");
     assert_eq!(millis_since(began), 30_000);
     assert!(request.send("more".into()).await.is_err());
-    // The same limit applies to a client that sends one byte per second.
+    // A client that sends one byte per second also holds its handler for at most 30 s.
     let (mut request, response) = client.call_streaming(ECHO, &options).unwrap();
     let began = Instant::now();
     while request.send("x".into()).await.is_ok() {
@@ -308,7 +308,7 @@ async fn stalled_or_dropped_body_ends_the_call() {
     assert!((30_000..32_000).contains(&millis_since(began)));
     drop(response);
 
-    // The same limit applies to a client that does not read the response.
+    // A client that does not read the response also holds its handler for at most 30 s.
     let (mut request, response) = client.call_streaming(STREAM, &options).unwrap();
     let began = Instant::now();
     let sent = request.write_all(&bytes(1, 4 << 20)).await;
@@ -423,8 +423,8 @@ async fn unread_responses_are_bounded_and_block_no_calls() {
     assert_eq!(client.call(ECHO, "x".into()).await.unwrap(), "x");
 }
 
-/// There are more concurrent uploads than handlers, so some uploads wait unread. Neither they nor
-/// one additional slow upload may block the running calls.
+/// There are more concurrent uploads than handlers, so some uploads wait unread. Neither the
+/// waiting uploads nor one additional slow upload may block the running calls.
 #[tokio::test(start_paused = true)]
 async fn queued_uploads_do_not_block_running_ones() {
     const LEN: usize = 4 << 20;

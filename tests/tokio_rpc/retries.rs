@@ -129,9 +129,9 @@ fn retry_gets_the_stored_response_or_error() {
     });
 }
 
-/// The connection is reset while a slow call runs. Its retry must wait for that execution instead
-/// of starting another. Meanwhile, 300 fast calls must complete, which is more calls than the
-/// at-most-once session can track at a time.
+/// The connection is reset while a slow call runs. The call's retry must wait for that execution
+/// instead of starting another. Meanwhile, 300 fast calls must complete, although that is more than
+/// at-most-once deduplication can track at a time.
 #[test]
 fn retry_waits_for_the_running_execution() {
     each_api(|api| {

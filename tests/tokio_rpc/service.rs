@@ -32,8 +32,9 @@ pub(crate) struct Shared {
     pub(crate) release: Notify,
     /// Gains a permit whenever a [`WAIT`] handler is cancelled.
     pub(crate) cancelled: Semaphore,
-    /// The number of running handlers. The next field records its peak.
+    /// The number of running handlers.
     pub(crate) running: AtomicUsize,
+    /// The highest number of handlers that have run at the same time.
     pub(crate) running_peak: AtomicUsize,
 }
 

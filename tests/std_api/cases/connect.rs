@@ -120,7 +120,8 @@ fn connect_accepts_the_address_types_of_std() {
 
 #[test]
 fn connect_to_unspecified_address_reaches_localhost() {
-    // Programs do this when they connect to the `local_addr()` of a wildcard listener.
+    // Programs connect to the unspecified address when they use the `local_addr()` of a wildcard
+    // listener.
     for ip in loopbacks() {
         with_watchdog(move || {
             let any: SocketAddr = if ip.is_ipv4() {

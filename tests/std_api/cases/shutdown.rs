@@ -60,8 +60,8 @@ fn row_07_peer_can_write_after_read_shutdown() {
             }
             assert_bytes(7, &got);
         }
-        // aqueduct discards that data and keeps the window open, so the writer finishes without a
-        // reader.
+        // aqueduct discards data that arrives after the shutdown and keeps the window open, so the
+        // writer finishes without a reader.
         let _peer = writer
             .join()
             .expect("no panic")
@@ -154,7 +154,7 @@ fn row_09_write_shutdown_wakes_a_blocked_writer() {
             }
         });
         // The peer never reads, so the writer eventually blocks. The result must be the same if the
-        // shutdown comes before that.
+        // shutdown happens before the writer blocks.
         began.recv().expect("the writer runs");
         ours.shutdown(Shutdown::Write).expect("open");
         assert_eq!(writer.join().expect("no panic"), ErrorKind::BrokenPipe);

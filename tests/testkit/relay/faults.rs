@@ -40,8 +40,8 @@ pub(super) struct Faults {
 }
 
 impl Faults {
-    /// Draws the faults. It always consumes the same amount of randomness, so changing one
-    /// probability does not affect the other faults.
+    /// Picks the random faults for one datagram. Always consumes the same amount of randomness, so
+    /// changing one probability does not affect the other faults.
     pub(super) fn draw(random: &mut Random, impairments: &Impairments) -> Faults {
         let lost = random.fraction() < impairments.loss;
         let twice = random.fraction() < impairments.duplicate;
