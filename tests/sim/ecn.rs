@@ -212,7 +212,7 @@ fn faulty_ecn_path_disables_ecn() {
 /// The path drops the first packets because they are ECN-capable. The probe sent after the timeout
 /// is not ECN-capable, so it gets through.
 #[test]
-fn dropped_ecn_packets_cost_one_timeout() {
+fn path_that_drops_ecn_packets_costs_one_timeout() {
     let mut pair = Pair::new(5, path().ecn(EcnFault::Drop));
     let took = pair.upload_with(Congestion::NewReno, 1_000, secs(20));
     println!("1 kB over a path that drops marked packets: {took:?}");

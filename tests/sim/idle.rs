@@ -21,7 +21,7 @@ fn idle_pair(config: Config) -> (Pair, ConnectionKey) {
 }
 
 #[test]
-fn idle_connection_is_silent_without_idle_probe() {
+fn idle_connection_sends_nothing_if_idle_probe_is_off() {
     let (mut pair, key) = idle_pair(Config::default().with_idle_probe(None));
     let (sent, events) = (pair.sim.trace().count(), pair.sim.events());
     pair.sim.run_for(secs(24 * 3_600));
@@ -141,7 +141,7 @@ fn unacknowledged_data_triggers_user_timeout() {
 }
 
 #[test]
-fn data_survives_long_partition_without_user_timeout() {
+fn data_survives_long_partition_if_user_timeout_is_off() {
     let (mut pair, key) = idle_pair(Config::default().with_user_timeout(None));
     pair.sim.partition(pair.client, pair.server);
     assert_eq!(pair.sim.with(key, |io| io.write(&[1; 10])), Some(Ok(10)));

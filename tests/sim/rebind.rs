@@ -119,7 +119,7 @@ fn replay_from_other_address_does_not_migrate() {
 /// An attacker's copy of a packet arrives before the original. The old address still responds, so
 /// the connection does not move.
 #[test]
-fn raced_packet_copy_does_not_hijack_stream() {
+fn packet_copy_arriving_first_does_not_hijack_stream() {
     let mut pair = Pair::new(5, path());
     pair.sim
         .listen(pair.server, Config::default(), || Transfer::send(4_000_000));
@@ -237,7 +237,7 @@ fn port_change_stalls_at_most_two_rtts() {
 
 /// The two-RTT bound also holds without queuing delay, when the receive window limits the sender.
 #[test]
-fn window_limited_port_change_stalls_at_most_two_rtts() {
+fn port_change_stalls_window_limited_sender_two_rtts_at_most() {
     for congestion in algorithms() {
         for upload in [true, false] {
             for window in [16 << 10, 64 << 10, 256 << 10] {

@@ -21,7 +21,7 @@ fn transfer_survives_reordering_jitter() {
 }
 
 #[test]
-fn transfer_survives_reordering_by_distance() {
+fn transfer_survives_packets_arriving_several_positions_late() {
     for (seed, distance) in seeds(1, 4).zip([1, 2, 3, 40].into_iter().cycle()) {
         let link = path().reorder(0.2, Reorder::Distance(distance));
         Pair::new(seed, link).upload(500_000, secs(600));

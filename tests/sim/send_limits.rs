@@ -136,7 +136,7 @@ fn bbr_bulk_transfer_is_pacing_limited() {
 
 /// The transfer is limited first by the receive window and later by the application.
 #[test]
-fn sending_time_is_attributed_to_active_limit() {
+fn sending_time_counts_toward_whatever_limits_the_sender() {
     let mut pair = path(4);
     pair.listen(|| Transfer::sink().reads_after(secs(2)).expecting(4));
     // The receive window blocks the sender until the reader starts after 2 s. The sender then

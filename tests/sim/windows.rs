@@ -110,7 +110,7 @@ fn receive_window_does_not_grow_for_slow_reader() {
 /// The test's throughput threshold is lower for BBR than for CUBIC, because BBR drains the queue
 /// for 200 ms every 5 s and paces 1% below the link rate.
 #[test]
-fn stalled_reader_fills_link_after_resuming() {
+fn transfer_fills_link_after_stalled_reader_resumes() {
     for (congestion, time, least) in [(Congestion::Cubic, 2, 950), (Congestion::Bbr, 5, 930)] {
         let mut pair = long_path(5, 100_000_000, ms(100));
         let reader = || Transfer::sink().reads_after(secs(20)).expecting(4);

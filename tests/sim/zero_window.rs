@@ -129,7 +129,7 @@ fn two_writers(reads_after: Duration) -> (Pair, ConnectionKey) {
 
 /// Both sides write until all buffers are full. The transfer completes once they start reading.
 #[test]
-fn mutually_blocked_writers_finish_once_reading() {
+fn mutually_blocked_writers_finish_after_they_start_reading() {
     let (mut pair, key) = two_writers(secs(10));
     pair.run_to_close(key, secs(60));
     assert!(pair.sim.is_delivered(key) && pair.sim.is_delivered(pair.peer(key)));

@@ -38,7 +38,7 @@ fn documented_paths_and_links_exist() {
 }
 
 #[test]
-fn documented_limits_name_tests_that_exist() {
+fn tests_named_in_limits_documentation_exist() {
     let code: String = files("", ".rs")
         .into_iter()
         .map(|source| source.text)

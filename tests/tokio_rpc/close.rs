@@ -58,7 +58,7 @@ impl Service for PanickingService {
 }
 
 #[tokio::test(start_paused = true)]
-async fn panic_frees_the_slot_for_waiting_calls() {
+async fn handler_panic_frees_its_slot_for_waiting_calls() {
     let config = ServerConfig {
         threads: 1,
         ..ServerConfig::default()

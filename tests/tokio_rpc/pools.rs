@@ -219,7 +219,7 @@ fn calls_share_a_connection_while_another_connect_hangs() {
 /// The connection breaks during two calls. The call without an idempotency key fails as possibly
 /// executed. The call with a key is retried, and is executed only once.
 #[test]
-fn only_keyed_calls_are_retried_after_unknown_outcome() {
+fn unknown_outcome_is_retried_only_with_idempotency_key() {
     in_a_runtime(async || {
         let table = Arc::new(Mutex::new(DedupTable::default()));
         assert!(table.lock().unwrap().open(7));

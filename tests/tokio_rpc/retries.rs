@@ -159,7 +159,7 @@ fn retry_waits_for_the_running_execution() {
 }
 
 #[test]
-fn deadline_cancels_a_disconnected_handler() {
+fn deadline_cancels_handler_after_client_disconnects() {
     each_api(|api| {
         let (host, pool) = host_and_pool(api);
         let (cancel, cancelled) = mpsc::channel();

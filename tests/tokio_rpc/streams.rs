@@ -83,7 +83,7 @@ fn large_body_streams_through_a_handler() {
 }
 
 #[test]
-fn pool_opens_one_connection_per_class() {
+fn pool_opens_one_connection_per_traffic_class() {
     in_a_runtime(async || {
         let (fixture, addr) = serve().await;
         let endpoint = Endpoint::bind("127.0.0.1:0").await.unwrap();

@@ -329,7 +329,7 @@ fn config_defaults_match_the_documentation() {
 }
 
 #[test]
-fn row_22_abort_on_unread_resets_immediately() {
+fn row_22_abort_on_unread_option_makes_drop_reset_immediately() {
     each_ip(|addr| {
         let config = Config::default().with_abort_on_unread(true);
         let listener = Listener::bind_with(addr, &config).expect("a free port");

@@ -174,7 +174,7 @@ fn close_with_unread_data_delivers_and_then_resets() {
 }
 
 #[test]
-fn close_leaves_unread_data_to_a_clone() {
+fn clone_can_read_remaining_data_after_close() {
     each_ip(|address| {
         let listener = Listener::bind(address).expect("a free port");
         let (mut client, server) = pair(&listener, listener.local_addr().expect("bound"));
