@@ -25,7 +25,7 @@ fn config_with(congestion: Congestion) -> Config {
     Config::default().with_congestion(congestion)
 }
 
-/// Starts an upload that leaves its connection open.
+/// Starts an upload whose connection stays open after the last byte.
 fn begin(pair: &mut Pair, bytes: u64, config: Config) -> ConnectionKey {
     pair.listen(|| Transfer::sink().expecting(8).ending(Ending::Stay));
     let app = Transfer::send(bytes).label(8).ending(Ending::Stay);
@@ -212,7 +212,7 @@ fn faulty_ecn_path_disables_ecn() {
 /// The path drops the first packets because they are ECN-capable. The probe sent after the timeout
 /// is not ECN-capable, so it gets through.
 #[test]
-fn dropped_ecn_packets_cost_one_timeout() {
+fn path_that_drops_ecn_packets_costs_one_timeout() {
     let mut pair = Pair::new(5, path().ecn(EcnFault::Drop));
     let took = pair.upload_with(Congestion::NewReno, 1_000, secs(20));
     println!("1 kB over a path that drops marked packets: {took:?}");
@@ -250,7 +250,7 @@ fn ecn_is_revalidated_on_new_path() {
     assert_eq!(pair.sim.info(sender).expect("open").ecn, EcnState::Capable);
 }
 
-/// Packets are sent as ECN-capable only if the congestion controller responds to marks.
+/// Packets are sent as ECN-capable (ECT) only if the congestion controller responds to ECN marks.
 #[test]
 fn only_ecn_aware_controllers_send_ect() {
     for (congestion, marks) in [

@@ -53,7 +53,8 @@ fn download_survives_repeated_port_changes() {
     assert_eq!(pair.sim.report(key).read, 6_000_000);
 }
 
-/// If the port changes before data is flowing, the reader probes after 1.5 s.
+/// If the client's port changes before a download's data is flowing, the client sends a probe after
+/// 1.5 s, from which the server learns the new port.
 #[test]
 fn download_survives_port_change_at_start() {
     for millis in (50..250).step_by(10) {
@@ -118,7 +119,7 @@ fn replay_from_other_address_does_not_migrate() {
 /// An attacker's copy of a packet arrives before the original. The old address still responds, so
 /// the connection does not move.
 #[test]
-fn raced_packet_copy_does_not_hijack_stream() {
+fn packet_copy_arriving_first_does_not_hijack_stream() {
     let mut pair = Pair::new(5, path());
     pair.sim
         .listen(pair.server, Config::default(), || Transfer::send(4_000_000));
@@ -236,7 +237,7 @@ fn port_change_stalls_at_most_two_rtts() {
 
 /// The two-RTT bound also holds without queuing delay, when the receive window limits the sender.
 #[test]
-fn window_limited_port_change_stalls_at_most_two_rtts() {
+fn port_change_stalls_window_limited_sender_two_rtts_at_most() {
     for congestion in algorithms() {
         for upload in [true, false] {
             for window in [16 << 10, 64 << 10, 256 << 10] {
@@ -319,7 +320,8 @@ fn migration_completes_after_long_one_way_outage() {
     }
 }
 
-/// Each port change retransmits all data in flight, but must not restart the user timeout.
+/// Each port change makes the sender retransmit all data in flight, but must not restart the user
+/// timeout.
 #[test]
 fn port_changes_do_not_postpone_user_timeout() {
     let mut pair = Pair::new(8, path());
