@@ -2,37 +2,20 @@
 //!
 //! Each case runs in a child process with a low descriptor limit.
 
-use std::env;
 use std::fs::File;
 use std::io::{Read, Write};
-use std::process::Command;
 
 use aqueduct::{Config, Endpoint, Listener, Stream};
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::wait::{assert_bytes, bytes, eventually};
 
-use crate::serialize_tests;
+use crate::in_own_process;
 
 const LIMIT: usize = 128;
-const IS_CHILD: &str = "AQUEDUCT_TEST_DESCRIPTORS";
 
-/// Runs `case` in a child that executes only the test `name`.
+/// Runs `case`, which is the test `name`, in a child process with few descriptors.
 fn with_few_descriptors(name: &str, case: fn()) {
-    if env::var_os(IS_CHILD).is_some() {
-        return case();
-    }
-    let _serial = serialize_tests();
-    let output = Command::new("timeout")
-        .args(["50", "sh", "-c"])
-        .arg(format!(
-            "ulimit -n {LIMIT} && exec \"$0\" --exact descriptors::{name}"
-        ))
-        .arg(env::current_exe().expect("this binary"))
-        .env(IS_CHILD, "1")
-        .output()
-        .expect("a shell");
-    let stdout = String::from_utf8_lossy(&output.stdout);
-    assert!(stdout.contains("ok. 1 passed"), "{stdout}");
+    in_own_process(&format!("descriptors::{name}"), LIMIT, case);
 }
 
 /// Returns true if the process can still open three quarters of its descriptor limit.

@@ -14,7 +14,7 @@ use nix::sched::{CloneFlags, setns};
 use socket2::{Domain, Socket, Type};
 
 use crate::path_mtu::Link;
-use crate::serialize_tests;
+use crate::{in_own_process, serialize_tests};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of streams to drop. Only a limited number of dropped streams may keep their own
@@ -73,7 +73,12 @@ fn consecutive_connections_use_distinct_ports() {
 
 #[test]
 fn narrow_port_range_is_exhausted_before_reuse() {
-    let _serial = serialize_tests();
+    // The process records used ports in a hash table, where other tests' flows could collide.
+    let name = "flows::narrow_port_range_is_exhausted_before_reuse";
+    in_own_process(name, 1_024, use_up_narrow_port_range);
+}
+
+fn use_up_narrow_port_range() {
     let Some(link) = Link::new(1_500) else { return };
     inside(&link, 0, || {
         let set = |name, value| fs::write(format!("/proc/sys/net/ipv4/{name}"), value);

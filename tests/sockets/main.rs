@@ -3,6 +3,8 @@
 //! All traffic stays on loopback or in the tests' own network namespaces. Some tests measure the
 //! memory and descriptors of the whole process, so all tests run one at a time.
 
+use std::env;
+use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 mod address_change;
@@ -28,4 +30,24 @@ mod unreachable;
 fn serialize_tests() -> MutexGuard<'static, ()> {
     static LOCK: Mutex<()> = Mutex::new(());
     LOCK.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Runs `case` in a child process that executes only `test`, with this descriptor limit.
+fn in_own_process(test: &str, descriptors: usize, case: fn()) {
+    const IS_CHILD: &str = "AQUEDUCT_TEST_IS_CHILD";
+    if env::var_os(IS_CHILD).is_some() {
+        return case();
+    }
+    let _serial = serialize_tests();
+    let output = Command::new("timeout")
+        .args(["50", "sh", "-c"])
+        .arg(format!(
+            "ulimit -n {descriptors} && exec \"$0\" --exact {test}"
+        ))
+        .arg(env::current_exe().expect("this binary"))
+        .env(IS_CHILD, "1")
+        .output()
+        .expect("a shell");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(stdout.contains("ok. 1 passed"), "{stdout}");
 }

@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use aqueduct::{Endpoint, Listener, Stream};
+use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, with_watchdog};
 use socket2::{Domain, SockRef, Socket, Type};
 
@@ -103,6 +104,25 @@ fn the_port_of_a_dropped_client_can_be_bound() {
         drop(client);
         pair(&Listener::bind(local).expect("its stream is gone"), local);
     });
+}
+
+#[test]
+fn port_can_be_bound_while_its_fin_is_unacknowledged() {
+    let listener = Listener::bind("127.0.0.1:0").expect("a free port");
+    let relay = Relay::start(
+        listener.local_addr().expect("bound"),
+        Impairments::default(),
+    );
+    let client = Stream::connect(relay.local_addr()).expect("a listener");
+    let (server, _) = listener.accept().expect("a connection");
+    exchange(&server, &client);
+    relay.cut(true);
+    let local = client.local_addr().expect("bound");
+    drop(client);
+    pair(&Listener::bind(local).expect("its stream is gone"), local);
+    // Let the close finish, so that it does not delay other tests' `drain`.
+    relay.cut(false);
+    assert_eq!((&server).read(&mut [0]).expect("the FIN is sent again"), 0);
 }
 
 #[test]

@@ -115,7 +115,7 @@ impl Shard {
             let Some(conn) = state.conn(handle).filter(|it| it.udp().single).cloned() else {
                 continue;
             };
-            if self.begin_migration(&mut state, &conn, now) {
+            if self.begin_migration(&mut state, &conn, now, max == 0) {
                 state.orphans.probed.push_back((now, handle));
                 begun.push(conn);
             } else {
@@ -130,7 +130,16 @@ impl Shard {
 
     /// Migrates a connection to a shared socket, or first sends a probe from that socket. Returns
     /// false if it can do neither yet.
-    fn begin_migration(&self, state: &mut ShardState, conn: &SharedConnection, now: Time) -> bool {
+    ///
+    /// `is_urgent` means that the application needs the port or descriptor now. A connection that
+    /// lacks only the acknowledgement of its FIN then migrates without a probe.
+    fn begin_migration(
+        &self,
+        state: &mut ShardState,
+        conn: &SharedConnection,
+        now: Time,
+        is_urgent: bool,
+    ) -> bool {
         let Some(shared) = self.join_shared_socket(state, conn) else {
             return false;
         };
@@ -140,11 +149,13 @@ impl Shard {
         if !held.connection().is_confirmed() || shared.is_stalled() || is_sending(conn, &held) {
             return false;
         }
-        if held.connection().is_all_acked() {
+        let now = held.now(now);
+        let info = held.connection().info(now);
+        let is_data_acked = info.bytes_acked == info.bytes_written;
+        if held.connection().is_all_acked() || (is_urgent && is_data_acked) {
             self.switch_socket(state, conn, &mut held, shared);
             return true;
         }
-        let now = held.now(now);
         held.connection().probe();
         state.reply.clear();
         let Some(to) = held.connection().poll_transmit(now, &mut state.reply) else {
