@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn summary_values_match_their_labels() {
+    fn summary_prints_min_p50_p99_and_max_in_order() {
         let mut round_trips = RoundTrips::default();
         for micros in [3_000, 1_000, 2_000] {
             round_trips.add(Duration::from_micros(micros));

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_id_requires_its_own_key() {
+    fn peer_claiming_a_node_id_needs_that_nodes_key() {
         let [one, two] = [b"one", b"two"].map(|it| PeerKey::from_der(it));
         let access = Access {
             nodes: vec![(1, one.clone()), (2, two.clone())],

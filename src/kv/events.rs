@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn watch_returns_only_later_matching_events() {
+    fn watch_returns_matching_events_after_the_given_revision() {
         let mut log = EventLog::since(10);
         for rev in 11..=20 {
             log.on_change(rev, &change(format!("{}/{rev}", rev % 2), 1));

@@ -145,7 +145,7 @@ mod tests {
     use crate::{Delivered, Endpoint, Stream};
 
     #[test]
-    fn large_reads_and_writes_span_several_steps() {
+    fn large_reads_and_writes_are_copied_in_bounded_chunks() {
         const LEN: usize = 3 * STEP_MAX + 17;
         let config = Config::new().with_receive_window(4 << 20);
         let endpoint = Endpoint::builder().config(config).bind("127.0.0.1:0");

@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn event_loop_panic_fails_a_driving_reader() {
+    fn event_loop_panic_fails_a_blocking_read() {
         let listener = Listener::bind("127.0.0.1:0").unwrap();
         let _client = Stream::connect(listener.local_addr().unwrap()).unwrap();
         let (mut server, _) = listener.accept().unwrap();
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn event_loop_survives_abandoned_driver_lock_request() {
+    fn event_loop_keeps_running_after_waiter_cancels_takeover() {
         use std::time::Duration;
 
         use crate::runtime::{WaitTarget, Waiting};

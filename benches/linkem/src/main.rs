@@ -642,7 +642,7 @@ mod tests {
     }
 
     #[test]
-    fn options_apply_per_direction_with_default_queue() {
+    fn up_and_down_options_override_only_their_direction() {
         let o = opts(&[
             ("rate", "100mbit"),
             ("delay", "20ms"),

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn rise_ignores_values_that_do_not_increase() {
+    fn rising_series_records_only_new_maximum_values() {
         let mut rising = Series::default();
         for (at, value) in [(0.0, 3.0), (1.0, 2.0), (2.0, 3.0), (3.0, 4.0)] {
             rising.rise(at, value);

@@ -84,7 +84,7 @@ fn a_directory_arrives_with_its_structure_and_modes() {
 }
 
 #[test]
-fn resume_keeps_identical_files_and_only_force_replaces_others() {
+fn resume_accepts_identical_files_but_needs_force_to_overwrite() {
     let sandbox = place_with_tree();
     transfer(&sandbox, "tree", "").expect(0, "");
     transfer(&sandbox, "tree", "").expect(10, "exists already");
@@ -146,7 +146,7 @@ fn small_files_are_pipelined() {
 }
 
 #[test]
-fn receiver_with_once_flag_does_not_repeat_its_error() {
+fn receiver_with_once_flag_prints_its_error_only_once() {
     let sandbox = Sandbox::new();
     let (receiver, address) =
         sandbox.serve(&format!("receive 127.0.0.1:0 --into . --once {SERVER}"));

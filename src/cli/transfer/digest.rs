@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn update_from_hashes_prefix_and_rejects_short_input() {
+    fn hashing_a_reader_consumes_exact_length_or_fails() {
         let bytes: Vec<u8> = (0..=255).cycle().take(600_000).collect();
         let (mut prefix, mut whole) = (Hasher::default(), Hasher::default());
         prefix.update_from(&mut &bytes[..], 500_000).unwrap();

@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn claimed_name_is_busy_until_released() {
+    fn file_name_in_use_is_refused_until_released() {
         let directory = tempfile::tempdir().unwrap();
         let inbox = Inbox::open(directory.path().into(), false).unwrap();
         let claim = inbox.claim_at_top(b"a").unwrap();
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn partial_file_modified_after_hashing_is_copied() {
+    fn resume_copies_only_hashed_prefix_of_grown_partial_file() {
         let directory = tempfile::tempdir().unwrap();
         let mut claim = claim_in(&directory);
         fs::write(&claim.legacy, "ab").unwrap();
@@ -459,7 +459,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn replaced_partial_file_is_not_committed() {
+    fn commit_fails_if_another_transfer_replaced_the_partial_file() {
         let directory = tempfile::tempdir().unwrap();
         let (mut first, mut second) = (claim_in(&directory), claim_in(&directory));
         let replaced = first.open_part(None).unwrap();

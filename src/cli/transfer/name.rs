@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn partial_names_are_stable_short_and_distinct() {
+    fn partial_file_names_are_deterministic_short_and_distinct() {
         let partial = |name: &str| FileName::parse(name.as_bytes()).unwrap().partial();
         assert_eq!(partial("abc"), "abc.ba7816bf8f01cfea.file_transfer-v1.part");
         let stem = "日".repeat(84);

@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn problem_codes_round_trip() {
+    fn error_codes_round_trip() {
         for problem in Problem::ALL {
             assert_eq!(Problem::from_code(problem.code()), problem);
         }

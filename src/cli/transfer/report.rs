@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn verified_line_has_the_documented_format() {
+    fn transfer_summary_shows_digest_size_time_and_rate() {
         let arrival = Arrival {
             name: "a".into(),
             size: 268_435_456,

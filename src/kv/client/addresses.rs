@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn redirect_is_followed_when_list_is_full() {
+    fn leader_redirect_is_followed_when_address_list_is_full() {
         let mut known = Addresses::new(vec!["seed".into()]);
         for leader in (0..3 * LEARNED_MAX).map(|number| number.to_string()) {
             known.fail_over("", Some(leader.clone()));

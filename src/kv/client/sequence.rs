@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dropping_a_ticket_acknowledges_its_sequence_number() {
+    fn sequence_number_is_acknowledged_once_earlier_commands_finish() {
         let window = Arc::new(SequenceWindow::new(7));
         let take = || window.try_take().expect("the window is not full");
         let (first, second) = (take(), take());
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn oldest_outstanding_command_limits_new_sequence_numbers() {
+    fn full_sequence_window_blocks_until_oldest_command_finishes() {
         let window = Arc::new(SequenceWindow::new(7));
         let oldest = window.try_take().expect("the window is not full");
         while window.try_take().is_some() {}

@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn unreachable_voters_are_reported_if_rest_lack_majority() {
+    fn unreachable_voters_are_reported_only_when_quorum_is_lost() {
         let silent = |voters: &[u64], silent: &[u64]| {
             missing(&voters.iter().copied().collect(), |id| silent.contains(&id))
         };

@@ -240,7 +240,7 @@ fn lease_ttl_count_and_keys_are_limited() {
 }
 
 #[test]
-fn session_limit_refuses_instead_of_evicting() {
+fn new_session_is_refused_at_the_session_limit() {
     let mut log = Log::with(tiny());
     let open = |client| Cmd::SessionOpen { client };
     assert_eq!(

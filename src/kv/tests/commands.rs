@@ -249,7 +249,7 @@ fn revoking_a_lease_deletes_its_keys() {
 /// A lease's deadline is valid only in the Raft term in which it was set, because each new leader
 /// restarts every TTL.
 #[test]
-fn expiry_from_another_term_is_ignored() {
+fn lease_or_session_expiry_from_another_term_is_ignored() {
     let mut log = Log::new();
     let lease = log.grant(1_000);
     log.answer(put_with("a", "x", lease));

@@ -43,7 +43,7 @@ fn retry_of_refused_command_is_refused() {
 }
 
 #[test]
-fn duplicate_of_acknowledged_command_is_stale() {
+fn duplicate_of_acknowledged_command_is_refused_as_stale() {
     let mut log = Log::new();
     for seq in 1..=4 {
         log.request(&request(CLIENT, seq, 1, put("a", "x")));

@@ -25,7 +25,7 @@ fn k4_lease_never_expires_early() {
 
 /// Disables each safety rule in turn, and requires a failure with at least one seed.
 #[test]
-fn k4_each_lease_safety_rule_is_needed() {
+fn k4_simulation_fails_if_any_lease_safeguard_is_disabled() {
     for mutation in [
         Mutation::Terms,
         Mutation::Confirmation,
@@ -135,7 +135,7 @@ fn follower_neither_renews_nor_expires_leases() {
 }
 
 #[test]
-fn expired_lease_refuses_renewal_and_retries_revocation() {
+fn expired_lease_is_not_renewable_and_revocation_is_retried() {
     let (mut log, lease) = with_lease();
     let mut clock = LeaseClock::new();
     clock.lead(Time::ZERO, 1, &log.state);

@@ -93,7 +93,7 @@ impl WriteOnceRegister {
 }
 
 #[test]
-fn k3_write_once_matches_its_specification() {
+fn k3_write_once_key_matches_reference_register() {
     for seed in 0..tier(30, 300) {
         let mut random = Random::new(seed);
         let mut log = Log::new();

@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn notifier_produces_events_only_while_set() {
+    fn mio_reports_readiness_only_while_notifier_is_set() {
         for kind in [EventKind::Readable, EventKind::Writable] {
             let mut poll = Poll::new().unwrap();
             let mut events = Events::with_capacity(4);

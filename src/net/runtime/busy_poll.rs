@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn off_and_always_modes_ignore_history() {
+    fn off_and_always_modes_ignore_past_wait_times() {
         let mut spin = Spin::new();
         for _ in 0..100 {
             wait(&mut spin, micros(200));

@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn later_deadline_keeps_pending_timer_expiry() {
+    fn setting_distant_deadline_does_not_cancel_expired_timer_event() {
         let (mut poll, mut events) = (Poll::new().unwrap(), Events::with_capacity(4));
         let mut timers = Timers::new(poll.registry()).unwrap();
         let (now, hour) = (clock::now(), Duration::from_secs(3_600));

@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn first_rtt_selects_algorithm_and_keeps_window() {
+    fn first_rtt_sample_selects_cubic_or_bbr_preserving_cwnd() {
         for (micros, is_bbr) in [(50, false), (1_999, false), (2_000, true), (900_000, true)] {
             let mut algorithm = auto();
             assert_eq!(algorithm.cwnd(), initial_window(1_200));

@@ -50,7 +50,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 1_000, failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn any_root_is_exact(n: u128, shift in 0_u32..128) {
+        fn cube_root_of_random_input_is_exact(n: u128, shift in 0_u32..128) {
             prop_assert!(is_root(cube_root(n >> shift), n >> shift));
         }
     }

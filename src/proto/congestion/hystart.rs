@@ -345,7 +345,7 @@ mod tests {
 
     /// In neqo #3505, the ACK between two rounds was counted in neither.
     #[test]
-    fn ack_ending_a_round_starts_the_next() {
+    fn round_ending_ack_is_first_sample_of_next_round() {
         let mut hystart = HyStart::default();
         round(&mut hystart, ms(40), 8);
         hystart.on_ack(&sample(ms(90)), true);
@@ -355,7 +355,7 @@ mod tests {
     /// In neqo #3506, conservative slow start ended at once because of RTT samples taken before it
     /// began.
     #[test]
-    fn conservative_slow_start_ignores_earlier_samples() {
+    fn resuming_slow_start_needs_eight_new_rtt_samples() {
         let mut hystart = conservative(ms(40), ms(50));
         for _ in 0..7 {
             hystart.on_ack(&sample(ms(49)), false);
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn exit_window_is_at_least_measured_bdp() {
+    fn cwnd_at_slow_start_exit_is_at_least_measured_bdp() {
         let mut hystart = conservative(ms(40), ms(50));
         for _ in 0..4 {
             round(&mut hystart, ms(55), 8);

@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn next_yield_depends_on_last_yield_duration() {
+    fn duration_of_last_thread_yield_sets_yield_frequency() {
         assert_eq!(first_after(1), Some(POLLS_PER_YIELD));
         assert_eq!(first_after(20), Some(1));
         assert_eq!(first_after(3_000), None);

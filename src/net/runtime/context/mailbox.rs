@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn force_wake_signals_despite_pending_wakeup() {
+    fn forced_wakeup_is_not_merged_with_a_pending_one() {
         let mut poll = Poll::new().unwrap();
         let mailbox = Mailbox::new(mio::Waker::new(poll.registry(), Token(0)).unwrap());
         let mut events = Events::with_capacity(8);

@@ -184,7 +184,7 @@ impl Rig {
 }
 
 #[test]
-fn probe_timeout_fires_when_socket_is_empty() {
+fn probe_timeout_fires_when_no_ack_is_queued() {
     let mut rig = Rig::new();
     rig.conn
         .with(|state, _| state.connection().write(&[7; 2_200]).unwrap());
@@ -203,7 +203,7 @@ fn probe_timeout_fires_when_socket_is_empty() {
 
 /// Simulates a process that is suspended just after it has polled for events.
 #[test]
-fn ack_arriving_after_poll_prevents_timeout() {
+fn unread_ack_in_socket_prevents_probe_timeout() {
     let mut rig = Rig::new();
     let (sent, due) = rig.queue_ack_behind(0);
     rig.client.event_loop().serve(due, WaitTarget::Nothing);
@@ -247,7 +247,7 @@ fn stale_clock_reading_does_not_lower_min_rtt() {
 
 /// A writing thread can find the probe timeout expired before the event loop does.
 #[test]
-fn writer_leaves_probe_timeout_to_event_loop() {
+fn flush_by_writer_does_not_fire_probe_timeout() {
     let mut rig = Rig::new();
     let (sent, due) = rig.queue_ack_behind(0);
     rig.conn.flush(rig.conn.lock(), due);
@@ -282,7 +282,7 @@ fn datagram_flood_does_not_block_timeouts() {
 /// Other connections hold all the memory, and the blocked writer has nothing in flight whose ACK
 /// could wake it.
 #[test]
-fn write_refused_for_memory_schedules_a_retry() {
+fn write_blocked_by_memory_limit_schedules_a_retry() {
     let memory = EndpointConfig::default().with_memory(1 << 20);
     let config = Config::default().with_idle_probe(None);
     let mut rig = Rig::from(Host::with(1, memory), config);

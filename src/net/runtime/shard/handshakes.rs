@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_table_evicts_stalled_or_dominant_handshakes() {
+    fn full_table_evicts_stalled_or_busiest_hosts_handshakes() {
         let [greedy, other] = [1, 2].map(|host| IpAddr::from([192, 0, 2, host]));
         let (mut table, handle) = (Handshakes::default(), |index| Handle {
             index,

@@ -74,7 +74,7 @@ mod tests {
     use aqueduct_proto::limits::SLAB_BYTES;
 
     #[test]
-    fn pinned_slab_is_reused_only_after_release() {
+    fn referenced_receive_buffer_is_reused_only_after_release() {
         let mut slabs = Slabs::new();
         let mut pinned = Vec::new();
         for value in 0..u8::try_from(2 * KEPT_MAX).unwrap() {
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn unpinned_slab_is_reused_for_every_receive() {
+    fn unreferenced_buffer_is_reused_for_every_receive() {
         let mut slabs = Slabs::new();
         let first = slabs.space().as_ptr();
         for _ in 0..100 {

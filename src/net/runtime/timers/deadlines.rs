@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn postponed_deadlines_share_one_wakeup() {
+    fn one_wakeup_reschedules_all_postponed_deadlines() {
         let mut deadlines = Deadlines::default();
         for index in 1..=10 {
             for millis in [index, 100 + index] {
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn postponed_deadline_fires_once_at_later_time() {
+    fn postponed_deadline_fires_only_at_its_new_time() {
         let mut deadlines = Deadlines::default();
         deadlines.set(handle(3), Some(Time::from_micros(5)));
         deadlines.set(handle(3), Some(Time::from_micros(9)));

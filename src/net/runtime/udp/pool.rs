@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_socket_closes_after_its_stream() {
+    fn socket_closes_after_a_delay_once_its_stream_ends() {
         let mut rig = Rig::new();
         let udp = rig.open();
         rig.sockets.retire(NOW, &udp, NOW);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn queued_packets_postpone_close_for_one_second() {
+    fn queued_packets_postpone_socket_close_for_one_second() {
         let mut rig = Rig::new();
         let udp = rig.open();
         udp.fill();

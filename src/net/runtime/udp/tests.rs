@@ -162,7 +162,7 @@ fn closed_socket_discards_sends() {
 /// Interleaves `EventLoop::flush_socket` with another thread's `Shard::on_stall`, in the order that
 /// could lose the socket's registration for writable events.
 #[test]
-fn concurrent_stall_keeps_socket_registered_for_writable_events() {
+fn socket_refilled_by_another_thread_still_gets_writable_event() {
     let mut rig = Rig::new(&[SendFailure::Full]);
     let registry = rig.poll.registry().try_clone().unwrap();
     let now = Time::from_millis(1);
@@ -190,7 +190,7 @@ fn concurrent_stall_keeps_socket_registered_for_writable_events() {
 /// The first "too large" error may come from an ICMP message. Only a second one shows that the
 /// interface rejects the size.
 #[test]
-fn oversized_datagram_is_reported_after_second_failure() {
+fn oversized_datagram_is_reported_only_if_retry_also_fails() {
     use SendFailure::{Offload, TooLarge};
     let rig = Rig::new(&[TooLarge]);
     let now = Time::from_millis(1);
@@ -223,7 +223,7 @@ fn oversized_datagram_is_reported_after_second_failure() {
 }
 
 #[test]
-fn missing_route_is_reported_after_second_failure() {
+fn missing_route_is_reported_only_if_retry_also_fails() {
     use SendFailure::{NoRoute, Offload};
     let rig = Rig::new(&[NoRoute]);
     let now = Time::from_millis(1);

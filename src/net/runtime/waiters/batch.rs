@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn collect_defers_later_wakeups_despite_panic() {
+    fn batch_defers_all_but_first_wakeup_even_on_panic() {
         let (counter, mut held) = (Arc::new(Counter::default()), Vec::new());
         let wake_three = || (0..3).for_each(|_| wake(counter.clone().into()));
         let woken = || counter.0.load(Ordering::Relaxed);

@@ -116,7 +116,7 @@ mod tests {
     /// In quiche #2308, an ACK worth several growth steps had only one step deducted from the byte
     /// counter, so the remaining bytes were counted again.
     #[test]
-    fn acked_bytes_raise_the_bound_only_once() {
+    fn acked_bytes_count_once_toward_inflight_bound_growth() {
         let mut bound = LongTerm::new();
         bound.inflight_longterm = 100_000;
         bound.prepare_growth();
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn headroom_respects_one_datagram_and_minimum_window() {
+    fn headroom_is_at_least_one_datagram_but_preserves_minimum_cwnd() {
         let mut bound = LongTerm::new();
         assert_eq!(bound.with_headroom(MTU, 4 * MTU), UNBOUNDED);
         bound.inflight_longterm = 100_000;

@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rate_is_remembered_for_two_cycles() {
+    fn max_bandwidth_sample_expires_after_two_probe_cycles() {
         let mut filter = MaxBwFilter::default();
         filter.update(1_000, false);
         filter.advance();

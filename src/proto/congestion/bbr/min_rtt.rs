@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn min_rtt_outlives_the_probe_rtt_interval() {
+    fn probe_rtt_is_due_before_min_rtt_expires() {
         let mut filter = MinRtt::default();
         filter.update(Time::ZERO, ms(40));
         filter.update(Time::from_millis(5_000), ms(50));

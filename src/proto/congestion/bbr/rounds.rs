@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn round_ends_when_later_packet_is_acked() {
+    fn round_ends_on_ack_of_packet_sent_during_it() {
         let mut rounds = Rounds::default();
         rounds.update(0, 1_000);
         assert!(

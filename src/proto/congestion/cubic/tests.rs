@@ -216,7 +216,7 @@ fn window_never_falls_below_two_datagrams() {
 }
 
 #[test]
-fn ce_reduces_less_than_loss_after_slow_start() {
+fn after_slow_start_ce_mark_cuts_cwnd_less_than_loss() {
     let mut cubic = Flow::after_loss_at(1_000, RTT).cubic;
     cubic.on_congestion(&congested(Cause::Mark));
     assert_eq!(cubic.cwnd(), 840_000 * 85 / 100);
@@ -230,7 +230,7 @@ fn ce_reduces_less_than_loss_after_slow_start() {
 /// A reduction must start from the bytes in flight, because an unused window was never validated
 /// (rfc8312bis #148).
 #[test]
-fn reduction_starts_from_used_part_of_window() {
+fn loss_reduces_underused_cwnd_relative_to_flight_size() {
     let mut flow = Flow::after_loss_at(1_000, RTT);
     let event = Congested {
         inflight: 9 * DATAGRAM,
@@ -506,7 +506,7 @@ fn pacing_gain_drops_after_slow_start() {
 }
 
 #[test]
-fn pacing_uses_min_rtt_up_to_slow_start_rate() {
+fn pacing_rate_uses_min_rtt_and_is_capped_at_slow_start_rate() {
     let mut flow = Flow::after_loss_at(100, RTT);
     flow.round();
     let pace = |srtt| flow.cubic.pacing_rate(srtt);
@@ -524,7 +524,7 @@ fn mtu_change_keeps_window_in_bytes() {
 }
 
 #[test]
-fn hystart_exit_window_is_flight_size_when_rtt_rose() {
+fn hystart_sets_ssthresh_to_flight_size_at_rtt_increase() {
     let mut flow = Flow::new(Duration::from_millis(50));
     flow.rounds(4);
     // Only whole datagrams are in flight, so round the window down.

@@ -137,7 +137,7 @@ fn ce_keeps_80_percent_of_window_outside_slow_start() {
 }
 
 #[test]
-fn loss_halves_used_part_of_window() {
+fn loss_sets_underused_cwnd_to_half_the_flight_size() {
     let mut reno = avoiding(100);
     let event = Congested {
         inflight: 6_000,

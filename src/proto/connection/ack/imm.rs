@@ -241,12 +241,12 @@ mod tests {
     }
 
     #[test]
-    fn unblocked_sender_does_not_set_imm() {
+    fn unblocked_sender_requests_no_immediate_ack() {
         assert_eq!(imm_positions(&mut Imm::default(), MID_FLIGHT), [0; 0]);
     }
 
     #[test]
-    fn blocked_sender_sets_imm_every_fourth_packet() {
+    fn blocked_sender_requests_immediate_ack_every_fourth_packet() {
         let mut imm = Imm::default();
         let held = OutgoingPacket {
             is_blocked: true,
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn small_window_sets_imm_every_second_packet() {
+    fn sender_with_small_cwnd_requests_ack_every_second_packet() {
         let mut imm = Imm::default();
         let held = OutgoingPacket {
             is_blocked: true,
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn flight_of_four_packets_ends_with_imm() {
+    fn last_of_four_or_more_packets_requests_immediate_ack() {
         let last = OutgoingPacket {
             has_more: false,
             ..MID_FLIGHT
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn first_forty_packets_set_imm() {
+    fn first_forty_packets_request_immediate_ack() {
         let mut imm = Imm::default();
         let with_imm = (0..50).filter(|&sent| imm.wants(OutgoingPacket { sent, ..MID_FLIGHT }));
         assert_eq!(with_imm.filter(|&sent| sent < 40).count(), 40);
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn paced_imm_interval_follows_window_and_rate() {
+    fn paced_ack_request_interval_depends_on_cwnd_and_rate() {
         // Columns: cwnd in packets, packets per second, expected IMM interval.
         let table = [
             (12, 300, 1),
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn paced_final_flight_sets_imm_after_four_packets() {
+    fn paced_sender_out_of_data_requests_ack_on_fourth_packet() {
         let short = OutgoingPacket {
             has_more: false,
             cwnd: 12,
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn fin_and_timeout_probe_always_set_imm() {
+    fn fin_and_timeout_probe_always_request_immediate_ack() {
         let lone = OutgoingPacket {
             is_forced: true,
             is_first: true,
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn ack_loss_shortens_the_imm_interval() {
+    fn ack_loss_makes_ack_requests_more_frequent() {
         for (step, interval) in [(1, None), (2, Some(5)), (4, Some(2)), (10, Some(1))] {
             let mut imm = Imm::default();
             (1..=200_u64).for_each(|n| _ = imm.on_ack_number(n * step));
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn paced_imm_interval_compensates_for_ack_loss() {
+    fn paced_sender_requests_extra_acks_to_offset_ack_loss() {
         let paced = OutgoingPacket {
             cwnd: 640,
             rate: 10_000,
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn ack_loss_estimate_bounds_jumps_and_ignores_duplicates() {
+    fn ack_loss_estimator_caps_large_gaps_and_ignores_duplicates() {
         let mut imm = Imm::default();
         assert!(imm.on_ack_number(u64::MAX));
         assert!(!imm.on_ack_number(u64::MAX));

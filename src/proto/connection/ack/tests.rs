@@ -35,7 +35,7 @@ fn ranges(acks: &Acks) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn number_before_first_packet_counts_as_received() {
+fn packet_numbers_below_the_initial_one_are_duplicates() {
     let acks = acks();
     assert_eq!(acks.largest(), PacketNumber::new(FIRST - 1));
     assert_eq!(ranges(&acks), [(0, 0)]);
@@ -64,7 +64,7 @@ fn first_sixteen_packets_are_acked_in_pairs() {
 }
 
 #[test]
-fn requested_ack_waits_briefly_only_for_small_messages() {
+fn only_small_packets_have_their_immediate_ack_briefly_delayed() {
     let now = Time::from_millis(50);
     let with_imm = |number, size| ReceivedPackets {
         size,
@@ -107,7 +107,7 @@ fn ack_delay_is_a_clamped_quarter_rtt() {
 }
 
 #[test]
-fn gap_ce_mark_imm_or_many_bytes_trigger_immediate_ack() {
+fn gap_ce_mark_request_or_byte_threshold_triggers_immediate_ack() {
     let cases: [(&str, ReceivedPackets); 4] = [
         ("gap", packet(EAGER_PACKETS + 1)),
         (
@@ -159,7 +159,7 @@ fn sixty_five_packets_trigger_immediate_ack() {
 }
 
 #[test]
-fn numbers_in_dropped_ranges_count_as_duplicates() {
+fn packets_in_evicted_ack_ranges_count_as_duplicates() {
     let mut acks = acks();
     let every_other = 2 * (RECEIVED_RANGES_MAX as u64 + 50);
     for number in (1..every_other).step_by(2) {
@@ -178,7 +178,7 @@ fn numbers_in_dropped_ranges_count_as_duplicates() {
 }
 
 #[test]
-fn replay_floor_only_rises_up_to_largest_received() {
+fn duplicate_cutoff_never_decreases_or_exceeds_largest_received() {
     let mut acks = warm();
     acks.raise_floor(PacketNumber::new(FIRST + 10));
     assert_eq!(ranges(&acks), [(11, EAGER_PACKETS)]);
@@ -246,7 +246,7 @@ fn delays(responses: &[Option<u64>]) -> Vec<u128> {
 }
 
 #[test]
-fn ping_pong_delays_acks_until_a_response_is_late() {
+fn request_response_traffic_extends_ack_delay_until_a_late_response() {
     for lapse in [Some(6), None] {
         let mut responses = [Some(2); 22];
         responses[18] = lapse;
@@ -259,7 +259,7 @@ fn ping_pong_delays_acks_until_a_response_is_late() {
 }
 
 #[test]
-fn ping_pong_detection_restarts_periodically() {
+fn request_response_traffic_detection_restarts_periodically() {
     let cycle = [&[1; 16][..], &[6; 240]].concat();
     assert_eq!(delays(&[Some(2); 512]), cycle.repeat(2));
 }

@@ -70,7 +70,7 @@ fn timer_sends_coalesced_writes() {
 }
 
 #[test]
-fn spaced_or_nodelay_writes_are_not_coalesced() {
+fn infrequent_or_nodelay_writes_are_not_coalesced() {
     for (pause, nodelay) in [(101, false), (0, true)] {
         let (rig, mut now) = frozen();
         rig.conn.lock().options.nodelay = nodelay;

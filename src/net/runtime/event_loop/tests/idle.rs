@@ -16,7 +16,7 @@ impl Rig {
 }
 
 #[test]
-fn idle_connection_is_compacted_and_still_receives() {
+fn idle_connection_releases_memory_and_still_receives() {
     let mut rig = Rig::new();
     for message in [b"first", b"again"] {
         rig.run_all_timers();
@@ -33,7 +33,7 @@ fn idle_connection_is_compacted_and_still_receives() {
 }
 
 #[test]
-fn an_idle_probe_leaves_a_connection_compacted() {
+fn idle_connection_releases_memory_again_after_keepalive() {
     let mut rig = Rig::with(Config::default());
     let sent = |rig: &Rig| {
         rig.conn
@@ -58,7 +58,7 @@ fn an_idle_probe_leaves_a_connection_compacted() {
 }
 
 #[test]
-fn state_query_leaves_connection_compacted() {
+fn querying_idle_connection_keeps_its_memory_released() {
     let mut rig = Rig::new();
     rig.run_all_timers();
     assert!(rig.conn.inspect(|state| state.connection().is_open()));

@@ -76,7 +76,7 @@ mod tests {
 
     /// The BPF program and `steering_byte` must choose the same shard for every packet.
     #[test]
-    fn bpf_program_matches_steering_byte() {
+    fn reuseport_bpf_delivers_each_packet_to_its_owning_socket() {
         let count = 5;
         let first = Socket::open(&SocketOptions::at("127.0.0.1:0".parse().unwrap(), 1 << 16));
         let mut sockets = vec![first.unwrap()];

@@ -64,7 +64,7 @@ impl Socket {
 }
 
 #[test]
-fn senders_get_equal_credit_within_the_pool() {
+fn senders_share_limited_receive_credit_equally() {
     let mut socket = Socket::overflowed(128);
     for id in (0..128).cycle().take(128 * 100) {
         socket.senders[id].received += socket.credit_of(id);
@@ -129,7 +129,7 @@ fn credit_limit_is_lifted_after_contention_ends() {
 }
 
 #[test]
-fn confirmed_high_rtt_sender_has_no_credit_limit() {
+fn credit_limit_is_lifted_once_high_rtt_is_confirmed() {
     for (millis, expected_probes) in [(5, RTT_PROBES), (40, 0)] {
         let socket = Socket::overflowed(0);
         let (id, mut share, mut probes) = (Arc::new(0), Share::default(), 0);

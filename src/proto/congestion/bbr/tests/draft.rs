@@ -344,7 +344,7 @@ fn a22_app_limited_refill_keeps_bandwidth_estimate() {
 }
 
 #[test]
-fn successful_precautionary_probe_starts_another_probe() {
+fn bandwidth_is_probed_again_after_loss_free_precautionary_probe() {
     let mut flow = draft_flow_in(State::ProbeBwUp, default_path());
     flow.path.queue = flow.path.bdp() / 4;
     flow.run_until(State::ProbeBwDown, secs(1));

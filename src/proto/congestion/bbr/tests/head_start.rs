@@ -32,7 +32,7 @@ fn first_two_flights_triple_the_window() {
 }
 
 #[test]
-fn early_queue_or_loss_stops_window_tripling() {
+fn rtt_increase_or_loss_makes_window_double_not_triple() {
     assert_eq!(windows(default(), |it| it.rtt = Some(46 * MS)), DOUBLING);
     assert_eq!(windows(default(), |it| it.lost = MTU), DOUBLING);
 }

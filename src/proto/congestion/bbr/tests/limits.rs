@@ -53,7 +53,7 @@ fn one_percent_random_loss_costs_little_goodput() {
 }
 
 #[test]
-fn loss_without_queue_cuts_rate_only_once() {
+fn five_percent_random_loss_keeps_most_goodput() {
     for per_mille in [20, 50] {
         let got = goodput(losing(default_path(), per_mille), Setup::new(1_200));
         assert!(got >= 60, "{got} of 100 at {per_mille} per mille");

@@ -143,7 +143,7 @@ fn startup_losses_do_not_set_short_term_bounds() {
 }
 
 #[test]
-fn reno_coexistence_counts_packets_not_bytes() {
+fn reno_coexistence_probe_interval_counts_packets_not_bytes() {
     // With 20 packets in flight, Reno regains its window in 20 rounds. Counting bytes instead of
     // packets would give 24,000 rounds.
     let path = Path::new(20 * MTU * 50, 20 * MS, 10 * 20 * MTU);
@@ -158,7 +158,7 @@ fn reno_coexistence_counts_packets_not_bytes() {
 }
 
 #[test]
-fn the_first_acknowledgement_is_a_valid_sample() {
+fn first_ack_updates_bandwidth_estimate_and_cwnd() {
     let mut bbr = Bbr::new(Setup::new(1_200));
     bbr.on_ack(&ack(Time::from_millis(1_040), 0, MTU, 30_000));
     assert_eq!(bbr.max_bw.max_bw(), 30_000);
@@ -266,7 +266,7 @@ fn app_limited_rounds_do_not_end_startup() {
 }
 
 #[test]
-fn fully_acked_window_is_not_idle_restart() {
+fn idle_restart_happens_only_after_app_limited_send() {
     let sent = |app_limited| Sent {
         now: Time::from_millis(9_000),
         size: MTU,
@@ -328,7 +328,7 @@ fn probe_rtt_samples_do_not_lower_bandwidth() {
 }
 
 #[test]
-fn loss_lowers_bounds_once_at_round_end() {
+fn losses_in_one_round_lower_bandwidth_bound_only_once() {
     let mut flow = flow_in(State::ProbeBwCruise, default_path());
     flow.run(300 * MS);
     let max_bw = flow.bbr.max_bw.max_bw();
@@ -401,7 +401,7 @@ fn app_limited_flow_has_bounded_window() {
 /// In s2n-quic #1543, a single loss ended a bandwidth probe, because one packet is more than the 2%
 /// loss threshold of a small window.
 #[test]
-fn single_loss_does_not_end_probe() {
+fn single_loss_does_not_end_bandwidth_probe() {
     let path = Path::new(20 * MTU * 50, 20 * MS, 10 * 20 * MTU);
     for (count, ends) in [(1, false), (2, true)] {
         let mut flow = flow_in(State::ProbeBwUp, path.clone());
@@ -430,7 +430,7 @@ fn round_counting_works_after_ten_terabytes() {
 /// In bun #37455, a busy program read its ACKs late. The window covered only the path's BDP, so
 /// each event loop iteration sent just four packets.
 #[test]
-fn acks_read_late_do_not_collapse_window() {
+fn ack_aggregation_on_low_rtt_path_does_not_collapse_cwnd() {
     let mut flow = Flow::new(Path::new(100 * MBIT, Duration::from_micros(50), 1_000_000));
     flow.run(100 * MS);
     flow.path.aggregation = 12 * MS;

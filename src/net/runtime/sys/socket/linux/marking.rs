@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn default_ecn_changes_only_after_consecutive_mismatches() {
+    fn socket_ecn_option_changes_after_consecutive_sends_with_another_codepoint() {
         let marking = Marking::default();
         let held = [2, 2, 2, 0, 2, 2, 2, 2, 0, 2].map(|bits| *marking.hold(bits, || true));
         assert_eq!(held, [0, 0, 0, 0, 0, 0, 0, 2, 2, 2]);
@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn default_ecn_is_stable_during_concurrent_send() {
+    fn socket_ecn_option_is_unchanged_while_another_thread_sends() {
         let marking = Marking::default();
         let _sending = marking.hold(0, || true);
         let other = || (0..300).all(|_| *marking.hold(2, || panic!("changed")) == 0);
