@@ -92,7 +92,7 @@ fn single_packet_block_is_sent_as_copies() {
 }
 
 #[test]
-fn decoding_fails_once_already_read_bytes_are_freed() {
+fn decoding_fails_after_receive_buffer_frees_consumed_data() {
     let data = content(20_000);
     let mut stream = stream_without(&data, std::slice::from_ref(&(19_000..20_000)));
     assert!(decode(&payloads(&data, 0.05), &stream) == Some(data.clone()));
@@ -105,13 +105,13 @@ fn decoding_fails_once_already_read_bytes_are_freed() {
 
 /// Another version of the coding library must not change what peers exchange.
 #[test]
-fn recovery_symbols_are_stable() {
+fn encoded_fec_payloads_match_known_checksums() {
     let sums = [1_500, 20_000].map(|len| crc32fast::hash(&payloads(&content(len), 0.05).concat()));
     assert_eq!(sums, [16_135_080, 3_212_432_864]);
 }
 
 #[test]
-fn repair_header_validation_bounds_decoder_memory() {
+fn fec_header_validation_bounds_decoder_memory() {
     let parse = |fields: [usize; 3], data: usize| {
         let header = fields.map(|it| (it as u16).to_be_bytes()).concat();
         Repair::parse(0, &[header, vec![0; data]].concat()).map(|it| it.block())

@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn consecutive_losses_are_timed_by_their_send_times() {
+    fn loss_burst_duration_spans_first_to_last_send_time() {
         let mut run = LostRun::default();
         assert_eq!(run.on_lost(packet(5, 100)), Duration::ZERO);
         assert_eq!(run.on_lost(packet(6, 130)), Duration::from_millis(30));

@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn packets_sent_during_recovery_count_as_too_early() {
+    fn retransmissions_sent_during_recovery_cannot_reduce_cwnd_again() {
         let mut period = period(Cause::Loss);
         assert!(period.is_too_early(number(1_000)));
         assert!(period.on_acked(number(10), number(20)));

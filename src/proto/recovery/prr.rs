@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn below_target_each_ack_releases_one_packet() {
+    fn each_ack_allows_one_packet_while_flight_is_below_ssthresh() {
         let mut flow = Flow::new(50, 100, 80);
         for _ in 0..20 {
             assert_eq!(flow.ack(false), 1);
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn safe_acks_grow_flight_up_to_target() {
+    fn prr_slow_start_grows_flight_up_to_ssthresh() {
         let mut flow = Flow::new(50, 100, 80);
         for _ in 0..20 {
             assert_eq!(flow.ack(true), 2);
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn ten_terabytes_do_not_overflow() {
+    fn ten_terabyte_window_does_not_overflow_prr_arithmetic() {
         let huge = 10 << 40;
         let mut reduction = Reduction::new(huge, 2 * huge, MTU);
         reduction.on_delivered(Progress {

@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn sample_before_first_advance_does_not_expire() {
+    fn min_rtt_sampled_before_first_clock_update_is_kept() {
         let mut rtt = RttEstimator::default();
         rtt.sample(ms(10), Duration::ZERO);
         rtt.advance(Time::from_millis(86_400_000));
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn next_sample_replaces_forgotten_min_rtt() {
+    fn first_sample_after_min_rtt_reset_becomes_the_minimum() {
         let mut rtt = RttEstimator::default();
         rtt.sample(ms(10), ms(0));
         rtt.forget_min_rtt();

@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn skipped_number_is_uniformly_distributed() {
+    fn skipped_packet_number_is_uniformly_distributed() {
         let mut positions = [0_u32; 21];
         for seed in 0..16_000 {
             let position = usize::try_from(first_of(seed, 10)).unwrap();
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn number_to_skip_is_chosen_for_any_window_size() {
+    fn packet_number_to_skip_is_chosen_for_any_cwnd() {
         for window in [0, 1, 2, 3, u64::MAX / 2, u64::MAX] {
             let skips = Skips::new(7, number(0), window);
             assert!(skips.due() >= Some(number(1)));
@@ -209,14 +209,14 @@ mod tests {
     }
 
     #[test]
-    fn no_number_is_skipped_with_one_packet_in_flight() {
+    fn no_packet_number_is_skipped_with_one_packet_in_flight() {
         let skips = Skips::new(1, number(0), 10);
         assert!(!skips.is_due(number(1_000), 1));
         assert!(skips.is_due(number(1_000), 2));
     }
 
     #[test]
-    fn only_one_skipped_number_is_outstanding_at_once() {
+    fn only_one_packet_number_gap_is_outstanding_at_once() {
         let mut skips = Skips::new(1, number(0), 10);
         skips.on_skipped(number(12));
         assert!(!skips.is_due(number(1_000), 10));
@@ -242,7 +242,7 @@ mod tests {
     /// About one packet number per congestion window is skipped, even just after the window has
     /// collapsed.
     #[test]
-    fn window_collapse_moves_next_skipped_number_closer() {
+    fn cwnd_collapse_brings_next_packet_number_gap_forward() {
         for seed in 0..1_000 {
             let mut skips = Skips::new(seed, number(0), 10_000);
             let next = number(17);
@@ -260,7 +260,7 @@ mod tests {
     /// A change of the congestion window can only bring the next skipped packet number closer, so
     /// skipping cannot be postponed indefinitely.
     #[test]
-    fn shrinking_window_never_postpones_next_skipped_number() {
+    fn shrinking_cwnd_never_postpones_next_packet_number_gap() {
         for seed in 0..200 {
             let mut skips = Skips::new(seed, number(0), 1_000);
             let mut due = skips.due().unwrap();
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn skipped_number_is_counted_only_within_range() {
+    fn packet_number_gap_counts_only_in_ranges_containing_it() {
         let mut skips = Skips::new(1, number(0), 10);
         skips.on_skipped(number(12));
         assert_eq!(skips.between(number(11), number(13)), 1);
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn distances_between_skipped_numbers_vary_with_seed() {
+    fn spacing_of_packet_number_gaps_varies_with_seed() {
         let positions = |seed| {
             let mut skips = Skips::new(seed, number(0), 100);
             let mut next = number(0);

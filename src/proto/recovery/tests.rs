@@ -214,7 +214,7 @@ fn late_ack_is_counted_as_spurious_loss() {
 }
 
 #[test]
-fn lost_packet_expires_after_two_rtts_or_pto() {
+fn lost_packet_is_forgotten_after_max_of_two_rtts_and_pto() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 5);
     script.ack(at(100), &[1..=3]);
@@ -240,7 +240,7 @@ fn next_packet(recovery: &Recovery) -> SentPacket {
 }
 
 #[test]
-fn ack_of_unsent_packet_is_rejected_without_effect() {
+fn ack_of_never_sent_packet_is_rejected_without_effect() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 5);
     let before = script.recovery.snapshot();
@@ -366,7 +366,7 @@ fn initial_pto_is_one_second() {
 }
 
 #[test]
-fn pto_includes_ack_delay_only_without_imm_flag() {
+fn pto_includes_ack_delay_unless_immediate_ack_was_requested() {
     let mut script = Script::with_rtt(100);
     script.send_with(at(0), contents(0), true);
     assert_eq!(script.deadline(), Some((at(300), Timer::Probe)));
@@ -387,7 +387,7 @@ fn duplicate_acks_do_not_postpone_pto() {
 }
 
 #[test]
-fn early_timeout_call_does_nothing() {
+fn handling_timeout_before_deadline_does_nothing() {
     let mut script = Script::with_rtt(100);
     script.timeout(at(1_000));
     script.send(at(1_000), 2);
@@ -561,7 +561,7 @@ fn rtt_below_250_microseconds_is_not_paced() {
 }
 
 #[test]
-fn first_flights_are_paced_faster_until_loss() {
+fn first_64_kib_are_paced_faster_unless_loss_occurs() {
     // Returns the pacing rate in windows per RTT.
     let windows = |script: &Script| {
         let snapshot = script.recovery.snapshot();
@@ -589,7 +589,7 @@ fn first_flights_are_paced_faster_until_loss() {
 }
 
 #[test]
-fn ecn_starts_only_after_auto_chooses_cubic() {
+fn auto_congestion_control_enables_ecn_only_after_choosing_cubic() {
     let mut script = Script::new();
     script.recovery.on_new_path(MTU);
     assert_eq!(
@@ -667,7 +667,7 @@ fn new_path_resets_state_but_keeps_tracking_packets() {
 }
 
 #[test]
-fn mtu_change_keeps_rtt_and_minimum_window() {
+fn mtu_change_keeps_rtt_and_cwnd_of_at_least_two_packets() {
     let mut script = Script::with_rtt(100);
     script.recovery.set_mtu(1_472);
     assert_eq!(script.cwnd(), 16_000);

@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn lent_buffer_counts_until_last_slice_is_dropped() {
+    fn zero_copy_buffer_uses_budget_until_last_slice_drops() {
         let budget = Arc::new(Budget::new(10 * SLAB_BYTES));
         let account = Account::with(Arc::clone(&budget));
         let slab = Arc::new(Slab::new());

@@ -235,7 +235,7 @@ proptest! {
 }
 
 #[test]
-fn smallest_failed_size_is_retried_every_ten_minutes() {
+fn smallest_failed_mtu_is_reprobed_every_ten_minutes() {
     let mut mtu = mtu_to(V4, 65_487);
     let mut path = Path::of(1_420);
     let search = path.search(&mut mtu, at(1));
@@ -287,7 +287,7 @@ fn probe_needs_enough_queued_data_and_cwnd() {
 /// The peer on loopback may be a relay that forwards to a network. Large datagrams are then
 /// fragmented, and one lost fragment loses the whole datagram.
 #[test]
-fn largest_loopback_size_needs_low_rtt_and_large_cwnd() {
+fn largest_loopback_mtu_needs_low_rtt_and_large_cwnd() {
     let mut mtu = mtu_to(LO, 65_487);
     mtu.on_probe_sent(LOOPBACK);
     mtu.on_probe_acked(LOOPBACK);
@@ -339,7 +339,7 @@ fn late_ack_of_lost_probe_raises_mtu() {
 }
 
 #[test]
-fn local_refusal_restarts_search_from_base_size() {
+fn emsgsize_restarts_search_from_base_mtu() {
     let mut mtu = mtu_to(V4, 65_487);
     Path::of(9_000).search(&mut mtu, at(1));
     let size = mtu.size();

@@ -151,7 +151,7 @@ fn alternating_addresses_trigger_one_challenge_per_pto() {
 /// A peer that acknowledges nothing reaches the limit on the path challenges that it may trigger,
 /// and then gets no challenge for two minutes.
 #[test]
-fn path_validations_pause_without_acks() {
+fn path_challenges_stop_while_peer_acks_nothing() {
     let mut path = path();
     let ask = |path: &mut Path, numbers: std::ops::Range<u32>| {
         let mut challenges = 0;
@@ -179,7 +179,7 @@ fn path_validations_pause_without_acks() {
 }
 
 #[test]
-fn peer_triggered_packets_are_bounded_by_acks() {
+fn peer_can_trigger_only_limited_replies_without_acking() {
     let mut path = path();
     let triggered = (0..1_000).filter(|_| path.spend_credit()).count();
     assert_eq!(triggered, usize::from(UNACKED_MAX));
@@ -212,7 +212,7 @@ fn successful_validations_do_not_exhaust_challenge_limit() {
 /// If another address appears while a new port is unvalidated, that port must not stay in use
 /// without the anti-amplification limit.
 #[test]
-fn new_address_ends_use_of_unvalidated_port() {
+fn address_change_during_port_validation_reverts_to_validated_port() {
     let mut path = path();
     newest(&mut path, "192.0.2.1:2000", 100);
     assert_eq!(remote(&path), "192.0.2.1:2000");
@@ -230,7 +230,7 @@ fn new_address_ends_use_of_unvalidated_port() {
 }
 
 #[test]
-fn validated_port_is_restored_after_one_pto() {
+fn packet_from_old_port_restores_it_after_one_pto() {
     let mut path = path();
     newest(&mut path, "192.0.2.1:2000", 100);
     let early = newest_at(&mut path, Time::ZERO + PTO / 2, "192.0.2.1:1000", 100);
@@ -283,7 +283,7 @@ fn migration_needs_challenge_response_and_silent_old_path() {
 }
 
 #[test]
-fn response_after_old_path_deadline_migrates_immediately() {
+fn path_response_completes_migration_once_old_path_timed_out() {
     let mut path = path();
     newest(&mut path, "198.51.100.9:5", 100);
     take(&mut path).expect("a challenge");
@@ -294,7 +294,7 @@ fn response_after_old_path_deadline_migrates_immediately() {
 
 /// PATH packets that arrive more often than once per PTO must not postpone the path timer.
 #[test]
-fn path_messages_do_not_postpone_the_timer() {
+fn incoming_path_messages_do_not_postpone_challenge_timeout() {
     for from in ["192.0.2.1:2000", "198.51.100.9:5"] {
         let mut path = path();
         newest(&mut path, from, 1_000);

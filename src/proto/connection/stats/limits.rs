@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn time_is_attributed_to_the_current_limit() {
+    fn elapsed_time_is_attributed_to_what_limits_the_sender() {
         let mut limits = Limits::default();
         assert_eq!(
             limits.spent(at(500)),

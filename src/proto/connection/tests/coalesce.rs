@@ -44,7 +44,7 @@ fn sent(pair: &Pair) -> usize {
 }
 
 #[test]
-fn local_small_writes_coalesce_behind_large_flight() {
+fn small_loopback_writes_coalesce_while_much_is_in_flight() {
     let (mut pair, mut written) = with_large_flight(LOOPBACK);
     let before = sent(&pair);
     for _ in 0..20 {
@@ -110,7 +110,7 @@ fn shutdown_flushes_coalesced_writes() {
 }
 
 #[test]
-fn remote_path_does_not_coalesce_writes() {
+fn writes_to_non_loopback_peer_are_not_coalesced() {
     let (mut pair, written) = with_large_flight([CLIENT, SERVER]);
     let before = sent(&pair);
     pair.client

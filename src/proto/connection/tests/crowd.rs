@@ -10,7 +10,7 @@ fn has_writable_event(connection: &mut Connection) -> bool {
 }
 
 #[test]
-fn contention_limits_send_buffer_to_one_quantum() {
+fn loopback_contention_limits_send_buffer_to_one_send_quantum() {
     let mut client = Pair::open(Config::new()).client;
     let data = bytes_of(1, 0, 2 * BUFFER);
     client.set_crowd(Crowd::Pass);
@@ -64,7 +64,7 @@ fn waiting() -> Pair {
 }
 
 #[test]
-fn only_last_packet_of_quantum_sets_imm_and_psh() {
+fn only_last_packet_of_burst_sets_immediate_ack_and_psh() {
     let mut pair = waiting();
     pair.client.set_near();
     let mut flags = Vec::new();

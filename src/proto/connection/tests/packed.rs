@@ -53,7 +53,7 @@ fn exchange(
 }
 
 #[test]
-fn packing_does_not_change_sent_packets() {
+fn compacting_idle_connection_does_not_change_what_it_sends() {
     for congestion in ALGORITHMS {
         for addresses in [[CLIENT, SERVER], LINK_LOCAL] {
             let pair =
@@ -70,7 +70,7 @@ fn packing_does_not_change_sent_packets() {
 }
 
 #[test]
-fn connection_with_buffered_data_cannot_be_packed() {
+fn connection_with_buffered_data_cannot_be_compacted() {
     let mut pair = Pair::open(Config::new());
     assert!(pair.client.idle_since().is_some());
     pair.client.write(b"unsent, then unread").unwrap();
@@ -83,7 +83,7 @@ fn connection_with_buffered_data_cannot_be_packed() {
 }
 
 #[test]
-fn failure_pending_handshake_or_custom_controller_prevents_packing() {
+fn failed_connecting_or_custom_congestion_connections_are_not_compacted() {
     assert_eq!(Pair::new(Config::new()).client.idle_since(), None);
 
     let own = Congestion::custom(|setup| Box::new(NewReno::new(setup.mtu)));

@@ -113,7 +113,7 @@ fn interface_mtu_below_base_causes_no_resend_loop() {
 }
 
 #[test]
-fn partly_refused_batch_keeps_its_sent_datagrams() {
+fn emsgsize_mid_batch_counts_only_transmitted_datagrams_as_sent() {
     let mut pair = Pair::open(Config::default());
     pair.client.write(&[1; 300_000]).expect("buffer space");
     receive(&mut pair, 250_000);
@@ -182,7 +182,7 @@ fn black_hole_stalls_transfer_at_most_three_ptos() {
 /// After the local address changes, an unsent batch counts neither as sent nor as lost, and is
 /// resent immediately. The estimates for the old path are reset.
 #[test]
-fn local_address_change_resends_unsent_batch() {
+fn local_address_change_requeues_batch_without_counting_loss() {
     let mut pair = Pair::open(Config::default());
     let data = bytes_of(3, 0, 400_000);
     pair.client.write(&data[..300_000]).expect("buffer space");

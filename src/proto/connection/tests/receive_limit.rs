@@ -30,7 +30,7 @@ fn receive_limit_blocks_sender_until_raised_or_lifted() {
 }
 
 #[test]
-fn data_beyond_the_receive_limit_is_accepted() {
+fn first_flight_is_accepted_even_beyond_receive_limit() {
     let mut pair = uploading(1);
     let sent = usize::try_from(pair.client.sent()).unwrap();
     assert!((2..30_000).contains(&sent), "the first flight: {sent}");

@@ -45,7 +45,7 @@ fn fec_recovers_lost_tail_within_one_rtt() {
 }
 
 #[test]
-fn repair_flood_costs_bounded_memory_and_decoding() {
+fn fec_packet_flood_costs_bounded_memory_and_cpu() {
     let mut pair = lossy_pair();
     let mut number = pair.client.recovery.next_number();
     for _ in 0..2_000 {

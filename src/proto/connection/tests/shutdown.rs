@@ -195,7 +195,7 @@ fn four_verified_port_unreachables_fail_the_connection() {
 /// After a NAT drops the peer's mapping, every packet causes a port-unreachable error. Four counted
 /// errors fail the connection, so at most one error per probe interval must be counted.
 #[test]
-fn port_unreachables_count_once_per_probe_interval() {
+fn at_most_one_port_unreachable_is_counted_per_pto() {
     let mut pair = Pair::open(Config::default());
     pair.filter = Box::new(|_, _, _| false);
     let begin = pair.now;
@@ -296,7 +296,7 @@ fn closed_event_is_reported_once() {
 }
 
 #[test]
-fn reads_fail_once_a_release_has_discarded_data() {
+fn reads_fail_after_close_discards_unread_data() {
     for arrives_late in [false, true] {
         let mut pair = Pair::open(Config::default());
         pair.client.write(b"upload").expect("open");
@@ -317,7 +317,7 @@ fn reads_fail_once_a_release_has_discarded_data() {
 }
 
 #[test]
-fn a_released_stream_accepts_no_writes() {
+fn writes_and_datagrams_fail_after_local_close() {
     let mut pair = Pair::open(Config::default());
     pair.server().write(b"unread").expect("open");
     pair.settle();

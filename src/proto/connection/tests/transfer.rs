@@ -125,7 +125,7 @@ fn response_carries_ack_of_single_request() {
 }
 
 #[test]
-fn repeated_acks_of_unsent_packets_reset_connection() {
+fn repeated_acks_of_never_sent_packets_reset_connection() {
     use crate::wire::{AckFields, Kind, PacketBuilder};
     let mut pair = Pair::open(Config::default());
     for strays in 1..=9u64 {

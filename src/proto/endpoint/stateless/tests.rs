@@ -67,7 +67,7 @@ fn addresses_are_grouped_by_network_prefix() {
 }
 
 #[test]
-fn suppressed_replies_do_not_consume_the_limit() {
+fn suppressed_replies_do_not_count_against_rate_limit() {
     let mut limit = ReplyLimiter::new([1; 16]);
     let now = Time::ZERO;
     for _ in 0..5_000 {

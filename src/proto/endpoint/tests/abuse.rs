@@ -83,7 +83,7 @@ fn syn_flood_neither_allocates_nor_blocks_clients() {
 
 /// Only numbered packets get an UNKNOWN reply, which is never longer than the packet.
 #[test]
-fn only_numbered_packets_get_unknown_connection_reply() {
+fn only_ack_eliciting_packets_get_unknown_connection_reply() {
     for listening in [Listening::No, Listening::Yes, Listening::Full] {
         let mut host = Host::new(listening);
         let from = address(CLIENT);

@@ -7,7 +7,7 @@ fn wait(remote: SocketAddr) -> Farewell {
 }
 
 #[test]
-fn time_wait_acks_only_numbered_packets() {
+fn time_wait_acks_only_ack_eliciting_packets() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let (handle, open) = host.open(secs(0), from, 8);
@@ -176,7 +176,7 @@ fn replayed_cookie_never_reopens_a_connection() {
 }
 
 #[test]
-fn closed_id_gets_unknown_connection_reply() {
+fn packet_for_closed_connection_gets_unknown_connection_reply() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let syn_ack = host.syn_ack(secs(0), from, &Syn::new(8).bytes());

@@ -71,7 +71,7 @@ fn options_absent_from_syn_stay_absent() {
 }
 
 #[test]
-fn synack_window_survives_configuration_change() {
+fn window_advertised_in_syn_ack_is_honored_after_reconfiguration() {
     let mut host = Host::new(Listening::Yes);
     let wide = Config::new()
         .with_receive_window(1 << 20)
@@ -477,7 +477,7 @@ fn simultaneous_open_syn_is_routed_by_token() {
 }
 
 #[test]
-fn simultaneous_open_with_small_datagram_limit_is_refused() {
+fn simultaneous_open_is_refused_if_max_datagram_below_1200() {
     let mut host = Host::new(Listening::No);
     host.endpoint.open(address(CLIENT), 3).expect("opens");
     let mut syn = Syn::new(8);

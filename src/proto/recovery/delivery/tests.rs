@@ -197,7 +197,7 @@ fn flow_control_limit_is_not_app_limited() {
 }
 
 #[test]
-fn app_limited_phase_ends_when_later_packet_is_acked() {
+fn app_limited_ends_when_packet_sent_after_pause_is_acked() {
     let mut flow = Flow::default();
     flow.send(at(0), 4);
     flow.drained(at(0), Limit::Application);

@@ -76,7 +76,7 @@ fn counts(ect0: u32, ect1: u32, ce: u32) -> EcnCounts {
 }
 
 #[test]
-fn packets_are_marked_only_between_start_and_stop() {
+fn packets_are_marked_only_while_ecn_is_enabled() {
     let mut ecn = EcnValidation::default();
     assert_eq!((ecn.may_mark(), ecn.state()), (false, EcnState::Off));
     ecn.start(PacketNumber::new(9));
@@ -86,7 +86,7 @@ fn packets_are_marked_only_between_start_and_stop() {
 }
 
 #[test]
-fn validation_marks_ten_packets_then_waits() {
+fn only_ten_packets_are_marked_until_ecn_is_validated() {
     let mut pair = Pair::new();
     let marked = (0..50)
         .filter(|_| {
@@ -235,7 +235,7 @@ fn inconclusive_validation_is_repeated() {
 }
 
 #[test]
-fn later_ack_supplies_ecn_counts_of_lost_ack() {
+fn ce_marks_are_reported_despite_lost_acks() {
     let mut pair = Pair::new();
     for _ in 0..10 {
         pair.send();

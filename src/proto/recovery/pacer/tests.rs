@@ -48,7 +48,7 @@ fn the_first_burst_is_an_initial_window() {
 }
 
 #[test]
-fn bucket_and_quantum_follow_the_rate() {
+fn bucket_capacity_and_send_quantum_scale_with_pacing_rate() {
     // Each row is (mtu, rate, capacity, quantum), with sizes in bytes.
     let table = [
         (1_200, 0, 3_600, 2_400),
@@ -143,7 +143,7 @@ fn wakeups_under_16_ms_late_lose_no_throughput() {
 }
 
 #[test]
-fn extra_credit_accrues_only_while_awaiting_pacer() {
+fn cwnd_limited_sender_earns_no_tokens_beyond_bucket_capacity() {
     let rate = 12_500_000;
     let mut pacer = paced(1_472, rate);
     let (_, next) = drain(&mut pacer, Time::ZERO);
@@ -171,7 +171,7 @@ fn burst_after_long_suspension_is_bounded() {
 }
 
 #[test]
-fn burst_limit_keeps_rate_with_punctual_timers() {
+fn burst_limit_costs_no_throughput_if_timers_are_punctual() {
     for (rate, datagrams) in [(1_000_000, 2), (12_500_000, 4), (125_000_000, 16)] {
         let mut pacer = Pacer::new(1_472).with_burst_max(datagrams);
         pacer.set_rate(Time::ZERO, rate);
@@ -228,7 +228,7 @@ fn sub_nanosecond_remainders_are_not_lost() {
 }
 
 #[test]
-fn unpaced_burst_is_256_kib_or_half_window() {
+fn unpaced_burst_limit_is_max_of_256_kib_and_half_cwnd() {
     for (cwnd, burst) in [(12_000, 1 << 18), (1 << 19, 1 << 18), (1 << 20, 1 << 19)] {
         let mut pacer = Pacer::new(1_472);
         pacer.renew_burst(cwnd);
@@ -275,7 +275,7 @@ fn small_window_does_not_wait_for_whole_quantum() {
 }
 
 #[test]
-fn packet_after_empty_queue_needs_no_whole_quantum() {
+fn packet_after_queue_empties_waits_only_for_its_own_tokens() {
     let mut pacer = paced(1_000, 50_000_000);
     for _ in 0..15 {
         pacer.on_sent(Time::ZERO, 1_000, false);

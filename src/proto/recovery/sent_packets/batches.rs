@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshot_takes_56_bytes() {
+    fn delivery_rate_snapshot_takes_56_bytes() {
         assert_eq!(size_of::<Snapshot>(), 56);
     }
 

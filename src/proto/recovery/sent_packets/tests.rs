@@ -59,7 +59,7 @@ fn acknowledge(sent: &mut SentPackets, range: RangeInclusive<u64>) -> Vec<u64> {
 }
 
 #[test]
-fn slot_takes_24_bytes() {
+fn sent_packet_entry_takes_24_bytes() {
     assert_eq!(size_of::<Slot>(), 24);
 }
 
@@ -147,7 +147,7 @@ fn late_ack_of_lost_packet_is_reported_once() {
 }
 
 #[test]
-fn idle_ring_frees_slots_kept_for_old_loss() {
+fn going_idle_forgets_lost_packets_and_frees_memory() {
     let mut sent = ring_of(0, 1_000);
     sent.lose_oldest(Time::from_millis(2_000));
     acknowledge(&mut sent, 1..=999);
@@ -190,7 +190,7 @@ fn steps(sent: &SentPackets, high: usize) -> usize {
 }
 
 #[test]
-fn repeated_ack_range_is_skipped_in_one_step() {
+fn already_acked_range_is_processed_in_constant_time() {
     let mut sent = ring_of(0, 10_000);
     for high in (63..9_000).step_by(64) {
         acknowledge(&mut sent, 1..=high);

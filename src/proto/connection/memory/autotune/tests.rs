@@ -124,7 +124,7 @@ fn burst_after_pause_is_not_mistaken_for_slow_start() {
 }
 
 #[test]
-fn low_rtt_window_is_half_the_socket_buffer() {
+fn low_rtt_caps_window_at_half_the_socket_buffer() {
     let mut reader = Reader::new(&Config::default());
     reader.tuner.set_socket_buffer(800_000);
     reader.round.min_rtt = Some(Duration::from_micros(300));
@@ -146,7 +146,7 @@ fn low_rtt_window_is_half_the_socket_buffer() {
 }
 
 #[test]
-fn local_window_grows_to_cap_with_large_packets() {
+fn same_host_window_grows_to_cap_with_large_packets() {
     let mut reader = Reader::new(&Config::default());
     reader.tuner.set_socket_buffer(8 << 20);
     reader.round.min_rtt = Some(Duration::from_micros(249));
@@ -176,7 +176,7 @@ fn local_window_grows_to_cap_with_large_packets() {
 }
 
 #[test]
-fn local_window_does_not_grow_with_small_packets() {
+fn loopback_window_does_not_grow_with_small_packets() {
     let mut reader = Reader::new(&Config::default());
     reader.tuner.set_socket_buffer(8 << 20);
     reader.round.is_loopback = true;
@@ -188,7 +188,7 @@ fn local_window_does_not_grow_with_small_packets() {
 }
 
 #[test]
-fn local_tuning_round_lasts_at_least_a_millisecond() {
+fn loopback_window_is_tuned_at_most_once_per_millisecond() {
     let mut reader = Reader::new(&Config::default());
     reader.round.is_loopback = true;
     reader.round.rtt = Some(Duration::from_micros(40));

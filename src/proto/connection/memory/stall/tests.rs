@@ -36,7 +36,7 @@ fn progress_below_minimum_rate_is_a_stall() {
 }
 
 #[test]
-fn slow_link_stalls_only_with_large_backlog() {
+fn slow_link_counts_as_stalled_only_with_large_backlog() {
     // One datagram per second clears 512 KiB within ten minutes, but not 4 MiB.
     assert_eq!(
         reported_stalls(512 << 10, 3_600, |second| second * 1_100),
@@ -49,7 +49,7 @@ fn slow_link_stalls_only_with_large_backlog() {
 }
 
 #[test]
-fn backlog_must_clear_within_ten_minutes() {
+fn needing_over_ten_minutes_to_drain_is_a_stall() {
     const HELD: u64 = 16 << 20;
     assert_eq!(
         reported_stalls(HELD, 3_600, |second| second * HELD / 599),

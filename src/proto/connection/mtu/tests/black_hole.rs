@@ -39,7 +39,7 @@ fn suspecting() -> Mtu {
 /// The anti-amplification limit may allow only one packet per timeout. That packet must be small
 /// enough to pass, or the connection would stall forever.
 #[test]
-fn repeated_timeouts_probe_with_base_size() {
+fn second_pto_shrinks_probe_to_base_mtu() {
     let mut mtu = found();
     mtu.on_sent(number(5), SIZE);
     mtu.on_timeout(number(10));
@@ -159,7 +159,7 @@ fn acks_of_only_small_packets_do_not_lower_mtu() {
 }
 
 #[test]
-fn one_large_ack_ends_black_hole_suspicion() {
+fn ack_of_full_size_packet_restores_lowered_mtu() {
     let mut mtu = suspecting();
     for _ in 0..BLACK_HOLE_PROBES - 1 {
         assert_eq!(mtu.next_probe(Time::ZERO, BULK_SENDER), Some(SIZE));
@@ -193,7 +193,7 @@ fn search_resumes_a_minute_after_black_hole() {
 }
 
 #[test]
-fn local_refusal_is_not_a_black_hole() {
+fn emsgsize_is_not_counted_as_a_black_hole() {
     let mut mtu = suspecting();
     mtu.on_probe_sent(SIZE);
     assert!(!mtu.on_local_refusal(at(1), SIZE));
@@ -208,7 +208,7 @@ fn local_refusal_is_not_a_black_hole() {
 }
 
 #[test]
-fn base_size_packets_raise_no_black_hole_suspicion() {
+fn base_mtu_packets_raise_no_black_hole_suspicion() {
     let mut mtu = mtu_to(V4, 65_487);
     mtu.on_sent(number(1), BASE);
     assert_eq!(mtu.newest_large, None);

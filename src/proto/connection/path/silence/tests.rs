@@ -41,7 +41,7 @@ fn cut_upload(pair: &mut Pair, bytes: usize, cut: usize) -> usize {
 }
 
 #[test]
-fn interrupted_transfer_is_probed_after_one_rtt() {
+fn receiver_probes_one_rtt_after_data_stops_mid_transfer() {
     let mut pair = pair();
     let since = cut_upload(&mut pair, 40_000, 5);
     let begin = pair.now;
@@ -73,7 +73,7 @@ fn interrupted_transfer_is_probed_after_one_rtt() {
 /// The peer's initial window has fewer than `PACKETS_MIN` packets. The receiver must still probe
 /// eventually, because the peer may be sending to a port that the NAT has dropped.
 #[test]
-fn transfer_interrupted_early_is_probed_eventually() {
+fn receiver_eventually_probes_if_data_stops_in_first_flight() {
     let mut pair = pair();
     let since = pair.sent.len();
     let mut left = 6;
@@ -94,7 +94,7 @@ fn transfer_interrupted_early_is_probed_eventually() {
 }
 
 #[test]
-fn completed_write_causes_no_probe() {
+fn receiver_does_not_probe_after_fully_delivered_write() {
     let mut pair = pair();
     let since = pair.sent.len();
     for _ in 0..50 {
@@ -109,7 +109,7 @@ fn completed_write_causes_no_probe() {
 
 /// A receiver whose own window is closed expects no data, so it does not probe.
 #[test]
-fn closed_window_causes_no_probe() {
+fn receiver_does_not_probe_while_its_window_is_closed() {
     let mut pair = pair();
     let since = pair.sent.len();
     let bytes = usize::try_from(LIMIT).expect("a small number") * 2;
