@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn pause_without_quorum_lasts_lease_plus_election_timeout() {
+    fn leader_without_quorum_stops_sending_long_enough_for_an_election() {
         let seen = without_quorum(Duration::from_secs(10));
         let mut silences = Vec::new();
         let mut begun = None;
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn leader_first_pauses_after_two_election_timeouts_without_quorum() {
+    fn leader_stops_sending_after_two_election_timeouts_without_quorum() {
         let seen = without_quorum(Duration::from_secs(2));
         let first = seen.iter().find(|(_, sends)| !sends);
         let (at, _) = first.expect("the leader pauses");
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn quorum_response_ends_pause_immediately() {
+    fn leader_resumes_sending_as_soon_as_quorum_responds() {
         let mut guard = QuorumGuard::new(ELECTION_MAX);
         let late = Some(ELECTION_MAX * 3);
         assert!(!guard.may_send(Time::ZERO, late));
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn guard_never_pauses_a_non_leader() {
+    fn non_leader_is_always_allowed_to_send() {
         let mut guard = QuorumGuard::new(ELECTION_MAX);
         for tick in 0..1_000 {
             assert!(guard.may_send(Time::ZERO + TICK * tick, None));

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn heartbeat_interval_covers_rtt_and_commit() {
+    fn heartbeat_interval_allows_for_rtt_and_fsync_time() {
         for (rtt, fsync) in [(0, 0), (1, 80), (50, 10), (300, 40)] {
             let (rtt, fsync) = (Duration::from_millis(rtt), Duration::from_millis(fsync));
             let profile = RaftProfile::from_measured(rtt, fsync);

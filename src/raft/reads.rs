@@ -188,7 +188,7 @@ mod tests {
     use super::Rounds;
 
     #[tokio::test]
-    async fn readers_get_results_computed_after_they_start_waiting() {
+    async fn read_never_uses_leadership_check_that_began_before_it() {
         let rounds = Arc::new(Rounds::<usize>::default());
         let begun = Arc::new(AtomicUsize::new(0));
         let may_end = Arc::new(Semaphore::new(0));

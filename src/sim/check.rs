@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn timeout_loop_at_one_instant_is_detected() {
+    fn timer_firing_repeatedly_without_time_advancing_is_detected() {
         let mut checker = Checker::new(SocketAddr::from(([10, 0, 0, 1], 1)), &Config::default());
         for _ in 0..SPINS_MAX {
             assert!(checker.on_timer(Time::from_nanos(7)).is_ok());

@@ -65,7 +65,7 @@ fn responds_to_syn(server: &mut Server, n: u32) -> bool {
 }
 
 #[test]
-fn attack_14_unread_connections_stay_within_budget() {
+fn attack_14_unread_data_stays_within_memory_budget() {
     let _guard = serialize_tests();
     let peers = scaled(4_000);
     let mut server = server(Config::default());

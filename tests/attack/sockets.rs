@@ -180,7 +180,7 @@ fn attack_17_incomplete_handshakes_create_no_connections() {
 /// Unread connections exhaust the endpoint's memory. Stalled ones are evicted, both of their ends
 /// see an error, and an honest client is served.
 #[test]
-fn attack_16_eviction_admits_honest_client() {
+fn attack_16_stalled_connections_are_evicted_to_serve_new_client() {
     let _guard = serialize_tests();
     with_watchdog(|| {
         const UNREAD_CONNECTIONS: usize = 100;

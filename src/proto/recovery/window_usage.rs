@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn packets_sent_until_window_fills_are_cwnd_limited() {
+    fn filling_cwnd_marks_packets_already_sent_as_cwnd_limited() {
         let mut usage = WindowUsage::new(number(0));
         assert!(!usage.was_full_since(number(0)));
         usage.on_full(number(9));
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn recent_bytes_are_maximum_of_last_two_round_trips() {
+    fn window_usage_is_maximum_of_last_two_round_trips() {
         let mut usage = WindowUsage::new(number(0));
         // One flight of ten 1,000-byte packets is acknowledged in pairs.
         for pair in 0..5 {

@@ -91,7 +91,7 @@ fn acked_packets_merge_into_one_event() {
 }
 
 #[test]
-fn unsent_packets_are_removed_from_log() {
+fn rolling_back_a_send_removes_its_packets_from_log() {
     let mut log = started();
     for sent in 5..9 {
         let is_timeout_probe = false;
@@ -110,7 +110,7 @@ fn unsent_packets_are_removed_from_log() {
 }
 
 #[test]
-fn packet_outcome_is_stored_in_its_received_event() {
+fn packet_received_event_records_whether_packet_was_accepted() {
     let mut log = started();
     log.record(at(1), || Event::Received {
         packet: packet(3),

@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn packet_run_ignores_the_reserved_bit() {
+    fn consecutive_packets_are_coalesced_despite_reserved_bit() {
         let batch = batch(|_| {});
         assert_eq!(following(&batch), 2);
         let packets = Succession::after(&batch[..LEN], &batch[LEN..]).unwrap();
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_or_unexpected_fields_end_packet_run() {
+    fn packet_with_flags_or_unexpected_fields_is_not_coalesced() {
         let flags = |flags: Flags| batch(move |packet| packet.flags(flags));
         let none = Flags::default();
         assert_eq!(following(&flags(Flags { fin: true, ..none })), 0);
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn corrupted_datagram_ends_packet_run() {
+    fn coalescing_stops_at_corrupted_datagram() {
         for at in 0..LEN {
             let mut batch = batch(|_| {});
             batch[2 * LEN + at] ^= 0x02;

@@ -78,7 +78,7 @@ fn restored(id: u8, from: &IdentityRecord, at: u64) -> IdentityRecord {
 }
 
 #[test]
-fn follower_uses_leaders_records_to_refuse_wiped_node() {
+fn follower_refuses_member_whose_disk_was_wiped() {
     let [_, mut two, three] = cluster(1, &[]);
     assert_eq!(exchange(&mut empty(3, 9), &mut two), first_stops(Replaced));
     assert_eq!(
@@ -89,7 +89,7 @@ fn follower_uses_leaders_records_to_refuse_wiped_node() {
 }
 
 #[test]
-fn node_with_stale_directory_is_refused_until_readmitted() {
+fn node_with_outdated_data_directory_is_refused_until_readmitted() {
     let [mut one, mut two, three] = cluster(1, &[]);
     let mut original = restarted(&three, 2);
     assert_eq!(exchange(&mut original, &mut one), ADMITTED);
@@ -124,7 +124,7 @@ fn node_with_stale_directory_is_refused_until_readmitted() {
 }
 
 #[test]
-fn stale_directory_is_refused_after_peers_merge_records() {
+fn outdated_data_directory_is_refused_once_peers_compare_records() {
     let [mut one, mut two, three] = cluster(1, &[]);
     assert_eq!(exchange(&mut restarted(&three, 2), &mut one), ADMITTED);
     let mut copy = restarted(&three, 3);
@@ -147,7 +147,7 @@ fn node_with_another_clusters_data_stops() {
 }
 
 #[test]
-fn adding_foreign_node_stops_neither_cluster() {
+fn node_of_another_cluster_is_rejected_without_stopping_either() {
     for (ours, theirs) in [(1, 2), (2, 1)] {
         let ([mut one], [.., mut four]) = (cluster(ours, &[]), cluster::<4>(theirs, &[]));
         assert_eq!(
@@ -170,7 +170,7 @@ fn recreated_cluster_stops_when_original_member_returns() {
 }
 
 #[test]
-fn two_founding_ids_of_one_cluster_converge() {
+fn cluster_initialized_by_two_nodes_agrees_on_one_id() {
     let [mut one, mut two, mut three] = [1, 2, 3].map(|id| empty(id, id.into()));
     assert_eq!(exchange(&mut one, &mut two), ADMITTED);
     create_cluster(&mut one, 5, &[3]);
@@ -181,7 +181,7 @@ fn two_founding_ids_of_one_cluster_converge() {
 }
 
 #[test]
-fn restored_cluster_supersedes_original_unless_original_kept_running() {
+fn cluster_restored_from_backup_replaces_original_unless_it_kept_running() {
     let [one, mut two, _] = cluster(1, &[]);
     let mut recovered = restored(1, &one, 50);
     assert_eq!(
@@ -203,7 +203,7 @@ fn restored_cluster_supersedes_original_unless_original_kept_running() {
 }
 
 #[test]
-fn refused_restore_does_not_supersede_original_cluster() {
+fn restored_node_marked_stale_cannot_replace_original_cluster() {
     let [one, two, _] = cluster(1, &[]);
     let mut refused = restored(1, &one, 50);
     refused.ledger.is_stale = true;
@@ -214,7 +214,7 @@ fn refused_restore_does_not_supersede_original_cluster() {
 }
 
 #[test]
-fn cluster_created_without_restored_node_stops() {
+fn new_empty_cluster_stops_on_meeting_member_restored_from_backup() {
     let [source] = cluster(1, &[]);
     let mut late = restored(3, &source, 50);
     for mut node in cluster::<2>(60, &[3]) {
@@ -245,7 +245,7 @@ fn only_first_of_several_restored_nodes_survives() {
 }
 
 #[test]
-fn upgraded_nodes_admit_each_other() {
+fn nodes_with_data_but_no_identity_records_admit_each_other() {
     let [mut one, mut two] = [1, 2].map(|id| empty(id, id.into()));
     (one.has_data, two.has_data) = (true, true);
     assert_eq!(exchange(&mut one, &mut two), ADMITTED);

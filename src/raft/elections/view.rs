@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn election_slots_are_unique_and_skip_failed_leader() {
+    fn voters_campaign_in_distinct_order_excluding_failed_leader() {
         let all = [1, 2, 3, 4, 5];
         let mut first = BTreeSet::new();
         for term in 0..12 {
@@ -278,7 +278,7 @@ mod tests {
     /// Two nodes become due to campaign at the same time, because one heard the leader 25 ms later
     /// than the other.
     #[test]
-    fn overlapping_election_slots_favor_one_candidate() {
+    fn exactly_one_of_two_simultaneous_candidates_votes_for_the_other() {
         let vote = Vote::new_committed(6, 3);
         let mut views = [1, 2].map(|id| view(id, vote, &[&[1, 2, 3]]));
         for view in &mut views {
@@ -299,7 +299,7 @@ mod tests {
     /// node with all entries, so it must win the pre-vote: it learns the higher term only by
     /// campaigning.
     #[test]
-    fn pre_vote_ignores_candidates_lower_term() {
+    fn pre_vote_is_granted_despite_candidates_lower_term() {
         let mut ahead = view(2, Vote::new(4, 2), &[&[1, 2, 3]]);
         let behind = view(3, Vote::new_committed(3, 1), &[&[1, 2, 3]]);
         ahead.since_contact = Some(ahead.timeouts.lease * 9);

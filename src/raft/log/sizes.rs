@@ -55,7 +55,7 @@ mod tests {
     use super::Sizes;
 
     #[test]
-    fn sizes_follow_appends_truncations_and_purges() {
+    fn log_byte_count_tracks_appends_truncations_and_purges() {
         let mut sizes = Sizes::default();
         (10..20).for_each(|index| sizes.push(index, 100_000));
         assert_eq!(

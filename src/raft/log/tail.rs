@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn replacement_entry_stays_cached_until_it_is_durable() {
+    fn entry_rewritten_after_truncation_stays_cached_until_durable() {
         let mut tail = Tail::default();
         tail.push(5, 1, vec![0; TAIL_BYTES_MAX + 1].into());
         tail.truncate(5);

@@ -49,7 +49,7 @@ mod tests {
     use super::{BUDGET_MIN, Budget};
 
     #[test]
-    fn r2_budget_limits_entries_but_allows_one() {
+    fn r2_append_is_capped_by_bytes_but_keeps_one_entry() {
         let budget = Budget::new(1 << 20);
         assert_eq!(budget.hint(100, 1 << 20), None);
         assert_eq!(budget.hint(100, 2 << 20), Some(50));
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn byte_limit_shrinks_after_late_append_and_regrows() {
+    fn append_size_limit_shrinks_on_timeout_and_regrows_on_success() {
         let mut budget = Budget::new(1 << 20);
         budget.on_late(1 << 20);
         assert_eq!(budget.hint(10, 1 << 20), Some(5));

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn only_new_commit_notifications_skip_waiting_for_peer() {
+    fn only_appends_that_just_advance_commit_index_are_answered_locally() {
         let on_response = |now| {
             Confirmed::expected_from(&append(3, 6, 2, 6), at(50)).on_response(at(now), MAX_AGE * 3)
         };

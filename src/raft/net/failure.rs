@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn r2_broken_connection_is_network_error_then_unreachable() {
+    fn r2_broken_connection_reports_network_error_once_then_unreachable() {
         let mut tracker = FailureTracker::default();
         let broken = Failure::of(RpcError::Unknown("reset".into()), true);
         let classified = |tracker: &mut FailureTracker| {
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn other_failures_are_reported_as_unreachable() {
+    fn overloaded_malformed_or_silent_peer_is_reported_unreachable() {
         let busy = RpcError::Remote(Status::refused(code::OVERLOADED, "busy"));
         assert_eq!(
             classify(Failure::of(busy, true)),

@@ -75,7 +75,7 @@ mod tests {
     /// After a membership change to unreachable voters, the leader must eventually consider its
     /// quorum lost.
     #[test]
-    fn guard_pauses_leader_that_never_reached_quorum() {
+    fn leader_that_never_reached_quorum_stops_sending() {
         let mut guard = QuorumGuard::new(ELECTION_MAX);
         let mut wait = QuorumWait(None);
         let mut may_send = |at: u64, leader_vote: Option<u64>, since_ack: Option<u64>| {

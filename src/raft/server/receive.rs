@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn receive_window_is_one_second_of_writes() {
+    async fn receive_window_equals_bytes_written_in_one_second() {
         for (millis_for_each, wanted) in [(50, 20_000), (600, 1_666), (120_000, 8)] {
             let (mut rate, mut widest) = (WriteRate::new(0), 0);
             for written in 1..100 {

@@ -40,7 +40,7 @@ fn suspicion_grows_monotonically_during_silence() {
 }
 
 #[test]
-fn silence_computed_for_a_phi_produces_that_phi() {
+fn phi_to_silence_duration_conversion_round_trips() {
     let peer = steady(PhiConfig::for_interval(BEAT), 5_000);
     for phi in [0.1, 0.5, 1.0, 3.0, 8.0, 16.0, 50.0] {
         let silence = peer.silence_of(phi);
@@ -110,7 +110,7 @@ fn outage_does_not_lengthen_the_detection_timeout() {
 }
 
 #[test]
-fn liveness_changes_at_the_next_check_time() {
+fn next_check_returns_time_of_next_liveness_change() {
     let mut deadline = Deadline::new(Duration::from_millis(500));
     deadline.heard(at(5_000));
     let phi = steady(PhiConfig::for_interval(BEAT), 5_000);
@@ -218,7 +218,7 @@ fn silent_node_is_down_within_a_second() {
 }
 
 #[test]
-fn local_pause_causes_no_false_suspicion() {
+fn suspending_local_process_does_not_make_peers_suspect() {
     let mut harness = Harness::new();
     harness.advance(5_000, Some(1));
     for pause in [200, 2_000, 60_000] {
@@ -237,7 +237,7 @@ fn local_pause_causes_no_false_suspicion() {
 }
 
 #[test]
-fn restart_is_reported_and_heartbeats_from_before_it_ignored() {
+fn peer_restart_is_reported_and_old_incarnation_is_ignored() {
     let mut harness = Harness::new();
     harness.advance(1_000, Some(1));
     assert_eq!(harness.advance(500, Some(2)), [PeerEvent::Restarted('b')]);
@@ -343,7 +343,7 @@ fn transport_distinguishes_dead_from_stalled_process() {
 
 /// A paused process that resumes sends ACKs before its next heartbeat is due.
 #[test]
-fn resumed_node_is_reported_stalled_only_without_heartbeats() {
+fn resumed_peer_is_reported_stalled_only_if_it_sends_no_heartbeats() {
     let heard = Evidence {
         since_heard: Some(Duration::from_millis(5)),
         ..Evidence::default()
@@ -369,7 +369,7 @@ fn resumed_node_is_reported_stalled_only_without_heartbeats() {
 }
 
 #[test]
-fn hung_application_stays_stalled_after_an_outage() {
+fn hung_peer_is_still_reported_stalled_after_network_outage() {
     let heard = Evidence {
         since_heard: Some(Duration::from_millis(5)),
         ..Evidence::default()

@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn busy_connections_leave_slots_for_new_ones() {
+    fn busy_connections_leave_workers_free_for_new_connections() {
         let mut scheduler = Scheduler::new(64, 1_000);
         for (connection, limit) in [(1, 32), (2, 16), (3, 8), (4, 4), (5, 2), (6, 1)] {
             let begun = (0..100).filter(|job| submit(&mut scheduler, connection, *job).0.is_some());

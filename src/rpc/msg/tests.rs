@@ -195,7 +195,7 @@ fn large_bodies_are_chunked_within_their_windows() {
 }
 
 #[test]
-fn bodies_interleave_and_small_calls_go_first() {
+fn large_bodies_interleave_and_small_calls_overtake_them() {
     let mut pair = Pair::open();
     let long = [
         pair.call(pattern(1, 400_000)),

@@ -104,7 +104,7 @@ fn shared_queue_is_fifo_across_links() {
 }
 
 #[test]
-fn queue_drops_overflow_but_accepts_any_size_when_empty() {
+fn queue_drops_datagrams_over_its_limit_unless_empty() {
     let mut fixture = Fixture::new(slow().queue_bytes(3_000));
     let taken = [1_000; 4].map(|len| fixture.enter(Time::ZERO, 0, len));
     assert_eq!(taken, [true, true, true, false]);
@@ -176,7 +176,7 @@ fn idle_policer_refills_up_to_bucket_size() {
 }
 
 #[test]
-fn long_queue_marks_only_ecn_capable_datagrams() {
+fn queue_above_threshold_marks_only_ecn_capable_datagrams() {
     let mut fixture = Fixture::new(slow().mark_above(2_000));
     for _ in 0..4 {
         fixture.enter(Time::ZERO, 0, 1_000);

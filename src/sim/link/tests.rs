@@ -61,7 +61,7 @@ fn full_queue_drops_newest_datagram() {
 }
 
 #[test]
-fn rate_increase_does_not_change_queued_bytes() {
+fn rate_increase_does_not_instantly_free_queue_space() {
     let slow = Link::new().rate_bits(1_000_000).queue_bytes(100_000);
     let mut state = state(slow.clone());
     for _ in 0..90 {
@@ -154,7 +154,7 @@ fn datagram_is_reordered_by_configured_distance() {
 }
 
 #[test]
-fn held_datagram_is_released_after_timeout() {
+fn datagram_held_for_reordering_is_released_after_timeout() {
     let mut state = state(Link::new().reorder(1.0, Reorder::Distance(2)));
     let mut out = Vec::new();
     state.enter(Time::ZERO, datagram(1), &mut out);
@@ -223,7 +223,7 @@ fn ecn_faults_affect_only_ecn_capable_datagrams() {
 }
 
 #[test]
-fn link_rate_applies_before_shared_bottleneck() {
+fn datagram_reaches_shared_bottleneck_after_link_transmission_delay() {
     let link = Link::new()
         .rate_bits(8_000_000)
         .delay(Duration::from_millis(5));

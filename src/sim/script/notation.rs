@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn omitted_fields_match_anything_except_fin() {
+    fn omitted_fields_are_wildcards_but_fin_must_be_explicit() {
         let sent = notation("D 0:1000 I pn 3 ack 0-2 up 9");
         for like in [
             "D",

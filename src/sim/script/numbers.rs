@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn packet_indexes_ignore_skipped_numbers() {
+    fn packet_indexes_stay_consecutive_across_packet_number_gaps() {
         let numbers = numbers(&[0, 1, 3, 4, 6]);
         let indexes: Vec<u64> = [0, 1, 3, 4, 6].map(|n| numbers.index(n)).to_vec();
         assert_eq!(indexes, [0, 1, 2, 3, 4]);
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn ack_ranges_exclude_skipped_numbers() {
+    fn ack_ranges_are_split_at_packet_number_gaps() {
         let numbers = numbers(&[0, 1, 3, 4, 6]);
         assert_eq!(numbers.ranges(0, 4), [(0, 1), (3, 4), (6, 6)]);
         assert_eq!(numbers.ranges(2, 3), [(3, 4)]);
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn unsent_packet_numbers_are_assumed_to_have_no_gaps() {
+    fn future_packet_numbers_are_assumed_consecutive() {
         let numbers = numbers(&[]);
         assert_eq!((numbers.index(3), numbers.distance(3)), (3, 3));
     }

@@ -9,7 +9,7 @@ use crate::members::silent_socket;
 
 /// A session caches 256 unacknowledged responses, and this test cancels more writes than that.
 #[test]
-fn cancelled_writes_do_not_fill_the_session() {
+fn cancelled_writes_do_not_fill_session_response_cache() {
     run(async {
         let cluster = Cluster::start().await;
         let client = cluster.client().await;
@@ -47,7 +47,7 @@ fn oversized_commands_never_enter_the_log() {
 }
 
 #[test]
-fn every_response_advances_the_session_token() {
+fn every_response_advances_clients_last_seen_revision() {
     run(async {
         let cluster = Cluster::start().await;
         let (one, other) = (cluster.client().await, cluster.client().await);

@@ -187,7 +187,7 @@ fn idle_time_is_measured_from_last_ack() {
 }
 
 #[test]
-fn continuous_flight_is_never_reported_idle() {
+fn sender_with_packets_in_flight_is_never_reported_idle() {
     let spy = Spy::default();
     let mut script = spy.script();
     script.send(at(0), 1);
@@ -268,7 +268,7 @@ fn controller_sees_every_loss_except_mtu_probes() {
 }
 
 #[test]
-fn congestion_event_reports_flight_before_losses() {
+fn congestion_event_counts_lost_bytes_as_in_flight() {
     let spy = Spy::default();
     let mut script = spy.script();
     script.send(at(0), 10);
@@ -282,7 +282,7 @@ fn congestion_event_reports_flight_before_losses() {
 }
 
 #[test]
-fn late_ack_counts_as_delivered_without_rate_sample() {
+fn spuriously_lost_packet_counts_as_delivered_without_rate_sample() {
     let spy = Spy::default();
     let mut script = spy.script();
     script.send(at(0), 5);
@@ -384,7 +384,7 @@ fn pacer_uses_the_controllers_send_quantum() {
 }
 
 #[test]
-fn auto_chooses_an_algorithm_on_each_new_path() {
+fn auto_congestion_control_chooses_algorithm_for_each_path() {
     let mut script = Script::new();
     script.recovery = Recovery::new(number(0), Congestion::Auto, Setup::new(MTU));
     script.recovery.skips = Skips::new(0, number(u64::MAX), 0);

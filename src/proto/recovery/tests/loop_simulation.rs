@@ -169,7 +169,7 @@ fn mean_window_follows_the_mathis_formula() {
 }
 
 #[test]
-fn receiver_limited_flow_has_bounded_window() {
+fn cwnd_stays_within_twice_the_receive_window() {
     for rtt in [Duration::from_micros(50), ms(20)] {
         let mut path = Path::new(rtt);
         path.credit = 128 * 1_024;
@@ -194,7 +194,7 @@ fn sixteen_losses_are_detected_without_pto() {
 }
 
 #[test]
-fn window_restarts_at_two_datagrams_after_outage() {
+fn cwnd_drops_to_two_datagrams_after_outage() {
     let mut path = Path::new(ms(50));
     path.run(at(300), |_| false);
     let alive = path.script.recovery.next_number().get();

@@ -138,7 +138,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: tier(32, 256), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn unsend_restores_the_previous_state(
+    fn rolling_back_sent_packets_restores_recovery_state(
         algorithm in 0..4_usize,
         before in prop::collection::vec(op(), 0..40),
         kept in 0..5_u64,
@@ -181,7 +181,7 @@ proptest! {
 /// After a long idle period, the window shrinks only once, however often the socket rejects the
 /// first packet.
 #[test]
-fn idle_window_shrinks_once_despite_repeated_rollbacks() {
+fn cwnd_shrinks_once_after_idle_despite_repeated_send_failures() {
     let mut side = Side::new(&Congestion::NewReno);
     for _ in 0..4 {
         let count = side.recovery.window_packets();

@@ -34,7 +34,7 @@ fn spurious_loss_restores_cwnd_and_widens_reordering_window() {
 }
 
 #[test]
-fn partly_spurious_losses_keep_the_reduction() {
+fn cwnd_stays_reduced_unless_all_losses_were_spurious() {
     let mut script = flight(10);
     script.ack(at(100), &[2..=5]);
     assert_eq!(script.lost(), [0, 1]);
@@ -46,7 +46,7 @@ fn partly_spurious_losses_keep_the_reduction() {
 /// The queue that dropped the original packets is still full when the first retransmissions reach
 /// it, so losing those must not reduce the window again.
 #[test]
-fn losing_early_retransmission_does_not_reduce_window_again() {
+fn retransmission_lost_within_first_rtt_does_not_reduce_cwnd_again() {
     let repair = |n| Contents {
         repair: true,
         ..contents(n)
@@ -136,7 +136,7 @@ fn prr_sends_in_proportion_to_delivered_bytes() {
 }
 
 #[test]
-fn flight_equals_window_when_prr_ends() {
+fn bytes_in_flight_equal_cwnd_when_prr_ends() {
     let mut script = flight(10);
     script.ack(at(100), &[1..=3]);
     for newest in 4..=9 {
@@ -194,7 +194,7 @@ fn take(
 }
 
 #[test]
-fn ack_of_skipped_number_is_always_rejected() {
+fn ack_of_deliberately_unused_packet_number_is_rejected() {
     let (mut recovery, sent, mut out) = skipping(40);
     let skipped: Vec<u64> = (0..*sent.last().unwrap())
         .filter(|n| !sent.contains(n))
@@ -229,7 +229,7 @@ fn ack_of_skipped_number_is_always_rejected() {
 }
 
 #[test]
-fn skipped_number_does_not_count_toward_packet_threshold() {
+fn unused_packet_number_does_not_count_toward_loss_threshold() {
     let (mut recovery, sent, mut out) = skipping(40);
     let gap = sent
         .windows(2)

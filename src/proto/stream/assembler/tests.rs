@@ -244,7 +244,7 @@ fn memory_max(window: usize) -> usize {
 }
 
 #[test]
-fn segment_exceeding_gap_limit_is_rejected() {
+fn segment_creating_too_many_gaps_is_rejected() {
     let mut assembler = Assembler::new();
     let limit = offset(256 << 10);
     for gap in 0..GAPS_MAX {
@@ -308,7 +308,7 @@ fn memory_is_bounded_whatever_the_peer_sends() {
 }
 
 #[test]
-fn distant_byte_allocates_only_one_chunk() {
+fn byte_at_end_of_window_allocates_only_one_chunk() {
     let mut assembler = Assembler::new();
     let window = 256 << 10;
     assembler

@@ -44,7 +44,7 @@ fn sender_avoids_silly_window_syndrome() {
 }
 
 #[test]
-fn sender_uses_half_of_a_small_window() {
+fn short_segment_is_sent_if_it_fills_half_the_window() {
     let mut credit = SendCredit::new(Window::new(1_000));
     assert!(credit.is_worth_sending(Offset::new(500), 5_000, 1_400));
     assert!(!credit.is_worth_sending(Offset::new(501), 5_000, 1_400));
@@ -103,7 +103,7 @@ fn reopening_zero_window_triggers_immediate_update() {
 }
 
 #[test]
-fn mostly_open_window_needs_no_update() {
+fn window_update_waits_until_under_a_quarter_remains() {
     let credit = RecvCredit::new(10_000);
     let read = Offset::new(7_500);
     assert!(!credit.wants_update(read, read, 1_400), "a quarter is left");

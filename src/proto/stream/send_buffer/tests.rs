@@ -45,7 +45,7 @@ fn nothing_is_sent_beyond_the_window() {
 }
 
 #[test]
-fn data_is_freed_once_oldest_byte_is_acked() {
+fn only_contiguously_acked_data_is_freed() {
     let mut buffer = sent(b"0123456789");
     assert_eq!(buffer.on_acked(offsets(6, 8)), 2);
     assert_eq!(buffer.on_acked(offsets(3, 7)), 3, "6 was counted before");
@@ -72,7 +72,7 @@ fn ack_of_unsent_bytes_is_ignored() {
 }
 
 #[test]
-fn late_ack_cancels_retransmission() {
+fn ack_of_data_marked_lost_cancels_its_retransmission() {
     let mut buffer = sent(b"0123456789");
     buffer.on_lost(offsets(2, 8));
     assert!(buffer.has_lost());

@@ -133,7 +133,7 @@ impl Harness {
 }
 
 #[test]
-fn in_order_batch_pins_slab_until_read() {
+fn in_order_data_keeps_receive_buffer_alive_until_read() {
     let mut harness = Harness::default();
     harness.receive_batch(0, 1_400, 44);
     assert_eq!(harness.kept(), 1);

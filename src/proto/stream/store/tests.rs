@@ -66,7 +66,7 @@ proptest! {
 }
 
 #[test]
-fn referenced_slice_stays_pinned_until_fully_dropped() {
+fn shared_buffer_is_held_until_all_its_bytes_are_discarded() {
     let data = Bytes::from(bytes_of(0, 10_000));
     let mut store = Store::default();
     store.link(data.slice(..5_000));

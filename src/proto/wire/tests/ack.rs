@@ -141,7 +141,7 @@ fn ack_delay_is_quantized_and_capped() {
 }
 
 #[test]
-fn ack_ranges_leave_reserved_space_free() {
+fn ack_ranges_are_omitted_to_leave_requested_space() {
     let ranges = (0..20).map(|i| range(1_000 - 10 * i, 1_000 - 10 * i));
     for (reserve, expected) in [(0, 8), (1, 7), (8, 7), (60, 0), (64, 0), (1_000, 0)] {
         let mut buffer = [0; 32 + 28 + 12 + 8 * 8];
@@ -162,7 +162,7 @@ fn ack_ranges_leave_reserved_space_free() {
 }
 
 #[test]
-fn oversized_range_truncates_the_ack_block() {
+fn ack_block_is_truncated_at_range_too_large_to_encode() {
     const FAR: u64 = 1 << 40;
     let reach = u64::from(u32::MAX);
     let cases = [

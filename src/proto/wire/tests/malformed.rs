@@ -36,7 +36,7 @@ fn unsupported_versions_are_rejected() {
 }
 
 #[test]
-fn unsupported_version_syn_yields_fields_for_reply() {
+fn syn_of_unsupported_version_decodes_enough_for_version_negotiation() {
     for version in (0..16).filter(|version| *version != VERSION) {
         let syn = patched("SYN", 0, &[(version << 4) | 1]);
         let Err(DecodeError::ForeignSyn(syn)) = glance(&syn) else {
@@ -116,7 +116,7 @@ fn initial_packet_number_zero_is_rejected() {
 }
 
 #[test]
-fn reserved_channels_are_dropped() {
+fn packet_with_nonzero_channel_is_rejected() {
     for channel in 1..=u8::MAX {
         let datagram = patched("DATA", 21, &[channel]);
         assert_eq!(error(&datagram), DecodeError::Channel(channel));
@@ -256,13 +256,13 @@ fn unknown_probe_and_path_subtypes_are_rejected() {
 }
 
 #[test]
-fn unread_count_above_ack_offset_is_rejected() {
+fn ack_reporting_more_bytes_unread_than_received_is_rejected() {
     let datagram = patched("ACK", 40, &[0; 8]);
     assert_eq!(error(&datagram), DecodeError::AckUnread);
 }
 
 #[test]
-fn icmp_quote_needs_only_twenty_bytes() {
+fn twenty_bytes_quoted_in_icmp_error_identify_the_packet() {
     for (name, datagram) in one_of_each() {
         for len in 0..=datagram.len().min(60) {
             let quoted = quoted(&datagram[..len]);

@@ -59,7 +59,7 @@ fn truncated_number_expands_to_higher_candidate_on_tie() {
 }
 
 #[test]
-fn no_number_expands_below_zero() {
+fn truncated_number_never_expands_below_zero() {
     let bits = TruncatedNumber::new(u32::MAX);
     assert_eq!(bits.expand(number(3)).get(), u64::from(u32::MAX));
 }

@@ -74,7 +74,7 @@ fn unknown_noncritical_options_are_skipped() {
 }
 
 #[test]
-fn unknown_critical_option_decodes_only_in_handshake() {
+fn unknown_critical_option_is_decode_error_outside_handshake() {
     // This range includes the option that is reserved for secure mode.
     for id in (0x80..=0xff).filter(|id| *id != 0x81) {
         for kind in KINDS {

@@ -307,7 +307,7 @@ mod misuse {
 
     #[test]
     #[should_panic(expected = "an ACK block has a range")]
-    fn ack_block_without_ranges_panics() {
+    fn encoding_ack_block_without_ranges_panics() {
         packet(Kind::Ack, CLIENT, 1, |p| {
             p.ack(&fields(), std::iter::empty(), 0)
         });
@@ -315,7 +315,7 @@ mod misuse {
 
     #[test]
     #[should_panic(expected = "at most 112 bytes")]
-    fn oversized_cookie_panics() {
+    fn encoding_oversized_cookie_panics() {
         let options = Options {
             cookie: Some(&[0; 113]),
             ..Options::default()
@@ -326,28 +326,28 @@ mod misuse {
     #[test]
     #[cfg(debug_assertions)]
     #[should_panic(expected = "this kind has no payload")]
-    fn payload_in_ack_packet_panics() {
+    fn encoding_ack_packet_with_payload_panics() {
         packet(Kind::Ack, CLIENT, 1, |p| p.payload(b"x"));
     }
 
     #[test]
     #[cfg(debug_assertions)]
     #[should_panic(expected = "an ACK has an ACK block")]
-    fn ack_packet_without_block_panics() {
+    fn encoding_ack_packet_without_ack_block_panics() {
         packet(Kind::Ack, CLIENT, 1, |_| {});
     }
 
     #[test]
     #[cfg(debug_assertions)]
     #[should_panic(expected = "SYN and SYNACK have an opening")]
-    fn syn_without_handshake_fields_panics() {
+    fn encoding_syn_without_handshake_fields_panics() {
         packet(Kind::Syn, 0, 1, |_| {});
     }
 
     #[test]
     #[cfg(debug_assertions)]
     #[should_panic(expected = "no header behind a payload")]
-    fn header_data_after_payload_panics() {
+    fn encoding_header_field_after_payload_panics() {
         packet(Kind::Data, CLIENT, 1, |p| {
             p.payload(b"x");
             p.ack(&fields(), [range(1, 1)].into_iter(), 0);
@@ -357,7 +357,7 @@ mod misuse {
     #[test]
     #[cfg(debug_assertions)]
     #[should_panic(expected = "with a gap between any two")]
-    fn adjacent_ack_ranges_panic() {
+    fn encoding_adjacent_ack_ranges_panics() {
         let ranges = [range(5, 9), range(2, 4)];
         packet(Kind::Ack, CLIENT, 1, |p| {
             p.ack(&fields(), ranges.into_iter(), 0)
@@ -367,7 +367,7 @@ mod misuse {
     #[test]
     #[cfg(debug_assertions)]
     #[should_panic(expected = "every packet but a SYN")]
-    fn missing_destination_id_panics() {
+    fn encoding_packet_without_destination_id_panics() {
         packet(Kind::Probe, 0, 1, |_| {});
     }
 }

@@ -104,7 +104,7 @@ fn one_byte_chunks_are_coalesced() {
 
 /// The size limit also applies to a response that consists of one frame followed by END.
 #[test]
-fn size_limit_covers_first_frame_of_streamed_response() {
+fn oversized_streamed_response_fails_even_in_a_single_frame() {
     let mut pair = Pair::open();
     let call = pair
         .core

@@ -170,7 +170,7 @@ fn closed_and_idle_connections_are_removed() {
 }
 
 #[test]
-fn total_limit_evicts_idle_connection_of_another_class() {
+fn full_pool_evicts_idle_connection_of_another_traffic_class() {
     let mut pool = pool(|config| {
         config.connections = 2;
         config.per_class = 2;
@@ -232,7 +232,7 @@ fn caller_waits_while_all_connections_are_full() {
 /// A pool that never waits returns a connection even at its call limit. The connection then fails
 /// the call as overloaded.
 #[test]
-fn fail_fast_pool_returns_a_full_connection() {
+fn fail_fast_pool_returns_connection_even_at_its_call_limit() {
     let mut pool = pool(|config| *config = PoolConfig::fail_fast(ClientConfig::default(), 1));
     let only = open(&mut pool, at(1), A);
     only.calls.set(CALLS_MAX);
@@ -270,7 +270,7 @@ fn number_of_draining_connections_is_limited() {
 /// The server accepts each connection and closes it at once. A caller that does not wait gets the
 /// error after one attempt.
 #[test]
-fn fail_fast_pool_reports_an_immediate_close() {
+fn fail_fast_pool_does_not_retry_when_server_closes_immediately() {
     let mut pool = pool(|config| *config = PoolConfig::fail_fast(ClientConfig::default(), 1));
     let (now, mut attempts) = (at(1), 0);
     let failures = pool.failures(now, A);

@@ -62,7 +62,7 @@ fn replay(connection: &Registration, key: IdemKey) -> Result<usize, u16> {
 }
 
 #[test]
-fn only_a_refused_call_runs_again() {
+fn retried_call_executes_only_if_first_attempt_was_refused() {
     let connection = connect(&cache(400, 1));
     let key = |seq| key(&connection, 0, seq);
     begin(&connection, key(1)).finish(Err(&Status::refused(300, "later")));
@@ -90,7 +90,7 @@ fn response_is_not_replayed_for_another_call() {
 }
 
 #[test]
-fn one_connection_cannot_evict_all_responses() {
+fn one_connection_cannot_evict_anothers_cached_responses() {
     let cache = cache(400, 1);
     let (modest, greedy) = (connect(&cache), connect(&cache));
     execute(&modest, key(&modest, 0, 1), 10);
@@ -106,7 +106,7 @@ fn one_connection_cannot_evict_all_responses() {
 }
 
 #[test]
-fn unused_connections_do_not_evict_records() {
+fn connections_without_calls_do_not_evict_cached_responses() {
     let cache = cache(400, 2);
     let first = connect(&cache);
     let key = key(&first, 0, 1);
@@ -127,7 +127,7 @@ fn idempotency_key_slots_are_bounded_and_reused() {
 }
 
 #[test]
-fn at_most_once_offer_is_versioned_and_optional() {
+fn hello_decodes_with_absent_or_unknown_at_most_once_extension() {
     let (hello, session) = (Hello::default(), SessionId::split(0xab00).0);
     let (plain, offer) = (hello.encode(), hello.encode_with(Some(session)));
     assert_eq!(

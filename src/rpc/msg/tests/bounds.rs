@@ -182,7 +182,7 @@ fn cancelled_calls_count_toward_limit_until_handlers_finish() {
 }
 
 #[test]
-fn ping_flood_queues_few_pongs() {
+fn pong_queue_stays_bounded_under_ping_flood() {
     let mut server = Server::new();
     for _ in 0..100_000 {
         server.send(&Frame::new(Kind::Ping, 0).with_payload(vec![1; 16].into()));
@@ -264,7 +264,7 @@ fn read_beside(unread: usize, idle: usize) -> usize {
 }
 
 #[test]
-fn unread_and_idle_responses_do_not_block_others() {
+fn unread_or_stalled_response_streams_do_not_block_others() {
     for (unread, idle) in [(0, 0), (9, 0), (60, 0), (0, 200), (9, 60), (60, 100)] {
         assert_eq!(
             read_beside(unread, idle),

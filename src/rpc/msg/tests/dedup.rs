@@ -59,7 +59,7 @@ fn full_table_refuses_instead_of_evicting() {
 /// A call is lost, and the responses of later calls fill the table. The client cannot acknowledge
 /// them until the lost call completes.
 #[test]
-fn full_table_admits_the_oldest_open_call() {
+fn full_table_still_accepts_clients_oldest_unanswered_call() {
     let limits = DedupLimits {
         clients: 1,
         answers: 3,
@@ -94,7 +94,7 @@ fn full_table_admits_the_oldest_open_call() {
 /// A key's `ack_below` is set when the key is created. A retry must update that field, or the
 /// server does not recognize the call as the client's oldest unanswered one.
 #[test]
-fn retry_key_carries_the_current_acknowledgement() {
+fn retry_acknowledges_responses_received_since_first_attempt() {
     let mut table = DedupTable::new(DedupLimits {
         answers: 2,
         ..DedupLimits::default()

@@ -24,7 +24,7 @@ fn chunk(id: u64, len: usize) -> Frame {
 /// Queued refusals pause the input. The queue then shrinks because a call is cancelled, not because
 /// a frame is sent. The buffered requests must still be processed.
 #[test]
-fn paused_input_resumes_after_a_cancelled_call() {
+fn reading_resumes_when_cancellation_shrinks_full_output_queue() {
     let mut server = Server::new();
     let own = server
         .0
@@ -215,7 +215,7 @@ fn server_constructor_panics_on_invalid_hello() {
 
 /// The peer sends requests, and either reads no responses or reads them without granting credit.
 #[test]
-fn unsent_responses_count_toward_the_call_limit() {
+fn queued_responses_count_toward_concurrent_call_limit() {
     let long = Bytes::from(vec![0; 2 << 20]);
     for (response, does_read) in [(long.clone(), true), (long, false), ("short".into(), false)] {
         let mut server = Server::new();

@@ -23,7 +23,7 @@ fn pings_are_answered() {
 /// The peer sends traffic continuously, and the driver handles timeouts when they are due. Then
 /// this process is paused for a minute.
 #[test]
-fn local_pause_does_not_close_the_session() {
+fn suspending_local_process_does_not_time_out_the_session() {
     let seconds = Duration::from_secs;
     let pinger = Pinger::new(seconds(3), Deadline::new(seconds(10)));
     for busy_ms in [0, 500, 2_900, 3_100, 20_000] {

@@ -49,7 +49,7 @@ fn response_encoding_error_reports_possible_execution() {
 /// Writing fails after one call is sent and before another is. The first call must still get its
 /// response.
 #[test]
-fn write_error_fails_only_unsent_calls() {
+fn write_error_fails_only_calls_not_yet_transmitted() {
     let mut pair = Pair::open();
     let sent = pair.call("question".into());
     pair.run();
@@ -80,7 +80,7 @@ fn write_error_fails_only_unsent_calls() {
 
 /// The retry was refused, but the original call may be running or may have run.
 #[test]
-fn idempotency_key_refusal_reports_possible_execution() {
+fn refused_duplicate_call_reports_that_original_may_have_run() {
     for code in [code::IN_PROGRESS, code::STALE, code::SESSION_EXPIRED] {
         let error = RpcError::Remote(Status::refused(code, "as you know"));
         assert!(error.maybe_executed() && !error.is_retry_safe(), "{error}");

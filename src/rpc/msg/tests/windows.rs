@@ -55,7 +55,7 @@ fn unread_body_with_large_window_blocks_no_others() {
 }
 
 #[test]
-fn enlarged_body_windows_preserve_the_connection_reserve() {
+fn unread_bodies_with_maximum_windows_leave_room_for_new_call() {
     let mut pair = Pair::open();
     let body = pattern(1, 40 << 20);
     let ids = [(); 3].map(|()| pair.call(body.clone()));
