@@ -263,7 +263,7 @@ fn reads_and_writes_honor_their_timeouts() {
 /// A waiting thread drives the event loop for other streams too. When its wait times out, another
 /// thread must take over all of those streams.
 #[test]
-fn timed_out_wait_does_not_stall_other_streams() {
+fn wait_delivered_timeout_does_not_stall_other_streams() {
     let (done, is_done) = mpsc::channel();
     thread::spawn(move || {
         let open = || {
@@ -384,7 +384,7 @@ fn close_reports_acked_and_undelivered_bytes() {
 }
 
 #[test]
-fn waiting_until_peer_has_read_fails_after_clean_close() {
+fn wait_delivered_fails_if_connection_closes_before_peer_reads() {
     let (mut local, remote) = pair();
     local.write_all(&pattern(0, 100)).unwrap();
     local.shutdown(Shutdown::Write).unwrap();
@@ -403,7 +403,7 @@ fn waiting_until_peer_has_read_fails_after_clean_close() {
 }
 
 #[test]
-fn rendezvous_opens_a_single_stream() {
+fn simultaneous_open_yields_a_single_stream() {
     let one = Endpoint::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let two = Endpoint::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let (to_one, to_two) = (one.local_addr().unwrap(), two.local_addr().unwrap());
@@ -623,7 +623,7 @@ fn spawn_bytes_writer(client: Stream, total: u64) -> thread::JoinHandle<()> {
 }
 
 #[test]
-fn retained_chunks_are_not_overwritten() {
+fn buffers_returned_by_read_bytes_are_not_overwritten() {
     const TOTAL: u64 = 16 << 20;
     let (client, server) = pair();
     let sender = spawn_bytes_writer(client, TOTAL);
@@ -635,7 +635,7 @@ fn retained_chunks_are_not_overwritten() {
 /// Retained chunks count against the endpoint's memory limit. Near the limit, `read_bytes` returns
 /// copies, so the transfer continues.
 #[test]
-fn retaining_chunks_beyond_memory_limit_does_not_stall() {
+fn holding_read_buffers_beyond_memory_limit_does_not_stall_transfer() {
     const TOTAL: u64 = 12 << 20;
     let server = Endpoint::builder()
         .endpoint_config(EndpointConfig::default().with_memory(4 << 20))

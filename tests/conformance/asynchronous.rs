@@ -78,7 +78,7 @@ fn bidirectional_transfer_arrives_intact() {
 }
 
 #[test]
-fn ping_pong() {
+fn alternating_requests_and_responses_arrive_in_order() {
     in_each_flavor(|| async {
         let (mut client, mut server) = pair().await;
         let responder = tokio::spawn(async move {
@@ -238,12 +238,12 @@ async fn assert_both_directions_time_out(limit: Duration) {
 }
 
 #[test]
-fn immediate_timeout_unblocks_reads_and_writes() {
+fn blocked_reads_and_writes_honor_an_immediate_timeout() {
     in_each_flavor(|| assert_both_directions_time_out(Duration::ZERO));
 }
 
 #[test]
-fn later_timeout_unblocks_reads_and_writes() {
+fn blocked_reads_and_writes_honor_a_100_ms_timeout() {
     in_each_flavor(|| assert_both_directions_time_out(Duration::from_millis(100)));
 }
 

@@ -71,7 +71,7 @@ fn bidirectional_transfer_arrives_intact() {
 }
 
 #[test]
-fn ping_pong() {
+fn alternating_requests_and_responses_arrive_in_order() {
     with_watchdog(|| {
         let (mut client, mut server) = pair();
         let responder = thread::spawn(move || {
@@ -247,12 +247,12 @@ fn assert_both_directions_time_out(limit: Duration) {
 }
 
 #[test]
-fn immediate_timeout_unblocks_reads_and_writes() {
+fn blocked_reads_and_writes_honor_an_immediate_timeout() {
     with_watchdog(|| assert_both_directions_time_out(Duration::from_nanos(1)));
 }
 
 #[test]
-fn later_timeout_unblocks_reads_and_writes() {
+fn blocked_reads_and_writes_honor_a_100_ms_timeout() {
     with_watchdog(|| assert_both_directions_time_out(Duration::from_millis(100)));
 }
 

@@ -93,7 +93,7 @@ fn steady(congestion: &Congestion) -> Vec<(Outcome, Duration)> {
 /// BBR as the draft specifies it leaves 1% of the link unused as a pacing margin, and 2% for
 /// ProbeRTT.
 #[test]
-fn unmodified_bbr_fills_path() {
+fn ietf_draft_bbr_saturates_bottleneck() {
     for (got, _) in steady(&by_the_draft()) {
         assert!((0.93..=0.99).contains(&got.used), "{got:?}");
     }
@@ -102,7 +102,7 @@ fn unmodified_bbr_fills_path() {
 /// This crate's BBR measures the minimum RTT without idling the link. It leaves only the 1% pacing
 /// margin unused, and its bandwidth probes fill part of that margin.
 #[test]
-fn bbr_fills_path_with_short_queue() {
+fn bbr_saturates_bottleneck_while_keeping_queueing_delay_low() {
     for (got, half) in steady(&Congestion::Bbr) {
         assert!((0.96..=0.995).contains(&got.used), "{got:?}");
         assert!(got.wait <= half, "{got:?}");
@@ -128,7 +128,7 @@ fn one_percent_loss_barely_reduces_goodput() {
 /// rate samples instead of their mean. At 30 ms RTT and 1% loss the result is 1.22 times the model,
 /// so the upper bound is not checked there. docs/BENCHMARKS.md lists this as a missed goal.
 #[test]
-fn unmodified_bbr_matches_loss_model() {
+fn ietf_draft_bbr_goodput_under_loss_matches_formula() {
     for (rtt, rounds) in cases([(30, 62.0_f64), (100, 25.0), (200, 12.0)]) {
         let lossless = with_loss(by_the_draft(), (100, rtt), 0.0).goodput;
         for loss in cases([0.001_f64, 0.005, 0.01]) {
@@ -146,7 +146,7 @@ fn unmodified_bbr_matches_loss_model() {
 }
 
 #[test]
-fn goodput_meets_minimum_on_lossy_paths() {
+fn bbr_keeps_at_least_half_of_link_rate_under_loss() {
     for (path, loss, least) in cases([
         ((100, 40), 0.001, 90.0),
         ((100, 40), 0.01, 88.0),
@@ -178,7 +178,7 @@ fn startup_reaches_high_rate_despite_loss() {
 }
 
 #[test]
-fn configured_loss_tolerance_preserves_goodput() {
+fn raised_loss_tolerance_preserves_goodput_at_5_percent_loss() {
     // Tolerances are in thousandths. 50 equals the path's loss rate. 150 is the maximum setting,
     // which the benchmarks use.
     for tolerance in cases([50, 150]) {
@@ -336,7 +336,7 @@ fn bbr_fills_paths_with_extreme_rtts() {
 
 /// A policer has no queue, so loss is the only congestion signal.
 #[test]
-fn bbr_fills_policed_rate_with_little_loss() {
+fn bbr_reaches_policer_rate_limit_with_little_loss() {
     for bucket in cases([50_000, 250_000]) {
         let bottleneck = Bottleneck::new()
             .rate_bits(mbit(100))

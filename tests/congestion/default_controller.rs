@@ -22,7 +22,7 @@ fn used(testbed: &mut Testbed, congestion: Congestion, rtt: Duration, rate: u64)
 }
 
 #[test]
-fn default_controller_fills_policed_rate() {
+fn default_controller_reaches_policer_rate_limit() {
     for bucket in cases([50_000, 250_000]) {
         for seed in cases(71..75) {
             let bottleneck = Bottleneck::new()
@@ -54,7 +54,7 @@ fn shaper_bursts_cause_no_spurious_loss() {
 }
 
 #[test]
-fn default_controller_fills_aggregating_link() {
+fn default_controller_saturates_link_that_delivers_in_bursts() {
     for burst in cases([4, 10, 20]) {
         let link = drop_tail(mbit(50), ms(40), 2.0).bursts_every(ms(burst));
         let used = used(
@@ -146,7 +146,7 @@ fn default_controller_queues_no_more_than_cubic() {
 /// not cover loss above the BBR draft's 2% threshold, where probes end early. The test therefore
 /// only requires at least 90% of the modeled goodput.
 #[test]
-fn goodput_under_heavy_loss_meets_bbr_model() {
+fn goodput_under_heavy_loss_reaches_rate_predicted_for_bbr() {
     for (rtt, rounds) in cases([(30, 62.0_f64), (100, 25.0), (200, 12.0)]) {
         for loss in cases([0.02_f64, 0.05]) {
             let mut testbed = Testbed::new(85, drop_tail(mbit(100), ms(rtt), 1.0));

@@ -13,7 +13,7 @@ fn jain_index_matches_known_values() {
 }
 
 #[test]
-fn a_single_flow_fills_the_bottleneck_and_is_metered() {
+fn testbed_measures_full_utilization_for_a_single_flow() {
     let mut testbed = Testbed::new(1, drop_tail(mbit(20), ms(40), 1.0));
     let flow = testbed.start(FlowPlan::new(Congestion::NewReno, ms(40)));
     testbed.run_for(secs(10));

@@ -57,13 +57,13 @@ fn random_loss_barely_reduces_goodput() {
 }
 
 #[test]
-fn bursts_of_loss_under_jitter_are_not_congestion() {
+fn burst_loss_with_jitter_is_not_treated_as_congestion() {
     let got = goodput(queue(50, 250_000), 20, Loss::bursts(0.02, 5.0), 10, 17);
     assert!(got >= 41.0, "{got}");
 }
 
 #[test]
-fn default_controller_leaves_cubic_on_lossy_low_rtt_path() {
+fn default_controller_keeps_high_goodput_on_lossy_low_rtt_path() {
     let got = goodput(queue(200, 100_000), 1, Loss::random(0.02), 0, 1);
     assert!(got >= 180.0, "{got}");
 }
@@ -82,7 +82,7 @@ fn lost(congestion: &Congestion, bottleneck: &Bottleneck, rtt: u64, flows: usize
 }
 
 #[test]
-fn self_inflicted_loss_still_counts_as_congestion() {
+fn queue_overflow_and_policer_drops_count_as_congestion() {
     let paths = [
         (queue(100, 500_000).policer(mbit(20), 100_000), 40, 8),
         (queue(200, 20_000), 1, 8),

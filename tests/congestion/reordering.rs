@@ -43,7 +43,7 @@ fn reordering_does_not_reduce_throughput() {
 
 /// Models a satellite link followed by a radio link with jitter.
 #[test]
-fn high_rtt_path_with_jitter_is_filled() {
+fn flow_saturates_high_rtt_path_despite_jitter() {
     for congestion in [Congestion::Cubic, Congestion::Bbr] {
         let used = used(congestion, (mbit(10), ms(600)), ms(60), secs(20));
         assert!(used >= 0.85, "{used}");

@@ -175,13 +175,13 @@ fn fec_protects_messages_after_idle_period() {
 }
 
 #[test]
-fn sender_counts_recovered_packet_as_lost() {
+fn sender_counts_packet_recovered_by_fec_as_lost() {
     let outcome = Run::new(200, 20, 0.05).run();
     assert!((0.04..0.06).contains(&outcome.loss()), "{outcome:?}");
 }
 
 #[test]
-fn no_repair_packets_when_unneeded_or_disabled() {
+fn no_fec_packets_are_sent_when_unneeded_or_disabled() {
     let lossy = Run {
         count: 200,
         ..Run::new(5_000, 20, 0.05)
@@ -201,7 +201,7 @@ fn no_repair_packets_when_unneeded_or_disabled() {
 }
 
 #[test]
-fn repair_packets_do_not_overload_a_full_path() {
+fn fec_packets_do_not_overload_a_saturated_path() {
     let policer = drop_tail(mbit(10), ms(80), 1.0).policer(mbit(2), 15_000);
     let shallow = drop_tail(mbit(2), ms(80), 0.25);
     let loads = [

@@ -7,7 +7,7 @@ use aqueduct_testkit::cases;
 use crate::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
 
 #[test]
-fn lossless_path_is_full_after_three_seconds() {
+fn flow_saturates_lossless_path_within_three_seconds() {
     for congestion in [Congestion::NewReno, Congestion::Cubic, Congestion::Bbr] {
         for (rate, rtt) in cases([(10, 10), (10, 40), (10, 200), (100, 10), (100, 40)]) {
             for bdps in cases([1.0, 5.0]) {

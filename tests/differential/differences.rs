@@ -84,7 +84,7 @@ impl fmt::Display for Counts {
 }
 
 #[test]
-fn every_declared_difference_is_documented() {
+fn every_known_difference_from_tcp_is_documented() {
     let manual = include_str!("../../docs/SEMANTICS.md");
     let (_, rest) = manual.split_once("\n## 3. ").expect("section 3");
     let (section, _) = rest.split_once("\n## 4. ").expect("section 4");

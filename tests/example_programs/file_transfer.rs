@@ -183,7 +183,7 @@ fn demo_sends_and_verifies_a_random_file() {
 }
 
 #[test]
-fn demo_verifies_over_an_impaired_network() {
+fn demo_transfers_file_intact_over_an_impaired_network() {
     let faults = "--loss 0.05 --delay 2ms --reorder 0.1 --duplicate 0.02 --corrupt 0.01 --seed 7";
     let mut arguments = vec!["--size".to_owned(), "2MiB".to_owned()];
     arguments.extend(faults.split(' ').map(String::from));
@@ -475,7 +475,7 @@ fn killed_sender_leaves_a_partial_file() {
 }
 
 #[test]
-fn resume_waits_until_killed_sender_is_detected() {
+fn resumed_transfer_waits_until_receiver_detects_killed_sender() {
     let dirs = TestDirs::new();
     let receiver = dirs.receiver(&[]);
     let path = dirs.huge_source();
@@ -499,7 +499,7 @@ fn resume_waits_until_killed_sender_is_detected() {
 }
 
 #[test]
-fn waiting_for_a_competing_sender_times_out() {
+fn sender_times_out_while_another_uploads_the_same_file() {
     let dirs = TestDirs::new();
     let receiver = dirs.receiver(&[]);
     let other = receiver.fake_sender();

@@ -98,7 +98,7 @@ fn echo(stream: &mut Stream) {
 }
 
 #[test]
-fn two_threads_complete_a_ping_pong() {
+fn client_and_echo_server_threads_exchange_messages_without_deadlock() {
     for busy_poll in [BusyPoll::Off, BusyPoll::Always] {
         explore_without_loss(move || {
             let (listener, address) = listener(&with(busy_poll));
@@ -115,7 +115,7 @@ fn two_threads_complete_a_ping_pong() {
 }
 
 #[test]
-fn threaded_proxy_never_waits_for_a_timer() {
+fn threaded_proxy_forwards_requests_without_relying_on_timers() {
     explore_unbounded(|| {
         let config = with(BusyPoll::Off);
         let (backend, backend_address) = listener(&config);
@@ -276,7 +276,7 @@ fn one_thread_reads_two_sockets_alternately() {
 }
 
 #[test]
-fn late_reader_does_not_steal_a_wakeup() {
+fn concurrent_readers_of_one_stream_miss_no_wakeup() {
     explore_unbounded(|| {
         let (listener, address) = listener(&with(BusyPoll::Off));
         let client = Stream::connect(address).expect("connect");
@@ -351,7 +351,7 @@ fn event_loop_keeps_running_after_read_times_out() {
 }
 
 #[test]
-fn background_thread_retransmits_without_waiters() {
+fn background_thread_retransmits_when_no_caller_is_blocked() {
     explore_unbounded(|| {
         let (listener, address) = listener(&with(BusyPoll::Off));
         let server = spawn(move || receive(&mut listener.accept().expect("accept").0, b"lost"));

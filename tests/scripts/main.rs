@@ -59,7 +59,7 @@ fn is_test(name: &str) -> bool {
 }
 
 #[test]
-fn is_test_accepts_only_existing_tests() {
+fn test_name_lookup_rejects_nonexistent_tests() {
     assert!(is_test(
         "fault_subsets::connection_survives_mixed_losses_and_duplicates"
     ));

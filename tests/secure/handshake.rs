@@ -58,7 +58,7 @@ fn each_wrong_configuration_has_its_own_error() {
 }
 
 #[test]
-fn first_byte_is_sent_after_two_rtts() {
+fn first_application_byte_is_sent_after_two_rtts() {
     let mut path = Path::new(1);
     let (begin, key) = (path.sim.now(), path.start(Keys::new().configs(), 1_000));
     assert!(path.sim.run_until(LIMIT, |sim| sim.bytes_delivered() > 0));
@@ -125,7 +125,7 @@ fn negotiated(path: &mut Path, configs: [Config; 2]) -> Option<String> {
 }
 
 #[test]
-fn tampered_handshake_fails_or_keeps_parameters() {
+fn handshake_tampering_cannot_change_negotiated_parameters() {
     let configs = Keys::new().configs();
     let expected = negotiated(&mut Path::new(1), configs.clone()).unwrap();
     let (mut failed, mut tampered) = (0, 0);
@@ -221,7 +221,7 @@ fn stalled_handshake_times_out_on_both_sides() {
 }
 
 #[test]
-fn a_rendezvous_is_authenticated() {
+fn simultaneous_open_succeeds_in_secure_mode() {
     for seed in seeds(1, 8) {
         let Path {
             mut sim,

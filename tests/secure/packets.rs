@@ -324,7 +324,7 @@ fn secure_connection_supports_migration_datagrams_and_reset() {
 }
 
 #[test]
-fn truncated_stream_fails_every_read() {
+fn reads_of_truncated_stream_return_error_instead_of_eof() {
     let configs = Keys::new().configs();
     let mut truncated = 0;
     for cut in 8..100 {

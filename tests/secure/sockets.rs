@@ -87,7 +87,7 @@ fn certificates_are_verified_by_custom_tls_config() {
 }
 
 #[test]
-fn accept_skips_unlisted_keys_and_stalled_handshakes() {
+fn accept_returns_only_peers_that_completed_authentication() {
     let keys = Keys::new();
     let [client, server] = keys.configs();
     let listener = Listener::bind_with(LOOPBACK, &server).unwrap();

@@ -72,7 +72,7 @@ fn linger_delivers_data_or_resets_on_timeout() {
 /// The server closes with unread data. The client receives the server's bytes and then a reset
 /// (docs/SEMANTICS.md, rows 3, 5 and 22).
 #[test]
-fn close_with_unread_data_delivers_then_resets() {
+fn close_with_unread_data_sends_queued_data_before_reset() {
     let mut pair = Pair::new(5, path());
     let mut is_done = false;
     pair.listen(move || {

@@ -111,7 +111,7 @@ fn orders(len: u32) -> impl Iterator<Item = u32> {
 }
 
 #[test]
-fn all_short_call_interleavings_close_connection() {
+fn connection_closes_in_interleavings_of_up_to_three_calls() {
     let (mut races, step) = (0, tier(23, 1));
     for len in [1, 2, 3] {
         for ours in sequences(len) {
@@ -143,7 +143,7 @@ fn all_short_call_interleavings_close_connection() {
 const FULL_TIER_STRIDE: usize = 5;
 
 #[test]
-fn four_call_interleavings_close_connection() {
+fn connection_closes_in_interleavings_of_four_calls_per_side() {
     let wants_all = std::env::var("AQUEDUCT_RACES").is_ok_and(|which| which == "all");
     let step = if wants_all {
         1

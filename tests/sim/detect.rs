@@ -185,7 +185,7 @@ fn loss_and_jitter_never_mark_peer_down() {
 }
 
 #[test]
-fn paused_host_does_not_mark_peer_down() {
+fn host_resuming_from_pause_does_not_report_peer_down() {
     for seed in seeds(0, 5) {
         println!("seed {seed}");
         let mut pair = MonitoredPair::new(seed, clean_link());

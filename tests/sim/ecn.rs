@@ -58,7 +58,7 @@ fn pair_with_marking_queue(seed: u64) -> Pair {
 
 /// With a queue that marks instead of dropping, the link is filled without any retransmission.
 #[test]
-fn marking_queue_fills_link_without_retransmissions() {
+fn flow_saturates_ecn_marking_link_without_retransmissions() {
     for congestion in [Congestion::NewReno, Congestion::Cubic] {
         let mut pair = pair_with_marking_queue(1);
         let begin = pair.sim.now();

@@ -53,7 +53,7 @@ fn crossing_connects_without_listeners_are_both_refused() {
 
 /// A simultaneous open yields exactly one connection, whichever handshake packets are lost.
 #[test]
-fn rendezvous_yields_one_connection_despite_loss() {
+fn simultaneous_open_yields_one_connection_despite_loss() {
     let mut cases = 0;
     for lost in 0..64_u64 {
         for lag in [0, 10, 30, 70] {

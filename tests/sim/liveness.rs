@@ -200,7 +200,7 @@ fn unacknowledged_data_times_out_after_15_minutes() {
 }
 
 #[test]
-fn dropped_stream_delivers_to_late_reader() {
+fn dropped_stream_delivers_data_to_peer_that_reads_minutes_later() {
     let mut pair = Pair::new(8, Link::new().delay(ms(10)));
     pair.listen(|| Transfer::sink().reads_after(secs(800)));
     let key = pair.connect(Transfer::send(1_000_000).ending(Ending::Drop));

@@ -243,7 +243,7 @@ fn lose_tails(congestion: &Congestion) {
 /// or new data, because the next PTO assumes that the ACK is not delayed. The interval between
 /// probes doubles (RFC 9002 s6.2.1).
 #[test]
-fn timeout_probes_request_immediate_ack_and_back_off() {
+fn pto_probes_request_immediate_ack_and_back_off() {
     let mut pair = Pair::new(6, path());
     let (client, server) = (pair.client, pair.server);
     pair.listen(apps::Transfer::sink);

@@ -198,7 +198,7 @@ pub(crate) fn run<F: Future<Output = ()> + Send + 'static>(test: F) {
 }
 
 #[test]
-fn basic_commands_work_on_a_cluster() {
+fn cluster_serves_put_get_cas_and_delete() {
     run(async {
         let cluster = Cluster::start().await;
         let client = cluster.client().await;
@@ -434,7 +434,7 @@ fn successive_lock_holders_get_increasing_tokens() {
 /// The leader here is a client that won `KvClient::campaign`. If it disappears, another client
 /// replaces it when its lease expires, even across a Raft failover.
 #[test]
-fn group_leadership_ends_when_its_lease_expires() {
+fn waiting_client_wins_campaign_after_holders_lease_expires() {
     run(async {
         let mut cluster = Cluster::start().await;
         let (first, second) = (cluster.client().await, cluster.client().await);

@@ -110,7 +110,7 @@ fn checkers_accept_linearizable_histories() {
 }
 
 #[test]
-fn unanswered_write_may_take_effect() {
+fn checkers_allow_unanswered_write_to_take_effect() {
     let open_swap = Call::Swap {
         expect: Some(1),
         value: None,
@@ -247,7 +247,7 @@ fn atomic_register_histories_are_linearizable() {
 /// Alters one response in each of many linearizable histories. The two checkers must agree on every
 /// altered history, and must reject a good share of those histories.
 #[test]
-fn checkers_agree_on_altered_histories() {
+fn linearizability_checkers_agree_on_mutated_histories() {
     let mut wrong = 0;
     for seed in 0..500 {
         let mut random = Random::new(seed);

@@ -30,7 +30,7 @@ fn reader(seeds: Vec<String>) -> KvClient {
 
 /// If most voters were unreachable, nothing could ever be committed again, not even their removal.
 #[test]
-fn mostly_unreachable_voter_set_is_refused() {
+fn membership_change_to_unreachable_majority_is_refused() {
     run(async {
         let cluster = Cluster::start().await;
         let client = cluster.client().await;
@@ -83,7 +83,7 @@ fn learner_can_be_readdressed_and_removed() {
 /// A node configured with different store limits would disagree with the other nodes on which
 /// commands succeed.
 #[test]
-fn node_with_different_limits_receives_no_entries() {
+fn node_with_mismatched_store_limits_receives_no_entries() {
     run(async {
         let mut cluster = Cluster::start().await;
         let client = cluster.client().await;
@@ -220,7 +220,7 @@ fn cancelled_membership_change_still_completes() {
 /// different change were accepted now, its first entry would complete the removal. openraft would
 /// then fail an assertion when the removed leader proposed that change's second entry.
 #[test]
-fn unfinished_leader_removal_blocks_a_different_change() {
+fn pending_leader_removal_blocks_other_membership_changes() {
     run(async {
         let cluster = Cluster::start().await;
         let client = cluster.client().await;

@@ -37,7 +37,7 @@ fn leader_transfers_leadership_on_shutdown() {
 }
 
 #[test]
-fn addresses_change_online_or_on_restart() {
+fn node_addresses_can_be_changed_online_or_at_restart() {
     run(async {
         let mut cluster = Cluster::start().await;
         let client = cluster.client().await;
@@ -119,7 +119,7 @@ fn idle_watch_survives_unrelated_writes_and_restarts() {
 }
 
 #[test]
-fn watch_finds_compacted_events_at_another_node() {
+fn watch_fails_over_when_node_has_compacted_its_events() {
     run(async {
         let mut cluster = Cluster::start().await;
         let client = cluster.client().await;

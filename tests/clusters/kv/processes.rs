@@ -111,7 +111,7 @@ fn r8_r10_r20_cluster_survives_leader_link_failures() {
 
 /// At the end, none of the clients' seed addresses belongs to a member.
 #[test]
-fn r12_all_processes_are_replaced_under_load() {
+fn r12_replacing_every_node_under_load_loses_no_write() {
     run(async {
         let mut processes = Processes::start(3);
         let mut load = Load::begin(&processes).await;

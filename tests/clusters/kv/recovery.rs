@@ -115,7 +115,7 @@ fn corrupt_backup_is_refused_before_any_write() {
 }
 
 #[test]
-fn recovery_keeps_all_entries_of_the_survivor() {
+fn disaster_recovery_keeps_all_entries_of_surviving_node() {
     run(async {
         let mut cluster = Cluster::start().await;
         let client = cluster.client().await;
@@ -162,7 +162,7 @@ fn recovery_keeps_all_entries_of_the_survivor() {
 }
 
 #[test]
-fn interrupted_recovery_blocks_startup_until_repeated() {
+fn node_refuses_to_start_until_interrupted_recovery_is_rerun() {
     run(async {
         let mut cluster = Cluster::of(1).await;
         let client = cluster.client().await;

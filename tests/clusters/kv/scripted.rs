@@ -119,7 +119,7 @@ fn page(read: &[u8]) -> Found {
 }
 
 #[test]
-fn paged_lock_queue_omits_departed_holders() {
+fn lock_is_acquired_if_holder_leaves_during_paginated_read() {
     run(async {
         let nodes = serve(|cx, body| match cx.method {
             WRITE => match Postcard.decode::<Request>(body).unwrap().cmd {

@@ -251,7 +251,7 @@ fn same_seed_reproduces_the_cluster_run() {
 
 /// A mutation test: each injected bug must be detected within 200 seeds.
 #[test]
-fn each_rule_is_needed() {
+fn simulation_detects_each_injected_bug() {
     for mutation in [Mutation::Sync, Mutation::Swap] {
         let found = (0..200).find_map(|seed| {
             let run = in_virtual_time(run(seed, nodes_of(seed), mutation));

@@ -97,7 +97,7 @@ fn store_cannot_be_opened_twice() {
 }
 
 #[test]
-fn applied_entries_return_responses_and_are_readable() {
+fn apply_returns_responses_and_makes_writes_readable() {
     let directory = tempfile::tempdir().unwrap();
     block_on(async {
         let mut store = open(directory.path()).unwrap();
@@ -236,7 +236,7 @@ fn corrupt_snapshot_is_not_installed() {
 
 /// The node crashed after it received a snapshot, but before it replaced its state.
 #[test]
-fn open_loads_a_snapshot_newer_than_the_state() {
+fn opening_store_installs_snapshot_if_state_file_is_older() {
     let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     block_on(async {
         let mut ahead = open(one.path()).unwrap();
@@ -361,7 +361,7 @@ fn state_file_bit_flips_never_yield_wrong_data() {
 }
 
 #[test]
-fn store_with_other_owner_or_limits_is_refused() {
+fn store_fails_to_open_with_mismatched_node_id_or_limits() {
     let directory = tempfile::tempdir().unwrap();
     drop(open(directory.path()).unwrap());
     let state = directory.path().join("state");

@@ -234,7 +234,7 @@ async fn survive_wrong_data(seed: u64) {
 }
 
 #[test]
-fn restarts_with_wrong_data_preserve_linearizability() {
+fn restarts_with_wrong_data_directory_preserve_linearizability() {
     for seed in crate::sim::seeds(tier(1, 20)) {
         run(survive_wrong_data(seed));
     }

@@ -140,7 +140,7 @@ fn flipped(disk: &FaultyDisk, at: usize, bit: usize) -> FaultyDisk {
 }
 
 #[test]
-fn r14_corrupt_entry_fails_open_with_location() {
+fn r14_opening_corrupt_log_reports_location_of_corruption() {
     let [closed, crashed] = disks_with_a_log();
     for index in [0, 7, 150, 199, 209] {
         for disk in [&closed, &crashed] {
@@ -273,7 +273,7 @@ fn r14_full_disk_fails_log_without_data_loss() {
 /// A disk that reports a sync without performing it can lose acknowledged data. The log must then
 /// open in an older consistent state, or fail to open.
 #[test]
-fn r14_lost_syncs_leave_older_state_or_error() {
+fn r14_log_opens_consistent_or_fails_if_disk_ignores_fsync() {
     let (mut older, mut refused) = (0, 0);
     for seed in 0..60 {
         println!("seed {seed}");

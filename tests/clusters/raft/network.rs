@@ -215,7 +215,7 @@ fn r16_votes_survive_duplicated_reordered_and_corrupt_packets() {
 }
 
 #[test]
-fn r2_stopped_raft_is_unreachable_and_counted() {
+fn r2_peer_with_stopped_raft_is_reported_unreachable_and_faulty() {
     block_on(async {
         let net = net(identity(1)).await;
         let node = Node::start(2, None, FaultyDisk::default(), &Cuts::default()).await;
@@ -310,7 +310,7 @@ fn is_heartbeat(body: &Bytes) -> bool {
 /// A deposed leader may read its log for a follower while the next leader overwrites it. The leader
 /// of term 1 must not send the resulting entry of term 3.
 #[test]
-fn entries_of_a_later_leader_are_not_sent() {
+fn leader_does_not_send_entries_newer_than_its_term() {
     block_on(async {
         let net = net(identity(1)).await;
         let node = Node::start(2, None, FaultyDisk::default(), &Cuts::default()).await;
@@ -331,7 +331,7 @@ fn entries_of_a_later_leader_are_not_sent() {
 
 /// openraft 0.9 may purge entries while reading them for a follower, and then sends the remainder.
 #[test]
-fn entries_after_gap_are_neither_sent_nor_accepted() {
+fn noncontiguous_log_entries_are_neither_sent_nor_accepted() {
     block_on(async {
         let net = net(identity(1)).await;
         let node = Node::start(2, None, FaultyDisk::default(), &Cuts::default()).await;

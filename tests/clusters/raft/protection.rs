@@ -171,7 +171,7 @@ fn leadership_is_handed_over_without_an_election_timeout() {
 /// In openraft, a new leader refuses to vote for others until one leader lease has passed since its
 /// election.
 #[test]
-fn new_leader_delays_handover_until_lease_expires() {
+fn leadership_transfer_waits_one_lease_period_after_election() {
     block_on(async {
         let nodes = cluster(3, &Cuts::default()).await;
         write(&nodes, 1, &mut Vec::new()).await;

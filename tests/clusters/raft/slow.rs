@@ -100,7 +100,7 @@ fn cluster_on_slow_disks_serves_and_fails_over() {
 }
 
 #[test]
-fn timeouts_shrink_when_the_disks_recover() {
+fn extended_timeouts_reset_when_disks_become_fast_again() {
     block_on(async {
         let (nodes, mut written) = (slow_nodes(2).await, Vec::new());
         nodes[0].raft.initialize(members(&nodes)).await.unwrap();
@@ -118,7 +118,7 @@ fn timeouts_shrink_when_the_disks_recover() {
 }
 
 #[test]
-fn late_votes_of_a_minority_elect_no_leader() {
+fn delayed_votes_from_a_minority_elect_no_leader() {
     block_on(async {
         let mut nodes = slow_nodes(4).await;
         let members = members(&nodes);
@@ -137,7 +137,7 @@ fn late_votes_of_a_minority_elect_no_leader() {
 
 /// The old leader's quorum timeout has not expired when the other nodes replace it.
 #[test]
-fn replaced_leader_with_longer_timeouts_serves_no_read() {
+fn deposed_leader_refuses_reads_even_before_its_quorum_timeout() {
     block_on(async {
         let mut long_timeouts = RaftProfile::lan();
         long_timeouts.election_max = STEP_TIMEOUT;

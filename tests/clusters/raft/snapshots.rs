@@ -208,7 +208,7 @@ fn r2_slow_snapshot_does_not_time_out() {
 }
 
 #[test]
-fn r2_cancelled_snapshot_reports_closed_and_notifies_receiver() {
+fn r2_cancelling_snapshot_returns_closed_error_and_notifies_receiver() {
     block_on(async {
         let service = NeverReads::default();
         let (mut net, node) = net_with_peer(service.clone()).await;

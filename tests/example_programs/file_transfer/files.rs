@@ -68,7 +68,7 @@ fn special_file_with_part_extension_is_ignored() {
 }
 
 #[test]
-fn legacy_partial_file_resumes_only_on_request() {
+fn legacy_partial_file_is_used_only_with_resume_flag() {
     let whole = content(600_000);
     for length in [1, 300_000, whole.len()] {
         let dirs = TestDirs::new();
@@ -112,7 +112,7 @@ fn read_only_partial_file_is_copied_to_resume() {
 }
 
 #[test]
-fn digest_mismatch_restores_the_dot_part_file() {
+fn failed_digest_check_leaves_existing_partial_file_unchanged() {
     let dirs = TestDirs::new();
     fs::write(dirs.inbox().join("f.part"), "precious").unwrap();
     let receiver = dirs.receiver(&["--once"]);

@@ -101,7 +101,7 @@ fn r12_membership_changes_under_faults_stay_linearizable() {
 /// campaign, because that entry removes it, and it does not vote for a node that lacks the entry.
 /// If a future openraft elects a leader in this case, the store can allow the removal.
 #[test]
-fn r12_leader_crash_during_own_removal_stalls_two_voters() {
+fn r12_two_node_cluster_stalls_if_leader_crashes_removing_itself() {
     for nodes in [2, 3] {
         run_scenario(nodes, async |world, _| {
             let leads = leader(&world).await?;

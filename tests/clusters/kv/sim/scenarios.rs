@@ -213,7 +213,7 @@ fn last_log(world: &World, id: u64) -> Option<u64> {
 /// Figure 8 of the Raft paper: server S1's entry from an old term reaches a majority in a later
 /// term, and server S5 still overwrites it.
 #[test]
-fn r9_replication_alone_commits_no_old_term_entry() {
+fn r9_old_term_entry_is_not_committed_by_counting_replicas() {
     run_scenario(5, async |world, mut client| {
         put(&mut client, 1).await?;
         let s1 = leader(&world).await?;
@@ -288,7 +288,7 @@ fn r10_leader_stays_when_followers_are_mutually_partitioned() {
 /// The only node that reaches a quorum lacks an entry, so no election can succeed. The cluster must
 /// recover once the links do.
 #[test]
-fn r10_cluster_recovers_after_unwinnable_elections() {
+fn r10_cluster_recovers_after_partition_that_prevents_any_leader() {
     run_scenario(5, async |world, mut client| {
         let leads = leader(&world).await?.id;
         let others = others(&world, leads);

@@ -92,7 +92,7 @@ fn second_release_store_opens_with_all_data() {
 }
 
 #[test]
-fn emptied_node_is_refused_after_upgrade() {
+fn node_with_wiped_directory_is_refused_after_upgrade() {
     run(async {
         let archive = Archive::unpack("store");
         fs::remove_dir_all(archive.path(3)).unwrap();

@@ -16,7 +16,7 @@ use crate::{block_on, identity};
 
 /// An entry that misses openraft's deadline still arrives exactly once, while heartbeats continue.
 #[test]
-fn slow_append_continues_past_its_deadline() {
+fn append_that_misses_its_deadline_completes_without_resend() {
     block_on(async {
         let net = net(identity(1)).await;
         let appends = Arc::new(AtomicUsize::new(0));
@@ -87,7 +87,7 @@ fn lost_append_is_resent_on_new_connection() {
 
 /// The peer acknowledges all packets, but responds to neither entries nor heartbeats.
 #[test]
-fn peer_with_stalled_disk_keeps_its_connections() {
+fn connections_to_peer_with_stalled_disk_stay_open() {
     block_on(async {
         let net = net(identity(1)).await;
         let addr = fake(hello_of(2).await, |_, _| std::future::pending());
@@ -109,7 +109,7 @@ fn peer_with_stalled_disk_keeps_its_connections() {
 /// openraft confirms each read through a new client. A late response to another client's earlier
 /// heartbeat must not count as that confirmation.
 #[test]
-fn late_heartbeats_count_only_for_their_own_client() {
+fn delayed_heartbeat_response_reaches_only_the_requesting_client() {
     block_on(async {
         let net = net(identity(1)).await;
         let responses = Arc::new(Semaphore::new(0));
