@@ -208,7 +208,7 @@ fn every_read_fails_after_an_eviction() {
 }
 
 #[test]
-fn evicting_stalled_response_keeps_request_readable() {
+fn received_data_stays_readable_after_send_buffer_eviction() {
     let mut it = BusyServer::new(
         BUDGET,
         Link::new(),
@@ -252,7 +252,7 @@ fn non_reading_server_buffers_data_of_exiting_peer() {
 }
 
 #[test]
-fn data_of_many_exiting_peers_causes_no_eviction() {
+fn buffering_data_from_exiting_peers_evicts_no_connection() {
     let config = Config::new().with_receive_window(16_384);
     let mut it = BusyServer::new(8 * BUDGET, Link::new(), config);
     let keys = [(); 100].map(|()| it.connect(sender(150_000, true)));

@@ -70,7 +70,7 @@ fn mtu_drop_causes_only_short_stall() {
 }
 
 #[test]
-fn mtu_drop_is_detected_while_small_packets_pass() {
+fn mtu_decrease_is_detected_although_small_packets_are_acked() {
     let mut pair = Pair::new(26, link(1_472));
     let (client, server) = (pair.client, pair.server);
     pair.listen(apps::Transfer::sink);

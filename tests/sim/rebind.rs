@@ -56,7 +56,7 @@ fn download_survives_repeated_port_changes() {
 /// If the client's port changes before a download's data is flowing, the client sends a probe after
 /// 1.5 s, from which the server learns the new port.
 #[test]
-fn download_survives_port_change_at_start() {
+fn download_survives_port_change_before_data_flows() {
     for millis in (50..250).step_by(10) {
         let mut pair = Pair::new(3, path());
         let client = pair.client;
@@ -119,7 +119,7 @@ fn replay_from_other_address_does_not_migrate() {
 /// An attacker's copy of a packet arrives before the original. The old address still responds, so
 /// the connection does not move.
 #[test]
-fn packet_copy_arriving_first_does_not_hijack_stream() {
+fn attacker_racing_a_copied_packet_cannot_hijack_connection() {
     let mut pair = Pair::new(5, path());
     pair.sim
         .listen(pair.server, Config::default(), || Transfer::send(4_000_000));
@@ -237,7 +237,7 @@ fn port_change_stalls_at_most_two_rtts() {
 
 /// The two-RTT bound also holds without queuing delay, when the receive window limits the sender.
 #[test]
-fn port_change_stalls_window_limited_sender_two_rtts_at_most() {
+fn port_change_stall_is_within_two_rtts_when_rwnd_limited() {
     for congestion in algorithms() {
         for upload in [true, false] {
             for window in [16 << 10, 64 << 10, 256 << 10] {
@@ -266,7 +266,7 @@ fn port_change_stalls_window_limited_sender_two_rtts_at_most() {
 /// The stall has three parts. The client probes within one RTT. The server then challenges the new
 /// address while it probes the old one. Finally, the data takes half an RTT to arrive.
 #[test]
-fn address_change_stalls_two_rtts_plus_one_pto() {
+fn address_change_stall_is_within_two_rtts_plus_pto() {
     for congestion in algorithms() {
         for step in 0..tier(2, 10) {
             let mut pair = Pair::new(step, path());
@@ -359,7 +359,7 @@ fn count_probes(pair: &mut Pair) -> Rc<Cell<u64>> {
 /// A reader probes only when data stops in mid-transfer. An idle stream, a pausing writer and a
 /// slow reader cause neither probes nor timer wake-ups.
 #[test]
-fn reader_does_not_probe_quiet_connections() {
+fn receiver_sends_no_probes_when_idle_or_application_limited() {
     // A fixed receive window disables the RTT probes that window tuning needs.
     let config = || {
         Config::default()

@@ -136,7 +136,7 @@ fn bbr_bulk_transfer_is_pacing_limited() {
 
 /// The transfer is limited first by the receive window and later by the application.
 #[test]
-fn sending_time_counts_toward_whatever_limits_the_sender() {
+fn stats_split_sending_time_by_limiting_factor() {
     let mut pair = path(4);
     pair.listen(|| Transfer::sink().reads_after(secs(2)).expecting(4));
     // The receive window blocks the sender until the reader starts after 2 s. The sender then
@@ -163,7 +163,7 @@ fn sending_time_counts_toward_whatever_limits_the_sender() {
 }
 
 #[test]
-fn sending_time_stops_when_all_data_is_acknowledged() {
+fn sending_time_counter_stops_once_all_data_is_acked() {
     let mut pair = path(5);
     pair.listen(|| Transfer::sink().expecting(5).ending(Ending::Stay));
     let key = pair.connect(Transfer::send(500_000).label(5).ending(Ending::Shutdown));

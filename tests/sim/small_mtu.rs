@@ -69,7 +69,7 @@ fn path_mtu_follows_decrease_and_increase() {
 }
 
 #[test]
-fn small_mtu_is_detected_while_small_packets_pass() {
+fn small_mtu_is_detected_although_small_packets_are_acked() {
     let mut pair = Pair::new(4, link(548));
     pair.listen(Transfer::sink);
     pair.connect(|io: &mut Io<'_>| {
@@ -82,7 +82,7 @@ fn small_mtu_is_detected_while_small_packets_pass() {
 }
 
 #[test]
-fn loss_never_lowers_datagram_limit_below_1168() {
+fn packet_loss_never_shrinks_max_datagram_below_1168_bytes() {
     for seed in seeds(1, 10) {
         let mut pair = Pair::new(seed, link(1_200).loss(Loss::random(0.3)));
         pair.listen(Transfer::sink);

@@ -39,7 +39,7 @@ fn bidirectional_transfer_completes() {
 }
 
 #[test]
-fn an_echo_returns_everything() {
+fn echo_server_returns_every_byte_sent() {
     let mut pair = Pair::new(3, Link::new().rate_bits(20_000_000).delay(ms(5)));
     pair.listen(apps::Echo::default);
     let key = pair.connect(apps::Transfer::send(300_000).label(7).expecting(7));

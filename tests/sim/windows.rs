@@ -52,7 +52,7 @@ fn autotuning_fills_500_mbit_high_rtt_path() {
 
 /// Window tuning delays a transfer by at most one RTT compared with large fixed windows.
 #[test]
-fn autotuning_starts_as_fast_as_large_windows() {
+fn autotuned_transfer_finishes_within_one_rtt_of_large_fixed_window() {
     let took = |config: Config| {
         let mut pair = long_path(3, 500_000_000, ms(100));
         pair.sim.listen(pair.server, config.clone(), || {
@@ -158,7 +158,7 @@ fn receive_window_adapts_to_rtt_increase() {
 
 /// An idle connection releases its buffers, and its next burst starts from the initial window.
 #[test]
-fn idle_connection_frees_buffers_and_regains_speed() {
+fn connection_frees_buffers_when_idle_and_resumes_at_speed() {
     let mut pair = long_path(7, 100_000_000, ms(100));
     pair.listen(|| Transfer::sink().expecting(4));
     let app = Transfer::send(0).ending(Ending::Stay);
@@ -227,7 +227,7 @@ fn advertised_window_edge_never_retreats() {
 /// Twenty connections that are never read exhaust the server's memory. A new client is still
 /// served.
 #[test]
-fn unread_connections_are_evicted_for_new_client() {
+fn server_out_of_memory_evicts_unread_connections_to_serve_new_client() {
     let mut sim = Sim::new(9);
     let memory = EndpointConfig::default().with_memory(1 << 20);
     let (client, server) = (sim.add_host("client"), sim.add_host_with("server", memory));
@@ -325,7 +325,7 @@ fn bursts_respect_configured_segment_limit() {
 
 /// No burst exceeds the initial window, including the first burst after an idle period.
 #[test]
-fn bursts_stay_small_after_idle_period() {
+fn bursts_after_idle_stay_within_initial_cwnd() {
     let mut pair = Pair::new(2, Link::new().delay(ms(50)));
     let bursts = Rc::new(RefCell::new(Vec::<(aqueduct::time::Time, usize)>::new()));
     let seen = Rc::clone(&bursts);

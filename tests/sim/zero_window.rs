@@ -96,7 +96,7 @@ fn single_byte_reads_cause_no_tiny_segments() {
 }
 
 #[test]
-fn slow_readers_of_every_kind_get_every_byte() {
+fn slow_reader_gets_every_byte_for_any_window_and_read_size() {
     let mut cases = 0;
     for window in [2_400, 5_000, 20_000, 262_144] {
         for (of, every) in [(100, 1), (1_000, 3), (7_777, 20), (16_384, 200)] {

@@ -26,7 +26,7 @@ use service::{ECHO, PANIC, STREAM, SUM, TestServer, WAIT, connect, serve};
 const LONG: Duration = Duration::from_secs(30);
 
 #[test]
-fn calls_carry_bytes_and_values_both_ways() {
+fn rpc_calls_round_trip_raw_bytes_and_serialized_values() {
     let _serial = serialize_tests();
     each_ip(|addr| {
         let fixture = TestServer::start(addr);
@@ -304,7 +304,7 @@ fn client_that_sends_no_hello_is_disconnected() {
 }
 
 #[test]
-fn go_away_completes_only_accepted_calls() {
+fn go_away_finishes_running_calls_and_rejects_new_ones() {
     let _serial = serialize_tests();
     each_ip(|addr| {
         let fixture = TestServer::start(addr);
@@ -445,7 +445,7 @@ fn oversized_requests_and_responses_are_rejected() {
 /// The client goes silent after its request and sends no CANCEL, so the server must detect the
 /// deadline by itself.
 #[test]
-fn server_enforces_the_deadline_without_a_cancel() {
+fn server_cancels_handler_at_deadline_even_if_client_is_silent() {
     let _serial = serialize_tests();
     each_ip(|addr| {
         let fixture = TestServer::start(addr);

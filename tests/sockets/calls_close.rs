@@ -172,7 +172,7 @@ fn flush_session(session: &mut Session, stream: &mut Stream) {
 }
 
 #[test]
-fn open_body_keeps_its_connection_alive() {
+fn streaming_body_keeps_connection_open_after_client_drop() {
     let _serial = serialize_tests();
     each_ip(|addr| {
         let host = Host::new(addr, one_thread());
@@ -215,7 +215,7 @@ fn draining_server_rejects_new_clients_with_its_reason() {
 }
 
 #[test]
-fn draining_server_is_idle_after_all_responses() {
+fn draining_server_becomes_idle_only_after_sending_all_responses() {
     let _serial = serialize_tests();
     each_ip(|addr| {
         let host = Host::new(addr, one_thread());
@@ -251,7 +251,7 @@ fn draining_server_is_idle_after_all_responses() {
 /// The server responds and then resets the connection. The client's writes fail before it has read
 /// the response. The caller must still receive that response.
 #[test]
-fn response_is_delivered_after_writes_fail() {
+fn client_still_reads_response_after_its_writes_fail() {
     let _serial = serialize_tests();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");

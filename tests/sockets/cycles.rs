@@ -115,7 +115,7 @@ fn closed_streams_release_their_sockets() {
 }
 
 #[test]
-fn a_short_time_wait_leaves_the_tables_empty() {
+fn endpoints_hold_no_connections_after_time_wait_expires() {
     let _serial = serialize_tests();
     with_watchdog(|| {
         let config = EndpointConfig::default().with_time_wait(std::time::Duration::from_millis(20));

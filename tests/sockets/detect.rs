@@ -158,7 +158,7 @@ fn killed_process_is_detected_within_a_second() {
 
 #[cfg(unix)]
 #[test]
-fn stopped_process_is_down_until_continued() {
+fn process_is_reported_down_on_sigstop_and_up_on_sigcont() {
     let _serial = serialize_tests();
     each_ip(|addr| {
         let watched = MonitoredChild::start(addr);

@@ -96,7 +96,7 @@ fn use_up_narrow_port_range() {
 }
 
 #[test]
-fn a_service_on_a_reflector_port_is_reachable() {
+fn connect_allows_udp_amplification_ports_by_default() {
     let _serial = serialize_tests();
     let Some(link) = Link::new(1_500) else { return };
     for port in [7, 53, 389, 11_211] {
@@ -143,7 +143,7 @@ fn small_window() -> Config {
 }
 
 #[test]
-fn dropped_streams_stay_in_their_namespace() {
+fn dropped_streams_finish_sending_in_their_own_network_namespace() {
     let _serial = serialize_tests();
     let Some(link) = Link::new(1_500) else { return };
     let servers = [0, 1].map(|host| {

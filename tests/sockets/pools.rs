@@ -63,7 +63,7 @@ fn call(pool: &Pool) -> Result<Bytes, RpcError> {
 }
 
 #[test]
-fn pool_reaches_a_late_or_moved_server() {
+fn pool_connects_when_server_starts_late_or_changes_address() {
     let _serial = serialize_tests();
     each_ip(|addr| {
         let registry = Registry::default();

@@ -114,7 +114,7 @@ fn transfer_survives_impairments_over_ipv4_and_ipv6() {
 }
 
 #[test]
-fn dropped_stream_delivers_unsent_data_despite_loss() {
+fn dropped_stream_delivers_buffered_data_despite_loss() {
     let _serial = serialize_tests();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");

@@ -81,7 +81,7 @@ fn sharded_endpoints_keep_streams_separate() {
 }
 
 #[test]
-fn rendezvous_works_between_sharded_endpoints() {
+fn simultaneous_open_connects_two_sharded_endpoints() {
     let _serial = serialize_tests();
     with_watchdog(|| {
         let (one, other) = (sharded(), sharded());

@@ -56,7 +56,7 @@ fn no_library_crate_has_an_import_cycle() {
 }
 
 #[test]
-fn runtime_modules_import_only_earlier_ones() {
+fn runtime_modules_import_only_lower_layers() {
     let rank = |module: &str| RUNTIME.iter().position(|name| *name == module);
     assert_layers("src/net", "runtime::", |from, to| {
         rank(to).is_some() && rank(to) < rank(from)

@@ -48,7 +48,7 @@ fn no_file_is_longer_than_the_limit() {
 }
 
 #[test]
-fn r15_clock_reads_and_sleeps_are_restricted() {
+fn r15_only_allowlisted_files_read_the_clock_or_sleep() {
     let mut found = Vec::new();
     for source in files("src", ".rs") {
         // The CLI is an application, so it may read the real clock as the examples do.

@@ -115,12 +115,12 @@ pub(crate) fn implementation(path: &str) -> impl Iterator<Item = Source> + use<>
 
 #[test]
 #[should_panic(expected = "no files in src/missing")]
-fn a_missing_directory_is_an_error() {
+fn listing_files_of_a_missing_directory_panics() {
     files("src/missing", ".rs");
 }
 
 #[test]
-fn comments_and_literals_are_not_code() {
+fn code_search_ignores_comments_and_string_literals() {
     let source = Source {
         name: "a.rs".into(),
         text: "// a::b\n/// a::b\nfn f() { \"a::b\";\ng(a::b) }".into(),

@@ -204,7 +204,7 @@ fn wait_delivered_can_be_cancelled_and_retried() {
 /// `connect` must try the second address while the first is still not responding. Waiting for the
 /// first attempt to time out would take longer than the test's watchdog allows.
 #[test]
-fn silent_address_does_not_block_the_next() {
+fn connect_tries_next_address_while_first_is_unresponsive() {
     in_each_flavor(async || {
         let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
         let silent_addr = silent.local_addr().unwrap();

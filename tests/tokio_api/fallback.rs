@@ -88,7 +88,7 @@ fn replace_waker(on_drop: impl Fn() + Send + 'static, mut poll: impl FnMut(&mut 
 }
 
 #[test]
-fn waker_destructor_may_use_the_stream() {
+fn using_stream_in_waker_destructor_does_not_deadlock() {
     for flavor in FLAVORS {
         with_watchdog(move || {
             let runtime = flavor.build();
@@ -107,7 +107,7 @@ fn waker_destructor_may_use_the_stream() {
 }
 
 #[test]
-fn waker_destructor_may_use_the_listener() {
+fn using_listener_in_waker_destructor_does_not_deadlock() {
     with_watchdog(|| {
         let blocking = aqueduct::Listener::bind("127.0.0.1:0").unwrap();
         let listener = Listener::from_std(blocking.try_clone().unwrap()).unwrap();

@@ -108,7 +108,7 @@ fn blocking_streams_progress_while_runtime_is_idle() {
 /// A thread blocked in `read` and the runtime's tasks use streams of the same shard, so they share
 /// one event loop. Both must make progress.
 #[test]
-fn a_thread_and_tasks_share_a_shard() {
+fn blocking_and_async_streams_both_progress_on_one_event_loop() {
     in_each_flavor(|| async {
         let (mut client, mut server) = pair().await;
         let (one, mut other) = pair().await;

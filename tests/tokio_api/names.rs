@@ -60,7 +60,7 @@ fn host_names_resolve_without_a_runtime() {
 }
 
 #[test]
-fn discovery_resolves_without_a_runtime() {
+fn service_discovery_resolves_host_names_without_a_runtime() {
     let addresses = block_on("localhost:7000".resolve()).unwrap();
     assert!(addresses[0].ip().is_loopback() && addresses[0].port() == 7_000);
 }

@@ -34,7 +34,7 @@ fn eof_sets_read_closed_readiness() {
 }
 
 #[test]
-fn reset_closes_both_directions_and_errors_once() {
+fn reset_closes_both_directions_and_is_reported_once() {
     in_each_flavor(|| async {
         let (mut client, server) = pair().await;
         server.abort(300);

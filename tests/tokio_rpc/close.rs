@@ -103,7 +103,7 @@ async fn one_client_cannot_occupy_all_handlers() {
 
 /// An open response body keeps the connection alive after the client is dropped.
 #[tokio::test(start_paused = true)]
-async fn open_body_keeps_its_connection_alive() {
+async fn streaming_body_keeps_connection_open_after_client_drop() {
     const LEN: usize = 4 << 20;
     let fixture = TestServer::new();
     let client = client(&fixture.server).await.unwrap();
@@ -154,7 +154,7 @@ async fn draining_server_rejects_new_clients_with_its_reason() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn draining_server_is_idle_after_all_responses() {
+async fn draining_server_becomes_idle_only_after_sending_all_responses() {
     let fixture = TestServer::new();
     let client = client(&fixture.server).await.unwrap();
     let calls: Vec<_> = (0..3)

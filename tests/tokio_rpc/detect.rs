@@ -40,7 +40,7 @@ async fn wait_for_event(
 }
 
 #[test]
-fn monitor_reports_up_stalled_restarted_and_down() {
+fn monitor_reports_peer_as_up_stalled_restarted_then_down() {
     in_a_runtime(async || {
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
         let (ours, theirs) = pair(&listener).await;
@@ -88,7 +88,7 @@ fn dropping_a_monitor_releases_its_streams() {
 }
 
 #[test]
-fn attaching_a_closed_stream_reports_down() {
+fn monitoring_a_closed_stream_reports_the_peer_down() {
     in_a_runtime(async || {
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
         let (reset, theirs) = pair(&listener).await;
@@ -131,7 +131,7 @@ fn attaching_a_closed_stream_reports_down() {
 }
 
 #[test]
-fn open_stream_without_datagrams_is_unsupported() {
+fn monitor_rejects_a_stream_without_datagram_support() {
     in_a_runtime(async || {
         let config = Config::default().with_datagram_max(0);
         let listener = Listener::bind_with("127.0.0.1:0", &config).await.unwrap();

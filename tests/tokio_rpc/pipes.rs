@@ -39,7 +39,7 @@ async fn over(pipe: DuplexStream, hello: Hello) -> Result<RpcClient, RpcError> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_carry_bytes_and_values_both_ways() {
+async fn rpc_calls_round_trip_raw_bytes_and_serialized_values() {
     let mut fixture = TestServer::new();
     let client = fixture.piped().await;
     assert_eq!(client.peer().node, "b");
@@ -177,7 +177,7 @@ async fn empty_or_overlong_authenticated_name_is_rejected() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn invalid_hello_fails_on_the_client() {
+async fn client_refuses_to_send_an_invalid_hello() {
     let hello = Hello {
         max_frame: 0,
         ..Hello::default()
@@ -497,7 +497,7 @@ fn request(id: u64, method: u16, body: &[u8]) -> Vec<u8> {
 /// The server responds and disconnects. The client's next write fails, but it must still read the
 /// response from the pipe.
 #[tokio::test(start_paused = true)]
-async fn response_is_delivered_after_writes_fail() {
+async fn client_still_reads_response_after_its_writes_fail() {
     let (ours, mut theirs) = duplex(PIPE);
     theirs.write_all(&hello()).await.unwrap();
     let client = over(ours, Hello::default()).await.unwrap();
@@ -547,7 +547,7 @@ async fn invalid_frames_close_only_their_own_connection() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn go_away_completes_only_accepted_calls() {
+async fn go_away_finishes_running_calls_and_rejects_new_ones() {
     let fixture = TestServer::new();
     let client = fixture.piped().await;
     let theirs = client.clone();

@@ -60,7 +60,7 @@ fn short_backoff() -> PoolConfig {
 }
 
 #[test]
-fn pool_reaches_a_late_or_moved_server() {
+fn pool_connects_when_server_starts_late_or_changes_address() {
     in_a_runtime(async || {
         let registry = Registry::default();
         let pool = Pool::to(
@@ -158,7 +158,7 @@ fn pool_bounds_wait_time_and_waiter_count() {
 /// A pool from [`Pool::new`] does not retry. It reports a failed connection attempt at once to all
 /// callers that were waiting for it.
 #[test]
-fn basic_pool_reports_connect_failures_immediately() {
+fn pool_without_retries_reports_connect_failures_immediately() {
     in_a_runtime(async || {
         let attempts = Arc::new(AtomicUsize::new(0));
         let count = attempts.clone();

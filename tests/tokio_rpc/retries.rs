@@ -133,7 +133,7 @@ fn retry_gets_the_stored_response_or_error() {
 /// instead of starting another. Meanwhile, 300 fast calls must complete, although that is more than
 /// at-most-once deduplication can track at a time.
 #[test]
-fn retry_waits_for_the_running_execution() {
+fn retry_of_a_running_call_waits_instead_of_executing_again() {
     each_api(|api| {
         let (host, pool) = host_and_pool(api);
         let (release, released) = mpsc::channel();
@@ -220,7 +220,7 @@ fn deadline_wakes_async_handler_after_client_disconnects() {
 }
 
 #[test]
-fn replaced_server_does_not_execute_a_retry() {
+fn restarted_server_does_not_execute_a_retried_call() {
     each_api(|api| {
         for option in [enabled(), None] {
             let (host, pool) = host_and_pool(api);
@@ -344,7 +344,7 @@ impl Service for Mirror {
 }
 
 #[test]
-fn server_replays_only_unstreamed_responses_to_original_client() {
+fn stored_response_is_not_replayed_if_streamed_or_to_another_client() {
     in_a_runtime(async || {
         let (report, keys) = mpsc::channel();
         let server =
@@ -383,7 +383,7 @@ fn server_replays_only_unstreamed_responses_to_original_client() {
 /// The path starts dropping all packets before the response is sent, so the client retries on a new
 /// connection. The server still considers the first connection open when the retry arrives.
 #[test]
-fn retry_succeeds_after_a_black_hole() {
+fn call_is_retried_on_new_connection_when_path_drops_everything() {
     // The connections whose packets are dropped cannot finish closing, and would delay the exit of
     // this test program.
     aqueduct::set_exit_drain(Duration::ZERO);

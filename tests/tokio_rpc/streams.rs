@@ -63,7 +63,7 @@ fn concurrent_calls_on_one_stream_echo_correctly() {
 }
 
 #[test]
-fn large_body_streams_through_a_handler() {
+fn handler_echoes_a_large_streaming_body_intact() {
     in_a_runtime(async || {
         const LEN: usize = 12 << 20;
         let (_fixture, addr) = serve().await;

@@ -86,7 +86,7 @@ fn row_21_drop_delivers_full_buffers_without_blocking() {
 }
 
 #[test]
-fn row_22_a_drop_with_unread_data_resets() {
+fn row_22_drop_with_unread_data_resets_the_connection() {
     each_ip(|addr| {
         let (mut ours, peer) = pair(addr);
         ours.write_all(b"never read").expect("a small write");

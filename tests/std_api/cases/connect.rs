@@ -16,7 +16,7 @@ fn closed_port(addr: SocketAddr) -> SocketAddr {
 }
 
 #[test]
-fn row_11_a_closed_port_refuses() {
+fn row_11_connect_to_closed_port_is_refused() {
     each_ip(|addr| {
         assert_eq!(
             kind(TcpStream::connect(closed_port(addr))),
@@ -26,7 +26,7 @@ fn row_11_a_closed_port_refuses() {
 }
 
 #[test]
-fn row_11_a_closed_port_refuses_connect_timeout_too() {
+fn row_11_connect_with_timeout_to_closed_port_is_refused() {
     each_ip(|addr| {
         // If the refusal were not reported promptly, the watchdog would fail the test.
         let result = TcpStream::connect_timeout(&closed_port(addr), Duration::from_secs(3600));
@@ -35,7 +35,7 @@ fn row_11_a_closed_port_refuses_connect_timeout_too() {
 }
 
 #[test]
-fn row_12_a_silent_host_times_out() {
+fn row_12_connect_to_silent_host_times_out() {
     each_ip(|addr| {
         let hole = BlackHole::new(addr);
         let result = TcpStream::connect_timeout(&hole.addr(), Duration::from_millis(150));
@@ -75,7 +75,7 @@ fn connect_timeout_accepts_duration_max() {
 }
 
 #[test]
-fn connect_timeout_reaches_a_listener() {
+fn connect_with_timeout_succeeds_on_a_listening_port() {
     each_ip(|addr| {
         let listener = TcpListener::bind(addr).expect("a free port");
         let addr = listener.local_addr().expect("an address");

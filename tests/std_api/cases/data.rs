@@ -169,7 +169,7 @@ fn row_24_small_concurrent_writes_do_not_interleave() {
 }
 
 #[test]
-fn vectored_calls_use_every_slice() {
+fn vectored_reads_and_writes_use_every_slice() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         let parts = [
@@ -272,7 +272,7 @@ fn large_transfers_run_in_both_directions() {
 }
 
 #[test]
-fn every_chunk_size_arrives_whole() {
+fn data_arrives_intact_for_any_write_size() {
     each_ip(|addr| {
         let listener = TcpListener::bind(addr).expect("a free port");
         let addr = listener.local_addr().expect("an address");

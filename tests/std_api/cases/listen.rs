@@ -15,7 +15,7 @@ use super::{TcpListener, TcpStream, kind, pair_with};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[test]
-fn row_16_closed_connection_is_accepted_with_its_data() {
+fn row_16_connection_closed_before_accept_keeps_its_data() {
     each_ip(|addr| {
         let listener = TcpListener::bind(addr).expect("a free port");
         let mut client = TcpStream::connect(listener.local_addr().expect("an address"))

@@ -123,7 +123,7 @@ fn row_05_data_received_before_reset_is_readable() {
 }
 
 #[test]
-fn row_06_zero_linger_resets_after_received_data() {
+fn row_06_zero_linger_drop_resets_but_received_data_stays_readable() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         peer.write_all(b"arrived").expect("open");
@@ -139,7 +139,7 @@ fn row_06_zero_linger_resets_after_received_data() {
 }
 
 #[test]
-fn row_06_linger_waits_for_the_delivery() {
+fn row_06_drop_with_linger_delivers_data_then_eof() {
     each_ip(|addr| {
         let (mut ours, mut peer) = pair(addr);
         set_linger(&peer, Some(Duration::from_secs(5))).expect("open");

@@ -10,7 +10,7 @@ use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip};
 use super::{KERNEL, await_reset, kind, pair};
 
 #[test]
-fn row_07_read_shutdown_returns_eof_immediately() {
+fn row_07_read_returns_eof_immediately_after_read_shutdown() {
     each_ip(|addr| {
         let (mut ours, _peer) = pair(addr);
         ours.shutdown(Shutdown::Read).expect("open");

@@ -50,7 +50,7 @@ fn row_13_write_timeout_returns_partial_count_then_would_block() {
 }
 
 #[test]
-fn timeouts_read_back_and_zero_is_rejected() {
+fn timeout_setters_store_the_value_and_reject_zero() {
     each_ip(|addr| {
         let (ours, _peer) = pair(addr);
         assert_eq!(ours.read_timeout().expect("open"), None);

@@ -417,7 +417,7 @@ fn delivery_continues_after_close_times_out() {
 }
 
 #[test]
-fn close_reports_a_reset() {
+fn close_fails_with_connection_reset_after_peer_resets() {
     each_ip(|addr| {
         let (mut client, server) = pair(addr);
         client.write_all(b"unread").expect("open");
@@ -498,7 +498,7 @@ fn endpoint_rejects_a_second_listener() {
 }
 
 #[test]
-fn row_11_an_endpoint_without_a_listener_refuses() {
+fn row_11_endpoint_without_listener_refuses_connections() {
     each_ip(|addr| {
         let (here, there) = (
             Endpoint::bind(addr).expect("a port"),
@@ -543,7 +543,7 @@ fn row_23_simultaneous_open_yields_one_stream() {
 }
 
 #[test]
-fn row_23_a_rendezvous_needs_a_token() {
+fn row_23_connect_rendezvous_rejects_a_zero_token() {
     with_watchdog(|| {
         let endpoint = Endpoint::bind("127.0.0.1:0").expect("a port");
         let error = endpoint
@@ -569,7 +569,7 @@ fn drain_waits_for_what_was_written() {
 }
 
 #[test]
-fn io_can_race_with_shutdown_and_drop() {
+fn io_racing_with_shutdown_and_drop_neither_hangs_nor_panics() {
     each_ip(|addr| {
         let (client, server) = pair(addr);
         let stop = Arc::new(AtomicBool::new(false));
@@ -607,7 +607,7 @@ fn io_can_race_with_shutdown_and_drop() {
 /// `connect` must try the second address while the first is still not responding. Waiting for the
 /// first attempt to time out would take longer than the test's watchdog allows.
 #[test]
-fn silent_address_does_not_block_the_next() {
+fn connect_tries_next_address_while_first_is_unresponsive() {
     each_ip(|addr| {
         let silent = std::net::UdpSocket::bind(addr).expect("a free port");
         let silent_addr = silent.local_addr().expect("bound");

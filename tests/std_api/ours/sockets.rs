@@ -80,7 +80,7 @@ fn wildcard_bind_succeeds_once_old_streams_close() {
 }
 
 #[test]
-fn binding_again_lets_a_half_closed_peer_finish() {
+fn peer_fin_is_acknowledged_after_listener_address_is_rebound() {
     each_ip(|address| {
         let listener = Listener::bind(address).expect("a free port");
         let address = listener.local_addr().expect("bound");
@@ -107,7 +107,7 @@ fn the_port_of_a_dropped_client_can_be_bound() {
 }
 
 #[test]
-fn port_can_be_bound_while_its_fin_is_unacknowledged() {
+fn dropped_client_frees_its_port_before_fin_is_acknowledged() {
     let listener = Listener::bind("127.0.0.1:0").expect("a free port");
     let relay = Relay::start(
         listener.local_addr().expect("bound"),
@@ -178,7 +178,7 @@ fn provided_socket_must_be_bound_udp_and_unsharded() {
 }
 
 #[test]
-fn close_with_unread_data_delivers_and_then_resets() {
+fn close_with_unread_data_delivers_written_data_then_resets() {
     each_ip(|address| {
         let listener = Listener::bind(address).expect("a free port");
         let (mut client, mut server) = pair(&listener, listener.local_addr().expect("bound"));

@@ -101,7 +101,7 @@ fn faults_are_reproducible_and_independent() {
 }
 
 #[test]
-fn flip_wraps_position_and_accepts_empty_datagram() {
+fn bit_flip_wraps_its_index_and_ignores_empty_datagrams() {
     flip(&mut [], 3);
     let mut datagram = [0; 2];
     flip(&mut datagram, 16 + 9);
