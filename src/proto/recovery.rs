@@ -1,7 +1,7 @@
 //! Protocol internals: loss detection, RTT estimation and pacing (RFC 9002).
 //!
-//! This module tracks packets and sizes, not stream contents. `docs/ARCHITECTURE.md` follows a lost
-//! packet through it.
+//! This module tracks packets and their sizes, not stream contents. `docs/ARCHITECTURE.md`
+//! describes step by step how a lost packet is handled.
 
 mod acknowledgement;
 mod admission;
@@ -55,7 +55,8 @@ pub use types::{
     AckOfUnsent, Admission, Contents, Limit, Outcome, RecoverySnapshot, SendClass, SentPacket,
 };
 
-/// An idle period invalidates the congestion window if it is longer than both this and the PTO.
+/// The congestion window is stale after an idle period that is longer than both this duration and
+/// the probe timeout (PTO).
 const IDLE_MIN: Duration = Duration::from_secs(1);
 
 /// Loss recovery, congestion control and pacing of one connection.
@@ -108,10 +109,11 @@ pub struct Recovery {
     period: RecoveryPeriod,
     /// The proportional rate reduction in progress, if any.
     reduction: Option<Reduction>,
-    /// Whether the latest ACK arrived without a probe timeout, so that the ACK clock is running.
+    /// Whether ACKs are arriving steadily enough to trigger new sends (the "ACK clock"). It is
+    /// false if a probe timeout expired between the previous ACK and the latest ACK.
     has_ack_clock: bool,
-    /// Whether to treat the current path as low-RTT, and so not pace it, whatever the RTT samples
-    /// show.
+    /// Whether to treat the current path as having a low RTT, regardless of the RTT samples. A
+    /// low-RTT path is not paced.
     is_low_rtt: bool,
     skips: Skips,
     mtu: u16,
@@ -119,13 +121,14 @@ pub struct Recovery {
     /// Bytes in flight on the current path.
     bytes_in_flight: u64,
     largest_acked: Option<PacketNumber>,
-    /// The first packet sent on the current path. Older packets give no information about it.
+    /// The first packet sent on the current path. Older packets give no information about this
+    /// path.
     path_from: PacketNumber,
     /// The first packet sent after the first RTT sample. Older packets do not count toward
     /// persistent congestion.
     sampled_from: Option<PacketNumber>,
-    /// When the last packet in flight was acknowledged or lost. It is `None` while packets are in
-    /// flight, and before the first is sent.
+    /// When the last packet in flight was acknowledged or declared lost. It is `None` while packets
+    /// are in flight, and before any packet has been sent.
     idle_since: Option<Time>,
     #[serde(skip)]
     pending: Option<Box<PendingBatch>>,
@@ -135,8 +138,8 @@ pub struct Recovery {
     lost_above_floor: u8,
     /// A score that rises with evidence that the path loses packets at random. See `lossy_path.rs`.
     lossy_score: u8,
-    /// The connection's trace. Events from outside recovery are recorded here too, to keep their
-    /// order.
+    /// The connection's trace log. Other modules also record their events here, so that all events
+    /// stay in order.
     #[serde(skip)]
     log: Log,
 }
@@ -197,8 +200,8 @@ impl Recovery {
         self.sent.next_number()
     }
 
-    /// Returns the oldest packet number that is in flight or remembered as lost, or `next_number`
-    /// if there is none.
+    /// Returns the oldest packet number that is in flight or still remembered as lost. If there is
+    /// no such packet, returns `next_number()`.
     pub fn oldest_tracked(&self) -> PacketNumber {
         self.sent.oldest_tracked()
     }
@@ -214,15 +217,15 @@ impl Recovery {
         self.max_ack_delay_nanos = u32::try_from(delay.as_nanos()).unwrap_or(u32::MAX);
     }
 
-    /// Enables ECN because the peer reports ECN counts. Packets are marked as soon as the
-    /// congestion controller is one that responds to CE marks.
+    /// Enables ECN. Call this once the peer is known to report ECN counts. Packets are marked as
+    /// ECN-capable only once a congestion controller that responds to CE marks is in use.
     pub fn start_ecn(&mut self) {
         self.is_counting_marks = true;
         self.begin_marking();
     }
 
-    /// Starts ECN validation if the peer and the controller support ECN and it is still off. With
-    /// [`Congestion::Auto`], the controller is known only after the first ACK.
+    /// Starts ECN validation if ECN is still off and both the peer and the congestion controller
+    /// support it. With [`Congestion::Auto`], the controller is chosen only after the first ACK.
     fn begin_marking(&mut self) {
         let is_off = self.is_counting_marks && self.ecn.state() == EcnState::Off;
         if is_off && self.controller.responds_to_ecn() {
@@ -237,8 +240,8 @@ impl Recovery {
 
     /// Sets the maximum datagram size to `mtu` bytes.
     ///
-    /// The window keeps its size in bytes, but holds at least two datagrams. If no packet has been
-    /// sent yet, congestion control starts over.
+    /// The congestion window keeps its size in bytes, but grows to two datagrams if it is smaller.
+    /// If no packet has been sent yet, congestion control starts over.
     pub fn set_mtu(&mut self, mtu: u16) {
         self.commit_batch();
         if self.counts.sent == 0 {
@@ -254,7 +257,7 @@ impl Recovery {
     /// Records a sent packet. `last` is true if nothing more is queued behind it.
     ///
     /// # Panics
-    /// If its number is not `next_number()`.
+    /// If the packet's number is not `next_number()`.
     pub fn on_sent(&mut self, now: Time, packet: SentPacket, last: bool) {
         self.checkpoint_batch();
         let idle = self.end_idle(now);
@@ -288,8 +291,8 @@ impl Recovery {
         self.queue_sent_event(event, packet.imm, last);
     }
 
-    /// Records that everything allowed has been sent and accepted by the socket. `limit` is what
-    /// prevents sending more.
+    /// Records that the connection has sent all that it currently may, and that the socket has
+    /// accepted those packets. `limit` is what prevents sending more.
     pub fn on_drained(&mut self, now: Time, limit: Limit) {
         let (mtu, room) = (self.mtu, self.cwnd_room());
         let open_at =
@@ -306,8 +309,9 @@ impl Recovery {
         self.probe_timer.count()
     }
 
-    /// Returns whether loss recovery is in progress: a probe is unacknowledged, or no packet sent
-    /// since the last window reduction has been acknowledged.
+    /// Returns whether loss recovery is in progress. That is the case while a probe is
+    /// unacknowledged. It is also the case after a window reduction, until the peer acknowledges a
+    /// packet that was sent after the reduction.
     pub fn is_repairing(&self) -> bool {
         let repaired = self.largest_acked >= Some(self.period.first_after_reduction());
         self.probe_timer.count() > 0 || (self.largest_acked.is_some() && !repaired)
@@ -318,7 +322,7 @@ impl Recovery {
         self.cwnd_room() < u64::from(self.mtu)
     }
 
-    /// Returns whether the packet was sent and is neither acknowledged nor forgotten.
+    /// Returns whether the packet was sent, is unacknowledged, and is still being tracked.
     pub fn is_outstanding(&self, number: PacketNumber) -> bool {
         self.sent.is_outstanding(number)
     }
@@ -328,7 +332,8 @@ impl Recovery {
         self.sent.oldest_in_flight().map(|packet| packet.sent_at)
     }
 
-    /// Returns the probe timeout without backoff: `srtt + max(4 * rttvar, G) + max_ack_delay`.
+    /// Returns the probe timeout without backoff: `srtt + max(4 * rttvar, G) + max_ack_delay`,
+    /// where `G` is the timer granularity.
     pub fn pto(&self) -> Duration {
         pto::timeout(&self.rtt, self.max_ack_delay())
     }
@@ -413,7 +418,7 @@ impl Recovery {
         self.pacer.rate()
     }
 
-    /// Returns the unused bytes of the congestion window. During proportional rate reduction, it
+    /// Returns the unused bytes of the congestion window. During proportional rate reduction (PRR),
     /// returns the bytes that PRR allows instead.
     pub fn cwnd_room(&self) -> u64 {
         match &self.reduction {
@@ -422,8 +427,8 @@ impl Recovery {
         }
     }
 
-    /// Returns how many bytes may be sent before the next ACK. On an unpaced path, this keeps a
-    /// large window from being sent in one burst.
+    /// Returns how many bytes may be sent before the next ACK arrives. On a path without pacing,
+    /// this limit keeps a large window from being sent in one burst.
     pub fn burst_room(&self) -> u64 {
         self.cwnd_room().min(self.pacer.burst_room())
     }

@@ -1,6 +1,7 @@
 //! Decides whether two nodes may exchange Raft messages, and which of them must stop if not.
 //!
-//! Both nodes evaluate the same two [`IdentityRecord`]s, so they reach the same result.
+//! Each node sends the other an [`IdentityRecord`], which describes its data. Both nodes evaluate
+//! the same two records, so they reach the same result.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +14,7 @@ use crate::refusal::RefusalCause;
 pub(crate) struct IdentityRecord {
     pub(crate) name: EncodedId,
     pub(crate) ledger: Ledger,
-    /// The log has an entry from an elected leader.
+    /// Whether the node's Raft log has an entry from an elected leader.
     pub(crate) has_data: bool,
     pub(crate) activity: Activity,
     /// When the node started, in milliseconds since the Unix epoch.
@@ -24,13 +25,13 @@ pub(crate) struct IdentityRecord {
 pub(crate) enum Activity {
     Leaderless,
     Following,
-    /// The node is the leader, and a quorum responds.
+    /// The node is the leader, and a quorum has recently responded to it.
     Leading,
 }
 
 impl IdentityRecord {
-    /// Returns whether the node belongs to a cluster. Until the node belongs to one, its records of
-    /// its peers are provisional.
+    /// Returns whether the node belongs to a cluster. Until it does, whatever it has recorded about
+    /// its peers is provisional and may be discarded.
     pub(crate) fn is_established(&self) -> bool {
         self.has_data || self.ledger.founding.is_some() || self.ledger.predecessor.is_some()
     }
@@ -54,10 +55,11 @@ impl IdentityRecord {
         founding.is_none_or(|founding| self.started_at < founding.at)
     }
 
-    /// Returns whether this peer must be kept from using a node ID that was removed and then
-    /// readmitted, because no member has contacted the peer since the readmission. The removed node
-    /// may still be connecting under that ID, so only the node that a member reaches at the
-    /// configured address may take it.
+    /// Returns whether `peer` must wait before it uses a node ID that was removed and then
+    /// readmitted. It must wait until a cluster member has contacted it after the readmission.
+    ///
+    /// The removed node may still be running and connecting with that ID. The ID therefore goes
+    /// only to the node that a member reaches at the configured address.
     pub(crate) fn withholds_readmitted_id(&self, peer: &IdentityRecord) -> bool {
         let record = self.ledger.peers.get(&peer.name);
         record.is_some_and(|it| {
@@ -90,8 +92,8 @@ pub(crate) fn decide(me: &IdentityRecord, peer: &IdentityRecord) -> Decision {
     }
 }
 
-/// Compares `node`'s data directory with what another node, `witness`, has recorded about that
-/// directory, and returns the mismatch, if any.
+/// Compares the data directory of `node` with what another node, `witness`, has recorded about it.
+/// If they do not match, returns the reason to refuse `node`.
 fn data_mismatch(node: &IdentityRecord, witness: &IdentityRecord) -> Option<RefusalCause> {
     let own = &node.ledger;
     let record = witness.ledger.peers.get(&node.name);
@@ -113,10 +115,10 @@ fn data_mismatch(node: &IdentityRecord, witness: &IdentityRecord) -> Option<Refu
 
 /// Returns whether the nodes belong to clusters that were created separately.
 ///
-/// Different founding IDs (the random ID that a cluster's first leader chooses) do not prove
-/// separate creation. One cluster briefly has two IDs if its first leader fails before announcing
-/// the ID that it chose. In that case the two leaders' quorums overlap, so both nodes have a record
-/// of at least one common data directory.
+/// A cluster's first leader chooses a random *founding ID* for it, but different founding IDs do
+/// not prove that there are two clusters. If the first leader fails before announcing its choice,
+/// the next leader chooses another, and one cluster briefly has two IDs. The quorums of those two
+/// leaders overlap, so `a` and `b` then know at least one data directory in common.
 fn are_foreign(a: &IdentityRecord, b: &IdentityRecord, has_fault: bool) -> bool {
     if !a.is_established() || !b.is_established() {
         return false;
@@ -137,7 +139,8 @@ fn are_foreign(a: &IdentityRecord, b: &IdentityRecord, has_fault: bool) -> bool 
     is_suspect && one.directories().is_disjoint(&other.directories())
 }
 
-/// Returns why `node` must stop in favor of `rival`, whose cluster was created separately.
+/// Returns the reason why `node` must stop in favor of `rival`, or `None` if it may keep running.
+/// The two nodes belong to clusters that were created separately.
 fn reason_to_stop(node: &IdentityRecord, rival: &IdentityRecord) -> Option<RefusalCause> {
     let (own, theirs) = (&node.ledger, &rival.ledger);
     let is_served = node.activity != Activity::Leaderless;
@@ -152,8 +155,8 @@ fn reason_to_stop(node: &IdentityRecord, rival: &IdentityRecord) -> Option<Refus
     }
     if let Some((mine, other)) = own.predecessor.zip(theirs.predecessor) {
         let is_later = match &theirs.founding {
-            // Ignore a rival that is left over from an earlier restore: it has no leader, and its
-            // cluster was founded before this node was restored.
+            // Ignore `rival` if it is left over from an earlier restore. That is the case if it has
+            // no leader and its cluster was created before `node` was restored.
             Some(founding) => rival.activity != Activity::Leaderless || founding.at > mine.at,
             None => other.at < mine.at,
         };
@@ -161,8 +164,8 @@ fn reason_to_stop(node: &IdentityRecord, rival: &IdentityRecord) -> Option<Refus
             return Some(RefusalCause::RestoredTwice);
         }
     }
-    // Data without a founding ID (its cluster's random ID) comes from an older release, and counts
-    // as older than all data that has one.
+    // `founding` records when a cluster was created. Data from an older release has `None` there,
+    // and counts as older than any data with a creation time.
     let is_younger = theirs.founding < own.founding;
     let assumed_empty = (own.founding.as_ref()).is_some_and(|it| it.absent.contains(&rival.name));
     if is_younger && assumed_empty && own.predecessor.is_none() && !node.knows(rival) {
@@ -172,8 +175,8 @@ fn reason_to_stop(node: &IdentityRecord, rival: &IdentityRecord) -> Option<Refus
     (rival_leads && rival.knows(node) && is_weaker).then_some(RefusalCause::Foreign)
 }
 
-/// Merges an admitted peer's ledger (its records of the nodes' data directories) into this node's
-/// ledger.
+/// Merges what an admitted peer knows about the cluster and its data directories into the records
+/// of this node (`me`).
 pub(crate) fn merge_peer_ledger(me: &mut IdentityRecord, peer: &IdentityRecord) {
     let is_provisional = !me.is_established();
     let (ledger, theirs) = (&mut me.ledger, &peer.ledger);
@@ -195,8 +198,9 @@ pub(crate) fn merge_peer_ledger(me: &mut IdentityRecord, peer: &IdentityRecord) 
         ledger.founding = foundings.into_iter().flatten().min();
         ledger.predecessor = ledger.predecessor.or(theirs.predecessor);
     }
-    // Keep the record of the later readmission (the higher `readmitted_at`). If ours is later, the
-    // peer adopts it when it receives our identity record.
+    // The two nodes may disagree on when the peer's ID was last readmitted. Keep the later value
+    // (the higher `readmitted_at`). If this node's value is the later one, the peer adopts it when
+    // it receives this node's records.
     let mut record = theirs.own_record();
     let known = ledger.peers.get(&peer.name);
     record.readmitted_at = known
@@ -205,7 +209,8 @@ pub(crate) fn merge_peer_ledger(me: &mut IdentityRecord, peer: &IdentityRecord) 
     ledger.merge(&peer.name, &record);
 }
 
-/// Checks that two nodes with arbitrary identity records agree on admission.
+/// Decodes two nodes' descriptions of their data from fuzzer input, and checks that either each
+/// node admits the other or neither does.
 #[cfg(fuzzing)]
 pub fn check_admission(bytes: &[u8]) {
     let Ok((mut a, b)) = postcard::from_bytes::<(IdentityRecord, IdentityRecord)>(bytes) else {

@@ -1,5 +1,7 @@
-//! [`Gate`]: tracks which peers may exchange Raft messages with this node. It also stores the
-//! node's ledger (its records of its own and its peers' data directories) in the log file.
+//! [`Gate`]: tracks which peers may exchange Raft messages with this node.
+//!
+//! The gate also stores the node's *ledger* in the log file. The ledger records what the node knows
+//! about its own data directory and those of its peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -17,7 +19,7 @@ use crate::ledger::{Founding, Ledger, Predecessor};
 use crate::log::{LogLink, RedbLog};
 use crate::refusal::{Refusal, RefusalCause};
 
-/// The HELLO feature bit of a node that supports IDENTIFY.
+/// The feature bit that a node sets in its HELLO message if it supports the IDENTIFY request.
 pub(crate) const IDENTIFY_FEATURE: u32 = 1;
 
 pub(crate) struct Gate {
@@ -25,29 +27,30 @@ pub(crate) struct Gate {
     /// Formats an encoded node ID.
     format_id: fn(&[u8]) -> String,
     state: Mutex<State>,
-    /// Notified when this node's records of data directories (its ledger) have a change that peers
-    /// should receive at once.
+    /// Notified when this node's records of its cluster or peers change in a way that the peers
+    /// should learn of at once.
     pub(crate) changed: Notify,
     pub(crate) refusal: watch::Sender<Option<Refusal>>,
 }
 
 struct State {
     identity: IdentityRecord,
-    /// This node's records of data directories (its ledger) as they are on disk, if they have been
-    /// written since the node started.
+    /// The ledger (this node's records of data directories) as last written to disk. It is `None`
+    /// until this process first writes the ledger.
     saved: Option<Ledger>,
-    /// For each admitted peer, two random numbers that identify its running process: the
-    /// incarnation from its HELLO message, and the nonce that it recorded in its data directory at
-    /// its latest start.
+    /// For each admitted peer, two random numbers that identify the current run of its process. The
+    /// first is the incarnation number from the peer's HELLO message. The second is the nonce that
+    /// the peer recorded in its data directory when it started.
     admitted: BTreeMap<EncodedId, (u64, u64)>,
-    /// The peers that are admitted without a check, because they keep no ledger for this Raft
-    /// group. The value is the incarnation (random startup number) from the peer's HELLO.
+    /// The peers that are admitted without a check, because they keep no records of data
+    /// directories for this Raft group. Each value is the incarnation number from the peer's HELLO
+    /// message, which identifies one run of the peer's process.
     exempt: BTreeMap<EncodedId, u64>,
 }
 
 impl Gate {
-    /// Records a new run (a start of the node) in the ledger. The run is written to disk before the
-    /// first identity record is sent.
+    /// Creates the gate, and adds this run of the process to the history of the node's data
+    /// directory. The updated history is written to disk later, before it is first sent to a peer.
     pub(crate) fn new(
         name: EncodedId,
         log: Arc<dyn LogLink>,
@@ -87,7 +90,7 @@ impl Gate {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Locks the state, and updates it from the log.
+    /// Locks the state, and updates it with the Raft log's current position.
     fn current(&self) -> MutexGuard<'_, State> {
         let mut state = self.lock();
         let (position, has_data) = self.log.progress();
@@ -100,7 +103,8 @@ impl Gate {
         f(&self.current().identity)
     }
 
-    /// Returns this node's identity record, once all of its contents are durable.
+    /// Returns the description of this node's data that is sent to peers. First waits until
+    /// everything that the description reports is on disk.
     pub(crate) async fn durable_identity(
         &self,
         activity: Activity,
@@ -121,7 +125,8 @@ impl Gate {
         })
     }
 
-    /// Decides whether to admit a peer. Returns this node's identity record and the decision.
+    /// Decides whether to admit a peer, given the peer's description of its data (`theirs`).
+    /// Returns this node's own description and the decision.
     pub(crate) async fn check_peer(
         &self,
         hello: &Hello,
@@ -153,8 +158,8 @@ impl Gate {
             decision = decide(identity, theirs);
             match decision {
                 Decision::Admit => merge_peer_ledger(identity, theirs),
-                // Persist that this directory is stale, because after a restart no peer may be able
-                // to show it again.
+                // Record permanently that this node's data directory is outdated. After this node
+                // restarts, there may be no peer left that can prove it.
                 Decision::Stop(RefusalCause::Stale | RefusalCause::OriginalIsRunning) => {
                     identity.ledger.is_stale = true;
                 }
@@ -164,7 +169,8 @@ impl Gate {
         decision
     }
 
-    /// Changes the ledger in memory. The change is saved before the next identity record is sent.
+    /// Applies `change` to this node's records in memory. The changed records are written to disk
+    /// later, before they are next sent to a peer.
     fn change(&self, change: impl FnOnce(&mut IdentityRecord)) {
         let summary = |ledger: &Ledger| {
             let peers: Vec<_> = ledger.peers.values().map(Record::summary).collect();
@@ -181,8 +187,8 @@ impl Gate {
         }
     }
 
-    /// Admits a peer without a check, because it keeps no records of data directories (no ledger)
-    /// for this Raft group.
+    /// Admits a peer without a check, because the peer keeps no records of data directories for
+    /// this Raft group.
     pub(crate) fn exempt(&self, hello: &Hello) {
         (self.lock().exempt).insert(hello.node.to_vec(), hello.incarnation);
     }
@@ -199,9 +205,9 @@ impl Gate {
 
     /// Returns false while this node is catching up after it was removed and readmitted.
     ///
-    /// Such a node has forgotten its votes. It may vote again once its log has the entries that
-    /// removed it from the cluster. Its log is then newer than that of any candidate from the
-    /// earlier membership, so it refuses them all.
+    /// Such a node has forgotten the votes that it cast. It may vote again once its log contains
+    /// the entries that removed it from the cluster. Its log is then newer than the log of any
+    /// candidate from before the removal, so it votes for none of those candidates.
     pub(crate) fn may_vote(&self) -> bool {
         self.read(|identity| {
             identity.ledger.history.position().entries >= identity.ledger.readmitted_at
@@ -215,7 +221,7 @@ impl Gate {
         });
     }
 
-    /// Refuses a node's ID until it is readmitted.
+    /// Refuses every node that uses the node ID `name`, until that ID is readmitted.
     pub(crate) fn bar_id(&self, name: &[u8]) {
         self.change(|identity| {
             if let Some(record) = identity.ledger.peers.get_mut(name) {
@@ -224,7 +230,8 @@ impl Gate {
         });
     }
 
-    /// Lets any data directory take over the ID of a former member.
+    /// Readmits the node ID of a former member, so that a node with any data directory may take
+    /// over that ID.
     pub(crate) fn readmit(&self, name: &[u8]) {
         self.change(|identity| {
             let committed = identity.ledger.history.position().entries;
@@ -237,8 +244,10 @@ impl Gate {
     }
 
     /// Gives the cluster a founding ID, a random number that distinguishes it from separately
-    /// created clusters. Does nothing if it has one, or if this leader lacks records of a majority
-    /// of the voters.
+    /// created clusters. The leader calls this.
+    ///
+    /// Does nothing if the cluster already has a founding ID. Also does nothing unless this node
+    /// knows the data directories of a majority of `voters`.
     pub(crate) fn assign_founding_id(&self, voters: &BTreeSet<EncodedId>) {
         self.change(|identity| {
             if identity.ledger.founding.is_some() {
@@ -255,7 +264,8 @@ impl Gate {
         });
     }
 
-    /// Removes former members from the peer table if it is full.
+    /// If the table of peer records is full, removes the records of nodes that are not in
+    /// `members`.
     pub(crate) fn prune(&self, members: &BTreeSet<EncodedId>) {
         self.change(|identity| {
             if identity.ledger.peers.len() >= RECORDS_MAX {
@@ -269,8 +279,8 @@ impl Gate {
 }
 
 impl State {
-    /// Revokes the admission of each peer whose latest recorded start differs from the start that
-    /// was admitted, for example because the peer has restarted.
+    /// Revokes a peer's admission unless this node's records still show the run of the peer's
+    /// process that was admitted. For example, a peer loses its admission when it restarts.
     fn revoke_outdated(&mut self) {
         let peers = &self.identity.ledger.peers;
         self.admitted.retain(|name, (_, nonce)| {
@@ -287,20 +297,22 @@ impl fmt::Debug for Gate {
 }
 
 impl<C: RaftTypeConfig> RedbLog<C> {
-    /// Returns the cluster's founding ID as of when the log was opened. This is a random number,
-    /// chosen by the first leader, that distinguishes separately created clusters. If the log's
-    /// cluster has not had a leader yet, returns the ID of the cluster that it
-    /// [supersedes](RedbLog::supersede).
+    /// Returns the cluster's founding ID, as stored when the log was opened. The founding ID is a
+    /// random number that distinguishes separately created clusters. A cluster's first leader
+    /// chooses it.
+    ///
+    /// If this log's cluster has not had a leader yet, returns the founding ID of the cluster that
+    /// it [supersedes](RedbLog::supersede).
     pub fn founding_id(&self) -> Option<u128> {
         let ledger = self.link().as_opened().0?;
         ledger.founding_id().or_else(|| ledger.predecessor?.id)
     }
 
-    /// Marks a new log as the start of a new cluster, which replaces the cluster with this founding
-    /// ID.
+    /// Marks a new log as belonging to a new cluster that replaces an old one. `founding_id` is the
+    /// random ID that identifies the old cluster.
     ///
-    /// Use it to restore a backup, and reopen the log before starting Raft. Nodes of the replaced
-    /// cluster stop when they meet a node of the new one.
+    /// Use this method when restoring a backup, and reopen the log before starting Raft. A node of
+    /// the old cluster stops when it meets a node of the new cluster.
     ///
     /// # Errors
     /// If the log cannot be written.

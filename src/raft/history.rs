@@ -1,16 +1,20 @@
 //! The records that nodes keep of each other's data directories.
 //!
-//! A directory has a random ID and a history of *runs*, one for each time that a node opened it.
-//! Peers keep a copy of that history. An emptied directory has a different ID. An older copy of the
-//! right directory either lacks a run, or has a run that ended at an earlier log position.
+//! A data directory has a random ID and a history of *runs*. A run lasts from when the node's
+//! process opens the directory until the process stops. Peers keep a copy of the ID and the
+//! history.
+//!
+//! This lets peers detect lost data. A directory that was emptied has a new ID. A directory that
+//! was replaced by an older copy either lacks a run, or has a run that ended at an earlier log
+//! position than the peers recorded.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-/// The number of earlier runs (starts of a node on its data directory) that a history keeps.
+/// The most runs of the node's process that a history keeps, not counting the latest run.
 pub(crate) const RUNS_MAX: usize = 16;
-/// The limit on nodes in the peer table, including former members.
+/// The most nodes that the peer table holds, including former members.
 pub(crate) const RECORDS_MAX: usize = 1_024;
 
 /// An encoded node ID.
@@ -41,25 +45,26 @@ impl LogPosition {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Run {
     nonce: u64,
-    /// The log position when the node stopped at the end of this run. For the latest run, this is
-    /// the position that is durably committed so far.
+    /// The log position at which this run of the process ended. For the latest run, it is the
+    /// position that is durably committed so far.
     position: LogPosition,
 }
 
-/// The identity of one data directory, and its latest runs. A run lasts from one start of the node
-/// until it stops.
+/// The random ID of one data directory, and the most recent runs of the node's process on that
+/// directory.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct History {
     pub(crate) directory: u128,
-    /// How many times a node was started on this directory before the `latest` run.
+    /// How many times the node's process ran on this directory before the `latest` run.
     count: u64,
-    /// The most recent runs (starts of the node) before `latest`, oldest first.
+    /// The most recent runs of the process before `latest`, oldest first.
     earlier: VecDeque<Run>,
     latest: Run,
 }
 
 impl History {
-    /// Creates the history of a new data directory, and records the node's first start.
+    /// Creates the history of a new data directory. `nonce` is a random number that identifies the
+    /// first run of the node's process.
     pub(crate) fn new(directory: u128, nonce: u64) -> Self {
         let position = LogPosition::default();
         History {
@@ -70,7 +75,8 @@ impl History {
         }
     }
 
-    /// Records another start of the node. `found` is the position of the log when it was opened.
+    /// Records that the node's process has started again. `nonce` identifies the new run, and
+    /// `found` is where the log ended when the process opened it.
     pub(crate) fn restart(&mut self, nonce: u64, found: LogPosition) {
         self.earlier.push_back(Run {
             position: found,
@@ -91,21 +97,21 @@ impl History {
         self.latest.position = self.latest.position.join(position);
     }
 
-    /// Returns the random number that identifies the node's latest start.
+    /// Returns the random number that identifies the latest run of the node's process.
     pub(crate) fn nonce(&self) -> u64 {
         self.latest.nonce
     }
 
-    /// Returns whether this history includes the latest node start recorded in `older`, and so
-    /// descends from it.
+    /// Returns whether this history is a continuation of `older`. It must belong to the same data
+    /// directory, and include the latest run of the process that `older` records.
     pub(crate) fn continues(&self, older: &History) -> bool {
         let Some(distance) = self.count.checked_sub(older.count) else {
             return false;
         };
         let includes = match usize::try_from(distance).unwrap_or(usize::MAX) {
             0 => self.latest.nonce == older.latest.nonce,
-            // A node start that is too old to be listed in `earlier` cannot be checked, and is
-            // accepted.
+            // `earlier` keeps only recent runs. If the latest run of `older` is too old to be
+            // listed there, it cannot be checked and is assumed to match.
             distance => self
                 .earlier
                 .iter()
@@ -122,20 +128,22 @@ impl History {
     }
 }
 
-/// The data directory that may use a node ID.
+/// Which data directory a node must have in order to use a given node ID.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Owner {
-    /// Any directory. The next one that connects takes the ID.
+    /// Any data directory is accepted. The next node that connects with this ID becomes its owner.
     Vacant,
     Known(History),
-    /// No data directory may use the ID, because the node has lost data that it acknowledged.
+    /// No data directory is accepted, because the node with this ID has lost data that it had
+    /// acknowledged.
     Barred,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// The number of committed entries when the ID was last readmitted, or 0 if it never was. When
-    /// two records are merged, the record with the greater number replaces the other.
+    /// The number of committed log entries when this node ID was last readmitted to the cluster, or
+    /// 0 if it never was. When two records are merged, the record with the greater number replaces
+    /// the other.
     pub(crate) readmitted_at: u64,
     pub(crate) owner: Owner,
 }
@@ -148,15 +156,15 @@ impl Record {
         }
     }
 
-    /// Returns the parts of the record whose changes are announced to peers. Log positions are left
-    /// out, because they change too often.
+    /// Returns the fields that are compared to decide whether peers must be told of a change to
+    /// this record. Log positions are left out, because they change too often.
     pub(crate) fn summary(&self) -> (u64, bool, Option<u64>) {
         let nonce = self.history().map(History::nonce);
         (self.readmitted_at, self.owner == Owner::Barred, nonce)
     }
 
-    /// Merges another node's record of the same ID. If the histories contradict each other, no
-    /// directory may use the ID.
+    /// Merges `other`, which is a peer's record of the same node ID. If the two records hold
+    /// contradictory histories, the ID is barred, so that no data directory may use it.
     pub(crate) fn merge(&mut self, other: &Record) {
         if other.readmitted_at != self.readmitted_at {
             if other.readmitted_at > self.readmitted_at {

@@ -1,4 +1,5 @@
-//! Connects a node's [`Gate`] to its running Raft, and performs the IDENTIFY exchange.
+//! Performs the IDENTIFY exchange, in which two nodes check each other's data directories before
+//! they exchange Raft messages. The node's [`Gate`] decides whether to admit the peer.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -14,27 +15,29 @@ use crate::gate::{Gate, IDENTIFY_FEATURE};
 use crate::history::EncodedId;
 use crate::wire::{Fault, FaultKind, Header, IDENTIFY, decode_response};
 
-/// The format version that precedes the identity record in an IDENTIFY request.
+/// The format version of an IDENTIFY request. It precedes the sender's `IdentityRecord`.
 const IDENTITY_VERSION: u8 = 1;
 
-/// Returns how long ago a quorum responded, if this node is the leader.
+/// A callback that returns the time since a quorum last responded, if this node is the leader.
 type SinceQuorum = Box<dyn Fn() -> Option<Duration> + Send>;
 
 pub(crate) struct Identifier {
     pub(crate) gate: Gate,
     header: Header,
     clock: TaskClock,
-    /// After this time without a leader or quorum, the node counts as leaderless.
+    /// The node counts as leaderless once it has heard from neither a leader nor a quorum for this
+    /// long.
     timeout: Duration,
     since_quorum: Mutex<Option<SinceQuorum>>,
     leader_heard_at: Mutex<Option<Time>>,
     reservation: Mutex<Option<Reservation>>,
 }
 
-/// A promise by a node without data to take part in only one new cluster.
+/// A promise to join one particular new cluster and no other. A node that has no data yet makes
+/// this promise to the `founder`, the node that is creating the cluster.
 struct Reservation {
     founder: EncodedId,
-    /// A checksum of the voters' IDs.
+    /// A checksum of the node IDs of the new cluster's voters.
     voters: u32,
     at: Time,
 }
@@ -60,8 +63,10 @@ impl Identifier {
         *lock(&self.leader_heard_at) = Some(self.clock.now());
     }
 
-    /// Reserves this node for the new cluster that `founder` is creating. If another founder has
-    /// recently reserved this node for a different set of voters, fails with that founder's ID.
+    /// Reserves this node for the new cluster that the node `founder` is creating.
+    ///
+    /// Fails if another node has recently reserved this node for a cluster with different voters.
+    /// The error is that other node's ID.
     pub(crate) fn reserve(&self, founder: &[u8], voters: u32) -> Result<(), EncodedId> {
         let (mut reservation, at) = (lock(&self.reservation), self.clock.now());
         let rival = reservation.as_ref().filter(|it| {
@@ -89,7 +94,8 @@ impl Identifier {
         }
     }
 
-    /// Exchanges identity records with a peer, and fails with the reason if either node is refused.
+    /// Sends a peer the description of this node's data, and checks the description that the peer
+    /// returns. If either node is refused, the error gives the reason.
     pub(crate) async fn identify(
         &self,
         client: &RpcClient,

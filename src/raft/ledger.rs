@@ -7,32 +7,35 @@ use serde::{Deserialize, Serialize};
 
 use crate::history::{EncodedId, History, Owner, PeerTable, RECORDS_MAX, Record};
 
-/// The creation of a cluster, as recorded by its first leader. Older ones sort first.
+/// The creation of a cluster, as recorded by its first leader. Values sort by creation time, oldest
+/// first.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct Founding {
     /// When the cluster was created, in milliseconds since the Unix epoch.
     pub(crate) at: u64,
     pub(crate) id: u128,
-    /// The voters that were unreachable at the time, and were assumed to have no data.
+    /// The voters that were unreachable when the cluster was created. They were assumed to have no
+    /// data.
     pub(crate) absent: BTreeSet<EncodedId>,
 }
 
-/// The cluster that a restored or recovered cluster replaces.
+/// The old cluster that this node's cluster replaced when it was restored or recovered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Predecessor {
-    /// The random ID that the replaced cluster got when it was created, unless its data came from a
-    /// release without such IDs.
+    /// The random ID that the old cluster got when it was created. It is `None` if that cluster's
+    /// data was written by a release that did not assign such IDs.
     pub(crate) id: Option<u128>,
-    /// When it was replaced, in milliseconds since the Unix epoch.
+    /// When the old cluster was replaced, in milliseconds since the Unix epoch.
     pub(crate) at: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Ledger {
     pub(crate) history: History,
-    /// See [`Record::readmitted_at`].
+    /// The number of committed log entries when this node's ID was last readmitted to the cluster,
+    /// or 0 if it never was. See [`Record::readmitted_at`].
     pub(crate) readmitted_at: u64,
-    /// Whether a peer has shown that this node's data directory is an outdated copy.
+    /// Whether a peer has proved that this node's data directory is an outdated copy.
     pub(crate) is_stale: bool,
     pub(crate) founding: Option<Founding>,
     pub(crate) predecessor: Option<Predecessor>,
@@ -55,7 +58,7 @@ impl Ledger {
         self.founding.as_ref().map(|founding| founding.id)
     }
 
-    /// Returns the record that peers keep of this node.
+    /// Returns the record of this node's data directory, in the form that its peers store.
     pub(crate) fn own_record(&self) -> Record {
         Record {
             readmitted_at: self.readmitted_at,
@@ -63,14 +66,15 @@ impl Ledger {
         }
     }
 
-    /// Returns the IDs of all directories that this node knows, including its own.
+    /// Returns the IDs of all data directories that this node knows, including its own.
     pub(crate) fn directories(&self) -> BTreeSet<u128> {
         let peers = self.peers.values().filter_map(Record::history);
         let all = peers.chain([&self.history]);
         all.map(|history| history.directory).collect()
     }
 
-    /// Merges a peer's record. New nodes are ignored once the peer table is full.
+    /// Merges `record` into what this node has stored about the peer `name`. If that peer is
+    /// unknown and the peer table is full, the record is ignored.
     pub(crate) fn merge(&mut self, name: &EncodedId, record: &Record) {
         let is_full = self.peers.len() >= RECORDS_MAX;
         match self.peers.get_mut(name) {
@@ -80,7 +84,8 @@ impl Ledger {
         }
     }
 
-    /// Returns whether a ledger from a peer is within the size limits.
+    /// Returns whether all lists and node IDs are within their size limits. This validates data
+    /// received from a peer.
     pub(crate) fn is_bounded(&self) -> bool {
         let absent = self.founding.iter().flat_map(|founding| &founding.absent);
         let mut histories = self.peers.values().filter_map(Record::history);

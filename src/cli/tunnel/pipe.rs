@@ -14,9 +14,9 @@ use tokio::time::{sleep, timeout};
 
 use crate::error::reason;
 
-/// The reset code of a server that has too many connections.
+/// The code with which a tunnel server resets a stream when it has too many connections.
 pub(super) const AT_LIMIT: u16 = 257;
-/// The reset code of a server that cannot connect to its TCP address.
+/// The code with which a tunnel server resets a stream when it cannot connect to its TCP target.
 pub(super) const NO_TARGET: u16 = 258;
 
 const BUFFER_BYTES: usize = 64 << 10;
@@ -24,8 +24,8 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// stream. If forwarding makes no progress for this long, the rest of the data is dropped.
 const STALL: Duration = Duration::from_secs(2);
 
-/// Copies between the two streams until both directions have ended. Both streams are reset on any
-/// error, and if this process exits first.
+/// Copies data between the two streams until both directions have ended. Both streams are reset if
+/// an error occurs, or if this process exits before the copying is finished.
 pub(super) async fn join(local: TcpStream, remote: Stream) -> io::Result<()> {
     // Applications often reset their connections, so that does not count as a tunnel error.
     let is_routine = |error: &io::Error| match reason(error) {
@@ -95,7 +95,8 @@ struct State {
 }
 
 impl State {
-    /// Copies one direction. Returns when the whole connection is finished, or `from` has failed.
+    /// Copies data from `from` to `to`. Returns once both directions of the connection have ended,
+    /// or `from` has failed.
     async fn direction(&self, from: &impl Socket, to: &impl Socket) -> io::Result<()> {
         let written = loop {
             from.ready(Interest::READABLE).await?;
@@ -103,8 +104,8 @@ impl State {
             // buffer.
             let mut data = Vec::with_capacity(BUFFER_BYTES);
             match from.try_read(&mut data) {
-                // A socket reports its error only once. If a write has consumed the error, a read
-                // sees a false end of file.
+                // A socket reports its error only once. If a failed write has already reported the
+                // error, a read returns 0 as if the stream had ended normally.
                 Ok(0) if self.write_has_failed.load(Relaxed) => {
                     return Err(ErrorKind::ConnectionReset.into());
                 }
@@ -126,8 +127,11 @@ impl State {
     }
 }
 
-/// Writes all of `data` to `to`. The inner result is the result of the write. The outer result is
-/// an error if `from` was reset and `to` then accepts no data for [`STALL`].
+/// Writes all of `data`, which was read from `from`, to `to`.
+///
+/// Returns `Ok(Err(_))` if a write to `to` fails. Returns `Err(_)` if the whole connection must be
+/// aborted. That happens if `from` has been reset and `to` then accepts no data for [`STALL`], or
+/// if waiting for `to` to become writable fails.
 async fn write_all(
     from: &impl Socket,
     to: &impl Socket,

@@ -5,8 +5,8 @@
 //! integers, and its empty buffers are freed.
 //!
 //! Invariant: packing loses no state, so the peer cannot observe it. Each field that serde skips is
-//! either stored separately in [`Packed`], or checked by [`Connection::idle_since`] to have its
-//! default value.
+//! either stored separately in [`Packed`], or known to have its default value.
+//! [`Connection::idle_since`] checks for those default values.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -20,12 +20,12 @@ use super::{Connection, Phase};
 use crate::config::Config;
 use crate::time::Time;
 
-/// The size of the stack buffer for serialization. It suffices with every built-in congestion
-/// controller.
+/// The size of the stack buffer that a connection is serialized into. It is large enough for a
+/// connection with any built-in congestion controller.
 const USUAL_BYTES_MAX: usize = 1_024;
 
-/// An idle connection in compact form. Its timers keep running, so unpack it to handle a timeout or
-/// any other input.
+/// An idle connection in compact form. The connection's timers keep running. Unpack it to handle a
+/// timeout or any other input.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -53,10 +53,12 @@ pub struct Packed {
 }
 
 impl Connection {
-    /// Returns when data was last exchanged, or `None` if the connection cannot be packed.
+    /// If the connection is idle and can be packed, returns when it last exchanged data. Otherwise
+    /// returns `None`.
     ///
-    /// It can be packed if it is open, and has no buffered data, pending ACK, packet in flight or
-    /// pending event. A connection that is traced or has a custom congestion controller never can.
+    /// A connection can be packed if it is open and has nothing outstanding: no buffered data, no
+    /// ACK to send, no packet in flight and no pending event. A connection that is being traced or
+    /// has a custom congestion controller can never be packed.
     pub fn idle_since(&self) -> Option<Time> {
         let is_idle = self.send.snd_una() == self.send.end()
             && !self.acks.is_pending()
@@ -78,7 +80,8 @@ impl Connection {
         self.pack_in_place()
     }
 
-    /// Like [`Connection::pack`]. Afterwards `self` may only be dropped or overwritten.
+    /// Packs an idle connection like [`Connection::pack`], but without moving it. Afterwards `self`
+    /// may only be dropped or overwritten.
     #[doc(hidden)]
     pub fn pack_in_place(&mut self) -> Packed {
         assert!(
@@ -121,8 +124,8 @@ impl Packed {
     }
 }
 
-/// Serializes a socket address with its IPv6 flow label and scope ID. Serde's own format omits
-/// them, and a link-local address is unusable without its scope.
+/// Serializes a socket address including its IPv6 flow label and scope ID. Serde's own format omits
+/// both, and a link-local address is unusable without its scope ID.
 pub(super) mod address {
     use std::net::SocketAddr;
 

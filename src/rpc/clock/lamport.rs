@@ -7,12 +7,14 @@ use serde::{Deserialize, Serialize};
 
 /// The largest accepted timestamp. A billion events per second would reach it in 292 years.
 pub const STAMP_MAX: u64 = 1 << 63;
-/// A received timestamp may raise a counter to this value in one step. No correct process counts
-/// this far.
+/// A received timestamp up to this value is adopted in full, however far ahead of the local counter
+/// it is. Normal counting never gets this high, so a larger timestamp indicates a faulty process.
 const JUMP_LIMIT: u64 = 1 << 62;
-/// The most that one message may add to a counter beyond [`JUMP_LIMIT`]. A faulty peer thus needs
-/// 2^30 messages to exhaust the remaining range. If it pushes one process ahead with N messages,
-/// any other process catches up after N messages from that process.
+/// Above [`JUMP_LIMIT`], the most that one received timestamp may add to the local counter.
+///
+/// A faulty peer therefore needs 2^30 messages to push the counter to its maximum. Correct
+/// processes can still catch up with each other: if N faulty messages push process A ahead, then
+/// process B catches up after receiving N messages from A.
 const STEP_MAX: u64 = 1 << 32;
 
 /// A Lamport clock: a monotonic logical counter that threads can share.
@@ -64,13 +66,13 @@ impl Lamport {
         self.tick()
     }
 
-    /// Merges a received timestamp and returns that of the receive event.
+    /// Merges a received timestamp into the clock, and returns the timestamp of the receive event.
     ///
-    /// Above 2^62, the clock advances by at most 2^32, so a faulty peer cannot push it out of
-    /// range.
+    /// Above 2^62, one received timestamp advances the clock by at most 2^32, so that a faulty peer
+    /// cannot push the clock out of range.
     ///
     /// # Errors
-    /// [`StampError`] above [`STAMP_MAX`]. The clock is unchanged.
+    /// [`StampError`] if `stamp` exceeds [`STAMP_MAX`]. The clock is then unchanged.
     pub fn merge_recv(&self, stamp: u64) -> Result<u64, StampError> {
         Ok(self.advance(check_range(stamp)?))
     }
@@ -103,7 +105,8 @@ fn check_range(stamp: u64) -> Result<u64, StampError> {
     Ok(stamp)
 }
 
-/// A Lamport timestamp with its process name, which gives a total order consistent with causality.
+/// A Lamport timestamp paired with the name of the process that issued it. These pairs have a total
+/// order that is consistent with causality.
 ///
 /// ```
 /// # use aqueduct_rpc as aqueduct;

@@ -1,17 +1,18 @@
 //! The driver task, which runs a shard's event loop in place of a background thread.
 //!
-//! The shard's sockets, mailbox and timer share one epoll descriptor. tokio's reactor watches it,
-//! and wakes the task on any event. Between polls of the task, the driver lock is free. An
-//! application task that needs data may then run the loop itself ([`poll_now`]), and so may a
-//! blocked thread.
+//! The shard's sockets, mailbox and timer share one epoll descriptor. tokio's reactor watches that
+//! descriptor, and wakes the driver task on any event. Running the event loop requires the driver
+//! lock, which is free between polls of the driver task. An application task that needs data may
+//! then run the loop itself ([`poll_now`]), and so may a blocked thread.
 //!
-//! Invariant: when any other holder releases the driver lock, it wakes the driver task through the
-//! mailbox if that task missed an event meanwhile, or if work or deadlines remain.
+//! Invariant: any other task or thread that releases the driver lock wakes the driver task through
+//! the mailbox if there is something left to do. That is the case if the driver task missed an
+//! event while the lock was held, or if work or deadlines remain.
 //!
 //! While the runtime is blocked or parked, the [`fallback`](super::fallback) thread runs the loop.
 //! When the runtime shuts down, dropping the task starts a background thread for the remaining
-//! connections. `into_std` starts one too, because blocking calls may keep the runtime from
-//! running.
+//! connections. `into_std` also starts a background thread, because blocking calls may keep the
+//! runtime from running.
 
 use std::future::Future;
 use std::io;
@@ -41,20 +42,21 @@ use crate::runtime::thread;
 use crate::runtime::thread::shards;
 use crate::runtime::waiters::batch;
 
-/// The most iterations that one poll of the task runs before it yields to other tasks.
+/// The most event loop iterations that the driver task runs before it yields to other tasks.
 const ITERATIONS_PER_POLL: usize = 4;
-/// An application task polls the sockets before it waits. After this many consecutive polls find no
-/// data, most such polls are skipped. In request-response traffic, they cost a system call and
-/// never find data.
+/// An application task normally polls the sockets itself before it waits for data. Once this many
+/// consecutive polls have found nothing, tasks skip most of these polls. In request-response
+/// traffic, such a poll costs a system call and never finds data.
 const EMPTY_POLLS_MAX: u32 = 2;
-/// While application tasks skip polling the sockets before they wait, one wait in this many still
-/// polls.
+/// After repeated polls of the sockets have found no data, application tasks poll only once per
+/// this many waits. The occasional poll detects when polling is useful again.
 const EMPTY_POLLS_PAUSE: u32 = 32;
 
-/// For each runtime, the shard of the streams that own their socket.
+/// For each tokio runtime, the shard that is shared by all streams that have a socket of their own.
 static COMMON: Mutex<Vec<(runtime::Id, Weak<Shard>)>> = Mutex::new(Vec::new());
 
-/// Starts a shard that is driven by a task of the current runtime, or by a thread if there is none.
+/// Starts a shard whose event loop runs in a task of the current tokio runtime. Outside a runtime,
+/// the loop runs in a background thread.
 ///
 /// # Panics
 /// If the runtime has no reactor (`enable_io`).
@@ -67,8 +69,8 @@ pub(crate) fn start(endpoint: Endpoint) -> io::Result<Arc<Shard>> {
     Ok(shard)
 }
 
-/// Returns the current runtime's shard for streams that own their socket. Outside a runtime,
-/// returns the process-wide one.
+/// Returns the shard that the current tokio runtime uses for all streams that have a socket of
+/// their own. Outside a runtime, returns the process-wide shard for such streams.
 ///
 /// # Panics
 /// As [`start`].
@@ -107,12 +109,12 @@ fn prepare(endpoint: Endpoint, owner: ShardOwner) -> io::Result<(Arc<Shard>, Dri
     }
 }
 
-/// What keeps a shard open for new connections.
+/// The owner of a shard. While it has an owner, a shard stays open for new connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ShardOwner {
-    /// An endpoint, which disowns the shard when it is dropped.
+    /// An endpoint owns the shard until that endpoint is dropped.
     Endpoint,
-    /// The tokio runtime, whose ownership of the shard ends when it drops the driver task.
+    /// The tokio runtime owns the shard until the runtime drops the driver task.
     Runtime,
 }
 
@@ -122,10 +124,12 @@ struct Driver {
     shard: Arc<Shard>,
     reactor: Registration,
     shared: Arc<TaskState>,
-    /// Whether the runtime has other worker threads, which events would wake.
+    /// Whether the runtime has more than one worker thread. If so, an I/O event may wake another
+    /// worker.
     has_other_workers: bool,
     owner: ShardOwner,
-    /// Set if the task must run the loop again without waiting for the reactor.
+    /// The sockets to poll next, if the task must run the loop again without waiting for the
+    /// reactor.
     due: Option<PollScope>,
     /// Decides whether to busy-poll before waiting for the reactor.
     spin: TaskSpin,
@@ -135,16 +139,17 @@ struct Driver {
 /// Which sockets the driver task polls.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum PollScope {
-    /// All sockets, in a full iteration.
+    /// Poll all sockets, in a full event loop iteration.
     All,
-    /// The last active socket first. A full iteration follows unless that socket had data for a
-    /// task.
+    /// Poll the most recently active socket first. Then run a full event loop iteration, unless
+    /// that socket had data for an application task.
     HotFirst,
-    /// Only the last active socket, while busy-polling.
+    /// Poll only the most recently active socket. This is used while busy-polling.
     HotOnly,
 }
 
-/// Whether the task yields as soon as it has woken a reader, and finishes its work afterwards.
+/// Whether the driver task yields as soon as it has woken a reading task, and postpones its
+/// remaining work until after the yield.
 ///
 /// Yielding shortens the response time. But when a task yields on a worker that has nothing else to
 /// do, tokio wakes another worker.
@@ -152,7 +157,8 @@ enum PollScope {
 enum Yielding {
     /// Always yield, because the runtime has no other worker thread that a yield could wake.
     Free,
-    /// Yield only for a short message, after which the task would yield anyway to busy-poll.
+    /// Yield only while busy-polling is active. After a short message, the driver task would then
+    /// yield anyway in order to busy-poll.
     WhileSpinning,
     Avoided,
 }
@@ -228,17 +234,18 @@ impl Driver {
                 if self.has_other_workers {
                     self.reactor.mute();
                 }
-                // Use `yield_now` instead of waking this task directly, for two reasons. The reader
-                // may be the `block_on` future, which a current-thread runtime polls only when no
-                // task is ready. And a multi-thread runtime wakes another worker for a task that
-                // wakes itself.
+                // Use `yield_now` instead of waking this task directly, for two reasons. First, the
+                // reader may be the future passed to `block_on`, which a current-thread runtime
+                // polls only when no task is ready. Second, when a task wakes itself, a
+                // multi-thread runtime wakes another worker thread.
                 let _ = pin!(yield_now()).poll(cx);
                 return Poll::Pending;
             }
         }
     }
 
-    /// Records the result of a poll, and returns whether to continue busy-polling.
+    /// Records what a poll of the most recently active socket found, and returns whether to
+    /// continue busy-polling.
     fn keeps_spinning(&mut self, found: HotPoll) -> bool {
         let now = clock::now();
         match found {
@@ -274,15 +281,15 @@ impl Drop for Driver {
     }
 }
 
-/// The state of the event loop after some iterations.
+/// What the driver task should do next, after an attempt to run the event loop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Advance {
-    /// Nothing is left to do until the next event. Or another thread holds the driver lock, and
-    /// will wake the task when it releases it.
+    /// Wait to be woken. Either nothing is left to do until the next event, or another thread holds
+    /// the driver lock. That thread wakes the driver task when it releases the lock.
     Idle,
-    /// Work is left, so the loop must run again now.
+    /// Run the loop again now, because work is left.
     Busy,
-    /// The loop has ended, or a thread has taken over.
+    /// Exit, because the loop has ended or a background thread has taken it over.
     Ended,
 }
 
@@ -295,9 +302,11 @@ pub(crate) fn poll_now(shard: &Arc<Shard>) {
     }
 }
 
-/// Runs the loop for the fallback thread. Returns false if another thread holds the driver lock.
+/// Runs the event loop on the fallback thread, which takes over while the runtime is blocked or
+/// parked. Returns false if another thread holds the driver lock.
 fn serve(shard: &Arc<Shard>) -> bool {
-    // Deliver the deferred wakeups first, because the worker that holds them may be blocked.
+    // First wake the tasks whose wakeups the driver task deferred. The worker thread that should
+    // wake them may be blocked.
     shard.task.get().inspect(|task| task.wake_by_ref());
     let Some(loop_state) = shard.driver_lock.take_for_task() else {
         return false;
@@ -308,8 +317,8 @@ fn serve(shard: &Arc<Shard>) -> bool {
     true
 }
 
-/// Whether a task that would block should poll the sockets first. If recent polls found nothing,
-/// this is true only once in [`EMPTY_POLLS_PAUSE`] waits.
+/// Returns whether an application task should poll the sockets itself before it waits for data. If
+/// recent polls found nothing, this is true only once in [`EMPTY_POLLS_PAUSE`] waits.
 pub(crate) fn is_poll_due(shard: &Shard) -> bool {
     shard.task.get().is_some_and(|task| {
         let empty_polls = task.empty_polls.load(Ordering::Relaxed);
@@ -332,8 +341,9 @@ pub(crate) fn on_poll(shard: &Shard, has_found: bool) {
     }
 }
 
-/// Runs the loop without blocking, and returns its state. If `scope` reads the last active socket
-/// first, also returns what was found there.
+/// Runs the event loop without blocking, and returns what the driver task should do next. The
+/// second value is what was found on the most recently active socket, if `scope` polls that socket
+/// separately.
 fn advance(shard: &Arc<Shard>, scope: PollScope, yielding: Yielding) -> (Advance, HotPoll) {
     let Some(mut loop_state) = shard.driver_lock.take_for_task() else {
         let is_over = shard.context.has_ended() || !shard.driver_lock.is_task_driven();
@@ -355,8 +365,8 @@ fn advance(shard: &Arc<Shard>, scope: PollScope, yielding: Yielding) -> (Advance
         found = poll_hot;
         let has_data = matches!(found, HotPoll::Data(_)) && yielding != Yielding::Avoided;
         if has_data || (scope == PollScope::HotOnly && found == HotPoll::Nothing) {
-            // Let the reading task run first. The loop does its remaining work while that task's
-            // response is in flight.
+            // Return early, so that the application task that reads the data runs first. The event
+            // loop does its remaining work later, while that task's response is in flight.
             let was_missed = shard.driver_lock.release_from_task(loop_state);
             let should_continue = has_data || was_missed;
             let advance = if should_continue {

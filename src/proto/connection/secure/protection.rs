@@ -1,12 +1,16 @@
 //! Encryption, key updates and replay protection after the handshake.
 //!
-//! The nonce is a counter of sealed datagrams. Unlike a packet number, it is never taken back when
-//! a send fails. The counter also selects the key, so an update needs no signal and no response.
+//! The nonce is a counter of encrypted datagrams. Unlike a packet number, a counter value is never
+//! reused after a failed send. The counter also selects the key, so a key update needs no signal to
+//! the peer and no response.
 //!
-//! Each key covers a fixed range of counter values, called its span. The peer derives a few keys in
-//! advance, and a span is long enough that no outage uses them all up. To change keys sooner, the
-//! sender skips the rest of the span. It does that only once the peer has acknowledged a packet
-//! encrypted with the current key (RFC 9001 s6.1).
+//! Each key is assigned a fixed range of counter values, called its *span*. The receiver derives a
+//! few keys in advance, and a span is so long that no outage uses up all of those keys.
+//!
+//! A key's *lifetime* is the number of datagrams after which the sender wants a new key. If the
+//! lifetime is shorter than the span, the sender changes keys by skipping the rest of the span. It
+//! skips only once the peer has acknowledged a packet encrypted with the current key (RFC 9001
+//! s6.1).
 
 use std::collections::VecDeque;
 
@@ -14,38 +18,45 @@ use crate::crypto::{Key, Keys};
 use crate::error::SecureError;
 use crate::wire::{PacketNumber, sealed};
 
-/// How far a datagram may be reordered and still be accepted. Older ones count as lost.
+/// A datagram is accepted only if its nonce counter is within this distance of the highest counter
+/// accepted so far. Older datagrams count as lost.
 const REPLAY_WINDOW: u64 = 4_096;
 const WORD_BITS: u64 = 64;
 const WORDS: usize = 65;
-/// The most keys that a receiver derives in advance, in case all packets of several keys were lost.
+/// The most keys that a receiver derives beyond its current key. It needs them if all packets
+/// encrypted with several consecutive keys were lost.
 const KEYS_AHEAD_MAX: u64 = 8;
-/// The valid range, as base-2 logarithms, for a key's lifetime in datagrams and for the number of
-/// nonce counter values assigned to each key.
+/// The valid range of two settings, both given as base-2 logarithms:
+///
+/// - A key's lifetime: the number of datagrams after which a key update is due.
+/// - A key's span: the number of nonce counter values reserved for the key. It is at least as large
+///   as the lifetime.
 const LIFE_LOG2: std::ops::RangeInclusive<u8> = 6..=30;
-/// The smallest number of nonce counter values per key that this side announces, as a base-2
-/// logarithm. With this many, the peer can still derive the right key after 2^23 losses in a row.
-/// Every cipher of RFC 9001 s6.6 allows 2^23 packets per key.
+/// This side reserves at least 2^20 nonce counter values for each key, and announces the number to
+/// the peer. The peer can then still derive the right key after 2^23 consecutive datagrams are
+/// lost. The number is safe, because every cipher in RFC 9001 s6.6 allows 2^23 packets per key.
 const SPAN_LOG2_MIN: u8 = 20;
 
 #[derive(Debug)]
 pub(super) struct Protection {
     local: Box<dyn Key>,
-    /// A key update is due after 2 to the power of this many datagrams.
+    /// The base-2 logarithm of the number of datagrams after which a key update is due.
     local_life_log2: u8,
     /// The nonce counter of the next datagram to encrypt.
     sealed: u64,
-    /// The first packet number sent with the current key, or `None` once such a packet is
-    /// acknowledged.
+    /// The first packet number sent with the current key. It becomes `None` once the peer
+    /// acknowledges any packet sent with that key.
     unacked_from: Option<PacketNumber>,
-    /// The keys that decrypt the peer's packets: the previous, the current, and any derived in
-    /// advance. The first belongs to key generation `oldest`.
+    /// The keys that decrypt the peer's packets: the previous key, the current key, and any keys
+    /// derived in advance. Keys are numbered consecutively, and `oldest` is the number of the first
+    /// entry.
     remote: VecDeque<Box<dyn Key>>,
     oldest: u64,
     remote_span_log2: u8,
     window: ReplayWindow,
-    /// The replay window of the previous key. It is kept separately, because after the sender skips
-    /// to a new key, the previous key's counters may be far behind.
+    /// The replay window for the peer's previous key. It is separate from `window`, because a key
+    /// update may skip many nonce counter values. Late packets with the previous key would then be
+    /// too old for `window`.
     previous_window: Option<Box<ReplayWindow>>,
     forgeries_left: u64,
 }
@@ -54,19 +65,21 @@ pub(super) struct Protection {
 pub(super) enum Refusal {
     Replayed,
     Forged,
-    /// The cipher's integrity limit is reached: a further forgery might succeed.
+    /// So many packets have failed authentication that the cipher's integrity limit is reached. A
+    /// further forgery might succeed.
     TooManyForged,
 }
 
-/// Returns how many nonce counter values to assign to each key, given a key's lifetime in
-/// datagrams. The argument and the result are base-2 logarithms.
+/// Returns how many nonce counter values to reserve for each key, given the number of datagrams
+/// after which a key update is due. The argument and the result are base-2 logarithms.
 pub(super) fn span_log2(life_log2: u8) -> u8 {
     life_log2.max(SPAN_LOG2_MIN)
 }
 
 impl Protection {
-    /// Creates the state. `local` is this side's key lifetime in datagrams, and `remote` is the
-    /// number of nonce counter values per key that the peer announced. Both are base-2 logarithms.
+    /// Creates the state. `local` is the number of datagrams after which this side updates its key.
+    /// `remote` is the number of nonce counter values that the peer reserves for each of its keys.
+    /// Both are base-2 logarithms.
     pub(super) fn new(keys: Keys, [local, remote]: [u8; 2]) -> Result<Self, SecureError> {
         let is_safe =
             |log2| LIFE_LOG2.contains(&log2) && (1 << log2) <= keys.local.confidentiality_limit();
@@ -92,8 +105,8 @@ impl Protection {
         })
     }
 
-    /// Encrypts a datagram in place. Returns `None` if that failed, and the datagram must not be
-    /// sent.
+    /// Encrypts a datagram in place. Returns `None` if encryption failed, in which case the
+    /// datagram must not be sent.
     ///
     /// `next_number` must be above the numbers of all packets encrypted so far.
     pub(super) fn seal(&mut self, datagram: &mut [u8], next_number: PacketNumber) -> Option<()> {
@@ -111,13 +124,15 @@ impl Protection {
         sealed::seal(datagram, &*self.local, counter).then_some(())
     }
 
-    /// Returns whether the peer has yet to acknowledge a packet of the current key.
+    /// Returns whether the peer has yet to acknowledge any packet encrypted with the current key.
     pub(super) fn awaits_ack(&self) -> bool {
         self.unacked_from.is_some()
     }
 
-    /// Returns whether a key update is due but must wait for an ACK. It returns true only when the
-    /// number of datagrams encrypted with the current key is an exact multiple of the key lifetime.
+    /// Returns whether a key update is due but must wait for an ACK.
+    ///
+    /// So that the caller reacts only occasionally, this is true just once per key lifetime: when
+    /// the number of datagrams encrypted with the current key is an exact multiple of the lifetime.
     pub(super) fn is_update_blocked(&self) -> bool {
         self.awaits_ack() && self.used() > 0 && self.used() & (self.life() - 1) == 0
     }
@@ -164,7 +179,8 @@ impl Protection {
         Ok(())
     }
 
-    /// Returns the key generation that belongs to the highest nonce counter accepted from the peer.
+    /// Returns the generation (sequence number) of the peer's current key. The highest nonce
+    /// counter accepted from the peer determines it.
     fn remote_generation(&self) -> u64 {
         self.window.next.saturating_sub(1) >> self.remote_span_log2
     }
@@ -291,7 +307,8 @@ mod tests {
         Protection::new(Keys { local, remote }, logarithms)
     }
 
-    /// Encrypts the packet with this number. Its last byte then shows the key generation.
+    /// Encrypts a packet with the packet number `number`. The last byte of the result is the
+    /// generation number of the key that was used.
     fn seal(sender: &mut Protection, number: u64) -> [u8; 48] {
         let (mut datagram, next_number) = ([0; 48], PacketNumber::new(number + 1));
         sender.seal(&mut datagram, next_number).unwrap();

@@ -1,4 +1,5 @@
-//! The state of one connection, shared by its driver and the tasks that use it.
+//! The state of one RPC connection. It is shared by the driver task, which does the connection's
+//! I/O, and the tasks that use the connection.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -20,10 +21,11 @@ use crate::msg::session::Session;
 use crate::msg::user_timeout::shorten_user_timeout;
 use crate::task_clock::TaskClock;
 
-/// The connection state, with tokens as cancellation signals.
+/// The state of the connection and its calls, using tokio's `CancellationToken` to cancel calls.
 pub(super) type Core = Calls<CancellationToken>;
 
-/// A session with the wakers of the tasks that use it. The driver owns the stream.
+/// One connection's RPC session, and the wakers of the tasks that wait on it. The underlying stream
+/// is owned by the driver task, which does the I/O.
 pub(super) struct Link {
     state: Mutex<State>,
     pub(super) peer_key: Option<PeerKey>,
@@ -37,13 +39,13 @@ pub(super) struct State {
     /// The waker of the driver task, while it is waiting.
     driver: Option<Waker>,
     waiters: Waiters,
-    /// A handle for querying and aborting the stream. It is `None` for other transports, and after
-    /// the driver has ended.
+    /// A second handle to the underlying stream, used to query and abort it. It is `None` if the
+    /// transport is not an aqueduct `Stream`, and after the driver task has ended.
     transport: Option<Stream>,
 }
 
-/// A lock guard for the connection's state. Wakers that are replaced under the lock are dropped
-/// only after unlocking, because their destructors may take the lock.
+/// A lock guard for the connection's state. Wakers that are replaced while the lock is held are
+/// dropped only after unlocking, because a waker's destructor may take the same lock.
 pub(super) struct Guard<'l> {
     state: MutexGuard<'l, State>,
     replaced: Vec<Waker>,
@@ -63,7 +65,8 @@ impl DerefMut for Guard<'_> {
     }
 }
 
-/// The wakers of waiting tasks. Each body has at most one reader and one writer.
+/// The wakers of waiting tasks. Each request or response body has at most one reading task and one
+/// writing task.
 #[derive(Default)]
 struct Waiters {
     readers: BTreeMap<u64, Waker>,
@@ -101,7 +104,7 @@ fn take(waiters: &mut BTreeMap<u64, Waker>, is_due: impl Fn(&u64) -> bool, due: 
 }
 
 impl Link {
-    /// Creates the shared state of a connection. Nothing is sent until a driver runs.
+    /// Creates the shared state of a connection. Nothing is sent until the driver task runs.
     pub(super) fn new(
         transport: Option<Stream>,
         begin: impl FnOnce(Time) -> Session,
@@ -135,7 +138,7 @@ impl Link {
         self.clock
     }
 
-    /// Handles the session's timeouts once its deadline, given by `at`, has expired.
+    /// Handles the session's timeouts. `at` is the session's deadline, which has just expired.
     pub(super) fn on_deadline(self: &Arc<Self>, at: Time) {
         let mut state = self.lock();
         let now = self.clock.now().max(at);
@@ -144,7 +147,7 @@ impl Link {
             .as_ref()
             .map(|stream| stream.info().since_heard);
         let session = &mut state.core.session;
-        // Any packet that the transport has received counts as a sign of life.
+        // Any packet received on the underlying stream shows that the peer is alive.
         heard
             .into_iter()
             .for_each(|ago| session.on_peer_activity(now - ago));
@@ -170,14 +173,14 @@ impl Link {
 
     /// Resets the stream and discards its unsent data, because the peer has stopped reading.
     pub(super) fn abort(&self) {
-        // Aborting wakes tasks, so it must not happen under the lock.
+        // Aborting the stream wakes tasks, so release the link's lock first.
         let transport = self.lock().transport.as_ref().map(Stream::try_clone);
         if let Some(Ok(stream)) = transport {
             stream.abort(0);
         }
     }
 
-    /// Registers the driver's waker, which is woken when there is output.
+    /// Registers the driver task's waker, which is woken when the session has data to send.
     pub(super) fn register_driver(&self, cx: &Context<'_>) {
         let mut state = self.lock();
         let replaced = state.driver.replace(cx.waker().clone());
@@ -187,8 +190,8 @@ impl Link {
 
     /// Closes the session after the driver task has ended.
     pub(super) fn on_driver_dropped(self: &Arc<Self>) {
-        // Drop the stream handle first, because a task that is woken by the close may query it at
-        // once.
+        // Drop the stream handle before closing the session. Closing wakes the waiting tasks, which
+        // may check the connection's state at once. They must find the handle already gone.
         let transport = self.lock().transport.take();
         drop(transport);
         self.close("the connection's task has ended");
@@ -208,7 +211,7 @@ impl Link {
         .await
     }
 
-    /// Waits until all responses have been sent.
+    /// Waits until this side has sent its responses to all of the peer's requests.
     pub(super) async fn idle(&self) {
         poll_fn(|cx| {
             let mut state = self.lock();
@@ -249,13 +252,15 @@ impl LinkCore for Link {
 }
 
 impl Guard<'_> {
-    /// Registers the task to be woken when the body has data or has ended.
+    /// Registers the current task to be woken when the message body `id` has data to read or has
+    /// ended.
     pub(super) fn register_reader(&mut self, id: u64, cx: &Context<'_>) {
         let replaced = self.state.waiters.readers.insert(id, cx.waker().clone());
         self.replaced.extend(replaced);
     }
 
-    /// Registers the task to be woken when the body has buffer space or its call has ended.
+    /// Registers the current task to be woken when the message body `id` has buffer space, or when
+    /// the call that it belongs to has ended.
     pub(super) fn register_writer(&mut self, id: u64, cx: &Context<'_>) {
         let replaced = self.state.waiters.writers.insert(id, cx.waker().clone());
         self.replaced.extend(replaced);
