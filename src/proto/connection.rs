@@ -228,8 +228,8 @@ pub struct Connection {
     /// The value of `rcv_nxt` at `shutdown(Read)`. Data beyond this offset is discarded.
     read_shut_at: Option<Offset>,
     truncation: Option<Truncation>,
-    /// The written data that a failure discarded. Serde skips it, because a failed connection is
-    /// never packed.
+    /// The written data that a failure discarded. It is not serialized, because only idle, open
+    /// connections are compacted that way.
     #[serde(skip)]
     undelivered: Undelivered,
     remainder: RemainderRequests,

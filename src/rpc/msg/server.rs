@@ -88,7 +88,7 @@ pub trait Service: Send + Sync + 'static {
     }
 }
 
-/// Adapts a function of complete bodies to [`Service`].
+/// A [`Service`] that reads the whole request body, and then passes it to a function.
 struct FnService<F> {
     function: F,
     request_max: usize,

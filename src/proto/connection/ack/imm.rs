@@ -31,9 +31,9 @@ const TINY_WINDOW: u64 = 16;
 /// The maximum number of ACKs per second to request in the middle of a flight, which bounds their
 /// cost on fast paths.
 const ACKS_PER_SECOND_MAX: u64 = 4_000;
-/// The number of ACKs per congestion window that suffices if none is lost (draft-ietf-ccwg-bbr:
-/// four per RTT give good samples). If the RTT is at least 4 ms, the receiver sends that many even
-/// without IMM, because its ACK delay is a quarter of the RTT.
+/// The number of ACKs per congestion window that gives good delivery rate samples if none is lost
+/// (draft-ietf-ccwg-bbr). A receiver delays an ACK by a quarter of the RTT, but by at least 1 ms.
+/// From an RTT of 4 ms on, it therefore sends this many without being asked for immediate ACKs.
 const PER_WINDOW: u64 = 4;
 /// The extra ACKs to request per congestion window are this number times the ratio of lost ACKs to
 /// received ACKs. At loss rate `p`, all of `n` ACKs are lost with probability `p^n`. Choosing `n` =
