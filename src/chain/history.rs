@@ -15,7 +15,8 @@
 
 use std::fmt;
 
-use serde::{Deserialize, Serialize};
+use serde::de::{self, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// The upper 16 bits of the nonce that starts a branch.
 const PREFIX: u64 = 0xB4A9 << 48;
@@ -24,8 +25,7 @@ const ID_MASK: u64 = (1 << 48) - 1;
 const BRANCHES_MAX: usize = 4_096;
 
 /// The index at which each known branch starts, and its ID.
-#[derive(Clone, Default, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
-#[serde(try_from = "Vec<(u64, u64)>")]
+#[derive(Clone, Default, PartialEq, Eq, Hash, Debug, Serialize)]
 pub(crate) struct History {
     starts: Vec<(u64, u64)>,
     /// Branches that start at or before this index are ignored. Those writes come from log records
@@ -78,6 +78,34 @@ impl TryFrom<Vec<(u64, u64)>> for History {
         let unreliable = 0;
         let history = History { starts, unreliable };
         is_valid.then_some(history).ok_or("invalid history")
+    }
+}
+
+impl<'de> Deserialize<'de> for History {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_seq(HistoryVisitor)
+    }
+}
+
+/// Stops decoding at the first branch beyond [`BRANCHES_MAX`].
+struct HistoryVisitor;
+
+impl<'de> Visitor<'de> for HistoryVisitor {
+    type Value = History;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "at most {BRANCHES_MAX} branches")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut sequence: A) -> Result<History, A::Error> {
+        let mut starts = Vec::new();
+        while let Some(start) = sequence.next_element::<(u64, u64)>()? {
+            if starts.len() == BRANCHES_MAX {
+                return Err(de::Error::invalid_length(BRANCHES_MAX + 1, &self));
+            }
+            starts.push(start);
+        }
+        History::try_from(starts).map_err(de::Error::custom)
     }
 }
 
@@ -208,6 +236,17 @@ mod tests {
         history.push(7, History::start(0xB));
         let branches = [6, 7].map(|index| history.position(index).branch);
         assert_eq!(branches, [None, Some(0xB)]);
+    }
+
+    #[test]
+    fn decoding_stops_at_the_branch_limit() {
+        let decode = |count: usize| {
+            let mut starts = (1_u64..).take(count).map(|it| vec![it, it]);
+            let sequence = de::value::SeqDeserializer::<_, de::value::Error>::new(&mut starts);
+            (History::deserialize(sequence).is_ok(), starts.count())
+        };
+        assert_eq!(decode(BRANCHES_MAX), (true, 0));
+        assert_eq!(decode(BRANCHES_MAX + 100), (false, 99));
     }
 
     #[test]

@@ -147,6 +147,15 @@ impl<S: StateMachine> ChainNode<S> {
         self.shared.lock().set_aside.clone()
     }
 
+    /// Returns the commands in [`ChainNode::last_set_aside`], if that is a file of writes which the
+    /// replica did not know to be committed. A directory yields none.
+    pub fn last_set_aside_commands(&self) -> Vec<S::Command> {
+        let writes = self.shared.lock().set_aside_writes.clone();
+        // Every write was decoded once before it entered the log.
+        let commands = writes.iter().filter_map(|it| it.decode::<S>().ok()?);
+        commands.collect()
+    }
+
     /// Calls `read` with the committed local state, which may be stale.
     pub fn inspect<T>(&self, read: impl FnOnce(&S) -> T) -> T {
         read(self.shared.lock().replica.state().machine())

@@ -112,6 +112,9 @@ pub struct Replica<S: StateMachine> {
     /// The last write handed to the disk.
     persisting: u64,
     durable: u64,
+    /// An index that the [`Mark`] counts as committed in advance, or 0 once it is committed. All
+    /// other members have these writes on disk, so they commit as soon as they are durable here.
+    promised: u64,
     /// The predecessor's stable index.
     upstream: u64,
     epoch: u64,
@@ -142,6 +145,7 @@ impl<S: StateMachine> Replica<S> {
             state,
             persisting: 0,
             durable: 0,
+            promised: 0,
             upstream: 0,
             epoch: 0,
             role: Role::Waiting,
@@ -292,6 +296,10 @@ impl<S: StateMachine> Replica<S> {
     pub fn poll_persist(&mut self) -> Option<Vec<Write>> {
         let writes = self.batch(self.persisting, self.last());
         self.persisting += writes.len() as u64;
+        let stable = self.stable_with(self.persisting);
+        if self.commits() && stable > self.committed() {
+            self.promised = stable;
+        }
         (!writes.is_empty()).then_some(writes)
     }
 
@@ -425,13 +433,14 @@ impl<S: StateMachine> Replica<S> {
         (self.state, self.log) = (state, Log::after(index));
         (self.persisting, self.durable, self.upstream) = (index, index, index);
         self.is_synced = epoch == self.epoch && self.role == Role::Joining;
-        self.caught_up_at = index;
+        (self.caught_up_at, self.promised) = (index, 0);
     }
 
     /// Returns whether the joiner has every committed write, and no further write can commit
     /// without the joiner in this epoch.
     pub fn may_promote(&self) -> bool {
-        matches!(self.transfer, Some(Transfer::HandingOver(index)) if index >= self.committed())
+        self.promised == 0
+            && matches!(self.transfer, Some(Transfer::HandingOver(index)) if index >= self.committed())
     }
 
     fn ack(&self) -> Ack {
@@ -503,9 +512,14 @@ impl<S: StateMachine> Replica<S> {
     }
 
     fn stable(&self) -> u64 {
+        self.stable_with(self.durable)
+    }
+
+    /// Returns what the stable index is once the writes up to `durable` are on disk.
+    fn stable_with(&self, durable: u64) -> u64 {
         match self.role.is_head() {
-            true => self.durable,
-            false => self.durable.min(self.upstream),
+            true => durable,
+            false => durable.min(self.upstream),
         }
     }
 
@@ -545,6 +559,9 @@ impl<S: StateMachine> Replica<S> {
             if self.role.is_head() {
                 self.outcomes.push_back((self.state.index(), outcome));
             }
+        }
+        if self.promised <= self.committed() {
+            self.promised = 0;
         }
     }
 }

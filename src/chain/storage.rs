@@ -20,7 +20,7 @@ use openraft::{CommittedLeaderId, EmptyNode, Entry, EntryPayload, LogId, RaftLog
 use serde::{Deserialize, Serialize};
 
 use self::files::{INCOMING, LOG, SNAPSHOT, UNFINISHED};
-pub(crate) use self::files::{NewSnapshot, Steps};
+pub(crate) use self::files::{NewSnapshot, OVERWRITTEN, Steps, UNVERIFIED};
 use crate::error::{FormatError, NodeError};
 use crate::machine::{State, StateMachine, Write};
 use crate::membership::Stamp;
@@ -77,6 +77,8 @@ pub(crate) struct Storage {
     records: VecDeque<u64>,
     log_bytes: u64,
     snapshot_bytes: u64,
+    /// Where the data is now, if opening the directory finished an interrupted move.
+    pub(crate) resumed_move: Option<PathBuf>,
 }
 
 /// What a directory holds when it is opened.
@@ -93,7 +95,7 @@ impl Storage {
         me: PeerIdentity,
     ) -> Result<(Storage, Contents<S>), NodeError> {
         let (path, identity) = (directory.to_owned(), me.clone());
-        let (mut log, snapshot, snapshot_bytes) =
+        let (mut log, snapshot, snapshot_bytes, resumed_move) =
             blocking(move || open_files(&path, &identity)).await?;
         let entries = log.try_get_log_entries(..).await;
         let entries = entries.map_err(io::Error::other)?;
@@ -110,6 +112,7 @@ impl Storage {
             records: VecDeque::new(),
             log_bytes: 0,
             snapshot_bytes,
+            resumed_move,
         };
         let (mut logged, mut last_v1) = (Vec::new(), 0);
         for entry in entries {
@@ -248,6 +251,19 @@ impl Storage {
             return Ok(None);
         };
         blocking(move || Ok(file.sync().map(|()| Some(file))?)).await
+    }
+
+    /// Deletes what has been received of a snapshot, unless it was installed.
+    pub(crate) async fn discard_incoming(&mut self) -> Result<(), NodeError> {
+        let (file, path) = (self.incoming.take(), self.directory.join(INCOMING));
+        blocking(move || {
+            drop(file);
+            match fs::remove_file(path) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.into()),
+                _ => Ok(()),
+            }
+        })
+        .await
     }
 
     /// Replaces all data with a snapshot at `index`. No checkpoint may be in progress, and the log
@@ -415,11 +431,12 @@ pub(crate) async fn blocking<T: Send + 'static>(
     done.map_err(|error| NodeError::Panicked(error.to_string()))?
 }
 
-/// The log, the snapshot, and the size of the snapshot.
-type Files<S> = (RedbLog<Types>, Option<Snapshot<S>>, u64);
+/// The log, the snapshot, the size of the snapshot, and the result of [`files::resume_move`].
+type Files<S> = (RedbLog<Types>, Option<Snapshot<S>>, u64, Option<PathBuf>);
 
 fn open_files<S: StateMachine>(directory: &Path, me: &PeerIdentity) -> Result<Files<S>, NodeError> {
     create_directory(directory).map_err(|error| wrong(directory, error))?;
+    let moved = files::resume_move(directory)?;
     let has_snapshot = directory.join(SNAPSHOT).try_exists()?;
     if has_snapshot && fs::metadata(directory.join(LOG)).map_or(0, |it| it.len()) == 0 {
         return Err(damaged(directory, LOG, "it is missing or empty"));
@@ -429,11 +446,11 @@ fn open_files<S: StateMachine>(directory: &Path, me: &PeerIdentity) -> Result<Fi
         let _ = fs::remove_file(directory.join(name));
     }
     if !has_snapshot {
-        return Ok((log, None, 0));
+        return Ok((log, None, 0, moved));
     }
     let file = File::open(directory.join(SNAPSHOT))?;
     match Encoded::check(&file).and_then(|mut it| it.decode()) {
-        Ok(snapshot) => Ok((log, Some(snapshot), file.metadata()?.len())),
+        Ok(snapshot) => Ok((log, Some(snapshot), file.metadata()?.len(), moved)),
         Err(error @ FormatError::Version(_)) => Err(wrong(directory, error)),
         Err(error) => Err(damaged(directory, SNAPSHOT, error)),
     }

@@ -102,6 +102,7 @@ impl Watchdog {
         if !self.role.is_member() {
             self.member_since = now;
         }
+        let before = self.place();
         self.role = chain.role(lease);
         let predecessor = chain.predecessor(lease);
         self.predecessor = predecessor.map(|it| neighbor(self.predecessor, it));
@@ -113,6 +114,10 @@ impl Watchdog {
             let known = known.filter(|it| it.0 == *member);
             known.unwrap_or((member.clone(), now))
         });
+        if self.place() != before {
+            // Writes that waited in the earlier place are about to commit.
+            self.commits = None;
+        }
     }
 
     /// Records that the replica has left. After a failure, it waits longer each time to join again.
@@ -209,6 +214,12 @@ impl Watchdog {
         self.failures > 0
     }
 
+    /// Returns the role, and the leases of the neighbors.
+    fn place(&self) -> (Role, [Option<u64>; 2]) {
+        let neighbors = [self.predecessor, self.successor];
+        (self.role, neighbors.map(|it| Some(it?.lease)))
+    }
+
     /// Returns the neighbor's ID if it has been silent for this many half leases.
     fn silence(&self, neighbor: Option<Neighbor>, now: Time, halves: u32) -> Option<u64> {
         let silent = neighbor.filter(|it| now - it.heard_at >= self.halves(halves));
@@ -221,5 +232,47 @@ impl Watchdog {
 
     fn halves(&self, count: u32) -> Duration {
         self.lease * count / 2
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn chain(members: &[u64]) -> Chain {
+        let member = |&id| Member {
+            id,
+            address: String::new(),
+            lease: id,
+            since: 1,
+        };
+        Chain {
+            id: 1,
+            machine: String::new(),
+            epoch: 1,
+            members: members.iter().map(member).collect(),
+            joiner: None,
+        }
+    }
+
+    #[test]
+    fn a_new_place_restarts_the_commit_timeout() {
+        let lease = Duration::from_secs(1);
+        let cases: [(&[u64], &[u64], _); 3] = [
+            (&[1, 2, 3], &[1, 3], None),
+            (&[2], &[2, 1], None),
+            (&[1, 2], &[1, 2], Some(Fault::Commits)),
+        ];
+        for (before, after, fault) in cases {
+            let (mut watchdog, mut now) = (Watchdog::new(lease), Time::ZERO);
+            watchdog.configure(now, &chain(before), 1);
+            for _ in 0..4 {
+                now += lease;
+                watchdog.on_successor(now);
+                watchdog.tick(now, true, None, Some(0));
+            }
+            watchdog.configure(now, &chain(after), 1);
+            assert_eq!(watchdog.fault(now), fault, "{before:?} to {after:?}");
+        }
     }
 }

@@ -136,9 +136,11 @@ impl ChainName {
     pub(crate) fn new(cluster: u128, name: &str) -> Result<Self, String> {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_allowed) {
+            let start = String::from_iter(name.chars().take(2 * NAME_BYTES_MAX));
+            let rest = if start == name { "" } else { "..." };
             return Err(format!(
-                "invalid chain name {name:?}: use 1 to {NAME_BYTES_MAX} ASCII letters, digits, \
-                 '-', '_' or '.'"
+                "invalid chain name {start:?}{rest}: use 1 to {NAME_BYTES_MAX} ASCII letters, \
+                 digits, '-', '_' or '.'"
             ));
         }
         let name = name.to_owned();

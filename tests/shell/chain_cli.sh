@@ -29,6 +29,7 @@ prints deleted chain delete blob
 refuses '*does not exist' chain get blob
 head -c 1048577 /dev/zero | refuses '*exceeds the limit*' chain put big
 refuses '*no chain is named "other"*' chain get color --chain other
+refuses '*invalid chain name "a\\nb":*' chain get color --chain $'a\nb'
 refuses '*replica 7 is not a member*' chain get color --from 7
 prints '* reads/s, *' chain bench --seconds 1 --clients 2 --read any
 
@@ -65,4 +66,20 @@ replica 3 --accept-loss
 eventually members 2
 eventually grep -q 'now in r3/aside/[0-9]*-overwritten' out3
 prints blue chain get color --from 3
+
+# Data that was set aside can be read through a control plane of its own.
+cp -r r3/aside/*-overwritten old
+"$binary" control --id 1 --data old-control --control "$(at 8)" >out8 2>&1 &
+"$binary" node --id 3 --listen "$(at 5)" --data old --control "$(at 8)" --recover >out5 2>&1 &
+pid[5]=$!
+eventually grep -q 'head and tail' out5
+prints white "$binary" get color --control "$(at 8)"
+stop 5
+
+# An empty replica has created a new chain of the same name.
+"$binary" control --id 1 --data new-control --control "$(at 7)" >out7 2>&1 &
+"$binary" node --id 6 --listen "$(at 6)" --data r6 --control "$(at 7)" >out6 2>&1 &
+eventually grep -q 'head and tail' out6
+refuses '*earlier chain*ends at write *kv delete chain/default/config*--recover`*' \
+    timeout 90 "$binary" node --id 3 --listen "$(at 5)" --data old --control "$(at 7)"
 echo "the chain command line works"

@@ -39,7 +39,7 @@ mutate "the handover to a joiner" replica.rs \
     's/true => Transfer::HandingOver(committed)/true => Transfer::CatchingUp(committed)/
      s/Some(Transfer::HandingOver(index)) if index >= self.committed()/Some(Transfer::CatchingUp(_))/' \
     simulation::
-mutate "the stable index" replica.rs 's/self.durable.min(self.upstream)/self.durable/' model::
+mutate "the stable index" replica.rs 's/durable.min(self.upstream)/durable/' model::
 mutate "the boot clock" node/clock.rs 's/.max(Time::ZERO + since_origin)//' clock::tests::
 
 # Recovery
@@ -65,7 +65,10 @@ mutate "distrust of old records" history.rs 's/ && index > self.unreliable//' hi
 mutate "the refusal" node/disk/join.rs 's/if !self.shared.lock().accepts_loss/if false/' \
     directories::a_replica_keeps
 mutate "the mark of an idle replica" node/disk.rs 's/, if lacks_mark =>/, if false =>/' \
-    directories::a_replica_keeps
+    directories::an_idle_head
+mutate "marking commits in advance" replica/join.rs 's/.max(self.promised)//' replica::tests::
+mutate "the wait for marked writes" replica.rs 's/self.promised == 0/true/' replica::tests::
+mutate "resuming a move" storage.rs 's/files::resume_move(directory)?/None/' storage::tests::
 mutate "moving data aside" node/disk/join.rs 's/Overlap::All => return/Overlap::All | Overlap::Conflict(_) => return/' \
     directories::a_replica_keeps
 mutate "catching up from the log" replica/join.rs 's/if self.owes_state() &&/if false \&\&/' \

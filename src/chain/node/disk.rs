@@ -146,9 +146,19 @@ impl<S: StateMachine> Disk<S> {
                 self.shared.lock().stamp = stamp;
                 let _ = done.send(());
             }
-            Job::Join(stamp, offer, done) => _ = done.send(self.join(stamp, &offer).await?),
+            Job::Join(stamp, offer, done) => {
+                // An earlier link may have ended in the middle of a snapshot.
+                self.storage.discard_incoming().await?;
+                let _ = done.send(self.join(stamp, &offer).await?);
+            }
             Job::Chunk { bytes, is_first } => self.storage.receive(bytes, is_first).await?,
-            Job::Install(stamp, done) => _ = done.send(self.install(stamp).await?),
+            Job::Discard => self.storage.discard_incoming().await?,
+            Job::Install(stamp, done) => {
+                let installed = self.install(stamp).await;
+                let discarded = self.storage.discard_incoming().await;
+                let _ = done.send(installed?);
+                discarded?;
+            }
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ use super::clock::Clock;
 use super::config::NodeConfig;
 use crate::control::Control;
 use crate::history::Offer;
-use crate::machine::{Outcome, StateMachine};
+use crate::machine::{Outcome, StateMachine, Write};
 use crate::membership::{Chain, Stamp};
 use crate::peers::Peers;
 use crate::replica::Replica;
@@ -55,6 +55,8 @@ pub(super) struct Core<S: StateMachine> {
     pub(super) failure: Option<String>,
     pub(super) accepts_loss: bool,
     pub(super) set_aside: Option<PathBuf>,
+    /// The writes in `set_aside`, if that is a file of uncommitted writes.
+    pub(super) set_aside_writes: Vec<Write>,
     pub(super) is_disk_busy: bool,
     /// Whether the disk task already plans to store a changed `Mark`, and so needs no wakeup.
     pub(super) is_mark_due: bool,
@@ -75,6 +77,8 @@ pub(super) enum Job {
     Join(Stamp, Offer, oneshot::Sender<Option<u64>>),
     /// Stores a part of a snapshot.
     Chunk { bytes: Bytes, is_first: bool },
+    /// Deletes the stored parts of a snapshot.
+    Discard,
     /// Replaces the data with the received snapshot, or says what is wrong with the snapshot.
     Install(Stamp, oneshot::Sender<Result<(), String>>),
 }
@@ -113,7 +117,8 @@ impl<S: StateMachine> Shared<S> {
                 must_leave: None,
                 failure: None,
                 accepts_loss: config.accept_loss,
-                set_aside: None,
+                set_aside: storage.resumed_move.clone(),
+                set_aside_writes: Vec::new(),
                 is_disk_busy: false,
                 is_mark_due: false,
                 registration: None,

@@ -121,6 +121,7 @@ impl<S: StateMachine> Upstream<'_, S> {
                     let (is_first, max) = (received == 0, shared.config.snapshot_bytes_max);
                     received += bytes.len() as u64;
                     if received > max {
+                        let _ = self.busy(shared.jobs.send(Job::Discard)).await;
                         return Err(refuse(format!("it exceeds the limit of {max} bytes")));
                     }
                     let queued = shared.jobs.send(Job::Chunk { bytes, is_first });

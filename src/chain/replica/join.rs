@@ -10,7 +10,7 @@ use crate::membership::Role;
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub struct Mark {
-    /// The index of the last write that it knows to be committed.
+    /// The index of the last write that is known to be committed once the mark is durable.
     pub committed: u64,
     /// The epoch to put in the directory's [`Stamp`](crate::Stamp). `None` keeps the stored epoch,
     /// because the data is not up to date in the current one.
@@ -76,7 +76,7 @@ impl<S: StateMachine> Replica<S> {
     pub fn mark(&self) -> Mark {
         let has_caught_up = self.is_synced && self.persisting >= self.caught_up_at;
         Mark {
-            committed: self.committed(),
+            committed: self.committed().max(self.promised),
             epoch: (self.role.is_member() || has_caught_up).then_some(self.epoch),
         }
     }
@@ -141,7 +141,7 @@ impl<S: StateMachine> Replica<S> {
         self.log.truncate(index);
         (self.persisting, self.durable, self.upstream) = (index, index, index);
         self.is_synced = epoch == self.epoch && self.role == Role::Joining;
-        self.caught_up_at = source.committed;
+        (self.caught_up_at, self.promised) = (source.committed, 0);
     }
 
     /// Like [`Replica::open_downstream`], for a successor that has the writes up to `index`. A

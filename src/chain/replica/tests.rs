@@ -143,3 +143,37 @@ fn only_a_read_that_a_write_in_flight_affects_needs_the_tail() {
     assert_eq!(head.read(NOW, &"dirty".into()), Ok(Read::After(1)));
     assert_eq!(head.version(NOW), Err(Rejection::Role(Role::Head)));
 }
+
+#[test]
+fn a_tail_marks_only_stable_writes_in_advance() {
+    for (stable, marked) in [(0, 0), (1, 1), (3, 2)] {
+        let mut tail = replica(2, &[1, 2], None);
+        let append = Append {
+            epoch: 1,
+            after: 0,
+            writes: vec![put("a", 1), put("b", 1)],
+            stable,
+        };
+        tail.handle_append(append).unwrap();
+        tail.poll_persist().unwrap();
+        assert_eq!((tail.mark().committed, tail.committed()), (marked, 0));
+    }
+}
+
+#[test]
+fn promotion_waits_for_writes_marked_in_advance() {
+    let mut sole = replica(1, &[1], Some(2));
+    let ack = |committed| Ack {
+        epoch: 1,
+        committed,
+    };
+    sole.open_downstream();
+    sole.propose(NOW, put("a", 1)).unwrap();
+    sole.poll_persist().unwrap();
+    assert_eq!(sole.mark().committed, 1);
+    sole.handle_ack(ack(0)).unwrap();
+    sole.on_persisted();
+    assert!(!sole.may_promote());
+    sole.handle_ack(ack(1)).unwrap();
+    assert!(sole.may_promote());
+}

@@ -14,8 +14,12 @@ pub(super) const SNAPSHOT: &str = "snapshot";
 pub(super) const UNFINISHED: &str = "snapshot.unfinished";
 /// A snapshot that is being received.
 pub(super) const INCOMING: &str = "snapshot.incoming";
-const RECEIPT: &str = "log.redb.receipt";
+pub(super) const RECEIPT: &str = "log.redb.receipt";
 const ASIDE: &str = "aside";
+/// The kind of a directory below `aside` whose writes the chain may lack.
+pub(crate) const UNVERIFIED: &str = "unverified";
+/// The kind of a directory below `aside` that has committed writes which the chain lacks.
+pub(crate) const OVERWRITTEN: &str = "overwritten";
 /// A file is synced after this many bytes, so that no single sync makes the disk look hung.
 const UNSYNCED_BYTES_MAX: u64 = 4 << 20;
 
@@ -114,17 +118,45 @@ pub(super) fn write_aside(directory: &Path, kind: &str, bytes: &[u8]) -> io::Res
 }
 
 /// Moves the snapshot and the closed log to a new directory below `aside`, and returns its path.
+///
+/// The directory is named `moving-KIND` until it is complete, so that [`resume_move`] can finish
+/// the move after a crash.
 pub(super) fn move_aside(directory: &Path, kind: &str) -> io::Result<PathBuf> {
-    let path = next_aside(directory, kind)?;
-    create_directory(&path)?;
+    let moving = moving(directory, kind);
+    create_directory(&moving)?;
     for name in [RECEIPT, LOG, SNAPSHOT] {
-        if directory.join(name).try_exists()? {
-            fs::rename(directory.join(name), path.join(name))?;
+        let (from, to) = (directory.join(name), moving.join(name));
+        if !from.try_exists()? {
+            continue;
+        } else if to.try_exists()? {
+            let (from, to) = (from.display(), to.display());
+            let why = format!("cannot move {from} aside, because {to} exists");
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
+        }
+        fs::rename(from, to)?;
+    }
+    sync_name(&moving.join(LOG))?;
+    sync_name(&directory.join(LOG))?;
+    let path = next_aside(directory, kind)?;
+    fs::rename(moving, &path)?;
+    sync_name(&path)?;
+    Ok(path)
+}
+
+/// Finishes an interrupted [`move_aside`], if there is one, and returns its path.
+pub(super) fn resume_move(directory: &Path) -> io::Result<Option<PathBuf>> {
+    for kind in [UNVERIFIED, OVERWRITTEN] {
+        if moving(directory, kind).try_exists()? {
+            let path = move_aside(directory, kind)?;
+            tracing::warn!(path = %path.display(), "an interrupted move of data was finished");
+            return Ok(Some(path));
         }
     }
-    sync_name(&path.join(LOG))?;
-    sync_name(&directory.join(LOG))?;
-    Ok(path)
+    Ok(None)
+}
+
+fn moving(directory: &Path, kind: &str) -> PathBuf {
+    directory.join(ASIDE).join(format!("moving-{kind}"))
 }
 
 fn next_aside(directory: &Path, kind: &str) -> io::Result<PathBuf> {

@@ -125,6 +125,43 @@ async fn data_that_was_moved_aside_opens_whole() {
 }
 
 #[tokio::test]
+async fn an_interrupted_move_is_finished_on_opening() {
+    for kind in [UNVERIFIED, OVERWRITTEN] {
+        // Renames that were not synced can survive a crash in any combination.
+        for renamed in 0..8 {
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path();
+            create(path).await.close().await;
+            let moving = path.join(format!("aside/moving-{kind}"));
+            fs::create_dir_all(&moving).unwrap();
+            for (bit, name) in [files::RECEIPT, LOG, SNAPSHOT].into_iter().enumerate() {
+                if renamed >> bit & 1 == 1 {
+                    fs::rename(path.join(name), moving.join(name)).unwrap();
+                }
+            }
+            let (storage, _) = open(path).await.unwrap();
+            let moved = path.join(format!("aside/1-{kind}"));
+            assert_eq!(storage.resumed_move.as_ref(), Some(&moved));
+            let (storage, found) = reopen(storage).await;
+            assert_eq!(found, (Stamp::default(), 0, Vec::new()));
+            assert!(storage.resumed_move.is_none() && !moving.exists());
+            let (storage, _) = open(&moved).await.unwrap();
+            assert_eq!(reopen(storage).await.1, (STAMP, 3, writes(4..=6)));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_resumed_move_overwrites_no_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let moving = directory.path().join("aside/moving-overwritten");
+    create(directory.path()).await.close().await;
+    create(&moving).await.close().await;
+    let error = open(directory.path()).await.err().unwrap();
+    assert!(error.to_string().starts_with("cannot move"), "{error}");
+}
+
+#[tokio::test]
 async fn a_used_session_proves_a_version_1_commit() {
     let directory = tempfile::tempdir().unwrap();
     let mut storage = create(directory.path()).await;

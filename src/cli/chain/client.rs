@@ -99,7 +99,7 @@ fn value_or_stdin(value: Option<String>) -> Result<Vec<u8>, String> {
 
 async fn status(client: &ChainClient<Store>, out: Output) -> Done {
     let (chain, mut failed) = (client.chain(), 0);
-    let mut stall = None;
+    let mut causes = Vec::new();
     for replica in chain.replicas() {
         let (id, role, epoch) = (replica.id, chain.role(replica.lease), chain.epoch);
         let status = client.status(replica).await;
@@ -110,11 +110,7 @@ async fn status(client: &ChainClient<Store>, out: Output) -> Done {
             Ok(status) => status.problem,
             Err(error) => Some(error.to_string()),
         };
-        // Prefer a disk fault as the cause, because it also explains the other replicas' problems.
-        let cause = problem.as_ref().filter(|_| is_serving);
-        if let Some(cause) = cause.filter(|it| stall.is_none() || **it == Fault::Disk.to_string()) {
-            stall = Some(format!("writes cannot commit; replica {id}: {cause}"));
-        }
+        causes.extend(problem.clone().filter(|_| is_serving).map(|it| (id, it)));
         let address = one_word(replica.address.as_bytes());
         let mut text = format!("replica {id} at {address}: {role}, epoch {epoch}");
         text.extend(committed.map(|it| format!(", committed {it}")));
@@ -126,7 +122,30 @@ async fn status(client: &ChainClient<Store>, out: Output) -> Done {
         out.print_escaped(&text, object)?;
     }
     match failed {
-        0 => stall.map_or(Ok(()), |it| Err(it.into())),
+        0 => summarize(&causes).map_or(Ok(()), |it| Err(it.into())),
         _ => Err(format!("members not serving: {failed} of {}", chain.members.len()).into()),
+    }
+}
+
+/// Names the problem that best explains the others: a disk, then a link, then mere waiting.
+fn summarize(causes: &[(u64, String)]) -> Option<String> {
+    let [disk, waiting] = [Fault::Disk, Fault::Commits].map(|it| it.to_string());
+    let rank = |(_, cause): &&(u64, String)| (*cause != disk, *cause == waiting);
+    let (id, cause) = causes.iter().min_by_key(rank)?;
+    Some(format!("writes cannot commit; replica {id}: {cause}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_summary_prefers_a_concrete_cause() {
+        let faults = [Fault::Commits, Fault::Successor(3), Fault::Disk];
+        let causes = Vec::from_iter((1..).zip(faults.map(|it| it.to_string())));
+        for (count, (id, cause)) in (1..).zip(&causes) {
+            let expected = format!("writes cannot commit; replica {id}: {cause}");
+            assert_eq!(summarize(&causes[..count]), Some(expected));
+        }
     }
 }

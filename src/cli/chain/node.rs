@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::ffi::OsString;
+use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
-use aqueduct_chain::{ChainNode, NodeConfig, NodeError, Store, Wait};
+use aqueduct_chain::{ChainNode, Command, NodeConfig, NodeError, Store, Wait};
 use aqueduct_kv::KvNode;
 use aqueduct_raft::create_directory;
 use serde_json::json;
@@ -20,6 +22,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A problem causes a warning after this many checks in a row. Shorter ones, such as waiting for
 /// another replica to join, are normal.
 const CHECKS_BEFORE_WARNING: u32 = 15;
+
+/// The most keys that a warning names.
+const KEYS_SHOWN_MAX: usize = 10;
 
 const LEASE_LOST: &str = "this replica lost its lease, and will join again. If that repeats on a \
     long path, start it with --rtt or a longer --lease-ms";
@@ -85,7 +90,7 @@ pub(crate) async fn replica(arguments: NodeArguments, out: Output) -> Done {
         .keys
         .bind((id, &arguments.listen), [], out)
         .await?;
-    let listen = endpoint.local_addr()?;
+    let (listen, name) = (endpoint.local_addr()?, chain.name.clone());
     let mut config = NodeConfig::new(CLUSTER, chain.plane.control, chain.name, id, data);
     config.replica_keys = replica_keys;
     config.control_transport =
@@ -109,11 +114,20 @@ pub(crate) async fn replica(arguments: NodeArguments, out: Output) -> Done {
         never = print_changes(&node, out) => match never {},
     }
     let (epoch, last) = (node.data_epoch(), node.status().last);
+    let position = format!("This replica's data is from epoch {epoch} and ends at write {last}.");
     match node.shutdown().await {
-        Err(error @ NodeError::Unregistered) => Err(format!(
-            "{} This replica's data is from epoch {epoch} and ends at write {last}.",
-            explain(error)
-        ))?,
+        Err(error @ NodeError::Unregistered) => Err(format!("{} {position}", explain(error)))?,
+        Err(NodeError::WrongDirectory { path, why }) if why.contains("an earlier chain") => {
+            Err(format!(
+                "cannot use {}: {why}. {position} Check --control. To return to this data, stop \
+                 the new chain's members, run `kv delete chain/{name}/config` on the control \
+                 plane, and run `{}` on the replica of the earlier chain with the highest epoch \
+                 and, among equals, the highest write. To join the new chain instead, give --data \
+                 a new directory.",
+                path.display(),
+                command_with("--recover")
+            ))?
+        }
         result => Ok(result.map_err(explain)?),
     }
 }
@@ -134,10 +148,7 @@ async fn print_changes(node: &ChainNode<Store>, out: Output) -> Infallible {
             .last_set_aside()
             .filter(|it| Some(it) != set_aside.as_ref())
         {
-            out.warn(&format!(
-                "data that the chain may lack is now in {}; delete it once it is not needed",
-                path.display()
-            ));
+            out.warn(&describe_set_aside(&path, &node.last_set_aside_commands()));
             set_aside = Some(path);
         }
         if std::mem::replace(&mut role, status.role) != role {
@@ -161,6 +172,28 @@ async fn print_changes(node: &ChainNode<Store>, out: Output) -> Infallible {
     }
 }
 
+fn describe_set_aside(path: &Path, commands: &[Command]) -> String {
+    let (shown, count) = (path.display(), commands.len());
+    if path.is_dir() {
+        return format!(
+            "data that the chain may lack is now in {shown}; CHAIN.md says how to read it"
+        );
+    }
+    let keys = commands.iter().take(KEYS_SHOWN_MAX);
+    let mut keys = Vec::from_iter(keys.map(|it| format!("'{}'", String::from_utf8_lossy(&it.key))));
+    keys.extend((count > KEYS_SHOWN_MAX).then(|| "and more".to_owned()));
+    let writes = match count {
+        0 => return format!("uncommitted writes that change no key are now in {shown}"),
+        1 => "1 write".to_owned(),
+        _ => format!("{count} writes"),
+    };
+    format!(
+        "set aside {writes} that the chain may lack in {shown}. Such a write is lost after being \
+         acknowledged only if the chain has restarted from older data. Keys: {}",
+        keys.join(", ")
+    )
+}
+
 fn explain(error: NodeError) -> String {
     let advice = match error {
         NodeError::Damaged { .. } => {
@@ -168,8 +201,8 @@ fn explain(error: NodeError) -> String {
              others. If it was the last member, see --recover"
         }
         NodeError::WrongDirectory { .. } => {
-            "Check that --id, --chain and --data belong together. The directory of a replica that \
-             has never joined can be deleted"
+            "Check that --id, --chain and --data belong together. A new replica needs a directory \
+             of its own"
         }
         NodeError::Unregistered => {
             "Check --control. If the control plane has lost its data, use --recover on the replica \
@@ -188,13 +221,29 @@ fn explain(error: NodeError) -> String {
     format!("{error}. {advice}.")
 }
 
-/// Returns this process's command line for a shell, with one flag in place of `--recover`.
+/// Returns this process's command line for a shell, with `flag` as its only recovery flag.
 fn command_with(flag: &str) -> String {
+    replace_flag(std::env::args_os(), flag)
+}
+
+fn replace_flag(words: impl Iterator<Item = OsString>, flag: &str) -> String {
     let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_./:,=".contains(it);
-    let words = std::env::args_os().filter(|it| it != "--recover");
+    let words = words.filter(|it| it != "--recover" && it != "--accept-loss");
     let words = words.map(|word| match word.to_string_lossy() {
         word if !word.is_empty() && word.chars().all(is_plain) => word.into_owned(),
         word => format!("'{}'", word.replace('\'', "'\"'\"'")),
     });
     Vec::from_iter(words.chain([flag.to_owned()])).join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_suggested_command_has_one_recovery_flag() {
+        let words = ["chain", "--accept-loss", "a b", "--recover"].map(OsString::from);
+        let command = replace_flag(words.into_iter(), "--recover");
+        assert_eq!(command, "chain 'a b' --recover");
+    }
 }

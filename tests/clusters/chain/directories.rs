@@ -76,8 +76,7 @@ fn a_replica_keeps_its_writes_until_an_operator_accepts_their_loss() {
         cluster.stop(1).await;
         client.put("k", "only on 2").await.unwrap();
         let committed = cluster.nodes[&2].status().committed;
-        // Crash the replica, once it has been idle long enough to store its committed index.
-        sleep(Duration::from_millis(500)).await;
+        // Crash the replica at once. A sole member records each commit with the write itself.
         copy(&cluster.directory(2), &cluster.directory(9));
         cluster.stop(2).await;
         copy(&cluster.directory(9), &cluster.directory(2));
@@ -94,6 +93,7 @@ fn a_replica_keeps_its_writes_until_an_operator_accepts_their_loss() {
             };
             assert_eq!((replica.index, chain.index), (committed, chain_index));
             assert_ne!(replica.branch, chain.branch);
+            assert!(!cluster.directory(2).join("snapshot.incoming").exists());
             client.put("k", "only on 1").await.unwrap();
         }
 
@@ -108,6 +108,22 @@ fn a_replica_keeps_its_writes_until_an_operator_accepts_their_loss() {
         let aside = ChainNode::<Store>::start(endpoint().await, config).await;
         let found = aside.unwrap().inspect(|it| it.query(&"k".into()));
         assert_eq!(found.unwrap().value, "only on 2");
+    });
+}
+
+#[test]
+fn an_idle_head_records_its_last_commit() {
+    run(async {
+        let mut cluster = Cluster::<Store>::new(1).await;
+        cluster.add(1..=2).await;
+        let revision = cluster.client().await.put("k", "v").await.unwrap();
+        sleep(Duration::from_millis(500)).await;
+        let mut config = cluster.config(1);
+        config.directory = cluster.directory(9);
+        config.control = vec![endpoint().await.local_addr().unwrap().to_string()];
+        copy(&cluster.directory(1), &config.directory);
+        let crashed = ChainNode::<Store>::start(endpoint().await, config).await;
+        assert_eq!(crashed.unwrap().status().committed, revision);
     });
 }
 

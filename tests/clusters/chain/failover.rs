@@ -208,6 +208,8 @@ fn a_removed_head_sets_its_uncommitted_writes_aside() {
         cluster.add([1]).await;
         let aside = std::fs::read(cluster.nodes[&1].last_set_aside().unwrap()).unwrap();
         assert!(String::from_utf8_lossy(&aside).contains("uncommitted"));
+        let commands = cluster.nodes[&1].last_set_aside_commands();
+        assert_eq!(commands[0].value, Some("uncommitted".into()));
         assert_eq!(value(&client, "k").await.unwrap(), "committed");
     });
 }

@@ -8,7 +8,7 @@ use crate::machine::{State, StateMachine, Write};
 use crate::membership::Stamp;
 use crate::replica::{Mark, Plan};
 use crate::snapshot::Encoded;
-use crate::storage::blocking;
+use crate::storage::{OVERWRITTEN, UNVERIFIED, blocking};
 
 impl<S: StateMachine> Disk<S> {
     /// Returns the index after which the joiner takes writes, or `None` if it needs a snapshot.
@@ -98,14 +98,19 @@ impl<S: StateMachine> Disk<S> {
         overlap: Overlap,
         (after, uncommitted): (u64, Vec<Write>),
     ) -> Result<(), NodeError> {
+        let mut copied = Vec::new();
         let path = match overlap {
             Overlap::All => return Ok(()),
-            Overlap::Committed => self.storage.copy_aside(after, uncommitted).await?,
-            Overlap::Unknown => self.storage.move_aside("unverified").await?,
-            Overlap::Conflict(_) => self.storage.move_aside("overwritten").await?,
+            Overlap::Committed => {
+                copied.clone_from(&uncommitted);
+                self.storage.copy_aside(after, uncommitted).await?
+            }
+            Overlap::Unknown => self.storage.move_aside(UNVERIFIED).await?,
+            Overlap::Conflict(_) => self.storage.move_aside(OVERWRITTEN).await?,
         };
         tracing::warn!(path = %path.display(), "data that the chain may lack was set aside");
-        self.shared.lock().set_aside = Some(path);
+        let mut core = self.shared.lock();
+        (core.set_aside, core.set_aside_writes) = (Some(path), copied);
         Ok(())
     }
 
