@@ -297,7 +297,7 @@ impl<S: StateMachine> Replica<S> {
         let writes = self.batch(self.persisting, self.last());
         self.persisting += writes.len() as u64;
         let stable = self.stable_with(self.persisting);
-        if self.commits() && stable > self.committed() {
+        if self.commits() && !self.is_backlog_full() && stable > self.committed() {
             self.promised = stable;
         }
         (!writes.is_empty()).then_some(writes)
@@ -538,13 +538,21 @@ impl<S: StateMachine> Replica<S> {
         self.log.bytes_after(index).saturating_sub(uncommitted)
     }
 
+    /// Returns whether commits wait for a joiner that is too far behind.
+    fn is_backlog_full(&self) -> bool {
+        matches!(
+            self.transfer,
+            Some(Transfer::Snapshot(index) | Transfer::CatchingUp(index))
+                if self.backlog_after(index) >= BACKLOG_BYTES
+        )
+    }
+
     /// Commits writes if this replica is the tail or a synced joiner, and drops the writes that no
     /// successor needs.
     fn advance(&mut self) {
         match self.transfer {
             Some(Transfer::HandingOver(index)) => self.commit(index),
-            Some(Transfer::Snapshot(index) | Transfer::CatchingUp(index))
-                if self.backlog_after(index) >= BACKLOG_BYTES => {}
+            _ if self.is_backlog_full() => {}
             _ if self.role.is_tail() || self.is_synced => self.commit(self.stable()),
             _ => {}
         }
