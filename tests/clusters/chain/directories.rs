@@ -93,7 +93,6 @@ fn a_replica_keeps_its_writes_until_an_operator_accepts_their_loss() {
             };
             assert_eq!((replica.index, chain.index), (committed, chain_index));
             assert_ne!(replica.branch, chain.branch);
-            assert!(!cluster.directory(2).join("snapshot.incoming").exists());
             client.put("k", "only on 1").await.unwrap();
         }
 
@@ -160,18 +159,20 @@ fn a_snapshot_above_the_limit_is_refused_and_the_chain_continues() {
         let mut cluster = Cluster::<Store>::new(1).await;
         cluster.add([1]).await;
         let client = cluster.client().await;
-        client.put("large", vec![0; 2_000]).await.unwrap();
+        client.put("large", vec![0; 1 << 20]).await.unwrap();
         let mut config = cluster.config(2);
-        (config.snapshot_bytes_max, config.lease) = (1_000, Duration::from_secs(2));
+        (config.snapshot_bytes_max, config.lease) = (1_000_000, Duration::from_secs(2));
         let node = cluster.launch(config).await;
         until(|| {
             node.status()
                 .problem
-                .is_some_and(|it| it.contains("limit of 1000 bytes"))
+                .is_some_and(|it| it.contains("limit of 1000000 bytes"))
         })
         .await;
         client.put("k", "v").await.unwrap();
         assert_eq!(node.status().committed, 0);
+        let incoming = cluster.directory(2).join("snapshot.incoming");
+        until(|| !incoming.exists()).await;
     });
 }
 
