@@ -76,8 +76,7 @@ fn a_replica_keeps_its_writes_until_an_operator_accepts_their_loss() {
         cluster.stop(1).await;
         client.put("k", "only on 2").await.unwrap();
         let committed = cluster.nodes[&2].status().committed;
-        // Crash the replica, once it has been idle long enough to store its committed index.
-        sleep(Duration::from_millis(500)).await;
+        // Crash the replica at once. A sole member records each commit with the write itself.
         copy(&cluster.directory(2), &cluster.directory(9));
         cluster.stop(2).await;
         copy(&cluster.directory(9), &cluster.directory(2));
@@ -108,6 +107,22 @@ fn a_replica_keeps_its_writes_until_an_operator_accepts_their_loss() {
         let aside = ChainNode::<Store>::start(endpoint().await, config).await;
         let found = aside.unwrap().inspect(|it| it.query(&"k".into()));
         assert_eq!(found.unwrap().value, "only on 2");
+    });
+}
+
+#[test]
+fn an_idle_head_records_its_last_commit() {
+    run(async {
+        let mut cluster = Cluster::<Store>::new(1).await;
+        cluster.add(1..=2).await;
+        let revision = cluster.client().await.put("k", "v").await.unwrap();
+        sleep(Duration::from_millis(500)).await;
+        let mut config = cluster.config(1);
+        config.directory = cluster.directory(9);
+        config.control = vec![endpoint().await.local_addr().unwrap().to_string()];
+        copy(&cluster.directory(1), &config.directory);
+        let crashed = ChainNode::<Store>::start(endpoint().await, config).await;
+        assert_eq!(crashed.unwrap().status().committed, revision);
     });
 }
 
@@ -144,18 +159,20 @@ fn a_snapshot_above_the_limit_is_refused_and_the_chain_continues() {
         let mut cluster = Cluster::<Store>::new(1).await;
         cluster.add([1]).await;
         let client = cluster.client().await;
-        client.put("large", vec![0; 2_000]).await.unwrap();
+        client.put("large", vec![0; 1 << 20]).await.unwrap();
         let mut config = cluster.config(2);
-        (config.snapshot_bytes_max, config.lease) = (1_000, Duration::from_secs(2));
+        (config.snapshot_bytes_max, config.lease) = (1_000_000, Duration::from_secs(2));
         let node = cluster.launch(config).await;
         until(|| {
             node.status()
                 .problem
-                .is_some_and(|it| it.contains("limit of 1000 bytes"))
+                .is_some_and(|it| it.contains("limit of 1000000 bytes"))
         })
         .await;
         client.put("k", "v").await.unwrap();
         assert_eq!(node.status().committed, 0);
+        let incoming = cluster.directory(2).join("snapshot.incoming");
+        until(|| !incoming.exists()).await;
     });
 }
 
