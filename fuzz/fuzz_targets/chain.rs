@@ -56,7 +56,7 @@ fn drive(state: State<Store>, lease: u64, mut bytes: &[u8]) {
     replica.extend_lease(Time::MAX);
     replica.open_downstream();
     replica.overlap(&state);
-    if bytes.len() % 2 == 0 && replica.needs_snapshot(1, state.index()) == Ok(true) {
+    if bytes.len().is_multiple_of(2) && replica.needs_snapshot(1, state.index()) == Ok(true) {
         replica.install(1, state);
     }
     while let Some((message, rest)) = bytes
@@ -73,10 +73,10 @@ fn drive(state: State<Store>, lease: u64, mut bytes: &[u8]) {
             let _ = replica.propose(Time::ZERO, write);
         } else if let Ok(Upward::Start(Some(index))) = Postcard.decode(message) {
             replica.open_downstream_after(index);
-        } else if let Ok(offer) = Postcard.decode::<Offer>(message) {
-            if let Ok(Plan::Join(Overlap::All | Overlap::Committed)) = replica.plan(1, &offer) {
-                replica.resume(1, &offer);
-            }
+        } else if let Ok(offer) = Postcard.decode::<Offer>(message)
+            && let Ok(Plan::Join(Overlap::All | Overlap::Committed)) = replica.plan(1, &offer)
+        {
+            replica.resume(1, &offer);
         }
         replica.poll_persist();
         replica.on_persisted();

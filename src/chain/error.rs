@@ -84,10 +84,10 @@ impl From<io::Error> for NodeError {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FormatError {
-    /// Another release wrote it.
+    /// The data was written by a release with another format.
     #[error("it has format version {0}, which this release cannot read")]
     Version(u8),
-    /// It is corrupt.
+    /// The data is corrupt.
     #[error("{0}")]
     Invalid(String),
 }

@@ -47,7 +47,8 @@ impl<S: StateMachine> Snapshot<S> {
         Encoded::check(Cursor::new(bytes))?.decode()
     }
 
-    /// Writes the stored form, which has version 1 if no branch is known.
+    /// Writes the snapshot in format 2, which adds the IDs that identify the history of its writes.
+    /// If there are no such IDs, it uses format 1.
     pub(crate) fn write(&self, writer: impl Write) -> io::Result<()> {
         let (chain, state) = (self.chain, &self.state);
         let mut writer = Remembering {

@@ -95,7 +95,7 @@ fn a_slow_joiner_delays_writes_once_its_backlog_is_full() {
 }
 
 #[test]
-fn only_the_retained_writes_spare_a_joiner_the_state() {
+fn joiner_needs_snapshot_unless_missing_writes_are_retained() {
     let mut source = replica(1, &[1], Some(2));
     source.retain(350_000);
     for _ in 0..10 {
