@@ -12,6 +12,7 @@
 
 mod join;
 mod log;
+mod recorded;
 
 use std::collections::VecDeque;
 
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::join::{Mark, Plan};
 use self::log::Log;
+use self::recorded::Recorded;
 use crate::machine::{MESSAGE_BYTES_MAX, Outcome, State, StateMachine, Write};
 use crate::membership::{Chain, Role};
 
@@ -131,6 +133,7 @@ pub struct Replica<S: StateMachine> {
     sent: u64,
     sent_stable: u64,
     sent_ack: Option<u64>,
+    recorded: Recorded,
     outcomes: VecDeque<(u64, Outcome)>,
 }
 
@@ -158,6 +161,7 @@ impl<S: StateMachine> Replica<S> {
             sent: 0,
             sent_stable: 0,
             sent_ack: None,
+            recorded: Recorded::default(),
             outcomes: VecDeque::new(),
         };
         writes.into_iter().try_for_each(|it| replica.push(it))?;
@@ -204,6 +208,7 @@ impl<S: StateMachine> Replica<S> {
         let is_source = self.role.is_tail() && chain.joiner.is_some();
         self.transfer = is_source.then_some(Transfer::Pending);
         (self.is_synced, self.sent_ack) = (false, None);
+        (self.recorded.successor, self.recorded.sent) = (0, 0);
         self.has_branch = false;
         self.advance();
     }
@@ -371,7 +376,7 @@ impl<S: StateMachine> Replica<S> {
 
     /// Starts a new link from the predecessor, on which the acknowledgement is repeated.
     pub fn open_upstream(&mut self) {
-        self.sent_ack = None;
+        (self.sent_ack, self.recorded.sent) = (None, 0);
     }
 
     /// Returns whether [`Replica::poll_ack`] has a result.
@@ -433,7 +438,7 @@ impl<S: StateMachine> Replica<S> {
         (self.state, self.log) = (state, Log::after(index));
         (self.persisting, self.durable, self.upstream) = (index, index, index);
         self.is_synced = epoch == self.epoch && self.role == Role::Joining;
-        (self.caught_up_at, self.promised) = (index, 0);
+        (self.caught_up_at, self.promised, self.recorded.own) = (index, 0, index);
     }
 
     /// Returns whether the joiner has every committed write, and no further write can commit

@@ -84,6 +84,8 @@ pub enum Upward {
     Start(Option<u64>),
     /// An acknowledgement.
     Ack(Ack),
+    /// The index that the sender and all later replicas have recorded as committed.
+    Recorded(Ack),
 }
 
 /// Encodes a message after its length, which has 4 bytes in network order.

@@ -47,6 +47,10 @@ mutate "the length check" history.rs 's/return Some(false);/return Some(true);/'
 mutate "the branch check" history.rs 's/.branch? == position.branch?/.branch? >= position.branch? * 0/' \
     recovery::
 mutate "new branches" replica.rs 's/self.has_branch = false/self.has_branch = true/' recovery::
+mutate "the wait for later replicas' marks" replica/recorded.rs \
+    's/own.min(self.recorded.successor)/own/' recovery::
+mutate "the wait for the own mark" replica/recorded.rs \
+    's/self.recorded.own.min(self.committed())/self.committed()/' recovery::
 mutate "the stored commit index" replica/join.rs 's/committed.min(replica.last())/0/' recovery::
 mutate "keeping doubtful writes" history.rs 's/=> Overlap::Committed/=> Overlap::All/' \
     recovery::a_write_acknowledged failover::a_removed_head
@@ -64,8 +68,8 @@ mutate "the session check" replica/join.rs 's/if !snapshot.may_follow(&self.stat
 mutate "distrust of old records" history.rs 's/ && index > self.unreliable//' history::tests::
 mutate "the refusal" node/disk/join.rs 's/if !self.shared.lock().accepts_loss/if false/' \
     directories::a_replica_keeps
-mutate "the mark of an idle replica" node/disk.rs 's/, if lacks_mark =>/, if false =>/' \
-    directories::an_idle_head
+mutate "the driver's wait for the marks" node/shared.rs 's/poll_recorded_outcome/poll_outcome/' \
+    directories::every_member_records
 mutate "marking commits in advance" replica/join.rs 's/.max(self.promised)//' replica::tests::
 mutate "the wait for marked writes" replica.rs 's/self.promised == 0/true/' replica::tests::
 mutate "resuming a move" storage.rs 's/files::resume_move(directory)?/None/' storage::tests::

@@ -2,12 +2,11 @@
 
 mod join;
 
+use std::future::ready;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::task::{JoinError, JoinSet};
-use tokio::time::sleep;
 
 use super::config::NodeConfig;
 use super::shared::{Job, Shared};
@@ -17,16 +16,12 @@ use crate::membership::Stamp;
 use crate::replica::BACKLOG_BYTES;
 use crate::storage::Storage;
 
-/// How long a changed `Mark` waits to be stored with the next write, before it is stored alone.
-const MARK_DELAY: Duration = Duration::from_millis(50);
-
 type Checkpointed = Result<(u64, u64), NodeError>;
 
 enum Work {
     Job(Job),
     Checkpointed(Result<Checkpointed, JoinError>),
     Append,
-    Mark,
 }
 
 struct Disk<S: StateMachine> {
@@ -63,26 +58,27 @@ pub(super) async fn run<S: StateMachine>(
 impl<S: StateMachine> Disk<S> {
     async fn serve(&mut self, mut jobs: mpsc::Receiver<Job>) -> Result<(), NodeError> {
         while !self.shared.lock().is_closed {
-            let lacks_mark = {
-                let mut core = self.shared.lock();
-                let lacks_mark = !self.storage.has(core.replica.mark());
+            let lacks_mark = self.shared.with(|core| {
                 (core.stamp, core.is_disk_busy) = (self.storage.stamp(), false);
-                core.is_mark_due = lacks_mark;
-                lacks_mark
-            };
+                let mark = core.replica.mark();
+                let is_stored = self.storage.has(mark);
+                if is_stored {
+                    core.replica.on_marked(mark);
+                }
+                !is_stored
+            });
             let work = tokio::select! {
                 biased;
                 Some(job) = jobs.recv() => Work::Job(job),
                 Some(done) = self.checkpoint.join_next() => Work::Checkpointed(done),
                 () = self.shared.wake_disk.notified() => Work::Append,
-                () = sleep(MARK_DELAY), if lacks_mark => Work::Mark,
+                () = ready(()), if lacks_mark => Work::Append,
             };
             self.shared.lock().is_disk_busy = true;
             match work {
                 Work::Job(job) => self.run_job(job).await?,
                 Work::Checkpointed(done) => self.on_checkpoint(done).await?,
                 Work::Append => self.append().await?,
-                Work::Mark => self.store_mark().await?,
             }
             self.storage.steps().add();
         }
@@ -94,10 +90,13 @@ impl<S: StateMachine> Disk<S> {
             .shared
             .with(|core| Some((core.replica.poll_persist()?, core.replica.mark())));
         let Some((writes, mark)) = batch else {
-            return Ok(());
+            return self.store_mark().await;
         };
         self.storage.append(writes, mark).await?;
-        self.shared.with(|core| core.replica.on_persisted());
+        self.shared.with(|core| {
+            core.replica.on_persisted();
+            core.replica.on_marked(mark);
+        });
         let threshold = self.shared.config.snapshot_after_bytes;
         if self.checkpoint.is_empty() && self.storage.wants_checkpoint(threshold) {
             let core = self.shared.lock();
@@ -111,10 +110,11 @@ impl<S: StateMachine> Disk<S> {
 
     async fn store_mark(&mut self) -> Result<(), NodeError> {
         let mark = self.shared.lock().replica.mark();
-        match self.storage.has(mark) {
-            true => Ok(()),
-            false => self.storage.append(Vec::new(), mark).await,
+        if !self.storage.has(mark) {
+            self.storage.append(Vec::new(), mark).await?;
+            self.shared.with(|core| core.replica.on_marked(mark));
         }
+        Ok(())
     }
 
     async fn on_checkpoint(

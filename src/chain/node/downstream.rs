@@ -69,7 +69,9 @@ impl<S: StateMachine> Downstream<'_, S> {
             match self.next(&mut reader).await {
                 Ok(Upward::Start(start)) => break start,
                 Ok(Upward::Heartbeat) => {}
-                Ok(Upward::Ack(_)) => return Err("the offer was not answered".into()),
+                Ok(Upward::Ack(_) | Upward::Recorded(_)) => {
+                    return Err("the offer was not answered".into());
+                }
                 Err(error) => match error.downcast_ref() {
                     Some(RpcError::Remote(it)) if it.code == code::UNKNOWN_METHOD => {
                         return self.link_v1().await;
@@ -84,9 +86,12 @@ impl<S: StateMachine> Downstream<'_, S> {
         })?;
         let receiving = async {
             loop {
-                if let Upward::Ack(ack) = self.next(&mut reader).await? {
-                    self.shared.with(|core| core.replica.handle_ack(ack))?;
-                }
+                let message = self.next(&mut reader).await?;
+                self.shared.with(|core| match message {
+                    Upward::Ack(ack) => core.replica.handle_ack(ack),
+                    Upward::Recorded(report) => core.replica.handle_recorded(report),
+                    Upward::Heartbeat | Upward::Start(_) => Ok(()),
+                })?;
             }
         };
         tokio::select! {
@@ -96,7 +101,8 @@ impl<S: StateMachine> Downstream<'_, S> {
     }
 
     /// Serves a successor that only knows `LINK_V1`. It reads no history and sends no heartbeats,
-    /// so it counts as alive while the link is open.
+    /// so it counts as alive while the link is open. It records no commits, so its acknowledgement
+    /// also serves as that report.
     async fn link_v1(&self) -> Result<Infallible, LinkError> {
         let (writer, mut reader) = self.open(LINK_V1).await?;
         let mut state = self.with(Replica::open_downstream)?;
@@ -108,7 +114,10 @@ impl<S: StateMachine> Downstream<'_, S> {
                 self.heard();
                 if let Ok(ack) = timeout(self.shared.heartbeat(), reader.next(|| ())).await {
                     let ack = ack?;
-                    self.shared.with(|core| core.replica.handle_ack(ack))?;
+                    self.shared.with(|core| {
+                        core.replica.handle_ack(ack)?;
+                        core.replica.handle_recorded(ack)
+                    })?;
                 }
             }
         };

@@ -58,8 +58,6 @@ pub(super) struct Core<S: StateMachine> {
     /// The writes in `set_aside`, if that is a file of uncommitted writes.
     pub(super) set_aside_writes: Vec<Write>,
     pub(super) is_disk_busy: bool,
-    /// Whether the disk task already plans to store a changed `Mark`, and so needs no wakeup.
-    pub(super) is_mark_due: bool,
     pub(super) registration: Option<Registration>,
     pub(super) problem: Option<String>,
     pub(super) is_closed: bool,
@@ -120,7 +118,6 @@ impl<S: StateMachine> Shared<S> {
                 set_aside: storage.resumed_move.clone(),
                 set_aside_writes: Vec::new(),
                 is_disk_busy: false,
-                is_mark_due: false,
                 registration: None,
                 problem: None,
                 is_closed: false,
@@ -166,20 +163,23 @@ impl<S: StateMachine> Shared<S> {
             core.replica.leave();
             core.has_panicked = true;
         }
-        while let Some((index, outcome)) = core.replica.poll_outcome() {
+        while let Some((index, outcome)) = core.replica.poll_recorded_outcome() {
             if let Some(writer) = core.writers.remove(&index) {
                 let _ = writer.send(outcome);
             }
         }
         let replica = &core.replica;
-        let has_new_mark = replica.mark() != mark && !core.is_mark_due;
+        let has_new_mark = replica.mark() != mark;
         let wakeups = [
             (
                 replica.wants_persist() || has_new_mark || core.is_closed,
                 &self.wake_disk,
             ),
             (replica.wants_append(), &self.wake_downstream),
-            (replica.wants_ack(), &self.wake_upstream),
+            (
+                replica.wants_ack() || replica.wants_recorded(),
+                &self.wake_upstream,
+            ),
             (replica.may_promote() && !could_promote, &self.wake_control),
         ];
         let has_progressed = core.progress() != before;

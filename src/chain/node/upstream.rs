@@ -14,7 +14,7 @@ use super::shared::{Job, Shared};
 use crate::error::NodeError;
 use crate::machine::StateMachine;
 use crate::membership::Stamp;
-use crate::replica::Plan;
+use crate::replica::{Ack, Plan, Replica};
 use crate::wire::{Frame, Upward, frame};
 
 const DISK_FAILED: &str = "the disk has failed";
@@ -98,6 +98,12 @@ fn leave<S: StateMachine>(shared: &Shared<S>, why: impl ToString) -> LinkError {
     why.to_string().into()
 }
 
+/// Returns the next message to the predecessor, together with the `Ack` that it contains.
+fn poll_upward<S: StateMachine>(replica: &mut Replica<S>) -> Option<(Ack, Upward)> {
+    let ack = replica.poll_ack().map(|it| (it, Upward::Ack(it)));
+    ack.or_else(|| replica.poll_recorded().map(|it| (it, Upward::Recorded(it))))
+}
+
 struct Upstream<'a, S: StateMachine> {
     shared: &'a Shared<S>,
     stamp: Stamp,
@@ -159,12 +165,13 @@ impl<S: StateMachine> Upstream<'_, S> {
         let shared = self.shared;
         shared.with(|core| core.replica.open_upstream());
         loop {
-            let message = match shared.with(|core| core.replica.poll_ack()) {
-                Some(ack) if ack.epoch != self.stamp.epoch => {
+            let message = match shared.with(|core| poll_upward(&mut core.replica)) {
+                Some((ack, _)) if ack.epoch != self.stamp.epoch => {
                     return Err("the epoch has ended".into());
                 }
-                Some(ack) if self.is_v1 => frame(&ack),
-                Some(ack) => frame(&Upward::Ack(ack)),
+                Some((ack, Upward::Ack(_))) if self.is_v1 => frame(&ack),
+                Some(_) if self.is_v1 => continue,
+                Some((_, message)) => frame(&message),
                 None => {
                     let woken = timeout(shared.heartbeat(), shared.wake_upstream.notified()).await;
                     // Stop sending heartbeats when nothing arrives, so that the predecessor notices

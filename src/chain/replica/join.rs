@@ -72,7 +72,8 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Returns the mark to store with the writes that [`Replica::poll_persist`] has returned so
-    /// far. When the mark changes, store it soon, even if there are no further writes.
+    /// far. When the mark changes, store it even if there are no further writes. Then call
+    /// [`Replica::on_marked`].
     pub fn mark(&self) -> Mark {
         let has_caught_up = self.is_synced && self.persisting >= self.caught_up_at;
         Mark {
@@ -141,7 +142,7 @@ impl<S: StateMachine> Replica<S> {
         self.log.truncate(index);
         (self.persisting, self.durable, self.upstream) = (index, index, index);
         self.is_synced = epoch == self.epoch && self.role == Role::Joining;
-        (self.caught_up_at, self.promised) = (source.committed, 0);
+        (self.caught_up_at, self.promised, self.recorded.own) = (source.committed, 0, index);
     }
 
     /// Like [`Replica::open_downstream`], for a successor that has the writes up to `index`. A

@@ -5,7 +5,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use aqueduct_chain::{ChainNode, Conflict, NodeError, StateMachine, Store, Wait};
-use tokio::time::sleep;
 
 use crate::cluster::{Cluster, endpoint, run, until, value};
 
@@ -111,18 +110,21 @@ fn a_replica_keeps_its_writes_until_an_operator_accepts_their_loss() {
 }
 
 #[test]
-fn an_idle_head_records_its_last_commit() {
+fn every_member_records_a_commit_before_the_response() {
     run(async {
         let mut cluster = Cluster::<Store>::new(1).await;
-        cluster.add(1..=2).await;
+        cluster.add(1..=3).await;
         let revision = cluster.client().await.put("k", "v").await.unwrap();
-        sleep(Duration::from_millis(500)).await;
-        let mut config = cluster.config(1);
-        config.directory = cluster.directory(9);
-        config.control = vec![endpoint().await.local_addr().unwrap().to_string()];
-        copy(&cluster.directory(1), &config.directory);
-        let crashed = ChainNode::<Store>::start(endpoint().await, config).await;
-        assert_eq!(crashed.unwrap().status().committed, revision);
+        for id in 1..=3 {
+            copy(&cluster.directory(id), &cluster.directory(10 + id));
+        }
+        for id in 1..=3 {
+            let mut config = cluster.config(id);
+            config.directory = cluster.directory(10 + id);
+            config.control = vec![endpoint().await.local_addr().unwrap().to_string()];
+            let crashed = ChainNode::<Store>::start(endpoint().await, config).await;
+            assert_eq!(crashed.unwrap().status().committed, revision);
+        }
     });
 }
 

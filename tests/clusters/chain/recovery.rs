@@ -148,31 +148,27 @@ fn uncommitted_writes_need_no_operator() {
 }
 
 #[test]
-fn a_write_acknowledged_just_before_a_crash_is_set_aside() {
-    for_seeds(2, |it| {
+fn a_write_acknowledged_just_before_a_crash_needs_an_operator() {
+    for_seeds(3, |it| {
         it.idle(1);
-        let [head, tail] = [Role::Head, Role::Tail].map(|role| it.node_with(role).unwrap());
-        let (copy, now) = (it.world.nodes[tail].disk.clone(), it.world.now);
+        let (head, stale) = (it.node_with(Role::Head).unwrap(), it.any_node());
+        let (copy, now) = (it.world.nodes[stale].disk.clone(), it.world.now);
         let (id, key, expect) = (9_999, 0, None);
         let replica = it.world.nodes[head].replica.as_mut().unwrap();
         let index = replica.propose(now, Set { id, key, expect }.write(SESSION));
-        // No disk has time to record that the write is committed.
-        for _ in 0..10 {
-            for action in it.world.routine_actions() {
-                let has_write = |at: usize| Ok(it.world.nodes[at].disk.last()) == index;
-                if !matches!(action, Action::Persist(at) if has_write(at)) {
-                    it.world.act(action);
-                }
-            }
-        }
-        let replica = it.world.nodes[head].replica.as_mut().unwrap();
-        assert_eq!(replica.poll_outcome().map(|it| it.0), index.ok());
+        // Crash at the first moment at which the client has its response.
+        let outcome = (0..10_000).find_map(|_| {
+            let actions = it.world.routine_actions();
+            it.world.act(actions[it.random.below(actions.len())]);
+            it.world.nodes[head]
+                .replica
+                .as_mut()?
+                .poll_recorded_outcome()
+        });
+        assert_eq!(outcome.map(|it| it.0), index.ok());
         it.crash_all();
-        (it.world.nodes[tail].disk, it.is_forked) = (copy, true);
-        it.world.act(Action::Restart(tail));
-        it.idle(2);
-        it.repair();
-        assert_eq!(it.world.nodes[head].disk.aside, [id]);
+        it.world.nodes[stale].disk = copy;
+        it.return_first(stale);
     });
 }
 

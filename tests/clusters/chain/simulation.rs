@@ -242,8 +242,10 @@ impl Simulation {
 
     fn collect_outcomes(&mut self) {
         for (at, node) in self.world.nodes.iter_mut().enumerate() {
-            while let Some((index, outcome)) =
-                node.replica.as_mut().and_then(|it| it.poll_outcome())
+            while let Some((index, outcome)) = node
+                .replica
+                .as_mut()
+                .and_then(|it| it.poll_recorded_outcome())
             {
                 let attempt = Some((at, node.lease, index));
                 let waits = |it: &mut (Open, Request)| matches!(it.1, Request::Write(_, it) if it == attempt);

@@ -18,7 +18,7 @@ pub(crate) struct Link {
     phase: Phase,
     snapshot: Option<State<Journal>>,
     appends: VecDeque<Append>,
-    acks: VecDeque<Ack>,
+    acks: VecDeque<Upward>,
     is_accepted: bool,
     /// When the sender and the receiver last heard each other.
     heard_at: [Time; 2],
@@ -29,6 +29,12 @@ enum Phase {
     Offered(Offer),
     Answered(Option<u64>),
     Open,
+}
+
+#[derive(Clone, Copy, Hash, Debug)]
+enum Upward {
+    Ack(Ack),
+    Recorded(Ack),
 }
 
 impl World {
@@ -142,7 +148,10 @@ impl World {
         } else if !std::mem::replace(&mut link.is_accepted, true) {
             replica.open_upstream();
         }
-        link.acks.push_back(replica.poll_ack()?);
+        let ack = replica.poll_ack().map(Upward::Ack);
+        let mut report = || (!self.is_minimal).then(|| replica.poll_recorded())?;
+        link.acks
+            .push_back(ack.or_else(|| report().map(Upward::Recorded))?);
         Some(())
     }
 
@@ -160,7 +169,10 @@ impl World {
             link.phase = Phase::Open;
             return Some(());
         }
-        let result = replica.handle_ack(link.acks.pop_front()?);
+        let result = match link.acks.pop_front()? {
+            Upward::Ack(ack) => replica.handle_ack(ack),
+            Upward::Recorded(report) => replica.handle_recorded(report),
+        };
         result.map_err(|_| self.links.remove(at)).ok()
     }
 

@@ -109,10 +109,16 @@ impl Node {
             self.disk.store(mark);
             self.disk.known = known;
             replica.on_persisted();
+            if stores_marks {
+                replica.on_marked(mark);
+            }
         } else if stores_marks {
             let (writes, mark) = (replica.poll_persist(), replica.mark());
             let is_due = replica.committed() > self.disk.known
                 || mark.epoch.is_some_and(|it| it != self.disk.stamp.epoch);
+            if !is_due && writes.is_none() {
+                replica.on_marked(mark);
+            }
             let writes = writes.or(is_due.then(Vec::new));
             self.writing = writes.map(|writes| (writes, mark, replica.committed()));
         } else {
