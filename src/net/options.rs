@@ -156,6 +156,14 @@ impl Stream {
         Ok(())
     }
 
+    /// Makes the connection fail within four RTTs once the peer's port is closed, unless its
+    /// configuration sets an unreachable timeout. For layers that fail over to another peer.
+    #[doc(hidden)]
+    pub fn prefer_fast_failure(&self) {
+        self.conn()
+            .inspect(|state| state.connection().prefer_fast_failure());
+    }
+
     /// Returns the user timeout.
     ///
     /// # Errors

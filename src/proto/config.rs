@@ -75,6 +75,8 @@ pub struct Config {
     pub(crate) idle_timeout: Option<Duration>,
     pub(crate) keepalive: Option<Keepalive>,
     pub(crate) idle_probe: Option<Duration>,
+    /// `None` stands for the default, which is shorter on loopback and for RPC.
+    pub(crate) unreachable_timeout: Option<Duration>,
     pub(crate) send_buffer: usize,
     pub(crate) send_buffer_max: usize,
     pub(crate) receive_window: u32,
@@ -104,6 +106,7 @@ impl Default for Config {
             idle_timeout: None,
             keepalive: None,
             idle_probe: Some(Duration::from_secs(15)),
+            unreachable_timeout: None,
             send_buffer: 1 << 20,
             send_buffer_max: 32 << 20,
             receive_window: 256 << 10,
@@ -166,6 +169,12 @@ impl Config {
             self.idle_probe.is_none_or(is_timeout),
             "idle_probe",
             Value::Time(self.idle_probe.unwrap_or_default()),
+            TIMEOUT,
+        )?;
+        check(
+            self.unreachable_timeout.is_none_or(is_timeout),
+            "unreachable_timeout",
+            Value::Time(self.unreachable_timeout()),
             TIMEOUT,
         )?;
         self.validate_sizes()
@@ -310,6 +319,25 @@ impl Config {
     /// See [`Config::with_idle_probe`].
     pub fn idle_probe(&self) -> Option<Duration> {
         self.idle_probe
+    }
+
+    /// Sets how long the peer's host must keep reporting its port as closed before an open
+    /// connection fails. Any packet from the peer starts that time anew.
+    ///
+    /// A firewall that rejects packets sends the same ICMP error as the host of a killed process. A
+    /// longer time outlasts longer reloads, and a shorter one notices a killed peer sooner.
+    ///
+    /// The default is 6 s, and the range is 1 ms to 365 days. Unless it is set, connections on
+    /// loopback and those of the `rpc` module fail after four errors, about four RTTs.
+    #[must_use]
+    pub fn with_unreachable_timeout(mut self, timeout: Duration) -> Self {
+        self.unreachable_timeout = Some(timeout);
+        self
+    }
+
+    /// See [`Config::with_unreachable_timeout`].
+    pub fn unreachable_timeout(&self) -> Duration {
+        self.unreachable_timeout.unwrap_or(Duration::from_secs(6))
     }
 
     /// Sets a fixed send buffer size in bytes, like `SO_SNDBUF`.

@@ -14,6 +14,7 @@
 //! events and the timeout after the inputs of each instant, and never lets `now` decrease. The
 //! output then depends only on the configuration, seed and inputs.
 
+mod absence;
 mod ack;
 mod application;
 mod close;
@@ -57,6 +58,7 @@ use crate::stream::{Assembler, RecvCredit, SendBuffer, SendCredit};
 use crate::time::{Deadline, Time, Timer};
 use crate::wire::{ConnectionId, Ecn, Offset, PacketNumber, TruncatedNumber, Window};
 
+use absence::Reports;
 use ack::Acks;
 use ack::imm::Imm;
 use crowd::SendGrant;
@@ -84,6 +86,8 @@ use stats::limits::Limits;
 use timers::Timers;
 
 pub use self::lifecycle::TcpState;
+#[doc(hidden)]
+pub use absence::{Absence, PeerId};
 pub use application::{ReadError, WriteError};
 pub use close::Linger;
 #[expect(deprecated, reason = "the deprecated API stays exported")]
@@ -251,11 +255,7 @@ pub struct Connection {
     /// The count of unread bytes in the last ACK block that this side sent.
     reported_unread: u32,
     unsent_acks: u32,
-    /// The number of valid port-unreachable errors since the last packet from the peer.
-    unreachables: u8,
-    /// The next ICMP port-unreachable error is counted only if it quotes at least this packet
-    /// number.
-    unreachable_below: PacketNumber,
+    reports: Reports,
     /// The latest routing error since the last packet from the peer. If the user timeout expires,
     /// this error is reported instead of `TimedOut`.
     soft_error: Option<Unreachable>,
@@ -433,8 +433,7 @@ impl Connection {
             unread_at_peer: 0,
             reported_unread: 0,
             unsent_acks: 0,
-            unreachables: 0,
-            unreachable_below: local_first,
+            reports: Reports::default(),
             soft_error: None,
             window_probes: 0,
             imm: Imm::default(),

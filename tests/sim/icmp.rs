@@ -1,6 +1,7 @@
 //! An ICMP port unreachable message fails a connection attempt at once. It closes an established
 //! connection only after the error has been confirmed.
 
+use aqueduct::Config;
 use aqueduct::error::CloseReason;
 use aqueduct::sim::Link;
 use aqueduct::sim::apps::{Ending, Transfer};
@@ -24,23 +25,22 @@ fn a_closed_port_refuses_the_connection() {
 
 /// The peer's process is killed during a transfer to it (docs/SEMANTICS.md, row 25).
 #[test]
-fn killed_peer_is_detected_within_one_second() {
-    let mut pair = Pair::new(2, Link::new().delay(ms(10)).rate_bits(50_000_000));
-    pair.listen(Transfer::sink);
-    let key = pair.connect(Transfer::send(100_000_000));
-    pair.sim.run_for(ms(300));
-    pair.sim.kill(pair.server);
-    let begin = pair.sim.now();
-    assert!(
+fn killed_peer_is_detected_within_a_second_of_the_unreachable_timeout() {
+    let chosen = |timeout| Config::default().with_unreachable_timeout(timeout);
+    for (config, timeout) in [(chosen(ms(1)), ms(0)), (Config::default(), secs(6))] {
+        let mut pair = Pair::new(2, Link::new().delay(ms(10)).rate_bits(50_000_000));
+        pair.listen(Transfer::sink);
+        let app = Transfer::send(100_000_000);
+        let key = pair.sim.connect(pair.client, pair.server, config, app);
+        pair.sim.run_for(ms(300));
+        pair.sim.kill(pair.server);
+        let begin = pair.sim.now();
         pair.sim
-            .run_until(secs(5), |sim| sim.report(key).failure.is_some())
-    );
-    assert_eq!(pair.sim.report(key).failure, Some(CloseReason::Gone));
-    assert!(
-        pair.sim.now() - begin < secs(1),
-        "{:?}",
-        pair.sim.now() - begin
-    );
+            .run_until(secs(9), |sim| sim.report(key).failure.is_some());
+        assert_eq!(pair.sim.report(key).failure, Some(CloseReason::Gone));
+        let took = pair.sim.now() - begin;
+        assert!((timeout..timeout + secs(1)).contains(&took), "{took:?}");
+    }
 }
 
 /// An open connection survives if the peer's port is closed only briefly.

@@ -25,6 +25,11 @@ fn waiting_pair(seed: u64, config: Config, time: Duration) -> (Pair, ConnectionK
     (pair, key)
 }
 
+/// Returns a configuration that does not wait for a firewall to stop rejecting packets.
+fn impatient() -> Config {
+    Config::default().with_unreachable_timeout(ms(1))
+}
+
 /// Records when the client sends, and applies `fate` to its packets.
 fn record_sends(pair: &mut Pair, fate: fn() -> Fate) -> Rc<RefCell<Vec<Time>>> {
     let times = Rc::new(RefCell::new(Vec::new()));
@@ -104,7 +109,7 @@ fn a_reader_notices_a_killed_or_restarted_peer() {
         (secs(600), secs(17)),
     ] {
         for (restarts, expected) in [(false, CloseReason::Gone), (true, CloseReason::Forgotten)] {
-            let (mut pair, key) = waiting_pair(2, Config::default(), waited);
+            let (mut pair, key) = waiting_pair(2, impatient(), waited);
             match restarts {
                 true => pair.sim.restart(pair.server),
                 false => pair.sim.kill(pair.server),
@@ -118,7 +123,7 @@ fn a_reader_notices_a_killed_or_restarted_peer() {
 
 #[test]
 fn a_server_notices_a_killed_client() {
-    let (mut pair, key) = waiting_pair(3, Config::default(), secs(100));
+    let (mut pair, key) = waiting_pair(3, impatient(), secs(100));
     let peer = pair.peer(key);
     pair.sim.kill(pair.client);
     let (took, reason) = time_to_failure(&mut pair, peer);

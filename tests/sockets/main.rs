@@ -11,6 +11,8 @@ mod address_change;
 mod calls;
 mod calls_close;
 mod cycles;
+#[cfg(target_os = "linux")]
+mod dead_peers;
 mod descriptors;
 mod detect;
 mod fairness;

@@ -3,6 +3,7 @@
 //! The lock order is the shard, then one connection, then the timers, a socket's send queue or the
 //! batch pool.
 
+mod absent_peers;
 pub(super) mod connection_ref;
 pub(super) mod group;
 pub(super) mod handshakes;
@@ -24,6 +25,7 @@ use aqueduct_proto::error::ResetCode;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::Batch;
 
+use self::absent_peers::AbsentPeers;
 use self::connection_ref::{ConnectionRef, OwnedConnection};
 use self::group::ShardGroup;
 use self::handshakes::Handshakes;
@@ -80,6 +82,7 @@ pub(crate) struct ShardState {
     live: usize,
     sockets: SocketPool<SharedConnection>,
     orphans: Orphans,
+    absent_peers: AbsentPeers,
     /// The earliest deadline of a task that waits in `idle`.
     wake_idle_at: Option<Time>,
     /// When to check whether the shard, which has no owner, has delivered everything.
@@ -107,6 +110,7 @@ impl Shard {
                 live: 0,
                 sockets: SocketPool::default(),
                 orphans: Orphans::default(),
+                absent_peers: AbsentPeers::default(),
                 wake_idle_at: None,
                 check_expendable_at: None,
                 retries: Vec::new(),
@@ -240,7 +244,7 @@ impl Shard {
     /// Applies the outcome of a flush to the endpoint and the shard.
     fn apply_outcome(&self, conn: &Arc<SharedConnection>, now: Time, outcome: &FlushOutcome) {
         let nothing = outcome.opened.is_none() && outcome.closed.is_none() && !outcome.is_held;
-        if nothing && outcome.stalled.is_none() {
+        if nothing && outcome.stalled.is_none() && outcome.absence.is_none() {
             return;
         }
         let mut state = self.lock();
@@ -250,6 +254,9 @@ impl Shard {
         }
         if let Some(since) = outcome.stalled {
             state.endpoint.on_stalled(conn.handle, since);
+        }
+        if let Some(report) = outcome.absence {
+            state.absent_peers.insert(now, conn, report);
         }
         if let Some(farewell) = outcome.closed {
             self.context.timers().remove(conn.handle);
@@ -289,6 +296,7 @@ impl Shard {
             state.endpoint.poll_timeout(),
             state.sockets.deadline(),
             state.orphans.deadline(),
+            state.absent_peers.deadline(),
             state.wake_idle_at,
             state.check_expendable_at,
             state.retries.first().map(|(at, _)| *at),
@@ -318,8 +326,10 @@ impl Shard {
         }
         let wakes_idle = state.wake_idle_at.take_if(|at| *at <= now).is_some();
         let check = state.check_expendable_at.take_if(|at| *at <= now);
+        let absences = state.scan_for_absent_peers(now);
         self.schedule_housekeeping(&state);
         drop(state);
+        self.share_absences(now, absences);
         if wakes_idle {
             self.idle.wake();
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::discard::Truncation;
 use super::handshake::Handshake;
 use super::lifecycle::{FinOrder, RecvHalf, SendHalf};
-use super::{Connection, Farewell, LastAck, Phase};
+use super::{Absence, Connection, Farewell, LastAck, Phase};
 use crate::error::{CloseReason, ResetCode};
 use crate::limits::{FIN_WAIT_2_LIFE, RST_AHEAD_MAX};
 use crate::time::{Time, Timer};
@@ -31,7 +31,10 @@ impl Connection {
         if self.phase == Phase::Opening {
             if pn == self.local_first.truncate() {
                 self.reset_code = Some(code);
-                self.fail(refusal(code));
+                match refusal(code) {
+                    CloseReason::Refused => self.fail_as_absent(Absence::Refused),
+                    reason => self.fail(reason),
+                }
             }
             return;
         }
@@ -64,7 +67,7 @@ impl Connection {
     pub(super) fn on_unknown(&mut self, from: SocketAddr, pn: TruncatedNumber) {
         let is_peer = from == self.path.current().remote && !self.path.is_changing();
         if self.phase == Phase::Open && is_peer && self.is_outstanding(pn) {
-            self.fail(self.reset_reason(CloseReason::Forgotten));
+            self.fail_as_absent(Absence::Forgotten);
         }
     }
 

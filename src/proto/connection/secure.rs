@@ -119,7 +119,7 @@ impl Connection {
             }
             (Phase::Open, Body::Syn(_) | Body::SynAck(_)) => self.counters.packets_duplicate += 1,
             (Phase::Open, Body::Unknown) if meta.from == self.path.current().remote => {
-                self.on_absence_reported(now, packet.pn, CloseReason::Forgotten);
+                self.on_absence_reported(now, packet.pn, super::Absence::Forgotten);
             }
             (Phase::Open, _) => self.counters.packets_rejected += 1,
             _ => {}

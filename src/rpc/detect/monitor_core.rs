@@ -100,6 +100,7 @@ impl Link {
     /// # Errors
     /// `Unsupported` if the stream is open and the peer accepts no datagrams.
     pub(super) fn new(stream: &Stream) -> io::Result<Self> {
+        stream.prefer_fast_failure();
         let len_max = stream.datagram_len_max();
         // `len_max` is `None` both without datagram support and on a closed stream. Check for a
         // close after reading `len_max`, so that a concurrent failure is not mistaken for missing

@@ -9,8 +9,10 @@ use aqueduct_proto::config::Config;
 /// How long a call's data may go unacknowledged. It also bounds the life of a closed connection.
 const USER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Replaces the transport's default user timeout, but keeps one that the application has chosen.
+/// Replaces the transport's default user timeout, but keeps one that the application has chosen. Does
+/// the same for the unreachable timeout, so that calls fail over soon after a server is killed.
 pub(super) fn shorten_user_timeout(stream: &Stream) {
+    stream.prefer_fast_failure();
     if stream.user_timeout().ok() == Some(Config::default().user_timeout()) {
         stream
             .set_user_timeout(Some(USER_TIMEOUT))

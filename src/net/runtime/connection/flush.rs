@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use aqueduct_proto::connection::{Connection, Event, Farewell, TcpState};
+use aqueduct_proto::connection::{Absence, Connection, Event, Farewell, PeerId, TcpState};
 use aqueduct_proto::time::{Deadline, Time, Timer};
 use aqueduct_proto::wire::{Batch, ConnectionId, Transmit};
 
@@ -28,6 +28,8 @@ pub(crate) struct FlushOutcome {
     pub(crate) is_held: bool,
     /// The time since which the connection's buffered data has made no progress.
     pub(crate) stalled: Option<Time>,
+    /// A report that the peer is absent, which also concerns other connections.
+    pub(crate) absence: Option<(PeerId, Absence)>,
     readers: bool,
     writers: bool,
     delivered: bool,
@@ -66,6 +68,7 @@ impl SharedConnection {
             }
             state.connection().handle_timeout(now);
         };
+        outcome.absence = state.connection().take_absence();
         state.touched = outcome.more;
         state.write_trace();
         self.move_deadline(&mut state, due, &mut outcome);

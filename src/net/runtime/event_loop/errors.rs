@@ -66,7 +66,12 @@ pub(super) fn route_icmp(
     let connection = held.connection();
     let number = quoted.map_or(connection.last_sent(), |quoted| quoted.number);
     match error {
-        Icmp::PortUnreachable => connection.handle_icmp(now, IcmpError::PortUnreachable, number),
+        Icmp::Rejected if number.is_some() => {
+            connection.handle_icmp(now, IcmpError::Unreachable, number);
+        }
+        Icmp::PortUnreachable | Icmp::Rejected => {
+            connection.handle_icmp(now, IcmpError::PortUnreachable, number)
+        }
         Icmp::Unreachable(error) => connection.handle_unreachable(now, error, number),
     }
     Some(SharedConnection::touch(&mut held).then(|| conn.clone()))

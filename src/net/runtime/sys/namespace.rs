@@ -5,7 +5,7 @@
 //! namespace before it opens a socket for that connection.
 
 /// A network namespace. It is unknown on other systems, and without `/proc`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Namespace(Option<u64>);
 
 impl Namespace {

@@ -71,6 +71,9 @@ pub(crate) struct IcmpReport {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Icmp {
     PortUnreachable,
+    /// Port unreachable from another address than the packet's destination: a firewall on the path.
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
+    Rejected,
     Unreachable(Unreachable),
 }
 
@@ -100,7 +103,7 @@ pub(crate) fn route_error(to: SocketAddr, namespace: Namespace) -> Option<Unreac
     let socket = std::net::UdpSocket::bind((unspecified_like(to.ip()), 0)).ok()?;
     match Icmp::of(socket.connect(to).err()?.kind())? {
         Icmp::Unreachable(error) => Some(error),
-        Icmp::PortUnreachable => None,
+        Icmp::PortUnreachable | Icmp::Rejected => None,
     }
 }
 

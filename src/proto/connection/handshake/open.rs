@@ -248,9 +248,8 @@ impl Connection {
         self.probe_after_outage();
         self.idle.on_received(now);
         self.idle_probe.on_received();
-        self.unreachables = 0;
         self.soft_error = None;
-        self.timers.stop(Timer::Liveness);
+        self.clear_suspicion();
     }
 
     /// Probes immediately when the first packet arrives after repeated probe timeouts. The path

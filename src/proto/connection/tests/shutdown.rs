@@ -170,6 +170,7 @@ fn last_sent(pair: &Pair) -> TruncatedNumber {
 #[test]
 fn four_verified_port_unreachables_fail_the_connection() {
     let mut pair = Pair::open(Config::default());
+    pair.client.prefer_fast_failure();
     pair.filter = Box::new(|_, _, _| false);
     pair.client.write(b"x").expect("buffer space");
     pair.transmit();
@@ -197,6 +198,7 @@ fn four_verified_port_unreachables_fail_the_connection() {
 #[test]
 fn at_most_one_port_unreachable_is_counted_per_pto() {
     let mut pair = Pair::open(Config::default());
+    pair.client.prefer_fast_failure();
     pair.filter = Box::new(|_, _, _| false);
     let begin = pair.now;
     let interval = pair.client.recovery.pto().max(Duration::from_millis(10));

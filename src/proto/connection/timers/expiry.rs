@@ -58,7 +58,7 @@ impl Connection {
                 let action = self.path.on_timer(now, self.recovery.pto());
                 self.apply_path_action(now, action);
             }
-            Timer::Liveness => self.fire_liveness(),
+            Timer::Liveness => self.fire_liveness(now),
             Timer::Linger => self.end_linger(),
             Timer::FinWait2 => self.end_fin_wait_2(),
             Timer::Silence => self.fire_silence(now),

@@ -217,13 +217,14 @@ impl Socket {
             MsgFlags::MSG_ERRQUEUE | MsgFlags::MSG_DONTWAIT,
         )
         .ok()?;
+        let to = message.address.as_ref().and_then(socket_addr)?;
         let error = message
             .cmsgs()
             .into_iter()
             .flatten()
-            .find_map(|cmsg| icmp_error(&cmsg));
+            .find_map(|cmsg| icmp_error(&cmsg, to.ip()));
         Some(IcmpReport {
-            to: message.address.as_ref().and_then(socket_addr)?,
+            to,
             quoted: message.bytes,
             error,
         })
@@ -309,16 +310,24 @@ fn socket_addr(address: &SockaddrStorage) -> Option<SocketAddr> {
 }
 
 /// Decodes an entry of the error queue, if it is an ICMP error of a kind that this crate trusts.
-fn icmp_error(cmsg: &ControlMessageOwned) -> Option<Icmp> {
-    let (ControlMessageOwned::Ipv4RecvErr(error, _) | ControlMessageOwned::Ipv6RecvErr(error, _)) =
-        cmsg
-    else {
-        return None;
+/// `to` is the destination of the packet that caused it.
+fn icmp_error(cmsg: &ControlMessageOwned, to: IpAddr) -> Option<Icmp> {
+    let (error, sender) = match cmsg {
+        ControlMessageOwned::Ipv4RecvErr(error, from) => (
+            error,
+            from.map(|it| IpAddr::from(it.sin_addr.s_addr.to_ne_bytes())),
+        ),
+        ControlMessageOwned::Ipv6RecvErr(error, from) => {
+            (error, from.map(|it| IpAddr::from(it.sin6_addr.s6_addr)))
+        }
+        _ => return None,
     };
+    let is_from_path = sender.is_some_and(|it| it.to_canonical() != to.to_canonical());
     if ![libc::SO_EE_ORIGIN_ICMP, libc::SO_EE_ORIGIN_ICMP6].contains(&error.ee_origin) {
         return None;
     }
     match Errno::from_raw(i32::try_from(error.ee_errno).ok()?) {
+        Errno::ECONNREFUSED if is_from_path => Some(Icmp::Rejected),
         // ICMPv6 "administratively prohibited", and ICMP "host unknown" and "host isolated".
         Errno::EACCES | Errno::EHOSTDOWN | Errno::ENONET => {
             Icmp::of(io::ErrorKind::HostUnreachable)
