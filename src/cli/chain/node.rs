@@ -188,8 +188,8 @@ fn describe_set_aside(path: &Path, commands: &[Command]) -> String {
         _ => format!("{count} writes"),
     };
     format!(
-        "set aside {writes} that the chain may lack in {shown}. Such a write is lost after being \
-         acknowledged only if the chain has restarted from older data. Keys: {}",
+        "set aside {writes} that the chain may lack in {shown}. This replica had not recorded \
+         them as committed, as is usual after a crash. Keys: {}",
         keys.join(", ")
     )
 }
@@ -210,8 +210,9 @@ fn explain(error: NodeError) -> String {
         }
         NodeError::Conflict(_) => {
             return format!(
-                "{error}. To keep this replica's writes, stop the chain's members and run `{}`. To \
-                 keep the chain's, and move this replica's data aside, run `{}`.",
+                "{error}. To keep this replica's writes, stop the chain's members and run `{}`; a \
+                 member that has accepted other writes then needs --accept-loss. To keep the \
+                 chain's, and move this replica's data aside, run `{}`, once.",
                 command_with("--recover"),
                 command_with("--accept-loss")
             );
