@@ -89,6 +89,7 @@ pub struct Config {
     pub(crate) congestion: Congestion,
     pub(crate) loss_tolerance: u16,
     pub(crate) fec: bool,
+    pub(crate) fast_handshake: bool,
     pub(crate) max_burst_segments: u16,
     #[cfg(feature = "trace")]
     pub(crate) traces: Option<Traces>,
@@ -97,6 +98,8 @@ pub struct Config {
     /// modified, so a panic cannot leave it inconsistent.
     pub(crate) security: Option<Arc<AssertUnwindSafe<Box<dyn Provider>>>>,
 }
+
+pub(crate) const DEFAULT_SEND_BUFFER: usize = 1 << 20;
 
 impl Default for Config {
     fn default() -> Self {
@@ -107,7 +110,7 @@ impl Default for Config {
             keepalive: None,
             idle_probe: Some(Duration::from_secs(15)),
             unreachable_timeout: None,
-            send_buffer: 1 << 20,
+            send_buffer: DEFAULT_SEND_BUFFER,
             send_buffer_max: 32 << 20,
             receive_window: 256 << 10,
             receive_window_max: 32 << 20,
@@ -119,6 +122,7 @@ impl Default for Config {
             congestion: Congestion::default(),
             loss_tolerance: 0,
             fec: true,
+            fast_handshake: true,
             max_burst_segments: BURST_SEGMENTS,
             #[cfg(feature = "trace")]
             traces: None,
@@ -340,11 +344,31 @@ impl Config {
         self.unreachable_timeout.unwrap_or(Duration::from_secs(6))
     }
 
+    /// Sets whether a secure handshake may start in the SYN, so that it takes one round trip instead
+    /// of two. It is on by default, and is used only if both sides have it on.
+    ///
+    /// A server then computes a signature and keeps state before it has validated the client's
+    /// address, for at most [`FAST_HANDSHAKES_MAX`](crate::limits::FAST_HANDSHAKES_MAX) clients at a
+    /// time. With `false`, it keeps nothing until then.
+    #[must_use]
+    pub fn with_fast_handshake(mut self, is_enabled: bool) -> Self {
+        self.fast_handshake = is_enabled;
+        self
+    }
+
+    /// See [`Config::with_fast_handshake`].
+    pub fn fast_handshake(&self) -> bool {
+        self.fast_handshake
+    }
+
     /// Sets a fixed send buffer size in bytes, like `SO_SNDBUF`.
     ///
     /// The buffer holds unsent and unacknowledged data, so it limits the bytes per RTT. Call
     /// [`Config::with_send_buffer_max`] afterwards to auto-tune upward from this size. The default
     /// is 1 MiB with auto-tuning, and the range is 2,400 bytes to 1 GiB.
+    ///
+    /// With the default, a write on a slow path also blocks once the unsent data would take about a
+    /// quarter of a second to send, and is at least 64 KiB.
     #[must_use]
     pub fn with_send_buffer(mut self, bytes: usize) -> Self {
         self.send_buffer = bytes;

@@ -35,6 +35,7 @@ mod outbound;
 mod outstanding;
 mod packed;
 mod path;
+mod path_metrics;
 mod random;
 mod receive_limit;
 mod remainder;
@@ -99,7 +100,10 @@ pub use memory::budget::Budget;
 pub use memory::stall::Eviction;
 pub use packed::Packed;
 #[doc(hidden)]
+pub use path_metrics::PathMetrics;
+#[doc(hidden)]
 pub use receive_limit::Inflow;
+pub(crate) use secure::HELLO_BYTES_MAX;
 pub use stats::info::Info;
 #[doc(hidden)]
 pub use stats::info::Load;
@@ -256,6 +260,9 @@ pub struct Connection {
     reported_unread: u32,
     unsent_acks: u32,
     reports: Reports,
+    /// What earlier connections have measured, until the handshake completes.
+    #[serde(skip)]
+    cached_path: Option<Box<PathMetrics>>,
     /// The latest routing error since the last packet from the peer. If the user timeout expires,
     /// this error is reported instead of `TimedOut`.
     soft_error: Option<Unreachable>,
@@ -339,6 +346,17 @@ impl Connection {
     /// Creates an incoming connection from the third packet of a handshake. Pass that packet to
     /// [`Connection::handle_packet`] next.
     pub fn accept(now: Time, open: PassiveOpen, config: Arc<Config>, seed: u64) -> Self {
+        Self::accept_cached(now, open, config, seed, None)
+    }
+
+    /// Like [`Connection::accept`], with the metrics of earlier connections to the same peer.
+    pub(crate) fn accept_cached(
+        now: Time,
+        open: PassiveOpen,
+        config: Arc<Config>,
+        seed: u64,
+        cached: Option<PathMetrics>,
+    ) -> Self {
         let (remote, first) = (open.remote, open.local_first);
         let mut connection = Self::new(
             now,
@@ -349,6 +367,7 @@ impl Connection {
             config,
             seed,
         );
+        connection.set_cached_path(cached);
         connection.recv_credit = RecvCredit::new(open.promised_window.get());
         connection.complete_handshake(
             now,
@@ -434,6 +453,7 @@ impl Connection {
             reported_unread: 0,
             unsent_acks: 0,
             reports: Reports::default(),
+            cached_path: None,
             soft_error: None,
             window_probes: 0,
             imm: Imm::default(),

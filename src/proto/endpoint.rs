@@ -32,6 +32,7 @@ mod cookie;
 mod drop_reason;
 mod memory;
 mod offer;
+mod paths;
 mod random;
 mod route;
 mod shard;
@@ -51,6 +52,7 @@ pub use self::drop_reason::DropReason;
 use self::drop_reason::Drops;
 use self::memory::Stalled;
 use self::offer::Offer;
+use self::paths::PathCache;
 use self::random::{Random, connection_id, first_number};
 use self::route::Incoming;
 use self::shard::Shard;
@@ -104,12 +106,28 @@ pub enum Route<'d> {
 #[derive(Debug)]
 pub struct Arrival {
     open: PassiveOpen,
+    /// Set if the packet is the SYN of a fast handshake.
+    fast: Option<Box<FastOpen>>,
+}
+
+/// The ClientHello from a SYN, and the cookie for its SYNACK.
+#[derive(Clone, Debug)]
+struct FastOpen {
+    hello: Box<[u8]>,
+    cookie: Box<[u8]>,
 }
 
 impl Arrival {
     /// Returns the peer's address.
     pub fn remote(&self) -> SocketAddr {
         self.open.remote
+    }
+
+    /// Returns whether the client has proved that it receives packets at its address. Otherwise
+    /// this is a [fast handshake](Config::with_fast_handshake), whose number the endpoint limits. A
+    /// driver should admit those, because the client gets no SYNACK if it does not.
+    pub fn is_validated(&self) -> bool {
+        self.fast.is_none()
     }
 }
 
@@ -182,6 +200,7 @@ pub struct Endpoint {
     drops: Drops,
     budget: Arc<Budget>,
     stalled: Stalled,
+    paths: PathCache,
 }
 
 impl Endpoint {
@@ -196,6 +215,7 @@ impl Endpoint {
         Endpoint {
             incarnation,
             listening: Listening::No,
+            paths: PathCache::default(),
             offer: Offer::new(&Config::default(), incarnation),
             has_connected_securely: false,
             cookies: Cookies::new(&mut random),
@@ -276,12 +296,13 @@ impl Endpoint {
         config: Arc<Config>,
     ) -> Result<(Handle, Connection), ConnectError> {
         config.validate()?;
-        let (handle, open, seed) = self.open(to, 0)?;
+        let (handle, mut open, seed) = self.open(to, 0)?;
         self.has_connected_securely |= config.is_secure();
-        Ok((
-            handle,
-            self.shared(Connection::connect(now, open, config, seed)),
-        ))
+        let cached = self.paths.get(now, to.ip());
+        open.cached_rtt = cached.map(|it| it.min_rtt);
+        let mut connection = Connection::connect(now, open, config, seed);
+        connection.set_cached_path(cached);
+        Ok((handle, self.shared(connection)))
     }
 
     /// Starts a simultaneous open. The peer must do the same, with the same `token`.
@@ -341,9 +362,14 @@ impl Endpoint {
         arrival: Arrival,
         config: Arc<Config>,
     ) -> (Handle, Connection) {
+        let cached = self.paths.get(now, arrival.remote().ip());
+        let fast = arrival.fast.clone();
         let (handle, open, seed) = self.admit(arrival);
-        let mut connection = Connection::accept(now, open, config, seed);
+        let mut connection = Connection::accept_cached(now, open, config, seed, cached);
         connection.set_incarnation(self.incarnation);
+        if let Some(fast) = fast {
+            connection.accept_hello(now, &fast.hello, fast.cookie);
+        }
         (handle, self.shared(connection))
     }
 
@@ -401,7 +427,11 @@ impl Endpoint {
         // Only an accepted connection has a cookie that could be replayed to reopen it.
         if entry.is_passive {
             self.passive = self.passive.saturating_sub(1);
-            self.spent.insert(now, entry.cid);
+            // A fast handshake that never completed has delivered nothing, and its client may still
+            // return with a cookie for the same ID.
+            if !entry.is_fast {
+                self.spent.insert(now, entry.cid);
+            }
         }
         if let Farewell::TimeWait(last) = farewell {
             self.time_wait.insert(now, entry.cid, &last);
@@ -474,6 +504,7 @@ impl Endpoint {
             remote: to,
             token,
             is_passive: false,
+            is_fast: false,
         });
         Ok((handle, open, self.random.bits()))
     }
@@ -488,6 +519,7 @@ impl Endpoint {
             remote: open.remote,
             token: 0,
             is_passive: true,
+            is_fast: arrival.fast.is_some(),
         });
         (handle, open, self.random.bits())
     }

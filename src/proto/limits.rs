@@ -83,6 +83,13 @@ pub const TRACE_RECORDS_MAX: usize = 1 << 18;
 pub const TLS_HANDSHAKE_LIFE: Duration = Duration::from_secs(30);
 /// The most TLS handshakes in progress on one shard of a listener.
 pub const TLS_HANDSHAKES_MAX: usize = 1_024;
+/// The most further TLS handshakes on one shard that began with a SYN, before the client's address
+/// was validated.
+pub const FAST_HANDSHAKES_MAX: usize = 64;
+/// The most peers whose RTT and loss one shard remembers for new connections.
+pub const PATH_CACHE_MAX: usize = 1_024;
+/// How long a peer's RTT and loss are remembered after their last update.
+pub const PATH_CACHE_LIFE: Duration = Duration::from_secs(120);
 /// The most stream bytes that one FEC block covers. A receiver retains this many bytes after they
 /// are read, for decoding.
 pub const REPAIR_BLOCK_BYTES_MAX: usize = 48 << 10;

@@ -38,6 +38,7 @@ use crate::wire::{Ecn, PacketNumber};
 
 use delivery::Delivery;
 use loss::LostRun;
+pub(crate) use loss_rate::Counts as LossCounts;
 use loss_rate::LossRate;
 use period::RecoveryPeriod;
 use prr::Reduction;

@@ -52,6 +52,7 @@ mod transmit;
 
 pub use ack::{AckBlock, AckFields, AckRanges, EcnCounts, InvalidAck};
 pub use builder::PacketBuilder;
+pub(crate) use decode::payload;
 pub use decode::{Glance, decode, glance, quoted};
 pub use handshake::{Opening, Options};
 pub use layout::Kind;

@@ -58,11 +58,11 @@ fn each_wrong_configuration_has_its_own_error() {
 }
 
 #[test]
-fn first_application_byte_is_sent_after_two_rtts() {
+fn first_application_byte_is_sent_after_one_rtt() {
     let mut path = Path::new(1);
     let (begin, key) = (path.sim.now(), path.start(Keys::new().configs(), 1_000));
     assert!(path.sim.run_until(LIMIT, |sim| sim.bytes_delivered() > 0));
-    assert_eq!(path.sim.now(), begin + RTT * 2 + RTT / 2);
+    assert_eq!(path.sim.now(), begin + RTT + RTT / 2);
     path.assert_delivers(key, 1_000);
 }
 
@@ -211,7 +211,10 @@ fn forged_handshake_cannot_downgrade_to_plaintext() {
 fn stalled_handshake_times_out_on_both_sides() {
     let mut path = Path::new(1);
     path.attack(|index, _| if index < 3 { Fate::Pass } else { Fate::Drop });
-    let key = path.start(Keys::new().configs(), 100);
+    let configs = Keys::new()
+        .configs()
+        .map(|it| it.with_fast_handshake(false));
+    let key = path.start(configs, 100);
     path.sim.run_for(RTT * 2);
     assert_eq!(path.sim.endpoint_len(path.server).0, 1);
     path.sim.run_for(aqueduct::limits::TLS_HANDSHAKE_LIFE);

@@ -121,7 +121,7 @@ impl MonitoredPair {
             ([Detector::new(), Detector::new()], Rc::new(Cell::new(100)));
         let (server_detector, shared_incarnation) =
             (detectors[1].clone(), server_incarnation.clone());
-        sim.listen(server, Config::default(), move || {
+        sim.listen(server, monitored(), move || {
             HeartbeatApp::new(&server_detector, shared_incarnation.get())
         });
         let mut pair = MonitoredPair {
@@ -140,8 +140,7 @@ impl MonitoredPair {
 
     fn connect(&mut self) {
         let app = HeartbeatApp::new(&self.detectors[0], 1);
-        self.sim
-            .connect(self.client, self.server, Config::default(), app);
+        self.sim.connect(self.client, self.server, monitored(), app);
     }
 
     fn run(&mut self, seconds: u64) {
@@ -253,6 +252,11 @@ fn one_way_partition_is_detected_by_receiver() {
     pair.sim.heal(client, server);
     pair.run(5);
     assert_eq!(pair.events(1).last(), Some(&PeerEvent::Up(PEER)));
+}
+
+/// Returns a configuration that treats a closed port as `Monitor` does.
+fn monitored() -> Config {
+    Config::default().with_unreachable_timeout(Duration::from_millis(1))
 }
 
 /// The killed host's kernel sends ICMP port unreachable, so the verdict is `ProcessDead`.

@@ -348,3 +348,28 @@ fn bursts_after_idle_stay_within_initial_cwnd() {
     println!("largest burst {largest:?} bytes");
     assert!(largest <= Some(10 * 1_472 + 1_472), "{largest:?}");
 }
+
+#[test]
+fn last_write_on_a_slow_link_is_nearly_sent() {
+    for size in [500_000, 4_000_000] {
+        let link = Link::new().rate_bits(1_000_000).queue_bytes(16_000);
+        let mut pair = Pair::new(1, link.delay(ms(25)));
+        pair.listen(Transfer::sink);
+        let key = pair.connect(Transfer::send(size));
+        assert!(
+            pair.sim
+                .run_until(secs(60), |sim| sim.report(key).written == size)
+        );
+        let is_delivered = |sim: &Sim| sim.bytes_delivered() == size;
+        assert!(pair.sim.run_until(secs(1), is_delivered), "{size}");
+    }
+}
+
+#[test]
+fn whole_send_buffer_fills_once_the_peers_window_closes() {
+    let mut pair = long_path(1, 1_000_000, ms(50));
+    let key = upload_to(&mut pair, Transfer::sink().reads_after(secs(3_600)));
+    pair.sim.run_for(secs(10));
+    let written = pair.sim.report(key).written;
+    assert!(written >= (1 << 20) + (250 << 10), "{written}");
+}

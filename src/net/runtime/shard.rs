@@ -244,7 +244,8 @@ impl Shard {
     /// Applies the outcome of a flush to the endpoint and the shard.
     fn apply_outcome(&self, conn: &Arc<SharedConnection>, now: Time, outcome: &FlushOutcome) {
         let nothing = outcome.opened.is_none() && outcome.closed.is_none() && !outcome.is_held;
-        if nothing && outcome.stalled.is_none() && outcome.absence.is_none() {
+        let has_news = outcome.absence.is_some() || outcome.path_metrics.is_some();
+        if nothing && outcome.stalled.is_none() && !has_news {
             return;
         }
         let mut state = self.lock();
@@ -254,6 +255,10 @@ impl Shard {
         }
         if let Some(since) = outcome.stalled {
             state.endpoint.on_stalled(conn.handle, since);
+        }
+        if let Some(mut metrics) = outcome.path_metrics {
+            metrics.local = Some(conn.local.ip());
+            state.endpoint.add_path_metrics(now, metrics);
         }
         if let Some(report) = outcome.absence {
             state.absent_peers.insert(now, conn, report);
@@ -505,6 +510,7 @@ impl ShardState {
         local: SocketAddr,
     ) -> Arc<SharedConnection> {
         connection.set_socket_buffer(udp.receive_buffer);
+        connection.check_cached_path(local.ip());
         let conn = SharedConnection::new(
             shard.context.clone(),
             udp.clone(),

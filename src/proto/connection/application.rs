@@ -47,7 +47,7 @@ impl Connection {
     /// # Errors
     /// [`WriteError`] if the buffer is full, writing is shut down, or the connection has failed.
     pub fn write(&mut self, data: &[u8]) -> Result<usize, WriteError> {
-        self.write_with(data.len(), |send| send.write(data))
+        self.write_with(data.len(), |send, len| send.write(&data[..len]))
     }
 
     /// Like [`Connection::write`], but keeps a reference to `data` until it is acknowledged,
@@ -56,14 +56,18 @@ impl Connection {
     /// # Errors
     /// As [`Connection::write`].
     pub fn write_bytes(&mut self, data: &Bytes) -> Result<usize, WriteError> {
-        self.write_with(data.len(), |send| send.write_bytes(data))
+        self.write_with(data.len(), |send, len| match len < data.len() {
+            true => send.write_bytes(&data.slice(..len)),
+            false => send.write_bytes(data),
+        })
     }
 
-    /// Checks that the connection can accept data, then calls `write` to queue up to `len` bytes.
+    /// Checks that the connection can accept data, then calls `write` with the most bytes to queue,
+    /// which is at most `len`.
     fn write_with(
         &mut self,
         len: usize,
-        write: impl FnOnce(&mut SendBuffer) -> usize,
+        write: impl FnOnce(&mut SendBuffer, usize) -> usize,
     ) -> Result<usize, WriteError> {
         if self.is_write_closed() {
             return Err(self.write_refusal());
@@ -74,8 +78,9 @@ impl Connection {
         if self.account.is_tight() {
             self.reduce_send_capacity();
         }
-        let taken = if self.phase == Phase::Open && self.may_hold(len) {
-            write(&mut self.send)
+        let room = self.unsent_room(len);
+        let taken = if self.phase == Phase::Open && room > 0 && self.may_hold(room) {
+            write(&mut self.send, room)
         } else {
             0
         };
@@ -324,7 +329,7 @@ impl Connection {
             true => self.send.capacity() / 4 * 3,
             false => self.send.capacity() / 3,
         };
-        let room = open && self.send.free() >= wanted;
+        let room = open && self.send.free() >= wanted && self.has_unsent_room();
         room || self.is_write_closed()
     }
 }

@@ -14,7 +14,7 @@ use crate::wire::Offset;
 
 /// The minimum RTT for FEC. Below it, a retransmission is about as fast, and loss is usually caused
 /// by congestion.
-const RTT_MIN: Duration = Duration::from_millis(5);
+pub(super) const RTT_MIN: Duration = Duration::from_millis(5);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Fec {

@@ -1,5 +1,5 @@
 //! The handshake state of the side that calls `connect` (docs/WIRE.md, "Opening a connection"). A
-//! server stores nothing before the third packet, so it has no state here.
+//! server has no state here.
 //!
 //! ```text
 //! SynSent --SYNACK--> Confirming --any other packet from the peer--> Done
@@ -44,8 +44,10 @@ pub(super) enum Handshake {
 pub(super) struct SynSent {
     /// When `connect` was called.
     pub started: Time,
-    /// The number of SYNs sent.
+    /// The number of SYNs sent, without the extra copies of the first.
     pub attempts: u32,
+    /// The extra copies of the first SYN that have been sent.
+    pub copies: u16,
     /// Whether a SYN must be sent now.
     pub due: bool,
     /// The token that both peers share in a simultaneous open, or 0 for an ordinary connect.
@@ -66,6 +68,7 @@ impl SynSent {
         SynSent {
             started: now,
             attempts: 0,
+            copies: 0,
             due: true,
             service: open.service,
             incarnation: open.incarnation,
@@ -77,17 +80,27 @@ impl SynSent {
 
     /// Records a SYN. Returns its timestamp, and when to retransmit it. `jitter` is a random byte.
     pub(super) fn on_sent(&mut self, now: Time, jitter: u8) -> (u32, Time) {
-        let clock = timestamp_of(now);
-        let slot = usize::try_from(self.attempts)
-            .unwrap_or(usize::MAX)
-            .min(SYN_TIMESTAMPS - 1);
-        self.timestamps[slot] = Some(clock);
+        let clock = self.stamp(now);
         let doubled = self.first_wait.saturating_mul(1 << self.attempts.min(10));
         // Cap the backoff, so that a long connect timeout still notices a host that comes back.
         let wait = doubled.min(BACKOFF_MAX.max(self.first_wait));
         self.attempts += 1;
-        self.due = false;
         (clock, now + jittered(wait, jitter))
+    }
+
+    /// Records a first SYN that another copy will follow, and returns its timestamp.
+    pub(super) fn on_copy_sent(&mut self, now: Time) -> u32 {
+        let clock = self.stamp(now);
+        self.copies += 1;
+        clock
+    }
+
+    fn stamp(&mut self, now: Time) -> u32 {
+        let clock = timestamp_of(now);
+        let slot = self.timestamps.iter().position(Option::is_none);
+        self.timestamps[slot.unwrap_or(SYN_TIMESTAMPS - 1)] = Some(clock);
+        self.due = false;
+        clock
     }
 
     /// Returns the RTT, if the SYNACK echoes the timestamp of a SYN that was sent.

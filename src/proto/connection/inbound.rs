@@ -69,7 +69,7 @@ impl Connection {
     /// Handles an unencrypted datagram of `len` bytes whose checksum has been verified.
     #[inline]
     pub fn handle_packet(&mut self, now: Time, meta: &Meta, packet: &Packet<'_>, len: usize) {
-        if !(self.is_secure() && self.on_unsealed(now, meta, packet)) {
+        if !(self.is_secure() && self.on_unsealed(now, meta, packet, len)) {
             self.process_packet(now, meta, packet, len);
         }
     }
@@ -366,13 +366,13 @@ impl Connection {
 
     /// Wakes a blocked writer once enough of the send buffer is free.
     fn wake_writer(&mut self, snd_una_before: Offset) {
-        if self.send.snd_una() == snd_una_before {
-            return;
+        if self.send.snd_una() > snd_una_before {
+            self.pending.delivered = true;
+            // The acknowledged data freed memory. If memory is still short, the next write sets
+            // `lacks_memory` again.
+            self.lacks_memory = false;
         }
-        self.pending.delivered = true;
-        // The acknowledged data freed memory. If memory is still short, the next write sets
-        // `lacks_memory` again.
-        self.lacks_memory = false;
+        // Unsent data also drains while a lost packet holds `snd_una` back.
         if self.writer_waits && self.is_writable() {
             self.writer_waits = false;
             self.pending.writable = true;

@@ -3,3 +3,4 @@
 pub(super) mod autotune;
 pub(super) mod budget;
 pub(super) mod stall;
+mod unsent;

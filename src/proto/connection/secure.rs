@@ -4,10 +4,13 @@
 //! accepted reach the transport, and only sealed (encrypted) packets are sent.
 
 mod exchange;
+mod fast;
 mod handshake;
 mod protection;
 
 use self::exchange::FragmentId;
+pub(crate) use self::fast::HELLO_BYTES_MAX;
+use self::fast::Hello;
 use self::handshake::Handshaking;
 use self::protection::{Protection, Refusal};
 use super::{Connection, HEADER_BYTES, Phase};
@@ -22,6 +25,8 @@ pub(super) struct Secure {
     pub(super) incarnation: u64,
     /// The state of the TLS handshake. A client keeps it until the server's first encrypted packet.
     handshaking: Option<Box<Handshaking>>,
+    /// A client's TLS state before the SYNACK.
+    hello: Option<Box<Hello>>,
     protection: Option<Protection>,
     peer_key: Option<PeerKey>,
     /// Why the connection failed, to be reported by every read.
@@ -107,10 +112,16 @@ impl Connection {
 
     /// Handles an unencrypted packet. Returns false if the packet is left for the ordinary
     /// SYN/SYNACK handshake code to process.
-    pub(super) fn on_unsealed(&mut self, now: Time, meta: &Meta, packet: &Packet<'_>) -> bool {
+    pub(super) fn on_unsealed(
+        &mut self,
+        now: Time,
+        meta: &Meta,
+        packet: &Packet<'_>,
+        len: usize,
+    ) -> bool {
         self.advance(now);
         match (self.phase, &packet.body) {
-            (Phase::Opening, _) => return self.on_handshake_packet(now, packet),
+            (Phase::Opening, _) => return self.on_handshake_packet(now, packet, len),
             // A late fragment of the TLS handshake, which may still carry the server's refusal of
             // this client.
             (Phase::Open, Body::Dgram { id, payload }) if FragmentId::from_wire(*id).is_some() => {

@@ -10,6 +10,8 @@ pub(super) struct Offer {
     pub(super) window: Window,
     pub(super) max_datagram: u16,
     pub(super) options: Options<'static>,
+    /// Whether a ClientHello in a SYN is answered.
+    pub(super) is_fast: bool,
 }
 
 impl Offer {
@@ -18,6 +20,7 @@ impl Offer {
         Offer {
             window: Window::new(config.receive_window),
             max_datagram: config.udp_payload_max,
+            is_fast: config.is_secure() && config.fast_handshake(),
             options: Options {
                 max_ack_delay: Some(config.max_ack_delay),
                 idle_timeout: config.idle_timeout,

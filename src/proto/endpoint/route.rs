@@ -1,12 +1,14 @@
 //! Routes a datagram to its connection, or handles it statelessly, as docs/WIRE.md specifies.
 
+use std::time::Duration;
+
 use super::cookie::{BadCookie, SynParams, VerifiedCookie};
 use super::stateless::{REPLY_BYTES, StatelessReply, check_unicast, is_odd, may_reply};
 use super::time_wait::{ACK_BYTES, LateAction, LatePacket};
-use super::{Arrival, DropReason, Endpoint, Handle, Listening, Route};
-use crate::connection::PassiveOpen;
+use super::{Arrival, DropReason, Endpoint, FastOpen, Handle, Listening, Route};
+use crate::connection::{HELLO_BYTES_MAX, PassiveOpen};
 use crate::error::ResetCode;
-use crate::limits::{DATAGRAM_MIN, SYN_BYTES};
+use crate::limits::{DATAGRAM_MIN, FAST_HANDSHAKES_MAX, SYN_BYTES};
 use crate::time::Time;
 use crate::wire::{
     self, Batch, Body, ConnectionId, DecodeError, ForeignSyn, Kind, Meta, Opening, Options, Packet,
@@ -161,26 +163,43 @@ impl Endpoint {
                 self.reply(incoming, refused, opening.cid, widen(packet.pn))
             }
             Some(handle) => Ok(Route::Connection(handle, packet)),
-            None => self.syn_ack(incoming, &packet, &opening),
+            None => self.syn_ack(incoming, packet, &opening),
         }
     }
 
-    /// Replies to a SYN without keeping any state.
+    /// Replies to a SYN without keeping any state, unless it is part of a fast handshake.
     ///
     /// SYNACKs are not rate-limited, because a SYN flood could then lock out legitimate clients.
     /// They cannot amplify an attack, since a SYNACK is shorter than its SYN.
     fn syn_ack<'d>(
         &mut self,
         incoming: &mut Incoming<'_, 'd>,
-        packet: &Packet<'_>,
+        packet: Packet<'d>,
         syn: &Opening,
     ) -> Result<Route<'d>, DropReason> {
         may_reply(incoming.meta)?;
         let offer = self.offer.narrowed(self.budget.is_tight());
-        let params = SynParams::new(packet, syn);
+        let params = SynParams::new(&packet, syn);
         let issued = self
             .cookies
             .issue(incoming.now, incoming.meta.from, &params, offer.window);
+        let known = self.table.find(issued.cid);
+        if let Some(handle) = known.filter(|it| self.table.get(*it).is_some_and(|it| it.is_fast)) {
+            return Ok(Route::Connection(handle, packet));
+        }
+        if let Some(hello) = self.fast_hello(incoming.datagram, issued.cid) {
+            let verified = VerifiedCookie {
+                params,
+                advertised: offer.window,
+                first: issued.first,
+                age: Duration::ZERO,
+            };
+            let mut open = passive_open(incoming.meta, issued.cid, &verified);
+            open.rtt = None;
+            let (hello, cookie) = (hello.into(), issued.cookie.into());
+            let fast = Some(Box::new(FastOpen { hello, cookie }));
+            return Ok(Route::Arrival(Arrival { open, fast }, packet));
+        }
         incoming.reply(SYN_BYTES, |room| {
             let mut packet = PacketBuilder::new(room, Kind::SynAck, Some(syn.cid), issued.first);
             packet.reserved_bit(is_odd(syn.cid));
@@ -277,6 +296,20 @@ impl Endpoint {
         may_reply(meta)
     }
 
+    /// Returns the ClientHello in a SYN, if this endpoint may start a fast handshake for it under
+    /// the connection ID `cid`.
+    fn fast_hello<'d>(&self, syn: &'d [u8], cid: ConnectionId) -> Option<&'d [u8]> {
+        if !self.offer.is_fast || syn.len() < DATAGRAM_MIN {
+            return None;
+        }
+        let has_room = self.table.fast < FAST_HANDSHAKES_MAX
+            && !self.budget.is_tight()
+            && self.passive.saturating_add(self.spent.len()) < self.spent_max;
+        let is_new = self.table.find(cid).is_none() && !self.spent.contains(cid);
+        let hello = wire::payload(syn).filter(|it| (1..=HELLO_BYTES_MAX).contains(&it.len()));
+        hello.filter(|_| has_room && is_new)
+    }
+
     /// Handles a packet that carries a cookie and may complete a handshake.
     fn third_packet<'d>(
         &mut self,
@@ -317,7 +350,7 @@ impl Endpoint {
         if packet.pn != open.peer_first.truncate() {
             open.rtt = None;
         }
-        Ok(Route::Arrival(Arrival { open }, packet))
+        Ok(Route::Arrival(Arrival { open, fast: None }, packet))
     }
 
     /// Sends a stateless reply, subject to the rate limits.

@@ -60,6 +60,8 @@ pub(super) struct Entry {
     pub(super) token: u64,
     /// Whether the connection was accepted, and so has a cookie that could be replayed.
     pub(super) is_passive: bool,
+    /// Whether the connection was created by a SYN, and has not opened yet.
+    pub(super) is_fast: bool,
 }
 
 #[derive(Debug)]
@@ -76,6 +78,8 @@ pub(super) struct Table {
     by_cid: HashMap<ConnectionId, u32, KeyedHasher>,
     by_peer: HashMap<ConnectionId, u32, KeyedHasher>,
     by_token: HashMap<u64, u32, KeyedHasher>,
+    /// The number of entries with `is_fast`.
+    pub(super) fast: usize,
 }
 
 impl Table {
@@ -83,6 +87,7 @@ impl Table {
         Table {
             slots: Vec::new(),
             free: Vec::new(),
+            fast: 0,
             by_cid: HashMap::with_hasher(hash.clone()),
             by_peer: HashMap::with_hasher(hash.clone()),
             by_token: HashMap::with_hasher(hash.clone()),
@@ -125,6 +130,7 @@ impl Table {
         );
         let Handle { index, generation } = self.fill_slot(entry);
         self.by_cid.insert(entry.cid, index);
+        self.fast = self.fast.saturating_add(entry.is_fast.into());
         if let Some(peer) = entry.peer {
             self.by_peer.entry(peer).or_insert(index);
         }
@@ -152,7 +158,7 @@ impl Table {
         Handle { index, generation }
     }
 
-    /// Records the peer's ID. If a misbehaving peer uses one ID for two connections, lookups find
+    /// Records the peer's ID when the connection opens. If a misbehaving peer uses one ID for two connections, lookups find
     /// the earlier connection.
     pub(super) fn set_peer(&mut self, handle: Handle, peer: ConnectionId) {
         let slot = self.slots.get_mut(position(handle.index));
@@ -160,6 +166,8 @@ impl Table {
         let Some(entry) = slot.and_then(|slot| slot.entry.as_mut()) else {
             return;
         };
+        let was_fast = std::mem::take(&mut entry.is_fast);
+        self.fast = self.fast.saturating_sub(was_fast.into());
         if let Some(old) = entry.peer.replace(peer).filter(|old| *old != peer) {
             remove_mapping(&mut self.by_peer, &old, handle.index);
         }
@@ -173,6 +181,7 @@ impl Table {
             return None;
         }
         let entry = slot.entry.take()?;
+        self.fast = self.fast.saturating_sub(entry.is_fast.into());
         // A slot whose generation would overflow is never reused.
         if let Some(next) = slot.generation.checked_add(1) {
             slot.generation = next;

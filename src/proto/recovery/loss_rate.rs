@@ -1,8 +1,11 @@
 //! Estimates the share of recent packets that were lost, for forward error correction.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
-use super::Contents;
+use super::{Contents, Recovery};
+use crate::time::Time;
 
 /// The counts of lost and total packets are both halved when the total reaches this.
 const MEMORY: u16 = 1_024;
@@ -15,6 +18,10 @@ const MISSED_MAX: u32 = 32;
 /// FEC is considered useless if its repair packets are lost at more than twice the overall rate.
 /// This many extra losses are allowed for chance.
 const REPAIRS_MARGIN: u32 = 4;
+/// The most packets that cached counts stand for, so that a connection's own soon outweigh them.
+const SEED_PACKETS_MAX: u16 = 64;
+/// The minimum time between two updates of the path cache by an open connection.
+const SHARE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct LossRate {
@@ -22,12 +29,61 @@ pub(super) struct LossRate {
     /// Packets without data, which on a lossy path are nearly all FEC repair packets.
     repairs: Counts,
     since_loss: u16,
+    /// The packets that the path cache has not been told about.
+    unshared: Counts,
+    shares_at: Time,
 }
 
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-struct Counts {
-    lost: u16,
-    packets: u16,
+/// How many of the recent packets were lost.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Counts {
+    pub(crate) lost: u16,
+    pub(crate) packets: u16,
+}
+
+impl Counts {
+    pub(crate) fn rate(self) -> f64 {
+        f64::from(self.lost) / f64::from(self.packets.max(PACKETS_MIN))
+    }
+
+    /// Returns the sum, halved if it has reached `MEMORY` packets.
+    pub(crate) fn merged(self, other: Counts) -> Counts {
+        let (lost, packets) = (self.lost + other.lost, self.packets + other.packets);
+        let halvings = u16::from(packets >= MEMORY);
+        Counts {
+            lost: lost >> halvings,
+            packets: packets >> halvings,
+        }
+    }
+}
+
+impl Recovery {
+    /// Starts the loss estimate from the counts of earlier connections.
+    pub(crate) fn seed_loss_rate(&mut self, counts: Counts) {
+        let packets = counts.packets.min(SEED_PACKETS_MAX);
+        let (scaled, all) = (
+            u32::from(counts.lost) * u32::from(packets),
+            counts.packets.max(1),
+        );
+        let lost = (scaled + u32::from(all / 2)) / u32::from(all);
+        let lost = u16::try_from(lost).unwrap_or(packets);
+        self.loss_rate.all = Counts { lost, packets };
+    }
+
+    /// Takes the counts since the last call, if `is_final` or if an update about a loss is due.
+    #[inline]
+    pub(crate) fn take_loss_counts(&mut self, now: Time, is_final: bool) -> Option<Counts> {
+        let rate = &mut self.loss_rate;
+        let is_due = rate.unshared.lost > 0 && now >= rate.shares_at;
+        if !is_due && !(is_final && rate.unshared.packets > 0) {
+            return None;
+        }
+        rate.shares_at = now + SHARE_INTERVAL;
+        let mut counts = std::mem::take(&mut rate.unshared);
+        // Loss that FEC cannot recover is no reason for redundancy in later connections either.
+        counts.lost = rate.get().map_or(0, |_| counts.lost);
+        Some(counts)
+    }
 }
 
 impl LossRate {
@@ -51,15 +107,18 @@ impl LossRate {
     pub(super) fn on_congestion(&mut self) {
         self.all.lost /= 2;
         self.repairs.lost /= 2;
+        self.unshared.lost /= 2;
     }
 
     /// Removes a loss that has proved spurious.
     pub(super) fn on_spurious(&mut self) {
         self.all.lost = self.all.lost.saturating_sub(1);
+        self.unshared.lost = self.unshared.lost.saturating_sub(1);
     }
 
     fn count(&mut self, contents: &Contents, lost: u16) {
         (self.all.lost, self.all.packets) = (self.all.lost + lost, self.all.packets + 1);
+        self.unshared = self.unshared.merged(Counts { lost, packets: 1 });
         if contents.data.is_empty() && !contents.dgram {
             (self.repairs.lost, self.repairs.packets) =
                 (self.repairs.lost + lost, self.repairs.packets + 1);
@@ -77,7 +136,7 @@ impl LossRate {
         if self.all.lost == 0 {
             return None;
         }
-        let rate = f64::from(self.all.lost) / f64::from(self.all.packets.max(PACKETS_MIN));
+        let rate = self.all.rate();
         // Repair packets come last in a burst, so a policer or a small buffer drops them first. If
         // they are lost far more often than other packets, FEC cannot help.
         let plausible = 2.0 * rate * f64::from(self.repairs.packets) + f64::from(REPAIRS_MARGIN);

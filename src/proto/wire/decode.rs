@@ -82,6 +82,14 @@ pub fn decode(datagram: &[u8]) -> Result<Packet<'_>, DecodeError> {
     Ok(packet(options))
 }
 
+/// Returns the payload of a well-formed packet. [`decode`] omits that of a SYN.
+pub(crate) fn payload(datagram: &[u8]) -> Option<&[u8]> {
+    let mut rest = Reader(datagram);
+    let base = Base::read(&mut rest)?;
+    let kind = base.glance(datagram.len()).ok()?.kind;
+    Some(base.sections(kind, rest).ok()?.payload)
+}
+
 /// Returns the type, destination ID (`None` for a SYN) and number of a packet quoted by ICMP.
 ///
 /// The quote may be truncated, so its checksum is not verified. Trust the result only if a

@@ -174,6 +174,10 @@ impl Sim {
             return;
         };
         connection.write_trace(&mut slot.tracer);
+        if let Some(metrics) = connection.take_path_metrics(clock) {
+            let host = &mut self.hosts[slot.app_state.report.host.0];
+            host.endpoint.add_path_metrics(clock, metrics);
+        }
         if may_send {
             let (host, peer) = (slot.app_state.report.host, slot.peer_host);
             let floor = peer.map(|peer| self.network.round_trip_min(host, peer));
@@ -229,10 +233,10 @@ impl Sim {
 
 /// Checks that a secure connection sends only handshake packets unencrypted.
 fn check_clear(batch: &Batch) -> Result<(), String> {
-    let is_handshake = |datagram| {
-        let kind = wire::decode(datagram).map(|packet| packet.kind());
-        matches!(kind, Ok(Kind::Syn | Kind::SynAck | Kind::Dgram))
-            && datagram.len() <= DATAGRAM_FLOOR
+    let is_handshake = |datagram| match wire::decode(datagram).map(|packet| packet.kind()) {
+        Ok(Kind::Syn) => true,
+        Ok(Kind::SynAck | Kind::Dgram) => datagram.len() <= DATAGRAM_FLOOR,
+        _ => false,
     };
     match batch.datagrams().all(is_handshake) {
         true => Ok(()),

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use aqueduct_proto::connection::{Absence, Connection, Event, Farewell, PeerId, TcpState};
+use aqueduct_proto::connection::{
+    Absence, Connection, Event, Farewell, PathMetrics, PeerId, TcpState,
+};
 use aqueduct_proto::time::{Deadline, Time, Timer};
 use aqueduct_proto::wire::{Batch, ConnectionId, Transmit};
 
@@ -30,6 +32,7 @@ pub(crate) struct FlushOutcome {
     pub(crate) stalled: Option<Time>,
     /// A report that the peer is absent, which also concerns other connections.
     pub(crate) absence: Option<(PeerId, Absence)>,
+    pub(crate) path_metrics: Option<PathMetrics>,
     readers: bool,
     writers: bool,
     delivered: bool,
@@ -69,6 +72,7 @@ impl SharedConnection {
             state.connection().handle_timeout(now);
         };
         outcome.absence = state.connection().take_absence();
+        outcome.path_metrics = state.connection().take_path_metrics(now);
         state.touched = outcome.more;
         state.write_trace();
         self.move_deadline(&mut state, due, &mut outcome);

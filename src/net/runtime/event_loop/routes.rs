@@ -191,13 +191,13 @@ impl<'a, 'd> Routes<'a, 'd> {
         }
         let has_opened = !was_open && held.connection().is_open();
         drop(held);
-        if has_opened && self.state.handshakes.remove(handle) {
+        if has_opened && self.state.handshakes.complete(handle) {
             self.enqueue(conn);
         }
         other
     }
 
-    /// Creates the connection for the third packet of a handshake. A secure connection is queued
+    /// Creates the connection for the third packet of a handshake, or the SYN of a fast one. A secure connection is queued
     /// for `accept` only when its TLS handshake completes.
     fn admit(
         &mut self,
@@ -212,8 +212,12 @@ impl<'a, 'd> Routes<'a, 'd> {
             self.stop_admitting(&backlog);
             return None;
         }
-        let ip = arrival.remote().ip();
-        match self.state.handshakes.reserve(self.now, ip) {
+        let (ip, is_validated) = (arrival.remote().ip(), arrival.is_validated());
+        let admission = match is_validated {
+            true => self.state.handshakes.reserve(self.now, ip),
+            false => Admission::Free,
+        };
+        match admission {
             Admission::Free => {}
             Admission::Evicted(handle) => touched.extend(self.state.abort_handshake(handle)),
             Admission::Full => return None,
@@ -230,7 +234,8 @@ impl<'a, 'd> Routes<'a, 'd> {
         drop(held);
         touched.push_back(conn.clone());
         match backlog.config.is_secure() {
-            true => self.state.handshakes.insert(self.now, ip, conn.handle),
+            true if is_validated => self.state.handshakes.insert(self.now, ip, conn.handle),
+            true => self.state.handshakes.insert_fast(conn.handle),
             false => self.enqueue(conn),
         }
         Some(())

@@ -8,12 +8,26 @@ use aqueduct_proto::endpoint::Handle;
 use aqueduct_proto::limits::TLS_HANDSHAKES_MAX;
 use aqueduct_proto::time::Time;
 
-/// When the table is full, a handshake of this age is evicted in favor of a new one.
-const STALLED_AFTER: Duration = Duration::from_secs(1);
+/// How old a handshake must be before it is evicted from a full table, while most handshakes
+/// complete. The table is then full because of a burst, and newcomers can wait their turn.
+const PATIENCE_IN_BURST: Duration = Duration::from_secs(10);
+/// The same while nothing is known about the handshakes in the table.
+const PATIENCE_AT_FIRST: Duration = Duration::from_secs(5);
+/// The same while most handshakes end by eviction, as in an attack.
+const PATIENCE_IN_FLOOD: Duration = Duration::from_secs(1);
+/// The limit of `Handshakes::balance` in both directions, so that it follows recent events.
+const BALANCE_MAX: i8 = 64;
 
-/// The handshakes in progress, oldest first.
+/// The handshakes in progress.
 #[derive(Debug, Default)]
-pub(crate) struct Handshakes(VecDeque<Entry>);
+pub(crate) struct Handshakes {
+    /// Those that began with a cookie, oldest first.
+    entries: VecDeque<Entry>,
+    /// Those that began with a SYN. The endpoint limits their number, and they are never evicted.
+    fast: Vec<Handle>,
+    /// Completions minus evictions, since `entries` was last empty.
+    balance: i8,
+}
 
 #[derive(Debug)]
 struct Entry {
@@ -34,43 +48,67 @@ pub(crate) enum Admission {
 
 impl Handshakes {
     /// Finds space for a handshake. If the table is full, evicts the oldest handshake, provided
-    /// that it has stalled or that its IP address holds more than half of the table.
+    /// that it has stalled. It counts as stalled sooner if its IP address holds more than half of
+    /// the table, unless handshakes are completing.
     pub(crate) fn reserve(&mut self, now: Time, ip: IpAddr) -> Admission {
-        if self.0.len() < TLS_HANDSHAKES_MAX {
+        if self.entries.len() < TLS_HANDSHAKES_MAX {
             return Admission::Free;
         }
-        let oldest = &self.0[0];
+        let oldest = &self.entries[0];
         let is_greedy = || {
-            let count = self.0.iter().filter(|it| it.ip == oldest.ip).count();
+            let count = self.entries.iter().filter(|it| it.ip == oldest.ip).count();
             oldest.ip != ip && count > TLS_HANDSHAKES_MAX / 2
         };
-        if now - oldest.began < STALLED_AFTER && !is_greedy() {
+        let patience = match self.balance {
+            1.. => PATIENCE_IN_BURST,
+            0 if is_greedy() => PATIENCE_IN_FLOOD,
+            0 => PATIENCE_AT_FIRST,
+            _ if is_greedy() => Duration::ZERO,
+            _ => PATIENCE_IN_FLOOD,
+        };
+        if now - oldest.began < patience {
             return Admission::Full;
         }
-        self.0
-            .pop_front()
-            .map_or(Admission::Free, |it| Admission::Evicted(it.handle))
+        self.balance = (self.balance - 1).max(-BALANCE_MAX);
+        let evicted = self.entries.pop_front();
+        evicted.map_or(Admission::Free, |it| Admission::Evicted(it.handle))
     }
 
     pub(crate) fn insert(&mut self, now: Time, ip: IpAddr, handle: Handle) {
-        self.0.push_back(Entry {
+        if self.entries.is_empty() {
+            self.balance = 0;
+        }
+        self.entries.push_back(Entry {
             handle,
             ip,
             began: now,
         });
     }
 
+    pub(crate) fn insert_fast(&mut self, handle: Handle) {
+        self.fast.push(handle);
+    }
+
+    /// Removes a connection that has opened, and returns whether it was in the table.
+    pub(crate) fn complete(&mut self, handle: Handle) -> bool {
+        let is_known = self.remove(handle);
+        self.balance = (self.balance + i8::from(is_known)).min(BALANCE_MAX);
+        is_known
+    }
+
     /// Removes a connection, and returns whether it was in the table.
     pub(crate) fn remove(&mut self, handle: Handle) -> bool {
-        let position = self.0.iter().rposition(|it| it.handle == handle);
-        position.and_then(|at| self.0.remove(at)).is_some()
+        if let Some(at) = self.fast.iter().position(|it| *it == handle) {
+            self.fast.swap_remove(at);
+            return true;
+        }
+        let position = self.entries.iter().rposition(|it| it.handle == handle);
+        position.and_then(|at| self.entries.remove(at)).is_some()
     }
 
     pub(crate) fn take_all(&mut self) -> Vec<Handle> {
-        std::mem::take(&mut self.0)
-            .into_iter()
-            .map(|it| it.handle)
-            .collect()
+        let Handshakes { entries, fast, .. } = std::mem::take(self);
+        entries.iter().map(|it| it.handle).chain(fast).collect()
     }
 }
 
@@ -78,25 +116,43 @@ impl Handshakes {
 mod tests {
     use super::*;
 
+    fn handle(index: u32) -> Handle {
+        let generation = 0;
+        Handle { index, generation }
+    }
+
+    /// Returns a table that one host has filled at time zero, that host, and another.
+    fn full_table() -> (Handshakes, [IpAddr; 2]) {
+        let hosts = [1, 2].map(|host| IpAddr::from([192, 0, 2, host]));
+        let mut table = Handshakes::default();
+        for index in (0..).take(TLS_HANDSHAKES_MAX) {
+            assert_eq!(table.reserve(Time::ZERO, hosts[0]), Admission::Free);
+            table.insert(Time::ZERO, hosts[0], handle(index));
+        }
+        (table, hosts)
+    }
+
     #[test]
     fn full_table_evicts_stalled_or_busiest_hosts_handshakes() {
-        let [greedy, other] = [1, 2].map(|host| IpAddr::from([192, 0, 2, host]));
-        let (mut table, handle) = (Handshakes::default(), |index| Handle {
-            index,
-            generation: 0,
-        });
-        for index in (0..).take(TLS_HANDSHAKES_MAX) {
-            assert_eq!(table.reserve(Time::ZERO, greedy), Admission::Free);
-            table.insert(Time::ZERO, greedy, handle(index));
-        }
-        assert_eq!(table.reserve(Time::ZERO, greedy), Admission::Full);
-        assert_eq!(
-            table.reserve(Time::ZERO, other),
-            Admission::Evicted(handle(0))
-        );
-        table.insert(Time::ZERO, other, handle(5_000));
-        let later = Time::ZERO + STALLED_AFTER;
+        let (mut table, [greedy, other]) = full_table();
+        let later = Time::ZERO + PATIENCE_IN_FLOOD;
+        assert_eq!(table.reserve(later, greedy), Admission::Full);
+        assert_eq!(table.reserve(later, other), Admission::Evicted(handle(0)));
+        table.insert(later, other, handle(5_000));
         assert_eq!(table.reserve(later, greedy), Admission::Evicted(handle(1)));
         assert!(table.remove(handle(2)) && !table.remove(handle(1)));
+    }
+
+    #[test]
+    fn newcomers_wait_while_handshakes_complete() {
+        let (mut table, hosts) = full_table();
+        let later = Time::ZERO + PATIENCE_AT_FIRST;
+        assert!(table.complete(handle(7)));
+        table.insert(later, hosts[0], handle(5_000));
+        for host in hosts {
+            assert_eq!(table.reserve(later, host), Admission::Full);
+        }
+        let last = Time::ZERO + PATIENCE_IN_BURST;
+        assert_eq!(table.reserve(last, hosts[0]), Admission::Evicted(handle(0)));
     }
 }

@@ -213,6 +213,7 @@ impl Connection {
         if let Some(rtt) = params.rtt {
             self.recovery.on_handshake_rtt(rtt);
         }
+        self.apply_cached_path(params.rtt);
         self.recovery.set_max_ack_delay(
             params
                 .max_ack_delay

@@ -26,9 +26,13 @@ impl Connection {
     pub(super) fn poll_syn(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
         self.syn_sent().filter(|syn| syn.due)?;
         let jitter = self.random.next().to_be_bytes();
+        let (copies, spacing) = (self.handshake_copies(), self.copy_spacing());
         let syn = self.syn_sent()?;
-        let (service, incarnation) = (syn.service, syn.incarnation);
-        let (clock, next) = syn.on_sent(now, jitter[0]);
+        let (service, incarnation, is_first) = (syn.service, syn.incarnation, syn.attempts == 0);
+        let (clock, next) = match is_first && syn.copies < copies {
+            true => (syn.on_copy_sent(now), now + spacing),
+            false => syn.on_sent(now, jitter[0]),
+        };
         // One connection in sixteen sends an unknown option, so that peers keep ignoring unknown
         // options.
         let grease = *syn.grease.get_or_insert(jitter[1] < 16);
@@ -38,11 +42,17 @@ impl Connection {
             ..self.opening_options(incarnation)
         };
         let opening = self.opening(clock, service);
-        let room = batch.room(SYN_BYTES)?;
-        let mut packet = PacketBuilder::new(room, Kind::Syn, None, self.local_first);
+        // A retransmitted SYN is small, in case the path is too narrow for the first.
+        let hello = is_first.then(|| self.client_hello()).flatten();
+        if !is_first {
+            self.forget_early_fragments();
+        }
+        let size = hello.as_ref().map_or(SYN_BYTES, |_| DATAGRAM_MIN);
+        let mut packet = PacketBuilder::new(batch.room(size)?, Kind::Syn, None, self.local_first);
         packet.opening(&opening);
         packet.options(&options);
-        packet.pad_to(SYN_BYTES);
+        packet.payload(&hello.unwrap_or_default());
+        packet.pad_to(size);
         let len = packet.finish();
         batch.push(len);
         Some(self.transmit(self.path.current()))

@@ -11,7 +11,7 @@ use crate::crypto::{KeyChange, Keys, PeerKey, Session, Side, TAG_BYTES};
 use crate::error::SecureError;
 
 /// The payload of a fragment. With its headers and a cookie, it fits the smallest supported MTU.
-const FRAGMENT_BYTES: usize = 400;
+pub(super) const FRAGMENT_BYTES: usize = 400;
 /// The most fragments per TLS encryption level and direction. They allow 25 KB of certificates.
 const FRAGMENTS_MAX: u8 = 64;
 /// The fragment index that marks a TLS alert instead of handshake bytes.
@@ -28,6 +28,11 @@ const ENCRYPTED: u8 = 1;
 pub(super) struct FragmentId([u8; 2]);
 
 impl FragmentId {
+    /// Returns the ID of an unencrypted fragment.
+    pub(super) fn clear(index: u8) -> Self {
+        FragmentId([CLEAR, index])
+    }
+
     pub(super) fn from_wire(id: u64) -> Option<Self> {
         let [level, index] = u16::try_from(id).ok()?.to_be_bytes();
         let is_valid = level <= ENCRYPTED && (index < FRAGMENTS_MAX || index == ALERT);
@@ -90,6 +95,22 @@ impl Exchange {
         let (id, bytes) = self.outgoing.get(self.sent)?;
         self.sent += 1;
         Some((*id, bytes))
+    }
+
+    /// Returns the length of the fragment that [`Exchange::next_to_send`] would return.
+    pub(super) fn next_len(&self) -> Option<usize> {
+        Some(self.outgoing.get(self.sent)?.1.len())
+    }
+
+    /// Returns the contents of all outgoing fragments.
+    pub(super) fn outgoing_bytes(&self) -> Vec<u8> {
+        let fragments = self.outgoing.iter();
+        fragments.flat_map(|it| &it.1).copied().collect()
+    }
+
+    /// Returns the size of all outgoing fragments, with `overhead` bytes added to each.
+    pub(super) fn flight_bytes(&self, overhead: usize) -> usize {
+        self.outgoing.iter().map(|it| it.1.len() + overhead).sum()
     }
 
     pub(super) fn retransmit(&mut self) {

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use super::exchange::{Completed, Exchange, Failure, FragmentId};
+use super::fast::{Unvalidated, is_from};
 use super::protection::{Protection, span_log2};
 use crate::connection::handshake::Handshake;
 use crate::connection::handshake::open::{DEFAULT_ACK_DELAY, PeerParameters};
@@ -27,15 +28,35 @@ pub(super) struct Handshaking {
     /// The TLS exchange. A server creates it only when the first fragment arrives. The exchange
     /// needs the endpoint's random startup number (incarnation), which is not set until after
     /// `accept`.
-    exchange: Option<Exchange>,
+    pub(super) exchange: Option<Exchange>,
     /// The parameters of the peer's cleartext SYN or SYNACK, which are not yet authenticated.
-    params: PeerParameters,
+    pub(super) params: PeerParameters,
     cookie: Box<[u8]>,
+    /// Set at the server of a fast handshake, until the client sends a fragment.
+    pub(super) unvalidated: Option<Unvalidated>,
     retransmissions: u32,
+    /// The number of extra copies of each of the client's flights, on a path known to lose packets.
+    copies: u16,
+    /// The copies of the current flight that are still to be sent.
+    copies_due: u16,
     has_sent: bool,
     /// Why this server refused the client. The connection stays until its timeout, to repeat the
     /// alert.
     refusal: Option<SecureError>,
+}
+
+impl Handshaking {
+    /// Returns whether the fragment in `packet` belongs to this handshake. At a server, it also
+    /// validates the client's address, because only the SYNACK has revealed the connection ID.
+    fn accepts_fragment(&mut self, now: Time, packet: &Packet<'_>) -> bool {
+        let number = packet.pn;
+        if let Some(unvalidated) = self.unvalidated.take() {
+            let is_first = number == self.params.first.truncate();
+            let rtt = unvalidated.round_trip(now, packet.options.cookie);
+            self.params.rtt = rtt.filter(|_| is_first);
+        }
+        self.cookie.is_empty() || is_from(self.params.first, number)
+    }
 }
 
 impl Connection {
@@ -61,23 +82,33 @@ impl Connection {
         let connect = self.timers.iter().find(|it| it.why == Timer::Connect);
         self.timers
             .set(Timer::Connect, connect.map_or(limit, |it| it.at.min(limit)));
+        let copies = if is_client {
+            self.handshake_copies()
+        } else {
+            0
+        };
         if let Some(secure) = &mut self.secure {
             secure.handshaking = Some(Box::new(Handshaking {
                 exchange: None,
                 params,
                 cookie: cookie.unwrap_or_default(),
+                unvalidated: None,
                 retransmissions: 0,
+                copies,
+                copies_due: copies,
                 has_sent: false,
                 refusal: None,
             }));
         }
         if is_client {
-            self.start_exchange(Side::Client);
             self.arm_retransmission(now);
+            if self.resume_exchange(now, params.first).is_none() {
+                self.start_exchange(Side::Client);
+            }
         }
     }
 
-    fn handshaking(&mut self) -> Option<&mut Handshaking> {
+    pub(super) fn handshaking(&mut self) -> Option<&mut Handshaking> {
         self.secure.as_mut()?.handshaking.as_deref_mut()
     }
 
@@ -86,19 +117,21 @@ impl Connection {
     }
 
     fn start_exchange(&mut self, side: Side) -> Option<()> {
+        match self.new_exchange(side)? {
+            Ok(exchange) => self.handshaking()?.exchange = Some(exchange),
+            Err(error) => self.fail(CloseReason::Secure(error)),
+        }
+        Some(())
+    }
+
+    pub(super) fn new_exchange(&self, side: Side) -> Option<Result<Exchange, SecureError>> {
         let provider = self.config.security.as_ref()?;
         let options = self.opening_options(self.secure.as_ref()?.incarnation);
         let own = PeerParameters::of(self.local_first, &self.opening(0, 0), &options, None);
         let mut parameters = self.encode_params(&own);
         parameters.push(span_log2(provider.key_life_log2()));
-        match provider
-            .start(side, parameters)
-            .and_then(|it| Exchange::new(side, it))
-        {
-            Ok(exchange) => self.handshaking()?.exchange = Some(exchange),
-            Err(error) => self.fail(CloseReason::Secure(error)),
-        }
-        Some(())
+        let session = provider.start(side, parameters);
+        Some(session.and_then(|it| Exchange::new(side, it)))
     }
 
     /// Encodes the parameters of one side's cleartext SYN or SYNACK in a canonical form, so that
@@ -128,12 +161,24 @@ impl Connection {
 
     /// Handles an unencrypted packet before the peer is authenticated. Returns false if the packet
     /// is left for the ordinary SYN/SYNACK handshake code to process.
-    pub(super) fn on_handshake_packet(&mut self, now: Time, packet: &Packet<'_>) -> bool {
+    pub(super) fn on_handshake_packet(
+        &mut self,
+        now: Time,
+        packet: &Packet<'_>,
+        len: usize,
+    ) -> bool {
         let first = self.handshaking().map(|it| it.params.first.truncate());
         match packet.body {
             Body::Dgram { id, payload } => {
                 self.open_by_numbered(now);
-                self.on_fragment(now, id, payload);
+                match self.handshaking() {
+                    None => self.keep_early_fragment(packet.pn, id, payload),
+                    Some(handshaking) => {
+                        if handshaking.accepts_fragment(now, packet) {
+                            self.on_fragment(now, id, payload);
+                        }
+                    }
+                }
             }
             // The listener was closed after it sent its SYNACK.
             Body::Rst {
@@ -141,6 +186,9 @@ impl Connection {
                 ..
             } if first == Some(packet.pn) => {
                 self.fail(CloseReason::Refused);
+            }
+            Body::Syn(opening) if self.rendezvous.is_none() => {
+                self.on_fast_syn(now, opening.clock, len);
             }
             // In a simultaneous open, the peer may still lack the SYNACK.
             Body::Syn(_) => return false,
@@ -198,7 +246,7 @@ impl Connection {
         }
         self.establish(now, params);
         if let Some(handshaking) = self.handshaking() {
-            handshaking.retransmissions = 0;
+            (handshaking.retransmissions, handshaking.copies_due) = (0, handshaking.copies);
             self.arm_retransmission(now);
         }
         Ok(())
@@ -219,7 +267,9 @@ impl Connection {
 
     pub(in crate::connection) fn retransmit_tls(&mut self, now: Time) -> Option<()> {
         self.exchange()?.retransmit();
-        self.handshaking()?.retransmissions += 1;
+        let handshaking = self.handshaking()?;
+        (handshaking.copies_due, handshaking.has_sent) = (handshaking.copies, true);
+        handshaking.retransmissions += 1;
         self.arm_retransmission(now);
         Some(())
     }
@@ -242,19 +292,40 @@ impl Connection {
     }
 
     pub(in crate::connection) fn poll_tls(&mut self, batch: &mut Batch) -> Option<Transmit> {
+        self.build_fragment(batch)
+            .or_else(|| self.build_fast_syn_ack(batch))?;
+        let route = self.path.current();
+        Some(Transmit {
+            to: route.remote,
+            from_ip: route.local_ip,
+            ecn: None,
+        })
+    }
+
+    fn build_fragment(&mut self, batch: &mut Batch) -> Option<()> {
         let Handshaking {
             exchange,
             params,
             cookie,
+            unvalidated,
+            copies_due,
             has_sent,
             ..
         } = self.secure.as_mut()?.handshaking.as_deref_mut()?;
-        let (id, bytes) = exchange.as_mut()?.next_to_send()?;
-        // Only the first packet sent uses `local_first`. The server takes an RTT sample only from
-        // that number, so a retransmission cannot distort the sample.
-        let number = self
-            .local_first
-            .plus(std::mem::replace(has_sent, true).into());
+        let exchange = exchange.as_mut()?;
+        if exchange.next_len().is_none() && *copies_due > 0 {
+            *copies_due -= 1;
+            exchange.retransmit();
+        }
+        let len = exchange.next_len()?;
+        if unvalidated.as_mut().is_some_and(|it| !it.spend(len)) {
+            return None;
+        }
+        let (id, bytes) = exchange.next_to_send()?;
+        // Only the first packet and its immediate copies use `local_first`. The server takes an RTT
+        // sample only from that number, so a retransmission cannot distort the sample.
+        let number = self.local_first.plus((*has_sent).into());
+        *has_sent |= *copies_due == 0;
         let room = batch.room(DATAGRAM_FLOOR)?;
         let mut packet = PacketBuilder::new(room, Kind::Dgram, Some(params.cid), number);
         packet.offset(id.to_wire());
@@ -267,12 +338,7 @@ impl Connection {
         packet.payload(bytes);
         let len = packet.finish();
         batch.push(len);
-        let route = self.path.current();
-        Some(Transmit {
-            to: route.remote,
-            from_ip: route.local_ip,
-            ecn: None,
-        })
+        Some(())
     }
 }
 
