@@ -13,7 +13,8 @@ use aqueduct_proto::endpoint;
 use crate::connect::no_address;
 use crate::error::{check_process, invalid};
 use crate::exit::drain_at_exit;
-use crate::runtime::{self, Namespace, Shard, Socket, SocketOptions, Udp};
+use crate::runtime::sys::{Mutex, lock};
+use crate::runtime::{self, Backlog, Handover, Namespace, Shard, Socket, SocketOptions, Udp};
 
 /// Starts a shard with a background thread or a tokio task.
 pub(super) type Start = fn(endpoint::Endpoint) -> io::Result<Arc<Shard>>;
@@ -26,6 +27,8 @@ pub(super) struct Binding {
     next: AtomicUsize,
     /// The capacity of the accept queue.
     pub(super) backlog: usize,
+    /// Held while a listener opens or closes, so that the port is never offered while it has one.
+    listening: Mutex<()>,
 }
 
 impl Binding {
@@ -52,13 +55,32 @@ impl Binding {
             }
             let shards = retry_after_cleanup(Some(bind.port()), open)
                 .or_else(|error| reclaim_shards(bind, &endpoint, error))
+                .or_else(|error| take_over_shards(bind, &endpoint, start, error))
                 // The conflicting socket may have closed between the two attempts.
                 .or_else(|error| open().map_err(|_| error))?;
             Ok(Binding::new(shards, &endpoint))
         })
     }
 
-    /// Validates both configurations and uses a socket that the application has bound.
+    /// Validates both configurations and uses a socket that the application has bound. Other
+    /// processes may be listening on it too, so it is never handed over.
+    pub(super) fn from_foreign_socket(
+        socket: UdpSocket,
+        endpoint: EndpointConfig,
+        config: &Config,
+        start: Start,
+    ) -> io::Result<Arc<Self>> {
+        Binding::adopt(
+            socket,
+            Namespace::current(),
+            false,
+            (endpoint, config),
+            start,
+        )
+    }
+
+    /// Validates both configurations and uses a socket that the library has bound.
+    #[cfg(feature = "tokio")]
     pub(super) fn from_socket(
         socket: UdpSocket,
         namespace: Namespace,
@@ -66,18 +88,30 @@ impl Binding {
         config: &Config,
         start: Start,
     ) -> io::Result<Arc<Self>> {
+        let may_hand_over = has_default_binding(&socket)?;
+        Binding::adopt(socket, namespace, may_hand_over, (endpoint, config), start)
+    }
+
+    fn adopt(
+        socket: UdpSocket,
+        namespace: Namespace,
+        may_hand_over: bool,
+        (endpoint, config): (EndpointConfig, &Config),
+        start: Start,
+    ) -> io::Result<Arc<Self>> {
         let endpoint = prepare(endpoint, config)?;
-        let Ok([core]) = <[_; 1]>::try_from(runtime::endpoints(&endpoint)?) else {
+        if endpoint.shards() != 1 {
             let why = format!("one socket cannot serve {} shards", endpoint.shards());
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
-        };
+        }
         let options = SocketOptions {
             namespace,
             ..SocketOptions::at(socket.local_addr()?, endpoint.socket_buffer())
         };
-        let socket = Socket::adopt(socket, &options)?;
-        let shard = BoundShard::open(start(core)?, |shard| shard.add_socket(socket, &options))?;
-        Ok(Binding::new(vec![shard], &endpoint))
+        let sockets = vec![Socket::adopt(socket, &options)?];
+        let handover = may_hand_over.then(|| Handover::new(&options)).transpose()?;
+        let shards = start_shards(sockets, &options, handover, &endpoint, start)?;
+        Ok(Binding::new(shards, &endpoint))
     }
 
     fn new(shards: Vec<BoundShard>, endpoint: &EndpointConfig) -> Arc<Self> {
@@ -85,6 +119,7 @@ impl Binding {
             shards,
             next: AtomicUsize::new(0),
             backlog: endpoint.backlog(),
+            listening: Mutex::new(()),
         })
     }
 
@@ -101,6 +136,38 @@ impl Binding {
         self.shards.iter().map(|bound| &bound.shard)
     }
 
+    /// Starts admitting incoming connections to `backlog`.
+    pub(super) fn listen(&self, backlog: &Arc<Backlog>) -> io::Result<()> {
+        self.check_process()?;
+        let _listening = lock(&self.listening);
+        if !self.shards[0].shard.withdraw_port() {
+            let why = format!("another listener has taken over {}", self.local());
+            return Err(io::Error::new(io::ErrorKind::AddrInUse, why));
+        }
+        let listening = Vec::from_iter(self.shards().take_while(|shard| shard.listen(backlog)));
+        if listening.len() < self.shards.len() {
+            listening.iter().for_each(|shard| shard.unlisten(backlog));
+            return Err(io::Error::new(
+                io::ErrorKind::AddrInUse,
+                "the endpoint already has a listener, or its event loop has stopped",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Stops admitting incoming connections, and lets another process bind the address.
+    pub(super) fn unlisten(self: &Arc<Self>, backlog: &Arc<Backlog>) {
+        if self.check_process().is_err() {
+            return;
+        }
+        let _listening = lock(&self.listening);
+        self.shards().for_each(|shard| shard.unlisten(backlog));
+        // Otherwise the binding is dropped next, which may close the sockets and need no offer.
+        if Arc::strong_count(self) > 1 {
+            self.shards[0].shard.offer_port();
+        }
+    }
+
     /// Returns the shard for the next outgoing connection.
     pub(super) fn next(&self) -> &BoundShard {
         let next = self.next.fetch_add(1, Ordering::Relaxed);
@@ -113,6 +180,7 @@ impl Drop for Binding {
         if self.check_process().is_ok() {
             let parts = parts(&self.shards);
             self.shards.clear();
+            parts[0].0.offer_port();
             dropped::remember(&parts);
         }
     }
@@ -131,14 +199,26 @@ fn parts(shards: &[BoundShard]) -> dropped::Parts {
 }
 
 /// Closes the sockets that a dropped binding has left at `local`. Returns false, and closes
-/// nothing, if they still have connections.
+/// nothing, if they still have connections. Also returns false if another process offers them.
 #[cfg(feature = "tokio")]
 pub(super) fn vacate(local: SocketAddr) -> bool {
     let is_used = dropped::has_connections(local);
     if !is_used {
         dropped::close_at(local);
     }
-    !is_used
+    !is_used && !Handover::is_offered(local)
+}
+
+/// Whether `bind` would have opened an equivalent socket, so that a successor can use this one.
+#[cfg(all(feature = "tokio", target_os = "linux"))]
+fn has_default_binding(socket: &UdpSocket) -> io::Result<bool> {
+    let socket = socket2::SockRef::from(socket);
+    Ok(!socket.reuse_port()? && !matches!(socket.device(), Ok(Some(_))))
+}
+
+#[cfg(all(feature = "tokio", not(target_os = "linux")))]
+fn has_default_binding(_: &UdpSocket) -> io::Result<bool> {
+    Ok(false)
 }
 
 /// Calls `open`. If that fails because the port is taken, or no port or descriptor is free, closes
@@ -176,31 +256,86 @@ fn open_shards(
 ) -> io::Result<Vec<BoundShard>> {
     let mut options = SocketOptions::at(bind, endpoint.socket_buffer());
     let mut sockets = vec![Socket::open(&options)?];
-    if endpoint.shards() > 1 {
-        (options.bind, options.reuse_port) = (sockets[0].local_addr()?, true);
-        sockets[0].enable_reuse_port()?;
-        match Socket::open(&options) {
-            Ok(second) => sockets.push(second),
-            // gVisor shares a port only among sockets that had `SO_REUSEPORT` when they were bound.
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse => sockets.clear(),
-            Err(error) => return Err(error),
-        }
-        while sockets.len() < endpoint.shards() {
-            sockets.push(Socket::open(&options)?);
-        }
-        if let Err(error) = sockets[0].steer(sockets.len()) {
-            tracing::warn!(%error, "the kernel cannot steer packets; shards will forward them");
-        }
+    options.bind = sockets[0].local_addr()?;
+    add_sockets(&mut sockets, &mut options, endpoint.shards())?;
+    let handover = Handover::new(&options)?;
+    start_shards(sockets, &options, Some(handover), endpoint, start)
+}
+
+/// Opens further sockets on the address of `sockets`, until there are `count`.
+fn add_sockets(
+    sockets: &mut Vec<Socket>,
+    options: &mut SocketOptions,
+    count: usize,
+) -> io::Result<()> {
+    if sockets.len() == count {
+        return Ok(());
+    }
+    options.reuse_port = true;
+    sockets[0].enable_reuse_port()?;
+    match Socket::open(options) {
+        Ok(next) => sockets.push(next),
+        // gVisor shares a port only among sockets that had `SO_REUSEPORT` when they were bound.
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse => sockets.clear(),
+        Err(error) => return Err(error),
+    }
+    while sockets.len() < count {
+        sockets.push(Socket::open(options)?);
+    }
+    if let Err(error) = sockets[0].steer(count) {
+        tracing::warn!(%error, "the kernel cannot steer packets; shards will forward them");
+    }
+    Ok(())
+}
+
+/// Starts one shard for each socket.
+fn start_shards(
+    mut sockets: Vec<Socket>,
+    options: &SocketOptions,
+    handover: Option<Handover>,
+    endpoint: &Arc<EndpointConfig>,
+    start: Start,
+) -> io::Result<Vec<BoundShard>> {
+    if let Some(handover) = &handover {
+        sockets.iter_mut().for_each(|socket| handover.add(socket));
     }
     let mut shards = Vec::new();
     for (core, socket) in runtime::endpoints(endpoint)?.into_iter().zip(sockets) {
-        let add = |shard: &Shard| shard.add_socket(socket, &options);
+        let add = |shard: &Shard| shard.add_socket(socket, options);
         shards.push(BoundShard::open(start(core)?, add)?);
     }
     if shards.len() > 1 {
         Shard::form_group(&parts(&shards));
     }
+    if let Some(handover) = handover {
+        handover.attach(&parts(&shards));
+    }
     Ok(shards)
+}
+
+/// Takes over the sockets that earlier listeners offer, if they caused the bind failure `error`.
+fn take_over_shards(
+    bind: SocketAddr,
+    endpoint: &Arc<EndpointConfig>,
+    start: Start,
+    error: io::Error,
+) -> io::Result<Vec<BoundShard>> {
+    if error.kind() != io::ErrorKind::AddrInUse {
+        return Err(error);
+    }
+    let mut options = SocketOptions::at(bind, endpoint.socket_buffer());
+    let (handover, mut sockets) = match Handover::take_over(&options, endpoint.shards()) {
+        Ok(taken) => taken.ok_or(error)?,
+        Err(cause) if is_exhaustion(&cause) => return Err(cause),
+        // For example, a sandbox may forbid Unix sockets.
+        Err(cause) if cause.raw_os_error().is_some() => return Err(error),
+        Err(cause) => {
+            let why = format!("cannot take over {bind} from a dropped listener: {cause}");
+            return Err(io::Error::new(io::ErrorKind::AddrInUse, why));
+        }
+    };
+    add_sockets(&mut sockets, &mut options, endpoint.shards())?;
+    start_shards(sockets, &options, Some(handover), endpoint, start)
 }
 
 /// Takes over the sockets of a dropped binding, if they caused the bind failure `error`.

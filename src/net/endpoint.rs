@@ -155,8 +155,11 @@ impl Endpoint {
 
     /// Starts accepting incoming connections.
     ///
+    /// On Linux, dropping the listener lets another process of the same user bind the address. This
+    /// endpoint keeps its connections, and can still open new ones.
+    ///
     /// # Errors
-    /// `AddrInUse` if the endpoint already has a listener.
+    /// `AddrInUse` if the endpoint already has a listener, or another has taken over its address.
     pub fn listen(&self) -> io::Result<Listener> {
         Listener::new(self.binding.clone(), self.config.clone())
     }
@@ -325,13 +328,7 @@ impl EndpointBuilder {
 
     pub(super) fn build_with_driver(self, socket: UdpSocket, start: Start) -> io::Result<Endpoint> {
         Ok(Endpoint {
-            binding: Binding::from_socket(
-                socket,
-                runtime::Namespace::current(),
-                self.endpoint,
-                &self.config,
-                start,
-            )?,
+            binding: Binding::from_foreign_socket(socket, self.endpoint, &self.config, start)?,
             config: Arc::new(self.config),
         })
     }

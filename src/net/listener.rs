@@ -23,7 +23,8 @@ use crate::runtime::{self, Backlog, Limit, OwnedConnection};
 /// A server socket, like `std::net::TcpListener`. All its streams share one UDP socket.
 ///
 /// Dropping the last handle resets pending connections. Accepted streams continue, and the
-/// process can bind the address again at once.
+/// process can bind the address again at once. On Linux, so can another process of the same user,
+/// which lets a server restart without losing a connection.
 ///
 /// ```
 /// # use aqueduct_net as aqueduct;
@@ -77,9 +78,8 @@ impl Listener {
 
     pub(super) fn from_socket_with_driver(socket: UdpSocket, start: Start) -> io::Result<Listener> {
         let config = Arc::new(Config::default());
-        let namespace = runtime::Namespace::current();
         let binding =
-            Binding::from_socket(socket, namespace, EndpointConfig::default(), &config, start)?;
+            Binding::from_foreign_socket(socket, EndpointConfig::default(), &config, start)?;
         Listener::new(binding, config)
     }
 
@@ -103,17 +103,8 @@ impl Listener {
         config: Arc<Config>,
         linger: Option<Duration>,
     ) -> io::Result<Listener> {
-        binding.check_process()?;
         let backlog = Arc::new(Backlog::new(binding.backlog, config.clone()));
-        let mut listening = Vec::new();
-        listening.extend(binding.shards().take_while(|shard| shard.listen(&backlog)));
-        if listening.len() < binding.shards.len() {
-            listening.iter().for_each(|shard| shard.unlisten(&backlog));
-            return Err(io::Error::new(
-                io::ErrorKind::AddrInUse,
-                "the endpoint already has a listener, or its event loop has stopped",
-            ));
-        }
+        binding.listen(&backlog)?;
         Ok(Listener {
             listening: Arc::new(Listening {
                 binding,
@@ -252,9 +243,7 @@ impl Listener {
 
 impl Drop for Listening {
     fn drop(&mut self) {
-        self.binding
-            .shards()
-            .for_each(|shard| shard.unlisten(&self.backlog));
+        self.binding.unlisten(&self.backlog);
     }
 }
 

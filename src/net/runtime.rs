@@ -32,6 +32,7 @@ mod waiters;
 
 pub(crate) use connection::{ConnectionState, Side, Udp};
 pub(crate) use shard::connection_ref::{ConnectionRef, OwnedConnection};
+pub(crate) use shard::handover::Handover;
 pub(crate) use shard::lingering::lingering_max;
 pub(crate) use shard::{Backlog, Shard};
 pub(crate) use sys::Namespace;

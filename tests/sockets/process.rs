@@ -14,6 +14,9 @@ use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually};
 
 use crate::serialize_tests;
 
+#[cfg(target_os = "linux")]
+mod restart;
+
 /// The environment variables that give the child its role and its address argument.
 const ROLE: &str = "AQUEDUCT_TEST_ROLE";
 const PEER: &str = "AQUEDUCT_TEST_PEER";

@@ -15,8 +15,8 @@ use crate::runtime::sys::{Mutex, Namespace, lock};
 use crate::runtime::{Shard, Udp, lingering_max};
 
 /// The number of file descriptors per shard: its socket, epoll instance with two duplicates, waker
-/// and timer.
-const DESCRIPTORS_PER_SHARD: usize = 6;
+/// and timer, and two for the offer to other processes.
+const DESCRIPTORS_PER_SHARD: usize = 8;
 
 /// The dropped bindings, oldest first. Take this lock before any shard's lock.
 #[cfg(not(model))]
@@ -152,12 +152,13 @@ pub(super) fn has_connections(local: SocketAddr) -> bool {
 }
 
 /// Takes over the sockets of a dropped binding of `local`, if it has as many shards as `config`
-/// asks for.
+/// asks for and has not been handed over.
 pub(super) fn reclaim(local: SocketAddr, config: &Arc<EndpointConfig>) -> Option<Parts> {
     let mut all = lock(&DROPPED);
     all.retain(Dropped::is_open);
     let is_match = |it: &Dropped| it.is_at(local) && it.parts.len() == config.shards();
-    let index = all.iter().position(is_match)?;
+    let withdraw = |it: &Dropped| it.shards().first().is_some_and(|it| it.withdraw_port());
+    let index = all.iter().position(|it| is_match(it) && withdraw(it))?;
     let dropped = all.remove(index);
     drop(all);
     let reclaim = |(shard, udp): &(Weak<Shard>, Arc<Udp>)| {

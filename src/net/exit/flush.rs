@@ -41,6 +41,10 @@ pub(super) fn close_and_deliver(timeouts: Timeouts) {
     }
     for Pending { conn, .. } in &pending {
         conn.with(|state, _| state.connection().hand_over_remainder());
+        // A blocked shard may still be listening.
+        if blocked == 0 {
+            conn.shard.offer_port();
+        }
         watchdog::heartbeat();
     }
     let mut undelivered = deliver(pending, timeouts);

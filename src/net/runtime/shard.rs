@@ -5,6 +5,11 @@
 
 pub(super) mod connection_ref;
 pub(super) mod group;
+#[cfg_attr(
+    any(not(target_os = "linux"), feature = "_portable", model),
+    path = "shard/no_handover.rs"
+)]
+pub(super) mod handover;
 pub(super) mod handshakes;
 mod idle;
 pub(super) mod lingering;
@@ -26,6 +31,7 @@ use aqueduct_proto::wire::Batch;
 
 use self::connection_ref::{ConnectionRef, OwnedConnection};
 use self::group::ShardGroup;
+use self::handover::Sharing;
 use self::handshakes::Handshakes;
 use self::loop_state::LoopState;
 use self::orphans::Orphans;
@@ -54,7 +60,7 @@ pub(crate) struct Shard {
     pub(crate) context: Arc<ShardContext>,
     /// Held by the thread or task that runs the event loop.
     pub(crate) driver_lock: DriverLock<LoopState>,
-    /// Set if other shards share this shard's address.
+    /// Set if other shards or processes share this shard's address.
     group: OnceLock<ShardGroup>,
     /// Called when the shard has no owner, no streams and nothing to deliver. See
     /// [`Shard::notify_when_expendable`].
@@ -80,6 +86,7 @@ pub(crate) struct ShardState {
     live: usize,
     sockets: SocketPool<SharedConnection>,
     orphans: Orphans,
+    sharing: Sharing,
     /// The earliest deadline of a task that waits in `idle`.
     wake_idle_at: Option<Time>,
     /// When to check whether the shard, which has no owner, has delivered everything.
@@ -107,6 +114,7 @@ impl Shard {
                 live: 0,
                 sockets: SocketPool::default(),
                 orphans: Orphans::default(),
+                sharing: Sharing::default(),
                 wake_idle_at: None,
                 check_expendable_at: None,
                 retries: Vec::new(),
@@ -168,7 +176,7 @@ impl Shard {
             .iter()
             .zip(ShardGroup::views(&members.collect::<Vec<_>>()))
         {
-            // Each shard is new, so it has no group yet.
+            // A shard keeps its first group.
             let _ = shard.group.set(group);
         }
     }
@@ -195,6 +203,7 @@ impl Shard {
         };
         udp.set_owner(begun.0);
         let conn = state.insert(self, udp, begun, udp.local);
+        state.sharing.on_connect(&conn);
         let conn = ConnectionRef::new(self, conn);
         let orphan = self.context.has_ended();
         if orphan {
@@ -310,6 +319,7 @@ impl Shard {
         for udp in state.orphans.take_unused(now) {
             state.sockets.retire(now, &udp, now);
         }
+        state.sharing.expire(now);
         state.sockets.expire(now, &self.context.registry);
         let due = state.retries.partition_point(|(at, _)| *at <= now);
         let retries: Vec<_> = state.retries.drain(..due).map(|(_, udp)| udp).collect();
@@ -525,6 +535,7 @@ impl ShardState {
             Farewell::Spent => now,
         };
         self.time_wait_end = self.time_wait_end.max(time_wait_end);
+        self.sharing.on_close(now, conn, time_wait_end);
         self.orphans.remove(conn.handle, time_wait_end);
         if conn.udp().single {
             self.sockets.retire(now, conn.udp(), time_wait_end);

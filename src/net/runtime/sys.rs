@@ -18,6 +18,7 @@ pub(super) mod socket;
     path = "sys/portable_standby.rs"
 )]
 mod standby;
+mod threads;
 #[cfg(not(model))]
 #[cfg_attr(not(target_os = "linux"), path = "sys/no_timer_fd.rs")]
 mod timer_fd;
@@ -27,6 +28,9 @@ use std::sync::PoisonError;
 
 pub(crate) use namespace::Namespace;
 pub(super) use process::Process;
+pub(crate) use threads::spawn;
+#[cfg(feature = "tokio")]
+pub(crate) use threads::without_signals;
 
 #[cfg(not(model))]
 pub(crate) use std::{

@@ -11,7 +11,9 @@ use aqueduct_proto::time::Time;
 use super::driver_lock::{Handover, Step};
 use super::event_loop::{EventLoop, Flow, WaitOptions};
 use super::shard::Shard;
-use super::sys::Builder;
+pub(crate) use super::sys::spawn;
+#[cfg(feature = "tokio")]
+pub(crate) use super::sys::without_signals;
 
 /// Starts the shard's background thread, unless it has one. Threads are named `aqueduct-N`.
 pub(crate) fn serve(shard: &Arc<Shard>) -> io::Result<()> {
@@ -22,44 +24,6 @@ pub(crate) fn serve(shard: &Arc<Shard>) -> io::Result<()> {
         let served = shard.clone();
         spawn(format!("aqueduct-{number}"), move || run(served))
     })
-}
-
-/// Starts a detached thread of the library.
-pub(crate) fn spawn(name: String, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    without_signals(|| Builder::new().name(name).spawn(run).map(drop))
-}
-
-/// Calls `spawn` with all signals blocked except faults and `SIGPROF`, so that the new thread
-/// inherits that mask. The application may have blocked signals in order to wait for them, and they
-/// must not be delivered to a library thread instead.
-#[cfg(all(target_os = "linux", not(model)))]
-pub(crate) fn without_signals<T>(spawn: impl FnOnce() -> T) -> T {
-    use nix::sys::signal::{SigSet, SigmaskHow, Signal};
-
-    let mut others = SigSet::all();
-    for own in [
-        Signal::SIGSEGV,
-        Signal::SIGBUS,
-        Signal::SIGILL,
-        Signal::SIGFPE,
-        Signal::SIGTRAP,
-        Signal::SIGSYS,
-        Signal::SIGPROF,
-    ] {
-        others.remove(own);
-    }
-    let before = others.thread_swap_mask(SigmaskHow::SIG_SETMASK);
-    let spawned = spawn();
-    if let Ok(before) = before {
-        // Restoring the previous mask cannot fail.
-        _ = before.thread_set_mask();
-    }
-    spawned
-}
-
-#[cfg(not(all(target_os = "linux", not(model))))]
-pub(crate) fn without_signals<T>(spawn: impl FnOnce() -> T) -> T {
-    spawn()
 }
 
 fn run(shard: Arc<Shard>) {

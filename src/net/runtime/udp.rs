@@ -341,7 +341,7 @@ impl<W> UdpIo<W> {
 
     /// Takes one ICMP error off the socket's queue.
     pub(crate) fn receive_error(&self, into: &mut Receiver) -> Option<IcmpReport> {
-        self.read_socket().as_ref()?.receive_error(into)
+        self.read_socket().as_ref()?.next_error(into)
     }
 
     /// Returns how many datagrams the kernel has dropped because the receive buffer was full.

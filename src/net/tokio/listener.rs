@@ -17,7 +17,8 @@ use crate::runtime::{self, WakerSlot};
 
 /// A server socket, like `tokio::net::TcpListener`. All its streams share one UDP socket.
 ///
-/// Dropping it resets pending connections. Accepted streams continue.
+/// Dropping it resets pending connections. Accepted streams continue, and on Linux another process
+/// of the same user can bind the address at once.
 ///
 /// ```
 /// # use aqueduct_net as aqueduct;

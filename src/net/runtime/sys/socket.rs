@@ -20,6 +20,8 @@ mod portable;
 #[cfg(not(model))]
 mod ports;
 #[cfg(all(target_os = "linux", not(feature = "_portable"), not(model)))]
+pub(crate) mod sharing;
+#[cfg(all(target_os = "linux", not(feature = "_portable"), not(model)))]
 mod steering;
 
 use std::io;
@@ -252,6 +254,11 @@ impl Socket {
     /// As [`Socket::enable_reuse_port`].
     pub(crate) fn steer(&self, _count: usize) -> io::Result<()> {
         self.enable_reuse_port()
+    }
+
+    /// Takes one entry from the error queue. On Linux, it also handles a shared port.
+    pub(crate) fn next_error(&self, into: &mut Receiver) -> Option<IcmpReport> {
+        self.receive_error(into)
     }
 }
 

@@ -46,7 +46,10 @@ use crate::runtime::sys::slabs::Slabs;
 pub(crate) struct Socket {
     /// Dropped first, so that the port's last use is recorded before another socket can bind it.
     _port: PortUse,
-    pub(super) io: std::net::UdpSocket,
+    pub(super) io: Arc<std::net::UdpSocket>,
+    /// Set if other processes may take over the socket. Dropped after `io`.
+    #[cfg(not(feature = "_portable"))]
+    pub(super) share: Option<super::sharing::Share>,
     v4: bool,
     connected: bool,
     /// The bound IP address of an unconnected socket, unless it is a wildcard. This saves
@@ -143,7 +146,9 @@ impl Socket {
         Socket {
             _port: PortUse::new(&io, options.peer),
             has_gso: *HAS_GSO.get_or_init(|| getsockopt(&io, UdpGsoSegment).is_ok()),
-            io,
+            io: Arc::new(io),
+            #[cfg(not(feature = "_portable"))]
+            share: None,
             v4,
             connected,
             sole_ip,
@@ -176,6 +181,9 @@ impl Socket {
     /// # Errors
     /// `WouldBlock` if there is none. The socket remains usable after any error.
     pub(crate) fn receive(&self, into: &mut Receiver) -> io::Result<RecvBatch> {
+        if self.has_successors() {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
         let Receiver { slabs, control } = into;
         let mut slices = [IoSliceMut::new(slabs.space())];
         let message = recvmsg::<SockaddrStorage>(
@@ -203,6 +211,7 @@ impl Socket {
         for cmsg in message.cmsgs().into_iter().flatten() {
             batch.apply_cmsg(&cmsg);
         }
+        self.relay(&mut batch, into);
         Ok(batch)
     }
 
@@ -263,12 +272,33 @@ fn set_optional_options(
     .map(Result::err)
 }
 
+/// This socket is never shared if the portable one replaces it.
+#[cfg(feature = "_portable")]
+impl Socket {
+    fn has_successors(&self) -> bool {
+        false
+    }
+
+    fn had_successors(&self) -> bool {
+        false
+    }
+
+    fn relay(&self, _: &mut RecvBatch, _: &mut Receiver) {}
+}
+
 impl Source for Socket {
     fn register(&mut self, registry: &Registry, token: Token, what: Interest) -> io::Result<()> {
         mio::unix::SourceFd(&self.io.as_fd().as_raw_fd()).register(registry, token, what)
     }
 
     fn reregister(&mut self, registry: &Registry, token: Token, what: Interest) -> io::Result<()> {
+        // An interest cannot be empty, and a UDP socket never has priority data.
+        let what = match self.has_successors() {
+            true => what
+                .remove(Interest::READABLE)
+                .unwrap_or(Interest::PRIORITY),
+            false => what,
+        };
         mio::unix::SourceFd(&self.io.as_fd().as_raw_fd()).reregister(registry, token, what)
     }
 

@@ -32,14 +32,19 @@ impl Socket {
     /// Makes the kernel deliver each packet to its shard's socket. Sockets are numbered in bind
     /// order.
     pub(crate) fn steer(&self, count: usize) -> io::Result<()> {
-        let mut filter = program(count.try_into().map_err(io::Error::other)?);
-        let program = sock_fprog {
-            len: filter.len().try_into().map_err(io::Error::other)?,
-            filter: filter.as_mut_ptr(),
-        };
-        setsockopt(&self.io, AttachReusePortCbpf, &program)?;
-        Ok(())
+        steer(&self.io, count)
     }
+}
+
+/// Like [`Socket::steer`], for the group that `socket` is in.
+pub(super) fn steer(socket: &std::net::UdpSocket, count: usize) -> io::Result<()> {
+    let mut filter = program(count.try_into().map_err(io::Error::other)?);
+    let program = sock_fprog {
+        len: filter.len().try_into().map_err(io::Error::other)?,
+        filter: filter.as_mut_ptr(),
+    };
+    setsockopt(socket, AttachReusePortCbpf, &program)?;
+    Ok(())
 }
 
 /// Returns a program that computes [`steering_byte`](aqueduct_proto::wire::steering_byte) modulo

@@ -53,8 +53,8 @@ impl Socket {
         let ecn = ecn_bits(to.ecn);
         let tos = self.dscp | ecn;
         let class = i32::from(tos);
-        let own = self.marking.hold(ecn, || self.set_tos(tos));
-        if *own != ecn {
+        let own = (!self.had_successors()).then(|| self.marking.hold(ecn, || self.set_tos(tos)));
+        if own.as_deref() != Some(&ecn) {
             cmsgs[1] = Some(if to.to.ip().to_canonical().is_ipv4() {
                 ControlMessage::Ipv4Tos(&tos)
             } else {
@@ -67,7 +67,7 @@ impl Socket {
     }
 
     /// Sets the socket's default TOS byte. Returns true on success.
-    fn set_tos(&self, tos: u8) -> bool {
+    pub(in crate::runtime::sys::socket) fn set_tos(&self, tos: u8) -> bool {
         let set = set_ip_tos(&self.io, tos).and_then(|()| match self.v4 {
             true => Ok(()),
             false => set_ipv6_tclass(&self.io, tos.into()),

@@ -1,0 +1,43 @@
+//! Starts the library's threads.
+
+use std::io;
+
+use super::Builder;
+
+/// Starts a detached thread of the library.
+pub(crate) fn spawn(name: String, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    without_signals(|| Builder::new().name(name).spawn(run).map(drop))
+}
+
+/// Calls `spawn` with all signals blocked except faults and `SIGPROF`, so that the new thread
+/// inherits that mask. The application may have blocked signals in order to wait for them, and they
+/// must not be delivered to a library thread instead.
+#[cfg(all(target_os = "linux", not(model)))]
+pub(crate) fn without_signals<T>(spawn: impl FnOnce() -> T) -> T {
+    use nix::sys::signal::{SigSet, SigmaskHow, Signal};
+
+    let mut others = SigSet::all();
+    for own in [
+        Signal::SIGSEGV,
+        Signal::SIGBUS,
+        Signal::SIGILL,
+        Signal::SIGFPE,
+        Signal::SIGTRAP,
+        Signal::SIGSYS,
+        Signal::SIGPROF,
+    ] {
+        others.remove(own);
+    }
+    let before = others.thread_swap_mask(SigmaskHow::SIG_SETMASK);
+    let spawned = spawn();
+    if let Ok(before) = before {
+        // Restoring the previous mask cannot fail.
+        _ = before.thread_set_mask();
+    }
+    spawned
+}
+
+#[cfg(not(all(target_os = "linux", not(model))))]
+pub(crate) fn without_signals<T>(spawn: impl FnOnce() -> T) -> T {
+    spawn()
+}
