@@ -351,7 +351,9 @@ fn reclaim_shards(
         let bound = |(shard, udp)| BoundShard { shard, udp };
         return Ok(parts.into_iter().map(bound).collect());
     }
-    let Some(user) = dropped::user_of(bind.port()) else {
+    // On Linux, the same address can be bound with any number of shards.
+    let is_obstacle = |user: &SocketAddr| *user != bind || !cfg!(target_os = "linux");
+    let Some(user) = dropped::user_of(bind.port()).filter(is_obstacle) else {
         return Err(error);
     };
     let why = format!(

@@ -188,9 +188,10 @@ fn draining_processes_survive_each_others_death() {
 }
 
 #[test]
-fn thousand_streams_drain_with_few_descriptors() {
+fn many_streams_drain_with_few_descriptors() {
+    let counts = aqueduct_testkit::tier([100, 50], [1_000, 1_000]);
     with_hosts(|hosts| {
-        for (key, count) in Key::both_modes().iter().zip([1_000, 100]) {
+        for (key, count) in Key::both_modes().iter().zip(counts) {
             let mut old = hosts.inside(1, || Server::with_limit(40));
             assert_eq!(old.bind("tokio", V4, 1, key), "ok");
             let clients = Vec::from_iter((0..50).map(|_| endpoint(key)));
@@ -199,7 +200,7 @@ fn thousand_streams_drain_with_few_descriptors() {
             let streams = Vec::from_iter(opened.map(|it| served_by(1, it)));
             old.drop_listener();
             let _new = hosts.listening("tokio", V4, 2, key);
-            assert_echo(&streams, 1_000);
+            streams.chunks(20).for_each(|some| assert_echo(some, 1_000));
             served_by(2, clients[0].connect(V4));
         }
     });

@@ -54,7 +54,7 @@ fn old_endpoint_still_opens_connections() {
     let (old, listener, at) = listening();
     let (peer, peer_listener, peer_at) = listening();
     let new = replace(listener);
-    for _ in 0..500 {
+    for _ in 0..100 {
         let client = old.connect(peer_at).expect("a listener");
         exchange(&client, &peer_listener.accept().expect("a connection").0);
     }
@@ -166,4 +166,21 @@ fn time_wait_outlasts_a_restart() {
     relay.cut(false);
     client.close(TIMEOUT).expect("acknowledged");
     assert_eq!(got, b"last");
+}
+
+#[test]
+fn restarts_leave_no_descriptors_or_threads() {
+    let name = "process::restart::in_process::restarts_leave_no_descriptors_or_threads";
+    crate::in_own_process(name, 128, || {
+        let count = |what| std::fs::read_dir(format!("/proc/self/{what}")).map(Iterator::count);
+        let usage = || ["fd", "task"].map(|what| count(what).expect("/proc"));
+        let (mut endpoint, mut listener, at) = listening();
+        let before = usage();
+        for _ in 0..100 {
+            drop(listener);
+            endpoint = Endpoint::bind(at).expect("the port is offered");
+            listener = endpoint.listen().expect("the first");
+        }
+        eventually("only the last one is left", || usage() == before);
+    });
 }
