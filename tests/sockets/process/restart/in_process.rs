@@ -174,12 +174,15 @@ fn restarts_leave_no_descriptors_or_threads() {
     crate::in_own_process(name, 128, || {
         let count = |what| std::fs::read_dir(format!("/proc/self/{what}")).map(Iterator::count);
         let usage = || ["fd", "task"].map(|what| count(what).expect("/proc"));
-        let (mut endpoint, mut listener, at) = listening();
+        let (endpoint, listener, at) = listening();
+        let mut current = (endpoint, listener);
         let before = usage();
         for _ in 0..100 {
+            let (_old, listener) = current;
             drop(listener);
-            endpoint = Endpoint::bind(at).expect("the port is offered");
-            listener = endpoint.listen().expect("the first");
+            let endpoint = Endpoint::bind(at).expect("the port is offered");
+            let listener = endpoint.listen().expect("the first");
+            current = (endpoint, listener);
         }
         eventually("only the last one is left", || usage() == before);
     });
