@@ -6,6 +6,11 @@
 mod absent_peers;
 pub(super) mod connection_ref;
 pub(super) mod group;
+#[cfg_attr(
+    any(not(target_os = "linux"), feature = "_portable", model),
+    path = "shard/no_handover.rs"
+)]
+pub(super) mod handover;
 pub(super) mod handshakes;
 mod idle;
 pub(super) mod lingering;
@@ -28,6 +33,7 @@ use aqueduct_proto::wire::Batch;
 use self::absent_peers::AbsentPeers;
 use self::connection_ref::{ConnectionRef, OwnedConnection};
 use self::group::ShardGroup;
+use self::handover::Sharing;
 use self::handshakes::Handshakes;
 use self::loop_state::LoopState;
 use self::orphans::Orphans;
@@ -56,7 +62,7 @@ pub(crate) struct Shard {
     pub(crate) context: Arc<ShardContext>,
     /// Held by the thread or task that runs the event loop.
     pub(crate) driver_lock: DriverLock<LoopState>,
-    /// Set if other shards share this shard's address.
+    /// Set if other shards or processes share this shard's address.
     group: OnceLock<ShardGroup>,
     /// Called when the shard has no owner, no streams and nothing to deliver. See
     /// [`Shard::notify_when_expendable`].
@@ -83,6 +89,7 @@ pub(crate) struct ShardState {
     sockets: SocketPool<SharedConnection>,
     orphans: Orphans,
     absent_peers: AbsentPeers,
+    sharing: Sharing,
     /// The earliest deadline of a task that waits in `idle`.
     wake_idle_at: Option<Time>,
     /// When to check whether the shard, which has no owner, has delivered everything.
@@ -111,6 +118,7 @@ impl Shard {
                 sockets: SocketPool::default(),
                 orphans: Orphans::default(),
                 absent_peers: AbsentPeers::default(),
+                sharing: Sharing::default(),
                 wake_idle_at: None,
                 check_expendable_at: None,
                 retries: Vec::new(),
@@ -172,7 +180,7 @@ impl Shard {
             .iter()
             .zip(ShardGroup::views(&members.collect::<Vec<_>>()))
         {
-            // Each shard is new, so it has no group yet.
+            // A shard keeps its first group.
             let _ = shard.group.set(group);
         }
     }
@@ -199,6 +207,7 @@ impl Shard {
         };
         udp.set_owner(begun.0);
         let conn = state.insert(self, udp, begun, udp.local);
+        state.sharing.on_connect(&conn);
         let conn = ConnectionRef::new(self, conn);
         let orphan = self.context.has_ended();
         if orphan {
@@ -323,6 +332,7 @@ impl Shard {
         for udp in state.orphans.take_unused(now) {
             state.sockets.retire(now, &udp, now);
         }
+        state.sharing.expire(now);
         state.sockets.expire(now, &self.context.registry);
         let due = state.retries.partition_point(|(at, _)| *at <= now);
         let retries: Vec<_> = state.retries.drain(..due).map(|(_, udp)| udp).collect();
@@ -541,6 +551,7 @@ impl ShardState {
             Farewell::Spent => now,
         };
         self.time_wait_end = self.time_wait_end.max(time_wait_end);
+        self.sharing.on_close(now, conn, time_wait_end);
         self.orphans.remove(conn.handle, time_wait_end);
         if conn.udp().single {
             self.sockets.retire(now, conn.udp(), time_wait_end);
