@@ -220,6 +220,26 @@ impl Endpoint {
         self.abort_remaining(before)
     }
 
+    /// Resets each connection whose [peer key](Stream::peer_key) satisfies `is_revoked`, and
+    /// returns their number. `code` is as in [`Stream::abort`].
+    pub fn abort_peers(
+        &self,
+        code: u16,
+        mut is_revoked: impl FnMut(&aqueduct_proto::crypto::PeerKey) -> bool,
+    ) -> usize {
+        let code = ResetCode::from_application(code);
+        let mut revoked = self.connections();
+        revoked.retain(|conn| {
+            let key = conn.inspect(|state| state.connection().peer_key().cloned());
+            key.is_some_and(|key| is_revoked(&key))
+        });
+        for conn in &revoked {
+            conn.with(|state, _| state.connection().abort(code));
+            conn.wake_all();
+        }
+        revoked.len()
+    }
+
     #[cfg(feature = "tokio")]
     pub(super) fn shards(&self) -> impl Iterator<Item = &Arc<runtime::Shard>> {
         self.binding.shards()

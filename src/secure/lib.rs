@@ -28,6 +28,7 @@ mod pinning;
 mod private_key;
 mod security;
 mod session;
+mod trust;
 
 pub use aqueduct_proto::crypto::PeerKey;
 pub use aqueduct_proto::error::SecureError;
@@ -37,3 +38,4 @@ pub use private_key::{PrivateKey, default_provider};
 /// The version of rustls that [`Security::client`] and [`Security::server`] take.
 pub use rustls;
 pub use security::Security;
+pub use trust::TrustList;

@@ -1,6 +1,5 @@
-//! Verifies a raw public key (RFC 7250) against a fixed set.
+//! Verifies a raw public key (RFC 7250) against a [`TrustList`].
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use aqueduct_proto::crypto::PeerKey;
@@ -13,9 +12,11 @@ use rustls::{
     PeerIncompatible, SignatureScheme,
 };
 
+use crate::trust::TrustList;
+
 #[derive(Debug)]
 pub(crate) struct Pinned {
-    pub(crate) keys: BTreeSet<PeerKey>,
+    pub(crate) keys: TrustList,
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -25,7 +26,7 @@ pub(crate) struct Pinned {
 pub(crate) struct UnknownKey(String);
 
 impl Pinned {
-    fn check(&self, key: &CertificateDer<'_>) -> Result<(), Error> {
+    pub(crate) fn check(&self, key: &CertificateDer<'_>) -> Result<(), Error> {
         /// How many bytes of a key an error shows: enough for a whole Ed25519 or P-256 key.
         const SHOWN_BYTES: usize = 96;
         if self.keys.contains(&PeerKey::from_der(key)) {

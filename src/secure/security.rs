@@ -19,6 +19,7 @@ use crate::key_list::read_public_keys;
 use crate::pinning::Pinned;
 use crate::private_key::{PrivateKey, default_provider};
 use crate::session::Tls;
+use crate::trust::TrustList;
 
 const ALPN: &[u8] = b"aqueduct/1";
 /// The base-2 logarithm of the default number of packets per key. That number is half of the
@@ -30,6 +31,9 @@ const KEY_LIFE_LOG2: u8 = 22;
 pub struct Security {
     client: Option<(Arc<ClientConfig>, ServerName<'static>)>,
     server: Option<Arc<ServerConfig>>,
+    /// The verifiers of the two configurations, unless the application has supplied its own.
+    client_pinned: Option<Arc<Pinned>>,
+    server_pinned: Option<Arc<Pinned>>,
     key_life_log2: u8,
 }
 
@@ -38,6 +42,11 @@ impl Security {
     ///
     /// The result serves both for connecting and for listening.
     pub fn new(key: &PrivateKey, trusted: impl IntoIterator<Item = PeerKey>) -> Self {
+        Security::with_trust_list(key, &TrustList::new(trusted))
+    }
+
+    /// Like [`Security::new`], with a list whose keys can be replaced later.
+    pub fn with_trust_list(key: &PrivateKey, trusted: &TrustList) -> Self {
         let pinned = Security::pinned(key, key.signer.clone(), trusted, default_provider());
         pinned.expect("ring supports TLS 1.3")
     }
@@ -63,6 +72,18 @@ impl Security {
         trusted: impl IntoIterator<Item = PeerKey>,
         provider: Arc<CryptoProvider>,
     ) -> Result<Self, KeyError> {
+        Security::with_provider_and_trust_list(key, &TrustList::new(trusted), provider)
+    }
+
+    /// Like [`Security::with_provider`], with a list whose keys can be replaced later.
+    ///
+    /// # Errors
+    /// If the provider lacks TLS 1.3 or cannot use the key.
+    pub fn with_provider_and_trust_list(
+        key: &PrivateKey,
+        trusted: &TrustList,
+        provider: Arc<CryptoProvider>,
+    ) -> Result<Self, KeyError> {
         let pinned = Security::pinned(key, key.signer_of(&provider)?, trusted, provider);
         pinned.map_err(|error| KeyError::Crypto(error.to_string()))
     }
@@ -70,7 +91,7 @@ impl Security {
     fn pinned(
         key: &PrivateKey,
         signer: Arc<dyn SigningKey>,
-        trusted: impl IntoIterator<Item = PeerKey>,
+        trusted: &TrustList,
         provider: Arc<CryptoProvider>,
     ) -> Result<Self, rustls::Error> {
         let own = Arc::new(CertifiedKey::new(
@@ -78,7 +99,7 @@ impl Security {
             signer,
         ));
         let verifier = Arc::new(Pinned {
-            keys: trusted.into_iter().collect(),
+            keys: trusted.clone(),
             algorithms: provider.signature_verification_algorithms,
         });
         let mut client = ClientConfig::builder_with_provider(provider.clone())
@@ -90,12 +111,17 @@ impl Security {
             )));
         let mut server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])?
-            .with_client_cert_verifier(verifier)
+            .with_client_cert_verifier(verifier.clone())
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(own)));
         (client.alpn_protocols, server.alpn_protocols) = (vec![ALPN.into()], vec![ALPN.into()]);
         // Use an IP address as the placeholder server name, because rustls does not send an IP
         // address as SNI.
-        Ok(Security::client(client, Ipv4Addr::UNSPECIFIED.into()).and_server(server))
+        let security = Security::client(client, Ipv4Addr::UNSPECIFIED.into()).and_server(server);
+        Ok(Security {
+            client_pinned: Some(verifier.clone()),
+            server_pinned: Some(verifier),
+            ..security
+        })
     }
 
     /// Connects with your own rustls configuration, to a server that has a certificate for `name`.
@@ -106,6 +132,8 @@ impl Security {
         Security {
             client: Some((Arc::new(config), name)),
             server: None,
+            client_pinned: None,
+            server_pinned: None,
             key_life_log2: KEY_LIFE_LOG2,
         }
     }
@@ -117,6 +145,8 @@ impl Security {
         let none = Security {
             client: None,
             server: None,
+            client_pinned: None,
+            server_pinned: None,
             key_life_log2: KEY_LIFE_LOG2,
         };
         none.and_server(config)
@@ -132,7 +162,7 @@ impl Security {
         // another service issued through them, and skip the client verifier.
         config.ticketer = Arc::new(NoTickets);
         config.session_storage = Arc::new(NoServerSessionStorage {});
-        self.server = Some(Arc::new(config));
+        (self.server, self.server_pinned) = (Some(Arc::new(config)), None);
         self
     }
 
@@ -169,7 +199,11 @@ impl Provider for Security {
         };
         let connection =
             connection.map_err(|error| SecureError::Failed(error.to_string().into()))?;
-        Ok(Box::new(Tls(connection)))
+        let pinned = match side {
+            Side::Client => self.client_pinned.clone(),
+            Side::Server => self.server_pinned.clone(),
+        };
+        Ok(Box::new(Tls { connection, pinned }))
     }
 
     fn key_life_log2(&self) -> u8 {

@@ -1,13 +1,29 @@
 //! Adapts `rustls::quic` to the traits of the protocol core.
 
 use std::fmt;
+use std::sync::Arc;
 
 use aqueduct_proto::crypto::{Key, KeyChange, Keys, PeerKey, Session, TAG_BYTES};
 use aqueduct_proto::error::SecureError;
 use rustls::quic::{self, PacketKey, PacketKeySet, Secrets, Space};
 use rustls::{AlertDescription, CertificateError, Error};
 
-pub(crate) struct Tls(pub(crate) quic::Connection);
+use crate::pinning::Pinned;
+
+pub(crate) struct Tls {
+    pub(crate) connection: quic::Connection,
+    pub(crate) pinned: Option<Arc<Pinned>>,
+}
+
+impl Tls {
+    /// Checks the peer's key again. Otherwise a peer could present its key, and complete the
+    /// handshake after the key was removed.
+    fn check_key(&self) -> Result<(), Error> {
+        let key = self.connection.peer_certificates().and_then(<[_]>::first);
+        let both = self.pinned.as_ref().zip(key);
+        both.map_or(Ok(()), |(pinned, key)| pinned.check(key))
+    }
+}
 
 impl Session for Tls {
     fn read(&mut self, bytes: &[u8], were_encrypted: bool) -> Result<(), (SecureError, u8)> {
@@ -16,8 +32,15 @@ impl Session for Tls {
         } else {
             Space::Initial
         };
-        self.0.read_hs_in_space(bytes, space).map_err(|error| {
-            let alert = self.0.alert().unwrap_or(AlertDescription::DecodeError);
+        let read = self.connection.read_hs_in_space(bytes, space);
+        let alert = match read {
+            Ok(()) => AlertDescription::CertificateUnknown,
+            Err(_) => self
+                .connection
+                .alert()
+                .unwrap_or(AlertDescription::DecodeError),
+        };
+        read.and_then(|()| self.check_key()).map_err(|error| {
             let error = match error {
                 Error::InvalidCertificate(CertificateError::Other(why)) => {
                     SecureError::Untrusted(why.to_string().into())
@@ -32,7 +55,7 @@ impl Session for Tls {
     }
 
     fn write(&mut self, bytes: &mut Vec<u8>) -> Option<KeyChange> {
-        Some(match self.0.write_hs(bytes)? {
+        Some(match self.connection.write_hs(bytes)? {
             quic::KeyChange::Handshake { keys } => KeyChange::Handshake(convert(keys, None)),
             quic::KeyChange::OneRtt { keys, next } => {
                 KeyChange::Application(convert(keys, Some(next)))
@@ -41,15 +64,17 @@ impl Session for Tls {
     }
 
     fn is_complete(&self) -> bool {
-        !self.0.is_handshaking()
+        !self.connection.is_handshaking()
     }
 
     fn peer_parameters(&self) -> Option<&[u8]> {
-        self.0.quic_transport_parameters()
+        self.connection.quic_transport_parameters()
     }
 
     fn peer_key(&self) -> Option<PeerKey> {
-        Some(PeerKey::from_der(self.0.peer_certificates()?.first()?))
+        Some(PeerKey::from_der(
+            self.connection.peer_certificates()?.first()?,
+        ))
     }
 }
 

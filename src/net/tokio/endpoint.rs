@@ -171,6 +171,16 @@ impl Endpoint {
         self.inner.abort_remaining(before)
     }
 
+    /// Resets each connection whose [peer key](Stream::peer_key) satisfies `is_revoked`, and
+    /// returns their number. `code` is as in [`Stream::abort`].
+    pub fn abort_peers(
+        &self,
+        code: u16,
+        is_revoked: impl FnMut(&aqueduct_proto::crypto::PeerKey) -> bool,
+    ) -> usize {
+        self.inner.abort_peers(code, is_revoked)
+    }
+
     /// Starts accepting incoming connections.
     ///
     /// # Errors
