@@ -50,6 +50,7 @@ pub(super) struct KvService {
     raft: RaftService<KvTypes>,
     /// Cached connections to current and former leaders, by address.
     leaders: Mutex<BTreeMap<String, RpcClient>>,
+    names: aqueduct_rpc::discovery::Names,
     /// A single permit that serializes membership changes.
     changes: Arc<Semaphore>,
     /// A single permit that serializes backups, to bound their disk use.
@@ -101,6 +102,7 @@ impl KvService {
             node,
             raft,
             leaders: Mutex::default(),
+            names: Default::default(),
             changes: Arc::new(Semaphore::new(1)),
             backups: Arc::new(Semaphore::new(1)),
             clients: Semaphore::new(CLIENTS_MAX),

@@ -4,8 +4,17 @@
 //! use a service registry. Connection attempts to the resolved addresses race, as in
 //! [`Stream::connect`](aqueduct_net::Stream::connect).
 
+mod last;
+#[cfg(feature = "tokio")]
+mod names;
+
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
+
+pub(crate) use last::LastResolved;
+#[cfg(feature = "tokio")]
+#[doc(hidden)]
+pub use names::Names;
 
 /// A source of a service's current addresses.
 ///
@@ -31,7 +40,7 @@ pub trait Resolve: Send + Sync {
     /// Returns the addresses in order of preference.
     ///
     /// # Errors
-    /// If the lookup fails. The caller retries later.
+    /// If the lookup fails. A pool then uses the last addresses, and retries later.
     fn resolve(&self) -> io::Result<Vec<SocketAddr>>;
 }
 
@@ -67,7 +76,7 @@ pub mod tokio {
         /// Returns the addresses, in the order in which to try them.
         ///
         /// # Errors
-        /// If the addresses are currently unavailable. The caller retries later.
+        /// If the lookup fails. A pool then uses the last addresses, and retries later.
         ///
         /// # Cancel safety
         /// Dropping the future abandons the lookup and leaves no state behind.

@@ -16,6 +16,7 @@ use aqueduct_proto::config::Keepalive;
 use aqueduct_proto::error::CloseReason;
 use aqueduct_proto::time::Time;
 use aqueduct_raft::is_client_compatible;
+use aqueduct_rpc::discovery::Names;
 use aqueduct_rpc::msg::tokio::RpcClient;
 use aqueduct_rpc::msg::{self, CallOptions, Codec, Hello, Mismatch, Postcard, RpcError};
 use aqueduct_rpc::task_clock::TaskClock;
@@ -68,6 +69,7 @@ struct Shared {
     /// The message version that the nodes expect.
     wire: AtomicU16,
     clock: TaskClock,
+    names: Names,
     known: Mutex<RouteState>,
 }
 
@@ -137,6 +139,7 @@ impl Router {
         let shared = Shared {
             config,
             wire: AtomicU16::new(wire),
+            names: Names::default(),
             clock: TaskClock::start(),
             known,
         };
@@ -485,7 +488,8 @@ impl Shared {
             }
             _ => RpcError::NotSent(error.to_string()).into(),
         };
-        let stream = Stream::connect_with(address, &self.config.transport)
+        let addresses = self.names.resolve(address).await.map_err(not_sent)?;
+        let stream = Stream::connect_with(&addresses[..], &self.config.transport)
             .await
             .map_err(not_sent)?;
         stream.set_keepalive(Some(KEEPALIVE)).map_err(not_sent)?;

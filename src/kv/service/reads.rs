@@ -150,8 +150,10 @@ impl KvService {
             return Ok(known);
         }
         let hello = self.node.net.hello();
-        let stream = Stream::connect_with(leader, &self.node.transport).await;
-        let stream = stream.map_err(|error| RpcError::NotSent(error.to_string()))?;
+        let not_sent = |error: std::io::Error| RpcError::NotSent(error.to_string());
+        let addresses = self.names.resolve(leader).await.map_err(not_sent)?;
+        let stream = Stream::connect_with(&addresses[..], &self.node.transport).await;
+        let stream = stream.map_err(not_sent)?;
         let client = RpcClient::over(stream, hello, ClientConfig::default()).await?;
         let access = &self.node.access;
         if !access.is_key_of(&client.peer().node, client.peer_key()) {

@@ -152,7 +152,8 @@ impl Pool {
         // name may resolve to another address.
         let timeout = config.attempt_timeout(stream.connect_timeout());
         let stream = stream.with_connect_timeout(timeout);
-        let connect = move |_| Stream::connect_with(&target.resolve()?[..], &stream);
+        let last = crate::discovery::LastResolved::default();
+        let connect = move |_| Stream::connect_with(&last.update(target.resolve())?[..], &stream);
         Pool::with(connect, hello, config)
     }
 

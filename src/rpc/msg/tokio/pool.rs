@@ -175,12 +175,13 @@ impl Pool {
         // Limit the duration of a connection attempt. By the time its caller stops waiting, the
         // name may resolve to another address.
         let timeout = config.attempt_timeout(stream.connect_timeout());
-        let known = Arc::new((target, stream.with_connect_timeout(timeout)));
+        let last = crate::discovery::LastResolved::default();
+        let known = Arc::new((target, last, stream.with_connect_timeout(timeout)));
         let connect = move |_| {
             let known = known.clone();
             async move {
-                let (target, stream) = &*known;
-                Stream::connect_with(&target.resolve().await?[..], stream).await
+                let (target, last, stream) = &*known;
+                Stream::connect_with(&last.update(target.resolve().await)?[..], stream).await
             }
         };
         Pool::with(connect, hello, config)
