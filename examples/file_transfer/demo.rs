@@ -146,7 +146,7 @@ fn transfer(
         let accepted = listener.accept();
         let accepted = accepted.map_err(|error| Failure::stream("the handshake", &error));
         let result = accepted.and_then(|(stream, _)| {
-            receiver.session(stream, &mut |arrival| arrivals.push(arrival.clone()))
+            receiver.session(stream, None, &mut |arrival| arrivals.push(arrival.clone()))
         });
         // The channel is closed if the sender has already failed.
         let _ = done.send(result.map(|()| arrivals.pop()));

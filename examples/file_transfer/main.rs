@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 
+use crate::clients::Clients;
 use crate::interrupt::Interrupt;
 use crate::transfer::failure::Failure;
 use crate::transfer::inbox::Inbox;
@@ -26,6 +27,9 @@ use crate::transfer::source::Sources;
 
 mod demo;
 
+#[path = "../../src/cli/clients.rs"]
+#[allow(dead_code, reason = "the example reads its keys only once")]
+mod clients;
 #[path = "../../src/cli/interrupt.rs"]
 mod interrupt;
 #[path = "../support/keys.rs"]
@@ -179,7 +183,12 @@ fn receive(
         interrupt: interrupt.clone(),
         terminal,
     }
-    .serve(listener, once, report)
+    .serve(
+        vec![listener],
+        &Clients::new(|_| true, |_| {}),
+        once,
+        report,
+    )
 }
 
 fn send(files: &[PathBuf], to: &str, resume: bool, interrupt: &Interrupt) -> Result<(), Failure> {

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use aqueduct::error::ResetCode;
 use aqueduct::{CloseReason, StreamError};
 
+use crate::clients::{KEY_REMOVED, KEY_REMOVED_TEXT};
 use crate::transfer::failure::Failure;
 use crate::transfer::report::escaped;
 
@@ -56,6 +57,9 @@ impl Error {
     pub(crate) fn lost(error: io::Error) -> Self {
         let why = describe(&error);
         match error.kind() {
+            _ if matches!(reason(&error), Some(CloseReason::Reset(it)) if it.get() == KEY_REMOVED) => {
+                Error::new(Code::Connect, KEY_REMOVED_TEXT)
+            }
             io::ErrorKind::PermissionDenied | io::ErrorKind::ConnectionRefused => {
                 Error::new(Code::Connect, why)
             }

@@ -1,23 +1,26 @@
 //! The `send` and `receive` commands.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::address::{host_and_port, listen_address};
+use crate::address::{ListenAddress, host_and_port};
 use crate::error::{Code, Error, log};
 use crate::interrupt::Interrupt;
 use crate::keys::{ClientKeys, ServerKeys};
+use crate::outage::Outage;
 use crate::transfer::failure::Failure;
 use crate::transfer::inbox::Inbox;
 use crate::transfer::receive::{Receiver, Report};
 use crate::transfer::report::{Arrival, Terminal, Total};
 use crate::transfer::send::{Sender, resolve};
 use crate::transfer::source::Sources;
-use crate::transport;
+use crate::transport::{self, Listener};
 
 /// How long the last frames may take to reach the peer when the process ends.
 const DRAIN: Duration = Duration::from_secs(2);
+/// The time before and between keep-alive probes. It is short, so that a receiver can soon tell a
+/// killed sender from an idle one.
+const PROBE: Duration = Duration::from_secs(2);
 
 #[derive(clap::Args)]
 #[command(
@@ -37,6 +40,8 @@ pub(crate) struct SendOptions {
     #[arg(short, long)]
     verbose: bool,
     #[command(flatten)]
+    outage: Outage,
+    #[command(flatten)]
     keys: ClientKeys,
 }
 
@@ -45,8 +50,8 @@ pub(crate) struct SendOptions {
   aqueduct receive 0.0.0.0:9000 --into inbox --key server.key --allow client.key.pub")]
 pub(crate) struct ReceiveOptions {
     /// The UDP address to listen on
-    #[arg(value_name = "UDP_ADDR", value_parser = listen_address)]
-    address: SocketAddr,
+    #[arg(value_name = "UDP_ADDR", value_parser = ListenAddress::parse)]
+    address: ListenAddress,
     /// The directory to store the files in, which is created if it is missing
     #[arg(long, value_name = "DIR")]
     into: PathBuf,
@@ -60,11 +65,13 @@ pub(crate) struct ReceiveOptions {
     #[arg(short, long)]
     verbose: bool,
     #[command(flatten)]
+    outage: Outage,
+    #[command(flatten)]
     keys: ServerKeys,
 }
 
 pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
-    transport::configure(options.keys.config()?);
+    transport::configure(options.outage.client(options.keys.config()?, PROBE, PROBE));
     // The paths and the address share one list, because clap accepts no flag between a list and a
     // final positional argument.
     let (to, paths) = match options.arguments.split_last() {
@@ -120,7 +127,11 @@ pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
 }
 
 pub(crate) fn receive(options: ReceiveOptions) -> Result<(), Error> {
-    transport::configure(options.keys.config()?);
+    let terminal = Terminal::default();
+    let logger = terminal.clone();
+    let (config, clients) = options.keys.load(move |line| logger.problem(line))?;
+    let config = options.outage.server(config, PROBE, PROBE);
+    transport::configure(config.clone());
     let path = options.into.clone();
     if !path.exists() {
         std::fs::create_dir_all(&path).map_err(|source| Failure::Directory { path, source })?;
@@ -128,15 +139,12 @@ pub(crate) fn receive(options: ReceiveOptions) -> Result<(), Error> {
     let receiver = Receiver {
         inbox: Inbox::open(options.into, options.force)?,
         interrupt: interrupt()?,
-        terminal: Terminal::default(),
+        terminal,
     };
-    let address = options.address;
-    let cannot_listen = |source| Failure::Listen { address, source };
-    let listener = transport::listen(address).map_err(cannot_listen)?;
-    log(format_args!(
-        "listening on {}",
-        listener.local_addr().map_err(cannot_listen)?
-    ));
+    let bind = |address| Listener::bind_with(address, &config);
+    let bound = options.address.bind_blocking(bind, Listener::local_addr)?;
+    bound.iter().for_each(|it| options.keys.announce(it.1));
+    let listeners = bound.into_iter().map(|it| it.0).collect();
     let report = Report {
         file: match options.verbose {
             true => |terminal, _, arrival| list(terminal, arrival),
@@ -148,7 +156,7 @@ pub(crate) fn receive(options: ReceiveOptions) -> Result<(), Error> {
             }
         },
     };
-    let result = receiver.serve(listener, options.once, report);
+    let result = receiver.serve(listeners, &clients, options.once, report);
     transport::drain(DRAIN);
     Ok(result?)
 }

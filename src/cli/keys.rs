@@ -2,11 +2,14 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use aqueduct::Config;
 use aqueduct_secure::{KeyError, PrivateKey};
 
-use crate::cluster::keys::{config, read_all};
+use crate::allow::{AllowList, Event, Role, describe_change};
+use crate::clients::Clients;
+use crate::cluster::keys::{config, read_all, security};
 use crate::error::{Code, Error, log};
 
 #[derive(clap::Args)]
@@ -14,7 +17,7 @@ pub(crate) struct ServerKeys {
     /// This side's private key
     #[arg(long, value_name = "FILE", requires = "allow")]
     key: Option<PathBuf>,
-    /// Comma-separated files of the clients' public keys
+    /// Comma-separated files of the clients' public keys, which are reread when they change
     #[arg(long, value_name = "FILES", value_delimiter = ',')]
     allow: Vec<PathBuf>,
 }
@@ -30,9 +33,29 @@ pub(crate) struct ClientKeys {
 }
 
 impl ServerKeys {
-    pub(crate) fn config(&self) -> Result<Config, Error> {
+    /// Reads the keys, and starts to follow the `--allow` files. The server must admit each
+    /// connection to the returned [`Clients`], which reports through `log`.
+    pub(crate) fn load(
+        &self,
+        log: impl Fn(&str) + Clone + Send + Sync + 'static,
+    ) -> Result<(Config, Arc<Clients>), Error> {
         crate::refusals::log();
-        load(self.key.as_ref(), &self.allow)
+        let invalid = |error| Error::new(Code::Usage, error);
+        let allowed = AllowList::load(&[(Role::Client, &self.allow)]).map_err(invalid)?;
+        let (mut config, trusted) = (Config::new(), allowed.trusted().clone());
+        if let Some(file) = &self.key {
+            config = config.with_security(security(file, &trusted).map_err(invalid)?);
+        }
+        let clients = Clients::new(move |key| trusted.contains(key), log.clone());
+        let watched = clients.clone();
+        allowed.watch(move |event| match event {
+            Event::Changed(count) => {
+                watched.end_removed();
+                log(&describe_change(count));
+            }
+            Event::Warning(text) => log(&format!("warning: {text}")),
+        });
+        Ok((config, clients))
     }
 
     /// Prints the address that the server listens on, with a warning if that is unsafe.
@@ -48,14 +71,10 @@ impl ServerKeys {
 
 impl ClientKeys {
     pub(crate) fn config(&self) -> Result<Config, Error> {
-        load(self.key.as_ref(), &self.peer)
+        read_all(&self.peer)
+            .and_then(|trusted| config(self.key.as_ref(), trusted))
+            .map_err(|error| Error::new(Code::Usage, error))
     }
-}
-
-fn load(key: Option<&PathBuf>, trusted: &[PathBuf]) -> Result<Config, Error> {
-    read_all(trusted)
-        .and_then(|trusted| config(key, trusted))
-        .map_err(|error| Error::new(Code::Usage, error))
 }
 
 pub(crate) fn generate(files: &[PathBuf]) -> Result<(), Error> {

@@ -4,14 +4,18 @@
 #![expect(clippy::disallowed_methods, reason = "a program measures real time")]
 
 mod address;
+mod allow;
 mod chain;
+mod clients;
 mod cluster;
 mod command;
+mod dial;
 mod error;
 mod files;
 mod interrupt;
 mod keys;
 mod kv;
+mod outage;
 mod perf;
 mod plot;
 mod refusals;
@@ -34,8 +38,8 @@ pub fn main() -> ExitCode {
         Ok(command) => command,
         Err(code) => return code,
     };
-    // A server needs a descriptor per connection, and the usual soft limit is 1,024.
-    let _ = rlimit::increase_nofile_limit(1 << 16);
+    // A tunnel needs up to four descriptors per connection, and the usual soft limit is 1,024.
+    let _ = rlimit::increase_nofile_limit(1 << 20);
     #[cfg(target_os = "linux")]
     respect_nohup();
     let _guard = aqueduct::ExitGuard::new();

@@ -12,10 +12,10 @@ use aqueduct::config::{Config, Keepalive};
 
 pub(crate) use aqueduct::{Listener, Stream};
 
-/// Detects an unreachable peer after `idle + count * interval`, which is 20 s.
+/// Detects an unreachable peer after `idle + count * interval`, which is 22 s.
 const KEEPALIVE: Keepalive = Keepalive {
-    idle: Duration::from_secs(5),
-    interval: Duration::from_secs(3),
+    idle: Duration::from_secs(2),
+    interval: Duration::from_secs(4),
     count: 5,
 };
 
@@ -39,6 +39,7 @@ pub(crate) fn configure(config: Config) {
 }
 
 /// Binds a listener, and prints a warning if other hosts can connect without a key.
+#[allow(dead_code, reason = "only the examples use it")]
 pub(crate) fn listen(address: SocketAddr) -> io::Result<Listener> {
     let config = CONFIG.get_or_init(Config::new);
     let listener = Listener::bind_with(address, config)?;
@@ -61,7 +62,11 @@ pub(crate) fn connect(addresses: &[SocketAddr]) -> io::Result<Stream> {
 }
 
 /// Sets the user timeout and keep-alive, so that even an idle stream fails if its peer disappears.
+/// Does nothing if the configuration has its own keep-alive.
 pub(crate) fn watch(stream: &Stream) -> io::Result<()> {
+    if CONFIG.get_or_init(Config::new).keepalive().is_some() {
+        return Ok(());
+    }
     stream.set_user_timeout(Some(USER_TIMEOUT))?;
     stream.set_keepalive(Some(KEEPALIVE))
 }

@@ -48,14 +48,21 @@ pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
         .ok_or_else(|| format!("`{text}` is more than 2^64 bytes"))
 }
 
-/// Parses a duration such as `500us`, `20ms` or `1.5s`.
+/// Parses a duration such as `500us`, `20ms`, `1.5s`, `10m` or `2h`.
 ///
 /// # Errors
 ///
 /// Returns a message that describes the accepted forms.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    const UNITS: [(&str, f64); 3] = [("us", 1e-6), ("ms", 1e-3), ("s", 1.0)];
-    let problem = || format!("`{text}` is not a time such as 500us, 20ms or 1.5s");
+    const UNITS: [(&str, f64); 6] = [
+        ("us", 1e-6),
+        ("ms", 1e-3),
+        ("s", 1.0),
+        ("m", 60.0),
+        ("min", 60.0),
+        ("h", 3_600.0),
+    ];
+    let problem = || format!("`{text}` is not a time such as 500us, 20ms, 1.5s, 10m or 2h");
     let (digits, unit) = UNITS
         .iter()
         .find_map(|(suffix, unit)| Some((text.strip_suffix(suffix)?, *unit)))
@@ -88,7 +95,10 @@ mod tests {
     }
 
     #[test]
-    fn durations_parse_in_us_ms_and_s() {
+    fn durations_parse_from_microseconds_to_hours() {
+        assert_eq!(parse_duration("10m"), Ok(Duration::from_secs(600)));
+        assert_eq!(parse_duration("10min"), Ok(Duration::from_secs(600)));
+        assert_eq!(parse_duration("1.5h"), Ok(Duration::from_secs(5_400)));
         assert_eq!(parse_duration("500us"), Ok(Duration::from_micros(500)));
         assert_eq!(parse_duration("20ms"), Ok(Duration::from_millis(20)));
         assert_eq!(parse_duration("1.5s"), Ok(Duration::from_millis(1_500)));

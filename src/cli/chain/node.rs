@@ -13,6 +13,7 @@ use aqueduct_raft::create_directory;
 use serde_json::json;
 
 use super::cli::{CLUSTER, ControlArguments, NodeArguments};
+use crate::allow::{AllowList, Role};
 use crate::cluster::keys::{self, read_all};
 use crate::cluster::output::{Done, Output, with_causes};
 use crate::cluster::signal::interrupted;
@@ -43,8 +44,10 @@ pub(crate) async fn control(arguments: ControlArguments, out: Output) -> Done {
     let members: BTreeMap<u64, String> = (1..).zip(plane.control).collect();
     let listen = members.get(&id);
     let listen = listen.ok_or("--id is not a position in --control")?;
-    let (interrupted, replicas) = (pin!(interrupted()), read_all(&replicas)?);
-    let (endpoint, nodes) = keys.bind((id, listen), replicas.clone(), out).await?;
+    let interrupted = pin!(interrupted());
+    let clients = AllowList::load(&[(Role::Client, &replicas), (Role::Reader, &keys.allow)])?;
+    let readers = clients.keys(Role::Reader);
+    let (endpoint, nodes) = keys.bind((id, listen), clients, out).await?;
     create_directory(&data)
         .map_err(|error| format!("cannot create {}: {error}", data.display()))?;
     let failed = |error| {
@@ -55,8 +58,7 @@ pub(crate) async fn control(arguments: ControlArguments, out: Output) -> Done {
         )
     };
     let mut config = aqueduct_kv::NodeConfig::new(CLUSTER, id, &data);
-    (config.access.nodes, config.access.readers) = (nodes, read_all(&keys.allow)?);
-    config.access.readers.retain(|key| !replicas.contains(key));
+    (config.access.nodes, config.access.readers) = (nodes, readers);
     config.profile = timing.profile();
     let (heartbeat, ids) = (
         config.profile.heartbeat,
@@ -86,9 +88,10 @@ pub(crate) async fn replica(arguments: NodeArguments, out: Output) -> Done {
         return Err("--key needs --peer, with the control nodes' public keys".into());
     }
     let interrupted = pin!(interrupted());
+    let clients = AllowList::load(&[(Role::Client, &arguments.keys.allow)])?;
     let (endpoint, replica_keys) = arguments
         .keys
-        .bind((id, &arguments.listen), [], out)
+        .bind((id, &arguments.listen), clients, out)
         .await?;
     let (listen, name) = (endpoint.local_addr()?, chain.name.clone());
     let mut config = NodeConfig::new(CLUSTER, chain.plane.control, chain.name, id, data);

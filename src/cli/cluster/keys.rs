@@ -1,14 +1,17 @@
 //! The flags that turn on secure mode.
 
 use std::error::Error;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use aqueduct::Config;
 use aqueduct::tokio::Endpoint;
-use aqueduct_secure::{KeyError, PeerKey, PrivateKey, Security, read_public_keys};
+use aqueduct_secure::{KeyError, PeerKey, PrivateKey, Security, TrustList, read_public_keys};
 use clap::Args;
 
-use crate::cluster::output::Output;
+use super::accepted::LogAccepted;
+use super::output::Output;
+use crate::allow::{AllowList, Event, describe_change};
+use crate::clients::KEY_REMOVED;
 
 #[derive(Args, Clone, Default)]
 pub(crate) struct ClientKeys {
@@ -39,18 +42,18 @@ pub(crate) struct NodeKeys {
     /// The public key of every node, including this one, as ID=FILE,...
     #[arg(long, value_name = "ID=FILE", value_delimiter = ',', value_parser = id_and_file, requires = "key")]
     node_key: Vec<(u64, PathBuf)>,
-    /// Comma-separated files of the clients' public keys
+    /// Comma-separated files of the clients' public keys, which are reread when they change
     #[arg(long, value_name = "FILES", value_delimiter = ',', requires = "key")]
     pub(crate) allow: Vec<PathBuf>,
 }
 
 impl NodeKeys {
-    /// Binds an endpoint that trusts the keys of the nodes and clients, and the keys in `others`.
+    /// Binds an endpoint that trusts the keys of the nodes, and follows the files of `clients`.
     /// Also returns the nodes' keys.
     pub(crate) async fn bind(
         &self,
         (id, listen): (u64, &str),
-        others: impl IntoIterator<Item = PeerKey>,
+        clients: AllowList,
         out: Output,
     ) -> Result<(Endpoint, Vec<(u64, PeerKey)>), Box<dyn Error>> {
         let mut nodes = Vec::new();
@@ -69,9 +72,17 @@ impl NodeKeys {
                 );
             }
         }
-        let mut trusted = read_all(&self.allow)?;
-        trusted.extend(nodes.iter().map(|(_, key)| key.clone()).chain(others));
-        let builder = Endpoint::builder().config(config(self.key.as_ref(), trusted)?);
+        let node_keys = Vec::from_iter(nodes.iter().map(|(_, key)| key.clone()));
+        let clients = clients.with_permanent(node_keys.clone());
+        let mut config = Config::new();
+        if let Some(file) = &self.key {
+            config = config.with_security(LogAccepted {
+                security: security(file, clients.trusted())?,
+                nodes: TrustList::new(node_keys),
+                out,
+            });
+        }
+        let builder = Endpoint::builder().config(config);
         let endpoint = Endpoint::bind_with(listen, builder).await;
         let endpoint = endpoint.map_err(|error| format!("cannot listen on {listen}: {error}"))?;
         if self.key.is_some() {
@@ -81,22 +92,38 @@ impl NodeKeys {
                 "without --key, anyone who can reach {listen} can read and change all data"
             ));
         }
+        follow(clients, endpoint.clone(), out);
         Ok((endpoint, nodes))
     }
+}
+
+fn follow(clients: AllowList, endpoint: Endpoint, out: Output) {
+    let trusted = clients.trusted().clone();
+    clients.watch(move |event| match event {
+        Event::Changed(count) => {
+            endpoint.abort_peers(KEY_REMOVED, |key| !trusted.contains(key));
+            out.inform(&describe_change(count));
+        }
+        Event::Warning(text) => out.warn(&text),
+    });
 }
 
 pub(crate) fn config(key: Option<&PathBuf>, trusted: Vec<PeerKey>) -> Result<Config, KeyError> {
     let Some(file) = key else {
         return Ok(Config::new());
     };
+    Ok(Config::new().with_security(security(file, &TrustList::new(trusted))?))
+}
+
+pub(crate) fn security(file: &Path, trusted: &TrustList) -> Result<Security, KeyError> {
     let key = PrivateKey::load(file)?;
     #[cfg(unix)]
     warn_if_world_readable(file);
-    Ok(Config::new().with_security(Security::new(&key, trusted)))
+    Ok(Security::with_trust_list(&key, trusted))
 }
 
 #[cfg(unix)]
-fn warn_if_world_readable(file: &std::path::Path) {
+fn warn_if_world_readable(file: &Path) {
     use std::os::unix::fs::PermissionsExt;
     static WARNED: std::sync::Once = std::sync::Once::new();
     if file

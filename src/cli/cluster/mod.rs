@@ -1,5 +1,6 @@
 //! Code shared by the `kv` and `chain` commands.
 
+mod accepted;
 pub(crate) mod escape;
 pub(crate) mod keys;
 pub(crate) mod output;

@@ -12,7 +12,7 @@ use super::program;
 
 pub(crate) type Done = Result<(), Box<dyn Error>>;
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Output {
     pub(crate) json: bool,
 }
@@ -50,6 +50,11 @@ impl Output {
             // A closed pipe must not interrupt the work.
             let _ = self.print(text, Value::Null);
         }
+    }
+
+    /// Logs an event to standard error.
+    pub(crate) fn inform(self, text: &str) {
+        self.note("info", text);
     }
 
     pub(crate) fn warn(self, text: &str) {

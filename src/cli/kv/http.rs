@@ -1,6 +1,8 @@
 //! Serves `/health` and Prometheus `/metrics`.
 
 use std::convert::Infallible;
+use std::fmt::Display;
+use std::net::SocketAddr;
 use std::sync::Weak;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -18,15 +20,17 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use super::status::report_json;
+use crate::address::ListenAddress;
 
 const CONNECTIONS_MAX: usize = 64;
 /// The timeout for a whole connection, which carries one request.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-pub(crate) async fn bind(address: &str) -> Result<TcpListener, String> {
-    let listener = TcpListener::bind(address).await;
-    listener.map_err(|error| format!("cannot serve HTTP on {address}: {error}"))
+pub(crate) fn bind(address: &str) -> Result<Vec<(TcpListener, SocketAddr)>, String> {
+    let failed = |why: &dyn Display| format!("cannot serve HTTP on {address}: {why}");
+    let addresses = ListenAddress::parse(address).map_err(|why| failed(&why))?;
+    addresses.bind_tcp().map_err(|error| failed(&error))
 }
 
 pub(crate) async fn serve(listener: TcpListener, node: Weak<KvNode>) {

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use super::advice::explain;
 use super::cli::{CLUSTER, NodeArguments, format_members, parse_members};
 use super::http;
-use crate::cluster::keys::read_all;
+use crate::allow::{AllowList, Role};
 use crate::cluster::output::{Done, Output};
 use crate::cluster::signal::interrupted;
 use crate::cluster::timing::warn_of_long_paths;
@@ -29,13 +29,17 @@ pub(crate) async fn run(arguments: NodeArguments, out: Output) -> Done {
     } = &arguments;
     let (id, join) = (directory.id, parse_members(&arguments.join)?);
     let interrupted = pin!(interrupted());
-    let listener = match &arguments.http {
-        Some(address) => Some(http::bind(address).await?),
-        None => None,
+    let listeners = match &arguments.http {
+        Some(address) => http::bind(address)?,
+        None => Vec::new(),
     };
-    let (admins, readers) = (read_all(&arguments.admin)?, read_all(&arguments.reader)?);
-    let others = admins.iter().chain(&readers).cloned();
-    let (endpoint, nodes) = arguments.keys.bind((id, listen), others, out).await?;
+    let clients = AllowList::load(&[
+        (Role::Admin, &arguments.admin),
+        (Role::Reader, &arguments.reader),
+        (Role::Client, &arguments.keys.allow),
+    ])?;
+    let (admins, readers) = (clients.keys(Role::Admin), clients.keys(Role::Reader));
+    let (endpoint, nodes) = arguments.keys.bind((id, listen), clients, out).await?;
     let has_key = |id: &u64| nodes.is_empty() || nodes.iter().any(|it| it.0 == *id);
     if let Some(id) = join.keys().find(|id| !has_key(id)) {
         return Err(format!("--node-key lacks the key of node {id}, which is in --join").into());
@@ -73,7 +77,7 @@ pub(crate) async fn run(arguments: NodeArguments, out: Output) -> Done {
     let mut tasks = JoinSet::new();
     tasks.spawn(print_roles(node.clone(), out));
     tasks.spawn(print_warnings(node.clone(), join, arguments.readdress, out));
-    if let Some(listener) = listener {
+    for (listener, _) in listeners {
         tasks.spawn(http::serve(listener, Arc::downgrade(&node)));
     }
     tokio::select! {

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use aqueduct::{CloseReason, Endpoint, EndpointBuilder};
+use aqueduct::{CloseReason, Endpoint, EndpointBuilder, Stream};
 
 use super::diagnosis::{self, diagnose};
 use super::flow::{self, Connection};
@@ -14,6 +14,7 @@ use super::protocol::{
     WARM_UP_INTERVALS,
 };
 use super::report::{Latency, Ping, Report, Test, Transport};
+use crate::dial::{race, wildcard};
 use crate::error::{Error, log, reason};
 use crate::transfer::report::escaped;
 use crate::transfer::send::resolve;
@@ -40,29 +41,7 @@ struct Client {
 
 pub(super) fn measure(plan: &Plan<'_>, builder: EndpointBuilder) -> Result<Report, Error> {
     let addresses = resolve(plan.server)?;
-    let connect = |server: &SocketAddr| {
-        let endpoint = builder.clone().bind(if server.is_ipv6() {
-            "[::]:0"
-        } else {
-            "0.0.0.0:0"
-        })?;
-        let (stream, server, token) = (endpoint.connect(server)?, *server, Token::default());
-        Ok((
-            Client {
-                endpoint,
-                server,
-                token,
-                server_algorithm: None,
-            },
-            stream,
-        ))
-    };
-    let first = connect(&addresses[0]);
-    let connected = addresses[1..]
-        .iter()
-        .fold(first, |last: io::Result<_>, next| {
-            last.or_else(|_| connect(next))
-        });
+    let connected = connect(&addresses, &builder);
     let mut report = Report::new(plan.server);
     let (mut client, stream) = match connected {
         Ok(connected) => connected,
@@ -96,6 +75,32 @@ pub(super) fn measure(plan: &Plan<'_>, builder: EndpointBuilder) -> Result<Repor
         }
     }
     Ok(report)
+}
+
+/// Races the addresses, each on an endpoint of its own.
+fn connect(addresses: &[SocketAddr], builder: &EndpointBuilder) -> io::Result<(Client, Stream)> {
+    let attempt = |server| {
+        let builder = builder.clone();
+        let connect = move || {
+            let endpoint = builder.bind(wildcard(server))?;
+            let stream = endpoint.connect(server)?;
+            let client = Client {
+                endpoint,
+                server,
+                token: Token::default(),
+                server_algorithm: None,
+            };
+            Ok((client, stream))
+        };
+        async { tokio::task::spawn_blocking(connect).await? }
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()?;
+    let connected = runtime.block_on(race(addresses, attempt));
+    // Do not wait for the other attempts to time out.
+    runtime.shutdown_background();
+    connected
 }
 
 /// Returns whether a handshake went unanswered although the host accepts TCP on that port.

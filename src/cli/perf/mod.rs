@@ -11,14 +11,13 @@ mod server;
 use std::fmt::Display;
 use std::fs::File;
 use std::io;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aqueduct::{Config, Endpoint, EndpointBuilder, EndpointConfig};
 
-use crate::address::{host_and_port, listen_address};
-use crate::error::{Code, Error};
+use crate::address::{ListenAddress, host_and_port};
+use crate::error::{Code, Error, log};
 use crate::keys::{ClientKeys, ServerKeys};
 use crate::units::{parse_duration, parse_size};
 
@@ -29,8 +28,8 @@ pub(crate) enum Command {
   aqueduct perf serve 0.0.0.0:5000 --key server.key --allow client.key.pub")]
     Serve {
         /// The address to listen on
-        #[arg(value_parser = listen_address)]
-        address: SocketAddr,
+        #[arg(value_parser = ListenAddress::parse)]
+        address: ListenAddress,
         #[command(flatten)]
         buffers: Buffers,
         #[command(flatten)]
@@ -128,7 +127,10 @@ pub(crate) fn run(command: Command) -> Result<(), Error> {
             address,
             buffers,
             keys,
-        } => server::run(address, buffers.builder(keys.config()?), &keys),
+        } => {
+            let (config, clients) = keys.load(|line| log(line))?;
+            server::run(&address, &buffers.builder(config), &keys, &clients)
+        }
         Command::Connect(options) => connect(&options),
     }
 }

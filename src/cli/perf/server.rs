@@ -1,16 +1,18 @@
 //! The `perf serve` command, which runs a thread per connection.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpListener};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::Duration;
 
-use aqueduct::{EndpointBuilder, Keepalive};
+use aqueduct::{EndpointBuilder, Keepalive, Listener};
 
 use super::flow::{self, Connection, TIMEOUT};
 use super::protocol::{self, CONNECT_TIMEOUT, Direction, Greeting, Load, Request, Token};
+use crate::address::ListenAddress;
+use crate::clients::Clients;
 use crate::error::{Error, log};
 use crate::keys::ServerKeys;
 
@@ -25,48 +27,60 @@ const KEEPALIVE: Keepalive = Keepalive {
 };
 
 /// The tokens issued to clients that are connected over aqueduct. A TCP connection must present one
-/// of them.
-static TOKENS: Mutex<BTreeSet<Token>> = Mutex::new(BTreeSet::new());
+/// of them, and is shut down when its token expires.
+static TOKENS: Mutex<BTreeMap<Token, Vec<Weak<TcpStream>>>> = Mutex::new(BTreeMap::new());
 
-fn tokens() -> MutexGuard<'static, BTreeSet<Token>> {
+fn tokens() -> MutexGuard<'static, BTreeMap<Token, Vec<Weak<TcpStream>>>> {
     TOKENS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub(super) fn run(
-    address: SocketAddr,
-    builder: EndpointBuilder,
+    address: &ListenAddress,
+    builder: &EndpointBuilder,
     keys: &ServerKeys,
+    clients: &Arc<Clients>,
 ) -> Result<(), Error> {
-    let listener = builder
-        .bind(address)
-        .and_then(|it| it.listen())
-        .map_err(Error::listen(address))?;
-    let address = listener.local_addr().map_err(Error::listen(address))?;
-    let tcp = TcpListener::bind(address);
-    keys.announce(address);
-    match tcp {
-        Ok(tcp) => {
-            _ = thread::spawn(move || {
-                accept(|| tcp.accept().map(|(it, peer)| (Connection::Tcp(it), peer)))
-            })
+    let bind = |address| builder.clone().bind(address)?.listen();
+    let listeners = address.bind_blocking(bind, Listener::local_addr)?;
+    let tcp = Vec::from_iter(listeners.iter().map(|it| TcpListener::bind(it.1)));
+    let (open, open_tcp) = (&Arc::new(()), &Arc::new(()));
+    thread::scope(|scope| {
+        for ((listener, address), tcp) in listeners.into_iter().zip(tcp) {
+            keys.announce(address);
+            let next = move || {
+                listener
+                    .accept()
+                    .map(|it| (Connection::Aqueduct(it.0), it.1))
+            };
+            scope.spawn(move || accept(next, open, clients));
+            match tcp {
+                Ok(tcp) => {
+                    let next = move || tcp.accept().map(|it| (Connection::Tcp(it.0), it.1));
+                    scope.spawn(move || accept(next, open_tcp, clients));
+                }
+                Err(error) => log(format_args!(
+                    "warning: no TCP comparison: cannot listen on TCP {address}: {error}"
+                )),
+            }
         }
-        Err(error) => log(format_args!(
-            "warning: no TCP comparison: cannot listen on TCP {address}: {error}"
-        )),
-    }
-    accept(|| {
-        listener
-            .accept()
-            .map(|(it, peer)| (Connection::Aqueduct(it), peer))
-    })
+    });
+    Ok(())
 }
 
-fn accept(next: impl Fn() -> io::Result<(Connection, SocketAddr)>) -> ! {
-    let open = Arc::new(());
+/// Serves connections forever. Each holds a clone of `open`, which thus counts them.
+fn accept(
+    next: impl Fn() -> io::Result<(Connection, SocketAddr)>,
+    open: &Arc<()>,
+    clients: &Arc<Clients>,
+) {
     loop {
         match next() {
-            Ok((connection, peer)) if Arc::strong_count(&open) <= CONNECTIONS_MAX => {
-                let counted = open.clone();
+            Ok((connection, peer)) if Arc::strong_count(open) <= CONNECTIONS_MAX => {
+                let admitted = connection.aqueduct().map(|it| clients.admit(it, peer));
+                if matches!(admitted, Some(None)) {
+                    continue;
+                }
+                let counted = (open.clone(), admitted);
                 thread::spawn(move || {
                     // A client ends each connection with a reset, so log only protocol and
                     // permission errors.
@@ -98,27 +112,38 @@ fn accept(next: impl Fn() -> io::Result<(Connection, SocketAddr)>) -> ! {
 fn serve(mut connection: &Connection, peer: SocketAddr) -> io::Result<()> {
     connection.set_timeouts(CONNECT_TIMEOUT, TIMEOUT)?;
     let request = Request::read(&mut connection)?;
-    let is_tcp = connection.aqueduct().is_none();
-    if is_tcp && !tokens().contains(&request.token) {
-        return Err(io::Error::new(
-            io::ErrorKind::PermissionDenied,
-            "refused a TCP connection without a valid token",
-        ));
-    }
+    let tcp = match connection {
+        Connection::Tcp(stream) => Some(redeem(&request.token, stream)?),
+        Connection::Aqueduct(_) => None,
+    };
     connection.set_timeouts(TIMEOUT, TIMEOUT)?;
     match request.load {
         Some(load) => carry(connection, load),
-        None if is_tcp => echo(connection, request.token),
+        None if tcp.is_some() => echo(connection, request.token),
         None => {
             log(format_args!("{peer}: measuring"));
             let mut token = Token::default();
             getrandom::fill(&mut token).map_err(|error| io::Error::other(error.to_string()))?;
-            tokens().insert(token);
+            tokens().insert(token, Vec::new());
             let result = echo(connection, token);
-            tokens().remove(&token);
+            let streams = tokens().remove(&token).unwrap_or_default();
+            for stream in streams.iter().filter_map(Weak::upgrade) {
+                let _ = stream.shutdown(Shutdown::Both);
+            }
             result
         }
     }
+}
+
+/// Ties `stream` to `token`, for as long as the result lives.
+fn redeem(token: &Token, stream: &TcpStream) -> io::Result<Arc<TcpStream>> {
+    let (mut tokens, why) = (tokens(), "refused a TCP connection without a valid token");
+    let streams = tokens.get_mut(token);
+    let streams = streams.ok_or_else(|| io::Error::new(io::ErrorKind::PermissionDenied, why))?;
+    let stream = Arc::new(stream.try_clone()?);
+    streams.retain(|it| it.strong_count() > 0);
+    streams.push(Arc::downgrade(&stream));
+    Ok(stream)
 }
 
 fn echo(mut connection: &Connection, token: Token) -> io::Result<()> {

@@ -4,10 +4,14 @@
 #![cfg(unix)]
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod allow;
 mod cluster;
 mod control_plane;
 mod files;
 mod lines;
+mod names;
+mod namespace;
+mod outage;
 mod perf;
 mod process;
 mod store;

@@ -103,6 +103,14 @@ impl Process {
         wait.recv_timeout(TIMEOUT).expect(text);
     }
 
+    pub(crate) fn output_lines(&mut self) -> Receiver<String> {
+        let reader = BufReader::new(self.child.stdout.take().unwrap());
+        let (sender, receiver) = mpsc::channel();
+        let mut lines = reader.lines().map_while(Result::ok);
+        thread::spawn(move || lines.try_for_each(|it| sender.send(it)));
+        receiver
+    }
+
     pub(crate) fn signal(&self, name: &str) {
         assert!(
             Command::new("kill")

@@ -1,11 +1,12 @@
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
 use aqueduct_testkit::relay::{Impairments, Relay};
 
-use crate::process::{CLIENT, Process, SERVER, Sandbox, TIMEOUT, content};
+use crate::process::{CLIENT, PROGRAM, Process, SERVER, Sandbox, TIMEOUT, content};
 
 /// Both ends of a tunnel with a relay between them, and the TCP server behind it.
 struct Tunnel {
@@ -51,16 +52,29 @@ impl Tunnel {
         stream
     }
 
-    /// Opens a connection through the tunnel, on which the server sends first. Returns both ends.
     fn open(&self) -> [TcpStream; 2] {
-        let (near, (far, _)) = (self.enter(), self.target.accept().unwrap());
-        far.set_read_timeout(Some(TIMEOUT)).unwrap();
-        pass(&far, &near, 10);
-        [near, far]
+        open_through(self.entrance, &self.target)
     }
 }
 
-fn pass(mut from: &TcpStream, mut to: &TcpStream, len: usize) {
+/// Opens a connection through a tunnel, on which the server sends first. Returns both ends.
+pub(crate) fn open_through(entrance: SocketAddr, target: &TcpListener) -> [TcpStream; 2] {
+    // On Linux, this limits the wait of `accept`.
+    socket2::SockRef::from(target)
+        .set_read_timeout(Some(TIMEOUT))
+        .unwrap();
+    let ends = [
+        TcpStream::connect(entrance).unwrap(),
+        target.accept().unwrap().0,
+    ];
+    for end in &ends {
+        end.set_read_timeout(Some(TIMEOUT)).unwrap();
+    }
+    pass(&ends[1], &ends[0], 10);
+    ends
+}
+
+pub(crate) fn pass(mut from: &TcpStream, mut to: &TcpStream, len: usize) {
     let mut received = vec![0; len];
     thread::scope(|scope| {
         scope.spawn(|| from.write_all(&content(len)).unwrap());
@@ -77,7 +91,7 @@ fn reset(stream: TcpStream) {
 
 /// Asserts that the stream ends with a reset, and returns the data before it.
 #[track_caller]
-fn until_reset(mut stream: &TcpStream) -> Vec<u8> {
+pub(crate) fn until_reset(mut stream: &TcpStream) -> Vec<u8> {
     let mut data = Vec::new();
     assert_eq!(
         stream.read_to_end(&mut data).map_err(|it| it.kind()),
@@ -251,4 +265,43 @@ fn stdio_carries_a_request_and_its_response() {
     far.write_all(b"response").unwrap();
     drop(far);
     assert_eq!(proxy.finish().expect(0, ""), "response");
+}
+
+#[test]
+fn tunnel_works_within_a_low_descriptor_limit() {
+    let tunnel = Tunnel::plain();
+    let start = |limit: &str, arguments: String| {
+        let mut shell = Command::new("sh");
+        shell.args([
+            "-c",
+            &format!("ulimit {limit} && exec \"$@\""),
+            "sh",
+            PROGRAM,
+        ]);
+        let process = tunnel
+            .sandbox
+            .start_as(shell, &format!("tunnel {arguments}"));
+        let address = process
+            .wait_for("listening on ")
+            .replace("listening on ", "");
+        (process, address.parse::<SocketAddr>().unwrap())
+    };
+    let connect = |limit, udp| {
+        start(
+            limit,
+            format!("connect {udp} --listen 127.0.0.1:0 {CLIENT}"),
+        )
+    };
+    // The soft limit is raised. Under a hard one, most connections take only one descriptor.
+    for limit in ["-Sn 64", "-n 160"] {
+        let (_client, entrance) = connect(limit, tunnel.udp);
+        let ends = Vec::from_iter((0..110).map(|_| open_through(entrance, &tunnel.target)));
+        ends.iter().for_each(|[near, far]| pass(near, far, 10));
+    }
+    let to = tunnel.target.local_addr().unwrap();
+    let (server, udp) = start("-n 50", format!("serve 127.0.0.1:0 --to {to} {SERVER}"));
+    let (_client, entrance) = connect("-Sn 64", udp);
+    let _ends = [(); 2].map(|()| open_through(entrance, &tunnel.target));
+    until_reset(&TcpStream::connect(entrance).unwrap());
+    server.wait_for("refused at the limit of 2 connections");
 }

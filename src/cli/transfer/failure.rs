@@ -36,10 +36,11 @@ pub(crate) enum Failure {
     /// Connecting to the peer failed.
     #[error("cannot connect to {name}: {source}")]
     NobodyListens { name: String, source: io::Error },
-    /// The peer does not accept this side's key.
+    /// The peer does not accept this side's key, or has no place for another sender.
     #[error("cannot connect: {0}")]
     NotAllowed(String),
     /// Binding the listener failed.
+    #[allow(dead_code, reason = "only the `file_transfer` example uses it")]
     #[error("cannot listen on {address}: {source}")]
     Listen {
         address: SocketAddr,

@@ -8,17 +8,20 @@
 //!   reserved name if the sender asks to resume, and confirms by SHA-256 that the content is a
 //!   non-empty prefix of the offered file.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use super::SILENCE;
 use super::failure::Failure;
 use super::name::FileName;
 use super::part::{self, Candidate, Closed, Part};
 use super::protocol::{Attributes, Problem};
 use super::report::escaped;
+use crate::transport::Stream;
 
 /// The name prefix of the temporary file that tests whether the directory is writable.
 const PROBE: &str = ".file_transfer.probe.";
@@ -27,7 +30,8 @@ const PROBE: &str = ".file_transfer.probe.";
 pub(crate) struct Inbox {
     directory: PathBuf,
     overwrite: bool,
-    busy: Mutex<BTreeSet<PathBuf>>,
+    /// The claimed paths, each with the stream of its sender.
+    busy: Mutex<BTreeMap<PathBuf, Option<Stream>>>,
 }
 
 impl Inbox {
@@ -109,7 +113,7 @@ impl Inbox {
             shown(&within.join(name.as_os_str())),
         );
         let target = directory.join(name.as_os_str());
-        if !self.busy().insert(target.clone()) {
+        if !self.reserve(&target) {
             let text = format!("{shown} is being received from another sender");
             return Err(Failure::Refused {
                 problem: Problem::Busy,
@@ -132,9 +136,27 @@ impl Inbox {
         Ok(claim)
     }
 
+    /// Marks `target` as claimed, unless it is. If its sender is silent, resets that sender's stream,
+    /// so that a later attempt succeeds.
+    fn reserve(&self, target: &Path) -> bool {
+        match self.busy().entry(target.to_owned()) {
+            Entry::Vacant(entry) => {
+                entry.insert(None);
+                true
+            }
+            Entry::Occupied(entry) => {
+                let holder = entry.get().as_ref();
+                if let Some(silent) = holder.filter(|it| it.info().since_heard >= SILENCE) {
+                    silent.abort(0);
+                }
+                false
+            }
+        }
+    }
+
     /// Locks the set of claimed paths. Ignores poisoning, because every update leaves the set
     /// consistent.
-    fn busy(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
+    fn busy(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Option<Stream>>> {
         self.busy.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -171,6 +193,12 @@ impl Drop for Claim {
 }
 
 impl Claim {
+    /// Records the sender's stream, so that another sender can take over if this one falls silent.
+    pub(crate) fn hold_for(&self, stream: &Stream) {
+        let holder = stream.try_clone().ok();
+        self.inbox.busy().insert(self.target.clone(), holder);
+    }
+
     /// Returns the file's path within the inbox, in a form that is safe to print.
     pub(crate) fn shown(&self) -> &str {
         &self.shown
@@ -241,7 +269,7 @@ impl Claim {
         }
         // The lock keeps other senders from delivering a file named `NAME.part` meanwhile.
         let busy = self.inbox.busy();
-        if busy.contains(&self.legacy) {
+        if busy.contains_key(&self.legacy) {
             return None;
         }
         let part = prefix.reopen()?;

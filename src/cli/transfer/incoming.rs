@@ -1,26 +1,24 @@
 //! Reads one sender's files from the stream. A second thread makes the completed files durable and
 //! confirms them to the sender.
 
-use std::io::{self, Read};
+use std::io::Read;
 use std::net::Shutdown;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, SyncSender};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
-use std::time::Duration;
 
 use super::commit::{BATCH_MAX, Change, commit};
 use super::digest::{Digest, Hasher};
 use super::failure::Failure;
+use super::idle::IdleReader;
 use super::inbox::{Claim, Inbox};
 use super::part::{Candidate, Closed, Part};
 use super::protocol::{DATA_MAX, Frame, FrameError};
 use super::report::{Arrival, Stopwatch, Terminal};
 use crate::transport::Stream;
 
-/// How long a sender may stay connected without offering a file.
-pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const BETWEEN_FILES: &str = "a pause between files";
 
 pub(super) struct Incoming<'s> {
@@ -120,18 +118,10 @@ impl<'s> Incoming<'s> {
     /// Reads the next frame between files. The idle timeout does not apply while commits are
     /// pending, because the sender may be waiting for their confirmation.
     fn next_request(&self) -> Result<Frame, FrameError> {
-        self.stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
-        loop {
-            let is_behind = self.pending.load(Ordering::Relaxed) > 0;
-            match self.stream.peek(&mut [0]) {
-                Err(error) if is_behind && error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return Err(error.into()),
-                Ok(_) => break,
-            }
-        }
-        let frame = Frame::read(&mut &*self.stream)?;
-        self.stream.set_read_timeout(None)?;
-        Ok(frame)
+        Frame::read(&mut IdleReader {
+            stream: self.stream,
+            is_excused: || self.pending.load(Ordering::Relaxed) > 0,
+        })
     }
 
     fn file(&self, directory: &Path, offer: Frame, buffer: &mut [u8]) -> Result<Change, Failure> {
@@ -146,6 +136,7 @@ impl<'s> Incoming<'s> {
         };
         let watch = Stopwatch::start();
         let claim = self.inbox.claim(directory, &name, attributes)?;
+        claim.hold_for(self.stream);
         let name = claim.shown().to_owned();
         let content = match claim.existing(size) {
             Some(existing) => self.compare(claim, existing, buffer)?,

@@ -9,6 +9,7 @@ use std::time::Duration;
 mod commit;
 pub(crate) mod digest;
 pub(crate) mod failure;
+mod idle;
 pub(crate) mod inbox;
 mod incoming;
 mod name;
@@ -19,5 +20,8 @@ pub(crate) mod report;
 pub(crate) mod send;
 pub(crate) mod source;
 
-/// How long either side waits for an acknowledgement before it reports that the peer is gone.
-const USER_TIMEOUT: Duration = Duration::from_secs(60);
+/// A sender that is silent for this long has missed keep-alive probes. It keeps its connection, until
+/// another sender needs its file or its place.
+const SILENCE: Duration = Duration::from_secs(5);
+/// The reset code for a sender that the receiver has no place for.
+const NO_PLACE: u16 = 257;

@@ -3,20 +3,27 @@
 use std::io::{self, Read};
 use std::net::{Shutdown, SocketAddr};
 use std::sync::Arc;
-use std::sync::mpsc::{self, Sender};
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread;
 use std::time::Duration;
 
 use super::failure::Failure;
+use super::idle::IdleReader;
 use super::inbox::Inbox;
-use super::incoming::{IDLE_TIMEOUT, Incoming};
+use super::incoming::Incoming;
 use super::protocol::{Frame, PREFACE, Problem};
 use super::report::{Arrival, Terminal, Total};
+use super::{NO_PLACE, SILENCE};
+use crate::clients::{Admitted, Clients};
 use crate::interrupt::Interrupt;
 use crate::transport::{self, Listener, Stream};
 
-/// The maximum number of concurrent senders. Further connections are dropped.
+/// The maximum number of concurrent senders. A further one replaces a silent one, or is refused.
 const SENDERS_MAX: usize = 64;
+/// With `once`, how often and how many times to check whether the first sender has fallen silent,
+/// after it has connected again. Together they exceed [`SILENCE`].
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const CHECKS: u32 = 24;
 /// The timeout for each step of reporting a failure to the sender, and for closing the stream.
 const FAREWELL: Duration = Duration::from_secs(5);
 /// The most bytes to read and discard after reporting a failure, before closing the stream.
@@ -41,12 +48,13 @@ pub(crate) struct Report {
 enum Event {
     Accepted(Stream, SocketAddr),
     Finished(Result<(), Failure>),
-    Failed(io::Error),
+    Failed(Failure),
     Interrupted,
 }
 
 impl Receiver {
-    /// Serves senders until Ctrl-C or, if `once` is set, until the first sender has finished.
+    /// Serves senders until Ctrl-C or, if `once` is set, until the first sender has finished. If
+    /// that sender falls silent and connects again, its new connection replaces the old one.
     ///
     /// # Errors
     ///
@@ -54,7 +62,8 @@ impl Receiver {
     /// returns the failure of the transfer.
     pub(crate) fn serve(
         &self,
-        listener: Listener,
+        listeners: Vec<Listener>,
+        clients: &Arc<Clients>,
         once: bool,
         report: Report,
     ) -> Result<(), Failure> {
@@ -62,37 +71,109 @@ impl Receiver {
         let interrupted = events.clone();
         self.interrupt
             .subscribe(move || drop(interrupted.send(Event::Interrupted)));
-        let accepted = events.clone();
-        thread::spawn(move || accept(&listener, &accepted, once));
+        for listener in listeners {
+            let accepted = events.clone();
+            thread::spawn(move || accept(&listener, &accepted));
+        }
+        let start = |stream: Stream, peer| {
+            let admitted = clients.admit(&stream, peer);
+            let spawn = |it| self.spawn((stream, peer, it), events.clone(), report, once);
+            admitted.map(spawn).is_some()
+        };
+        match once {
+            true => self.serve_first(&happened, clients, start),
+            false => self.serve_all(&happened, clients, start),
+        }
+    }
+
+    fn serve_all(
+        &self,
+        events: &mpsc::Receiver<Event>,
+        clients: &Clients,
+        start: impl Fn(Stream, SocketAddr) -> bool,
+    ) -> Result<(), Failure> {
         let mut active = 0;
-        // `recv` cannot fail, because this thread holds `events`, a sending half of the channel.
-        while let Ok(event) = happened.recv() {
+        for event in events {
             match event {
-                Event::Accepted(stream, peer) if active < SENDERS_MAX => {
-                    active += 1;
-                    self.spawn(stream, peer, events.clone(), report, once);
+                Event::Accepted(stream, peer)
+                    if active < SENDERS_MAX || clients.make_room(SILENCE) =>
+                {
+                    active += usize::from(start(stream, peer));
                 }
-                Event::Accepted(_, peer) => {
-                    self.terminal
-                        .problem(&format!("{peer}: too many senders at once"));
-                }
+                Event::Accepted(stream, peer) => self.refuse(&stream, peer),
                 Event::Finished(result) => {
                     active -= 1;
-                    if once || (active == 0 && self.interrupt.is_requested()) {
-                        return result.and(self.not_interrupted());
+                    if active == 0 && self.interrupt.is_requested() {
+                        return result.and(Err(Failure::Interrupted));
                     }
                 }
-                Event::Failed(source) => {
-                    return Err(Failure::Other {
-                        doing: "cannot accept senders",
-                        source,
-                    });
-                }
+                Event::Failed(failure) => return Err(failure),
                 Event::Interrupted if active == 0 => break,
                 Event::Interrupted => {}
             }
         }
         Err(Failure::Interrupted)
+    }
+
+    fn serve_first(
+        &self,
+        events: &mpsc::Receiver<Event>,
+        clients: &Clients,
+        start: impl Fn(Stream, SocketAddr) -> bool,
+    ) -> Result<(), Failure> {
+        // A sender is known by its key, or without keys by its host.
+        let identity = |stream: &Stream, peer: SocketAddr| stream.peer_key().ok_or(peer.ip());
+        let (mut first, mut successor) = (None, None::<(Stream, SocketAddr)>);
+        let (mut checks, mut is_replaced) = (0, false);
+        loop {
+            let event = match successor.is_some() && !is_replaced {
+                true => events.recv_timeout(CHECK_INTERVAL),
+                false => events.recv().map_err(RecvTimeoutError::from),
+            };
+            match event {
+                Ok(Event::Accepted(stream, peer)) => {
+                    let sender = identity(&stream, peer);
+                    if first.is_none() {
+                        first = start(stream, peer).then_some(sender);
+                    } else if first == Some(sender) && successor.is_none() {
+                        (successor, checks) = (Some((stream, peer)), 0);
+                    } else {
+                        self.refuse(&stream, peer);
+                    }
+                }
+                Ok(Event::Finished(result)) => {
+                    let is_lost = matches!(result, Err(Failure::PeerGone { .. }));
+                    let continues = match successor.take() {
+                        Some((stream, peer)) if is_lost => start(stream, peer),
+                        Some((stream, peer)) => {
+                            self.refuse(&stream, peer);
+                            false
+                        }
+                        None => false,
+                    };
+                    if !continues {
+                        return result.and(self.not_interrupted());
+                    }
+                    is_replaced = false;
+                }
+                Ok(Event::Failed(failure)) => return Err(failure),
+                Ok(Event::Interrupted) if first.is_none() => return Err(Failure::Interrupted),
+                Ok(Event::Interrupted) => {}
+                Err(_) if clients.make_room(SILENCE) => is_replaced = true,
+                Err(_) => {
+                    checks += 1;
+                    if let Some((stream, peer)) = successor.take_if(|_| checks == CHECKS) {
+                        self.refuse(&stream, peer);
+                    }
+                }
+            }
+        }
+    }
+
+    fn refuse(&self, stream: &Stream, peer: SocketAddr) {
+        stream.abort(NO_PLACE);
+        self.terminal
+            .problem(&format!("{peer}: too many senders at once"));
     }
 
     fn not_interrupted(&self) -> Result<(), Failure> {
@@ -105,8 +186,7 @@ impl Receiver {
 
     fn spawn(
         &self,
-        stream: Stream,
-        peer: SocketAddr,
+        (stream, peer, admitted): (Stream, SocketAddr, Admitted),
         events: Sender<Event>,
         report: Report,
         once: bool,
@@ -114,7 +194,7 @@ impl Receiver {
         let receiver = self.clone();
         thread::spawn(move || {
             let mut total = Total::start();
-            let result = receiver.session(stream, &mut |arrival| {
+            let result = receiver.session(stream, Some(admitted), &mut |arrival| {
                 total.add(arrival);
                 (report.file)(&receiver.terminal, peer, arrival);
             });
@@ -136,6 +216,7 @@ impl Receiver {
     pub(crate) fn session(
         &self,
         stream: Stream,
+        admitted: Option<Admitted>,
         arrived: &mut dyn FnMut(&Arrival),
     ) -> Result<(), Failure> {
         let result = self.files(&stream, arrived);
@@ -152,6 +233,8 @@ impl Receiver {
             // If the report cannot be sent, the sender is gone. The caller still gets the failure.
             Err(failure) => drop(say_farewell(&stream, failure)),
         }
+        // Only the last handle resets a stream that has unread data.
+        drop(admitted);
         transport::close(stream, FAREWELL);
         result
     }
@@ -160,14 +243,9 @@ impl Receiver {
         let broken = |error: io::Error| Failure::stream("a greeting", &error);
         let _watched = self.interrupt.watch(stream).map_err(broken)?;
         transport::watch(stream).map_err(broken)?;
-        stream
-            .set_user_timeout(Some(super::USER_TIMEOUT))
-            .map_err(broken)?;
-        stream
-            .set_read_timeout(Some(IDLE_TIMEOUT))
-            .map_err(broken)?;
-        let mut preface = [0; PREFACE.len()];
-        (&mut &*stream).read_exact(&mut preface).map_err(broken)?;
+        let (mut preface, is_excused) = ([0; PREFACE.len()], || false);
+        let mut reader = IdleReader { stream, is_excused };
+        reader.read_exact(&mut preface).map_err(broken)?;
         if preface != PREFACE {
             return Err(Failure::Protocol(
                 "it does not begin like a sender of this version",
@@ -178,13 +256,16 @@ impl Receiver {
     }
 }
 
-fn accept(listener: &Listener, events: &Sender<Event>, once: bool) {
+fn accept(listener: &Listener, events: &Sender<Event>) {
     loop {
         let (event, last) = match listener.accept() {
-            Ok((stream, peer)) => (Event::Accepted(stream, peer), once),
+            Ok((stream, peer)) => (Event::Accepted(stream, peer), false),
             // The sender went away before it was accepted.
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,
-            Err(error) => (Event::Failed(error), true),
+            Err(source) => {
+                let doing = "cannot accept senders";
+                (Event::Failed(Failure::Other { doing, source }), true)
+            }
         };
         if events.send(event).is_err() || last {
             return;

@@ -10,12 +10,14 @@ use std::time::Duration;
 
 use indicatif::ProgressBar;
 
+use super::NO_PLACE;
 use super::digest::{Digest, Hasher};
 use super::failure::Failure;
 use super::part::open_regular;
 use super::protocol::{self, Attributes, DATA_MAX, Frame, FrameError, HEADER, PREFACE, Problem};
 use super::report::{Arrival, Stopwatch, Terminal};
 use super::source::{Entry, Source, Sources, unreadable};
+use crate::clients::{KEY_REMOVED, KEY_REMOVED_TEXT};
 use crate::interrupt::Interrupt;
 use crate::transport::{self, Repairs, Stream};
 
@@ -29,7 +31,7 @@ const THE_END: &str = "the end of the transfer";
 const CLOSE: Duration = Duration::from_secs(5);
 /// How many times to retry a file that another sender is currently sending to the same receiver.
 /// Attempts are `BUSY_PAUSE` apart. The other sender may be an earlier run that was killed without
-/// closing its connection. The receiver's keep-alive detects that in about 5 s.
+/// closing its connection. The receiver releases its file after [`super::SILENCE`].
 const BUSY_RETRIES: u32 = 15;
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -122,9 +124,6 @@ impl Sender {
             source,
         })?;
         let broken = |error: io::Error| Failure::stream("a greeting", &error);
-        stream
-            .set_user_timeout(Some(super::USER_TIMEOUT))
-            .map_err(broken)?;
         let watched = self.interrupt.watch(&stream).map_err(broken)?;
         let result = thread::scope(|scope| {
             let (replies, heard) = mpsc::sync_channel(REPLIES_MAX);
@@ -150,10 +149,16 @@ impl Sender {
             result
         });
         drop(watched);
+        let refusal = match stream.info().reset_code {
+            Some(KEY_REMOVED) => Some(KEY_REMOVED_TEXT),
+            Some(NO_PLACE) => Some("the receiver is busy with other senders"),
+            _ => None,
+        };
         transport::close(stream, CLOSE);
         match result {
             Err(_) if self.interrupt.is_requested() => Err(Failure::Interrupted),
-            result => result,
+            Err(failure) => Err(refusal.map_or(failure, |why| Failure::NotAllowed(why.into()))),
+            Ok(()) => Ok(()),
         }
     }
 }

@@ -3,25 +3,14 @@
 //! The stream has no header or framing. A server explains a refusal by its reset code.
 
 mod client;
+mod dialer;
 mod pipe;
 mod server;
 mod service;
 
-use std::net::SocketAddr;
-use std::time::Duration;
-
-use aqueduct::{Config, Keepalive};
-
-use crate::address::{host_and_port, listen_address};
+use crate::address::{ListenAddress, host_and_port};
 use crate::error::{Code, Error};
 use crate::keys::{ClientKeys, ServerKeys};
-
-/// Drops a peer after five minutes of silence. The probes also detect that a path has recovered.
-const KEEPALIVE: Keepalive = Keepalive {
-    idle: Duration::from_secs(15),
-    interval: Duration::from_secs(5),
-    count: 57,
-};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Command {
@@ -30,8 +19,8 @@ pub(crate) enum Command {
   aqueduct tunnel serve 0.0.0.0:4000 --to 127.0.0.1:22 --key server.key --allow client.key.pub")]
     Serve {
         /// The UDP address to listen on
-        #[arg(value_name = "UDP_ADDR", value_parser = listen_address)]
-        address: SocketAddr,
+        #[arg(value_name = "UDP_ADDR", value_parser = ListenAddress::parse)]
+        address: ListenAddress,
         /// The HOST:PORT of the TCP server
         #[arg(long, value_name = "TCP_ADDR", value_parser = host_and_port)]
         to: String,
@@ -50,8 +39,8 @@ pub(crate) enum Command {
         #[arg(value_name = "UDP_ADDR", value_parser = host_and_port)]
         server: String,
         /// The TCP address to listen on
-        #[arg(long, value_name = "TCP_ADDR", value_parser = listen_address, group = "local")]
-        listen: Option<SocketAddr>,
+        #[arg(long, value_name = "TCP_ADDR", value_parser = ListenAddress::parse, group = "local")]
+        listen: Option<ListenAddress>,
         /// Carry standard input and output instead, as for ssh's ProxyCommand
         #[arg(long, group = "local")]
         stdio: bool,
@@ -60,13 +49,6 @@ pub(crate) enum Command {
         #[command(flatten)]
         keys: ClientKeys,
     },
-}
-
-fn tuned(config: Config, options: service::Options) -> Config {
-    config
-        .with_fec(!options.no_fec)
-        .with_nodelay(true)
-        .with_keepalive(Some(KEEPALIVE))
 }
 
 pub(crate) fn run(command: Command) -> Result<(), Error> {
@@ -81,16 +63,7 @@ pub(crate) fn run(command: Command) -> Result<(), Error> {
                 to,
                 options,
                 keys,
-            } => {
-                server::run(
-                    address,
-                    to.into(),
-                    &tuned(keys.config()?, options),
-                    &keys,
-                    options,
-                )
-                .await
-            }
+            } => server::run(&address, to, &keys, options).await,
             Command::Connect {
                 server,
                 listen,
@@ -98,9 +71,9 @@ pub(crate) fn run(command: Command) -> Result<(), Error> {
                 keys,
                 ..
             } => {
-                let dialer = client::Dialer::new(server, tuned(keys.config()?, options));
+                let dialer = dialer::Dialer::new(server, keys.config()?, options);
                 match listen {
-                    Some(address) => client::listen(address, dialer, options).await,
+                    Some(address) => client::listen(&address, dialer, options).await,
                     None => client::stdio(dialer).await,
                 }
             }

@@ -12,6 +12,7 @@ use tokio::io::{Interest, Ready};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
+use crate::clients::{KEY_REMOVED, KEY_REMOVED_TEXT};
 use crate::error::reason;
 
 /// The code with which a tunnel server resets a stream when it has too many connections.
@@ -82,6 +83,7 @@ pub(super) fn explain(remote: Option<&Stream>, error: io::Error) -> io::Error {
     let why = match code {
         Some(AT_LIMIT) => "the tunnel server is at its --max-connections",
         Some(NO_TARGET) => "the tunnel server cannot connect to its --to address",
+        Some(KEY_REMOVED) => KEY_REMOVED_TEXT,
         _ => return remote.and_then(|it| it.take_error().ok()?).unwrap_or(error),
     };
     io::Error::new(ErrorKind::ConnectionRefused, why)

@@ -4,15 +4,21 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use aqueduct::Config;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::error::{Code, Error, log};
+use crate::outage::Outage;
 use crate::units::parse_duration;
 
 /// The backoff after a failed `accept`. The usual cause is a lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// The descriptors that are left for listeners, event loops, lookups and key files.
+const DESCRIPTORS_RESERVED: usize = 48;
 
 // The options that both ends of a tunnel have.
 #[derive(clap::Args, Clone, Copy)]
@@ -20,13 +26,61 @@ pub(crate) struct Options {
     /// Disable forward error correction. On a lossy path, it can triple the traffic of small
     /// messages
     #[arg(long)]
-    pub(super) no_fec: bool,
-    /// Reset further connections while this many are open
+    no_fec: bool,
+    /// Reset further connections while this many are open. A server first resets a silent one
     #[arg(long, value_name = "COUNT", default_value_t = 4_096, value_parser = clap::value_parser!(u32).range(1..))]
     max_connections: u32,
     /// After SIGTERM or Ctrl-C, how long open connections may continue
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
     drain: Duration,
+    #[command(flatten)]
+    outage: Outage,
+}
+
+impl Options {
+    pub(super) fn client_config(self, config: Config) -> Config {
+        let config = config.with_fec(!self.no_fec).with_nodelay(true);
+        self.outage
+            .client(config, KEEPALIVE_IDLE, KEEPALIVE_INTERVAL)
+    }
+
+    pub(super) fn server_config(self, config: Config) -> Config {
+        let config = self.client_config(config);
+        self.outage
+            .server(config, KEEPALIVE_IDLE, KEEPALIVE_INTERVAL)
+    }
+
+    pub(super) fn max_connections(self) -> usize {
+        self.max_connections as usize
+    }
+}
+
+/// Returns how many descriptors the connections may use in all.
+pub(super) fn descriptors() -> usize {
+    // This only reads the limit, because it never lowers it.
+    let limit = rlimit::increase_nofile_limit(0).ok().filter(|_| cfg!(unix));
+    let limit = limit.and_then(|it| usize::try_from(it).ok());
+    limit.map_or(usize::MAX, |it| {
+        it.saturating_sub(DESCRIPTORS_RESERVED).max(1)
+    })
+}
+
+/// One end of a tunnel. Dropping it closes its listeners.
+pub(super) trait Service {
+    type Stream;
+
+    async fn accept(&mut self) -> io::Result<(Self::Stream, SocketAddr)>;
+
+    fn serve(
+        &self,
+        stream: Self::Stream,
+        peer: SocketAddr,
+    ) -> impl Future<Output = Result<(), Error>> + Send + 'static;
+
+    /// Tries to end a connection, because a new one has arrived at the limit.
+    fn make_room(&self) -> bool;
+
+    fn refuse(&self, stream: Self::Stream);
 }
 
 /// Returns a channel with a message for each SIGINT, SIGTERM or SIGHUP.
@@ -38,28 +92,24 @@ pub(super) fn signals() -> Result<mpsc::Receiver<()>, Error> {
     Ok(receiver)
 }
 
-/// Serves connections until a signal arrives. The `accept` closure owns the listener, and is
-/// dropped on the signal to close the listener.
-pub(super) async fn run<S, F>(
+/// Serves up to `limit` connections at a time, until a signal arrives.
+pub(super) async fn run(
     mut signals: mpsc::Receiver<()>,
+    mut service: impl Service,
+    limit: usize,
     options: Options,
-    accept: impl AsyncFn() -> io::Result<(S, SocketAddr)>,
-    serve: impl Fn(S) -> F,
-    refuse: impl Fn(S),
-) where
-    F: Future<Output = Result<(), Error>> + Send + 'static,
-{
+) {
     let mut tasks = JoinSet::new();
     loop {
         let accepted = tokio::select! {
             biased;
             _ = signals.recv() => break,
             Some(_) = tasks.join_next() => continue,
-            accepted = accept() => accepted,
+            accepted = service.accept() => accepted,
         };
         match accepted {
-            Ok((stream, peer)) if tasks.len() < options.max_connections as usize => {
-                let serving = serve(stream);
+            Ok((stream, peer)) if tasks.len() < limit || service.make_room() => {
+                let serving = service.serve(stream, peer);
                 tasks.spawn(async move {
                     serving
                         .await
@@ -68,10 +118,9 @@ pub(super) async fn run<S, F>(
             }
             Ok((stream, peer)) => {
                 log(format_args!(
-                    "{peer}: refused at the limit of {} connections",
-                    options.max_connections
+                    "{peer}: refused at the limit of {limit} connections"
                 ));
-                refuse(stream);
+                service.refuse(stream);
             }
             Err(error) => {
                 log(format_args!("cannot accept a connection: {error}"));
@@ -79,7 +128,7 @@ pub(super) async fn run<S, F>(
             }
         }
     }
-    drop(accept);
+    drop(service);
     if !tasks.is_empty() {
         log(format_args!(
             "draining: waiting up to {:?} for the open connections ({})",

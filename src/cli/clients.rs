@@ -1,0 +1,102 @@
+//! A server's open connections. It ends those of a removed key, and silent ones at its limit.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use aqueduct::Stream;
+use aqueduct::crypto::PeerKey;
+
+/// The reset code for a client whose key is no longer allowed.
+pub(crate) const KEY_REMOVED: u16 = 259;
+/// What a client reports for [`KEY_REMOVED`].
+pub(crate) const KEY_REMOVED_TEXT: &str = "the server no longer allows this key";
+
+pub(crate) struct Clients {
+    is_allowed: Box<dyn Fn(&PeerKey) -> bool + Send + Sync>,
+    log: Box<dyn Fn(&str) + Send + Sync>,
+    next_id: AtomicU64,
+    open: Mutex<BTreeMap<u64, (Stream, SocketAddr)>>,
+}
+
+/// Keeps a connection in its [`Clients`] until it is dropped.
+pub(crate) struct Admitted {
+    clients: Arc<Clients>,
+    id: u64,
+}
+
+impl Clients {
+    pub(crate) fn new(
+        is_allowed: impl Fn(&PeerKey) -> bool + Send + Sync + 'static,
+        log: impl Fn(&str) + Send + Sync + 'static,
+    ) -> Arc<Self> {
+        Arc::new(Clients {
+            is_allowed: Box::new(is_allowed),
+            log: Box::new(log),
+            next_id: AtomicU64::new(0),
+            open: Mutex::default(),
+        })
+    }
+
+    /// Registers an accepted connection, and logs its key. Resets it instead if the key was removed
+    /// after the handshake.
+    pub(crate) fn admit(self: &Arc<Self>, stream: &Stream, peer: SocketAddr) -> Option<Admitted> {
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        // Register before the check, so that a concurrent removal cannot miss the connection.
+        self.open().insert(id, (stream.try_clone().ok()?, peer));
+        let clients = self.clone();
+        let admitted = Admitted { clients, id };
+        if self.end_if_removed(stream, peer) {
+            return None;
+        }
+        if let Some(key) = stream.peer_key() {
+            (self.log)(&format!("{peer}: accepted key {key}"));
+        }
+        Some(admitted)
+    }
+
+    /// Resets the connections whose keys are no longer allowed.
+    pub(crate) fn end_removed(&self) {
+        self.open()
+            .retain(|_, (stream, peer)| !self.end_if_removed(stream, *peer));
+    }
+
+    fn end_if_removed(&self, stream: &Stream, peer: SocketAddr) -> bool {
+        let Some(key) = stream.peer_key().filter(|key| !(self.is_allowed)(key)) else {
+            return false;
+        };
+        stream.abort(KEY_REMOVED);
+        (self.log)(&format!("{peer}: reset, because key {key} was removed"));
+        true
+    }
+
+    /// Resets the connection that has been silent longest, if that is at least `silence`. Returns
+    /// whether there was one.
+    pub(crate) fn make_room(&self, silence: Duration) -> bool {
+        let mut open = self.open();
+        let silences = open.iter().map(|(id, it)| (it.0.info().since_heard, *id));
+        let longest = silences.max().filter(|(time, _)| *time >= silence);
+        let Some((time, (stream, peer))) =
+            longest.and_then(|(time, id)| Some((time, open.remove(&id)?)))
+        else {
+            return false;
+        };
+        stream.abort(0);
+        (self.log)(&format!(
+            "{peer}: reset after {time:.0?} of silence, to make room"
+        ));
+        true
+    }
+
+    fn open(&self) -> MutexGuard<'_, BTreeMap<u64, (Stream, SocketAddr)>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Admitted {
+    fn drop(&mut self) {
+        self.clients.open().remove(&self.id);
+    }
+}

@@ -1,0 +1,50 @@
+//! The `--outage` flag, and the timeouts that follow from it.
+
+use std::time::Duration;
+
+use aqueduct::{Config, Keepalive};
+
+use crate::units::parse_duration;
+
+#[derive(clap::Args, Clone, Copy)]
+pub(crate) struct Outage {
+    /// How long a connection survives while its peer is asleep or unreachable, such as 90s, 10m or
+    /// 24h. The shorter time of the two sides applies
+    #[arg(long = "outage", value_name = "TIME", default_value = "1h", value_parser = parse)]
+    outage_time: Duration,
+}
+
+impl Outage {
+    /// Returns the settings of a client that probes after at most `idle`, and then at most
+    /// `interval` apart. The probes also detect that a path has recovered.
+    pub(crate) fn client(self, config: Config, idle: Duration, interval: Duration) -> Config {
+        let time = self.outage_time;
+        let (idle, interval) = (idle.min(time / 4), interval.min(time / 4));
+        // The last probe must leave after the outage has ended.
+        let count = time.as_millis().div_ceil(interval.as_millis()) + 1;
+        let keepalive = Keepalive {
+            idle,
+            interval,
+            count: u32::try_from(count).unwrap_or(u32::MAX),
+        };
+        config
+            .with_keepalive(Some(keepalive))
+            .with_user_timeout(Some(time + idle + interval))
+    }
+
+    /// Like [`Outage::client`], but ICMP errors do not end a connection sooner, because the NAT of a
+    /// sleeping client may reject the probes.
+    pub(crate) fn server(self, config: Config, idle: Duration, interval: Duration) -> Config {
+        let timeout = self.outage_time + idle + interval;
+        self.client(config, idle, interval)
+            .with_unreachable_timeout(timeout)
+    }
+}
+
+fn parse(text: &str) -> Result<Duration, String> {
+    let time = parse_duration(text)?;
+    (Duration::from_secs(1)..=Duration::from_secs(720 * 3_600))
+        .contains(&time)
+        .then_some(time)
+        .ok_or("expected 1s to 720h".into())
+}

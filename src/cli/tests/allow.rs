@@ -1,0 +1,114 @@
+//! Changes to the allow list of a running server.
+
+use std::fs;
+use std::net::{TcpListener, TcpStream};
+
+use aqueduct_secure::read_public_keys;
+
+use crate::outage::{slow_relay, start_endless};
+use crate::process::{CLIENT, Process, Sandbox};
+use crate::store::free_addresses;
+use crate::tunnel::{open_through, pass, until_reset};
+
+const SERVER: &str = "--key server --allow allowed";
+const OTHER: &str = "--key unknown --peer server.pub";
+
+/// Returns a sandbox whose file `allowed` has the key `client`.
+fn sandbox() -> Sandbox {
+    let sandbox = Sandbox::new();
+    fs::copy(sandbox.path("client.pub"), sandbox.path("allowed")).unwrap();
+    sandbox
+}
+
+fn key(sandbox: &Sandbox, name: &str) -> String {
+    read_public_keys(sandbox.path(&format!("{name}.pub"))).unwrap()[0].to_string()
+}
+
+fn allow(sandbox: &Sandbox, server: &Process, names: &[&str]) {
+    let lines = names.iter().map(|name| key(sandbox, name) + "\n");
+    fs::write(sandbox.path("allowed"), String::from_iter(lines)).unwrap();
+    server.wait_for("reloaded the allowed keys");
+}
+
+#[test]
+fn tunnel_resets_only_the_removed_keys_connections() {
+    let (sandbox, target) = (sandbox(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let to = target.local_addr().unwrap();
+    let (server, udp) = sandbox.serve(&format!("tunnel serve 127.0.0.1:0 --to {to} {SERVER}"));
+    let [old, new] = [CLIENT, OTHER]
+        .map(|keys| sandbox.serve(&format!("tunnel connect {udp} --listen 127.0.0.1:0 {keys}")));
+    let removed = Vec::from_iter((0..100).map(|_| open_through(old.1, &target)));
+    server.wait_for(&format!("accepted key {}", key(&sandbox, "client")));
+    until_reset(&TcpStream::connect(new.1).unwrap());
+
+    allow(&sandbox, &server, &["client", "unknown"]);
+    let [near, far] = open_through(new.1, &target);
+    server.wait_for(&format!("accepted key {}", key(&sandbox, "unknown")));
+    fs::write(sandbox.path("allowed"), "oops").unwrap();
+    server.wait_for("warning: allowed:1:");
+    open_through(old.1, &target);
+    pass(&removed[0][0], &removed[0][1], 10);
+
+    allow(&sandbox, &server, &["unknown"]);
+    removed.iter().flatten().for_each(|it| _ = until_reset(it));
+    old.0.wait_for("no longer allows this key");
+    until_reset(&TcpStream::connect(old.1).unwrap());
+    pass(&near, &far, 10);
+}
+
+#[test]
+fn removed_key_ends_its_transfer() {
+    let sandbox = sandbox();
+    let (receiver, address) = sandbox.serve(&format!("receive 127.0.0.1:0 --into inbox {SERVER}"));
+    let relay = slow_relay(address);
+    let sender = start_endless(&sandbox, "a", &format!("{} {CLIENT}", relay.local_addr()));
+    receiver.wait_for(&format!("accepted key {}", key(&sandbox, "client")));
+    allow(&sandbox, &receiver, &["unknown"]);
+    sender.finish().expect(7, "no longer allows this key");
+    let sent = sandbox.run(&format!("send client.pub {address} {OTHER}"));
+    sent.expect(0, "1 file");
+}
+
+#[test]
+fn removed_key_ends_its_measurement() {
+    let sandbox = sandbox();
+    let (server, address) = sandbox.serve(&format!("perf serve 127.0.0.1:0 {SERVER}"));
+    let connect =
+        |keys| sandbox.start(&format!("perf connect {address} --time 9m --rate 1 {keys}"));
+    let client = connect(CLIENT);
+    server.wait_for(&format!("accepted key {}", key(&sandbox, "client")));
+    allow(&sandbox, &server, &["unknown"]);
+    client.finish().expect(7, "no longer allows this key");
+    connect(OTHER).wait_for("measuring");
+}
+
+#[test]
+fn store_follows_its_allow_list() {
+    let (sandbox, address) = (sandbox(), free_addresses(26_000).next().unwrap());
+    let node = sandbox.start(&format!(
+        "kv node --id 1 --listen {address} --join 1={address} --data n --node-key 1=server.pub {SERVER}"
+    ));
+    let kv = |command: &str, keys| sandbox.start(&format!("kv {command} --nodes {address} {keys}"));
+    kv("put a 1 --timeout 50", CLIENT).finish().expect(0, "");
+    let accepted = format!("accepted key {}", key(&sandbox, "client"));
+    node.wait_for(&accepted);
+    let watch = kv("watch a", CLIENT);
+    node.wait_for(&accepted);
+    allow(&sandbox, &node, &["unknown"]);
+    watch.wait_for("does not allow");
+    kv("put a 2", OTHER).finish().expect(0, "");
+}
+
+#[test]
+fn control_plane_refuses_new_reader_until_restart() {
+    let (sandbox, address) = (sandbox(), free_addresses(27_000).next().unwrap());
+    let mut node = sandbox.start(&format!(
+        "chain control --id 1 --control {address} --data n --node-key 1=server.pub {SERVER}"
+    ));
+    node.wait_for_output("listens at");
+    allow(&sandbox, &node, &["unknown"]);
+    for keys in [CLIENT, OTHER] {
+        let put = sandbox.run(&format!("kv put a 1 --nodes {address} {keys}"));
+        put.expect(1, "does not allow");
+    }
+}

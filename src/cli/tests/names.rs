@@ -1,0 +1,163 @@
+//! Host names with several addresses, and resolvers that fail.
+
+use std::io::Write;
+use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::time::{Duration, Instant};
+
+use crate::namespace::{enter, set_addresses, set_firewall};
+use crate::process::{CLIENT, SERVER, Sandbox};
+use crate::tunnel::{open_through, pass};
+
+/// Less than any timeout of one address or one lookup.
+const SOON: Duration = Duration::from_millis(4_500);
+
+#[test]
+fn silent_address_delays_no_client_for_long() {
+    if !enter() {
+        return;
+    }
+    set_addresses(&["::1", "127.0.0.1"]);
+    let (sandbox, target) = (Sandbox::new(), TcpListener::bind("127.0.0.1:80").unwrap());
+    let _servers = [
+        "tunnel serve 127.0.0.1:4000 --to server.test:80",
+        "receive 127.0.0.1:4001 --into inbox",
+        "perf serve 127.0.0.1:4002",
+    ]
+    .map(|it| sandbox.serve(&format!("{it} {SERVER}")));
+    set_firewall("meta nfproto ipv6 drop");
+    let (_client, entrance) = sandbox.serve(&format!(
+        "tunnel connect server.test:4000 --listen 127.0.0.1:0 {CLIENT}"
+    ));
+    let start = Instant::now();
+    let near = Vec::from_iter((0..100).map(|_| TcpStream::connect(entrance).unwrap()));
+    let far = Vec::from_iter(near.iter().map(|_| target.accept().unwrap().0));
+    assert!(start.elapsed() < 3 * SOON);
+    for mut far in &far {
+        far.write_all(b"hello").unwrap();
+    }
+    drop(far);
+    for near in near {
+        assert_eq!(std::io::read_to_string(near).unwrap(), "hello");
+    }
+    for (command, message) in [
+        ("send client.pub server.test:4001", "sent and verified"),
+        ("perf connect server.test:4002 --rate 1", "measuring"),
+    ] {
+        let start = Instant::now();
+        let client = sandbox.start(&format!("{command} {CLIENT}"));
+        client.wait_for(message);
+        assert!(start.elapsed() < SOON, "{command}");
+    }
+}
+
+#[test]
+fn listeners_serve_every_address_of_their_name() {
+    if !enter() {
+        return;
+    }
+    // The namespace lacks the last address.
+    set_addresses(&["::1", "127.0.0.1", "127.0.0.1", "192.0.2.1"]);
+    let (sandbox, target) = (Sandbox::new(), TcpListener::bind("127.0.0.1:80").unwrap());
+    let serve = |command: &str| {
+        let server = sandbox.start(&format!("{command} --insecure"));
+        server.wait_for("warning: cannot listen on 192.0.2.1");
+        let addresses = [(); 2].map(|()| {
+            let line = server.wait_for("listening on ");
+            line["listening on ".len()..].parse::<SocketAddr>().unwrap()
+        });
+        assert!(addresses[0].port() == addresses[1].port() && addresses[0] != addresses[1]);
+        (server, addresses)
+    };
+    let (_server, addresses) = serve("tunnel serve server.test:0 --to 127.0.0.1:80");
+    for address in addresses {
+        let (_client, entrances) =
+            serve(&format!("tunnel connect {address} --listen server.test:0"));
+        for entrance in entrances {
+            open_through(entrance, &target);
+        }
+    }
+    let (_receiver, addresses) = serve("receive server.test:0 --into inbox --force");
+    for address in addresses {
+        let sent = sandbox.run(&format!("send client.pub {address} --insecure"));
+        sent.expect(0, "1 file");
+    }
+    let (perf, addresses) = serve("perf serve server.test:0");
+    for address in addresses {
+        let _client = sandbox.start(&format!("perf connect {address} --rate 1 --insecure"));
+        perf.wait_for("measuring");
+        TcpStream::connect(address).unwrap();
+    }
+    let mut node = sandbox
+        .start("kv node --id 1 --listen 127.0.0.1:7001 --data n --http server.test:81 --insecure");
+    node.wait_for_output("listens at");
+    for address in ["127.0.0.1:81", "[::1]:81"] {
+        let mut stream = TcpStream::connect(address).unwrap();
+        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+        assert!(std::io::read_to_string(stream).unwrap().contains("200 OK"));
+    }
+    let _taken = UdpSocket::bind("127.0.0.1:4000").unwrap();
+    let refused = sandbox.run("receive server.test:4000 --into inbox --insecure");
+    refused.expect(1, "cannot listen on 127.0.0.1:4000");
+}
+
+#[test]
+fn tunnel_keeps_last_addresses_while_resolver_fails() {
+    if !enter() {
+        return;
+    }
+    set_addresses(&["127.0.0.1"]);
+    let (sandbox, target) = (Sandbox::new(), TcpListener::bind("127.0.0.1:80").unwrap());
+    let (server, _) = sandbox.serve("tunnel serve 127.0.0.1:4000 --to server.test:80 --insecure");
+    let connect = "tunnel connect server.test:4000 --insecure";
+    let (client, entrance) = sandbox.serve(&format!("{connect} --listen 127.0.0.1:0"));
+    open_through(entrance, &target);
+
+    set_addresses(&[]);
+    open_through(entrance, &target);
+    client.wait_for("using its last addresses");
+    server.wait_for("using its last addresses");
+    let unresolved = sandbox.run(&format!("{connect} --stdio"));
+    unresolved.expect(6, "cannot resolve server.test:4000");
+
+    // A new address takes effect as soon as the resolver works.
+    set_addresses(&["127.0.0.2"]);
+    let moved = TcpListener::bind("127.0.0.2:80").unwrap();
+    let _server = sandbox.serve("tunnel serve 127.0.0.2:4000 --to 127.0.0.2:80 --insecure");
+    open_through(entrance, &moved);
+
+    let _hung_resolver = UdpSocket::bind("127.0.0.1:53").unwrap();
+    set_addresses(&[]);
+    let start = Instant::now();
+    let ends = Vec::from_iter((0..20).map(|_| open_through(entrance, &moved)));
+    assert!(start.elapsed() < SOON);
+    pass(&ends[0][0], &ends[0][1], 1_000);
+}
+
+#[test]
+fn store_client_reconnects_while_resolver_fails() {
+    if !enter() {
+        return;
+    }
+    set_addresses(&["127.0.0.1"]);
+    let sandbox = Sandbox::new();
+    let kv = |command: &str| sandbox.start(&format!("kv {command} --insecure"));
+    let start = || kv("node --id 1 --listen 127.0.0.1:7001 --join 1=server.test:7001 --data n");
+    let node = start();
+    let put = kv("put a 1 --nodes server.test:7001 --timeout 50");
+    put.finish().expect(0, "");
+    let mut watch = kv("watch a --nodes server.test:7001 --timeout 50");
+    let lines = watch.output_lines();
+    let is_seen = |value: &str| {
+        let put = kv(&format!(
+            "put a {value} --nodes 127.0.0.1:7001 --timeout 50"
+        ));
+        put.finish().expect(0, "");
+        let mut lines = std::iter::from_fn(|| lines.recv_timeout(Duration::from_secs(1)).ok());
+        lines.any(|it| it.ends_with(value))
+    };
+    assert!((0..20).any(|_| is_seen("before")));
+    set_addresses(&[]);
+    drop(node);
+    let _node = start();
+    assert!((0..20).any(|_| is_seen("after")));
+}

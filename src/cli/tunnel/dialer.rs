@@ -1,0 +1,70 @@
+//! Opens the connections of a tunnel client.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use aqueduct::Config;
+use aqueduct::tokio::{Endpoint, Stream};
+use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
+
+use super::pipe;
+use super::service::{self, Options};
+use crate::dial::{Name, race, wildcard};
+use crate::error::Error;
+
+/// The UDP sockets that one connection may hold during a failover.
+const SOCKETS_PER_CONNECTION: usize = 3;
+/// However few descriptors there are, one connection gets its own socket for each this many.
+const DESCRIPTORS_PER_OWN_SOCKET: usize = 32;
+
+/// Gives each connection its own UDP socket, which can fail over. If the descriptor limit is too low
+/// for that, further connections share one socket per address family.
+pub(super) struct Dialer {
+    server: Arc<Name>,
+    own_sockets: Semaphore,
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    config: Config,
+    endpoints: [OnceCell<Endpoint>; 2],
+}
+
+impl Dialer {
+    pub(super) fn new(server: String, config: Config, options: Options) -> Self {
+        let (descriptors, limit) = (service::descriptors(), options.max_connections());
+        let own_sockets = (descriptors.saturating_sub(limit) / SOCKETS_PER_CONNECTION)
+            .max(descriptors / DESCRIPTORS_PER_OWN_SOCKET)
+            .clamp(1, Semaphore::MAX_PERMITS);
+        Dialer {
+            server: Name::new(server),
+            own_sockets: Semaphore::new(own_sockets),
+            shared: Arc::new(Shared {
+                config: options.client_config(config),
+                endpoints: Default::default(),
+            }),
+        }
+    }
+
+    /// Returns a stream, and a permit to keep as long as the stream.
+    pub(super) async fn connect(&self) -> Result<(Stream, Option<SemaphorePermit<'_>>), Error> {
+        let addresses = self.server.resolve().await?;
+        let permit = self.own_sockets.try_acquire().ok();
+        let connected = match permit {
+            Some(_) => Stream::connect_with(&addresses[..], &self.shared.config).await,
+            None => race(&addresses, |it| self.shared.clone().connect(it)).await,
+        };
+        let failed = |error| Error::connect(self.server.as_str(), &pipe::explain(None, error));
+        Ok((connected.map_err(failed)?, permit))
+    }
+}
+
+impl Shared {
+    async fn connect(self: Arc<Self>, address: SocketAddr) -> io::Result<Stream> {
+        let builder = || Endpoint::builder().config(self.config.clone());
+        let bind = || Endpoint::bind_with(wildcard(address), builder());
+        let endpoint = &self.endpoints[usize::from(address.is_ipv6())];
+        endpoint.get_or_try_init(bind).await?.connect(address).await
+    }
+}
