@@ -103,7 +103,7 @@ impl ListenAddress {
                 SocketAddr::V4(_) => TcpSocket::new_v4()?,
                 SocketAddr::V6(_) => TcpSocket::new_v6()?,
             };
-            // Set SO_REUSEADDR only on Unix. On Windows, it would let another process take the port.
+            // Set SO_REUSEADDR only on Unix. On Windows, it lets another process take the port.
             socket.set_reuseaddr(cfg!(unix))?;
             socket.bind(address)?;
             socket.listen(TCP_BACKLOG)

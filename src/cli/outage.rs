@@ -32,8 +32,8 @@ impl Outage {
             .with_user_timeout(Some(time + idle + interval))
     }
 
-    /// Like [`Outage::client`], but ICMP errors do not end a connection sooner, because the NAT of a
-    /// sleeping client may reject the probes.
+    /// Like [`Outage::client`], but ICMP errors do not end a connection sooner, because the NAT of
+    /// a sleeping client may reject the probes.
     pub(crate) fn server(self, config: Config, idle: Duration, interval: Duration) -> Config {
         let timeout = self.outage_time + idle + interval;
         self.client(config, idle, interval)

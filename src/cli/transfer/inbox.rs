@@ -136,8 +136,8 @@ impl Inbox {
         Ok(claim)
     }
 
-    /// Marks `target` as claimed, unless it is. If its sender is silent, resets that sender's stream,
-    /// so that a later attempt succeeds.
+    /// Marks `target` as claimed, unless it is. If its sender is silent, resets that sender's
+    /// stream, so that a later attempt succeeds.
     fn reserve(&self, target: &Path) -> bool {
         match self.busy().entry(target.to_owned()) {
             Entry::Vacant(entry) => {

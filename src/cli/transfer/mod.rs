@@ -20,8 +20,8 @@ pub(crate) mod report;
 pub(crate) mod send;
 pub(crate) mod source;
 
-/// A sender that is silent for this long has missed keep-alive probes. It keeps its connection, until
-/// another sender needs its file or its place.
+/// A sender that is silent for this long has missed keep-alive probes. It keeps its connection,
+/// until another sender needs its file or its place.
 const SILENCE: Duration = Duration::from_secs(5);
 /// The reset code for a sender that the receiver has no place for.
 const NO_PLACE: u16 = 257;

@@ -18,8 +18,8 @@ const SOCKETS_PER_CONNECTION: usize = 3;
 /// However few descriptors there are, one connection gets its own socket for each this many.
 const DESCRIPTORS_PER_OWN_SOCKET: usize = 32;
 
-/// Gives each connection its own UDP socket, which can fail over. If the descriptor limit is too low
-/// for that, further connections share one socket per address family.
+/// Gives each connection its own UDP socket, which can fail over. If the descriptor limit is too
+/// low for that, further connections share one socket per address family.
 pub(super) struct Dialer {
     server: Arc<Name>,
     own_sockets: Semaphore,
