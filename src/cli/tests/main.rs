@@ -3,11 +3,16 @@
 
 #![cfg(unix)]
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+#![expect(clippy::disallowed_methods, reason = "processes run in real time")]
 
+mod allow;
 mod cluster;
 mod control_plane;
 mod files;
 mod lines;
+mod names;
+mod namespace;
+mod outage;
 mod perf;
 mod process;
 mod store;
