@@ -34,7 +34,10 @@ pub(super) fn connect_first<A: ToSocketAddrs>(
                 Err(error) => last.take().unwrap_or(error),
             },
             Step::Wait(until) => match wait(&mut attempts, until) {
-                Some((owner, Ok(()))) => return Ok(owner),
+                Some((owner, Ok(()))) => {
+                    owner.0.udp().set_peer_addresses(race.addresses());
+                    return Ok(owner);
+                }
                 Some((_, Err(error))) => error,
                 None => continue,
             },

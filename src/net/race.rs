@@ -28,7 +28,9 @@ const RUNNING_MAX: usize = 16;
 /// Decides which address is tried next, and when.
 #[derive(Debug)]
 pub(super) struct Race {
-    waiting: VecDeque<SocketAddr>,
+    /// All addresses, in the order in which they are tried.
+    addresses: Vec<SocketAddr>,
+    begun: usize,
     running: usize,
     /// The earliest time at which the next connection attempt may start while others are running.
     next_at: Time,
@@ -60,17 +62,24 @@ impl Race {
             .into_iter()
             .partition(|addr| addr.is_ipv6() == begins_with_v6);
         Race {
-            waiting: interleave(first, second),
+            addresses: interleave(first, second),
+            begun: 0,
             running: 0,
             next_at: Time::ZERO,
         }
     }
 
+    /// Returns all addresses, whether or not they have been tried.
+    pub(super) fn addresses(&self) -> &[SocketAddr] {
+        &self.addresses
+    }
+
     /// Returns the next action. Call it again after each [`Step::Begin`].
     pub(super) fn step(&mut self, now: Time) -> Step {
         let may_begin = self.running < RUNNING_MAX && (self.running == 0 || now >= self.next_at);
-        let next = may_begin.then(|| self.waiting.pop_front()).flatten();
-        if let Some(addr) = next {
+        let next = self.addresses.get(self.begun).copied();
+        if let Some(addr) = next.filter(|_| may_begin) {
+            self.begun += 1;
             self.running += 1;
             self.next_at = now + ATTEMPT_DELAY;
             return Step::Begin(addr);
@@ -78,7 +87,7 @@ impl Race {
         if self.running == 0 {
             return Step::AllFailed;
         }
-        let is_next = !self.waiting.is_empty() && self.running < RUNNING_MAX;
+        let is_next = next.is_some() && self.running < RUNNING_MAX;
         Step::Wait(is_next.then_some(self.next_at))
     }
 
@@ -94,8 +103,8 @@ impl Race {
 fn interleave(
     mut first: VecDeque<SocketAddr>,
     mut second: VecDeque<SocketAddr>,
-) -> VecDeque<SocketAddr> {
-    let mut all = VecDeque::with_capacity(first.len() + second.len());
+) -> Vec<SocketAddr> {
+    let mut all = Vec::with_capacity(first.len() + second.len());
     while !(first.is_empty() && second.is_empty()) {
         all.extend(first.pop_front());
         all.extend(second.pop_front());

@@ -60,7 +60,8 @@ impl Stream {
     /// peer.
     ///
     /// Several addresses are raced as in RFC 8305: families alternate, and the next attempt starts
-    /// after 250 ms or a failure.
+    /// after 250 ms or a failure. If the path fails later, the stream fails over to a new socket,
+    /// or to another of these addresses at which the same server responds.
     ///
     /// # Errors
     /// Returns the error of the last attempt:

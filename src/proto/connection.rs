@@ -74,6 +74,7 @@ use memory::budget::Account;
 use memory::stall::StallState;
 use mtu::Mtu;
 use path::Path;
+use path::failover::Failover;
 use path::silence::Silence;
 use random::Random;
 use receive_limit::ReceiveLimit;
@@ -94,6 +95,8 @@ pub(crate) use memory::autotune::SMALL_WINDOW;
 pub use memory::budget::Budget;
 pub use memory::stall::Eviction;
 pub use packed::Packed;
+#[doc(hidden)]
+pub use path::failover::{Carriers, Trial, TrialError};
 #[doc(hidden)]
 pub use receive_limit::Inflow;
 pub use stats::info::Info;
@@ -202,6 +205,7 @@ pub struct Connection {
     #[serde(with = "packed::address")]
     remote: SocketAddr,
     path: Path,
+    failover: Failover,
     mtu: Mtu,
     /// The first packet number of the last batch of packets given to the driver, kept to undo that
     /// batch if sending it fails.
@@ -390,6 +394,7 @@ impl Connection {
             peer: None,
             remote,
             path: Path::new(remote, local_ip),
+            failover: Failover::default(),
             send: SendBuffer::new(config.send_buffer()),
             send_half: SendHalf::Open,
             send_credit: SendCredit::new(Window::new(0)),
@@ -471,6 +476,7 @@ impl Connection {
         });
         let recovery = Deadline::earlier(self.recovery.deadline(), delayed_ack);
         let timers = Deadline::earlier(self.timers.next(), recovery);
+        let timers = Deadline::earlier(timers, self.failover.deadline());
         Deadline::earlier(timers, self.idle_probe_deadline())
     }
 

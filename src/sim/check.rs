@@ -99,6 +99,11 @@ impl Checker {
         &mut self.addresses[index]
     }
 
+    /// Treats another address of the peer's name as validated.
+    pub(super) fn trust(&mut self, at: SocketAddr) {
+        self.address(at).is_validated = true;
+    }
+
     /// Records a packet that is about to be passed to the connection.
     pub(super) fn on_received(&mut self, from: SocketAddr, packet: &Packet<'_>, len: usize) {
         let address = self.address(from);

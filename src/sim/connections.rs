@@ -12,6 +12,7 @@ use super::app_state::{AppState, Report};
 use super::check::Checker;
 use super::host::{ConnectionSlot, ListenerState};
 use super::random::Rng;
+use super::sockets::Sockets;
 use super::{ConnectionKey, HostId, Sim};
 
 impl Sim {
@@ -122,6 +123,7 @@ impl Sim {
             peer_host: self.network.host_at(connection.remote()),
             checker: Checker::new(connection.remote(), config),
             tracer,
+            sockets: Sockets::default(),
             connection: Some(connection),
             app: Some(app),
             app_state: AppState::new(host, flow, rng),

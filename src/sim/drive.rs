@@ -6,18 +6,20 @@ mod drain;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use aqueduct_proto::connection::IcmpError;
+use aqueduct_proto::connection::Connection;
 use aqueduct_proto::endpoint::Route;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::trace::Tracer;
 use aqueduct_proto::wire::{self, Ecn, Kind, Meta, Packet, Transmit};
 
 use super::app::Io;
+use super::check::Checker;
 use super::datagram::Datagram;
 use super::host::{ConnectionSlot, Process};
 use super::network::SimEvent;
+use super::sockets::Role;
 use super::trace::Step;
-use super::{HostId, Sim};
+use super::{HostId, Rejecter, Sim};
 
 /// The most datagrams that a host reads from its socket before it flushes its connections.
 const RECEIVE_BATCH: usize = 64;
@@ -32,7 +34,7 @@ impl Sim {
             }
             SimEvent::Transmitted { bottleneck } => self.network.serve(self.now, bottleneck),
             SimEvent::Release { link, id } => self.network.release(self.now, link, id),
-            SimEvent::PortUnreachable { host, datagram } => self.on_unreachable(host, &datagram),
+            SimEvent::Icmp { host, by, datagram } => self.on_icmp(host, by, &datagram),
             SimEvent::ConnectionTimer { connection } => self.on_connection_timer(connection),
             SimEvent::EndpointTimer { host } => self.on_endpoint_timer(host),
             SimEvent::Application { connection } => self.on_application_timer(connection),
@@ -43,31 +45,31 @@ impl Sim {
 
     fn on_arrival(&mut self, link: usize, datagram: Datagram) {
         let (sender, receiver) = self.network.ends(link);
-        let host = &mut self.hosts[receiver.0];
-        if host.address != datagram.to {
+        let host = &self.hosts[receiver.0];
+        let role = host
+            .ports
+            .get(&datagram.to)
+            .map(|key| self.role(*key, datagram.to));
+        if host.address != datagram.to && role.is_none() {
             return;
         }
+        let closed = (role == Some(Role::Closed)).then_some(Rejecter::Host);
+        if let Some(by) = host.icmp.rejecter(self.now).or(closed) {
+            return self.send_icmp(link, by, datagram);
+        }
+        let host = &mut self.hosts[receiver.0];
         let now = self.now;
         self.network
             .trace
             .record(now, Step::Delivered, sender, receiver, &datagram.bytes);
         match host.process {
             Process::Running => {
-                self.arrive(receiver, datagram.from, datagram.ecn, &datagram.bytes);
+                let ends = (datagram.from, datagram.to);
+                self.arrive(receiver, ends, datagram.ecn, &datagram.bytes);
                 self.network.recycle(datagram.bytes);
             }
             Process::Paused(_) => host.store(datagram),
-            Process::Dead => {
-                let return_link = self.network.route(receiver, sender);
-                if let Some(back) = return_link {
-                    let at = now + self.network.links[back].link.delay;
-                    let event = SimEvent::PortUnreachable {
-                        host: sender,
-                        datagram,
-                    };
-                    self.network.queue.push(at, event);
-                }
-            }
+            Process::Dead => self.send_icmp(link, Rejecter::Host, datagram),
         }
     }
 
@@ -75,12 +77,12 @@ impl Sim {
     pub(super) fn arrive(
         &mut self,
         host: HostId,
-        from: SocketAddr,
+        ends: (SocketAddr, SocketAddr),
         ecn: Option<Ecn>,
         bytes: &[u8],
     ) {
         self.is_reset = wire::glance(bytes).is_ok_and(|glance| glance.kind == Kind::Rst);
-        if let Some(key) = self.receive(host, from, ecn, bytes) {
+        if let Some(key) = self.receive(host, ends, ecn, bytes) {
             self.drain(key);
         }
         self.is_reset = false;
@@ -106,7 +108,7 @@ impl Sim {
     fn receive(
         &mut self,
         host: HostId,
-        from: SocketAddr,
+        (from, to): (SocketAddr, SocketAddr),
         ecn: Option<Ecn>,
         bytes: &[u8],
     ) -> Option<usize> {
@@ -119,7 +121,10 @@ impl Sim {
         let state = &mut self.hosts[host.0];
         if let Some(handle) = state.endpoint.find_sealed(bytes) {
             let key = state.connection(handle)?;
-            self.connections[key].receive_sealed(now, &meta, bytes);
+            let role = self.role(key, to);
+            self.connections[key].receive(role, |connection, checker| {
+                receive_sealed(connection, checker, now, &meta, bytes);
+            });
             return Some(key);
         }
         self.batch.clear();
@@ -130,7 +135,9 @@ impl Sim {
             Route::Connection(handle, packet) => {
                 let key = state.connection(handle);
                 match key {
-                    Some(key) => self.deliver(key, &meta, &packet, bytes.len()),
+                    Some(key) => {
+                        self.deliver((key, self.role(key, to)), &meta, &packet, bytes.len())
+                    }
                     None => {
                         self.violate("a datagram was routed to a removed connection".to_owned())
                     }
@@ -147,13 +154,13 @@ impl Sim {
                     self.hosts[host.0].accepted.push(key);
                 }
                 self.connections[key].is_unauthenticated = config.is_secure();
-                self.deliver(key, &meta, &packet, bytes.len());
+                self.deliver((key, Role::InUse), &meta, &packet, bytes.len());
                 self.wake_application(key);
                 Some(key)
             }
             Route::Reply(transmit) => {
                 self.check_reply(from, bytes.len(), &transmit);
-                self.send_batch(host, &transmit);
+                self.send_batch(host, to, &transmit);
                 None
             }
             Route::Drop(_) => None,
@@ -175,28 +182,18 @@ impl Sim {
         }
     }
 
-    fn deliver(&mut self, key: usize, meta: &Meta, packet: &Packet<'_>, len: usize) {
+    fn deliver(
+        &mut self,
+        (key, role): (usize, Role),
+        meta: &Meta,
+        packet: &Packet<'_>,
+        len: usize,
+    ) {
         let now = self.clock(self.connections[key].app_state.report.host);
-        let slot = &mut self.connections[key];
-        slot.checker.on_received(meta.from, packet, len);
-        if let Some(connection) = &mut slot.connection {
+        self.connections[key].receive(role, |connection, checker| {
+            checker.on_received(meta.from, packet, len);
             connection.handle_packet(now, meta, packet, len);
-        }
-    }
-
-    fn on_unreachable(&mut self, host: HostId, datagram: &Datagram) {
-        let now = self.clock(host);
-        let state = &mut self.hosts[host.0];
-        let Some(quoted) = state.endpoint.find_quoted(datagram.to, &datagram.bytes) else {
-            return;
-        };
-        let Some(key) = state.connection(quoted.handle) else {
-            return;
-        };
-        if let Some(connection) = &mut self.connections[key].connection {
-            connection.handle_icmp(now, IcmpError::PortUnreachable, quoted.number);
-        }
-        self.drain(key);
+        });
     }
 
     fn on_connection_timer(&mut self, key: usize) {
@@ -294,7 +291,8 @@ impl Sim {
                 break;
             };
             self.hosts[host.0].inbox_bytes -= datagram.bytes.len();
-            touched.extend(self.receive(host, datagram.from, datagram.ecn, &datagram.bytes));
+            let ends = (datagram.from, datagram.to);
+            touched.extend(self.receive(host, ends, datagram.ecn, &datagram.bytes));
         }
         touched.sort_unstable();
         touched.dedup();
@@ -384,16 +382,32 @@ impl Sim {
 }
 
 impl ConnectionSlot {
-    /// Behaves like `Connection::handle_sealed`, but also passes the plaintext to the checker.
-    fn receive_sealed(&mut self, now: Time, meta: &Meta, bytes: &[u8]) {
-        let (Some(connection), mut bytes) = (&mut self.connection, bytes.to_vec()) else {
+    /// Runs `deliver` for a datagram that arrived on the socket with this role, if that is read.
+    fn receive(&mut self, role: Role, deliver: impl FnOnce(&mut Connection, &mut Checker)) {
+        let (Some(connection), checker) = (&mut self.connection, &mut self.checker) else {
             return;
         };
-        if connection.open_sealed(&mut bytes) {
-            if let Ok(packet) = wire::decode(&bytes) {
-                self.checker.on_received(meta.from, &packet, bytes.len());
-            }
-            connection.handle_opened(now, meta, &bytes, bytes.len());
+        if role == Role::InUse {
+            deliver(connection, checker);
+        } else if role == Role::Trial && connection.receive_on_trial(|it| deliver(it, checker)) {
+            self.sockets.finish_trial();
         }
+    }
+}
+
+/// Behaves like `Connection::handle_sealed`, but also passes the plaintext to the checker.
+fn receive_sealed(
+    connection: &mut Connection,
+    checker: &mut Checker,
+    now: Time,
+    meta: &Meta,
+    bytes: &[u8],
+) {
+    let mut bytes = bytes.to_vec();
+    if connection.open_sealed(&mut bytes) {
+        if let Ok(packet) = wire::decode(&bytes) {
+            checker.on_received(meta.from, &packet, bytes.len());
+        }
+        connection.handle_opened(now, meta, &bytes, bytes.len());
     }
 }

@@ -1,6 +1,6 @@
 //! A simulated host, with one endpoint, its connections and their applications.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,9 @@ use aqueduct_proto::trace::Tracer;
 use super::app_state::AppState;
 use super::check::Checker;
 use super::datagram::Datagram;
+use super::icmp::Icmp;
 use super::random::{fnv1a, mix};
+use super::sockets::Sockets;
 use super::{App, HostId, Rng, Sim};
 
 /// The state of a host's process.
@@ -113,6 +115,12 @@ pub(super) struct Host {
     pub(super) timer: Option<Time>,
     pub(super) rng: Rng,
     pub(super) rebinds: u16,
+    /// The addresses that trial sockets have had since the last rebinding, and their connections.
+    pub(super) ports: BTreeMap<SocketAddr, usize>,
+    pub(super) mappings: u16,
+    /// The number of route changes.
+    pub(super) route: u32,
+    pub(super) icmp: Icmp,
     pub(super) accepted: Vec<usize>,
 }
 
@@ -146,6 +154,10 @@ impl Host {
             timer: None,
             rng,
             rebinds: 0,
+            ports: BTreeMap::new(),
+            mappings: 0,
+            route: 0,
+            icmp: Icmp::default(),
             accepted: Vec::new(),
         }
     }
@@ -197,6 +209,7 @@ pub(super) struct ConnectionSlot {
     pub(super) connection: Option<Connection>,
     pub(super) app: Option<Box<dyn App>>,
     pub(super) app_state: AppState,
+    pub(super) sockets: Sockets,
     pub(super) checker: Checker,
     pub(super) tracer: Tracer,
     /// The host that had the peer's address when the connection began.

@@ -49,12 +49,14 @@ mod datagram;
 mod drive;
 mod fault;
 mod host;
+mod icmp;
 mod ledger;
 mod link;
 mod network;
 mod queue;
 mod random;
 pub mod script;
+mod sockets;
 mod trace;
 
 use std::fmt;
@@ -69,6 +71,7 @@ pub use app::{App, Io};
 pub use app_state::Report;
 pub use bottleneck::{Bottleneck, BottleneckId, BottleneckStats, QueueMeter};
 pub use fault::{Corruption, EcnFault, Fate, Loss, Passing};
+pub use icmp::Rejecter;
 pub use link::{Link, LinkStats, Reorder};
 pub use random::Rng;
 pub use trace::{Described, Trace};
@@ -268,6 +271,9 @@ impl Sim {
     /// Moves a host to another address. Datagrams sent to the old address are lost.
     pub fn rebind_to(&mut self, host: HostId, address: SocketAddr) {
         self.network.unbind(self.hosts[host.0].address);
+        for mapped in std::mem::take(&mut self.hosts[host.0].ports).into_keys() {
+            self.network.unbind(mapped);
+        }
         self.hosts[host.0].address = address;
         self.network.bind(address, host);
     }
@@ -313,7 +319,7 @@ impl Sim {
     /// Delivers a datagram immediately. `to` is the receiving host, and `from` is the source
     /// address.
     pub fn inject(&mut self, from: SocketAddr, to: HostId, datagram: &[u8]) {
-        self.arrive(to, from, None, datagram);
+        self.arrive(to, (from, self.address(to)), None, datagram);
     }
 
     // --- time -----------------------------------------------------------------------------------

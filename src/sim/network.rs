@@ -14,7 +14,7 @@ use super::fault::{Fate, Passing};
 use super::link::{LinkOutput, LinkState};
 use super::queue::Queue;
 use super::trace::Step;
-use super::{HostId, Link, Sim, Trace};
+use super::{HostId, Link, Rejecter, Sim, Trace};
 
 /// A scheduled event.
 pub(super) enum SimEvent {
@@ -28,8 +28,12 @@ pub(super) enum SimEvent {
     Transmitted { bottleneck: usize },
     /// A datagram that was held back for reordering has waited for the maximum time.
     Release { link: usize, id: u64 },
-    /// An ICMP port unreachable error for this datagram reaches its sender.
-    PortUnreachable { host: HostId, datagram: Datagram },
+    /// An ICMP error for this datagram reaches its sender.
+    Icmp {
+        host: HostId,
+        by: Rejecter,
+        datagram: Datagram,
+    },
     /// A connection's timer fires.
     ConnectionTimer { connection: usize },
     /// An endpoint's timer fires.
@@ -50,7 +54,7 @@ impl fmt::Debug for SimEvent {
             SimEvent::BottleneckArrival { .. } => "bottleneck arrival",
             SimEvent::Transmitted { .. } => "transmitted",
             SimEvent::Release { .. } => "release",
-            SimEvent::PortUnreachable { .. } => "port unreachable",
+            SimEvent::Icmp { .. } => "ICMP error",
             SimEvent::ConnectionTimer { .. } => "connection timer",
             SimEvent::EndpointTimer { .. } => "endpoint timer",
             SimEvent::Application { .. } => "application",

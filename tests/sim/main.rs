@@ -11,6 +11,7 @@ mod close_races;
 mod detect;
 mod determinism;
 mod ecn;
+mod failover;
 mod fault_subsets;
 mod handshake;
 mod icmp;

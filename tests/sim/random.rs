@@ -2,6 +2,7 @@
 //! byte may be lost, duplicated, reordered or corrupted, and every connection must close once the
 //! faults stop.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use aqueduct::config::{Config, EndpointConfig, Keepalive};
@@ -9,8 +10,8 @@ use aqueduct::congestion::{AckSample, Congested, Congestion, Controller};
 use aqueduct::error::{CloseReason, ResetCode, SecureError};
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{
-    App, Bottleneck, BottleneckId, ConnectionKey, EcnFault, HostId, Io, Link, Loss, Reorder, Rng,
-    Sim, seeds,
+    App, Bottleneck, BottleneckId, ConnectionKey, EcnFault, Fate, HostId, Io, Link, Loss, Rejecter,
+    Reorder, Rng, Sim, seeds,
 };
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::tier;
@@ -26,6 +27,8 @@ const THREADS_MAX: u64 = 16;
 const FAULTY: Duration = Duration::from_secs(20);
 /// Long enough for a handshake to outlast all faults.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3_000);
+/// Whether scenarios include ICMP errors from the peer's own address, for under five seconds.
+pub(crate) const HOST_REJECTS: bool = false;
 
 /// A one-time event during a transfer.
 #[derive(Clone, Copy, Debug)]
@@ -44,6 +47,17 @@ enum Disturbance {
     /// Sets the one-way delay.
     Delay(Duration),
     RestartServer,
+    /// Rejects the datagrams to the client (0) or the server (1).
+    Reject(usize, Rejecter, Duration),
+    /// Limits the ICMP errors from both hosts to one per second.
+    LimitIcmp,
+    /// Drops the datagrams from the client's first port (0), or to it (1), until the faults end.
+    BlockFlow(usize),
+    /// Drops this share of the datagrams from the client (0) or the server (1).
+    OneWayLoss(usize, f64),
+    /// A partition, halfway through which the client gets a new IP address: by a new route (true),
+    /// or from its NAT (false).
+    Move(Duration, u8, bool),
 }
 
 /// A scenario, derived entirely from its seed.
@@ -58,6 +72,8 @@ struct Scenario {
     endings: (Ending, Ending),
     windows: (u32, u32),
     disturbances: Vec<(Duration, Disturbance)>,
+    /// Whether the client's connections own their sockets, and so can fail over.
+    owns_sockets: bool,
     conditions: Conditions,
     security: Option<Security>,
     /// Other traffic that exhausts the server's memory.
@@ -97,9 +113,14 @@ impl Scenario {
         let endings = endings(&mut rng);
         let (client, server) = (app(&mut rng, bytes.0), app(&mut rng, bytes.1));
         let windows = (window(&mut rng), window(&mut rng));
-        let disturbances = (0..rng.pick(&[0, 0, 1, 1, 2, 4]))
+        let mut disturbances: Vec<_> = (0..rng.pick(&[0, 0, 1, 1, 2, 4]))
             .map(|_| (rng.duration(secs(5)), disturbance(&mut rng)))
             .collect();
+        let mut network = Rng::new(seed, "network");
+        for _ in 0..network.pick(&[0, 0, 1, 1, 2, 3]) {
+            let at = up_to_one_of(&mut network, &[ms(200), secs(5)]);
+            disturbances.push((at, network_fault(&mut network)));
+        }
         let conditions = conditions(&mut Rng::new(seed, "conditions"), &clean);
         let mut memory = Rng::new(seed, "memory");
         Scenario {
@@ -112,6 +133,7 @@ impl Scenario {
             endings,
             windows,
             disturbances,
+            owns_sockets: network.chance(0.7),
             conditions,
             security: None,
             pressure: memory.chance(0.1).then(|| Uploads::random(&mut memory)),
@@ -343,7 +365,31 @@ fn disturbance(rng: &mut Rng) -> Disturbance {
     }
 }
 
+fn network_fault(rng: &mut Rng) -> Disturbance {
+    let (time, end) = (up_to_one_of(rng, &[secs(2), secs(12)]), rng.pick(&[0, 1]));
+    match rng.below(9) {
+        0 if HOST_REJECTS => Disturbance::Reject(end, Rejecter::Host, time.min(ms(4_900))),
+        0 | 1 => Disturbance::Reject(end, Rejecter::Router, time),
+        2 => Disturbance::LimitIcmp,
+        3..6 => Disturbance::BlockFlow(end),
+        6 => Disturbance::OneWayLoss(end, rng.pick(&[0.5, 0.9])),
+        _ => Disturbance::Move(time, rng.pick(&[1, 2, 3]), rng.chance(0.5)),
+    }
+}
+
+/// Drops the datagrams on one link that are from or to the current port of `client`, for a while.
+pub(crate) fn block_flow(sim: &mut Sim, client: HostId, link: (HostId, HostId), time: Duration) {
+    let (address, until) = (sim.address(client), sim.now() + time);
+    sim.filter(link.0, link.1, move |it| {
+        match it.now < until && (it.from == address || it.to == address) {
+            true => Fate::Drop,
+            false => Fate::Pass,
+        }
+    });
+}
+
 fn disturb(sim: &mut Sim, client: HostId, server: HostId, what: Disturbance) {
+    let links = [(client, server), (server, client)];
     match what {
         Disturbance::Partition(time) => {
             sim.partition(client, server);
@@ -372,6 +418,24 @@ fn disturb(sim: &mut Sim, client: HostId, server: HostId, what: Disturbance) {
         }),
         Disturbance::Delay(time) => both_ways(sim, client, server, |link| link.delay(time)),
         Disturbance::RestartServer => sim.restart(server),
+        Disturbance::Reject(end, by, time) => sim.reject(links[end].0, by, time),
+        Disturbance::LimitIcmp => {
+            sim.limit_icmp(client, secs(1));
+            sim.limit_icmp(server, secs(1));
+        }
+        Disturbance::BlockFlow(end) => block_flow(sim, client, links[end], FAULTY - secs(5)),
+        Disturbance::OneWayLoss(end, share) => {
+            let (from, to) = links[end];
+            sim.change_link(from, to, |link| link.loss(Loss::random(share)));
+        }
+        Disturbance::Move(time, network, is_new_route) => {
+            disturb(sim, client, server, Disturbance::Partition(time));
+            let address = SocketAddr::from(([172, 16, network, 1], 4_000));
+            sim.after(time / 2, move |sim| match is_new_route {
+                true => sim.change_route(client, address),
+                false => sim.rebind_to(client, address),
+            });
+        }
     }
 }
 
@@ -389,6 +453,7 @@ struct Stats {
     failed: u64,
     orderly: u64,
     evicted: u64,
+    trials: u64,
 }
 
 fn run(scenario: &Scenario) -> Stats {
@@ -407,6 +472,12 @@ fn run(scenario: &Scenario) -> Stats {
     let keys: Vec<ConnectionKey> = (0..scenario.connections)
         .map(|_| sim.connect(client, server, at_client.clone(), scenario.client.clone()))
         .collect();
+    for &key in &keys {
+        match scenario.owns_sockets {
+            true => sim.enable_failover(key, &[]),
+            false => sim.enable_outage_probes(key),
+        }
+    }
     for (at, what) in scenario.disturbances.clone() {
         sim.after(at, move |sim| disturb(sim, client, server, what));
     }
@@ -584,6 +655,7 @@ fn run_stats(sim: &Sim, client: HostId, server: HostId, scenario: &Scenario) -> 
             .connections()
             .filter(|key| is_evicted(sim, *key))
             .count() as u64,
+        trials: sim.connections().map(|key| sim.trials(key)).sum(),
     }
 }
 
@@ -595,6 +667,7 @@ impl Stats {
         self.failed += other.failed;
         self.orderly += other.orderly;
         self.evicted += other.evicted;
+        self.trials += other.trials;
     }
 }
 
@@ -611,11 +684,15 @@ fn random_scenarios_pass_in_secure_mode() {
     ));
 }
 
+/// Returns how many random scenarios to run.
+pub(crate) fn scenario_count() -> u64 {
+    let wanted = std::env::var("AQUEDUCT_SCENARIOS").ok();
+    let wanted = wanted.and_then(|count| count.parse().ok());
+    wanted.unwrap_or(tier(250, SCENARIOS))
+}
+
 fn run_all(security: Option<&Security>) {
-    let wanted = std::env::var("AQUEDUCT_SCENARIOS")
-        .ok()
-        .and_then(|count| count.parse().ok());
-    let all: Vec<u64> = seeds(1, wanted.unwrap_or(tier(250, SCENARIOS))).collect();
+    let all: Vec<u64> = seeds(1, scenario_count()).collect();
     let threads = std::thread::available_parallelism().map_or(1, |count| count.get() as u64);
     let threads = threads.min(THREADS_MAX) as usize;
     let mut total = Stats::default();
@@ -644,4 +721,5 @@ fn run_all(security: Option<&Security>) {
         all.len()
     );
     assert!(all.len() < 250 || total.evicted > 0, "no memory pressure");
+    assert!(all.len() < 250 || total.trials > 0, "no failover");
 }

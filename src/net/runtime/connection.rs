@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use aqueduct_proto::connection::{Connection, WriteError};
+use aqueduct_proto::connection::{Connection, TcpState, WriteError};
 use aqueduct_proto::endpoint::Handle;
 use aqueduct_proto::error::CloseReason;
 use aqueduct_proto::time::Time;
@@ -124,6 +124,9 @@ impl SharedConnection {
         local: SocketAddr,
     ) -> Self {
         let tracer = connection.open_trace(local, clock::wall);
+        if connection.state() == TcpState::SynSent {
+            connection.enable_failover();
+        }
         SharedConnection {
             handle,
             peer: connection.remote(),

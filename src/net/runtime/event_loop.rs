@@ -9,6 +9,7 @@ mod flush;
 mod forwarded;
 mod routes;
 mod sealed;
+mod trial;
 mod wait;
 
 use std::io;
@@ -283,6 +284,10 @@ impl<'a> EventLoop<'a> {
                 Err(error) if is_transient(&error) => {
                     datagrams += 1;
                     self.receive_errors(&udp, now);
+                    self.state.ready.push_back(udp);
+                }
+                Err(_) if self.receive_on_trial(&udp, now) => {
+                    datagrams += 1;
                     self.state.ready.push_back(udp);
                 }
                 Err(error) => {

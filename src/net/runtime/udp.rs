@@ -7,11 +7,13 @@
 
 pub(super) mod batches;
 pub(super) mod credit;
+pub(super) mod failover;
 mod gather;
 mod offload;
 pub(super) mod pool;
 mod reopen;
 mod retry_queue;
+mod spare;
 
 use std::collections::VecDeque;
 use std::io;
@@ -24,6 +26,7 @@ use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::{Batch, Transmit};
 
 use self::credit::SharedCredit;
+use self::failover::Alternatives;
 use self::retry_queue::RetryQueue;
 use super::sys::socket::{IcmpReport, Receiver, RecvBatch, SendFailure, Socket, SocketOptions};
 use super::sys::{
@@ -51,6 +54,9 @@ pub(crate) struct UdpIo<W> {
     reopened_at: Mutex<Option<Time>>,
     /// The socket, or `None` once it is closed.
     socket: RwLock<Option<Socket>>,
+    alternatives: Mutex<Option<Box<Alternatives>>>,
+    /// Whether `alternatives` has a trial socket. This avoids taking its lock on the hot path.
+    has_trial: AtomicBool,
     stalled: AtomicBool,
     send_queue: Mutex<SendQueue<W>>,
     retry_queue: RetryQueue<W>,
@@ -157,6 +163,8 @@ impl<W> UdpIo<W> {
             owner: Mutex::default(),
             reopened_at: Mutex::default(),
             socket: RwLock::new(Some(socket)),
+            alternatives: Mutex::default(),
+            has_trial: AtomicBool::new(false),
             stalled: AtomicBool::new(false),
             send_queue: Mutex::default(),
             retry_queue: RetryQueue::default(),
@@ -187,6 +195,7 @@ impl<W> UdpIo<W> {
         let Some(mut socket) = self.write_socket().take() else {
             return;
         };
+        self.close_spare();
         // Queued connections hold references to this socket, so drop them to break the cycle.
         let mut send_queue = lock(&self.send_queue);
         let unsent = std::mem::take(&mut *send_queue);

@@ -137,5 +137,6 @@ pub(super) async fn connect_first<A: ToSocketAddrs>(
         last: None,
     };
     let owner = poll_fn(|cx| attempts.poll(cx)).await?;
+    owner.0.udp().set_peer_addresses(attempts.race.addresses());
     Ok(Blocking::from_owner(owner, config))
 }

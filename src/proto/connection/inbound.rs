@@ -69,9 +69,17 @@ impl Connection {
     /// Handles an unencrypted datagram of `len` bytes whose checksum has been verified.
     #[inline]
     pub fn handle_packet(&mut self, now: Time, meta: &Meta, packet: &Packet<'_>, len: usize) {
-        if !(self.is_secure() && self.on_unsealed(now, meta, packet)) {
+        let is_handled = self.is_secure()
+            && (self.failover.is_on_trial() || self.on_unsealed(now, meta, packet));
+        if !is_handled {
             self.process_packet(now, meta, packet, len);
         }
+    }
+
+    /// Returns whether the packet arrived on a trial carrier, and may be from another server.
+    fn is_ignored_on_trial(&self, packet: &Packet<'_>) -> bool {
+        self.failover.is_on_trial()
+            && !(packet.kind().is_numbered() || matches!(packet.body, Body::Ack { .. }))
     }
 
     /// Handles a packet that has passed the checksum or, in secure mode, authentication.
@@ -83,7 +91,7 @@ impl Connection {
         len: usize,
     ) {
         self.advance(now);
-        if self.phase == Phase::Closed {
+        if self.phase == Phase::Closed || self.is_ignored_on_trial(packet) {
             return;
         }
         let arrival = self.trace_received(now, meta, packet, len);
@@ -241,7 +249,8 @@ impl Connection {
         if result.is_err() {
             return self.on_ack_of_unsent();
         }
-        if self.outcome.largest_newly_acked.is_some() {
+        let has_newly_acked = self.outcome.largest_newly_acked.is_some();
+        if has_newly_acked {
             self.path.on_acknowledged(len_u64(self.outcome.acked.len()));
             self.idle.progress_at = now;
             self.idle.has_unacked_datagram = false;
@@ -262,6 +271,9 @@ impl Connection {
             self.recovery.set_mtu(self.mtu.size());
         }
         self.process_cumulative(block);
+        if has_newly_acked {
+            self.end_outage();
+        }
         if self.send.snd_una() > snd_una {
             self.idle.advanced_at = now;
             self.recheck_stall(now);
@@ -396,6 +408,9 @@ impl Connection {
             self.acks.on_dropped();
             return Err(Rejected);
         };
+        if inserted.new == 0 && !is_first_fin && (fin || !data.payload.is_empty()) {
+            self.on_duplicate_data();
+        }
         self.on_inserted(&inserted);
         Ok(Accepted {
             ack_immediately: is_first_fin || inserted.out_of_order || inserted.filled_gap,
@@ -437,6 +452,9 @@ impl Connection {
     // --- path changes ---
 
     fn check_path(&mut self, now: Time, meta: &Meta, len: usize, is_newest: bool) {
+        if self.failover.is_on_trial() {
+            return self.finish_trial(now, meta.from);
+        }
         if meta.from == self.path.current().remote && !self.path.is_changing() {
             return;
         }
@@ -461,7 +479,13 @@ impl Connection {
                 self.apply_recovery_outcome();
             }
             PathAction::ProbeOld => self.wants.liveness = true,
+            PathAction::AbandonAndProbeOld => {
+                self.forget_probes(now);
+                self.wants.liveness = true;
+            }
             PathAction::Moved => {
+                // The latest ACKs went to the old address.
+                self.acks.schedule_now();
                 let mut outcome = std::mem::take(&mut self.outcome);
                 self.recovery.abandon_flight(now, &mut outcome);
                 self.outcome = outcome;

@@ -1,7 +1,7 @@
 //! Builds outgoing packets. The kinds of packet are tried in this order:
 //!
 //! ```text
-//! one per batch:   SYN, SYNACK, TLS handshake, RST, PATH, MTU probe
+//! one per batch:   SYN, SYNACK, TLS handshake, RST, PATH, failover probe, MTU probe
 //! share a batch:   timeout probe, datagram, lost data, new data, FIN, FEC, PROBE, ACK
 //! ```
 //! The first kind that is pending and allowed is added to the batch, with any pending ACK block.
@@ -59,6 +59,7 @@ impl Connection {
         let transmit = clear
             .or_else(|| self.poll_reset(now, batch))
             .or_else(|| self.poll_path(now, batch))
+            .or_else(|| self.poll_outage_probe(now, batch))
             .or_else(|| self.poll_mtu_probe(now, batch))
             .or_else(|| self.poll_stream(now, batch));
         batch.set_wants_seal(self.is_secure() && clear.is_none());
@@ -144,7 +145,7 @@ impl Connection {
         self.path.may_send(len, len_u64(self.overhead()))
     }
 
-    fn transmit(&self, route: Route) -> Transmit {
+    pub(super) fn transmit(&self, route: Route) -> Transmit {
         Transmit {
             to: route.remote,
             from_ip: route.local_ip,
@@ -471,7 +472,7 @@ impl Connection {
         );
         self.path.on_sent(len_u64(len));
         if self.has_data_outstanding() {
-            self.arm_user_timer(self.idle.progress_at);
+            self.arm_user_timer(self.unacknowledged_since());
         }
     }
 

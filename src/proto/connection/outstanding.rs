@@ -43,7 +43,8 @@ impl Connection {
         }
     }
 
-    fn forget_probes(&mut self, now: Time) {
+    /// Drops all packets in flight from loss detection, and queues their data again.
+    pub(super) fn forget_probes(&mut self, now: Time) {
         self.recovery.forget_probes(now, &mut self.outcome);
         self.mtu.on_rebound();
         self.apply_recovery_outcome();

@@ -5,6 +5,7 @@
 //! times as many bytes as it has received from there. A new IP address is used only once it has
 //! responded to a challenge **and** the old path has failed to respond to a probe.
 
+pub(super) mod failover;
 mod local_address;
 pub(super) mod silence;
 
@@ -34,15 +35,11 @@ const UNACKED_MAX: u8 = 64;
 /// The number of packets that one path change charges against `UNACKED_MAX`: its challenges and the
 /// probe of the old path.
 const CHANGE_COST: u8 = CHALLENGES_MAX + 1;
-/// The interval between validations of a new IP address, once the peer has triggered
-/// [`UNACKED_MAX`] packets without acknowledging them. Validation must not stop entirely: a peer
-/// that receives nothing for minutes cannot acknowledge anything, but must still be reachable when
-/// its path recovers.
-const THROTTLED_ADDRESS_INTERVAL: Duration = Duration::from_secs(120);
-/// The interval between validations of a new port, once the peer has triggered `UNACKED_MAX`
-/// packets without acknowledging them. It can be shorter than for a new IP address, because a port
-/// change abandons the packets in flight, so they do not accumulate.
-const THROTTLED_PORT_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval between validations, once the peer has triggered [`UNACKED_MAX`] packets without
+/// acknowledging them. Validation must not stop entirely: a peer that receives nothing for minutes
+/// cannot acknowledge anything, but must still be reachable when its path recovers. Each such
+/// validation abandons the packets in flight, so they do not accumulate.
+const THROTTLED_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A remote address, and the local address to send from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -116,6 +113,9 @@ pub(super) enum PathAction {
     Rebound,
     /// Send a probe on the old path, because a packet has arrived from a new IP address.
     ProbeOld,
+    /// As `ProbeOld`, but the peer has stopped acknowledging, so first abandon the packets in
+    /// flight.
+    AbandonAndProbeOld,
     /// The path has changed. Reset the RTT estimate, the congestion window and the MTU.
     Moved,
 }
@@ -160,6 +160,12 @@ impl Path {
         self.current
     }
 
+    /// Sends to another address of the peer, which has responded to a trial.
+    fn move_to(&mut self, remote: SocketAddr) {
+        self.current.remote = remote;
+        self.change = None;
+    }
+
     /// Handles the source address of a valid packet. `pto` is how long a response may take.
     pub(super) fn on_packet(
         &mut self,
@@ -182,8 +188,7 @@ impl Path {
                 return self.on_old_path_packet(now, info.is_newest);
             }
         }
-        if info.is_newest && from.remote != self.current.remote && self.may_begin(now, from.remote)
-        {
+        if info.is_newest && from.remote != self.current.remote && self.may_begin(now) {
             return self.begin_change(from, info.len, nonce(), now + pto);
         }
         PathAction::Keep
@@ -206,11 +211,10 @@ impl Path {
 
     /// Returns whether a new validation may start. At most one starts per PTO, so that alternating
     /// addresses trigger no more challenges than a single one.
-    fn may_begin(&self, now: Time, candidate: SocketAddr) -> bool {
+    fn may_begin(&self, now: Time) -> bool {
         let wait = match self.credit {
             CHANGE_COST.. => Duration::ZERO,
-            _ if self.is_other_port(candidate) => THROTTLED_PORT_INTERVAL,
-            _ => THROTTLED_ADDRESS_INTERVAL,
+            _ => THROTTLED_INTERVAL,
         };
         now >= self.next_change + wait
     }
@@ -234,7 +238,10 @@ impl Path {
             (ChangeKind::Rebound, PathAction::Rebound)
         } else {
             self.current = validated;
-            (ChangeKind::Moving, PathAction::ProbeOld)
+            match self.credit {
+                CHANGE_COST.. => (ChangeKind::Moving, PathAction::ProbeOld),
+                _ => (ChangeKind::Moving, PathAction::AbandonAndProbeOld),
+            }
         };
         self.credit = self.credit.saturating_sub(CHANGE_COST);
         self.next_change = due;

@@ -60,6 +60,12 @@ impl Recovery {
         self.after_event(now);
     }
 
+    /// Returns to the initial window, because a long outage has outdated the current one. Nothing
+    /// may be in flight.
+    pub(crate) fn restart_after_outage(&mut self, mtu: u16) {
+        self.restart_congestion(mtu);
+    }
+
     /// Resets the exponential backoff of the probe timeout.
     pub(crate) fn reset_backoff(&mut self) {
         self.probe_timer.reset_backoff();

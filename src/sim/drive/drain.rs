@@ -1,12 +1,15 @@
 //! Flushes a connection after each input, as every driver must: sends its datagrams, handles its
 //! events and rearms its timer.
 
+use std::net::SocketAddr;
+
 use aqueduct_proto::connection::Event;
 use aqueduct_proto::limits::DATAGRAM_FLOOR;
 use aqueduct_proto::trace::Tracer;
 use aqueduct_proto::wire::{self, Batch, Body, Kind, Transmit};
 
 use crate::network::SimEvent;
+use crate::sockets::Role;
 use crate::{HostId, Sim};
 
 /// How many times one flush may repeat its loop of sending datagrams and handling events. A correct
@@ -23,6 +26,7 @@ impl Sim {
         let may_send = self.hosts[host.0].sends_refused_until <= self.now;
         for round in 0.. {
             if may_send {
+                self.drain_trial(key);
                 self.drain_transmits(key);
             }
             if !self.drain_events(key) || self.violation.is_some() {
@@ -34,6 +38,27 @@ impl Sim {
             }
         }
         self.check_and_rearm(key, may_send);
+    }
+
+    fn drain_trial(&mut self, key: usize) {
+        let Some(transmit) = self.try_carrier(key) else {
+            return;
+        };
+        match self.check_sent(key, &transmit) {
+            Ok(()) => self.seal_and_send(key, Some(Role::Trial), &transmit),
+            Err(violation) => self.violate(violation),
+        }
+    }
+
+    /// Seals the batch, and sends it on the socket with this role, if there is one.
+    fn seal_and_send(&mut self, key: usize, role: Option<Role>, transmit: &Transmit) {
+        let slot = &mut self.connections[key];
+        let (host, connection) = (slot.app_state.report.host, slot.connection.as_mut());
+        if connection.is_some_and(|it| it.seal(&mut self.batch)) {
+            if let Some(from) = role.and_then(|role| self.source(key, role)) {
+                self.send_batch(host, from, transmit);
+            }
+        }
     }
 
     fn drain_transmits(&mut self, key: usize) {
@@ -70,15 +95,7 @@ impl Sim {
             if let Err(violation) = checked.and_then(|()| self.check_sent(key, &transmit)) {
                 return self.violate(violation);
             }
-            let slot = &mut self.connections[key];
-            let is_sealed = slot
-                .connection
-                .as_mut()
-                .is_some_and(|it| it.seal(&mut self.batch));
-            if is_sealed && !is_refused {
-                let host = slot.app_state.report.host;
-                self.send_batch(host, &transmit);
-            }
+            self.seal_and_send(key, (!is_refused).then_some(Role::InUse), &transmit);
         }
     }
 
@@ -108,8 +125,7 @@ impl Sim {
         Ok(())
     }
 
-    pub(super) fn send_batch(&mut self, host: HostId, transmit: &Transmit) {
-        let from = self.hosts[host.0].address;
+    pub(super) fn send_batch(&mut self, host: HostId, from: SocketAddr, transmit: &Transmit) {
         let is_reset = |bytes| wire::glance(bytes).is_ok_and(|glance| glance.kind == Kind::Rst);
         if self.is_reset && self.batch.datagrams().any(is_reset) {
             self.violate("sent a RST in response to a RST".to_owned());

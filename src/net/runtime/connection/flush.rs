@@ -10,6 +10,7 @@ use super::{ConnectionState, SharedConnection};
 use crate::runtime::sys::MutexGuard;
 use crate::runtime::sys::socket::route_error;
 use crate::runtime::udp::Sent;
+use crate::runtime::udp::failover::UdpCarriers;
 use crate::runtime::waiters::Wakeup;
 
 /// The most rounds of transmits, events and timeouts in one flush. The event loop handles the rest,
@@ -55,6 +56,7 @@ impl SharedConnection {
         let mut rounds = 1..FLUSH_ROUNDS_MAX;
         let due = loop {
             self.share_credit(&mut state, now);
+            self.try_carrier(state.connection(), now, &mut batch);
             outcome.more = self.transmit(&mut state, now, &mut batch, quantum, &mut outcome);
             state.take_events(&mut outcome);
             let due = state.connection().poll_timeout();
@@ -97,6 +99,16 @@ impl SharedConnection {
             .delivered
             .then(|| self.delivery_waiters.prepare_wakeup());
         [readers, writers, delivery_waiters]
+    }
+
+    /// Opens or closes a trial socket if failover calls for it, and sends the trial's probe.
+    fn try_carrier(&self, connection: &mut Connection, now: Time, batch: &mut Batch) {
+        let (udp, registry) = (&**self.udp(), &*self.context.registry);
+        batch.clear();
+        let trial = connection.poll_trial(now, &mut UdpCarriers { udp, registry }, batch);
+        if let Some(to) = trial.filter(|_| connection.seal(batch)) {
+            udp.send_on_trial(&to, batch);
+        }
     }
 
     /// Sends until nothing is left, the socket is full or `quantum` bytes are sent. Returns true

@@ -108,6 +108,10 @@ impl Shard {
     pub(crate) fn limit_lingering(self: &Arc<Self>, max: usize) {
         let mut state = self.lock();
         let now = state.now(clock::now());
+        if max == 0 {
+            let connections = state.connections.iter().flatten();
+            connections.for_each(|conn| conn.udp().close_spare());
+        }
         let finished_max = max.saturating_sub(state.orphans.waiting.len());
         state.sockets.trim(&self.context.registry, finished_max);
         let mut begun = Vec::new();
@@ -215,7 +219,7 @@ impl Shard {
     ) -> Option<Arc<Udp>> {
         let options = SocketOptions {
             peer: None,
-            ..conn.udp().options
+            ..conn.udp().current_options()
         };
         let sockets = &mut state.orphans.shared;
         if let Some(socket) = sockets.iter_mut().find(|it| it.udp.options == options) {

@@ -51,7 +51,7 @@ impl<W> UdpIo<W> {
     /// Whether this thread may replace the socket. The socket must carry only one stream, have no
     /// address, device or TOS that the application chose, and be in this thread's network
     /// namespace.
-    fn is_replaceable(&self) -> bool {
+    pub(super) fn is_replaceable(&self) -> bool {
         self.single && !self.options.is_pinned && self.options.namespace.is_current()
     }
 
@@ -65,7 +65,7 @@ impl<W> UdpIo<W> {
     }
 
     fn replace(&self, registry: &Registry) -> io::Result<bool> {
-        let mut new = Socket::open(&self.options)?;
+        let mut new = Socket::open(&self.current_options())?;
         let address = new.local_addr()?;
         let mut socket = self.write_socket();
         let Some(old) = socket.as_mut() else {

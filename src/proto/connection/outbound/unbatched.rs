@@ -97,6 +97,28 @@ impl Connection {
         Some(self.transmit(route))
     }
 
+    /// Builds a PROBE without an ACK block or ECN mark. Its loss is no sign of congestion.
+    pub(in crate::connection) fn build_bare_probe(
+        &mut self,
+        now: Time,
+        batch: &mut Batch,
+    ) -> Option<()> {
+        self.mark = None;
+        let mut packet = self.builder(batch.room(DATAGRAM_MIN)?, Kind::Probe);
+        packet.flags(Flags {
+            imm: true,
+            ..Flags::default()
+        });
+        let len = packet.finish();
+        batch.push(len);
+        let contents = Contents {
+            path_probe: true,
+            ..Contents::default()
+        };
+        self.on_numbered_sent(now, len, true, contents);
+        Some(())
+    }
+
     /// Adds one DGRAM packet to the batch. Returns false if it does not fit.
     pub(super) fn build_datagram(&mut self, now: Time, batch: &mut Batch) -> bool {
         let len = self.datagrams.next_len();

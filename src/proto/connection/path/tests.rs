@@ -149,9 +149,9 @@ fn alternating_addresses_trigger_one_challenge_per_pto() {
 }
 
 /// A peer that acknowledges nothing reaches the limit on the path challenges that it may trigger,
-/// and then gets no challenge for two minutes.
+/// and then gets one every five seconds.
 #[test]
-fn path_challenges_stop_while_peer_acks_nothing() {
+fn path_challenges_slow_down_while_peer_acks_nothing() {
     let mut path = path();
     let ask = |path: &mut Path, numbers: std::ops::Range<u32>| {
         let mut challenges = 0;
@@ -163,17 +163,15 @@ fn path_challenges_stop_while_peer_acks_nothing() {
         }
         challenges
     };
-    let triggered = ask(&mut path, 0..1_000);
-    assert!(
-        triggered <= u32::from(UNACKED_MAX / CHANGE_COST),
-        "{triggered}"
-    );
+    let unthrottled = u32::from(UNACKED_MAX / CHANGE_COST);
+    assert_eq!(ask(&mut path, 0..unthrottled), unthrottled);
+    let span = PTO * 2 * (2_000 - unthrottled);
+    let allowed = u32::try_from(span.as_secs() / THROTTLED_INTERVAL.as_secs()).unwrap();
+    let mut triggered = ask(&mut path, unthrottled..1_000);
+    // One credit is too little for a path change.
     path.on_acknowledged(1);
-    assert_eq!(
-        ask(&mut path, 1_000..2_000),
-        0,
-        "one credit is too little for a path change"
-    );
+    triggered += ask(&mut path, 1_000..2_000);
+    assert!((allowed - 1..=allowed).contains(&triggered), "{triggered}");
     path.on_acknowledged(u64::MAX);
     assert!(ask(&mut path, 2_000..2_010) > 0);
 }

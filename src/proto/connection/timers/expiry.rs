@@ -32,6 +32,7 @@ impl Connection {
             self.fire(now, due.why);
         }
         self.fire_idle_probe(now);
+        self.failover.on_timeout(now);
         self.close_if_finished(now);
         self.trace_changes(now);
     }
@@ -40,10 +41,10 @@ impl Connection {
     /// the driver should read its socket before it calls [`Connection::handle_timeout`].
     pub fn is_overdue(&self, now: Time) -> bool {
         let has_come = |at: Time, why: Timer| at <= now && why.awaits_peer();
-        let recovery = self.recovery.deadline();
+        let computed = [self.recovery.deadline(), self.failover.deadline()];
         self.phase != Phase::Closed
-            && (recovery.is_some_and(|due| has_come(due.at, due.why))
-                || self.timers.iter().any(|due| has_come(due.at, due.why)))
+            && (computed.into_iter().flatten().chain(self.timers.iter()))
+                .any(|due| has_come(due.at, due.why))
     }
 
     fn fire(&mut self, now: Time, timer: Timer) {
@@ -83,6 +84,7 @@ impl Connection {
         self.apply_recovery_outcome();
         if probes > 0 {
             self.on_probe_timeout();
+            self.suspect_outage(now);
             if self.recovery.pto_count() == 1 {
                 self.wants.unanswered_from = now;
             }
@@ -152,7 +154,7 @@ impl Connection {
             return (!self.is_all_acked()).then_some(self.idle.advanced_at);
         }
         let is_waiting = self.is_in_flight() && self.has_data_outstanding();
-        is_waiting.then_some(self.idle.progress_at)
+        is_waiting.then(|| self.unacknowledged_since())
     }
 
     /// Returns whether the user timeout currently applies, so that its timer must run.

@@ -1,0 +1,68 @@
+//! Delivers the datagrams of a trial socket. They reach only the socket's own connection, and get
+//! no stateless reply.
+
+use std::sync::Arc;
+
+use aqueduct_proto::connection::Connection;
+use aqueduct_proto::endpoint::Route;
+use aqueduct_proto::time::Time;
+
+use super::EventLoop;
+use crate::runtime::connection::{SharedConnection, Udp};
+use crate::runtime::shard::ShardState;
+use crate::runtime::sys::clock;
+use crate::runtime::sys::socket::RecvBatch;
+
+impl EventLoop<'_> {
+    /// Receives one batch from the trial socket of `udp`. Returns false if there is none.
+    pub(super) fn receive_on_trial(&mut self, udp: &Arc<Udp>, now: Time) -> bool {
+        let Some(batch) = udp.receive_on_trial(&mut self.state.receiver) else {
+            return false;
+        };
+        if !batch.truncated {
+            self.deliver_from_trial(udp, clock::now().max(now), &batch);
+        }
+        true
+    }
+
+    fn deliver_from_trial(&mut self, udp: &Arc<Udp>, now: Time, batch: &RecvBatch) {
+        let mut state = self.shard.lock();
+        let now = state.now(now);
+        let Some(conn) = udp.owner().and_then(|it| state.conn(it).cloned()) else {
+            return;
+        };
+        let ShardState {
+            endpoint, reply, ..
+        } = &mut *state;
+        let mut held = conn.lock();
+        let (local_now, meta) = (held.now(now), &batch.meta);
+        let bytes = self.state.receiver.bytes_mut(batch.len);
+        let mut has_moved = false;
+        for datagram in bytes.chunks_mut(batch.stride.max(1)) {
+            let len = datagram.len();
+            let mut deliver = |connection: &mut Connection| {
+                if endpoint.find_sealed(datagram) == Some(conn.handle) {
+                    return connection.handle_sealed(local_now, meta, datagram, len);
+                }
+                reply.clear();
+                match endpoint.handle_datagram(now, meta, datagram, reply) {
+                    Route::Connection(handle, packet) if handle == conn.handle => {
+                        connection.handle_packet(local_now, meta, &packet, len);
+                    }
+                    _ => {}
+                }
+            };
+            if has_moved {
+                deliver(held.connection());
+            } else if udp.has_trial_toward(meta.from) {
+                has_moved = held.connection().receive_on_trial(deliver);
+            }
+        }
+        if has_moved {
+            udp.finish_trial(&self.shard.context.registry);
+        }
+        if SharedConnection::touch(&mut held) {
+            self.state.touched.push_back(conn.clone());
+        }
+    }
+}

@@ -1,0 +1,245 @@
+//! The carriers of a stream that owns its socket: trial sockets toward each of the peer's
+//! addresses.
+//!
+//! A trial socket has the token of the socket in use, and takes its place when the trial succeeds.
+//! So the rest of the runtime sees one socket throughout.
+//!
+//! The lock order is the connection, the alternatives, then the socket in use.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::Ordering;
+
+use aqueduct_proto::connection::{Carriers, Trial, TrialError};
+use aqueduct_proto::wire::{Batch, Transmit};
+
+use super::UdpIo;
+use super::spare::{Permit, source_toward};
+use crate::runtime::sys::socket::{Receiver, RecvBatch, Socket, SocketOptions, is_icmp_error};
+use crate::runtime::sys::{Interest, Registry, lock};
+
+/// The most ICMP errors that one receive call skips. A trial sends one packet, so more are forged.
+const ERRORS_MAX: usize = 4;
+
+/// What a stream can fail over to. A stream with one address needs none until its first outage.
+#[derive(Debug, Default)]
+pub(super) struct Alternatives {
+    /// The peer's addresses, starting with the one in use. It is empty if there is only one.
+    addresses: Vec<SocketAddr>,
+    /// The local address that the routing table gave last, if the socket in use had another.
+    new_source: Option<IpAddr>,
+    spare: Option<Spare>,
+}
+
+/// A socket besides the one in use.
+#[derive(Debug)]
+struct Spare {
+    socket: Socket,
+    /// The index of the address on trial, or `None` for a replaced socket, which is never read.
+    trial: Option<usize>,
+    permit: Permit,
+}
+
+/// A socket's carriers, as the failover policy uses them.
+pub(crate) struct UdpCarriers<'a, W> {
+    pub(crate) udp: &'a UdpIo<W>,
+    pub(crate) registry: &'a Registry,
+}
+
+impl<W> Carriers for UdpCarriers<'_, W> {
+    fn count(&self) -> usize {
+        if !self.udp.single || self.udp.options.is_pinned {
+            return 0;
+        }
+        let alternatives = lock(&self.udp.alternatives);
+        alternatives
+            .as_ref()
+            .map_or(1, |it| it.addresses.len().max(1))
+    }
+
+    fn has_new_route(&mut self) -> bool {
+        let udp = self.udp;
+        let Some(peer) = udp.peer_address(0).filter(|_| udp.is_replaceable()) else {
+            return false;
+        };
+        let in_use = udp.with_socket(Socket::local_addr).ok().map(|it| it.ip());
+        let source = source_toward(peer).ok().filter(|it| Some(*it) != in_use);
+        let mut alternatives = lock(&udp.alternatives);
+        if source.is_none() && alternatives.is_none() {
+            return false;
+        }
+        let known = &mut alternatives.get_or_insert_default().new_source;
+        std::mem::replace(known, source) != source && source.is_some()
+    }
+
+    fn open_trial(&mut self, index: usize) -> Result<Trial, TrialError> {
+        if !self.udp.is_replaceable() {
+            return Err(TrialError::Busy);
+        }
+        let peer = self
+            .udp
+            .peer_address(index)
+            .ok_or(TrialError::Unreachable)?;
+        self.udp.close_spare();
+        let permit = Permit::acquire(peer)?;
+        let opened = self.udp.open_trial(self.registry, (index, peer), permit);
+        opened.map_err(|error| {
+            tracing::debug!(%error, %peer, "cannot open a trial socket");
+            TrialError::Unreachable
+        })
+    }
+
+    fn close_spare(&mut self) {
+        self.udp.close_spare();
+    }
+}
+
+impl<W> UdpIo<W> {
+    /// Lets the socket's stream fail over to any of these addresses of its peer.
+    pub(crate) fn set_peer_addresses(&self, all: &[SocketAddr]) {
+        let Some(peer) = self.options.peer else {
+            return;
+        };
+        let is_other = |it: &SocketAddr| {
+            let ip = it.ip().to_canonical();
+            *it != peer && it.port() != 0 && !ip.is_unspecified() && !ip.is_multicast()
+        };
+        let others = all.iter().copied().filter(is_other);
+        if others.clone().next().is_some() {
+            let addresses = std::iter::once(peer).chain(others).collect();
+            lock(&self.alternatives).get_or_insert_default().addresses = addresses;
+        }
+    }
+
+    /// Returns the options of the socket in use, whose peer address a failover may have changed.
+    pub(crate) fn current_options(&self) -> SocketOptions {
+        let peer = self.peer_address(0);
+        peer.map_or(self.options, |peer| self.options_toward(peer))
+    }
+
+    /// Closes the trial socket or the replaced socket, if there is one.
+    pub(crate) fn close_spare(&self) {
+        if let Some(alternatives) = lock(&self.alternatives).as_mut() {
+            self.has_trial.store(false, Ordering::Release);
+            alternatives.spare = None;
+        }
+    }
+
+    /// Sends a batch on the trial socket. Any error counts as packet loss.
+    pub(crate) fn send_on_trial(&self, to: &Transmit, batch: &Batch) {
+        let sent = self.with_trial(|socket| socket.send(to, batch.bytes(), batch.segment_size()));
+        if let Some(Err(error)) = sent {
+            tracing::debug!(?error, "cannot send on a trial socket");
+        }
+    }
+
+    /// Receives from the trial socket, if there is one, and discards its ICMP errors.
+    pub(crate) fn receive_on_trial(&self, into: &mut Receiver) -> Option<RecvBatch> {
+        self.with_trial(|socket| {
+            for _ in 0..ERRORS_MAX {
+                match socket.receive(into) {
+                    Err(error) if is_icmp_error(&error) => drop(socket.receive_error(into)),
+                    received => return received.ok(),
+                }
+            }
+            None
+        })?
+    }
+
+    /// Whether a trial socket is open toward this address. Another thread may have replaced the
+    /// trial since a datagram was received on it. Call this under the connection's lock.
+    pub(crate) fn has_trial_toward(&self, peer: SocketAddr) -> bool {
+        let alternatives = lock(&self.alternatives);
+        let index = alternatives
+            .as_ref()
+            .and_then(|it| it.spare.as_ref()?.trial);
+        drop(alternatives);
+        let tried = index.and_then(|index| self.peer_address(index));
+        tried.is_some_and(|it| (it.ip(), it.port()) == (peer.ip(), peer.port()))
+    }
+
+    /// Exchanges the trial socket with the socket in use.
+    pub(crate) fn finish_trial(&self, registry: &Registry) {
+        let mut alternatives = lock(&self.alternatives);
+        let Some(Alternatives {
+            addresses, spare, ..
+        }) = alternatives.as_deref_mut()
+        else {
+            return;
+        };
+        let (Some(old), mut socket) = (spare.as_mut(), self.write_socket()) else {
+            return;
+        };
+        let (Some(index), Some(in_use)) = (old.trial.take(), socket.as_mut()) else {
+            return;
+        };
+        self.has_trial.store(false, Ordering::Release);
+        std::mem::swap(in_use, &mut old.socket);
+        if index < addresses.len() {
+            addresses.swap(0, index);
+        }
+        let ttl = old.socket.ttl().and_then(|ttl| in_use.set_ttl(ttl));
+        let registered = registry.reregister(in_use, self.token, self.interest());
+        if let Err(error) = ttl
+            .and(registered)
+            .and(registry.deregister(&mut old.socket))
+        {
+            tracing::debug!(%error, "cannot hand a socket's settings to its replacement");
+        }
+        let (local, peer) = (in_use.local_addr().ok(), addresses.first());
+        let peer = peer.or(self.options.peer.as_ref());
+        tracing::info!(
+            ?local,
+            ?peer,
+            "a connection has failed over to a new socket"
+        );
+        spare.take_if(|it| it.permit.is_scarce());
+    }
+
+    fn peer_address(&self, index: usize) -> Option<SocketAddr> {
+        let alternatives = lock(&self.alternatives);
+        let listed = alternatives.as_ref().and_then(|it| it.addresses.get(index));
+        listed.copied().or(self.options.peer)
+    }
+
+    fn options_toward(&self, peer: SocketAddr) -> SocketOptions {
+        SocketOptions {
+            namespace: self.options.namespace,
+            ..SocketOptions::toward(peer, self.options.buffer)
+        }
+    }
+
+    fn open_trial(
+        &self,
+        registry: &Registry,
+        (index, remote): (usize, SocketAddr),
+        permit: Permit,
+    ) -> io::Result<Trial> {
+        let mut socket = Socket::open(&self.options_toward(remote))?;
+        let mut alternatives = lock(&self.alternatives);
+        // This fails once the socket in use is closed, so no trial socket outlives it.
+        let in_use = self.with_socket(Socket::local_addr)?;
+        socket.set_ttl(self.ttl()?)?;
+        let is_new_path = index != 0 || socket.local_addr()?.ip() != in_use.ip();
+        registry.register(&mut socket, self.token, Interest::READABLE)?;
+        alternatives.get_or_insert_default().spare = Some(Spare {
+            socket,
+            trial: Some(index),
+            permit,
+        });
+        self.has_trial.store(true, Ordering::Release);
+        Ok(Trial {
+            remote,
+            is_new_path,
+        })
+    }
+
+    fn with_trial<T>(&self, act: impl FnOnce(&Socket) -> T) -> Option<T> {
+        if !self.has_trial.load(Ordering::Acquire) {
+            return None;
+        }
+        let alternatives = lock(&self.alternatives);
+        let spare = alternatives.as_ref()?.spare.as_ref()?;
+        spare.trial.map(|_| act(&spare.socket))
+    }
+}

@@ -1,0 +1,202 @@
+//! When to probe, and when to try which carrier, during an outage.
+//!
+//! ```text
+//! steps:   0       1       2       3       4       5      (0 is the first probe timeout)
+//! probes:     p  p     p           p           p          on the carrier in use
+//! trials:          t       t               t              then 4 s later, then every 8 s
+//! ```
+//!
+//! With several carriers, each `t` is a round that tries all of them, one step apart.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Carriers, Trial, TrialError};
+use crate::time::Time;
+
+/// The shortest step. A step is also at least three probe timeouts.
+const STEP_MIN: Duration = Duration::from_secs(1);
+/// The time between probes, which bounds the delay after the network returns.
+const PROBE_INTERVAL: Duration = Duration::from_millis(1_500);
+/// The time between probes after [`LONG_OUTAGE`], if no data is waiting. The peer is probably gone,
+/// so the rate stays below the one packet in 3 s of RFC 8085 s3.1.3.
+const SLOW_PROBE_INTERVAL: Duration = Duration::from_secs(4);
+const LONG_OUTAGE: Duration = Duration::from_secs(15 * 60);
+/// The time between the starts of two rounds doubles this many times, from one step. Each trial
+/// takes a NAT mapping, and one of the address changes that the peer allows.
+const DOUBLINGS_MAX: u8 = 3;
+/// The doubling stops here, whatever the step.
+const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(8);
+
+/// The timers of one outage.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Schedule {
+    began: Time,
+    step: Duration,
+    probe_at: Time,
+    probes: u8,
+    trial_at: Time,
+    /// The carrier to try next.
+    carrier: usize,
+    /// When the current round began, and how many came before it.
+    round: (Time, u8),
+}
+
+impl Schedule {
+    pub(super) fn new(now: Time, pto: Duration) -> Self {
+        let step = pto.saturating_mul(3).max(STEP_MIN);
+        Schedule {
+            began: now,
+            step,
+            probe_at: now + step / 3,
+            probes: 0,
+            trial_at: now + step,
+            carrier: 0,
+            round: (now, 0),
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Time {
+        self.probe_at.min(self.trial_at)
+    }
+
+    /// Returns how long a trial stays open, unless the next one replaces it.
+    pub(super) fn trial_life(&self) -> Duration {
+        self.step.saturating_mul(2)
+    }
+
+    /// Returns whether a probe is due, and if so schedules the next. Two probes precede the first
+    /// trial, so that random loss rarely causes one.
+    pub(super) fn take_due_probe(&mut self, now: Time, has_data: bool) -> bool {
+        if now < self.probe_at {
+            return false;
+        }
+        self.probes = self.probes.saturating_add(1);
+        let wait = match self.probes {
+            1 => self.step / 3,
+            2 => self.step / 6 * 5,
+            _ if has_data || now < self.began + LONG_OUTAGE => PROBE_INTERVAL,
+            _ => SLOW_PROBE_INTERVAL,
+        };
+        self.probe_at = now + wait.max(self.step / 3);
+        true
+    }
+
+    /// Opens the next carrier that can be opened, if a trial is due or the route has changed.
+    pub(super) fn open_due_trial(
+        &mut self,
+        now: Time,
+        carriers: &mut impl Carriers,
+    ) -> Option<Trial> {
+        if carriers.has_new_route() {
+            (self.trial_at, self.carrier, self.round) = (now, 0, (now, 0));
+        }
+        if now < self.trial_at {
+            return None;
+        }
+        self.trial_at = now + self.step;
+        if self.carrier == 0 {
+            self.round.0 = now;
+        }
+        let (count, mut trial) = (carriers.count(), None);
+        while trial.is_none() && self.carrier < count {
+            match carriers.open_trial(self.carrier) {
+                Err(TrialError::Busy) => return None,
+                opened => trial = opened.ok(),
+            }
+            self.carrier += 1;
+        }
+        if self.carrier >= count {
+            self.end_round();
+        }
+        trial
+    }
+
+    fn end_round(&mut self) {
+        let (began, before) = self.round;
+        let interval = self.step.saturating_mul(1 << before);
+        self.trial_at = self.trial_at.max(began + interval.min(ROUND_INTERVAL_MAX));
+        self.carrier = 0;
+        self.round.1 = (before + 1).min(DOUBLINGS_MAX);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use super::*;
+
+    /// Carriers that open or fail as listed.
+    struct Scripted {
+        errors: Vec<Option<TrialError>>,
+        has_new_route: bool,
+    }
+
+    impl Carriers for Scripted {
+        fn count(&self) -> usize {
+            self.errors.len()
+        }
+
+        fn has_new_route(&mut self) -> bool {
+            std::mem::take(&mut self.has_new_route)
+        }
+
+        fn open_trial(&mut self, index: usize) -> Result<Trial, TrialError> {
+            let trial = Trial {
+                remote: SocketAddr::from(([192, 0, 2, 1], u16::try_from(index).unwrap())),
+                is_new_path: false,
+            };
+            self.errors[index].map_or(Ok(trial), Err)
+        }
+
+        fn close_spare(&mut self) {}
+    }
+
+    /// Returns the second and the carrier of each trial in the first 25 s. `change` may modify the
+    /// carriers after 9 s.
+    fn trials(errors: &[Option<TrialError>], change: fn(&mut Scripted)) -> Vec<(u64, u16)> {
+        let mut carriers = Scripted {
+            errors: errors.to_vec(),
+            has_new_route: false,
+        };
+        let mut schedule = Schedule::new(Time::ZERO, Duration::from_millis(50));
+        let (mut trials, mut change) = (Vec::new(), Some(change));
+        while schedule.deadline() < Time::from_millis(25_000) {
+            let now = schedule.deadline();
+            if let Some(change) = change.take_if(|_| now > Time::from_millis(9_000)) {
+                change(&mut carriers);
+            }
+            let trial = schedule.open_due_trial(now, &mut carriers);
+            trials.extend(trial.map(|it| ((now - Time::ZERO).as_secs(), it.remote.port())));
+            schedule.take_due_probe(now, true);
+        }
+        trials
+    }
+
+    #[test]
+    fn trials_back_off_to_eight_seconds() {
+        let expected = [1, 2, 4, 8, 16, 24].map(|at| (at, 0));
+        assert_eq!(trials(&[None], |_| ()), expected);
+        assert_eq!(trials(&[], |_| ()), []);
+    }
+
+    #[test]
+    fn round_skips_unreachable_carriers() {
+        let trials = trials(&[None, Some(TrialError::Unreachable), None], |_| ());
+        assert_eq!(trials[..4], [(1, 0), (2, 2), (3, 0), (4, 2)]);
+    }
+
+    #[test]
+    fn new_route_restarts_the_backoff() {
+        let trials = trials(&[None], |it| it.has_new_route = true);
+        assert_eq!(trials[3..7], [8, 10, 11, 13].map(|at| (at, 0)));
+    }
+
+    #[test]
+    fn refused_trial_is_retried_at_each_step() {
+        let trials = trials(&[Some(TrialError::Busy)], |it| it.errors[0] = None);
+        assert_eq!(trials[..2], [(10, 0), (11, 0)]);
+    }
+}

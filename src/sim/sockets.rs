@@ -1,0 +1,185 @@
+//! Connections that own their socket, and so can fail over as those of `Stream::connect` do.
+//!
+//! A connection starts on its host's address. Each trial socket gets another port of that address,
+//! as from a NAT, and a new one after the host has been rebound.
+
+use std::net::SocketAddr;
+
+use aqueduct_proto::connection::{Carriers, Trial, TrialError};
+use aqueduct_proto::wire::Transmit;
+
+use super::{ConnectionKey, HostId, Sim};
+
+/// The ports of trial sockets. They are below those of [`Sim::rebind`].
+const PORTS: std::ops::Range<u16> = 5_000..20_000;
+
+/// The sockets of one connection.
+#[derive(Debug, Default)]
+pub(super) struct Sockets {
+    /// The peer's addresses, starting with the one in use. Empty if the socket is shared.
+    addresses: Vec<SocketAddr>,
+    in_use: Socket,
+    spare: Option<Socket>,
+    /// The index of the address on trial, unless the spare is a replaced socket.
+    trial: Option<usize>,
+    /// The host's latest route that the connection knows of.
+    known_route: u32,
+    trials: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Socket {
+    port: Port,
+    /// The host's route when the socket was opened. The socket works only while that route lasts.
+    route: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum Port {
+    /// The host's own port.
+    #[default]
+    Host,
+    /// The socket has not sent yet.
+    Unmapped,
+    Mapped(SocketAddr),
+}
+
+/// What a datagram's destination is to a connection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Role {
+    InUse,
+    Trial,
+    /// The socket is open, but is not read or has lost its route.
+    Deaf,
+    Closed,
+}
+
+/// A connection's sockets, and its host's current route.
+struct SimCarriers<'a>(&'a mut Sockets, u32);
+
+impl Carriers for SimCarriers<'_> {
+    fn count(&self) -> usize {
+        self.0.addresses.len()
+    }
+
+    fn has_new_route(&mut self) -> bool {
+        std::mem::replace(&mut self.0.known_route, self.1) != self.1
+    }
+
+    fn open_trial(&mut self, index: usize) -> Result<Trial, TrialError> {
+        let SimCarriers(sockets, route) = self;
+        sockets.spare = Some(Socket {
+            port: Port::Unmapped,
+            route: *route,
+        });
+        sockets.trial = Some(index);
+        sockets.trials += 1;
+        Ok(Trial {
+            remote: sockets.addresses[index],
+            is_new_path: index != 0 || sockets.in_use.route != *route,
+        })
+    }
+
+    fn close_spare(&mut self) {
+        (self.0.spare, self.0.trial) = (None, None);
+    }
+}
+
+impl Sockets {
+    /// Exchanges the trial socket with the socket in use.
+    pub(super) fn finish_trial(&mut self) {
+        if let (Some(spare), Some(index)) = (&mut self.spare, self.trial.take()) {
+            std::mem::swap(spare, &mut self.in_use);
+            self.addresses.swap(0, index);
+        }
+    }
+}
+
+impl Sim {
+    /// Makes a client keep probing during an outage, as a stream of `Endpoint::connect` does.
+    pub fn enable_outage_probes(&mut self, key: ConnectionKey) {
+        if let Some(connection) = &mut self.connections[key.0].connection {
+            connection.enable_failover();
+        }
+    }
+
+    /// Makes a client fail over, as a stream of `Stream::connect` does. `others` are further
+    /// addresses that the server's name resolved to.
+    pub fn enable_failover(&mut self, key: ConnectionKey, others: &[SocketAddr]) {
+        self.enable_outage_probes(key);
+        let route = self.hosts[self.report(key).host.0].route;
+        let slot = &mut self.connections[key.0];
+        let remote = slot.connection.as_ref().map(|it| it.remote());
+        slot.sockets.addresses = remote.into_iter().chain(others.to_vec()).collect();
+        (slot.sockets.in_use.route, slot.sockets.known_route) = (route, route);
+        others.iter().for_each(|it| slot.checker.trust(*it));
+    }
+
+    /// Returns how many trial sockets a connection has opened.
+    pub fn trials(&self, key: ConnectionKey) -> u64 {
+        self.connections[key.0].sockets.trials
+    }
+
+    /// Moves a host to another network, like a new default route. A shared socket follows. The
+    /// sockets of [`Sim::enable_failover`] keep their old source address, and stop working.
+    pub fn change_route(&mut self, host: HostId, address: SocketAddr) {
+        self.rebind_to(host, address);
+        self.hosts[host.0].route += 1;
+    }
+
+    /// Opens or closes a trial socket if that is due, and builds the trial's probe.
+    pub(super) fn try_carrier(&mut self, key: usize) -> Option<Transmit> {
+        let host = self.connections[key].app_state.report.host;
+        let (clock, route) = (self.clock(host), self.hosts[host.0].route);
+        let slot = &mut self.connections[key];
+        let carriers = &mut SimCarriers(&mut slot.sockets, route);
+        self.batch.clear();
+        let connection = slot.connection.as_mut()?;
+        connection.poll_trial(clock, carriers, &mut self.batch)
+    }
+
+    /// Returns the source address of a connection's socket in use, or of its trial socket. Returns
+    /// `None` if the socket has lost its route.
+    pub(super) fn source(&mut self, key: usize, role: Role) -> Option<SocketAddr> {
+        let slot = &mut self.connections[key];
+        let (id, sockets) = (slot.app_state.report.host, &mut slot.sockets);
+        let host = &mut self.hosts[id.0];
+        let socket = match role {
+            Role::Trial => sockets.spare.as_mut()?,
+            _ => &mut sockets.in_use,
+        };
+        match socket.port {
+            _ if socket.route != host.route && !sockets.addresses.is_empty() => None,
+            Port::Host => Some(host.address),
+            Port::Mapped(address) if host.ports.get(&address) == Some(&key) => Some(address),
+            Port::Mapped(_) | Port::Unmapped => {
+                host.mappings = (host.mappings + 1) % (PORTS.end - PORTS.start);
+                let address = SocketAddr::new(host.address.ip(), PORTS.start + host.mappings);
+                socket.port = Port::Mapped(address);
+                host.ports.insert(address, key);
+                self.network.bind(address, id);
+                Some(address)
+            }
+        }
+    }
+
+    /// Returns which of a connection's sockets has the address `at`.
+    pub(super) fn role(&self, key: usize, at: SocketAddr) -> Role {
+        let slot = &self.connections[key];
+        let (host, sockets) = (&self.hosts[slot.app_state.report.host.0], &slot.sockets);
+        let port = match at == host.address {
+            true => Port::Host,
+            false => Port::Mapped(at),
+        };
+        let (socket, role) = match (sockets.spare, sockets.trial) {
+            _ if sockets.in_use.port == port => (sockets.in_use, Role::InUse),
+            (Some(spare), Some(_)) if spare.port == port => (spare, Role::Trial),
+            (Some(spare), None) if spare.port == port => (spare, Role::Deaf),
+            _ => return Role::Closed,
+        };
+        match socket.route == host.route || sockets.addresses.is_empty() {
+            true => role,
+            false => Role::Deaf,
+        }
+    }
+}
