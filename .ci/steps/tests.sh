@@ -3,11 +3,13 @@
 # The README's test command.
 step_tests() {
     need_apt ip iproute2
+    need_apt nft nftables
     timeout 1500 cargo test
 }
 
 step_sweeps() {
     need_apt ip iproute2
+    need_apt nft nftables
     AQUEDUCT_FULL=1 timeout 3600 cargo test --no-fail-fast
 }
 

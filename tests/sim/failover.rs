@@ -9,6 +9,7 @@ use aqueduct::sim::apps::{Requests, Responder};
 use aqueduct::sim::{
     ConnectionKey, Fate, HostId, Io, Link, Loss, Rejecter, Rng, Sim, content, seed, seeds,
 };
+use aqueduct::wire::{Kind, PacketBuilder, PacketNumber};
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::tier;
 
@@ -244,6 +245,28 @@ fn wrong_servers_only_fail_their_trials() {
         session.heal();
         session.deliver_within(secs(2));
     }
+}
+
+#[test]
+fn reset_on_a_trial_is_ignored() {
+    let mut session = Session::new(seed(11), path(), &configs()[0]);
+    let first = session.sim.address(session.client);
+    let cid = session.sim.connection(session.ends[0]).unwrap().local_cid();
+    (session.sim).filter(session.server, session.client, move |it| {
+        if it.to == first {
+            return Fate::Drop;
+        }
+        let number = PacketNumber::new(it.packet().unwrap().pn.get().into());
+        let mut reset = vec![0; 64];
+        let len = PacketBuilder::new(&mut reset, Kind::Rst, Some(cid), number).finish();
+        reset.truncate(len);
+        Fate::Replace(reset)
+    });
+    session.write(0, 100);
+    session.sim.run_for(secs(10));
+    assert_eq!(session.trials(), 4);
+    session.sim.unfilter(session.server, session.client);
+    session.deliver_within(secs(2));
 }
 
 /// The server works through a backlog of trials whose sockets have closed since.

@@ -431,12 +431,23 @@ fn disturb(sim: &mut Sim, client: HostId, server: HostId, what: Disturbance) {
         Disturbance::Move(time, network, is_new_route) => {
             disturb(sim, client, server, Disturbance::Partition(time));
             let address = SocketAddr::from(([172, 16, network, 1], 4_000));
-            sim.after(time / 2, move |sim| match is_new_route {
-                true => sim.change_route(client, address),
-                false => sim.rebind_to(client, address),
+            // As in TCP, a handshake does not survive the loss of its socket's route.
+            sim.after(time / 2, move |sim| {
+                match is_new_route && !has_handshake(sim, client) {
+                    true => sim.change_route(client, address),
+                    false => sim.rebind_to(client, address),
+                }
             });
         }
     }
+}
+
+/// Returns whether a connection of `host` has yet to complete its handshake.
+fn has_handshake(sim: &Sim, host: HostId) -> bool {
+    let mut own = sim
+        .connections()
+        .filter(|it| sim.report(*it).host == host && !sim.is_closed(*it));
+    own.any(|key| sim.connection(key).is_some_and(|it| !it.is_confirmed()))
 }
 
 fn both_ways(sim: &mut Sim, a: HostId, b: HostId, change: impl Fn(Link) -> Link) {

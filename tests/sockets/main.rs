@@ -4,6 +4,7 @@
 //! memory and descriptors of the whole process, so all tests run one at a time.
 
 use std::env;
+use std::io::{self, Write};
 use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -13,6 +14,8 @@ mod calls_close;
 mod cycles;
 mod descriptors;
 mod detect;
+#[cfg(target_os = "linux")]
+mod failover;
 mod fairness;
 #[cfg(target_os = "linux")]
 mod flows;
@@ -49,5 +52,9 @@ fn in_own_process(test: &str, descriptors: usize, case: fn()) {
         .output()
         .expect("a shell");
     let stdout = String::from_utf8_lossy(&output.stdout);
+    // Pass on the child's SKIPPED lines, which the test harness must not capture.
+    io::stderr()
+        .write_all(&output.stderr)
+        .expect("stderr is open");
     assert!(stdout.contains("ok. 1 passed"), "{stdout}");
 }

@@ -126,6 +126,9 @@ impl SharedConnection {
         let tracer = connection.open_trace(local, clock::wall);
         if connection.state() == TcpState::SynSent {
             connection.enable_failover();
+            if udp.can_fail_over() && !udp.local.ip().to_canonical().is_loopback() {
+                context.watch_routes();
+            }
         }
         SharedConnection {
             handle,

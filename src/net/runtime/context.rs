@@ -1,12 +1,14 @@
 //! The part of a shard that its connections, and other shards, may use.
 
 pub(super) mod mailbox;
+pub(super) mod route_watch;
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 
 use self::mailbox::Mailbox;
+use self::route_watch::RouteWatch;
 use super::sys::{AtomicBool, Mutex, MutexGuard, Registry, Token, Waker, lock};
 use super::timers::Timers;
 use super::udp::batches::Batches;
@@ -21,6 +23,8 @@ pub(crate) struct ShardContext {
     pub(crate) mailbox: Mailbox,
     pub(crate) registry: Arc<Registry>,
     pub(crate) batches: Batches,
+    /// Opened for the first stream that can fail over to another network. `None` if that failed.
+    route_watch: OnceLock<Option<RouteWatch>>,
     ended: AtomicBool,
 }
 
@@ -31,12 +35,28 @@ impl ShardContext {
             mailbox: Mailbox::new(Waker::new(registry, WAKER)?),
             registry: Arc::new(registry.try_clone()?),
             batches: Batches::default(),
+            route_watch: OnceLock::new(),
             ended: AtomicBool::new(false),
         })
     }
 
     pub(crate) fn timers(&self) -> MutexGuard<'_, Timers> {
         lock(&self.timers)
+    }
+
+    /// Starts to watch the host's addresses and routes, unless that has been tried.
+    pub(crate) fn watch_routes(&self) {
+        self.route_watch.get_or_init(|| {
+            let watch = RouteWatch::open(&self.registry);
+            let watch = watch.inspect_err(|error| tracing::debug!(%error, "cannot watch routes"));
+            watch.ok()
+        });
+    }
+
+    /// Whether the host's addresses or routes have changed since the last call.
+    pub(crate) fn take_route_change(&self) -> bool {
+        let watch = self.route_watch.get().and_then(Option::as_ref);
+        watch.is_some_and(|watch| watch.take_change(&self.registry))
     }
 
     /// Whether the event loop has ended, so that the shard cannot serve new connections.

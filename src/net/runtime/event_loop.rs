@@ -5,11 +5,11 @@
 //! starved. The loop does not sleep until it has received the rest.
 
 mod errors;
+mod failover;
 mod flush;
 mod forwarded;
 mod routes;
 mod sealed;
-mod trial;
 mod wait;
 
 use std::io;
@@ -26,6 +26,7 @@ use self::sealed::SealedBatch;
 use super::connection::{SharedConnection, Udp};
 use super::context::WAKER;
 use super::context::mailbox::Command;
+use super::context::route_watch::ROUTE_WATCH;
 use super::driver_lock::WaitTarget;
 use super::shard::loop_state::LoopState;
 use super::shard::{Shard, ShardState};
@@ -202,6 +203,9 @@ impl<'a> EventLoop<'a> {
     fn dispatch_events(&mut self) {
         if self.state.events.is_empty() {
             return;
+        }
+        if self.state.events.iter().any(|it| it.token() == ROUTE_WATCH) {
+            self.check_routes();
         }
         let state = self.shard.lock();
         for event in self

@@ -13,7 +13,7 @@ mod offload;
 pub(super) mod pool;
 mod reopen;
 mod retry_queue;
-mod spare;
+pub(super) mod spare;
 
 use std::collections::VecDeque;
 use std::io;

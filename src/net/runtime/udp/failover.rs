@@ -22,12 +22,12 @@ use crate::runtime::sys::{Interest, Registry, lock};
 const ERRORS_MAX: usize = 4;
 
 /// What a stream can fail over to. A stream with one address needs none until its first outage.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Alternatives {
     /// The peer's addresses, starting with the one in use. It is empty if there is only one.
     addresses: Vec<SocketAddr>,
-    /// The local address that the routing table gave last, if the socket in use had another.
-    new_source: Option<IpAddr>,
+    /// The local address that the routing table gave last, or `None` if it had no route.
+    source: Option<IpAddr>,
     spare: Option<Spare>,
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct UdpCarriers<'a, W> {
 
 impl<W> Carriers for UdpCarriers<'_, W> {
     fn count(&self) -> usize {
-        if !self.udp.single || self.udp.options.is_pinned {
+        if !self.udp.can_fail_over() {
             return 0;
         }
         let alternatives = lock(&self.udp.alternatives);
@@ -59,17 +59,8 @@ impl<W> Carriers for UdpCarriers<'_, W> {
 
     fn has_new_route(&mut self) -> bool {
         let udp = self.udp;
-        let Some(peer) = udp.peer_address(0).filter(|_| udp.is_replaceable()) else {
-            return false;
-        };
-        let in_use = udp.with_socket(Socket::local_addr).ok().map(|it| it.ip());
-        let source = source_toward(peer).ok().filter(|it| Some(*it) != in_use);
-        let mut alternatives = lock(&udp.alternatives);
-        if source.is_none() && alternatives.is_none() {
-            return false;
-        }
-        let known = &mut alternatives.get_or_insert_default().new_source;
-        std::mem::replace(known, source) != source && source.is_some()
+        let peer = udp.peer_address(0).filter(|_| udp.is_replaceable());
+        peer.is_some_and(|peer| udp.is_new_source(source_toward(peer).ok()))
     }
 
     fn open_trial(&mut self, index: usize) -> Result<Trial, TrialError> {
@@ -95,6 +86,25 @@ impl<W> Carriers for UdpCarriers<'_, W> {
 }
 
 impl<W> UdpIo<W> {
+    /// Whether the socket carries one stream, and has no address, device or TOS that the
+    /// application chose.
+    pub(crate) fn can_fail_over(&self) -> bool {
+        self.single && !self.options.is_pinned
+    }
+
+    /// Records the local address of the route to the peer. Returns true if there is a route, and
+    /// the last call reported another or none.
+    pub(crate) fn is_new_source(&self, source: Option<IpAddr>) -> bool {
+        let mut alternatives = lock(&self.alternatives);
+        let known = alternatives
+            .as_ref()
+            .map_or(Some(self.local.ip()), |it| it.source);
+        if known != source {
+            self.or_new(&mut alternatives).source = source;
+        }
+        known != source && source.is_some()
+    }
+
     /// Lets the socket's stream fail over to any of these addresses of its peer.
     pub(crate) fn set_peer_addresses(&self, all: &[SocketAddr]) {
         let Some(peer) = self.options.peer else {
@@ -107,7 +117,7 @@ impl<W> UdpIo<W> {
         let others = all.iter().copied().filter(is_other);
         if others.clone().next().is_some() {
             let addresses = std::iter::once(peer).chain(others).collect();
-            lock(&self.alternatives).get_or_insert_default().addresses = addresses;
+            self.or_new(&mut lock(&self.alternatives)).addresses = addresses;
         }
     }
 
@@ -162,7 +172,9 @@ impl<W> UdpIo<W> {
     pub(crate) fn finish_trial(&self, registry: &Registry) {
         let mut alternatives = lock(&self.alternatives);
         let Some(Alternatives {
-            addresses, spare, ..
+            addresses,
+            source,
+            spare,
         }) = alternatives.as_deref_mut()
         else {
             return;
@@ -187,6 +199,7 @@ impl<W> UdpIo<W> {
             tracing::debug!(%error, "cannot hand a socket's settings to its replacement");
         }
         let (local, peer) = (in_use.local_addr().ok(), addresses.first());
+        *source = local.map(|it| it.ip());
         let peer = peer.or(self.options.peer.as_ref());
         tracing::info!(
             ?local,
@@ -194,6 +207,16 @@ impl<W> UdpIo<W> {
             "a connection has failed over to a new socket"
         );
         spare.take_if(|it| it.permit.is_scarce());
+    }
+
+    fn or_new<'a>(&self, alternatives: &'a mut Option<Box<Alternatives>>) -> &'a mut Alternatives {
+        alternatives.get_or_insert_with(|| {
+            Box::new(Alternatives {
+                addresses: Vec::new(),
+                source: Some(self.local.ip()),
+                spare: None,
+            })
+        })
     }
 
     fn peer_address(&self, index: usize) -> Option<SocketAddr> {
@@ -222,7 +245,7 @@ impl<W> UdpIo<W> {
         socket.set_ttl(self.ttl()?)?;
         let is_new_path = index != 0 || socket.local_addr()?.ip() != in_use.ip();
         registry.register(&mut socket, self.token, Interest::READABLE)?;
-        alternatives.get_or_insert_default().spare = Some(Spare {
+        self.or_new(&mut alternatives).spare = Some(Spare {
             socket,
             trial: Some(index),
             permit,

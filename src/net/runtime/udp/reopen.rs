@@ -52,7 +52,7 @@ impl<W> UdpIo<W> {
     /// address, device or TOS that the application chose, and be in this thread's network
     /// namespace.
     pub(super) fn is_replaceable(&self) -> bool {
-        self.single && !self.options.is_pinned && self.options.namespace.is_current()
+        self.can_fail_over() && self.options.namespace.is_current()
     }
 
     pub(super) fn may_reopen(&self, now: Time) -> bool {
@@ -82,6 +82,8 @@ impl<W> UdpIo<W> {
         }
         tracing::info!(was = %self.local, is = %address, "this host's address has changed");
         *socket = Some(new);
+        drop(socket);
+        self.is_new_source(Some(address.ip()));
         Ok(true)
     }
 }

@@ -51,7 +51,7 @@ impl Drop for Permit {
 }
 
 /// Returns the local address that a new socket toward `peer` would have.
-pub(super) fn source_toward(peer: SocketAddr) -> io::Result<IpAddr> {
+pub(crate) fn source_toward(peer: SocketAddr) -> io::Result<IpAddr> {
     Ok(connected(peer)?.local_addr()?.ip())
 }
 
@@ -67,10 +67,16 @@ fn connected(peer: SocketAddr) -> io::Result<UdpSocket> {
 }
 
 /// Estimates the free descriptors from a new socket, to which POSIX assigns the lowest free one.
+/// That overlooks higher ones in use, so also take the count that Linux reports since version 6.2.
 #[cfg(unix)]
 fn free_from(socket: &UdpSocket) -> usize {
-    let number = usize::try_from(std::os::fd::AsRawFd::as_raw_fd(socket)).unwrap_or(0);
-    descriptor_limit().saturating_sub(number)
+    let below = usize::try_from(std::os::fd::AsRawFd::as_raw_fd(socket)).unwrap_or(0);
+    let counted = match cfg!(target_os = "linux") {
+        true => std::fs::metadata("/proc/self/fd").map_or(0, |it| it.len()),
+        false => 0,
+    };
+    let others = usize::try_from(counted.saturating_sub(1)).unwrap_or(usize::MAX);
+    descriptor_limit().saturating_sub(below.max(others))
 }
 
 #[cfg(not(unix))]

@@ -37,7 +37,8 @@ pub trait Carriers {
     /// Returns how many carriers there are to try. Carrier 0 leads to the peer's current address.
     fn count(&self) -> usize;
 
-    /// Returns true, once per change, if this host would now send from another local address.
+    /// Returns true, once per change, if this host would now send from another local address, or
+    /// has a route again.
     fn has_new_route(&mut self) -> bool;
 
     /// Closes the spare, and opens the carrier with this index as a trial.
@@ -160,6 +161,22 @@ impl Connection {
     #[doc(hidden)]
     pub fn enable_failover(&mut self) {
         self.failover.is_enabled = true;
+    }
+
+    /// Handles the news that this host would now send from another local address, or has a route
+    /// again. A PROBE checks the carrier in use, and an outage continues with a trial at once.
+    #[doc(hidden)]
+    pub fn handle_new_route(&mut self, now: Time) {
+        self.advance(now);
+        match self
+            .failover
+            .active
+            .as_mut()
+            .and_then(|it| it.outage.as_mut())
+        {
+            Some(outage) => outage.restart_trials(now),
+            None => self.wants.liveness |= self.phase == Phase::Open,
+        }
     }
 
     /// Opens or closes a carrier if that is due. If it opens a trial, it fills the empty batch with

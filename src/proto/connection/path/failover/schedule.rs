@@ -90,7 +90,7 @@ impl Schedule {
         carriers: &mut impl Carriers,
     ) -> Option<Trial> {
         if carriers.has_new_route() {
-            (self.trial_at, self.carrier, self.round) = (now, 0, (now, 0));
+            self.restart_trials(now);
         }
         if now < self.trial_at {
             return None;
@@ -111,6 +111,11 @@ impl Schedule {
             self.end_round();
         }
         trial
+    }
+
+    /// Starts a round now, and resets the backoff.
+    pub(super) fn restart_trials(&mut self, now: Time) {
+        (self.trial_at, self.carrier, self.round) = (now, 0, (now, 0));
     }
 
     fn end_round(&mut self) {

@@ -1,6 +1,7 @@
-//! Delivers the datagrams of a trial socket. They reach only the socket's own connection, and get
-//! no stateless reply.
+//! The event loop's part in failover: route changes, and the datagrams of trial sockets. Those
+//! reach only the socket's own connection, and get no stateless reply.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use aqueduct_proto::connection::Connection;
@@ -10,10 +11,38 @@ use aqueduct_proto::time::Time;
 use super::EventLoop;
 use crate::runtime::connection::{SharedConnection, Udp};
 use crate::runtime::shard::ShardState;
-use crate::runtime::sys::clock;
 use crate::runtime::sys::socket::RecvBatch;
+use crate::runtime::sys::{Namespace, clock};
+use crate::runtime::udp::spare::source_toward;
 
 impl EventLoop<'_> {
+    /// Tells each connection whose route now has another source address.
+    pub(super) fn check_routes(&mut self) {
+        if !self.shard.context.take_route_change() {
+            return;
+        }
+        let (namespace, mut sources) = (Namespace::current(), BTreeMap::new());
+        for conn in self.shard.connections() {
+            let (udp, options) = (conn.udp(), conn.udp().current_options());
+            let is_own = udp.can_fail_over() && options.namespace == namespace;
+            let Some(peer) = options.peer.filter(|_| is_own) else {
+                continue;
+            };
+            if udp.is_new_source(
+                *sources
+                    .entry(peer)
+                    .or_insert_with(|| source_toward(peer).ok()),
+            ) {
+                let mut held = conn.lock();
+                let now = held.now(clock::now());
+                held.connection().handle_new_route(now);
+                if SharedConnection::touch(&mut held) {
+                    self.state.touched.push_back(conn.shared.clone());
+                }
+            }
+        }
+    }
+
     /// Receives one batch from the trial socket of `udp`. Returns false if there is none.
     pub(super) fn receive_on_trial(&mut self, udp: &Arc<Udp>, now: Time) -> bool {
         let Some(batch) = udp.receive_on_trial(&mut self.state.receiver) else {
