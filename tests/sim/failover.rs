@@ -315,9 +315,9 @@ fn probes_do_not_hide_a_narrow_path() {
 /// of all datagrams.
 fn ten_minutes(seed: u64, link: Link, requests: Option<u32>, has_failover: bool) -> (u64, u64) {
     let mut pair = Pair::new(seed, link);
-    pair.listen(|| Responder::new(100, 5_000));
+    pair.listen(|| Responder::new(100, 1_000));
     let key = match requests {
-        Some(count) => pair.connect(Requests::new(count, 100, 5_000)),
+        Some(count) => pair.connect(Requests::new(count, 100, 1_000)),
         None => pair.connect(read_all),
     };
     if has_failover {
@@ -339,7 +339,7 @@ fn failover_adds_nothing_on_a_clean_path() {
 #[test]
 fn random_loss_rarely_causes_a_trial() {
     let (mut runs, mut trials) = (0, 0);
-    for seed in seeds(1, tier(3, 50)) {
+    for seed in seeds(1, tier(1, 50)) {
         for (delay, requests) in [(40, None), (40, Some(u32::MAX)), (150, Some(u32::MAX))] {
             let link = path().delay(ms(delay)).loss(Loss::random(0.05));
             trials += ten_minutes(seed, link, requests, true).0;

@@ -38,8 +38,9 @@ const CHANGE_COST: u8 = CHALLENGES_MAX + 1;
 /// The interval between validations, once the peer has triggered [`UNACKED_MAX`] packets without
 /// acknowledging them. Validation must not stop entirely: a peer that receives nothing for minutes
 /// cannot acknowledge anything, but must still be reachable when its path recovers. Each such
-/// validation abandons the packets in flight, so they do not accumulate.
-const THROTTLED_INTERVAL: Duration = Duration::from_secs(5);
+/// validation abandons the packets in flight, so they do not accumulate. It is short enough
+/// that a client's failover trials, four or more seconds apart, are never refused.
+const THROTTLED_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A remote address, and the local address to send from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -295,7 +295,9 @@ impl Connection {
         // Until the handshake is confirmed, the server accepts only the address in its cookie.
         if self.failover.is_enabled && self.is_confirmed() {
             let active = self.failover.active.get_or_insert_default();
-            let pto = self.recovery.pto();
+            // Without an RTT sample, the probe timeout has already waited a second.
+            let srtt = self.recovery.rtt().srtt();
+            let pto = srtt.map_or(Duration::ZERO, |_| self.recovery.pto());
             active.outage.get_or_insert_with(|| Schedule::new(now, pto));
         }
     }

@@ -149,7 +149,7 @@ fn alternating_addresses_trigger_one_challenge_per_pto() {
 }
 
 /// A peer that acknowledges nothing reaches the limit on the path challenges that it may trigger,
-/// and then gets one every five seconds.
+/// and then gets one every two seconds.
 #[test]
 fn path_challenges_slow_down_while_peer_acks_nothing() {
     let mut path = path();
@@ -166,12 +166,15 @@ fn path_challenges_slow_down_while_peer_acks_nothing() {
     let unthrottled = u32::from(UNACKED_MAX / CHANGE_COST);
     assert_eq!(ask(&mut path, 0..unthrottled), unthrottled);
     let span = PTO * 2 * (2_000 - unthrottled);
-    let allowed = u32::try_from(span.as_secs() / THROTTLED_INTERVAL.as_secs()).unwrap();
+    // The interval starts one PTO after a change, and a packet arrives every two.
+    let [least, most] = [3, 1].map(|ptos| {
+        u32::try_from(span.as_millis() / (THROTTLED_INTERVAL + PTO * ptos).as_millis()).unwrap()
+    });
     let mut triggered = ask(&mut path, unthrottled..1_000);
     // One credit is too little for a path change.
     path.on_acknowledged(1);
     triggered += ask(&mut path, 1_000..2_000);
-    assert!((allowed - 1..=allowed).contains(&triggered), "{triggered}");
+    assert!((least..=most).contains(&triggered), "{triggered}");
     path.on_acknowledged(u64::MAX);
     assert!(ask(&mut path, 2_000..2_010) > 0);
 }

@@ -15,8 +15,10 @@ use serde::{Deserialize, Serialize};
 use super::{Carriers, Trial, TrialError};
 use crate::time::Time;
 
-/// The shortest step. A step is also at least three probe timeouts.
+/// A step is three probe timeouts, within these limits. The upper one applies when an earlier stall
+/// has inflated the RTT estimate.
 const STEP_MIN: Duration = Duration::from_secs(1);
+const STEP_MAX: Duration = Duration::from_secs(3);
 /// The time between probes, which bounds the delay after the network returns.
 const PROBE_INTERVAL: Duration = Duration::from_millis(1_500);
 /// The time between probes after [`LONG_OUTAGE`], if no data is waiting. The peer is probably gone,
@@ -45,7 +47,7 @@ pub(super) struct Schedule {
 
 impl Schedule {
     pub(super) fn new(now: Time, pto: Duration) -> Self {
-        let step = pto.saturating_mul(3).max(STEP_MIN);
+        let step = pto.saturating_mul(3).clamp(STEP_MIN, STEP_MAX);
         Schedule {
             began: now,
             step,
@@ -75,11 +77,11 @@ impl Schedule {
         self.probes = self.probes.saturating_add(1);
         let wait = match self.probes {
             1 => self.step / 3,
-            2 => self.step / 6 * 5,
+            2 => (self.step / 6 * 5).min(PROBE_INTERVAL),
             _ if has_data || now < self.began + LONG_OUTAGE => PROBE_INTERVAL,
             _ => SLOW_PROBE_INTERVAL,
         };
-        self.probe_at = now + wait.max(self.step / 3);
+        self.probe_at = now + wait;
         true
     }
 
