@@ -271,8 +271,12 @@ impl Connection {
             self.recovery.set_mtu(self.mtu.size());
         }
         self.process_cumulative(block);
-        if has_newly_acked {
+        // A peer that drops data for lack of memory is reachable, and needs the usual backoff.
+        if has_newly_acked || block.fields.dropped {
             self.end_outage();
+        }
+        if has_newly_acked && !self.is_in_flight() {
+            self.path.on_all_acknowledged();
         }
         if self.send.snd_una() > snd_una {
             self.idle.advanced_at = now;

@@ -39,7 +39,7 @@ const CHANGE_COST: u8 = CHALLENGES_MAX + 1;
 /// acknowledging them. Validation must not stop entirely: a peer that receives nothing for minutes
 /// cannot acknowledge anything, but must still be reachable when its path recovers. Each such
 /// validation abandons the packets in flight, so they do not accumulate. It is short enough
-/// that a client's failover trials, four or more seconds apart, are never refused.
+/// that a client's failover trials, four or more seconds apart, are not refused.
 const THROTTLED_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A remote address, and the local address to send from.
@@ -146,6 +146,11 @@ impl Path {
     pub(super) fn on_acknowledged(&mut self, packets: u64) {
         let more = u8::try_from(packets).unwrap_or(UNACKED_MAX);
         self.credit = self.credit.saturating_add(more).min(UNACKED_MAX);
+    }
+
+    /// Restores the full credit, because no packet that the peer triggered is tracked any more.
+    pub(super) fn on_all_acknowledged(&mut self) {
+        self.credit = UNACKED_MAX;
     }
 
     /// Counts a packet that the peer triggered, such as a path response, against the limit on such

@@ -302,7 +302,7 @@ impl Connection {
         }
     }
 
-    /// Ends the outage, because the peer has acknowledged a packet.
+    /// Ends the outage, because the peer has acknowledged a packet or reported dropping one.
     pub(in crate::connection) fn end_outage(&mut self) {
         self.failover.duplicates = 0;
         let Some(active) = &mut self.failover.active else {
