@@ -278,7 +278,7 @@ fn paused_server_survives_stale_trials() {
             session.sim.pause(session.server, secs(pause));
             session.write(0, 100_000);
             session.deliver_within(secs(pause + 2));
-            assert!((1..=4 + pause / 8).contains(&session.trials()));
+            assert!((1..=4 + pause / 6).contains(&session.trials()));
         }
     }
 }

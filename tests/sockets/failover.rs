@@ -3,6 +3,11 @@
 //! The tests need root, `ip` and `nft`, and otherwise print SKIPPED. Each runs in a child process,
 //! whose threads are all in the client's namespace except those of the listeners.
 
+#![expect(
+    clippy::disallowed_methods,
+    reason = "an outage and the time to resume from it are real time"
+)]
+
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;

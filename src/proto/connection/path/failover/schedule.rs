@@ -3,7 +3,7 @@
 //! ```text
 //! steps:   0       1       2       3       4       5      (0 is the first probe timeout)
 //! probes:     p  p     p           p           p          on the carrier in use
-//! trials:          t       t               t              then 4 s later, then every 8 s
+//! trials:          t       t               t              then 4 s later, then every 6 s
 //! ```
 //!
 //! With several carriers, each `t` is a round that tries all of them, one step apart.
@@ -28,8 +28,8 @@ const LONG_OUTAGE: Duration = Duration::from_secs(15 * 60);
 /// The time between the starts of two rounds doubles this many times, from one step. Each trial
 /// takes a NAT mapping, and one of the address changes that the peer allows.
 const DOUBLINGS_MAX: u8 = 3;
-/// The doubling stops here, whatever the step.
-const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(8);
+/// The doubling stops here, which leaves time to validate the path within 10 s of its return.
+const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(6);
 
 /// The timers of one outage.
 #[derive(Debug, Serialize, Deserialize)]
@@ -183,8 +183,8 @@ mod tests {
     }
 
     #[test]
-    fn trials_back_off_to_eight_seconds() {
-        let expected = [1, 2, 4, 8, 16, 24].map(|at| (at, 0));
+    fn trials_back_off_to_six_seconds() {
+        let expected = [1, 2, 4, 8, 14, 20].map(|at| (at, 0));
         assert_eq!(trials(&[None], |_| ()), expected);
         assert_eq!(trials(&[], |_| ()), []);
     }
