@@ -40,7 +40,7 @@ const DIRECTIONS: [Direction; 3] = [Direction::Up, Direction::Down, Direction::B
 
 /// Returns a plaintext and a secure configuration, both without a user timeout.
 fn configs() -> [Config; 2] {
-    let key = PrivateKey::generate().unwrap();
+    let key = PrivateKey::generate().expect("randomness");
     let plain = Config::default().with_user_timeout(None);
     let security = Security::new(&key, [key.public_key()]);
     [plain.clone(), plain.with_security(security)]
