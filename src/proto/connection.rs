@@ -77,6 +77,7 @@ use memory::budget::Account;
 use memory::stall::StallState;
 use mtu::Mtu;
 use path::Path;
+use path::failover::Failover;
 use path::silence::Silence;
 use random::Random;
 use receive_limit::ReceiveLimit;
@@ -99,6 +100,8 @@ pub(crate) use memory::autotune::SMALL_WINDOW;
 pub use memory::budget::Budget;
 pub use memory::stall::Eviction;
 pub use packed::Packed;
+#[doc(hidden)]
+pub use path::failover::{Carriers, Trial, TrialError};
 #[doc(hidden)]
 pub use path_metrics::PathMetrics;
 #[doc(hidden)]
@@ -210,6 +213,7 @@ pub struct Connection {
     #[serde(with = "packed::address")]
     remote: SocketAddr,
     path: Path,
+    failover: Failover,
     mtu: Mtu,
     /// The first packet number of the last batch of packets given to the driver, kept to undo that
     /// batch if sending it fails.
@@ -409,6 +413,7 @@ impl Connection {
             peer: None,
             remote,
             path: Path::new(remote, local_ip),
+            failover: Failover::default(),
             send: SendBuffer::new(config.send_buffer()),
             send_half: SendHalf::Open,
             send_credit: SendCredit::new(Window::new(0)),
@@ -490,6 +495,7 @@ impl Connection {
         });
         let recovery = Deadline::earlier(self.recovery.deadline(), delayed_ack);
         let timers = Deadline::earlier(self.timers.next(), recovery);
+        let timers = Deadline::earlier(timers, self.failover.deadline());
         Deadline::earlier(timers, self.idle_probe_deadline())
     }
 

@@ -5,6 +5,7 @@
 //! starved. The loop does not sleep until it has received the rest.
 
 mod errors;
+mod failover;
 mod flush;
 mod forwarded;
 mod routes;
@@ -25,6 +26,7 @@ use self::sealed::SealedBatch;
 use super::connection::{SharedConnection, Udp};
 use super::context::WAKER;
 use super::context::mailbox::Command;
+use super::context::route_watch::ROUTE_WATCH;
 use super::driver_lock::WaitTarget;
 use super::shard::loop_state::LoopState;
 use super::shard::{Shard, ShardState};
@@ -202,6 +204,9 @@ impl<'a> EventLoop<'a> {
         if self.state.events.is_empty() {
             return;
         }
+        if self.state.events.iter().any(|it| it.token() == ROUTE_WATCH) {
+            self.check_routes();
+        }
         let state = self.shard.lock();
         for event in self
             .state
@@ -283,6 +288,10 @@ impl<'a> EventLoop<'a> {
                 Err(error) if is_transient(&error) => {
                     datagrams += 1;
                     self.receive_errors(&udp, now);
+                    self.state.ready.push_back(udp);
+                }
+                Err(_) if self.receive_on_trial(&udp, now) => {
+                    datagrams += 1;
                     self.state.ready.push_back(udp);
                 }
                 Err(error) => {

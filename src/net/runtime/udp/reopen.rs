@@ -51,8 +51,8 @@ impl<W> UdpIo<W> {
     /// Whether this thread may replace the socket. The socket must carry only one stream, have no
     /// address, device or TOS that the application chose, and be in this thread's network
     /// namespace.
-    fn is_replaceable(&self) -> bool {
-        self.single && !self.options.is_pinned && self.options.namespace.is_current()
+    pub(super) fn is_replaceable(&self) -> bool {
+        self.can_fail_over() && self.options.namespace.is_current()
     }
 
     pub(super) fn may_reopen(&self, now: Time) -> bool {
@@ -65,7 +65,7 @@ impl<W> UdpIo<W> {
     }
 
     fn replace(&self, registry: &Registry) -> io::Result<bool> {
-        let mut new = Socket::open(&self.options)?;
+        let mut new = Socket::open(&self.current_options())?;
         let address = new.local_addr()?;
         let mut socket = self.write_socket();
         let Some(old) = socket.as_mut() else {
@@ -82,6 +82,8 @@ impl<W> UdpIo<W> {
         }
         tracing::info!(was = %self.local, is = %address, "this host's address has changed");
         *socket = Some(new);
+        drop(socket);
+        self.is_new_source(Some(address.ip()));
         Ok(true)
     }
 }
