@@ -8,6 +8,16 @@ use aqueduct_proto::wire::{self, Ecn, Packet};
 
 use super::{HostId, Rng};
 
+/// Where an ICMP error comes from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Rejecter {
+    /// A router on the path.
+    Router,
+    /// The destination host, as if its port were closed.
+    Host,
+}
+
 /// The loss model of a link.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Loss {

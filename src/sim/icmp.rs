@@ -6,19 +6,10 @@ use aqueduct_proto::connection::IcmpError;
 use aqueduct_proto::time::Time;
 
 use super::datagram::Datagram;
+use super::fault::Rejecter;
 use super::network::SimEvent;
 use super::sockets::Role;
 use super::{HostId, Sim};
-
-/// Where an ICMP error comes from.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub enum Rejecter {
-    /// A router on the path.
-    Router,
-    /// The destination host, as if its port were closed.
-    Host,
-}
 
 /// The ICMP errors about datagrams that are sent to one host.
 #[derive(Debug, Default)]

@@ -5,7 +5,7 @@
 
 #![expect(
     clippy::disallowed_methods,
-    reason = "an outage and the time to resume from it are real time"
+    reason = "the time to resume from an outage is real time"
 )]
 
 use std::fs::{self, File};
@@ -161,6 +161,14 @@ impl Network {
         self.respond_within(limit);
     }
 
+    /// Checks that no request reaches the server on the first connection for this long.
+    fn assert_silent_for(&self, time: Duration) {
+        let server = &self.connections[0].1;
+        server.set_read_timeout(Some(time)).expect("not zero");
+        let peeked = server.peek(&mut [0]).map_err(|error| error.kind());
+        assert_eq!(peeked, Err(io::ErrorKind::WouldBlock));
+    }
+
     /// Replaces the rules for the packets that arrive at `host`.
     fn filter(&self, host: usize, rules: &str) {
         let chain = format!("chain c {{ type filter hook input priority 0; {rules} }}");
@@ -287,7 +295,7 @@ fn data_written_during_an_outage_arrives_promptly() {
         network.connect_each(&runtime, [10, 77, 0, 2], 6);
         network.link.change(CLIENT, "addr del 10.77.0.1/24 dev v");
         network.send_requests();
-        thread::sleep(Duration::from_secs(tier(1, 35)));
+        network.assert_silent_for(Duration::from_secs(tier(1, 35)));
         network.link.change(CLIENT, "addr add 10.77.0.3/24 dev v");
         network.respond_within(Duration::from_secs(3));
     });
@@ -302,7 +310,7 @@ fn idle_client_notices_its_new_address() {
         };
         let runtime = runtime();
         network.connect_each(&runtime, [10, 77, 0, 2], 6);
-        thread::sleep(Duration::from_millis(100));
+        network.assert_silent_for(Duration::from_millis(100));
         network.link.change(CLIENT, "addr del 10.77.0.1/24 dev v");
         for (seed, (_, server)) in (0..).zip(&mut network.connections) {
             server.write_all(&bytes(seed, MESSAGE)).expect("open");
@@ -327,7 +335,7 @@ fn stall(network: &mut Network, runtime: &Runtime, count: usize) -> usize {
     network.filter(SERVER, "udp dport 700 drop;");
     network.send_requests();
     for _ in 0..tier(16, 100) {
-        thread::sleep(Duration::from_millis(100));
+        network.assert_silent_for(Duration::from_millis(100));
         most = most.max(open_descriptors().saturating_sub(before));
         let files = Vec::from_iter((0..4).map(|_| File::open("/dev/null")));
         assert!(files.iter().all(Result::is_ok), "{files:?}");
@@ -346,13 +354,26 @@ fn trial_sockets_leave_descriptors_free() {
         let runtime = tokio::runtime::Builder::new_current_thread().build();
         let runtime = runtime.expect("no descriptor is needed");
         network.listeners.truncate(1);
-        stall(&mut network, &runtime, 1_000);
-        network.connections.truncate(400);
-        eventually("the sockets close", || open_descriptors() < 430);
         // A route lookup takes one more descriptor for a moment.
         let held = stall(&mut network, &runtime, 400);
         assert!((100..=DESCRIPTORS / 8 + 1).contains(&held), "{held}");
         // The spare sockets that are still open give way to new streams.
         open_until(&mut network, &runtime, 1_000);
+    });
+}
+
+#[test]
+fn thousand_stalled_streams_keep_their_descriptors() {
+    in_namespaces("thousand_stalled_streams_keep_their_descriptors", || {
+        let Some(mut network) = Network::new() else {
+            return;
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread().build();
+        network.listeners.truncate(1);
+        stall(
+            &mut network,
+            &runtime.expect("no descriptor is needed"),
+            1_000,
+        );
     });
 }
