@@ -13,7 +13,7 @@ use aqueduct::wire::{Kind, PacketBuilder, PacketNumber};
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::tier;
 
-use crate::random::{HOST_REJECTS, block_flow, scenario_count};
+use crate::random::{block_flow, scenario_count};
 use crate::{Pair, ms, secs};
 
 const HOUR: Duration = secs(3_600);
@@ -367,7 +367,7 @@ fn random_outages(seed: u64, config: &Config) {
         match rng.below(6) {
             0 => session.block_flow(direction),
             1 => session.sim.reject(host, Rejecter::Router, time),
-            2 if HOST_REJECTS => {
+            2 => {
                 time = rng.duration(ms(4_900));
                 session.sim.reject(host, Rejecter::Host, time);
             }

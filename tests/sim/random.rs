@@ -27,8 +27,6 @@ const THREADS_MAX: u64 = 16;
 const FAULTY: Duration = Duration::from_secs(20);
 /// Long enough for a handshake to outlast all faults.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3_000);
-/// Whether scenarios include ICMP errors from the peer's own address, for under five seconds.
-pub(crate) const HOST_REJECTS: bool = false;
 
 /// A one-time event during a transfer.
 #[derive(Clone, Copy, Debug)]
@@ -368,8 +366,8 @@ fn disturbance(rng: &mut Rng) -> Disturbance {
 fn network_fault(rng: &mut Rng) -> Disturbance {
     let (time, end) = (up_to_one_of(rng, &[secs(2), secs(12)]), rng.pick(&[0, 1]));
     match rng.below(9) {
-        0 if HOST_REJECTS => Disturbance::Reject(end, Rejecter::Host, time.min(ms(4_900))),
-        0 | 1 => Disturbance::Reject(end, Rejecter::Router, time),
+        0 => Disturbance::Reject(end, Rejecter::Host, time.min(ms(4_900))),
+        1 => Disturbance::Reject(end, Rejecter::Router, time),
         2 => Disturbance::LimitIcmp,
         3..6 => Disturbance::BlockFlow(end),
         6 => Disturbance::OneWayLoss(end, rng.pick(&[0.5, 0.9])),
