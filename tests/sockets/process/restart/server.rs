@@ -30,7 +30,8 @@ const ARGUMENTS: [&str; 4] = [
 ];
 const POLL: Duration = Duration::from_millis(1);
 /// The length of the response that the `exits` server leaves to the exit drain.
-pub(super) const LAST_RESPONSE: usize = 200_000;
+/// It exceeds the 4 MiB that a client buffers for an exiting peer, so the exit waits for the reader.
+pub(super) const LAST_RESPONSE: usize = 4_400_000;
 
 /// A private key in DER format, or nothing for plaintext.
 #[derive(Clone, Default)]
@@ -182,7 +183,8 @@ fn bind(
     runtime: &tokio::runtime::Handle,
 ) -> io::Result<Acceptor> {
     let listener = match api {
-        "blocking" | "exits" => Listener::bind_with(at, &config)?,
+        "blocking" => Listener::bind_with(at, &config)?,
+        "exits" => Listener::bind_with(at, &config.with_send_buffer(LAST_RESPONSE))?,
         "mio" => {
             let listener = aqueduct::mio::Listener::bind_with(at, &config)?;
             return Ok(Box::new(move || {
