@@ -31,6 +31,8 @@ pub use exit::{ExitGuard, drain, set_exit_drain};
 pub use listener::{Incoming, Listener};
 #[cfg(model)]
 pub use runtime::sys::model;
+#[cfg(all(fuzzing, target_os = "linux"))]
+pub use runtime::sys::socket::sharing::message::check_handover_message;
 pub use stream::Stream;
 
 /// The runtime's clocks, for the other aqueduct crates.

@@ -13,7 +13,7 @@
 //!   over from a live listener, and a successor knows every connection on the sockets.
 
 mod channel;
-mod message;
+pub(crate) mod message;
 mod predecessor;
 
 use std::io;

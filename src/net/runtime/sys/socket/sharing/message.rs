@@ -172,6 +172,16 @@ impl Reader<'_> {
     }
 }
 
+/// Checks that a message that decodes from `bytes` survives encoding.
+#[cfg(fuzzing)]
+pub fn check_handover_message(bytes: &[u8]) {
+    if let Some(message) = Message::decode(bytes) {
+        let (header, payload) = message.encode();
+        assert!(header.len() <= HEADER_MAX);
+        assert_eq!(Message::decode(&[&header, payload].concat()), Some(message));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
