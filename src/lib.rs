@@ -120,7 +120,8 @@ pub use aqueduct_net::{
 pub use aqueduct_proto::trace;
 #[doc(inline)]
 pub use aqueduct_proto::{
-    BusyPoll, CloseReason, Config, Congestion, EndpointConfig, Info, Keepalive, TcpState,
+    BusyPoll, CloseReason, Config, Congestion, EndpointConfig, Info, Keepalive, TcpMode, TcpState,
+    Transport,
 };
 #[doc(inline)]
 pub use aqueduct_proto::{

@@ -16,6 +16,9 @@ use crate::exit::drain_at_exit;
 use crate::runtime::sys::{Mutex, lock};
 use crate::runtime::{self, Backlog, Handover, Namespace, Shard, Socket, SocketOptions, Udp};
 
+/// How many more ports are tried if the system chooses one whose TCP port is taken.
+const PORT_TRIES: usize = 32;
+
 /// Starts a shard with a background thread or a tokio task.
 pub(super) type Start = fn(endpoint::Endpoint) -> io::Result<Arc<Shard>>;
 
@@ -42,24 +45,48 @@ impl Binding {
         let endpoint = prepare(endpoint, config)?;
         dropped::close_excess();
         try_each(addr, |bind| {
-            let open = || open_shards(bind, &endpoint, start);
-            // If a dropped binding still has connections at this address, take over its socket:
-            // closing it would reset the peers of half-closed connections. Try to bind first,
-            // because only the kernel knows for certain whether that socket is in this network
-            // namespace.
-            if dropped::has_connections(bind) {
-                let in_use = || io::ErrorKind::AddrInUse.into();
-                if let Ok(shards) = open().or_else(|_| reclaim_shards(bind, &endpoint, in_use())) {
-                    return Ok(Binding::new(shards, &endpoint));
+            let mut ports_left = if bind.port() == 0 { PORT_TRIES } else { 0 };
+            loop {
+                let binding = Binding::bind_udp(bind, &endpoint, start)?;
+                match binding.with_tcp_port(config) {
+                    Err(error) if error.kind() == io::ErrorKind::AddrInUse && ports_left > 0 => {
+                        ports_left -= 1;
+                    }
+                    bound => return bound,
                 }
             }
-            let shards = retry_after_cleanup(Some(bind.port()), open)
-                .or_else(|error| reclaim_shards(bind, &endpoint, error))
-                .or_else(|error| take_over_shards(bind, &endpoint, start, error))
-                // The conflicting socket may have closed between the two attempts.
-                .or_else(|error| open().map_err(|_| error))?;
-            Ok(Binding::new(shards, &endpoint))
         })
+    }
+
+    fn bind_udp(
+        bind: SocketAddr,
+        endpoint: &Arc<EndpointConfig>,
+        start: Start,
+    ) -> io::Result<Arc<Self>> {
+        let open = || open_shards(bind, endpoint, start);
+        // If a dropped binding still has connections at this address, take over its socket:
+        // closing it would reset the peers of half-closed connections. Try to bind first,
+        // because only the kernel knows for certain whether that socket is in this network
+        // namespace.
+        if dropped::has_connections(bind) {
+            let in_use = || io::ErrorKind::AddrInUse.into();
+            if let Ok(shards) = open().or_else(|_| reclaim_shards(bind, endpoint, in_use())) {
+                return Ok(Binding::new(shards, endpoint));
+            }
+        }
+        let shards = retry_after_cleanup(Some(bind.port()), open)
+            .or_else(|error| reclaim_shards(bind, endpoint, error))
+            .or_else(|error| take_over_shards(bind, endpoint, start, error))
+            // The conflicting socket may have closed between the two attempts.
+            .or_else(|error| open().map_err(|_| error))?;
+        Ok(Binding::new(shards, endpoint))
+    }
+
+    /// Binds the TCP port with the same number, if `config` allows TCP.
+    fn with_tcp_port(self: Arc<Self>, config: &Config) -> io::Result<Arc<Self>> {
+        let BoundShard { shard, udp } = &self.shards[0];
+        shard.bind_tcp(udp, config)?;
+        Ok(self)
     }
 
     /// Validates both configurations and uses a socket that the application has bound. Other
@@ -111,7 +138,7 @@ impl Binding {
         let sockets = vec![Socket::adopt(socket, &options)?];
         let handover = may_hand_over.then(|| Handover::new(&options)).transpose()?;
         let shards = start_shards(sockets, &options, handover, &endpoint, start)?;
-        Ok(Binding::new(shards, &endpoint))
+        Binding::new(shards, &endpoint).with_tcp_port(config)
     }
 
     fn new(shards: Vec<BoundShard>, endpoint: &EndpointConfig) -> Arc<Self> {
@@ -144,6 +171,7 @@ impl Binding {
             let why = format!("another listener has taken over {}", self.local());
             return Err(io::Error::new(io::ErrorKind::AddrInUse, why));
         }
+        self.shards[0].shard.listen_on_tcp()?;
         let listening = Vec::from_iter(self.shards().take_while(|shard| shard.listen(backlog)));
         if listening.len() < self.shards.len() {
             listening.iter().for_each(|shard| shard.unlisten(backlog));

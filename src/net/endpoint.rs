@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aqueduct_proto::config::{Config, EndpointConfig};
+use aqueduct_proto::config::{Config, EndpointConfig, TcpMode};
 use aqueduct_proto::endpoint::DropReason;
 use aqueduct_proto::error::ResetCode;
 use aqueduct_proto::time::Time;
@@ -136,6 +136,10 @@ impl Endpoint {
         token: u64,
     ) -> io::Result<OwnedConnection> {
         self.binding.check_process()?;
+        if self.config.tcp() == TcpMode::Only {
+            let why = "a simultaneous open needs UDP, but the configuration allows only TCP";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+        }
         // The token's last byte selects the shard that gets the peer's packets
         // (`wire::steering_byte`).
         let [.., last] = token.to_be_bytes();

@@ -12,8 +12,8 @@
 //!    fallback thread replaces a task whose runtime does not run.
 //!
 //! Each module imports only those before it in this order, which `tests/tidy` enforces: [`sys`],
-//! [`timers`], [`busy_poll`], [`waiters`], [`driver_lock`], [`udp`], [`context`], [`accept_queue`],
-//! [`connection`], [`shard`], [`event_loop`], [`thread`], [`tokio`], [`wait`].
+//! [`timers`], [`busy_poll`], [`waiters`], [`driver_lock`], [`udp`], [`tcp`], [`context`],
+//! [`accept_queue`], [`connection`], [`shard`], [`event_loop`], [`thread`], [`tokio`], [`wait`].
 
 mod accept_queue;
 mod busy_poll;
@@ -23,6 +23,7 @@ mod driver_lock;
 mod event_loop;
 mod shard;
 pub(crate) mod sys;
+mod tcp;
 mod thread;
 mod timers;
 pub(crate) mod tokio;

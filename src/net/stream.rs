@@ -142,7 +142,7 @@ impl Stream {
     /// # Errors
     /// Never fails.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(self.conn().local)
+        Ok(self.conn().local_addr())
     }
 
     /// Shuts down reading, writing or both. Repeating it has no effect.

@@ -7,6 +7,7 @@ mod busy_poll;
 mod endpoint;
 mod error;
 mod keepalive;
+mod tcp;
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ pub use endpoint::EndpointConfig;
 pub use error::ConfigError;
 use error::{Value, check};
 pub use keepalive::Keepalive;
+pub use tcp::TcpMode;
 
 use crate::congestion::Congestion;
 use crate::crypto::Provider;
@@ -90,6 +92,7 @@ pub struct Config {
     pub(crate) loss_tolerance: u16,
     pub(crate) fec: bool,
     pub(crate) fast_handshake: bool,
+    pub(crate) tcp: TcpMode,
     pub(crate) max_burst_segments: u16,
     #[cfg(feature = "trace")]
     pub(crate) traces: Option<Traces>,
@@ -123,6 +126,7 @@ impl Default for Config {
             loss_tolerance: 0,
             fec: true,
             fast_handshake: true,
+            tcp: TcpMode::Off,
             max_burst_segments: BURST_SEGMENTS,
             #[cfg(feature = "trace")]
             traces: None,
@@ -359,6 +363,19 @@ impl Config {
     /// See [`Config::with_fast_handshake`].
     pub fn fast_handshake(&self) -> bool {
         self.fast_handshake
+    }
+
+    /// Sets whether packets may travel over TCP. The default is [`TcpMode::Off`], because a listener
+    /// otherwise opens a TCP port too. Both sides must turn it on. The simulator ignores it.
+    #[must_use]
+    pub fn with_tcp(mut self, mode: TcpMode) -> Self {
+        self.tcp = mode;
+        self
+    }
+
+    /// See [`Config::with_tcp`].
+    pub fn tcp(&self) -> TcpMode {
+        self.tcp
     }
 
     /// Sets a fixed send buffer size in bytes, like `SO_SNDBUF`.

@@ -79,6 +79,7 @@ use mtu::Mtu;
 use path::Path;
 use path::failover::Failover;
 use path::silence::Silence;
+use path::tcp::Tcp;
 use random::Random;
 use receive_limit::ReceiveLimit;
 use remainder::RemainderRequests;
@@ -102,6 +103,8 @@ pub use memory::stall::Eviction;
 pub use packed::Packed;
 #[doc(hidden)]
 pub use path::failover::{Carriers, Trial, TrialError};
+#[doc(hidden)]
+pub use path::tcp::{LinkAction, LinkError, LinkState};
 #[doc(hidden)]
 pub use path_metrics::PathMetrics;
 #[doc(hidden)]
@@ -214,6 +217,8 @@ pub struct Connection {
     remote: SocketAddr,
     path: Path,
     failover: Failover,
+    /// Set if the connection may use TCP.
+    tcp: Option<Box<Tcp>>,
     mtu: Mtu,
     /// The first packet number of the last batch of packets given to the driver, kept to undo that
     /// batch if sending it fails.
@@ -307,6 +312,7 @@ pub struct Connection {
 struct Peer {
     cid: ConnectionId,
     incarnation: Option<u64>,
+    has_tcp: bool,
 }
 
 /// Flags for the packets that are due to be sent, other than stream data and ACKs.
@@ -414,6 +420,7 @@ impl Connection {
             remote,
             path: Path::new(remote, local_ip),
             failover: Failover::default(),
+            tcp: None,
             send: SendBuffer::new(config.send_buffer()),
             send_half: SendHalf::Open,
             send_credit: SendCredit::new(Window::new(0)),
@@ -496,6 +503,7 @@ impl Connection {
         let recovery = Deadline::earlier(self.recovery.deadline(), delayed_ack);
         let timers = Deadline::earlier(self.timers.next(), recovery);
         let timers = Deadline::earlier(timers, self.failover.deadline());
+        let timers = Deadline::earlier(timers, self.tcp_deadline());
         Deadline::earlier(timers, self.idle_probe_deadline())
     }
 

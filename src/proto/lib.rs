@@ -27,7 +27,8 @@ pub mod time;
 pub mod trace;
 pub mod wire;
 
-pub use config::{BusyPoll, Config, EndpointConfig, Keepalive};
+pub use config::{BusyPoll, Config, EndpointConfig, Keepalive, TcpMode};
 pub use congestion::Congestion;
 pub use connection::{Info, TcpState};
 pub use error::CloseReason;
+pub use wire::Transport;

@@ -13,6 +13,14 @@ pub const DATAGRAM_MAX_V6: usize = 65_487;
 /// The size to which a SYN is padded, so that a SYNACK is never longer than its SYN.
 pub const SYN_BYTES: usize = 256;
 
+/// The largest packet that a TCP connection may carry.
+pub const TCP_PACKET_MAX: usize = 16_384;
+/// The most TCP connections on one shard that no connection uses. A quarter of the descriptor limit
+/// applies if that is less.
+pub const TCP_PENDING_MAX: usize = 1_024;
+/// How long such a TCP connection stays open.
+pub const TCP_PENDING_LIFE: Duration = Duration::from_secs(5);
+
 /// The most datagrams in one batch, which is the kernel's limit for one GSO call.
 pub const BATCH_DATAGRAMS_MAX: usize = 64;
 /// The default burst limit: the number of 1,472-byte datagrams that fit in one batch.

@@ -36,6 +36,7 @@
 mod ack;
 mod builder;
 mod decode;
+pub mod framing;
 mod handshake;
 pub mod integrity;
 mod layout;
@@ -65,4 +66,4 @@ pub use seq::{
 };
 pub use slab::Slab;
 pub use steering::steering_byte;
-pub use transmit::{Batch, Ecn, Meta, Transmit};
+pub use transmit::{Batch, Ecn, Meta, Transmit, Transport};

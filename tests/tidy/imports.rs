@@ -15,6 +15,7 @@ const RUNTIME: &[&str] = &[
     "waiters",
     "driver_lock",
     "udp",
+    "tcp",
     "context",
     "accept_queue",
     "connection",

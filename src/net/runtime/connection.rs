@@ -6,6 +6,7 @@
 
 mod coalesce;
 pub(super) mod flush;
+pub(super) mod links;
 mod slot;
 
 use std::net::SocketAddr;
@@ -13,11 +14,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use aqueduct_proto::config::TcpMode;
 use aqueduct_proto::connection::{Connection, TcpState, WriteError};
 use aqueduct_proto::endpoint::Handle;
 use aqueduct_proto::error::CloseReason;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::trace::Tracer;
+use aqueduct_proto::wire::Transport;
 
 use self::coalesce::Coalescer;
 use self::slot::ConnectionSlot;
@@ -51,6 +54,8 @@ pub(crate) struct SharedConnection {
     moved_to: OnceLock<Arc<Udp>>,
     /// Whether the application has dropped its last handle.
     is_released: AtomicBool,
+    /// Whether the configuration allows TCP.
+    pub(super) has_tcp: bool,
     context: Arc<ShardContext>,
     state: Mutex<ConnectionState>,
     /// Held by a thread while it waits to lock `state`. A long copy locks this between its steps,
@@ -130,8 +135,10 @@ impl SharedConnection {
                 context.watch_routes();
             }
         }
+        connection.enable_tcp(Transport::Udp);
         SharedConnection {
             handle,
+            has_tcp: connection.config().tcp() != TcpMode::Off,
             peer: connection.remote(),
             local,
             udp,
@@ -160,6 +167,12 @@ impl SharedConnection {
             writers: Waiters::default(),
             delivery_waiters: Waiters::default(),
         }
+    }
+
+    /// Returns the address from which the connection was opened, over either transport.
+    pub(crate) fn local_addr(&self) -> SocketAddr {
+        let of_link = || self.inspect(|state| state.connection().first_link_addr());
+        self.has_tcp.then(of_link).flatten().unwrap_or(self.local)
     }
 
     /// Returns the socket that the connection uses.

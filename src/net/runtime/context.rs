@@ -10,6 +10,8 @@ use std::sync::{Arc, OnceLock};
 use self::mailbox::Mailbox;
 use self::route_watch::RouteWatch;
 use super::sys::{AtomicBool, Mutex, MutexGuard, Registry, Token, Waker, lock};
+use super::tcp::Links;
+use super::tcp::acceptor::Acceptor;
 use super::timers::Timers;
 use super::udp::batches::Batches;
 
@@ -23,6 +25,8 @@ pub(crate) struct ShardContext {
     pub(crate) mailbox: Mailbox,
     pub(crate) registry: Arc<Registry>,
     pub(crate) batches: Batches,
+    pub(crate) links: Links,
+    pub(crate) acceptor: Acceptor,
     /// Opened for the first stream that can fail over to another network. `None` if that failed.
     route_watch: OnceLock<Option<RouteWatch>>,
     ended: AtomicBool,
@@ -35,6 +39,8 @@ impl ShardContext {
             mailbox: Mailbox::new(Waker::new(registry, WAKER)?),
             registry: Arc::new(registry.try_clone()?),
             batches: Batches::default(),
+            links: Links::default(),
+            acceptor: Acceptor::default(),
             route_watch: OnceLock::new(),
             ended: AtomicBool::new(false),
         })

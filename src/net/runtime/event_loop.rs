@@ -8,6 +8,7 @@ mod errors;
 mod failover;
 mod flush;
 mod forwarded;
+mod links;
 mod routes;
 mod sealed;
 mod wait;
@@ -207,6 +208,7 @@ impl<'a> EventLoop<'a> {
         if self.state.events.iter().any(|it| it.token() == ROUTE_WATCH) {
             self.check_routes();
         }
+        self.serve_links();
         let state = self.shard.lock();
         for event in self
             .state
@@ -239,6 +241,7 @@ impl<'a> EventLoop<'a> {
                 Command::CheckFinished if self.shard.check_finished() => flow = Flow::Stop,
                 Command::CheckFinished => {}
                 Command::ForwardedPacket(packet) => self.handle_forwarded(&packet),
+                Command::Link(link) => self.adopt_link(link),
                 #[cfg(test)]
                 Command::Panic => panic!("injected by a test"),
             }
@@ -409,6 +412,9 @@ impl<'a> EventLoop<'a> {
         let mut overdue = std::mem::take(&mut self.state.overdue);
         for conn in &overdue {
             self.mark_ready(conn.udp());
+            if conn.has_tcp {
+                self.read_links_of(conn);
+            }
         }
         self.receive(now, most, WaitTarget::Nothing);
         for conn in overdue.drain(..) {

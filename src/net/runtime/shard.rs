@@ -14,6 +14,7 @@ pub(super) mod handover;
 pub(super) mod handshakes;
 mod idle;
 pub(super) mod lingering;
+mod links;
 pub(super) mod loop_state;
 mod orphans;
 #[cfg(all(feature = "tokio", target_os = "linux"))]
@@ -253,7 +254,8 @@ impl Shard {
     /// Applies the outcome of a flush to the endpoint and the shard.
     fn apply_outcome(&self, conn: &Arc<SharedConnection>, now: Time, outcome: &FlushOutcome) {
         let nothing = outcome.opened.is_none() && outcome.closed.is_none() && !outcome.is_held;
-        let has_news = outcome.absence.is_some() || outcome.path_metrics.is_some();
+        let has_news =
+            outcome.absence.is_some() || outcome.path_metrics.is_some() || outcome.has_pending_link;
         if nothing && outcome.stalled.is_none() && !has_news {
             return;
         }
@@ -311,6 +313,8 @@ impl Shard {
             state.sockets.deadline(),
             state.orphans.deadline(),
             state.absent_peers.deadline(),
+            self.context.links.deadline(),
+            self.context.acceptor.deadline(),
             state.wake_idle_at,
             state.check_expendable_at,
             state.retries.first().map(|(at, _)| *at),
@@ -334,6 +338,8 @@ impl Shard {
         }
         state.sharing.expire(now);
         state.sockets.expire(now, &self.context.registry);
+        self.close_unused_port(&state);
+        self.serve_link_deadlines(now);
         let due = state.retries.partition_point(|(at, _)| *at <= now);
         let retries: Vec<_> = state.retries.drain(..due).map(|(_, udp)| udp).collect();
         for udp in &retries {
@@ -370,6 +376,7 @@ impl Shard {
         // A final packet, such as a reset, may still be queued behind a full socket.
         if is_unused && !state.sockets.has_queued_packets() {
             state.sockets.close_all(&self.context.registry);
+            self.close_unused_port(&state);
         }
     }
 
@@ -382,7 +389,7 @@ impl Shard {
         }
         self.retire(&mut state);
         self.schedule_housekeeping(&state);
-        state.sockets.is_empty()
+        state.sockets.is_empty() && !self.context.links.is_finishing()
     }
 
     /// Schedules the sockets of a finished shard to close. The sockets of a group close together.
@@ -405,6 +412,8 @@ impl Shard {
             state.connections.drain(..).flatten().collect();
         state.live = 0;
         state.sockets.close_all(&self.context.registry);
+        self.close_unused_port(&state);
+        self.context.links.clear();
         if let Some(group) = self.group() {
             group.leave(state.time_wait_end);
         }

@@ -18,6 +18,8 @@ pub(super) mod socket;
     path = "sys/portable_standby.rs"
 )]
 mod standby;
+#[cfg_attr(model, path = "sys/no_tcp.rs")]
+pub(super) mod tcp;
 mod threads;
 #[cfg(not(model))]
 #[cfg_attr(not(target_os = "linux"), path = "sys/no_timer_fd.rs")]

@@ -21,6 +21,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
+use aqueduct_proto::congestion::Congestion;
 use aqueduct_proto::endpoint::Handle;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::{Batch, Transmit};
@@ -29,6 +30,7 @@ use self::credit::SharedCredit;
 use self::failover::Alternatives;
 use self::retry_queue::RetryQueue;
 use super::sys::socket::{IcmpReport, Receiver, RecvBatch, SendFailure, Socket, SocketOptions};
+use super::sys::tcp::Settings;
 use super::sys::{
     AtomicBool, AtomicU64, Interest, Mutex, Registry, RwLock, RwLockReadGuard, RwLockWriteGuard,
     Token, clock, lock,
@@ -366,6 +368,11 @@ impl<W> UdpIo<W> {
     /// Returns the TTL or hop limit.
     pub(crate) fn ttl(&self) -> io::Result<u32> {
         self.with_socket(Socket::ttl)
+    }
+
+    /// Returns the settings for TCP sockets that stand in for this socket.
+    pub(crate) fn tcp_settings(&self, congestion: &Congestion) -> io::Result<Settings> {
+        self.with_socket(|socket| Settings::of(socket, congestion))
     }
 
     fn try_send(

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::handshake::Handshake;
 use super::{Connection, Phase};
+use crate::config::TIMEOUT_MAX;
 use crate::error::{CloseReason, Unreachable};
 use crate::time::{Time, Timer};
 use crate::wire::{PacketNumber, TruncatedNumber};
@@ -112,6 +113,9 @@ impl Connection {
     #[doc(hidden)]
     pub fn peer_id(&self) -> Option<PeerId> {
         match self.phase {
+            // Each link brings its own reports, and those about UDP do not apply to it.
+            _ if self.is_over_tcp() => None,
+            Phase::Opening if self.tcp.is_some() => None,
             Phase::Open => self.peer_incarnation(),
             Phase::Opening if self.rendezvous.is_none() && self.awaits_syn_ack() => {
                 Some(PeerId::Address(self.remote()))
@@ -153,7 +157,7 @@ impl Connection {
         number: TruncatedNumber,
         absence: Absence,
     ) {
-        if !self.is_outstanding(number) {
+        if !self.is_outstanding(number) || (absence == Absence::PortClosed && self.is_over_tcp()) {
             return;
         }
         self.reports.unshared = Some(absence);
@@ -207,6 +211,11 @@ impl Connection {
                 (SHARED_REPORTS_MIN, patience.max(self.recovery.pto() * 4))
             }
         };
+        let patience = match absence {
+            Absence::PortClosed if self.try_tcp_first(now) => TIMEOUT_MAX,
+            Absence::PortClosed => patience.max(self.rejection_patience()),
+            _ => patience,
+        };
         let interval = self.probe_interval_min(is_direct);
         let suspicion = self.reports.suspect(now, absence);
         suspicion.count = suspicion.count.saturating_add(1);
@@ -229,7 +238,7 @@ impl Connection {
     }
 
     /// Returns how long reports of this kind must persist.
-    fn patience(&self, absence: Absence) -> Duration {
+    pub(super) fn patience(&self, absence: Absence) -> Duration {
         // No firewall reload is expected on loopback, where a killed peer is the usual cause.
         let fails_fast = self.reports.fails_fast || self.remote().ip().to_canonical().is_loopback();
         match (absence, self.config.unreachable_timeout) {
@@ -253,7 +262,7 @@ impl Connection {
         backoff.max(self.probe_interval_min(suspicion.is_direct))
     }
 
-    fn awaits_syn_ack(&self) -> bool {
+    pub(super) fn awaits_syn_ack(&self) -> bool {
         matches!(self.handshake, Handshake::SynSent(_))
     }
 
@@ -262,7 +271,7 @@ impl Connection {
         Some(PeerId::Incarnation(ip, self.peer?.incarnation?))
     }
 
-    fn absence_reason(&self, absence: Absence) -> CloseReason {
+    pub(super) fn absence_reason(&self, absence: Absence) -> CloseReason {
         match absence {
             Absence::PortClosed => self.reset_reason(CloseReason::Gone),
             Absence::Forgotten => self.reset_reason(CloseReason::Forgotten),

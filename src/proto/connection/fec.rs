@@ -61,6 +61,8 @@ impl Fec {
 impl Connection {
     /// Returns whether repair packets are allowed, and can save time on this path.
     pub(super) fn is_fec_useful(&self) -> bool {
-        self.fec.is_negotiated && self.recovery.rtt().min_rtt() >= Some(RTT_MIN)
+        self.fec.is_negotiated
+            && self.recovery.rtt().min_rtt() >= Some(RTT_MIN)
+            && !self.is_over_tcp()
     }
 }

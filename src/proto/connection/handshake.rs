@@ -81,6 +81,7 @@ impl SynSent {
     /// Records a SYN. Returns its timestamp, and when to retransmit it. `jitter` is a random byte.
     pub(super) fn on_sent(&mut self, now: Time, jitter: u8) -> (u32, Time) {
         let clock = self.stamp(now);
+        self.due = false;
         let doubled = self.first_wait.saturating_mul(1 << self.attempts.min(10));
         // Cap the backoff, so that a long connect timeout still notices a host that comes back.
         let wait = doubled.min(BACKOFF_MAX.max(self.first_wait));
@@ -91,15 +92,15 @@ impl SynSent {
     /// Records a first SYN that another copy will follow, and returns its timestamp.
     pub(super) fn on_copy_sent(&mut self, now: Time) -> u32 {
         let clock = self.stamp(now);
-        self.copies += 1;
+        (self.copies, self.due) = (self.copies + 1, false);
         clock
     }
 
-    fn stamp(&mut self, now: Time) -> u32 {
+    /// Records a SYN that leaves the retransmission timer alone, and returns its timestamp.
+    pub(super) fn stamp(&mut self, now: Time) -> u32 {
         let clock = timestamp_of(now);
         let slot = self.timestamps.iter().position(Option::is_none);
         self.timestamps[slot.unwrap_or(SYN_TIMESTAMPS - 1)] = Some(clock);
-        self.due = false;
         clock
     }
 

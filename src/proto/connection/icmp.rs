@@ -18,7 +18,7 @@ impl Connection {
         }
         self.advance(now);
         match (self.phase, quoted) {
-            (Phase::Opening, None) => self.fail_as_absent(Absence::Refused),
+            (Phase::Opening, None) => self.on_syn_refused(now, Absence::Refused),
             (Phase::Open, Some(number)) => {
                 self.on_absence_reported(now, number, Absence::PortClosed)
             }
@@ -41,12 +41,18 @@ impl Connection {
         match (self.phase, quoted) {
             // In a simultaneous open, the peer's NAT rejects SYNs until the peer has sent its own.
             (Phase::Opening, None) if self.rendezvous.is_none() => {
-                self.fail_as_absent(Absence::Unreachable(error));
+                self.on_syn_refused(now, Absence::Unreachable(error));
             }
-            (Phase::Open, Some(number)) if self.is_outstanding(number) => {
+            (Phase::Open, Some(number)) if self.is_outstanding(number) && !self.is_over_tcp() => {
                 self.soft_error = Some(error);
             }
             _ => {}
+        }
+    }
+
+    fn on_syn_refused(&mut self, now: Time, absence: Absence) {
+        if !self.defer_refusal(now, absence) {
+            self.fail_as_absent(absence);
         }
     }
 

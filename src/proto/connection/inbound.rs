@@ -69,6 +69,9 @@ impl Connection {
     /// Handles an unencrypted datagram of `len` bytes whose checksum has been verified.
     #[inline]
     pub fn handle_packet(&mut self, now: Time, meta: &Meta, packet: &Packet<'_>, len: usize) {
+        if self.tcp.is_some() && self.on_stray_unknown(now, packet) {
+            return;
+        }
         let is_handled = self.is_secure()
             && (self.failover.is_on_trial() || self.on_unsealed(now, meta, packet, len));
         if !is_handled {
@@ -92,6 +95,9 @@ impl Connection {
     ) {
         self.advance(now);
         if self.phase == Phase::Closed || self.is_ignored_on_trial(packet) {
+            return;
+        }
+        if self.tcp.is_some() && self.drops_packet(now, packet) {
             return;
         }
         let arrival = self.trace_received(now, meta, packet, len);
@@ -459,9 +465,13 @@ impl Connection {
         if self.failover.is_on_trial() {
             return self.finish_trial(now, meta.from);
         }
-        if meta.from == self.path.current().remote && !self.path.is_changing() {
+        if self.tcp.is_some() && self.check_transport(now) {
             return;
         }
+        if self.path.is_current(meta) && !self.path.is_changing() {
+            return;
+        }
+        let is_newest = is_newest || self.take_udp_check(now);
         let (random, pto) = (&mut self.random, self.recovery.pto());
         let info = PacketInfo {
             len: len_u64(len),
@@ -504,6 +514,7 @@ impl Connection {
     pub(super) fn reset_path_state(&mut self) {
         self.mtu.on_new_path();
         self.recovery.on_new_path(self.mtu.size());
+        self.apply_transport();
     }
 
     /// Resets the connection because the peer violated the protocol.

@@ -42,6 +42,9 @@ const ETHERNET_V6: u16 = 1_452;
 /// per byte, but a local relay may forward them to a network as fragments. So larger sizes are used
 /// only if the RTT is very low.
 const LOOPBACK: u16 = 16_336;
+/// The packet size over TCP, except on loopback. Headers then cost about 1%, and a packet still
+/// crosses a slow link in time.
+const OVER_TCP: u16 = 4_096;
 /// Common path MTUs as UDP payloads: the IPv6 minimum, WireGuard, PPPoE and IPv6, Ethernet, and
 /// jumbo frames. The Ethernet and jumbo sizes are each followed by a size [`PRECISION`] bytes
 /// larger. If that larger probe is lost, the search can end without bisecting.
@@ -354,6 +357,12 @@ impl Mtu {
         self.suspicion = Suspicion::None;
         self.newest_large = None;
         self.lost_large = 0;
+    }
+
+    /// Uses a fixed size on a new path, because TCP segments the packets itself.
+    pub(super) fn use_tcp_size(&mut self) {
+        self.size = self.likely.max(OVER_TCP).min(self.ceiling);
+        self.base = self.size;
     }
 
     /// Forgets the packets in flight after the peer's port has changed. They went to the old port,

@@ -1,7 +1,7 @@
 //! Builds outgoing packets. The kinds of packet are tried in this order:
 //!
 //! ```text
-//! one per batch:   SYN, SYNACK, TLS handshake, RST, PATH, failover probe, MTU probe
+//! one per batch:   SYN, SYNACK, TLS handshake, RST, PATH, failover probe, transport test, MTU probe
 //! share a batch:   timeout probe, datagram, lost data, new data, FIN, FEC, PROBE, ACK
 //! ```
 //! The first kind that is pending and allowed is added to the batch, with any pending ACK block.
@@ -52,14 +52,17 @@ impl Connection {
         self.batch_from = self.recovery.next_number();
         let probes = self.wants.probes;
         self.recovery.begin_batch(now);
+        self.path.departure = self.transport();
         let clear = self
             .poll_syn(now, batch)
+            .or_else(|| self.poll_tcp_syn(now, batch))
             .or_else(|| self.poll_syn_ack(now, batch))
             .or_else(|| self.poll_tls(batch));
         let transmit = clear
             .or_else(|| self.poll_reset(now, batch))
             .or_else(|| self.poll_path(now, batch))
             .or_else(|| self.poll_outage_probe(now, batch))
+            .or_else(|| self.poll_transport_test(now, batch))
             .or_else(|| self.poll_mtu_probe(now, batch))
             .or_else(|| self.poll_stream(now, batch));
         batch.set_wants_seal(self.is_secure() && clear.is_none());
@@ -117,6 +120,7 @@ impl Connection {
         }
         match self.admission(now, self.datagram_size()) {
             Admission::Send => None,
+            _ if self.is_over_tcp() => Some(Limit::Cwnd),
             Admission::AwaitAck if self.recovery.cwnd_room() < self.mss() => Some(Limit::Cwnd),
             Admission::At(_) | Admission::AwaitAck => Some(Limit::Pacing),
         }
@@ -282,7 +286,7 @@ impl Connection {
     /// new data, the oldest data in flight, the FIN, or nothing (a PROBE).
     ///
     /// The last probe of a timeout prefers the oldest data. If that data was lost, the reader then
-    /// gets it one RTT sooner.
+    /// gets it one RTT sooner. Over TCP, the kernel retransmits, so the packet is always a PROBE.
     fn build_timeout_probe(&mut self, now: Time, batch: &mut Batch) -> bool {
         let timeouts = self.recovery.pto_count();
         let floor = self.mtu.floor_probe_size(timeouts);
@@ -297,7 +301,9 @@ impl Connection {
         }
         let in_flight = self.send.snd_una() < self.send.snd_nxt();
         let unsent = self.send.end().min(self.send_credit.limit()) > self.send.snd_nxt();
-        let built = if unsent && !(in_flight && self.wants.probes == 1) {
+        let built = if self.is_over_tcp() {
+            self.build_liveness(now, size, batch)
+        } else if unsent && !(in_flight && self.wants.probes == 1) {
             self.build_data(now, Plan::New, size, batch)
         } else if in_flight {
             self.build_data(now, Plan::TimeoutProbe, size, batch)
@@ -366,6 +372,21 @@ impl Connection {
         self.path.on_sent(len_u64(len));
         self.acks.on_reported();
         true
+    }
+
+    /// Builds an ACK of the base size, to test a path that may not deliver it. It has no packet
+    /// number, so it cannot make the packets that it overtakes look lost.
+    pub(super) fn build_padded_ack(&mut self, now: Time, batch: &mut Batch) -> Option<()> {
+        let (room, number) = (batch.room(DATAGRAM_MIN)?, self.acks.take_ack_number());
+        let mut packet = self.builder(room, Kind::Ack);
+        packet.offset(number);
+        self.put_ack(now, &mut packet, ack_reserve(DATAGRAM_MIN), true);
+        packet.pad_to(DATAGRAM_MIN - (self.overhead() - super::HEADER_BYTES));
+        let len = packet.finish();
+        batch.push(len);
+        // The block may have announced a larger window.
+        self.acks.schedule_now();
+        Some(())
     }
 
     /// Encrypts an ACK in advance, because the TIME_WAIT entry keeps no keys.

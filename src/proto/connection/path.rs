@@ -3,11 +3,13 @@
 //! A packet from a new address may be a replay by an attacker. A new port on the same IP address
 //! (NAT rebinding) is used immediately. Until that port is validated, this side sends at most three
 //! times as many bytes as it has received from there. A new IP address is used only once it has
-//! responded to a challenge **and** the old path has failed to respond to a probe.
+//! responded to a challenge **and** the old path has failed to respond to a probe. The same
+//! holds for a change between UDP and TCP.
 
 pub(super) mod failover;
 mod local_address;
 pub(super) mod silence;
+pub(super) mod tcp;
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -15,7 +17,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::time::Time;
-use crate::wire::{Meta, PathMessage};
+use crate::wire::{Meta, PathMessage, Transport};
 
 /// The number of challenges after which a candidate address is abandoned.
 const CHALLENGES_MAX: u8 = 3;
@@ -50,6 +52,14 @@ pub(super) struct Route {
     pub remote: SocketAddr,
     /// The local IP address, if the socket is bound to a wildcard address.
     pub local_ip: Option<IpAddr>,
+    pub transport: Transport,
+}
+
+impl Route {
+    /// Returns whether both routes lead to the same socket of the peer.
+    fn has_peer_of(&self, other: &Route) -> bool {
+        (self.remote, self.transport) == (other.remote, other.transport)
+    }
 }
 
 /// The path in use, and any new path that is being validated.
@@ -65,6 +75,12 @@ pub(super) struct Path {
     /// No new path validation starts before this time, so that the previous candidate address has
     /// one PTO to respond.
     next_change: Time,
+    /// The transport of the packet that is being handled.
+    #[serde(skip)]
+    pub arrival: Transport,
+    /// The transport of the last batch.
+    #[serde(skip)]
+    pub departure: Transport,
 }
 
 /// A path validation in progress.
@@ -125,7 +141,13 @@ impl Path {
     /// Creates the state with the addresses of the handshake.
     pub(super) fn new(remote: SocketAddr, local_ip: Option<IpAddr>) -> Self {
         Path {
-            current: Route { remote, local_ip },
+            current: Route {
+                remote,
+                local_ip,
+                transport: Transport::Udp,
+            },
+            arrival: Transport::Udp,
+            departure: Transport::Udp,
             change: None,
             responses: Vec::new(),
             credit: UNACKED_MAX,
@@ -172,6 +194,33 @@ impl Path {
         self.change = None;
     }
 
+    /// Changes the transport to the peer's address, which needs no validation at a client.
+    fn set_transport(&mut self, transport: Transport) {
+        self.current.transport = transport;
+        self.change = None;
+    }
+
+    /// Returns whether packets may have to be sent over TCP to `remote`.
+    fn has_tcp_route(&self, remote: SocketAddr) -> bool {
+        let changing = self.change.iter().flat_map(|it| [it.candidate, it.old]);
+        let mut routes = changing.chain([self.current]);
+        routes.any(|it| (it.remote, it.transport) == (remote, Transport::Tcp))
+    }
+
+    /// Returns the route back to the source of the packet that is being handled.
+    fn source(&self, meta: &Meta) -> Route {
+        Route {
+            remote: meta.from,
+            local_ip: meta.to_ip,
+            transport: self.arrival,
+        }
+    }
+
+    /// Returns whether that packet came by the route in use.
+    pub(super) fn is_current(&self, meta: &Meta) -> bool {
+        meta.from == self.current.remote && self.arrival == self.current.transport
+    }
+
     /// Handles the source address of a valid packet. `pto` is how long a response may take.
     pub(super) fn on_packet(
         &mut self,
@@ -181,20 +230,17 @@ impl Path {
         pto: Duration,
         nonce: impl FnOnce() -> u64,
     ) -> PathAction {
-        let from = Route {
-            remote: meta.from,
-            local_ip: meta.to_ip,
-        };
+        let from = self.source(meta);
         if let Some(change) = &mut self.change {
-            if from.remote == change.candidate.remote {
+            if from.has_peer_of(&change.candidate) {
                 change.received = change.received.saturating_add(info.len);
                 return PathAction::Keep;
             }
-            if from.remote == change.old.remote {
+            if from.has_peer_of(&change.old) {
                 return self.on_old_path_packet(now, info.is_newest);
             }
         }
-        if info.is_newest && from.remote != self.current.remote && self.may_begin(now) {
+        if info.is_newest && !self.is_current(meta) && self.may_begin(now) {
             return self.begin_change(from, info.len, nonce(), now + pto);
         }
         PathAction::Keep
@@ -203,9 +249,14 @@ impl Path {
     /// Handles a packet from the old, validated address, which normally cancels the path change.
     /// However, a new port that is already in use is kept for at least one PTO. Otherwise, with
     /// alternating ports, every switch would retransmit the whole flight.
+    ///
+    /// A change of transport outlasts the old one's backlog, and always sends its first challenge.
     fn on_old_path_packet(&mut self, now: Time, is_newest: bool) -> PathAction {
         let in_use = |change: &Change| change.kind == ChangeKind::Rebound;
-        let stays = |change: &Change| in_use(change) && !(is_newest && change.old_until <= now);
+        let stays = |change: &Change| match change.candidate.transport == change.old.transport {
+            true => in_use(change) && !(is_newest && change.old_until <= now),
+            false => !is_newest || change.challenges == 0,
+        };
         match self.change.take_if(|change| !stays(change)) {
             Some(change) if in_use(&change) => {
                 self.current = change.old;
@@ -225,9 +276,10 @@ impl Path {
         now >= self.next_change + wait
     }
 
-    /// Returns whether `candidate` has the same IP address as the current path.
-    fn is_other_port(&self, candidate: SocketAddr) -> bool {
-        candidate.ip() == self.current.remote.ip()
+    /// Returns whether `candidate` has the same IP address and transport as the current path.
+    fn is_other_port(&self, candidate: Route) -> bool {
+        candidate.remote.ip() == self.current.remote.ip()
+            && candidate.transport == self.current.transport
     }
 
     fn begin_change(
@@ -239,7 +291,7 @@ impl Path {
     ) -> PathAction {
         // Fall back to the last validated address, never to an unvalidated candidate.
         let validated = self.unvalidated().map_or(self.current, |change| change.old);
-        let (kind, action) = if self.is_other_port(candidate.remote) {
+        let (kind, action) = if self.is_other_port(candidate) {
             self.current = candidate;
             (ChangeKind::Rebound, PathAction::Rebound)
         } else {
@@ -275,25 +327,22 @@ impl Path {
     ) -> PathAction {
         match message {
             PathMessage::Challenge(nonce) => {
-                let back = Route {
-                    remote: meta.from,
-                    local_ip: meta.to_ip,
-                };
+                let back = self.source(meta);
                 if self.responses.len() < RESPONSES_MAX && self.spend_credit() {
                     self.responses.push((back, nonce));
                 }
                 PathAction::Keep
             }
-            PathMessage::Response(nonce) => self.on_response(now, meta.from, nonce),
+            PathMessage::Response(nonce) => self.on_response(now, self.source(meta), nonce),
         }
     }
 
-    fn on_response(&mut self, now: Time, from: SocketAddr, nonce: u64) -> PathAction {
+    fn on_response(&mut self, now: Time, from: Route, nonce: u64) -> PathAction {
         let Some(change) = &mut self.change else {
             return PathAction::Keep;
         };
         let is_valid =
-            nonce == change.nonce && from == change.candidate.remote && change.challenges > 0;
+            nonce == change.nonce && from.has_peer_of(&change.candidate) && change.challenges > 0;
         if is_valid {
             self.unanswered = 0;
         }

@@ -13,6 +13,7 @@ use super::stats::info::Load;
 use super::{Connection, Phase};
 use crate::config::Config;
 use crate::error::ResetCode;
+use crate::recovery::RecoverySnapshot;
 use crate::time::Time;
 use crate::wire::ConnectionId;
 
@@ -106,11 +107,22 @@ impl Connection {
         }
     }
 
+    /// Returns the statistics of loss recovery, without those of a controller that is not in use.
+    pub(super) fn recovery_snapshot(&self) -> RecoverySnapshot {
+        let mut snapshot = self.recovery.snapshot();
+        if self.is_over_tcp() {
+            (snapshot.algorithm, snapshot.state) = ("kernel", "");
+            (snapshot.cwnd, snapshot.ssthresh, snapshot.pacing_rate) = (0, u64::MAX, 0);
+        }
+        snapshot
+    }
+
     /// Returns the connection's statistics, like `TCP_INFO`.
     pub fn info(&self, now: Time) -> Info {
-        let (recovery, spent) = (self.recovery.snapshot(), self.limits.spent(now));
+        let (recovery, spent) = (self.recovery_snapshot(), self.limits.spent(now));
         Info {
             state: self.state(),
+            transport: self.transport(),
             srtt: recovery.srtt,
             min_rtt: recovery.min_rtt,
             latest_rtt: recovery.latest_rtt,

@@ -126,7 +126,7 @@ impl Connection {
         if !self.recovery.log().is_on() {
             return;
         }
-        let snapshot = self.recovery.snapshot();
+        let snapshot = self.recovery_snapshot();
         let state = self.state();
         let told = StateSnapshot {
             stage: stage(state),
@@ -137,6 +137,7 @@ impl Connection {
             ecn: ecn_name(snapshot.ecn),
             limit: self.limits.current().map_or("", limit_name),
             remote: self.path.current().remote,
+            transport: self.transport(),
             is_finished: self.phase == Phase::Closed && !self.failed,
         };
         let metrics = Metrics {

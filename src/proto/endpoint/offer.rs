@@ -1,6 +1,6 @@
 //! The transport parameters that a listener announces in its SYNACKs.
 
-use crate::config::Config;
+use crate::config::{Config, TcpMode};
 use crate::connection::SMALL_WINDOW;
 use crate::wire::{Options, Window};
 
@@ -25,7 +25,11 @@ impl Offer {
                 max_ack_delay: Some(config.max_ack_delay),
                 idle_timeout: config.idle_timeout,
                 dgram_max: Some(config.datagram_max).filter(|max| *max > 0),
-                features: Some(Options::features(config.is_secure(), config.fec())),
+                features: Some(Options::features(
+                    config.is_secure(),
+                    config.fec(),
+                    config.tcp() != TcpMode::Off,
+                )),
                 incarnation: Some(incarnation),
                 ..Options::default()
             },

@@ -51,6 +51,12 @@ impl Recovery {
         }
     }
 
+    /// Stops marking packets until [`Recovery::start_ecn`], because TCP carries no marks.
+    pub(crate) fn stop_ecn(&mut self) {
+        self.is_counting_marks = false;
+        self.ecn.stop();
+    }
+
     pub(crate) fn is_low_rtt(&self) -> bool {
         self.is_low_rtt
     }

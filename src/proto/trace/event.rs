@@ -98,6 +98,8 @@ pub enum Event {
     Ecn(&'static str),
     /// The peer's address changed.
     Path(SocketAddr),
+    /// The connection has moved to the transport that the value names, or has started on TCP.
+    Transport(&'static str),
     /// The connection ended. The reason is `None` after an orderly close.
     Closed(Option<CloseReason>),
     /// The trace is truncated here: the event buffer was not drained in time, so later events are

@@ -9,7 +9,7 @@ use crate::time::Time;
 #[cfg(feature = "trace")]
 use crate::trace::Record;
 use crate::trace::{Event, Fate, Metrics, Parameters, Stage};
-use crate::wire::PacketNumber;
+use crate::wire::{PacketNumber, Transport};
 
 #[cfg(feature = "trace")]
 use buffer::EventBuffer;
@@ -158,6 +158,7 @@ pub(crate) struct StateSnapshot {
     /// The factor that limits the sender, or an empty string if there is none.
     pub(crate) limit: &'static str,
     pub(crate) remote: SocketAddr,
+    pub(crate) transport: Transport,
     /// Whether the connection has completed an orderly close.
     pub(crate) is_finished: bool,
 }

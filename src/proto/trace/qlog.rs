@@ -94,6 +94,7 @@ pub(super) fn event(buffer: &mut Vec<u8>, began: Time, record: &Record) {
         }
         Event::Ecn(new) => line("recovery:ecn_state_updated", &OneField::New(new)),
         Event::Path(remote) => line("connectivity:path_updated", &data::Path::new(remote)),
+        Event::Transport(new) => line("aqueduct:transport_updated", &OneField::New(new)),
         Event::Closed(reason) => {
             line(
                 "connectivity:connection_closed",

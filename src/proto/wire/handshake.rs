@@ -80,11 +80,16 @@ impl Options<'_> {
     pub const SECURE: u32 = 2;
     /// The FEATURES bit for a sender that sends and accepts FEC repair packets.
     pub const REPAIR: u32 = 4;
+    /// The FEATURES bit for a sender that can carry the connection over TCP.
+    pub const TCP: u32 = 8;
 
     /// Returns the FEATURES to announce.
-    pub(crate) fn features(is_secure: bool, has_fec: bool) -> u32 {
+    pub(crate) fn features(is_secure: bool, has_fec: bool, has_tcp: bool) -> u32 {
         let bit = |is_on: bool, bit: u32| if is_on { bit } else { 0 };
-        Self::ECN_FEEDBACK | bit(is_secure, Self::SECURE) | bit(has_fec, Self::REPAIR)
+        Self::ECN_FEEDBACK
+            | bit(is_secure, Self::SECURE)
+            | bit(has_fec, Self::REPAIR)
+            | bit(has_tcp, Self::TCP)
     }
 }
 

@@ -21,6 +21,32 @@ pub enum Ecn {
     Ce,
 }
 
+/// The protocol that carries a connection's packets. See [`TcpMode`](crate::TcpMode).
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub enum Transport {
+    /// One packet per datagram.
+    #[default]
+    Udp,
+    /// The same packets in a TCP connection.
+    Tcp,
+}
+
+impl Transport {
+    /// Returns "UDP" or "TCP".
+    pub fn name(self) -> &'static str {
+        match self {
+            Transport::Udp => "UDP",
+            Transport::Tcp => "TCP",
+        }
+    }
+}
+
+impl std::fmt::Display for Transport {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
 /// The metadata of a received datagram.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Meta {

@@ -6,7 +6,7 @@ use aqueduct_proto::connection::{
     Absence, Connection, Event, Farewell, PathMetrics, PeerId, TcpState,
 };
 use aqueduct_proto::time::{Deadline, Time, Timer};
-use aqueduct_proto::wire::{Batch, ConnectionId, Transmit};
+use aqueduct_proto::wire::{Batch, ConnectionId, Transmit, Transport};
 
 use super::{ConnectionState, SharedConnection};
 use crate::runtime::sys::MutexGuard;
@@ -34,6 +34,8 @@ pub(crate) struct FlushOutcome {
     /// A report that the peer is absent, which also concerns other connections.
     pub(crate) absence: Option<(PeerId, Absence)>,
     pub(crate) path_metrics: Option<PathMetrics>,
+    /// A link has become pending, and so has a deadline.
+    pub(crate) has_pending_link: bool,
     readers: bool,
     writers: bool,
     delivered: bool,
@@ -62,6 +64,9 @@ impl SharedConnection {
         let due = loop {
             self.share_credit(&mut state, now);
             self.try_carrier(state.connection(), now, &mut batch);
+            if self.has_tcp {
+                self.update_link(state.connection(), now);
+            }
             outcome.more = self.transmit(&mut state, now, &mut batch, quantum, &mut outcome);
             state.take_events(&mut outcome);
             let due = state.connection().poll_timeout();
@@ -74,7 +79,11 @@ impl SharedConnection {
             state.connection().handle_timeout(now);
         };
         outcome.absence = state.connection().take_absence();
-        outcome.path_metrics = state.connection().take_path_metrics(now);
+        let is_udp = state.connection().transport() == Transport::Udp;
+        outcome.path_metrics = state.connection().take_path_metrics(now).filter(|_| is_udp);
+        if self.has_tcp && !outcome.more {
+            outcome.has_pending_link = self.release_links(state.connection(), now);
+        }
         state.touched = outcome.more;
         state.write_trace();
         self.move_deadline(&mut state, due, &mut outcome);
@@ -134,9 +143,12 @@ impl SharedConnection {
             if state.parked || state.congested {
                 return false;
             }
-            if self.udp().is_stalled() {
+            if self.udp().is_stalled() && state.connection().transport() == Transport::Udp {
                 state.parked = self.udp().park(self, false);
                 continue;
+            }
+            if self.has_tcp {
+                self.report_link_state(state.connection(), now);
             }
             batch.clear();
             let Some(to) = state.connection().poll_transmit(now, batch) else {
@@ -173,6 +185,10 @@ impl SharedConnection {
     /// Sends a batch. If a scatter-gather datagram cannot be sent at once, its payload is copied
     /// into the batch, which is then sent normally.
     fn send(&self, connection: &Connection, now: Time, to: &Transmit, batch: &mut Batch) -> Sent {
+        if connection.batch_transport() == Transport::Tcp {
+            self.send_on_link(connection, to, batch);
+            return Sent::All;
+        }
         if let Some((header, missing)) = batch.hollow() {
             if self
                 .udp()

@@ -4,9 +4,11 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
+use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::Meta;
 
 use crate::runtime::sys::socket::Icmp;
+use crate::runtime::sys::tcp::TcpSocket;
 use crate::runtime::sys::{AtomicBool, Mutex, Waker, lock};
 
 /// The limits on queued packets from other shards. Further ones are dropped, as by a full socket.
@@ -23,9 +25,20 @@ pub(crate) enum Command {
     CheckFinished,
     /// Process a packet that arrived on another shard's socket.
     ForwardedPacket(ForwardedPacket),
+    /// Serve a link that another shard has accepted.
+    Link(AcceptedLink),
     /// Panic, to simulate a bug in the loop.
     #[cfg(test)]
     Panic,
+}
+
+/// A TCP connection from which nothing has been read.
+#[derive(Debug)]
+pub(crate) struct AcceptedLink {
+    pub(crate) socket: TcpSocket,
+    pub(crate) remote: SocketAddr,
+    /// When it was accepted.
+    pub(crate) since: Time,
 }
 
 /// A packet that arrived on another shard's socket.
@@ -94,6 +107,16 @@ impl Mailbox {
         if queue.commands.len() < most && queue.bytes < FORWARDED_BYTES_MAX {
             queue.bytes += packet.len();
             queue.commands.push(Command::ForwardedPacket(packet));
+            drop(queue);
+            self.wake();
+        }
+    }
+
+    /// Queues a link from another shard, or closes it if the mailbox is full.
+    pub(crate) fn offer_link(&self, link: AcceptedLink) {
+        let mut queue = lock(&self.queue);
+        if queue.commands.len() < FORWARDED_MAX {
+            queue.commands.push(Command::Link(link));
             drop(queue);
             self.wake();
         }

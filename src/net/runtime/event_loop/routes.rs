@@ -1,12 +1,15 @@
 //! Routes the datagrams of a received batch through the endpoint to their connections.
 
+mod link;
+
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use aqueduct_proto::connection::Connection;
 use aqueduct_proto::endpoint::{Arrival, Handle, Listening, Route};
 use aqueduct_proto::time::Time;
-use aqueduct_proto::wire::{Body, Meta, Packet, Slab, Succession, Transmit};
+use aqueduct_proto::wire::{Body, Meta, Packet, Slab, Succession, Transmit, Transport};
 
 use crate::runtime::connection::{SharedConnection, Udp};
 use crate::runtime::shard::connection_ref::{ConnectionRef, OwnedConnection};
@@ -14,6 +17,7 @@ use crate::runtime::shard::group::ShardGroup;
 use crate::runtime::shard::handshakes::Admission;
 use crate::runtime::shard::{Backlog, Shard, ShardState};
 use crate::runtime::sys::socket::{Receiver, RecvBatch};
+use crate::runtime::tcp::Link;
 use crate::runtime::udp::Sent;
 
 /// The state of routing one batch.
@@ -96,7 +100,7 @@ impl<'a, 'd> Routes<'a, 'd> {
                     self.deliver_to_connection(handle, &packet, len, touched)
                 }
                 Route::Arrival(arrival, packet) => {
-                    self.admit(arrival, &packet, len, touched);
+                    self.admit(arrival, (&packet, len), None, touched);
                     self.next()
                 }
                 Route::Reply(to) => {
@@ -202,8 +206,8 @@ impl<'a, 'd> Routes<'a, 'd> {
     fn admit(
         &mut self,
         arrival: Arrival,
-        packet: &Packet<'_>,
-        len: usize,
+        (packet, len): (&Packet<'_>, usize),
+        link: Option<&Link>,
         touched: &mut VecDeque<Arc<SharedConnection>>,
     ) -> Option<()> {
         let backlog = self.state.backlog.clone()?;
@@ -223,12 +227,22 @@ impl<'a, 'd> Routes<'a, 'd> {
             Admission::Full => return None,
         }
         let config = backlog.config.clone();
-        let accepted = self.state.endpoint.accept(self.now, arrival, config);
+        let mut accepted = self.state.endpoint.accept(self.now, arrival, config);
+        accepted
+            .1
+            .enable_tcp(link.map_or(Transport::Udp, |_| Transport::Tcp));
         let local = destination_addr(self.udp.local, self.meta);
         let conn = self.state.insert(self.shard, self.udp, accepted, local);
         let mut held = conn.lock();
         let now = held.now(self.now);
-        held.connection().handle_packet(now, self.meta, packet, len);
+        let deliver = |it: &mut Connection| it.handle_packet(now, self.meta, packet, len);
+        match link {
+            Some(link) => {
+                held.connection().receive_over_tcp(true, deliver);
+                self.shard.context.links.attach(link.token, conn.handle);
+            }
+            None => deliver(held.connection()),
+        }
         held.connection().await_answer(now);
         SharedConnection::touch(&mut held);
         drop(held);

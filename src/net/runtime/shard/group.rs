@@ -101,6 +101,12 @@ impl ShardGroup {
         owner != self.own && self.send_to(owner, packet(), false)
     }
 
+    /// Returns the shard that a steering byte selects, unless that is this one.
+    pub(crate) fn other_shard(&self, byte: u8) -> Option<Arc<ShardContext>> {
+        let index = usize::from(byte) % self.all.len();
+        self.all[index].upgrade().filter(|_| index != self.own)
+    }
+
     /// Forwards an ICMP error. If it quotes a SYN, it goes to the shard that sent the SYN.
     /// Otherwise it goes to all other shards.
     pub(crate) fn forward_error(&self, to: SocketAddr, error: Icmp, quoted: &[u8]) {

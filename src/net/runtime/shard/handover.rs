@@ -89,11 +89,16 @@ impl Handover {
     }
 
     fn hand_over(self: &Arc<Self>, offer: &Offer, channel: &Arc<Channel>) {
-        if self.port.add_successor(offer, channel).is_err() {
-            return;
+        let parts = self.parts();
+        let vacate = || {
+            parts
+                .iter()
+                .for_each(|(it, _)| it.context.acceptor.suspend())
+        };
+        if self.port.add_successor(offer, channel, vacate).is_err() {
+            return self.remove_successor(channel);
         }
         self.update_interest();
-        let parts = self.parts();
         if self.shards.len() == 1 {
             // Only a member of a group processes forwarded packets.
             Shard::form_group(&parts);
@@ -113,7 +118,12 @@ impl Handover {
     }
 
     fn remove_successor(&self, channel: &Arc<Channel>) {
-        self.port.remove_successor(channel);
+        let parts = self.parts();
+        self.port.remove_successor(channel, || {
+            for (shard, _) in &parts {
+                shard.context.acceptor.resume(&shard.context.registry);
+            }
+        });
         self.update_interest();
     }
 

@@ -104,6 +104,7 @@ impl Shard {
         let mut state = self.lock();
         state.time_wait_end = state.now(clock::now());
         state.sockets.close_all(&self.context.registry);
+        self.close_unused_port(&state);
         drop(state);
         self.context.mailbox.send(Command::CheckFinished);
     }

@@ -18,6 +18,8 @@ pub(crate) struct LoopState {
     pub(crate) poll: Poll,
     pub(crate) events: Events,
     pub(crate) receiver: Receiver,
+    /// The buffer for reading links. It is empty until the first link.
+    pub(crate) link_buffer: Vec<u8>,
     /// Sockets that may be readable, served round-robin.
     pub(crate) ready: VecDeque<Arc<Udp>>,
     /// Whether a socket was added to `ready` because of an event. Polling will not report that
@@ -56,6 +58,7 @@ impl LoopState {
             poll,
             events: Events::with_capacity(EVENTS_MAX),
             receiver: Receiver::new(),
+            link_buffer: Vec::new(),
             ready: VecDeque::new(),
             has_consumed_event: false,
             with_errors: Vec::new(),

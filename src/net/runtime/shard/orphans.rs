@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use aqueduct_proto::endpoint::Handle;
 use aqueduct_proto::time::Time;
+use aqueduct_proto::wire::Transport;
 
 use super::connection_ref::ConnectionRef;
 use super::lingering::lingering_max;
@@ -156,7 +157,8 @@ impl Shard {
         let now = held.now(now);
         let info = held.connection().info(now);
         let is_data_acked = info.bytes_acked == info.bytes_written;
-        if held.connection().is_all_acked() || (is_urgent && is_data_acked) {
+        let is_over_tcp = held.connection().transport() == Transport::Tcp;
+        if is_over_tcp || held.connection().is_all_acked() || (is_urgent && is_data_acked) {
             self.switch_socket(state, conn, &mut held, shared);
             return true;
         }

@@ -32,7 +32,9 @@ use aqueduct_proto::wire::Meta;
 
 use super::Namespace;
 #[cfg(not(model))]
-use open::{adopt_plain, open_plain, set_ttl, ttl};
+pub(super) use open::set_ttl;
+#[cfg(not(model))]
+use open::{adopt_plain, open_plain, ttl};
 #[cfg(feature = "tokio")]
 pub(crate) use {open::new_nonblocking, ports::bind_fresh};
 

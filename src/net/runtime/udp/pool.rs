@@ -66,6 +66,11 @@ impl<W> SocketPool<W> {
         self.open.get(token.0.checked_sub(1)?)?.as_ref()
     }
 
+    /// Returns the socket that was opened first, which in an endpoint's shard is the only one.
+    pub(crate) fn first(&self) -> Option<&Arc<UdpIo<W>>> {
+        self.open.first()?.as_ref()
+    }
+
     /// Schedules a socket to close after its last connection, whose peer may need a reply until
     /// `time_wait_end`.
     pub(crate) fn retire(&mut self, now: Time, udp: &UdpIo<W>, time_wait_end: Time) {

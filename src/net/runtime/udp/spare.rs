@@ -18,14 +18,14 @@ static OPEN: AtomicUsize = AtomicUsize::new(0);
 
 /// The right to keep one spare socket open.
 #[derive(Debug)]
-pub(super) struct Permit {
+pub(crate) struct Permit {
     /// About how many descriptors were free when the permit was granted.
     free: usize,
 }
 
 impl Permit {
     /// Returns a permit for a socket toward `peer`, if this host has a route there.
-    pub(super) fn acquire(peer: SocketAddr) -> Result<Permit, TrialError> {
+    pub(crate) fn acquire(peer: SocketAddr) -> Result<Permit, TrialError> {
         let max = spares_max();
         let add = |open| (open < max).then_some(open + 1);
         let added = OPEN.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use crate::config::TcpMode;
 use crate::connection::ack::Acks;
 use crate::connection::handshake::{CONFIRM_TIMEOUT, Handshake, SynSent};
 use crate::connection::mtu::Mtu;
@@ -125,6 +126,7 @@ impl Connection {
             return;
         };
         let params = PeerParameters::new(packet, opening, rtt);
+        self.choose_transport(now);
         if self.is_secure() {
             return self.start_tls(now, params, Some(cookie.into()));
         }
@@ -200,6 +202,7 @@ impl Connection {
         self.peer = Some(Peer {
             cid: params.cid,
             incarnation: params.incarnation,
+            has_tcp: params.features.unwrap_or(0) & Options::TCP != 0,
         });
         self.acks = Acks::new(params.first, self.config.max_ack_delay());
         self.send_credit = SendCredit::new(params.window);
@@ -223,6 +226,9 @@ impl Connection {
         if params.features.unwrap_or(0) & Options::ECN_FEEDBACK != 0 {
             self.counts_marks = true;
             self.recovery.start_ecn();
+        }
+        if self.is_over_tcp() {
+            self.apply_transport();
         }
         self.fec.is_negotiated =
             self.config.fec() && params.features.unwrap_or(0) & Options::REPAIR != 0;
@@ -251,6 +257,7 @@ impl Connection {
         self.idle_probe.on_received();
         self.soft_error = None;
         self.clear_suspicion();
+        self.on_heard_with_tcp(now);
     }
 
     /// Probes immediately when the first packet arrives after repeated probe timeouts. The path
@@ -273,7 +280,11 @@ impl Connection {
             max_ack_delay: (delay != DEFAULT_ACK_DELAY).then_some(delay),
             idle_timeout: self.config.idle_timeout(),
             dgram_max: Some(self.config.datagram_max()).filter(|max| *max > 0),
-            features: Some(Options::features(self.is_secure(), self.config.fec())),
+            features: Some(Options::features(
+                self.is_secure(),
+                self.config.fec(),
+                self.config.tcp() != TcpMode::Off,
+            )),
             incarnation: Some(incarnation),
             ..Options::default()
         }

@@ -333,7 +333,12 @@ impl Connection {
         if self.is_local() {
             most = most.min(LOCAL_SEND_MAX).max(least);
         }
-        let cwnd = usize::try_from(self.recovery.cwnd()).unwrap_or(usize::MAX);
+        // Over TCP, the flight shows the kernel's congestion window.
+        let cwnd = match self.is_over_tcp() {
+            true => self.recovery.bytes_in_flight(),
+            false => self.recovery.cwnd(),
+        };
+        let cwnd = usize::try_from(cwnd).unwrap_or(usize::MAX);
         let wanted = cwnd.saturating_mul(2).clamp(least, most);
         if wanted > self.send.capacity() {
             self.send.set_capacity(wanted);

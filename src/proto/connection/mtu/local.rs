@@ -21,7 +21,7 @@ impl Connection {
         let Ok(size) = u16::try_from(batch.segment_size()) else {
             return;
         };
-        if size <= FLOOR {
+        if size <= FLOOR || self.is_over_tcp() {
             return;
         }
         self.unsend_batch(sent);
@@ -67,7 +67,7 @@ impl Connection {
         // A test for a black hole is needed for loss recovery, so it must not wait for the
         // recovery's end.
         let may = self.mtu.is_size_suspect() || !in_recovery;
-        (may && !self.path.is_changing()).then_some(size)
+        (may && !self.path.is_changing() && !self.is_over_tcp()).then_some(size)
     }
 
     /// Updates the MTU after an ACK. Of the packets that it acknowledges, `newest` is the highest

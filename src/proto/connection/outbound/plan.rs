@@ -118,6 +118,9 @@ impl Connection {
     /// Returns when cwnd and the pacer allow a packet of `size` bytes, given how much data is
     /// queued.
     pub(super) fn admission(&self, now: Time, size: u16) -> Admission {
+        if self.is_over_tcp() {
+            return self.tcp_admission();
+        }
         let waiting = if self.send.has_lost() {
             u64::MAX
         } else {

@@ -25,28 +25,43 @@ impl Connection {
 
     pub(super) fn poll_syn(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
         self.syn_sent().filter(|syn| syn.due)?;
+        if self.is_over_tcp() {
+            return None;
+        }
         let jitter = self.random.next().to_be_bytes();
         let (copies, spacing) = (self.handshake_copies(), self.copy_spacing());
         let syn = self.syn_sent()?;
-        let (service, incarnation, is_first) = (syn.service, syn.incarnation, syn.attempts == 0);
+        let is_first = syn.attempts == 0;
         let (clock, next) = match is_first && syn.copies < copies {
             true => (syn.on_copy_sent(now), now + spacing),
             false => syn.on_sent(now, jitter[0]),
         };
         // One connection in sixteen sends an unknown option, so that peers keep ignoring unknown
         // options.
-        let grease = *syn.grease.get_or_insert(jitter[1] < 16);
+        syn.grease.get_or_insert(jitter[1] < 16);
         self.timers.set(Timer::Syn, next);
-        let options = Options {
-            grease,
-            ..self.opening_options(incarnation)
-        };
-        let opening = self.opening(clock, service);
-        // A retransmitted SYN is small, in case the path is too narrow for the first.
-        let hello = is_first.then(|| self.client_hello()).flatten();
         if !is_first {
             self.forget_early_fragments();
         }
+        // A retransmitted SYN is small, in case the path is too narrow for the first.
+        self.build_syn(clock, is_first, batch)?;
+        Some(self.transmit(self.path.current()))
+    }
+
+    pub(in crate::connection) fn build_syn(
+        &mut self,
+        clock: u32,
+        with_hello: bool,
+        batch: &mut Batch,
+    ) -> Option<()> {
+        let syn = self.syn_sent()?;
+        let (service, incarnation) = (syn.service, syn.incarnation);
+        let options = Options {
+            grease: syn.grease.unwrap_or(false),
+            ..self.opening_options(incarnation)
+        };
+        let opening = self.opening(clock, service);
+        let hello = with_hello.then(|| self.client_hello()).flatten();
         let size = hello.as_ref().map_or(SYN_BYTES, |_| DATAGRAM_MIN);
         let mut packet = PacketBuilder::new(batch.room(size)?, Kind::Syn, None, self.local_first);
         packet.opening(&opening);
@@ -55,7 +70,7 @@ impl Connection {
         packet.pad_to(size);
         let len = packet.finish();
         batch.push(len);
-        Some(self.transmit(self.path.current()))
+        Some(())
     }
 
     /// Builds the response to the peer's SYN in a simultaneous open.
@@ -104,6 +119,7 @@ impl Connection {
         };
         self.on_numbered_sent(now, len, true, contents);
         self.arm_path();
+        self.path.departure = route.transport;
         Some(self.transmit(route))
     }
 

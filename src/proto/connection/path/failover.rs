@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use self::schedule::Schedule;
+use self::schedule::{Schedule, step};
 use crate::connection::{Connection, Phase};
 use crate::time::{Deadline, Time, Timer};
 use crate::wire::{Batch, Offset, Transmit};
@@ -168,6 +168,7 @@ impl Connection {
     #[doc(hidden)]
     pub fn handle_new_route(&mut self, now: Time) {
         self.advance(now);
+        self.on_tcp_new_route(now);
         match self
             .failover
             .active
@@ -248,7 +249,12 @@ impl Connection {
         (active.outage, active.tracked) = (None, 0);
         (active.is_on_trial, active.wants_probe) = (false, false);
         self.path.move_to(remote);
-        if is_new_path {
+        let was_over_tcp = self.is_over_tcp();
+        if was_over_tcp {
+            self.leave_tcp(now);
+        }
+        self.end_tcp_outage();
+        if is_new_path || was_over_tcp {
             self.apply_path_action(now, super::PathAction::Moved);
             // The trial and its response are a round trip on the new path, as a handshake is.
             self.recovery.on_handshake_rtt(now - sent_at);
@@ -273,9 +279,9 @@ impl Connection {
         Some(self.transmit(self.path.current()))
     }
 
-    fn build_outage_probe(&mut self, now: Time, batch: &mut Batch) -> Option<()> {
+    pub(super) fn build_outage_probe(&mut self, now: Time, batch: &mut Batch) -> Option<()> {
         let (progress_at, snd_una) = (self.idle.progress_at, self.send.snd_una());
-        let active = self.failover.active.as_mut()?;
+        let active = self.failover.active.get_or_insert_default();
         if snd_una < self.send.snd_nxt() && active.stuck.is_none() {
             active.stuck = Some((progress_at, snd_una));
         }
@@ -292,12 +298,13 @@ impl Connection {
 
     /// Starts an outage at a probe timeout, unless one is in progress.
     pub(in crate::connection) fn suspect_outage(&mut self, now: Time) {
+        // Without an RTT sample, the probe timeout has already waited a second.
+        let srtt = self.recovery.rtt().srtt();
+        let pto = srtt.map_or(Duration::ZERO, |_| self.recovery.pto());
+        self.on_tcp_probe_timeout(now, step(pto));
         // Until the handshake is confirmed, the server accepts only the address in its cookie.
-        if self.failover.is_enabled && self.is_confirmed() {
+        if self.failover.is_enabled && self.is_confirmed() && !self.is_tcp_only() {
             let active = self.failover.active.get_or_insert_default();
-            // Without an RTT sample, the probe timeout has already waited a second.
-            let srtt = self.recovery.rtt().srtt();
-            let pto = srtt.map_or(Duration::ZERO, |_| self.recovery.pto());
             active.outage.get_or_insert_with(|| Schedule::new(now, pto));
         }
     }
@@ -305,6 +312,7 @@ impl Connection {
     /// Ends the outage, because the peer has acknowledged a packet or reported dropping one.
     pub(in crate::connection) fn end_outage(&mut self) {
         self.failover.duplicates = 0;
+        self.end_tcp_outage();
         let Some(active) = &mut self.failover.active else {
             return;
         };

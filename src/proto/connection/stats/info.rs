@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::connection::lifecycle::TcpState;
 use crate::recovery::EcnState;
+use crate::wire::Transport;
 
 impl fmt::Display for TcpState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -41,6 +42,9 @@ impl TcpState {
 pub struct Info {
     /// The connection state of RFC 9293.
     pub state: TcpState,
+    /// The transport in use. Over TCP the kernel controls congestion: `congestion` is "kernel",
+    /// `cwnd` and `pacing_rate` are 0, and `limited_by_cwnd` counts the time with a full socket.
+    pub transport: Transport,
     /// The smoothed RTT (RFC 6298), or `None` before the first sample.
     pub srtt: Option<Duration>,
     /// The minimum RTT observed.

@@ -33,6 +33,7 @@ impl Connection {
         }
         self.fire_idle_probe(now);
         self.failover.on_timeout(now);
+        self.fire_tcp(now);
         self.close_if_finished(now);
         self.trace_changes(now);
     }
@@ -41,7 +42,9 @@ impl Connection {
     /// the driver should read its socket before it calls [`Connection::handle_timeout`].
     pub fn is_overdue(&self, now: Time) -> bool {
         let has_come = |at: Time, why: Timer| at <= now && why.awaits_peer();
-        let computed = [self.recovery.deadline(), self.failover.deadline()];
+        // Nothing can arrive before a connect has opened its link.
+        let tcp = self.tcp_deadline().filter(|_| self.phase == Phase::Open);
+        let computed = [self.recovery.deadline(), self.failover.deadline(), tcp];
         self.phase != Phase::Closed
             && (computed.into_iter().flatten().chain(self.timers.iter()))
                 .any(|due| has_come(due.at, due.why))

@@ -108,6 +108,13 @@ impl EventBuffer {
         if previous.is_some_and(|previous| previous.remote != current.remote) {
             self.push(at, Event::Path(current.remote));
         }
+        if previous
+            .map(|previous| previous.transport)
+            .unwrap_or_default()
+            != current.transport
+        {
+            self.push(at, Event::Transport(current.transport.name()));
+        }
         if previous.is_none_or(|previous| previous.mtu != current.mtu) {
             let (old, new) = (previous.map(|previous| previous.mtu), current.mtu);
             self.push(at, Event::Mtu { old, new });

@@ -161,6 +161,11 @@ impl Socket {
         self.io.local_addr()
     }
 
+    /// Returns the socket, for reading its options.
+    pub(crate) fn as_socket(&self) -> SockRef<'_> {
+        SockRef::from(&*self.io)
+    }
+
     /// Returns the receive buffer size in the kernel's accounting, or 0 if it is unknown.
     pub(crate) fn receive_buffer(&self) -> usize {
         SockRef::from(&self.io).recv_buffer_size().unwrap_or(0)

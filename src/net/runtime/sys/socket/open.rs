@@ -137,7 +137,7 @@ fn warn_if_small(asked: usize, granted: usize, sysctl: &str) {
 }
 
 /// Sets the TTL or hop limit of outgoing packets. `v4` is true for an IPv4 socket.
-pub(super) fn set_ttl(socket: &SockRef<'_>, v4: bool, ttl: u32) -> io::Result<()> {
+pub(crate) fn set_ttl(socket: &SockRef<'_>, v4: bool, ttl: u32) -> io::Result<()> {
     if v4 {
         socket.set_ttl_v4(ttl)
     } else {

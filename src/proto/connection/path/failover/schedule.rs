@@ -31,6 +31,11 @@ const DOUBLINGS_MAX: u8 = 3;
 /// The doubling stops here, which leaves time to validate the path within 10 s of its return.
 const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(6);
 
+/// Returns the time from the first probe timeout to the first trial.
+pub(super) fn step(pto: Duration) -> Duration {
+    pto.saturating_mul(3).clamp(STEP_MIN, STEP_MAX)
+}
+
 /// The timers of one outage.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Schedule {
@@ -47,7 +52,7 @@ pub(super) struct Schedule {
 
 impl Schedule {
     pub(super) fn new(now: Time, pto: Duration) -> Self {
-        let step = pto.saturating_mul(3).clamp(STEP_MIN, STEP_MAX);
+        let step = step(pto);
         Schedule {
             began: now,
             step,

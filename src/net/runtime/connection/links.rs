@@ -1,0 +1,101 @@
+//! The part of a flush that concerns TCP: opens and closes links, and sends on them.
+
+use std::io;
+use std::net::SocketAddr;
+
+use aqueduct_proto::config::TcpMode;
+use aqueduct_proto::connection::{Connection, LinkAction, LinkError, LinkState, TrialError};
+use aqueduct_proto::error::Unreachable;
+use aqueduct_proto::time::Time;
+use aqueduct_proto::wire::{Batch, Transmit, Transport};
+
+use super::SharedConnection;
+use crate::runtime::sys::tcp::TcpSocket;
+use crate::runtime::udp::spare::Permit;
+
+impl SharedConnection {
+    /// Opens or closes a client's link, if its connection asks for that.
+    pub(super) fn update_link(&self, connection: &mut Connection, now: Time) {
+        while let Some(action) = connection.poll_link() {
+            for token in self.context.links.tokens_of(self.handle) {
+                self.context.links.remove(token);
+            }
+            if action == LinkAction::Open && !connection.is_over() {
+                if let Err(error) = self.open_link(connection) {
+                    connection.handle_link_error(now, error);
+                }
+            }
+        }
+    }
+
+    fn open_link(&self, connection: &Connection) -> Result<(), LinkError> {
+        let (udp, remote) = (self.udp(), connection.current_remote());
+        if !udp.options.namespace.is_current() {
+            return Err(LinkError::Other);
+        }
+        let is_spare = connection.is_open() && connection.transport() == Transport::Udp;
+        let permit = match is_spare.then(|| Permit::acquire(remote)).transpose() {
+            Ok(permit) => permit,
+            Err(TrialError::Busy) => return Err(LinkError::Busy),
+            Err(TrialError::Unreachable) => return Err(LinkError::Other),
+        };
+        let (config, context) = (connection.config(), &self.context);
+        let open = || {
+            let settings = udp.tcp_settings(config.congestion())?;
+            let socket = TcpSocket::connect(&settings, self.link_source(config.tcp()), remote)?;
+            (context.links).add_outgoing(&context.registry, (socket, remote), self.handle, permit)
+        };
+        open().map_err(|error| link_error(remote, &error))
+    }
+
+    /// Returns the address to bind a link to, if the application has chosen one.
+    fn link_source(&self, mode: TcpMode) -> Option<SocketAddr> {
+        let (udp, mut local) = (self.udp(), self.udp().local);
+        if !(udp.options.is_pinned && mode == TcpMode::Only) {
+            local.set_port(0);
+        }
+        (!udp.can_fail_over() && !local.ip().is_unspecified()).then_some(local)
+    }
+
+    /// Tells the connection whether the link that it uses has room.
+    pub(super) fn report_link_state(&self, connection: &mut Connection, now: Time) {
+        let links = &self.context.links;
+        let link = match connection.transport() {
+            Transport::Tcp => links.toward(self.handle, connection.current_remote()),
+            Transport::Udp => None,
+        };
+        connection.set_link_state(now, link.map_or(LinkState::Missing, |it| it.state()));
+    }
+
+    /// Sends a batch over TCP. Without a link, it is lost.
+    pub(super) fn send_on_link(&self, connection: &Connection, to: &Transmit, batch: &mut Batch) {
+        if let Some(link) = self.context.links.toward(self.handle, to.to) {
+            if let Some((_, missing)) = batch.hollow() {
+                batch.fill(connection.payload(missing));
+            }
+            link.send(batch);
+        }
+    }
+
+    /// Gives up the links that the connection no longer needs. Returns true if the shard may have a
+    /// new deadline.
+    pub(super) fn release_links(&self, connection: &Connection, now: Time) -> bool {
+        let links = &self.context.links;
+        if connection.is_over() {
+            links.finish(now, self.handle);
+            return true;
+        }
+        links.detach_unused(now, self.handle, |remote| connection.needs_link(remote))
+    }
+}
+
+/// Classifies the error that ends the link to `remote`.
+pub(crate) fn link_error(remote: SocketAddr, error: &io::Error) -> LinkError {
+    tracing::debug!(%error, %remote, "a TCP connection has ended");
+    match error.kind() {
+        io::ErrorKind::ConnectionRefused | io::ErrorKind::InvalidData => LinkError::Refused,
+        io::ErrorKind::HostUnreachable => LinkError::Unreachable(Unreachable::Host),
+        io::ErrorKind::NetworkUnreachable => LinkError::Unreachable(Unreachable::Network),
+        _ => LinkError::Other,
+    }
+}

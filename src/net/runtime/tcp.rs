@@ -1,0 +1,281 @@
+//! A shard's *links*: TCP connections that each carry the packets of one connection.
+//!
+//! A link is *pending* while no connection uses it: from `accept` until a valid packet, after the
+//! connection has moved away, and while it closes. Pending links are limited in number and age.
+//!
+//! Links are kept here rather than in their connections, so that UDP pays no memory for them. The
+//! lock order is a connection, the table, then one link.
+
+pub(super) mod acceptor;
+mod link;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aqueduct_proto::endpoint::Handle;
+use aqueduct_proto::limits::{COOKIE_LIFE, TCP_PENDING_LIFE, TCP_PENDING_MAX};
+use aqueduct_proto::time::Time;
+
+pub(crate) use self::link::Link;
+use super::sys::process::descriptor_limit;
+use super::sys::tcp::TcpSocket;
+use super::sys::{Mutex, Registry, Token, lock};
+use super::udp::spare::Permit;
+
+/// Links have the tokens from here up to [`TOKENS`] more, above those of UDP sockets.
+const FIRST_TOKEN: usize = usize::MAX / 2;
+const TOKENS: usize = usize::MAX / 4;
+/// A pending link must be this old before a new one may evict it. Until then, the new one waits in
+/// the kernel, so that a burst of honest clients gets through.
+const EVICTION_AGE: Duration = Duration::from_millis(500);
+
+/// The links of one shard.
+#[derive(Debug, Default)]
+pub(crate) struct Links(Mutex<Table>);
+
+#[derive(Debug, Default)]
+struct Table {
+    entries: BTreeMap<Token, Entry>,
+    owned: BTreeMap<Handle, Vec<Arc<Link>>>,
+    /// The pending links, by the time at which they close.
+    pending: BTreeSet<(Time, Token)>,
+    opened: usize,
+}
+
+#[derive(Debug)]
+struct Entry {
+    link: Arc<Link>,
+    role: Role,
+    opened_at: Time,
+    /// Held while the link is a spare socket of a stream that still uses UDP.
+    permit: Option<Permit>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Role {
+    Owned(Handle),
+    Pending { close_at: Time },
+}
+
+/// Returns whether an event with this token is about a link.
+pub(crate) fn is_link(token: Token) -> bool {
+    (FIRST_TOKEN..FIRST_TOKEN + TOKENS).contains(&token.0)
+}
+
+impl Links {
+    /// Adds the link of the client `owner`, whose socket is connecting.
+    pub(crate) fn add_outgoing(
+        &self,
+        registry: &Registry,
+        (socket, remote): (TcpSocket, SocketAddr),
+        owner: Handle,
+        permit: Option<Permit>,
+    ) -> io::Result<()> {
+        let mut table = lock(&self.0);
+        let link = Link::outgoing(table.next_token(), socket, remote);
+        table.insert(registry, link, (Role::Owned(owner), Time::ZERO), permit)
+    }
+
+    /// Adds a link that a listener has accepted at the time `since`.
+    pub(crate) fn add_accepted(
+        &self,
+        registry: &Registry,
+        (socket, remote): (TcpSocket, SocketAddr),
+        since: Time,
+    ) -> io::Result<()> {
+        let mut table = lock(&self.0);
+        let link = Link::accepted(table.next_token(), socket, remote)?;
+        let close_at = since + TCP_PENDING_LIFE;
+        table.insert(registry, link, (Role::Pending { close_at }, since), None)
+    }
+
+    /// Returns whether another pending link fits, if need be in place of an old one.
+    pub(crate) fn has_room(&self, now: Time) -> bool {
+        let table = lock(&self.0);
+        let is_old = |(at, _): &(Time, Token)| *at + EVICTION_AGE <= now + TCP_PENDING_LIFE;
+        table.pending.len() < pending_max() || table.pending.first().is_some_and(is_old)
+    }
+
+    /// Returns the link with this token, and its connection.
+    pub(crate) fn get(&self, token: Token) -> Option<(Arc<Link>, Option<Handle>)> {
+        let table = lock(&self.0);
+        let entry = table.entries.get(&token)?;
+        let owner = match entry.role {
+            Role::Owned(owner) => Some(owner),
+            Role::Pending { .. } => None,
+        };
+        Some((entry.link.clone(), owner))
+    }
+
+    /// Returns a connection's link to `remote`.
+    pub(crate) fn toward(&self, owner: Handle, remote: SocketAddr) -> Option<Arc<Link>> {
+        let table = lock(&self.0);
+        let mut links = table.owned.get(&owner)?.iter().rev();
+        links.find(|link| link.remote == remote).cloned()
+    }
+
+    pub(crate) fn tokens_of(&self, owner: Handle) -> Vec<Token> {
+        lock(&self.0).tokens_of(owner)
+    }
+
+    /// Gives a pending link to a connection.
+    pub(crate) fn attach(&self, token: Token, owner: Handle) {
+        lock(&self.0).set_role(token, Role::Owned(owner));
+    }
+
+    /// Keeps a pending link open for as long as a cookie lasts, because the listener is busy.
+    pub(crate) fn prolong(&self, token: Token) {
+        let mut table = lock(&self.0);
+        if let Some(opened_at) = table.entries.get(&token).map(|it| it.opened_at) {
+            let close_at = opened_at + COOKIE_LIFE;
+            table.set_role(token, Role::Pending { close_at });
+        }
+    }
+
+    /// Makes the links of `owner` pending, unless `is_needed` is true for their address. Returns
+    /// whether that changed any.
+    pub(crate) fn detach_unused(
+        &self,
+        now: Time,
+        owner: Handle,
+        is_needed: impl Fn(SocketAddr) -> bool,
+    ) -> bool {
+        let mut table = lock(&self.0);
+        let links = table.owned.get(&owner).into_iter().flatten();
+        let unused = Vec::from_iter(links.filter(|it| !is_needed(it.remote)).map(|it| it.token));
+        let close_at = now + TCP_PENDING_LIFE;
+        for token in &unused {
+            table.set_role(*token, Role::Pending { close_at });
+        }
+        !unused.is_empty()
+    }
+
+    /// Records that the link of `owner` is no longer a spare socket.
+    pub(crate) fn return_permit(&self, token: Token) {
+        if let Some(entry) = lock(&self.0).entries.get_mut(&token) {
+            entry.permit = None;
+        }
+    }
+
+    /// Closes the links of a connection that has ended, once they have delivered its last packets.
+    pub(crate) fn finish(&self, now: Time, owner: Handle) {
+        let mut table = lock(&self.0);
+        for token in table.tokens_of(owner) {
+            let close_at = now + TCP_PENDING_LIFE;
+            match table.entries.get(&token).is_some_and(|it| it.link.finish()) {
+                true => table.set_role(token, Role::Pending { close_at }),
+                false => drop(table.remove(token)),
+            }
+        }
+    }
+
+    /// Removes a link, which closes with its last reference. Returns false if it was gone already.
+    pub(crate) fn remove(&self, token: Token) -> bool {
+        lock(&self.0).remove(token).is_some()
+    }
+
+    /// Removes a pending link, so that another shard can take its socket and its age.
+    pub(crate) fn take(&self, token: Token) -> Option<(Arc<Link>, Time)> {
+        let entry = lock(&self.0).remove(token)?;
+        Some((entry.link, entry.opened_at))
+    }
+
+    /// Returns when the next pending link is due to close.
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        lock(&self.0).pending.first().map(|(at, _)| *at)
+    }
+
+    pub(crate) fn expire(&self, now: Time) {
+        let mut table = lock(&self.0);
+        while let Some(&(_, token)) = table.pending.first().filter(|(at, _)| *at <= now) {
+            table.remove(token);
+        }
+    }
+
+    /// Returns whether a link still waits for its peer to take a connection's last packets.
+    pub(crate) fn is_finishing(&self) -> bool {
+        let table = lock(&self.0);
+        table.entries.values().any(|it| it.link.is_finishing())
+    }
+
+    pub(crate) fn clear(&self) {
+        *lock(&self.0) = Table::default();
+    }
+}
+
+impl Table {
+    fn next_token(&mut self) -> Token {
+        loop {
+            self.opened = (self.opened + 1) % TOKENS;
+            let token = Token(FIRST_TOKEN + self.opened);
+            if !self.entries.contains_key(&token) {
+                return token;
+            }
+        }
+    }
+
+    fn tokens_of(&self, owner: Handle) -> Vec<Token> {
+        let links = self.owned.get(&owner).into_iter().flatten();
+        links.map(|link| link.token).collect()
+    }
+
+    fn insert(
+        &mut self,
+        registry: &Registry,
+        link: Link,
+        (role, opened_at): (Role, Time),
+        permit: Option<Permit>,
+    ) -> io::Result<()> {
+        link.register(registry)?;
+        self.index(Entry {
+            link: Arc::new(link),
+            role,
+            opened_at,
+            permit,
+        });
+        Ok(())
+    }
+
+    fn set_role(&mut self, token: Token, role: Role) {
+        if let Some(entry) = self.remove(token) {
+            self.index(Entry { role, ..entry });
+        }
+    }
+
+    /// Stores an entry. If too many links are pending, closes the one that is due first.
+    fn index(&mut self, entry: Entry) {
+        match entry.role {
+            Role::Owned(owner) => (self.owned.entry(owner).or_default()).push(entry.link.clone()),
+            Role::Pending { close_at } => {
+                let is_full = self.pending.len() >= pending_max();
+                if let Some(&(_, oldest)) = self.pending.first().filter(|_| is_full) {
+                    self.remove(oldest);
+                }
+                self.pending.insert((close_at, entry.link.token));
+            }
+        }
+        self.entries.insert(entry.link.token, entry);
+    }
+
+    fn remove(&mut self, token: Token) -> Option<Entry> {
+        let entry = self.entries.remove(&token)?;
+        match entry.role {
+            Role::Pending { close_at } => drop(self.pending.remove(&(close_at, token))),
+            Role::Owned(owner) => {
+                let links = self.owned.entry(owner).or_default();
+                links.retain(|link| link.token != token);
+                if links.is_empty() {
+                    self.owned.remove(&owner);
+                }
+            }
+        }
+        Some(entry)
+    }
+}
+
+fn pending_max() -> usize {
+    (descriptor_limit() / 4).clamp(1, TCP_PENDING_MAX)
+}

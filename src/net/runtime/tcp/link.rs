@@ -1,0 +1,204 @@
+//! One TCP connection, with the bytes that its socket has not taken yet.
+//!
+//! Invariant: packets are queued and dropped whole, so the stream stays in frame.
+
+use std::io;
+use std::net::SocketAddr;
+
+use aqueduct_proto::connection::LinkState;
+use aqueduct_proto::limits::BATCH_BYTES_MAX;
+use aqueduct_proto::wire::framing::{self, Deframer, PREFIX};
+use aqueduct_proto::wire::{Batch, Meta};
+
+use crate::runtime::sys::tcp::TcpSocket;
+use crate::runtime::sys::{Mutex, MutexGuard, Registry, Token, lock};
+
+/// Packets are dropped while this much is queued. Data stops at the first queued byte, so only the
+/// ACKs for a peer that never reads can reach the limit.
+const QUEUED_MAX: usize = 2 * BATCH_BYTES_MAX;
+
+/// A TCP connection that carries packets.
+#[derive(Debug)]
+pub(crate) struct Link {
+    pub(crate) token: Token,
+    pub(crate) remote: SocketAddr,
+    /// The local address, if a listener has accepted the link.
+    accepted_at: Option<SocketAddr>,
+    sender: Mutex<Sender>,
+    /// Only the event loop takes this lock, and it does so before any other.
+    deframer: Mutex<Option<Deframer>>,
+}
+
+#[derive(Debug)]
+struct Sender {
+    socket: TcpSocket,
+    stage: Stage,
+    queued: Vec<u8>,
+    has_sent_prefix: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    Connecting,
+    Open,
+    /// The connection has ended. The queue drains, and the peer's remaining bytes are discarded. To
+    /// close with unread bytes would send a reset, and lose what the kernel has not sent.
+    Finishing,
+    /// A write has failed. The packets that arrived before can still be read.
+    Broken,
+}
+
+impl Link {
+    pub(super) fn outgoing(token: Token, socket: TcpSocket, remote: SocketAddr) -> Self {
+        Link::new(token, socket, remote, None)
+    }
+
+    pub(super) fn accepted(token: Token, socket: TcpSocket, from: SocketAddr) -> io::Result<Self> {
+        let local = socket.local_addr()?;
+        Ok(Link::new(token, socket, from, Some(local)))
+    }
+
+    fn new(token: Token, socket: TcpSocket, remote: SocketAddr, at: Option<SocketAddr>) -> Self {
+        Link {
+            token,
+            remote,
+            accepted_at: at,
+            sender: Mutex::new(Sender {
+                socket,
+                stage: at.map_or(Stage::Connecting, |_| Stage::Open),
+                queued: Vec::new(),
+                has_sent_prefix: false,
+            }),
+            deframer: Mutex::new(None),
+        }
+    }
+
+    pub(crate) fn is_accepted(&self) -> bool {
+        self.accepted_at.is_some()
+    }
+
+    /// Returns the metadata of the link's packets.
+    pub(crate) fn meta(&self) -> Meta {
+        Meta {
+            from: self.remote,
+            to_ip: self.accepted_at.map(|local| local.ip()),
+            ecn: None,
+        }
+    }
+
+    pub(super) fn register(&self, registry: &Registry) -> io::Result<()> {
+        lock(&self.sender).socket.register(registry, self.token)
+    }
+
+    /// Requests another event, because the socket may hold more than was read.
+    pub(crate) fn rearm(&self, registry: &Registry) -> io::Result<()> {
+        lock(&self.sender).socket.rearm(registry, self.token)
+    }
+
+    /// Returns the socket of a link from which nothing has been read.
+    pub(crate) fn into_socket(self, registry: &Registry) -> io::Result<TcpSocket> {
+        let sender = self.sender.into_inner();
+        let mut socket = sender.unwrap_or_else(|it| it.into_inner()).socket;
+        socket.deregister(registry)?;
+        Ok(socket)
+    }
+
+    pub(crate) fn is_connecting(&self) -> bool {
+        lock(&self.sender).stage == Stage::Connecting
+    }
+
+    /// Returns the local address if the socket has now connected.
+    pub(crate) fn poll_connect(&self) -> io::Result<Option<SocketAddr>> {
+        let mut sender = lock(&self.sender);
+        let local = sender.socket.poll_connect()?;
+        if local.is_some() {
+            sender.stage = Stage::Open;
+        }
+        Ok(local)
+    }
+
+    pub(crate) fn state(&self) -> LinkState {
+        let sender = lock(&self.sender);
+        match sender.stage == Stage::Open && sender.queued.is_empty() {
+            true => LinkState::Writable,
+            false => LinkState::Full,
+        }
+    }
+
+    /// Sends a batch, and queues what the socket does not take.
+    pub(crate) fn send(&self, batch: &Batch) {
+        let mut sender = lock(&self.sender);
+        if sender.stage != Stage::Open || sender.queued.len() >= QUEUED_MAX {
+            return;
+        }
+        let needed = PREFIX.len() + batch.bytes().len() + 2 * batch.len();
+        sender.queued.reserve_exact(needed);
+        if !std::mem::replace(&mut sender.has_sent_prefix, true) {
+            sender.queued.extend_from_slice(&PREFIX);
+        }
+        for packet in batch.datagrams() {
+            framing::encode(packet, &mut sender.queued);
+        }
+        sender.write();
+    }
+
+    /// Sends the queued bytes. Returns true if that has emptied the queue.
+    pub(crate) fn flush(&self) -> bool {
+        let mut sender = lock(&self.sender);
+        let had_any = !sender.queued.is_empty();
+        if had_any {
+            sender.write();
+        }
+        had_any && sender.queued.is_empty()
+    }
+
+    /// Starts an orderly close. Returns false if the link has nothing to deliver.
+    pub(super) fn finish(&self) -> bool {
+        let mut sender = lock(&self.sender);
+        if sender.stage == Stage::Open && sender.has_sent_prefix {
+            sender.stage = Stage::Finishing;
+            sender.socket.lift_unsent_limit();
+            sender.write();
+        }
+        sender.stage == Stage::Finishing
+    }
+
+    pub(crate) fn is_finishing(&self) -> bool {
+        lock(&self.sender).stage == Stage::Finishing
+    }
+
+    pub(crate) fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        lock(&self.sender).socket.read(buffer)
+    }
+
+    pub(crate) fn peek(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        lock(&self.sender).socket.peek(buffer)
+    }
+
+    /// Locks the state of the incoming stream, which is `None` until the first read.
+    pub(crate) fn deframer(&self) -> MutexGuard<'_, Option<Deframer>> {
+        lock(&self.deframer)
+    }
+}
+
+impl Sender {
+    /// Writes until the queue is empty or the socket is full, in which case an event will follow.
+    fn write(&mut self) {
+        let mut sent = 0;
+        while sent < self.queued.len() {
+            match self.socket.write(&self.queued[sent..]) {
+                Ok(count @ 1..) => sent += count,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    self.queued.drain(..sent);
+                    return;
+                }
+                Ok(0) | Err(_) => (self.stage, sent) = (Stage::Broken, self.queued.len()),
+            }
+        }
+        self.queued = Vec::new();
+        if self.stage == Stage::Finishing && self.socket.shutdown_write().is_err() {
+            self.stage = Stage::Broken;
+        }
+    }
+}
