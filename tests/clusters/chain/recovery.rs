@@ -156,10 +156,14 @@ fn a_write_acknowledged_just_before_a_crash_needs_an_operator() {
         let (id, key, expect) = (9_999, 0, None);
         let replica = it.world.nodes[head].replica.as_mut().unwrap();
         let index = replica.propose(now, Set { id, key, expect }.write(SESSION));
-        // Crash at the first moment at which the client has its response.
-        let outcome = (0..10_000).find_map(|_| {
+        // Crash as soon as the client has its response, while another disk lags behind.
+        let slow = (stale + 1 + it.random.below(2)) % 3;
+        let outcome = (0..100_000).find_map(|_| {
             let actions = it.world.routine_actions();
-            it.world.act(actions[it.random.below(actions.len())]);
+            let action = actions[it.random.below(actions.len())];
+            if !matches!(action, Action::Persist(at) if at == slow) || it.random.happens(0.05) {
+                it.world.act(action);
+            }
             it.world.nodes[head]
                 .replica
                 .as_mut()?
