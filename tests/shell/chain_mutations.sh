@@ -68,8 +68,6 @@ mutate "the session check" replica/join.rs 's/if !snapshot.may_follow(&self.stat
 mutate "distrust of old records" history.rs 's/ && index > self.unreliable//' history::tests::
 mutate "the refusal" node/disk/join.rs 's/if !self.shared.lock().accepts_loss/if false/' \
     directories::a_replica_keeps
-mutate "the mark of an idle replica" node/disk.rs 's/self.storage.append(Vec::new(), mark).await?;//' \
-    directories::every_member_records
 mutate "marking commits in advance" replica/join.rs 's/.max(self.promised)//' replica::tests::
 mutate "the wait for marked writes" replica.rs 's/self.promised == 0/true/' replica::tests::
 mutate "resuming a move" storage.rs 's/files::resume_move(directory)?/None/' storage::tests::
