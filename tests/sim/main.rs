@@ -30,6 +30,7 @@ mod send_limits;
 mod simulator;
 mod small_mtu;
 mod states;
+mod tcp;
 mod trace;
 mod transfer;
 mod windows;

@@ -189,13 +189,13 @@ fn is_whole(result: io::Result<usize>) -> bool {
     }
 }
 
-fn enter(link: &Link, host: usize) {
+pub(crate) fn enter(link: &Link, host: usize) {
     let namespace = File::open(format!("/run/netns/{}", link.name(host))).expect("it exists");
     setns(namespace, CloneFlags::CLONE_NEWNET).expect("root");
 }
 
 /// Listens on all addresses of the server.
-fn listen(link: &Link, port: u16, config: &Config) -> Listener {
+pub(crate) fn listen(link: &Link, port: u16, config: &Config) -> Listener {
     let bind = || {
         enter(link, SERVER);
         Listener::bind_with(("::", port), config).expect("a free port")

@@ -28,6 +28,8 @@ mod process;
 mod relayed;
 #[cfg(target_os = "linux")]
 mod shards;
+#[cfg(target_os = "linux")]
+mod tcp;
 mod trace;
 mod unreachable;
 

@@ -13,7 +13,7 @@ use std::sync::mpsc::{self, TryRecvError};
 use std::thread;
 use std::time::Duration;
 
-use aqueduct::{Endpoint, Stream};
+use aqueduct::{Endpoint, Stream, TcpMode};
 use aqueduct_testkit::wait::{assert_bytes, bytes, eventually};
 use nix::sched::{CloneFlags, setns};
 
@@ -128,6 +128,59 @@ fn busy_streams_survive_a_restart() {
                 }
             }
         }
+    });
+}
+
+#[test]
+fn tcp_port_passes_to_the_successor() {
+    with_hosts(|hosts| {
+        let apis = ["blocking+tcp", "4+tcp", "socket+tcp"].into_iter();
+        for (api, key) in apis.zip(Key::both_modes().iter().cycle()) {
+            let (mut old, mut new) = (hosts.listening(api, V4, 1, key), hosts.idle());
+            let open = |tag| {
+                let connect = |mode| Stream::connect_with(V4, &key.config().with_tcp(mode));
+                [TcpMode::Only, TcpMode::Fallback].map(|mode| served_by(tag, connect(mode)))
+            };
+            let before = open(1);
+            let after = under_load(&before, || {
+                old.drop_listener();
+                assert_eq!(new.bind(api, V4, 2, key), "ok", "{api}");
+                open(2)
+            });
+            assert_echo(&after, 10_000);
+        }
+    });
+}
+
+#[test]
+fn killed_server_ends_a_stream_over_tcp() {
+    with_hosts(|hosts| {
+        let (key, wait) = (Key::default(), Duration::from_millis(200));
+        let server = hosts.listening("blocking+tcp", V4, 1, &key);
+        let config = key.config().with_tcp(TcpMode::Only);
+        let stream = Stream::connect_with(V4, &config.with_unreachable_timeout(wait));
+        let mut stream = served_by(1, stream);
+        drop(server);
+        assert_eq!(
+            stream.read(&mut [0]).map_err(|it| it.kind()),
+            Err(ErrorKind::ConnectionReset)
+        );
+    });
+}
+
+#[test]
+fn exit_delivers_the_response_over_tcp() {
+    with_hosts(|hosts| {
+        let (key, mut got) = (Key::default(), Vec::new());
+        let mut server = hosts.listening("exits+tcp", V4, 1, &key);
+        let stream = Stream::connect_with(V4, &key.config().with_tcp(TcpMode::Only));
+        stream
+            .expect("a listener")
+            .read_to_end(&mut got)
+            .expect("a clean end");
+        assert_eq!(got.len(), LAST_RESPONSE);
+        assert_bytes(7, &got);
+        assert!(server.has_succeeded());
     });
 }
 

@@ -12,7 +12,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
-use aqueduct::{Config, Endpoint, Listener};
+use aqueduct::{Config, Endpoint, Listener, TcpMode};
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::wait::bytes;
 use nix::sys::signal::{Signal, kill};
@@ -182,6 +182,10 @@ fn bind(
     config: Config,
     runtime: &tokio::runtime::Handle,
 ) -> io::Result<Acceptor> {
+    let (api, config) = match api.strip_suffix("+tcp") {
+        Some(api) => (api, config.with_tcp(TcpMode::Fallback)),
+        None => (api, config),
+    };
     let listener = match api {
         "blocking" => Listener::bind_with(at, &config)?,
         "exits" => Listener::bind_with(at, &config.with_send_buffer(LAST_RESPONSE))?,

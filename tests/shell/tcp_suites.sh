@@ -1,0 +1,14 @@
+#!/usr/bin/env bash
+# Runs the conformance and differential suites in a copy of the tree whose default is TcpMode::Only.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+export CARGO_TARGET_DIR=$PWD/target/tcp_suites
+copy=$CARGO_TARGET_DIR/tree
+rm -rf "$copy"
+mkdir -p "$copy"
+git ls-files -z | tar -c --null -T - | tar -x -C "$copy"
+cd "$copy"
+
+sed -i 's/tcp: TcpMode::Off,/tcp: TcpMode::Only,/' src/proto/config.rs
+grep -q 'tcp: TcpMode::Only,' src/proto/config.rs
+timeout 1500 cargo test --no-fail-fast --test={conformance,differential}

@@ -1,0 +1,205 @@
+//! Switches between UDP and TCP in virtual time.
+//!
+//! The simulator has no TCP, so these tests drive one client and one server themselves. A TCP
+//! connection is an ordered queue, which a block stalls instead of emptying.
+
+mod pair;
+
+use std::time::Duration;
+
+use aqueduct::{CloseReason, Config, TcpMode, Transport};
+use aqueduct_testkit::random::Random;
+use aqueduct_testkit::tier;
+
+use self::pair::{CLIENT, Filter, Pair, RTT, SERVER};
+
+const PASS: [Filter; 2] = [Filter::Pass; 2];
+const DROP: [Filter; 2] = [Filter::Drop; 2];
+
+fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
+
+fn fallback() -> Config {
+    Config::new().with_tcp(TcpMode::Fallback)
+}
+
+/// Returns an open connection whose sides each write `rates` bytes per 10 ms.
+fn flowing(config: Config, rates: [usize; 2]) -> Pair {
+    let mut pair = Pair::new(config);
+    pair.rates = rates;
+    pair.run_for(seconds(2));
+    pair
+}
+
+#[test]
+fn working_udp_opens_no_link() {
+    let mut pair = flowing(fallback(), [1_000, 1_000]);
+    pair.run_for(seconds(120));
+    assert_eq!(
+        (pair.links_opened, pair.transports()),
+        (0, [Transport::Udp; 2])
+    );
+}
+
+#[test]
+fn connect_waits_a_quarter_second_for_udp() {
+    let head_starts = [
+        (Filter::Drop, Duration::from_millis(250)),
+        (Filter::Reject, RTT),
+    ];
+    for (filter, head_start) in head_starts {
+        let mut pair = Pair::new(fallback());
+        pair.udp = [filter; 2];
+        let took = pair.run_until(|it| it.client.is_open());
+        assert_eq!(
+            (took, pair.client.transport()),
+            (head_start + 2 * RTT, Transport::Tcp)
+        );
+    }
+}
+
+#[test]
+fn refused_udp_and_silent_tcp_fail_soon() {
+    let mut pair = Pair::new(fallback());
+    (pair.udp, pair.tcp) = ([Filter::Reject; 2], DROP);
+    assert!(pair.run_until(|it| it.client.is_failed()) < seconds(3));
+    assert_eq!(pair.client.take_error(), Some(CloseReason::Refused));
+}
+
+#[test]
+fn cut_udp_pauses_under_two_seconds() {
+    let one_way =
+        |at, filter| [CLIENT, SERVER].map(|it| if it == at { filter } else { Filter::Pass });
+    let cuts = [Filter::Drop, Filter::Reject].map(|it| [[it; 2], one_way(0, it), one_way(1, it)]);
+    for udp in cuts.into_iter().flatten() {
+        for rates in [[2_000, 0], [2_000, 2_000]] {
+            let mut pair = flowing(fallback(), rates);
+            pair.udp = udp;
+            let took = pair.run_until(|it| it.transports() == [Transport::Tcp; 2]);
+            assert!(took < seconds(2), "{udp:?}, {rates:?}: {took:?}");
+            pair.run_for(seconds(60));
+            pair.assert_all_delivered();
+            assert_eq!(
+                (pair.switches, pair.links_opened),
+                (1, 1),
+                "{udp:?}, {rates:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn idle_client_outlasts_rejected_server_packets() {
+    let mut pair = flowing(fallback(), [0, 0]);
+    (pair.udp, pair.rates) = ([Filter::Reject; 2], [0, 100]);
+    pair.run_for(seconds(30));
+    pair.assert_all_delivered();
+}
+
+#[test]
+fn returns_to_udp_within_sixteen_seconds() {
+    for (rates, blocked) in [[0, 0], [2_000, 0], [0, 2_000]]
+        .into_iter()
+        .zip([3, 21, 600])
+    {
+        let mut pair = Pair::new(fallback());
+        (pair.udp, pair.rates) = (DROP, rates);
+        pair.run_for(seconds(blocked));
+        pair.udp = PASS;
+        let took = pair.run_until(|it| it.transports() == [Transport::Udp; 2]);
+        assert!(took < seconds(16), "{rates:?}: {took:?}");
+        pair.run_for(seconds(60));
+        pair.assert_all_delivered();
+        assert!(!pair.has_link() && pair.links_opened == 1);
+    }
+}
+
+#[test]
+fn relapsing_udp_is_tried_ever_less() {
+    let mut pair = flowing(fallback(), [100, 100]);
+    let mut stays = Vec::new();
+    for _ in 0..8 {
+        pair.udp = DROP;
+        pair.run_until(|it| it.transports() == [Transport::Tcp; 2]);
+        pair.udp = PASS;
+        stays.push(
+            pair.run_until(|it| it.transports() == [Transport::Udp; 2])
+                .as_secs()
+                / 10,
+        );
+    }
+    assert_eq!(stays, [1, 2, 4, 8, 16, 32, 60, 60]);
+    pair.assert_all_delivered();
+}
+
+#[test]
+fn stalled_tcp_causes_no_retransmission() {
+    let mut pair = flowing(Config::new().with_tcp(TcpMode::Only), [5_000, 5_000]);
+    for stall in [1, 3, 6] {
+        pair.tcp = DROP;
+        pair.run_for(seconds(stall));
+        pair.tcp = PASS;
+        pair.run_for(seconds(5));
+    }
+    pair.assert_all_delivered();
+    for info in pair.infos() {
+        assert_eq!((info.bytes_retransmitted, info.repair_bytes_sent), (0, 0));
+        assert_eq!(info.limited_by_pacing, Duration::ZERO);
+    }
+    assert_eq!((pair.links_opened, pair.datagrams), (1, 0));
+}
+
+#[test]
+fn long_tcp_outage_ends_with_a_new_link() {
+    let mut pair = flowing(Config::new().with_tcp(TcpMode::Only), [100, 100]);
+    pair.tcp = DROP;
+    pair.run_for(seconds(7));
+    assert_eq!(pair.links_opened, 1);
+    pair.run_for(seconds(300));
+    pair.tcp = PASS;
+    pair.run_for(seconds(5));
+    pair.assert_all_delivered();
+    assert!(pair.links_opened < 100, "{}", pair.links_opened);
+}
+
+#[test]
+fn lasting_resets_end_both_sides() {
+    let mut pair = flowing(Config::new().with_tcp(TcpMode::Only), [0, 0]);
+    pair.tcp = [Filter::Reject; 2];
+    pair.run_for(seconds(5));
+    assert!(!pair.client.is_failed() && !pair.server().is_failed());
+    pair.run_for(seconds(6));
+    assert_eq!(pair.client.take_error(), Some(CloseReason::Gone));
+    assert_eq!(pair.server().take_error(), Some(CloseReason::Gone));
+}
+
+#[test]
+fn checks_of_udp_spare_the_idle_timeout() {
+    let mut pair = Pair::new(fallback().with_idle_timeout(Some(seconds(30))));
+    pair.udp = DROP;
+    pair.run_for(seconds(45));
+    assert!(matches!(
+        pair.server().take_error(),
+        Some(CloseReason::Idle { .. })
+    ));
+}
+
+#[test]
+fn random_blocks_lose_no_byte() {
+    for seed in 0..tier(10, 500) {
+        println!("seed {seed}");
+        let mut random = Random::new(seed);
+        let config = fallback().with_unreachable_timeout(seconds(3_600));
+        let mut pair = flowing(config, [0; 2].map(|_| random.below(3) * 200));
+        for _ in 0..40 {
+            let mut draw =
+                || [Filter::Pass, Filter::Pass, Filter::Drop, Filter::Reject][random.below(4)];
+            (pair.udp, pair.tcp) = ([draw(), draw()], [draw(); 2]);
+            pair.run_for(Duration::from_millis(1 << random.below(15)));
+        }
+        (pair.udp, pair.tcp) = [(PASS, DROP), (DROP, PASS)][random.below(2)];
+        pair.run_for(seconds(75));
+        pair.assert_all_delivered();
+    }
+}

@@ -1,0 +1,97 @@
+//! TCP connections that are not from an aqueduct client.
+
+use std::io::{ErrorKind, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use aqueduct::limits::TCP_PENDING_LIFE;
+use aqueduct::wire::framing::PREFIX;
+use aqueduct::{Config, Listener, Stream, TcpMode};
+use aqueduct_testkit::tier;
+use aqueduct_testkit::wait::eventually;
+
+use super::{exchange, open_descriptors, pair};
+use crate::{in_own_process, serialize_tests};
+
+/// Returns whether the server closes the connection within `limit`, without sending a byte.
+fn is_closed(mut stream: &TcpStream, limit: Duration) -> bool {
+    stream.set_read_timeout(Some(limit)).unwrap();
+    match stream.read(&mut [0]) {
+        Ok(len) => len == 0,
+        Err(error) => error.kind() == ErrorKind::ConnectionReset,
+    }
+}
+
+#[test]
+fn wrong_prefix_or_length_closes_at_once() {
+    let _serial = serialize_tests();
+    let config = Config::new().with_tcp(TcpMode::Only);
+    let framed = |len: u16| [&PREFIX[..], &len.to_be_bytes()].concat();
+    let http = b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n".to_vec();
+    for shards in [1, 2] {
+        let builder = aqueduct::Endpoint::builder()
+            .shards(shards)
+            .config(config.clone());
+        let listener = builder.bind("127.0.0.1:0").unwrap().listen().unwrap();
+        let to = listener.local_addr().unwrap();
+        for input in [
+            http.clone(),
+            vec![0x16],
+            framed(0),
+            framed(31),
+            framed(16_385),
+        ] {
+            let mut stream = TcpStream::connect(to).unwrap();
+            stream.write_all(&input).unwrap();
+            assert!(is_closed(&stream, Duration::from_secs(2)), "{input:?}");
+        }
+        exchange(&pair(&listener, to, &config), 1_000);
+    }
+}
+
+#[test]
+fn other_kind_of_server_refuses_the_connect() {
+    let _serial = serialize_tests();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let to = listener.local_addr().unwrap();
+    for mode in [TcpMode::Fallback, TcpMode::Only] {
+        thread::scope(|scope| {
+            let client = scope.spawn(|| Stream::connect_with(to, &Config::new().with_tcp(mode)));
+            let (mut stream, _) = listener.accept().unwrap();
+            stream.write_all(b"HTTP/1.1 400 Bad Request\r\n").unwrap();
+            let error = client.join().unwrap().unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
+        });
+    }
+}
+
+#[test]
+fn silent_and_slow_clients_are_bounded() {
+    const DESCRIPTORS: usize = 256;
+    const PENDING: usize = DESCRIPTORS / 4;
+    let name = "tcp::bad_input::silent_and_slow_clients_are_bounded";
+    in_own_process(name, DESCRIPTORS, || {
+        let config = Config::new().with_tcp(TcpMode::Only);
+        let listener = Listener::bind_with("127.0.0.1:0", &config).unwrap();
+        let to = listener.local_addr().unwrap();
+        let honest = pair(&listener, to, &config);
+        let (before, began) = (open_descriptors(), Instant::now());
+        let idle = Vec::from_iter((0..PENDING + 40).map(|_| TcpStream::connect(to).unwrap()));
+        let mut slow = TcpStream::connect(to).unwrap();
+        slow.write_all(&[&PREFIX[..], &[0x40, 0]].concat()).unwrap();
+        let accepted = || open_descriptors() - before - idle.len() - 1;
+        eventually("the limit is reached", || accepted() >= PENDING);
+        // A new client evicts an idle one, and no established one.
+        let newcomer = pair(&listener, to, &config);
+        assert!(is_closed(&idle[0], Duration::from_millis(100)));
+        assert!(accepted() <= PENDING + 3, "{}", accepted());
+        exchange(&newcomer, 1_000);
+        if tier(false, true) {
+            while slow.write_all(&[0]).is_ok() && !is_closed(&slow, Duration::from_millis(100)) {}
+            assert!(began.elapsed() < TCP_PENDING_LIFE + Duration::from_secs(2));
+            assert!(idle.iter().all(|it| is_closed(it, Duration::from_secs(1))));
+        }
+        exchange(&honest, 1_000);
+    });
+}

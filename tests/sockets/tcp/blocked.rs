@@ -1,0 +1,292 @@
+//! Switches between UDP and TCP, with nftables between two network namespaces.
+//!
+//! The tests need root, `ip` and `nft`, and otherwise print SKIPPED. Each runs in a child process,
+//! whose threads are all in the client's namespace except those of the listeners.
+
+use std::io::{Read, Write};
+use std::net::{Shutdown, SocketAddr};
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use aqueduct::{Config, Endpoint, Listener, Stream, TcpMode, Transport};
+use aqueduct_testkit::random::Random;
+use aqueduct_testkit::wait::{assert_bytes, byte_at, bytes, eventually};
+use aqueduct_testkit::{skip, tier};
+
+use super::{TIMEOUT, configs, exchange, open_descriptors, pair};
+use crate::failover::{enter, listen};
+use crate::in_own_process;
+use crate::path_mtu::Link;
+
+const CLIENT: usize = 0;
+const SERVER: usize = 1;
+const SERVER_IP: [u8; 4] = [10, 77, 0, 2];
+
+/// Two hosts, with a plaintext and a secure listener.
+struct Network {
+    listeners: Vec<(Listener, SocketAddr, Config)>,
+    link: Link,
+}
+
+impl Network {
+    fn new(change: impl Fn(Config) -> Config) -> Option<Network> {
+        let link = Link::new(1_500)?;
+        if Command::new("nft").arg("--version").output().is_err() {
+            skip("`nft` is not installed");
+            return None;
+        }
+        enter(&link, CLIENT);
+        let configs = (700..).zip(configs(TcpMode::Fallback).map(change));
+        let listeners =
+            configs.map(|(port, it)| (listen(&link, port, &it), (SERVER_IP, port).into(), it));
+        let listeners = listeners.collect();
+        Some(Network { listeners, link })
+    }
+
+    /// Opens plaintext and secure connections, from their own sockets and from shared ones.
+    fn connect(&self, count: usize) -> Vec<(Stream, Stream)> {
+        let bind = |config: &Config| Endpoint::builder().config(config.clone()).bind("0.0.0.0:0");
+        let shared = Vec::from_iter(self.listeners.iter().map(|it| bind(&it.2).unwrap()));
+        let connect = |number: usize| {
+            let (listener, to, config) = &self.listeners[number % 2];
+            match number % 4 < 2 {
+                true => pair(listener, *to, config),
+                false => (
+                    shared[number % 2].connect(to).unwrap(),
+                    listener.accept().unwrap().0,
+                ),
+            }
+        };
+        (0..count).map(connect).collect()
+    }
+
+    /// Replaces the rules for the packets that arrive at the client and at the server.
+    fn filter(&self, rules: [&str; 2]) {
+        for host in [CLIENT, SERVER] {
+            let chain = format!(
+                "chain c {{ type filter hook input priority 0; {} }}",
+                rules[host]
+            );
+            let script = format!("flush ruleset; table inet t {{ {chain}; }}");
+            let mut command = Command::new("ip");
+            let status = command.args(["netns", "exec", self.link.name(host), "nft", &script]);
+            assert!(status.status().unwrap().success(), "{script}");
+        }
+    }
+}
+
+/// Checks that a request and its response cross each connection within `limit`, and that both ends
+/// then use `transport`.
+#[track_caller]
+fn assert_use(pairs: &[(Stream, Stream)], transport: Transport, limit: Duration) {
+    let (began, mut message) = (Instant::now(), [0; 100]);
+    for (seed, (client, _)) in (0..).zip(pairs) {
+        { client }.write_all(&bytes(seed, message.len())).unwrap();
+    }
+    for (_, server) in pairs {
+        server.set_read_timeout(Some(limit)).unwrap();
+        { server }.read_exact(&mut message).unwrap();
+        { server }.write_all(&message).unwrap();
+    }
+    for (seed, (client, _)) in (0..).zip(pairs) {
+        client.set_read_timeout(Some(limit)).unwrap();
+        { client }.read_exact(&mut message).unwrap();
+        assert_bytes(seed, &message);
+    }
+    println!("{transport} after {:?}", began.elapsed());
+    assert!(began.elapsed() < limit);
+    let is_used = |it: &Stream| it.info().transport == transport;
+    eventually("both ends switch", || {
+        pairs.iter().all(|it| is_used(&it.0) && is_used(&it.1))
+    });
+}
+
+#[test]
+fn hundred_streams_switch_both_ways() {
+    in_own_process(
+        "tcp::blocked::hundred_streams_switch_both_ways",
+        2_048,
+        || {
+            let Some(network) = Network::new(|it| it) else {
+                return;
+            };
+            let (pairs, limit) = (network.connect(100), Duration::from_secs(4));
+            assert_use(&pairs, Transport::Udp, limit);
+            let blocks = [
+                (
+                    ["", "meta l4proto udp drop;"],
+                    "meta l4proto tcp reject with tcp reset;",
+                ),
+                (["meta l4proto udp drop;", ""], "meta l4proto tcp drop;"),
+                (["", "meta l4proto udp reject;"], "meta l4proto tcp drop;"),
+                (
+                    ["meta l4proto udp reject;", ""],
+                    "meta l4proto tcp reject with tcp reset;",
+                ),
+            ];
+            for (udp, tcp) in aqueduct_testkit::cases(blocks) {
+                network.filter(udp);
+                assert_use(&pairs, Transport::Tcp, limit);
+                network.filter(["", tcp]);
+                assert_use(&pairs, Transport::Udp, limit);
+            }
+        },
+    );
+}
+
+#[test]
+fn connect_without_udp_then_return() {
+    in_own_process(
+        "tcp::blocked::connect_without_udp_then_return",
+        1_024,
+        || {
+            let Some(network) = Network::new(|it| it) else {
+                return;
+            };
+            network.filter(["meta l4proto udp drop;", ""]);
+            let began = Instant::now();
+            let pairs = network.connect(4);
+            assert!(began.elapsed() < 4 * Duration::from_millis(600));
+            assert_use(&pairs, Transport::Tcp, Duration::from_secs(1));
+            network.filter(["", ""]);
+            while tier(false, true)
+                && pairs
+                    .iter()
+                    .any(|it| it.1.info().transport != Transport::Udp)
+            {
+                assert!(began.elapsed() < Duration::from_secs(16));
+                pairs.iter().for_each(|it| exchange(it, 100_000));
+            }
+        },
+    );
+}
+
+/// Streams seeded bytes in one direction until `stop`, and returns how many have arrived so far.
+fn pump(
+    from: &Stream,
+    to: &Stream,
+    stop: &Arc<AtomicBool>,
+) -> (Arc<AtomicUsize>, [thread::JoinHandle<usize>; 2]) {
+    let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
+    let (stop, count) = (stop.clone(), Arc::new(AtomicUsize::new(0)));
+    let write = move || {
+        let mut sent = 0;
+        while !stop.load(Relaxed) {
+            let chunk = Vec::from_iter((sent..sent + 10_000).map(|at| byte_at(9, at)));
+            from.write_all(&chunk).unwrap();
+            sent += chunk.len();
+            thread::park_timeout(Duration::from_millis(10));
+        }
+        from.shutdown(Shutdown::Write).unwrap();
+        sent
+    };
+    let arrived = count.clone();
+    let read = move || {
+        let mut buffer = vec![0; 1 << 16];
+        while let len @ 1.. = to.read(&mut buffer).unwrap() {
+            let start = arrived.fetch_add(len, Relaxed);
+            assert!(
+                (start..)
+                    .zip(&buffer[..len])
+                    .all(|(at, it)| *it == byte_at(9, at))
+            );
+        }
+        arrived.load(Relaxed)
+    };
+    (count, [thread::spawn(write), thread::spawn(read)])
+}
+
+/// Returns rules that drop or reject `protocol`, in one direction or both.
+fn block(random: &mut Random, protocol: &str) -> [String; 2] {
+    let reject = if protocol == "tcp" {
+        "reject with tcp reset"
+    } else {
+        "reject"
+    };
+    let (verdict, spared) = (["drop", reject][random.below(2)], random.below(3));
+    [CLIENT, SERVER].map(|host| match host == spared {
+        true => String::new(),
+        false => format!("meta l4proto {protocol} {verdict};"),
+    })
+}
+
+#[test]
+#[ignore = "takes several minutes; `.ci/full tcp` runs it"]
+fn two_hundred_switches_lose_nothing() {
+    let seed = std::env::var("AQUEDUCT_SEED").map_or(1, |it| it.parse().unwrap());
+    println!("AQUEDUCT_SEED={seed}");
+    let network = Network::new(|it| it).expect("root, `ip` and `nft`");
+    // Start the shared event loop, whose descriptors stay open.
+    drop(network.connect(1));
+    thread::park_timeout(Duration::from_secs(2));
+    let (before, mut random) = (open_descriptors(), Random::new(seed));
+    let (pairs, stop) = (network.connect(4), Arc::default());
+    let both = pairs
+        .iter()
+        .flat_map(|(a, b)| [pump(a, b, &stop), pump(b, a, &stop)]);
+    let (counts, threads): (Vec<_>, Vec<_>) = both.unzip();
+    let (mut longest, mut most) = (Duration::ZERO, 0);
+    for switch in 0..200 {
+        let (blocked, other) = [("udp", Transport::Tcp), ("tcp", Transport::Udp)][switch % 2];
+        let rules = block(&mut random, blocked);
+        // Sometimes first restore or block both, briefly.
+        let more = block(&mut random, ["tcp", "udp"][switch % 2]);
+        match random.below(6) {
+            0 => network.filter(["", ""]),
+            1 => network.filter([
+                &(rules[0].clone() + &more[0]),
+                &(rules[1].clone() + &more[1]),
+            ]),
+            _ => {}
+        }
+        thread::park_timeout(Duration::from_millis(random.below(300) as u64));
+        network.filter([&rules[0], &rules[1]]);
+        let began = Instant::now();
+        let wait = |is_done: &dyn Fn() -> bool| {
+            while !is_done() {
+                assert!(
+                    began.elapsed() < TIMEOUT,
+                    "switch {switch}, {rules:?}: {:#?}",
+                    Vec::from_iter(
+                        pairs
+                            .iter()
+                            .map(|(a, b)| [a, b].map(|it| (it.info().transport, it.failure())))
+                    )
+                );
+                thread::park_timeout(Duration::from_millis(5));
+            }
+        };
+        wait(&|| {
+            pairs
+                .iter()
+                .all(|(a, b)| [a, b].iter().all(|it| it.info().transport == other))
+        });
+        let seen = Vec::from_iter(counts.iter().map(|it| it.load(Relaxed)));
+        wait(&|| {
+            counts
+                .iter()
+                .zip(&seen)
+                .all(|(now, then)| now.load(Relaxed) > *then)
+        });
+        (longest, most) = (longest.max(began.elapsed()), most.max(open_descriptors()));
+        println!(
+            "switch {switch} to {other}: {:?}, {rules:?}",
+            began.elapsed()
+        );
+    }
+    network.filter(["", ""]);
+    stop.store(true, Relaxed);
+    let totals = threads
+        .into_iter()
+        .map(|it| it.map(|it| it.join().unwrap()));
+    let total: usize = totals
+        .inspect(|[sent, read]| assert_eq!(sent, read))
+        .map(|it| it[0])
+        .sum();
+    drop(pairs);
+    eventually("all sockets close", || open_descriptors() <= before);
+    println!("{total} bytes; slowest switch {longest:?}; {before} to {most} descriptors");
+}
