@@ -2,6 +2,6 @@
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    println!("cargo::rustc-check-cfg=cfg(model)");
+    println!("cargo::rustc-check-cfg=cfg(model, fuzzing)");
     println!("cargo::rustc-cfg=model");
 }

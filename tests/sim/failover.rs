@@ -41,7 +41,10 @@ const DIRECTIONS: [Direction; 3] = [Direction::Up, Direction::Down, Direction::B
 /// Returns a plaintext and a secure configuration, both without a user timeout.
 fn configs() -> [Config; 2] {
     let key = PrivateKey::generate().expect("randomness");
-    let plain = Config::default().with_user_timeout(None);
+    // A fixed send buffer takes each test's data in one write.
+    let plain = Config::default()
+        .with_user_timeout(None)
+        .with_send_buffer(1 << 20);
     let security = Security::new(&key, [key.public_key()]);
     [plain.clone(), plain.with_security(security)]
 }

@@ -3,8 +3,8 @@
 
 use aqueduct::Config;
 use aqueduct::error::CloseReason;
-use aqueduct::sim::Link;
 use aqueduct::sim::apps::{Ending, Transfer};
+use aqueduct::sim::{Link, Rejecter};
 
 use crate::{Pair, ms, secs};
 
@@ -65,4 +65,23 @@ fn single_port_unreachable_does_not_close_connection() {
     pair.sim.run_for(secs(5));
     assert_eq!(pair.sim.report(key).failure, None);
     assert!(pair.sim.is_delivered(key));
+}
+
+/// Two short rejections do not add up to a long one, although nothing arrives between them.
+#[test]
+fn silence_between_rejections_is_no_evidence() {
+    for silence in 1..=15 {
+        println!("{silence} s of silence");
+        let mut pair = Pair::new(4, Link::new().delay(ms(10)).rate_bits(10_000_000));
+        pair.listen(Transfer::sink);
+        let key = pair.connect(Transfer::send(1_000_000));
+        pair.sim.run_for(ms(300));
+        pair.sim.pause(pair.server, secs(silence + 4));
+        pair.sim.reject(pair.server, Rejecter::Host, secs(2));
+        pair.sim.run_for(secs(silence + 2));
+        pair.sim.reject(pair.server, Rejecter::Host, secs(2));
+        pair.sim.run_for(secs(120));
+        assert_eq!(pair.sim.report(key).failure, None);
+        assert!(pair.sim.is_delivered(key));
+    }
 }

@@ -700,6 +700,20 @@ pub(crate) fn scenario_count() -> u64 {
     wanted.unwrap_or(tier(250, SCENARIOS))
 }
 
+/// Scenarios in which a failover ended a live stream, never validated its path behind a long queue,
+/// or never timed out.
+#[test]
+fn rare_failover_scenarios_pass() {
+    let key = PrivateKey::generate().expect("random numbers");
+    let secure = Some(Security::new(&key, [key.public_key()]).with_packets_per_key(256));
+    for (seed, security) in [(14_611, None), (5_808, secure.clone()), (791, secure)] {
+        run(&Scenario {
+            security,
+            ..Scenario::random(seed)
+        });
+    }
+}
+
 fn run_all(security: Option<&Security>) {
     let all: Vec<u64> = seeds(1, scenario_count()).collect();
     let threads = std::thread::available_parallelism().map_or(1, |count| count.get() as u64);

@@ -36,6 +36,12 @@ const SLOW_PROBE_INTERVAL: Duration = Duration::from_millis(300);
 const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(15);
 /// A suspicion ends if no report arrives for this long, plus three probe intervals.
 const SUSPICION_LAPSE: Duration = Duration::from_secs(5);
+/// A gap between two reports counts toward the unreachable timeout for at most this long, or two
+/// probe intervals. Linux sends one error per second, so a longer gap is no evidence of a closed port.
+const GAP_MAX: Duration = Duration::from_millis(1_250);
+/// After the peer has appeared at a new address, a closed port is no proof for this long. The peer
+/// may have closed an earlier socket, while its packets from the latest are being lost.
+const AFTER_ADDRESS_CHANGE: Duration = Duration::from_secs(30);
 /// How long a connect still waits for a SYNACK after another connect to the same address has
 /// failed. The server may have started in between.
 const SHARED_REFUSAL_DELAY: Duration = Duration::from_secs(1);
@@ -76,6 +82,7 @@ pub(super) struct Reports {
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Suspicion {
+    /// The time of the first report, moved forward by the long gaps between reports.
     since: Time,
     counted_at: Time,
     count: u8,
@@ -208,10 +215,16 @@ impl Connection {
             }
         };
         let interval = self.probe_interval_min(is_direct);
+        let is_moving = !self.patience(absence).is_zero()
+            && self.path.has_changed_within(now, AFTER_ADDRESS_CHANGE);
+        let known = self.reports.suspicion.as_ref();
+        let expected = known.map(|it| self.probe_interval(it.counted_at, it) * 2);
         let suspicion = self.reports.suspect(now, absence);
+        let gap = now - suspicion.counted_at;
+        suspicion.since += gap.saturating_sub(expected.unwrap_or_default().max(GAP_MAX));
         suspicion.count = suspicion.count.saturating_add(1);
         (suspicion.counted_at, suspicion.latest) = (now, absence);
-        if suspicion.count >= reports_min && now >= suspicion.since + patience {
+        if suspicion.count >= reports_min && now >= suspicion.since + patience && !is_moving {
             return self.fail(self.absence_reason(absence));
         }
         if is_direct {

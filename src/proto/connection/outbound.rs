@@ -448,7 +448,11 @@ impl Connection {
         // flight is not enough: when the peer's port changes, no packet counts as in flight any
         // more, but the data stays unacknowledged. A peer could then postpone the timeout by
         // alternating between two ports.
-        if !self.is_in_flight() && !self.follows_unacknowledged(&contents) {
+        // During an outage, too, the flight may be empty only because it was abandoned.
+        if !self.is_in_flight()
+            && !self.follows_unacknowledged(&contents)
+            && !(self.failover.is_in_outage() && self.idle.was_outstanding)
+        {
             self.idle.progress_at = now;
         }
         let number = self.recovery.next_number();

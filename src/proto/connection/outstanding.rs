@@ -20,7 +20,8 @@ impl Connection {
     pub(super) fn restart_timeouts_for_data(&mut self, now: Time) {
         let is_outstanding = self.has_data_outstanding();
         let was_outstanding = std::mem::replace(&mut self.idle.was_outstanding, is_outstanding);
-        if was_outstanding || !is_outstanding || !self.is_in_flight() {
+        let has_probed = self.is_in_flight() || self.failover.is_in_outage();
+        if was_outstanding || !is_outstanding || !has_probed {
             return;
         }
         self.idle.progress_at = now;

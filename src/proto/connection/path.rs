@@ -65,6 +65,15 @@ pub(super) struct Path {
     /// No new path validation starts before this time, so that the previous candidate address has
     /// one PTO to respond.
     next_change: Time,
+    /// The last candidate address that did not respond in time, and its nonce. Another validation
+    /// of that address reuses the nonce, so that a response can take longer than one attempt lasts.
+    abandoned: Option<Box<Abandoned>>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Abandoned {
+    candidate: Route,
+    nonce: u64,
 }
 
 /// A path validation in progress.
@@ -131,6 +140,7 @@ impl Path {
             credit: UNACKED_MAX,
             unanswered: 0,
             next_change: Time::ZERO,
+            abandoned: None,
         }
     }
 
@@ -251,6 +261,7 @@ impl Path {
         };
         self.credit = self.credit.saturating_sub(CHANGE_COST);
         self.next_change = due;
+        let nonce = self.abandoned_nonce(candidate.remote).unwrap_or(nonce);
         self.change = Some(Box::new(Change {
             candidate,
             old: validated,
@@ -264,6 +275,16 @@ impl Path {
             sent: 0,
         }));
         action
+    }
+
+    fn abandoned_nonce(&self, remote: SocketAddr) -> Option<u64> {
+        let abandoned = self.abandoned.as_ref()?;
+        (abandoned.candidate.remote == remote).then_some(abandoned.nonce)
+    }
+
+    /// Returns whether the peer has appeared at a new address within `time` before `now`.
+    pub(super) fn has_changed_within(&self, now: Time, time: Duration) -> bool {
+        self.next_change > Time::ZERO && now < self.next_change + time
     }
 
     /// Handles a PATH packet from `meta.from`.
@@ -289,13 +310,14 @@ impl Path {
     }
 
     fn on_response(&mut self, now: Time, from: SocketAddr, nonce: u64) -> PathAction {
+        let was_sent_before = self.abandoned_nonce(from) == Some(nonce);
         let Some(change) = &mut self.change else {
             return PathAction::Keep;
         };
-        let is_valid =
-            nonce == change.nonce && from == change.candidate.remote && change.challenges > 0;
+        let was_sent = change.challenges > 0 || was_sent_before;
+        let is_valid = nonce == change.nonce && from == change.candidate.remote && was_sent;
         if is_valid {
-            self.unanswered = 0;
+            (self.unanswered, self.abandoned) = (0, None);
         }
         match change.kind {
             ChangeKind::Rebound if is_valid => {
@@ -347,6 +369,8 @@ impl Path {
             return PathAction::Keep;
         }
         let in_use = change.kind == ChangeKind::Rebound;
+        let (candidate, nonce) = (change.candidate, change.nonce);
+        self.abandoned = Some(Box::new(Abandoned { candidate, nonce }));
         self.current = change.old;
         self.unanswered = self.unanswered.saturating_add(1);
         self.change = None;

@@ -111,6 +111,10 @@ impl Failover {
         self.active.as_ref().is_some_and(|it| it.is_on_trial)
     }
 
+    pub(in crate::connection) fn is_in_outage(&self) -> bool {
+        self.active.as_ref().is_some_and(|it| it.outage.is_some())
+    }
+
     pub(in crate::connection) fn deadline(&self) -> Option<Deadline> {
         let active = self.active.as_ref().filter(|it| !it.is_due)?;
         let outage = active.outage.as_ref().map(Schedule::deadline);
