@@ -127,6 +127,45 @@ fn fill(mut stream: &TcpStream) -> usize {
     written
 }
 
+/// What a program has written but its peer has not read is what a response must wait for.
+#[cfg(target_os = "linux")]
+#[test]
+fn programs_cannot_write_far_ahead_of_slow_link() {
+    let impairments = Impairments {
+        rate: 125_000,
+        delay: Duration::from_millis(25),
+        ..Impairments::default()
+    };
+    let lead = |first: usize| {
+        let tunnel = Tunnel::new("", impairments);
+        let ends = tunnel.open();
+        let (mut from, mut to) = (&ends[first], &ends[1 - first]);
+        let (sent, mut received) = (content(4_000_000), vec![0; 200_000]);
+        from.set_write_timeout(Some(Duration::from_millis(20)))
+            .unwrap();
+        let mut written = 0;
+        thread::scope(|scope| {
+            let reader = scope.spawn(|| to.read_exact(&mut received).unwrap());
+            while !reader.is_finished() && written < sent.len() {
+                match from.write(&sent[written..]) {
+                    Ok(len) => written += len,
+                    Err(error) => assert_eq!(error.kind(), ErrorKind::WouldBlock),
+                }
+            }
+        });
+        assert!(sent.starts_with(&received));
+        written - received.len()
+    };
+    let leads = thread::scope(|scope| {
+        let download = scope.spawn(|| lead(1));
+        [lead(0), download.join().unwrap()]
+    });
+    // Toward a loopback address such as the relay's, a stream uses its whole send buffer. The TCP
+    // buffers may add what the link carries in 5 s.
+    let lead_max = aqueduct::Config::new().send_buffer() + 625_000;
+    assert!(leads.iter().all(|it| *it < lead_max), "{leads:?}");
+}
+
 #[test]
 fn either_side_can_half_close_over_a_lossy_path() {
     let impairments = Impairments {

@@ -10,8 +10,8 @@ use tokio::io::{AsyncWriteExt, BufReader, copy_buf};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::dialer::Dialer;
-use super::pipe;
 use super::service::{self, Options, Service};
+use super::{loopback, pipe};
 use crate::address::{ListenAddress, accept_any};
 use crate::error::{Code, Error, log};
 
@@ -24,7 +24,8 @@ pub(super) async fn listen(
 ) -> Result<(), Error> {
     let (signals, dialer) = (service::signals()?, Arc::new(dialer));
     let listeners = address.bind_tcp()?;
-    for (_, address) in &listeners {
+    for (listener, address) in &listeners {
+        loopback::limit(listener.into(), *address).map_err(Error::listen(*address))?;
         log(format_args!("listening on {address}"));
         if !address.ip().to_canonical().is_loopback() {
             log(format_args!(

@@ -4,6 +4,7 @@
 
 mod client;
 mod dialer;
+mod loopback;
 mod pipe;
 mod server;
 mod service;

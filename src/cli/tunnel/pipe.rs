@@ -12,6 +12,7 @@ use tokio::io::{Interest, Ready};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
+use super::loopback::Throttle;
 use crate::clients::{KEY_REMOVED, KEY_REMOVED_TEXT};
 use crate::error::reason;
 
@@ -49,10 +50,10 @@ async fn carry(local: TcpStream, remote: Stream) -> io::Result<()> {
     local.set_zero_linger()?;
     local.set_nodelay(true)?;
     remote.set_zero_linger()?;
-    let state = State::default();
+    let (state, throttle) = (State::default(), Throttle::new(&local, &remote)?);
     let result = tokio::select! {
-        result = state.direction(&local, &remote) => result,
-        result = state.direction(&remote, &local) => result,
+        result = state.direction(&local, &remote, throttle) => result,
+        result = state.direction(&remote, &local, None) => result,
     };
     if let Err(error) = result {
         let mut acked = None;
@@ -99,7 +100,12 @@ struct State {
 impl State {
     /// Copies data from `from` to `to`. Returns once both directions of the connection have ended,
     /// or `from` has failed.
-    async fn direction(&self, from: &impl Socket, to: &impl Socket) -> io::Result<()> {
+    async fn direction(
+        &self,
+        from: &impl Socket,
+        to: &impl Socket,
+        mut throttle: Option<Throttle<'_>>,
+    ) -> io::Result<()> {
         let written = loop {
             from.ready(Interest::READABLE).await?;
             // Allocate only once the socket is readable, so that an idle connection holds no
@@ -118,6 +124,9 @@ impl State {
             }
             if let Err(error) = write_all(from, to, &data).await? {
                 break Err(error);
+            }
+            if let Some(throttle) = &mut throttle {
+                throttle.on_forwarded(data.len()).await?;
             }
         };
         self.write_has_failed.store(written.is_err(), Relaxed);

@@ -9,8 +9,8 @@ use aqueduct::tokio::{Listener, Stream};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::pipe;
 use super::service::{self, Options, Service};
+use super::{loopback, pipe};
 use crate::address::{ListenAddress, accept_any};
 use crate::clients::Clients;
 use crate::dial::{Name, race};
@@ -92,7 +92,7 @@ async fn connect(to: &Arc<Name>) -> Result<TcpStream, Error> {
     };
     let connect = async {
         let addresses = to.resolve().await?;
-        race(&addresses, TcpStream::connect).await.map_err(failed)
+        race(&addresses, loopback::connect).await.map_err(failed)
     };
     let connected = timeout(CONNECT_TIMEOUT, connect).await;
     connected.map_err(|elapsed| failed(io::Error::from(elapsed)))?

@@ -1,0 +1,109 @@
+//! Limits what a local program can write ahead of a slow tunnel.
+//!
+//! Linux sizes a TCP send buffer by the MSS and the congestion window. On loopback that gives up to
+//! 4 MB, which a link of 1 Mbit/s needs half a minute to carry, while the program already waits for
+//! a response. The tunnel therefore advertises a small MSS and window, and grows the window with
+//! the connection's rate. Other hosts' connections are left to the kernel, because a small
+//! window would limit them to a few segments per round trip.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use aqueduct::tokio::Stream;
+use socket2::SockRef;
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::time::{Instant, sleep};
+
+/// The program's send buffer is proportional to this. It exceeds half of the first window, so that
+/// segments grow once the window does. Only a new segment size makes Linux recompute the window's
+/// limit. Where that stays, a connection is limited to a few Gbit/s.
+#[cfg(target_os = "linux")]
+const MSS: u32 = 2_600;
+/// The `SO_RCVBUF` of a new connection. The program's send buffer grows to 10 to 60 times this.
+const RECEIVE_BUFFER_MIN: usize = 4 << 10;
+/// The `SO_RCVBUF` of a fast connection, which is enough for the largest unscaled window.
+const RECEIVE_BUFFER_MAX: usize = 128 << 10;
+/// The buffer doubles when this many times its size is read within [`GROWTH_PERIOD`]. The
+/// program's larger send buffer then still drains in about that time.
+const GROWTH_BUFFERS: usize = 128;
+const GROWTH_PERIOD: Duration = Duration::from_secs(1);
+/// The pause between reads while the tunnel is slow. If reads came back to back, a program that
+/// uses BBR would measure the speed of loopback, and its send buffer would grow to over 1 MB. The
+/// timer rounds this up to 1 or 2 ms.
+const PAUSE: Duration = Duration::from_micros(500);
+/// A read is followed by a pause only if its data takes this long to send, so that the pause
+/// cannot limit the rate, even in slow start.
+const PAUSE_ABOVE: Duration = Duration::from_millis(4);
+
+/// Sets the limits on a socket that listens on `address` or will connect to it. They must be in
+/// place before the handshake, because TCP cannot take back an MSS or a window.
+pub(super) fn limit(socket: SockRef<'_>, address: SocketAddr) -> io::Result<()> {
+    if cfg!(target_os = "linux") && address.ip().to_canonical().is_loopback() {
+        #[cfg(target_os = "linux")]
+        socket.set_tcp_mss(MSS)?;
+        socket.set_recv_buffer_size(RECEIVE_BUFFER_MIN)?;
+    }
+    Ok(())
+}
+
+/// Connects to `address` with the limits in place.
+pub(super) async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    limit(SockRef::from(&socket), address)?;
+    socket.connect(address).await
+}
+
+/// Adapts the reading of a limited socket to the tunnel's rate.
+pub(super) struct Throttle<'a> {
+    local: &'a TcpStream,
+    remote: &'a Stream,
+    receive_buffer: usize,
+    /// When the current growth period began, and the bytes read since.
+    since: Instant,
+    bytes: usize,
+}
+
+impl<'a> Throttle<'a> {
+    /// Returns `None` if `local` is not limited.
+    pub(super) fn new(local: &'a TcpStream, remote: &'a Stream) -> io::Result<Option<Self>> {
+        // Linux reports twice the size that was set.
+        let is_limited = SockRef::from(local).recv_buffer_size()? == 2 * RECEIVE_BUFFER_MIN;
+        Ok(is_limited.then(|| Throttle {
+            local,
+            remote,
+            receive_buffer: RECEIVE_BUFFER_MIN,
+            since: Instant::now(),
+            bytes: 0,
+        }))
+    }
+
+    /// Accounts for `len` forwarded bytes, and returns when the next read is due.
+    pub(super) async fn on_forwarded(&mut self, len: usize) -> io::Result<()> {
+        if self.receive_buffer >= RECEIVE_BUFFER_MAX {
+            return Ok(());
+        }
+        let now = Instant::now();
+        if now - self.since > GROWTH_PERIOD {
+            (self.since, self.bytes) = (now, 0);
+        }
+        self.bytes += len;
+        if self.bytes >= self.receive_buffer * GROWTH_BUFFERS {
+            self.receive_buffer *= 2;
+            SockRef::from(self.local).set_recv_buffer_size(self.receive_buffer)?;
+        }
+        if len >= RECEIVE_BUFFER_MIN / 2 && self.time_to_send(len) >= PAUSE_ABOVE {
+            sleep(PAUSE).await;
+        }
+        Ok(())
+    }
+
+    fn time_to_send(&self, len: usize) -> Duration {
+        let info = self.remote.info();
+        let windows = len as f64 / info.cwnd.max(1) as f64;
+        info.srtt.unwrap_or_default().mul_f64(windows)
+    }
+}
