@@ -302,6 +302,7 @@ impl Endpoint {
         open.cached_rtt = cached.map(|it| it.min_rtt);
         let mut connection = Connection::connect(now, open, config, seed);
         connection.set_cached_path(cached);
+        self.paths.share_load(&mut connection);
         Ok((handle, self.shared(connection)))
     }
 
@@ -370,6 +371,7 @@ impl Endpoint {
         if let Some(fast) = fast {
             connection.accept_hello(now, &fast.hello, fast.cookie);
         }
+        self.paths.share_load(&mut connection);
         (handle, self.shared(connection))
     }
 

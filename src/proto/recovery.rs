@@ -13,6 +13,7 @@ mod idle;
 mod loss;
 mod loss_rate;
 mod lossy_path;
+mod overload;
 mod pacer;
 mod packet_run;
 mod path;
@@ -40,6 +41,8 @@ use delivery::Delivery;
 use loss::LostRun;
 pub(crate) use loss_rate::Counts as LossCounts;
 use loss_rate::LossRate;
+use overload::Overload;
+pub(crate) use overload::PeerLoad;
 use period::RecoveryPeriod;
 use prr::Reduction;
 use pto::ProbeTimer;
@@ -106,6 +109,7 @@ pub struct Recovery {
     is_counting_marks: bool,
     lost_run: LostRun,
     loss_rate: LossRate,
+    overload: Overload,
     reordering: Reordering,
     period: RecoveryPeriod,
     /// The proportional rate reduction in progress, if any.
@@ -175,6 +179,7 @@ impl Recovery {
             is_counting_marks: false,
             lost_run: LostRun::default(),
             loss_rate: LossRate::default(),
+            overload: Overload::default(),
             reordering: Reordering::new(first),
             period: RecoveryPeriod::none(first),
             reduction: None,
@@ -386,7 +391,12 @@ impl Recovery {
     /// Returns the fraction of recent packets lost on the current path, or `None` without recent
     /// loss.
     pub(crate) fn loss_rate(&self) -> Option<f64> {
-        self.loss_rate.get()
+        self.loss_rate.get().filter(|_| !self.overload.is_active())
+    }
+
+    /// Returns the load that this connection shares with the others to its peer.
+    pub(crate) fn peer_load(&mut self) -> &mut Option<PeerLoad> {
+        &mut self.overload.peer
     }
 
     /// Returns the RTT estimator.
@@ -422,10 +432,12 @@ impl Recovery {
     /// Returns the unused bytes of the congestion window. During proportional rate reduction (PRR),
     /// returns the bytes that PRR allows instead.
     pub fn cwnd_room(&self) -> u64 {
-        match &self.reduction {
+        let room = match &self.reduction {
             Some(reduction) => reduction.allowance(),
             None => self.controller.cwnd().saturating_sub(self.bytes_in_flight),
-        }
+        };
+        let limit = self.overload.window(self.mtu);
+        room.min(limit.saturating_sub(self.bytes_in_flight))
     }
 
     /// Returns how many bytes may be sent before the next ACK arrives. On a path without pacing,

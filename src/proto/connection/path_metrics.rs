@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::fec::RTT_MIN;
 use super::{Connection, Phase};
 use crate::fec::repair_packets;
-use crate::recovery::LossCounts;
+use crate::recovery::{LossCounts, PeerLoad};
 use crate::time::Time;
 
 /// The measurements of the path to one IP address.
@@ -60,6 +60,10 @@ impl Connection {
         let is_useful = |it: &PathMetrics| it.loss.rate() > 0.0 && it.min_rtt >= RTT_MIN;
         let metrics = metrics.filter(|it| self.config.fec() && is_useful(it));
         self.cached_path = metrics.map(Box::new);
+    }
+
+    pub(crate) fn set_peer_load(&mut self, load: PeerLoad) {
+        *self.recovery.peer_load() = Some(load);
     }
 
     /// Returns how many extra copies of each handshake packet to send.

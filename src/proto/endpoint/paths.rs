@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 
 use super::{Endpoint, since};
-use crate::connection::PathMetrics;
+use crate::connection::{Connection, PathMetrics};
 use crate::limits::{PATH_CACHE_LIFE, PATH_CACHE_MAX};
+use crate::recovery::PeerLoad;
 use crate::time::Time;
 
 #[derive(Debug, Default)]
@@ -14,12 +15,26 @@ pub(super) struct PathCache {
     entries: BTreeMap<IpAddr, (PathMetrics, Time)>,
     /// The peers in the order of their insertion. The first makes room for a new one.
     order: VecDeque<IpAddr>,
+    loads: BTreeMap<IpAddr, PeerLoad>,
 }
 
 impl PathCache {
     pub(super) fn get(&self, now: Time, peer: IpAddr) -> Option<PathMetrics> {
         let (metrics, updated_at) = self.entries.get(&peer.to_canonical())?;
         (since(now, *updated_at) < PATH_CACHE_LIFE).then_some(*metrics)
+    }
+
+    /// Lets a new connection share a [`PeerLoad`] with the others to its peer.
+    pub(super) fn share_load(&mut self, connection: &mut Connection) {
+        connection.set_peer_load(self.load(connection.remote().ip()));
+    }
+
+    fn load(&mut self, peer: IpAddr) -> PeerLoad {
+        // Open connections keep their loads, and only those that start together need to share one.
+        if self.loads.len() >= PATH_CACHE_MAX {
+            self.loads.clear();
+        }
+        self.loads.entry(peer.to_canonical()).or_default().clone()
     }
 
     /// Adds new measurements to a peer's entry, or replaces it if they are from another path.
@@ -71,6 +86,8 @@ mod tests {
         let mut cache = PathCache::default();
         for peer in 0..5_000 {
             cache.add(Time::ZERO, metrics(peer, 80, 5));
+            cache.load(IpAddr::from(peer.to_be_bytes()));
+            assert!(cache.loads.len() <= PATH_CACHE_MAX);
         }
         assert_eq!(
             [cache.entries.len(), cache.order.len()],

@@ -19,6 +19,7 @@ impl Recovery {
         self.rtt = RttEstimator::default();
         self.sampled_from = None;
         self.loss_rate = super::LossRate::default();
+        self.overload.on_new_path();
         self.leave_path();
         self.idle_since = None;
         self.restart_congestion(mtu);
