@@ -1,6 +1,7 @@
 //! Secure mode: against an attacker on the path in the simulator, and through each socket API.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod bursts;
 mod fast_handshake;
 mod handshake;
 mod key_updates;
@@ -8,4 +9,5 @@ mod keys;
 mod packets;
 mod path;
 mod resumption;
+mod slow_link;
 mod sockets;

@@ -22,6 +22,9 @@ use crate::wire::{Batch, Body, Kind, Options, Packet, PacketBuilder, Transmit, V
 const RETRANSMIT_MIN: Duration = Duration::from_millis(50);
 /// The cap on the retransmission backoff, unless the first timeout is already longer.
 const RETRANSMIT_MAX: Duration = Duration::from_secs(1);
+/// The cap on the first timeout. In a burst, the RTT sample includes seconds of waiting for a CPU,
+/// and a client that a busy server has ignored needs several attempts before it gives up.
+const FIRST_RETRANSMIT_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Handshaking {
@@ -258,7 +261,7 @@ impl Connection {
                 .params
                 .rtt
                 .map_or(RETRANSMIT_MAX, |rtt| rtt * 3)
-                .max(RETRANSMIT_MIN);
+                .clamp(RETRANSMIT_MIN, FIRST_RETRANSMIT_MAX);
             let doubled = first * (1 << handshaking.retransmissions.min(8));
             self.timers
                 .set(Timer::Syn, now + doubled.min(RETRANSMIT_MAX.max(first)));
