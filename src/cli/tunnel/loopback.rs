@@ -22,11 +22,11 @@ use tokio::time::{Instant, sleep};
 const MSS: u32 = 2_600;
 /// The `SO_RCVBUF` of a new connection. The program's send buffer grows to 10 to 60 times this.
 const RECEIVE_BUFFER_MIN: usize = 4 << 10;
-/// The `SO_RCVBUF` of a fast connection, which is enough for the largest unscaled window.
-const RECEIVE_BUFFER_MAX: usize = 128 << 10;
-/// The buffer doubles when this many times its size is read within [`GROWTH_PERIOD`]. The
+/// The `SO_RCVBUF` of a fast connection. It holds several reads, so that each is full.
+const RECEIVE_BUFFER_MAX: usize = 512 << 10;
+/// The buffer doubles when this many times its size is acknowledged within [`GROWTH_PERIOD`]. The
 /// program's larger send buffer then still drains in about that time.
-const GROWTH_BUFFERS: usize = 128;
+const GROWTH_BUFFERS: u64 = 128;
 const GROWTH_PERIOD: Duration = Duration::from_secs(1);
 /// The pause between reads while the tunnel is slow. If reads came back to back, a program that
 /// uses BBR would measure the speed of loopback, and its send buffer would grow to over 1 MB. The
@@ -41,7 +41,11 @@ const PAUSE_ABOVE: Duration = Duration::from_millis(4);
 pub(super) fn limit(socket: SockRef<'_>, address: SocketAddr) -> io::Result<()> {
     if cfg!(target_os = "linux") && address.ip().to_canonical().is_loopback() {
         #[cfg(target_os = "linux")]
-        socket.set_tcp_mss(MSS)?;
+        {
+            socket.set_tcp_mss(MSS)?;
+            // Pacing small segments, as BBR does, only costs CPU time here. Reno does not pace.
+            let _ = socket.set_tcp_congestion(b"reno");
+        }
         socket.set_recv_buffer_size(RECEIVE_BUFFER_MIN)?;
     }
     Ok(())
@@ -62,9 +66,9 @@ pub(super) struct Throttle<'a> {
     local: &'a TcpStream,
     remote: &'a Stream,
     receive_buffer: usize,
-    /// When the current growth period began, and the bytes read since.
+    /// When the current growth period began, and the bytes acknowledged until then.
     since: Instant,
-    bytes: usize,
+    acked: u64,
 }
 
 impl<'a> Throttle<'a> {
@@ -77,33 +81,32 @@ impl<'a> Throttle<'a> {
             remote,
             receive_buffer: RECEIVE_BUFFER_MIN,
             since: Instant::now(),
-            bytes: 0,
+            acked: 0,
         }))
     }
 
     /// Accounts for `len` forwarded bytes, and returns when the next read is due.
     pub(super) async fn on_forwarded(&mut self, len: usize) -> io::Result<()> {
-        if self.receive_buffer >= RECEIVE_BUFFER_MAX {
-            return Ok(());
-        }
-        let now = Instant::now();
-        if now - self.since > GROWTH_PERIOD {
-            (self.since, self.bytes) = (now, 0);
-        }
-        self.bytes += len;
-        if self.bytes >= self.receive_buffer * GROWTH_BUFFERS {
-            self.receive_buffer *= 2;
-            SockRef::from(self.local).set_recv_buffer_size(self.receive_buffer)?;
-        }
-        if len >= RECEIVE_BUFFER_MIN / 2 && self.time_to_send(len) >= PAUSE_ABOVE {
+        if self.receive_buffer < RECEIVE_BUFFER_MAX && self.adapt(len)? {
             sleep(PAUSE).await;
         }
         Ok(())
     }
 
-    fn time_to_send(&self, len: usize) -> Duration {
-        let info = self.remote.info();
+    /// Grows the receive buffer if that is due, and returns whether to pause.
+    fn adapt(&mut self, len: usize) -> io::Result<bool> {
+        let (now, info) = (Instant::now(), self.remote.info());
+        if now - self.since > GROWTH_PERIOD {
+            (self.since, self.acked) = (now, info.bytes_acked);
+        }
+        if info.bytes_acked.saturating_sub(self.acked)
+            >= self.receive_buffer as u64 * GROWTH_BUFFERS
+        {
+            self.receive_buffer *= 2;
+            SockRef::from(self.local).set_recv_buffer_size(self.receive_buffer)?;
+        }
         let windows = len as f64 / info.cwnd.max(1) as f64;
-        info.srtt.unwrap_or_default().mul_f64(windows)
+        let time_to_send = info.srtt.unwrap_or_default().mul_f64(windows);
+        Ok(len >= RECEIVE_BUFFER_MIN / 2 && time_to_send >= PAUSE_ABOVE)
     }
 }
