@@ -75,7 +75,7 @@ impl Recovery {
     pub(crate) fn take_loss_counts(&mut self, now: Time, is_final: bool) -> Option<Counts> {
         let rate = &mut self.loss_rate;
         let is_due = rate.unshared.lost > 0 && now >= rate.shares_at;
-        if !is_due && !(is_final && rate.unshared.packets > 0) {
+        if !(is_due || (is_final && rate.unshared.packets > 0)) {
             return None;
         }
         rate.shares_at = now + SHARE_INTERVAL;
