@@ -56,8 +56,16 @@ fn exchange(
 fn compacting_idle_connection_does_not_change_what_it_sends() {
     for congestion in ALGORITHMS {
         for addresses in [[CLIENT, SERVER], LINK_LOCAL] {
-            let pair =
-                || Pair::between(addresses, Config::new().with_congestion(congestion.clone()));
+            // Unlike the default, this send buffer takes each message in one write.
+            let config = Config::new()
+                .with_send_buffer(512 << 10)
+                .with_send_buffer_max(32 << 20);
+            let pair = || {
+                Pair::between(
+                    addresses,
+                    config.clone().with_congestion(congestion.clone()),
+                )
+            };
             let mut count = 0;
             let sent = exchange(pair(), |connection| repacked(connection, &mut count));
             assert!(count > 100, "{congestion:?} was packed {count} times");
