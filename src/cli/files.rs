@@ -8,6 +8,7 @@ use crate::error::{Code, Error, log};
 use crate::interrupt::Interrupt;
 use crate::keys::{ClientKeys, ServerKeys};
 use crate::outage::Outage;
+use crate::tcp::{ClientTcp, ServerTcp};
 use crate::transfer::failure::Failure;
 use crate::transfer::inbox::Inbox;
 use crate::transfer::receive::{Receiver, Report};
@@ -42,6 +43,8 @@ pub(crate) struct SendOptions {
     #[command(flatten)]
     outage: Outage,
     #[command(flatten)]
+    tcp: ClientTcp,
+    #[command(flatten)]
     keys: ClientKeys,
 }
 
@@ -67,11 +70,14 @@ pub(crate) struct ReceiveOptions {
     #[command(flatten)]
     outage: Outage,
     #[command(flatten)]
+    tcp: ServerTcp,
+    #[command(flatten)]
     keys: ServerKeys,
 }
 
 pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
-    transport::configure(options.outage.client(options.keys.config()?, PROBE, PROBE));
+    let config = options.tcp.apply(options.keys.config()?);
+    transport::configure(options.outage.client(config, PROBE, PROBE));
     // The paths and the address share one list, because clap accepts no flag between a list and a
     // final positional argument.
     let (to, paths) = match options.arguments.split_last() {
@@ -130,7 +136,9 @@ pub(crate) fn receive(options: ReceiveOptions) -> Result<(), Error> {
     let terminal = Terminal::default();
     let logger = terminal.clone();
     let (config, clients) = options.keys.load(move |line| logger.problem(line))?;
-    let config = options.outage.server(config, PROBE, PROBE);
+    let config = options
+        .outage
+        .server(options.tcp.apply(config), PROBE, PROBE);
     transport::configure(config.clone());
     let path = options.into.clone();
     if !path.exists() {

@@ -19,6 +19,7 @@ mod outage;
 mod perf;
 mod plot;
 mod refusals;
+mod tcp;
 mod transfer;
 mod transport;
 mod tunnel;

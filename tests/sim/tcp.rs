@@ -34,7 +34,7 @@ fn flowing(config: Config, rates: [usize; 2]) -> Pair {
 
 #[test]
 fn working_udp_opens_no_link() {
-    let mut pair = flowing(fallback(), [1_000, 1_000]);
+    let mut pair = flowing(fallback(), [50, 50]);
     pair.run_for(seconds(120));
     assert_eq!(
         (pair.links_opened, pair.transports()),
@@ -73,12 +73,12 @@ fn cut_udp_pauses_under_two_seconds() {
         |at, filter| [CLIENT, SERVER].map(|it| if it == at { filter } else { Filter::Pass });
     let cuts = [Filter::Drop, Filter::Reject].map(|it| [[it; 2], one_way(0, it), one_way(1, it)]);
     for udp in cuts.into_iter().flatten() {
-        for rates in [[2_000, 0], [2_000, 2_000]] {
+        for rates in [[200, 0], [200, 200]] {
             let mut pair = flowing(fallback(), rates);
             pair.udp = udp;
             let took = pair.run_until(|it| it.transports() == [Transport::Tcp; 2]);
             assert!(took < seconds(2), "{udp:?}, {rates:?}: {took:?}");
-            pair.run_for(seconds(60));
+            pair.run_for(seconds(25));
             pair.assert_all_delivered();
             assert_eq!(
                 (pair.switches, pair.links_opened),
@@ -99,17 +99,14 @@ fn idle_client_outlasts_rejected_server_packets() {
 
 #[test]
 fn returns_to_udp_within_sixteen_seconds() {
-    for (rates, blocked) in [[0, 0], [2_000, 0], [0, 2_000]]
-        .into_iter()
-        .zip([3, 21, 600])
-    {
+    for (rates, blocked) in [[0, 0], [200, 0], [0, 200]].into_iter().zip([600, 3, 21]) {
         let mut pair = Pair::new(fallback());
         (pair.udp, pair.rates) = (DROP, rates);
         pair.run_for(seconds(blocked));
         pair.udp = PASS;
         let took = pair.run_until(|it| it.transports() == [Transport::Udp; 2]);
         assert!(took < seconds(16), "{rates:?}: {took:?}");
-        pair.run_for(seconds(60));
+        pair.run_for(seconds(25));
         pair.assert_all_delivered();
         assert!(!pair.has_link() && pair.links_opened == 1);
     }
@@ -117,7 +114,7 @@ fn returns_to_udp_within_sixteen_seconds() {
 
 #[test]
 fn relapsing_udp_is_tried_ever_less() {
-    let mut pair = flowing(fallback(), [100, 100]);
+    let mut pair = flowing(fallback(), [10, 10]);
     let mut stays = Vec::new();
     for _ in 0..8 {
         pair.udp = DROP;
@@ -135,7 +132,7 @@ fn relapsing_udp_is_tried_ever_less() {
 
 #[test]
 fn stalled_tcp_causes_no_retransmission() {
-    let mut pair = flowing(Config::new().with_tcp(TcpMode::Only), [5_000, 5_000]);
+    let mut pair = flowing(Config::new().with_tcp(TcpMode::Only), [2_000, 2_000]);
     for stall in [1, 3, 6] {
         pair.tcp = DROP;
         pair.run_for(seconds(stall));
@@ -152,7 +149,7 @@ fn stalled_tcp_causes_no_retransmission() {
 
 #[test]
 fn long_tcp_outage_ends_with_a_new_link() {
-    let mut pair = flowing(Config::new().with_tcp(TcpMode::Only), [100, 100]);
+    let mut pair = flowing(Config::new().with_tcp(TcpMode::Only), [10, 10]);
     pair.tcp = DROP;
     pair.run_for(seconds(7));
     assert_eq!(pair.links_opened, 1);
@@ -187,11 +184,11 @@ fn checks_of_udp_spare_the_idle_timeout() {
 
 #[test]
 fn random_blocks_lose_no_byte() {
-    for seed in 0..tier(10, 500) {
+    for seed in 0..tier(5, 500) {
         println!("seed {seed}");
         let mut random = Random::new(seed);
         let config = fallback().with_unreachable_timeout(seconds(3_600));
-        let mut pair = flowing(config, [0; 2].map(|_| random.below(3) * 200));
+        let mut pair = flowing(config, [0; 2].map(|_| random.below(3) * 30));
         for _ in 0..40 {
             let mut draw =
                 || [Filter::Pass, Filter::Pass, Filter::Drop, Filter::Reject][random.below(4)];

@@ -19,7 +19,7 @@ use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::wait::{assert_bytes, bytes, eventually, loopbacks};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::serialize_tests;
+use crate::{in_own_process, serialize_tests};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -31,6 +31,12 @@ fn configs(mode: TcpMode) -> [Config; 2] {
     );
     let secure = (plain.clone()).with_security(Security::new(&key, [key.public_key()]));
     [plain, secure]
+}
+
+/// Runs a test whose event loop must open sockets. In this process, another test may have started
+/// that loop in its own network namespace.
+fn isolated(name: &str, case: fn()) {
+    in_own_process(&format!("tcp::{name}"), 1_024, case);
 }
 
 fn open_descriptors() -> usize {
@@ -145,27 +151,29 @@ fn hundred_tasks_reach_four_shards() {
 
 #[test]
 fn tcp_resets_do_not_end_the_stream() {
-    let _serial = serialize_tests();
-    for config in configs(TcpMode::Only) {
-        let listener = Listener::bind_with("127.0.0.1:0", &config).unwrap();
-        // The cuts fall in the middle of packets.
-        let to = relay(listener.local_addr().unwrap(), 4, 100_001);
-        let streams = pair(&listener, to, &config);
-        exchange(&streams, 1 << 20);
-        assert!(streams.0.info().bytes_retransmitted > 0);
-    }
+    isolated("tcp_resets_do_not_end_the_stream", || {
+        for config in configs(TcpMode::Only) {
+            let listener = Listener::bind_with("127.0.0.1:0", &config).unwrap();
+            // The cuts fall in the middle of packets.
+            let to = relay(listener.local_addr().unwrap(), 4, 100_001);
+            let streams = pair(&listener, to, &config);
+            exchange(&streams, 1 << 20);
+            assert!(streams.0.info().bytes_retransmitted > 0);
+        }
+    });
 }
 
 #[test]
 fn refused_udp_leads_to_tcp() {
-    let _serial = serialize_tests();
-    for config in configs(TcpMode::Fallback) {
-        let listener = Listener::bind_with("127.0.0.1:0", &config).unwrap();
-        let to = listener.local_addr().unwrap();
-        let streams = pair(&listener, relay(to, 1, 0), &config);
-        exchange(&streams, 10_000);
-        assert_eq!(streams.0.info().transport, Transport::Tcp);
-    }
+    isolated("refused_udp_leads_to_tcp", || {
+        for config in configs(TcpMode::Fallback) {
+            let listener = Listener::bind_with("127.0.0.1:0", &config).unwrap();
+            let to = listener.local_addr().unwrap();
+            let streams = pair(&listener, relay(to, 1, 0), &config);
+            exchange(&streams, 10_000);
+            assert_eq!(streams.0.info().transport, Transport::Tcp);
+        }
+    });
 }
 
 #[test]
@@ -184,14 +192,15 @@ fn one_side_without_tcp_uses_udp() {
 
 #[test]
 fn closed_ports_refuse_at_once() {
-    let _serial = serialize_tests();
-    let to = Listener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    for mode in [TcpMode::Fallback, TcpMode::Only] {
-        let began = Instant::now();
-        let error = Stream::connect_with(to, &Config::new().with_tcp(mode)).unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "{mode:?}");
-        assert!(began.elapsed() < Duration::from_secs(1), "{mode:?}");
-    }
+    isolated("closed_ports_refuse_at_once", || {
+        let to = Listener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        for mode in [TcpMode::Fallback, TcpMode::Only] {
+            let began = Instant::now();
+            let error = Stream::connect_with(to, &Config::new().with_tcp(mode)).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "{mode:?}");
+            assert!(began.elapsed() < Duration::from_secs(1), "{mode:?}");
+        }
+    });
 }
 
 #[test]
@@ -226,19 +235,20 @@ fn abort_code_arrives_behind_queued_data() {
 
 #[test]
 fn streams_outlive_a_rebound_listener() {
-    let _serial = serialize_tests();
-    let config = Config::new().with_tcp(TcpMode::Only);
-    let listener = Listener::bind_with("127.0.0.1:0", &config).unwrap();
-    let at = listener.local_addr().unwrap();
-    let old = pair(&listener, relay(at, 2, 50_000), &config);
-    drop(listener);
-    // This needs a second TCP connection.
-    exchange(&old, 100_000);
-    let refused = Stream::connect_with(at, &config).unwrap_err();
-    assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
-    let listener = Listener::bind_with(at, &config).unwrap();
-    exchange(&pair(&listener, at, &config), 1_000);
-    exchange(&old, 1_000);
+    isolated("streams_outlive_a_rebound_listener", || {
+        let config = Config::new().with_tcp(TcpMode::Only);
+        let listener = Listener::bind_with("127.0.0.1:0", &config).unwrap();
+        let at = listener.local_addr().unwrap();
+        let old = pair(&listener, relay(at, 2, 50_000), &config);
+        drop(listener);
+        // This needs a second TCP connection.
+        exchange(&old, 100_000);
+        let refused = Stream::connect_with(at, &config).unwrap_err();
+        assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
+        let listener = Listener::bind_with(at, &config).unwrap();
+        exchange(&pair(&listener, at, &config), 1_000);
+        exchange(&old, 1_000);
+    });
 }
 
 #[test]

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aqueduct::Config;
 use aqueduct::discovery::tokio::Resolve;
 use aqueduct::msg::tokio::{CallCx, Pool, RpcServer};
 use aqueduct::msg::{
@@ -14,6 +13,7 @@ use aqueduct::msg::{
     Status, code,
 };
 use aqueduct::tokio::{Listener, Stream};
+use aqueduct::{Config, TcpMode};
 use bytes::Bytes;
 use tokio::task::JoinHandle;
 
@@ -57,6 +57,24 @@ fn short_backoff() -> PoolConfig {
         wait: Duration::from_secs(30),
         ..PoolConfig::default()
     }
+}
+
+#[test]
+fn pool_calls_over_tcp() {
+    in_a_runtime(async || {
+        let config = Config::new().with_tcp(TcpMode::Only);
+        let listener = Listener::bind_with("127.0.0.1:0", &config).await.unwrap();
+        let (registry, fixture) = (Registry::default(), TestServer::new());
+        registry.set(listener.local_addr().unwrap());
+        let server = fixture.server.clone();
+        tokio::spawn(async move { server.serve(&listener).await });
+        let pool = Pool::to(registry, config, Hello::default(), short_backoff());
+        let options = CallOptions::default();
+        assert_eq!(
+            pool.call(A, ECHO, "tcp".into(), &options).await.unwrap(),
+            "tcp"
+        );
+    });
 }
 
 #[test]

@@ -16,6 +16,7 @@ mod outage;
 mod perf;
 mod process;
 mod store;
+mod tcp;
 mod tunnel;
 
 use process::Sandbox;

@@ -4,6 +4,7 @@
 
 mod client;
 mod dialer;
+mod loopback;
 mod pipe;
 mod server;
 mod service;
@@ -11,6 +12,7 @@ mod service;
 use crate::address::{ListenAddress, host_and_port};
 use crate::error::{Code, Error};
 use crate::keys::{ClientKeys, ServerKeys};
+use crate::tcp::{ClientTcp, ServerTcp};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Command {
@@ -26,6 +28,8 @@ pub(crate) enum Command {
         to: String,
         #[command(flatten)]
         options: service::Options,
+        #[command(flatten)]
+        tcp: ServerTcp,
         #[command(flatten)]
         keys: ServerKeys,
     },
@@ -47,6 +51,8 @@ pub(crate) enum Command {
         #[command(flatten)]
         options: service::Options,
         #[command(flatten)]
+        tcp: ClientTcp,
+        #[command(flatten)]
         keys: ClientKeys,
     },
 }
@@ -62,16 +68,18 @@ pub(crate) fn run(command: Command) -> Result<(), Error> {
                 address,
                 to,
                 options,
+                tcp,
                 keys,
-            } => server::run(&address, to, &keys, options).await,
+            } => server::run(&address, to, &keys, options, tcp).await,
             Command::Connect {
                 server,
                 listen,
                 options,
+                tcp,
                 keys,
                 ..
             } => {
-                let dialer = dialer::Dialer::new(server, keys.config()?, options);
+                let dialer = dialer::Dialer::new(server, tcp.apply(keys.config()?), options);
                 match listen {
                     Some(address) => client::listen(&address, dialer, options).await,
                     None => client::stdio(dialer).await,

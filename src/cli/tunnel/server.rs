@@ -5,17 +5,19 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct::TcpMode;
 use aqueduct::tokio::{Listener, Stream};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::pipe;
 use super::service::{self, Options, Service};
+use super::{loopback, pipe};
 use crate::address::{ListenAddress, accept_any};
 use crate::clients::Clients;
 use crate::dial::{Name, race};
 use crate::error::{Code, Error, log};
 use crate::keys::ServerKeys;
+use crate::tcp::ServerTcp;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -24,9 +26,14 @@ pub(super) async fn run(
     to: String,
     keys: &ServerKeys,
     options: Options,
+    tcp: ServerTcp,
 ) -> Result<(), Error> {
+    service::log_events();
     let (config, clients) = keys.load(|line| log(line))?;
-    let (config, signals) = (options.server_config(config), service::signals()?);
+    let (config, signals) = (
+        options.server_config(tcp.apply(config)),
+        service::signals()?,
+    );
     let bind = async |address| Listener::bind_with(address, &config).await;
     let listeners = address.bind(bind, Listener::local_addr).await?;
     listeners.iter().for_each(|it| keys.announce(it.1));
@@ -38,7 +45,11 @@ pub(super) async fn run(
         silence: keepalive.idle + keepalive.interval,
     };
     // Without free descriptors, the server could neither make room nor read its key files.
-    let limit = options.max_connections().min(service::descriptors());
+    let limit = options.max_connections().min(match config.tcp() {
+        TcpMode::Off => service::descriptors(),
+        // A quarter may go to unauthenticated TCP connections, and each stream may need a second.
+        _ => (service::descriptors() / 8 * 3).max(1),
+    });
     service::run(signals, server, limit, options).await;
     Ok(())
 }
@@ -92,7 +103,7 @@ async fn connect(to: &Arc<Name>) -> Result<TcpStream, Error> {
     };
     let connect = async {
         let addresses = to.resolve().await?;
-        race(&addresses, TcpStream::connect).await.map_err(failed)
+        race(&addresses, loopback::connect).await.map_err(failed)
     };
     let connected = timeout(CONNECT_TIMEOUT, connect).await;
     connected.map_err(|elapsed| failed(io::Error::from(elapsed)))?

@@ -42,6 +42,8 @@ struct Table {
     owned: BTreeMap<Handle, Vec<Arc<Link>>>,
     /// The pending links, by the time at which they close.
     pending: BTreeSet<(Time, Token)>,
+    /// The links that clients have given up on. See [`Links::abandon`].
+    stalled: BTreeMap<Handle, Arc<Link>>,
     opened: usize,
 }
 
@@ -153,9 +155,28 @@ impl Links {
         !unused.is_empty()
     }
 
-    /// Records that the link of `owner` is no longer a spare socket.
-    pub(crate) fn return_permit(&self, token: Token) {
-        if let Some(entry) = lock(&self.0).entries.get_mut(&token) {
+    /// Removes a client's link. If the client uses TCP, the socket stays open until another link
+    /// works, because the server would take its close for the client's end.
+    pub(crate) fn abandon(&self, owner: Handle, is_over_tcp: bool) {
+        let mut table = lock(&self.0);
+        for token in table.tokens_of(owner) {
+            let link = table.remove(token).map(|entry| entry.link);
+            if let Some(link) = link.filter(|it| is_over_tcp && !it.is_connecting()) {
+                table.stalled.entry(owner).or_insert(link);
+            }
+        }
+    }
+
+    /// Closes the link that [`Links::abandon`] has kept open.
+    pub(crate) fn close_stalled(&self, owner: Handle) {
+        lock(&self.0).stalled.remove(&owner);
+    }
+
+    /// Records that a client uses this link, which is thus no spare socket.
+    pub(crate) fn on_used(&self, token: Token, owner: Handle) {
+        let mut table = lock(&self.0);
+        table.stalled.remove(&owner);
+        if let Some(entry) = table.entries.get_mut(&token) {
             entry.permit = None;
         }
     }

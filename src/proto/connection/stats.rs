@@ -112,7 +112,8 @@ impl Connection {
         let mut snapshot = self.recovery.snapshot();
         if self.is_over_tcp() {
             (snapshot.algorithm, snapshot.state) = ("kernel", "");
-            (snapshot.cwnd, snapshot.ssthresh, snapshot.pacing_rate) = (0, u64::MAX, 0);
+            (snapshot.ssthresh, snapshot.pacing_rate) = (u64::MAX, 0);
+            snapshot.cwnd = self.effective_cwnd();
         }
         snapshot
     }

@@ -283,6 +283,8 @@ impl Pair {
             let state = match self.queue_to(1 - host, remote) {
                 Some(queue) if queue.len() < LINK_PACKETS => LinkState::Writable,
                 Some(_) => LinkState::Full,
+                // The close of a link does not pass a block either.
+                None if self.tcp == [Filter::Drop; 2] => LinkState::Full,
                 None => LinkState::Missing,
             };
             let connection = [Some(&mut self.client), self.server.as_mut()]

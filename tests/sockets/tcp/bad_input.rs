@@ -11,7 +11,7 @@ use aqueduct::{Config, Listener, Stream, TcpMode};
 use aqueduct_testkit::tier;
 use aqueduct_testkit::wait::eventually;
 
-use super::{exchange, open_descriptors, pair};
+use super::{exchange, isolated, open_descriptors, pair};
 use crate::{in_own_process, serialize_tests};
 
 /// Returns whether the server closes the connection within `limit`, without sending a byte.
@@ -52,18 +52,23 @@ fn wrong_prefix_or_length_closes_at_once() {
 
 #[test]
 fn other_kind_of_server_refuses_the_connect() {
-    let _serial = serialize_tests();
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let to = listener.local_addr().unwrap();
-    for mode in [TcpMode::Fallback, TcpMode::Only] {
-        thread::scope(|scope| {
-            let client = scope.spawn(|| Stream::connect_with(to, &Config::new().with_tcp(mode)));
-            let (mut stream, _) = listener.accept().unwrap();
-            stream.write_all(b"HTTP/1.1 400 Bad Request\r\n").unwrap();
-            let error = client.join().unwrap().unwrap_err();
-            assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
-        });
-    }
+    isolated(
+        "bad_input::other_kind_of_server_refuses_the_connect",
+        || {
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let to = listener.local_addr().unwrap();
+            for mode in [TcpMode::Fallback, TcpMode::Only] {
+                thread::scope(|scope| {
+                    let client =
+                        scope.spawn(|| Stream::connect_with(to, &Config::new().with_tcp(mode)));
+                    let (mut stream, _) = listener.accept().unwrap();
+                    stream.write_all(b"HTTP/1.1 400 Bad Request\r\n").unwrap();
+                    let error = client.join().unwrap().unwrap_err();
+                    assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
+                });
+            }
+        },
+    );
 }
 
 #[test]

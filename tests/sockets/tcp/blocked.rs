@@ -164,6 +164,23 @@ fn connect_without_udp_then_return() {
     );
 }
 
+#[test]
+#[ignore = "takes 15 s; `.ci/full tcp` runs it"]
+fn long_one_way_block_keeps_the_server() {
+    let wait = Duration::from_secs(2);
+    let network = Network::new(|it| it.with_tcp(TcpMode::Only).with_unreachable_timeout(wait));
+    let network = network.expect("root, `ip` and `nft`");
+    let pairs = network.connect(4);
+    assert_use(&pairs, Transport::Tcp, wait);
+    network.filter(["meta l4proto tcp drop;", ""]);
+    // The clients give up on their links after 8 s.
+    thread::scope(|scope| {
+        scope.spawn(|| assert_use(&pairs, Transport::Tcp, TIMEOUT));
+        thread::sleep(Duration::from_secs(13));
+        network.filter(["", ""]);
+    });
+}
+
 /// Streams seeded bytes in one direction until `stop`, and returns how many have arrived so far.
 fn pump(
     from: &Stream,

@@ -17,9 +17,8 @@ impl SharedConnection {
     /// Opens or closes a client's link, if its connection asks for that.
     pub(super) fn update_link(&self, connection: &mut Connection, now: Time) {
         while let Some(action) = connection.poll_link() {
-            for token in self.context.links.tokens_of(self.handle) {
-                self.context.links.remove(token);
-            }
+            let is_over_tcp = connection.transport() == Transport::Tcp;
+            self.context.links.abandon(self.handle, is_over_tcp);
             if action == LinkAction::Open && !connection.is_over() {
                 if let Err(error) = self.open_link(connection) {
                     connection.handle_link_error(now, error);
@@ -81,6 +80,9 @@ impl SharedConnection {
     /// new deadline.
     pub(super) fn release_links(&self, connection: &Connection, now: Time) -> bool {
         let links = &self.context.links;
+        if connection.is_over() || connection.transport() == Transport::Udp {
+            links.close_stalled(self.handle);
+        }
         if connection.is_over() {
             links.finish(now, self.handle);
             return true;

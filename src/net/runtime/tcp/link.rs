@@ -202,3 +202,51 @@ impl Sender {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::net::TcpListener;
+
+    use aqueduct_proto::congestion::Congestion;
+    use aqueduct_testkit::wait::eventually;
+
+    use super::*;
+    use crate::runtime::sys::socket::{Socket, SocketOptions};
+    use crate::runtime::sys::tcp::Settings;
+
+    #[test]
+    fn unread_link_queues_bounded_bytes() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let to = listener.local_addr().unwrap();
+        let udp = Socket::open(&SocketOptions::toward(to, 1 << 16)).unwrap();
+        let settings = Settings::of(&udp, &Congestion::Auto).unwrap();
+        let socket = TcpSocket::connect(&settings, None, to).unwrap();
+        let (link, mut peer) = (
+            Link::outgoing(Token(1), socket, to),
+            listener.accept().unwrap().0,
+        );
+        eventually("it connects", || link.poll_connect().unwrap().is_some());
+        let mut batch = Batch::new();
+        while let Some(room) = batch.room(4_001) {
+            room.fill(7);
+            batch.push(4_001);
+        }
+        for _ in 0..1_000 {
+            link.send(&batch);
+            assert!(lock(&link.sender).queued.capacity() <= 192 << 10);
+        }
+        assert_eq!(link.state(), LinkState::Full);
+
+        // Whole packets were dropped, and the partly written one is completed.
+        let reader = std::thread::spawn(move || {
+            let mut stream = Vec::new();
+            peer.read_to_end(&mut stream).map(|_| stream)
+        });
+        assert!(link.finish());
+        eventually("it drains", || link.flush() || reader.is_finished());
+        let (mut stream, mut deframer) = (reader.join().unwrap().unwrap(), Deframer::default());
+        let result = deframer.feed(&mut stream, |packet| assert_eq!(packet, [7; 4_001]));
+        assert_eq!((result, deframer.memory()), (Ok(()), 0));
+    }
+}

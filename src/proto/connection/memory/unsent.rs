@@ -39,7 +39,13 @@ impl Connection {
         let is_closed =
             self.send.snd_una() == sent && self.send_credit.limit().get() < sent.get() + self.mss();
         let rate = self.recovery.pacing_rate();
-        if !is_default || is_closed || rate == 0 || self.is_local() {
+        if !is_default || is_closed || self.is_local() {
+            return u64::MAX;
+        }
+        if self.is_over_tcp() {
+            return self.effective_cwnd().max(UNSENT_MIN);
+        }
+        if rate == 0 {
             return u64::MAX;
         }
         let twice_cwnd = self.recovery.cwnd().saturating_mul(2);

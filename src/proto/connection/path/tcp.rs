@@ -32,6 +32,8 @@ const REJECTED_DEFAULT: Duration = Duration::from_secs(20);
 const REJECTED_MIN: Duration = Duration::from_secs(3);
 /// The least time between two checks of UDP that a server answers.
 const CHECK_GAP_MIN: Duration = Duration::from_millis(200);
+/// The kernel's initial congestion window in bytes (RFC 6928).
+const CWND_MIN: u64 = 14_600;
 
 /// The state of the link that the route in use needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -44,7 +46,8 @@ pub enum LinkState {
     Missing,
 }
 
-/// What a client's driver must do with the connection's link. There is at most one.
+/// What a client's driver must do with the connection's link. There is at most one. A driver should
+/// keep the socket of a stalled link open until it has a replacement, or the server may give up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum LinkAction {
     /// Close any link, and connect to [`Connection::current_remote`].
@@ -70,6 +73,8 @@ pub enum LinkError {
 #[derive(Debug, Serialize, Deserialize)]
 pub(in crate::connection) struct Tcp {
     link: LinkState,
+    /// The transport that the log last named.
+    logged: Transport,
     /// Since when the peer has been out of reach over TCP, with no valid packet from it.
     lost_since: Option<Time>,
     /// When a server may next answer a check of UDP.
@@ -93,6 +98,7 @@ impl Connection {
         let is_tcp = transport == Transport::Tcp || (is_only && client.is_some());
         self.tcp = Some(Box::new(Tcp {
             link: LinkState::Missing,
+            logged: Transport::Udp,
             lost_since: None,
             next_check: Time::ZERO,
             client,
@@ -163,8 +169,12 @@ impl Connection {
 
     /// Adapts the packet size and ECN to the transport, on a new path.
     pub(in crate::connection) fn apply_transport(&mut self) {
-        if self.tcp.is_none() || self.phase != Phase::Open {
+        let (transport, peer) = (self.transport(), self.remote);
+        let Some(tcp) = self.tcp.as_mut().filter(|_| self.phase == Phase::Open) else {
             return;
+        };
+        if std::mem::replace(&mut tcp.logged, transport) != transport {
+            tracing::info!(target: "aqueduct::transport", %peer, "using {transport}");
         }
         if self.is_over_tcp() {
             self.mtu.use_tcp_size();
@@ -172,6 +182,14 @@ impl Connection {
             self.recovery.stop_ecn();
         } else if self.counts_marks {
             self.recovery.start_ecn();
+        }
+    }
+
+    /// Returns the congestion window. Over TCP, the flight stands in for that of the kernel.
+    pub(in crate::connection) fn effective_cwnd(&self) -> u64 {
+        match self.is_over_tcp() {
+            true => self.recovery.bytes_in_flight().max(CWND_MIN),
+            false => self.recovery.cwnd(),
         }
     }
 

@@ -81,7 +81,7 @@ impl Routes<'_, '_> {
         if owner.is_none() && connection.accepts_link(link.remote) {
             links.attach(link.token, handle);
         } else if !link.is_accepted() && connection.transport() == Transport::Tcp {
-            links.return_permit(link.token);
+            links.on_used(link.token, handle);
         }
         let has_opened = !was_open && connection.is_open();
         if SharedConnection::touch(&mut held) {
