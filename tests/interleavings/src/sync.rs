@@ -25,6 +25,10 @@ pub(crate) struct MutexGuard<'a, T> {
 }
 
 impl<T> Mutex<T> {
+    pub(crate) fn into_inner(self) -> std::sync::LockResult<T> {
+        self.0.into_inner()
+    }
+
     pub(crate) fn new(value: T) -> Self {
         Mutex(shuttle::sync::Mutex::new(value))
     }

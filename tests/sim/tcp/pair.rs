@@ -280,8 +280,8 @@ impl Pair {
         }
         loop {
             let remote = self.connection(host)?.current_remote();
-            let state = match self.queue_to(1 - host, remote) {
-                Some(queue) if queue.len() < LINK_PACKETS => LinkState::Writable,
+            let state = match self.queue_to(1 - host, remote).map(|it| it.len()) {
+                Some(len) if len < LINK_PACKETS => LinkState::Writable,
                 Some(_) => LinkState::Full,
                 // The close of a link does not pass a block either.
                 None if self.tcp == [Filter::Drop; 2] => LinkState::Full,
