@@ -449,10 +449,10 @@ impl Connection {
         // more, but the data stays unacknowledged. A peer could then postpone the timeout by
         // alternating between two ports.
         // During an outage, too, the flight may be empty only because it was abandoned.
-        if !self.is_in_flight()
-            && !self.follows_unacknowledged(&contents)
-            && !(self.failover.is_in_outage() && self.idle.was_outstanding)
-        {
+        let is_waiting = self.is_in_flight()
+            || self.follows_unacknowledged(&contents)
+            || (self.failover.is_in_outage() && self.idle.was_outstanding);
+        if !is_waiting {
             self.idle.progress_at = now;
         }
         let number = self.recovery.next_number();
