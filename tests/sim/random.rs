@@ -701,12 +701,17 @@ pub(crate) fn scenario_count() -> u64 {
 }
 
 /// Scenarios in which a failover ended a live stream, never validated its path behind a long queue,
-/// or never timed out.
+/// closed each trial before its response, or never timed out.
 #[test]
 fn rare_failover_scenarios_pass() {
     let key = PrivateKey::generate().expect("random numbers");
     let secure = Some(Security::new(&key, [key.public_key()]).with_packets_per_key(256));
-    for (seed, security) in [(14_611, None), (5_808, secure.clone()), (791, secure)] {
+    for (seed, security) in [
+        (14_611, None),
+        (17_147, None),
+        (5_808, secure.clone()),
+        (791, secure),
+    ] {
         run(&Scenario {
             security,
             ..Scenario::random(seed)

@@ -63,9 +63,13 @@ impl Schedule {
         self.probe_at.min(self.trial_at)
     }
 
-    /// Returns how long a trial stays open, unless the next one replaces it.
+    /// Returns how long a trial stays open, unless the next one replaces it. After the first
+    /// rounds, that allows for a new path with an RTT of several seconds.
     pub(super) fn trial_life(&self) -> Duration {
-        self.step.saturating_mul(2)
+        match self.round.1 {
+            DOUBLINGS_MAX.. => ROUND_INTERVAL_MAX,
+            _ => self.step.saturating_mul(2),
+        }
     }
 
     /// Returns whether a probe is due, and if so schedules the next. Two probes precede the first
