@@ -43,6 +43,7 @@ pub struct Link {
     pub(super) reorder: f64,
     pub(super) reorder_by: Reorder,
     pub(super) loss: Loss,
+    pub(super) loses_after_queue: bool,
     pub(super) duplicate: f64,
     pub(super) copies_max: u32,
     pub(super) corrupt: f64,
@@ -80,6 +81,7 @@ impl Link {
             reorder: 0.0,
             reorder_by: Reorder::Distance(1),
             loss: Loss::None,
+            loses_after_queue: false,
             duplicate: 0.0,
             copies_max: 1,
             corrupt: 0.0,
@@ -138,6 +140,14 @@ impl Link {
     #[must_use]
     pub fn loss(mut self, loss: Loss) -> Self {
         self.loss = loss;
+        self
+    }
+
+    /// Applies the loss model after the queue and the bottleneck, so that a lost datagram consumes
+    /// link time, as on a radio link.
+    #[must_use]
+    pub fn lose_after_queue(mut self) -> Self {
+        self.loses_after_queue = true;
         self
     }
 
@@ -316,7 +326,8 @@ impl LinkState {
         stats.entered_bytes += length(&datagram.bytes);
         if self.is_down {
             stats.partitioned += 1;
-        } else if self.loss.is_lost(&self.link.loss, &mut self.rng) {
+        } else if !self.link.loses_after_queue && self.loss.is_lost(&self.link.loss, &mut self.rng)
+        {
             stats.lost += 1;
         } else if datagram.bytes.len() > self.link.mtu {
             stats.too_large += 1;
@@ -387,6 +398,10 @@ impl LinkState {
         datagram: Datagram,
         out: &mut Vec<LinkOutput>,
     ) {
+        if self.link.loses_after_queue && self.loss.is_lost(&self.link.loss, &mut self.rng) {
+            self.stats.lost += 1;
+            return;
+        }
         let is_reordered = self.rng.chance(self.link.reorder);
         self.stats.reordered += u64::from(is_reordered);
         match self.link.reorder_by {

@@ -197,6 +197,8 @@ pub(crate) struct Testbed {
     pub(crate) sim: Sim,
     pub(crate) queue: BottleneckId,
     pub(crate) flows: Vec<Flow>,
+    /// The configuration of the receivers of later flows.
+    pub(crate) receiver_config: Config,
 }
 
 impl Testbed {
@@ -209,6 +211,7 @@ impl Testbed {
             sim,
             queue,
             flows: Vec::new(),
+            receiver_config: config(Congestion::default()),
         }
     }
 
@@ -239,7 +242,7 @@ impl Testbed {
         self.sim.link_one_way(sender, receiver, forward);
         let back = link.loss(plan.loss_back);
         self.sim.link_one_way(receiver, sender, back);
-        let listening = self::config(Congestion::default());
+        let listening = self.receiver_config.clone();
         self.sim.listen(receiver, listening, Sink::new);
         let started = self.sim.now();
         let key = self.sim.connect(sender, receiver, config, app);
@@ -250,6 +253,13 @@ impl Testbed {
             started,
         });
         number
+    }
+
+    /// Changes both directions of the flow's path.
+    pub(crate) fn change_links(&mut self, flow: usize, change: impl Fn(Link) -> Link) {
+        let (sender, receiver) = (self.flows[flow].sender, self.flows[flow].receiver);
+        self.sim.change_link(sender, receiver, &change);
+        self.sim.change_link(receiver, sender, &change);
     }
 
     pub(crate) fn run_for(&mut self, time: Duration) {

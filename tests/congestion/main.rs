@@ -21,5 +21,6 @@ mod reordering;
 mod repair;
 mod response_function;
 mod slow_start;
+mod sweep;
 mod utilization;
 mod window_recorder;

@@ -20,12 +20,7 @@ fn goodput(bottleneck: Bottleneck, rtt: u64, loss: Loss, jitter: u64, seconds: u
             .loss(loss.clone())
             .loss_back(loss),
     );
-    let (sender, receiver) = (testbed.flows[flow].sender, testbed.flows[flow].receiver);
-    for (from, to) in [(sender, receiver), (receiver, sender)] {
-        testbed
-            .sim
-            .change_link(from, to, |link| link.jitter(ms(jitter)));
-    }
+    testbed.change_links(flow, |link| link.jitter(ms(jitter)));
     testbed.run_for(secs(3));
     let mark = testbed.mark();
     testbed.run_for(secs(seconds));
@@ -68,11 +63,17 @@ fn default_controller_keeps_high_goodput_on_lossy_low_rtt_path() {
     assert!(got >= 180.0, "{got}");
 }
 
-/// Returns the percentage of packets that these flows lose.
-fn lost(congestion: &Congestion, bottleneck: &Bottleneck, rtt: u64, flows: usize) -> f64 {
+/// Returns the percentage of packets that these flows lose. The RTT and the jitter are in ms.
+fn lost(
+    congestion: &Congestion,
+    bottleneck: &Bottleneck,
+    (rtt, jitter): (u64, u64),
+    flows: usize,
+) -> f64 {
     let mut testbed = Testbed::new(1, bottleneck.clone());
     for _ in 0..flows {
-        testbed.start(FlowPlan::new(congestion.clone(), ms(rtt)));
+        let flow = testbed.start(FlowPlan::new(congestion.clone(), ms(rtt)));
+        testbed.change_links(flow, |link| link.jitter(ms(jitter)));
         testbed.run_for(ms(7));
     }
     testbed.run_for(ms(rtt) * 750);
@@ -98,10 +99,29 @@ fn queue_overflow_and_policer_drops_count_as_congestion() {
         } else {
             Congestion::Bbr
         };
-        let [fixed, auto] = [fixed, Congestion::Auto].map(|it| lost(&it, &bottleneck, rtt, flows));
+        let [fixed, auto] =
+            [fixed, Congestion::Auto].map(|it| lost(&it, &bottleneck, (rtt, 0), flows));
         assert!(
             auto <= fixed + 2.0,
             "{flows} flows, {bottleneck:?}: {auto} against {fixed}"
         );
+    }
+}
+
+/// Jitter must not pass for a queue that drains, which would make every drop look random. BBR
+/// without the measurement keeps less in flight under jitter, so it loses a little less.
+#[test]
+fn jitter_does_not_excuse_congestion_loss() {
+    let paths = [
+        (queue(100, 500_000).policer(mbit(10), 20_000), 2),
+        (queue(100, 500_000).policer(mbit(20), 100_000), 8),
+        (drop_tail(mbit(20), ms(40), 0.1), 8),
+        (drop_tail(mbit(30), ms(40), 0.25), 16),
+    ];
+    for (bottleneck, flows) in cases(paths) {
+        let [fixed, auto] =
+            [Congestion::Bbr, Congestion::Auto].map(|it| lost(&it, &bottleneck, (40, 10), flows));
+        println!("{flows} flows, {bottleneck:?}: {auto:.1} against {fixed:.1}");
+        assert!(auto <= fixed + 4.0, "{flows} flows");
     }
 }

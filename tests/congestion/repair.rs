@@ -152,6 +152,8 @@ fn fec_recovers_large_messages_in_plaintext_and_secure_mode() {
     for configs in [[Config::new(), Config::new()], [secure(0), secure(1)]] {
         let run = Run {
             configs,
+            // One stall delays several messages, and must not decide the 99th percentile alone.
+            count: 800,
             ..Run::new(20_000, 100, 0.05)
         };
         let [with, without] = [run.run(), run.without_fec(0).run()];

@@ -294,6 +294,8 @@ pub(crate) fn lossy(seconds: u64) -> Vec<Task> {
             ..path(50.0, 20.0, 2.0, 2.0)
         },
         path(200.0, 1.0, 2.0, 4.0),
+        path(20.0, 40.0, 20.0, 1.0),
+        path(20.0, 40.0, 25.0, 1.0),
     ];
     let task = |path, name| Task {
         kind: "lossy",

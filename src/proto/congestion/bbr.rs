@@ -44,9 +44,14 @@
 //!   cycle that ProbeRTT interrupts can count as complete, and ProbeRTT sizes its window from the
 //!   latest delivery rate (`probe_bw`, `probe_rtt`, `min_rtt`).
 //! * With an RTT above 250 ms, ProbeRTT runs less often than every five seconds (`min_rtt`).
+//!
+//! `Congestion::Auto` also measures the path's jitter (`delay`) and random loss (`random_loss`).
+//! The BDP then includes the jitter, the bandwidth includes the packets lost at random, and the
+//! window outlasts a burst of loss.
 
 mod arithmetic;
 mod control;
+mod delay;
 mod extra_acked;
 mod full_pipe;
 mod head_start;
@@ -60,6 +65,7 @@ mod random_loss;
 mod rounds;
 mod short_term;
 mod startup;
+mod tally;
 mod undo;
 
 use std::time::Duration;
@@ -73,6 +79,7 @@ use super::{
 use crate::time::Time;
 
 use arithmetic::Random;
+use delay::Delay;
 use extra_acked::ExtraAcked;
 use full_pipe::FullPipe;
 use head_start::HeadStart;
@@ -82,7 +89,7 @@ use max_bw::MaxBwFilter;
 use min_rtt::MinRtt;
 use probe_bw::Cycle;
 use probe_rtt::ProbeRtt;
-use random_loss::RandomLoss;
+use random_loss::{DATA_CENTER_RTT, RandomLoss, RoundEnd};
 use rounds::Rounds;
 use short_term::ShortTerm;
 use undo::Undo;
@@ -94,6 +101,11 @@ const NOISE: u64 = 10;
 /// The highest loss rate that can be treated as random, in thousandths. If the configured or
 /// measured rate of random loss is higher, that rate is the limit instead.
 const NOISE_MAX: u64 = 100;
+/// The most by which the tolerated loss exceeds the measured random loss, in thousandths.
+const NOISE_MARGIN_MAX: u64 = 30;
+/// The most that a bandwidth probe may add to the loss that is tolerated by measurement, in
+/// thousandths.
+const PROBE_MARGIN_MAX: u64 = 50;
 
 /// The BBR version 3 congestion controller. Sizes are in bytes, and rates in bytes per second.
 ///
@@ -115,6 +127,10 @@ pub struct Bbr {
     noise: u64,
     /// Measures the path's random loss. It is `None` if only the fixed level in `noise` applies.
     random_loss: Option<Box<RandomLoss>>,
+    /// Measures the path's jitter. It is `None` if all delay above the minimum RTT is a queue.
+    delay: Option<Box<Delay>>,
+    /// Bytes that may be in flight in addition to `cwnd`, to outlast a burst of random loss.
+    burst_allowance: u64,
     by_the_draft: bool,
     random: Random,
     state: State,
@@ -256,6 +272,8 @@ impl Bbr {
             initial_cwnd: initial_window(setup.mtu),
             noise,
             random_loss: None,
+            delay: None,
+            burst_allowance: 0,
             by_the_draft: false,
             random: Random::new(setup.seed),
             state: State::Startup,
@@ -286,10 +304,11 @@ impl Bbr {
         }
     }
 
-    /// Creates a controller that also tolerates the random loss that it measures.
+    /// Creates a controller that also tolerates the random loss and the jitter that it measures.
     pub(crate) fn adaptive(setup: Setup) -> Self {
         Bbr {
             random_loss: Some(Box::default()),
+            delay: Some(Box::default()),
             ..Bbr::new(setup)
         }
     }
@@ -308,6 +327,9 @@ impl Bbr {
     fn update(&mut self, sample: &AckSample, rate: &RateSample) {
         let mut rs = Rs::new(sample, rate);
         rs.app_limited |= self.probe_rtt.held_back(rs.prior_delivered);
+        if let Some(random_loss) = &self.random_loss {
+            rs.rate = random_loss.gross_rate(&rs);
+        }
         self.update_model_and_state(&rs);
         self.update_control_parameters(&rs);
     }
@@ -341,15 +363,59 @@ impl Bbr {
         if let Some(rate) = rs.rate {
             self.max_bw.update(rate, rs.app_limited);
         }
-        if let Some(random_loss) = &mut self.random_loss {
-            random_loss.on_ack(rs);
-            if let (true, Some(min_rtt)) = (self.losses.loss_round_start, self.min_rtt.min_rtt()) {
-                random_loss.end_round(rs.now, min_rtt, self.mtu);
-            }
-        }
+        self.measure_path(rs);
         if self.losses.loss_round_start {
             self.end_loss_round();
         }
+    }
+
+    /// Updates the estimates of jitter and random loss.
+    fn measure_path(&mut self, rs: &Rs) {
+        let (Some(delay), Some(random_loss)) = (&mut self.delay, &mut self.random_loss) else {
+            return;
+        };
+        delay.on_ack(rs, self.rounds.round_start);
+        random_loss.on_ack(rs, matches!(self.state, State::Startup | State::ProbeBwUp));
+        let (true, Some(min_rtt)) = (self.rounds.round_start, self.min_rtt.min_rtt()) else {
+            return;
+        };
+        let (is_startup, max_bw) = (self.state == State::Startup, self.max_bw.max_bw());
+        let has_grown = self.full_pipe.is_growth(max_bw);
+        if is_startup && has_grown {
+            delay.on_growth();
+        }
+        random_loss.end_round(RoundEnd {
+            now: rs.now,
+            buffer: delay.buffer(min_rtt, max_bw, self.mtu),
+            min_rtt,
+            mtu: self.mtu,
+            is_startup,
+            has_grown,
+        });
+    }
+
+    /// Returns the RTT without a queue, which is the minimum RTT plus the jitter. On a congested
+    /// path, what looks like jitter may be a standing queue, and is left out.
+    fn base_rtt(&self) -> Option<Duration> {
+        let min_rtt = self.min_rtt.min_rtt()?;
+        let is_congested = self
+            .random_loss
+            .as_deref()
+            .is_some_and(RandomLoss::is_congested);
+        let delay = self
+            .delay
+            .as_ref()
+            .filter(|_| self.state == State::Startup || !is_congested);
+        Some(delay.map_or(min_rtt, |delay| delay.base_rtt(min_rtt)))
+    }
+
+    /// Returns the RTT with which samples are compared to detect a queue. Startup allows for their
+    /// spread, because ending it by mistake leaves the flow at a fraction of the bandwidth.
+    fn queue_free_rtt(&self) -> Option<Duration> {
+        let min_rtt = self.min_rtt.min_rtt()?;
+        let delay = self.delay.as_ref().filter(|_| self.is_patient_startup());
+        let spread = delay.map_or(Duration::ZERO, |delay| delay.spread(min_rtt));
+        Some(self.base_rtt()?.saturating_add(spread))
     }
 
     /// Lowers the short-term bounds on rate and bytes in flight, unless the losses of the round
@@ -402,12 +468,20 @@ impl Bbr {
 
     /// Returns the inputs for classifying a round trip's losses as random or congestive.
     fn loss_context(&self, is_draining: bool) -> LossContext {
-        let is_lossy = |it: &RandomLoss| it.was_low() && it.per_mille() >= NOISE;
+        let random_loss = self.random_loss.as_deref();
+        // Jitter can hide a competing flow's queue, so it excuses loss only on a lossy path.
+        let allows_jitter =
+            self.state == State::Startup || random_loss.is_some_and(RandomLoss::is_lossy);
         LossContext {
             noise: self.noise(),
             noise_max: NOISE_MAX.max(self.noise()),
-            cannot_overflow: self.random_loss.as_deref().is_some_and(is_lossy),
-            min_rtt: self.min_rtt.min_rtt(),
+            cannot_overflow: random_loss.is_some_and(RandomLoss::cannot_overflow),
+            is_random: random_loss.is_some_and(RandomLoss::explains_recent),
+            min_rtt: if allows_jitter {
+                self.queue_free_rtt()
+            } else {
+                self.min_rtt.min_rtt()
+            },
             mtu: self.mtu,
             is_draining,
             is_cut: self.short_term.is_cut_once(self.max_bw.max_bw()),
@@ -415,22 +489,24 @@ impl Bbr {
     }
 
     /// Returns the loss rate that does not count as congestion, in thousandths. It is the
-    /// configured level or 1.5 times the measured random loss, whichever is higher.
+    /// configured level or the measured random loss plus a margin, whichever is higher.
     fn noise(&self) -> u64 {
         let measured = self.random_loss.as_ref().map_or(0, |it| it.per_mille());
-        self.noise.max(measured + measured / 2)
+        self.noise
+            .max(measured + (measured / 2).min(NOISE_MARGIN_MAX))
     }
 
     /// Returns the loss rate that a bandwidth probe may cause, in thousandths. It is `LossThresh`
-    /// plus the path's background loss, or twice the tolerated random loss (`noise`) if that is
-    /// more.
+    /// plus the path's background loss, or up to twice the tolerated random loss (`noise`) if that
+    /// is more.
     fn loss_thresh(&self) -> u64 {
         if self.by_the_draft {
             return LOSS_THRESH;
         }
         let background = self.losses.background_per_mille().min(NOISE_MAX);
-        let noise = self.noise().max(background);
-        (LOSS_THRESH + background).max(2 * noise)
+        let fixed = self.noise.max(background);
+        let measured = self.noise() + self.noise().min(PROBE_MARGIN_MAX);
+        (LOSS_THRESH + background).max(2 * fixed).max(measured)
     }
 
     /// Updates the estimate of ACK aggregation (`UpdateACKAggregation`).
@@ -476,7 +552,7 @@ impl Controller for Bbr {
         self.save_state_upon_loss();
         self.losses.on_lost(lost);
         if let Some(random_loss) = &mut self.random_loss {
-            random_loss.on_lost(lost.size);
+            random_loss.on_lost(lost);
         }
         self.handle_lost_probe(lost);
     }
@@ -493,6 +569,7 @@ impl Controller for Bbr {
             Cause::Persistent => {
                 self.save_cwnd();
                 self.timed_out = true;
+                self.burst_allowance = 0;
                 self.cwnd = minimum_window(u16::try_from(self.mtu).unwrap_or(u16::MAX));
             }
         }
@@ -508,7 +585,7 @@ impl Controller for Bbr {
     }
 
     fn cwnd(&self) -> u64 {
-        self.cwnd
+        self.cwnd.saturating_add(self.burst_allowance)
     }
 
     fn pacing_rate(&self, srtt: Duration) -> u64 {

@@ -23,6 +23,9 @@ const OFFLOAD_QUANTA: u64 = 3;
 const MIN_PIPE_DATAGRAMS: u64 = 4;
 /// The pacing gain of Startup in percent. It sends a window of twice the BDP in half an RTT.
 const STARTUP_PACING_GAIN: u64 = 400;
+/// The pacing gain of Up in percent on a lossy path that has shown no queue. Bursts of loss would
+/// hide the growth from the usual gain.
+const LOSSY_PROBE_GAIN: u64 = 150;
 /// Extra datagrams in flight during ProbeBW's Up phase, without which a path with a small BDP could
 /// not be probed.
 const PROBE_DATAGRAMS: u64 = 2;
@@ -59,6 +62,8 @@ impl Bbr {
         self.set_pacing_rate(self.pacing_gain());
         self.set_send_quantum();
         self.set_cwnd(rs);
+        self.burst_allowance =
+            (self.random_loss.as_ref()).map_or(0, |it| it.burst_allowance(self.mtu));
     }
 
     /// Returns the pacing gain in percent, including the deviations from the draft.
@@ -67,11 +72,15 @@ impl Bbr {
     /// would not reduce the bytes in flight, which the window bounds. It would only delay each
     /// round's last packets by a quarter of an RTT.
     fn pacing_gain(&self) -> u64 {
+        let may_be_underused = (self.random_loss.as_ref()).is_some_and(|it| it.may_be_underused());
         match self.state {
+            State::ProbeBwUp if may_be_underused => LOSSY_PROBE_GAIN,
             State::Startup if !self.by_the_draft => STARTUP_PACING_GAIN,
             State::ProbeBwCruise if self.cycle.is_draining_queue() => {
                 State::ProbeBwDown.pacing_gain()
             }
+            // The extended window no longer drains the queue, so the pacing rate must.
+            State::ProbeRtt if self.burst_allowance > 0 => PROBE_RTT_CWND_GAIN,
             state => state.pacing_gain(),
         }
     }
@@ -193,15 +202,22 @@ impl Bbr {
 
     /// Returns `gain` percent of the BDP at bandwidth `bw` (`BDPMultiple`).
     pub(super) fn bdp_multiple(&self, bw: u64, gain: u64) -> u64 {
-        match self.min_rtt.min_rtt() {
-            Some(min_rtt) => percent(bytes_in(bw, min_rtt), gain),
+        match self.base_rtt() {
+            Some(base_rtt) => percent(bytes_in(bw, base_rtt), gain),
             None => self.initial_cwnd,
         }
     }
 
+    /// Returns the BDP at bandwidth `bw` without jitter. Drain and ProbeRTT use it, so that they
+    /// also remove a queue that was mistaken for jitter.
+    pub(super) fn least_bdp(&self, bw: u64) -> u64 {
+        let min_rtt = self.min_rtt.min_rtt();
+        min_rtt.map_or(self.initial_cwnd, |min_rtt| bytes_in(bw, min_rtt))
+    }
+
     /// Raises `inflight` to allow for offload batches, the minimum window and probing
     /// (`QuantizationBudget`).
-    fn quantization_budget(&self, inflight: u64) -> u64 {
+    pub(super) fn quantization_budget(&self, inflight: u64) -> u64 {
         let offload_budget = OFFLOAD_QUANTA * self.send_quantum;
         let inflight = inflight.max(offload_budget).max(self.min_pipe_cwnd());
         if self.state == State::ProbeBwUp {

@@ -65,7 +65,9 @@ pub(super) struct LossContext {
     pub(super) noise_max: u64,
     /// The path loses packets at random, and its queue is far from full.
     pub(super) cannot_overflow: bool,
-    /// The path's minimum RTT.
+    /// The measured random loss explains the recent losses.
+    pub(super) is_random: bool,
+    /// The path's RTT without a queue.
     pub(super) min_rtt: Option<Duration>,
     /// The maximum datagram size in bytes.
     pub(super) mtu: u64,
@@ -156,6 +158,10 @@ impl LossRound {
 
     /// Classifies the losses of the round that is ending, and updates the history.
     pub(super) fn classify(&mut self, context: LossContext) -> LossClass {
+        if context.is_random && !self.marked {
+            self.recent.add(self.lost, self.acked);
+            return LossClass::Noise;
+        }
         let has_queue = self.has_queue(context.min_rtt) && !context.cannot_overflow;
         if self.marked || has_queue && !context.is_draining {
             self.background.decay();
@@ -184,15 +190,16 @@ impl LossRound {
     }
 
     /// Returns whether the losses in the rate sample `rs` could be random. That requires a round
-    /// with no queue or CE mark, and no more loss than a random rate of `noise_max` explains.
-    pub(super) fn could_be_random(&self, rs: &Rs, context: &LossContext) -> bool {
+    /// with no queue or CE mark, and no more loss than a random rate of `noise_max` explains,
+    /// unless that much loss `is_usual` on this path.
+    pub(super) fn could_be_random(&self, rs: &Rs, context: &LossContext, is_usual: bool) -> bool {
         let seen = History {
             lost: rs.lost,
             all: rs.tx_in_flight,
         };
         !self.marked
             && !self.has_queue(context.min_rtt)
-            && seen.is_within_noise(context.noise_max, context.mtu)
+            && (is_usual || seen.is_within_noise(context.noise_max, context.mtu))
     }
 
     /// Returns whether even the lowest RTT of the round shows a queue. Without samples, a queue is

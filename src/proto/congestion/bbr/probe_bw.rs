@@ -251,11 +251,11 @@ impl Bbr {
 
     /// Returns whether the RTT of this ACK shows a queue.
     pub(super) fn has_queue(&self, rs: &Rs) -> bool {
-        let Some(min_rtt) = self.min_rtt.min_rtt() else {
+        let Some(base_rtt) = self.queue_free_rtt() else {
             return false;
         };
         // An ACK that repeats a lost ACK has no RTT sample, so fall back on the smoothed RTT.
-        is_queued(rs.rtt.unwrap_or(rs.srtt), min_rtt)
+        is_queued(rs.rtt.unwrap_or(rs.srtt), base_rtt)
     }
 
     /// Adjusts the long-term bound for an ACK, and returns whether the state changed
@@ -338,6 +338,7 @@ impl Bbr {
     pub(super) fn is_inflight_too_high(&self, lost: u64, tx_in_flight: u64) -> bool {
         let single = if self.by_the_draft { 0 } else { self.mtu };
         lost > part(tx_in_flight, self.loss_thresh(), 1_000).max(single)
+            && !(self.random_loss.as_ref()).is_some_and(|it| it.explains(lost, tx_in_flight))
     }
 
     /// Ends the bandwidth probe if this lost packet takes its loss rate above the threshold. This

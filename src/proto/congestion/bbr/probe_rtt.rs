@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::arithmetic::percent;
 use super::{Bbr, Rs, State};
 use crate::time::Time;
 
@@ -86,7 +87,7 @@ impl Bbr {
             if self.probe_rtt.round_done {
                 self.check_probe_rtt_done(rs.now, rs.total);
             }
-        } else if rs.inflight <= self.probe_rtt_cwnd() {
+        } else if rs.inflight <= self.probe_rtt_cwnd().saturating_add(self.burst_allowance) {
             self.probe_rtt.done_stamp = Some(rs.now + PROBE_RTT_DURATION);
             self.probe_rtt.round_done = false;
             self.rounds.begin(rs.total);
@@ -121,8 +122,7 @@ impl Bbr {
             true => self.bw,
             false => self.probe_rtt.bw,
         };
-        self.bdp_multiple(bw, PROBE_RTT_CWND_GAIN)
-            .max(self.min_pipe_cwnd())
+        percent(self.least_bdp(bw), PROBE_RTT_CWND_GAIN).max(self.min_pipe_cwnd())
     }
 
     /// Returns the bandwidth that sizes the ProbeRTT window. It is the latest delivery rate if that

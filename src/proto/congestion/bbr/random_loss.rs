@@ -1,117 +1,292 @@
 //! Measures the random loss of a path, which occurs at any sending rate.
 //!
-//! A queue overflows only when it is full. So if the RTT shows that the queue fills and drains, the
-//! losses in rounds with a short queue must be random. Without that evidence, no loss counts as
-//! random, even if it persists when this flow slows down. Congestion loss also persists when many
-//! flows share a policer, a very shallow buffer or a standing queue.
+//! That loss persists when this flow slows down proves nothing, because congestion loss also
+//! persists when many flows share a policer, a very shallow buffer or a standing queue. Loss counts
+//! as random only on one of three kinds of evidence:
+//!
+//! * The RTT shows that the queue fills and drains, and the loss occurs while it is short.
+//! * The loss comes in bursts that outlast several batches. A full queue or a policer keeps passing
+//!   packets at its rate, so it seldom drops batch after batch.
+//! * Startup doubled a large window at that loss rate, and the delivery rate kept growing.
+//!
+//! The estimate is also limited by the loss in slow rounds, in which the flow sent less than the
+//! path usually delivers.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::Rs;
-use super::arithmetic::part;
-use super::probe_bw::is_queued;
+use super::delay::Buffer;
+use super::tally::Tally;
+use crate::congestion::LostPacket;
 use crate::time::Time;
+use crate::wire::PacketNumber;
 
-/// The minimum length of one measurement period. The lowest and highest of the per-round-trip RTT
-/// peaks are remembered for one or two periods. Each period is long enough to include a bandwidth
-/// probe.
-const PERIOD: Duration = Duration::from_secs(4);
-const PERIOD_ROUNDS: u32 = 16;
-/// The estimate of random loss needs at least this many packets, and remembers up to eight times as
-/// many.
-const PACKETS_MIN: u64 = 128;
-/// The upper limit on the estimated rate of random loss, in thousandths.
-const RANDOM_MAX: u64 = 150;
-/// The upper limit on the estimated rate of random loss if the queue never drains, in thousandths.
-/// It is lower than `RANDOM_MAX` because active queue management (AQM) may then be dropping the
-/// packets.
-const QUEUED_MAX: u64 = 30;
+/// The estimate from a short queue needs at least this many packets.
+const PACKETS_MIN: f64 = 32.0;
+/// The estimate remembers this many packets or this many round trips, whichever is more.
+const MEMORY_PACKETS: f64 = 1_024.0;
+const MEMORY_ROUNDS: f64 = 4.0;
+/// Startup remembers only this many packets besides its latest round trip, because its first
+/// flights can overflow a shallow buffer.
+const STARTUP_MEMORY_PACKETS: f64 = 64.0;
+/// A round trip of Startup is ignored if it clearly lost more than this.
+const STARTUP_LOSS_MAX: f64 = 0.2;
+/// A round trip of Startup is evidence by itself if it has this many packets. Flows that share a
+/// congested link do not reach such windows.
+const STARTUP_PACKETS_MIN: f64 = 48.0;
+/// The upper limit on the estimated rate of random loss.
+const RANDOM_MAX: f64 = 0.3;
+/// The upper limit on the estimate from a queue that never drains. It is lower than `RANDOM_MAX`
+/// because active queue management (AQM) may then be dropping the packets.
+const QUEUED_MAX: f64 = 0.03;
+/// Congestion causes bursts of up to this many batches on average. Each further batch is evidence
+/// for a random loss rate of `RATE_PER_BATCH`.
+const CONGESTION_BATCHES: f64 = 1.5;
+const RATE_PER_BATCH: f64 = 0.1;
+/// Below this RTT, only a queue is evidence. A batch is as long as a round trip there, so incast
+/// causes long bursts and large windows too.
+pub(super) const DATA_CENTER_RTT: Duration = Duration::from_millis(2);
+/// Packets that were sent less than this time apart belong to one batch.
+const BATCH_TIME: Duration = Duration::from_micros(100);
+/// A path counts as lossy from this rate of random loss.
+const LOSSY: f64 = 0.01;
+/// Random loss explains this multiple of its estimated rate, plus chance.
+const TOLERANCE: f64 = 1.1;
+/// A round trip is slow if its sending rate is below this fraction of the recent delivery rate.
+const SLOW: f64 = 0.95;
+/// The fraction of the recent history that is kept after each round trip.
+const KEPT: f64 = 0.875;
+/// The window is extended by this many bursts, up to a limit in bytes. One lost ACK covers several
+/// packets, and many bursts are longer than the mean.
+const ALLOWANCE_BURSTS: f64 = 6.0;
+const ALLOWANCE_MAX: f64 = 200_000.0;
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct RandomLoss {
-    round: Round,
-    /// The lowest and highest of the per-round-trip RTT peaks, for the current measurement period
-    /// and the previous one.
-    ranges: [Option<(Duration, Duration)>; 2],
-    period_start: Option<Time>,
-    period_rounds: u32,
-    /// Bytes lost in the round trips with a short queue. `all` is the bytes lost or acknowledged in
-    /// those round trips.
-    lost: u64,
-    all: u64,
-    per_mille: u64,
-    was_low: bool,
+/// The state of BBR's model at the end of a round trip.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RoundEnd {
+    pub(super) now: Time,
+    pub(super) buffer: Option<Buffer>,
+    pub(super) min_rtt: Duration,
+    pub(super) mtu: u64,
+    pub(super) is_startup: bool,
+    /// Whether the delivery rate has grown by 25%.
+    pub(super) has_grown: bool,
 }
 
+/// The estimate of random loss, and the loss history on which it rests.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-struct Round {
-    lost: u64,
-    acked: u64,
-    /// The highest smoothed RTT.
+pub(super) struct RandomLoss {
+    round: Tally,
+    previous: Tally,
+    /// The last few round trips.
+    recent: Tally,
+    /// The duration of the round trips in `recent`, in seconds.
+    recent_time: f64,
+    /// The round trips that no bandwidth probe affected.
+    steady: Tally,
+    /// The steady round trips with a short queue.
+    quiet: Tally,
+    /// The steady round trips in which the flow sent less than the path delivers.
+    slow: Tally,
+    /// The highest rate of random loss for which Startup gave evidence.
+    startup_rate: Option<f64>,
+    burst: Option<Burst>,
+    round_start: Option<Time>,
+    /// The highest smoothed RTT of this round trip.
     peak: Duration,
+    /// The number of round trips whose losses a probe may still have caused.
+    probed_rounds: u8,
+    /// Whether the queue was too short to overflow in the last round trip.
+    was_low: bool,
+    /// Whether the RTT has recently shown a queue that fills and drains.
+    has_buffer: bool,
+    rate: f64,
+}
+
+/// The latest run of consecutive lost packets.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Burst {
+    last: PacketNumber,
+    last_sent_at: Time,
+    bytes: f64,
 }
 
 impl RandomLoss {
-    pub(super) fn on_lost(&mut self, bytes: u64) {
-        self.round.lost = self.round.lost.saturating_add(bytes);
+    /// Records a lost packet.
+    pub(super) fn on_lost(&mut self, packet: &LostPacket) {
+        let size = packet.size as f64;
+        let burst = self.burst.filter(|it| it.last.next() == packet.number);
+        let before = burst.map_or(0.0, |it| it.bytes);
+        let is_same_batch = burst.is_some_and(|it| packet.sent_at - it.last_sent_at < BATCH_TIME);
+        self.burst = Some(Burst {
+            last: packet.number,
+            last_sent_at: packet.sent_at,
+            bytes: before + size,
+        });
+        self.round.bursts += f64::from(burst.is_none());
+        self.round.batches += f64::from(!is_same_batch);
+        self.round.lost += size;
+        self.round.all += size;
+        self.round.squares += size * (2.0 * before + size);
     }
 
-    pub(super) fn on_ack(&mut self, rs: &Rs) {
-        self.round.acked = self.round.acked.saturating_add(rs.newly_acked);
-        self.round.peak = self.round.peak.max(rs.srtt);
+    /// Records an ACK. `is_probing` says whether the flow is sending more than its bandwidth.
+    pub(super) fn on_ack(&mut self, rs: &Rs, is_probing: bool) {
+        self.round.all += rs.newly_acked as f64;
+        self.peak = self.peak.max(rs.srtt);
+        if is_probing {
+            self.probed_rounds = 2;
+        }
     }
 
-    pub(super) fn end_round(&mut self, now: Time, min_rtt: Duration, mtu: u64) {
-        let Round { lost, acked, peak } = std::mem::take(&mut self.round);
-        let (floor, ceiling) = self.widen_range(now, peak);
-        let has_buffer = is_queued(min_rtt + (ceiling - floor), min_rtt);
-        self.was_low = has_buffer && peak - floor <= (ceiling - floor) / 2;
+    /// Adds the round trip that has just ended to the history, and updates the estimate.
+    pub(super) fn end_round(&mut self, end: RoundEnd) {
+        let round = std::mem::take(&mut self.round);
+        let previous = std::mem::replace(&mut self.previous, round);
+        let start = self.round_start.replace(end.now).unwrap_or(end.now);
+        let (time, mtu) = ((end.now - start).as_secs_f64(), end.mtu as f64);
+        let peak = std::mem::take(&mut self.peak);
+        let is_low = |it: Buffer| peak <= it.floor + (it.ceiling - it.floor) / 2;
+        self.has_buffer = end.buffer.is_some();
+        self.was_low = end.buffer.is_some_and(is_low);
+        if end.is_startup && end.has_grown {
+            // The previous round trip cannot have filled the path if this one delivered more.
+            self.add_startup_round(previous, mtu);
+        } else if self.probed_rounds == 0 {
+            self.add_steady_round(round, time, mtu);
+        }
+        self.probed_rounds = self.probed_rounds.saturating_sub(1);
+        self.recent = self.recent.blend(KEPT, round);
+        self.recent_time = self.recent_time * KEPT + time;
+        self.rate = self.estimate(&end);
+    }
+
+    fn add_startup_round(&mut self, round: Tally, mtu: f64) {
+        if !round.is_within(STARTUP_LOSS_MAX) {
+            return;
+        }
+        self.slow.add(round, STARTUP_MEMORY_PACKETS * mtu);
+        let seen = Some(self.slow).filter(|it| it.rate() <= RANDOM_MAX);
+        let seen = seen.unwrap_or_default();
+        (self.quiet, self.steady) = (seen, seen);
+        if round.all >= STARTUP_PACKETS_MIN * mtu {
+            let most = seen.rate_at_most(seen.burst().max(mtu));
+            let rate = most.min(1.2 * seen.rate());
+            self.startup_rate = Some(self.startup_rate.map_or(rate, |it| it.min(rate)));
+        }
+    }
+
+    fn add_steady_round(&mut self, round: Tally, time: f64, mtu: f64) {
+        let memory = (MEMORY_PACKETS * mtu).max(MEMORY_ROUNDS * round.all);
+        self.steady.add(round, memory);
         if self.was_low {
-            self.lost = self.lost.saturating_add(lost);
-            self.all = self.all.saturating_add(lost).saturating_add(acked);
-            if self.all > 8 * PACKETS_MIN * mtu {
-                (self.lost, self.all) = (self.lost / 2, self.all / 2);
-            }
-        } else if !has_buffer {
-            (self.lost, self.all) = (0, 0);
+            self.quiet.add(round, memory);
         }
-        let limit = if is_queued(floor, min_rtt) {
-            QUEUED_MAX
-        } else {
-            RANDOM_MAX
-        };
-        self.per_mille = match self.all >= PACKETS_MIN * mtu {
-            true => part(self.lost, 1_000, self.all).min(limit),
-            false => 0,
-        };
+        let delivered = self.recent.all - self.recent.lost;
+        if round.all * self.recent_time < SLOW * delivered * time {
+            self.slow.add(round, memory / 2.0);
+        }
     }
 
-    /// Records the highest RTT of one round trip (`peak`), and returns the lowest and highest such
-    /// peak of the recent round trips.
-    fn widen_range(&mut self, now: Time, peak: Duration) -> (Duration, Duration) {
-        self.period_rounds = self.period_rounds.saturating_add(1);
-        if now - *self.period_start.get_or_insert(now) > PERIOD
-            && self.period_rounds > PERIOD_ROUNDS
-        {
-            (self.period_start, self.period_rounds) = (Some(now), 0);
-            self.ranges = [None, self.ranges[0]];
-        }
-        let widen = |a: (Duration, Duration), b: (Duration, Duration)| (a.0.min(b.0), a.1.max(b.1));
-        let current = self.ranges[0].into_iter().fold((peak, peak), widen);
-        self.ranges[0] = Some(current);
-        self.ranges[1].into_iter().fold(current, widen)
+    fn estimate(&self, end: &RoundEnd) -> f64 {
+        let by_bursts = RATE_PER_BATCH * (self.steady.batches_per_burst() - CONGESTION_BATCHES);
+        let evidence = by_bursts.max(self.startup_rate.unwrap_or(0.0));
+        let without_queue = match end.min_rtt < DATA_CENTER_RTT {
+            true => 0.0,
+            false => self.steady.rate().min(evidence),
+        };
+        let mtu = end.mtu as f64;
+        let is_usable = self.quiet.all >= PACKETS_MIN * mtu && self.quiet.is_within(RANDOM_MAX);
+        let rate = match end.buffer.filter(|_| is_usable) {
+            Some(buffer) if buffer.drains => self.quiet.rate(),
+            Some(_) => self.quiet.rate().min(QUEUED_MAX).max(without_queue),
+            None => without_queue,
+        };
+        let burst = self.steady.burst().max(mtu);
+        let limits = [self.slow, self.steady].map(|it| it.rate_at_most(burst));
+        limits.into_iter().fold(rate.min(RANDOM_MAX), f64::min)
     }
 
     /// Returns the estimated rate of random loss in thousandths, or 0 without evidence that any
     /// loss is random.
     pub(super) fn per_mille(&self) -> u64 {
-        self.per_mille
+        (self.rate * 1_000.0) as u64
     }
 
-    /// Returns whether the bottleneck queue was too short to overflow in the last round trip.
-    pub(super) fn was_low(&self) -> bool {
-        self.was_low
+    /// Returns whether random loss is frequent, or comes in bursts, so that BBR's fixed thresholds
+    /// would mistake it for congestion.
+    pub(super) fn is_lossy(&self) -> bool {
+        self.rate >= LOSSY || self.rate > 0.0 && self.steady.batches_per_burst() >= 2.0
+    }
+
+    /// Returns whether the path is lossy and has shown no queue, so that loss may have ended Startup
+    /// far below its bandwidth.
+    pub(super) fn may_be_underused(&self) -> bool {
+        self.is_lossy() && !self.has_buffer
+    }
+
+    /// Returns whether the path clearly loses packets for another reason than random loss.
+    pub(super) fn is_congested(&self) -> bool {
+        !self.is_lossy() && !self.steady.is_within(LOSSY)
+    }
+
+    /// Returns whether the path loses packets at random, and its queue was too short to overflow
+    /// in the last round trip.
+    pub(super) fn cannot_overflow(&self) -> bool {
+        self.was_low && self.is_lossy()
+    }
+
+    /// Returns whether random loss explains the losses of the last few round trips.
+    pub(super) fn explains_recent(&self) -> bool {
+        let recent = self.recent.blend(1.0, self.round);
+        (self.is_lossy() || self.was_low) && recent.is_within(TOLERANCE * self.rate)
+    }
+
+    /// Returns whether random loss explains that `lost` of the latest `all` bytes were lost.
+    pub(super) fn explains(&self, lost: u64, all: u64) -> bool {
+        self.is_lossy() && self.latest(lost, all).is_within(TOLERANCE * self.rate)
+    }
+
+    /// Returns whether losing `lost` of the latest `all` bytes is in line with the earlier round
+    /// trips of Startup.
+    pub(super) fn explains_in_startup(&self, lost: u64, all: u64, mtu: u64) -> bool {
+        let latest = self.latest(lost, all);
+        let rate = self.slow.rate_at_most(latest.burst().max(mtu as f64));
+        latest.is_within(rate.min(RANDOM_MAX)) && self.recent.is_within(RANDOM_MAX)
+    }
+
+    fn latest(&self, lost: u64, all: u64) -> Tally {
+        let burst = self.previous.blend(1.0, self.round).burst();
+        Tally {
+            lost: lost as f64,
+            all: all as f64,
+            squares: lost as f64 * burst,
+            ..Tally::default()
+        }
+    }
+
+    /// Returns the rate at which the sample's packets passed the bottleneck, including those that
+    /// were lost at random. Sending at the delivery rate would leave their share of the path idle.
+    ///
+    /// `max_bw` keeps the luckiest sample, so one standard deviation of the loss is not added.
+    pub(super) fn gross_rate(&self, rs: &Rs) -> Option<u64> {
+        let delivered = rs.delivered.max(1) as f64;
+        let deviation = (self.rate * self.steady.burst() / delivered).sqrt();
+        let missed = (self.rate - deviation).max(0.0);
+        let random = (rs.lost as f64 / delivered).min(missed / (1.0 - missed));
+        let rate = rs.rate?;
+        Some(rate.saturating_add((rate as f64 * random) as u64))
+    }
+
+    /// Returns the extra window in bytes that outlasts a burst of lost packets or lost ACKs. A
+    /// burst that takes the whole window would leave the flow to its probe timer.
+    pub(super) fn burst_allowance(&self, mtu: u64) -> u64 {
+        if !self.is_lossy() {
+            return 0;
+        }
+        let beyond_one = (self.steady.burst() - mtu as f64).max(0.0);
+        (ALLOWANCE_BURSTS * beyond_one).min(ALLOWANCE_MAX) as u64
     }
 }

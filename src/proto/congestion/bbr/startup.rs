@@ -2,7 +2,7 @@
 //! then removes the resulting queue (sections 5.3.1 and 5.3.2).
 
 use super::undo::Interrupted;
-use super::{Bbr, Rs, State};
+use super::{Bbr, DATA_CENTER_RTT, Rs, State};
 
 /// Loss can end Startup only if one round trip has at least this many separate runs of consecutive
 /// lost packets (`StartupFullLossCnt`).
@@ -20,11 +20,30 @@ impl Bbr {
     /// Updates the full pipe detector once per round trip, unless the rate sample was
     /// application-limited (`CheckFullBWReached`).
     pub(super) fn check_full_bw_reached(&mut self, rs: &Rs) {
-        if self.rounds.round_start && !rs.app_limited {
+        if self.rounds.round_start && !rs.app_limited && !self.is_startup_blocked(rs) {
             if let Some(rate) = rs.rate {
-                self.full_pipe.on_round(rate);
+                // A burst of loss can spoil the one sample that starts a round trip.
+                let best = self.is_patient_startup().then(|| self.max_bw.max_bw());
+                self.full_pipe.on_round(rate.max(best.unwrap_or(0)));
             }
         }
+    }
+
+    /// Returns whether the flow is in Startup, and allows for jitter and heavy random loss before it
+    /// ends it. In a data center, that would prolong incast.
+    pub(super) fn is_patient_startup(&self) -> bool {
+        self.state == State::Startup
+            && self.random_loss.is_some()
+            && self.min_rtt.min_rtt() >= Some(DATA_CENTER_RTT)
+    }
+
+    /// Returns whether something other than the path limits Startup on a lossy path. Gaps in the
+    /// stream hold back the peer's receive window, which then grows more slowly than the rate.
+    fn is_startup_blocked(&self, rs: &Rs) -> bool {
+        self.is_patient_startup()
+            && self.random_loss.as_ref().is_some_and(|it| it.is_lossy())
+            && !rs.cwnd_limited
+            && !self.has_queue(rs)
     }
 
     /// Moves from Startup to Drain once the pipe is full (`CheckStartupDone`).
@@ -76,7 +95,11 @@ impl Bbr {
     /// queue grows or the loss is far above any random level. The draft ends Startup on random loss
     /// too. With 5% loss, it then leaves Startup at a third or a tenth of the path's bandwidth.
     fn is_startup_loss_random(&self, rs: &Rs) -> bool {
-        !self.by_the_draft && self.losses.could_be_random(rs, &self.loss_context(false))
+        let is_usual = self.is_patient_startup()
+            && (self.random_loss.as_ref())
+                .is_some_and(|it| it.explains_in_startup(rs.lost, rs.tx_in_flight, self.mtu));
+        let context = self.loss_context(false);
+        !self.by_the_draft && self.losses.could_be_random(rs, &context, is_usual)
     }
 
     /// Moves from Drain to ProbeBW once the queue is gone or Drain has taken too long
@@ -85,7 +108,7 @@ impl Bbr {
         if self.state != State::Drain {
             return;
         }
-        let is_drained = rs.inflight <= self.inflight_at(self.bw);
+        let is_drained = rs.inflight <= self.quantization_budget(self.least_bdp(self.bw));
         let takes_long = self.rounds.round_count > self.drain_start_round + DRAIN_ROUNDS_MAX;
         if is_drained || takes_long {
             self.start_probe_bw_down(rs.now, rs.total);

@@ -334,7 +334,12 @@ impl Connection {
             most = most.min(LOCAL_SEND_MAX).max(least);
         }
         let cwnd = usize::try_from(self.recovery.cwnd()).unwrap_or(usize::MAX);
-        let wanted = cwnd.saturating_mul(2).clamp(least, most);
+        // Data that was acknowledged behind a gap still occupies the buffer.
+        let sent = self.send.snd_nxt().since(self.send.snd_una());
+        let held = sent.saturating_sub(self.recovery.bytes_in_flight());
+        let held = usize::try_from(held).unwrap_or(usize::MAX);
+        let wanted = cwnd.saturating_mul(2).saturating_add(held);
+        let wanted = wanted.clamp(least, most);
         if wanted > self.send.capacity() {
             self.send.set_capacity(wanted);
         }
