@@ -31,6 +31,18 @@ pub(super) fn rate_of(bytes: u64, time: Duration) -> u64 {
     saturate(u128::from(bytes) * SECOND / time.as_nanos().max(1_000))
 }
 
+/// Converts a size or a rate for use in statistics.
+#[expect(clippy::as_conversions, reason = "rounding does not matter here")]
+pub(super) fn float(value: u64) -> f64 {
+    value as f64
+}
+
+/// Rounds `value` down to a size or a rate.
+#[expect(clippy::as_conversions, reason = "the conversion saturates")]
+pub(super) fn whole(value: f64) -> u64 {
+    value as u64
+}
+
 fn saturate(value: u128) -> u64 {
     u64::try_from(value).unwrap_or(u64::MAX)
 }

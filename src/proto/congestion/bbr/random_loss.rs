@@ -17,6 +17,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::Rs;
+use super::arithmetic::{float, whole};
 use super::delay::Buffer;
 use super::tally::Tally;
 use crate::congestion::LostPacket;
@@ -116,7 +117,7 @@ struct Burst {
 impl RandomLoss {
     /// Records a lost packet.
     pub(super) fn on_lost(&mut self, packet: &LostPacket) {
-        let size = packet.size as f64;
+        let size = float(packet.size);
         let burst = self.burst.filter(|it| it.last.next() == packet.number);
         let before = burst.map_or(0.0, |it| it.bytes);
         let is_same_batch = burst.is_some_and(|it| packet.sent_at - it.last_sent_at < BATCH_TIME);
@@ -134,7 +135,7 @@ impl RandomLoss {
 
     /// Records an ACK. `is_probing` says whether the flow is sending more than its bandwidth.
     pub(super) fn on_ack(&mut self, rs: &Rs, is_probing: bool) {
-        self.round.all += rs.newly_acked as f64;
+        self.round.all += float(rs.newly_acked);
         self.peak = self.peak.max(rs.srtt);
         if is_probing {
             self.probed_rounds = 2;
@@ -146,7 +147,7 @@ impl RandomLoss {
         let round = std::mem::take(&mut self.round);
         let previous = std::mem::replace(&mut self.previous, round);
         let start = self.round_start.replace(end.now).unwrap_or(end.now);
-        let (time, mtu) = ((end.now - start).as_secs_f64(), end.mtu as f64);
+        let (time, mtu) = ((end.now - start).as_secs_f64(), float(end.mtu));
         let peak = std::mem::take(&mut self.peak);
         let is_low = |it: Buffer| peak <= it.floor + (it.ceiling - it.floor) / 2;
         self.has_buffer = end.buffer.is_some();
@@ -197,7 +198,7 @@ impl RandomLoss {
             true => 0.0,
             false => self.steady.rate().min(evidence),
         };
-        let mtu = end.mtu as f64;
+        let mtu = float(end.mtu);
         let is_usable = self.quiet.all >= PACKETS_MIN * mtu && self.quiet.is_within(RANDOM_MAX);
         let rate = match end.buffer.filter(|_| is_usable) {
             Some(buffer) if buffer.drains => self.quiet.rate(),
@@ -212,7 +213,7 @@ impl RandomLoss {
     /// Returns the estimated rate of random loss in thousandths, or 0 without evidence that any
     /// loss is random.
     pub(super) fn per_mille(&self) -> u64 {
-        (self.rate * 1_000.0) as u64
+        whole(self.rate * 1_000.0)
     }
 
     /// Returns whether random loss is frequent, or comes in bursts, so that BBR's fixed thresholds
@@ -253,16 +254,16 @@ impl RandomLoss {
     /// trips of Startup.
     pub(super) fn explains_in_startup(&self, lost: u64, all: u64, mtu: u64) -> bool {
         let latest = self.latest(lost, all);
-        let rate = self.slow.rate_at_most(latest.burst().max(mtu as f64));
+        let rate = self.slow.rate_at_most(latest.burst().max(float(mtu)));
         latest.is_within(rate.min(RANDOM_MAX)) && self.recent.is_within(RANDOM_MAX)
     }
 
     fn latest(&self, lost: u64, all: u64) -> Tally {
         let burst = self.previous.blend(1.0, self.round).burst();
         Tally {
-            lost: lost as f64,
-            all: all as f64,
-            squares: lost as f64 * burst,
+            lost: float(lost),
+            all: float(all),
+            squares: float(lost) * burst,
             ..Tally::default()
         }
     }
@@ -272,12 +273,12 @@ impl RandomLoss {
     ///
     /// `max_bw` keeps the luckiest sample, so one standard deviation of the loss is not added.
     pub(super) fn gross_rate(&self, rs: &Rs) -> Option<u64> {
-        let delivered = rs.delivered.max(1) as f64;
+        let delivered = float(rs.delivered.max(1));
         let deviation = (self.rate * self.steady.burst() / delivered).sqrt();
         let missed = (self.rate - deviation).max(0.0);
-        let random = (rs.lost as f64 / delivered).min(missed / (1.0 - missed));
+        let random = (float(rs.lost) / delivered).min(missed / (1.0 - missed));
         let rate = rs.rate?;
-        Some(rate.saturating_add((rate as f64 * random) as u64))
+        Some(rate.saturating_add(whole(float(rate) * random)))
     }
 
     /// Returns the extra window in bytes that outlasts a burst of lost packets or lost ACKs. A
@@ -286,7 +287,7 @@ impl RandomLoss {
         if !self.is_lossy() {
             return 0;
         }
-        let beyond_one = (self.steady.burst() - mtu as f64).max(0.0);
-        (ALLOWANCE_BURSTS * beyond_one).min(ALLOWANCE_MAX) as u64
+        let beyond_one = (self.steady.burst() - float(mtu)).max(0.0);
+        whole((ALLOWANCE_BURSTS * beyond_one).min(ALLOWANCE_MAX))
     }
 }
