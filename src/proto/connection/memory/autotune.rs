@@ -12,8 +12,8 @@
 //! handshake. While much data arrives, it occasionally sends a PROBE to get one.
 //!
 //! **Send buffer.** Its size is twice the congestion window: half for the data in flight, and half
-//! for the writer to fill. On a local path (loopback, or a similarly low RTT) the buffer stays
-//! small.
+//! for the writer to fill. Data that was acknowledged behind a gap is added. On a local path
+//! (loopback, or a similarly low RTT) the buffer stays small.
 //!
 //! [`RecvCredit`]: crate::stream::RecvCredit
 
