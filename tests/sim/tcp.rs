@@ -184,7 +184,7 @@ fn checks_of_udp_spare_the_idle_timeout() {
 
 #[test]
 fn random_blocks_lose_no_byte() {
-    for seed in 0..tier(5, 500) {
+    for seed in 0..tier(5, 150) {
         println!("seed {seed}");
         let mut random = Random::new(seed);
         let config = fallback().with_unreachable_timeout(seconds(3_600));

@@ -28,7 +28,7 @@ fn tcp_only_needs_a_receiver_with_tcp() {
         let (_receiver, at) =
             sandbox.serve(&format!("receive 127.0.0.1:0 --into in {SERVER}{flag}"));
         let sender = sandbox.start(&format!("send file {at} --tcp-only {CLIENT}"));
-        sender.expect(code, message);
+        sender.finish().expect(code, message);
     }
     assert!(std::fs::read(sandbox.path("in/file")).unwrap() == content(1 << 20));
 }
@@ -38,5 +38,5 @@ fn taken_tcp_port_is_named_in_the_error() {
     let (sandbox, taken) = (Sandbox::new(), TcpListener::bind("127.0.0.1:0").unwrap());
     let at = taken.local_addr().unwrap();
     let server = sandbox.start(&format!("tunnel serve {at} --to {at} --tcp {SERVER}"));
-    server.expect(1, &format!("cannot open the TCP port at {at}"));
+    server.finish().expect(1, &format!("cannot open the TCP port at {at}"));
 }

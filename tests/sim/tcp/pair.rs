@@ -132,7 +132,7 @@ impl Pair {
                 return self.now - began;
             }
             assert!(self.now - began < Duration::from_secs(1_000), "no end");
-            self.now = self.now + TICK;
+            self.now += TICK;
         }
     }
 
