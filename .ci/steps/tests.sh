@@ -55,11 +55,8 @@ step_several_leaders() {
 step_secure_suites() { tests/shell/secure_suites.sh | sed -n 's/^test result/= &/p'; }
 
 step_tcp() {
-    # Each test moves the threads of its process into a network namespace.
-    for name in two_hundred_switches long_one_way_block; do
-        timeout 1500 cargo test --test sockets -- --ignored --nocapture "$name" |
-            grep -E '^test result: ok. 1 passed|slowest switch' | sed 's/^/= /'
-    done
+    AQUEDUCT_SWITCHES=200 AQUEDUCT_REQUIRE_ALL=1 timeout 1500 \
+        cargo test --test sockets -- --nocapture random_switches | grep 'slowest switch' | sed 's/^/= /'
     tests/shell/tcp_suites.sh | sed -n 's/^test result/= &/p'
 }
 

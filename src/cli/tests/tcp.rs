@@ -38,5 +38,7 @@ fn taken_tcp_port_is_named_in_the_error() {
     let (sandbox, taken) = (Sandbox::new(), TcpListener::bind("127.0.0.1:0").unwrap());
     let at = taken.local_addr().unwrap();
     let server = sandbox.start(&format!("tunnel serve {at} --to {at} --tcp {SERVER}"));
-    server.finish().expect(1, &format!("cannot open the TCP port at {at}"));
+    server
+        .finish()
+        .expect(1, &format!("cannot open the TCP port at {at}"));
 }

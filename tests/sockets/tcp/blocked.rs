@@ -3,7 +3,7 @@
 //! The tests need root, `ip` and `nft`, and otherwise print SKIPPED. Each runs in a child process,
 //! whose threads are all in the client's namespace except those of the listeners.
 
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr};
 use std::process::Command;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use aqueduct_testkit::random::Random;
 use aqueduct_testkit::wait::{assert_bytes, byte_at, bytes, eventually};
 use aqueduct_testkit::{skip, tier};
 
-use super::{TIMEOUT, configs, exchange, open_descriptors, pair};
+use super::{TIMEOUT, configs, exchange, isolated, open_descriptors, pair};
 use crate::failover::{enter, listen};
 use crate::in_own_process;
 use crate::path_mtu::Link;
@@ -165,19 +165,28 @@ fn connect_without_udp_then_return() {
 }
 
 #[test]
-#[ignore = "takes 15 s; `.ci/full tcp` runs it"]
-fn long_one_way_block_keeps_the_server() {
-    let wait = Duration::from_secs(2);
-    let network = Network::new(|it| it.with_tcp(TcpMode::Only).with_unreachable_timeout(wait));
-    let network = network.expect("root, `ip` and `nft`");
-    let pairs = network.connect(4);
-    assert_use(&pairs, Transport::Tcp, wait);
-    network.filter(["meta l4proto tcp drop;", ""]);
-    // The clients give up on their links after 8 s.
-    thread::scope(|scope| {
-        scope.spawn(|| assert_use(&pairs, Transport::Tcp, TIMEOUT));
-        thread::sleep(Duration::from_secs(13));
+fn one_way_block_keeps_the_server() {
+    isolated("blocked::one_way_block_keeps_the_server", || {
+        let wait = Duration::from_secs(2);
+        let only = |it: Config| it.with_tcp(TcpMode::Only).with_unreachable_timeout(wait);
+        let Some(network) = Network::new(only) else {
+            return;
+        };
+        let pairs = network.connect(2);
+        assert_use(&pairs, Transport::Tcp, wait);
+        network.filter(["meta l4proto tcp drop;", ""]);
+        for (client, _) in &pairs {
+            client.send_datagram(b"unacknowledged").unwrap();
+        }
+        // In the full tier, the clients give up on their links.
+        let (client, block) = (&pairs[0].0, Duration::from_millis(tier(100, 13_000)));
+        client.set_read_timeout(Some(block)).unwrap();
+        assert_eq!(
+            client.peek(&mut [0]).unwrap_err().kind(),
+            ErrorKind::WouldBlock
+        );
         network.filter(["", ""]);
+        assert_use(&pairs, Transport::Tcp, Duration::from_secs(6));
     });
 }
 
@@ -231,22 +240,35 @@ fn block(random: &mut Random, protocol: &str) -> [String; 2] {
 }
 
 #[test]
-#[ignore = "takes several minutes; `.ci/full tcp` runs it"]
-fn two_hundred_switches_lose_nothing() {
+fn random_switches_lose_nothing() {
+    match std::env::var("AQUEDUCT_SWITCHES") {
+        // A long run exceeds the time limit of a child process, and must be the only test.
+        Ok(count) => switch_at_random(count.parse().unwrap()),
+        Err(_) => isolated("blocked::random_switches_lose_nothing", || {
+            switch_at_random(1)
+        }),
+    }
+}
+
+fn switch_at_random(switches: usize) {
     let seed = std::env::var("AQUEDUCT_SEED").map_or(1, |it| it.parse().unwrap());
     println!("AQUEDUCT_SEED={seed}");
-    let network = Network::new(|it| it).expect("root, `ip` and `nft`");
+    let Some(network) = Network::new(|it| it) else {
+        return;
+    };
     // Start the shared event loop, whose descriptors stay open.
-    drop(network.connect(1));
-    thread::park_timeout(Duration::from_secs(2));
-    let (before, mut random) = (open_descriptors(), Random::new(seed));
+    let (listener, to, config) = &network.listeners[0];
+    let first = pair(listener, *to, config);
+    // The first stream's socket does not count.
+    let (before, mut random) = (open_descriptors() - 1, Random::new(seed));
+    drop(first);
     let (pairs, stop) = (network.connect(4), Arc::default());
     let both = pairs
         .iter()
         .flat_map(|(a, b)| [pump(a, b, &stop), pump(b, a, &stop)]);
     let (counts, threads): (Vec<_>, Vec<_>) = both.unzip();
     let (mut longest, mut most) = (Duration::ZERO, 0);
-    for switch in 0..200 {
+    for switch in 0..switches {
         let (blocked, other) = [("udp", Transport::Tcp), ("tcp", Transport::Udp)][switch % 2];
         let rules = block(&mut random, blocked);
         // Sometimes first restore or block both, briefly.
