@@ -398,10 +398,10 @@ impl Bbr {
     /// path, what looks like jitter may be a standing queue, and is left out.
     fn base_rtt(&self) -> Option<Duration> {
         let min_rtt = self.min_rtt.min_rtt()?;
-        let is_congested = self
-            .random_loss
-            .as_deref()
-            .is_some_and(RandomLoss::is_congested);
+        // Without random loss, a bound on the data in flight shows that a queue has overflowed.
+        let has_overflowed = |loss: &RandomLoss| !loss.is_lossy() && self.long_term.is_bounded();
+        let random_loss = self.random_loss.as_deref();
+        let is_congested = random_loss.is_some_and(|it| it.is_congested() || has_overflowed(it));
         let delay = self
             .delay
             .as_ref()
