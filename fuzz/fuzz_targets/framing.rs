@@ -27,7 +27,9 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     if let Some(first) = packets.first() {
         assert_eq!(steering, Ok(Some(steering_byte(first).unwrap_or(0))));
         let mut encoded = PREFIX.to_vec();
-        packets.iter().for_each(|it| framing::encode(it, &mut encoded));
+        packets
+            .iter()
+            .for_each(|it| framing::encode(it, &mut encoded));
         assert!(stream.starts_with(&encoded));
     }
 });

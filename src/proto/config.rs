@@ -365,8 +365,8 @@ impl Config {
         self.fast_handshake
     }
 
-    /// Sets whether packets may travel over TCP. The default is [`TcpMode::Off`], because a listener
-    /// otherwise opens a TCP port too. Both sides must turn it on. The simulator ignores it.
+    /// Sets whether packets may travel over TCP. The default is [`TcpMode::Off`], because a
+    /// listener otherwise opens a TCP port too. Both sides must turn it on. The simulator uses UDP.
     #[must_use]
     pub fn with_tcp(mut self, mode: TcpMode) -> Self {
         self.tcp = mode;

@@ -1,7 +1,7 @@
 //! Builds outgoing packets. The kinds of packet are tried in this order:
 //!
 //! ```text
-//! one per batch:   SYN, SYNACK, TLS handshake, RST, PATH, failover probe, transport test, MTU probe
+//! one per batch:   SYN, SYNACK, TLS handshake, RST, PATH, failover or MTU probe, transport test
 //! share a batch:   timeout probe, datagram, lost data, new data, FIN, FEC, PROBE, ACK
 //! ```
 //! The first kind that is pending and allowed is added to the batch, with any pending ACK block.

@@ -43,8 +43,8 @@ pub struct Info {
     /// The connection state of RFC 9293.
     pub state: TcpState,
     /// The transport in use. Over TCP the kernel controls congestion: `congestion` is "kernel",
-    /// `cwnd` follows the bytes in flight, `pacing_rate` is 0, and `limited_by_cwnd` counts the time
-    /// with a full socket.
+    /// `cwnd` follows the bytes in flight, `pacing_rate` is 0, and `limited_by_cwnd` counts the
+    /// time with a full socket.
     pub transport: Transport,
     /// The smoothed RTT (RFC 6298), or `None` before the first sample.
     pub srtt: Option<Duration>,
