@@ -140,6 +140,9 @@ fn programs_cannot_write_far_ahead_of_slow_link() {
         let tunnel = Tunnel::new("", impairments);
         let ends = tunnel.open();
         let (mut from, mut to) = (&ends[first], &ends[1 - first]);
+        // With BBR, the kernel's send buffer depends on how promptly the tunnel is scheduled.
+        let controller = socket2::SockRef::from(from).set_tcp_congestion(b"reno");
+        controller.unwrap();
         let (sent, mut received) = (content(4_000_000), vec![0; 200_000]);
         from.set_write_timeout(Some(Duration::from_millis(20)))
             .unwrap();
