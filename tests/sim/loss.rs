@@ -256,7 +256,7 @@ fn pto_probes_request_immediate_ack_and_back_off() {
         let packet = passing
             .packet()
             .filter(|packet| packet.kind() == Kind::Data);
-        if let Some(packet) = packet.filter(|_| passing.now > cut + ms(150)) {
+        if let Some(packet) = packet.filter(|_| passing.now > cut + ms(100)) {
             probes.borrow_mut().push((passing.now, packet.flags.imm));
         }
         Fate::Drop
