@@ -264,7 +264,10 @@ fn pto_probes_request_immediate_ack_and_back_off() {
     pair.sim.run_for(secs(9));
     let mut seen = seen.borrow().clone();
     assert!(seen.iter().all(|(_, imm)| *imm), "{seen:?}");
-    seen.dedup_by_key(|(at, _)| *at);
+    // The timer restarts at the last packet of each timeout, which the pacer may delay.
+    seen.reverse();
+    seen.dedup_by(|earlier, last| last.0 - earlier.0 < ms(2));
+    seen.reverse();
     let intervals: Vec<_> = seen.windows(2).map(|pair| pair[1].0 - pair[0].0).collect();
     println!("{intervals:?}");
     assert!(intervals.len() >= 4, "{intervals:?}");

@@ -30,9 +30,26 @@ const KINDS: [Timer; 13] = [
 const STOPPED: Time = Time::MAX;
 
 /// The timers of one connection.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(into = "PackedTimers", from = "PackedTimers")]
 pub(super) struct Timers {
     slots: [Time; KINDS.len()],
+}
+
+/// The deadlines in a packed connection, where [`STOPPED`] would take ten bytes and `None` takes one.
+type PackedTimers = [Option<Time>; KINDS.len()];
+
+impl From<Timers> for PackedTimers {
+    fn from(timers: Timers) -> Self {
+        timers.slots.map(|at| (at != STOPPED).then_some(at))
+    }
+}
+
+impl From<PackedTimers> for Timers {
+    fn from(packed: PackedTimers) -> Self {
+        let slots = packed.map(|at| at.unwrap_or(STOPPED));
+        Timers { slots }
+    }
 }
 
 impl Default for Timers {
