@@ -200,3 +200,23 @@ fn random_blocks_lose_no_byte() {
         pair.assert_all_delivered();
     }
 }
+
+/// The pause inflates the server's probe timeout, which spaces its address changes.
+#[test]
+fn resumed_server_leaves_a_closed_link_at_once() {
+    let mut pair = flowing(Config::new().with_tcp(TcpMode::Only), [0, 50]);
+    (pair.rates, pair.is_server_paused) = ([0; 2], true);
+    pair.run_for(seconds(7));
+    pair.is_server_paused = false;
+    pair.run_for(RTT);
+    assert!(pair.infos()[SERVER].srtt > Some(seconds(1)));
+    for _ in 0..2 {
+        pair.tcp = [Filter::Reject; 2];
+        pair.run_for(RTT / 8);
+        pair.tcp = PASS;
+        pair.run_for(RTT * 6);
+    }
+    pair.rates = [0, 50];
+    pair.run_for(RTT);
+    pair.assert_all_delivered();
+}

@@ -334,6 +334,11 @@ impl Path {
         (abandoned.candidate.has_peer_of(route)).then_some(abandoned.nonce)
     }
 
+    /// Stops waiting for the last candidate address. [`UNACKED_MAX`] still applies.
+    fn end_pause(&mut self, now: Time) {
+        self.next_change = self.next_change.min(now);
+    }
+
     /// Returns whether the peer has appeared at a new address within `time` before `now`.
     pub(super) fn has_changed_within(&self, now: Time, time: Duration) -> bool {
         self.next_change > Time::ZERO && now < self.next_change + time

@@ -42,6 +42,8 @@ pub(super) struct Pair {
     pub(super) tcp: [Filter; 2],
     /// The bytes that each side writes per tick.
     pub(super) rates: [usize; 2],
+    /// Whether the server's process is stopped. Packets for it wait, as in its sockets.
+    pub(super) is_server_paused: bool,
     pub(super) links_opened: u16,
     /// How often the client has changed its transport.
     pub(super) switches: usize,
@@ -79,6 +81,7 @@ impl Pair {
             udp: [Filter::Pass; 2],
             tcp: [Filter::Pass; 2],
             rates: [0; 2],
+            is_server_paused: false,
             links_opened: 0,
             switches: 0,
             datagrams: 0,
@@ -124,9 +127,10 @@ impl Pair {
         loop {
             let before = self.client.transport();
             self.advance_link();
-            [CLIENT, SERVER]
-                .into_iter()
-                .for_each(|host| self.serve(host));
+            self.serve(CLIENT);
+            if !self.is_server_paused {
+                self.serve(SERVER);
+            }
             self.switches += usize::from(before != self.client.transport());
             if is_done(self) {
                 return self.now - began;
