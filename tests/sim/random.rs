@@ -119,6 +119,7 @@ impl Scenario {
             let at = up_to_one_of(&mut network, &[ms(200), secs(5)]);
             disturbances.push((at, network_fault(&mut network)));
         }
+        limit_host_rejections(&mut disturbances);
         let conditions = conditions(&mut Rng::new(seed, "conditions"), &clean);
         let mut memory = Rng::new(seed, "memory");
         Scenario {
@@ -146,6 +147,18 @@ impl Scenario {
     fn restarts(&self) -> bool {
         let mut disturbances = self.disturbances.iter();
         disturbances.any(|(_, it)| matches!(it, Disturbance::RestartServer))
+    }
+}
+
+/// Shortens the rejections by each host to under 5 s in all. Rejections that overlap could otherwise
+/// outlast the unreachable timeout, which rightly ends a connection.
+fn limit_host_rejections(disturbances: &mut [(Duration, Disturbance)]) {
+    let mut left = [ms(4_900); 2];
+    for (_, disturbance) in disturbances {
+        if let Disturbance::Reject(end, Rejecter::Host, time) = disturbance {
+            *time = left[*end].min(*time);
+            left[*end] -= *time;
+        }
     }
 }
 
@@ -366,7 +379,7 @@ fn disturbance(rng: &mut Rng) -> Disturbance {
 fn network_fault(rng: &mut Rng) -> Disturbance {
     let (time, end) = (up_to_one_of(rng, &[secs(2), secs(12)]), rng.pick(&[0, 1]));
     match rng.below(9) {
-        0 => Disturbance::Reject(end, Rejecter::Host, time.min(ms(4_900))),
+        0 => Disturbance::Reject(end, Rejecter::Host, time),
         1 => Disturbance::Reject(end, Rejecter::Router, time),
         2 => Disturbance::LimitIcmp,
         3..6 => Disturbance::BlockFlow(end),
