@@ -440,16 +440,7 @@ impl Connection {
             truncation: None,
             undelivered: Undelivered::default(),
             remainder: RemainderRequests::default(),
-            recovery: Recovery::new(
-                local_first,
-                config.congestion().clone(),
-                Setup {
-                    mtu: mtu.size(),
-                    seed,
-                    loss_tolerance: config.loss_tolerance(),
-                    max_burst_segments: config.max_burst_segments(),
-                },
-            ),
+            recovery: new_recovery(local_first, &config, mtu.size(), seed),
             mtu,
             batch_from: local_first,
             outcome: Outcome::default(),
@@ -547,6 +538,16 @@ impl Connection {
         let number = number.expand(self.recovery.next_number());
         self.recovery.is_outstanding(number)
     }
+}
+
+fn new_recovery(first: PacketNumber, config: &Config, mtu: u16, seed: u64) -> Recovery {
+    let setup = Setup {
+        mtu,
+        seed,
+        loss_tolerance: config.loss_tolerance(),
+        max_burst_segments: config.max_burst_segments(),
+    };
+    Recovery::new(first, config.congestion().clone(), setup)
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ fn waiting_pair(seed: u64, config: Config, time: Duration) -> (Pair, ConnectionK
 }
 
 /// Returns a configuration that does not wait for a firewall to stop rejecting packets.
-fn impatient() -> Config {
+fn failing_fast() -> Config {
     Config::default().with_unreachable_timeout(ms(1))
 }
 
@@ -109,7 +109,7 @@ fn a_reader_notices_a_killed_or_restarted_peer() {
         (secs(600), secs(17)),
     ] {
         for (restarts, expected) in [(false, CloseReason::Gone), (true, CloseReason::Forgotten)] {
-            let (mut pair, key) = waiting_pair(2, impatient(), waited);
+            let (mut pair, key) = waiting_pair(2, failing_fast(), waited);
             match restarts {
                 true => pair.sim.restart(pair.server),
                 false => pair.sim.kill(pair.server),
@@ -123,7 +123,7 @@ fn a_reader_notices_a_killed_or_restarted_peer() {
 
 #[test]
 fn a_server_notices_a_killed_client() {
-    let (mut pair, key) = waiting_pair(3, impatient(), secs(100));
+    let (mut pair, key) = waiting_pair(3, failing_fast(), secs(100));
     let peer = pair.peer(key);
     pair.sim.kill(pair.client);
     let (took, reason) = time_to_failure(&mut pair, peer);

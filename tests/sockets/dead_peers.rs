@@ -264,8 +264,8 @@ fn ping(mut stream: &Stream) {
 }
 
 fn expect_ping(mut stream: &Stream) {
-    let (mut got, patience) = ([0; 4], Some(Duration::from_secs(20)));
-    stream.set_read_timeout(patience).expect("a valid timeout");
+    let (mut got, timeout) = ([0; 4], Some(Duration::from_secs(20)));
+    stream.set_read_timeout(timeout).expect("a valid timeout");
     stream.read_exact(&mut got).expect("an echo");
     assert_eq!(&got, b"ping");
 }

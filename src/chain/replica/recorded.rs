@@ -1,6 +1,6 @@
 //! Tracks which commits are recorded on every member's disk.
 //!
-//! A replica refuses to give up a write only if its own disk says that the write is committed. The
+//! A replica refuses to discard a write only if its own disk says that the write is committed. The
 //! head therefore responds to a client only when every member has stored a [`Mark`] that covers the
 //! write. The members store their marks in parallel, and report them toward the head.
 

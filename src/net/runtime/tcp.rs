@@ -42,7 +42,7 @@ struct Table {
     owned: BTreeMap<Handle, Vec<Arc<Link>>>,
     /// The pending links, by the time at which they close.
     pending: BTreeSet<(Time, Token)>,
-    /// The links that clients have given up on. See [`Links::abandon`].
+    /// The stalled links that clients are replacing. See [`Links::abandon`].
     stalled: BTreeMap<Handle, Arc<Link>>,
     opened: usize,
 }

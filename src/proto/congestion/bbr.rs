@@ -413,7 +413,7 @@ impl Bbr {
     /// spread, because ending it by mistake leaves the flow at a fraction of the bandwidth.
     fn queue_free_rtt(&self) -> Option<Duration> {
         let min_rtt = self.min_rtt.min_rtt()?;
-        let delay = self.delay.as_ref().filter(|_| self.is_patient_startup());
+        let delay = self.delay.as_ref().filter(|_| self.is_tolerant_startup());
         let spread = delay.map_or(Duration::ZERO, |delay| delay.spread(min_rtt));
         Some(self.base_rtt()?.saturating_add(spread))
     }

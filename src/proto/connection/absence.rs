@@ -211,20 +211,14 @@ impl Connection {
     }
 
     fn count_report(&mut self, now: Time, absence: Absence, is_direct: bool) {
-        let (reports_min, patience) = match is_direct {
-            true => (REPORTS_MIN, self.patience(absence)),
-            false => {
-                let patience = self.patience(absence).max(SHARED_SUSPICION_MIN);
-                (SHARED_REPORTS_MIN, patience.max(self.recovery.pto() * 4))
-            }
+        let reports_min = if is_direct {
+            REPORTS_MIN
+        } else {
+            SHARED_REPORTS_MIN
         };
-        let patience = match absence {
-            Absence::PortClosed if self.try_tcp_first(now) => TIMEOUT_MAX,
-            Absence::PortClosed => patience.max(self.rejection_patience()),
-            _ => patience,
-        };
+        let timeout = self.suspicion_timeout(now, absence, is_direct);
         let interval = self.probe_interval_min(is_direct);
-        let is_moving = !self.patience(absence).is_zero()
+        let is_moving = !self.absence_timeout(absence).is_zero()
             && self.path.has_changed_within(now, AFTER_ADDRESS_CHANGE);
         let known = self.reports.suspicion.as_ref();
         let expected = known.map(|it| self.probe_interval(it.counted_at, it) * 2);
@@ -233,7 +227,7 @@ impl Connection {
         suspicion.since += gap.saturating_sub(expected.unwrap_or_default().max(GAP_MAX));
         suspicion.count = suspicion.count.saturating_add(1);
         (suspicion.counted_at, suspicion.latest) = (now, absence);
-        if suspicion.count >= reports_min && now >= suspicion.since + patience && !is_moving {
+        if suspicion.count >= reports_min && now >= suspicion.since + timeout && !is_moving {
             return self.fail(self.absence_reason(absence));
         }
         if is_direct {
@@ -250,8 +244,23 @@ impl Connection {
         }
     }
 
-    /// Returns how long reports of this kind must persist.
-    pub(super) fn patience(&self, absence: Absence) -> Duration {
+    /// Returns how long a suspicion must have lasted for this report to confirm it.
+    fn suspicion_timeout(&mut self, now: Time, absence: Absence, is_direct: bool) -> Duration {
+        let mut timeout = self.absence_timeout(absence);
+        if !is_direct {
+            timeout = timeout
+                .max(SHARED_SUSPICION_MIN)
+                .max(self.recovery.pto() * 4);
+        }
+        match absence {
+            Absence::PortClosed if self.try_tcp_first(now) => TIMEOUT_MAX,
+            Absence::PortClosed => timeout.max(self.rejection_timeout()),
+            _ => timeout,
+        }
+    }
+
+    /// Returns how long reports of this kind must persist, by the configuration alone.
+    pub(super) fn absence_timeout(&self, absence: Absence) -> Duration {
         // No firewall reload is expected on loopback, where a killed peer is the usual cause.
         let fails_fast = self.reports.fails_fast || self.remote().ip().to_canonical().is_loopback();
         match (absence, self.config.unreachable_timeout) {

@@ -21,7 +21,7 @@ use super::error::RpcError;
 use super::ext::Ext;
 use super::link_core::{Handler, LinkCore, READ_BYTES, WRITE_BYTES, fill_batch};
 use super::session::Session;
-use super::user_timeout::shorten_user_timeout;
+use super::user_timeout::shorten_timeouts;
 
 /// How often a blocked writer checks deadlines.
 const DEADLINE_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -58,7 +58,7 @@ impl Link {
         write_timeout: Duration,
     ) -> io::Result<Arc<Self>> {
         stream.set_write_timeout(Some(DEADLINE_POLL_INTERVAL))?;
-        shorten_user_timeout(&stream);
+        shorten_timeouts(&stream);
         let link = Arc::new(Link {
             peer_key: stream.peer_key(),
             stream,

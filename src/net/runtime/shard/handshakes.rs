@@ -9,12 +9,12 @@ use aqueduct_proto::limits::TLS_HANDSHAKES_MAX;
 use aqueduct_proto::time::Time;
 
 /// How old a handshake must be before it is evicted from a full table, while most handshakes
-/// complete. The table is then full because of a burst, and newcomers can wait their turn.
-const PATIENCE_IN_BURST: Duration = Duration::from_secs(10);
+/// complete. The table is then full because of a burst, and new clients can wait.
+const EVICTION_AGE_IN_BURST: Duration = Duration::from_secs(10);
 /// The same while nothing is known about the handshakes in the table.
-const PATIENCE_AT_FIRST: Duration = Duration::from_secs(5);
+const EVICTION_AGE_AT_FIRST: Duration = Duration::from_secs(5);
 /// The same while most handshakes end by eviction, as in an attack.
-const PATIENCE_IN_FLOOD: Duration = Duration::from_secs(1);
+const EVICTION_AGE_IN_FLOOD: Duration = Duration::from_secs(1);
 /// The limit of `Handshakes::balance` in both directions, so that it follows recent events.
 const BALANCE_MAX: i8 = 64;
 
@@ -59,14 +59,14 @@ impl Handshakes {
             let count = self.entries.iter().filter(|it| it.ip == oldest.ip).count();
             oldest.ip != ip && count > TLS_HANDSHAKES_MAX / 2
         };
-        let patience = match self.balance {
-            1.. => PATIENCE_IN_BURST,
-            0 if is_greedy() => PATIENCE_IN_FLOOD,
-            0 => PATIENCE_AT_FIRST,
+        let eviction_age = match self.balance {
+            1.. => EVICTION_AGE_IN_BURST,
+            0 if is_greedy() => EVICTION_AGE_IN_FLOOD,
+            0 => EVICTION_AGE_AT_FIRST,
             _ if is_greedy() => Duration::ZERO,
-            _ => PATIENCE_IN_FLOOD,
+            _ => EVICTION_AGE_IN_FLOOD,
         };
-        if now - oldest.began < patience {
+        if now - oldest.began < eviction_age {
             return Admission::Full;
         }
         self.balance = (self.balance - 1).max(-BALANCE_MAX);
@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn full_table_evicts_stalled_or_busiest_hosts_handshakes() {
         let (mut table, [greedy, other]) = full_table();
-        let later = Time::ZERO + PATIENCE_IN_FLOOD;
+        let later = Time::ZERO + EVICTION_AGE_IN_FLOOD;
         assert_eq!(table.reserve(later, greedy), Admission::Full);
         assert_eq!(table.reserve(later, other), Admission::Evicted(handle(0)));
         table.insert(later, other, handle(5_000));
@@ -144,15 +144,15 @@ mod tests {
     }
 
     #[test]
-    fn newcomers_wait_while_handshakes_complete() {
+    fn new_clients_wait_while_handshakes_complete() {
         let (mut table, hosts) = full_table();
-        let later = Time::ZERO + PATIENCE_AT_FIRST;
+        let later = Time::ZERO + EVICTION_AGE_AT_FIRST;
         assert!(table.complete(handle(7)));
         table.insert(later, hosts[0], handle(5_000));
         for host in hosts {
             assert_eq!(table.reserve(later, host), Admission::Full);
         }
-        let last = Time::ZERO + PATIENCE_IN_BURST;
+        let last = Time::ZERO + EVICTION_AGE_IN_BURST;
         assert_eq!(table.reserve(last, hosts[0]), Admission::Evicted(handle(0)));
     }
 }

@@ -23,7 +23,7 @@ impl Bbr {
         if self.rounds.round_start && !rs.app_limited && !self.is_startup_blocked(rs) {
             if let Some(rate) = rs.rate {
                 // A burst of loss can spoil the one sample that starts a round trip.
-                let best = self.is_patient_startup().then(|| self.max_bw.max_bw());
+                let best = self.is_tolerant_startup().then(|| self.max_bw.max_bw());
                 self.full_pipe.on_round(rate.max(best.unwrap_or(0)));
             }
         }
@@ -31,7 +31,7 @@ impl Bbr {
 
     /// Returns whether the flow is in Startup, and allows for jitter and heavy random loss before it
     /// ends it. In a data center, that would prolong incast.
-    pub(super) fn is_patient_startup(&self) -> bool {
+    pub(super) fn is_tolerant_startup(&self) -> bool {
         self.state == State::Startup
             && self.random_loss.is_some()
             && self.min_rtt.min_rtt() >= Some(DATA_CENTER_RTT)
@@ -40,7 +40,7 @@ impl Bbr {
     /// Returns whether something other than the path limits Startup on a lossy path. Gaps in the
     /// stream hold back the peer's receive window, which then grows more slowly than the rate.
     fn is_startup_blocked(&self, rs: &Rs) -> bool {
-        self.is_patient_startup()
+        self.is_tolerant_startup()
             && self.random_loss.as_ref().is_some_and(|it| it.is_lossy())
             && !rs.cwnd_limited
             && !self.has_queue(rs)
@@ -95,7 +95,7 @@ impl Bbr {
     /// queue grows or the loss is far above any random level. The draft ends Startup on random loss
     /// too. With 5% loss, it then leaves Startup at a third or a tenth of the path's bandwidth.
     fn is_startup_loss_random(&self, rs: &Rs) -> bool {
-        let is_usual = self.is_patient_startup()
+        let is_usual = self.is_tolerant_startup()
             && (self.random_loss.as_ref())
                 .is_some_and(|it| it.explains_in_startup(rs.lost, rs.tx_in_flight, self.mtu));
         let context = self.loss_context(false);

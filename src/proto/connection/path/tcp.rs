@@ -25,7 +25,7 @@ use crate::wire::{Body, Packet, Transport};
 /// The least time for which a lost link must stay lost before that ends the connection. It lets a
 /// client reconnect despite one lost SYN, or return to UDP.
 const LOST_LINK_MIN: Duration = Duration::from_secs(2);
-/// How long a server bears ICMP errors for a client that can fall back. An idle client notices a
+/// How long a server tolerates ICMP errors for a client that can fall back. An idle client notices a
 /// block only at its next idle probe.
 const REJECTED_DEFAULT: Duration = Duration::from_secs(20);
 /// The same on loopback, and the minimum if the application has chosen a time.
@@ -253,7 +253,7 @@ impl Connection {
     }
 
     /// Returns the least time for which ICMP errors must persist, because TCP may still work.
-    pub(in crate::connection) fn rejection_patience(&self) -> Duration {
+    pub(in crate::connection) fn rejection_timeout(&self) -> Duration {
         let is_server = self.tcp.as_ref().is_some_and(|it| it.client.is_none());
         let is_loopback = self.remote().ip().to_canonical().is_loopback();
         match is_server && self.peer_has_tcp() {
@@ -285,11 +285,11 @@ impl Connection {
         })
     }
 
-    /// Returns when a server gives up on a client whose link has closed.
+    /// Returns when a server fails the connection of a client whose link has closed.
     fn client_gone_at(&self) -> Option<Time> {
         let since = self.tcp.as_ref()?.lost_since?;
-        let patience = self.patience(Absence::PortClosed).max(LOST_LINK_MIN);
-        (!self.expects_nothing()).then_some(since + patience)
+        let timeout = self.absence_timeout(Absence::PortClosed).max(LOST_LINK_MIN);
+        (!self.expects_nothing()).then_some(since + timeout)
     }
 
     pub(in crate::connection) fn fire_tcp(&mut self, now: Time) {

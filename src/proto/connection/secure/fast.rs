@@ -99,7 +99,7 @@ impl Connection {
         (hello.len() <= HELLO_BYTES_MAX).then_some(hello)
     }
 
-    /// Drops the fragments whose SYNACK was lost. The server may have given up on them since.
+    /// Drops the fragments whose SYNACK was lost. Their handshake may have timed out since.
     pub(in crate::connection) fn forget_early_fragments(&mut self) {
         if let Some(hello) = self.secure.as_mut().and_then(|it| it.hello.as_mut()) {
             hello.fragments.clear();

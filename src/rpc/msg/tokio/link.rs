@@ -18,7 +18,7 @@ use crate::msg::error::RpcError;
 use crate::msg::health::Health;
 use crate::msg::link_core::{Handler, LinkCore};
 use crate::msg::session::Session;
-use crate::msg::user_timeout::shorten_user_timeout;
+use crate::msg::user_timeout::shorten_timeouts;
 use crate::task_clock::TaskClock;
 
 /// The state of the connection and its calls, using tokio's `CancellationToken` to cancel calls.
@@ -110,7 +110,7 @@ impl Link {
         begin: impl FnOnce(Time) -> Session,
         handler: Option<Handler<Link>>,
     ) -> Self {
-        transport.iter().for_each(shorten_user_timeout);
+        transport.iter().for_each(shorten_timeouts);
         let clock = TaskClock::start();
         let peer_key = transport.as_ref().and_then(Stream::peer_key);
         let state = State {

@@ -123,7 +123,7 @@ impl Connection {
             LOST_LINK_MIN
         };
         let since = *self.tcp.as_mut()?.lost_since.get_or_insert(now);
-        if now < since + self.patience(absence).max(least) {
+        if now < since + self.absence_timeout(absence).max(least) {
             return None;
         }
         if self.expects_nothing() {
