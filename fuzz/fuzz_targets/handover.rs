@@ -2,4 +2,12 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| aqueduct_net::check_handover_message(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
+    #[cfg(fuzzing)]
+    aqueduct_net::check_handover_message(bytes);
+    #[cfg(not(fuzzing))]
+    panic!(
+        "run this with cargo-fuzz; {} bytes were not checked",
+        bytes.len()
+    );
+});
