@@ -29,10 +29,10 @@ pub use endpoint::{Endpoint, EndpointBuilder, Report};
 pub use error::StreamError;
 pub use exit::{ExitGuard, drain, set_exit_drain};
 pub use listener::{Incoming, Listener};
+#[cfg(all(fuzzing, target_os = "linux"))]
+pub use runtime::check_handover_message;
 #[cfg(model)]
 pub use runtime::sys::model;
-#[cfg(all(fuzzing, target_os = "linux"))]
-pub use runtime::sys::socket::sharing::message::check_handover_message;
 pub use stream::Stream;
 
 /// The runtime's clocks, for the other aqueduct crates.

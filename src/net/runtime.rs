@@ -38,6 +38,8 @@ pub(crate) use shard::lingering::lingering_max;
 pub(crate) use shard::{Backlog, Shard};
 pub(crate) use sys::Namespace;
 pub(crate) use sys::clock::now;
+#[cfg(all(fuzzing, target_os = "linux"))]
+pub use sys::socket::sharing::message::check_handover_message;
 pub(crate) use sys::socket::{Socket, SocketOptions};
 #[cfg(model)]
 pub(crate) use thread::shards::disown_common;
