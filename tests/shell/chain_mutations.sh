@@ -53,7 +53,7 @@ mutate "the wait for the own mark" replica/recorded.rs \
     's/self.recorded.own.min(self.committed())/self.committed()/' recovery::
 mutate "the stored commit index" replica/join.rs 's/committed.min(replica.last())/0/' recovery::
 mutate "keeping doubtful writes" history.rs 's/=> Overlap::Committed/=> Overlap::All/' \
-    recovery::a_write_acknowledged failover::a_removed_head
+    recovery::a_write_without_a_response failover::a_removed_head
 mutate "dropping uncommitted writes" history.rs 's/\[self.committed, self.last\]/[self.last, self.last]/' \
     recovery::uncommitted
 mutate "the check of a member's predecessor" replica/join.rs 's/match is_ahead || is_behind/match false/' \

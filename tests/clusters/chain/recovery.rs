@@ -176,6 +176,36 @@ fn a_write_acknowledged_just_before_a_crash_needs_an_operator() {
     });
 }
 
+/// The write is on both disks, but the crash comes before either has recorded its commit.
+#[test]
+fn a_write_without_a_response_is_set_aside() {
+    for_seeds(2, |it| {
+        it.idle(1);
+        let [head, tail] = [Role::Head, Role::Tail].map(|role| it.node_with(role).unwrap());
+        let (copy, now) = (it.world.nodes[tail].disk.clone(), it.world.now);
+        let (id, key, expect) = (9_999, 0, None);
+        let replica = it.world.nodes[head].replica.as_mut().unwrap();
+        let index = replica.propose(now, Set { id, key, expect }.write(SESSION));
+        for _ in 0..10 {
+            for action in it.world.routine_actions() {
+                let has_write = |at: usize| Ok(it.world.nodes[at].disk.last()) == index;
+                if !matches!(action, Action::Persist(at) if has_write(at)) {
+                    it.world.act(action);
+                }
+            }
+        }
+        let replica = it.world.nodes[head].replica.as_mut().unwrap();
+        assert_eq!(Ok(replica.committed()), index);
+        assert!(replica.poll_recorded_outcome().is_none());
+        it.crash_all();
+        (it.world.nodes[tail].disk, it.is_forked) = (copy, true);
+        it.world.act(Action::Restart(tail));
+        it.idle(2);
+        it.repair();
+        assert_eq!(it.world.nodes[head].disk.aside, [id]);
+    });
+}
+
 #[test]
 fn the_advice_picks_the_most_recent_writes() {
     for_seeds(3, |it| {
