@@ -97,7 +97,11 @@ fn download_survives_rebinding_of_a_silent_client() {
             Congestion::Bbr,
             Congestion::Auto,
         ] {
-            let config = Config::default().with_congestion(congestion.clone());
+            // The relay stands for a NAT on another host, so use the timeout for other hosts. On
+            // loopback, the closed port would be believed within 30 ms, before some probes are due.
+            let config = Config::default()
+                .with_congestion(congestion.clone())
+                .with_unreachable_timeout(Config::default().unreachable_timeout());
             let listener = Listener::bind_with(addr, &config).expect("a free port");
             let relay = Relay::start(
                 listener.local_addr().expect("bound"),
