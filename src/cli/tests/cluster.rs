@@ -2,6 +2,7 @@ use std::time::Duration;
 
 use aqueduct_testkit::relay::{Impairments, Relay};
 
+use crate::namespace::{add_address, enter, set_firewall};
 use crate::process::{Process, Sandbox};
 use crate::store::free_addresses;
 
@@ -53,4 +54,29 @@ fn high_rtt_cluster_serves_requests_with_rtt_flag() {
     };
     run("put color red").expect(0, "");
     assert_eq!(run("get color --raw").expect(0, ""), "red");
+}
+
+/// Both nodes are needed for a quorum, and nothing passes between their two ports.
+#[test]
+fn cluster_survives_a_blocked_flow() {
+    if !enter() {
+        return;
+    }
+    add_address("192.0.2.1");
+    let sandbox = Sandbox::new();
+    let [first, second] = ["192.0.2.1:7001", "192.0.2.1:7002"];
+    let _nodes = [(1, first), (2, second)].map(|(id, listen)| {
+        sandbox.start(&format!(
+            "kv node --id {id} --listen {listen} --join 1={first},2={second} --data n{id} --insecure"
+        ))
+    });
+    let run = |command| {
+        sandbox.run(&format!(
+            "kv {command} --nodes {first},{second} --timeout 30 --insecure"
+        ))
+    };
+    run("put color red").expect(0, "");
+    set_firewall("udp sport { 7001, 7002 } udp dport { 7001, 7002 } drop");
+    run("put color blue").expect(0, "");
+    assert_eq!(run("get color --raw").expect(0, ""), "blue");
 }

@@ -42,6 +42,19 @@ pub(crate) fn set_addresses(addresses: &[&str]) {
     std::fs::write(std::env::var_os(HOSTS).unwrap(), String::from_iter(lines)).unwrap();
 }
 
+/// Gives the host an address that is not a loopback address.
+pub(crate) fn add_address(address: &str) {
+    assert!(std::env::var_os(HOSTS).is_some());
+    let arguments = ["address", "add", address, "dev", "lo"];
+    assert!(
+        Command::new("ip")
+            .args(arguments)
+            .status()
+            .unwrap()
+            .success()
+    );
+}
+
 /// Replaces the rules for incoming packets.
 pub(crate) fn set_firewall(rules: &str) {
     assert!(std::env::var_os(HOSTS).is_some());

@@ -26,6 +26,9 @@ use crate::keys::NodeKeys;
 
 /// The limit on concurrent handshakes with an unresponsive peer.
 const HANDSHAKES_MAX: usize = 8;
+/// A peer that has not responded for this long is also tried from a new port, and again after each
+/// such time. A middlebox may be dropping only the flow between the two nodes' own ports.
+const NEW_PORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The peer's address, and the settings for connecting to it.
 #[derive(Clone, Debug)]
@@ -47,6 +50,23 @@ pub(super) struct Target {
 }
 
 impl Target {
+    /// Returns this target with an endpoint on a new port. Returns `None` if there is no free port,
+    /// or the peer is on loopback, where no middlebox is.
+    async fn on_new_port(&self, to: &[SocketAddr]) -> Option<Self> {
+        if to.iter().all(|it| it.ip().to_canonical().is_loopback()) {
+            return None;
+        }
+        let mut local = self.endpoint.local_addr().ok()?;
+        local.set_port(0);
+        let builder = Endpoint::builder().config(self.endpoint.config().clone());
+        let bound = Endpoint::bind_with(local, builder).await;
+        let bound = bound.inspect_err(|error| tracing::debug!(%error, "cannot bind a new port"));
+        Some(Target {
+            endpoint: bound.ok()?,
+            ..self.clone()
+        })
+    }
+
     async fn connect(self, to: Arc<[SocketAddr]>) -> Result<RpcClient, String> {
         let hello = self.hello.clone();
         let opening = RpcClient::connect_from(&self.endpoint, &to[..], hello, self.config);
@@ -119,7 +139,7 @@ impl Target {
         // If this process was suspended, read the pending responses before starting more
         // handshakes.
         delays.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        delays.tick().await;
+        let mut new_port_at = delays.tick().await + NEW_PORT_INTERVAL;
         loop {
             tokio::select! {
                 biased;
@@ -129,11 +149,17 @@ impl Target {
                         return ended;
                     }
                 }
-                _ = delays.tick() => {
+                now = delays.tick() => {
                     if later.len() + 1 == HANDSHAKES_MAX {
                         later.pop_front().inspect(AbortHandle::abort);
                     }
-                    later.push_back(handshakes.spawn(self.clone().connect(to.clone())));
+                    let mut target = None;
+                    if now >= new_port_at {
+                        new_port_at = now + NEW_PORT_INTERVAL;
+                        target = self.on_new_port(&to).await;
+                    }
+                    let target = target.unwrap_or_else(|| self.clone());
+                    later.push_back(handshakes.spawn(target.connect(to.clone())));
                 }
             }
         }
