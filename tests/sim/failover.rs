@@ -1,6 +1,8 @@
 //! Failover to a new socket, and the time that a connection takes to resume after an outage.
 
+use std::cell::Cell;
 use std::net::SocketAddr;
+use std::rc::Rc;
 use std::time::Duration;
 
 use aqueduct::config::Config;
@@ -9,7 +11,7 @@ use aqueduct::sim::apps::{Requests, Responder};
 use aqueduct::sim::{
     ConnectionKey, Fate, HostId, Io, Link, Loss, Rejecter, Rng, Sim, content, seed, seeds,
 };
-use aqueduct::wire::{Kind, PacketBuilder, PacketNumber};
+use aqueduct::wire::{Body, Kind, PacketBuilder, PacketNumber};
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::tier;
 
@@ -102,6 +104,14 @@ impl Session {
         assert_eq!(written, Some(Some(len)));
     }
 
+    /// Writes at the server once per `interval`, for `time`.
+    fn feed(&mut self, interval: Duration, len: usize, time: Duration) {
+        for _ in 0..time.as_millis() / interval.as_millis() {
+            self.write(1, len);
+            self.sim.run_for(interval);
+        }
+    }
+
     /// Runs until all written data has been read and acknowledged.
     #[track_caller]
     fn deliver_within(&mut self, limit: Duration) {
@@ -181,6 +191,51 @@ fn reader_notices_that_its_acks_are_lost() {
     session.block_flow(Direction::Up);
     session.write(1, 100);
     session.deliver_within(secs(3));
+}
+
+/// The server writes without being asked.
+#[test]
+fn feed_survives_blocked_flows() {
+    for config in configs() {
+        for direction in DIRECTIONS {
+            for (interval, len) in [(ms(20), 20_000), (ms(100), 100), (secs(1), 100)] {
+                println!("{direction:?}, {len} bytes every {interval:?}");
+                let mut session = Session::new(seed(12), path(), &config);
+                session.feed(interval, len, secs(4));
+                session.block_flow(direction);
+                session.write(1, len);
+                session.deliver_within(secs(3));
+            }
+        }
+    }
+}
+
+#[test]
+fn feed_is_probed_no_more_often_than_an_idle_stream() {
+    // With a fixed window, no probes are sent for RTT samples.
+    let config = Config::default().with_receive_window(1 << 20);
+    let probes = |run: Duration, pause: Duration| {
+        let mut session = Session::new(seed(13), path(), &config);
+        let count = Rc::new(Cell::new(0));
+        let counter = count.clone();
+        (session.sim).filter(session.client, session.server, move |it| {
+            let is_probe = matches!(it.packet().unwrap().body, Body::Probe(_));
+            counter.set(counter.get() + u32::from(is_probe));
+            Fate::Pass
+        });
+        for _ in 0..secs(300).as_millis() / (run + pause).as_millis() {
+            session.feed(ms(100), 100, run);
+            session.sim.run_for(pause);
+        }
+        assert_eq!(session.trials(), 0);
+        count.get()
+    };
+    let idle = probes(secs(0), secs(300));
+    assert_eq!(probes(secs(300), secs(0)), 0);
+    for (run, pause) in [(ms(100), ms(1_900)), (secs(1), secs(2)), (secs(8), secs(2))] {
+        let paused = probes(run, pause);
+        assert!(paused <= idle, "{run:?}, {pause:?}: {paused} > {idle}");
+    }
 }
 
 #[test]

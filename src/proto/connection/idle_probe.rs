@@ -8,12 +8,16 @@
 //! |---|---|
 //! | Idle | The configured interval |
 //! | A request awaits its response | 1 s, doubling up to the interval |
+//! | A [feed](feed) has stopped | 1.25 s, once |
 //! | The last probe was not answered | 1 s, doubling up to four intervals |
+
+mod feed;
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use self::feed::Feed;
 use super::{Connection, Phase};
 use crate::time::{Deadline, Time, Timer};
 
@@ -44,6 +48,7 @@ pub(super) struct IdleProbe {
     /// Whether data sent by this side is treated as a request that expects a response. This is true
     /// for the client, and for a server that sent data before it received any.
     is_requester: bool,
+    feed: Feed,
 }
 
 impl IdleProbe {
@@ -55,6 +60,7 @@ impl IdleProbe {
             unanswered: 0,
             since_request: None,
             is_requester: is_client,
+            feed: Feed::default(),
         }
     }
 
@@ -79,19 +85,33 @@ impl IdleProbe {
     pub(super) fn on_data_sent(&mut self, has_received_data: bool) {
         self.is_requester |= !has_received_data;
         if self.is_requester && self.since_request.replace(0) != Some(0) {
+            self.feed.on_request();
             self.update_delay();
         }
     }
 
-    pub(super) fn on_data_received(&mut self) {
+    pub(super) fn on_data_received(&mut self, now: Time) {
         if self.since_request.take().is_some() {
+            self.feed.on_response(now);
             self.update_delay();
         }
+    }
+
+    /// Records the end of one of the peer's writes. Call it after [`Self::on_data_received`].
+    pub(super) fn on_push(&mut self, now: Time) {
+        if self.feed.on_push(now) {
+            self.update_delay();
+        }
+    }
+
+    pub(super) fn on_outage(&mut self) {
+        self.feed.on_outage();
     }
 
     fn update_delay(&mut self) {
         let doubled = |times: u8| FIRST_DELAY.min(self.idle_delay) * (1 << times.min(24));
         self.delay = match (self.unanswered, self.since_request) {
+            (0, None) if self.feed.is_steady() => feed::PAUSE_MAX.min(self.idle_delay),
             (0, None) => self.idle_delay,
             (0, Some(probes)) => doubled(probes).min(self.idle_delay),
             (probes, _) => doubled(probes - 1).min(self.idle_delay * BACKOFF_INTERVALS),
@@ -148,6 +168,7 @@ impl Connection {
         }
         let probe = &mut self.idle_probe;
         probe.sent_at = now;
+        probe.feed.on_probe();
         probe.unanswered = probe.unanswered.saturating_add(1);
         probe.since_request = probe.since_request.map(|probes| probes.saturating_add(1));
         self.randomize_idle_probe_delay();

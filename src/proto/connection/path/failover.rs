@@ -106,6 +106,10 @@ enum SpareKind {
 }
 
 impl Failover {
+    pub(in crate::connection) fn is_enabled(&self) -> bool {
+        self.is_enabled
+    }
+
     /// Returns whether the packet that is being handled arrived on the trial carrier.
     pub(in crate::connection) fn is_on_trial(&self) -> bool {
         self.active.as_ref().is_some_and(|it| it.is_on_trial)
@@ -306,6 +310,7 @@ impl Connection {
         let srtt = self.recovery.rtt().srtt();
         let pto = srtt.map_or(Duration::ZERO, |_| self.recovery.pto());
         self.on_tcp_probe_timeout(now, step(pto));
+        self.idle_probe.on_outage();
         // Until the handshake is confirmed, the server accepts only the address in its cookie.
         if self.failover.is_enabled && self.is_confirmed() && !self.is_tcp_only() {
             let active = self.failover.active.get_or_insert_default();

@@ -83,12 +83,15 @@ impl Connection {
             self.silence.pushed = self.silence.pushed.max(end);
         }
         self.on_data_packets(now, 1);
+        if flags.push && self.failover.is_enabled() {
+            self.idle_probe.on_push(now);
+        }
     }
 
     /// Records the arrival of `count` new DATA packets.
     pub(in crate::connection) fn on_data_packets(&mut self, now: Time, count: u32) {
         self.idle.used_at = now;
-        self.idle_probe.on_data_received();
+        self.idle_probe.on_data_received(now);
         let before = self.silence.packets;
         self.silence.packets = before.saturating_add(count);
         self.silence.is_probing = false;
