@@ -714,7 +714,8 @@ pub(crate) fn scenario_count() -> u64 {
 }
 
 /// Scenarios in which a failover ended a live stream, never validated its path behind a long queue,
-/// closed each trial before its response, or never timed out.
+/// closed each trial before its response, never timed out, or sent a reset beyond the
+/// anti-amplification limit.
 #[test]
 fn rare_failover_scenarios_pass() {
     let key = PrivateKey::generate().expect("random numbers");
@@ -723,6 +724,7 @@ fn rare_failover_scenarios_pass() {
         (14_611, None),
         (17_147, None),
         (5_808, secure.clone()),
+        (31_004, secure.clone()),
         (791, secure),
     ] {
         run(&Scenario {

@@ -484,6 +484,13 @@ impl Path {
         })
     }
 
+    /// Returns the route for a reset of `len` bytes. That is the last validated one if the
+    /// anti-amplification limit rules out the current one.
+    pub(super) fn route_for_reset(&self, len: u64) -> Route {
+        let limited = self.unvalidated().filter(|_| !self.may_send(len, 0));
+        limited.map_or(self.current, |change| change.old)
+    }
+
     /// Counts `len` sent bytes toward the anti-amplification limit.
     pub(super) fn on_sent(&mut self, len: u64) {
         if let Some(change) = &mut self.change {

@@ -20,7 +20,9 @@ impl Connection {
         packet.offset(highest.get());
         let len = packet.finish();
         batch.push(len);
-        Some(self.transmit(self.path.current()))
+        let route = self.path.route_for_reset(crate::wire::len_u64(len));
+        self.path.departure = route.transport;
+        Some(self.transmit(route))
     }
 
     pub(super) fn poll_syn(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {

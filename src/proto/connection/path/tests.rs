@@ -48,6 +48,15 @@ fn reordered_packet_from_new_address_is_ignored() {
 }
 
 #[test]
+fn reset_stays_within_amplification_limit() {
+    let mut path = path();
+    newest(&mut path, "192.0.2.1:2000", 48);
+    path.on_sent(96);
+    assert_eq!(path.route_for_reset(48).remote.port(), 2000);
+    assert_eq!(path.route_for_reset(49).remote.port(), 1000);
+}
+
+#[test]
 fn new_port_is_used_within_amplification_limit() {
     let mut path = path();
     let action = newest(&mut path, "192.0.2.1:2000", 100);
