@@ -8,7 +8,7 @@
 //! |---|---|
 //! | Idle | The configured interval |
 //! | A request awaits its response | 1 s, doubling up to the interval |
-//! | A [feed](feed) has stopped | 1.25 s, once |
+//! | A [`feed`] has stopped | 1.25 s, once |
 //! | The last probe was not answered | 1 s, doubling up to four intervals |
 
 mod feed;

@@ -50,21 +50,24 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// Returns this target with an endpoint on a new port. Returns `None` if there is no free port,
-    /// or the peer is on loopback, where no middlebox is.
-    async fn on_new_port(&self, to: &[SocketAddr]) -> Option<Self> {
-        if to.iter().all(|it| it.ip().to_canonical().is_loopback()) {
-            return None;
+    /// Connects from a new port. This never fails, because a firewall may admit only the nodes' own
+    /// ports, and its refusal must not end the handshakes that use those.
+    async fn connect_from_new_port(self, to: Arc<[SocketAddr]>) -> Result<RpcClient, String> {
+        let connect = async {
+            let mut local = self.endpoint.local_addr().map_err(|it| it.to_string())?;
+            local.set_port(0);
+            let builder = Endpoint::builder().config(self.endpoint.config().clone());
+            let bound = Endpoint::bind_with(local, builder).await;
+            let endpoint = bound.map_err(|error| error.to_string())?;
+            Target { endpoint, ..self }.connect(to).await
+        };
+        match connect.await {
+            Ok(client) => Ok(client),
+            Err(why) => {
+                tracing::debug!(%why, "cannot connect to a Raft peer from a new port");
+                std::future::pending().await
+            }
         }
-        let mut local = self.endpoint.local_addr().ok()?;
-        local.set_port(0);
-        let builder = Endpoint::builder().config(self.endpoint.config().clone());
-        let bound = Endpoint::bind_with(local, builder).await;
-        let bound = bound.inspect_err(|error| tracing::debug!(%error, "cannot bind a new port"));
-        Some(Target {
-            endpoint: bound.ok()?,
-            ..self.clone()
-        })
     }
 
     async fn connect(self, to: Arc<[SocketAddr]>) -> Result<RpcClient, String> {
@@ -130,6 +133,8 @@ impl Target {
     async fn handshake(self) -> Result<RpcClient, String> {
         // Resolve only once, because an abandoned lookup keeps occupying a blocking thread.
         let to = self.resolve().await?;
+        // There is no middlebox on loopback.
+        let is_remote = to.iter().any(|it| !it.ip().to_canonical().is_loopback());
         let mut handshakes = JoinSet::new();
         let mut later = VecDeque::new();
         // The first handshake is never aborted, in case the peer is too distant or too busy to
@@ -153,13 +158,13 @@ impl Target {
                     if later.len() + 1 == HANDSHAKES_MAX {
                         later.pop_front().inspect(AbortHandle::abort);
                     }
-                    let mut target = None;
-                    if now >= new_port_at {
+                    let (target, to) = (self.clone(), to.clone());
+                    later.push_back(if is_remote && now >= new_port_at {
                         new_port_at = now + NEW_PORT_INTERVAL;
-                        target = self.on_new_port(&to).await;
-                    }
-                    let target = target.unwrap_or_else(|| self.clone());
-                    later.push_back(handshakes.spawn(target.connect(to.clone())));
+                        handshakes.spawn(target.connect_from_new_port(to))
+                    } else {
+                        handshakes.spawn(target.connect(to))
+                    });
                 }
             }
         }

@@ -3,8 +3,8 @@
 //! The client of a feed has nothing in flight, and the server cannot fail over. So only a probe
 //! tells the client whether the feed has paused or its flow is blocked.
 //!
-//! Invariant: a feed runs for at least 15 s between two probes that a working path answers. It
-//! therefore causes no more probes than an idle connection does.
+//! Invariant: on a path without loss, a feed runs for at least 15 s between two such probes. It
+//! therefore causes no more probes than an idle connection does by default.
 
 use std::time::Duration;
 
@@ -17,12 +17,14 @@ use crate::time::Time;
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(1_250);
 /// Time is counted in ticks of 2²⁸ ns, or 268 ms. All writes in one tick count as one.
 const TICK_BITS: u32 = 28;
+/// [`PAUSE_MAX`], rounded up.
 const PAUSE_MAX_TICKS: u16 = 5;
 /// A feed is steady from this score on.
 const SCORE_STEADY: i8 = 3;
 /// The margin above [`SCORE_STEADY`] lets a feed stay steady through occasional requests.
 const SCORE_MAX: i8 = 6;
-const SCORE_AFTER_PROBE: i8 = SCORE_STEADY - 57;
+/// After a probe, writes must arrive in this many ticks before the next. That takes at least 15 s.
+const TICKS_BETWEEN_PROBES: i8 = 57;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Feed {
@@ -64,11 +66,11 @@ impl Feed {
 
     pub(super) fn on_probe(&mut self) {
         if self.is_steady() {
-            self.score = SCORE_AFTER_PROBE;
+            self.score = SCORE_STEADY - TICKS_BETWEEN_PROBES;
         }
     }
 
-    /// Lifts the limit on probes, because the latest one was needed.
+    /// Lifts the limit on probes after a probe timeout, because the path may be failing.
     pub(super) fn on_outage(&mut self) {
         self.score = self.score.max(0);
     }

@@ -21,7 +21,6 @@ impl Connection {
         let len = packet.finish();
         batch.push(len);
         let route = self.path.route_for_reset(crate::wire::len_u64(len));
-        self.path.departure = route.transport;
         Some(self.transmit(route))
     }
 
