@@ -54,14 +54,20 @@ where
     }
 
     /// Asks a successor to campaign, at most once per heartbeat interval. Never returns.
+    ///
+    /// A successor that has accepted gets an election timeout to win. This node still appears to
+    /// lead while it stores its vote, and a second successor would compete with the first.
     async fn nominate_while_leading(&self, raft: &Raft<C>) {
-        let delay = Duration::from_millis(raft.config().heartbeat_interval);
+        let heartbeat = Duration::from_millis(raft.config().heartbeat_interval);
         loop {
             let is_ready = |metrics: &Metrics<C>| self.up_to_date(metrics).is_some();
             let ready = raft.metrics().wait_for(is_ready).await.map(|it| it.clone());
-            if let Ok(metrics) = ready {
-                self.nominate(&metrics).await;
-            }
+            let delay = match ready {
+                Ok(metrics) if self.nominate(&metrics).await => {
+                    self.shared.settings.election_max + self.timeout_extension()
+                }
+                _ => heartbeat,
+            };
             tokio::time::sleep(delay).await;
         }
     }
@@ -87,12 +93,13 @@ where
         is_ready.then_some(voters)
     }
 
-    async fn nominate(&self, metrics: &Metrics<C>) {
+    /// Returns whether a successor has accepted.
+    async fn nominate(&self, metrics: &Metrics<C>) -> bool {
         let voters = self.up_to_date(metrics).unwrap_or_default();
         let quorum = metrics.membership_config.membership().voter_ids().count() / 2 + 1;
         let helpers = quorum.saturating_sub(2);
         if voters.len() <= helpers {
-            return;
+            return false;
         }
         for helper in &voters[voters.len() - helpers..] {
             self.ask_to_campaign(metrics, helper, 1).await;
@@ -105,9 +112,10 @@ where
                 .await
                 .is_some()
             {
-                return;
+                return true;
             }
         }
+        false
     }
 
     /// Asks a follower to start `rounds` elections in a row, each of which raises its term by one.
