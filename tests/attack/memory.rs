@@ -137,7 +137,10 @@ fn attack_14_exhausted_budget_evicts_stalled_connections() {
         server.receive(reader.addr, &packet);
         server.jump_clock(Duration::from_secs(1));
     }
-    responds_to_syn(&mut server, peers + 1);
+    assert!(
+        responds_to_syn(&mut server, peers + 1),
+        "the SYN that causes the evictions is answered"
+    );
     assert!(
         !server.evicted.is_empty(),
         "stalled connections are evicted"

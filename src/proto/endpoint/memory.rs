@@ -31,6 +31,11 @@ pub(super) struct Stalled {
 }
 
 impl Stalled {
+    /// Returns whether a connection can be evicted as soon as memory is exhausted.
+    pub(super) fn has_candidate(&self) -> bool {
+        self.waiting.first().is_some()
+    }
+
     pub(super) fn remove(&mut self, handle: Handle) {
         self.waiting.remove(handle);
         self.spared.remove(handle);

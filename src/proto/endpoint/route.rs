@@ -146,7 +146,11 @@ impl Endpoint {
                 let refused = StatelessReply::Reset(ResetCode::REFUSED);
                 return self.reply(incoming, refused, opening.cid, widen(packet.pn));
             }
-            (None, Listening::Yes) if self.budget.is_exhausted() => {
+            // The driver evicts stalled connections right after this packet. If that can make room,
+            // the client must not wait for its next SYN, which may be too late.
+            (None, Listening::Yes)
+                if self.budget.is_exhausted() && !self.stalled.has_candidate() =>
+            {
                 return Err(DropReason::OutOfMemory);
             }
             _ => {}
