@@ -28,6 +28,9 @@ const RECEIVE_BUFFER_MAX: usize = 512 << 10;
 /// program's larger send buffer then still drains in about that time.
 const GROWTH_BUFFERS: u64 = 128;
 const GROWTH_PERIOD: Duration = Duration::from_secs(1);
+/// From this rate, in bytes per second, the buffer gets its full size at once. Even the kernel's
+/// largest send buffer then drains in a third of a second.
+const FAST_RATE: f64 = 12.5e6;
 /// The pause between reads while the tunnel is slow. If reads came back to back, a program that
 /// uses BBR would measure the speed of loopback, and its send buffer would grow to over 1 MB. The
 /// timer rounds this up to 1 or 2 ms.
@@ -99,10 +102,13 @@ impl<'a> Throttle<'a> {
         if now - self.since > GROWTH_PERIOD {
             (self.since, self.acked) = (now, info.bytes_acked);
         }
-        if info.bytes_acked.saturating_sub(self.acked)
-            >= self.receive_buffer as u64 * GROWTH_BUFFERS
-        {
-            self.receive_buffer *= 2;
+        let acked = info.bytes_acked.saturating_sub(self.acked);
+        if acked >= self.receive_buffer as u64 * GROWTH_BUFFERS {
+            let is_fast = acked as f64 >= FAST_RATE * (now - self.since).as_secs_f64();
+            self.receive_buffer = match is_fast {
+                true => RECEIVE_BUFFER_MAX,
+                false => self.receive_buffer * 2,
+            };
             SockRef::from(self.local).set_recv_buffer_size(self.receive_buffer)?;
         }
         let windows = len as f64 / info.cwnd.max(1) as f64;
