@@ -142,6 +142,19 @@ fn connect_retries_while_backlog_is_full() {
     assert!(pair.sim.is_delivered(key));
 }
 
+/// With seven SYNs in 20 s, one connect in 300 would time out.
+#[test]
+fn thousand_connects_survive_heavy_loss() {
+    let mut pair = Pair::new(6, Link::new().delay(ms(20)).loss(Loss::random(0.25)));
+    pair.listen(apps::Transfer::sink);
+    let keys = Vec::from_iter((0..1_000).map(|_| pair.connect(apps::Transfer::send(1))));
+    pair.sim.run_for(secs(21));
+    for key in keys {
+        let report = pair.sim.report(key);
+        assert!(report.opened_at.is_some(), "{report:?}");
+    }
+}
+
 #[test]
 fn connect_fails_at_its_deadline_and_not_before() {
     let mut pair = Pair::new(6, Link::new().loss(Loss::random(1.0)));

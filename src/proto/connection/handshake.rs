@@ -19,6 +19,9 @@ use crate::time::Time;
 const FIRST_WAIT: Duration = Duration::from_millis(200);
 /// The maximum timeout of the first SYN. A cached RTT can raise the timeout up to this value.
 const FIRST_WAIT_MAX: Duration = Duration::from_secs(1);
+/// The timeout stops doubling here, and then grows to an eighth of the time since the first SYN. A
+/// stateless server retransmits no SYNACK, so under heavy loss a client needs more SYNs than TCP.
+const DOUBLED_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The number of SYN timestamps to remember, so that a response to any of them gives an RTT sample.
 const SYN_TIMESTAMPS: usize = 8;
 /// After the SYNACK, another packet from the peer must arrive within this time.
@@ -84,7 +87,8 @@ impl SynSent {
         self.due = false;
         let doubled = self.first_wait.saturating_mul(1 << self.attempts.min(10));
         // Cap the backoff, so that a long connect timeout still notices a host that comes back.
-        let wait = doubled.min(BACKOFF_MAX.max(self.first_wait));
+        let limit = ((now - self.started) / 8).clamp(DOUBLED_WAIT_MAX, BACKOFF_MAX);
+        let wait = doubled.min(limit);
         self.attempts += 1;
         (clock, now + jittered(wait, jitter))
     }
@@ -144,7 +148,7 @@ mod tests {
         for jitter in 0..=u8::MAX {
             let mut syn = SynSent::new(Time::ZERO, &open("192.0.2.1:1"));
             let mut now = Time::ZERO;
-            for wait in [1u64, 2, 4, 8, 16] {
+            for wait in [1u64, 2, 4, 8, 10, 10] {
                 let (_, next) = syn.on_sent(now, jitter);
                 let millis = u64::try_from((next - now).as_millis()).expect("a small number");
                 assert!(
@@ -154,6 +158,16 @@ mod tests {
                 now = next;
             }
         }
+    }
+
+    #[test]
+    fn long_connect_backs_off_to_one_syn_per_minute() {
+        let mut syn = SynSent::new(Time::ZERO, &open("192.0.2.1:1"));
+        let mut now = Time::ZERO;
+        for _ in 0..50 {
+            now = syn.on_sent(now, 0).1;
+        }
+        assert_eq!(syn.on_sent(now, 0).1 - now, Duration::from_secs(54));
     }
 
     #[test]

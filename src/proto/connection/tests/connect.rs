@@ -57,14 +57,14 @@ fn syn_is_retransmitted_until_connect_timeout() {
         .collect();
     assert_eq!(
         times.len(),
-        7,
-        "SYNs at 0, 0.2, 0.6, 1.4, 3, 6, 13 s: {times:?}"
+        13,
+        "SYNs at 0, 0.2, 0.6, 1.4 and 3 s, then every 2 s: {times:?}"
     );
     pair.run_for(Duration::from_millis(1));
     let reason = pair.client.take_error().expect("a reason");
     assert_eq!(reason.kind(), std::io::ErrorKind::TimedOut);
     assert!(
-        matches!(reason, CloseReason::ConnectTimedOut { attempts: 7, .. }),
+        matches!(reason, CloseReason::ConnectTimedOut { attempts: 13, .. }),
         "{reason:?}"
     );
 }
