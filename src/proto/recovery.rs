@@ -391,7 +391,7 @@ impl Recovery {
     /// Returns the fraction of recent packets lost on the current path, or `None` without recent
     /// loss.
     pub(crate) fn loss_rate(&self) -> Option<f64> {
-        self.loss_rate.get().filter(|_| !self.overload.is_active())
+        self.loss_rate.get()
     }
 
     /// Returns the load that this connection shares with the others to its peer.
@@ -432,12 +432,10 @@ impl Recovery {
     /// Returns the unused bytes of the congestion window. During proportional rate reduction (PRR),
     /// returns the bytes that PRR allows instead.
     pub fn cwnd_room(&self) -> u64 {
-        let room = match &self.reduction {
+        match &self.reduction {
             Some(reduction) => reduction.allowance(),
             None => self.controller.cwnd().saturating_sub(self.bytes_in_flight),
-        };
-        let limit = self.overload.window(self.mtu);
-        room.min(limit.saturating_sub(self.bytes_in_flight))
+        }
     }
 
     /// Returns how many bytes may be sent before the next ACK arrives. On a path without pacing,

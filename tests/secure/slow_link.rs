@@ -1,49 +1,149 @@
 //! Many connections that start together on a link that cannot hold all their windows.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use aqueduct::Config;
+use aqueduct::congestion::Congestion;
 use aqueduct::sim::apps::{Ending, Transfer};
-use aqueduct::sim::{Link, seed};
+use aqueduct::sim::{Bottleneck, ConnectionKey, Fate, Link, Loss, Sim, seed};
 use aqueduct_testkit::cases;
 
 use crate::keys::Keys;
-use crate::path::{LIMIT, Path};
+use crate::path::{LIMIT, Path, RTT};
 
-/// Uploads `bytes` on each of `count` connections. Returns the bytes sent per delivered byte, and
-/// the time taken relative to the link's rate.
-fn upload(configs: [Config; 2], [rate, queue, count, bytes]: [u64; 4]) -> (f64, f64) {
-    let [client, server] = configs;
-    let mut path = Path::over(seed(1), Link::new().rate_bits(rate).queue_bytes(queue));
-    let (sim, total) = (&mut path.sim, count * bytes);
-    let sink = || Transfer::sink().expecting(1).ending(Ending::Stay);
-    sim.listen(path.server, server, sink);
-    for _ in 0..count {
-        let app = Transfer::send(bytes).label(1).ending(Ending::Stay);
-        sim.connect(path.client, path.server, client.clone(), app);
-    }
-    let began = sim.now();
-    assert!(sim.run_until(LIMIT, |sim| sim.bytes_delivered() == total));
-    let sent = sim.link_stats(path.client, path.server).entered_bytes;
-    let ideal = Duration::from_secs(total * 8 / rate);
-    (
-        sent as f64 / total as f64,
-        (sim.now() - began).div_duration_f64(ideal),
-    )
+/// The IPv4 and UDP headers of a datagram.
+const HEADER_BYTES: u64 = 28;
+
+fn plaintext() -> [Config; 2] {
+    [Config::new(), Config::new()]
 }
 
-/// Without the response to overload, the three cases send over 3.4 bytes per delivered byte.
+fn throttled(rate: u64, queue: u64) -> Link {
+    Link::new().rate_bits(rate).queue_bytes(queue)
+}
+
+/// Starts `count` uploads of `bytes` each.
+fn start(path: &mut Path, configs: [Config; 2], count: u64, bytes: u64) -> Vec<ConnectionKey> {
+    let [client, server] = configs;
+    let sink = || Transfer::sink().expecting(1).ending(Ending::Stay);
+    path.sim.listen(path.server, server, sink);
+    let connect = |_| {
+        let app = Transfer::send(bytes).label(1).ending(Ending::Stay);
+        let key = (path.sim).connect(path.client, path.server, client.clone(), app);
+        path.sim.enable_failover(key, &[]);
+        key
+    };
+    (0..count).map(connect).collect()
+}
+
+/// Runs `count` uploads of `bytes` each. Returns the IP bytes sent per delivered byte, and the
+/// seconds taken.
+fn upload(path: &mut Path, configs: [Config; 2], count: u64, bytes: u64) -> (f64, f64) {
+    let keys = start(path, configs, count, bytes);
+    let (began, sim) = (path.sim.now(), &mut path.sim);
+    let is_read = |sim: &Sim, key| sim.peer(key).is_some_and(|it| sim.report(it).read == bytes);
+    while !keys.iter().all(|key| is_read(sim, *key)) {
+        assert!(sim.now() - began < LIMIT, "not all data arrived");
+        sim.run_for(RTT);
+    }
+    let link = path.sim.link_stats(path.client, path.server);
+    let sent = link.entered_bytes + link.entered * HEADER_BYTES;
+    let sent = sent as f64 / (count * bytes) as f64;
+    let seconds = (path.sim.now() - began).as_secs_f64();
+    println!("{count} of {bytes} bytes: {sent:.2} bytes per byte, {seconds:.2} s");
+    (sent, seconds)
+}
+
+/// The limits are the lowest that kernel CUBIC sent on the same emulated paths. Without the shared
+/// pacer, each case exceeds its limit by more than a fifth.
 #[test]
-fn many_connections_back_off_on_slow_link() {
-    for case in cases([
-        [1_000_000, 30_000, 30, 50_000],
-        [1_000_000, 250_000, 100, 20_000],
-        [10_000_000, 30_000, 100, 50_000],
+fn many_connections_send_less_than_tcp() {
+    for ([rate, queue, count, bytes], tcp) in cases([
+        ([1_000_000, 30_000, 100, 20_000], 2.3),
+        ([1_000_000, 30_000, 30, 50_000], 1.6),
+        ([10_000_000, 30_000, 100, 50_000], 1.65),
     ]) {
-        for configs in [[Config::new(), Config::new()], Keys::new().configs()] {
-            let (sent, time) = upload(configs, case);
-            println!("{case:?}: {sent:.2} bytes per byte, {time:.2} of the ideal time");
-            assert!(sent < 2.5 && time < 1.75);
+        for (configs, overhead) in [(plaintext(), 1.2), (Keys::new().configs(), 1.35)] {
+            let mut path = Path::over(seed(1), throttled(rate, queue));
+            let (sent, seconds) = upload(&mut path, configs, count, bytes);
+            assert!(sent < tcp);
+            assert!(seconds < overhead * (count * bytes * 8) as f64 / rate as f64);
         }
     }
+}
+
+#[test]
+fn deep_queue_causes_few_needless_retransmissions() {
+    let mut path = Path::over(seed(1), throttled(1_000_000, 250_000));
+    upload(&mut path, plaintext(), 100, 20_000);
+    let arrived = path
+        .sim
+        .link_stats(path.client, path.server)
+        .delivered_bytes;
+    assert!(arrived < 2_200_000, "{arrived} bytes crossed the link");
+}
+
+#[test]
+fn random_loss_does_not_slow_many_connections() {
+    let link = throttled(100_000_000, 1_000_000).loss(Loss::random(0.05));
+    let (_, seconds) = upload(&mut Path::over(seed(1), link), plaintext(), 100, 50_000);
+    assert!(seconds < 1.0);
+}
+
+/// Fifty CUBIC flows of other hosts keep the queue full, so the loss stays however little the
+/// uploads send. An equal share per flow would take 8 s.
+#[test]
+fn other_traffic_cannot_starve_many_connections() {
+    let mut path = Path::new(seed(1));
+    let sim = &mut path.sim;
+    let shared = sim.add_bottleneck(Bottleneck::new().rate_bits(5_000_000).queue_bytes(30_000));
+    sim.change_link(path.client, path.server, |link| link.through(shared));
+    let (sink, link) = (sim.add_host("sink"), Link::new().delay(RTT / 2));
+    sim.listen(sink, Config::new(), Transfer::sink);
+    for _ in 0..50 {
+        let other = sim.add_host("other");
+        sim.link_one_way(other, sink, link.clone().through(shared));
+        sim.link_one_way(sink, other, link.clone());
+        let config = Config::new().with_congestion(Congestion::Cubic);
+        sim.connect(other, sink, config, Transfer::send(1 << 40));
+    }
+    sim.run_for(Duration::from_secs(3));
+    let (_, seconds) = upload(&mut path, plaintext(), 100, 30_000);
+    assert!(seconds < 16.0);
+}
+
+/// One ticket for each upload takes 2 s to serve.
+#[test]
+fn small_message_does_not_wait_behind_uploads() {
+    let mut path = Path::over(seed(1), throttled(1_000_000, 30_000));
+    start(&mut path, plaintext(), 100, 1_000_000);
+    path.sim.run_for(Duration::from_secs(5));
+    let mut times = Vec::from_iter((0..9).map(|_| upload(&mut path, plaintext(), 1, 500).1));
+    times.sort_by(f64::total_cmp);
+    assert!(times[4] < 1.0, "{times:?}");
+}
+
+/// The host of a hundred connections that no longer respond also serves a healthy one.
+#[test]
+fn silent_connections_do_not_slow_a_healthy_one() {
+    let time_beside = |silent| {
+        let mut path = Path::over(seed(1), throttled(50_000_000, 250_000));
+        start(&mut path, plaintext(), silent, 1 << 30);
+        let (mut blocked, until) = (HashSet::new(), path.sim.now() + RTT * 50);
+        path.sim.filter(path.client, path.server, move |it| {
+            let Some(cid) = it.packet().and_then(|packet| packet.dcid) else {
+                return Fate::Pass;
+            };
+            if it.now < until {
+                blocked.insert(cid);
+            } else if blocked.contains(&cid) {
+                return Fate::Drop;
+            }
+            Fate::Pass
+        });
+        path.sim.run_for(RTT * 50);
+        upload(&mut path, plaintext(), 1, 20_000_000).1
+    };
+    assert!(time_beside(100) < 1.25 * time_beside(0));
 }

@@ -52,6 +52,7 @@ impl Connection {
         self.batch_from = self.recovery.next_number();
         let probes = self.wants.probes;
         self.recovery.begin_batch(now);
+        self.recovery.begin_shared_batch(now, self.ready_bytes());
         self.path.departure = self.transport();
         let clear = self
             .poll_syn(now, batch)
@@ -65,6 +66,7 @@ impl Connection {
             .or_else(|| self.poll_transport_test(now, batch))
             .or_else(|| self.poll_mtu_probe(now, batch))
             .or_else(|| self.poll_stream(now, batch));
+        self.recovery.end_shared_batch(now);
         batch.set_wants_seal(self.is_secure() && clear.is_none());
         self.record_limit(now, transmit.is_some());
         self.close_if_finished(now);
@@ -72,6 +74,18 @@ impl Connection {
         self.trace_sent(now, transmit.is_some(), batch, timeout_probes);
         self.account.settle(self.memory());
         transmit
+    }
+
+    /// Returns roughly how many bytes are ready to be sent, or `None` if the shared pacer does not
+    /// apply. The kernel paces TCP, and a local receiver shares out its own capacity.
+    fn ready_bytes(&self) -> Option<u64> {
+        if self.phase != Phase::Open || self.is_over_tcp() || self.is_local() {
+            return None;
+        }
+        Some(match self.send.has_lost() {
+            true => self.send.end().since(self.send.snd_una()),
+            false => self.unsent(),
+        })
     }
 
     /// Records what limits the sender. If there is nothing to transmit, it also reports that limit
@@ -94,6 +108,9 @@ impl Connection {
             self.limits.record(now, limit);
         }
         if let Some(limit) = limit {
+            // The rate of the shared pacer is no measure of what this connection alone can send.
+            let is_held = self.recovery.shared_pacer_wait().is_some();
+            let limit = if is_held { Limit::Application } else { limit };
             self.recovery.on_drained(now, limit);
         }
     }
@@ -197,7 +214,7 @@ impl Connection {
             if !self.build(now, plan, batch) {
                 break;
             }
-            if plan == Plan::New {
+            if plan == Plan::New && !self.recovery.is_sharing_pacer() {
                 self.build_packet_run(now, batch);
             }
         }
@@ -287,6 +304,7 @@ impl Connection {
     ///
     /// The last probe of a timeout prefers the oldest data. If that data was lost, the reader then
     /// gets it one RTT sooner. Over TCP, the kernel retransmits, so the packet is always a PROBE.
+    /// On a full path it is a single PROBE too, because the data is probably still in a queue.
     fn build_timeout_probe(&mut self, now: Time, batch: &mut Batch) -> bool {
         let timeouts = self.recovery.pto_count();
         let floor = self.mtu.floor_probe_size(timeouts);
@@ -302,6 +320,9 @@ impl Connection {
         let in_flight = self.send.snd_una() < self.send.snd_nxt();
         let unsent = self.send.end().min(self.send_credit.limit()) > self.send.snd_nxt();
         let built = if self.is_over_tcp() {
+            self.build_liveness(now, size, batch)
+        } else if self.recovery.is_path_full() {
+            self.wants.probes = 1;
             self.build_liveness(now, size, batch)
         } else if unsent && !(in_flight && self.wants.probes == 1) {
             self.build_data(now, Plan::New, size, batch)

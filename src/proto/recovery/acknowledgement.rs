@@ -182,7 +182,6 @@ impl Recovery {
                         }
                         self.bytes_in_flight -= size;
                         self.loss_rate.on_acked(&packet.contents);
-                        self.overload.on_acked();
                         if is_sample {
                             newly.keep_newest(number, &packet);
                         }

@@ -32,6 +32,9 @@ impl Recovery {
         if u64::from(size) > room && self.bytes_in_flight > 0 {
             return Admission::AwaitAck;
         }
+        if let Some(at) = self.shared_pacer_wait() {
+            return Admission::At(at);
+        }
         if waiting.saturating_add(self.bytes_in_flight) <= SHORT_TRANSFER_BYTES
             && self.is_in_first_flights()
         {

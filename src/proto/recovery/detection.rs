@@ -86,11 +86,7 @@ impl Recovery {
             self.probe_timer.on_lost_by_age(now);
         } else {
             self.probe_timer.on_fired(now);
-            let count = self.probe_timer.count();
-            let probes = match self.overload.on_probe_timeout(now, count) {
-                true => 1,
-                false => self.sent.in_flight().min(PROBES_MAX),
-            };
+            let probes = self.sent.in_flight().min(PROBES_MAX);
             out.probes = u8::try_from(probes).unwrap_or(u8::MAX);
         }
         self.after_event(now);
@@ -110,8 +106,7 @@ impl Recovery {
                 None => Deadline {
                     at: self
                         .probe_timer
-                        .deadline(&self.rtt, self.max_ack_delay(), oldest.sent_at)
-                        + self.overload.probe_delay(self.probe_timer.count()),
+                        .deadline(&self.rtt, self.max_ack_delay(), oldest.sent_at),
                     why: Timer::Probe,
                 },
             },
@@ -211,7 +206,6 @@ impl Recovery {
         }
         let sent = &packet.sent;
         self.delivery.on_lost(size);
-        self.overload.on_lost(now, sent.tx_in_flight, self.mtu);
         match self.rtt.has_standing_queue() {
             true => self.loss_rate.on_congestion(),
             false => self.loss_rate.on_lost(&packet.contents),

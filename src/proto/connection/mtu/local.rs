@@ -10,6 +10,9 @@ use crate::connection::Connection;
 use crate::time::Time;
 use crate::wire::{Batch, PacketNumber};
 
+/// The stream bytes after which Ethernet's larger packets have saved the bytes of a probe.
+const PROBE_PAYBACK: u64 = 128 << 10;
+
 impl Connection {
     /// Handles `EMSGSIZE` for the batch of the last [`Connection::poll_transmit`], of which the
     /// first `sent` datagrams were sent. The driver should continue polling.
@@ -66,7 +69,9 @@ impl Connection {
         let in_recovery = self.send.has_lost() || self.recovery.is_repairing();
         // A test for a black hole is needed for loss recovery, so it must not wait for the
         // recovery's end.
-        let may = self.mtu.is_size_suspect() || !in_recovery;
+        // On a full path, a probe takes the place of data, and pays off only in a long transfer.
+        let is_costly = self.recovery.is_path_full() && self.sent() < PROBE_PAYBACK;
+        let may = self.mtu.is_size_suspect() || !(in_recovery || is_costly);
         (may && !self.path.is_changing() && !self.is_over_tcp()).then_some(size)
     }
 
@@ -94,6 +99,9 @@ impl Connection {
 
     /// Reports a probe timeout to black hole detection.
     pub(in crate::connection) fn on_probe_timeout(&mut self) {
-        self.mtu.on_timeout(self.recovery.next_number());
+        // The small probes of an overloaded path test no size. Repeated loss still does.
+        if !self.recovery.is_path_full() {
+            self.mtu.on_timeout(self.recovery.next_number());
+        }
     }
 }

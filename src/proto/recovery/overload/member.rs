@@ -1,0 +1,118 @@
+//! One connection's use of the shared pacer.
+
+use super::pacer::{SharedPacer, Ticket};
+use crate::recovery::Recovery;
+use crate::time::Time;
+
+/// A connection with at most this many packets queued and in flight needs no ticket, so that a
+/// request or a keystroke does not wait behind bulk transfers.
+const SPARSE_PACKETS: u64 = 2;
+
+#[derive(Debug, Default)]
+pub(super) struct Member {
+    /// The delivered bytes that the pacer has been told about.
+    delivered: u64,
+    /// The last census period in which this connection was counted.
+    counted_in: u64,
+    ticket: Option<Ticket>,
+    /// The bytes that served tickets still allow.
+    credit: u64,
+    is_paced: bool,
+    is_queuing: bool,
+    /// The bytes in flight before the current batch.
+    flight: u64,
+    /// While the pacer is on, the limit on the bytes in flight during the current batch, and when
+    /// to ask for more.
+    limit: Option<(u64, Time)>,
+}
+
+impl Member {
+    /// Takes a ticket if it needs and `may_take` one, and sets the limit of the current batch.
+    fn queue_up(&mut self, now: Time, pacer: &mut SharedPacer, mtu: u16, may_take: bool) {
+        if may_take && self.credit == 0 && self.ticket.is_none() {
+            self.ticket = pacer.take_ticket(now, mtu);
+        }
+        let recheck_at = self.ticket.and_then(|it| pacer.recheck_at(now, it));
+        if let Some(ticket) = self.ticket.take_if(|_| recheck_at.is_none()) {
+            self.credit += ticket.bytes;
+        }
+        if may_take || recheck_at.is_some() {
+            self.limit = Some((self.flight + self.credit, recheck_at.unwrap_or(now)));
+        }
+    }
+}
+
+impl Recovery {
+    /// Reports new ACKs to the shared pacer, and finds out how much the next batch may hold.
+    /// `waiting` is the bytes that are ready to be sent, or `None` to do without the pacer.
+    #[inline]
+    pub(crate) fn begin_shared_batch(&mut self, now: Time, waiting: Option<u64>) {
+        let is_shared = || self.overload.peer.as_ref().is_some_and(|it| it.is_shared());
+        match waiting.filter(|_| is_shared()) {
+            Some(0) if self.overload.member.is_none() => {}
+            Some(waiting) => self.consult_pacer(now, waiting),
+            None => self.overload.member = None,
+        }
+    }
+
+    fn consult_pacer(&mut self, now: Time, waiting: u64) {
+        let (delivered, flight, mtu) = (self.delivery.delivered(), self.bytes_in_flight, self.mtu);
+        let is_sparse = waiting.saturating_add(flight) <= SPARSE_PACKETS * u64::from(mtu);
+        // Tickets that wait for congestion windows to open would all be used at once.
+        let has_room = flight == 0 || !self.is_window_full();
+        let Some(peer) = &self.overload.peer else {
+            return;
+        };
+        let is_new = self.overload.member.is_none();
+        let member = self.overload.member.get_or_insert_default();
+        let before = std::mem::replace(&mut member.delivered, delivered);
+        let acked = delivered.saturating_sub(if is_new { delivered } else { before });
+        (member.flight, member.limit) = (flight, None);
+        peer.with(|pacer| {
+            pacer.expire(now);
+            if is_new || acked > 0 {
+                pacer.on_acked(now, acked, &self.rtt);
+            }
+            if waiting > 0 {
+                pacer.count_sender(now, &mut member.counted_in);
+            }
+            (member.is_paced, member.is_queuing) = (pacer.is_on(), pacer.is_queuing());
+            if member.is_paced && waiting > 0 && !is_sparse {
+                member.queue_up(now, pacer, mtu, has_room);
+            }
+        });
+    }
+
+    /// Reports the packets since [`Recovery::begin_shared_batch`] to the shared pacer.
+    #[inline]
+    pub(crate) fn end_shared_batch(&mut self, now: Time) {
+        let (Some(member), Some(peer)) = (&mut self.overload.member, &self.overload.peer) else {
+            return;
+        };
+        let sent = self.bytes_in_flight.saturating_sub(member.flight);
+        if sent > 0 {
+            let unpaid = sent.saturating_sub(member.credit);
+            member.credit -= sent - unpaid;
+            peer.with(|pacer| pacer.on_sent(now, sent, unpaid));
+        }
+    }
+
+    /// Returns whether the shared pacer is on.
+    pub(crate) fn is_sharing_pacer(&self) -> bool {
+        self.overload.member.as_ref().is_some_and(|it| it.is_paced)
+    }
+
+    /// Returns whether many connections to this peer fill the path. Every packet that is not needed
+    /// then takes the place of one that is.
+    pub(crate) fn is_path_full(&self) -> bool {
+        let member = self.overload.member.as_ref();
+        member.is_some_and(|it| it.is_paced || it.is_queuing)
+    }
+
+    /// Returns when to try again, if the shared pacer allows no further packet now.
+    #[inline]
+    pub(crate) fn shared_pacer_wait(&self) -> Option<Time> {
+        let (flight_max, at) = self.overload.member.as_ref()?.limit?;
+        (self.bytes_in_flight >= flight_max).then_some(at)
+    }
+}
