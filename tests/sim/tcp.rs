@@ -161,14 +161,99 @@ fn long_tcp_outage_ends_with_a_new_link() {
 }
 
 #[test]
-fn lasting_resets_end_both_sides() {
+fn closed_link_and_refusals_end_both_sides() {
     let mut pair = flowing(Config::new().with_tcp(TcpMode::Only), [0, 0]);
-    pair.tcp = [Filter::Reject; 2];
+    pair.close_link();
     pair.run_for(seconds(5));
     assert!(!pair.client.is_failed() && !pair.server().is_failed());
     pair.run_for(seconds(6));
     assert_eq!(pair.client.take_error(), Some(CloseReason::Gone));
     assert_eq!(pair.server().take_error(), Some(CloseReason::Gone));
+}
+
+#[test]
+fn resets_are_tolerated_as_long_as_silence() {
+    for mode in [TcpMode::Only, TcpMode::Fallback] {
+        let config = (Config::new().with_tcp(mode)).with_user_timeout(Some(seconds(100)));
+        let chosen = config.clone().with_unreachable_timeout(seconds(40));
+        for (config, timeout) in [(config, 100), (chosen, 40)] {
+            let mut pair = Pair::new(config);
+            (pair.udp, pair.rates) = (DROP, [10, 10]);
+            pair.run_for(seconds(2));
+            pair.tcp = [Filter::Reject; 2];
+            pair.run_for(seconds(timeout - 5));
+            pair.tcp = PASS;
+            pair.run_for(seconds(5));
+            pair.assert_all_delivered();
+
+            // An idle stream does not wait forever for a peer that was killed.
+            pair.tcp = [Filter::Reject; 2];
+            let took = pair.run_until(|it| it.client.is_failed());
+            assert!((timeout..timeout + 5).contains(&took.as_secs()), "{took:?}");
+            pair.run_for(seconds(21));
+            assert_eq!(pair.client.take_error(), Some(CloseReason::Gone));
+            assert_eq!(pair.server().take_error(), Some(CloseReason::Gone));
+        }
+    }
+}
+
+#[test]
+fn silence_between_resets_does_not_count() {
+    let only = Config::new().with_tcp(TcpMode::Only);
+    let mut pair = flowing(only.with_unreachable_timeout(seconds(6)), [10, 10]);
+    for (filter, time) in [(Filter::Reject, 2), (Filter::Drop, 10), (Filter::Reject, 4)] {
+        pair.tcp = [filter; 2];
+        pair.run_for(seconds(time));
+    }
+    pair.tcp = PASS;
+    pair.run_for(seconds(5));
+    pair.assert_all_delivered();
+}
+
+#[test]
+fn udp_that_drops_only_data_is_left() {
+    let (small, pass) = (Filter::DropLarge, Filter::Pass);
+    let cases = [
+        ([small, small], [500, 0]),
+        ([small, small], [0, 500]),
+        ([small, small], [500, 500]),
+        ([pass, small], [500, 0]),
+        ([small, pass], [0, 500]),
+    ];
+    for (udp, rates) in cases {
+        let mut pair = flowing(fallback(), rates);
+        pair.udp = udp;
+        pair.run_for(seconds(4));
+        assert_eq!(pair.transports(), [Transport::Tcp; 2], "{udp:?}, {rates:?}");
+        pair.run_for(seconds(25));
+        pair.assert_all_delivered();
+        assert_eq!(pair.switches, 1, "{udp:?}, {rates:?}");
+    }
+}
+
+#[test]
+fn lost_check_delays_the_return_little() {
+    for lost in 0..3 {
+        let mut pair = Pair::new(fallback());
+        pair.udp = DROP;
+        pair.run_for(seconds(30));
+        // UDP returns just after a check, and later loses one.
+        let mut took = Duration::ZERO;
+        for check in 0..lost + 2 {
+            let sent = pair.checks;
+            let waited = pair.run_until(|it| it.checks > sent);
+            pair.udp = if check == 0 || check == lost + 1 {
+                DROP
+            } else {
+                PASS
+            };
+            pair.run_for(RTT + RTT / 8);
+            took += (waited + RTT) * u32::from(check > 0);
+        }
+        pair.udp = PASS;
+        took += pair.run_until(|it| it.transports() == [Transport::Udp; 2]);
+        assert!(took < seconds(16), "check {lost}: {took:?}");
+    }
 }
 
 #[test]

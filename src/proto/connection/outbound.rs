@@ -410,6 +410,22 @@ impl Connection {
         Some(())
     }
 
+    /// Builds a small ACK with the flag RETX, which says that retransmissions do not arrive.
+    pub(super) fn build_stall_report(&mut self, now: Time, batch: &mut Batch) -> Option<()> {
+        let (room, number) = (batch.room(DATAGRAM_MIN)?, self.acks.take_ack_number());
+        let mut packet = self.builder(room, Kind::Ack);
+        packet.offset(number);
+        packet.flags(Flags {
+            retransmitted: true,
+            ..Flags::default()
+        });
+        self.put_ack(now, &mut packet, ack_reserve(DATAGRAM_MIN), true);
+        let len = packet.finish();
+        batch.push(len);
+        self.acks.on_reported();
+        Some(())
+    }
+
     /// Encrypts an ACK in advance, because the TIME_WAIT entry keeps no keys.
     pub(super) fn prepare_sealed_ack(&mut self) {
         let (mut room, number) = ([0; SEALED_ACK_BYTES], self.acks.take_ack_number());

@@ -25,6 +25,8 @@ pub(super) enum Filter {
     Pass,
     Drop,
     Reject,
+    /// Drops UDP packets of more than 200 bytes.
+    DropLarge,
 }
 
 /// Packets with their times of arrival.
@@ -49,6 +51,8 @@ pub(super) struct Pair {
     pub(super) switches: usize,
     /// The number of packets sent over UDP.
     pub(super) datagrams: usize,
+    /// How many of them had the size of a check of UDP, and were from the client.
+    pub(super) checks: usize,
     endpoints: [Endpoint; 2],
     config: Arc<Config>,
     now: Time,
@@ -85,6 +89,7 @@ impl Pair {
             links_opened: 0,
             switches: 0,
             datagrams: 0,
+            checks: 0,
             endpoints,
             config,
             now: Time::ZERO,
@@ -113,6 +118,14 @@ impl Pair {
 
     pub(super) fn has_link(&self) -> bool {
         self.link.is_some()
+    }
+
+    /// Ends the link as the exit of a process does, and refuses new ones.
+    pub(super) fn close_link(&mut self) {
+        let now = self.now;
+        (self.link, self.tcp) = (None, [Filter::Reject; 2]);
+        self.client.handle_link_error(now, LinkError::Closed);
+        self.server().handle_link_error(now, LinkError::Closed);
     }
 
     pub(super) fn run_for(&mut self, time: Duration) {
@@ -196,8 +209,9 @@ impl Pair {
         };
         while let Some(packet) = pop(&mut self.toward[host]) {
             match self.udp[host] {
-                Filter::Pass => self.receive(host, Transport::Udp, &packet),
                 Filter::Drop => {}
+                Filter::DropLarge if packet.len() > 200 => {}
+                Filter::Pass | Filter::DropLarge => self.receive(host, Transport::Udp, &packet),
                 Filter::Reject => self.errors[1 - host].push_back((now + RTT / 2, packet)),
             }
         }
@@ -319,6 +333,7 @@ impl Pair {
         match transport {
             Transport::Udp => {
                 self.datagrams += packets.len();
+                self.checks += usize::from(from == CLIENT && self.batch.bytes().len() == 1_200);
                 self.toward[1 - from].extend(packets);
             }
             Transport::Tcp => self

@@ -165,6 +165,42 @@ fn connect_without_udp_then_return() {
 }
 
 #[test]
+fn hundred_stalled_streams_fall_back_and_return() {
+    let name = "tcp::blocked::hundred_stalled_streams_fall_back_and_return";
+    in_own_process(name, 2_048, || {
+        let Some(network) = Network::new(|it| it) else {
+            return;
+        };
+        let (pairs, limit) = (network.connect(100), Duration::from_secs(6));
+        assert_use(&pairs, Transport::Udp, limit);
+        network.filter(["meta l4proto udp meta length > 300 drop;"; 2]);
+        let began = Instant::now();
+        let ways = (0..)
+            .zip(&pairs)
+            .map(|(at, (a, b))| [(a, b), (b, a)][at / 4 % 2]);
+        for (mut from, _) in ways.clone() {
+            from.write_all(&bytes(5, 5_000)).unwrap();
+        }
+        for (_, mut to) in ways {
+            let mut got = [0; 5_000];
+            to.read_exact(&mut got).unwrap();
+            assert_bytes(5, &got);
+        }
+        println!("resumed after {:?}", began.elapsed());
+        assert_use(&pairs, Transport::Tcp, limit);
+        network.filter(["", ""]);
+        // The full tier waits for the checks of UDP.
+        let began = Instant::now();
+        let is_over_tcp = |it: &(Stream, Stream)| it.1.info().transport == Transport::Tcp;
+        while tier(false, true) && pairs.iter().any(is_over_tcp) {
+            assert!(began.elapsed() < Duration::from_secs(20));
+            pairs.iter().for_each(|it| exchange(it, 2_000));
+        }
+        println!("returned after {:?}", began.elapsed());
+    });
+}
+
+#[test]
 fn one_way_block_keeps_the_server() {
     isolated("blocked::one_way_block_keeps_the_server", || {
         let wait = Duration::from_secs(2);
@@ -187,6 +223,32 @@ fn one_way_block_keeps_the_server() {
         );
         network.filter(["", ""]);
         assert_use(&pairs, Transport::Tcp, Duration::from_secs(6));
+    });
+}
+
+#[test]
+fn streams_outlast_a_resetting_firewall() {
+    isolated("blocked::streams_outlast_a_resetting_firewall", || {
+        let Some(network) = Network::new(|it| it.with_tcp(TcpMode::Only)) else {
+            return;
+        };
+        let (pairs, limit) = (network.connect(4), Duration::from_secs(6));
+        for host in aqueduct_testkit::cases([SERVER, CLIENT]) {
+            assert_use(&pairs, Transport::Tcp, limit);
+            let mut rules = [""; 2];
+            rules[host] = "meta l4proto tcp reject with tcp reset;";
+            network.filter(rules);
+            for (client, server) in &pairs {
+                client.send_datagram(b"lost").unwrap();
+                server.send_datagram(b"lost").unwrap();
+            }
+            let (client, block) = (&pairs[0].0, Duration::from_millis(tier(300, 12_000)));
+            client.set_read_timeout(Some(block)).unwrap();
+            let waited = client.peek(&mut [0]).unwrap_err();
+            assert_eq!(waited.kind(), ErrorKind::WouldBlock);
+            network.filter(["", ""]);
+        }
+        assert_use(&pairs, Transport::Tcp, limit);
     });
 }
 

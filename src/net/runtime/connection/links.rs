@@ -98,6 +98,7 @@ pub(crate) fn link_error(remote: SocketAddr, error: &io::Error) -> LinkError {
         io::ErrorKind::ConnectionRefused | io::ErrorKind::InvalidData => LinkError::Refused,
         io::ErrorKind::HostUnreachable => LinkError::Unreachable(Unreachable::Host),
         io::ErrorKind::NetworkUnreachable => LinkError::Unreachable(Unreachable::Network),
+        io::ErrorKind::UnexpectedEof => LinkError::Closed,
         _ => LinkError::Other,
     }
 }

@@ -144,7 +144,7 @@ impl EventLoop<'_> {
         self.state.link_buffer.resize(READ_BYTES, 0);
         for _ in 0..READS_MAX {
             match link.read(&mut self.state.link_buffer) {
-                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+                Ok(0) => return Err(link.end_of_stream().into()),
                 Ok(_) if link.is_finishing() => {}
                 Ok(len) => self.deliver_from_link(link, len).map_err(invalid)?,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),

@@ -35,6 +35,8 @@ struct Sender {
     stage: Stage,
     queued: Vec<u8>,
     has_sent_prefix: bool,
+    /// The error of the first failed write, which reads no longer report.
+    error: Option<io::ErrorKind>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -68,6 +70,7 @@ impl Link {
                 stage: at.map_or(Stage::Connecting, |_| Stage::Open),
                 queued: Vec::new(),
                 has_sent_prefix: false,
+                error: None,
             }),
             deframer: Mutex::new(None),
         }
@@ -171,6 +174,15 @@ impl Link {
         lock(&self.sender).socket.read(buffer)
     }
 
+    /// Returns why a read has returned 0: `UnexpectedEof` for a FIN, or else the socket's error.
+    pub(crate) fn end_of_stream(&self) -> io::ErrorKind {
+        match lock(&self.sender).error {
+            // A reset that follows a FIN causes `EPIPE`.
+            None | Some(io::ErrorKind::BrokenPipe) => io::ErrorKind::UnexpectedEof,
+            Some(error) => error,
+        }
+    }
+
     pub(crate) fn peek(&self, buffer: &mut [u8]) -> io::Result<usize> {
         lock(&self.sender).socket.peek(buffer)
     }
@@ -193,7 +205,10 @@ impl Sender {
                     self.queued.drain(..sent);
                     return;
                 }
-                Ok(0) | Err(_) => (self.stage, sent) = (Stage::Broken, self.queued.len()),
+                failed => {
+                    self.error = self.error.or(failed.err().map(|it| it.kind()));
+                    (self.stage, sent) = (Stage::Broken, self.queued.len());
+                }
             }
         }
         self.queued = Vec::new();
@@ -206,7 +221,7 @@ impl Sender {
 #[cfg(test)]
 mod tests {
     use std::io::Read;
-    use std::net::TcpListener;
+    use std::net::{TcpListener, TcpStream};
 
     use aqueduct_proto::congestion::Congestion;
     use aqueduct_testkit::wait::eventually;
@@ -215,18 +230,47 @@ mod tests {
     use crate::runtime::sys::socket::{Socket, SocketOptions};
     use crate::runtime::sys::tcp::Settings;
 
-    #[test]
-    fn unread_link_queues_bounded_bytes() {
+    fn connect() -> (Link, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let to = listener.local_addr().unwrap();
         let udp = Socket::open(&SocketOptions::toward(to, 1 << 16)).unwrap();
         let settings = Settings::of(&udp, &Congestion::Auto).unwrap();
         let socket = TcpSocket::connect(&settings, None, to).unwrap();
-        let (link, mut peer) = (
+        let (link, peer) = (
             Link::outgoing(Token(1), socket, to),
             listener.accept().unwrap().0,
         );
         eventually("it connects", || link.poll_connect().unwrap().is_some());
+        (link, peer)
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn write_does_not_hide_a_reset() {
+        for (has_unread, expected) in [
+            (true, io::ErrorKind::ConnectionReset),
+            (false, io::ErrorKind::UnexpectedEof),
+        ] {
+            let ((link, peer), mut batch) = (connect(), Batch::new());
+            batch.room(100).unwrap().fill(7);
+            batch.push(100);
+            if has_unread {
+                link.send(&batch);
+                peer.peek(&mut [0]).unwrap();
+            }
+            drop(peer);
+            eventually("a write fails", || {
+                link.send(&batch);
+                lock(&link.sender).stage == Stage::Broken
+            });
+            assert_eq!(link.read(&mut [0]).unwrap(), 0);
+            assert_eq!(link.end_of_stream(), expected);
+        }
+    }
+
+    #[test]
+    fn unread_link_queues_bounded_bytes() {
+        let (link, mut peer) = connect();
         let mut batch = Batch::new();
         while let Some(room) = batch.room(4_001) {
             room.fill(7);

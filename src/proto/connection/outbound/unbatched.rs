@@ -112,6 +112,9 @@ impl Connection {
         };
         packet.aux(aux);
         packet.offset(nonce);
+        if aux == 0 && self.is_answering_udp_check() {
+            packet.pad_to(DATAGRAM_MIN - (self.overhead() - crate::connection::HEADER_BYTES));
+        }
         let len = packet.finish();
         batch.push(len);
         let contents = Contents {

@@ -7,29 +7,26 @@
 //! and retransmits, so only room in the socket admits a packet, and a probe timeout sends no data.
 
 mod client;
+mod lost;
 mod policy;
+mod stall;
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use self::lost::Lost;
 use self::policy::Client;
+use self::stall::Stall;
 use crate::config::TcpMode;
 use crate::connection::{Absence, Connection, Phase};
 use crate::error::Unreachable;
+use crate::limits::DATAGRAM_MIN;
 use crate::recovery::Admission;
 use crate::time::{Deadline, Time, Timer};
-use crate::wire::{Body, Packet, Transport};
+use crate::wire::{Body, Packet, Transport, len_u64};
 
-/// The least time for which a lost link must stay lost before that ends the connection. It lets a
-/// client reconnect despite one lost SYN, or return to UDP.
-const LOST_LINK_MIN: Duration = Duration::from_secs(2);
-/// How long a server tolerates ICMP errors for a client that can fall back. An idle client notices a
-/// block only at its next idle probe.
-const REJECTED_DEFAULT: Duration = Duration::from_secs(20);
-/// The same on loopback, and the minimum if the application has chosen a time.
-const REJECTED_MIN: Duration = Duration::from_secs(3);
 /// The least time between two checks of UDP that a server answers.
 const CHECK_GAP_MIN: Duration = Duration::from_millis(200);
 /// The kernel's initial congestion window in bytes (RFC 6928).
@@ -65,7 +62,9 @@ pub enum LinkError {
     Unreachable(Unreachable),
     /// The driver has no descriptor to spare now.
     Busy,
-    /// A reset, the end of the stream, or a local error.
+    /// The peer has closed the link with a FIN, as the exit of its process does.
+    Closed,
+    /// A reset, or a local error.
     Other,
 }
 
@@ -75,8 +74,8 @@ pub(in crate::connection) struct Tcp {
     link: LinkState,
     /// The transport that the log last named.
     logged: Transport,
-    /// Since when the peer has been out of reach over TCP, with no valid packet from it.
-    lost_since: Option<Time>,
+    lost: Lost,
+    stall: Stall,
     /// When a server may next answer a check of UDP.
     next_check: Time,
     client: Option<Client>,
@@ -99,7 +98,8 @@ impl Connection {
         self.tcp = Some(Box::new(Tcp {
             link: LinkState::Missing,
             logged: Transport::Udp,
-            lost_since: None,
+            lost: Lost::default(),
+            stall: Stall::default(),
             next_check: Time::ZERO,
             client,
         }));
@@ -159,9 +159,10 @@ impl Connection {
         if let Some(tcp) = &mut self.tcp {
             tcp.link = state;
             if tcp.client.is_none() {
-                tcp.lost_since = is_lost.then(|| tcp.lost_since.unwrap_or(now));
+                tcp.lost.since = is_lost.then(|| tcp.lost.since.unwrap_or(now));
             }
         }
+        self.track_stall(now);
     }
 
     #[inline]
@@ -236,7 +237,7 @@ impl Connection {
     #[inline]
     pub(in crate::connection) fn on_heard_with_tcp(&mut self, now: Time) {
         if let Some(tcp) = &mut self.tcp {
-            tcp.lost_since = None;
+            tcp.lost = Lost::default();
             if let Some(client) = &mut tcp.client {
                 client.on_heard(now, self.path.arrival);
             }
@@ -252,24 +253,17 @@ impl Connection {
         !self.path.is_changing() && tcp.map(|it| it.next_check = now + pause).is_some()
     }
 
-    /// Returns the least time for which ICMP errors must persist, because TCP may still work.
-    pub(in crate::connection) fn rejection_timeout(&self) -> Duration {
-        let is_server = self.tcp.as_ref().is_some_and(|it| it.client.is_none());
-        let is_loopback = self.remote().ip().to_canonical().is_loopback();
-        match is_server && self.peer_has_tcp() {
-            false => Duration::ZERO,
-            true if is_loopback || self.config.unreachable_timeout.is_some() => REJECTED_MIN,
-            true => REJECTED_DEFAULT,
-        }
+    /// Returns whether all that has arrived from the candidate address is one check of UDP. Its
+    /// challenges are as large, so that the check covers both directions.
+    pub(in crate::connection) fn is_answering_udp_check(&self) -> bool {
+        let change = self.path.change.as_ref().filter(|_| self.is_over_tcp());
+        change.is_some_and(|it| {
+            it.candidate.transport == Transport::Udp && it.received == len_u64(DATAGRAM_MIN)
+        })
     }
 
     fn peer_has_tcp(&self) -> bool {
         self.peer.is_some_and(|peer| peer.has_tcp)
-    }
-
-    /// Returns whether the peer's end would go unnoticed over UDP too, until the next write.
-    fn expects_nothing(&self) -> bool {
-        self.recv_half.is_complete() && !self.has_data_outstanding()
     }
 
     #[inline]
@@ -279,26 +273,21 @@ impl Connection {
             Some(client) => client.deadline(&self.situation()),
             None => self.client_gone_at(),
         };
+        let at = at.into_iter().chain(self.stall_deadline()).min();
         Some(Deadline {
             at: at?.max(self.latest),
             why: Timer::Path,
         })
     }
 
-    /// Returns when a server fails the connection of a client whose link has closed.
-    fn client_gone_at(&self) -> Option<Time> {
-        let since = self.tcp.as_ref()?.lost_since?;
-        let timeout = self.absence_timeout(Absence::PortClosed).max(LOST_LINK_MIN);
-        (!self.expects_nothing()).then_some(since + timeout)
-    }
-
     pub(in crate::connection) fn fire_tcp(&mut self, now: Time) {
         if self.phase == Phase::Closed || self.tcp_deadline().is_none_or(|due| due.at > now) {
             return;
         }
-        match self.tcp_client() {
-            Some(_) => self.fire_tcp_client(now).unwrap_or(()),
-            None => self.fail(self.absence_reason(Absence::PortClosed)),
+        self.fire_stall(now);
+        if self.client_gone_at().is_some_and(|at| at <= now) {
+            self.fail(self.absence_reason(Absence::PortClosed));
         }
+        self.fire_tcp_client(now);
     }
 }

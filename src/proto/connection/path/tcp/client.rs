@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::policy::{Answer, Client, Situation};
-use super::{LOST_LINK_MIN, LinkAction, LinkError};
+use super::{LinkAction, LinkError};
 use crate::connection::path::PathAction;
 use crate::connection::{Absence, Connection, Phase};
 use crate::time::Time;
@@ -30,16 +30,20 @@ impl Connection {
         self.fire_tcp(now);
     }
 
-    /// Handles the end of a client's link, or the failure to open it.
+    /// Handles the end of a link, or a client's failure to open one.
     #[doc(hidden)]
     pub fn handle_link_error(&mut self, now: Time, error: LinkError) {
         self.advance(now);
+        let is_in_use = self.is_over_tcp() && self.tcp_client().is_none_or(Client::is_in_use);
+        if let Some(tcp) = self.tcp.as_mut().filter(|_| is_in_use) {
+            tcp.lost.has_fin = error == LinkError::Closed;
+        }
         let absence = match error {
             LinkError::Refused if self.phase == Phase::Open => Some(Absence::PortClosed),
             LinkError::Refused => Some(Absence::Refused),
             LinkError::Unreachable(error) => Some(Absence::Unreachable(error)),
             LinkError::Busy => return self.tcp_client_mut().map_or((), Client::on_busy),
-            LinkError::Other => None,
+            LinkError::Closed | LinkError::Other => None,
         };
         self.on_link_failed(now, absence);
     }
@@ -54,7 +58,7 @@ impl Connection {
         self.tcp.as_ref()?.client.as_ref()
     }
 
-    fn tcp_client_mut(&mut self) -> Option<&mut Client> {
+    pub(super) fn tcp_client_mut(&mut self) -> Option<&mut Client> {
         self.tcp.as_mut()?.client.as_mut()
     }
 
@@ -82,9 +86,12 @@ impl Connection {
             self.fail(self.absence_reason(absence));
             return None;
         }
+        let is_unanswered = client.is_unanswered(now, &situation);
         client.on_timeout(now, &situation);
         let opens_alone = client.is_only() && client.action == Some(LinkAction::Open);
         self.wants.liveness |= std::mem::take(&mut client.wants.reminder);
+        // Silence is no evidence of a closed port.
+        self.tcp.as_mut()?.lost.since.take_if(|_| is_unanswered);
         self.syn_sent()?.attempts += u32::from(opens_alone);
         Some(())
     }
@@ -108,31 +115,6 @@ impl Connection {
         };
         self.fail(self.absence_reason(absence));
         Some(())
-    }
-
-    /// Returns `absence` if such reports about new links have persisted for long enough.
-    fn confirm_lost_link(&mut self, now: Time, absence: Absence) -> Option<Absence> {
-        if let Absence::Unreachable(error) = absence {
-            self.soft_error = Some(error);
-            return None;
-        }
-        let is_certain = self.is_tcp_only() && !self.is_secure();
-        let least = if is_certain {
-            Duration::ZERO
-        } else {
-            LOST_LINK_MIN
-        };
-        let since = *self.tcp.as_mut()?.lost_since.get_or_insert(now);
-        if now < since + self.absence_timeout(absence).max(least) {
-            return None;
-        }
-        if self.expects_nothing() {
-            self.forget_probes(now);
-            self.end_outage();
-            self.tcp_client_mut()?.is_dormant = true;
-            return None;
-        }
-        Some(absence)
     }
 
     // --- evidence about UDP ---
@@ -198,6 +180,7 @@ impl Connection {
     /// Returns true if a client must drop this authentic packet. That applies to a challenge on a
     /// transport that it does not move to, because its response could move the server.
     pub(in crate::connection) fn drops_packet(&mut self, now: Time, packet: &Packet<'_>) -> bool {
+        self.check_stall_report(packet);
         let (arrival, is) = (self.path.arrival, self.situation());
         let is_on_trial = self.failover.is_on_trial();
         let Some(client) = self.tcp_client_mut().filter(|_| !is_on_trial) else {
@@ -281,7 +264,9 @@ impl Connection {
         batch: &mut Batch,
     ) -> Option<Transmit> {
         self.tcp.as_ref().filter(|_| self.phase == Phase::Open)?;
-        let wants = &mut self.tcp_client_mut()?.wants;
+        let Some(Client { wants, .. }) = self.tcp_client_mut() else {
+            return self.poll_stall_report(now, batch);
+        };
         let transport = if std::mem::take(&mut wants.trial) {
             Transport::Tcp
         } else if std::mem::take(&mut wants.udp_probe) {

@@ -32,8 +32,10 @@ const STALL_MIN: Duration = Duration::from_secs(8);
 const REPLACED_LIFE: Duration = Duration::from_secs(10);
 /// The least time between two packets that test a transport.
 const REPEAT_MIN: Duration = Duration::from_millis(500);
-/// The time between checks of UDP, and before the first.
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The least time before the first check of UDP.
+const HOLD_MIN: Duration = Duration::from_secs(10);
+/// The time after an unanswered check of UDP.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of consecutive checks that the server must answer.
 const CHECKS_NEEDED: u8 = 3;
 /// If UDP fails this soon after a return, the wait before the first check doubles.
@@ -53,6 +55,8 @@ pub(super) struct Client {
     failures: u8,
     /// When to try the other transport. Set until the peer acknowledges a packet.
     outage: Option<Time>,
+    /// UDP delivers no data, so one link is tried even if the peer acknowledges probes.
+    is_stalled: bool,
     /// A link has failed since the last valid packet, so ICMP errors may end the connection.
     pub(super) is_ruled_out: bool,
     /// The peer is gone, but that matters only once there is data to send.
@@ -141,6 +145,7 @@ impl Client {
             opened_at: now,
             failures: 0,
             outage: None,
+            is_stalled: false,
             is_ruled_out: false,
             is_dormant: false,
             refusal: None,
@@ -149,7 +154,7 @@ impl Client {
                 answers: 0,
                 is_outstanding: false,
                 is_urgent: false,
-                hold: CHECK_INTERVAL,
+                hold: HOLD_MIN,
                 returned_at: None,
             },
             reminder: None,
@@ -191,6 +196,7 @@ impl Client {
             (Link::Closed, _) if is.awaits_syn_ack => Time::ZERO,
             _ if !is.may_switch || (self.is_dormant && !is.has_data) => return None,
             (Link::Closed, Transport::Tcp) => Time::ZERO,
+            (Link::Closed | Link::Replaced { .. }, Transport::Udp) if self.is_stalled => Time::ZERO,
             (Link::Closed | Link::Replaced { .. }, Transport::Udp) => self.outage?,
             _ => return None,
         };
@@ -213,13 +219,18 @@ impl Client {
         }
     }
 
+    /// Returns whether the time for a new link to connect has passed.
+    pub(super) fn is_unanswered(&self, now: Time, is: &Situation) -> bool {
+        self.link == Link::Connecting && self.expires_at(is).is_some_and(|at| at <= now)
+    }
+
     /// Returns when to send the next packet over UDP, while TCP is in use.
     fn udp_at(&self, is: &Situation) -> Option<Time> {
         let is_dormant = self.is_dormant && !is.has_data;
         if self.is_only || is.transport == Transport::Udp || !is.may_switch || is_dormant {
             return None;
         }
-        let is_quiet = (is.quiet_since).is_some_and(|it| it + CHECK_INTERVAL < self.check.at);
+        let is_quiet = (is.quiet_since).is_some_and(|it| it + HOLD_MIN < self.check.at);
         match self.outage {
             Some(_) if self.check.is_urgent => Some(self.check.at),
             Some(at) => Some(at),
@@ -284,6 +295,7 @@ impl Client {
             self.failures = self.failures.saturating_add(1);
             let wait = RETRY_MIN * (1 << self.failures.min(8));
             (self.retry_at, self.is_ruled_out) = (self.opened_at + wait.min(RETRY_MAX), true);
+            self.is_stalled = false;
         }
         self.close();
     }
@@ -315,6 +327,10 @@ impl Client {
         self.outage.get_or_insert(now + step + HEAD_START);
     }
 
+    pub(super) fn on_stall(&mut self) {
+        self.is_stalled = true;
+    }
+
     /// Tries the other transport now.
     pub(super) fn hurry(&mut self, now: Time) {
         self.outage = Some(self.outage.map_or(now, |at| at.min(now)));
@@ -331,7 +347,7 @@ impl Client {
     /// acknowledges over UDP.
     pub(super) fn on_acknowledged(&mut self, transport: Transport) {
         self.outage = None;
-        if self.link == Link::Connecting && transport == Transport::Udp {
+        if self.link == Link::Connecting && transport == Transport::Udp && !self.is_stalled {
             self.close();
         }
     }
@@ -369,12 +385,12 @@ impl Client {
     pub(super) fn use_link(&mut self, now: Time, from: Transport) {
         self.link = Link::InUse { heard_at: now };
         (self.failures, self.outage, self.refusal) = (0, None, None);
-        self.wants = Wants::default();
+        (self.wants, self.is_stalled) = (Wants::default(), false);
         let check = &mut self.check;
         if from == Transport::Udp {
             check.hold = match check.returned_at {
                 Some(at) if now < at + RELAPSE_SPAN => (check.hold * 2).min(HOLD_MAX),
-                _ => CHECK_INTERVAL,
+                _ => HOLD_MIN,
             };
         }
         (check.at, check.answers) = (now + check.hold, 0);
