@@ -10,3 +10,4 @@ mod pools;
 mod retries;
 mod service;
 mod streams;
+mod tcp;

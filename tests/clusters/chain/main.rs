@@ -21,4 +21,5 @@ mod requests;
 mod roles;
 mod simulation;
 mod stored;
+mod tcp;
 mod world;

@@ -25,6 +25,7 @@ mod scripted;
 mod sim;
 mod store;
 mod stored;
+mod tcp;
 mod wrong_data;
 
 use aqueduct_raft::PeerIdentity;

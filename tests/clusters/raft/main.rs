@@ -21,6 +21,7 @@ mod protection;
 mod slow;
 mod snapshots;
 mod store;
+mod tcp;
 
 use std::io::Cursor;
 
