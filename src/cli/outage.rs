@@ -9,7 +9,8 @@ use crate::units::parse_duration;
 #[derive(clap::Args, Clone, Copy)]
 pub(crate) struct Outage {
     /// How long a connection survives while its peer is asleep or unreachable, such as 90s, 10m or
-    /// 24h. The shorter time of the two sides applies
+    /// 24h. The shorter time of the two sides applies. A connection fails up to twice as late, and
+    /// at most 40s later, because probes must confirm that the outage has lasted
     #[arg(long = "outage", value_name = "TIME", default_value = "1h", value_parser = parse)]
     outage_time: Duration,
 }

@@ -1,17 +1,17 @@
-//! Reports the clients that a secure server refuses.
+//! Reports the clients that a secure server refuses, and changes of transport.
 
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
 
-/// Prints a line to stderr for each refused client.
+/// Prints a line to stderr for each refused client, and for each change of transport.
 pub(crate) fn log() {
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(std::io::stderr)
         .with_target(false);
-    let refusals = Targets::new().with_target("aqueduct::secure", LevelFilter::INFO);
+    let targets = ["aqueduct::transport", "aqueduct::secure"].map(|it| (it, LevelFilter::INFO));
     // Fails only if a subscriber is already installed.
     let _ = tracing_subscriber::registry()
         .with(lines)
-        .with(refusals)
+        .with(Targets::from_iter(targets))
         .try_init();
 }

@@ -8,7 +8,8 @@ use std::net::SocketAddr;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use aqueduct::config::{Config, Keepalive};
+use aqueduct::config::{Config, Keepalive, TcpMode};
+use aqueduct::{CloseReason, StreamError};
 
 pub(crate) use aqueduct::{Listener, Stream};
 
@@ -35,7 +36,9 @@ static CONFIG: OnceLock<Config> = OnceLock::new();
 
 /// Sets the configuration of all connections. Has no effect after the first `listen` or `connect`.
 pub(crate) fn configure(config: Config) {
-    CONFIG.get_or_init(|| config);
+    if CONFIG.get_or_init(|| config).tcp() != TcpMode::Off {
+        crate::refusals::log();
+    }
 }
 
 /// Binds a listener, and prints a warning if other hosts can connect without a key.
@@ -56,9 +59,33 @@ pub(crate) fn listen(address: SocketAddr) -> io::Result<Listener> {
 /// Connects to the first of `addresses` that responds, and sets the stream's user timeout and
 /// keep-alive with [`watch`].
 pub(crate) fn connect(addresses: &[SocketAddr]) -> io::Result<Stream> {
-    let stream = Stream::connect_with(addresses, CONFIG.get_or_init(Config::new))?;
+    let config = CONFIG.get_or_init(Config::new);
+    let stream = Stream::connect_with(addresses, config);
+    let stream = stream.map_err(|error| explain_connect(config, error))?;
     watch(&stream)?;
     Ok(stream)
+}
+
+/// Rewords the error of a connect that has tried TCP, because the server may lack `--tcp`.
+pub(crate) fn explain_connect(config: &Config, error: io::Error) -> io::Error {
+    let Some(StreamError::Failed { reason, .. }) = error.get_ref().and_then(|it| it.downcast_ref())
+    else {
+        return error;
+    };
+    let check = "check the address, and that the server has --tcp";
+    let text = match (config.tcp(), reason) {
+        (TcpMode::Only, CloseReason::Refused) => {
+            format!("the peer refused the TCP connection; {check}")
+        }
+        (TcpMode::Only, CloseReason::ConnectTimedOut { after, .. }) => {
+            format!("no response over TCP in {after:.0?}; {check}")
+        }
+        (TcpMode::Fallback, CloseReason::Refused | CloseReason::ConnectTimedOut { .. }) => {
+            format!("{reason}; if the network blocks UDP, the server needs --tcp")
+        }
+        _ => return error,
+    };
+    io::Error::new(error.kind(), text)
 }
 
 /// Sets the user timeout and keep-alive, so that even an idle stream fails if its peer disappears.

@@ -1,10 +1,16 @@
 use std::fs::{self, Permissions};
+use std::io::{self, Write};
+use std::net::Shutdown;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::process::Command;
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
+use aqueduct::{Listener, Stream};
 use aqueduct_testkit::relay::{Impairments, Relay};
 
+use crate::namespace::{enter, set_firewall};
+use crate::outage::pause;
 use crate::process::{CLIENT, Output, SERVER, Sandbox, content};
 
 /// Returns a sandbox whose directory `tree` has files of all sizes.
@@ -155,4 +161,39 @@ fn receiver_with_once_flag_prints_its_error_only_once() {
         .expect(10, "exists already");
     assert!(receiver.wait_for("exists already").starts_with("error: "));
     receiver.finish().expect_without(10, "exists already");
+}
+
+#[test]
+fn sender_acknowledges_a_late_fin() {
+    let sandbox = Sandbox::new();
+    let (_receiver, address) = sandbox.serve("receive 127.0.0.1:0 --into inbox --insecure");
+    let proxy = Listener::bind("127.0.0.1:0").unwrap();
+    let at = proxy.local_addr().unwrap();
+    let sender = sandbox.start(&format!("send client.pub {at} --insecure"));
+    let (near, far) = (proxy.accept().unwrap().0, Stream::connect(address).unwrap());
+    thread::scope(|scope| {
+        scope.spawn(|| io::copy(&mut &far, &mut &near).unwrap());
+        io::copy(&mut &near, &mut &far).unwrap();
+        far.shutdown(Shutdown::Write).unwrap();
+    });
+    pause(Duration::from_millis(300));
+    near.close(Duration::from_secs(5)).unwrap();
+    sender.finish().expect(0, "1 file");
+}
+
+#[test]
+fn receiver_exits_without_the_last_ack() {
+    if !enter() {
+        return;
+    }
+    let sandbox = Sandbox::new();
+    let (receiver, address) = sandbox.serve("receive 127.0.0.1:0 --into inbox --once --insecure");
+    let mut stream = Stream::connect(address).unwrap();
+    set_firewall(&format!("udp sport {} drop", address.port()));
+    stream.write_all(b"aqfile\x00\x01").unwrap();
+    stream.shutdown(Shutdown::Write).unwrap();
+    let start = Instant::now();
+    receiver.finish().expect_without(0, "did not acknowledge");
+    assert!(start.elapsed() < Duration::from_secs(4));
+    stream.abort(256);
 }

@@ -26,7 +26,7 @@ fn assert_quiet(mut stream: &TcpStream, seconds: u64) {
 }
 
 /// Lets an outage last, which no event announces.
-fn pause(time: Duration) {
+pub(crate) fn pause(time: Duration) {
     let (_open, never) = mpsc::channel::<()>();
     never.recv_timeout(time).unwrap_err();
 }
@@ -249,4 +249,30 @@ fn outage_does_not_count_as_idle_time() {
     stream.write_all(&[0; 100]).unwrap();
     stream.shutdown(std::net::Shutdown::Write).unwrap();
     receiver.finish().expect(11, "does not begin like a sender");
+}
+
+#[test]
+fn sender_reports_an_interrupted_receiver_at_once() {
+    let sandbox = Sandbox::new();
+    let (receiver, address) = sandbox.serve(&format!("receive 127.0.0.1:0 --into inbox {SERVER}"));
+    let relay = slow_relay(address);
+    let sender = start_endless(&sandbox, "a", &format!("{} {CLIENT}", relay.local_addr()));
+    let start = Instant::now();
+    receiver.signal("INT");
+    sender.finish().expect(8, "the receiver has closed");
+    assert!(start.elapsed() < Duration::from_secs(5));
+    receiver.finish().expect(130, "interrupted");
+}
+
+#[test]
+fn revoked_key_is_no_connect_error() {
+    let sandbox = Sandbox::new();
+    let listener = aqueduct::Listener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let sender = sandbox.start(&format!("send client.pub {address} --insecure"));
+    let (mut stream, _) = listener.accept().unwrap();
+    stream.read_exact(&mut [0]).unwrap();
+    stream.abort(259);
+    let message = "error: transfer aborted: the server no longer allows this key";
+    sender.finish().expect(7, message);
 }

@@ -24,11 +24,18 @@ fn tunnel_logs_its_use_of_tcp() {
 fn tcp_only_needs_a_receiver_with_tcp() {
     let sandbox = Sandbox::new();
     std::fs::write(sandbox.path("file"), content(1 << 20)).unwrap();
-    for (flag, code, message) in [("", 7, "refused"), (" --tcp", 0, "sent and verified")] {
-        let (_receiver, at) =
+    let refused = "refused the TCP connection; check the address, and that the server has --tcp";
+    for (flag, code, message) in [("", 7, refused), (" --tcp", 0, "using TCP")] {
+        let (receiver, at) =
             sandbox.serve(&format!("receive 127.0.0.1:0 --into in {SERVER}{flag}"));
         let sender = sandbox.start(&format!("send file {at} --tcp-only {CLIENT}"));
         sender.finish().expect(code, message);
+        if code == 0 {
+            receiver.wait_for("using TCP");
+        } else {
+            let tunnel = format!("tunnel connect {at} --stdio --tcp-only {CLIENT}");
+            sandbox.run(&tunnel).expect(code, message);
+        }
     }
     assert!(std::fs::read(sandbox.path("in/file")).unwrap() == content(1 << 20));
 }

@@ -39,6 +39,9 @@ pub(crate) enum Failure {
     /// The peer does not accept this side's key, or has no place for another sender.
     #[error("cannot connect: {0}")]
     NotAllowed(String),
+    /// The peer has stopped accepting this side's key.
+    #[error("transfer aborted: {0}")]
+    Revoked(&'static str),
     /// Binding the listener failed.
     #[allow(dead_code, reason = "only the `file_transfer` example uses it")]
     #[error("cannot listen on {address}: {source}")]
@@ -88,7 +91,7 @@ impl Failure {
             Failure::Directory { .. } | Failure::Target { .. } => 4,
             Failure::DiskFull { .. } => 5,
             Failure::NotResolved { .. } => 6,
-            Failure::NobodyListens { .. } | Failure::NotAllowed(_) => 7,
+            Failure::NobodyListens { .. } | Failure::NotAllowed(_) | Failure::Revoked(_) => 7,
             Failure::PeerGone { .. } => 8,
             Failure::DigestMismatch { .. } => 9,
             Failure::Refused { problem, .. } | Failure::AtPeer { problem, .. } => match problem {

@@ -4,7 +4,7 @@
 use std::io::Read;
 use std::net::Shutdown;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{self, SyncSender};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
@@ -29,6 +29,7 @@ pub(super) struct Incoming<'s> {
     writing: Mutex<()>,
     /// The number of received files and new directories that have not been made durable yet.
     pending: AtomicUsize,
+    has_directories: AtomicBool,
 }
 
 /// The result of receiving one file's content.
@@ -41,14 +42,20 @@ struct Content {
 
 impl<'s> Incoming<'s> {
     pub(super) fn new(inbox: &'s Arc<Inbox>, terminal: &'s Terminal, stream: &'s Stream) -> Self {
-        let (writing, pending) = Default::default();
+        let (writing, pending, has_directories) = Default::default();
         Incoming {
             inbox,
             terminal,
             stream,
             writing,
             pending,
+            has_directories,
         }
+    }
+
+    /// Returns whether the sender waits for the end of the stream, which confirms its directories.
+    pub(super) fn is_end_awaited(&self) -> bool {
+        self.has_directories.load(Ordering::Relaxed)
     }
 
     /// Receives files until the stream ends, and calls `arrived` for each.
@@ -100,6 +107,7 @@ impl<'s> Incoming<'s> {
                 Err(FrameError::Ended) => return Ok(()),
                 Err(error) => return Err(Failure::frame(BETWEEN_FILES, error)),
                 Ok(Frame::Directory { path }) => {
+                    self.has_directories.store(true, Ordering::Relaxed);
                     let mut changed = Vec::new();
                     directory = self.inbox.subdirectory(&path, &mut changed)?;
                     changed.into_iter().map(Change::Directory).collect()

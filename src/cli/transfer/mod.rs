@@ -25,3 +25,5 @@ pub(crate) mod source;
 const SILENCE: Duration = Duration::from_secs(5);
 /// The reset code for a sender that the receiver has no place for.
 const NO_PLACE: u16 = 257;
+/// The reset code for a stream whose peer needs nothing more from it, and has probably exited.
+const ABANDONED: u16 = 256;

@@ -7,13 +7,15 @@ use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread;
 use std::time::Duration;
 
+use aqueduct::Delivered;
+
 use super::failure::Failure;
 use super::idle::IdleReader;
 use super::inbox::Inbox;
 use super::incoming::Incoming;
 use super::protocol::{Frame, PREFACE, Problem};
 use super::report::{Arrival, Terminal, Total};
-use super::{NO_PLACE, SILENCE};
+use super::{ABANDONED, NO_PLACE, SILENCE};
 use crate::clients::{Admitted, Clients};
 use crate::interrupt::Interrupt;
 use crate::transport::{self, Listener, Stream};
@@ -26,6 +28,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const CHECKS: u32 = 24;
 /// The timeout for each step of reporting a failure to the sender, and for closing the stream.
 const FAREWELL: Duration = Duration::from_secs(5);
+/// How long to wait for the ACK of a FIN that the sender does not need.
+const LAST_ACK: Duration = Duration::from_secs(1);
 /// The most bytes to read and discard after reporting a failure, before closing the stream.
 const FAREWELL_BYTES: u64 = 64 << 20;
 
@@ -251,7 +255,11 @@ impl Receiver {
                 "it does not begin like a sender of this version",
             ));
         }
-        Incoming::new(&self.inbox, &self.terminal, stream).receive(arrived)?;
+        let incoming = Incoming::new(&self.inbox, &self.terminal, stream);
+        incoming.receive(arrived)?;
+        if !incoming.is_end_awaited() {
+            end_briefly(stream);
+        }
         self.not_interrupted()
     }
 }
@@ -270,6 +278,17 @@ fn accept(listener: &Listener, events: &Sender<Event>) {
         if events.send(event).is_err() || last {
             return;
         }
+    }
+}
+
+/// Ends the stream, and resets it if only its FIN stays unacknowledged. The sender then has every
+/// confirmation, and may have exited.
+fn end_briefly(stream: &Stream) {
+    let _ = stream.shutdown(Shutdown::Write);
+    let is_late = stream.wait_delivered(Delivered::Acked, LAST_ACK).is_err();
+    let info = stream.info();
+    if is_late && info.bytes_acked >= info.bytes_written {
+        stream.abort(ABANDONED);
     }
 }
 

@@ -132,6 +132,8 @@ pub(crate) struct Total {
     size: u64,
     moved: u64,
     watch: Stopwatch,
+    /// The time until the last file was verified, which excludes the close of the connection.
+    elapsed: Option<Duration>,
 }
 
 impl Total {
@@ -141,6 +143,7 @@ impl Total {
             size: 0,
             moved: 0,
             watch: Stopwatch::start(),
+            elapsed: None,
         }
     }
 
@@ -148,12 +151,14 @@ impl Total {
         self.files += 1;
         self.size += arrival.size;
         self.moved += arrival.moved;
+        self.elapsed = Some(self.watch.elapsed());
     }
 }
 
 impl std::fmt::Display for Total {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (plural, elapsed) = (if self.files == 1 { "" } else { "s" }, self.watch.elapsed());
+        let plural = if self.files == 1 { "" } else { "s" };
+        let elapsed = self.elapsed.unwrap_or_else(|| self.watch.elapsed());
         write!(f, "{} file{plural}, {}", self.files, units::size(self.size))?;
         if self.moved < self.size {
             write!(
@@ -215,5 +220,12 @@ mod tests {
         );
         assert_eq!(arrival.verified(Some(Repairs::default())), expected);
         assert_eq!(arrival.sentence("sent", "to b"), "sent a to b: 256.0 MiB");
+
+        // The total's time ends with its last file.
+        let mut total = Total::start();
+        total.add(&arrival);
+        let shown = total.to_string();
+        total.watch.0 -= Duration::from_secs(5);
+        assert_eq!(total.to_string(), shown);
     }
 }

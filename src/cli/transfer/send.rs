@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use indicatif::ProgressBar;
 
-use super::NO_PLACE;
 use super::digest::{Digest, Hasher};
 use super::failure::Failure;
 use super::part::open_regular;
 use super::protocol::{self, Attributes, DATA_MAX, Frame, FrameError, HEADER, PREFACE, Problem};
 use super::report::{Arrival, Stopwatch, Terminal};
 use super::source::{Entry, Source, Sources, unreadable};
+use super::{ABANDONED, NO_PLACE};
 use crate::clients::{KEY_REMOVED, KEY_REMOVED_TEXT};
 use crate::interrupt::Interrupt;
 use crate::transport::{self, Repairs, Stream};
@@ -29,6 +29,8 @@ const REPLIES_MAX: usize = 2 * UNCONFIRMED_MAX + 4;
 const THE_END: &str = "the end of the transfer";
 /// The timeout for closing the stream after the transfer.
 const CLOSE: Duration = Duration::from_secs(5);
+/// How long to wait for the end of the receiver's stream after the last confirmation.
+const END_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many times to retry a file that another sender is currently sending to the same receiver.
 /// Attempts are `BUSY_PAUSE` apart. The other sender may be an earlier run that was killed without
 /// closing its connection. The receiver releases its file after [`super::SILENCE`].
@@ -144,20 +146,29 @@ impl Sender {
             };
             let result = session.entries(sources, done);
             session.bar.finish_and_clear();
+            if result.is_ok() && stream.shutdown(Shutdown::Write).is_ok() {
+                // No kernel acknowledges the receiver's FIN once this process has exited.
+                let _ = session.replies.recv_timeout(END_TIMEOUT);
+            }
             // Unblock the thread that reads responses. No further response is needed.
             let _ = stream.shutdown(Shutdown::Both);
             result
         });
         drop(watched);
         let refusal = match stream.info().reset_code {
-            Some(KEY_REMOVED) => Some(KEY_REMOVED_TEXT),
-            Some(NO_PLACE) => Some("the receiver is busy with other senders"),
+            Some(KEY_REMOVED) => Some(Failure::Revoked(KEY_REMOVED_TEXT)),
+            Some(NO_PLACE) => Some(Failure::NotAllowed(
+                "the receiver is busy with other senders".into(),
+            )),
             _ => None,
         };
+        if matches!(result, Err(Failure::PeerGone { .. })) && !self.interrupt.is_requested() {
+            stream.abort(ABANDONED);
+        }
         transport::close(stream, CLOSE);
         match result {
             Err(_) if self.interrupt.is_requested() => Err(Failure::Interrupted),
-            Err(failure) => Err(refusal.map_or(failure, |why| Failure::NotAllowed(why.into()))),
+            Err(failure) => Err(refusal.unwrap_or(failure)),
             Ok(()) => Ok(()),
         }
     }
@@ -169,6 +180,10 @@ fn listen(stream: &Stream, replies: SyncSender<Result<Frame, FrameError>>) {
     loop {
         let reply = Frame::read(&mut &*stream);
         let last = reply.is_err();
+        if matches!(reply, Err(FrameError::Ended)) {
+            // The receiver reads no more, so a blocked write must fail.
+            let _ = stream.shutdown(Shutdown::Write);
+        }
         if replies.send(reply).is_err() || last {
             return;
         }
@@ -339,7 +354,14 @@ impl Session<'_> {
     }
 
     fn take(&mut self, name: &str, reply: Result<Frame, FrameError>) -> Result<(), Failure> {
-        match reply.map_err(|error| Failure::frame(name, error))? {
+        let failure = |error| match error {
+            FrameError::Ended => Failure::PeerGone {
+                doing: name.to_owned(),
+                reason: "the receiver has closed the connection; it may have been stopped".into(),
+            },
+            error => Failure::frame(name, error),
+        };
+        match reply.map_err(failure)? {
             Frame::Part { length, digest } if self.unanswered > 0 => {
                 self.unanswered -= 1;
                 self.part = Some((length, digest));
@@ -381,7 +403,8 @@ impl Session<'_> {
         loop {
             let reply = self.next_reply();
             match &reply {
-                Err(FrameError::Stream(_)) if error.kind() == io::ErrorKind::BrokenPipe => {}
+                Err(FrameError::Stream(_) | FrameError::Ended)
+                    if error.kind() == io::ErrorKind::BrokenPipe => {}
                 Err(_) => return Failure::stream(name, error),
                 Ok(_) => {}
             }

@@ -12,6 +12,7 @@ use super::pipe;
 use super::service::{self, Options};
 use crate::dial::{Name, race, wildcard};
 use crate::error::Error;
+use crate::transport::explain_connect;
 
 /// The UDP sockets that one connection may hold during a failover.
 const SOCKETS_PER_CONNECTION: usize = 3;
@@ -55,7 +56,8 @@ impl Dialer {
             Some(_) => Stream::connect_with(&addresses[..], &self.shared.config).await,
             None => race(&addresses, |it| self.shared.clone().connect(it)).await,
         };
-        let failed = |error| Error::connect(self.server.as_str(), &pipe::explain(None, error));
+        let explain = |error| explain_connect(&self.shared.config, pipe::explain(None, error));
+        let failed = |error| Error::connect(self.server.as_str(), &explain(error));
         Ok((connected.map_err(failed)?, permit))
     }
 }

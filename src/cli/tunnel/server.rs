@@ -28,7 +28,7 @@ pub(super) async fn run(
     options: Options,
     tcp: ServerTcp,
 ) -> Result<(), Error> {
-    service::log_events();
+    crate::refusals::log();
     let (config, clients) = keys.load(|line| log(line))?;
     let (config, signals) = (
         options.server_config(tcp.apply(config)),

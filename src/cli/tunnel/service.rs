@@ -8,8 +8,6 @@ use aqueduct::Config;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use tracing_subscriber::filter::{LevelFilter, Targets};
-use tracing_subscriber::prelude::*;
 
 use crate::error::{Code, Error, log};
 use crate::outage::Outage;
@@ -83,19 +81,6 @@ pub(super) trait Service {
     fn make_room(&self) -> bool;
 
     fn refuse(&self, stream: Self::Stream);
-}
-
-/// Prints a line to stderr for each change of transport, and for each refused client.
-pub(super) fn log_events() {
-    let lines = tracing_subscriber::fmt::layer()
-        .with_writer(io::stderr)
-        .with_target(false);
-    let targets = ["aqueduct::transport", "aqueduct::secure"].map(|it| (it, LevelFilter::INFO));
-    // Fails only if a subscriber is already installed.
-    let _ = tracing_subscriber::registry()
-        .with(lines)
-        .with(Targets::from_iter(targets))
-        .try_init();
 }
 
 /// Returns a channel with a message for each SIGINT, SIGTERM or SIGHUP.
