@@ -43,6 +43,50 @@ fn working_udp_opens_no_link() {
 }
 
 #[test]
+fn fallback_adds_no_packet_on_working_udp() {
+    let [off, on] = [Config::new(), fallback()].map(|config| {
+        let mut pair = flowing(config, [50, 50]);
+        // Idle, then with closed windows, then busy.
+        for (rate, is_reading) in [(0, true), (2_000, false), (50, true)] {
+            (pair.rates, pair.is_reading) = ([rate; 2], is_reading);
+            pair.run_for(seconds(10));
+        }
+        pair.assert_all_delivered();
+        (pair.datagrams, pair.udp_bytes, pair.links_opened)
+    });
+    assert_eq!(on, off);
+}
+
+#[test]
+fn resumed_client_stays_on_udp() {
+    for pause in [3, 20] {
+        let mut pair = flowing(fallback(), [0, 50]);
+        (pair.rates, pair.paused) = ([0; 2], Some(CLIENT));
+        pair.run_for(seconds(pause));
+        pair.paused = None;
+        pair.assert_all_delivered();
+        assert_eq!(pair.switches, 0, "{pause} s");
+    }
+}
+
+#[test]
+fn answers_to_checks_stay_within_threefold() {
+    for tcp in [PASS, DROP] {
+        let mut pair = Pair::new(fallback());
+        pair.udp = DROP;
+        pair.run_until(|it| it.checks == 1);
+        // The check arrives, and no challenge does.
+        let before = pair.udp_bytes[SERVER];
+        (pair.udp, pair.tcp) = ([Filter::Drop, Filter::Pass], tcp);
+        pair.run_for(RTT);
+        pair.udp = DROP;
+        pair.run_for(seconds(10));
+        let sent = pair.udp_bytes[SERVER] - before;
+        assert!((1_200..=3 * 1_200).contains(&sent), "{tcp:?}: {sent}");
+    }
+}
+
+#[test]
 fn connect_waits_a_quarter_second_for_udp() {
     let head_starts = [
         (Filter::Drop, Duration::from_millis(250)),
@@ -68,16 +112,17 @@ fn refused_udp_and_silent_tcp_fail_soon() {
 }
 
 #[test]
-fn cut_udp_pauses_under_two_seconds() {
+fn cut_udp_pauses_the_stream_briefly() {
     let one_way =
         |at, filter| [CLIENT, SERVER].map(|it| if it == at { filter } else { Filter::Pass });
     let cuts = [Filter::Drop, Filter::Reject].map(|it| [[it; 2], one_way(0, it), one_way(1, it)]);
     for udp in cuts.into_iter().flatten() {
-        for rates in [[200, 0], [200, 200]] {
+        // A client that only receives must first notice that the data has stopped.
+        for (rates, limit) in [([200, 0], 2), ([200, 200], 2), ([0, 200], 4)] {
             let mut pair = flowing(fallback(), rates);
             pair.udp = udp;
             let took = pair.run_until(|it| it.transports() == [Transport::Tcp; 2]);
-            assert!(took < seconds(2), "{udp:?}, {rates:?}: {took:?}");
+            assert!(took < seconds(limit), "{udp:?}, {rates:?}: {took:?}");
             pair.run_for(seconds(25));
             pair.assert_all_delivered();
             assert_eq!(
@@ -290,9 +335,9 @@ fn random_blocks_lose_no_byte() {
 #[test]
 fn resumed_server_leaves_a_closed_link_at_once() {
     let mut pair = flowing(Config::new().with_tcp(TcpMode::Only), [0, 50]);
-    (pair.rates, pair.is_server_paused) = ([0; 2], true);
+    (pair.rates, pair.paused) = ([0; 2], Some(SERVER));
     pair.run_for(seconds(7));
-    pair.is_server_paused = false;
+    pair.paused = None;
     pair.run_for(RTT);
     assert!(pair.infos()[SERVER].srtt > Some(seconds(1)));
     for _ in 0..2 {

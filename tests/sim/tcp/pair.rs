@@ -44,13 +44,17 @@ pub(super) struct Pair {
     pub(super) tcp: [Filter; 2],
     /// The bytes that each side writes per tick.
     pub(super) rates: [usize; 2],
-    /// Whether the server's process is stopped. Packets for it wait, as in its sockets.
-    pub(super) is_server_paused: bool,
+    /// The host whose process is stopped. Packets for it wait, as in its sockets.
+    pub(super) paused: Option<usize>,
+    /// Whether the applications read what arrives.
+    pub(super) is_reading: bool,
     pub(super) links_opened: u16,
     /// How often the client has changed its transport.
     pub(super) switches: usize,
     /// The number of packets sent over UDP.
     pub(super) datagrams: usize,
+    /// Their bytes, for each sender.
+    pub(super) udp_bytes: [usize; 2],
     /// How many of them had the size of a check of UDP, and were from the client.
     pub(super) checks: usize,
     endpoints: [Endpoint; 2],
@@ -85,10 +89,12 @@ impl Pair {
             udp: [Filter::Pass; 2],
             tcp: [Filter::Pass; 2],
             rates: [0; 2],
-            is_server_paused: false,
+            paused: None,
+            is_reading: true,
             links_opened: 0,
             switches: 0,
             datagrams: 0,
+            udp_bytes: [0; 2],
             checks: 0,
             endpoints,
             config,
@@ -140,9 +146,10 @@ impl Pair {
         loop {
             let before = self.client.transport();
             self.advance_link();
-            self.serve(CLIENT);
-            if !self.is_server_paused {
-                self.serve(SERVER);
+            for host in [CLIENT, SERVER] {
+                if self.paused != Some(host) {
+                    self.serve(host);
+                }
             }
             self.switches += usize::from(before != self.client.transport());
             if is_done(self) {
@@ -268,12 +275,13 @@ impl Pair {
 
     fn run_application(&mut self, host: usize) {
         let (written, read, rate) = (self.written[host], self.read[host], self.rates[host]);
+        let is_reading = self.is_reading;
         let Some(connection) = self.connection(host).filter(|it| it.is_open()) else {
             return;
         };
         let data = Vec::from_iter((written..written + rate).map(|at| byte_at(1, at)));
         let wrote = (rate > 0).then(|| connection.write(&data).ok()).flatten();
-        let mut got = vec![0; connection.unread()];
+        let mut got = vec![0; if is_reading { connection.unread() } else { 0 }];
         let len = (!got.is_empty()).then(|| connection.read(&mut got).expect("data"));
         assert!((read..).zip(&got).all(|(at, byte)| *byte == byte_at(1, at)));
         self.written[host] += wrote.unwrap_or(0);
@@ -333,6 +341,7 @@ impl Pair {
         match transport {
             Transport::Udp => {
                 self.datagrams += packets.len();
+                self.udp_bytes[from] += self.batch.bytes().len();
                 self.checks += usize::from(from == CLIENT && self.batch.bytes().len() == 1_200);
                 self.toward[1 - from].extend(packets);
             }

@@ -165,6 +165,25 @@ fn connect_without_udp_then_return() {
 }
 
 #[test]
+fn secure_connect_avoids_narrow_udp() {
+    isolated("blocked::secure_connect_avoids_narrow_udp", || {
+        let Some(network) = Network::new(|it| it) else {
+            return;
+        };
+        let (listener, to, config) = &network.listeners[1];
+        // A small SYN would pass, but not the TLS handshake.
+        network.filter(["meta l4proto udp meta length > 400 drop;"; 2]);
+        let pairs = [pair(listener, *to, config)];
+        assert_use(&pairs, Transport::Tcp, Duration::from_secs(2));
+        // Without TCP, a path below the base size still works.
+        let rules = "meta l4proto tcp drop; meta l4proto udp meta length > 900 drop;";
+        network.filter([rules; 2]);
+        let pairs = [pair(listener, *to, config)];
+        assert_use(&pairs, Transport::Udp, Duration::from_secs(2));
+    });
+}
+
+#[test]
 fn hundred_stalled_streams_fall_back_and_return() {
     let name = "tcp::blocked::hundred_stalled_streams_fall_back_and_return";
     in_own_process(name, 2_048, || {

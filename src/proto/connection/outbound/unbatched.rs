@@ -2,7 +2,7 @@
 //! PATH, MTU probes and DGRAM. All but DGRAM are sent in a batch of their own.
 
 use crate::connection::handshake::Handshake;
-use crate::connection::{Connection, Phase};
+use crate::connection::{Connection, HEADER_BYTES, Phase};
 use crate::limits::{DATAGRAM_MIN, SYN_BYTES};
 use crate::recovery::Contents;
 use crate::time::{Time, Timer};
@@ -63,7 +63,10 @@ impl Connection {
         };
         let opening = self.opening(clock, service);
         let hello = with_hello.then(|| self.client_hello()).flatten();
-        let size = hello.as_ref().map_or(SYN_BYTES, |_| DATAGRAM_MIN);
+        let size = match hello.is_some() || self.pads_syn() {
+            true => DATAGRAM_MIN,
+            false => SYN_BYTES,
+        };
         let mut packet = PacketBuilder::new(batch.room(size)?, Kind::Syn, None, self.local_first);
         packet.opening(&opening);
         packet.options(&options);
@@ -112,8 +115,8 @@ impl Connection {
         };
         packet.aux(aux);
         packet.offset(nonce);
-        if aux == 0 && self.is_answering_udp_check() {
-            packet.pad_to(DATAGRAM_MIN - (self.overhead() - crate::connection::HEADER_BYTES));
+        if matches!(message, PathMessage::Challenge(_)) && self.is_answering_udp_check() {
+            packet.pad_to(DATAGRAM_MIN - (self.overhead() - HEADER_BYTES));
         }
         let len = packet.finish();
         batch.push(len);

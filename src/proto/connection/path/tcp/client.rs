@@ -10,6 +10,9 @@ use crate::connection::{Absence, Connection, Phase};
 use crate::time::Time;
 use crate::wire::{Batch, Body, Packet, PathMessage, Transmit, Transport};
 
+/// How many SYNs over UDP have the base size. The next leaves after about 1.4 s.
+const PADDED_SYNS: u32 = 3;
+
 impl Connection {
     /// Returns what the driver must do with the link.
     #[doc(hidden)]
@@ -180,7 +183,7 @@ impl Connection {
     /// Returns true if a client must drop this authentic packet. That applies to a challenge on a
     /// transport that it does not move to, because its response could move the server.
     pub(in crate::connection) fn drops_packet(&mut self, now: Time, packet: &Packet<'_>) -> bool {
-        self.check_stall_report(packet);
+        self.check_stall_report(now, packet);
         let (arrival, is) = (self.path.arrival, self.situation());
         let is_on_trial = self.failover.is_on_trial();
         let Some(client) = self.tcp_client_mut().filter(|_| !is_on_trial) else {
@@ -243,6 +246,14 @@ impl Connection {
     }
 
     // --- sent packets ---
+
+    /// Returns whether a SYN must have the base size, so that TCP wins the race where only small
+    /// UDP packets pass. A TLS handshake would stall there, and cannot change its transport.
+    pub(in crate::connection) fn pads_syn(&mut self) -> bool {
+        let is_racing = (self.tcp_client()).is_some_and(|it| !it.is_only() && !it.is_ruled_out);
+        let is_early = self.syn_sent().is_some_and(|it| it.attempts <= PADDED_SYNS);
+        is_racing && is_early && self.is_secure()
+    }
 
     /// Builds the SYN for the link, if one is due.
     pub(in crate::connection) fn poll_tcp_syn(

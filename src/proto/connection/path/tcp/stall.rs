@@ -24,8 +24,8 @@ const HEARD_MAX: Duration = Duration::from_secs(2);
 pub(super) struct Stall {
     waiting: Option<Waiting>,
     wants_report: bool,
-    /// How much of the stream a client had received at the last report.
-    reported_at: Option<Offset>,
+    /// How much of the stream a client had received at an earlier report, and when that arrived.
+    reported: Option<(Offset, Time)>,
 }
 
 /// The oldest unacknowledged byte, while UDP is in use.
@@ -91,14 +91,17 @@ impl Connection {
     }
 
     /// Handles an authentic packet at a client, if it is a stall report. One report proves nothing,
-    /// because an outage may just have ended. So the client acts on the second without progress.
-    pub(super) fn check_stall_report(&mut self, packet: &Packet<'_>) -> Option<()> {
+    /// because an outage may just have ended. Nor do several that have waited in the socket of a
+    /// stopped process. So the client acts only on one that its response should have prevented.
+    pub(super) fn check_stall_report(&mut self, now: Time, packet: &Packet<'_>) -> Option<()> {
         let is_report = matches!(packet.body, Body::Ack { .. }) && packet.flags.retransmitted;
         let is_udp = self.path.arrival == Transport::Udp && !self.is_over_tcp();
-        let received = self.assembler.rcv_nxt();
         let tcp = self.tcp.as_mut().filter(|_| is_report && is_udp)?;
-        let client = tcp.client.as_mut()?;
-        match tcp.stall.reported_at.replace(received) == Some(received) {
+        let (client, received) = (tcp.client.as_mut()?, self.assembler.rcv_nxt());
+        let reported = &mut tcp.stall.reported;
+        reported.take_if(|(offset, at)| *offset != received || *at + REPEAT_MAX * 2 < now);
+        let (_, first_at) = *reported.get_or_insert((received, now));
+        match now >= first_at + self.recovery.pto().max(REPEAT_MIN / 2) {
             true => client.on_stall(),
             false => self.wants.liveness = true,
         }
