@@ -217,11 +217,11 @@ fn closed_link_and_refusals_end_both_sides() {
 }
 
 #[test]
-fn resets_are_tolerated_as_long_as_silence() {
+fn resets_are_tolerated_for_thirty_seconds() {
     for mode in [TcpMode::Only, TcpMode::Fallback] {
         let config = (Config::new().with_tcp(mode)).with_user_timeout(Some(seconds(100)));
-        let chosen = config.clone().with_unreachable_timeout(seconds(40));
-        for (config, timeout) in [(config, 100), (chosen, 40)] {
+        let chosen = config.clone().with_unreachable_timeout(seconds(60));
+        for (config, timeout) in [(config, 30), (chosen, 60)] {
             let mut pair = Pair::new(config);
             (pair.udp, pair.rates) = (DROP, [10, 10]);
             pair.run_for(seconds(2));

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | UNKNOWN on new links | A restart | 2 s |
 //! | A FIN, and no new link | The end of the peer's process | The unreachable timeout |
-//! | Only resets | The same, or a firewall | The user timeout, as silence does |
+//! | Only resets | The same, or a firewall | 30 s |
 //!
 //! An unreachable timeout that the application has chosen applies to resets too.
 
@@ -18,8 +18,9 @@ use crate::time::Time;
 /// The least time for which a lost link must stay lost before that ends the connection. It lets a
 /// client reconnect despite one lost SYN, or return to UDP.
 const LOST_LINK_MIN: Duration = Duration::from_secs(2);
-/// How long resets are tolerated if the user timeout is shorter, or off.
-const RESETS_MIN: Duration = Duration::from_secs(60);
+/// How long resets alone are tolerated. A busy process that is killed has unread data, so its
+/// kernel sends no FIN, and this is also the time to notice that.
+const RESETS_DEFAULT: Duration = Duration::from_secs(30);
 /// How long a server tolerates ICMP errors for a client that can fall back. An idle client notices
 /// a block only at its next idle probe.
 const REJECTED_DEFAULT: Duration = Duration::from_secs(20);
@@ -86,7 +87,7 @@ impl Connection {
         let has_fin = self.tcp.as_ref().is_some_and(|it| it.lost.has_fin);
         match has_fin || timeout.is_zero() || self.config.unreachable_timeout.is_some() {
             true => timeout,
-            false => self.idle.user_timeout.unwrap_or_default().max(RESETS_MIN),
+            false => RESETS_DEFAULT,
         }
     }
 
