@@ -1,7 +1,11 @@
 //! The `--tcp` and `--tcp-only` flags.
 
-use std::net::TcpListener;
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::thread;
+use std::time::{Duration, Instant};
 
+use crate::outage::{pause, start_endless};
 use crate::process::{CLIENT, SERVER, Sandbox, content};
 use crate::tunnel::{open_through, pass};
 
@@ -48,4 +52,44 @@ fn taken_tcp_port_is_named_in_the_error() {
     server
         .finish()
         .expect(1, &format!("cannot open the TCP port at {at}"));
+}
+
+/// Forwards one TCP connection, so slowly toward `to` that data waits in the client's socket.
+fn slow_tcp_relay(to: SocketAddr) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let socket = socket2::SockRef::from(&listener);
+    socket.set_recv_buffer_size(16 << 10).unwrap();
+    let address = listener.local_addr().unwrap();
+    thread::spawn(move || {
+        let (near, far) = (
+            listener.accept().unwrap().0,
+            TcpStream::connect(to).unwrap(),
+        );
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                let _ = io::copy(&mut &far, &mut &near);
+                near.shutdown(Shutdown::Write)
+            });
+            let mut buffer = [0; 16 << 10];
+            while let Ok(len @ 1..) = (&near).read(&mut buffer) {
+                let _ = (&far).write_all(&buffer[..len]);
+                pause(Duration::from_millis(5));
+            }
+            let _ = far.shutdown(Shutdown::Both);
+        });
+    });
+    address
+}
+
+#[test]
+fn exit_delivers_a_reset_behind_data() {
+    let sandbox = Sandbox::new();
+    let (receiver, at) = sandbox.serve(&format!("receive 127.0.0.1:0 --into inbox --tcp {SERVER}"));
+    let arguments = format!("{} --tcp-only {CLIENT}", slow_tcp_relay(at));
+    let sender = start_endless(&sandbox, "a", &arguments);
+    let start = Instant::now();
+    receiver.signal("INT");
+    sender.finish().expect(8, "the receiver has closed");
+    receiver.finish().expect(130, "interrupted");
+    assert!(start.elapsed() < Duration::from_secs(4));
 }

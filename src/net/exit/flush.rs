@@ -12,12 +12,14 @@ use super::watchdog::{self, Latch};
 use crate::delivery::{Delivered, wait};
 use crate::runtime::{self, ConnectionRef, Shard};
 
-/// How long the exit waits without progress if only FINs are unacknowledged.
+/// How long the exit waits without progress if only FINs or RSTs are undelivered.
 const FIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// After this long without progress, the exit prints what it is waiting for.
 const NOTICE_AFTER: Duration = Duration::from_secs(10);
 /// How often the exit checks for progress, and asks the peers how much they have read.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How often the exit checks whether TCP has delivered the RSTs.
+const RESET_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The time limits of one exit.
 #[derive(Clone, Copy, Debug)]
@@ -47,7 +49,12 @@ pub(super) fn close_and_deliver(timeouts: Timeouts) {
         }
         watchdog::heartbeat();
     }
+    let limit = timeouts.total.map(|total| runtime::now() + total);
     let mut undelivered = deliver(pending, timeouts);
+    if blocked == 0 {
+        let deadline = runtime::now() + FIN_TIMEOUT;
+        deliver_resets(limit.map_or(deadline, |it| it.min(deadline)));
+    }
     undelivered.retain(|pending| pending.unacked > 0);
     for Pending { conn, .. } in &undelivered {
         conn.with(|state, _| state.connection().abort(ResetCode::TIMED_OUT));
@@ -170,6 +177,18 @@ fn deliver(mut pending: Vec<Pending>, timeouts: Timeouts) -> Vec<Pending> {
                     pending.push(after);
                 }
             }
+        }
+    }
+}
+
+/// Waits for the RSTs that are queued behind data in TCP sockets. After the exit, the kernel would
+/// discard them as soon as the peer sends anything.
+fn deliver_resets(deadline: Time) {
+    for shard in runtime::shards() {
+        while shard.context.links.is_resetting() && runtime::now() < deadline {
+            #[expect(clippy::disallowed_methods, reason = "no event reaches this thread")]
+            std::thread::sleep(RESET_CHECK_INTERVAL);
+            watchdog::heartbeat();
         }
     }
 }

@@ -182,11 +182,11 @@ impl Links {
     }
 
     /// Closes the links of a connection that has ended, once they have delivered its last packets.
-    pub(crate) fn finish(&self, now: Time, owner: Handle) {
+    pub(crate) fn finish(&self, now: Time, owner: Handle, has_failed: bool) {
         let mut table = lock(&self.0);
         for token in table.tokens_of(owner) {
             let close_at = now + TCP_PENDING_LIFE;
-            match table.entries.get(&token).is_some_and(|it| it.link.finish()) {
+            match (table.entries.get(&token)).is_some_and(|it| it.link.finish(has_failed)) {
                 true => table.set_role(token, Role::Pending { close_at }),
                 false => drop(table.remove(token)),
             }
@@ -220,6 +220,12 @@ impl Links {
     pub(crate) fn is_finishing(&self) -> bool {
         let table = lock(&self.0);
         table.entries.values().any(|it| it.link.is_finishing())
+    }
+
+    /// Returns whether such a link may still hold the RST of a failed connection.
+    pub(crate) fn is_resetting(&self) -> bool {
+        let table = lock(&self.0);
+        table.entries.values().any(|it| it.link.is_resetting())
     }
 
     pub(crate) fn clear(&self) {

@@ -84,7 +84,7 @@ impl SharedConnection {
             links.close_stalled(self.handle);
         }
         if connection.is_over() {
-            links.finish(now, self.handle);
+            links.finish(now, self.handle, connection.is_failed());
             return true;
         }
         links.detach_unused(now, self.handle, |remote| connection.needs_link(remote))

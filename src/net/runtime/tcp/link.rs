@@ -37,6 +37,8 @@ struct Sender {
     has_sent_prefix: bool,
     /// The error of the first failed write, which reads no longer report.
     error: Option<io::ErrorKind>,
+    /// The link is finishing because its connection has failed, so its last packet may be an RST.
+    has_reset: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,6 +73,7 @@ impl Link {
                 queued: Vec::new(),
                 has_sent_prefix: false,
                 error: None,
+                has_reset: false,
             }),
             deframer: Mutex::new(None),
         }
@@ -156,10 +159,10 @@ impl Link {
     }
 
     /// Starts an orderly close. Returns false if the link has nothing to deliver.
-    pub(super) fn finish(&self) -> bool {
+    pub(super) fn finish(&self, has_failed: bool) -> bool {
         let mut sender = lock(&self.sender);
         if sender.stage == Stage::Open && sender.has_sent_prefix {
-            sender.stage = Stage::Finishing;
+            (sender.stage, sender.has_reset) = (Stage::Finishing, has_failed);
             sender.socket.lift_unsent_limit();
             sender.write();
         }
@@ -168,6 +171,11 @@ impl Link {
 
     pub(crate) fn is_finishing(&self) -> bool {
         lock(&self.sender).stage == Stage::Finishing
+    }
+
+    pub(super) fn is_resetting(&self) -> bool {
+        let sender = lock(&self.sender);
+        sender.stage == Stage::Finishing && sender.has_reset
     }
 
     pub(crate) fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
@@ -287,7 +295,7 @@ mod tests {
             let mut stream = Vec::new();
             peer.read_to_end(&mut stream).map(|_| stream)
         });
-        assert!(link.finish());
+        assert!(link.finish(false));
         eventually("it drains", || link.flush() || reader.is_finished());
         let (mut stream, mut deframer) = (reader.join().unwrap().unwrap(), Deframer::default());
         let result = deframer.feed(&mut stream, |packet| assert_eq!(packet, [7; 4_001]));
