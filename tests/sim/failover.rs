@@ -172,6 +172,21 @@ fn request_survives_a_blocked_flow() {
 }
 
 #[test]
+fn earlier_queue_does_not_delay_failover() {
+    let mut session = Session::new(seed(1), path(), &Config::default());
+    let (client, server) = (session.client, session.server);
+    for delay in [ms(450), ms(40)] {
+        (session.sim).change_link(client, server, |link| link.delay(delay));
+        session.write(0, 100);
+        session.deliver_within(secs(2));
+        session.sim.run_for(secs(2));
+    }
+    session.block_flow(DIRECTIONS[0]);
+    session.write(0, 100);
+    session.deliver_within(secs(3));
+}
+
+#[test]
 fn transfers_survive_a_blocked_flow() {
     for config in configs() {
         for (direction, end) in DIRECTIONS.into_iter().flat_map(|it| [(it, 0), (it, 1)]) {

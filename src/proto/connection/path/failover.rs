@@ -309,12 +309,15 @@ impl Connection {
         // Without an RTT sample, the probe timeout has already waited a second.
         let srtt = self.recovery.rtt().srtt();
         let pto = srtt.map_or(Duration::ZERO, |_| self.recovery.pto());
-        self.on_tcp_probe_timeout(now, step(pto));
+        let step = step(pto, self.recovery.rtt().min_rtt().unwrap_or_default());
+        self.on_tcp_probe_timeout(now, step);
         self.idle_probe.on_outage();
         // Until the handshake is confirmed, the server accepts only the address in its cookie.
         if self.failover.is_enabled && self.is_confirmed() && !self.is_tcp_only() {
             let active = self.failover.active.get_or_insert_default();
-            active.outage.get_or_insert_with(|| Schedule::new(now, pto));
+            active
+                .outage
+                .get_or_insert_with(|| Schedule::new(now, step));
         }
     }
 

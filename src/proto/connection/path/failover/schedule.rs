@@ -15,8 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::{Carriers, Trial, TrialError};
 use crate::time::Time;
 
-/// A step is three probe timeouts, within these limits. The upper one applies when an earlier stall
-/// has inflated the RTT estimate.
+/// The limits of a step.
 const STEP_MIN: Duration = Duration::from_secs(1);
 const STEP_MAX: Duration = Duration::from_secs(3);
 /// The time between probes, which bounds the delay after the network returns.
@@ -31,9 +30,11 @@ const DOUBLINGS_MAX: u8 = 3;
 /// The doubling stops here, which leaves time to validate the path within 10 s of its return.
 const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(6);
 
-/// Returns the time from the first probe timeout to the first trial.
-pub(super) fn step(pto: Duration) -> Duration {
-    pto.saturating_mul(3).clamp(STEP_MIN, STEP_MAX)
+/// Returns the time from the first probe timeout to the first trial. That is three probe timeouts,
+/// unless an earlier queue or stall has inflated them far beyond the minimum RTT.
+pub(super) fn step(pto: Duration, min_rtt: Duration) -> Duration {
+    let margin = (pto.saturating_mul(2)).min(min_rtt.saturating_mul(4));
+    pto.saturating_add(margin).clamp(STEP_MIN, STEP_MAX)
 }
 
 /// The timers of one outage.
@@ -51,8 +52,7 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    pub(super) fn new(now: Time, pto: Duration) -> Self {
-        let step = step(pto);
+    pub(super) fn new(now: Time, step: Duration) -> Self {
         Schedule {
             began: now,
             step,
@@ -177,7 +177,7 @@ mod tests {
             errors: errors.to_vec(),
             has_new_route: false,
         };
-        let mut schedule = Schedule::new(Time::ZERO, Duration::from_millis(50));
+        let mut schedule = Schedule::new(Time::ZERO, STEP_MIN);
         let (mut trials, mut change) = (Vec::new(), Some(change));
         while schedule.deadline() < Time::from_millis(25_000) {
             let now = schedule.deadline();
