@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use std::{env, thread};
 
-use aqueduct::{Config, Listener, Stream};
+use aqueduct::{Config, Listener, Stream, TcpMode};
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::tier;
 use nix::sched::{CloneFlags, setns};
@@ -27,11 +27,12 @@ const THERE: &str = "10.77.0.2:7000";
 
 type Role = fn(&Mode);
 
-const SCENES: [(&str, Role); 6] = [
+const SCENES: [(&str, Role); 7] = [
     ("server_rejects", server_rejects),
     ("client_rejects", client_rejects),
     ("killed_client", killed_client),
     ("closed_port", closed_port),
+    ("closed_ports_with_fallback", closed_ports_with_fallback),
     ("restarted_server", restarted_server),
     ("one_rejected_flow", one_rejected_flow),
 ];
@@ -113,8 +114,16 @@ fn killed_client(mode: &Mode) {
 }
 
 fn closed_port(mode: &Mode) {
+    expect_refusals(mode.config());
+}
+
+fn closed_ports_with_fallback(mode: &Mode) {
+    expect_refusals(mode.config().with_tcp(TcpMode::Fallback));
+}
+
+fn expect_refusals(config: Config) {
     let _link = enter_link();
-    let config = mode.config().with_connect_timeout(Duration::from_secs(5));
+    let config = config.with_connect_timeout(Duration::from_secs(5));
     thread::scope(|scope| {
         let connect = || Stream::connect_with(THERE, &config).expect_err("a closed port");
         for attempt in Vec::from_iter((0..30).map(|_| scope.spawn(connect))) {

@@ -122,7 +122,6 @@ impl Connection {
         match self.phase {
             // Each link brings its own reports, and those about UDP do not apply to it.
             _ if self.is_over_tcp() => None,
-            Phase::Opening if self.tcp.is_some() => None,
             Phase::Open => self.peer_incarnation(),
             Phase::Opening if self.rendezvous.is_none() && self.awaits_syn_ack() => {
                 Some(PeerId::Address(self.remote()))
@@ -175,6 +174,14 @@ impl Connection {
         }
     }
 
+    /// Handles an ICMP error for a SYN, which fails the connect unless TCP can still succeed.
+    pub(super) fn on_syn_refused(&mut self, now: Time, absence: Absence) {
+        self.reports.unshared = Some(absence);
+        if !self.defer_refusal(now, absence) {
+            self.fail(self.absence_reason(absence));
+        }
+    }
+
     /// Fails the connection on a report that needs no confirmation.
     pub(super) fn fail_as_absent(&mut self, absence: Absence) {
         self.reports.unshared = Some(absence);
@@ -195,7 +202,7 @@ impl Connection {
             return;
         };
         if matches!(suspicion.latest, Absence::Refused | Absence::Unreachable(_)) {
-            if self.awaits_syn_ack() {
+            if self.awaits_syn_ack() && !self.defer_refusal(now, suspicion.latest) {
                 self.fail(self.absence_reason(suspicion.latest));
             }
             return;

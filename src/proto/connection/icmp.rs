@@ -50,12 +50,6 @@ impl Connection {
         }
     }
 
-    fn on_syn_refused(&mut self, now: Time, absence: Absence) {
-        if !self.defer_refusal(now, absence) {
-            self.fail_as_absent(absence);
-        }
-    }
-
     /// Returns the number of the last packet sent, or `None` if that was a SYN.
     ///
     /// If the OS reports an error without quoting a packet, a driver attributes it to this packet.
