@@ -180,7 +180,7 @@ impl AllowFile {
         })
     }
 
-    /// Returns whether the keys have changed, or a problem that was not reported yet.
+    /// Returns whether the keys have changed or the file is repaired, or else a new problem.
     fn poll(&mut self) -> Result<bool, String> {
         let version = Version::of(&self.path);
         if version != self.version {
@@ -200,8 +200,8 @@ impl AllowFile {
         }
         match read {
             Ok(keys) => {
-                self.problem = None;
-                Ok(std::mem::replace(&mut self.keys, keys) != self.keys)
+                let is_repaired = self.problem.take().is_some();
+                Ok(std::mem::replace(&mut self.keys, keys) != self.keys || is_repaired)
             }
             Err(why) if self.problem.as_ref() == Some(&why) => Ok(false),
             Err(why) => Err(format!(

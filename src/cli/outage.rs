@@ -9,7 +9,7 @@ use crate::units::parse_duration;
 #[derive(clap::Args, Clone, Copy)]
 pub(crate) struct Outage {
     /// How long a connection survives while its peer is asleep or unreachable, such as 90s, 10m or
-    /// 24h. The shorter time of the two sides applies. A connection fails up to twice as late, and
+    /// 24h. Give it to both sides, because either can end the connection. A connection fails up to twice as late, and
     /// at most 40s later, because probes must confirm that the outage has lasted
     #[arg(long = "outage", value_name = "TIME", default_value = "1h", value_parser = parse)]
     outage_time: Duration,
@@ -43,9 +43,7 @@ impl Outage {
 }
 
 fn parse(text: &str) -> Result<Duration, String> {
-    let time = parse_duration(text)?;
-    (Duration::from_secs(1)..=Duration::from_secs(720 * 3_600))
-        .contains(&time)
-        .then_some(time)
-        .ok_or("expected 1s to 720h".into())
+    let range = Duration::from_secs(1)..=Duration::from_secs(720 * 3_600);
+    let time = parse_duration(text).ok().filter(|it| range.contains(it));
+    time.ok_or("expected 1s to 720h with one unit, such as 90s, 10m or 24h".into())
 }

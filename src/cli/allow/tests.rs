@@ -98,6 +98,8 @@ fn bad_file_keeps_its_keys_and_warns_once() {
     write(&directory, "other", &[&keys[2]]);
     assert_eq!(settle(&mut list), ["2"]);
     assert_eq!(trusted(&list, &keys), [true, false, true]);
+    write(&directory, "list", &[&keys[0]]);
+    assert_eq!(settle(&mut list), ["2"], "the repair is reported");
     fs::write(&path, format!("# {}\n", keys[0])).unwrap();
     assert_eq!(settle(&mut list), ["1"]);
     assert_eq!(trusted(&list, &keys), [false, false, true]);

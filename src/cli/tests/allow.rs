@@ -65,6 +65,7 @@ fn removed_key_ends_its_transfer() {
     receiver.wait_for(&format!("accepted key {}", key(&sandbox, "client")));
     allow(&sandbox, &receiver, &["unknown"]);
     sender.finish().expect(7, "no longer allows this key");
+    receiver.wait_for("the sender's key was removed");
     let sent = sandbox.run(&format!("send client.pub {address} {OTHER}"));
     sent.expect(0, "1 file");
 }

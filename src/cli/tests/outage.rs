@@ -96,7 +96,7 @@ fn outage_flag_sets_when_both_ends_reset() {
     let sandbox = Sandbox::new();
     let (_server, udp, target) = serve(&sandbox, " --outage 2s");
     let relay = Relay::start(udp, Impairments::default());
-    let (_client, entrance) = connect(&sandbox, relay.local_addr(), " --outage 2s");
+    let (client, entrance) = connect(&sandbox, relay.local_addr(), " --outage 2s");
     let [idle, busy] = [(); 2].map(|()| open_through(entrance, &target));
     let start = Instant::now();
     relay.cut(true);
@@ -105,6 +105,7 @@ fn outage_flag_sets_when_both_ends_reset() {
         until_reset(end);
         assert!((2..10).contains(&start.elapsed().as_secs()));
     }
+    client.wait_for("--outage sets how long to wait");
     for time in ["0s", "721h", "soon"] {
         let command = format!("tunnel connect {udp} --stdio --insecure --outage {time}");
         sandbox.run(&command).expect(2, "--outage");

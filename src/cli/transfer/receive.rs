@@ -16,7 +16,7 @@ use super::incoming::Incoming;
 use super::protocol::{Frame, PREFACE, Problem};
 use super::report::{Arrival, Terminal, Total};
 use super::{ABANDONED, NO_PLACE, SILENCE};
-use crate::clients::{Admitted, Clients};
+use crate::clients::{Admitted, Clients, KEY_REMOVED};
 use crate::interrupt::Interrupt;
 use crate::transport::{self, Listener, Stream};
 
@@ -227,6 +227,11 @@ impl Receiver {
         let result = result.map_err(|failure| {
             if self.interrupt.is_requested() {
                 Failure::Interrupted
+            } else if let (Failure::PeerGone { doing, .. }, Some(KEY_REMOVED)) =
+                (&failure, stream.info().reset_code)
+            {
+                let (doing, reason) = (doing.clone(), "the sender's key was removed".into());
+                Failure::PeerGone { doing, reason }
             } else {
                 failure
             }

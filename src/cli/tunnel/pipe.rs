@@ -29,9 +29,13 @@ const STALL: Duration = Duration::from_secs(2);
 /// Copies data between the two streams until both directions have ended. Both streams are reset if
 /// an error occurs, or if this process exits before the copying is finished.
 pub(super) async fn join(local: TcpStream, remote: Stream) -> io::Result<()> {
-    // Applications often reset their connections, so that does not count as a tunnel error.
+    // Applications often reset their connections, so that does not count as a tunnel error. A local
+    // abort has been logged with its cause.
     let is_routine = |error: &io::Error| match reason(error) {
-        Some(reason) => matches!(reason, CloseReason::Reset(_) | CloseReason::ReadSideGone),
+        Some(reason) => matches!(
+            reason,
+            CloseReason::Reset(_) | CloseReason::ReadSideGone | CloseReason::Aborted(_)
+        ),
         None => matches!(
             error.kind(),
             ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::NotConnected
@@ -79,6 +83,11 @@ async fn carry(local: TcpStream, remote: Stream) -> io::Result<()> {
 pub(super) fn explain(remote: Option<&Stream>, error: io::Error) -> io::Error {
     let code = match reason(&error) {
         Some(CloseReason::Reset(code)) => Some(code.get()),
+        Some(CloseReason::Aborted(_)) => return error,
+        Some(why) if remote.is_some() && error.kind() == ErrorKind::TimedOut => {
+            let text = format!("{why}; --outage sets how long to wait");
+            return io::Error::new(ErrorKind::TimedOut, text);
+        }
         _ => remote.and_then(|it| it.info().reset_code),
     };
     let why = match code {
