@@ -63,6 +63,7 @@ impl SharedConnection {
             Transport::Tcp => links.toward(self.handle, connection.current_remote()),
             Transport::Udp => None,
         };
+        let link = link.inspect(|it| it.set_flight(connection.bytes_in_flight()));
         connection.set_link_state(now, link.map_or(LinkState::Missing, |it| it.state()));
     }
 

@@ -57,7 +57,7 @@ impl TcpSocket {
         unsupported()
     }
 
-    pub(crate) fn lift_unsent_limit(&self) {}
+    pub(crate) fn raise_unsent_limit(&self, _extra: u32) {}
 
     pub(crate) fn shutdown_write(&self) -> io::Result<()> {
         unsupported()

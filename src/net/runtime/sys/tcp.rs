@@ -9,7 +9,7 @@ use socket2::{Domain, Protocol, SockRef, Type};
 
 use super::socket::Socket;
 
-/// The most unsent bytes in the kernel. An ACK or a datagram waits behind them.
+/// The usual limit on unsent bytes in the kernel. An ACK or a datagram waits behind them.
 #[cfg(target_os = "linux")]
 const UNSENT_MAX: u32 = 64 << 10;
 const BACKLOG: i32 = 4_096;
@@ -171,10 +171,11 @@ impl TcpSocket {
         (&self.0).write(bytes)
     }
 
-    /// Lets the kernel take a whole send buffer of data, which it delivers even after an exit.
-    pub(crate) fn lift_unsent_limit(&self) {
+    /// Lets the kernel take `extra` more unsent bytes than usual.
+    #[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
+    pub(crate) fn raise_unsent_limit(&self, extra: u32) {
         #[cfg(target_os = "linux")]
-        let _ = SockRef::from(&self.0).set_tcp_notsent_lowat(1 << 30);
+        let _ = SockRef::from(&self.0).set_tcp_notsent_lowat(UNSENT_MAX.saturating_add(extra));
     }
 
     pub(crate) fn shutdown_write(&self) -> io::Result<()> {

@@ -16,6 +16,12 @@ use crate::runtime::sys::{Mutex, MutexGuard, Registry, Token, lock};
 /// Packets are dropped while this much is queued. Data stops at the first queued byte, so only the
 /// ACKs for a peer that never reads can reach the limit.
 const QUEUED_MAX: usize = 2 * BATCH_BYTES_MAX;
+/// Half of the largest send buffer that Linux gives a socket by default.
+const LARGE_FLIGHT: u64 = 2 << 20;
+/// The unsent limit changes in steps of this size, because each change is a system call.
+const UNSENT_STEP: u64 = 256 << 10;
+/// An unsent limit that exceeds any send buffer.
+const UNSENT_ALL: u32 = 1 << 30;
 
 /// A TCP connection that carries packets.
 #[derive(Debug)]
@@ -35,6 +41,8 @@ struct Sender {
     stage: Stage,
     queued: Vec<u8>,
     has_sent_prefix: bool,
+    /// What was last added to the socket's limit on unsent bytes.
+    extra_unsent: u32,
     /// The error of the first failed write, which reads no longer report.
     error: Option<io::ErrorKind>,
     /// The link is finishing because its connection has failed, so its last packet may be an RST.
@@ -72,6 +80,7 @@ impl Link {
                 stage: at.map_or(Stage::Connecting, |_| Stage::Open),
                 queued: Vec::new(),
                 has_sent_prefix: false,
+                extra_unsent: 0,
                 error: None,
                 has_reset: false,
             }),
@@ -123,6 +132,16 @@ impl Link {
         Ok(local)
     }
 
+    /// Adapts the socket to `flight` unacknowledged bytes.
+    pub(crate) fn set_flight(&self, flight: u64) {
+        let (mut sender, extra) = (lock(&self.sender), extra_unsent(flight));
+        let is_limited = !self.remote.ip().to_canonical().is_loopback();
+        if sender.stage == Stage::Open && is_limited && sender.extra_unsent != extra {
+            sender.extra_unsent = extra;
+            sender.socket.raise_unsent_limit(extra);
+        }
+    }
+
     pub(crate) fn state(&self) -> LinkState {
         let sender = lock(&self.sender);
         match sender.stage == Stage::Open && sender.queued.is_empty() {
@@ -163,7 +182,8 @@ impl Link {
         let mut sender = lock(&self.sender);
         if sender.stage == Stage::Open && sender.has_sent_prefix {
             (sender.stage, sender.has_reset) = (Stage::Finishing, has_failed);
-            sender.socket.lift_unsent_limit();
+            // The kernel delivers what it has taken even after an exit.
+            sender.socket.raise_unsent_limit(UNSENT_ALL);
             sender.write();
         }
         sender.stage == Stage::Finishing
@@ -198,6 +218,17 @@ impl Link {
     /// Locks the state of the incoming stream, which is `None` until the first read.
     pub(crate) fn deframer(&self) -> MutexGuard<'_, Option<Deframer>> {
         lock(&self.deframer)
+    }
+}
+
+/// Returns how many more unsent bytes than usual the kernel must hold for this flight.
+///
+/// Linux wakes a writer only when a third of the send buffer is free. On a fast, lossy path the
+/// unacknowledged data exceeds the rest, so the usual limit would run dry before each wakeup.
+fn extra_unsent(flight: u64) -> u32 {
+    match flight < LARGE_FLIGHT {
+        true => 0,
+        false => u32::try_from(flight / 3 / UNSENT_STEP * UNSENT_STEP).unwrap_or(UNSENT_ALL),
     }
 }
 
@@ -274,6 +305,16 @@ mod tests {
             assert_eq!(link.read(&mut [0]).unwrap(), 0);
             assert_eq!(link.end_of_stream(), expected);
         }
+    }
+
+    /// The flight includes the unsent bytes, so a high limit must not sustain itself.
+    #[test]
+    fn unsent_limit_follows_the_flight() {
+        let settled = |on_path: u64, extra: u32| {
+            (0..20).fold(extra, |it, _| extra_unsent(on_path + u64::from(it)))
+        };
+        assert!((1 << 20..=3 << 19).contains(&settled(3 << 20, 0)));
+        assert_eq!(settled(1 << 20, 4 << 20), 0);
     }
 
     #[test]
