@@ -18,8 +18,6 @@ const FIN_TIMEOUT: Duration = Duration::from_secs(2);
 const NOTICE_AFTER: Duration = Duration::from_secs(10);
 /// How often the exit checks for progress, and asks the peers how much they have read.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// How often the exit checks whether TCP has delivered the RSTs.
-const RESET_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The time limits of one exit.
 #[derive(Clone, Copy, Debug)]
@@ -185,9 +183,10 @@ fn deliver(mut pending: Vec<Pending>, timeouts: Timeouts) -> Vec<Pending> {
 /// discard them as soon as the peer sends anything.
 fn deliver_resets(deadline: Time) {
     for shard in runtime::shards() {
-        while shard.context.links.is_resetting() && runtime::now() < deadline {
-            #[expect(clippy::disallowed_methods, reason = "no event reaches this thread")]
-            std::thread::sleep(RESET_CHECK_INTERVAL);
+        let links = &shard.context.links;
+        while runtime::now() < deadline
+            && !links.wait_for_resets(deadline.min(runtime::now() + CHECK_INTERVAL))
+        {
             watchdog::heartbeat();
         }
     }

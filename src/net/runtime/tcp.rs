@@ -24,6 +24,7 @@ use super::sys::process::descriptor_limit;
 use super::sys::tcp::TcpSocket;
 use super::sys::{Mutex, Registry, Token, lock};
 use super::udp::spare::Permit;
+use super::waiters::Waiters;
 
 /// Links have the tokens from here up to [`TOKENS`] more, above those of UDP sockets.
 const FIRST_TOKEN: usize = usize::MAX / 2;
@@ -34,7 +35,11 @@ const EVICTION_AGE: Duration = Duration::from_millis(500);
 
 /// The links of one shard.
 #[derive(Debug, Default)]
-pub(crate) struct Links(Mutex<Table>);
+pub(crate) struct Links {
+    table: Mutex<Table>,
+    /// The threads that wait for links to close.
+    closers: Waiters,
+}
 
 #[derive(Debug, Default)]
 struct Table {
@@ -76,7 +81,7 @@ impl Links {
         owner: Handle,
         permit: Option<Permit>,
     ) -> io::Result<()> {
-        let mut table = lock(&self.0);
+        let mut table = lock(&self.table);
         let link = Link::outgoing(table.next_token(), socket, remote);
         table.insert(registry, link, (Role::Owned(owner), Time::ZERO), permit)
     }
@@ -88,7 +93,7 @@ impl Links {
         (socket, remote): (TcpSocket, SocketAddr),
         since: Time,
     ) -> io::Result<()> {
-        let mut table = lock(&self.0);
+        let mut table = lock(&self.table);
         let link = Link::accepted(table.next_token(), socket, remote)?;
         let close_at = since + TCP_PENDING_LIFE;
         table.insert(registry, link, (Role::Pending { close_at }, since), None)
@@ -96,14 +101,14 @@ impl Links {
 
     /// Returns whether another pending link fits, if need be in place of an old one.
     pub(crate) fn has_room(&self, now: Time) -> bool {
-        let table = lock(&self.0);
+        let table = lock(&self.table);
         let is_old = |(at, _): &(Time, Token)| *at + EVICTION_AGE <= now + TCP_PENDING_LIFE;
         table.pending.len() < pending_max() || table.pending.first().is_some_and(is_old)
     }
 
     /// Returns the link with this token, and its connection.
     pub(crate) fn get(&self, token: Token) -> Option<(Arc<Link>, Option<Handle>)> {
-        let table = lock(&self.0);
+        let table = lock(&self.table);
         let entry = table.entries.get(&token)?;
         let owner = match entry.role {
             Role::Owned(owner) => Some(owner),
@@ -114,23 +119,23 @@ impl Links {
 
     /// Returns a connection's link to `remote`.
     pub(crate) fn toward(&self, owner: Handle, remote: SocketAddr) -> Option<Arc<Link>> {
-        let table = lock(&self.0);
+        let table = lock(&self.table);
         let mut links = table.owned.get(&owner)?.iter().rev();
         links.find(|link| link.remote == remote).cloned()
     }
 
     pub(crate) fn tokens_of(&self, owner: Handle) -> Vec<Token> {
-        lock(&self.0).tokens_of(owner)
+        lock(&self.table).tokens_of(owner)
     }
 
     /// Gives a pending link to a connection.
     pub(crate) fn attach(&self, token: Token, owner: Handle) {
-        lock(&self.0).set_role(token, Role::Owned(owner));
+        lock(&self.table).set_role(token, Role::Owned(owner));
     }
 
     /// Keeps a pending link open for as long as a cookie lasts, because the listener is busy.
     pub(crate) fn prolong(&self, token: Token) {
-        let mut table = lock(&self.0);
+        let mut table = lock(&self.table);
         if let Some(opened_at) = table.entries.get(&token).map(|it| it.opened_at) {
             let close_at = opened_at + COOKIE_LIFE;
             table.set_role(token, Role::Pending { close_at });
@@ -145,7 +150,7 @@ impl Links {
         owner: Handle,
         is_needed: impl Fn(SocketAddr) -> bool,
     ) -> bool {
-        let mut table = lock(&self.0);
+        let mut table = lock(&self.table);
         let links = table.owned.get(&owner).into_iter().flatten();
         let unused = Vec::from_iter(links.filter(|it| !is_needed(it.remote)).map(|it| it.token));
         let close_at = now + TCP_PENDING_LIFE;
@@ -158,7 +163,7 @@ impl Links {
     /// Removes a client's link. If the client uses TCP, the socket stays open until another link
     /// works, because the server would take its close for the client's end.
     pub(crate) fn abandon(&self, owner: Handle, is_over_tcp: bool) {
-        let mut table = lock(&self.0);
+        let mut table = lock(&self.table);
         for token in table.tokens_of(owner) {
             let link = table.remove(token).map(|entry| entry.link);
             if let Some(link) = link.filter(|it| is_over_tcp && !it.is_connecting()) {
@@ -169,12 +174,12 @@ impl Links {
 
     /// Closes the link that [`Links::abandon`] has kept open.
     pub(crate) fn close_stalled(&self, owner: Handle) {
-        lock(&self.0).stalled.remove(&owner);
+        lock(&self.table).stalled.remove(&owner);
     }
 
     /// Records that a client uses this link, which is thus no spare socket.
     pub(crate) fn on_used(&self, token: Token, owner: Handle) {
-        let mut table = lock(&self.0);
+        let mut table = lock(&self.table);
         table.stalled.remove(&owner);
         if let Some(entry) = table.entries.get_mut(&token) {
             entry.permit = None;
@@ -183,7 +188,7 @@ impl Links {
 
     /// Closes the links of a connection that has ended, once they have delivered its last packets.
     pub(crate) fn finish(&self, now: Time, owner: Handle, has_failed: bool) {
-        let mut table = lock(&self.0);
+        let mut table = lock(&self.table);
         for token in table.tokens_of(owner) {
             let close_at = now + TCP_PENDING_LIFE;
             match (table.entries.get(&token)).is_some_and(|it| it.link.finish(has_failed)) {
@@ -195,22 +200,24 @@ impl Links {
 
     /// Removes a link, which closes with its last reference. Returns false if it was gone already.
     pub(crate) fn remove(&self, token: Token) -> bool {
-        lock(&self.0).remove(token).is_some()
+        let was_known = lock(&self.table).remove(token).is_some();
+        self.closers.wake();
+        was_known
     }
 
     /// Removes a pending link, so that another shard can take its socket and its age.
     pub(crate) fn take(&self, token: Token) -> Option<(Arc<Link>, Time)> {
-        let entry = lock(&self.0).remove(token)?;
+        let entry = lock(&self.table).remove(token)?;
         Some((entry.link, entry.opened_at))
     }
 
     /// Returns when the next pending link is due to close.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        lock(&self.0).pending.first().map(|(at, _)| *at)
+        lock(&self.table).pending.first().map(|(at, _)| *at)
     }
 
     pub(crate) fn expire(&self, now: Time) {
-        let mut table = lock(&self.0);
+        let mut table = lock(&self.table);
         while let Some(&(_, token)) = table.pending.first().filter(|(at, _)| *at <= now) {
             table.remove(token);
         }
@@ -218,18 +225,25 @@ impl Links {
 
     /// Returns whether a link still waits for its peer to take a connection's last packets.
     pub(crate) fn is_finishing(&self) -> bool {
-        let table = lock(&self.0);
+        let table = lock(&self.table);
         table.entries.values().any(|it| it.link.is_finishing())
     }
 
-    /// Returns whether such a link may still hold the RST of a failed connection.
-    pub(crate) fn is_resetting(&self) -> bool {
-        let table = lock(&self.0);
-        table.entries.values().any(|it| it.link.is_resetting())
+    /// Waits while such a link may still hold the RST of a failed connection. Returns false if
+    /// `deadline` comes first.
+    pub(crate) fn wait_for_resets(&self, deadline: Time) -> bool {
+        let (mut table, mut in_time) = (lock(&self.table), true);
+        while table.entries.values().any(|it| it.link.is_resetting()) {
+            if !in_time {
+                return false;
+            }
+            (table, in_time) = self.closers.wait(table, Some(deadline));
+        }
+        true
     }
 
     pub(crate) fn clear(&self) {
-        *lock(&self.0) = Table::default();
+        *lock(&self.table) = Table::default();
     }
 }
 
