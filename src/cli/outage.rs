@@ -9,8 +9,7 @@ use crate::units::parse_duration;
 #[derive(clap::Args, Clone, Copy)]
 pub(crate) struct Outage {
     /// How long a connection survives while its peer is asleep or unreachable, such as 90s, 10m or
-    /// 24h. Give it to both sides, because either can end the connection. A connection fails up to twice as late, and
-    /// at most 40s later, because probes must confirm that the outage has lasted
+    /// 24h. Give it to both sides. The connection fails up to twice as late, but at most 40s later
     #[arg(long = "outage", value_name = "TIME", default_value = "1h", value_parser = parse)]
     outage_time: Duration,
 }
