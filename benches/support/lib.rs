@@ -8,6 +8,7 @@
 #[cfg(target_os = "linux")]
 pub mod bare_udp;
 pub mod carrier;
+pub mod core_pair;
 pub mod cpu;
 pub mod harness;
 pub mod latency;

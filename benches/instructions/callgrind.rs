@@ -1,0 +1,79 @@
+//! Runs this program again under callgrind, and reads the totals of its profile.
+
+use std::io::{BufRead, BufReader};
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::{env, fs};
+
+use crate::Outcome;
+
+/// The allocator makes a system call now and then, even where the measured code makes none.
+const STRAY_SYSTEM_CALLS: f64 = 0.05;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Counts {
+    /// The instructions in user space, of all threads.
+    pub(crate) instructions: f64,
+    pub(crate) system_calls: f64,
+}
+
+impl Counts {
+    /// Returns whether either count is more than `factor` times that of `other`.
+    pub(crate) fn exceed(self, other: Counts, factor: f64) -> bool {
+        self.instructions > other.instructions * factor
+            || self.system_calls > (other.system_calls * factor).max(STRAY_SYSTEM_CALLS)
+    }
+}
+
+/// A measured process. Dropping it kills the process.
+pub(crate) struct Run {
+    child: Child,
+    profile: PathBuf,
+}
+
+impl Run {
+    pub(crate) fn start(profile: PathBuf, arguments: &[&str]) -> Outcome<Run> {
+        let child = Command::new("valgrind")
+            .args(["--quiet", "--tool=callgrind", "--collect-systime=yes"])
+            .arg(format!("--callgrind-out-file={}", profile.display()))
+            .arg(env::current_exe()?)
+            .args(arguments)
+            .stdout(Stdio::piped())
+            .spawn()
+            .map_err(|error| format!("cannot start valgrind: {error}"))?;
+        Ok(Run { child, profile })
+    }
+
+    /// Returns the first line that the process prints.
+    pub(crate) fn read_line(&mut self) -> Outcome<String> {
+        let output = self.child.stdout.take().ok_or("the line was read before")?;
+        let line = BufReader::new(output).lines().next();
+        Ok(line.ok_or("the measured process has ended")??)
+    }
+
+    /// Waits for the process to succeed, and returns its counts.
+    pub(crate) fn finish(mut self) -> Outcome<Counts> {
+        let status = self.child.wait()?;
+        if !status.success() {
+            return Err(format!("the measured process failed: {status}").into());
+        }
+        let profile = fs::read_to_string(&self.profile)?;
+        let line = |prefix| profile.lines().find_map(|it| it.strip_prefix(prefix));
+        let total = |event| {
+            let mut events = line("events:")?.split_whitespace();
+            let column = events.position(|it| it == event)?;
+            line("totals:")?.split_whitespace().nth(column)?.parse().ok()
+        };
+        Ok(Counts {
+            instructions: total("Ir").ok_or("the profile counts no instructions")?,
+            system_calls: total("sysCount").ok_or("the profile counts no system calls")?,
+        })
+    }
+}
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        // This fails if the process has already ended.
+        let _ = self.child.kill().and_then(|()| self.child.wait());
+    }
+}

@@ -1,0 +1,85 @@
+//! An echo server and its clients, each on a current-thread runtime. Without a configuration, both
+//! use kernel TCP.
+
+use std::io;
+use std::net::SocketAddr;
+
+use aqueduct::Config;
+use aqueduct::tokio::{Listener, Stream};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Builder;
+use tokio::task::JoinSet;
+
+use crate::MESSAGE;
+
+const CONNECTIONS: u32 = 4;
+const ADDRESS: &str = "127.0.0.1:0";
+
+/// Prints the server's address, and serves its connections until they have all ended.
+pub(crate) fn serve(config: Option<&Config>) -> io::Result<()> {
+    run(async |tasks| {
+        if let Some(config) = config {
+            let listener = Listener::bind_with(ADDRESS, config).await?;
+            println!("{}", listener.local_addr()?);
+            for _ in 0..CONNECTIONS {
+                tasks.spawn(respond(listener.accept().await?.0));
+            }
+        } else {
+            let listener = TcpListener::bind(ADDRESS).await?;
+            println!("{}", listener.local_addr()?);
+            for _ in 0..CONNECTIONS {
+                tasks.spawn(respond(listener.accept().await?.0));
+            }
+        }
+        Ok(())
+    })
+}
+
+/// Sends `requests` in all, and checks the responses.
+pub(crate) fn request(to: SocketAddr, config: Option<&Config>, requests: u32) -> io::Result<()> {
+    run(async |tasks| {
+        let each = requests / CONNECTIONS;
+        for _ in 0..CONNECTIONS {
+            match config {
+                Some(config) => tasks.spawn(ask(Stream::connect_with(to, config).await?, each)),
+                None => tasks.spawn(ask(TcpStream::connect(to).await?, each)),
+            };
+        }
+        Ok(())
+    })
+}
+
+/// Runs `start`, and then the tasks that it has spawned.
+fn run(start: impl AsyncFnOnce(&mut JoinSet<io::Result<()>>) -> io::Result<()>) -> io::Result<()> {
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        let mut tasks = JoinSet::new();
+        start(&mut tasks).await?;
+        tasks.join_all().await.into_iter().collect()
+    })
+}
+
+async fn respond(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
+    let mut buffer = [0; 4_096];
+    loop {
+        match stream.read(&mut buffer).await? {
+            0 => return stream.shutdown().await,
+            len => stream.write_all(&buffer[..len]).await?,
+        }
+    }
+}
+
+async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin, requests: u32) -> io::Result<()> {
+    let mut response = [0; MESSAGE];
+    for number in 0..requests {
+        let request = [number.to_le_bytes()[0]; MESSAGE];
+        stream.write_all(&request).await?;
+        stream.read_exact(&mut response).await?;
+        if response != request {
+            return Err(io::Error::other("the response differs from the request"));
+        }
+    }
+    stream.shutdown().await?;
+    stream.read_to_end(&mut Vec::new()).await.map(drop)
+}

@@ -1,0 +1,181 @@
+//! Counts instructions and system calls with callgrind. Unlike times, the counts repeat within about
+//! 1% on a busy machine.
+//!
+//! `cargo bench --bench instructions` prints the cost of one operation of each case. It runs a case
+//! twice, with different numbers of operations, so that the cost of starting cancels out.
+//! `-- --check` fails if a count is 5% above the one recorded here. `-- --keep DIR` keeps the
+//! profiles for `callgrind_annotate`.
+
+mod callgrind;
+mod echo;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use aqueduct::Config;
+use aqueduct::config::BusyPoll;
+use aqueduct_benchkit::core_pair::CorePair;
+use aqueduct_secure::{PrivateKey, Security};
+use clap::{Parser, ValueEnum};
+
+use callgrind::{Counts, Run};
+
+type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+/// The size in bytes of a request and of its response.
+const MESSAGE: usize = 256;
+/// The size in bytes of one batch of a bulk transfer.
+const BATCH: u64 = 64 << 10;
+/// `--check` fails if a count exceeds the recorded one by this factor.
+const TOLERANCE: f64 = 1.05;
+
+#[derive(Parser)]
+struct Arguments {
+    /// The cases to run; by default all
+    #[arg(value_enum)]
+    cases: Vec<Case>,
+    /// Fail if a count has risen by 5%
+    #[arg(long)]
+    check: bool,
+    /// Keep the profiles in this directory
+    #[arg(long, value_name = "DIR")]
+    keep: Option<PathBuf>,
+    /// Be the measured process, for this many operations
+    #[arg(long, hide = true, requires = "key")]
+    measured: Option<u32>,
+    #[arg(long, hide = true)]
+    key: Option<PathBuf>,
+    /// Passed by `cargo bench`
+    #[arg(long, hide = true)]
+    bench: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+enum Case {
+    /// The server of a 256-byte echo, on a current-thread tokio runtime with four connections
+    Echo,
+    SecureEcho,
+    /// The same with tokio's `TcpStream`, for comparison
+    TcpEcho,
+    /// Both ends of such an echo, without sockets
+    CoreEcho,
+    SecureCoreEcho,
+    /// Both ends of 64 KiB of a bulk transfer, without sockets
+    CoreBatch,
+    SecureCoreBatch,
+}
+
+impl Case {
+    /// Returns the counts per operation on x86-64 Linux, if this project controls them.
+    fn recorded(self) -> Option<Counts> {
+        let (instructions, system_calls) = match self {
+            Case::Echo => (0.0, 0.0),
+            Case::SecureEcho => (0.0, 0.0),
+            Case::TcpEcho => return None,
+            Case::CoreEcho => (0.0, 0.0),
+            Case::SecureCoreEcho => (0.0, 0.0),
+            Case::CoreBatch => (0.0, 0.0),
+            Case::SecureCoreBatch => (0.0, 0.0),
+        };
+        Some(Counts {
+            instructions,
+            system_calls,
+        })
+    }
+
+    /// Returns the operations of the shorter and of the longer run.
+    fn operations(self) -> [u32; 2] {
+        match self {
+            Case::CoreBatch | Case::SecureCoreBatch => [200, 600],
+            _ => [2_000, 22_000],
+        }
+    }
+
+    fn name(self) -> String {
+        let value = self.to_possible_value();
+        value.map(|it| it.get_name().to_owned()).unwrap_or_default()
+    }
+
+    fn config(self, key: &Path) -> Outcome<Config> {
+        let config = Config::new().with_busy_poll(BusyPoll::Off);
+        Ok(match self {
+            Case::SecureEcho | Case::SecureCoreEcho | Case::SecureCoreBatch => {
+                let key = PrivateKey::load(key)?;
+                config.with_security(Security::new(&key, [key.public_key()]))
+            }
+            _ => config,
+        })
+    }
+
+    /// Does the work of the measured process.
+    fn work(self, operations: u32, key: &Path) -> Outcome<()> {
+        let config = self.config(key)?;
+        match self {
+            Case::Echo | Case::SecureEcho => echo::serve(Some(&config))?,
+            Case::TcpEcho => echo::serve(None)?,
+            Case::CoreEcho | Case::SecureCoreEcho => {
+                let mut pair = CorePair::new(config);
+                (0..operations).for_each(|_| pair.echo(MESSAGE));
+            }
+            Case::CoreBatch | Case::SecureCoreBatch => {
+                CorePair::new(config).upload(BATCH * u64::from(operations));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the counts per operation.
+    fn measure(self, key: &Path, directory: &Path) -> Outcome<Counts> {
+        let count = |operations: u32| {
+            let profile = directory.join(format!("{}-{operations}.callgrind", self.name()));
+            let (key_flag, measured) = (format!("--key={}", key.display()), operations.to_string());
+            let mut run = Run::start(profile, &[&self.name(), "--measured", &measured, &key_flag])?;
+            let config = self.config(key)?;
+            match self {
+                Case::Echo | Case::SecureEcho => {
+                    echo::request(run.read_line()?.parse()?, Some(&config), operations)?;
+                }
+                Case::TcpEcho => echo::request(run.read_line()?.parse()?, None, operations)?,
+                _ => {}
+            }
+            run.finish()
+        };
+        let [few, many] = self.operations();
+        let (short, long, extra) = (count(few)?, count(many)?, f64::from(many - few));
+        Ok(Counts {
+            instructions: (long.instructions - short.instructions) / extra,
+            system_calls: (long.system_calls - short.system_calls) / extra,
+        })
+    }
+}
+
+fn main() -> Outcome<ExitCode> {
+    let arguments = Arguments::parse();
+    if let (Some(operations), Some(key)) = (arguments.measured, &arguments.key) {
+        let mut cases = arguments.cases.iter();
+        cases.try_for_each(|case| case.work(operations, key))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let scratch = tempfile::tempdir()?;
+    let key = scratch.path().join("key");
+    PrivateKey::generate()?.save(&key)?;
+    let directory = arguments.keep.as_deref().unwrap_or(scratch.path());
+    std::fs::create_dir_all(directory)?;
+    let cases = match &arguments.cases[..] {
+        [] => Case::value_variants(),
+        chosen => chosen,
+    };
+    println!("| Case | Instructions | System calls |\n|---|---:|---:|");
+    let mut code = ExitCode::SUCCESS;
+    for case in cases {
+        let (name, counts) = (case.name(), case.measure(&key, directory)?);
+        let (instructions, system_calls) = (counts.instructions, counts.system_calls);
+        println!("| {name} | {instructions:.0} | {system_calls:.2} |");
+        let recorded = case.recorded().filter(|_| arguments.check);
+        if let Some(recorded) = recorded.filter(|it| counts.exceed(*it, TOLERANCE)) {
+            eprintln!("error: {name} has risen from {recorded:?}");
+            code = ExitCode::FAILURE;
+        }
+    }
+    Ok(code)
+}

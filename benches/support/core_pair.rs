@@ -1,0 +1,206 @@
+//! Two protocol state machines that exchange batches without sockets, in virtual time.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aqueduct::config::{Config, EndpointConfig};
+use aqueduct::connection::{Connection, Event};
+use aqueduct::endpoint::{Endpoint, Handle, Listening, Route};
+use aqueduct::time::Time;
+use aqueduct::wire::{Batch, Meta, Slab, Succession, is_sealed};
+
+/// The largest UDP payload over IPv4 on Ethernet.
+pub const DATAGRAM: u16 = 1_472;
+/// The virtual time between batches. It keeps the RTT below 250 µs, where pacing is off.
+const STEP: Duration = Duration::from_micros(30);
+
+/// A client and a server with one connection between them.
+pub struct CorePair {
+    client: Host,
+    server: Host,
+    now: Time,
+    batch: Batch,
+    reply: Batch,
+    data: Vec<u8>,
+    buffer: Vec<u8>,
+}
+
+impl CorePair {
+    /// Starts the handshake.
+    ///
+    /// # Panics
+    /// If the configuration allows no connection.
+    pub fn new(config: Config) -> Self {
+        let config = Arc::new(config.with_udp_payload_max(DATAGRAM));
+        let mut client = Host::new(1, "10.0.0.1:5000", &config);
+        let mut server = Host::new(2, "10.0.0.2:4000", &config);
+        server.endpoint.set_listening(Listening::Yes, &config);
+        let connection = client.endpoint.connect(Time::ZERO, server.address, config);
+        client.connection = Some(connection.expect("an address to connect to"));
+        CorePair {
+            client,
+            server,
+            now: Time::ZERO,
+            batch: Batch::new(),
+            reply: Batch::new(),
+            data: vec![7; 256 << 10],
+            buffer: vec![0; 64 << 10],
+        }
+    }
+
+    /// Uploads at least `bytes`, and returns the number of packets that the client sent.
+    pub fn upload(&mut self, bytes: u64) -> usize {
+        let (mut arrived, mut packets) = (0, 0);
+        while arrived < bytes {
+            self.client.write(&self.data);
+            packets += self.send_to_server();
+            arrived += self.server.read(&mut self.buffer);
+            self.send_to_client();
+        }
+        packets
+    }
+
+    /// Sends a request of `len` bytes, and waits for a response of the same size.
+    pub fn echo(&mut self, len: usize) {
+        let (mut written, mut answered) = (0, 0);
+        while answered < len as u64 {
+            written += self.client.write(&self.data[written..len]);
+            self.send_to_server();
+            let arrived = self.server.read(&mut self.buffer);
+            self.server.write(&self.buffer[..arrived as usize]);
+            self.send_to_client();
+            answered += self.client.read(&mut self.buffer);
+        }
+    }
+
+    fn send_to_server(&mut self) -> usize {
+        self.now += STEP;
+        let (now, client, server) = (self.now, &mut self.client, &mut self.server);
+        let packets = client.transmit(now, &mut self.batch);
+        self.reply.clear();
+        server.receive(now, client.address, &self.batch, &mut self.reply);
+        if !self.reply.is_empty() {
+            client.receive(now, server.address, &self.reply, &mut self.batch);
+        }
+        packets
+    }
+
+    fn send_to_client(&mut self) {
+        let (now, client, server) = (self.now, &mut self.client, &mut self.server);
+        server.transmit(now, &mut self.batch);
+        client.receive(now, server.address, &self.batch, &mut self.reply);
+    }
+}
+
+struct Host {
+    endpoint: Endpoint,
+    connection: Option<(Handle, Connection)>,
+    address: SocketAddr,
+    slab: Arc<Slab>,
+    config: Arc<Config>,
+}
+
+impl Host {
+    fn new(seed: u8, address: &str, config: &Arc<Config>) -> Host {
+        Host {
+            endpoint: Endpoint::new(Arc::new(EndpointConfig::new()), [seed; 32]),
+            connection: None,
+            address: address.parse().expect("an address"),
+            slab: Arc::new(Slab::new()),
+            config: config.clone(),
+        }
+    }
+
+    /// Receives a batch as the runtime does. A stateless reply, such as a SYNACK, goes to `reply`.
+    fn receive(&mut self, now: Time, from: SocketAddr, batch: &Batch, reply: &mut Batch) {
+        let slab = match Arc::get_mut(&mut self.slab) {
+            Some(slab) => slab,
+            None => {
+                // The stream still references the previous receive buffer, so allocate a new one.
+                self.slab = Arc::new(Slab::new());
+                Arc::get_mut(&mut self.slab).expect("it is new")
+            }
+        };
+        let len = batch.bytes().len();
+        let bytes = &mut slab.space()[..len];
+        bytes.copy_from_slice(batch.bytes());
+        let meta = Meta {
+            from,
+            to_ip: None,
+            ecn: None,
+        };
+        if let Some((_, connection)) = &mut self.connection {
+            let first = &bytes[..batch.segment_size().min(len)];
+            if is_sealed(first) && self.endpoint.find_sealed(first).is_some() {
+                return connection.handle_sealed(now, &meta, bytes, batch.segment_size());
+            }
+        }
+        let slab = self.slab.clone();
+        let mut rest = &(*slab).as_ref()[..len];
+        while !rest.is_empty() {
+            let (datagram, behind) = rest.split_at(batch.segment_size().min(rest.len()));
+            rest = behind;
+            reply.clear();
+            let route = self.endpoint.handle_datagram(now, &meta, datagram, reply);
+            let packet = match route {
+                Route::Connection(_, packet) => packet,
+                Route::Arrival(arrival, packet) => {
+                    let config = self.config.clone();
+                    self.connection = Some(self.endpoint.accept(now, arrival, config));
+                    packet
+                }
+                Route::Reply(_) => return,
+                Route::Drop(reason) => panic!("dropped: {reason:?}"),
+            };
+            let (_, connection) = self.connection.as_mut().expect("it was made");
+            connection.begin_train(&slab, len);
+            connection.handle_packet(now, &meta, &packet, datagram.len());
+            if let Some(packets) = Succession::after(datagram, rest) {
+                rest = &rest[packets.bytes().len()..];
+                connection.handle_succession(now, &meta, &packets);
+            }
+        }
+        if let Some((_, connection)) = &mut self.connection {
+            connection.end_train();
+        }
+    }
+
+    /// Handles timeouts and events, fills `batch`, and returns the number of datagrams in it.
+    fn transmit(&mut self, now: Time, batch: &mut Batch) -> usize {
+        batch.clear();
+        let Some((handle, connection)) = &mut self.connection else {
+            return 0;
+        };
+        let due = connection.poll_timeout();
+        if due.is_some_and(|due| due.at <= now) {
+            connection.handle_timeout(now);
+        }
+        while let Some(event) = connection.poll_event() {
+            if let Event::Opened { peer_cid } = event {
+                self.endpoint.on_opened(*handle, peer_cid);
+            }
+        }
+        connection
+            .poll_transmit(now, batch)
+            .map_or(0, |_| batch.len())
+    }
+
+    /// Reads all available data, and returns the number of bytes read.
+    fn read(&mut self, buf: &mut [u8]) -> u64 {
+        let Some((_, connection)) = &mut self.connection else {
+            return 0;
+        };
+        let mut read = 0;
+        while let Ok(len @ 1..) = connection.read(buf) {
+            read += len as u64;
+        }
+        read
+    }
+
+    /// Writes as much as the connection accepts, which is nothing until it is open.
+    fn write(&mut self, data: &[u8]) -> usize {
+        let connection = self.connection.as_mut();
+        connection.map_or(0, |(_, it)| it.write(data).unwrap_or(0))
+    }
+}
