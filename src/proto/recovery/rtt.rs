@@ -1,5 +1,6 @@
 //! Round-trip time estimation (RFC 6298 s2, RFC 9002 s5).
 
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -50,14 +51,29 @@ struct WindowedMin {
     /// When the current half of the time window began, or `None` before the first call to
     /// `advance`.
     began: Option<Time>,
-    current: Option<Duration>,
-    previous: Option<Duration>,
+    current: Option<Rtt>,
+    previous: Option<Rtt>,
+}
+
+/// An RTT in nanoseconds. With or without an `Option`, it is half the size of a `Duration`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct Rtt(NonZeroU64);
+
+impl Rtt {
+    fn new(rtt: Duration) -> Self {
+        let nanos = u64::try_from(rtt.as_nanos()).unwrap_or(u64::MAX);
+        Rtt(NonZeroU64::new(nanos).unwrap_or(NonZeroU64::MIN))
+    }
+
+    fn get(self) -> Duration {
+        Duration::from_nanos(self.0.get())
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Estimate {
-    latest: Duration,
-    srtt: Duration,
+    latest: Rtt,
+    srtt: Rtt,
     rttvar: Duration,
 }
 
@@ -84,8 +100,8 @@ impl RttEstimator {
         let adjusted = rtt.saturating_sub(ack_delay).max(min_rtt);
         self.estimate = Some(match self.estimate {
             None => Estimate {
-                latest: rtt,
-                srtt: rtt,
+                latest: Rtt::new(rtt),
+                srtt: Rtt::new(rtt),
                 rttvar: rtt / 2,
             },
             Some(old) => old.updated(rtt, adjusted),
@@ -94,7 +110,7 @@ impl RttEstimator {
 
     /// Returns the smoothed RTT, or `None` before the first sample.
     pub fn srtt(&self) -> Option<Duration> {
-        self.estimate.map(|estimate| estimate.srtt)
+        self.estimate.map(|estimate| estimate.srtt.get())
     }
 
     /// Returns the mean deviation of the RTT, or zero before the first sample.
@@ -105,7 +121,7 @@ impl RttEstimator {
 
     /// Returns the latest RTT sample, or `None` before the first.
     pub fn latest(&self) -> Option<Duration> {
-        self.estimate.map(|estimate| estimate.latest)
+        self.estimate.map(|estimate| estimate.latest.get())
     }
 
     /// Returns the minimum RTT of the last few minutes, or `None` before the first sample.
@@ -121,8 +137,9 @@ impl RttEstimator {
     /// Returns the larger of the smoothed and the latest RTT, which is how long an ACK may take
     /// without being late (RFC 9002 s6.1.2). Returns [`INITIAL_RTT`] before the first sample.
     pub fn expected(&self) -> Duration {
-        self.estimate
-            .map_or(INITIAL_RTT, |estimate| estimate.srtt.max(estimate.latest))
+        self.estimate.map_or(INITIAL_RTT, |estimate| {
+            estimate.srtt.max(estimate.latest).get()
+        })
     }
 
     /// Returns the RTT to use for pacing, which is the smaller of the smoothed and the latest RTT,
@@ -132,7 +149,7 @@ impl RttEstimator {
     /// smoothed RTT would then delay a small window as much as the queue did.
     pub fn spreading(&self) -> Option<Duration> {
         self.estimate
-            .map(|estimate| estimate.srtt.min(estimate.latest))
+            .map(|estimate| estimate.srtt.min(estimate.latest).get())
     }
 
     /// Makes the next sample the minimum RTT, because the path may have changed (RFC 9002 s5.2).
@@ -144,14 +161,17 @@ impl RttEstimator {
 impl WindowedMin {
     /// Adds a sample and returns the new minimum.
     fn take(&mut self, rtt: Duration) -> Duration {
+        let rtt = Rtt::new(rtt);
         let current = self.current.map_or(rtt, |least| least.min(rtt));
         self.current = Some(current);
-        self.previous.map_or(current, |least| least.min(current))
+        self.previous
+            .map_or(current, |least| least.min(current))
+            .get()
     }
 
     fn smallest(&self) -> Option<Duration> {
         let samples = [self.current, self.previous];
-        samples.into_iter().flatten().min()
+        samples.into_iter().flatten().min().map(Rtt::get)
     }
 
     fn advance(&mut self, now: Time) {
@@ -172,10 +192,11 @@ impl Estimate {
     /// Returns the estimate after a sample (RFC 9002 s5.3), with the gains of 1/8 and 1/4 from RFC
     /// 6298 s2.3.
     fn updated(self, latest: Duration, adjusted: Duration) -> Self {
-        let deviation = self.srtt.abs_diff(adjusted);
+        let srtt = self.srtt.get();
+        let deviation = srtt.abs_diff(adjusted);
         Estimate {
-            latest,
-            srtt: (self.srtt * 7 + adjusted) / 8,
+            latest: Rtt::new(latest),
+            srtt: Rtt::new((srtt * 7 + adjusted) / 8),
             rttvar: (self.rttvar * 3 + deviation) / 4,
         }
     }
