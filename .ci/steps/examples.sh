@@ -109,4 +109,9 @@ step_benchmarks() {
     timeout 600 cargo test --locked --release --manifest-path benches/linkem/Cargo.toml
 }
 
+step_instructions() {
+    need_apt valgrind valgrind
+    timeout 1200 cargo bench --bench instructions -- --check | sed 's/^/= /'
+}
+
 step_soak() { timeout 2400 cargo bench --bench soak | sed 's/^/= /'; }

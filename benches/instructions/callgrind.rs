@@ -14,6 +14,7 @@ const STRAY_SYSTEM_CALLS: f64 = 0.05;
 pub(crate) struct Counts {
     /// The instructions in user space, of all threads.
     pub(crate) instructions: f64,
+    /// Under valgrind, reading a clock is a system call too.
     pub(crate) system_calls: f64,
 }
 
@@ -33,14 +34,17 @@ pub(crate) struct Run {
 
 impl Run {
     pub(crate) fn start(profile: PathBuf, arguments: &[&str]) -> Outcome<Run> {
-        let child = Command::new("valgrind")
-            .args(["--quiet", "--tool=callgrind", "--collect-systime=yes"])
+        // A batch process does not preempt its client on the same CPU, so it always finds a whole
+        // round of requests.
+        let child = Command::new("chrt")
+            .args(["--batch", "0", "valgrind", "--quiet"])
+            .args(["--tool=callgrind", "--collect-systime=yes"])
             .arg(format!("--callgrind-out-file={}", profile.display()))
             .arg(env::current_exe()?)
             .args(arguments)
             .stdout(Stdio::piped())
             .spawn()
-            .map_err(|error| format!("cannot start valgrind: {error}"))?;
+            .map_err(|error| format!("cannot start chrt: {error}"))?;
         Ok(Run { child, profile })
     }
 
@@ -62,7 +66,11 @@ impl Run {
         let total = |event| {
             let mut events = line("events:")?.split_whitespace();
             let column = events.position(|it| it == event)?;
-            line("totals:")?.split_whitespace().nth(column)?.parse().ok()
+            line("totals:")?
+                .split_whitespace()
+                .nth(column)?
+                .parse()
+                .ok()
         };
         Ok(Counts {
             instructions: total("Ir").ok_or("the profile counts no instructions")?,

@@ -38,15 +38,9 @@ pub(crate) fn serve(config: Option<&Config>) -> io::Result<()> {
 
 /// Sends `requests` in all, and checks the responses.
 pub(crate) fn request(to: SocketAddr, config: Option<&Config>, requests: u32) -> io::Result<()> {
-    run(async |tasks| {
-        let each = requests / CONNECTIONS;
-        for _ in 0..CONNECTIONS {
-            match config {
-                Some(config) => tasks.spawn(ask(Stream::connect_with(to, config).await?, each)),
-                None => tasks.spawn(ask(TcpStream::connect(to).await?, each)),
-            };
-        }
-        Ok(())
+    run(async |_| match config {
+        Some(config) => ask(async || Stream::connect_with(to, config).await, requests).await,
+        None => ask(async || TcpStream::connect(to).await, requests).await,
     })
 }
 
@@ -70,16 +64,31 @@ async fn respond(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<
     }
 }
 
-async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin, requests: u32) -> io::Result<()> {
-    let mut response = [0; MESSAGE];
-    for number in 0..requests {
-        let request = [number.to_le_bytes()[0]; MESSAGE];
-        stream.write_all(&request).await?;
-        stream.read_exact(&mut response).await?;
-        if response != request {
-            return Err(io::Error::other("the response differs from the request"));
+/// Sends one request on each connection, and then reads all responses. Independent clients would
+/// reach the server in batches whose size depends on the machine's load.
+async fn ask<S: AsyncRead + AsyncWrite + Unpin>(
+    connect: impl AsyncFn() -> io::Result<S>,
+    requests: u32,
+) -> io::Result<()> {
+    let (mut streams, mut response) = (Vec::new(), [0; MESSAGE]);
+    for _ in 0..CONNECTIONS {
+        streams.push(connect().await?);
+    }
+    for round in 0..requests / CONNECTIONS {
+        let request = [round.to_le_bytes()[0]; MESSAGE];
+        for stream in &mut streams {
+            stream.write_all(&request).await?;
+        }
+        for stream in &mut streams {
+            stream.read_exact(&mut response).await?;
+            if response != request {
+                return Err(io::Error::other("the response differs from the request"));
+            }
         }
     }
-    stream.shutdown().await?;
-    stream.read_to_end(&mut Vec::new()).await.map(drop)
+    for mut stream in streams {
+        stream.shutdown().await?;
+        stream.read_to_end(&mut Vec::new()).await?;
+    }
+    Ok(())
 }

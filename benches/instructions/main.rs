@@ -1,5 +1,5 @@
-//! Counts instructions and system calls with callgrind. Unlike times, the counts repeat within about
-//! 1% on a busy machine.
+//! Counts instructions and system calls with callgrind. Unlike times, the counts repeat within 1%
+//! on a busy machine.
 //!
 //! `cargo bench --bench instructions` prints the cost of one operation of each case. It runs a case
 //! twice, with different numbers of operations, so that the cost of starting cancels out.
@@ -14,7 +14,9 @@ use std::process::ExitCode;
 
 use aqueduct::Config;
 use aqueduct::config::BusyPoll;
+use aqueduct::congestion::Congestion;
 use aqueduct_benchkit::core_pair::CorePair;
+use aqueduct_benchkit::placement::Placement;
 use aqueduct_secure::{PrivateKey, Security};
 use clap::{Parser, ValueEnum};
 
@@ -97,7 +99,10 @@ impl Case {
     }
 
     fn config(self, key: &Path) -> Outcome<Config> {
-        let config = Config::new().with_busy_poll(BusyPoll::Off);
+        // The default controller uses CUBIC on loopback. Under valgrind the RTT is near the limit at
+        // which it changes to BBR, so the counts would not repeat.
+        let config = Config::new().with_congestion(Congestion::Cubic);
+        let config = config.with_busy_poll(BusyPoll::Off);
         Ok(match self {
             Case::SecureEcho | Case::SecureCoreEcho | Case::SecureCoreBatch => {
                 let key = PrivateKey::load(key)?;
@@ -156,6 +161,7 @@ fn main() -> Outcome<ExitCode> {
         cases.try_for_each(|case| case.work(operations, key))?;
         return Ok(ExitCode::SUCCESS);
     }
+    Placement::One.enter()?;
     let scratch = tempfile::tempdir()?;
     let key = scratch.path().join("key");
     PrivateKey::generate()?.save(&key)?;

@@ -29,9 +29,10 @@ impl<'a> WriteStep<'a> {
         let mut len = 0;
         for chunk in step.chunks() {
             len += chunk.len();
-            for byte in chunk.iter().step_by(PAGE).chain(chunk.last()) {
-                std::hint::black_box(*byte);
+            for page in chunk.chunks(PAGE) {
+                std::hint::black_box(page[0]);
             }
+            std::hint::black_box(chunk.last().copied());
         }
         if len == STEP_MAX {
             conn.let_others_lock();

@@ -478,6 +478,7 @@ impl Connection {
     }
 
     /// Returns the next pending event, if any.
+    #[inline]
     pub fn poll_event(&mut self) -> Option<Event> {
         self.pending.take()
     }
@@ -487,15 +488,17 @@ impl Connection {
         if self.phase == Phase::Closed {
             return None;
         }
-        let delayed_ack = self.acks.deadline().map(|at| Deadline {
+        let mut first = self.timers.next();
+        let mut consider = |other| first = Deadline::earlier(first, other);
+        consider(self.recovery.deadline());
+        consider(self.acks.deadline().map(|at| Deadline {
             at,
             why: Timer::AckDelay,
-        });
-        let recovery = Deadline::earlier(self.recovery.deadline(), delayed_ack);
-        let timers = Deadline::earlier(self.timers.next(), recovery);
-        let timers = Deadline::earlier(timers, self.failover.deadline());
-        let timers = Deadline::earlier(timers, self.tcp_deadline());
-        Deadline::earlier(timers, self.idle_probe_deadline())
+        }));
+        consider(self.failover.deadline());
+        consider(self.tcp_deadline());
+        consider(self.idle_probe_deadline());
+        first
     }
 
     /// Records the time of an input, which must never decrease.
@@ -523,7 +526,7 @@ impl Connection {
 
     /// Returns whether any packet is in flight.
     fn is_in_flight(&self) -> bool {
-        self.recovery.oldest_in_flight().is_some()
+        self.recovery.has_packets_in_flight()
     }
 
     /// Returns how many bytes may be in flight now. This is normally the congestion window. While

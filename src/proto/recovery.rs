@@ -394,6 +394,11 @@ impl Recovery {
         self.loss_rate.get()
     }
 
+    /// Returns whether any packet is neither acknowledged nor declared lost.
+    pub(crate) fn has_packets_in_flight(&self) -> bool {
+        self.sent.in_flight() > 0
+    }
+
     /// Returns the load that this connection shares with the others to its peer.
     pub(crate) fn peer_load(&mut self) -> &mut Option<PeerLoad> {
         &mut self.overload.peer

@@ -115,9 +115,9 @@ pub struct Deadline {
 impl Deadline {
     /// Returns the earlier of two optional deadlines, or `a` on a tie.
     pub fn earlier(a: Option<Deadline>, b: Option<Deadline>) -> Option<Deadline> {
-        match (a, b) {
-            (Some(a), Some(b)) => Some(if b.at < a.at { b } else { a }),
-            (a, b) => a.or(b),
+        match b {
+            Some(b) if a.is_none_or(|a| b.at < a.at) => Some(b),
+            _ => a,
         }
     }
 }

@@ -195,13 +195,17 @@ impl SharedConnection {
     }
 
     /// Locks the connection. A caller that modifies it must flush it.
+    #[inline]
     pub(crate) fn lock(&self) -> MutexGuard<'_, ConnectionState> {
-        self.state.try_lock().unwrap_or_else(|error| {
-            // If the mutex is poisoned, the error holds the guard, so drop it before locking again.
-            drop(error);
-            let _turnstile = lock(&self.turnstile);
-            lock(&self.state)
-        })
+        // If the mutex is poisoned, the error holds the guard, which `ok` drops.
+        let state = self.state.try_lock().ok();
+        state.unwrap_or_else(|| self.lock_contended())
+    }
+
+    #[cold]
+    fn lock_contended(&self) -> MutexGuard<'_, ConnectionState> {
+        let _turnstile = lock(&self.turnstile);
+        lock(&self.state)
     }
 
     /// Blocks until a thread that is waiting for the lock has acquired it. Call this between the

@@ -189,7 +189,9 @@ impl<'a> EventLoop<'a> {
         }
         self.flush(now);
         self.wake_acceptors();
-        self.send(now);
+        if !(self.state.writable.is_empty() && self.state.retries.is_empty()) {
+            self.send(now);
+        }
         flow
     }
 
@@ -255,9 +257,11 @@ impl<'a> EventLoop<'a> {
     /// is reached, or what the driver waits for (`target`) may have arrived. Returns the number of
     /// datagrams.
     fn receive(&mut self, now: Time, most: usize, target: WaitTarget) -> usize {
-        for udp in std::mem::take(&mut self.state.with_errors) {
-            if self.receive_errors(&udp, now) {
-                self.state.with_errors.push(udp);
+        if !self.state.with_errors.is_empty() {
+            for udp in std::mem::take(&mut self.state.with_errors) {
+                if self.receive_errors(&udp, now) {
+                    self.state.with_errors.push(udp);
+                }
             }
         }
         let (mut datagrams, touched) = (0, self.state.touched.len());
@@ -375,6 +379,9 @@ impl<'a> EventLoop<'a> {
 
     /// Fires the expired deadlines of connections, then runs the shard's housekeeping if it is due.
     fn fire(&mut self, now: Time) -> Flow {
+        if !self.shard.context.timers().is_any_due(now) {
+            return Flow::Continue;
+        }
         for _ in 0..DEADLINES_PER_ITERATION {
             let due = self.shard.context.timers().pop_due(now);
             let Some(handle) = due else {

@@ -39,7 +39,7 @@ use self::handshakes::Handshakes;
 use self::loop_state::LoopState;
 use self::orphans::Orphans;
 use super::accept_queue::AcceptQueue;
-use super::connection::flush::FlushOutcome;
+use super::connection::flush::{FlushOutcome, News};
 use super::connection::{ConnectionState, SharedConnection, Udp};
 use super::context::ShardContext;
 use super::context::mailbox::Command;
@@ -252,39 +252,41 @@ impl Shard {
     }
 
     /// Applies the outcome of a flush to the endpoint and the shard.
+    #[inline]
     fn apply_outcome(&self, conn: &Arc<SharedConnection>, now: Time, outcome: &FlushOutcome) {
-        let nothing = outcome.opened.is_none() && outcome.closed.is_none() && !outcome.is_held;
-        let has_news =
-            outcome.absence.is_some() || outcome.path_metrics.is_some() || outcome.has_pending_link;
-        if nothing && outcome.stalled.is_none() && !has_news {
-            return;
+        if let Some(news) = &outcome.news {
+            self.apply_news(conn, now, news);
         }
+    }
+
+    #[cold]
+    fn apply_news(&self, conn: &Arc<SharedConnection>, now: Time, news: &News) {
         let mut state = self.lock();
         let now = state.now(now);
-        if let Some(peer_cid) = outcome.opened {
+        if let Some(peer_cid) = news.opened {
             state.endpoint.on_opened(conn.handle, peer_cid);
         }
-        if let Some(since) = outcome.stalled {
+        if let Some(since) = news.stalled {
             state.endpoint.on_stalled(conn.handle, since);
         }
-        if let Some(mut metrics) = outcome.path_metrics {
+        if let Some(mut metrics) = news.path_metrics {
             metrics.local = Some(conn.local.ip());
             state.endpoint.add_path_metrics(now, metrics);
         }
-        if let Some(report) = outcome.absence {
+        if let Some(report) = news.absence {
             state.absent_peers.insert(now, conn, report);
         }
-        if let Some(farewell) = outcome.closed {
+        if let Some(farewell) = news.closed {
             self.context.timers().remove(conn.handle);
             state.remove(now, conn, farewell);
-            if let Some((cid, ack)) = outcome.sealed_ack.clone() {
+            if let Some((cid, ack)) = news.sealed_ack.clone() {
                 state.endpoint.set_sealed_ack(cid, ack);
             }
             if state.live == 0 && !state.owned && !conn.udp().single {
                 self.retire(&mut state);
             }
         }
-        if outcome.is_held {
+        if news.is_held {
             self.on_stall(&mut state, now, conn.udp());
         }
         self.schedule_housekeeping(&state);

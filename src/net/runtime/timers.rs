@@ -58,10 +58,10 @@ impl Timers {
 
     /// Records that the loop is about to sleep, and returns its next deadline, if any.
     pub(crate) fn sleep(&mut self) -> Option<Time> {
-        let next = [self.deadlines.earliest(), self.housekeeping]
-            .into_iter()
-            .flatten()
-            .min();
+        let next = match (self.deadlines.earliest(), self.housekeeping) {
+            (Some(deadline), Some(housekeeping)) => Some(deadline.min(housekeeping)),
+            (deadline, housekeeping) => deadline.or(housekeeping),
+        };
         self.asleep_until = next.unwrap_or(Time::MAX);
         next
     }
@@ -83,6 +83,11 @@ impl Timers {
 
     pub(crate) fn is_housekeeping_due(&self, now: Time) -> bool {
         self.housekeeping.is_some_and(|at| at <= now)
+    }
+
+    /// Returns false if neither a connection's deadline nor housekeeping is due.
+    pub(crate) fn is_any_due(&self, now: Time) -> bool {
+        self.is_housekeeping_due(now) || self.deadlines.earliest().is_some_and(|at| at <= now)
     }
 
     /// Shortens the loop's sleep to end by `at`. Returns true if that requires waking it.

@@ -269,6 +269,7 @@ impl Connection {
     }
 
     /// Returns whether `read` would return without blocking.
+    #[inline]
     pub fn is_readable(&self) -> bool {
         self.assembler.unread() > 0 || self.is_read_ended()
     }

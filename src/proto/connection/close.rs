@@ -163,6 +163,7 @@ impl Connection {
     // --- checks for a finished connection, run after every input ---
 
     /// Closes the connection if it is finished, or starts the FIN_WAIT_2 timer of a dropped stream.
+    #[inline]
     pub(super) fn close_if_finished(&mut self, now: Time) {
         if self.phase != Phase::Open {
             return;

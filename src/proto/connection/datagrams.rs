@@ -150,6 +150,7 @@ impl Datagrams {
 
     /// Returns whether the next packet should be a datagram. Datagrams at the head of the queue
     /// that exceed `max` bytes are dropped first.
+    #[inline]
     fn is_next(&mut self, max: usize, has_stream_data: bool) -> bool {
         while self.is_waiting() && self.next_len() > max {
             self.waiting.pop();

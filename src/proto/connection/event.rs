@@ -79,6 +79,7 @@ pub(super) struct Pending {
 
 impl Pending {
     /// Removes the next event. `Opened` comes first, and `Closed` last.
+    #[inline]
     pub(super) fn take(&mut self) -> Option<Event> {
         if let Some(peer_cid) = self.opened.take() {
             return Some(Event::Opened { peer_cid });

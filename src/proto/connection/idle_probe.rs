@@ -138,13 +138,15 @@ impl Connection {
         self.config.idle_probe()?;
         // While data is in flight, the probe timeout already monitors the peer.
         let has_data = self.has_data_outstanding();
-        let is_idle = !(has_data && self.is_in_flight());
+        if has_data && self.is_in_flight() {
+            return None;
+        }
         // After the peer's FIN, or once the stream is dropped, no reader is waiting, so a probe is
         // useless. Do not probe if an idle timeout is set either, because the responses would keep
         // that timeout from expiring.
         let is_useful =
             !self.recv_half.is_complete() && !self.released && self.idle.idle_timeout.is_none();
-        (is_idle && is_useful && self.is_confirmed()).then(|| Deadline {
+        (is_useful && self.is_confirmed()).then(|| Deadline {
             at: self
                 .idle_probe
                 .due(self.idle.last_received_at, has_data)

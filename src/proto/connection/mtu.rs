@@ -215,6 +215,14 @@ impl Mtu {
         self.is_wanted = true;
     }
 
+    /// Returns false if [`Mtu::next_probe`] has no reason to probe, with `waiting` unsent bytes.
+    #[inline]
+    pub(super) fn may_probe(&self, waiting: u64) -> bool {
+        self.is_wanted
+            || self.suspicion != Suspicion::None
+            || waiting >= WORTHWHILE * u64::from(self.size)
+    }
+
     /// Returns the next size to probe, if a probe is worth its cost now.
     pub(super) fn next_probe(&self, now: Time, sender: SenderState) -> Option<u16> {
         if self.in_flight.is_some() {

@@ -9,6 +9,7 @@
 
 mod coalesce;
 mod data;
+mod drained;
 pub(super) mod packet_run;
 mod plan;
 mod repair;
@@ -46,34 +47,53 @@ impl Connection {
             batch.is_empty(),
             "the driver sends or clears a batch before the next"
         );
-        self.advance(now);
-        self.restart_timeouts_for_data(now);
-        self.mark = None;
-        self.batch_from = self.recovery.next_number();
+        if self.poll_drained(now) {
+            return None;
+        }
         let probes = self.wants.probes;
-        self.recovery.begin_batch(now);
-        self.recovery.begin_shared_batch(now, self.ready_bytes());
-        self.path.departure = self.transport();
-        let clear = self
-            .poll_syn(now, batch)
-            .or_else(|| self.poll_tcp_syn(now, batch))
-            .or_else(|| self.poll_syn_ack(now, batch))
-            .or_else(|| self.poll_tls(batch));
-        let transmit = clear
-            .or_else(|| self.poll_reset(now, batch))
-            .or_else(|| self.poll_path(now, batch))
-            .or_else(|| self.poll_outage_probe(now, batch))
-            .or_else(|| self.poll_transport_test(now, batch))
+        self.begin_batch(now);
+        batch.set_wants_seal(self.is_secure());
+        let transmit = (self.may_send_unbatched())
+            .then(|| self.poll_unbatched(now, batch))
+            .flatten()
             .or_else(|| self.poll_mtu_probe(now, batch))
             .or_else(|| self.poll_stream(now, batch));
         self.recovery.end_shared_batch(now);
-        batch.set_wants_seal(self.is_secure() && clear.is_none());
         self.record_limit(now, transmit.is_some());
         self.close_if_finished(now);
         let timeout_probes = usize::from(probes.saturating_sub(self.wants.probes));
         self.trace_sent(now, transmit.is_some(), batch, timeout_probes);
         self.account.settle(self.memory());
         transmit
+    }
+
+    #[inline]
+    fn begin_batch(&mut self, now: Time) {
+        self.advance(now);
+        self.restart_timeouts_for_data(now);
+        self.mark = None;
+        self.batch_from = self.recovery.next_number();
+        self.recovery.begin_batch(now);
+        if self.recovery.may_share_pacer() {
+            self.recovery.begin_shared_batch(now, self.ready_bytes());
+        }
+        self.path.departure = self.transport();
+    }
+
+    /// Builds a packet of the handshake, a RST, or a packet that tests a path.
+    #[inline(never)]
+    fn poll_unbatched(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
+        let clear = self
+            .poll_syn(now, batch)
+            .or_else(|| self.poll_tcp_syn(now, batch))
+            .or_else(|| self.poll_syn_ack(now, batch))
+            .or_else(|| self.poll_tls(batch));
+        batch.set_wants_seal(self.is_secure() && clear.is_none());
+        clear
+            .or_else(|| self.poll_reset(now, batch))
+            .or_else(|| self.poll_path(now, batch))
+            .or_else(|| self.poll_outage_probe(now, batch))
+            .or_else(|| self.poll_transport_test(now, batch))
     }
 
     /// Returns roughly how many bytes are ready to be sent, or `None` if the shared pacer does not
@@ -238,6 +258,7 @@ impl Connection {
         }
     }
 
+    #[inline]
     fn wants_window_update(&self) -> bool {
         let (rcv_nxt, start) = (self.assembler.rcv_nxt(), self.window_start());
         let (highest, edge) = (self.assembler.highest(), self.recv_credit.edge());

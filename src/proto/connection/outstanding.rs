@@ -17,6 +17,7 @@ impl Connection {
 
     /// Restarts the user timeout and the probe timeout's backoff when new data is queued, so that
     /// earlier unanswered probes do not count against that data.
+    #[inline]
     pub(super) fn restart_timeouts_for_data(&mut self, now: Time) {
         let is_outstanding = self.has_data_outstanding();
         let was_outstanding = std::mem::replace(&mut self.idle.was_outstanding, is_outstanding);

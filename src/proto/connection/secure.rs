@@ -41,6 +41,11 @@ impl Connection {
         self.secure.is_some()
     }
 
+    /// Returns whether the state of a TLS handshake is still kept.
+    pub(super) fn has_tls_handshake(&self) -> bool {
+        (self.secure.as_ref()).is_some_and(|it| it.handshaking.is_some())
+    }
+
     /// Returns the key that the peer has authenticated with.
     pub fn peer_key(&self) -> Option<&PeerKey> {
         self.secure.as_ref()?.peer_key.as_ref()

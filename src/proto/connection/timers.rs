@@ -1,7 +1,7 @@
 //! Stores the deadlines of a connection's timers, in one slot per kind.
 //!
 //! With about a dozen kinds, a linear scan is cheaper than a queue, and easier to read in debug
-//! output.
+//! output. The scan is needed only when the earliest timer stops or is postponed.
 
 pub(super) mod expiry;
 
@@ -34,6 +34,8 @@ const STOPPED: Time = Time::MAX;
 #[serde(into = "PackedTimers", from = "PackedTimers")]
 pub(super) struct Timers {
     slots: [Time; KINDS.len()],
+    /// The first slot with the earliest deadline.
+    first: usize,
 }
 
 /// The deadlines in a packed connection, where [`STOPPED`] would take ten bytes and `None` takes one.
@@ -48,7 +50,8 @@ impl From<Timers> for PackedTimers {
 impl From<PackedTimers> for Timers {
     fn from(packed: PackedTimers) -> Self {
         let slots = packed.map(|at| at.unwrap_or(STOPPED));
-        Timers { slots }
+        let first = earliest(&slots);
+        Timers { slots, first }
     }
 }
 
@@ -56,35 +59,44 @@ impl Default for Timers {
     fn default() -> Self {
         Timers {
             slots: [STOPPED; KINDS.len()],
+            first: 0,
         }
     }
 }
 
 impl Timers {
     /// Sets the timer, replacing any earlier deadline.
+    #[inline]
     pub(super) fn set(&mut self, timer: Timer, at: Time) {
-        if let Some(slot) = self.slot(timer) {
-            *slot = at;
+        let Some(index) = index_of(timer).filter(|it| self.slots[*it] != at) else {
+            return;
+        };
+        self.slots[index] = at;
+        if index == self.first {
+            self.first = earliest(&self.slots);
+        } else if (at, index) < (self.slots[self.first], self.first) {
+            self.first = index;
         }
     }
 
     /// Sets the timer unless it is set already.
+    #[inline]
     pub(super) fn set_if_stopped(&mut self, timer: Timer, at: Time) {
-        if let Some(slot) = self.slot(timer).filter(|slot| **slot == STOPPED) {
-            *slot = at;
+        if !self.is_set(timer) {
+            self.set(timer, at);
         }
     }
 
     /// Returns whether the timer is set.
-    pub(super) fn is_set(&mut self, timer: Timer) -> bool {
-        self.slot(timer).is_some_and(|slot| *slot != STOPPED)
+    #[inline]
+    pub(super) fn is_set(&self, timer: Timer) -> bool {
+        index_of(timer).is_some_and(|index| self.slots[index] != STOPPED)
     }
 
     /// Stops the timer.
+    #[inline]
     pub(super) fn stop(&mut self, timer: Timer) {
-        if let Some(slot) = self.slot(timer) {
-            *slot = STOPPED;
-        }
+        self.set(timer, STOPPED);
     }
 
     /// Stops all timers.
@@ -94,13 +106,7 @@ impl Timers {
 
     /// Returns the earliest deadline.
     pub(super) fn next(&self) -> Option<Deadline> {
-        let (mut first, mut at) = (0, STOPPED);
-        for (index, slot) in self.slots.iter().enumerate() {
-            if *slot < at {
-                (first, at) = (index, *slot);
-            }
-        }
-        let why = KINDS[first];
+        let (at, why) = (self.slots[self.first], KINDS[self.first]);
         (at != STOPPED).then_some(Deadline { at, why })
     }
 
@@ -110,12 +116,18 @@ impl Timers {
         let set = slots.filter(|(_, at)| *at != STOPPED);
         set.map(|(why, at)| Deadline { at, why })
     }
+}
 
-    fn slot(&mut self, timer: Timer) -> Option<&mut Time> {
-        let index = KINDS.iter().position(|kind| *kind == timer);
-        debug_assert!(index.is_some(), "{timer:?} has no slot here");
-        self.slots.get_mut(index?)
-    }
+#[inline]
+fn index_of(timer: Timer) -> Option<usize> {
+    let index = KINDS.iter().position(|kind| *kind == timer);
+    debug_assert!(index.is_some(), "{timer:?} has no slot here");
+    index
+}
+
+/// Returns the first slot with the earliest deadline.
+fn earliest(slots: &[Time; KINDS.len()]) -> usize {
+    (0..slots.len()).min_by_key(|it| slots[*it]).unwrap_or(0)
 }
 
 #[cfg(test)]

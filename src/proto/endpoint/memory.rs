@@ -87,6 +87,10 @@ impl Endpoint {
     ///
     /// After each received datagram, call this method until it returns `None`.
     pub fn poll_eviction_at(&mut self, now: Time) -> Option<(Handle, Eviction)> {
+        if !self.stalled.is_evicting && !self.budget.is_exhausted() {
+            self.stalled.exhausted_since = None;
+            return None;
+        }
         if let Some(handle) = self.poll_eviction() {
             return Some((handle, Eviction::Unconfirmed));
         }

@@ -132,6 +132,9 @@ impl Recovery {
     /// notified of each loss, and of at most one congestion event per round trip (RFC 9002 s7.3.2).
     /// `flight` is the bytes in flight before the ACK or timeout.
     pub(super) fn detect_losses(&mut self, now: Time, flight: u64, out: &mut Outcome) -> NewlyLost {
+        if self.sent.in_flight() == 0 {
+            return NewlyLost::default();
+        }
         let inflight = self.bytes_in_flight;
         let threshold = self.reordering.threshold(&self.rtt);
         let mut newly = NewlyLost::default();

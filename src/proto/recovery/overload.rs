@@ -44,6 +44,10 @@ pub(super) struct Overload {
 }
 
 impl Overload {
+    fn is_shared(&self) -> bool {
+        self.peer.as_ref().is_some_and(PeerLoad::is_shared)
+    }
+
     /// Leaves the other connections, which may not have moved to the same path.
     pub(super) fn on_new_path(&mut self) {
         *self = Overload::default();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::rtt::{GRANULARITY, RttEstimator};
+use super::rtt::RttEstimator;
 use crate::limits::BACKOFF_MAX;
 use crate::time::Time;
 
@@ -13,11 +13,9 @@ const INITIAL_PTO: Duration = Duration::from_secs(1);
 
 /// Returns the timeout without backoff: `srtt + max(4 * rttvar, G) + delay` (RFC 9002 s6.2.1),
 /// where `delay` is how long the peer may delay its ACK. It is one second before the first sample.
+#[inline]
 pub(super) fn timeout(rtt: &RttEstimator, delay: Duration) -> Duration {
-    match rtt.srtt() {
-        Some(srtt) => srtt + (rtt.rttvar() * 4).max(GRANULARITY) + delay,
-        None => INITIAL_PTO,
-    }
+    rtt.upper_bound().map_or(INITIAL_PTO, |it| it + delay)
 }
 
 /// The probe timer. It restarts when a packet is sent, newly acknowledged or lost, but not on a

@@ -65,8 +65,12 @@ impl Rtt {
         Rtt(NonZeroU64::new(nanos).unwrap_or(NonZeroU64::MIN))
     }
 
+    fn nanos(self) -> u64 {
+        self.0.get()
+    }
+
     fn get(self) -> Duration {
-        Duration::from_nanos(self.0.get())
+        Duration::from_nanos(self.nanos())
     }
 }
 
@@ -74,7 +78,8 @@ impl Rtt {
 struct Estimate {
     latest: Rtt,
     srtt: Rtt,
-    rttvar: Duration,
+    /// In nanoseconds.
+    rttvar: u64,
 }
 
 impl RttEstimator {
@@ -102,7 +107,7 @@ impl RttEstimator {
             None => Estimate {
                 latest: Rtt::new(rtt),
                 srtt: Rtt::new(rtt),
-                rttvar: rtt / 2,
+                rttvar: Rtt::new(rtt).nanos() / 2,
             },
             Some(old) => old.updated(rtt, adjusted),
         });
@@ -116,7 +121,15 @@ impl RttEstimator {
     /// Returns the mean deviation of the RTT, or zero before the first sample.
     pub fn rttvar(&self) -> Duration {
         self.estimate
-            .map_or(Duration::ZERO, |estimate| estimate.rttvar)
+            .map_or(Duration::ZERO, |it| Duration::from_nanos(it.rttvar))
+    }
+
+    /// Returns `srtt + max(4 * rttvar, GRANULARITY)`, or `None` before the first sample.
+    #[inline]
+    pub(super) fn upper_bound(&self) -> Option<Duration> {
+        let Estimate { srtt, rttvar, .. } = self.estimate?;
+        let margin = rttvar.saturating_mul(4).max(Rtt::new(GRANULARITY).nanos());
+        Some(Duration::from_nanos(srtt.nanos().saturating_add(margin)))
     }
 
     /// Returns the latest RTT sample, or `None` before the first.
@@ -170,8 +183,11 @@ impl WindowedMin {
     }
 
     fn smallest(&self) -> Option<Duration> {
-        let samples = [self.current, self.previous];
-        samples.into_iter().flatten().min().map(Rtt::get)
+        let smallest = match (self.current, self.previous) {
+            (Some(current), Some(previous)) => Some(current.min(previous)),
+            (current, previous) => current.or(previous),
+        };
+        smallest.map(Rtt::get)
     }
 
     fn advance(&mut self, now: Time) {
@@ -192,12 +208,13 @@ impl Estimate {
     /// Returns the estimate after a sample (RFC 9002 s5.3), with the gains of 1/8 and 1/4 from RFC
     /// 6298 s2.3.
     fn updated(self, latest: Duration, adjusted: Duration) -> Self {
-        let srtt = self.srtt.get();
+        let (srtt, adjusted) = (self.srtt.nanos(), Rtt::new(adjusted).nanos());
         let deviation = srtt.abs_diff(adjusted);
+        let srtt = srtt.saturating_mul(7).saturating_add(adjusted) / 8;
         Estimate {
             latest: Rtt::new(latest),
-            srtt: Rtt::new((srtt * 7 + adjusted) / 8),
-            rttvar: (self.rttvar * 3 + deviation) / 4,
+            srtt: Rtt(NonZeroU64::new(srtt).unwrap_or(NonZeroU64::MIN)),
+            rttvar: self.rttvar.saturating_mul(3).saturating_add(deviation) / 4,
         }
     }
 }

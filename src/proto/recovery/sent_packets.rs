@@ -312,6 +312,7 @@ impl SentPackets {
 
     /// Forgets the packets that were declared lost at or before the time that `declared` returns.
     /// `declared` is called only if a lost packet is remembered.
+    #[inline]
     pub fn forget_lost(&mut self, declared: impl FnOnce() -> Time) {
         let Some(Slot::Tracked(Record { lost: true, .. })) = self.slots.front() else {
             return;
@@ -398,7 +399,9 @@ impl SentPackets {
     /// Frees the excess capacity of an empty ring.
     fn release_memory(&mut self) {
         self.batches.clear();
-        self.losses.shrink_to(0);
+        if self.losses.capacity() > 0 {
+            self.losses.shrink_to(0);
+        }
         if self.slots.capacity() > SLOTS_KEPT {
             self.slots.shrink_to(SLOTS_KEPT);
         }

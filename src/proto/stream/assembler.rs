@@ -236,6 +236,9 @@ impl Assembler {
 
     /// Reads in-order bytes into `buf`, and returns their number.
     pub fn read(&mut self, buf: &mut [u8]) -> usize {
+        if self.unread() == 0 {
+            return 0;
+        }
         let len = self.peek(buf);
         self.consume(len);
         len
@@ -390,6 +393,7 @@ impl Assembler {
     /// For a window of `w` bytes, data takes at most `w` plus two chunks. Bookkeeping adds 16 bytes
     /// per gap, 16 per chunk, and 256. A window of 256 KiB therefore needs at most 279 KiB.
     /// Retained slabs add at most twice the window plus one slab.
+    #[inline]
     pub fn memory(&self) -> usize {
         self.chunks.memory() + self.out_of_order.memory() + self.slab_refs.memory()
     }

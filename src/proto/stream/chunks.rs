@@ -188,6 +188,7 @@ impl ChunkStore {
     }
 
     /// Returns the allocated memory in bytes.
+    #[inline]
     pub(super) fn memory(&self) -> usize {
         (self.held + self.spare.len()) * CHUNK_BYTES
             + self.chunks.capacity() * size_of::<Option<Chunk>>()

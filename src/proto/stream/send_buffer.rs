@@ -296,6 +296,7 @@ impl SendBuffer {
     }
 
     /// Returns the allocated memory in bytes.
+    #[inline]
     pub fn memory(&self) -> usize {
         self.bytes.memory() + self.acked.memory() + self.lost.memory()
     }

@@ -262,6 +262,7 @@ impl SlabRefs {
     }
 
     /// Returns the allocated memory in bytes, counting each slab in full.
+    #[inline]
     pub(super) fn memory(&self) -> usize {
         self.slabs.len() * SLAB_BYTES
             + self.slabs.capacity() * size_of::<PinnedSlab>()

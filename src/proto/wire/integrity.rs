@@ -51,11 +51,10 @@ pub fn is_intact(datagram: &[u8]) -> bool {
 /// Returns the checksum stored in the datagram, and the one computed from its contents.
 fn split(datagram: &[u8]) -> Option<(u32, u32)> {
     let mut reader = Reader(datagram);
-    let before: &[u8; at::CHECKSUM] = reader.take()?;
+    let [a, b, c, d]: [u8; at::CHECKSUM] = *reader.take()?;
     let carried = reader.u32()?;
     let mut hasher = crc32fast::Hasher::new();
-    hasher.update(before);
-    hasher.update(&[0; size_of::<u32>()]);
+    hasher.update(&[a, b, c, d, 0, 0, 0, 0]);
     hasher.update(reader.take_rest());
     Some((carried, hasher.finalize()))
 }

@@ -153,6 +153,7 @@ impl Batch {
     ///
     /// # Panics
     /// If `len` is 0 or exceeds the room that [`Batch::room`] gave.
+    #[inline]
     pub fn push(&mut self, len: usize) {
         assert!(
             len > 0 && self.used + len <= self.buffer.len(),
@@ -183,6 +184,7 @@ impl Batch {
 
     /// Returns all datagrams as one slice. The payload of a [scatter-gather](Batch::hollow)
     /// datagram is not valid until [`Batch::fill`] is called.
+    #[inline]
     pub fn bytes(&self) -> &[u8] {
         &self.buffer[..self.used]
     }

@@ -23,6 +23,19 @@ const FLUSH_ROUNDS_MAX: usize = 8;
 #[derive(Debug, Default)]
 #[must_use = "pass it to `Shard::apply_outcome`"]
 pub(crate) struct FlushOutcome {
+    /// Boxed, because most flushes have none.
+    pub(crate) news: Option<Box<News>>,
+    readers: bool,
+    writers: bool,
+    delivered: bool,
+    wake_loop: bool,
+    /// The flush reached its limit of `quantum` bytes, so there may be more to send.
+    pub(crate) more: bool,
+}
+
+/// What the shard must learn from a flush.
+#[derive(Debug, Default)]
+pub(crate) struct News {
     pub(crate) opened: Option<ConnectionId>,
     pub(crate) closed: Option<Farewell>,
     /// The connection's local ID, and the encrypted ACK for its TIME_WAIT entry.
@@ -34,15 +47,10 @@ pub(crate) struct FlushOutcome {
     /// A report that the peer is absent, which also concerns other connections.
     pub(crate) absence: Option<(PeerId, Absence)>,
     pub(crate) path_metrics: Option<PathMetrics>,
-    /// A link has become pending, and so has a deadline.
-    pub(crate) has_pending_link: bool,
-    readers: bool,
-    writers: bool,
-    delivered: bool,
-    wake_loop: bool,
-    /// The flush reached its limit of `quantum` bytes, so there may be more to send.
-    pub(crate) more: bool,
 }
+
+/// A batch from the shard's pool, which is taken only when there is something to send.
+type LazyBatch = Option<Box<Batch>>;
 
 impl SharedConnection {
     /// Sends this connection's pending packets, wakes its waiters and updates its deadline. This
@@ -59,11 +67,13 @@ impl SharedConnection {
             state.connection().await_answer(now);
         }
         state.coalescer.on_flush();
-        let mut batch = self.context.batches.take();
+        let mut batch = None;
         let mut rounds = 1..FLUSH_ROUNDS_MAX;
         let due = loop {
             self.share_credit(&mut state, now);
-            self.try_carrier(state.connection(), now, &mut batch);
+            if state.connection().is_trial_due() {
+                self.try_carrier(state.connection(), now, self.empty_batch(&mut batch));
+            }
             if self.has_tcp {
                 self.update_link(state.connection(), now);
             }
@@ -78,21 +88,34 @@ impl SharedConnection {
             }
             state.connection().handle_timeout(now);
         };
-        outcome.absence = state.connection().take_absence();
-        let is_udp = state.connection().transport() == Transport::Udp;
-        outcome.path_metrics = state.connection().take_path_metrics(now).filter(|_| is_udp);
-        if self.has_tcp && !outcome.more {
-            outcome.has_pending_link = self.release_links(state.connection(), now);
+        let connection = state.connection();
+        if let Some(absence) = connection.take_absence() {
+            outcome.news().absence = Some(absence);
+        }
+        if let Some(metrics) = connection.take_path_metrics(now) {
+            let is_udp = connection.transport() == Transport::Udp;
+            outcome.news().path_metrics = is_udp.then_some(metrics);
+        }
+        if self.has_tcp && !outcome.more && self.release_links(connection, now) {
+            // Any news makes the shard schedule the deadline of the link that is now pending.
+            outcome.news();
         }
         state.touched = outcome.more;
         state.write_trace();
         self.move_deadline(&mut state, due, &mut outcome);
-        let wakeups = self.wakeups(&outcome);
         let has_wakeups = outcome.readers || outcome.writers || outcome.delivered;
+        let wakeups = has_wakeups.then(|| self.wakeups(&outcome));
         outcome.wake_loop |= has_wakeups && state.is_driven_by_another();
         drop(state);
-        self.context.batches.give(batch);
-        wakeups.into_iter().flatten().for_each(Wakeup::wake);
+        if let Some(batch) = batch {
+            self.context.batches.give(batch);
+        }
+        if let Some([readers, writers, delivery_waiters]) = wakeups {
+            let wake = |it: Option<Wakeup<'_>>| it.map_or((), Wakeup::wake);
+            wake(readers);
+            wake(writers);
+            wake(delivery_waiters);
+        }
         if outcome.wake_loop {
             self.context.mailbox.wake();
         }
@@ -117,10 +140,15 @@ impl SharedConnection {
         [readers, writers, delivery_waiters]
     }
 
+    fn empty_batch<'b>(&self, batch: &'b mut LazyBatch) -> &'b mut Batch {
+        let batch = batch.get_or_insert_with(|| self.context.batches.take());
+        batch.clear();
+        batch
+    }
+
     /// Opens or closes a trial socket if failover calls for it, and sends the trial's probe.
     fn try_carrier(&self, connection: &mut Connection, now: Time, batch: &mut Batch) {
         let (udp, registry) = (&**self.udp(), &*self.context.registry);
-        batch.clear();
         let trial = connection.poll_trial(now, &mut UdpCarriers { udp, registry }, batch);
         if let Some(to) = trial.filter(|_| connection.seal(batch)) {
             udp.send_on_trial(&to, batch);
@@ -133,7 +161,7 @@ impl SharedConnection {
         self: &Arc<Self>,
         state: &mut ConnectionState,
         now: Time,
-        batch: &mut Batch,
+        batch: &mut LazyBatch,
         quantum: usize,
         outcome: &mut FlushOutcome,
     ) -> bool {
@@ -150,7 +178,10 @@ impl SharedConnection {
             if self.has_tcp {
                 self.report_link_state(state.connection(), now);
             }
-            batch.clear();
+            if state.connection().poll_drained(now) {
+                return false;
+            }
+            let batch = self.empty_batch(batch);
             let Some(to) = state.connection().poll_transmit(now, batch) else {
                 return false;
             };
@@ -158,11 +189,11 @@ impl SharedConnection {
             match self.send(state.connection(), now, &to, batch) {
                 Sent::All => {}
                 Sent::Stalled => {
-                    outcome.is_held = true;
+                    outcome.news().is_held = true;
                     state.parked = self.udp().park(self, true);
                 }
                 Sent::Congested(unsent) => {
-                    outcome.is_held = true;
+                    outcome.news().is_held = true;
                     state.congested = true;
                     self.udp().hold(unsent, Some(self));
                 }
@@ -238,12 +269,17 @@ impl SharedConnection {
         due: Option<Deadline>,
         outcome: &mut FlushOutcome,
     ) {
-        let timer = due.map(rounded);
-        let packing = state.slot.compact(state.latest);
-        let packing = packing.map(Time::next_millisecond);
-        let lease = state.share.as_ref().and_then(|share| share.deadline());
-        let lease = lease.map(Time::next_millisecond);
-        let deadline = [timer, packing, lease].into_iter().flatten().min();
+        let mut deadline = due.map(rounded);
+        let mut consider = |at: Time| {
+            let at = at.next_millisecond();
+            deadline = Some(deadline.map_or(at, |it| it.min(at)));
+        };
+        if let Some(packing) = state.slot.compact(state.latest) {
+            consider(packing);
+        }
+        if let Some(lease) = state.share.as_ref().and_then(|share| share.deadline()) {
+            consider(lease);
+        }
         if deadline != state.deadline && !state.closed {
             state.deadline = deadline;
             outcome.wake_loop = self.context.timers().set(self.handle, deadline);
@@ -261,22 +297,23 @@ impl ConnectionState {
         while let Some(event) = self.connection().poll_event() {
             match event {
                 Event::Opened { peer_cid } => {
-                    outcome.opened = Some(peer_cid);
+                    outcome.news().opened = Some(peer_cid);
                     outcome.writers = true;
                 }
                 Event::Readable => outcome.readers = true,
                 Event::Writable => outcome.writers = true,
                 Event::Delivered => outcome.delivered = true,
-                Event::Stalled(since) => outcome.stalled = Some(since),
+                Event::Stalled(since) => outcome.news().stalled = Some(since),
                 Event::Failed(reason) => {
                     self.failure = Some(Box::new(reason));
                     outcome.wake_all();
                 }
                 Event::Closed(farewell) => {
                     self.closed = true;
-                    outcome.closed = Some(farewell);
+                    outcome.news().closed = Some(farewell);
                     let cid = self.connection().local_cid();
-                    outcome.sealed_ack = self.connection().take_sealed_ack().map(|ack| (cid, ack));
+                    let ack = self.connection().take_sealed_ack();
+                    outcome.news().sealed_ack = ack.map(|ack| (cid, ack));
                     outcome.wake_all();
                 }
             }
@@ -285,6 +322,11 @@ impl ConnectionState {
 }
 
 impl FlushOutcome {
+    #[cold]
+    fn news(&mut self) -> &mut News {
+        self.news.get_or_insert_default()
+    }
+
     fn wake_all(&mut self) {
         (self.readers, self.writers, self.delivered) = (true, true, true);
     }

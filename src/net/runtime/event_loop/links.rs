@@ -27,7 +27,13 @@ impl EventLoop<'_> {
     /// Serves the TCP sockets that have reported an event.
     pub(super) fn serve_links(&mut self) {
         let tokens = self.state.events.iter().map(|event| event.token());
-        for token in Vec::from_iter(tokens.filter(|it| is_link(*it) || *it == ACCEPTOR)) {
+        let mut tokens = tokens
+            .filter(|it| is_link(*it) || *it == ACCEPTOR)
+            .peekable();
+        if tokens.peek().is_none() {
+            return;
+        }
+        for token in Vec::from_iter(tokens) {
             match token {
                 ACCEPTOR => self.shard.accept_links(clock::now()),
                 _ => self.serve_link(token),

@@ -9,7 +9,9 @@ use std::sync::Arc;
 use aqueduct_proto::connection::Connection;
 use aqueduct_proto::endpoint::{Arrival, Handle, Listening, Route};
 use aqueduct_proto::time::Time;
-use aqueduct_proto::wire::{Body, Meta, Packet, Slab, Succession, Transmit, Transport};
+use aqueduct_proto::wire::{
+    Body, Kind, Meta, Packet, Slab, Succession, Transmit, Transport, glance,
+};
 
 use crate::runtime::connection::{SharedConnection, Udp};
 use crate::runtime::shard::connection_ref::{ConnectionRef, OwnedConnection};
@@ -93,42 +95,44 @@ impl<'a, 'd> Routes<'a, 'd> {
     /// Routes all datagrams, and adds their connections to the flush list. Returns the number of
     /// connections that were added to the accept queue.
     pub(super) fn deliver(&mut self, touched: &mut VecDeque<Arc<SharedConnection>>) -> usize {
-        let mut next = self.next();
-        while let Some((route, len)) = next {
-            next = match route {
-                Route::Connection(handle, packet) => {
-                    self.deliver_to_connection(handle, &packet, len, touched)
+        while let Some(datagram) = self.take_datagram() {
+            let group = self.group;
+            if group.is_some_and(|it| it.forward_datagram(self.meta, datagram)) {
+                continue;
+            }
+            match self.route(datagram) {
+                Route::Connection(handle, ref packet) => {
+                    self.deliver_to_connection(handle, packet, datagram.len(), touched);
                 }
-                Route::Arrival(arrival, packet) => {
-                    self.admit(arrival, (&packet, len), None, touched);
-                    self.next()
+                Route::Arrival(arrival, ref packet) => {
+                    self.admit(arrival, (packet, datagram.len()), None, touched);
                 }
-                Route::Reply(to) => {
-                    self.send_reply(&to);
-                    self.next()
-                }
-                Route::Drop(_) => self.next(),
-            };
+                Route::Reply(to) => self.send_reply(&to),
+                Route::Drop(_) => {}
+            }
         }
         self.admitted
     }
 
-    /// Returns the route and the length of the next datagram that belongs to this shard.
-    fn next(&mut self) -> Option<(Route<'d>, usize)> {
-        let datagram = loop {
-            let datagram = self.take_datagram()?;
-            let group = self.group;
-            if !group.is_some_and(|it| it.forward_datagram(self.meta, datagram)) {
-                break datagram;
-            }
-        };
+    #[inline]
+    fn route(&mut self, datagram: &'d [u8]) -> Route<'d> {
         self.latest = datagram;
-        self.state.reply.clear();
         let ShardState {
             endpoint, reply, ..
         } = &mut *self.state;
-        let route = endpoint.handle_datagram(self.now, self.meta, datagram, reply);
-        Some((route, datagram.len()))
+        reply.clear();
+        endpoint.handle_datagram(self.now, self.meta, datagram, reply)
+    }
+
+    /// Takes the next datagram, if the endpoint would route it to the same connection as `first`.
+    fn take_sibling(&mut self, first: &Packet<'d>) -> Option<&'d [u8]> {
+        let datagram = self.rest.chunks(self.stride).next()?;
+        let next = glance(datagram).ok()?;
+        // An UNKNOWN packet carries the peer's ID.
+        let is_sibling = next.dcid.is_some()
+            && next.dcid == first.dcid
+            && ![next.kind, first.kind()].contains(&Kind::Unknown);
+        is_sibling.then(|| self.take_datagram())?
     }
 
     fn take_datagram(&mut self) -> Option<&'d [u8]> {
@@ -148,15 +152,14 @@ impl<'a, 'd> Routes<'a, 'd> {
 
     /// Delivers the packet `first` to its connection, along with the packets for that connection
     /// that directly follow in the batch. The connection is locked only once, since a batch nearly
-    /// always belongs to one connection. Returns the route and length of the next datagram that is
-    /// not for this connection.
+    /// always belongs to one connection.
     fn deliver_to_connection(
         &mut self,
         handle: Handle,
         first: &Packet<'d>,
         len: usize,
         touched: &mut VecDeque<Arc<SharedConnection>>,
-    ) -> Option<(Route<'d>, usize)> {
+    ) {
         let conn = self.state.conn(handle).cloned();
         // A connection ignores packets that arrive on a socket other than its own, unless it is
         // migrating there. An UNKNOWN packet does not complete a migration, because it may come
@@ -166,7 +169,7 @@ impl<'a, 'd> Routes<'a, 'd> {
             Arc::ptr_eq(conn.udp(), self.udp)
                 || (is_from_peer && self.shard.finish_migration(self.state, conn, self.udp))
         }) else {
-            return self.next();
+            return;
         };
         let mut held = conn.lock();
         let now = held.now(self.now);
@@ -175,20 +178,21 @@ impl<'a, 'd> Routes<'a, 'd> {
         }
         let was_open = held.connection().is_open();
         held.connection().handle_packet(now, self.meta, first, len);
-        let other = loop {
+        while !self.rest.is_empty() {
             if let Some(packets) = self.take_packet_run() {
                 held.connection()
                     .handle_succession(now, self.meta, &packets);
             }
-            let next = self.next();
-            match &next {
-                Some((Route::Connection(same, packet), len)) if *same == handle => {
-                    held.connection()
-                        .handle_packet(now, self.meta, packet, *len);
-                }
-                _ => break next,
-            }
-        };
+            let Some(datagram) = self.take_sibling(first) else {
+                break;
+            };
+            // The only other route is to drop a corrupt or malformed datagram.
+            let Route::Connection(_, ref packet) = self.route(datagram) else {
+                break;
+            };
+            held.connection()
+                .handle_packet(now, self.meta, packet, datagram.len());
+        }
         held.connection().end_train();
         if SharedConnection::touch(&mut held) {
             touched.push_back(conn.clone());
@@ -198,7 +202,6 @@ impl<'a, 'd> Routes<'a, 'd> {
         if has_opened && self.state.handshakes.complete(handle) {
             self.enqueue(conn);
         }
-        other
     }
 
     /// Creates the connection for the third packet of a handshake, or the SYN of a fast one. A secure connection is queued

@@ -4,7 +4,7 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 #[cfg(not(model))]
-use std::time::{Instant, SystemTime};
+use std::time::SystemTime;
 
 #[cfg(not(model))]
 use aqueduct_proto::time::Time;
@@ -12,17 +12,26 @@ use aqueduct_proto::time::Time;
 #[cfg(model)]
 pub(crate) use super::model::now;
 
-/// The instant of the first clock reading, which is [`Time::ZERO`].
-#[cfg(not(model))]
-static ORIGIN: OnceLock<Instant> = OnceLock::new();
-
-/// Returns the current time, which is monotonic across all threads.
-#[cfg(not(model))]
+/// Returns the time since the first reading, which is monotonic across all threads.
+#[cfg(all(not(target_os = "linux"), not(model)))]
 #[expect(clippy::disallowed_methods, reason = "only this module reads a clock")]
 pub fn now() -> Time {
-    let now = Instant::now();
+    static ORIGIN: OnceLock<std::time::Instant> = OnceLock::new();
+    let now = std::time::Instant::now();
     let origin = *ORIGIN.get_or_init(|| now);
     Time::ZERO + now.saturating_duration_since(origin)
+}
+
+/// Returns the time since the first reading, which is monotonic across all threads.
+///
+/// This is the clock of `Instant`, whose arithmetic takes longer than the reading.
+#[cfg(all(target_os = "linux", not(model)))]
+pub fn now() -> Time {
+    use nix::time::{ClockId, clock_gettime};
+    static ORIGIN: OnceLock<u64> = OnceLock::new();
+    let now = clock_gettime(ClockId::CLOCK_MONOTONIC).expect("Linux has a monotonic clock");
+    let nanos = (now.tv_sec() as u64 * 1_000_000_000).wrapping_add(now.tv_nsec() as u64);
+    Time::from_nanos(nanos.saturating_sub(*ORIGIN.get_or_init(|| nanos)))
 }
 
 /// Returns a time that continues during system sleep, for deadlines that another host also tracks.

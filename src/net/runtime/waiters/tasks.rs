@@ -81,26 +81,39 @@ impl Tasks {
     }
 
     /// Wakes all waiting tasks. It releases its lock first, because a waker can run arbitrary code.
+    #[inline]
     pub(crate) fn wake(&self) {
-        if !self.any() {
-            return;
+        if self.any() {
+            self.wake_all();
         }
+    }
+
+    fn wake_all(&self) {
         let mut table = lock(&self.table);
         let wakers = table.iter_mut().flat_map(|table| &mut table.wakers);
         let mut waiting = wakers.filter_map(Option::take);
         // There is nearly always a single waker, and this avoids an allocation for it.
         let first = waiting.next();
-        let others: Vec<Waker> = waiting.collect();
+        let others: Option<Vec<Waker>> = waiting
+            .next()
+            .map(|it| [it].into_iter().chain(waiting).collect());
         drop(table);
-        let woken = usize::from(first.is_some()) + others.len();
+        let woken = usize::from(first.is_some()) + others.as_ref().map_or(0, Vec::len);
         self.count.fetch_sub(woken, Ordering::Relaxed);
-        for waker in first.into_iter().chain(others) {
-            #[cfg(all(feature = "tokio", target_os = "linux"))]
-            super::batch::wake(waker);
-            #[cfg(not(all(feature = "tokio", target_os = "linux")))]
-            waker.wake();
+        if let Some(first) = first {
+            wake(first);
+        }
+        if let Some(others) = others {
+            others.into_iter().for_each(wake);
         }
     }
+}
+
+fn wake(waker: Waker) {
+    #[cfg(all(feature = "tokio", target_os = "linux"))]
+    super::batch::wake(waker);
+    #[cfg(not(all(feature = "tokio", target_os = "linux")))]
+    waker.wake();
 }
 
 impl Table {

@@ -297,10 +297,14 @@ impl Connection {
     }
 
     /// Tunes the receive window, at most once per RTT.
+    #[inline]
     pub(in crate::connection) fn tune_receive(&mut self, now: Time) {
-        if !self.tuner.is_due(now) {
-            return;
+        if self.tuner.is_due(now) {
+            self.end_receive_round(now);
         }
+    }
+
+    fn end_receive_round(&mut self, now: Time) {
         let rtt = self.recovery.rtt();
         let tuned = self.tuner.on_round(Round {
             now,

@@ -54,7 +54,13 @@ impl Connection {
 
     /// Returns the size of an MTU probe to send now, if enough data is queued to benefit from it
     /// and no loss recovery is in progress.
+    #[inline]
     pub(in crate::connection) fn wanted_mtu_probe(&self, now: Time) -> Option<u16> {
+        let may_probe = self.mtu.may_probe(self.unsent());
+        may_probe.then(|| self.choose_mtu_probe(now))?
+    }
+
+    fn choose_mtu_probe(&self, now: Time) -> Option<u16> {
         let is_near = self.is_near();
         // On a low-RTT path, add one datagram to cwnd when deciding whether to probe. The receive
         // window limits the flight to whole datagrams, and cwnd grows only as far as it is used. So

@@ -10,7 +10,7 @@ use crate::wire::{Batch, Kind, PlainData, len_u64};
 
 #[cfg(test)]
 thread_local! {
-    /// Disables the fast path, so that tests can compare it with the normal path.
+    /// Disables the fast paths, so that tests can compare them with the normal path.
     pub(in crate::connection) static ONE_BY_ONE: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
 }
 

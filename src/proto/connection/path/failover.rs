@@ -115,6 +115,10 @@ impl Failover {
         self.active.as_ref().is_some_and(|it| it.is_on_trial)
     }
 
+    pub(in crate::connection) fn is_active(&self) -> bool {
+        self.active.is_some()
+    }
+
     pub(in crate::connection) fn is_in_outage(&self) -> bool {
         self.active.as_ref().is_some_and(|it| it.outage.is_some())
     }
@@ -186,6 +190,13 @@ impl Connection {
             Some(outage) => outage.restart_trials(now),
             None => self.wants.liveness |= self.phase == Phase::Open,
         }
+    }
+
+    /// Returns false if [`Connection::poll_trial`] has nothing to do.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_trial_due(&self) -> bool {
+        self.failover.active.as_ref().is_some_and(|it| it.is_due)
     }
 
     /// Opens or closes a carrier if that is due. If it opens a trial, it fills the empty batch with

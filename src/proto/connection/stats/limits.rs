@@ -45,11 +45,14 @@ pub(in crate::connection) struct Limits {
 
 impl Limits {
     /// Records that `limit` applies from `now` on. The first call starts the measurement.
+    #[inline]
     pub(in crate::connection) fn record(&mut self, now: Time, limit: Option<Limit>) {
         if self.since.is_some() && self.limit == limit {
             return;
         }
-        self.spent = self.spent(now);
+        if self.since != Some(now) {
+            self.spent = self.spent(now);
+        }
         self.since = Some(now);
         self.limit = limit;
     }

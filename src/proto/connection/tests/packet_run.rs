@@ -1,5 +1,5 @@
-//! Checks that the fast paths for runs of consecutive packets do not change behavior, by comparing
-//! them with a pair that handles each packet separately.
+//! Checks that the fast paths, for runs of consecutive packets and for polls with nothing to send,
+//! do not change behavior. They are compared with a pair that takes only the general paths.
 
 use aqueduct_testkit::tier;
 use proptest::prelude::*;
@@ -14,6 +14,8 @@ use crate::wire::{Slab, Succession};
 enum Op {
     Write(usize),
     Read(usize),
+    /// The server writes this much, and the client reads all that has arrived.
+    Respond(usize),
     Pass(Duration),
     /// Starts or stops the loss of every seventh datagram.
     Lose(bool),
@@ -116,6 +118,10 @@ fn run_ops(config: &Config, ops: &[Op], is_per_packet: bool) -> (Vec<String>, us
                 assert!(buf[..len] == bytes_of(3, read, len), "the data is corrupt");
                 read += len as u64;
             }
+            Op::Respond(len) => {
+                _ = pair.server().write(&vec![7; *len]);
+                _ = pair.client.read(&mut [0; 4_096]);
+            }
             Op::Pass(time) => pair.run_for(*time),
             Op::Lose(true) => pair.filter = Box::new(|number, _, _| number % 7 != 0),
             Op::Lose(false) => pair.filter = Box::new(|_, _, _| true),
@@ -134,6 +140,27 @@ fn run_ops(config: &Config, ops: &[Op], is_per_packet: bool) -> (Vec<String>, us
     (seen, pair.fast_path_packets)
 }
 
+/// Returns an operation of request-response traffic.
+fn small_op() -> impl Strategy<Value = Op> {
+    prop_oneof![
+        4 => (1..2_000_usize).prop_map(Op::Write),
+        4 => (1..4_000_usize).prop_map(Op::Read),
+        4 => (1..2_000_usize).prop_map(Op::Respond),
+        6 => (1..30_000_u64).prop_map(|us| Op::Pass(Duration::from_micros(us))),
+        1 => (1..20_u64).prop_map(|seconds| Op::Pass(Duration::from_secs(seconds))),
+        1 => any::<bool>().prop_map(Op::Lose),
+        1 => Just(Op::Datagram),
+    ]
+}
+
+fn assert_same_behavior(config: &Config, ops: &[Op]) {
+    let (fast, _) = run_ops(config, ops, false);
+    let (general, _) = run_ops(config, ops, true);
+    for (at, (fast, general)) in fast.iter().zip(&general).enumerate() {
+        assert!(fast == general, "after {:?}, number {at}", ops[at]);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier(6, 48)))]
 
@@ -143,11 +170,17 @@ proptest! {
         congestion in congestion(),
     ) {
         let config = Config::default().with_congestion(congestion).with_datagram_max(1_200);
-        let (together, _) = run_ops(&config, &ops, false);
-        let (apart, _) = run_ops(&config, &ops, true);
-        for (at, (together, apart)) in together.iter().zip(&apart).enumerate() {
-            assert!(together == apart, "after {:?}, number {at}", ops[at]);
-        }
+        assert_same_behavior(&config, &ops);
+    }
+
+    #[test]
+    fn drained_poll_matches_the_general_path(
+        ops in proptest::collection::vec(small_op(), 100..200),
+        congestion in congestion(),
+        has_fec: bool,
+    ) {
+        let config = Config::default().with_congestion(congestion).with_datagram_max(1_200);
+        assert_same_behavior(&config.with_fec(has_fec), &ops);
     }
 }
 

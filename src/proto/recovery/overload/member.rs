@@ -43,12 +43,16 @@ impl Member {
 }
 
 impl Recovery {
+    /// Returns false if [`Recovery::begin_shared_batch`] has nothing to do.
+    #[inline]
+    pub(crate) fn may_share_pacer(&self) -> bool {
+        self.overload.member.is_some() || self.overload.is_shared()
+    }
+
     /// Reports new ACKs to the shared pacer, and finds out how much the next batch may hold.
     /// `waiting` is the bytes that are ready to be sent, or `None` to do without the pacer.
-    #[inline]
     pub(crate) fn begin_shared_batch(&mut self, now: Time, waiting: Option<u64>) {
-        let is_shared = || self.overload.peer.as_ref().is_some_and(|it| it.is_shared());
-        match waiting.filter(|_| is_shared()) {
+        match waiting.filter(|_| self.overload.is_shared()) {
             Some(0) if self.overload.member.is_none() => {}
             Some(waiting) => self.consult_pacer(now, waiting),
             None => self.overload.member = None,

@@ -1,0 +1,66 @@
+//! The fast path for a poll that finds nothing to send, which follows every packet that is received
+//! or sent. It leaves the same state as the general path.
+
+use crate::connection::handshake::Handshake;
+use crate::connection::lifecycle::SendHalf;
+use crate::connection::{Connection, Phase};
+use crate::recovery::Limit;
+use crate::time::{Time, Timer};
+
+impl Connection {
+    /// Stands in for a [`Connection::poll_transmit`] that would return `None`, without a batch.
+    /// Returns false if that must be called after all.
+    #[doc(hidden)]
+    #[inline]
+    pub fn poll_drained(&mut self, now: Time) -> bool {
+        !self.has_queued() && self.poll_without_data(now)
+    }
+
+    fn poll_without_data(&mut self, now: Time) -> bool {
+        if self.may_send_unbatched() || self.wanted_mtu_probe(now).is_some() {
+            return false;
+        }
+        self.tune_receive(now);
+        self.schedule_read_report(now);
+        if self.wants.liveness || self.acks.is_due(now) || self.wants_window_update() {
+            return false;
+        }
+        self.begin_batch(now);
+        self.timers.stop(Timer::Pacing);
+        self.limits.record(now, Some(Limit::Application));
+        self.recovery.on_drained(now, Limit::Application);
+        self.trace_changes(now);
+        self.account.settle(self.memory());
+        true
+    }
+
+    /// Returns whether data, a timeout probe, a repair packet or the close may need attention.
+    #[inline]
+    fn has_queued(&self) -> bool {
+        self.send.snd_nxt() < self.send.end()
+            || self.send.has_lost()
+            || self.send_half != SendHalf::Open
+            || self.released
+            || self.datagrams.is_waiting()
+            || self.wants.probes > 0
+            || (self.is_fec_useful() && self.recovery.loss_rate().is_some())
+    }
+
+    /// Returns false if no packet can be due that needs a batch of its own, except an MTU probe.
+    #[inline]
+    pub(super) fn may_send_unbatched(&self) -> bool {
+        #[cfg(test)]
+        if super::packet_run::ONE_BY_ONE.get() {
+            return true;
+        }
+        self.phase != Phase::Open
+            || !matches!(self.handshake, Handshake::Done)
+            || self.wants.reset.is_some()
+            || self.rendezvous.is_some()
+            || self.tcp.is_some()
+            || self.has_tls_handshake()
+            || self.path.has_message()
+            || self.path.is_changing()
+            || self.failover.is_active()
+    }
+}
