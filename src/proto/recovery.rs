@@ -52,6 +52,8 @@ use unsend::PendingBatch;
 use window_usage::WindowUsage;
 
 pub use ecn::{EcnReport, EcnState, EcnValidation};
+#[doc(hidden)]
+pub use overload::{PacerLock, PeerPacer};
 pub use pacer::Pacer;
 pub use rtt::{GRANULARITY, INITIAL_RTT, RttEstimator};
 pub use sent_packets::{Oldest, Resolved, SentPackets, Snapshot};

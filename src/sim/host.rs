@@ -127,6 +127,12 @@ pub(super) struct Host {
 /// The largest UDP payload over IPv4 on Ethernet, which is the limit on most hosts.
 const INTERFACE_MTU: usize = 1_472;
 
+fn new_endpoint(config: &Arc<EndpointConfig>, seed: [u8; 32]) -> Endpoint {
+    let mut endpoint = Endpoint::new(Arc::clone(config), seed);
+    endpoint.share_pacers(crate::pacer_lock::new);
+    endpoint
+}
+
 impl Host {
     pub(super) fn new(seed: u64, name: &str, address: SocketAddr, config: EndpointConfig) -> Self {
         let config = Arc::new(config);
@@ -139,7 +145,7 @@ impl Host {
         Host {
             name: name.to_owned(),
             address,
-            endpoint: Endpoint::new(Arc::clone(&config), rng.seed()),
+            endpoint: new_endpoint(&config, rng.seed()),
             config,
             listener: None,
             process: Process::Running,
@@ -164,7 +170,7 @@ impl Host {
 
     /// Starts a new process at the same address, with no knowledge of earlier connections.
     pub(super) fn restart(&mut self) {
-        self.endpoint = Endpoint::new(Arc::clone(&self.config), self.rng.seed());
+        self.endpoint = new_endpoint(&self.config, self.rng.seed());
         self.process = Process::Running;
         self.inbox.clear();
         self.inbox_bytes = 0;

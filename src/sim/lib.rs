@@ -53,6 +53,7 @@ mod icmp;
 mod ledger;
 mod link;
 mod network;
+mod pacer_lock;
 mod queue;
 mod random;
 pub mod script;

@@ -17,6 +17,7 @@ pub(super) mod lingering;
 mod links;
 pub(super) mod loop_state;
 mod orphans;
+mod pacer_lock;
 #[cfg(all(feature = "tokio", target_os = "linux"))]
 pub(super) mod task_state;
 
@@ -107,7 +108,8 @@ pub(crate) struct ShardState {
 }
 
 impl Shard {
-    pub(crate) fn new(endpoint: endpoint::Endpoint) -> io::Result<Self> {
+    pub(crate) fn new(mut endpoint: endpoint::Endpoint) -> io::Result<Self> {
+        endpoint.share_pacers(pacer_lock::new);
         let poll = Poll::new()?;
         Ok(Shard {
             state: Mutex::new(ShardState {

@@ -6,8 +6,10 @@ use std::net::IpAddr;
 use super::{Endpoint, since};
 use crate::connection::{Connection, PathMetrics};
 use crate::limits::{PATH_CACHE_LIFE, PATH_CACHE_MAX};
-use crate::recovery::PeerLoad;
+use crate::recovery::{PacerLock, PeerLoad};
 use crate::time::Time;
+
+type NewLock = fn() -> Box<dyn PacerLock>;
 
 #[derive(Debug, Default)]
 pub(super) struct PathCache {
@@ -16,6 +18,7 @@ pub(super) struct PathCache {
     /// The peers in the order of their insertion. The first makes room for a new one.
     order: VecDeque<IpAddr>,
     loads: BTreeMap<IpAddr, PeerLoad>,
+    new_lock: Option<NewLock>,
 }
 
 impl PathCache {
@@ -26,15 +29,18 @@ impl PathCache {
 
     /// Lets a new connection share a [`PeerLoad`] with the others to its peer.
     pub(super) fn share_load(&mut self, connection: &mut Connection) {
-        connection.set_peer_load(self.load(connection.remote().ip()));
+        if let Some(new_lock) = self.new_lock {
+            connection.set_peer_load(self.load(connection.remote().ip(), new_lock));
+        }
     }
 
-    fn load(&mut self, peer: IpAddr) -> PeerLoad {
+    fn load(&mut self, peer: IpAddr, new_lock: NewLock) -> PeerLoad {
         // Open connections keep their loads, and only those that start together need to share one.
         if self.loads.len() >= PATH_CACHE_MAX {
             self.loads.clear();
         }
-        self.loads.entry(peer.to_canonical()).or_default().clone()
+        let load = self.loads.entry(peer.to_canonical());
+        load.or_insert_with(|| PeerLoad::new(new_lock())).clone()
     }
 
     /// Adds new measurements to a peer's entry, or replaces it if they are from another path.
@@ -57,6 +63,12 @@ impl PathCache {
 }
 
 impl Endpoint {
+    /// Lets later connections to one peer share a pacer, behind a lock from `new_lock`.
+    #[doc(hidden)]
+    pub fn share_pacers(&mut self, new_lock: NewLock) {
+        self.paths.new_lock = Some(new_lock);
+    }
+
     /// Stores the result of
     /// [`Connection::take_path_metrics`](crate::connection::Connection::take_path_metrics).
     #[doc(hidden)]
@@ -81,12 +93,21 @@ mod tests {
         }
     }
 
+    #[derive(Debug)]
+    struct Unshared;
+
+    impl PacerLock for Unshared {
+        fn with(&self, act: &mut dyn FnMut(&mut crate::recovery::PeerPacer)) {
+            act(&mut Default::default());
+        }
+    }
+
     #[test]
     fn path_cache_is_bounded_in_size_and_age() {
         let mut cache = PathCache::default();
         for peer in 0..5_000 {
             cache.add(Time::ZERO, metrics(peer, 80, 5));
-            cache.load(IpAddr::from(peer.to_be_bytes()));
+            cache.load(IpAddr::from(peer.to_be_bytes()), || Box::new(Unshared));
             assert!(cache.loads.len() <= PATH_CACHE_MAX);
         }
         assert_eq!(

@@ -11,7 +11,9 @@ mod member;
 mod pacer;
 mod search;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::fmt::Debug;
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -19,18 +21,34 @@ use member::Member;
 use pacer::{SENDERS_MIN, SharedPacer};
 
 /// The state that the connections to one peer share. It is empty until there are several.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct PeerLoad(Arc<Mutex<Option<Box<SharedPacer>>>>);
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct PeerPacer(Option<Box<SharedPacer>>);
+
+/// Guards a [`PeerPacer`]. The driver provides this, because only it knows which threads use the
+/// connections.
+#[doc(hidden)]
+pub trait PacerLock: Debug + Send + Sync + UnwindSafe + RefUnwindSafe {
+    /// Calls `act` once, with exclusive access. It takes no further lock.
+    fn with(&self, act: &mut dyn FnMut(&mut PeerPacer));
+}
+
+/// A handle to a [`PeerPacer`]. The box keeps it to the size of one pointer.
+#[derive(Clone, Debug)]
+pub(crate) struct PeerLoad(Arc<Box<dyn PacerLock>>);
 
 impl PeerLoad {
+    pub(crate) fn new(lock: Box<dyn PacerLock>) -> Self {
+        PeerLoad(Arc::new(lock))
+    }
+
     /// Returns whether enough connections exist to need the pacer. The path cache is one owner.
     fn is_shared(&self) -> bool {
         Arc::strong_count(&self.0) > SENDERS_MIN.into()
     }
 
-    fn with<R>(&self, act: impl FnOnce(&mut SharedPacer) -> R) -> R {
-        let mut pacer = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        act(pacer.get_or_insert_default())
+    fn with(&self, mut act: impl FnMut(&mut SharedPacer)) {
+        self.0.with(&mut |it| act(it.0.get_or_insert_default()));
     }
 }
 
