@@ -83,6 +83,9 @@ pub(crate) fn explain_connect(config: &Config, error: io::Error) -> io::Error {
         (TcpMode::Fallback, CloseReason::Refused | CloseReason::ConnectTimedOut { .. }) => {
             format!("{reason}; if the network blocks UDP, the server needs --tcp")
         }
+        (TcpMode::Fallback, CloseReason::Secure(aqueduct::error::SecureError::TimedOut)) => {
+            format!("{reason}; if the network drops some UDP packets, try --tcp-only")
+        }
         _ => return error,
     };
     io::Error::new(error.kind(), text)

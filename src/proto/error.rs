@@ -173,7 +173,7 @@ pub enum CloseReason {
     Version,
     /// The connect timeout expired.
     #[error(
-        "no response to {attempts} SYNs in {after:?}; check the address and that UDP is allowed"
+        "no response to {attempts} SYNs in {after:.1?}; check the address and that UDP is allowed"
     )]
     ConnectTimedOut {
         /// SYNs sent.

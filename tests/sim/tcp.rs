@@ -8,6 +8,7 @@ mod pair;
 use std::time::Duration;
 
 use aqueduct::{CloseReason, Config, TcpMode, Transport};
+use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::tier;
 
@@ -265,8 +266,11 @@ fn udp_that_drops_only_data_is_left() {
         ([pass, small], [500, 0]),
         ([small, pass], [0, 500]),
     ];
-    for (udp, rates) in cases {
-        let mut pair = flowing(fallback(), rates);
+    let key = PrivateKey::generate().expect("randomness");
+    let secure = fallback().with_security(Security::new(&key, [key.public_key()]));
+    let cases = cases.map(|case| [(fallback(), case), (secure.clone(), case)]);
+    for (config, (udp, rates)) in cases.into_iter().flatten() {
+        let mut pair = flowing(config, rates);
         pair.udp = udp;
         pair.run_for(seconds(4));
         assert_eq!(pair.transports(), [Transport::Tcp; 2], "{udp:?}, {rates:?}");

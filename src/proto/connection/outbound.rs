@@ -423,7 +423,7 @@ impl Connection {
         let mut packet = self.builder(room, Kind::Ack);
         packet.offset(number);
         self.put_ack(now, &mut packet, ack_reserve(DATAGRAM_MIN), true);
-        packet.pad_to(DATAGRAM_MIN - (self.overhead() - super::HEADER_BYTES));
+        packet.pad_to(DATAGRAM_MIN);
         let len = packet.finish();
         batch.push(len);
         // The block may have announced a larger window.

@@ -249,6 +249,12 @@ impl Pair {
             ecn: None,
         };
         let now = self.now;
+        if self.endpoints[host].find_sealed(bytes).is_some() {
+            let open = |it: &mut Connection| {
+                it.handle_sealed(now, &meta, &mut bytes.to_vec(), bytes.len());
+            };
+            return self.deliver(host, transport, open);
+        }
         self.batch.clear();
         let packet = match self.endpoints[host].handle_datagram(now, &meta, bytes, &mut self.batch)
         {
@@ -266,6 +272,15 @@ impl Pair {
             Route::Drop(_) => return,
         };
         let deliver = |it: &mut Connection| it.handle_packet(now, &meta, &packet, bytes.len());
+        self.deliver(host, transport, deliver);
+    }
+
+    fn deliver(
+        &mut self,
+        host: usize,
+        transport: Transport,
+        deliver: impl FnOnce(&mut Connection),
+    ) {
         let connection = self.connection(host).expect("it was routed");
         match transport {
             Transport::Udp => deliver(connection),

@@ -2,7 +2,7 @@
 //! PATH, MTU probes and DGRAM. All but DGRAM are sent in a batch of their own.
 
 use crate::connection::handshake::Handshake;
-use crate::connection::{Connection, HEADER_BYTES, Phase};
+use crate::connection::{Connection, Phase};
 use crate::limits::{DATAGRAM_MIN, SYN_BYTES};
 use crate::recovery::Contents;
 use crate::time::{Time, Timer};
@@ -116,7 +116,7 @@ impl Connection {
         packet.aux(aux);
         packet.offset(nonce);
         if matches!(message, PathMessage::Challenge(_)) && self.is_answering_udp_check() {
-            packet.pad_to(DATAGRAM_MIN - (self.overhead() - HEADER_BYTES));
+            packet.pad_to(DATAGRAM_MIN);
         }
         let len = packet.finish();
         batch.push(len);
