@@ -7,6 +7,7 @@
 
 pub(super) mod batches;
 pub(super) mod credit;
+mod drops;
 pub(super) mod failover;
 mod gather;
 mod offload;
@@ -27,13 +28,14 @@ use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::{Batch, Transmit};
 
 use self::credit::SharedCredit;
+use self::drops::Drops;
 use self::failover::Alternatives;
 use self::retry_queue::RetryQueue;
 use super::sys::socket::{IcmpReport, Receiver, RecvBatch, SendFailure, Socket, SocketOptions};
 use super::sys::tcp::Settings;
 use super::sys::{
-    AtomicBool, AtomicU64, Interest, Mutex, Registry, RwLock, RwLockReadGuard, RwLockWriteGuard,
-    Token, clock, lock,
+    AtomicBool, Interest, Mutex, Registry, RwLock, RwLockReadGuard, RwLockWriteGuard, Token, clock,
+    lock,
 };
 
 /// A UDP socket of a shard.
@@ -65,7 +67,7 @@ pub(crate) struct UdpIo<W> {
     /// Whether `without_offload` has entries. This avoids taking its lock on the hot path.
     has_pauses: AtomicBool,
     without_offload: Mutex<VecDeque<(IpAddr, Time)>>,
-    drops: AtomicU64,
+    drops: Drops,
     /// Whether the socket is on the event loop's ready list. Only the loop uses this.
     pub(crate) is_ready: AtomicBool,
     /// Injected failures, which the next sends return without sending.
@@ -172,7 +174,7 @@ impl<W> UdpIo<W> {
             retry_queue: RetryQueue::default(),
             has_pauses: AtomicBool::new(false),
             without_offload: Mutex::default(),
-            drops: AtomicU64::new(0),
+            drops: Drops::default(),
             is_ready: AtomicBool::new(false),
             #[cfg(test)]
             faults: Mutex::default(),
@@ -341,11 +343,8 @@ impl<W> UdpIo<W> {
     /// Receives one datagram or GRO batch. Returns `WouldBlock` if there is none.
     pub(crate) fn receive(&self, into: &mut Receiver) -> io::Result<RecvBatch> {
         let batch = self.with_socket(|socket| socket.receive(into))?;
-        if let Some(drops) = batch.drops.map(u64::from).filter(|it| *it != self.drops()) {
-            self.drops.store(drops, Ordering::Relaxed);
-            if !self.single {
-                self.credit.on_overflow(clock::now());
-            }
+        if self.drops.on_received(&batch) && !self.single {
+            self.credit.on_overflow(clock::now());
         }
         Ok(batch)
     }
@@ -355,9 +354,9 @@ impl<W> UdpIo<W> {
         self.read_socket().as_ref()?.next_error(into)
     }
 
-    /// Returns how many datagrams the kernel has dropped because the receive buffer was full.
+    /// Returns about how many datagrams the kernel has dropped because the receive buffer was full.
     pub(crate) fn drops(&self) -> u64 {
-        self.drops.load(Ordering::Relaxed)
+        self.drops.datagrams()
     }
 
     /// Sets the TTL or hop limit for all connections on the socket.

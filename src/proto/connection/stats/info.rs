@@ -154,7 +154,7 @@ pub struct Info {
     /// The code of the RST that ended the connection, sent or received.
     pub reset_code: Option<u16>,
     /// Datagrams that the kernel dropped because the receive buffer of this connection's socket was
-    /// full.
+    /// full. The kernel counts a GRO batch once, so this is an estimate if datagrams arrive in batches.
     pub socket_drops: u64,
 }
 
