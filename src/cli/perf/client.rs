@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use aqueduct::{CloseReason, Endpoint, EndpointBuilder, Stream};
 
-use super::diagnosis::{self, diagnose};
+use super::diagnosis;
 use super::flow::{self, Connection};
 use super::protocol::{
     self, CONNECT_TIMEOUT, Direction, Greeting, INTERVALS, Load, Received, Request, Sent, Token,
@@ -15,7 +15,7 @@ use super::protocol::{
 };
 use super::report::{Latency, Ping, Report, Test, Transport};
 use crate::dial::{race, wildcard};
-use crate::error::{Error, log, reason};
+use crate::error::{Code, Error, log, reason};
 use crate::transfer::report::escaped;
 use crate::transfer::send::resolve;
 
@@ -39,17 +39,21 @@ struct Client {
     server_algorithm: Option<String>,
 }
 
-pub(super) fn measure(plan: &Plan<'_>, builder: EndpointBuilder) -> Result<Report, Error> {
+/// Adds each measurement to `report` as it finishes.
+pub(super) fn measure(
+    plan: &Plan<'_>,
+    builder: EndpointBuilder,
+    report: &mut Report,
+) -> Result<(), Error> {
     let addresses = resolve(plan.server)?;
     let connected = connect(&addresses, &builder);
-    let mut report = Report::new(plan.server);
     let (mut client, stream) = match connected {
         Ok(connected) => connected,
         Err(error) if is_udp_blocked(&error, &addresses) => {
             report
                 .diagnoses
                 .push(diagnosis::udp_blocked(addresses[0].port()));
-            return Ok(report);
+            return Err(Error::new(Code::Connect, "no response over UDP"));
         }
         Err(error) => return Err(Error::connect(plan.server, &error)),
     };
@@ -60,12 +64,12 @@ pub(super) fn measure(plan: &Plan<'_>, builder: EndpointBuilder) -> Result<Repor
         .map_err(Error::lost)?
         .token;
     client
-        .run(plan, Transport::Aqueduct, &first, &mut report)
+        .run(plan, Transport::Aqueduct, &first, report)
         .map_err(Error::lost)?;
     if plan.with_tcp {
         let compared = client.open(Transport::Tcp, None).and_then(|echo| {
             client.server_algorithm = protocol::read::<Greeting>(&mut &echo)?.algorithm;
-            client.run(plan, Transport::Tcp, &echo, &mut report)
+            client.run(plan, Transport::Tcp, &echo, report)
         });
         if let Err(error) = compared {
             log(format_args!(
@@ -74,7 +78,7 @@ pub(super) fn measure(plan: &Plan<'_>, builder: EndpointBuilder) -> Result<Repor
             ));
         }
     }
-    Ok(report)
+    Ok(())
 }
 
 /// Races the addresses, each on an endpoint of its own.
@@ -171,9 +175,6 @@ impl Client {
             let goodput = counted.iter().sum::<f64>() / counted.len() as f64;
             let warm =
                 loaded.partition_point(|it| it.at_s < interval * f64::from(WARM_UP_INTERVALS));
-            report.diagnoses.extend(
-                sent.map(|sent| diagnose(direction, goodput, &sent, received.socket_drops)),
-            );
             report.tests.push(Test {
                 transport,
                 direction,

@@ -3,6 +3,7 @@
 mod chart;
 mod client;
 mod diagnosis;
+mod evidence;
 mod flow;
 mod protocol;
 mod report;
@@ -16,6 +17,7 @@ use std::time::Duration;
 
 use aqueduct::{Config, Endpoint, EndpointBuilder, EndpointConfig};
 
+use self::report::Report;
 use crate::address::{ListenAddress, host_and_port};
 use crate::error::{Code, Error, log};
 use crate::keys::{ClientKeys, ServerKeys};
@@ -50,10 +52,11 @@ pub(crate) struct Options {
     /// Measure only uploads or downloads [default: both]
     #[arg(long)]
     direction: Option<protocol::Direction>,
-    /// The duration of each measurement. Its first quarter is a warm-up and is not counted
+    /// The duration of each measurement, such as 30 or 2m. Its first quarter is a warm-up and is not
+    /// counted
     #[arg(long, default_value = "8s", value_parser = time)]
     time: Duration,
-    /// Let the sending application write at most this many Mbit/s
+    /// Let the sending application write at most this many Mbit/s, or bit/s with K, M or G
     #[arg(long, value_name = "MBITS", value_parser = rate)]
     rate: Option<f64>,
     /// Leave out the comparison with kernel TCP
@@ -99,7 +102,9 @@ impl Buffers {
 }
 
 fn time(text: &str) -> Result<Duration, String> {
-    let time = parse_duration(text)?;
+    let time = parse_duration(&format!("{text}s")).ok();
+    let time = time.filter(|_| text.parse::<f64>().is_ok());
+    let time = time.map_or_else(|| parse_duration(text), Ok)?;
     protocol::TIMES
         .contains(&time)
         .then_some(time)
@@ -107,11 +112,13 @@ fn time(text: &str) -> Result<Duration, String> {
 }
 
 fn rate(text: &str) -> Result<f64, &'static str> {
-    let rate = text
-        .parse()
-        .ok()
-        .filter(|rate| protocol::RATES.contains(rate));
-    rate.ok_or("expected a number from 0.01 to 1000000")
+    let units = [(['k', 'K'], 1e-3), (['m', 'M'], 1.0), (['g', 'G'], 1e3)];
+    let (number, unit) = (units.iter())
+        .find_map(|(suffix, unit)| Some((text.strip_suffix(suffix)?, *unit)))
+        .unwrap_or((text, 1.0));
+    let rate = number.parse().ok().map(|it: f64| it * unit);
+    rate.filter(|rate| protocol::RATES.contains(rate))
+        .ok_or("expected 0.01 to 1000000 Mbit/s, such as 10, 500K or 1.5G")
 }
 
 fn buffer(text: &str) -> Result<u32, String> {
@@ -135,7 +142,21 @@ pub(crate) fn run(command: Command) -> Result<(), Error> {
     }
 }
 
+/// Prints the finished measurements even after a failure.
 fn connect(options: &Options) -> Result<(), Error> {
+    let mut report = Report::new(&options.server);
+    let result = measure(options, &mut report);
+    report.error = result.as_ref().err().map(Error::to_string);
+    let text = match options.json {
+        true => {
+            serde_json::to_string(&report).map_err(|error| Error::new(Code::Other, error))? + "\n"
+        }
+        false => report.to_string(),
+    };
+    result.and(crate::error::print(text.as_bytes()))
+}
+
+fn measure(options: &Options, report: &mut Report) -> Result<(), Error> {
     if let Some(path) = &options.svg {
         check_writable(path).map_err(|error| cannot_write(path, error))?;
     }
@@ -146,21 +167,14 @@ fn connect(options: &Options) -> Result<(), Error> {
         rate: options.rate,
         with_tcp: !options.no_tcp,
     };
-    let report = client::measure(&plan, options.buffers.builder(options.keys.config()?))?;
-    let text = match options.json {
-        true => {
-            serde_json::to_string(&report).map_err(|error| Error::new(Code::Other, error))? + "\n"
-        }
-        false => report.to_string(),
-    };
-    crate::error::print(text.as_bytes())?;
-    if report.tests.is_empty() {
-        return Err(Error::new(Code::Connect, "no response over UDP"));
-    }
+    let builder = options.buffers.builder(options.keys.config()?);
+    let measured = client::measure(&plan, builder, report);
+    report.diagnoses.extend(diagnosis::of(&report.tests));
+    measured?;
     let Some(path) = &options.svg else {
         return Ok(());
     };
-    let written = chart::draw(&report).and_then(|svg| Ok(std::fs::write(path, svg)?));
+    let written = chart::draw(report).and_then(|svg| Ok(std::fs::write(path, svg)?));
     written.map_err(|error| cannot_write(path, error))
 }
 

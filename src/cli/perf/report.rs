@@ -4,7 +4,6 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::diagnosis::Diagnosis;
 use super::protocol::{Direction, INTERVALS, Sent};
 
 #[derive(Serialize)]
@@ -14,6 +13,31 @@ pub(super) struct Report {
     server: String,
     pub(super) tests: Vec<Test>,
     pub(super) diagnoses: Vec<Diagnosis>,
+    /// Why the command failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) error: Option<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Limit {
+    Application,
+    ReceiveWindow,
+    SocketBuffers,
+    Loss,
+    Mtu,
+    Link,
+    UdpBlocked,
+    UdpThrottled,
+    Outage,
+    Unknown,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Diagnosis {
+    pub(super) direction: Option<Direction>,
+    pub(super) limit: Limit,
+    pub(super) text: String,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
@@ -50,7 +74,7 @@ pub(super) struct Ping {
 
 #[derive(Clone, Copy, Serialize)]
 pub(super) struct Latency {
-    median: f64,
+    pub(super) median: f64,
     p95: f64,
 }
 
@@ -85,7 +109,25 @@ impl Report {
             server: server.to_owned(),
             tests: Vec::new(),
             diagnoses: Vec::new(),
+            error: None,
         }
+    }
+}
+
+/// Formats a rate in Mbit/s with a unit that suits it.
+pub(super) fn bit_rate(mbps: f64) -> String {
+    match mbps {
+        ..1.0 => format!("{:.0} kbit/s", mbps * 1e3),
+        ..1e3 => format!("{mbps:.1} Mbit/s"),
+        _ => format!("{:.2} Gbit/s", mbps / 1e3),
+    }
+}
+
+fn round_trip(millis: f64) -> String {
+    match millis {
+        ..1.0 => format!("{:.0} µs", millis * 1e3),
+        ..1e3 => format!("{millis:.1} ms"),
+        _ => format!("{:.2} s", millis / 1e3),
     }
 }
 
@@ -97,19 +139,17 @@ impl fmt::Display for Report {
                 "                        goodput   idle RTT  loaded RTT  loaded p95    loss"
             )?;
         }
-        let cell = |value: Option<f64>, unit: &str| {
-            value.map_or("-".to_owned(), |it| format!("{it:.1}{unit}"))
-        };
+        let time = |millis: Option<f64>| millis.map_or("-".to_owned(), round_trip);
         for test in &self.tests {
             writeln!(
                 f,
                 "{:<16}{:>15}{:>11}{:>12}{:>12}{:>8}",
                 test.name(),
-                cell(Some(test.goodput_mbps), " Mbit/s"),
-                cell(test.idle_rtt_ms.map(|it| it.median), " ms"),
-                cell(test.loaded_rtt_ms.map(|it| it.median), " ms"),
-                cell(test.loaded_rtt_ms.map(|it| it.p95), " ms"),
-                cell(test.loss_percent, "%"),
+                bit_rate(test.goodput_mbps),
+                time(test.idle_rtt_ms.map(|it| it.median)),
+                time(test.loaded_rtt_ms.map(|it| it.median)),
+                time(test.loaded_rtt_ms.map(|it| it.p95)),
+                (test.loss_percent).map_or("-".to_owned(), |it| format!("{it:.1}%")),
             )?;
         }
         for diagnosis in &self.diagnoses {

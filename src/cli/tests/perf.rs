@@ -10,7 +10,7 @@ fn both_transports_and_directions_are_measured_and_plotted() {
     let sandbox = Sandbox::new();
     let (_server, address) = sandbox.serve(&format!("perf serve 127.0.0.1:0 {SERVER}"));
     let output = sandbox.run(&format!(
-        "perf connect {address} --time 1s --rate 8 --json --svg out.svg {CLIENT}"
+        "perf connect {address} --time 1 --rate 8000K --json --svg out.svg {CLIENT}"
     ));
     let report: Value = serde_json::from_str(&output.expect(0, "")).unwrap();
     let tests = report["tests"].as_array().unwrap();
@@ -107,4 +107,20 @@ fn a_bad_plot_path_is_reported_before_measuring() {
     }
     assert_eq!(std::fs::read(sandbox.path("old.svg")).unwrap(), b"old");
     assert!(!sandbox.path("new.svg").exists());
+}
+
+#[test]
+fn json_keeps_finished_measurements_after_a_failure() {
+    let sandbox = Sandbox::new();
+    let (server, address) = sandbox.serve("perf serve 127.0.0.1:0 --insecure");
+    let command = format!("perf connect {address} --time 1s --rate 8 --json --insecure");
+    let client = sandbox.start(&command);
+    client.wait_for("measuring aqueduct down");
+    drop(server);
+    let report: Value = serde_json::from_str(&client.finish().expect(8, "")).unwrap();
+    assert_eq!(report["tests"].as_array().unwrap().len(), 1, "{report}");
+    assert!(report["error"].is_string(), "{report}");
+    let report: Value = serde_json::from_str(&sandbox.run(&command).expect(7, "")).unwrap();
+    assert_eq!(report["tests"], json!([]));
+    assert!(report["error"].as_str().unwrap().contains("no listener"));
 }
