@@ -8,6 +8,7 @@ use aqueduct::error::ResetCode;
 use aqueduct::{CloseReason, StreamError};
 
 use crate::clients::{KEY_REMOVED, KEY_REMOVED_TEXT};
+use crate::stderr::Stderr;
 use crate::transfer::failure::Failure;
 use crate::transfer::report::escaped;
 
@@ -118,7 +119,7 @@ pub(crate) fn reason(error: &io::Error) -> Option<&CloseReason> {
 
 /// Prints a line to stderr, with control characters escaped. Ignores write errors.
 pub(crate) fn log(line: impl Display) {
-    let _ = io::stderr().write_all(format!("{}\n", escaped(line.to_string())).as_bytes());
+    let _ = Stderr.write_all(format!("{}\n", escaped(line.to_string())).as_bytes());
 }
 
 /// Writes a result to stdout. A broken pipe is not an error.

@@ -19,12 +19,14 @@ mod outage;
 mod perf;
 mod plot;
 mod refusals;
+mod stderr;
 mod tcp;
 mod transfer;
 mod transport;
 mod tunnel;
 mod units;
 
+use std::io::Write;
 use std::process::ExitCode;
 
 use clap::Parser;
@@ -66,7 +68,9 @@ pub fn main() -> ExitCode {
         }
         Command::Dissector => print(include_bytes!("aqueduct.lua")),
     };
-    result.map_or_else(Error::report, |()| ExitCode::SUCCESS)
+    let code = result.map_or_else(Error::report, |()| ExitCode::SUCCESS);
+    let _ = stderr::Stderr.flush();
+    code
 }
 
 /// Blocks SIGHUP if the process was started with it ignored, as under `nohup`. Otherwise the

@@ -5,8 +5,13 @@ use tracing_subscriber::prelude::*;
 
 /// Prints a line to stderr for each refused client, and for each change of transport.
 pub(crate) fn log() {
+    log_to(std::io::stderr);
+}
+
+/// Like [`log`], with another writer. Only the first call of either has an effect.
+pub(crate) fn log_to<W: std::io::Write + 'static>(writer: fn() -> W) {
     let lines = tracing_subscriber::fmt::layer()
-        .with_writer(std::io::stderr)
+        .with_writer(writer)
         .with_target(false);
     let targets = ["aqueduct::transport", "aqueduct::secure"].map(|it| (it, LevelFilter::INFO));
     // Fails only if a subscriber is already installed.

@@ -72,6 +72,22 @@ impl Sandbox {
         (process, line.rsplit(' ').next().unwrap().parse().unwrap())
     }
 
+    /// Like [`Sandbox::serve`], but leaves the rest of stderr to the caller.
+    pub(crate) fn serve_without_reading(
+        &self,
+        arguments: &str,
+    ) -> (Process, SocketAddr, impl BufRead + use<>) {
+        let mut command = Command::new(PROGRAM);
+        command.args(arguments.split(' ')).current_dir(&self.0);
+        let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
+        let (mut reader, mut line) = (BufReader::new(child.stderr.take().unwrap()), String::new());
+        let stderr = mpsc::channel().1;
+        let process = Process { child, stderr };
+        reader.read_line(&mut line).unwrap();
+        let address = line.trim().rsplit(' ').next().unwrap().parse().unwrap();
+        (process, address, reader)
+    }
+
     pub(crate) fn run(&self, arguments: &str) -> Output {
         self.start(arguments).finish()
     }

@@ -1,4 +1,4 @@
-use std::io::{ErrorKind, Read, Write};
+use std::io::{BufRead, ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 use std::thread;
@@ -346,4 +346,25 @@ fn tunnel_works_within_a_low_descriptor_limit() {
     let _ends = [(); 2].map(|()| open_through(entrance, &tunnel.target));
     until_reset(&TcpStream::connect(entrance).unwrap());
     server.wait_for("refused at the limit of 2 connections");
+}
+
+/// A pipe holds 64 KiB, which is fewer than 800 of the lines that these connections cause.
+#[test]
+fn blocked_stderr_stalls_no_connection() {
+    let (sandbox, target) = (Sandbox::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let to = target.local_addr().unwrap();
+    let (_server, udp) = sandbox.serve(&format!("tunnel serve 127.0.0.1:0 --to {to} --insecure"));
+    let arguments =
+        format!("tunnel connect {udp} --listen 127.0.0.1:0 --insecure --max-connections 1");
+    let (_client, entrance, stderr) = sandbox.serve_without_reading(&arguments);
+    let [near, far] = open_through(entrance, &target);
+    for _ in 0..1_500 {
+        // The reset may arrive before `connect` returns.
+        if let Ok(refused) = TcpStream::connect(entrance) {
+            until_reset(&refused);
+        }
+    }
+    pass(&near, &far, 10);
+    let lines = stderr.lines().take(1_500).map(Result::unwrap);
+    assert_eq!(lines.filter(|it| it.contains("refused")).count(), 1_500);
 }

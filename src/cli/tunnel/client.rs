@@ -23,7 +23,7 @@ pub(super) async fn listen(
     options: Options,
 ) -> Result<(), Error> {
     let (signals, dialer) = (service::signals()?, Arc::new(dialer));
-    crate::refusals::log();
+    service::start_log()?;
     let listeners = address.bind_tcp()?;
     for (listener, address) in &listeners {
         loopback::limit(listener.into(), *address).map_err(Error::listen(*address))?;

@@ -28,7 +28,7 @@ pub(super) async fn run(
     options: Options,
     tcp: ServerTcp,
 ) -> Result<(), Error> {
-    crate::refusals::log();
+    service::start_log()?;
     let (config, clients) = keys.load(|line| log(line))?;
     let (config, signals) = (
         options.server_config(tcp.apply(config)),

@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::error::{Code, Error, log};
 use crate::outage::Outage;
+use crate::stderr::{self, Stderr};
 use crate::units::parse_duration;
 
 /// The backoff after a failed `accept`. The usual cause is a lack of file descriptors.
@@ -81,6 +82,13 @@ pub(super) trait Service {
     fn make_room(&self) -> bool;
 
     fn refuse(&self, stream: Self::Stream);
+}
+
+/// Logs the library's events too, and keeps a blocked stderr from stalling the connections.
+pub(super) fn start_log() -> Result<(), Error> {
+    crate::refusals::log_to(|| Stderr);
+    let started = stderr::write_in_background();
+    started.map_err(|error| Error::new(Code::Other, format!("cannot start a thread: {error}")))
 }
 
 /// Returns a channel with a message for each SIGINT, SIGTERM or SIGHUP.

@@ -1,0 +1,67 @@
+//! Writes to standard error, on a thread of its own if the program must never wait for it.
+
+use std::io::{self, Write};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::mpsc::{self, SyncSender};
+use std::thread;
+use std::time::Duration;
+
+/// The most lines that wait for a blocked stderr. Further lines are dropped, and counted.
+const LINES_MAX: usize = 8_192;
+/// How long the exit waits for a blocked stderr.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+static QUEUE: OnceLock<SyncSender<Message>> = OnceLock::new();
+static DROPPED: AtomicU64 = AtomicU64::new(0);
+
+enum Message {
+    Line(Vec<u8>),
+    /// The thread drops the sender once it has written all earlier lines.
+    Flush(mpsc::Sender<()>),
+}
+
+/// Takes one whole line per write, and ignores write errors.
+pub(crate) struct Stderr;
+
+impl Write for Stderr {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        match QUEUE.get() {
+            None => _ = io::stderr().write_all(line),
+            Some(queue) if queue.try_send(Message::Line(line.to_vec())).is_ok() => {}
+            Some(_) => _ = DROPPED.fetch_add(1, Relaxed),
+        }
+        Ok(line.len())
+    }
+
+    /// Waits a limited time until the queued lines are written.
+    fn flush(&mut self) -> io::Result<()> {
+        if let Some(queue) = QUEUE.get().cloned() {
+            let (sender, flushed) = mpsc::channel();
+            // A full queue would block the send.
+            thread::Builder::new().spawn(move || _ = queue.send(Message::Flush(sender)))?;
+            let _ = flushed.recv_timeout(FLUSH_TIMEOUT);
+        }
+        Ok(())
+    }
+}
+
+/// Makes later writes return at once. The program must flush [`Stderr`] before it exits.
+pub(crate) fn write_in_background() -> io::Result<()> {
+    let (queue, messages) = mpsc::sync_channel(LINES_MAX);
+    thread::Builder::new().spawn(move || {
+        for message in messages {
+            if let dropped @ 1.. = DROPPED.swap(0, Relaxed) {
+                let warning =
+                    format!("warning: stderr was blocked; {dropped} lines were dropped\n");
+                let _ = io::stderr().write_all(warning.as_bytes());
+            }
+            match message {
+                Message::Line(line) => _ = io::stderr().write_all(&line),
+                Message::Flush(sender) => drop(sender),
+            }
+        }
+    })?;
+    QUEUE.get_or_init(|| queue);
+    Ok(())
+}
