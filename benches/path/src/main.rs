@@ -70,6 +70,9 @@ enum Command {
     /// Run the server for both aqueduct and TCP
     Serve {
         at: SocketAddr,
+        /// Print the bytes received from all timed flows, once per second
+        #[arg(long)]
+        progress: bool,
         /// Also run a kcptun server
         #[arg(long)]
         kcptun: bool,
@@ -148,7 +151,15 @@ fn execute(command: Command) -> io::Result<()> {
             run::run(&wanted, out, jobs)
         }
         Command::Report { results, directory } => report::write(results, &directory),
-        Command::Serve { at, kcptun, raft } => {
+        Command::Serve {
+            at,
+            progress,
+            kcptun,
+            raft,
+        } => {
+            if progress {
+                std::thread::spawn(serve::print_progress);
+            }
             let _tunnel = kcptun.then(|| kcptun::serve(at)).transpose()?;
             match raft {
                 true => latency::with_followers(at, move || serve::run(at)),

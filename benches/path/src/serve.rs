@@ -3,13 +3,28 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::time::Instant;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use crate::content::Checker;
 use crate::order::{Answer, Order};
 use crate::stack::{Connection, Server};
 
 const READ: usize = 256 << 10;
+
+/// The bytes received from all timed flows, up to the first altered byte of each.
+static RECEIVED: AtomicU64 = AtomicU64::new(0);
+
+/// Prints [`RECEIVED`] once per second. Unlike a flow's answer, this also covers a stalled flow.
+pub(crate) fn print_progress() {
+    let begin = Instant::now();
+    for second in 1.. {
+        thread::sleep(Duration::from_secs(second).saturating_sub(begin.elapsed()));
+        let received = RECEIVED.load(Ordering::Relaxed);
+        println!(r#"{{"second":{second},"received":{received}}}"#);
+    }
+}
 
 /// Serves flows until the process is killed.
 pub(crate) fn run(at: SocketAddr) -> io::Result<()> {
@@ -42,8 +57,15 @@ fn serve(connection: &mut dyn Connection) -> io::Result<()> {
                 if elapsed < skip {
                     before = checker.total();
                 }
-                if elapsed >= until || take(connection, &mut checker, &mut buffer)? == 0 {
+                if elapsed >= until {
                     break;
+                }
+                let len = take(connection, &mut checker, &mut buffer)?;
+                if len == 0 {
+                    break;
+                }
+                if checker.is_right() {
+                    RECEIVED.fetch_add(len as u64, Ordering::Relaxed);
                 }
             }
             answer(&checker, before)
