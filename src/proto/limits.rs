@@ -34,8 +34,12 @@ pub const ACK_RANGES_DECODE_MAX: usize = 64;
 pub const ACK_RANGES_ENCODE_MAX: usize = 32;
 /// The most ranges of received packet numbers that a connection remembers.
 pub const RECEIVED_RANGES_MAX: usize = 256;
-/// The most gaps in the received stream. A segment that would create another is dropped.
+/// The most gaps in the received stream, with a window of up to 2 MiB. A segment that would create
+/// another is dropped.
 pub const GAPS_MAX: usize = 1_024;
+/// A larger window may have one gap per [`CHUNK_BYTES`], up to this many. Heavy loss leaves that
+/// many gaps, and each costs time when a segment is inserted before it.
+pub const LARGE_WINDOW_GAPS_MAX: usize = 16_384;
 /// The size of the buffer for one receive call, which fits the largest GRO batch.
 pub const SLAB_BYTES: usize = 1 << 16;
 /// The most bytes that a receiver buffers beyond its window when the peer's process is exiting.

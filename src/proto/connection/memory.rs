@@ -2,5 +2,6 @@
 
 pub(super) mod autotune;
 pub(super) mod budget;
+mod gap_window;
 pub(super) mod stall;
 mod unsent;

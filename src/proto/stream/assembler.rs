@@ -18,7 +18,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{CHUNK_BYTES, GAPS_MAX, REPAIR_BLOCK_BYTES_MAX};
+use crate::limits::{CHUNK_BYTES, GAPS_MAX, LARGE_WINDOW_GAPS_MAX, REPAIR_BLOCK_BYTES_MAX};
 use crate::range_set::RangeSet;
 use crate::stream::chunks::ChunkStore;
 use crate::stream::slab_refs::{KEPT_MIN, SlabRefs};
@@ -82,7 +82,7 @@ pub struct Inserted {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AssemblerError {
-    /// The segment would raise the number of gaps above `GAPS_MAX`.
+    /// The segment would raise the number of gaps above the limit for the window.
     #[error("too many gaps in the received stream")]
     TooManyGaps,
     /// The segment extends beyond the advertised window.
@@ -157,7 +157,7 @@ impl Assembler {
             return Err(AssemblerError::BeyondWindow);
         }
         if at > self.rcv_nxt {
-            return self.insert_out_of_order(at, data, end);
+            return self.insert_out_of_order(at, data, end, limit);
         }
         let known = self.rcv_nxt.len_since(at);
         if known >= data.len() {
@@ -205,9 +205,12 @@ impl Assembler {
         at: Offset,
         data: &[u8],
         end: Offset,
+        limit: Offset,
     ) -> Result<Inserted, AssemblerError> {
         let range = at.get()..end.get();
-        if self.out_of_order.len() >= GAPS_MAX && !self.out_of_order.touches(&range) {
+        let window = limit.len_since(self.read_offset);
+        let gaps_max = (window / CHUNK_BYTES).clamp(GAPS_MAX, LARGE_WINDOW_GAPS_MAX);
+        if self.out_of_order.len() >= gaps_max && !self.out_of_order.touches(&range) {
             return Err(AssemblerError::TooManyGaps);
         }
         let below_highest = range.start..range.end.min(self.highest().get());
@@ -430,7 +433,10 @@ impl Assembler {
             self.read_offset <= self.rcv_nxt,
             "read offset beyond rcv_nxt"
         );
-        assert!(self.gaps() <= GAPS_MAX, "more gaps than allowed");
+        assert!(
+            self.gaps() <= LARGE_WINDOW_GAPS_MAX,
+            "more gaps than allowed"
+        );
         if let Some(first) = self.out_of_order.first() {
             assert!(
                 first.start > self.rcv_nxt.get(),

@@ -5,8 +5,8 @@
 //! twice as much one RTT later. While a lost packet is being retransmitted, another RTT's worth of
 //! data arrives. Allowing as much again for queues, the window is three times what the application
 //! is expected to read in the next RTT. Only data that was read counts, so the window does not grow
-//! for a peer that never fills a gap, or for an application that does not read. The right edge
-//! never moves back (RFC 9293 s3.8.6): see [`RecvCredit`].
+//! for an application that does not read. The right edge never moves back (RFC 9293 s3.8.6): see
+//! [`RecvCredit`]. A gap that lasts for several round trips needs more room: see `gap_window.rs`.
 //!
 //! **RTT at a receiver.** A side that only receives gets no ACKs, and so no RTT samples after the
 //! handshake. While much data arrives, it occasionally sends a PROBE to get one.
@@ -318,7 +318,8 @@ impl Connection {
             window: self.recv_credit.window(),
             is_tight: self.account.is_tight(),
         });
-        self.recv_credit.set_window(tuned.window);
+        let window = tuned.window.max(self.window_for_gaps());
+        self.recv_credit.set_window(window);
         self.wants.liveness |= tuned.wants_sample && self.recv_half.final_size().is_none();
     }
 

@@ -5,7 +5,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::{Assembler, AssemblerError, Inserted};
-use crate::limits::{CHUNK_BYTES, GAPS_MAX};
+use crate::limits::{CHUNK_BYTES, GAPS_MAX, LARGE_WINDOW_GAPS_MAX};
 use crate::wire::Offset;
 
 fn offset(bytes: usize) -> Offset {
@@ -270,6 +270,25 @@ fn segment_creating_too_many_gaps_is_rejected() {
         stream,
         "nothing of the refused segment was kept"
     );
+}
+
+#[test]
+fn gap_limit_grows_with_a_large_window() {
+    for (window, gaps) in [
+        (2 << 20, GAPS_MAX),
+        (8 << 20, 4_096),
+        (1 << 30, LARGE_WINDOW_GAPS_MAX),
+    ] {
+        let mut assembler = Assembler::new();
+        let mut insert = |gap: usize| assembler.insert(offset(2 * gap + 1), b"x", offset(window));
+        assert!((0..gaps).all(|gap| insert(gap).is_ok()), "{window}");
+        assert_eq!(insert(gaps), Err(AssemblerError::TooManyGaps));
+        assert!(
+            assembler.memory() <= 20 * gaps + 2 * CHUNK_BYTES,
+            "{window}"
+        );
+        assembler.invariants();
+    }
 }
 
 #[test]
