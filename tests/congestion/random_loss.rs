@@ -70,13 +70,18 @@ fn lost(
     (rtt, jitter): (u64, u64),
     flows: usize,
 ) -> f64 {
+    let plan = FlowPlan::new(congestion.clone(), ms(rtt));
+    lost_by(&plan, bottleneck, jitter, flows)
+}
+
+fn lost_by(plan: &FlowPlan, bottleneck: &Bottleneck, jitter: u64, flows: usize) -> f64 {
     let mut testbed = Testbed::new(1, bottleneck.clone());
     for _ in 0..flows {
-        let flow = testbed.start(FlowPlan::new(congestion.clone(), ms(rtt)));
+        let flow = testbed.start(plan.clone());
         testbed.change_links(flow, |link| link.jitter(ms(jitter)));
         testbed.run_for(ms(7));
     }
-    testbed.run_for(ms(rtt) * 750);
+    testbed.run_for(plan.rtt * 750);
     let infos = || (0..flows).map(|flow| testbed.info(flow));
     let lost: u64 = infos().map(|it| it.packets_lost).sum();
     100.0 * lost as f64 / infos().map(|it| it.packets_sent).sum::<u64>() as f64
@@ -123,5 +128,22 @@ fn jitter_does_not_excuse_congestion_loss() {
             [Congestion::Bbr, Congestion::Auto].map(|it| lost(&it, &bottleneck, (40, 10), flows));
         println!("{flows} flows, {bottleneck:?}: {auto:.1} against {fixed:.1}");
         assert!(auto <= fixed + 4.0, "{flows} flows");
+    }
+}
+
+/// The ACKs are lost for another reason than the data, which a policer or a full queue drops.
+#[test]
+fn lost_acks_do_not_excuse_congestion_loss() {
+    let paths = [
+        queue(100, 500_000).policer(mbit(10), 100_000),
+        drop_tail(mbit(15), ms(40), 0.1),
+    ];
+    for bottleneck in cases(paths) {
+        let [fixed, auto] = [Congestion::Bbr, Congestion::Auto].map(|congestion| {
+            let plan = FlowPlan::new(congestion, ms(40)).loss_back(Loss::random(0.1));
+            lost_by(&plan, &bottleneck, 0, 4)
+        });
+        println!("{bottleneck:?}: {auto:.1} against {fixed:.1}");
+        assert!(auto <= fixed + 6.0, "{bottleneck:?}");
     }
 }

@@ -122,6 +122,19 @@ fn drawn_paths_reach_most_of_their_capacity() {
     assert!(mean >= 0.7, "small: {mean}");
 }
 
+/// Asserts that each of these drawn paths reaches the fraction `least` of its capacity.
+fn assert_reached<const N: usize>(seeds: [u64; N], least: f64) {
+    for path in cases(seeds).map(Path::draw) {
+        assert!(path.share() >= least, "{path:?}");
+    }
+}
+
+/// On these paths neither a queue nor long bursts show that the loss is random.
+#[test]
+fn lost_acks_show_that_loss_is_random() {
+    assert_reached([39, 109, 159, 171], 0.75);
+}
+
 #[test]
 fn jitter_and_bursts_keep_goodput_on_every_seed() {
     for seed in cases(1_001..1_011) {

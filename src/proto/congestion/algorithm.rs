@@ -63,6 +63,19 @@ impl Algorithm {
             Algorithm::Custom(_) => "custom",
         }
     }
+
+    /// Records an ACK-only packet, and how many such packets are missing just before it. `None`
+    /// means that it arrived late.
+    pub(crate) fn on_ack_packet(&mut self, missing: Option<u64>) {
+        if let Algorithm::Bbr(bbr) = self {
+            bbr.on_ack_packet(missing);
+        }
+    }
+
+    /// Returns whether the controller has evidence that the path loses packets at random.
+    pub(crate) fn is_path_lossy(&self) -> bool {
+        matches!(self, Algorithm::Bbr(bbr) if bbr.is_path_lossy())
+    }
 }
 
 impl Controller for Algorithm {

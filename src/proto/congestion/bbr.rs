@@ -49,6 +49,7 @@
 //! The BDP then includes the jitter, the bandwidth includes the packets lost at random, and the
 //! window outlasts a burst of loss.
 
+mod ack_loss;
 mod arithmetic;
 mod control;
 mod delay;
@@ -321,6 +322,18 @@ impl Bbr {
             head_start: HeadStart::OVER,
             ..Bbr::new(setup)
         }
+    }
+
+    /// Records an ACK-only packet.
+    pub(super) fn on_ack_packet(&mut self, missing: Option<u64>) {
+        if let Some(random_loss) = &mut self.random_loss {
+            random_loss.acks.on_packet(missing);
+        }
+    }
+
+    /// Returns whether there is evidence of random loss in either direction.
+    pub(super) fn is_path_lossy(&self) -> bool {
+        (self.random_loss.as_ref()).is_some_and(|it| it.is_lossy() || it.loses_acks())
     }
 
     /// Updates the model and the control parameters for an ACK (`UpdateOnACK`).

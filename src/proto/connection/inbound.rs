@@ -129,7 +129,7 @@ impl Connection {
         if self.phase != Phase::Open || self.process_ack(now, packet).is_err() {
             return;
         }
-        let is_newest = self.imm.on_ack_number(number);
+        let is_newest = self.on_ack_number(number);
         self.on_peer_packet(now);
         self.check_path(now, meta, len, is_newest);
     }

@@ -92,6 +92,12 @@ impl Recovery {
         self.after_event(now);
     }
 
+    /// Records an ACK-only packet, and how many such packets are missing just before it. `None`
+    /// means that it arrived late.
+    pub(crate) fn on_ack_packet(&mut self, missing: Option<u64>) {
+        self.controller.on_ack_packet(missing);
+    }
+
     /// Returns when `on_timeout` must be called, or `None` exactly when no ack-eliciting packet is
     /// in flight.
     pub fn deadline(&self) -> Option<Deadline> {

@@ -2,12 +2,13 @@
 //!
 //! That loss persists when this flow slows down proves nothing, because congestion loss also
 //! persists when many flows share a policer, a very shallow buffer or a standing queue. Loss counts
-//! as random only on one of three kinds of evidence:
+//! as random only on one of four kinds of evidence:
 //!
 //! * The RTT shows that the queue fills and drains, and the loss occurs while it is short.
 //! * The loss comes in bursts that outlast several batches. A full queue or a policer keeps passing
 //!   packets at its rate, so it seldom drops batch after batch.
 //! * Startup doubled a large window at that loss rate, and the delivery rate kept growing.
+//! * ACKs are lost at the same rate (`ack_loss`).
 //!
 //! The estimate is also limited by the loss in slow rounds, in which the flow sent less than the
 //! path usually delivers.
@@ -17,6 +18,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::Rs;
+use super::ack_loss::AckLoss;
 use super::arithmetic::{float, whole};
 use super::delay::Buffer;
 use super::tally::Tally;
@@ -79,6 +81,7 @@ pub(super) struct RoundEnd {
 /// The estimate of random loss, and the loss history on which it rests.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct RandomLoss {
+    pub(super) acks: AckLoss,
     round: Tally,
     previous: Tally,
     /// The last few round trips.
@@ -161,16 +164,19 @@ impl RandomLoss {
         self.probed_rounds = self.probed_rounds.saturating_sub(1);
         self.recent = self.recent.blend(KEPT, round);
         self.recent_time = self.recent_time * KEPT + time;
+        self.acks.compare(&self.steady, round.all / mtu);
         self.rate = self.estimate(&end);
     }
 
     fn add_startup_round(&mut self, round: Tally, mtu: f64) {
-        if !round.is_within(STARTUP_LOSS_MAX) {
+        if !round.is_within(STARTUP_LOSS_MAX.max(self.acks.rate())) {
             return;
         }
         self.slow.add(round, STARTUP_MEMORY_PACKETS * mtu);
-        let seen = Some(self.slow).filter(|it| it.rate() <= RANDOM_MAX);
-        let seen = seen.unwrap_or_default();
+        let could_be_random = |it: &Tally| {
+            it.rate() <= RANDOM_MAX || self.loses_acks() && it.is_within(self.acks.rate())
+        };
+        let seen = Some(self.slow).filter(could_be_random).unwrap_or_default();
         (self.quiet, self.steady) = (seen, seen);
         if round.all >= STARTUP_PACKETS_MIN * mtu {
             let most = seen.rate_at_most(seen.burst().max(mtu));
@@ -193,7 +199,8 @@ impl RandomLoss {
 
     fn estimate(&self, end: &RoundEnd) -> f64 {
         let by_bursts = RATE_PER_BATCH * (self.steady.batches_per_burst() - CONGESTION_BATCHES);
-        let evidence = by_bursts.max(self.startup_rate.unwrap_or(0.0));
+        let by_startup = self.startup_rate.unwrap_or(0.0);
+        let evidence = by_bursts.max(by_startup).max(self.acks.evidence());
         let without_queue = match end.min_rtt < DATA_CENTER_RTT {
             true => 0.0,
             false => self.steady.rate().min(evidence),
@@ -220,6 +227,11 @@ impl RandomLoss {
     /// would mistake it for congestion.
     pub(super) fn is_lossy(&self) -> bool {
         self.rate >= LOSSY || self.rate > 0.0 && self.steady.batches_per_burst() >= 2.0
+    }
+
+    /// Returns whether lost ACKs suggest that the path is lossy.
+    pub(super) fn loses_acks(&self) -> bool {
+        self.acks.evidence() >= LOSSY
     }
 
     /// Returns whether the path is lossy and has shown no queue, so that loss may have ended Startup
@@ -255,6 +267,7 @@ impl RandomLoss {
     pub(super) fn explains_in_startup(&self, lost: u64, all: u64, mtu: u64) -> bool {
         let latest = self.latest(lost, all);
         let rate = self.slow.rate_at_most(latest.burst().max(float(mtu)));
+        let rate = rate.max(self.acks.evidence());
         latest.is_within(rate.min(RANDOM_MAX)) && self.recent.is_within(RANDOM_MAX)
     }
 

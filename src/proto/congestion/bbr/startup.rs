@@ -41,7 +41,7 @@ impl Bbr {
     /// stream hold back the peer's receive window, which then grows more slowly than the rate.
     fn is_startup_blocked(&self, rs: &Rs) -> bool {
         self.is_tolerant_startup()
-            && self.random_loss.as_ref().is_some_and(|it| it.is_lossy())
+            && self.is_path_lossy()
             && !rs.cwnd_limited
             && !self.has_queue(rs)
     }

@@ -138,6 +138,12 @@ impl Imm {
         (lost > 0).then(|| (packet.window() / wanted).max(1))
     }
 
+    /// Returns how many ACK packets are missing just before the one with this sequence number, or
+    /// `None` if it is not the highest so far.
+    pub(super) fn missing_before(&self, number: u64) -> Option<u64> {
+        number.checked_sub(self.acks.newest)?.checked_sub(1)
+    }
+
     /// Records the sequence number of a received ACK packet. Returns whether it is the highest so
     /// far.
     pub(in crate::connection) fn on_ack_number(&mut self, number: u64) -> bool {

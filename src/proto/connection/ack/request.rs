@@ -20,6 +20,13 @@ impl Connection {
         self.imm.wants(packet)
     }
 
+    /// Records the sequence number of a received ACK packet. Returns whether it is the highest so
+    /// far.
+    pub(in crate::connection) fn on_ack_number(&mut self, number: u64) -> bool {
+        self.recovery.on_ack_packet(self.imm.missing_before(number));
+        self.imm.on_ack_number(number)
+    }
+
     /// Describes a packet in the middle of a flight, with more data queued after it.
     pub(in crate::connection) fn mid_flight_packet(&self) -> OutgoingPacket {
         OutgoingPacket {
