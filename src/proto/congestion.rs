@@ -29,6 +29,7 @@ use crate::wire::PacketNumber;
 
 pub use algorithm::Algorithm;
 pub use auto::Auto;
+pub(crate) use auto::BBR_RTT_MIN;
 pub use bbr::Bbr;
 pub use choice::{Congestion, Custom, Setup};
 pub use cubic::Cubic;

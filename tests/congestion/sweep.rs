@@ -136,6 +136,11 @@ fn lost_acks_show_that_loss_is_random() {
 }
 
 #[test]
+fn bursts_longer_than_the_window_cause_no_stall() {
+    assert_reached([234, 48, 110, 244], 0.6);
+}
+
+#[test]
 fn jitter_and_bursts_keep_goodput_on_every_seed() {
     for seed in cases(1_001..1_011) {
         let path = Path {

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{AckSample, Cubic, Setup};
 
 /// BBR is chosen if the path's RTT is at least this, and CUBIC if it is lower.
-const BBR_RTT_MIN: Duration = Duration::from_millis(2);
+pub(crate) const BBR_RTT_MIN: Duration = Duration::from_millis(2);
 
 /// A controller that runs CUBIC until the choice between CUBIC and BBR is made.
 ///

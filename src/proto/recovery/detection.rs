@@ -6,7 +6,7 @@ use super::period::RecoveryPeriod;
 use super::sent_packets::{Oldest, Resolved};
 use super::types::Contents;
 use super::types::Outcome;
-use crate::congestion::{Cause, Congested, Controller, LostPacket};
+use crate::congestion::{BBR_RTT_MIN, Cause, Congested, Congestion, Controller, LostPacket};
 use crate::limits::{DATAGRAM_FLOOR, DATAGRAM_MIN};
 use crate::time::{Deadline, Time, Timer};
 use crate::trace::Event;
@@ -16,6 +16,8 @@ use crate::wire::PacketNumber;
 const PROBES_MAX: usize = 2;
 /// A run of losses is persistent congestion if it spans more than this many PTOs (RFC 9002 s7.6.1).
 const PERSISTENT_TIMEOUTS: u32 = 3;
+/// Without evidence of random loss, small probes start after this many probe timeouts in a row.
+const STALLED_TIMEOUTS: u32 = 3;
 
 /// The result of one pass of loss detection.
 #[derive(Debug, Default)]
@@ -84,12 +86,32 @@ impl Recovery {
         if deadline.why == Timer::Loss {
             self.detect_losses(now, self.bytes_in_flight, out);
             self.probe_timer.on_lost_by_age(now);
+        } else if self.probe_timer.is_small_probe_next() {
+            self.probe_timer.on_small_probe(now);
         } else {
             self.probe_timer.on_fired(now);
+            if self.may_be_in_burst(self.probe_timer.count()) {
+                self.probe_timer.divide();
+            }
             let probes = self.sent.in_flight().min(PROBES_MAX);
             out.probes = u8::try_from(probes).unwrap_or(u8::MAX);
         }
         self.after_event(now);
+    }
+
+    /// Returns whether a burst of random loss may have taken the whole window, at the `count`th
+    /// probe timeout in a row. Without evidence of such loss, the first timeouts are left to show
+    /// congestion.
+    fn may_be_in_burst(&self, count: u32) -> bool {
+        let is_far = self.rtt.min_rtt() >= Some(BBR_RTT_MIN);
+        let is_auto = matches!(self.choice, Congestion::Auto) && is_far;
+        let is_likely = self.controller.is_path_lossy() || is_auto && count >= STALLED_TIMEOUTS;
+        is_likely && self.is_window_full() && !self.is_path_full()
+    }
+
+    /// Returns whether the next `on_timeout` calls for a PROBE, between two probe timeouts.
+    pub(crate) fn is_small_probe_next(&self) -> bool {
+        self.probe_timer.is_small_probe_next()
     }
 
     /// Records an ACK-only packet, and how many such packets are missing just before it. `None`

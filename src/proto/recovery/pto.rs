@@ -10,6 +10,15 @@ use crate::time::Time;
 
 /// The timeout before the first RTT sample (RFC 6298 s2.1).
 const INITIAL_PTO: Duration = Duration::from_secs(1);
+/// On a lossy path, small probes divide a backed-off timeout into this many steps.
+///
+/// A burst of loss that takes the whole window is noticed only once a probe and its ACK get
+/// through. With backoff alone, the sender would wait up to as long again as the burst lasted, and
+/// far longer if the link loses a number of packets rather than a span of time. The small probes
+/// of one timeout add up to less than one full datagram.
+const STEPS: u8 = 16;
+/// Only this many timeouts in a row are divided. A longer silence is an outage.
+const DIVIDED_MAX: u32 = 6;
 
 /// Returns the timeout without backoff: `srtt + max(4 * rttvar, G) + delay` (RFC 9002 s6.2.1),
 /// where `delay` is how long the peer may delay its ACK. It is one second before the first sample.
@@ -34,6 +43,8 @@ pub(super) struct ProbeTimer {
     count: u32,
     /// Whether the newest packet requested an immediate ACK.
     wants_immediate_ack: bool,
+    /// The steps that are left of the current timeout, or 0 if it is not divided.
+    steps: u8,
 }
 
 impl ProbeTimer {
@@ -50,7 +61,7 @@ impl ProbeTimer {
         let acked_at = now - ack_delay;
         self.armed_at = self.armed_at.max(acked_at);
         self.progress_at = self.progress_at.max(acked_at);
-        self.count = 0;
+        self.reset_backoff();
     }
 
     /// Restarts the timer after it fired, and increases the backoff, even if no probe can be sent
@@ -58,6 +69,25 @@ impl ProbeTimer {
     pub(super) fn on_fired(&mut self, now: Time) {
         self.rearm(now);
         self.count = self.count.saturating_add(1);
+        self.steps = 0;
+    }
+
+    /// Divides the timeout that has just started into steps, unless the silence is already long.
+    pub(super) fn divide(&mut self) {
+        if self.count <= DIVIDED_MAX {
+            self.steps = STEPS;
+        }
+    }
+
+    /// Returns whether the deadline is that of a small probe, rather than the end of the timeout.
+    pub(super) fn is_small_probe_next(&self) -> bool {
+        self.steps > 1
+    }
+
+    /// Starts the next step of a divided timeout.
+    pub(super) fn on_small_probe(&mut self, now: Time) {
+        self.rearm(now);
+        self.steps -= 1;
     }
 
     /// Restarts the timer after the time threshold declared a loss, to give the retransmission a
@@ -78,7 +108,7 @@ impl ProbeTimer {
 
     /// Resets the backoff, as a new path requires.
     pub(super) fn reset_backoff(&mut self) {
-        self.count = 0;
+        (self.count, self.steps) = (0, 0);
     }
 
     /// Returns when the timer fires. `oldest` is the send time of the oldest packet in flight.
@@ -88,6 +118,12 @@ impl ProbeTimer {
         max_ack_delay: Duration,
         oldest: Time,
     ) -> Time {
+        if self.steps > 0 {
+            let whole = backed_off(timeout(rtt, Duration::ZERO), self.count);
+            // Subtracting the rounded remainders makes the steps add up exactly.
+            let left = |steps: u8| whole.saturating_mul(steps.into()) / u32::from(STEPS);
+            return self.progress_at + (left(self.steps) - left(self.steps - 1));
+        }
         let with_ack_delay = backed_off(timeout(rtt, max_ack_delay), self.count);
         let latest = self.progress_at.max(oldest) + with_ack_delay;
         let from_newest = match self.wants_immediate_ack {
@@ -220,5 +256,30 @@ mod tests {
         timer.on_newly_acked(Time::from_millis(150), DELAY);
         let due = timer.deadline(&rtt, DELAY, LATEST);
         assert_eq!(due, Time::from_millis(149 + 49));
+    }
+
+    #[test]
+    fn small_probes_are_bounded_and_keep_the_backoff() {
+        let mut rtt = RttEstimator::default();
+        rtt.sample(Duration::from_millis(20), Duration::ZERO);
+        let (mut timer, mut now) = (ProbeTimer::default(), Time::ZERO);
+        let mut small_probes = Vec::new();
+        for count in 1..=9 {
+            timer.on_fired(now);
+            timer.divide();
+            let (began, mut sent) = (now, 0);
+            loop {
+                now = timer.deadline(&rtt, Duration::ZERO, Time::ZERO);
+                if !timer.is_small_probe_next() {
+                    break;
+                }
+                timer.on_small_probe(now);
+                timer.on_sent(now, true);
+                sent += 1;
+            }
+            assert_eq!(now - began, Duration::from_millis(60 << count));
+            small_probes.push(sent);
+        }
+        assert_eq!(small_probes, [15, 15, 15, 15, 15, 15, 0, 0, 0]);
     }
 }

@@ -80,6 +80,7 @@ impl Connection {
         {
             return;
         }
+        self.wants.liveness |= self.recovery.is_small_probe_next();
         let mut outcome = std::mem::take(&mut self.outcome);
         self.recovery.on_timeout(now, &mut outcome);
         let probes = outcome.probes;
