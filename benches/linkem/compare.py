@@ -24,7 +24,7 @@ SYSCTLS = ["net.ipv4.tcp_rmem=4096 131072 67108864", "net.ipv4.tcp_wmem=4096 655
 # The fraction of an IP packet that is stream data.
 PAYLOAD = 0.96
 # Runs overlap while their rates add up to at most this many Mbit/s.
-PARALLEL_MBIT = 120
+PARALLEL_MBIT = 200
 
 Json = dict[str, Any]
 
