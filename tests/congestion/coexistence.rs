@@ -1,4 +1,4 @@
-//! This crate's controllers share a bottleneck equally with the reference implementations.
+//! This crate's controllers share a bottleneck fairly with the reference implementations.
 
 use std::time::Duration;
 
@@ -46,5 +46,25 @@ fn cubic_shares_bandwidth_equally_with_reference_implementation() {
     for (n, path) in cases([(1, (20, ms(40), 1.0)), (4, (40, ms(40), 1.0))]) {
         let share = share(&Congestion::Cubic, &reference_cubic(), n, path);
         assert!((0.8..=1.25).contains(&share), "{share}");
+    }
+}
+
+/// A link that delivers in bursts inflates BBR's allowance for ACK aggregation, as busy hosts do.
+#[test]
+fn default_controller_leaves_cubic_its_share() {
+    for (bdps, burst) in cases([(1.0, 10), (1.0, 1), (4.0, 10)]) {
+        let link = drop_tail(mbit(30), ms(40), bdps).bursts_every(ms(burst));
+        let mut testbed = Testbed::new(22, link);
+        for congestion in [Congestion::Auto, reference_cubic()] {
+            let flow = testbed.start(FlowPlan::new(congestion, ms(40)));
+            testbed.change_links(flow, |link| link.jitter(ms(2)));
+            testbed.run_for(secs(1));
+        }
+        testbed.run_for(secs(8));
+        let mark = testbed.mark();
+        testbed.run_for(secs(40));
+        let share = testbed.goodput(0, &mark) / testbed.goodputs(&mark).iter().sum::<f64>();
+        println!("{bdps} BDP, bursts every {burst} ms: {share:.3}");
+        assert!((0.35..=0.65).contains(&share), "{bdps} BDP: {share}");
     }
 }

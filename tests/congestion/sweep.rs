@@ -117,9 +117,9 @@ fn drawn_paths_reach_most_of_their_capacity() {
         .filter(|path| path.rate_bits <= tier(mbit(10), u64::MAX))
         .partition(Path::is_roomy);
     let (tenth, mean) = summary(&roomy);
-    assert!(tenth >= 0.55 && mean >= 0.85, "roomy: {tenth}, {mean}");
+    assert!(tenth >= 0.75 && mean >= 0.88, "roomy: {tenth}, {mean}");
     let (_, mean) = summary(&small);
-    assert!(mean >= 0.7, "small: {mean}");
+    assert!(mean >= 0.88, "small: {mean}");
 }
 
 /// Asserts that each of these drawn paths reaches the fraction `least` of its capacity.
@@ -136,8 +136,18 @@ fn lost_acks_show_that_loss_is_random() {
 }
 
 #[test]
+fn startup_repeats_once_loss_proves_random() {
+    assert_reached([243, 77], 0.7);
+}
+
+#[test]
+fn pacing_does_not_overflow_two_packet_queue() {
+    assert_reached([39, 252], 0.9);
+}
+
+#[test]
 fn bursts_longer_than_the_window_cause_no_stall() {
-    assert_reached([234, 48, 110, 244], 0.6);
+    assert_reached([48, 234, 110, 244], 0.8);
 }
 
 #[test]

@@ -47,7 +47,8 @@
 //!
 //! `Congestion::Auto` also measures the path's jitter (`delay`) and random loss (`random_loss`).
 //! The BDP then includes the jitter, the bandwidth includes the packets lost at random, and the
-//! window outlasts a burst of loss.
+//! window outlasts a burst of loss. It paces single packets on a slow path that has lost some, and
+//! leaves more headroom while other flows fill the queue (`control`).
 
 mod ack_loss;
 mod arithmetic;
@@ -107,6 +108,8 @@ const NOISE_MARGIN_MAX: u64 = 30;
 /// The most that a bandwidth probe may add to the loss that is tolerated by measurement, in
 /// thousandths.
 const PROBE_MARGIN_MAX: u64 = 50;
+/// A queue is deep if the RTT exceeds this percentage of the connection's minimum RTT.
+const DEEP_RTT: u32 = 250;
 
 /// The BBR version 3 congestion controller. Sizes are in bytes, and rates in bytes per second.
 ///
@@ -151,6 +154,9 @@ pub struct Bbr {
     /// losses prove spurious.
     before_event: Option<Undo>,
     drain_start_round: u64,
+    has_repeated_startup: bool,
+    /// Whether the queue is so long that the window's gain alone leaves other flows their share.
+    is_queue_deep: bool,
     /// Whether the last round trip of loss counting ended in ProbeBW's Down phase. If so, the
     /// following round trip may still see the queue that the last bandwidth probe built.
     was_draining: bool,
@@ -292,6 +298,8 @@ impl Bbr {
             undo: Undo::default(),
             before_event: None,
             drain_start_round: 0,
+            has_repeated_startup: false,
+            is_queue_deep: false,
             was_draining: false,
             bw: 0,
             cwnd: initial_window(setup.mtu),
@@ -343,6 +351,7 @@ impl Bbr {
         if let Some(random_loss) = &self.random_loss {
             rs.rate = random_loss.gross_rate(&rs);
         }
+        self.is_queue_deep = sample.srtt > sample.min_rtt.saturating_mul(DEEP_RTT) / 100;
         self.update_model_and_state(&rs);
         self.update_control_parameters(&rs);
     }
@@ -565,7 +574,7 @@ impl Controller for Bbr {
         self.save_state_upon_loss();
         self.losses.on_lost(lost);
         if let Some(random_loss) = &mut self.random_loss {
-            random_loss.on_lost(lost);
+            random_loss.on_lost(lost, self.send_quantum < 2 * self.mtu);
         }
         self.handle_lost_probe(lost);
     }

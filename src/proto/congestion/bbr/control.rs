@@ -29,6 +29,11 @@ const LOSSY_PROBE_GAIN: u64 = 150;
 /// Extra datagrams in flight during ProbeBW's Up phase, without which a path with a small BDP could
 /// not be probed.
 const PROBE_DATAGRAMS: u64 = 2;
+/// While a queue that has overflowed is filling again, the flow keeps these percentages of the
+/// long-term bound or of the BDP in flight, whichever is more. A probe measures both while it
+/// displaces the other flows, so they exceed a fair share.
+const SHARED_INFLIGHT: u64 = 50;
+const SHARED_BDP: u64 = 90;
 
 impl State {
     /// Returns the draft's pacing rate for this state, as a percentage of the estimated bandwidth.
@@ -60,7 +65,7 @@ impl Bbr {
             self.pacing_rate = Some(self.initial_pacing_rate(rs.srtt));
         }
         self.set_pacing_rate(self.pacing_gain());
-        self.set_send_quantum();
+        self.set_send_quantum(rs);
         self.set_cwnd(rs);
         self.burst_allowance =
             (self.random_loss.as_ref()).map_or(0, |it| it.burst_allowance(self.mtu));
@@ -106,11 +111,21 @@ impl Bbr {
     }
 
     /// Sets the send quantum from the pacing rate (`SetSendQuantum`).
-    fn set_send_quantum(&mut self) {
+    fn set_send_quantum(&mut self, rs: &Rs) {
         let rate = self.pacing_rate.unwrap_or(0);
         self.send_quantum = bytes_in(rate, QUANTUM_TIME)
             .min(QUANTUM_MAX)
-            .max(QUANTUM_DATAGRAMS_MIN * self.mtu);
+            .max(self.quantum_datagrams_min(rs) * self.mtu);
+    }
+
+    /// Returns the fewest datagrams in a send quantum. Once the path has lost packets, a bulk
+    /// flow sends them one by one, because a pair can overflow the queue of a slow link.
+    fn quantum_datagrams_min(&self, rs: &Rs) -> u64 {
+        let has_lost = self.is_path_lossy() || self.long_term.is_bounded();
+        match self.random_loss.is_some() && has_lost && !rs.is_idle {
+            true => 1,
+            false => QUANTUM_DATAGRAMS_MIN,
+        }
     }
 
     /// Grows the window for an ACK and applies its bounds (`SetCwnd`).
@@ -161,16 +176,35 @@ impl Bbr {
     /// other flows (`InflightWithHeadroom`).
     ///
     /// Unlike in the draft, headroom never takes the result below the BDP plus the ACK aggregation,
-    /// so it only shortens the queue. Otherwise a lossy path would never be filled.
+    /// so it only shortens the queue. Otherwise a lossy path would never be filled. The exception
+    /// is a queue that other flows keep filling.
     pub(super) fn inflight_with_headroom(&self) -> u64 {
         let headroom = self.long_term.with_headroom(self.mtu, self.min_pipe_cwnd());
         if self.by_the_draft {
             return headroom;
         }
+        if self.shares_full_queue() {
+            let share = percent(self.long_term.inflight_longterm, SHARED_INFLIGHT);
+            let least = percent(self.bdp(), SHARED_BDP).max(self.min_pipe_cwnd());
+            return headroom.min(share.max(least));
+        }
         headroom.max(
             self.inflight_without_queue()
                 .min(self.long_term.inflight_longterm),
         )
+    }
+
+    /// Returns whether a short queue has overflowed before and is filling again, as it does beside
+    /// a loss-based flow. The link is then busy without an allowance for ACK aggregation.
+    fn shares_full_queue(&self) -> bool {
+        let has_queue = self.cycle.has_competitor() || self.has_lasting_queue();
+        has_queue && !self.is_queue_deep && self.long_term.is_bounded() && !self.is_path_lossy()
+    }
+
+    /// Returns whether the mean RTT of the last round trip shows a queue, beyond the jitter.
+    pub(super) fn has_lasting_queue(&self) -> bool {
+        let measured = self.delay.as_ref().zip(self.min_rtt.min_rtt());
+        measured.is_some_and(|(delay, min_rtt)| delay.has_queue(min_rtt))
     }
 
     /// Returns the bytes in flight that fill the path without a queue: the BDP plus the ACK

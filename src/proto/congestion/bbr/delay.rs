@@ -145,6 +145,11 @@ impl Delay {
         min_rtt.saturating_add(jitter.min(min_rtt.saturating_mul(JITTER_MAX)))
     }
 
+    /// Returns whether the latest mean shows a queue, beyond the jitter.
+    pub(super) fn has_queue(&self, min_rtt: Duration) -> bool {
+        self.last[0].is_some_and(|it| is_queued(it.lowest_mean, self.base_rtt(min_rtt)))
+    }
+
     /// Returns how far single samples may lie above the base RTT while it rests on few samples.
     pub(super) fn spread(&self, min_rtt: Duration) -> Duration {
         self.step.saturating_mul(3).min(min_rtt)

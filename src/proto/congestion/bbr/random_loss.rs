@@ -118,8 +118,8 @@ struct Burst {
 }
 
 impl RandomLoss {
-    /// Records a lost packet.
-    pub(super) fn on_lost(&mut self, packet: &LostPacket) {
+    /// Records a lost packet. If packets are `paced_singly`, two of them count as one batch.
+    pub(super) fn on_lost(&mut self, packet: &LostPacket, paced_singly: bool) {
         let size = float(packet.size);
         let burst = self.burst.filter(|it| it.last.next() == packet.number);
         let before = burst.map_or(0.0, |it| it.bytes);
@@ -130,7 +130,12 @@ impl RandomLoss {
             bytes: before + size,
         });
         self.round.bursts += f64::from(burst.is_none());
-        self.round.batches += f64::from(!is_same_batch);
+        let weight = if paced_singly && burst.is_some() {
+            0.5
+        } else {
+            1.0
+        };
+        self.round.batches += weight * f64::from(!is_same_batch);
         self.round.lost += size;
         self.round.all += size;
         self.round.squares += size * (2.0 * before + size);

@@ -2,7 +2,7 @@
 //! then removes the resulting queue (sections 5.3.1 and 5.3.2).
 
 use super::undo::Interrupted;
-use super::{Bbr, DATA_CENTER_RTT, Rs, State};
+use super::{Bbr, DATA_CENTER_RTT, FullPipe, LongTerm, RandomLoss, Rs, State};
 
 /// Loss can end Startup only if one round trip has at least this many separate runs of consecutive
 /// lost packets (`StartupFullLossCnt`).
@@ -15,6 +15,23 @@ impl Bbr {
     /// Enters Startup (`EnterStartup`).
     pub(super) fn enter_startup(&mut self) {
         self.state = State::Startup;
+    }
+
+    /// Returns whether random loss may have ended Startup before it was known to be random. Probes
+    /// would then take many cycles to reach the bandwidth.
+    pub(super) fn was_startup_cut_short(&self, rs: &Rs) -> bool {
+        let may_be_underused = |it: &RandomLoss| it.may_be_underused() && it.loses_acks();
+        !self.has_repeated_startup
+            && !rs.is_idle
+            && self.random_loss.as_deref().is_some_and(may_be_underused)
+    }
+
+    /// Enters Startup for the second and last time.
+    pub(super) fn repeat_startup(&mut self) {
+        self.has_repeated_startup = true;
+        self.full_pipe = FullPipe::default();
+        self.long_term = LongTerm::new();
+        self.enter_startup();
     }
 
     /// Updates the full pipe detector once per round trip, unless the rate sample was
