@@ -52,9 +52,9 @@ pub(super) use {
 
 #[cfg(model)]
 pub(crate) use model::{
-    AtomicBool, AtomicU64, AtomicUsize, Builder, Condvar, Events, Interest, Mutex, MutexGuard,
-    Poll, Registry, RwLock, RwLockReadGuard, RwLockWriteGuard, Standby, ThreadId, TimerFd, Token,
-    Waker, current_id,
+    AtomicBool, AtomicUsize, Builder, Condvar, Events, Interest, Mutex, MutexGuard, Poll, Registry,
+    RwLock, RwLockReadGuard, RwLockWriteGuard, Standby, ThreadId, TimerFd, Token, Waker,
+    current_id,
 };
 
 /// Does nothing, because in model tests the simulated scheduler may switch threads at any step.
