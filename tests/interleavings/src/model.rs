@@ -19,8 +19,7 @@ use shuttle::{Config, MaxSteps, Runner};
 pub(crate) use network::{Receiver, Socket};
 pub(crate) use poll::{Events, Interest, Poll, Registry, Standby, TimerFd, Token, Waker};
 pub(crate) use sync::{
-    AtomicBool, AtomicU64, AtomicUsize, Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard,
-    RwLockWriteGuard,
+    AtomicBool, AtomicUsize, Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard,
 };
 pub(crate) use thread::{Builder, ThreadId, current_id};
 pub use thread::{JoinHandle, sleep, spawn};
