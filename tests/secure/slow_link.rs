@@ -55,7 +55,7 @@ fn upload(path: &mut Path, configs: [Config; 2], count: u64, bytes: u64) -> (f64
     (sent, seconds)
 }
 
-/// The limits are the lowest that kernel CUBIC sent on the same emulated paths. Without the shared
+/// The limits are what kernel CUBIC sent on the same emulated paths, rounded down. Without the shared
 /// pacer, each case exceeds its limit by more than a fifth.
 #[test]
 fn many_connections_send_less_than_tcp() {
