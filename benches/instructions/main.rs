@@ -1,4 +1,4 @@
-//! Counts instructions and system calls with callgrind. Unlike times, the counts repeat within 1%
+//! Counts instructions and system calls with callgrind. Unlike times, the counts repeat within 2%
 //! on a busy machine.
 //!
 //! `cargo bench --bench instructions` prints the cost of one operation of each case. It runs a case
@@ -71,13 +71,13 @@ impl Case {
     /// Returns the counts per operation on x86-64 Linux, if this project controls them.
     fn recorded(self) -> Option<Counts> {
         let (instructions, system_calls) = match self {
-            Case::Echo => (0.0, 0.0),
-            Case::SecureEcho => (0.0, 0.0),
+            Case::Echo => (18_050.0, 10.7),
+            Case::SecureEcho => (21_480.0, 10.7),
             Case::TcpEcho => return None,
-            Case::CoreEcho => (0.0, 0.0),
-            Case::SecureCoreEcho => (0.0, 0.0),
-            Case::CoreBatch => (0.0, 0.0),
-            Case::SecureCoreBatch => (0.0, 0.0),
+            Case::CoreEcho => (18_170.0, 0.0),
+            Case::SecureCoreEcho => (24_930.0, 0.0),
+            Case::CoreBatch => (291_200.0, 0.0),
+            Case::SecureCoreBatch => (663_600.0, 0.0),
         };
         Some(Counts {
             instructions,
