@@ -31,6 +31,7 @@ pub use algorithm::Algorithm;
 pub use auto::Auto;
 pub(crate) use auto::BBR_RTT_MIN;
 pub use bbr::Bbr;
+pub(crate) use bbr::arithmetic::{float, whole};
 pub use choice::{Congestion, Custom, Setup};
 pub use cubic::Cubic;
 pub use new_reno::NewReno;

@@ -51,7 +51,7 @@
 //! leaves more headroom while other flows fill the queue (`control`).
 
 mod ack_loss;
-mod arithmetic;
+pub(super) mod arithmetic;
 mod control;
 mod delay;
 mod extra_acked;

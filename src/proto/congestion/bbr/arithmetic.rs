@@ -33,13 +33,13 @@ pub(super) fn rate_of(bytes: u64, time: Duration) -> u64 {
 
 /// Converts a size or a rate for use in statistics.
 #[expect(clippy::as_conversions, reason = "rounding does not matter here")]
-pub(super) fn float(value: u64) -> f64 {
+pub(crate) fn float(value: u64) -> f64 {
     value as f64
 }
 
 /// Rounds `value` down to a size or a rate.
 #[expect(clippy::as_conversions, reason = "the conversion saturates")]
-pub(super) fn whole(value: f64) -> u64 {
+pub(crate) fn whole(value: f64) -> u64 {
     value as u64
 }
 

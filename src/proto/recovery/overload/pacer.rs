@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use super::search::{Sample, Search};
+use crate::congestion::{float, whole};
 use crate::recovery::RttEstimator;
 use crate::time::Time;
 
@@ -149,8 +150,8 @@ impl SharedPacer {
         let round = std::mem::replace(&mut self.round, Round::starting(now));
         let seconds = (now - round.began).as_secs_f64();
         let sample = Sample {
-            sent: round.sent as f64 / seconds,
-            delivered: round.acked as f64 / seconds,
+            sent: float(round.sent) / seconds,
+            delivered: float(round.acked) / seconds,
             has_queue: round.min_rtt > Some(min_rtt * 9 / 8),
         };
         let overdue = self.due.saturating_sub(round.acked);
@@ -177,7 +178,7 @@ impl SharedPacer {
     /// Returns the next ticket, or `None` if the pacer is off.
     pub(super) fn take_ticket(&mut self, now: Time, mtu: u16) -> Option<Ticket> {
         let queue = self.queue.as_mut()?;
-        let bytes = (queue.search.rate() * QUANTUM_TIME.as_secs_f64()) as u64;
+        let bytes = whole(queue.search.rate() * QUANTUM_TIME.as_secs_f64());
         let bytes = (bytes / u64::from(mtu)).max(2) * u64::from(mtu);
         let position = queue.issue(now, bytes);
         Some(Ticket { position, bytes })
@@ -218,7 +219,7 @@ impl Queue {
         self.advance(now);
         let last = self.served + self.search.rate() * WAIT_MAX.as_secs_f64();
         let position = self.issued.min(last);
-        self.issued = self.issued.max(position + bytes as f64);
+        self.issued = self.issued.max(position + float(bytes));
         position
     }
 }
