@@ -131,6 +131,8 @@ pub struct Recovery {
     /// The first packet sent on the current path. Older packets give no information about this
     /// path.
     path_from: PacketNumber,
+    /// The first packet sent since this process was last suspended. Earlier ones give no RTT sample.
+    resumed_from: PacketNumber,
     /// The first packet sent after the first RTT sample. Older packets do not count toward
     /// persistent congestion.
     sampled_from: Option<PacketNumber>,
@@ -193,6 +195,7 @@ impl Recovery {
             bytes_in_flight: 0,
             largest_acked: None,
             path_from: first,
+            resumed_from: first,
             sampled_from: None,
             idle_since: None,
             pending: None,

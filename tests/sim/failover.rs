@@ -356,6 +356,22 @@ fn paused_server_survives_stale_trials() {
     }
 }
 
+/// The server first answers the probes on the old port, and then follows a trial.
+#[test]
+fn download_resumes_with_its_paused_server() {
+    for config in configs() {
+        for pause in [ms(2_000), ms(3_000), ms(4_500), secs(10), secs(30)] {
+            let mut session = Session::new(seed(1), path().rate_bits(4_000_000), &config);
+            session.write(1, 600_000);
+            session.sim.run_for(ms(700));
+            session.write(0, 100);
+            session.sim.pause(session.server, pause);
+            session.sim.run_for(pause);
+            session.deliver_within(ms(2_500));
+        }
+    }
+}
+
 #[test]
 fn probes_do_not_postpone_the_user_timeout() {
     let config = Config::default().with_user_timeout(Some(secs(400)));

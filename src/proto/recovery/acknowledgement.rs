@@ -69,7 +69,9 @@ impl Recovery {
         }
         self.commit_batch();
         let largest_in_block = ranges.clone().next().map(|range| *range.end());
-        let was_suspended = self.was_suspended(now);
+        if self.was_suspended(now) {
+            self.resumed_from = next;
+        }
         let before = BeforeAck {
             inflight: self.bytes_in_flight,
             delivered: self.delivery.delivered(),
@@ -96,7 +98,7 @@ impl Recovery {
         // The block's ACK delay applies only to its largest packet number (RFC 9002 s5.1).
         let rtt = sent_at
             .filter(|_| largest_in_block == Some(largest) && largest >= self.path_from)
-            .filter(|_| !was_suspended && !self.is_repeated_ack(delay))
+            .filter(|_| largest >= self.resumed_from && !self.is_repeated_ack(delay))
             .map(|sent_at| now - sent_at);
         if let Some(rtt) = rtt {
             self.rtt.advance(now);
