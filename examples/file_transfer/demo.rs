@@ -16,7 +16,7 @@ use clap::Args;
 use crate::interrupt::Interrupt;
 use crate::transfer::failure::Failure;
 use crate::transfer::inbox::Inbox;
-use crate::transfer::receive::Receiver;
+use crate::transfer::receive::{Destination, Receiver};
 use crate::transfer::report::{Arrival, Stopwatch, Terminal};
 use crate::transfer::send::Sender;
 use crate::transfer::source::Sources;
@@ -104,7 +104,7 @@ pub(crate) fn run(options: &Options, interrupt: &Interrupt) -> Result<(), Failur
         .map(|impairments| Relay::spawn(address, impairments, Cuts::default()));
     let relay = relay.transpose().map_err(setup)?;
     let receiver = Receiver {
-        inbox: Inbox::open(into, false)?,
+        destination: Destination::Inbox(Inbox::open(into, false)?),
         interrupt: interrupt.clone(),
         terminal: terminal.clone(),
     };
@@ -137,8 +137,6 @@ fn transfer(
     let sender = Sender {
         interrupt: receiver.interrupt.clone(),
         terminal: Terminal::quiet(),
-        resume: false,
-        may_exist: false,
     };
     let (done, received) = mpsc::channel();
     thread::spawn(move || {
@@ -152,7 +150,7 @@ fn transfer(
         let _ = done.send(result.map(|()| arrivals.pop()));
     });
     let mut repairs = Repairs::default();
-    let sources = Sources::files(&[file.to_owned()])?;
+    let sources = Sources::files(&[file.to_owned()], false)?;
     sender.send(&sources, (&way.to_string(), &[way]), &mut |_, total| {
         repairs = total
     })?;

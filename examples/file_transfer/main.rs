@@ -20,7 +20,7 @@ use crate::clients::Clients;
 use crate::interrupt::Interrupt;
 use crate::transfer::failure::Failure;
 use crate::transfer::inbox::Inbox;
-use crate::transfer::receive::{Receiver, Report};
+use crate::transfer::receive::{Destination, Receiver, Report};
 use crate::transfer::report::{Terminal, escaped};
 use crate::transfer::send::{Sender, resolve};
 use crate::transfer::source::Sources;
@@ -49,7 +49,7 @@ Exit codes:
   0    every file arrived and its digest was verified
   1    other system error
   2    invalid arguments
-  3    a file to send is missing or cannot be read
+  3    a file to send is missing, cannot be read, or keeps changing
   4    the receiving directory is not writable
   5    the receiving disk is full
   6    the host name does not resolve
@@ -179,7 +179,7 @@ fn receive(
         sender: |_, _, _| {},
     };
     Receiver {
-        inbox,
+        destination: Destination::Inbox(inbox),
         interrupt: interrupt.clone(),
         terminal,
     }
@@ -192,14 +192,12 @@ fn receive(
 }
 
 fn send(files: &[PathBuf], to: &str, resume: bool, interrupt: &Interrupt) -> Result<(), Failure> {
-    let sources = Sources::files(files)?;
+    let sources = Sources::files(files, resume)?;
     let addresses = resolve(to)?;
     let terminal = Terminal::default();
     let sender = Sender {
         interrupt: interrupt.clone(),
         terminal: terminal.clone(),
-        resume,
-        may_exist: false,
     };
     let mut rest = "";
     let result = sender.send(&sources, (to, &addresses), &mut |arrival, repairs| {

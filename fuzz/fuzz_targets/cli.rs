@@ -15,6 +15,13 @@ use transfer::Frame;
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let mut rest = bytes;
     while let Ok(frame) = Frame::read(&mut rest) {
+        match &frame {
+            Frame::Entry(entry) => assert!(entry.properties.mode <= 0o777),
+            Frame::Data { length } | Frame::Hole { length } => {
+                assert!((1..=transfer::DATA_MAX).contains(length));
+            }
+            _ => {}
+        }
         let mut again = Vec::new();
         frame.write(&mut again).expect("a vector takes it");
         assert_eq!(Frame::read(&mut &again[..]).ok(), Some(frame));

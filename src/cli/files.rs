@@ -1,7 +1,10 @@
 //! The `send` and `receive` commands.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
+
+use glob::{MatchOptions, Pattern};
 
 use crate::address::{ListenAddress, host_and_port};
 use crate::error::{Code, Error, log};
@@ -11,10 +14,10 @@ use crate::outage::Outage;
 use crate::tcp::{ClientTcp, ServerTcp};
 use crate::transfer::failure::Failure;
 use crate::transfer::inbox::Inbox;
-use crate::transfer::receive::{Receiver, Report};
-use crate::transfer::report::{Arrival, Terminal, Total};
+use crate::transfer::receive::{Destination, Receiver, Report};
+use crate::transfer::report::{Terminal, Total};
 use crate::transfer::send::{Sender, resolve};
-use crate::transfer::source::Sources;
+use crate::transfer::source::{Options, STDIN, Sources};
 use crate::transport::{self, Listener};
 
 /// How long the last frames may take to reach the peer when the process ends.
@@ -29,14 +32,25 @@ const PROBE: Duration = Duration::from_secs(2);
 )]
 #[command(after_help = "Examples:
   aqueduct send photos notes.txt example.org:9000 --key client.key --peer server.key.pub
-  aqueduct send photos example.org:9000 --resume --insecure")]
+  aqueduct send photos example.org:9000 --resume --insecure
+  pg_dump shop | aqueduct send - example.org:9000 --name shop.sql --insecure")]
 pub(crate) struct SendOptions {
-    /// The files and directories, which keep their names, and then the receiver's HOST:PORT
+    /// The files and directories, which keep their names, or - for standard input, and then the
+    /// receiver's HOST:PORT
     #[arg(required = true, value_name = "PATH")]
     arguments: Vec<PathBuf>,
     /// Continue partial files, and accept identical files that the receiver already has
     #[arg(long)]
     resume: bool,
+    /// Keep modes, modification times, symbolic links, hard links and holes
+    #[arg(short, long)]
+    archive: bool,
+    /// Leave out entries that match, such as '*.tmp', 'target/' or 'photos/raw/**'; repeatable
+    #[arg(long, value_name = "GLOB", value_parser = Exclude::parse)]
+    exclude: Vec<Exclude>,
+    /// The file name for standard input [default: stdin]
+    #[arg(long)]
+    name: Option<OsString>,
     /// Print the digest and path of each file
     #[arg(short, long)]
     verbose: bool,
@@ -56,8 +70,11 @@ pub(crate) struct ReceiveOptions {
     #[arg(value_name = "UDP_ADDR", value_parser = ListenAddress::parse)]
     address: ListenAddress,
     /// The directory to store the files in, which is created if it is missing
-    #[arg(long, value_name = "DIR")]
-    into: PathBuf,
+    #[arg(long, value_name = "DIR", required_unless_present = "stdout")]
+    into: Option<PathBuf>,
+    /// Write one file or stream to standard output, and exit
+    #[arg(long, conflicts_with_all = ["into", "force", "verbose"])]
+    stdout: bool,
     /// Overwrite files that exist
     #[arg(long)]
     force: bool,
@@ -73,6 +90,41 @@ pub(crate) struct ReceiveOptions {
     tcp: ServerTcp,
     #[command(flatten)]
     keys: ServerKeys,
+}
+
+/// A pattern of `--exclude`.
+#[derive(Clone)]
+struct Exclude {
+    pattern: Pattern,
+    is_for_directories: bool,
+}
+
+impl Exclude {
+    /// As in rsync, a pattern matches the end of a path unless it begins with `/`, and only a
+    /// directory if it ends with `/`.
+    fn parse(text: &str) -> Result<Exclude, &'static str> {
+        let trimmed = text.trim_end_matches('/');
+        let pattern = match trimmed.strip_prefix('/').or(trimmed.strip_prefix("./")) {
+            Some(anchored) => Pattern::new(anchored),
+            None if trimmed.is_empty() => return Err("the pattern is empty"),
+            None => Pattern::new(&format!("**/{trimmed}")),
+        };
+        Ok(Exclude {
+            pattern: pattern.map_err(|error| error.msg)?,
+            is_for_directories: trimmed != text,
+        })
+    }
+
+    fn matches(&self, path: &[u8], is_directory: bool) -> bool {
+        let options = MatchOptions {
+            require_literal_separator: true,
+            ..MatchOptions::new()
+        };
+        (is_directory || !self.is_for_directories)
+            && self
+                .pattern
+                .matches_with(&String::from_utf8_lossy(path), options)
+    }
 }
 
 pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
@@ -91,45 +143,49 @@ pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
             ));
         }
     };
-    let (sources, addresses) = (Sources::trees(paths)?, resolve(&to)?);
-    for path in &sources.skipped {
-        log(format_args!(
-            "warning: skipping {}, a symbolic link or special file",
-            path.display()
-        ));
+    let has_stdin = paths.iter().any(|it| it.as_os_str() == STDIN);
+    if options.name.is_some() && !has_stdin {
+        return Err(Error::new(Code::Usage, "--name applies only to the path -"));
     }
+    let patterns = options.exclude.clone();
+    let sources = Sources::trees(
+        paths,
+        options.name.as_deref().unwrap_or("stdin".as_ref()),
+        Options {
+            resume: options.resume,
+            may_exist: options.resume,
+            archive: options.archive,
+        },
+        Box::new(move |path, is_directory| {
+            patterns.iter().any(|it| it.matches(path, is_directory))
+        }),
+    )?;
+    let addresses = resolve(&to)?;
     let sender = Sender {
         interrupt: interrupt()?,
         terminal: Terminal::default(),
-        resume: options.resume,
-        may_exist: options.resume,
     };
     let mut total = Total::start();
     let result = sender.send(&sources, (&to, &addresses), &mut |arrival, _| {
         total.add(arrival);
         if options.verbose {
-            list(&sender.terminal, arrival);
+            sender.terminal.list(arrival);
         }
     });
     if result.is_ok() || total.files > 0 {
         log(format_args!("sent and verified {total}"));
     }
-    if result.as_ref().is_err_and(Failure::may_resume) {
+    // Standard input cannot be resumed.
+    let failure = result.as_ref().err().filter(|_| !has_stdin);
+    if failure.is_some_and(Failure::may_resume) {
         log("to continue, repeat the command with --resume");
-    } else if !options.resume && result.as_ref().is_err_and(Failure::is_existing_file) {
+    } else if !options.resume && failure.is_some_and(Failure::is_existing_file) {
         log(
             "with --resume, files that the receiver already has are accepted if they are identical",
         );
     }
     transport::drain(DRAIN);
-    result?;
-    match sources.skipped.len() {
-        0 => Ok(()),
-        count => Err(Error::new(
-            Code::Skipped,
-            format!("skipped {count} of the directory entries"),
-        )),
-    }
+    Ok(result?)
 }
 
 pub(crate) fn receive(options: ReceiveOptions) -> Result<(), Error> {
@@ -140,12 +196,14 @@ pub(crate) fn receive(options: ReceiveOptions) -> Result<(), Error> {
         .outage
         .server(options.tcp.apply(config), PROBE, PROBE);
     transport::configure(config.clone());
-    let path = options.into.clone();
-    if !path.exists() {
+    if let Some(path) = options.into.clone().filter(|it| !it.exists()) {
         std::fs::create_dir_all(&path).map_err(|source| Failure::Directory { path, source })?;
     }
     let receiver = Receiver {
-        inbox: Inbox::open(options.into, options.force)?,
+        destination: match options.into {
+            Some(path) => Destination::Inbox(Inbox::open(path, options.force)?),
+            None => Destination::stdout(),
+        },
         interrupt: interrupt()?,
         terminal,
     };
@@ -155,7 +213,7 @@ pub(crate) fn receive(options: ReceiveOptions) -> Result<(), Error> {
     let listeners = bound.into_iter().map(|it| it.0).collect();
     let report = Report {
         file: match options.verbose {
-            true => |terminal, _, arrival| list(terminal, arrival),
+            true => |terminal, _, arrival| terminal.list(arrival),
             false => |_, _, _| {},
         },
         sender: |terminal, peer, total| {
@@ -164,14 +222,9 @@ pub(crate) fn receive(options: ReceiveOptions) -> Result<(), Error> {
             }
         },
     };
-    let result = receiver.serve(listeners, &clients, options.once, report);
+    let result = receiver.serve(listeners, &clients, options.once || options.stdout, report);
     transport::drain(DRAIN);
     Ok(result?)
-}
-
-/// Prints a line in the format of `sha256sum`.
-fn list(terminal: &Terminal, arrival: &Arrival) {
-    terminal.line(&format!("{}  {}", arrival.digest, arrival.name));
 }
 
 fn interrupt() -> Result<Interrupt, Error> {

@@ -17,6 +17,8 @@ use crate::process::{self, Running};
 #[path = "../../src/cli/transfer/digest.rs"]
 mod digest;
 #[cfg(unix)]
+mod entries;
+#[cfg(unix)]
 mod files;
 #[path = "../../src/cli/transfer/protocol.rs"]
 mod protocol;
@@ -588,7 +590,10 @@ fn fake_receiver(listener: &Listener, reply: &Frame) {
         Frame::Offer {
             size: 4,
             resume: false,
-            attributes: Default::default(),
+            attributes: protocol::Attributes {
+                may_upgrade: true,
+                ..Default::default()
+            },
             name: "a".into()
         }
     );

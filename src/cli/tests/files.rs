@@ -14,7 +14,7 @@ use crate::outage::pause;
 use crate::process::{CLIENT, Output, SERVER, Sandbox, content};
 
 /// Returns a sandbox whose directory `tree` has files of all sizes.
-fn place_with_tree() -> Sandbox {
+pub(crate) fn place_with_tree() -> Sandbox {
     let sandbox = Sandbox::new();
     for directory in ["tree/a/b", "tree/empty"] {
         fs::create_dir_all(sandbox.path(directory)).unwrap();
@@ -31,7 +31,7 @@ fn place_with_tree() -> Sandbox {
     sandbox
 }
 
-fn transfer(sandbox: &Sandbox, send: &str, receive: &str) -> Output {
+pub(crate) fn transfer(sandbox: &Sandbox, send: &str, receive: &str) -> Output {
     let (receiver, address) = sandbox.serve(&format!(
         "receive 127.0.0.1:0 --into inbox --once {SERVER}{receive}"
     ));
@@ -41,7 +41,7 @@ fn transfer(sandbox: &Sandbox, send: &str, receive: &str) -> Output {
 }
 
 #[track_caller]
-fn assert_arrived(sandbox: &Sandbox) {
+pub(crate) fn assert_arrived(sandbox: &Sandbox) {
     let mut diff = Command::new("diff");
     assert!(
         diff.arg("-r")

@@ -17,6 +17,7 @@ mod perf;
 mod process;
 mod store;
 mod tcp;
+mod trees;
 mod tunnel;
 
 use process::Sandbox;

@@ -1,6 +1,6 @@
 //! Makes received files durable in batches, so that many small files share the latency of `fsync`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,51 +17,44 @@ pub(super) const BATCH_MAX: usize = 1_024;
 /// syncs into one commit.
 const THREADS_MAX: usize = 16;
 
-pub(super) enum Change {
-    /// A file whose digest is verified, with its partial file. The partial file is `None` if the
-    /// receiver already had an identical file.
-    File(Arrival, Option<Box<(Claim, Closed)>>),
-    /// A directory that must be synced because a subdirectory was created in it.
-    Directory(PathBuf),
+/// An entry that is stored, but not yet durable.
+#[derive(Default)]
+pub(super) struct Change {
+    pub(super) index: u64,
+    /// Present if the entry is a file.
+    pub(super) arrival: Option<Arrival>,
+    /// The partial file, unless the receiver already had an identical file.
+    pub(super) written: Option<Box<(Claim, Closed)>>,
+    /// The directory that has gained a name.
+    pub(super) directory: Option<PathBuf>,
 }
 
-/// Syncs the files and gives them their final names, in order. Returns the files that are now
-/// durable, and the error that stopped the rest, if any.
-pub(super) fn commit(batch: Vec<Change>) -> (Vec<Arrival>, Result<(), Failure>) {
-    let (mut files, mut directories) = (Vec::new(), BTreeSet::new());
-    for change in batch {
-        match change {
-            Change::File(arrival, written) => files.push((arrival, written)),
-            Change::Directory(path) => _ = directories.insert(path),
+/// Syncs the files and gives them their final names. Returns the result for each change.
+pub(super) fn commit(batch: &[Change]) -> Vec<Result<(), Failure>> {
+    let files = Vec::from_iter(batch.iter().filter_map(|it| it.written.as_deref()));
+    let mut synced = in_parallel(&files, |(claim, part)| claim.sync(part)).into_iter();
+    let placed = Vec::from_iter(batch.iter().map(|change| match change.written.as_deref() {
+        Some((claim, part)) => {
+            synced.next().expect("each file has a result")?;
+            claim.place(part)
         }
-    }
-    let synced = in_parallel(&files, |(_, written)| match written.as_deref() {
-        Some((claim, part)) => part
-            .sync(claim.part_path())
-            .map_err(|error| Failure::writing(claim.part_path(), error)),
         None => Ok(()),
-    });
-    let mut arrivals = Vec::new();
-    let placed = files
-        .into_iter()
-        .zip(synced)
-        .try_for_each(|((arrival, written), synced)| {
-            synced?;
-            if let Some((claim, part)) = written.as_deref() {
-                claim.place(part)?;
-                directories.insert(claim.directory().to_owned());
+    }));
+    let directories = BTreeSet::from_iter(batch.iter().filter_map(|it| it.directory.as_ref()));
+    let directories = Vec::from_iter(directories);
+    let synced = in_parallel(&directories, |path| sync_directory(path));
+    let synced = BTreeMap::from_iter(directories.into_iter().zip(synced));
+    let result = |(change, placed): (&Change, Result<(), Failure>)| {
+        placed?;
+        match change.directory.as_ref().map(|path| (path, &synced[path])) {
+            Some((path, Err(error))) => {
+                let error = io::Error::new(error.kind(), error.to_string());
+                Err(Failure::updating(path, error))
             }
-            arrivals.push(arrival);
-            Ok(())
-        });
-    let sync = |path: &PathBuf| sync_directory(path).map_err(|error| Failure::writing(path, error));
-    match in_parallel(&Vec::from_iter(directories), sync)
-        .into_iter()
-        .collect()
-    {
-        Ok(()) => (arrivals, placed),
-        Err(failure) => (Vec::new(), Err(failure)),
-    }
+            _ => Ok(()),
+        }
+    };
+    batch.iter().zip(placed).map(result).collect()
 }
 
 fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {

@@ -42,7 +42,7 @@ impl Hasher {
     ///
     /// Returns the reader's error, or `UnexpectedEof` if it has fewer than `length` bytes.
     pub(crate) fn update_from(&mut self, reader: &mut impl Read, length: u64) -> io::Result<()> {
-        let mut buffer = vec![0; 256 << 10];
+        let mut buffer = vec![0; length.min(256 << 10) as usize];
         let mut left = length;
         while left > 0 {
             let wanted = usize::try_from(left)

@@ -1,4 +1,4 @@
-//! The errors that end a transfer, with their messages and exit codes.
+//! The errors that end a transfer or one of its entries, with their messages and exit codes.
 
 use std::io;
 use std::net::SocketAddr;
@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::digest::Digest;
-use super::protocol::{FrameError, Problem};
+use super::protocol::{Frame, FrameError, Problem};
 use crate::interrupt;
 
 /// The reason why a transfer failed.
@@ -21,6 +21,21 @@ pub(crate) enum Failure {
         path: PathBuf,
         problem: &'static str,
     },
+    /// A file did not stay the same for as long as it took to read it.
+    #[error("cannot send {}: it changed while it was read", .0.display())]
+    Changed(PathBuf),
+    /// A directory entry is of a type that is not sent.
+    #[error("skipping {}, {what}", .path.display())]
+    Skipped { path: PathBuf, what: &'static str },
+    /// The transfer reached its end, but some entries failed. `cause` decides the exit code.
+    #[error("{count} {} not transferred", if *.count == 1 { "entry was" } else { "entries were" })]
+    Incomplete { count: u64, cause: Box<Failure> },
+    /// The receiver does not support version 2 of the protocol.
+    #[error("the receiver is too old for {0}; upgrade it")]
+    OldReceiver(&'static str),
+    /// A directory or link could not be created, or a mode or time could not be set.
+    #[error("cannot create or update {}: {source}", .path.display())]
+    Update { path: PathBuf, source: io::Error },
     /// Files cannot be created in the receiving directory.
     #[error("cannot write into {}: {source}", .path.display())]
     Directory { path: PathBuf, source: io::Error },
@@ -87,8 +102,12 @@ impl Failure {
     pub(crate) fn exit_code(&self) -> u8 {
         match self {
             Failure::Other { .. } | Failure::Listen { .. } => 1,
-            Failure::Source { .. } | Failure::SourceName { .. } => 3,
-            Failure::Directory { .. } | Failure::Target { .. } => 4,
+            Failure::Source { .. }
+            | Failure::SourceName { .. }
+            | Failure::Changed(_)
+            | Failure::Skipped { .. } => 3,
+            Failure::Incomplete { cause, .. } => cause.exit_code(),
+            Failure::Directory { .. } | Failure::Target { .. } | Failure::Update { .. } => 4,
             Failure::DiskFull { .. } => 5,
             Failure::NotResolved { .. } => 6,
             Failure::NobodyListens { .. } | Failure::NotAllowed(_) | Failure::Revoked(_) => 7,
@@ -102,7 +121,7 @@ impl Failure {
                 _ => 10,
             },
             Failure::StillBusy { .. } => 10,
-            Failure::Protocol(_) => 11,
+            Failure::Protocol(_) | Failure::OldReceiver(_) => 11,
             Failure::Interrupted => interrupt::EXIT_CODE,
         }
     }
@@ -112,26 +131,32 @@ impl Failure {
         match self {
             Failure::AtPeer { problem, .. } => *problem == Problem::DiskFull,
             Failure::Interrupted | Failure::PeerGone { .. } => true,
+            Failure::Incomplete { cause, .. } => cause.may_resume(),
             _ => false,
         }
     }
 
     /// Returns whether the receiver has refused to overwrite something.
     pub(crate) fn is_existing_file(&self) -> bool {
-        matches!(
-            self,
-            Failure::AtPeer {
-                problem: Problem::Exists,
-                ..
-            }
-        )
+        match self {
+            Failure::AtPeer { problem, .. } => *problem == Problem::Exists,
+            Failure::Incomplete { cause, .. } => cause.is_existing_file(),
+            _ => false,
+        }
+    }
+
+    /// Returns whether this failure at the receiver concerns one entry, and not the connection.
+    pub(crate) fn is_about_entry(&self) -> bool {
+        !matches!(self.problem(), Problem::Other | Problem::Protocol)
     }
 
     /// Returns the code that reports this failure to the peer in a `Failed` frame.
     pub(crate) fn problem(&self) -> Problem {
         match self {
             Failure::Refused { problem, .. } => *problem,
-            Failure::Target { .. } | Failure::Directory { .. } => Problem::NotWritable,
+            Failure::Target { .. } | Failure::Directory { .. } | Failure::Update { .. } => {
+                Problem::NotWritable
+            }
             Failure::DiskFull { .. } => Problem::DiskFull,
             Failure::DigestMismatch { .. } => Problem::DigestMismatch,
             Failure::Protocol(_) => Problem::Protocol,
@@ -165,6 +190,22 @@ impl Failure {
         }
     }
 
+    /// Converts a frame that is not allowed at this point.
+    pub(crate) fn unexpected(frame: Frame) -> Failure {
+        match frame {
+            Frame::Failed { problem, text } => Failure::AtPeer { problem, text },
+            _ => Failure::Protocol("it sent an unexpected frame"),
+        }
+    }
+
+    /// Converts an error from creating a directory or link, or from setting a mode or time.
+    pub(crate) fn updating(path: &std::path::Path, source: io::Error) -> Failure {
+        match Failure::writing(path, source) {
+            Failure::Target { path, source } => Failure::Update { path, source },
+            failure => failure,
+        }
+    }
+
     /// Converts an error from writing a received file.
     pub(crate) fn writing(path: &std::path::Path, source: io::Error) -> Failure {
         use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
@@ -173,5 +214,32 @@ impl Failure {
             StorageFull | QuotaExceeded | FileTooLarge => Failure::DiskFull { path, source },
             _ => Failure::Target { path, source },
         }
+    }
+}
+
+/// Counts the entries that have failed.
+#[derive(Default)]
+pub(crate) struct Tally {
+    count: u64,
+    /// The first failure at the receiver, or else the latest one at the sender.
+    cause: Option<Failure>,
+}
+
+impl Tally {
+    pub(crate) fn add(&mut self, failure: Failure) {
+        self.count += 1;
+        if self.cause.as_ref().is_none_or(|it| it.exit_code() == 3) {
+            self.cause = Some(failure);
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// Returns `Incomplete` if any entry has failed.
+    pub(crate) fn into_result(self) -> Result<(), Failure> {
+        let (count, cause) = (self.count, self.cause.map(Box::new));
+        cause.map_or(Ok(()), |cause| Err(Failure::Incomplete { count, cause }))
     }
 }

@@ -1,7 +1,8 @@
 //! The receiving directory. Stores each received file without damaging existing files.
 //!
 //! Data is written to a partial file with a reserved name (see [`FileName::partial`]). Once its
-//! digest is verified, it becomes `NAME` atomically. Only two other files are ever changed:
+//! digest is verified, it becomes `NAME` atomically. The content of only two other files is
+//! ever changed:
 //!
 //! * `NAME` is replaced if the receiver runs with `--force`.
 //! * `NAME.part` is the name that release 0.1.0 used for a partial file. It is renamed to the
@@ -9,7 +10,7 @@
 //!   non-empty prefix of the offered file.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::collections::btree_map;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,9 +18,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::SILENCE;
 use super::failure::Failure;
+use super::mode;
 use super::name::FileName;
 use super::part::{self, Candidate, Closed, Part};
-use super::protocol::{Attributes, Problem};
+use super::protocol::{Entry, Problem, Properties};
 use super::report::escaped;
 use crate::transport::Stream;
 
@@ -56,57 +58,38 @@ impl Inbox {
         }
     }
 
-    /// Creates the subdirectory `path`, whose components are separated by `/`, and returns its path
-    /// relative to the inbox. Appends the parent of each new directory to `changed`.
-    ///
-    /// # Errors
-    ///
-    /// Returns `Refused` if a component is invalid or exists as something other than a directory,
-    /// and `Target` or `DiskFull` if it cannot be created.
-    pub(crate) fn subdirectory(
-        &self,
-        path: &[u8],
-        changed: &mut Vec<PathBuf>,
-    ) -> Result<PathBuf, Failure> {
-        let names = path.split(|byte| *byte == b'/').map(FileName::parse);
-        let names: Vec<_> = names
-            .collect::<Result<_, _>>()
-            .map_err(|problem| bad_name(path, problem))?;
-        let mut relative = PathBuf::new();
-        for name in names {
-            let parent = self.directory.join(&relative);
-            relative.push(name.as_os_str());
-            let full = self.directory.join(&relative);
-            match fs::create_dir(&full) {
-                Ok(()) => changed.push(parent),
-                // A symbolic link could lead out of the inbox.
-                Err(error) => match full.symlink_metadata() {
-                    Ok(found) if found.is_dir() => {}
-                    Ok(_) => {
-                        let text = format!("{} exists and is not a directory", shown(&relative));
-                        return Err(Failure::Refused {
-                            problem: Problem::Exists,
-                            text,
-                        });
-                    }
-                    Err(_) => return Err(Failure::writing(&full, error)),
-                },
-            }
-        }
-        Ok(relative)
+    pub(super) fn directory(&self) -> &Path {
+        &self.directory
     }
 
-    /// Reserves `name` for one transfer. `within` is a path from [`Inbox::subdirectory`].
+    /// Fails if `properties` would give other users more access to an existing entry, unless the
+    /// receiver overwrites.
+    pub(super) fn check_mode(
+        &self,
+        shown: &str,
+        found: &fs::Metadata,
+        properties: Properties,
+    ) -> Result<(), Failure> {
+        let added = properties.mode & !mode::of(found) & 0o077;
+        if !cfg!(unix) || self.overwrite || properties.modified.is_none() || added == 0 {
+            return Ok(());
+        }
+        Err(Failure::Refused {
+            problem: Problem::Exists,
+            text: format!(
+                "{shown} exists already with a stricter mode; the receiver's --force changes it"
+            ),
+        })
+    }
+
+    /// Reserves the name of `entry` for one transfer. `within` is a directory from
+    /// [`super::tree::locate`].
     ///
     /// # Errors
     ///
     /// Returns `Refused` if the name is invalid, the file exists, or another sender is sending it.
-    pub(crate) fn claim(
-        self: &Arc<Self>,
-        within: &Path,
-        name: &[u8],
-        attributes: Attributes,
-    ) -> Result<Claim, Failure> {
+    pub(crate) fn claim(self: &Arc<Self>, within: &Path, entry: &Entry) -> Result<Claim, Failure> {
+        let name = &entry.name;
         let name = FileName::parse(name).map_err(|problem| bad_name(name, problem))?;
         let (directory, shown) = (
             self.directory.join(within),
@@ -127,10 +110,11 @@ impl Inbox {
             adopted: None,
             directory,
             shown,
-            attributes,
+            properties: entry.properties,
+            may_exist: entry.may_exist,
             inbox: Arc::clone(self),
         };
-        if !attributes.may_exist {
+        if !entry.may_exist {
             claim.check_free()?;
         }
         Ok(claim)
@@ -140,11 +124,11 @@ impl Inbox {
     /// stream, so that a later attempt succeeds.
     fn reserve(&self, target: &Path) -> bool {
         match self.busy().entry(target.to_owned()) {
-            Entry::Vacant(entry) => {
+            btree_map::Entry::Vacant(entry) => {
                 entry.insert(None);
                 true
             }
-            Entry::Occupied(entry) => {
+            btree_map::Entry::Occupied(entry) => {
                 let holder = entry.get().as_ref();
                 if let Some(silent) = holder.filter(|it| it.info().since_heard >= SILENCE) {
                     silent.abort(0);
@@ -161,11 +145,11 @@ impl Inbox {
     }
 }
 
-fn shown(path: &Path) -> String {
+pub(super) fn shown(path: &Path) -> String {
     escaped(path.as_os_str().as_encoded_bytes())
 }
 
-fn bad_name(name: &[u8], problem: &str) -> Failure {
+pub(super) fn bad_name(name: &[u8], problem: &str) -> Failure {
     Failure::Refused {
         problem: Problem::BadName,
         text: format!("\"{}\" is refused: {problem}", escaped(name)),
@@ -176,7 +160,8 @@ fn bad_name(name: &[u8], problem: &str) -> Failure {
 pub(crate) struct Claim {
     inbox: Arc<Inbox>,
     shown: String,
-    attributes: Attributes,
+    properties: Properties,
+    may_exist: bool,
     directory: PathBuf,
     target: PathBuf,
     part: PathBuf,
@@ -208,16 +193,38 @@ impl Claim {
         &self.directory
     }
 
+    pub(crate) fn target(&self) -> &Path {
+        &self.target
+    }
+
+    /// Accepts the identical file `existing` as the copy, and updates its mode and time.
+    pub(crate) fn keep(&self, existing: &Candidate) -> Result<(), Failure> {
+        let failed = |source| Failure::updating(&self.target, source);
+        let found = self.target.symlink_metadata().map_err(failed)?;
+        if !existing.is_current(&found) {
+            return Err(failed(io::Error::other("another process changed it")));
+        }
+        if mode::is_applied(&found, self.properties) {
+            return Ok(());
+        }
+        self.inbox
+            .check_mode(&self.shown, &found, self.properties)?;
+        let file = existing.open().map_err(failed)?;
+        mode::apply(&file, self.properties).map_err(failed)
+    }
+
+    /// Sets the mode and time of the complete partial file, and writes it to the disk.
+    pub(crate) fn sync(&self, part: &Closed) -> Result<(), Failure> {
+        let synced = part.sync(&self.part, self.properties);
+        synced.map_err(|source| Failure::writing(&self.part, source))
+    }
+
     /// Fails if the file exists and may not be replaced.
     pub(crate) fn check_free(&self) -> Result<(), Failure> {
         if self.inbox.overwrite || self.target.symlink_metadata().is_err() {
             return Ok(());
         }
-        let how = if self.attributes.may_exist {
-            " and differs"
-        } else {
-            ""
-        };
+        let how = if self.may_exist { " and differs" } else { "" };
         Err(Failure::Refused {
             problem: Problem::Exists,
             text: format!(
@@ -239,8 +246,7 @@ impl Claim {
     /// Returns `None` if an earlier transfer has started to overwrite the file.
     pub(crate) fn existing(&self, size: u64) -> Option<Candidate> {
         let is_replaced = self.inbox.overwrite && self.part.exists();
-        (self.attributes.may_exist && !is_replaced)
-            .then(|| Candidate::examine(&self.target, size..=size))?
+        (self.may_exist && !is_replaced).then(|| Candidate::examine(&self.target, size..=size))?
     }
 
     /// Opens the partial file. Its initial content is `prefix`, which the sender must have
@@ -250,13 +256,18 @@ impl Claim {
     ///
     /// Returns `Target` or `DiskFull` if the file cannot be created or written.
     pub(crate) fn open_part(&mut self, prefix: Option<Candidate>) -> Result<Part, Failure> {
-        if let Some(part) = prefix.as_ref().and_then(|prefix| self.adopt(prefix)) {
+        let adopted = prefix.as_ref().and_then(|prefix| self.adopt(prefix));
+        let failed = |source| Failure::writing(&self.part, source);
+        if let Some(part) = adopted {
+            part.restrict(self.properties.mode).map_err(failed)?;
             return Ok(part);
         }
-        let failed = |source| Failure::writing(&self.part, source);
-        let mut part = Part::create(&self.part, self.attributes).map_err(failed)?;
-        if let Some(prefix) = prefix {
-            prefix.copy_to(&mut part).map_err(failed)?;
+        // Open the prefix first, because the new partial file may take its name.
+        let prefix = prefix.map(|it| it.open().map(|file| (file, it.length())));
+        let prefix = prefix.transpose().map_err(failed)?;
+        let mut part = Part::create(&self.part, self.properties.mode).map_err(failed)?;
+        if let Some((file, length)) = prefix {
+            part.copy_from(file, length).map_err(failed)?;
         }
         Ok(part)
     }
@@ -340,7 +351,13 @@ mod tests {
 
     impl Inbox {
         fn claim_at_top(self: &Arc<Self>, name: &[u8]) -> Result<Claim, Failure> {
-            self.claim(Path::new(""), name, Attributes::default())
+            self.claim(
+                Path::new(""),
+                &Entry {
+                    name: name.into(),
+                    ..Entry::default()
+                },
+            )
         }
     }
 
@@ -349,20 +366,6 @@ mod tests {
             let closed = part.close(&self.part);
             self.place(&closed.map_err(|error| Failure::writing(&self.part, error))?)
         }
-    }
-
-    #[cfg(unix)]
-    #[test]
-    fn subdirectory_cannot_escape_the_inbox() {
-        let [directory, outside] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        std::os::unix::fs::symlink(outside.path(), directory.path().join("link")).unwrap();
-        let inbox = Inbox::open(directory.path().into(), true).unwrap();
-        for path in ["..", "a/../..", "/a", "a//b", "a/", "link", "link/a"] {
-            let created = inbox.subdirectory(path.as_bytes(), &mut Vec::new());
-            assert!(matches!(created, Err(Failure::Refused { .. })), "{path}");
-        }
-        let counts = [directory.path(), outside.path()].map(|it| fs::read_dir(it).unwrap().count());
-        assert_eq!(counts, [1, 0]);
     }
 
     fn receive(inbox: &Arc<Inbox>, name: &str, content: &[u8]) -> Result<(), Failure> {

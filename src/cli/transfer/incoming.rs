@@ -1,78 +1,123 @@
-//! Reads one sender's files from the stream. A second thread makes the completed files durable and
-//! confirms them to the sender.
+//! Reads one sender's entries from the stream. A second thread makes the completed entries durable
+//! and confirms them to the sender.
 
-use std::io::Read;
+use std::collections::VecDeque;
+use std::io::{self, Read, Write};
 use std::net::Shutdown;
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::path::PathBuf;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::mpsc::{self, SyncSender};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use std::{mem, thread};
 
 use super::commit::{BATCH_MAX, Change, commit};
-use super::digest::{Digest, Hasher};
-use super::failure::Failure;
+use super::content::{Frames, Target};
+use super::digest::Hasher;
+use super::failure::{Failure, Tally};
 use super::idle::IdleReader;
-use super::inbox::{Claim, Inbox};
-use super::part::{Candidate, Closed, Part};
-use super::protocol::{DATA_MAX, Frame, FrameError};
-use super::report::{Arrival, Stopwatch, Terminal};
+use super::inbox::Inbox;
+use super::name::join;
+use super::protocol::{
+    DATA_MAX, Entry, Frame, FrameError, Kind, OPEN_MAX, Problem, Properties, VERSION,
+};
+use super::report::{Arrival, Stopwatch, Terminal, escaped};
+use super::tree;
 use crate::transport::Stream;
 
 const BETWEEN_FILES: &str = "a pause between files";
 
-pub(super) struct Incoming<'s> {
-    inbox: &'s Arc<Inbox>,
-    terminal: &'s Terminal,
-    stream: &'s Stream,
-    /// Held while writing a frame, so that the frames of the two threads do not interleave.
-    writing: Mutex<()>,
-    /// The number of received files and new directories that have not been made durable yet.
-    pending: AtomicUsize,
-    has_directories: AtomicBool,
+/// Where received files go.
+#[derive(Clone)]
+pub(crate) enum Destination {
+    Inbox(Arc<Inbox>),
+    /// Standard output takes one file, from whichever connection offers it first.
+    Stdout {
+        is_taken: Arc<AtomicBool>,
+    },
 }
 
-/// The result of receiving one file's content.
-struct Content {
-    /// The number of bytes that the receiver already had.
-    begin: u64,
-    digest: Digest,
-    written: Option<Box<(Claim, Closed)>>,
+impl Destination {
+    pub(crate) fn stdout() -> Self {
+        Destination::Stdout {
+            is_taken: Arc::default(),
+        }
+    }
+
+    fn inbox(&self) -> Result<&Arc<Inbox>, Failure> {
+        match self {
+            Destination::Inbox(inbox) => Ok(inbox),
+            Destination::Stdout { .. } => Err(Failure::Refused {
+                problem: Problem::BadName,
+                text: "the receiver's --stdout takes one file or stream, and nothing else".into(),
+            }),
+        }
+    }
+}
+
+/// The state that the two threads share.
+pub(super) struct Incoming<'s> {
+    destination: &'s Destination,
+    terminal: &'s Terminal,
+    stream: &'s Stream,
+    /// Frames that are not written yet. They are written before either thread blocks.
+    replies: Mutex<Vec<u8>>,
+    /// The number of entries that are open, or not durable yet.
+    pending: AtomicUsize,
+    is_version_2: AtomicBool,
+    is_end_awaited: AtomicBool,
+    rejected: Mutex<Tally>,
 }
 
 impl<'s> Incoming<'s> {
-    pub(super) fn new(inbox: &'s Arc<Inbox>, terminal: &'s Terminal, stream: &'s Stream) -> Self {
-        let (writing, pending, has_directories) = Default::default();
+    pub(super) fn new(
+        destination: &'s Destination,
+        terminal: &'s Terminal,
+        stream: &'s Stream,
+    ) -> Self {
+        let (replies, pending, is_version_2, is_end_awaited, rejected) = Default::default();
         Incoming {
-            inbox,
+            destination,
             terminal,
             stream,
-            writing,
+            replies,
             pending,
-            has_directories,
+            is_version_2,
+            is_end_awaited,
+            rejected,
         }
     }
 
     /// Returns whether the sender waits for the end of the stream, which confirms its directories.
     pub(super) fn is_end_awaited(&self) -> bool {
-        self.has_directories.load(Ordering::Relaxed)
+        self.is_end_awaited.load(Relaxed)
     }
 
-    /// Receives files until the stream ends, and calls `arrived` for each.
+    /// Receives entries until the stream ends, and calls `arrived` for each file.
     pub(super) fn receive(&self, arrived: &mut dyn FnMut(&Arrival)) -> Result<(), Failure> {
         let (changes, queue) = mpsc::sync_channel(BATCH_MAX);
-        thread::scope(|scope| {
-            let reader = scope.spawn(move || self.read_all(&changes));
+        let result = thread::scope(|scope| {
+            let reader = scope.spawn(move || Reader::new(self, changes).read_all());
             let committed = self.commit_all(queue, arrived);
             if let Err(failure) = &committed {
                 // Unblock the sender, which may be waiting for a confirmation, and the reader
                 // thread, which may be waiting for the sender.
                 let (problem, text) = (failure.problem(), failure.to_string());
-                let _ = self.write(BETWEEN_FILES, &Frame::Failed { problem, text });
+                self.reply(&Frame::Failed { problem, text });
+                let _ = self.flush();
                 let _ = self.stream.shutdown(Shutdown::Both);
             }
             committed.and(reader.join().expect("reading does not panic"))
-        })
+        });
+        let rejected = mem::take(&mut *lock(&self.rejected)).into_result();
+        match (result, self.destination) {
+            (Err(failure @ Failure::AtPeer { .. }), _) => rejected.and(Err(failure)),
+            (Ok(()), Destination::Stdout { is_taken }) if !is_taken.load(Relaxed) => rejected.and(
+                Err(Failure::frame("the wait for a file", FrameError::Ended)),
+            ),
+            (result, _) => result.and(rejected),
+        }
     }
 
     fn commit_all(
@@ -85,231 +130,380 @@ impl<'s> Incoming<'s> {
         let mut confirmed = Ok(());
         while let Ok(first) = queue.recv() {
             let batch = Vec::from_iter([first].into_iter().chain(queue.try_iter()).take(BATCH_MAX));
-            let count = batch.len();
-            let (arrivals, result) = commit(batch);
-            for arrival in arrivals {
-                let verified = Frame::Verified {
-                    digest: arrival.digest,
-                };
-                confirmed = confirmed.and_then(|()| self.write(&arrival.name, &verified));
-                arrived(&arrival);
-            }
-            self.pending.fetch_sub(count, Ordering::Relaxed);
-            result?;
-        }
-        confirmed
-    }
-
-    fn read_all(&self, changes: &SyncSender<Change>) -> Result<(), Failure> {
-        let (mut directory, mut buffer) = (PathBuf::new(), vec![0; DATA_MAX]);
-        loop {
-            let made = match self.next_request() {
-                Err(FrameError::Ended) => return Ok(()),
-                Err(error) => return Err(Failure::frame(BETWEEN_FILES, error)),
-                Ok(Frame::Directory { path }) => {
-                    self.has_directories.store(true, Ordering::Relaxed);
-                    let mut changed = Vec::new();
-                    directory = self.inbox.subdirectory(&path, &mut changed)?;
-                    changed.into_iter().map(Change::Directory).collect()
-                }
-                Ok(offer) => vec![self.file(&directory, offer, &mut buffer)?],
-            };
-            for change in made {
-                self.pending.fetch_add(1, Ordering::Relaxed);
-                if changes.send(change).is_err() {
-                    return Ok(());
-                }
-            }
-        }
-    }
-
-    /// Reads the next frame between files. The idle timeout does not apply while commits are
-    /// pending, because the sender may be waiting for their confirmation.
-    fn next_request(&self) -> Result<Frame, FrameError> {
-        Frame::read(&mut IdleReader {
-            stream: self.stream,
-            is_excused: || self.pending.load(Ordering::Relaxed) > 0,
-        })
-    }
-
-    fn file(&self, directory: &Path, offer: Frame, buffer: &mut [u8]) -> Result<Change, Failure> {
-        let Frame::Offer {
-            size,
-            resume,
-            attributes,
-            name,
-        } = offer
-        else {
-            return Err(unexpected(offer));
-        };
-        let watch = Stopwatch::start();
-        let claim = self.inbox.claim(directory, &name, attributes)?;
-        claim.hold_for(self.stream);
-        let name = claim.shown().to_owned();
-        let content = match claim.existing(size) {
-            Some(existing) => self.compare(claim, existing, buffer)?,
-            None => {
-                claim.check_free()?;
-                let candidate = resume.then(|| claim.candidate(size)).flatten();
-                let prefix = self.confirm_prefix(&name, candidate)?;
-                self.store(claim, prefix, size, None, buffer)?
-            }
-        };
-        let arrival = Arrival {
-            name,
-            size,
-            moved: size - content.begin,
-            digest: content.digest,
-            elapsed: watch.elapsed(),
-        };
-        Ok(Change::File(arrival, content.written))
-    }
-
-    /// Receives a file when one of the same name and size exists. Keeps the existing file if the
-    /// two are identical.
-    fn compare(
-        &self,
-        claim: Claim,
-        existing: Candidate,
-        buffer: &mut [u8],
-    ) -> Result<Content, Failure> {
-        let (name, size, digest) = (claim.shown(), existing.length(), existing.digest());
-        if self.confirm_prefix(name, Some(existing))?.is_some() {
-            return match self.read(name)? {
-                Frame::End { digest: sent } if sent == digest => Ok(Content {
-                    begin: size,
-                    digest,
-                    written: None,
-                }),
-                frame => Err(unexpected(frame)),
-            };
-        }
-        // The sender does not compare digests in advance for a small file, so the existing file may
-        // still be identical. A large file is known to differ by now, so check that it may be
-        // overwritten.
-        if size > DATA_MAX as u64 {
-            claim.check_free()?;
-        }
-        self.store(claim, None, size, Some(digest), buffer)
-    }
-
-    /// Writes the data after `prefix` to the partial file and verifies its digest. `existing` is
-    /// the digest of the file already at the target path. If the two digests are equal, the partial
-    /// file is discarded.
-    fn store(
-        &self,
-        mut claim: Claim,
-        prefix: Option<Candidate>,
-        size: u64,
-        existing: Option<Digest>,
-        buffer: &mut [u8],
-    ) -> Result<Content, Failure> {
-        let mut part = claim.open_part(prefix)?;
-        let begin = part.length();
-        let sent = self.data(&claim, &mut part, size, buffer)?;
-        let digest = part.digest();
-        if digest != sent {
-            let name = claim.shown().to_owned();
-            claim.discard(part);
-            return Err(Failure::DigestMismatch {
-                name,
-                sent,
-                arrived: digest,
-            });
-        }
-        let replaces = match existing {
-            Some(existing) if existing != digest => claim.check_free().map(|()| true),
-            existing => Ok(existing.is_none()),
-        };
-        if !matches!(replaces, Ok(true)) {
-            claim.discard(part);
-            return replaces.map(|_| Content {
-                begin,
-                digest,
-                written: None,
-            });
-        }
-        let closed = part.close(claim.part_path());
-        let closed = closed.map_err(|error| Failure::writing(claim.part_path(), error))?;
-        Ok(Content {
-            begin,
-            digest,
-            written: Some(Box::new((claim, closed))),
-        })
-    }
-
-    /// Asks the sender whether `candidate` is a prefix of its file, and returns it if so.
-    fn confirm_prefix(
-        &self,
-        name: &str,
-        candidate: Option<Candidate>,
-    ) -> Result<Option<Candidate>, Failure> {
-        let (length, digest) = match &candidate {
-            Some(candidate) => (candidate.length(), candidate.digest()),
-            None => (0, Hasher::default().digest()),
-        };
-        self.write(name, &Frame::Part { length, digest })?;
-        match self.read(name)? {
-            Frame::Start { offset: 0 } => Ok(None),
-            Frame::Start { offset } if offset == length => Ok(candidate),
-            Frame::Start { .. } => Err(Failure::Protocol(
-                "it starts at an offset that was not offered",
-            )),
-            frame => Err(unexpected(frame)),
-        }
-    }
-
-    /// Appends data until `part` has `size` bytes, and returns the sender's digest.
-    ///
-    /// The transport keeps receiving in the background during disk writes, so a separate writer
-    /// thread would not be faster.
-    fn data(
-        &self,
-        claim: &Claim,
-        part: &mut Part,
-        size: u64,
-        buffer: &mut [u8],
-    ) -> Result<Digest, Failure> {
-        let name = claim.shown();
-        let bar = self.terminal.bar(name, size, part.length());
-        loop {
-            match self.read(name)? {
-                Frame::Data { length } => {
-                    let bytes = &mut buffer[..length];
-                    if length as u64 > size - part.length() {
-                        return Err(Failure::Protocol("it sent more than it offered"));
+            let (results, mut ended) = (commit(&batch), Ok(()));
+            for (change, result) in batch.into_iter().zip(results) {
+                // Release the name before the sender can offer it again.
+                drop(change.written);
+                if let Err(failure) = result {
+                    ended = ended.and(self.reject(change.index, failure));
+                } else {
+                    if self.is_version_2.load(Relaxed) {
+                        self.reply(&Frame::Done {
+                            index: change.index,
+                        });
+                    } else if let (Some(Arrival { digest, .. }), Ok(())) = (&change.arrival, &ended)
+                    {
+                        self.reply(&Frame::Verified { digest: *digest });
                     }
-                    let read = (&mut &*self.stream).read_exact(bytes);
-                    read.map_err(|error| Failure::stream(name, &error))?;
-                    part.append(bytes)
-                        .map_err(|error| Failure::writing(claim.part_path(), error))?;
-                    bar.set_position(part.length());
+                    change.arrival.iter().for_each(&mut *arrived);
                 }
-                Frame::End { digest } if part.length() == size => {
-                    bar.finish_and_clear();
-                    return Ok(digest);
-                }
-                Frame::End { .. } => return Err(Failure::Protocol("it ended a file too early")),
-                frame => return Err(unexpected(frame)),
+                self.pending.fetch_sub(1, Relaxed);
             }
+            confirmed = confirmed.and(self.flush());
+            ended?;
         }
+        confirmed.map_err(|error| Failure::stream("a confirmation", &error))
     }
 
-    fn read(&self, doing: &str) -> Result<Frame, Failure> {
-        Frame::read(&mut &*self.stream).map_err(|error| Failure::frame(doing, error))
+    /// Reports the failure of one entry. Returns the failure instead if it ends the transfer.
+    fn reject(&self, index: u64, failure: Failure) -> Result<(), Failure> {
+        if !self.is_version_2.load(Relaxed) || !failure.is_about_entry() {
+            return Err(failure);
+        }
+        let (problem, text) = (failure.problem(), failure.to_string());
+        // The sender offers a busy file again, and reports it if it stays busy.
+        if problem != Problem::Busy {
+            let peer = self.stream.peer_addr().map(|it| format!("{it}: "));
+            self.terminal
+                .problem(&format!("error: {}{text}", peer.unwrap_or_default()));
+            lock(&self.rejected).add(failure);
+        }
+        self.reply(&Frame::Rejected {
+            index,
+            problem,
+            text,
+        });
+        Ok(())
     }
 
-    fn write(&self, doing: &str, frame: &Frame) -> Result<(), Failure> {
-        let _alone = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+    fn reply(&self, frame: &Frame) {
         frame
-            .write(&mut &*self.stream)
-            .map_err(|error| Failure::stream(doing, &error))
+            .write(&mut *lock(&self.replies))
+            .expect("writing to a vector does not fail");
+    }
+
+    fn flush(&self) -> io::Result<()> {
+        let mut replies = lock(&self.replies);
+        match replies.is_empty() {
+            true => Ok(()),
+            false => (&mut &*self.stream).write_all(&mem::take(&mut *replies)),
+        }
     }
 }
 
-fn unexpected(frame: Frame) -> Failure {
-    match frame {
-        Frame::Failed { problem, text } => Failure::AtPeer { problem, text },
-        _ => Failure::Protocol("it sent an unexpected frame"),
+impl Read for &Incoming<'_> {
+    /// Writes the replies, and reads. The idle timeout does not apply while entries are pending,
+    /// because the sender may be hashing them or waiting for their confirmation.
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.flush()?;
+        let (stream, is_excused) = (self.stream, || self.pending.load(Relaxed) > 0);
+        IdleReader { stream, is_excused }.read(buffer)
     }
+}
+
+/// A file whose content is still to come.
+struct Open {
+    index: u64,
+    path: Vec<u8>,
+    /// `None` for a stream.
+    size: Option<u64>,
+    /// The length in the `Part` frame.
+    offset: u64,
+    /// `None` if the file is rejected.
+    target: Option<Target>,
+}
+
+/// The state of the thread that reads.
+struct Reader<'s> {
+    shared: &'s Incoming<'s>,
+    frames: Frames<'s>,
+    changes: SyncSender<Change>,
+    /// The selected directory as the sender names it, and its path once that has been checked.
+    directory: (Vec<u8>, Option<PathBuf>),
+    /// The latest rejected directory. It may be too readable, so nothing is stored below it.
+    closed: Option<Vec<u8>>,
+    open: VecDeque<Open>,
+    next_index: u64,
+}
+
+impl<'s> Reader<'s> {
+    fn new(shared: &'s Incoming<'s>, changes: SyncSender<Change>) -> Self {
+        let frames = Frames::new(shared, shared.terminal);
+        let (directory, closed, open, next_index) = Default::default();
+        Reader {
+            shared,
+            frames,
+            changes,
+            directory,
+            closed,
+            open,
+            next_index,
+        }
+    }
+
+    fn read_all(mut self) -> Result<(), Failure> {
+        // A greeting discards the directory before it, so do not create that yet.
+        let mut first = self.next()?;
+        let held = first.take_if(|it| matches!(it, Frame::Directory { .. }));
+        if held.is_some() {
+            first = self.next()?;
+        }
+        let is_greeting = match &first {
+            Some(Frame::Hello { version }) => *version >= VERSION,
+            Some(Frame::Offer { attributes, .. }) => attributes.may_upgrade,
+            _ => false,
+        };
+        if is_greeting {
+            self.shared.is_version_2.store(true, Relaxed);
+            self.shared.reply(&Frame::Hello { version: VERSION });
+        } else {
+            held.into_iter()
+                .chain(first)
+                .try_for_each(|it| self.handle(it))?;
+        }
+        while let Some(frame) = self.next()? {
+            self.handle(frame)?;
+        }
+        Ok(())
+    }
+
+    /// Reads a frame outside the content of a file. Returns `None` at the end of the transfer.
+    fn next(&mut self) -> Result<Option<Frame>, Failure> {
+        match (self.frames.next(), self.open.front()) {
+            (Ok(frame), _) => Ok(Some(frame)),
+            (Err(FrameError::Ended), None) => Ok(None),
+            (Err(error), None) => Err(Failure::frame(BETWEEN_FILES, error)),
+            (Err(error), Some(open)) => Err(Failure::frame(&escaped(&open.path), error)),
+        }
+    }
+
+    fn handle(&mut self, frame: Frame) -> Result<(), Failure> {
+        let is_version_2 = self.shared.is_version_2.load(Relaxed);
+        match frame {
+            Frame::Directory { path } if is_version_2 => self.directory = (path, None),
+            Frame::Directory { path } => {
+                self.shared.is_end_awaited.store(true, Relaxed);
+                let (inbox, mut changed) = (self.shared.destination.inbox()?, Vec::new());
+                let checked = tree::create_all(inbox, &path, &mut changed)?;
+                self.directory = (path, Some(checked));
+                for directory in changed.into_iter().map(Some) {
+                    self.commit(Change {
+                        directory,
+                        ..Change::default()
+                    })?;
+                }
+            }
+            Frame::Offer {
+                size,
+                resume,
+                attributes,
+                name,
+            } if !is_version_2 && self.open.is_empty() => {
+                let access = if attributes.is_executable {
+                    0o777
+                } else {
+                    0o666
+                };
+                let mode = access & if attributes.is_private { 0o700 } else { 0o777 };
+                let (kind, may_exist) = (Kind::File, attributes.may_exist);
+                let properties = Properties {
+                    mode,
+                    modified: None,
+                };
+                self.entry(&Entry {
+                    kind,
+                    name,
+                    size,
+                    properties,
+                    resume,
+                    may_exist,
+                })?;
+            }
+            Frame::Entry(entry) if is_version_2 => self.entry(&entry)?,
+            Frame::Start { offset } => self.content(Some(offset))?,
+            Frame::Cancel if is_version_2 => self.content(None)?,
+            frame => return Err(Failure::unexpected(frame)),
+        }
+        Ok(())
+    }
+
+    fn commit(&self, change: Change) -> Result<(), Failure> {
+        self.shared.pending.fetch_add(1, Relaxed);
+        // If the other thread has ended, its failure takes precedence over this one.
+        self.changes.send(change).map_err(|_| Failure::Interrupted)
+    }
+
+    /// Returns the path of the selected directory, in which `path` is to be stored.
+    fn within(&mut self, path: &[u8]) -> Result<PathBuf, Failure> {
+        let inbox = self.shared.destination.inbox();
+        let located = match (&self.directory.1, &self.closed) {
+            (_, Some(closed)) if path.starts_with(closed) => Err(Problem::Exists),
+            (Some(checked), _) => return Ok(checked.clone()),
+            (None, _) => tree::locate(inbox?, &self.directory.0).map_err(|it| it.problem()),
+        };
+        let checked = located.map_err(|problem| Failure::Refused {
+            problem,
+            text: format!("{} is refused: its directory was not stored", escaped(path)),
+        })?;
+        Ok(self.directory.1.insert(checked).clone())
+    }
+
+    fn entry(&mut self, entry: &Entry) -> Result<(), Failure> {
+        let (index, path) = (self.next_index, join(&self.directory.0, &entry.name));
+        self.next_index += 1;
+        if matches!(entry.kind, Kind::File | Kind::Stream) {
+            return self.offer(index, path, entry);
+        }
+        match self.create(&path, entry) {
+            Ok(change) => self.commit(Change { index, ..change }),
+            Err(failure) => {
+                let is_below = self.closed.as_ref().is_some_and(|it| path.starts_with(it));
+                if entry.kind == Kind::Directory && !is_below {
+                    self.closed = Some([&path[..], b"/"].concat());
+                }
+                self.shared.reject(index, failure)
+            }
+        }
+    }
+
+    /// Stores an entry that has no content.
+    fn create(&mut self, path: &[u8], entry: &Entry) -> Result<Change, Failure> {
+        let (inbox, within) = (self.shared.destination.inbox()?, self.within(path)?);
+        let mut change = Change::default();
+        match &entry.kind {
+            Kind::Directory => change.directory = tree::begin_directory(inbox, &within, entry)?,
+            Kind::Symlink { target } => {
+                tree::symlink(
+                    &inbox.claim(&within, entry)?,
+                    target,
+                    entry.properties.modified,
+                )?;
+                change.directory = Some(inbox.directory().join(within));
+            }
+            Kind::HardLink { digest, target } => {
+                let (size, digest) = (entry.size, *digest);
+                tree::hard_link(inbox, &inbox.claim(&within, entry)?, target, (size, digest))?;
+                change.directory = Some(inbox.directory().join(within));
+                let (path, elapsed) = (path.to_vec(), Duration::ZERO);
+                change.arrival = Some(Arrival {
+                    path,
+                    size,
+                    moved: 0,
+                    digest,
+                    elapsed,
+                });
+            }
+            _ => tree::end_directory(inbox, &within, entry)?,
+        }
+        Ok(change)
+    }
+
+    /// Opens a file or stream, and tells the sender how much of it the receiver has.
+    fn offer(&mut self, index: u64, path: Vec<u8>, entry: &Entry) -> Result<(), Failure> {
+        if self.open.len() == OPEN_MAX {
+            return Err(Failure::Protocol("it offered too many files at once"));
+        }
+        let size = (entry.kind == Kind::File).then_some(entry.size);
+        if entry.resume && entry.size > DATA_MAX as u64 {
+            // Let the sender work on the earlier files while this one is hashed.
+            self.shared
+                .flush()
+                .map_err(|error| Failure::stream(&escaped(&path), &error))?;
+        }
+        let target = match self.target(&path, entry, size) {
+            Ok(target) => Some(target),
+            Err(failure) => self.shared.reject(index, failure).map(|()| None)?,
+        };
+        let (length, digest) = match &target {
+            Some(Target::File {
+                candidate: Some(it),
+                ..
+            }) => (it.length(), it.digest()),
+            _ => (0, Hasher::default().digest()),
+        };
+        self.shared.reply(&Frame::Part { length, digest });
+        self.shared.pending.fetch_add(1, Relaxed);
+        self.open.push_back(Open {
+            index,
+            path,
+            size,
+            offset: length,
+            target,
+        });
+        Ok(())
+    }
+
+    fn target(&mut self, path: &[u8], entry: &Entry, size: Option<u64>) -> Result<Target, Failure> {
+        if let Destination::Stdout { is_taken } = self.shared.destination {
+            if self.directory.0.is_empty() && !is_taken.swap(true, Relaxed) {
+                return Ok(Target::Stdout);
+            }
+        }
+        let inbox = self.shared.destination.inbox()?;
+        let claim = Box::new(inbox.claim(&self.within(path)?, entry)?);
+        claim.hold_for(self.shared.stream);
+        let mut candidate = size.and_then(|size| claim.existing(size));
+        if candidate.is_none() {
+            claim.check_free()?;
+            candidate = size
+                .filter(|_| entry.resume)
+                .and_then(|size| claim.candidate(size));
+        }
+        let candidate = candidate.map(Box::new);
+        Ok(Target::File { claim, candidate })
+    }
+
+    /// Receives the oldest open file from `offset`, which is `None` if the sender has canceled it.
+    fn content(&mut self, offset: Option<u64>) -> Result<(), Failure> {
+        let open = self.open.pop_front();
+        let Open {
+            index,
+            path,
+            size,
+            offset: offered,
+            target,
+        } = open.ok_or(Failure::Protocol("it sent content without an offer"))?;
+        let (name, watch) = (escaped(&path), Stopwatch::start());
+        let content = match (target, offset) {
+            (_, Some(offset)) if offset != 0 && offset != offered => Err(Failure::Protocol(
+                "it starts at an offset that was not offered",
+            )),
+            (Some(target), Some(offset)) => self.frames.content(&name, target, size, offset),
+            (Some(Target::Stdout), None) => {
+                // Nothing has been written, so the sender may offer the file again.
+                if let Destination::Stdout { is_taken } = self.shared.destination {
+                    is_taken.store(false, Relaxed);
+                }
+                Ok(None)
+            }
+            _ => Ok(None),
+        };
+        match content {
+            Ok(Some(content)) => self.commit(Change {
+                index,
+                arrival: Some(Arrival {
+                    path,
+                    size: content.size,
+                    moved: content.size - content.begin,
+                    digest: content.digest,
+                    elapsed: watch.elapsed(),
+                }),
+                directory: content
+                    .written
+                    .as_ref()
+                    .map(|it| it.0.directory().to_owned()),
+                written: content.written,
+            })?,
+            Ok(None) => {}
+            Err(failure) => self.shared.reject(index, failure)?,
+        }
+        self.frames.skip(&name)?;
+        self.shared.pending.fetch_sub(1, Relaxed);
+        Ok(())
+    }
+}
+
+/// Locks `mutex`. Ignores poisoning, because every update leaves the data consistent.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

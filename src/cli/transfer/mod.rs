@@ -1,24 +1,36 @@
 //! Sends and receives files, with resume and SHA-256 verification.
 //!
-//! `send` and `receive` are the two sides, and `protocol` is their wire format. `source` lists what
-//! to send, and `incoming` reads it from one stream. `inbox` is the receiving directory, `name` and
-//! `part` are its file names and partial files, and `commit` makes received files durable.
+//! `send` and `receive` are the two sides, and `protocol` is their wire format.
+//!
+//! At the sender, `source` walks the paths, `queue` orders the entries and their retries, and
+//! `outgoing` writes them to one stream. `reading` detects a file that changes while it is read.
+//!
+//! At the receiver, `incoming` reads the entries from one stream, and `content` stores a file's
+//! data. `inbox` is the receiving directory, `name` and `part` are its file names and partial
+//! files, `tree` creates its directories and links, and `commit` makes all of them durable.
 
 use std::time::Duration;
 
 mod commit;
+mod content;
 pub(crate) mod digest;
 pub(crate) mod failure;
 mod idle;
 pub(crate) mod inbox;
 mod incoming;
+mod mode;
 mod name;
+mod outgoing;
 mod part;
 mod protocol;
+mod queue;
+mod reading;
 pub(crate) mod receive;
 pub(crate) mod report;
 pub(crate) mod send;
 pub(crate) mod source;
+mod tree;
+mod wire;
 
 /// A sender that is silent for this long has missed keep-alive probes. It keeps its connection,
 /// until another sender needs its file or its place.

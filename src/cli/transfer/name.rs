@@ -7,7 +7,7 @@ use super::protocol::NAME_MAX;
 
 /// The suffix reserved for partial files. In format version 1, a partial file holds only a prefix
 /// of the content.
-const PARTIAL_SUFFIX: &str = ".file_transfer-v1.part";
+pub(super) const PARTIAL_SUFFIX: &str = ".file_transfer-v1.part";
 /// How many bytes of the original name a partial file's name includes, so that users recognize it.
 const STEM_MAX: usize = 100;
 /// The number of hex digits of the original name's SHA-256 that a partial file's name includes.
@@ -72,7 +72,15 @@ pub(crate) fn to_wire(name: &OsStr) -> Result<&[u8], &'static str> {
     Ok(name.as_encoded_bytes())
 }
 
-fn to_os_string(name: &[u8]) -> Option<OsString> {
+/// Appends `name` to a path in the form that frames use.
+pub(super) fn join(directory: &[u8], name: &[u8]) -> Vec<u8> {
+    match directory {
+        [] => name.to_vec(),
+        _ => [directory, b"/", name].concat(),
+    }
+}
+
+pub(super) fn to_os_string(name: &[u8]) -> Option<OsString> {
     #[cfg(unix)]
     let name = Some(<OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(name));
     #[cfg(not(unix))]

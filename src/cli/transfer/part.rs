@@ -6,26 +6,24 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use super::digest::{Digest, Hasher};
-use super::protocol::{Attributes, DATA_MAX};
+use super::mode;
+use super::protocol::{DATA_MAX, Properties};
 
-/// Opens `path` for reading if it leads to a regular file.
+/// Opens `path` for reading if it leads to the regular file that `expected` describes.
 ///
 /// The type is checked first, because opening a FIFO blocks and opening a device has side effects.
-pub(crate) fn open_regular(path: &Path) -> io::Result<File> {
-    let require_regular = |metadata: Metadata| match metadata.is_file() {
-        true => Ok(()),
-        false => Err(io::Error::other("it is not a plain file")),
-    };
-    require_regular(path.metadata()?)?;
+pub(crate) fn open_regular(path: &Path, expected: &Metadata) -> io::Result<Option<File>> {
+    if !expected.is_file() {
+        return Err(io::Error::other("it is not a plain file"));
+    }
     let file = File::open(path)?;
-    require_regular(file.metadata()?)?;
-    Ok(file)
+    Ok(is_same_file(expected, &file.metadata()?).then_some(file))
 }
 
-/// An existing file that may be a prefix of the offered one. It is open for reading only.
+/// An existing file that may be a prefix of the offered one. It holds no file descriptor, so many
+/// offers can be open at once.
 pub(crate) struct Candidate {
     path: PathBuf,
-    file: File,
     metadata: Metadata,
     hasher: Hasher,
 }
@@ -36,21 +34,34 @@ impl Candidate {
     /// A symbolic link is not followed, because it could lead out of the directory.
     pub(crate) fn examine(path: &Path, sizes: RangeInclusive<u64>) -> Option<Candidate> {
         let metadata = path.symlink_metadata().ok()?;
-        if !metadata.is_file() || !sizes.contains(&metadata.len()) {
+        if !sizes.contains(&metadata.len()) {
             return None;
         }
-        let mut file = open_regular(path).ok()?;
-        if !is_same_file(&metadata, &file.metadata().ok()?) {
-            return None;
-        }
+        let mut file = open_regular(path, &metadata).ok()??;
         let mut hasher = Hasher::default();
         hasher.update_from(&mut file, metadata.len()).ok()?;
         Some(Candidate {
             path: path.to_owned(),
-            file,
             metadata,
             hasher,
         })
+    }
+
+    /// Opens the file for reading, unless another has taken its place.
+    pub(crate) fn open(&self) -> io::Result<File> {
+        let found = self.path.symlink_metadata()?;
+        let file = match is_same_file(&self.metadata, &found) {
+            true => open_regular(&self.path, &found)?,
+            false => None,
+        };
+        file.ok_or_else(|| io::Error::other("another process replaced it"))
+    }
+
+    /// Returns whether `found` describes this file with the content that was hashed.
+    pub(crate) fn is_current(&self, found: &Metadata) -> bool {
+        is_same_file(&self.metadata, found)
+            && found.len() == self.length()
+            && found.modified().ok() == self.metadata.modified().ok()
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -70,11 +81,7 @@ impl Candidate {
     /// change the content under that name too.
     pub(crate) fn reopen(&self) -> Option<Part> {
         let is_unchanged = |now: Metadata| {
-            is_same_file(&self.metadata, &now)
-                && !has_other_links(&now)
-                && !now.permissions().readonly()
-                && now.len() == self.length()
-                && now.modified().ok() == self.metadata.modified().ok()
+            self.is_current(&now) && !has_other_links(&now) && !now.permissions().readonly()
         };
         if !self.path.symlink_metadata().is_ok_and(is_unchanged) {
             return None;
@@ -85,28 +92,17 @@ impl Candidate {
             file,
             hasher: self.hasher.clone(),
             length: self.length(),
+            is_seekable: true,
         })
-    }
-
-    /// Appends the content to `part`, which hashes it again.
-    pub(crate) fn copy_to(mut self, part: &mut Part) -> io::Result<()> {
-        self.file.rewind()?;
-        let mut buffer = vec![0; DATA_MAX];
-        while part.length < self.length() {
-            let left = usize::try_from(self.length() - part.length).unwrap_or(DATA_MAX);
-            let bytes = &mut buffer[..left.min(DATA_MAX)];
-            self.file.read_exact(bytes)?;
-            part.append(bytes)?;
-        }
-        Ok(())
     }
 }
 
-/// A partial file that is being written.
+/// A partial file that is being written, or standard output in its place.
 pub(crate) struct Part {
     file: File,
     hasher: Hasher,
     length: u64,
+    is_seekable: bool,
 }
 
 impl Part {
@@ -114,26 +110,57 @@ impl Part {
     ///
     /// An earlier partial file is unlinked instead of truncated, so that its other hard links keep
     /// their content. Anything else at `path` is left alone and causes `AlreadyExists`.
-    pub(crate) fn create(path: &Path, attributes: Attributes) -> io::Result<Part> {
+    pub(crate) fn create(path: &Path, mode: u16) -> io::Result<Part> {
         remove_stale(path)?;
         let mut options = File::options();
         #[cfg(unix)]
-        {
-            let access = if attributes.is_executable {
-                0o777
-            } else {
-                0o666
-            };
-            let users = if attributes.is_private { 0o700 } else { 0o777 };
-            std::os::unix::fs::OpenOptionsExt::mode(&mut options, access & users);
-        }
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, u32::from(mode) | 0o600);
         #[cfg(not(unix))]
-        let _ = attributes;
-        Ok(Part {
-            file: options.write(true).create_new(true).open(path)?,
+        let _ = mode;
+        Ok(Part::new(
+            options.write(true).create_new(true).open(path)?,
+            true,
+        ))
+    }
+
+    pub(crate) fn stdout() -> io::Result<Part> {
+        #[cfg(unix)]
+        let output = std::os::fd::AsFd::as_fd(&io::stdout()).try_clone_to_owned()?;
+        #[cfg(windows)]
+        let output =
+            std::os::windows::io::AsHandle::as_handle(&io::stdout()).try_clone_to_owned()?;
+        Ok(Part::new(output.into(), false))
+    }
+
+    fn new(file: File, is_seekable: bool) -> Part {
+        Part {
+            file,
             hasher: Hasher::default(),
             length: 0,
-        })
+            is_seekable,
+        }
+    }
+
+    /// Makes the file no more readable than a source with `mode`.
+    pub(crate) fn restrict(&self, mode: u16) -> io::Result<()> {
+        mode::apply(
+            &self.file,
+            Properties {
+                mode,
+                modified: None,
+            },
+        )
+    }
+
+    /// Appends the first `length` bytes of `file`.
+    pub(crate) fn copy_from(&mut self, mut file: File, length: u64) -> io::Result<()> {
+        let mut buffer = vec![0; DATA_MAX];
+        while self.length < length {
+            let bytes = &mut buffer[..(length - self.length).min(DATA_MAX as u64) as usize];
+            file.read_exact(bytes)?;
+            self.append(bytes)?;
+        }
+        Ok(())
     }
 
     pub(crate) fn length(&self) -> u64 {
@@ -149,6 +176,17 @@ impl Part {
         self.hasher.update(bytes);
         self.length += u64::try_from(bytes.len()).unwrap_or(u64::MAX);
         Ok(())
+    }
+
+    /// Appends `zeros` without allocating disk space for them.
+    pub(crate) fn append_hole(&mut self, zeros: &[u8]) -> io::Result<()> {
+        if !self.is_seekable {
+            return self.append(zeros);
+        }
+        self.length += zeros.len() as u64;
+        self.hasher.update(zeros);
+        self.file.set_len(self.length)?;
+        self.file.seek(SeekFrom::Start(self.length)).map(drop)
     }
 
     /// Closes the file, after checking that no other process has replaced it at `path`.
@@ -169,10 +207,11 @@ impl Part {
 pub(crate) struct Closed(Metadata);
 
 impl Closed {
-    /// Writes the content to the disk.
-    pub(crate) fn sync(&self, path: &Path) -> io::Result<()> {
+    /// Sets the mode and time, and writes the file to the disk.
+    pub(crate) fn sync(&self, path: &Path, properties: Properties) -> io::Result<()> {
         let file = OpenOptions::new().write(true).open(path)?;
         self.check(&file.metadata()?)?;
+        mode::apply(&file, properties)?;
         file.sync_all()
     }
 
@@ -196,7 +235,7 @@ pub(crate) fn remove_stale(path: &Path) -> io::Result<()> {
 }
 
 #[cfg(unix)]
-fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
+pub(crate) fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
     use std::os::unix::fs::MetadataExt;
     (one.dev(), one.ino()) == (other.dev(), other.ino())
 }
@@ -208,7 +247,7 @@ fn has_other_links(metadata: &Metadata) -> bool {
 
 /// Compares only the file types, because stable Rust exposes file identity only on Unix.
 #[cfg(not(unix))]
-fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
+pub(crate) fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
     one.file_type() == other.file_type()
 }
 

@@ -20,9 +20,9 @@
 //! | 7 | `Failed` | both | problem code (8 bits), message (UTF-8, at most [`TEXT_MAX`] bytes) |
 //! | 8 | `Directory` | sender | the directory to create for the next files: names joined by `/` |
 //!
-//! The flag bits are 1 to resume, 2 for an executable file, 4 for a private file, and 8 if an
-//! identical existing file counts as received. Release 0.1.0 treats any nonzero flags as a request
-//! to resume, and does not support `Directory`.
+//! The flag bits are 1 to resume, 2 for an executable file, 4 for a private file, 8 if an identical
+//! existing file counts as received, and 16 if the sender supports version 2. Release 0.1.0 treats
+//! any nonzero flags as a request to resume, and does not support `Directory`.
 //!
 //! A name has 1 to [`NAME_MAX`] bytes and is UTF-8, unless a Unix sender's file name is not.
 //! Release 0.1.0 reports a protocol violation for some names: see [`is_legacy_name`].
@@ -42,8 +42,34 @@
 //!
 //! Each frame's length is checked against the bounds for its kind before the body is read, so a
 //! control frame never needs more than [`BODY_MAX`] bytes of memory.
+//!
+//! # Version 2
+//!
+//! A sender that needs version 2 begins with `Hello`, which an older receiver rejects. Any other
+//! sender begins with at most one `Directory` and an `Offer` with flag 16, and waits. An older
+//! receiver ignores the flag and continues with version 1. A newer one discards these frames. It
+//! answers both beginnings with `Hello`, and the transfer starts afresh.
+//!
+//! | kind | frame | from | body |
+//! |---|---|---|---|
+//! | 9 | `Hello` | both | the highest version that this side supports (8 bits) |
+//! | 10 | `Entry` | sender | see [`Entry`] |
+//! | 11 | `Done` | receiver | index of the entry, counted from 0 (64 bits) |
+//! | 12 | `Rejected` | receiver | index of the entry (64 bits), then as in `Failed` |
+//! | 13 | `Cancel` | sender | empty |
+//! | 14 | `Hole` | sender | a number of zero bytes, from 1 to [`DATA_MAX`] (64 bits) |
+//!
+//! `Entry` replaces `Offer`, and `Done` replaces `Verified`. `Directory` selects an existing
+//! directory, or the top one if its path is empty. `Rejected` may come at any time, and ends only
+//! its entry.
+//!
+//! Each file or stream gets a `Part` and is then open, even if it is rejected. Up to [`OPEN_MAX`]
+//! may be open, so resuming does not wait a round trip for each. `Start`, `Data`, `Hole` and `End`
+//! refer to the oldest. `End` closes it, and so does `Cancel` in place of any of the four. A
+//! canceled entry gets no `Done`.
 
 use std::io::{self, Read, Write};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::digest::Digest;
 
@@ -58,13 +84,18 @@ const LEGACY_NAME_MAX: usize = 250;
 /// The longest message in a `Failed` frame, in bytes.
 pub(crate) const TEXT_MAX: usize = 512;
 /// The longest body of a frame other than `Data`, in bytes.
-pub(crate) const BODY_MAX: usize = PATH_MAX;
+pub(crate) const BODY_MAX: usize = 29 + NAME_MAX + DIGEST + PATH_MAX;
 /// The longest path of a directory in bytes.
 pub(crate) const PATH_MAX: usize = 4_096;
 /// The size of a frame header, which holds the kind and the length.
 pub(crate) const HEADER: usize = 5;
+/// The version in a `Hello` frame.
+pub(crate) const VERSION: u8 = 2;
+/// The most files that may be offered ahead of their content.
+pub(crate) const OPEN_MAX: usize = 4_096;
 
 const DIGEST: usize = 32;
+const NANOS_PER_SECOND: u128 = 1_000_000_000;
 
 /// A frame. `Data` represents only the header; its payload follows on the stream.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -98,6 +129,140 @@ pub(crate) enum Frame {
         problem: Problem,
         text: String,
     },
+    Hello {
+        version: u8,
+    },
+    Entry(Entry),
+    Done {
+        index: u64,
+    },
+    Rejected {
+        index: u64,
+        problem: Problem,
+        text: String,
+    },
+    Cancel,
+    Hole {
+        length: usize,
+    },
+}
+
+/// Something to store in the selected directory.
+///
+/// The body holds the kind (8 bits, in the order of [`Kind`]), flags (8 bits), mode (16 bits), size
+/// (64 bits), modification time if flag 4 is set (signed nanoseconds since 1970, 128 bits), length
+/// of the name (8 bits), name, and the fields of the kind. Flags 1 and 2 are `resume` and
+/// `may_exist`.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub(crate) struct Entry {
+    pub(crate) kind: Kind,
+    pub(crate) name: Vec<u8>,
+    pub(crate) size: u64,
+    pub(crate) properties: Properties,
+    pub(crate) resume: bool,
+    /// An identical existing entry counts as received.
+    pub(crate) may_exist: bool,
+}
+
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub(crate) enum Kind {
+    #[default]
+    File,
+    /// A file whose size is unknown until its end.
+    Stream,
+    Directory,
+    /// Sets the mode and time of a directory whose entries are complete.
+    DirectoryEnd,
+    Symlink {
+        target: Vec<u8>,
+    },
+    /// Another name for the file at the path `target`, which must have `digest`.
+    HardLink {
+        digest: Digest,
+        target: Vec<u8>,
+    },
+}
+
+/// The mode and time of an entry.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(crate) struct Properties {
+    /// The nine permission bits of the source.
+    pub(crate) mode: u16,
+    /// If present, the copy gets this time and exactly `mode`. Otherwise `mode` is an upper limit
+    /// for users other than the owner.
+    pub(crate) modified: Option<SystemTime>,
+}
+
+impl Entry {
+    fn encode(&self) -> Vec<u8> {
+        let (kind, rest) = match &self.kind {
+            Kind::File => (0, Vec::new()),
+            Kind::Stream => (1, Vec::new()),
+            Kind::Directory => (2, Vec::new()),
+            Kind::DirectoryEnd => (3, Vec::new()),
+            Kind::Symlink { target } => (4, target.clone()),
+            Kind::HardLink { digest, target } => (5, [&digest.0[..], target].concat()),
+        };
+        let Properties { mode, modified } = self.properties;
+        let flags = to_bits([self.resume, self.may_exist, modified.is_some()]);
+        let mut body = vec![kind, flags];
+        body.extend_from_slice(&mode.to_be_bytes());
+        body.extend_from_slice(&self.size.to_be_bytes());
+        if let Some(time) = modified {
+            body.extend_from_slice(&unix_nanos(time).to_be_bytes());
+        }
+        body.push(u8::try_from(self.name.len()).expect("no name is longer than NAME_MAX"));
+        body.extend_from_slice(&self.name);
+        body.extend_from_slice(&rest);
+        body
+    }
+
+    fn decode(mut fields: Fields<'_>) -> Result<Entry, FrameError> {
+        let [kind, flags] = fields.take()?;
+        let mode = u16::from_be_bytes(fields.take()?) & 0o777;
+        let size = fields.number()?;
+        let modified = (flags & 4 != 0).then(|| fields.time()).transpose()?;
+        let [length] = fields.take()?;
+        let split = fields.0.split_at_checked(length.into());
+        let (name, rest) = split.ok_or(FrameError::Malformed("a frame is too short"))?;
+        let mut rest = Fields(rest);
+        let kind = match kind {
+            0 => Kind::File,
+            1 => Kind::Stream,
+            2 => Kind::Directory,
+            3 => Kind::DirectoryEnd,
+            4 => Kind::Symlink {
+                target: rest.0.to_vec(),
+            },
+            5 => Kind::HardLink {
+                digest: Digest(rest.take()?),
+                target: rest.0.to_vec(),
+            },
+            _ => return Err(FrameError::Malformed("unknown entry type")),
+        };
+        Ok(Entry {
+            kind,
+            name: name.to_vec(),
+            size,
+            properties: Properties { mode, modified },
+            resume: flags & 1 != 0,
+            may_exist: flags & 2 != 0,
+        })
+    }
+}
+
+/// Returns the nanoseconds since 1970, which are negative for an earlier time.
+pub(crate) fn unix_nanos(time: SystemTime) -> i128 {
+    match time.duration_since(UNIX_EPOCH) {
+        Ok(after) => after.as_nanos() as i128,
+        Err(before) => -(before.duration().as_nanos() as i128),
+    }
+}
+
+/// Packs `flags` into a byte, with the first as the lowest bit.
+fn to_bits<const N: usize>(flags: [bool; N]) -> u8 {
+    let flags = flags.into_iter().rev();
+    flags.fold(0, |bits, flag| bits << 1 | u8::from(flag))
 }
 
 /// How an offered file is to be stored.
@@ -108,6 +273,8 @@ pub(crate) struct Attributes {
     pub(crate) is_private: bool,
     /// An existing file with the same content counts as received.
     pub(crate) may_exist: bool,
+    /// The sender supports version 2.
+    pub(crate) may_upgrade: bool,
 }
 
 /// The error code in a `Failed` frame.
@@ -181,10 +348,8 @@ impl Frame {
             Frame::Data { length } => *length,
             _ => body.len(),
         };
-        let mut bytes = data_header(length).to_vec();
-        bytes[0] = kind;
-        bytes.extend_from_slice(&body);
-        stream.write_all(&bytes)
+        let length = u32::try_from(length).expect("no frame is longer than DATA_MAX");
+        stream.write_all(&[&[kind][..], &length.to_be_bytes(), &body].concat())
     }
 
     fn encode(&self) -> (u8, Vec<u8>) {
@@ -196,17 +361,13 @@ impl Frame {
                 name,
             } => {
                 let mut body = size.to_be_bytes().to_vec();
-                let flags = [
-                    attributes.may_exist,
-                    attributes.is_private,
-                    attributes.is_executable,
+                body.push(to_bits([
                     *resume,
-                ];
-                body.push(
-                    flags
-                        .into_iter()
-                        .fold(0, |bits, flag| bits << 1 | u8::from(flag)),
-                );
+                    attributes.is_executable,
+                    attributes.is_private,
+                    attributes.may_exist,
+                    attributes.may_upgrade,
+                ]));
                 body.extend_from_slice(name);
                 (1, body)
             }
@@ -225,6 +386,22 @@ impl Frame {
                 body.extend_from_slice(shortened(text).as_bytes());
                 (7, body)
             }
+            Frame::Hello { version } => (9, vec![*version]),
+            Frame::Entry(entry) => (10, entry.encode()),
+            Frame::Done { index } => (11, index.to_be_bytes().to_vec()),
+            Frame::Rejected {
+                index,
+                problem,
+                text,
+            } => {
+                let text = shortened(text).as_bytes();
+                (
+                    12,
+                    [&index.to_be_bytes()[..], &[problem.code()], text].concat(),
+                )
+            }
+            Frame::Cancel => (13, Vec::new()),
+            Frame::Hole { length } => (14, (*length as u64).to_be_bytes().to_vec()),
         }
     }
 
@@ -244,11 +421,15 @@ impl Frame {
         let allowed = match kind {
             1 => 10..=9 + NAME_MAX,
             2 => 8 + DIGEST..=8 + DIGEST,
-            3 => 8..=8,
+            3 | 11 | 14 => 8..=8,
             4 => 1..=DATA_MAX,
             5 | 6 => DIGEST..=DIGEST,
             7 => 1..=1 + TEXT_MAX,
-            8 => 1..=PATH_MAX,
+            8 => 0..=PATH_MAX,
+            9 => 1..=1,
+            10 => 13..=BODY_MAX,
+            12 => 9..=9 + TEXT_MAX,
+            13 => 0..=0,
             _ => return Err(FrameError::Malformed("unknown frame type")),
         };
         if !allowed.contains(&length) {
@@ -268,8 +449,8 @@ impl Frame {
         Ok(match kind {
             1 => {
                 let (size, [flags]) = (fields.number()?, fields.take()?);
-                let [resume, is_executable, is_private, may_exist] =
-                    [1, 2, 4, 8].map(|bit| flags & bit != 0);
+                let [resume, is_executable, is_private, may_exist, may_upgrade] =
+                    [1, 2, 4, 8, 16].map(|bit| flags & bit != 0);
                 Frame::Offer {
                     size,
                     resume,
@@ -277,6 +458,7 @@ impl Frame {
                         is_executable,
                         is_private,
                         may_exist,
+                        may_upgrade,
                     },
                     name: fields.0.to_vec(),
                 }
@@ -297,6 +479,23 @@ impl Frame {
             6 => Frame::Verified {
                 digest: Digest(fields.take()?),
             },
+            9 => Frame::Hello {
+                version: u8::from_be_bytes(fields.take()?),
+            },
+            10 => Frame::Entry(Entry::decode(fields)?),
+            11 => Frame::Done {
+                index: fields.number()?,
+            },
+            12 => Frame::Rejected {
+                index: fields.number()?,
+                problem: Problem::from_code(u8::from_be_bytes(fields.take()?)),
+                text: printable(&fields.text()?),
+            },
+            13 => Frame::Cancel,
+            14 => match usize::try_from(fields.number()?) {
+                Ok(length @ 1..=DATA_MAX) => Frame::Hole { length },
+                _ => return Err(FrameError::Malformed("a hole has an invalid length")),
+            },
             _ => {
                 let [code] = fields.take()?;
                 Frame::Failed {
@@ -311,13 +510,6 @@ impl Frame {
 /// Returns whether a receiver of release 0.1.0 can decode an offer of `name`.
 pub(crate) fn is_legacy_name(name: &[u8]) -> bool {
     name.len() <= LEGACY_NAME_MAX && std::str::from_utf8(name).is_ok()
-}
-
-/// Returns the header of a `Data` frame, so that a sender can write header and payload together.
-pub(crate) fn data_header(length: usize) -> [u8; HEADER] {
-    let length = u32::try_from(length).expect("no frame is longer than DATA_MAX");
-    let [a, b, c, d] = length.to_be_bytes();
-    [4, a, b, c, d]
 }
 
 /// Fills `buffer`. Returns `false` if the stream ended before the first byte.
@@ -349,6 +541,17 @@ impl Fields<'_> {
 
     fn number(&mut self) -> Result<u64, FrameError> {
         Ok(u64::from_be_bytes(self.take()?))
+    }
+
+    fn time(&mut self) -> Result<SystemTime, FrameError> {
+        let nanos = i128::from_be_bytes(self.take()?);
+        let seconds = u64::try_from(nanos.unsigned_abs() / NANOS_PER_SECOND).ok();
+        let fraction = (nanos.unsigned_abs() % NANOS_PER_SECOND) as u32;
+        let time = seconds.and_then(|seconds| match nanos < 0 {
+            true => UNIX_EPOCH.checked_sub(Duration::new(seconds, fraction)),
+            false => UNIX_EPOCH.checked_add(Duration::new(seconds, fraction)),
+        });
+        time.ok_or(FrameError::Malformed("a time is out of range"))
     }
 
     fn text(&mut self) -> Result<String, FrameError> {
@@ -404,6 +607,28 @@ mod tests {
                 problem: Problem::DiskFull,
                 text: "no space left".into(),
             },
+            Frame::Hello { version: VERSION },
+            Frame::Entry(Entry {
+                kind: Kind::HardLink {
+                    digest,
+                    target: vec![b'p'; PATH_MAX],
+                },
+                name: vec![b'n'; NAME_MAX],
+                properties: Properties {
+                    mode: 0o640,
+                    modified: Some(UNIX_EPOCH - Duration::from_millis(1_500)),
+                },
+                may_exist: true,
+                ..Entry::default()
+            }),
+            Frame::Done { index: 3 },
+            Frame::Rejected {
+                index: 4,
+                problem: Problem::Exists,
+                text: "it exists".into(),
+            },
+            Frame::Cancel,
+            Frame::Hole { length: DATA_MAX },
         ]
     }
 

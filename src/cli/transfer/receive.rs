@@ -1,4 +1,4 @@
-//! Accepts senders and stores their files in an [`Inbox`], with one thread per sender.
+//! Accepts senders and stores their files at a [`Destination`], with one thread per sender.
 
 use std::io::{self, Read};
 use std::net::{Shutdown, SocketAddr};
@@ -11,7 +11,7 @@ use aqueduct::Delivered;
 
 use super::failure::Failure;
 use super::idle::IdleReader;
-use super::inbox::Inbox;
+pub(crate) use super::incoming::Destination;
 use super::incoming::Incoming;
 use super::protocol::{Frame, PREFACE, Problem};
 use super::report::{Arrival, Terminal, Total};
@@ -36,7 +36,7 @@ const FAREWELL_BYTES: u64 = 64 << 20;
 /// The state shared by the threads that serve senders.
 #[derive(Clone)]
 pub(crate) struct Receiver {
-    pub(crate) inbox: Arc<Inbox>,
+    pub(crate) destination: Destination,
     pub(crate) interrupt: Interrupt,
     pub(crate) terminal: Terminal,
 }
@@ -237,8 +237,10 @@ impl Receiver {
             }
         });
         match &result {
-            // There is nothing to report if the sender is gone, or reported the failure itself.
-            Ok(()) | Err(Failure::PeerGone { .. } | Failure::AtPeer { .. }) => {}
+            // There is nothing to report if the sender is gone, or knows of the failure.
+            Ok(())
+            | Err(Failure::PeerGone { .. } | Failure::AtPeer { .. } | Failure::Incomplete { .. }) =>
+                {}
             // If the report cannot be sent, the sender is gone. The caller still gets the failure.
             Err(failure) => drop(say_farewell(&stream, failure)),
         }
@@ -260,11 +262,13 @@ impl Receiver {
                 "it does not begin like a sender of this version",
             ));
         }
-        let incoming = Incoming::new(&self.inbox, &self.terminal, stream);
-        incoming.receive(arrived)?;
-        if !incoming.is_end_awaited() {
+        let incoming = Incoming::new(&self.destination, &self.terminal, stream);
+        let result = incoming.receive(arrived);
+        if matches!(result, Ok(()) | Err(Failure::Incomplete { .. })) && !incoming.is_end_awaited()
+        {
             end_briefly(stream);
         }
+        result?;
         self.not_interrupted()
     }
 }

@@ -1,6 +1,6 @@
 //! Shows the progress of a transfer, and reports completed files.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
@@ -75,6 +75,25 @@ impl Terminal {
         }
     }
 
+    /// Prints a line that `sha256sum -c` accepts. On a terminal, the name is escaped as usual.
+    pub(crate) fn list(&self, arrival: &Arrival) {
+        if io::stdout().is_terminal() {
+            return self.line(&format!("{}  {}", arrival.digest, arrival.name()));
+        }
+        let mut name = Vec::new();
+        for byte in &arrival.path {
+            match byte {
+                b'\\' | b'\n' | b'\r' => name.extend(byte.escape_ascii()),
+                _ => name.push(*byte),
+            }
+        }
+        let mark = if name == arrival.path { "" } else { "\\" };
+        // To `sha256sum`, the name `-` means standard input.
+        let directory = if name == b"-" { "./" } else { "" };
+        let start = format!("{mark}{}  {directory}", arrival.digest);
+        let _ = io::stdout().write_all(&[start.as_bytes(), &name, b"\n"].concat());
+    }
+
     /// Prints an error line to stderr, above the bars.
     pub(crate) fn problem(&self, line: &str) {
         let _ = self
@@ -86,8 +105,8 @@ impl Terminal {
 /// A file that was transferred completely and verified.
 #[derive(Clone, Debug)]
 pub(crate) struct Arrival {
-    /// The file's path at the receiver, escaped for printing.
-    pub(crate) name: String,
+    /// The file's path at the receiver.
+    pub(crate) path: Vec<u8>,
     /// The file's size in bytes.
     pub(crate) size: u64,
     /// The number of bytes transferred, which is less than `size` if the transfer was resumed.
@@ -100,6 +119,11 @@ pub(crate) struct Arrival {
 
 #[allow(dead_code, reason = "only the `file_transfer` example uses it")]
 impl Arrival {
+    /// Returns the path, escaped for printing.
+    pub(crate) fn name(&self) -> String {
+        escaped(&self.path)
+    }
+
     /// Formats the machine-readable `verified:` line.
     pub(crate) fn verified(&self, repairs: Option<Repairs>) -> String {
         let seconds = self.elapsed.as_secs_f64();
@@ -122,7 +146,7 @@ impl Arrival {
             0 => String::new(),
             there => format!(", resumed after {}", units::size(there)),
         };
-        format!("{verb} {} {place}: {size}{resumed}", self.name)
+        format!("{verb} {} {place}: {size}{resumed}", self.name())
     }
 }
 
@@ -208,7 +232,7 @@ mod tests {
     #[test]
     fn transfer_summary_shows_digest_size_time_and_rate() {
         let arrival = Arrival {
-            name: "a".into(),
+            path: "a".into(),
             size: 268_435_456,
             moved: 268_435_456,
             digest: Digest([0xab; 32]),

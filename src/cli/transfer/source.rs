@@ -1,189 +1,268 @@
-//! Lists the files and directories to send, before a connection is opened.
+//! Walks the paths to send, and holds one directory listing at a time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
+use std::ffi::OsStr;
 use std::fs::{self, Metadata};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use super::failure::Failure;
-use super::name;
-use super::part::open_regular;
-use super::protocol::{self, Attributes, PATH_MAX, Problem};
-use super::report::escaped;
+use super::mode;
+use super::name::{self, join};
+use super::protocol::PATH_MAX;
 
-/// A file that can be sent.
-pub(crate) struct Source {
+/// The path that stands for standard input.
+pub(crate) const STDIN: &str = "-";
+
+/// How to send the entries.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Options {
+    pub(crate) resume: bool,
+    /// An identical file at the receiver counts as sent.
+    pub(crate) may_exist: bool,
+    /// Keep modes, times, links and holes.
+    pub(crate) archive: bool,
+}
+
+/// Decides whether to leave an entry out, from its path at the receiver and whether it is a
+/// directory.
+pub(crate) type Filter = Box<dyn Fn(&[u8], bool) -> bool>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Type {
+    File,
+    Stdin,
+    Directory,
+    /// A directory whose entries have all been sent.
+    DirectoryEnd,
+    Symlink,
+}
+
+/// An entry to send.
+#[derive(Clone)]
+pub(super) struct Source {
+    pub(super) kind: Type,
     pub(super) path: PathBuf,
-    /// The name in the `Offer` frame. The receiver decides whether its system allows the name.
+    /// The directory at the receiver, with its components joined by `/`.
+    pub(super) directory: Vec<u8>,
+    /// The receiver decides whether its system allows the name.
     pub(super) name: Vec<u8>,
-    /// The file's path at the receiver, escaped for printing.
-    pub(super) shown: String,
-    pub(super) size: u64,
-    pub(super) attributes: Attributes,
-}
-
-pub(crate) enum Entry {
-    File(Source),
-    /// The directory of the files that follow, with its path components joined by `/`.
-    Directory(Vec<u8>),
-}
-
-/// Everything to send, in order.
-#[derive(Default)]
-pub(crate) struct Sources {
-    pub(super) entries: Vec<Entry>,
-    /// Symbolic links and special files that were found inside the directories and are not sent.
-    pub(crate) skipped: Vec<PathBuf>,
-}
-
-impl Sources {
-    /// Lists regular files.
-    ///
-    /// # Errors
-    ///
-    /// Returns `Source` if a file cannot be read, and `SourceName` if its name cannot be sent or is
-    /// a duplicate.
-    pub(crate) fn files(paths: &[PathBuf]) -> Result<Self, Failure> {
-        let open = |path: &PathBuf| Source::open(path, &[]).map(Entry::File);
-        let entries = paths.iter().map(open).collect::<Result<_, _>>()?;
-        check_distinct(paths)?;
-        Ok(Sources {
-            entries,
-            skipped: Vec::new(),
-        })
-    }
-
-    /// Lists regular files, and directories with their contents.
-    ///
-    /// # Errors
-    ///
-    /// Fails in the same cases as [`Sources::files`].
-    pub(crate) fn trees(paths: &[PathBuf]) -> Result<Self, Failure> {
-        let (directories, files): (Vec<_>, Vec<_>) =
-            paths.iter().cloned().partition(|it| it.is_dir());
-        let mut sources = Sources::files(&files)?;
-        // `.` and `..` are sent under their real names.
-        let named = |path: PathBuf| match path.file_name() {
-            Some(_) => Ok(path),
-            None => path.canonicalize().map_err(unreadable(&path)),
-        };
-        let directories: Vec<_> = directories
-            .into_iter()
-            .map(named)
-            .collect::<Result<_, _>>()?;
-        check_distinct(&[&files[..], &directories].concat())?;
-        let mut left = Vec::from_iter(directories.into_iter().rev().map(|path| (path, Vec::new())));
-        while let Some((path, parent)) = left.pop() {
-            let sent = join(&parent, wire_name(&path)?);
-            let below = sources.add_directory(&path, &sent)?;
-            left.extend(below.into_iter().rev().map(|path| (path, sent.clone())));
-        }
-        Ok(sources)
-    }
-
-    /// Adds a directory and its files, and returns its subdirectories.
-    fn add_directory(&mut self, path: &Path, sent: &[u8]) -> Result<Vec<PathBuf>, Failure> {
-        if sent.len() > PATH_MAX {
-            return Err(bad_name(path, "its path is longer than 4,096 bytes"));
-        }
-        self.entries.push(Entry::Directory(sent.to_vec()));
-        let describe =
-            |entry: io::Result<fs::DirEntry>| entry.and_then(|it| Ok((it.path(), it.file_type()?)));
-        let listed = fs::read_dir(path).and_then(|entries| entries.map(describe).collect());
-        let mut children: Vec<_> = listed.map_err(unreadable(path))?;
-        children.sort_by(|one, other| one.0.cmp(&other.0));
-        let mut below = Vec::new();
-        for (child, kind) in children {
-            if kind.is_file() {
-                self.entries.push(Entry::File(Source::open(&child, sent)?));
-            } else if kind.is_dir() {
-                below.push(child);
-            } else {
-                self.skipped.push(child);
-            }
-        }
-        Ok(below)
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Source> {
-        self.entries.iter().filter_map(|entry| match entry {
-            Entry::File(source) => Some(source),
-            Entry::Directory(_) => None,
-        })
-    }
+    /// Whether some users may not read one of the sent directories above this entry.
+    pub(super) is_hidden: bool,
+    /// How often the file has changed before it was completely read.
+    pub(super) changes: u8,
 }
 
 impl Source {
-    fn open(path: &Path, directory: &[u8]) -> Result<Source, Failure> {
-        let metadata = open_regular(path)
-            .and_then(|file| file.metadata())
-            .map_err(unreadable(path))?;
-        let name = wire_name(path)?;
-        Ok(Source {
-            path: path.to_owned(),
-            name: name.to_vec(),
-            shown: escaped(join(directory, name)),
-            size: metadata.len(),
-            attributes: attributes(&metadata),
-        })
+    /// Returns the path at the receiver.
+    pub(super) fn destination(&self) -> Vec<u8> {
+        join(&self.directory, &self.name)
     }
 
-    /// A receiver of release 0.1.0 rejects an unsupported file name with a generic protocol error.
-    /// This replaces that error with one that names the cause, and returns other failures
-    /// unchanged.
-    pub(super) fn explain(&self, failure: Failure) -> Failure {
-        match failure {
-            Failure::AtPeer {
-                problem: Problem::Protocol,
-                ..
-            } if !protocol::is_legacy_name(&self.name) => bad_name(
-                &self.path,
-                "the receiver's version accepts only UTF-8 names of up to 250 bytes",
-            ),
-            failure => failure,
+    /// Follows a symbolic link only if the user has named it.
+    pub(super) fn metadata(&self) -> Result<Metadata, Failure> {
+        let found = match self.directory.is_empty() {
+            true => self.path.metadata(),
+            false => self.path.symlink_metadata(),
+        };
+        found.map_err(unreadable(&self.path))
+    }
+}
+
+/// The paths to send.
+pub(crate) struct Sources {
+    /// Files come first, because version 1 cannot return to the top directory.
+    roots: Vec<Source>,
+    is_excluded: Filter,
+    pub(super) options: Options,
+}
+
+impl Sources {
+    /// Selects regular files.
+    ///
+    /// # Errors
+    ///
+    /// Returns `SourceName` if two paths have the same name.
+    #[allow(dead_code, reason = "only the `file_transfer` example uses it")]
+    pub(crate) fn files(paths: &[PathBuf], resume: bool) -> Result<Self, Failure> {
+        let roots = paths.iter().map(|it| root(Type::File, it, it.file_name()));
+        let options = Options {
+            resume,
+            ..Options::default()
+        };
+        Sources::new(roots.collect(), options, Box::new(|_, _| false))
+    }
+
+    /// Selects regular files, directories with their contents, and [`STDIN`] as `stdin_name`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `SourceName` if two paths have the same name.
+    pub(crate) fn trees(
+        paths: &[PathBuf],
+        stdin_name: &OsStr,
+        options: Options,
+        is_excluded: Filter,
+    ) -> Result<Self, Failure> {
+        let mut roots = Vec::from_iter(paths.iter().map(|path| {
+            if path.as_os_str() == STDIN {
+                root(Type::Stdin, path, Some(stdin_name))
+            } else if path.is_dir() {
+                // `.` and `..` are sent under their real names.
+                let real = path.canonicalize().unwrap_or_default();
+                root(Type::Directory, path, path.file_name().or(real.file_name()))
+            } else {
+                root(Type::File, path, path.file_name())
+            }
+        }));
+        roots.sort_by_key(|it| it.kind == Type::Directory);
+        Sources::new(roots, options, is_excluded)
+    }
+
+    fn new(mut roots: Vec<Source>, options: Options, is_excluded: Filter) -> Result<Self, Failure> {
+        roots.retain(|it| {
+            it.kind == Type::Stdin || !is_excluded(&it.name, it.kind == Type::Directory)
+        });
+        let mut names = BTreeSet::new();
+        match roots.iter().find(|it| !names.insert(it.name.clone())) {
+            Some(it) => Err(bad_name(
+                &it.path,
+                "another file of the same name is sent too",
+            )),
+            None => Ok(Sources {
+                roots,
+                is_excluded,
+                options,
+            }),
+        }
+    }
+
+    /// Returns what the transfer needs version 2 of the protocol for, if anything.
+    pub(super) fn extension(&self) -> Option<&'static str> {
+        let has_stdin = self.roots.iter().any(|it| it.kind == Type::Stdin);
+        let archive = self.options.archive.then_some("--archive");
+        archive.or(has_stdin.then_some("standard input"))
+    }
+
+    /// Returns the total size of the files.
+    pub(super) fn size(&self) -> u64 {
+        let files = self.walk().flatten().filter(|it| it.kind == Type::File);
+        files
+            .flat_map(|it| it.metadata())
+            .map(|it| it.len())
+            .fold(0, u64::saturating_add)
+    }
+
+    pub(super) fn walk(&self) -> Walk<'_> {
+        Walk {
+            sources: self,
+            left: self.roots.iter().rev().cloned().collect(),
+            listed: VecDeque::new(),
+            parent: None,
         }
     }
 }
 
-#[cfg(unix)]
-fn attributes(metadata: &Metadata) -> Attributes {
-    let mode = std::os::unix::fs::MetadataExt::mode(metadata);
-    Attributes {
-        is_executable: mode & 0o100 != 0,
-        is_private: mode & 0o077 == 0,
-        may_exist: false,
+fn root(kind: Type, path: &Path, name: Option<&OsStr>) -> Source {
+    Source {
+        kind,
+        path: path.to_owned(),
+        directory: Vec::new(),
+        name: name.unwrap_or_default().as_encoded_bytes().to_vec(),
+        is_hidden: false,
+        changes: 0,
     }
 }
 
-#[cfg(not(unix))]
-fn attributes(_: &Metadata) -> Attributes {
-    Attributes::default()
+/// Yields each directory, then its files, then its subdirectories.
+pub(super) struct Walk<'s> {
+    sources: &'s Sources,
+    /// The roots and directories that are still to be visited, the next one last.
+    left: Vec<Source>,
+    /// The entries of `parent` that are not directories, and are still to be visited.
+    listed: VecDeque<(Box<OsStr>, fs::FileType)>,
+    /// The path and the destination of the current directory, and whether its entries are hidden.
+    parent: Option<(PathBuf, Vec<u8>, bool)>,
 }
 
-fn join(directory: &[u8], name: &[u8]) -> Vec<u8> {
-    match directory {
-        [] => name.to_vec(),
-        _ => [directory, b"/", name].concat(),
+impl Walk<'_> {
+    fn child(&self, kind: Type, name: &OsStr) -> Source {
+        let (path, directory, is_hidden) = self.parent.clone().unwrap_or_default();
+        Source {
+            directory,
+            is_hidden,
+            ..root(kind, &path.join(name), Some(name))
+        }
+    }
+
+    fn list(&mut self, source: &Source) -> Result<(), Failure> {
+        let (metadata, directory) = (source.metadata()?, source.destination());
+        if directory.len() > PATH_MAX {
+            return Err(bad_name(
+                &source.path,
+                "its path is longer than 4,096 bytes",
+            ));
+        }
+        if !metadata.is_dir() {
+            return Err(Failure::Changed(source.path.clone()));
+        }
+        let describe = |entry: io::Result<fs::DirEntry>| {
+            entry.and_then(|it| Ok((it.file_name().into_boxed_os_str(), it.file_type()?)))
+        };
+        let listed = fs::read_dir(&source.path).and_then(|it| it.map(describe).collect());
+        let mut children: Vec<_> = listed.map_err(unreadable(&source.path))?;
+        children.retain(|(name, kind)| {
+            !(self.sources.is_excluded)(&join(&directory, name.as_encoded_bytes()), kind.is_dir())
+        });
+        children.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+        let is_hidden = source.is_hidden || mode::is_restricted(&metadata);
+        self.parent = Some((source.path.clone(), directory, is_hidden));
+        for (name, _) in children.iter().rev().filter(|it| it.1.is_dir()) {
+            self.left.push(self.child(Type::Directory, name));
+        }
+        children.retain(|it| !it.1.is_dir());
+        self.listed = children.into();
+        Ok(())
+    }
+
+    fn check(&mut self, source: Source) -> Result<Source, Failure> {
+        let name = name::to_os_string(&source.name).ok_or("its name is not UTF-8");
+        let checked = name.and_then(|name| match name::to_wire(&name)? {
+            [] => Err("it has no name"),
+            _ => Ok(()),
+        });
+        checked.map_err(|problem| bad_name(&source.path, problem))?;
+        if source.kind == Type::Directory {
+            self.list(&source)?;
+        }
+        Ok(source)
     }
 }
 
-fn wire_name(path: &Path) -> Result<&[u8], Failure> {
-    let name = path
-        .file_name()
-        .ok_or("it has no name")
-        .and_then(name::to_wire);
-    name.map_err(|problem| bad_name(path, problem))
-}
+impl Iterator for Walk<'_> {
+    type Item = Result<Source, Failure>;
 
-fn check_distinct(paths: &[PathBuf]) -> Result<(), Failure> {
-    let mut names = BTreeSet::new();
-    match paths.iter().find(|path| !names.insert(path.file_name())) {
-        Some(path) => Err(bad_name(path, "another file of the same name is sent too")),
-        None => Ok(()),
+    fn next(&mut self) -> Option<Self::Item> {
+        let source = match self.listed.pop_front() {
+            None => self.left.pop()?,
+            Some((name, kind)) if kind.is_file() => self.child(Type::File, &name),
+            Some((name, kind)) if kind.is_symlink() && self.sources.options.archive => {
+                self.child(Type::Symlink, &name)
+            }
+            Some((name, kind)) => {
+                let what = match kind.is_symlink() {
+                    true => "a symbolic link; --archive sends it",
+                    false => "a special file",
+                };
+                let path = self.child(Type::File, &name).path;
+                return Some(Err(Failure::Skipped { path, what }));
+            }
+        };
+        Some(self.check(source))
     }
 }
 
-fn bad_name(path: &Path, problem: &'static str) -> Failure {
+pub(super) fn bad_name(path: &Path, problem: &'static str) -> Failure {
     Failure::SourceName {
         path: path.to_owned(),
         problem,

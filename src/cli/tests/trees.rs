@@ -1,0 +1,313 @@
+//! `send` and `receive` on directories that change, fail in part, or hold links, and on pipes.
+
+use std::ffi::OsStr;
+use std::fs::{self, File, Permissions};
+use std::io::{self, Read, Write};
+use std::net::Shutdown;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
+use std::process::Command;
+use std::thread;
+use std::time::{Duration, UNIX_EPOCH};
+
+use aqueduct::{Listener, Stream};
+
+use crate::files::{assert_arrived, place_with_tree, transfer};
+use crate::process::{Output, PROGRAM, Sandbox, TIMEOUT, content};
+
+const RECEIVE: &str = "receive 127.0.0.1:0 --insecure";
+
+fn chmod(sandbox: &Sandbox, name: &str, mode: u32) {
+    fs::set_permissions(sandbox.path(name), Permissions::from_mode(mode)).unwrap();
+}
+
+fn stat(sandbox: &Sandbox, name: &str) -> fs::Metadata {
+    sandbox.path(name).symlink_metadata().unwrap()
+}
+
+/// Sends through a proxy that runs `forward` on the sender's and the receiver's stream before it
+/// copies the rest. Returns the sender's output and the number of bytes in that rest.
+fn proxied(sandbox: &Sandbox, send: &str, forward: impl FnOnce(&Stream, &Stream)) -> (Output, u64) {
+    let (_receiver, address) = sandbox.serve(&format!("{RECEIVE} --into inbox"));
+    let proxy = Listener::bind("127.0.0.1:0").unwrap();
+    let at = proxy.local_addr().unwrap();
+    let sender = sandbox.start(&format!("send {send} {at} --insecure"));
+    let (near, far) = (proxy.accept().unwrap().0, Stream::connect(address).unwrap());
+    near.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let bytes = thread::scope(|scope| {
+        scope
+            .spawn(|| io::copy(&mut &far, &mut &near).and_then(|_| near.shutdown(Shutdown::Write)));
+        forward(&near, &far);
+        let bytes = io::copy(&mut &near, &mut &far).unwrap();
+        far.shutdown(Shutdown::Write).unwrap();
+        bytes
+    });
+    (sender.finish(), bytes)
+}
+
+#[test]
+fn files_changed_in_flight_arrive_whole() {
+    const SIZE: u64 = 48 << 20;
+    let sandbox = place_with_tree();
+    let large = File::create(sandbox.path("tree/large")).unwrap();
+    large.set_len(SIZE).unwrap();
+    large.set_modified(UNIX_EPOCH).unwrap();
+    let (sent, _) = proxied(&sandbox, "tree", |near, mut far| {
+        io::copy(&mut near.take(100_000), &mut far).unwrap();
+        large.write_all_at(b"new", 0).unwrap();
+        large.write_all_at(b"new", SIZE - 3).unwrap();
+        large.set_modified(UNIX_EPOCH).unwrap();
+        fs::write(sandbox.path("tree/small"), content(99)).unwrap();
+    });
+    sent.expect(0, "6 files");
+    assert_arrived(&sandbox);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn file_that_never_settles_is_reported() {
+    let sandbox = Sandbox::new();
+    transfer(&sandbox, "/proc/uptime client.pub", "").expect(3, "uptime: it changed while");
+    assert_eq!(fs::read_dir(sandbox.path("inbox")).unwrap().count(), 1);
+}
+
+#[test]
+fn copies_are_never_more_readable_than_sources() {
+    let sandbox = place_with_tree();
+    let check = |modes: &[(&str, u32)], send| {
+        modes.iter().for_each(|it| chmod(&sandbox, it.0, it.1));
+        transfer(&sandbox, send, "").expect(0, "");
+        for (name, mode) in modes {
+            assert_eq!(
+                stat(&sandbox, &format!("inbox/{name}")).mode() & !mode & 0o077,
+                0,
+                "{name}"
+            );
+        }
+    };
+    check(&[("tree/a/b", 0o700), ("tree/small", 0o640)], "tree");
+    let partial = sandbox.path("inbox/tree/a/large.part");
+    fs::rename(sandbox.path("inbox/tree/a/large"), &partial).unwrap();
+    File::options()
+        .write(true)
+        .open(partial)
+        .unwrap()
+        .set_len(500_000)
+        .unwrap();
+    check(
+        &[
+            ("tree/a", 0o750),
+            ("tree/a/z", 0o600),
+            ("tree/a/large", 0o600),
+        ],
+        "tree --resume",
+    );
+    assert_arrived(&sandbox);
+    fs::create_dir(sandbox.path("void")).unwrap();
+    check(&[("void", 0o700)], "void");
+}
+
+#[test]
+fn failed_entries_do_not_stop_the_rest() {
+    let sandbox = place_with_tree();
+    fs::create_dir_all(sandbox.path("inbox/tree/a")).unwrap();
+    for name in ["a/large", "a/b", "none"] {
+        fs::write(sandbox.path("inbox/tree").join(name), "other").unwrap();
+    }
+    let (receiver, address) = sandbox.serve(&format!("{RECEIVE} --into inbox --once"));
+    let sender = sandbox.start(&format!("send missing tree {address} --insecure"));
+    for text in [
+        "missing",
+        "tree/none",
+        "tree/a/large",
+        "tree/a/b",
+        "tree/a/b/deep",
+        "2 files",
+    ] {
+        sender.wait_for(text);
+    }
+    sender.finish().expect(10, "5 entries were not transferred");
+    receiver
+        .finish()
+        .expect(10, "4 entries were not transferred");
+    assert_eq!(
+        fs::read(sandbox.path("inbox/tree/a/z")).unwrap(),
+        content(1)
+    );
+    assert_eq!(
+        fs::read(sandbox.path("inbox/tree/a/large")).unwrap(),
+        b"other"
+    );
+    assert!(stat(&sandbox, "inbox/tree/empty").is_dir());
+}
+
+#[test]
+fn excluded_entries_are_left_out() {
+    let sandbox = place_with_tree();
+    let patterns =
+        "--exclude b/ --exclude z/ --exclude /small --exclude n* --exclude /tree/*/l?rge";
+    let listed = transfer(&sandbox, &format!("tree -v {patterns}"), "").expect(0, "");
+    let names = Vec::from_iter(listed.lines().map(|it| &it[66..]));
+    assert_eq!(names, ["tree/small", "tree/a/z"]);
+    sandbox
+        .run("send tree 127.0.0.1:1 --insecure --exclude [")
+        .expect(2, "invalid range");
+}
+
+#[test]
+fn unchanged_files_cost_no_data_or_round_trips() {
+    let sandbox = place_with_tree();
+    for number in 0..20 {
+        fs::write(sandbox.path(&format!("tree/a/{number}")), content(50_000)).unwrap();
+    }
+    transfer(&sandbox, "tree", "").expect(0, "");
+    let (sent, bytes) = proxied(&sandbox, "tree --resume", |_, _| {});
+    sent.expect(0, "25 files");
+    assert!(bytes < 3_000, "{bytes}");
+    // The last file is offered although the receiver has answered only the greeting.
+    let listener = Listener::bind("127.0.0.1:0").unwrap();
+    let at = listener.local_addr().unwrap();
+    let _sender = sandbox.start(&format!("send tree {at} --resume --insecure"));
+    let (mut stream, mut seen) = (listener.accept().unwrap().0, Vec::new());
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.write_all(&[9, 0, 0, 0, 1, 2]).unwrap();
+    while !seen.ends_with(b"deep") {
+        assert_eq!((&stream).take(1).read_to_end(&mut seen).unwrap(), 1);
+    }
+}
+
+#[test]
+fn archive_keeps_modes_times_links_and_holes() {
+    let sandbox = place_with_tree();
+    symlink("/no/such/file", sandbox.path("tree/link")).unwrap();
+    fs::hard_link(sandbox.path("tree/small"), sandbox.path("tree/a/twin")).unwrap();
+    let sparse = File::create(sandbox.path("tree/sparse")).unwrap();
+    sparse.set_len(4 << 20).unwrap();
+    sparse.write_all_at(b"middle", 1_000_000).unwrap();
+    sparse
+        .set_modified(UNIX_EPOCH - Duration::from_millis(1_500))
+        .unwrap();
+    for (name, mode) in [("tree/none", 0o4477), ("tree/empty", 0o577)] {
+        chmod(&sandbox, name, mode);
+    }
+    for (send, receive) in [
+        ("tree -a", ""),
+        ("tree -a --resume", ""),
+        ("tree -a", " --force"),
+    ] {
+        transfer(&sandbox, send, receive).expect(0, "7 files");
+        for name in ["", "a", "a/large", "empty", "link", "none", "sparse"] {
+            let [source, copy] =
+                ["", "inbox/"].map(|it| stat(&sandbox, &format!("{it}tree/{name}")));
+            assert_eq!(copy.mode(), source.mode() & !0o7000, "{name}");
+            assert_eq!(
+                copy.modified().unwrap(),
+                source.modified().unwrap(),
+                "{name}"
+            );
+        }
+        let copy = |name| stat(&sandbox, &format!("inbox/tree/{name}"));
+        assert_eq!(copy("small").ino(), copy("a/twin").ino());
+        assert!(copy("sparse").blocks() < 100);
+    }
+    chmod(&sandbox, "inbox/tree/none", 0o400);
+    transfer(&sandbox, "tree -a --resume", "").expect(10, "none exists already with a stricter");
+    let [link, copy] = ["tree/link", "inbox/tree/link"].map(|it| sandbox.path(it));
+    assert_eq!(fs::read_link(&copy).unwrap(), fs::read_link(&link).unwrap());
+    fs::remove_file(link).and(fs::remove_file(copy)).unwrap();
+    assert_arrived(&sandbox);
+}
+
+#[test]
+fn standard_input_reaches_a_file_or_standard_output() {
+    let (sandbox, text) = (Sandbox::new(), "row\n".repeat(100_000));
+    for (destination, output) in [("--into inbox --once", ""), ("--stdout", &*text)] {
+        let (receiver, address) = sandbox.serve(&format!("{RECEIVE} {destination}"));
+        let received = thread::spawn(|| receiver.finish());
+        let mut sender = sandbox.start(&format!("send - {address} --name dump --insecure"));
+        sender
+            .child
+            .stdin
+            .as_mut()
+            .unwrap()
+            .write_all(text.as_bytes())
+            .unwrap();
+        sender.finish().expect(0, "1 file");
+        assert!(received.join().unwrap().expect(0, "1 file") == output);
+    }
+    assert!(fs::read_to_string(sandbox.path("inbox/dump")).unwrap() == text);
+    assert_eq!(stat(&sandbox, "inbox/dump").mode() & 0o077, 0);
+}
+
+#[test]
+fn truncated_stream_fails_both_sides() {
+    let sandbox = Sandbox::new();
+    let (mut receiver, address) = sandbox.serve(&format!("{RECEIVE} --stdout"));
+    let mut sender = sandbox.start(&format!("send - {address} --insecure"));
+    sender
+        .child
+        .stdin
+        .as_mut()
+        .unwrap()
+        .write_all(b"half")
+        .unwrap();
+    receiver
+        .child
+        .stdout
+        .as_mut()
+        .unwrap()
+        .read_exact(&mut [0; 4])
+        .unwrap();
+    sender.signal("INT");
+    sender.finish().expect(130, "interrupted");
+    receiver.finish().expect(8, "connection lost during stdin");
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn digest_list_passes_sha256sum_for_any_name() {
+    let sandbox = Sandbox::new();
+    let names: [&[u8]; 7] = [
+        b"-", b"a\nb", b"a\\n", b"cr\r", b"caf\xe9", b"\x1b\t", b" *",
+    ];
+    let paths = names.map(|it| sandbox.path("").join(OsStr::from_bytes(it)));
+    paths
+        .iter()
+        .zip(names)
+        .for_each(|(path, name)| fs::write(path, name).unwrap());
+    let (_receiver, address) = sandbox.serve(&format!("{RECEIVE} --into inbox"));
+    let list = File::create(sandbox.path("list")).unwrap();
+    let mut send = Command::new(PROGRAM);
+    send.args(["send", "-v", "--insecure"])
+        .args(paths)
+        .arg(address.to_string());
+    assert!(send.stdout(list).output().unwrap().status.success());
+    let mut check = Command::new("sha256sum");
+    check
+        .args(["--strict", "-c", "../list"])
+        .current_dir(sandbox.path("inbox"));
+    let checked = check.output().unwrap();
+    let passed = String::from_utf8_lossy(&checked.stdout)
+        .matches(": OK")
+        .count();
+    assert!(
+        checked.status.success() && passed == names.len(),
+        "{checked:?}"
+    );
+}
+
+#[test]
+fn old_receiver_is_named_when_flags_need_more() {
+    let sandbox = Sandbox::new();
+    for (send, feature) in [("client.pub -a", "--archive"), ("-", "standard input")] {
+        let listener = Listener::bind("127.0.0.1:0").unwrap();
+        let at = listener.local_addr().unwrap();
+        let sender = sandbox.start(&format!("send {send} {at} --insecure"));
+        let mut stream = listener.accept().unwrap().0;
+        // A `Failed` frame that reports a protocol violation.
+        stream.write_all(&[7, 0, 0, 0, 1, 7]).unwrap();
+        sender
+            .finish()
+            .expect(11, &format!("too old for {feature}"));
+    }
+}

@@ -1,0 +1,435 @@
+//! Offers entries over one stream, and matches the receiver's responses to them.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::Shutdown;
+use std::time::Duration;
+use std::{io, mem};
+
+use super::digest::Digest;
+use super::failure::Failure;
+use super::mode;
+use super::protocol::{
+    self, Attributes, DATA_MAX, Frame, FrameError, Kind, OPEN_MAX, Problem, VERSION,
+};
+use super::queue::{Prepared, Queue};
+use super::reading::{Reading, Version};
+use super::report::{Arrival, Stopwatch, escaped};
+use super::source::{Source, Type, bad_name};
+use super::wire::{Reply, UNCONFIRMED_MAX, Wire};
+use crate::transport::{self, Repairs};
+
+mod upload;
+
+/// How long to wait for the end of the receiver's stream after the last confirmation.
+const END_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why a connection ended before the transfer did.
+pub(super) enum Stop {
+    Failed(Failure),
+    /// The rest needs a new connection.
+    Reconnect,
+}
+
+impl From<Failure> for Stop {
+    fn from(failure: Failure) -> Self {
+        Stop::Failed(failure)
+    }
+}
+
+/// An entry that is offered, but not confirmed.
+struct Unconfirmed {
+    source: Source,
+    /// The version of the file that was offered.
+    version: Option<Version>,
+    /// The length and digest of what the receiver has.
+    part: Option<(u64, Digest)>,
+    /// Present for a file once it is sent.
+    arrival: Option<Arrival>,
+    watch: Stopwatch,
+}
+
+/// The sender's state for one connection.
+pub(super) struct Outgoing<'s, 'q> {
+    wire: Wire<'s>,
+    queue: &'s mut Queue<'q>,
+    arrived: &'s mut dyn FnMut(&Arrival, Repairs),
+    is_version_2: bool,
+    /// The current step, for error messages.
+    doing: String,
+    /// The directory that the receiver has selected.
+    directory: Vec<u8>,
+    next_index: u64,
+    unconfirmed: BTreeMap<u64, Unconfirmed>,
+    /// The files whose `Part` frame has not arrived.
+    unanswered: VecDeque<u64>,
+    /// The files whose content is not sent yet. Only a file that is sent next stays open.
+    open: VecDeque<(u64, Option<Reading>)>,
+    /// Whether the user has been told that the receiver cannot restrict directories.
+    has_warned: bool,
+    buffer: Vec<u8>,
+    /// The stream's retransmission counters when the latest file was confirmed.
+    repairs: Repairs,
+}
+
+impl<'s, 'q> Outgoing<'s, 'q> {
+    pub(super) fn new(
+        wire: Wire<'s>,
+        queue: &'s mut Queue<'q>,
+        arrived: &'s mut dyn FnMut(&Arrival, Repairs),
+    ) -> Self {
+        Outgoing {
+            wire,
+            queue,
+            arrived,
+            is_version_2: false,
+            doing: "a greeting".into(),
+            directory: Vec::new(),
+            next_index: 0,
+            unconfirmed: BTreeMap::new(),
+            unanswered: VecDeque::new(),
+            open: VecDeque::new(),
+            has_warned: false,
+            buffer: vec![0; DATA_MAX],
+            repairs: Repairs::default(),
+        }
+    }
+
+    /// Sends the rest of the queue.
+    pub(super) fn run(mut self) -> Result<(), Stop> {
+        let result = self.greet().and_then(|()| Ok(self.entries()?));
+        let Err(Stop::Failed(Failure::AtPeer { problem, text })) = result else {
+            return result;
+        };
+        let oldest = self.unconfirmed.values().next().map(|it| &it.source);
+        match (problem, oldest) {
+            (Problem::Busy, _) if !self.is_version_2 => {
+                let _ = self.wire.stream.shutdown(Shutdown::Write);
+                self.queue.pause(&text)?;
+                self.queue
+                    .put_back(self.unconfirmed.into_values().map(|it| it.source));
+                Err(Stop::Reconnect)
+            }
+            // A receiver of release 0.1.0 reports such a name as a protocol violation.
+            (Problem::Protocol, Some(source))
+                if !self.is_version_2 && !protocol::is_legacy_name(&source.name) =>
+            {
+                let why = "the receiver's version accepts only UTF-8 names of up to 250 bytes";
+                Err(bad_name(&source.path, why).into())
+            }
+            _ => {
+                self.report_unsent();
+                Err(Failure::AtPeer { problem, text }.into())
+            }
+        }
+    }
+
+    /// Tells the user if a failure has cost other entries only because of the receiver's version.
+    fn report_unsent(&mut self) {
+        if !self.is_version_2 && (self.unconfirmed.len() > 1 || self.queue.next().is_some()) {
+            let note = "the rest is not sent, because an older receiver stops at a failure";
+            self.queue.terminal.problem(note);
+        }
+    }
+
+    /// Finds out whether the receiver supports version 2.
+    fn greet(&mut self) -> Result<(), Stop> {
+        if let Some(feature) = self.queue.sources.extension() {
+            self.hello()?;
+            return match self.is_version_2 {
+                true => Ok(()),
+                false => Err(Failure::OldReceiver(feature).into()),
+            };
+        }
+        let mut directories = Vec::new();
+        let first = loop {
+            match self.queue.next() {
+                Some(it) if it.source.kind == Type::Directory => directories.push(it.source),
+                file => break file,
+            }
+        };
+        let is_restricted = |it: &Source| it.metadata().is_ok_and(|it| mode::is_restricted(&it));
+        let needs_modes = first.is_none() && directories.iter().any(is_restricted);
+        let before = directories.len();
+        self.queue.put_back(directories.into_iter());
+        let Some(first) = first else {
+            // Without a file, the only greeting is the one that an older receiver rejects.
+            if needs_modes && !self.queue.is_receiver_old {
+                self.hello()?;
+                self.queue.is_receiver_old = !self.is_version_2;
+                return self.is_version_2.then_some(()).ok_or(Stop::Reconnect);
+            }
+            return Ok(());
+        };
+        let source = first.source.clone();
+        self.offer(first)?;
+        self.flush()?;
+        match self.wire.reply() {
+            Ok(Frame::Hello { version: VERSION.. }) => {
+                (self.is_version_2, self.next_index) = (true, 0);
+                (self.directory, self.unconfirmed, self.unanswered, self.open) = Default::default();
+                self.queue.insert(before, source);
+                Ok(())
+            }
+            reply => Ok(self.take(reply)?),
+        }
+    }
+
+    fn hello(&mut self) -> Result<(), Failure> {
+        self.write(&Frame::Hello { version: VERSION })?;
+        self.flush()?;
+        match self.wire.reply() {
+            Ok(Frame::Hello { version: VERSION.. }) => self.is_version_2 = true,
+            Ok(Frame::Failed {
+                problem: Problem::Protocol,
+                ..
+            }) => {}
+            reply => self.take(reply)?,
+        }
+        Ok(())
+    }
+
+    fn entries(&mut self) -> Result<(), Failure> {
+        loop {
+            while self.may_offer() {
+                let Some(next) = self.queue.next() else { break };
+                self.offer(next)?;
+            }
+            if let Some((index, reading)) = self.open.pop_front() {
+                self.upload(index, reading)?;
+                self.take_ready()?;
+            } else if !self.unconfirmed.is_empty() || !self.unanswered.is_empty() {
+                self.take_next()?;
+            } else if !self.queue.next_round()? {
+                return self.end();
+            }
+        }
+    }
+
+    fn may_offer(&self) -> bool {
+        self.open.len().max(self.unanswered.len()) < OPEN_MAX
+            && self.unconfirmed.len() < UNCONFIRMED_MAX
+            && self.open.back().is_none_or(|it| it.1.is_none())
+    }
+
+    fn end(&mut self) -> Result<(), Failure> {
+        self.doing = "the end of the transfer".into();
+        if self.queue.has_own_failure {
+            let (problem, text) = (Problem::Other, "some entries could not be sent".into());
+            self.write(&Frame::Failed { problem, text })?;
+        }
+        self.flush()?;
+        let closed = self.wire.stream.shutdown(Shutdown::Write);
+        if self.is_version_2 || self.directory.is_empty() {
+            // No kernel acknowledges the receiver's FIN once this process has exited.
+            self.wire.await_end(END_TIMEOUT);
+            return Ok(());
+        }
+        // In version 1, only the end of the receiver's stream confirms empty directories.
+        closed.map_err(|error| self.broken(&error))?;
+        match self.wire.reply() {
+            Err(FrameError::Ended) if !self.queue.interrupt.is_requested() => Ok(()),
+            reply => self.take(reply),
+        }
+    }
+
+    fn select(&mut self, path: &[u8]) -> Result<(), Failure> {
+        if path == self.directory {
+            return Ok(());
+        }
+        self.directory = path.to_vec();
+        self.write(&Frame::Directory {
+            path: path.to_vec(),
+        })
+    }
+
+    fn offer(
+        &mut self,
+        Prepared {
+            source,
+            entry,
+            reading,
+        }: Prepared,
+    ) -> Result<(), Failure> {
+        if !self.is_version_2 && source.kind == Type::Directory {
+            if entry.properties.mode & 0o055 != 0o055 && !mem::replace(&mut self.has_warned, true) {
+                self.queue.terminal.problem(
+                    "warning: an older receiver lets other users list private directories; \
+                     the files in them are made private instead",
+                );
+            }
+            return self.select(&source.destination());
+        }
+        let (index, path) = (self.next_index, source.destination());
+        self.next_index += 1;
+        let version = reading.as_ref().map(|it| Version::of(&it.metadata));
+        let mut arrival = None;
+        match entry.kind {
+            Kind::File | Kind::Stream => {
+                // Version 1 cannot offer ahead, and a file that has changed should not wait again.
+                let is_next = !self.is_version_2 || source.changes > 0;
+                self.open.push_back((index, reading.filter(|_| is_next)));
+                self.unanswered.push_back(index);
+            }
+            Kind::HardLink { digest, .. } => {
+                let (size, elapsed) = (entry.size, Duration::ZERO);
+                self.queue.bar.inc(size);
+                arrival = Some(Arrival {
+                    path,
+                    size,
+                    moved: 0,
+                    digest,
+                    elapsed,
+                });
+            }
+            _ => {}
+        }
+        let frame = match self.is_version_2 {
+            true => Frame::Entry(entry),
+            false => Frame::Offer {
+                size: entry.size,
+                resume: entry.resume,
+                attributes: Attributes {
+                    is_executable: entry.properties.mode & 0o100 != 0,
+                    is_private: source.is_hidden || entry.properties.mode & 0o044 != 0o044,
+                    may_exist: entry.may_exist,
+                    may_upgrade: index == 0,
+                },
+                name: entry.name,
+            },
+        };
+        let (directory, watch) = (source.directory.clone(), Stopwatch::start());
+        self.unconfirmed.insert(
+            index,
+            Unconfirmed {
+                source,
+                version,
+                part: None,
+                arrival,
+                watch,
+            },
+        );
+        self.select(&directory)?;
+        self.write(&frame)
+    }
+
+    fn write(&mut self, frame: &Frame) -> Result<(), Failure> {
+        self.wire
+            .write(frame, &[])
+            .map_err(|error| self.broken(&error))
+    }
+
+    fn flush(&mut self) -> Result<(), Failure> {
+        self.wire.flush().map_err(|error| self.broken(&error))
+    }
+
+    /// Processes the responses that have arrived.
+    fn take_ready(&mut self) -> Result<(), Failure> {
+        while let Some(reply) = self.wire.try_reply() {
+            self.take(reply)?;
+        }
+        Ok(())
+    }
+
+    /// Processes one response, and waits for it if necessary.
+    fn take_next(&mut self) -> Result<(), Failure> {
+        let reply = match self.wire.try_reply() {
+            Some(reply) => reply,
+            None => self.flush().map(|()| self.wire.reply())?,
+        };
+        self.take(reply)
+    }
+
+    fn take(&mut self, reply: Reply) -> Result<(), Failure> {
+        let failure = |error| match error {
+            FrameError::Ended => Failure::PeerGone {
+                doing: self.doing.clone(),
+                reason: "the receiver has closed the connection; it may have been stopped".into(),
+            },
+            error => Failure::frame(&self.doing, error),
+        };
+        match reply.map_err(failure)? {
+            Frame::Part { length, digest } if !self.unanswered.is_empty() => {
+                let index = self.unanswered.pop_front();
+                if let Some(entry) = index.and_then(|it| self.unconfirmed.get_mut(&it)) {
+                    entry.part = Some((length, digest));
+                }
+                Ok(())
+            }
+            Frame::Verified { digest } if !self.is_version_2 => {
+                let oldest = self.unconfirmed.pop_first();
+                self.confirm(oldest.map(|it| it.1), Some(digest))
+            }
+            Frame::Done { index } if self.is_version_2 => {
+                let entry = self.unconfirmed.remove(&index);
+                self.confirm(entry, None)
+            }
+            Frame::Rejected {
+                index,
+                problem,
+                text,
+            } if self.is_version_2 => {
+                // The entry is missing if the sender has canceled it.
+                if let Some(entry) = self.unconfirmed.remove(&index) {
+                    self.queue
+                        .retry_or_fail(entry.source, Failure::AtPeer { problem, text });
+                }
+                Ok(())
+            }
+            frame => Err(Failure::unexpected(frame)),
+        }
+    }
+
+    /// Reports a stored entry. `arrived` is the receiver's digest, which only version 1 sends.
+    fn confirm(
+        &mut self,
+        entry: Option<Unconfirmed>,
+        arrived: Option<Digest>,
+    ) -> Result<(), Failure> {
+        let is_sent = |it: &Unconfirmed| {
+            it.arrival.is_some() || !matches!(it.source.kind, Type::File | Type::Stdin)
+        };
+        let entry = entry
+            .filter(is_sent)
+            .ok_or(Failure::Protocol("it answered before the end of a file"))?;
+        let digest = entry.arrival.as_ref().map(|it| it.digest);
+        if let Some(mut arrival) = entry.arrival {
+            if let Some(arrived) = arrived.filter(|it| *it != arrival.digest) {
+                let (name, sent) = (escaped(arrival.path), arrival.digest);
+                return Err(Failure::DigestMismatch {
+                    name,
+                    sent,
+                    arrived,
+                });
+            }
+            arrival.elapsed = entry.watch.elapsed();
+            let before = mem::replace(&mut self.repairs, transport::repairs(self.wire.stream));
+            let repairs = Repairs {
+                packets: self.repairs.packets - before.packets,
+                bytes: self.repairs.bytes - before.bytes,
+            };
+            (self.arrived)(&arrival, repairs);
+        }
+        self.queue.confirm(entry.source, entry.version.zip(digest));
+        Ok(())
+    }
+
+    /// Returns the cause of a failed write: the failure that the receiver reported before it
+    /// closed, or else the stream's error.
+    ///
+    /// A stream reports its error only once. If the thread that reads responses has consumed the
+    /// error, the write sees only `BrokenPipe`.
+    fn broken(&mut self, error: &io::Error) -> Failure {
+        loop {
+            let reply = self.wire.reply();
+            match &reply {
+                Err(FrameError::Stream(_) | FrameError::Ended)
+                    if error.kind() == io::ErrorKind::BrokenPipe => {}
+                Err(_) => return Failure::stream(&self.doing, error),
+                Ok(_) => {}
+            }
+            if let Err(failure) = self.take(reply) {
+                return failure;
+            }
+        }
+    }
+}

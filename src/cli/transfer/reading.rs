@@ -1,0 +1,172 @@
+//! Reads a file, and checks that the bytes are one version of it.
+
+use std::fs::{File, Metadata};
+use std::io::{self, Read, Seek};
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+use super::digest::{Digest, Hasher};
+use super::failure::Failure;
+use super::part::open_regular;
+use super::source::{Source, unreadable};
+
+/// A file modified within this time is read twice, because a further write may not change its
+/// timestamps. They are coarse, and a write through a memory mapping updates them only if the page
+/// was clean. Linux cleans a page after about 30 s.
+const RECENT: Duration = Duration::from_secs(60);
+
+/// The metadata that differs between versions of a file.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Version {
+    pub(super) size: u64,
+    modified: Option<SystemTime>,
+    /// The device, inode and status change time. A program can restore only the modification time.
+    status: (u64, u64, i64, i64),
+    pub(super) has_other_names: bool,
+}
+
+impl Version {
+    pub(super) fn of(metadata: &Metadata) -> Version {
+        #[cfg(unix)]
+        let (status, has_other_names) = {
+            use std::os::unix::fs::MetadataExt;
+            let it = metadata;
+            (
+                (it.dev(), it.ino(), it.ctime(), it.ctime_nsec()),
+                it.nlink() > 1,
+            )
+        };
+        #[cfg(not(unix))]
+        let (status, has_other_names) = Default::default();
+        Version {
+            size: metadata.len(),
+            modified: metadata.modified().ok(),
+            status,
+            has_other_names,
+        }
+    }
+}
+
+/// An open file.
+pub(super) struct Reading {
+    path: PathBuf,
+    file: File,
+    pub(super) metadata: Metadata,
+    /// The checksum of the bytes read, if the file is to be read twice.
+    checksum: Option<crc32fast::Hasher>,
+}
+
+impl Reading {
+    pub(super) fn open(source: &Source) -> Result<Reading, Failure> {
+        let (path, metadata) = (source.path.clone(), source.metadata()?);
+        let file = open_regular(&path, &metadata).map_err(unreadable(&path))?;
+        let age = metadata.modified().ok().and_then(|it| it.elapsed().ok());
+        Ok(Reading {
+            file: file.ok_or_else(|| Failure::Changed(path.clone()))?,
+            checksum: age
+                .is_none_or(|it| it < RECENT)
+                .then(crc32fast::Hasher::new),
+            path,
+            metadata,
+        })
+    }
+
+    /// Returns whether the file occupies less space than its size.
+    pub(super) fn has_holes(&self) -> bool {
+        #[cfg(unix)]
+        let blocks = std::os::unix::fs::MetadataExt::blocks(&self.metadata);
+        #[cfg(not(unix))]
+        let blocks = u64::MAX;
+        blocks < self.metadata.len().div_ceil(512)
+    }
+
+    fn failure(&self, error: io::Error) -> Failure {
+        match error.kind() {
+            io::ErrorKind::UnexpectedEof => Failure::Changed(self.path.clone()),
+            _ => unreadable(&self.path)(error),
+        }
+    }
+
+    pub(super) fn fill(&mut self, buffer: &mut [u8]) -> Result<(), Failure> {
+        self.read_exact(buffer).map_err(|error| self.failure(error))
+    }
+
+    fn rewind(&mut self) -> Result<(), Failure> {
+        self.checksum.iter_mut().for_each(crc32fast::Hasher::reset);
+        self.file.rewind().map_err(|error| self.failure(error))
+    }
+
+    /// Skips the first `length` bytes if they have `digest`. Returns the number of bytes skipped,
+    /// and a hasher over them.
+    pub(super) fn skip(&mut self, length: u64, digest: Digest) -> Result<(u64, Hasher), Failure> {
+        if length > 0 && length <= self.metadata.len() {
+            let mut hasher = Hasher::default();
+            hasher
+                .update_from(self, length)
+                .map_err(|error| self.failure(error))?;
+            if hasher.digest() == digest {
+                return Ok((length, hasher));
+            }
+            self.rewind()?;
+        }
+        Ok((0, Hasher::default()))
+    }
+
+    /// Returns `Changed` unless the file has been the same since it was opened. Call it after the
+    /// last byte.
+    pub(super) fn finish(mut self, buffer: &mut [u8]) -> Result<(), Failure> {
+        // Files in `/proc` are longer than their size.
+        let mut is_same = self
+            .file
+            .read(&mut [0])
+            .map_err(|error| self.failure(error))?
+            == 0;
+        let checksum = |it: &Self| it.checksum.clone().map(crc32fast::Hasher::finalize);
+        if let (Some(first), true) = (checksum(&self), is_same) {
+            self.rewind()?;
+            let mut left = self.metadata.len();
+            while left > 0 {
+                let length = left.min(buffer.len() as u64);
+                self.fill(&mut buffer[..length as usize])?;
+                left -= length;
+            }
+            is_same = checksum(&self) == Some(first);
+        }
+        let now = self.file.metadata().map_err(|error| self.failure(error))?;
+        match is_same && Version::of(&now) == Version::of(&self.metadata) {
+            true => Ok(()),
+            false => Err(Failure::Changed(self.path)),
+        }
+    }
+}
+
+impl Read for Reading {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.file.read(buffer)?;
+        if let Some(checksum) = &mut self.checksum {
+            checksum.update(&buffer[..length]);
+        }
+        Ok(length)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::source::Sources;
+    use super::*;
+
+    #[test]
+    fn change_without_a_new_timestamp_is_detected() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "old").unwrap();
+        let sources = Sources::files(&[file.path().into()], false).unwrap();
+        let mut reading = Reading::open(&sources.walk().next().unwrap().unwrap()).unwrap();
+        reading.fill(&mut [0; 3]).unwrap();
+        std::fs::write(&file, "new").unwrap();
+        reading.metadata = file.path().metadata().unwrap();
+        assert!(matches!(
+            reading.finish(&mut [0; 2]),
+            Err(Failure::Changed(_))
+        ));
+    }
+}
