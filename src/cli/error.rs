@@ -33,7 +33,6 @@ Exit codes:
 pub(crate) enum Code {
     Other = 1,
     Usage = 2,
-    Skipped = 3,
     Resolve = 6,
     Connect = 7,
     Lost = 8,

@@ -142,6 +142,17 @@ fn failed_entries_do_not_stop_the_rest() {
 }
 
 #[test]
+fn sender_does_not_follow_its_own_copy() {
+    let sandbox = place_with_tree();
+    let (sent, _) = proxied(&sandbox, "tree", |_, _| {
+        // File times lag behind the clock by up to one tick.
+        crate::outage::pause(Duration::from_millis(20));
+        fs::create_dir(sandbox.path("tree/empty/tree")).unwrap();
+    });
+    sent.expect(3, "skipping tree/empty/tree, which seems");
+}
+
+#[test]
 fn excluded_entries_are_left_out() {
     let sandbox = place_with_tree();
     let patterns =

@@ -45,12 +45,13 @@ impl Destination {
         }
     }
 
-    fn inbox(&self) -> Result<&Arc<Inbox>, Failure> {
+    /// Returns the directory in which to store `path`.
+    fn inbox(&self, path: &[u8]) -> Result<&Arc<Inbox>, Failure> {
         match self {
             Destination::Inbox(inbox) => Ok(inbox),
             Destination::Stdout { .. } => Err(Failure::Refused {
                 problem: Problem::BadName,
-                text: "the receiver's --stdout takes one file or stream, and nothing else".into(),
+                text: format!("{} is refused: --stdout takes only one file", escaped(path)),
             }),
         }
     }
@@ -281,9 +282,12 @@ impl<'s> Reader<'s> {
         let is_version_2 = self.shared.is_version_2.load(Relaxed);
         match frame {
             Frame::Directory { path } if is_version_2 => self.directory = (path, None),
+            Frame::Directory { path } if !path.is_empty() && path == self.directory.0 => {
+                tree::make_private(self.shared.destination.inbox(&path)?, &path)?;
+            }
             Frame::Directory { path } => {
                 self.shared.is_end_awaited.store(true, Relaxed);
-                let (inbox, mut changed) = (self.shared.destination.inbox()?, Vec::new());
+                let (inbox, mut changed) = (self.shared.destination.inbox(&path)?, Vec::new());
                 let checked = tree::create_all(inbox, &path, &mut changed)?;
                 self.directory = (path, Some(checked));
                 for directory in changed.into_iter().map(Some) {
@@ -335,7 +339,7 @@ impl<'s> Reader<'s> {
 
     /// Returns the path of the selected directory, in which `path` is to be stored.
     fn within(&mut self, path: &[u8]) -> Result<PathBuf, Failure> {
-        let inbox = self.shared.destination.inbox();
+        let inbox = self.shared.destination.inbox(path);
         let located = match (&self.directory.1, &self.closed) {
             (_, Some(closed)) if path.starts_with(closed) => Err(Problem::Exists),
             (Some(checked), _) => return Ok(checked.clone()),
@@ -368,7 +372,7 @@ impl<'s> Reader<'s> {
 
     /// Stores an entry that has no content.
     fn create(&mut self, path: &[u8], entry: &Entry) -> Result<Change, Failure> {
-        let (inbox, within) = (self.shared.destination.inbox()?, self.within(path)?);
+        let (inbox, within) = (self.shared.destination.inbox(path)?, self.within(path)?);
         let mut change = Change::default();
         match &entry.kind {
             Kind::Directory => change.directory = tree::begin_directory(inbox, &within, entry)?,
@@ -439,7 +443,7 @@ impl<'s> Reader<'s> {
                 return Ok(Target::Stdout);
             }
         }
-        let inbox = self.shared.destination.inbox()?;
+        let inbox = self.shared.destination.inbox(path)?;
         let claim = Box::new(inbox.claim(&self.within(path)?, entry)?);
         claim.hold_for(self.shared.stream);
         let mut candidate = size.and_then(|size| claim.existing(size));

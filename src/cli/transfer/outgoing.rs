@@ -7,7 +7,6 @@ use std::{io, mem};
 
 use super::digest::Digest;
 use super::failure::Failure;
-use super::mode;
 use super::protocol::{
     self, Attributes, DATA_MAX, Frame, FrameError, Kind, OPEN_MAX, Problem, VERSION,
 };
@@ -96,9 +95,9 @@ impl<'s, 'q> Outgoing<'s, 'q> {
 
     /// Sends the rest of the queue.
     pub(super) fn run(mut self) -> Result<(), Stop> {
-        let result = self.greet().and_then(|()| Ok(self.entries()?));
-        let Err(Stop::Failed(Failure::AtPeer { problem, text })) = result else {
-            return result;
+        let result = self.greet().and_then(|()| self.entries());
+        let Err(Failure::AtPeer { problem, text }) = result else {
+            return Ok(result?);
         };
         let oldest = self.unconfirmed.values().next().map(|it| &it.source);
         match (problem, oldest) {
@@ -132,13 +131,9 @@ impl<'s, 'q> Outgoing<'s, 'q> {
     }
 
     /// Finds out whether the receiver supports version 2.
-    fn greet(&mut self) -> Result<(), Stop> {
+    fn greet(&mut self) -> Result<(), Failure> {
         if let Some(feature) = self.queue.sources.extension() {
-            self.hello()?;
-            return match self.is_version_2 {
-                true => Ok(()),
-                false => Err(Failure::OldReceiver(feature).into()),
-            };
+            return self.hello(feature);
         }
         let mut directories = Vec::new();
         let first = loop {
@@ -147,17 +142,9 @@ impl<'s, 'q> Outgoing<'s, 'q> {
                 file => break file,
             }
         };
-        let is_restricted = |it: &Source| it.metadata().is_ok_and(|it| mode::is_restricted(&it));
-        let needs_modes = first.is_none() && directories.iter().any(is_restricted);
         let before = directories.len();
         self.queue.put_back(directories.into_iter());
         let Some(first) = first else {
-            // Without a file, the only greeting is the one that an older receiver rejects.
-            if needs_modes && !self.queue.is_receiver_old {
-                self.hello()?;
-                self.queue.is_receiver_old = !self.is_version_2;
-                return self.is_version_2.then_some(()).ok_or(Stop::Reconnect);
-            }
             return Ok(());
         };
         let source = first.source.clone();
@@ -170,11 +157,12 @@ impl<'s, 'q> Outgoing<'s, 'q> {
                 self.queue.insert(before, source);
                 Ok(())
             }
-            reply => Ok(self.take(reply)?),
+            reply => self.take(reply),
         }
     }
 
-    fn hello(&mut self) -> Result<(), Failure> {
+    /// Asks for version 2, which `feature` needs.
+    fn hello(&mut self, feature: &'static str) -> Result<(), Failure> {
         self.write(&Frame::Hello { version: VERSION })?;
         self.flush()?;
         match self.wire.reply() {
@@ -182,7 +170,7 @@ impl<'s, 'q> Outgoing<'s, 'q> {
             Ok(Frame::Failed {
                 problem: Problem::Protocol,
                 ..
-            }) => {}
+            }) => return Err(Failure::OldReceiver(feature)),
             reply => self.take(reply)?,
         }
         Ok(())
@@ -242,6 +230,24 @@ impl<'s, 'q> Outgoing<'s, 'q> {
         })
     }
 
+    /// Sends a directory in version 1.
+    fn create_directory(&mut self, path: Vec<u8>, mode: u16) -> Result<(), Failure> {
+        let frame = Frame::Directory { path: path.clone() };
+        self.directory = path;
+        self.write(&frame)?;
+        if mode & 0o055 == 0o055 {
+            return Ok(());
+        }
+        // Only the answer to an offer shows that the receiver is an older one.
+        if self.next_index > 0 && !mem::replace(&mut self.has_warned, true) {
+            self.queue.terminal.problem(
+                "warning: an older receiver lets other users list private directories; \
+                 the files in them are made private instead",
+            );
+        }
+        self.write(&frame)
+    }
+
     fn offer(
         &mut self,
         Prepared {
@@ -251,13 +257,7 @@ impl<'s, 'q> Outgoing<'s, 'q> {
         }: Prepared,
     ) -> Result<(), Failure> {
         if !self.is_version_2 && source.kind == Type::Directory {
-            if entry.properties.mode & 0o055 != 0o055 && !mem::replace(&mut self.has_warned, true) {
-                self.queue.terminal.problem(
-                    "warning: an older receiver lets other users list private directories; \
-                     the files in them are made private instead",
-                );
-            }
-            return self.select(&source.destination());
+            return self.create_directory(source.destination(), entry.properties.mode);
         }
         let (index, path) = (self.next_index, source.destination());
         self.next_index += 1;

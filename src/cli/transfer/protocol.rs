@@ -50,6 +50,9 @@
 //! receiver ignores the flag and continues with version 1. A newer one discards these frames. It
 //! answers both beginnings with `Hello`, and the transfer starts afresh.
 //!
+//! A sender that has only directories cannot offer anything, and stays with version 1. It sends the
+//! `Directory` frame of a private directory twice in a row, which an older receiver ignores.
+//!
 //! | kind | frame | from | body |
 //! |---|---|---|---|
 //! | 9 | `Hello` | both | the highest version that this side supports (8 bits) |

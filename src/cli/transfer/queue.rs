@@ -40,8 +40,6 @@ pub(super) struct Queue<'s> {
     pub(super) terminal: &'s Terminal,
     pub(super) interrupt: &'s Interrupt,
     pub(super) bar: ProgressBar,
-    /// Whether the receiver has rejected `Hello`.
-    pub(super) is_receiver_old: bool,
     /// Whether the sender has given up on an entry that the receiver does not know to have failed.
     pub(super) has_own_failure: bool,
     woken: Receiver<()>,
@@ -74,7 +72,6 @@ impl<'s> Queue<'s> {
             terminal,
             interrupt,
             bar,
-            is_receiver_old: false,
             has_own_failure: false,
             woken,
             walk: sources.walk(),

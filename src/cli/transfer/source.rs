@@ -10,6 +10,7 @@ use super::failure::Failure;
 use super::mode;
 use super::name::{self, join};
 use super::protocol::PATH_MAX;
+use super::report::Stopwatch;
 
 /// The path that stands for standard input.
 pub(crate) const STDIN: &str = "-";
@@ -159,6 +160,7 @@ impl Sources {
             left: self.roots.iter().rev().cloned().collect(),
             listed: VecDeque::new(),
             parent: None,
+            watch: Stopwatch::start(),
         }
     }
 }
@@ -183,6 +185,7 @@ pub(super) struct Walk<'s> {
     listed: VecDeque<(Box<OsStr>, fs::FileType)>,
     /// The path and the destination of the current directory, and whether its entries are hidden.
     parent: Option<(PathBuf, Vec<u8>, bool)>,
+    watch: Stopwatch,
 }
 
 impl Walk<'_> {
@@ -195,6 +198,15 @@ impl Walk<'_> {
         }
     }
 
+    /// Returns whether a directory has appeared during the walk under the name of a root. If the
+    /// receiver's directory is inside a sent one, the walk would otherwise follow its own copies.
+    fn is_own_copy(&self, source: &Source, metadata: &Metadata) -> bool {
+        let age = metadata.created().ok().and_then(|it| it.elapsed().ok());
+        !source.directory.is_empty()
+            && age.is_some_and(|it| it < self.watch.elapsed())
+            && self.sources.roots.iter().any(|it| it.name == source.name)
+    }
+
     fn list(&mut self, source: &Source) -> Result<(), Failure> {
         let (metadata, directory) = (source.metadata()?, source.destination());
         if directory.len() > PATH_MAX {
@@ -205,6 +217,13 @@ impl Walk<'_> {
         }
         if !metadata.is_dir() {
             return Err(Failure::Changed(source.path.clone()));
+        }
+        if self.is_own_copy(source, &metadata) {
+            let (path, what) = (
+                source.path.clone(),
+                "which seems to be this transfer's own copy",
+            );
+            return Err(Failure::Skipped { path, what });
         }
         let describe = |entry: io::Result<fs::DirEntry>| {
             entry.and_then(|it| Ok((it.file_name().into_boxed_os_str(), it.file_type()?)))

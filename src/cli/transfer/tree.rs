@@ -96,11 +96,24 @@ pub(super) fn begin_directory(
         (Some(_), None) => mode::limited(&found, mode) | 0o700,
         (None, _) => mode::limited(&found, mode),
     };
-    if let Some(permissions) = mode::change(&found, mode) {
-        let full = inbox.directory().join(relative);
-        fs::set_permissions(&full, permissions).map_err(|error| Failure::updating(&full, error))?;
-    }
+    set_mode(&inbox.directory().join(relative), &found, mode)?;
     Ok(parent)
+}
+
+/// Closes the directory `path` to all users but its owner.
+pub(super) fn make_private(inbox: &Inbox, path: &[u8]) -> Result<(), Failure> {
+    let relative = locate(inbox, path)?;
+    let found = require_directory(inbox, &relative)?;
+    set_mode(
+        &inbox.directory().join(relative),
+        &found,
+        mode::limited(&found, 0o700),
+    )
+}
+
+fn set_mode(path: &Path, found: &fs::Metadata, mode: u16) -> Result<(), Failure> {
+    let set = mode::change(found, mode).map_or(Ok(()), |it| fs::set_permissions(path, it));
+    set.map_err(|error| Failure::updating(path, error))
 }
 
 /// Gives a directory its final mode and time.
