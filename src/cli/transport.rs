@@ -84,7 +84,9 @@ pub(crate) fn explain_connect(config: &Config, error: io::Error) -> io::Error {
             format!("{reason}; if the network blocks UDP, the server needs --tcp")
         }
         (TcpMode::Fallback, CloseReason::Secure(aqueduct::error::SecureError::TimedOut)) => {
-            format!("{reason}; if the network drops some UDP packets, try --tcp-only")
+            format!(
+                "{reason}; a host is overloaded, or large UDP packets are lost (try --tcp-only)"
+            )
         }
         _ => return error,
     };

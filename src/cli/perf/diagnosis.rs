@@ -8,6 +8,8 @@ use super::report::{Diagnosis, Limit, Test, Transport, bit_rate};
 /// A flow counts as window-limited if the receive window limits the sender for more than this
 /// fraction of the time. The threshold is low because BBR slows its pacing to match a small window.
 const WINDOW_SHARE: f64 = 0.2;
+/// The sending application is the limit if it has no data for more than this fraction of the time.
+const APPLICATION_SHARE: f64 = 0.5;
 /// The highest loss rate that is expected from the sender's own bandwidth probing on a full link.
 const LOSS: f64 = 0.03;
 /// Every IPv6 path carries datagrams of this size. In smaller ones, header overhead is significant.
@@ -52,11 +54,11 @@ fn diagnose(test: &Test, sent: &Sent, tcp_mbps: Option<f64>) -> (Limit, String) 
     }
     let goodput = test.goodput_mbps;
     let (limit, text) = limit_of(test.direction, goodput, sent, test.socket_drops);
-    // These limits would not end with a longer measurement, and do not apply to TCP.
-    let is_certain = matches!(
-        limit,
-        Limit::SocketBuffers | Limit::Mtu | Limit::Application
-    );
+    // A longer measurement would find these limits too. A full window may only be part of the start.
+    let is_certain = match limit {
+        Limit::Application => sent.limited_by_application > APPLICATION_SHARE,
+        _ => matches!(limit, Limit::SocketBuffers | Limit::Mtu),
+    };
     let doubt = evidence::doubt(test).filter(|_| !is_certain);
     let is_path = matches!(limit, Limit::Loss | Limit::Link);
     let faster = tcp_mbps.filter(|tcp| is_path && *tcp > goodput * TCP_LEAD);
@@ -111,7 +113,7 @@ fn limit_of(direction: Direction, goodput: f64, sent: &Sent, socket_drops: u64) 
                 "the receive window of {receiver}, for {share:.0}% of the time. It must exceed rate times RTT: raise its --window, or Config::with_receive_window_max in a program."
             ),
         )
-    } else if sent.limited_by_application > 0.5 {
+    } else if sent.limited_by_application > APPLICATION_SHARE {
         let share = sent.limited_by_application * 100.0;
         (
             Limit::Application,
@@ -195,5 +197,9 @@ mod tests {
         assert_eq!(limit(40.0, |_| 0.06, 0.06), [Limit::Unknown]);
         let outage = |at| if (12..20).contains(&at) { 0.0 } else { 46.0 };
         assert_eq!(limit(40.0, outage, 48.0), [Limit::Outage]);
+        let mut starting = upload(Transport::Aqueduct, 600.0, |_| 5.0);
+        let sent = starting.sender.as_mut().unwrap();
+        (sent.limited_by_window, sent.window_bytes) = (0.3, 4 << 20);
+        assert_eq!(of(&[starting])[0].limit, Limit::Unknown);
     }
 }

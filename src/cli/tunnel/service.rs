@@ -25,7 +25,7 @@ const DESCRIPTORS_RESERVED: usize = 48;
 #[derive(clap::Args, Clone, Copy)]
 pub(crate) struct Options {
     /// Disable forward error correction. On a lossy path, it can triple the traffic of small
-    /// messages
+    /// messages and handshakes
     #[arg(long)]
     no_fec: bool,
     /// Reset further connections while this many are open. A server first resets a silent one
