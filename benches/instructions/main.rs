@@ -99,8 +99,8 @@ impl Case {
     }
 
     fn config(self, key: &Path) -> Outcome<Config> {
-        // The default controller uses CUBIC on loopback. Under valgrind the RTT is near the limit at
-        // which it changes to BBR, so the counts would not repeat.
+        // The default controller uses CUBIC on loopback. Under valgrind the RTT is near the limit
+        // at which it changes to BBR, so the counts would not repeat.
         let config = Config::new().with_congestion(Congestion::Cubic);
         let config = config.with_busy_poll(BusyPoll::Off);
         Ok(match self {

@@ -335,14 +335,14 @@ fn random_blocks_lose_no_byte() {
     }
 }
 
-/// The pause inflates the server's probe timeout, which spaces its address changes.
+/// The stall inflates the server's probe timeout, which spaces its address changes.
 #[test]
-fn resumed_server_leaves_a_closed_link_at_once() {
+fn server_leaves_a_closed_link_despite_earlier_stall() {
     let mut pair = flowing(Config::new().with_tcp(TcpMode::Only), [0, 50]);
-    (pair.rates, pair.paused) = ([0; 2], Some(SERVER));
+    (pair.rates, pair.tcp) = ([0; 2], DROP);
     pair.run_for(seconds(7));
-    pair.paused = None;
-    pair.run_for(RTT);
+    pair.tcp = PASS;
+    pair.run_for(RTT * 2);
     assert!(pair.infos()[SERVER].srtt > Some(seconds(1)));
     for _ in 0..2 {
         pair.tcp = [Filter::Reject; 2];

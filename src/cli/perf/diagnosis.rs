@@ -54,7 +54,7 @@ fn diagnose(test: &Test, sent: &Sent, tcp_mbps: Option<f64>) -> (Limit, String) 
     }
     let goodput = test.goodput_mbps;
     let (limit, text) = limit_of(test.direction, goodput, sent, test.socket_drops);
-    // A longer measurement would find these limits too. A full window may only be part of the start.
+    // A longer measurement would find these limits too. A window may be full only at the start.
     let is_certain = match limit {
         Limit::Application => sent.limited_by_application > APPLICATION_SHARE,
         _ => matches!(limit, Limit::SocketBuffers | Limit::Mtu),

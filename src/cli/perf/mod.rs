@@ -52,8 +52,8 @@ pub(crate) struct Options {
     /// Measure only uploads or downloads [default: both]
     #[arg(long)]
     direction: Option<protocol::Direction>,
-    /// The duration of each measurement, such as 30 or 2m. Its first quarter is a warm-up and is not
-    /// counted
+    /// The duration of each measurement, such as 30 or 2m. Its first quarter is a warm-up and is
+    /// not counted
     #[arg(long, default_value = "8s", value_parser = time)]
     time: Duration,
     /// Let the sending application write at most this many Mbit/s, or bit/s with K, M or G

@@ -126,7 +126,7 @@ impl Connection {
     pub fn receive_over_tcp(&mut self, is_accepted: bool, deliver: impl FnOnce(&mut Self)) {
         if (self.tcp.as_ref()).is_some_and(|it| it.client.is_none() == is_accepted) {
             // The pause between address changes gives a candidate time to respond, which a closed
-            // link never will. After this process was stopped, that pause can be half a minute.
+            // link never will. After a long stall, that pause can be half a minute.
             let is_closed = self
                 .tcp
                 .as_ref()
