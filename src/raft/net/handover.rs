@@ -23,10 +23,10 @@ where
     /// Makes another voter the leader, and returns its ID. Call it before a planned shutdown.
     ///
     /// Stop proposing entries first, and keep serving Raft requests until this returns. The result
-    /// is `None` if this node is not the leader, or if no successor is elected in time. The time
-    /// limit is twice the sum of the maximum election timeout and [its
-    /// extension](RaftNet::timeout_extension). A newly elected leader first waits until one
-    /// election timeout has passed since its election.
+    /// is `None` if this node is not the leader, or if no successor is elected in time. A successor
+    /// has two election timeouts to get this node's vote, and two more to become the leader. Each
+    /// is the maximum election timeout plus [its extension](RaftNet::timeout_extension). A newly
+    /// elected leader first waits until one election timeout has passed since its election.
     ///
     /// # Cancel safety
     /// An election that has started continues.
@@ -41,16 +41,21 @@ where
             }
         }
         wait_until_able_to_vote(raft).await;
-        let successor =
-            metrics.wait_for(|it| it.current_leader.as_ref().is_some_and(|id| id != me));
-        let elected = async {
-            tokio::select! {
-                metrics = successor => metrics.ok()?.current_leader.clone(),
-                () = self.nominate_while_leading(raft) => None,
-            }
-        };
+        // The phases are timed separately. In the first, the successor may have to connect to the
+        // voters, and the IDENTIFY exchange adds up to three disk writes to those of the election.
         let limit = (self.shared.settings.election_max + self.timeout_extension()) * 2;
-        timeout(limit, elected).await.ok().flatten()
+        let elected = async {
+            let deposed = metrics.wait_for(|it| it.state != ServerState::Leader);
+            drop(timeout(limit, deposed).await.ok()?.ok()?);
+            let elected =
+                metrics.wait_for(|it| it.current_leader.as_ref().is_some_and(|id| id != me));
+            let elected = timeout(limit, elected).await.ok()?.ok()?;
+            elected.current_leader.clone()
+        };
+        tokio::select! {
+            successor = elected => successor,
+            () = self.nominate_while_leading(raft) => None,
+        }
     }
 
     /// Asks a successor to campaign, at most once per heartbeat interval. Never returns.
