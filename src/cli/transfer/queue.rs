@@ -40,7 +40,7 @@ pub(super) struct Queue<'s> {
     pub(super) terminal: &'s Terminal,
     pub(super) interrupt: &'s Interrupt,
     pub(super) bar: ProgressBar,
-    /// Whether the sender has given up on an entry that the receiver does not know to have failed.
+    /// Whether the sender has abandoned an entry that the receiver does not know to have failed.
     pub(super) has_own_failure: bool,
     woken: Receiver<()>,
     walk: Walk<'s>,
