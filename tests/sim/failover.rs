@@ -172,6 +172,24 @@ fn request_survives_a_blocked_flow() {
 }
 
 #[test]
+fn trial_survives_the_loss_of_its_first_probes() {
+    for config in configs() {
+        for direction in DIRECTIONS {
+            let mut session = Session::new(seed(1), path(), &config);
+            session.block_flow(Direction::Both);
+            session.cut(direction);
+            session.write(0, 100);
+            let key = session.ends[0];
+            assert!(session.sim.run_until(secs(2), |sim| sim.trials(key) == 1));
+            session.sim.run_for(ms(500));
+            session.heal();
+            session.deliver_within(ms(450));
+            assert_eq!(session.trials(), 1, "{direction:?}");
+        }
+    }
+}
+
+#[test]
 fn earlier_queue_does_not_delay_failover() {
     let mut session = Session::new(seed(1), path(), &Config::default());
     let (client, server) = (session.client, session.server);

@@ -18,7 +18,7 @@ use super::spare::{Permit, source_toward};
 use crate::runtime::sys::socket::{Receiver, RecvBatch, Socket, SocketOptions, is_icmp_error};
 use crate::runtime::sys::{Interest, Registry, lock};
 
-/// The most ICMP errors that one receive call skips. A trial sends one packet, so more are forged.
+/// The most ICMP errors that one receive call skips. A trial sends three packets, so more are forged.
 const ERRORS_MAX: usize = 4;
 
 /// What a stream can fail over to. A stream with one address needs none until its first outage.

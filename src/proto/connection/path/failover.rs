@@ -1,7 +1,7 @@
 //! Finds a working path when a client's packets go unacknowledged (docs/WIRE.md, "Failover").
 //!
 //! A *carrier* is a way to reach the peer: a socket, and one of the peer's addresses. During an
-//! outage the client keeps probing on the carrier in use, and now and then sends one PROBE on a new
+//! outage the client keeps probing on the carrier in use, and now and then sends PROBEs on a new
 //! carrier: a *trial*. The peer sees an address change, and sends its challenge there.
 //!
 //! Invariant: only a valid packet of this connection moves it to the trial carrier. Nothing else
@@ -101,7 +101,12 @@ struct Spare {
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 enum SpareKind {
-    Trial { sent_at: Time, is_new_path: bool },
+    Trial {
+        #[serde(with = "crate::connection::packed::address")]
+        remote: SocketAddr,
+        sent_at: Time,
+        is_new_path: bool,
+    },
     Replaced,
 }
 
@@ -148,23 +153,36 @@ impl Failover {
 }
 
 impl Active {
-    /// Closes an expired spare, and requests a probe or opens a trial if one is due.
-    fn step(&mut self, now: Time, has_data: bool, carriers: &mut impl Carriers) -> Option<Trial> {
+    /// Closes an expired spare, and requests a probe or opens a trial if one is due. Returns the
+    /// peer's address on the trial carrier, if a PROBE must be sent there.
+    fn step(
+        &mut self,
+        now: Time,
+        has_data: bool,
+        carriers: &mut impl Carriers,
+    ) -> Option<SocketAddr> {
         if self.spare.take_if(|it| it.close_at <= now).is_some() {
             carriers.close_spare();
         }
         let outage = self.outage.as_mut().filter(|it| it.deadline() <= now)?;
         let trial = outage.open_due_trial(now, carriers);
+        if let Some(trial) = trial {
+            self.spare = Some(Spare {
+                kind: SpareKind::Trial {
+                    remote: trial.remote,
+                    sent_at: now,
+                    is_new_path: trial.is_new_path,
+                },
+                close_at: now + outage.trial_life(),
+            });
+        }
+        let is_due = trial.is_some() || outage.take_due_repeat(now, has_data);
         // A probe that reached the peer after the trial would cancel the trial's validation.
-        self.wants_probe = outage.take_due_probe(now, has_data) && trial.is_none();
-        self.spare = Some(Spare {
-            kind: SpareKind::Trial {
-                sent_at: now,
-                is_new_path: trial?.is_new_path,
-            },
-            close_at: now + outage.trial_life(),
-        });
-        trial
+        self.wants_probe = outage.take_due_probe(now, has_data) && !is_due;
+        match self.spare?.kind {
+            SpareKind::Trial { remote, .. } => is_due.then_some(remote),
+            SpareKind::Replaced => None,
+        }
     }
 }
 
@@ -199,8 +217,8 @@ impl Connection {
         self.failover.active.as_ref().is_some_and(|it| it.is_due)
     }
 
-    /// Opens or closes a carrier if that is due. If it opens a trial, it fills the empty batch with
-    /// a PROBE. The caller must pass that to [`Connection::seal`], and send it on the trial.
+    /// Opens or closes a carrier if that is due. If a PROBE is due on the trial, it fills the empty
+    /// batch. The caller must pass that to [`Connection::seal`], and send it on the trial.
     #[doc(hidden)]
     pub fn poll_trial(
         &mut self,
@@ -217,7 +235,7 @@ impl Connection {
         let has_data = self.has_data_outstanding();
         let trial = self.failover.active.as_mut()?.step(now, has_data, carriers);
         self.failover.free_if_unused();
-        let to = trial?.remote;
+        let to = trial?;
         self.recovery.begin_batch(now);
         self.build_outage_probe(now, batch)?;
         batch.set_wants_seal(self.is_secure());
@@ -257,6 +275,7 @@ impl Connection {
         let Some(SpareKind::Trial {
             sent_at,
             is_new_path,
+            ..
         }) = active.spare.map(|it| it.kind)
         else {
             return;

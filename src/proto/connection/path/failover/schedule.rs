@@ -6,7 +6,8 @@
 //! trials:          t       t               t              then 4 s later, then every 6 s
 //! ```
 //!
-//! With several carriers, each `t` is a round that tries all of them, one step apart.
+//! With several carriers, each `t` is a round that tries all of them, one step apart. A trial's PROBE
+//! is sent three times within its step.
 
 use std::time::Duration;
 
@@ -29,6 +30,8 @@ const LONG_OUTAGE: Duration = Duration::from_secs(15 * 60);
 const DOUBLINGS_MAX: u8 = 3;
 /// The doubling stops here, which leaves time to validate the path within 10 s of its return.
 const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(6);
+/// How often a trial's PROBE is repeated, so that one lost packet does not cost a whole step.
+const REPEATS: u8 = 2;
 
 /// Returns the time from the first probe timeout to the first trial. That is three probe timeouts,
 /// unless an earlier queue or stall has inflated them far beyond the minimum RTT.
@@ -45,6 +48,8 @@ pub(super) struct Schedule {
     probe_at: Time,
     probes: u8,
     trial_at: Time,
+    /// When to repeat the PROBE of the last trial, and how many repeats are left after that.
+    repeat: Option<(Time, u8)>,
     /// The carrier to try next.
     carrier: usize,
     /// When the current round began, and how many came before it.
@@ -59,13 +64,15 @@ impl Schedule {
             probe_at: now + step / 3,
             probes: 0,
             trial_at: now + step,
+            repeat: None,
             carrier: 0,
             round: (now, 0),
         }
     }
 
     pub(super) fn deadline(&self) -> Time {
-        self.probe_at.min(self.trial_at)
+        let at = self.probe_at.min(self.trial_at);
+        self.repeat.map_or(at, |(repeat_at, _)| at.min(repeat_at))
     }
 
     /// Returns how long a trial stays open, unless the next one replaces it. After the first
@@ -87,11 +94,24 @@ impl Schedule {
         let wait = match self.probes {
             1 => self.step / 3,
             2 => (self.step / 6 * 5).min(PROBE_INTERVAL),
-            _ if has_data || now < self.began + LONG_OUTAGE => PROBE_INTERVAL,
-            _ => SLOW_PROBE_INTERVAL,
+            _ if self.is_slow(now, has_data) => SLOW_PROBE_INTERVAL,
+            _ => PROBE_INTERVAL,
         };
         self.probe_at = now + wait;
         true
+    }
+
+    /// Returns whether the PROBE of the last trial must be repeated, and if so schedules the next.
+    pub(super) fn take_due_repeat(&mut self, now: Time, has_data: bool) -> bool {
+        let Some((_, left)) = self.repeat.take_if(|(at, _)| *at <= now) else {
+            return false;
+        };
+        self.repeat = left.checked_sub(1).map(|left| (now + self.step / 3, left));
+        !self.is_slow(now, has_data)
+    }
+
+    fn is_slow(&self, now: Time, has_data: bool) -> bool {
+        !has_data && now >= self.began + LONG_OUTAGE
     }
 
     /// Opens the next carrier that can be opened, if a trial is due or the route has changed.
@@ -106,7 +126,7 @@ impl Schedule {
         if now < self.trial_at {
             return None;
         }
-        self.trial_at = now + self.step;
+        (self.trial_at, self.repeat) = (now + self.step, None);
         if self.carrier == 0 {
             self.round.0 = now;
         }
@@ -121,6 +141,7 @@ impl Schedule {
         if self.carrier >= count {
             self.end_round();
         }
+        self.repeat = trial.map(|_| (now + self.step / 3, REPEATS - 1));
         trial
     }
 
@@ -187,6 +208,7 @@ mod tests {
             let trial = schedule.open_due_trial(now, &mut carriers);
             trials.extend(trial.map(|it| ((now - Time::ZERO).as_secs(), it.remote.port())));
             schedule.take_due_probe(now, true);
+            schedule.take_due_repeat(now, true);
         }
         trials
     }
