@@ -65,7 +65,9 @@ use crate::config::{Config, EndpointConfig};
 use crate::connection::{ActiveOpen, Budget, Connection, Farewell, PassiveOpen};
 use crate::limits::SPENT_MAX;
 use crate::time::Time;
-use crate::wire::{self, Batch, ConnectionId, Kind, Meta, Packet, Transmit, TruncatedNumber};
+use crate::wire::{
+    self, Batch, ConnectionId, Kind, Meta, Packet, Transmit, Transport, TruncatedNumber,
+};
 
 /// Identifies a connection within one endpoint. A handle is never reused.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, PartialOrd, Ord)]
@@ -330,8 +332,22 @@ impl Endpoint {
     }
 
     /// Routes a received datagram. Any response is written to `reply`, which must be empty.
+    #[inline]
     pub fn handle_datagram<'d>(
         &mut self,
+        now: Time,
+        meta: &Meta,
+        datagram: &'d [u8],
+        reply: &mut Batch,
+    ) -> Route<'d> {
+        self.handle_packet_over(Transport::Udp, now, meta, datagram, reply)
+    }
+
+    /// Like [`Endpoint::handle_datagram`], for a packet that may have arrived over TCP.
+    #[doc(hidden)]
+    pub fn handle_packet_over<'d>(
+        &mut self,
+        transport: Transport,
         now: Time,
         meta: &Meta,
         datagram: &'d [u8],
@@ -341,6 +357,7 @@ impl Endpoint {
         let mut incoming = Incoming {
             now,
             meta,
+            transport,
             datagram,
             reply,
         };

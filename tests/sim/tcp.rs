@@ -104,6 +104,59 @@ fn connect_waits_a_quarter_second_for_udp() {
     }
 }
 
+/// Returns a plaintext configuration, and secure ones with and without the fast handshake.
+fn handshakes() -> [Config; 3] {
+    let key = PrivateKey::generate().expect("randomness");
+    let secure = fallback().with_security(Security::new(&key, [key.public_key()]));
+    [
+        fallback(),
+        secure.clone(),
+        secure.with_fast_handshake(false),
+    ]
+}
+
+#[test]
+fn stalled_handshake_continues_over_tcp() {
+    let (syn, pass) = (Filter::PassSyn, Filter::Pass);
+    for (index, config) in handshakes().into_iter().enumerate() {
+        for udp in [[syn, syn], [syn, pass], [pass, syn]] {
+            for rates in [[500, 0], [0, 500]] {
+                let mut pair = Pair::new(config.clone());
+                (pair.udp, pair.rates) = (udp, rates);
+                pair.run_for(seconds(3));
+                let case = format!("{index}, {udp:?}, {rates:?}");
+                assert_eq!(pair.transports(), [Transport::Tcp; 2], "{case}");
+                pair.assert_all_delivered();
+                assert_eq!((pair.links_opened, pair.switches), (1, 1), "{case}");
+            }
+        }
+    }
+}
+
+#[test]
+fn handshake_survives_a_block_at_any_time() {
+    let (drop, pass) = (Filter::Drop, Filter::Pass);
+    for config in handshakes() {
+        for udp in [DROP, [drop, pass], [pass, drop]] {
+            // UDP may return while the handshake is moving, or be the only way.
+            let ends = [1_400, 1_560, 1_640, 1_720, 5_000].map(|end| [(end, PASS), (end, DROP)]);
+            for (end, tcp) in ends.into_iter().flatten() {
+                for start in (0..=240).step_by(40) {
+                    let mut pair = Pair::new(config.clone());
+                    (pair.rates, pair.tcp) = ([100; 2], tcp);
+                    pair.run_for(Duration::from_millis(start));
+                    pair.udp = udp;
+                    pair.run_for(Duration::from_millis(end - start));
+                    pair.udp = PASS;
+                    pair.run_for(seconds(4));
+                    println!("{udp:?} from {start} to {end} ms, TCP {tcp:?}");
+                    pair.assert_all_delivered();
+                }
+            }
+        }
+    }
+}
+
 #[test]
 fn refused_udp_and_silent_tcp_fail_soon() {
     let mut pair = Pair::new(fallback());

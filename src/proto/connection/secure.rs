@@ -126,7 +126,7 @@ impl Connection {
     ) -> bool {
         self.advance(now);
         match (self.phase, &packet.body) {
-            (Phase::Opening, _) => return self.on_handshake_packet(now, packet, len),
+            (Phase::Opening, _) => return self.on_handshake_packet(now, meta, packet, len),
             // A late fragment of the TLS handshake, which may still carry the server's refusal of
             // this client.
             (Phase::Open, Body::Dgram { id, payload }) if FragmentId::from_wire(*id).is_some() => {

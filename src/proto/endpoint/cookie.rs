@@ -7,9 +7,12 @@
 //!      max ack delay  idle timeout  dgram max  features  incarnation  hash, 16 bytes
 //! ```
 //!
-//! The keyed hash also covers the local connection ID and the client's address. The key changes
-//! every [`COOKIE_KEY_PERIOD`] (an epoch). The current and the previous key are accepted, and a
-//! cookie is valid for [`COOKIE_LIFE`].
+//! The keyed hash also covers the local connection ID, and its second half the client's address.
+//! Over TCP only the first half is checked, so that a handshake can move there: TCP has validated
+//! the new address itself.
+//!
+//! The key changes every [`COOKIE_KEY_PERIOD`] (an epoch). The current and the previous key are
+//! accepted, and a cookie is valid for [`COOKIE_LIFE`].
 //!
 //! The local connection ID and initial packet number are a keyed hash of the client and the epoch,
 //! so a retransmitted SYN gets the same values.
@@ -24,14 +27,15 @@ use super::shard::Shard;
 use super::{since, whole_seconds};
 use crate::limits::{COOKIE_BYTES_MAX, COOKIE_KEY_PERIOD, COOKIE_LIFE};
 use crate::time::Time;
-use crate::wire::{ConnectionId, Opening, Packet, PacketNumber, Window};
+use crate::wire::{ConnectionId, Opening, Packet, PacketNumber, Transport, Window};
 
 /// The version of the cookie layout shown in the module documentation. Increment it whenever that
 /// layout changes.
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 const BODY_BYTES: usize = 55;
+const HALF_HASH_BYTES: usize = 8;
 /// The size of a cookie in bytes.
-pub(super) const COOKIE_BYTES: usize = BODY_BYTES + 16;
+pub(super) const COOKIE_BYTES: usize = BODY_BYTES + 2 * HALF_HASH_BYTES;
 const _: () = assert!(COOKIE_BYTES <= COOKIE_BYTES_MAX);
 
 /// The parameters from a client's SYN that its connection needs.
@@ -122,7 +126,8 @@ impl Cookies {
         window: Window,
     ) -> IssuedCookie {
         let epoch = epoch(now);
-        let (cid, first) = self.identity(epoch, from, params.cid);
+        let cid = self.local_cid(epoch, from, params.cid);
+        let first = self.first_number(cid);
         let body = Body {
             issued: now,
             advertised: window,
@@ -139,7 +144,7 @@ impl Cookies {
     pub(super) fn verify(
         &self,
         now: Time,
-        from: SocketAddr,
+        (from, transport): (SocketAddr, Transport),
         cid: ConnectionId,
         cookie: &[u8],
     ) -> Result<VerifiedCookie, BadCookie> {
@@ -151,7 +156,11 @@ impl Cookies {
             .find(|epoch| key_id(*epoch) == cookie[1])
             .ok_or(BadCookie::Expired)?;
         let good = self.hash(epoch, &cookie[..BODY_BYTES], from, cid);
-        if !is_equal(&good, &cookie[BODY_BYTES..]) {
+        let checked = match transport {
+            Transport::Udp => good.len(),
+            Transport::Tcp => HALF_HASH_BYTES,
+        };
+        if !is_equal(&good[..checked], &cookie[BODY_BYTES..][..checked]) {
             return Err(BadCookie::Forged);
         }
         let body = Body::decode(&mut Reader(&cookie[2..BODY_BYTES])).ok_or(BadCookie::Forged)?;
@@ -159,43 +168,41 @@ impl Cookies {
         if age > COOKIE_LIFE {
             return Err(BadCookie::Expired);
         }
-        let (_, first) = self.identity(epoch, from, body.params.cid);
         Ok(VerifiedCookie {
             params: body.params,
             advertised: body.advertised,
-            first,
+            first: self.first_number(cid),
             age,
         })
     }
 
-    /// Derives the local connection ID and initial packet number for a client.
-    fn identity(
-        &self,
-        epoch: u64,
-        from: SocketAddr,
-        peer: ConnectionId,
-    ) -> (ConnectionId, PacketNumber) {
+    /// Derives the local connection ID for a client.
+    fn local_cid(&self, epoch: u64, from: SocketAddr, peer: ConnectionId) -> ConnectionId {
         let mut input = [0; 8 + ADDRESS_BYTES + 8];
         let mut writer = Writer(&mut input);
         writer.put(&epoch.to_be_bytes());
         writer.address(from);
         writer.put(&peer.get().to_be_bytes());
-        let (cid, first) = keyed_hash(&self.identity, &input);
-        (
-            self.shard.encode_in(connection_id(cid)),
-            first_number(first),
-        )
+        let (cid, _) = keyed_hash(&self.identity, &input);
+        self.shard.encode_in(connection_id(cid))
     }
 
-    /// Hashes the cookie body, client address and connection ID with the key of `epoch`.
+    /// Derives the initial packet number for the local connection ID `cid`.
+    fn first_number(&self, cid: ConnectionId) -> PacketNumber {
+        first_number(keyed_hash(&self.identity, &cid.get().to_be_bytes()).0)
+    }
+
+    /// Hashes the cookie body, connection ID and client address with the key of `epoch`.
     fn hash(&self, epoch: u64, body: &[u8], from: SocketAddr, cid: ConnectionId) -> Key {
-        let mut input = [0; BODY_BYTES + ADDRESS_BYTES + 8];
+        let mut input = [0; BODY_BYTES + 8 + ADDRESS_BYTES];
         let mut writer = Writer(&mut input);
         writer.put(body);
-        writer.address(from);
         writer.put(&cid.get().to_be_bytes());
+        writer.address(from);
         let epoch_key = key(keyed_hash(&self.root, &epoch.to_be_bytes()));
-        key(keyed_hash(&epoch_key, &input))
+        let (without_address, _) = keyed_hash(&epoch_key, &input[..BODY_BYTES + 8]);
+        let (with_address, _) = keyed_hash(&epoch_key, &input);
+        key((without_address, with_address))
     }
 }
 

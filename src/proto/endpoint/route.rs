@@ -12,13 +12,14 @@ use crate::limits::{DATAGRAM_MIN, FAST_HANDSHAKES_MAX, SYN_BYTES};
 use crate::time::Time;
 use crate::wire::{
     self, Batch, Body, ConnectionId, DecodeError, ForeignSyn, Kind, Meta, Opening, Options, Packet,
-    PacketBuilder, PacketNumber, Transmit, TruncatedNumber,
+    PacketBuilder, PacketNumber, Transmit, Transport, TruncatedNumber,
 };
 
 /// A received datagram, and the batch for a reply to it.
 pub(super) struct Incoming<'a, 'd> {
     pub(super) now: Time,
     pub(super) meta: &'a Meta,
+    pub(super) transport: Transport,
     pub(super) datagram: &'d [u8],
     pub(super) reply: &'a mut Batch,
 }
@@ -322,9 +323,10 @@ impl Endpoint {
         cookie: &[u8],
         packet: Packet<'d>,
     ) -> Result<Route<'d>, DropReason> {
+        let from = (incoming.meta.from, incoming.transport);
         let verified = self
             .cookies
-            .verify(incoming.now, incoming.meta.from, dcid, cookie)
+            .verify(incoming.now, from, dcid, cookie)
             .map_err(|bad| match bad {
                 BadCookie::Forged => DropReason::CookieForged,
                 BadCookie::Expired => DropReason::CookieExpired,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use aqueduct::connection::{Connection, IcmpError, LinkAction, LinkError, LinkState};
 use aqueduct::endpoint::{Endpoint, Listening, Route};
 use aqueduct::time::Time;
-use aqueduct::wire::{self, Batch, Meta};
+use aqueduct::wire::{self, Batch, Kind, Meta};
 use aqueduct::{Config, Info, Transport};
 use aqueduct_testkit::wait::byte_at;
 
@@ -27,6 +27,8 @@ pub(super) enum Filter {
     Reject,
     /// Drops UDP packets of more than 200 bytes.
     DropLarge,
+    /// Passes only the SYN and the SYNACK over UDP.
+    PassSyn,
 }
 
 /// Packets with their times of arrival.
@@ -71,6 +73,10 @@ pub(super) struct Pair {
 
 fn address(host: usize, port: u16) -> SocketAddr {
     ([192, 0, 2, 1 + host as u8], port).into()
+}
+
+fn is_opening(packet: &[u8]) -> bool {
+    wire::glance(packet).is_ok_and(|it| matches!(it.kind, Kind::Syn | Kind::SynAck))
 }
 
 impl Pair {
@@ -218,7 +224,10 @@ impl Pair {
             match self.udp[host] {
                 Filter::Drop => {}
                 Filter::DropLarge if packet.len() > 200 => {}
-                Filter::Pass | Filter::DropLarge => self.receive(host, Transport::Udp, &packet),
+                Filter::PassSyn if !is_opening(&packet) => {}
+                Filter::Pass | Filter::DropLarge | Filter::PassSyn => {
+                    self.receive(host, Transport::Udp, &packet)
+                }
                 Filter::Reject => self.errors[1 - host].push_back((now + RTT / 2, packet)),
             }
         }
@@ -256,8 +265,9 @@ impl Pair {
             return self.deliver(host, transport, open);
         }
         self.batch.clear();
-        let packet = match self.endpoints[host].handle_datagram(now, &meta, bytes, &mut self.batch)
-        {
+        let endpoint = &mut self.endpoints[host];
+        let route = endpoint.handle_packet_over(transport, now, &meta, bytes, &mut self.batch);
+        let packet = match route {
             Route::Connection(_, packet) => packet,
             Route::Arrival(arrival, packet) => {
                 self.server = Some(

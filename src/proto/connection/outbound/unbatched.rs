@@ -142,6 +142,7 @@ impl Connection {
             imm: true,
             ..Flags::default()
         });
+        self.put_cookie(&mut packet);
         let len = packet.finish();
         batch.push(len);
         let contents = Contents {

@@ -177,6 +177,20 @@ impl Connection {
         self.apply_transport();
     }
 
+    /// Continues a TLS handshake on the link from `remote`, if its latest fragment arrived there.
+    /// The TCP handshake has validated that address.
+    pub(in crate::connection) fn move_handshake(&mut self, now: Time, remote: SocketAddr) {
+        if self.path.arrival != Transport::Tcp {
+            return;
+        }
+        match self.tcp_client_mut() {
+            Some(client) if client.is_on_trial() => client.use_link(now, Transport::Udp),
+            Some(_) => return,
+            None => self.path.move_to(remote),
+        }
+        self.start_on_tcp();
+    }
+
     /// Adapts the packet size and ECN to the transport, on a new path.
     pub(in crate::connection) fn apply_transport(&mut self) {
         let (transport, peer) = (self.transport(), self.remote);

@@ -15,7 +15,9 @@ use crate::crypto::Side;
 use crate::error::{CloseReason, ResetCode, SecureError};
 use crate::limits::{DATAGRAM_FLOOR, TLS_HANDSHAKE_LIFE};
 use crate::time::{Time, Timer};
-use crate::wire::{Batch, Body, Kind, Options, Packet, PacketBuilder, Transmit, VERSION};
+use crate::wire::{
+    Batch, Body, Kind, Meta, Options, Packet, PacketBuilder, Transmit, Transport, VERSION,
+};
 
 /// The first retransmission timeout is three RTTs, but at least this long. The minimum leaves time
 /// for computing signatures and for a delayed ACK.
@@ -43,6 +45,8 @@ pub(super) struct Handshaking {
     /// The copies of the current flight that are still to be sent.
     copies_due: u16,
     has_sent: bool,
+    /// The client sends the current flight on the link that it is trying.
+    is_for_link: bool,
     /// Why this server refused the client. The connection stays until its timeout, to repeat the
     /// alert.
     refusal: Option<SecureError>,
@@ -100,6 +104,7 @@ impl Connection {
                 copies,
                 copies_due: copies,
                 has_sent: false,
+                is_for_link: false,
                 refusal: None,
             }));
         }
@@ -167,6 +172,7 @@ impl Connection {
     pub(super) fn on_handshake_packet(
         &mut self,
         now: Time,
+        meta: &Meta,
         packet: &Packet<'_>,
         len: usize,
     ) -> bool {
@@ -178,6 +184,7 @@ impl Connection {
                     None => self.keep_early_fragment(packet.pn, id, payload),
                     Some(handshaking) => {
                         if handshaking.accepts_fragment(now, packet) {
+                            self.move_handshake(now, meta.from);
                             self.on_fragment(now, id, payload);
                         }
                     }
@@ -247,8 +254,10 @@ impl Connection {
         } else {
             self.timers.stop(Timer::Connect);
         }
+        self.end_tcp_outage();
         self.establish(now, params);
         if let Some(handshaking) = self.handshaking() {
+            handshaking.is_for_link = false;
             (handshaking.retransmissions, handshaking.copies_due) = (0, handshaking.copies);
             self.arm_retransmission(now);
         }
@@ -273,8 +282,25 @@ impl Connection {
         let handshaking = self.handshaking()?;
         (handshaking.copies_due, handshaking.has_sent) = (handshaking.copies, true);
         handshaking.retransmissions += 1;
+        handshaking.is_for_link = false;
         self.arm_retransmission(now);
+        self.on_tcp_probe_timeout(now, RETRANSMIT_MAX);
         Some(())
+    }
+
+    /// Sends a client's flight once on the link that it is trying.
+    pub(in crate::connection) fn retransmit_tls_on_link(&mut self) -> Option<()> {
+        self.exchange()?.retransmit();
+        let handshaking = self.handshaking()?;
+        (handshaking.copies_due, handshaking.has_sent) = (0, true);
+        handshaking.is_for_link = true;
+        Some(())
+    }
+
+    /// Returns whether a TLS handshake is in progress with a peer that has announced TCP.
+    pub(in crate::connection) fn tls_peer_has_tcp(&self) -> bool {
+        let handshaking = self.secure.as_ref().and_then(|it| it.handshaking.as_ref());
+        handshaking.is_some_and(|it| it.params.features.unwrap_or(0) & Options::TCP != 0)
     }
 
     /// Returns the error to report when the connect timer expires, if a TLS handshake is in
@@ -297,6 +323,9 @@ impl Connection {
     pub(in crate::connection) fn poll_tls(&mut self, batch: &mut Batch) -> Option<Transmit> {
         self.build_fragment(batch)
             .or_else(|| self.build_fast_syn_ack(batch))?;
+        if self.handshaking()?.is_for_link {
+            self.path.departure = Transport::Tcp;
+        }
         let route = self.path.current();
         Some(Transmit {
             to: route.remote,

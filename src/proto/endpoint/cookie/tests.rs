@@ -22,6 +22,10 @@ fn from() -> SocketAddr {
     "192.0.2.7:40000".parse().expect("an address")
 }
 
+fn over_udp() -> (SocketAddr, Transport) {
+    (from(), Transport::Udp)
+}
+
 fn millis(at: u64) -> Time {
     Time::from_millis(at)
 }
@@ -44,7 +48,7 @@ fn cookie_round_trips_syn_parameters() {
     };
     for params in [params(), bare, some] {
         let issued = cookies.issue(millis(90_000), from(), &params, Window::new(77));
-        let verified = cookies.verify(millis(90_250), from(), issued.cid, &issued.cookie);
+        let verified = cookies.verify(millis(90_250), over_udp(), issued.cid, &issued.cookie);
         let expected = VerifiedCookie {
             params,
             advertised: Window::new(77),
@@ -56,17 +60,45 @@ fn cookie_round_trips_syn_parameters() {
 }
 
 #[test]
+fn only_tcp_may_return_a_cookie_from_elsewhere() {
+    let (cookies, now) = (cookies(1), millis(90_000));
+    let issued = cookies.issue(now, from(), &params(), Window::new(77));
+    let elsewhere = SocketAddr::from(([192, 0, 2, 8], 1));
+    let verify = |transport, cid, cookie: &[u8]| {
+        let verified = cookies.verify(now, (elsewhere, transport), cid, cookie);
+        verified.map(|it| (it.params, it.first))
+    };
+    let (cid, forged) = (issued.cid, Err(BadCookie::Forged));
+    assert_eq!(
+        verify(Transport::Tcp, cid, &issued.cookie),
+        Ok((params(), issued.first))
+    );
+    assert_eq!(verify(Transport::Udp, cid, &issued.cookie), forged);
+    assert_eq!(verify(Transport::Tcp, params().cid, &issued.cookie), forged);
+    for bit in 0..(BODY_BYTES + HALF_HASH_BYTES) * 8 {
+        let mut cookie = issued.cookie;
+        cookie[bit / 8] ^= 1 << (bit % 8);
+        assert!(verify(Transport::Tcp, cid, &cookie).is_err(), "bit {bit}");
+    }
+}
+
+#[test]
 fn modified_or_truncated_cookie_is_rejected() {
     let cookies = cookies(1);
     let issued = cookies.issue(millis(90_000), from(), &params(), Window::new(77));
     for bit in 0..COOKIE_BYTES * 8 {
         let mut cookie = issued.cookie;
         cookie[bit / 8] ^= 1 << (bit % 8);
-        let result = cookies.verify(millis(90_000), from(), issued.cid, &cookie);
+        let result = cookies.verify(millis(90_000), over_udp(), issued.cid, &cookie);
         assert!(result.is_err(), "bit {bit}");
     }
     for len in 0..COOKIE_BYTES {
-        let result = cookies.verify(millis(90_000), from(), issued.cid, &issued.cookie[..len]);
+        let result = cookies.verify(
+            millis(90_000),
+            over_udp(),
+            issued.cid,
+            &issued.cookie[..len],
+        );
         assert_eq!(result, Err(BadCookie::Forged), "{len} bytes");
     }
 }
@@ -86,7 +118,7 @@ fn cookie_lasts_thirty_seconds_across_key_rotation() {
             (125_000, false),
         ] {
             let now = millis(issued_at + age);
-            let result = cookies.verify(now, from(), issued.cid, &issued.cookie);
+            let result = cookies.verify(now, over_udp(), issued.cid, &issued.cookie);
             assert_eq!(
                 result.is_ok(),
                 is_good,
@@ -101,11 +133,11 @@ fn keys_differ_by_epoch_and_by_endpoint() {
     let one = cookies(1);
     let now = millis(1_000);
     let issued = one.issue(now, from(), &params(), Window::new(77));
-    let result = cookies(2).verify(now, from(), issued.cid, &issued.cookie);
+    let result = cookies(2).verify(now, over_udp(), issued.cid, &issued.cookie);
     assert_eq!(result, Err(BadCookie::Forged));
     // After 256 epochs the key ID repeats, but the key is different.
     let later = millis(256 * 60_000 + 1_000);
-    let result = one.verify(later, from(), issued.cid, &issued.cookie);
+    let result = one.verify(later, over_udp(), issued.cid, &issued.cookie);
     assert_eq!(result, Err(BadCookie::Forged));
     // A client's connection ID is constant within an epoch, and changes in the next.
     let ids = [1_000, 59_999, 60_000]
@@ -154,7 +186,7 @@ fn issued_connection_ids_are_unique_and_unbiased() {
     let mut ids: Vec<u64> = (1..=1_000_000)
         .map(|cid| {
             let cid = ConnectionId::new(cid).expect("not 0");
-            cookies.identity(0, from(), cid).0.get()
+            cookies.local_cid(0, from(), cid).get()
         })
         .collect();
     for bit in 0..64 {

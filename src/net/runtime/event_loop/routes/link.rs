@@ -36,7 +36,7 @@ impl Routes<'_, '_> {
             endpoint, reply, ..
         } = &mut *self.state;
         reply.clear();
-        let route = endpoint.handle_datagram(self.now, meta, bytes, reply);
+        let route = endpoint.handle_packet_over(Transport::Tcp, self.now, meta, bytes, reply);
         let is_pending = || links.get(link.token).is_some_and(|(_, it)| it.is_none());
         match route {
             Route::Connection(handle, packet) => {

@@ -72,9 +72,14 @@ impl Connection {
 
     pub(super) fn situation(&self) -> Situation {
         let is_silent = self.config.idle_probe().is_none() || self.idle.idle_timeout.is_some();
+        let may_switch = match self.phase {
+            Phase::Opening => self.tls_peer_has_tcp() && !self.is_over_tcp(),
+            Phase::Open => self.peer_has_tcp() || self.is_over_tcp(),
+            Phase::Closed => false,
+        };
         Situation {
             awaits_syn_ack: self.awaits_syn_ack(),
-            may_switch: self.phase == Phase::Open && (self.peer_has_tcp() || self.is_over_tcp()),
+            may_switch,
             transport: self.transport(),
             has_data: self.has_data_outstanding(),
             quiet_since: is_silent.then(|| self.idle.used_at.max(self.idle.advanced_at)),
@@ -92,7 +97,12 @@ impl Connection {
         let is_unanswered = client.is_unanswered(now, &situation);
         client.on_timeout(now, &situation);
         let opens_alone = client.is_only() && client.action == Some(LinkAction::Open);
+        let wants_trial = client.wants.trial;
         self.wants.liveness |= std::mem::take(&mut client.wants.reminder);
+        if wants_trial && self.retransmit_tls_on_link().is_some() {
+            // A PROBE follows the flight once there are keys for it.
+            self.tcp_client_mut()?.wants.trial = self.phase == Phase::Open;
+        }
         // Silence is no evidence of a closed port.
         self.tcp.as_mut()?.lost.since.take_if(|_| is_unanswered);
         self.syn_sent()?.attempts += u32::from(opens_alone);
@@ -108,7 +118,7 @@ impl Connection {
         let absence = match (is_opening, is_over_tcp) {
             (true, false) => client.refusal?.0,
             (true, true) if awaits_syn_ack => absence?,
-            // The cookie was for the link's address, so the TLS handshake cannot go on.
+            // The server has ended the link, or a firewall will end the next one too.
             (true, true) => Absence::PortClosed,
             (false, false) => return None,
             (false, true) => {
@@ -248,7 +258,7 @@ impl Connection {
     // --- sent packets ---
 
     /// Returns whether a SYN must have the base size, so that TCP wins the race where only small
-    /// UDP packets pass. A TLS handshake would stall there, and cannot change its transport.
+    /// UDP packets pass. A TLS handshake would stall there for over a second.
     pub(in crate::connection) fn pads_syn(&mut self) -> bool {
         let is_racing = (self.tcp_client()).is_some_and(|it| !it.is_only() && !it.is_ruled_out);
         let is_early = self.syn_sent().is_some_and(|it| it.attempts <= PADDED_SYNS);

@@ -112,7 +112,7 @@ pub(super) struct Wants {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Situation {
     pub(super) awaits_syn_ack: bool,
-    /// The connection is open, and the server accepts TCP.
+    /// The connection is open or in a TLS handshake over UDP, and the server accepts TCP.
     pub(super) may_switch: bool,
     pub(super) transport: Transport,
     pub(super) has_data: bool,
