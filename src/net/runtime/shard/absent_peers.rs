@@ -40,6 +40,7 @@ struct Key {
 struct Entry {
     /// The IP address at which the reporting connection began.
     first_ip: IpAddr,
+    /// The time of the first report since a gap of `ALIVE_PAUSE`.
     first_at: Time,
     latest_at: Time,
     /// The report that the next scan passes on.
@@ -84,6 +85,11 @@ impl AbsentPeers {
         let current = self.entries.get(&key).filter(|it| !it.has_expired(now));
         let entry = match current {
             Some(entry) if entry.is_alive => return,
+            // That the peer outlived earlier reports says nothing about these.
+            Some(entry) if now >= entry.latest_at + ALIVE_PAUSE => Entry {
+                first_at: now,
+                ..*entry
+            },
             Some(entry) => *entry,
             None => Entry {
                 first_ip,
@@ -181,6 +187,20 @@ impl Shard {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_recent_packets_refute_a_report() {
+        let (mut peers, ip) = (AbsentPeers::default(), IpAddr::from([192, 0, 2, 1]));
+        let key = Key {
+            peer: PeerId::Incarnation(ip, 1),
+            namespace: Namespace::current(),
+            local: None,
+        };
+        for (at, first_at) in [(0, 0), (1_000, 0), (2_500, 0), (4_500, 4_500)] {
+            peers.record(Time::from_millis(at), key, ip, Absence::Forgotten);
+            assert_eq!(peers.entries[&key].first_at, Time::from_millis(first_at));
+        }
+    }
 
     #[test]
     fn table_is_bounded_and_expired_entries_make_room() {
