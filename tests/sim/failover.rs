@@ -205,6 +205,19 @@ fn earlier_queue_does_not_delay_failover() {
 }
 
 #[test]
+fn slow_handshake_does_not_delay_failover() {
+    let mut session = Session::new(seed(1), path().delay(ms(450)), &Config::default());
+    let (client, server) = (session.client, session.server);
+    (session.sim).change_link(client, server, |link| link.delay(ms(40)));
+    (session.sim).change_link(server, client, |link| link.delay(ms(40)));
+    session.write(0, 100);
+    session.deliver_within(secs(1));
+    session.block_flow(Direction::Both);
+    session.write(0, 100);
+    session.deliver_within(ms(1_500));
+}
+
+#[test]
 fn transfers_survive_a_blocked_flow() {
     for config in configs() {
         for (direction, end) in DIRECTIONS.into_iter().flat_map(|it| [(it, 0), (it, 1)]) {

@@ -20,6 +20,9 @@ pub const INITIAL_RTT: Duration = Duration::from_millis(333);
 /// Samples are raised to at least this, so that dividing by an RTT is safe.
 const RTT_MIN: Duration = Duration::from_micros(1);
 
+/// A sample restarts the estimate if it is less than half the minimum RTT, and this much below it.
+const RESTART_GAP_MIN: Duration = Duration::from_millis(100);
+
 /// The minimum RTT expires after between half of this time and all of it, so that a longer route is
 /// noticed even without loss. Linux also uses five minutes.
 const MIN_RTT_WINDOW: Duration = Duration::from_secs(300);
@@ -99,8 +102,17 @@ impl RttEstimator {
     /// The ACK delay is subtracted from the sample, but never so that the result falls below
     /// `min_rtt`. `min_rtt` itself uses the unadjusted samples (RFC 9002 s5.2, s5.3). The caller
     /// must cap the delay at the peer's maximum ACK delay.
+    ///
+    /// A sample far below the minimum RTT restarts the estimate. All earlier samples then included
+    /// a wait, as in a burst of handshakes, and would inflate the timeouts for many round trips.
     pub fn sample(&mut self, rtt: Duration, ack_delay: Duration) {
         let rtt = rtt.max(RTT_MIN);
+        if self
+            .min_rtt()
+            .is_some_and(|min| min > rtt.saturating_add(rtt.max(RESTART_GAP_MIN)))
+        {
+            self.estimate = None;
+        }
         let min_rtt = self.min_filter.take(rtt);
         let adjusted = rtt.saturating_sub(ack_delay).max(min_rtt);
         self.estimate = Some(match self.estimate {
