@@ -146,6 +146,11 @@ fn pacing_does_not_overflow_two_packet_queue() {
 }
 
 #[test]
+fn clumps_of_acks_do_not_overflow_short_queue() {
+    assert_reached([190, 89, 127, 26], 0.85);
+}
+
+#[test]
 fn bursts_longer_than_the_window_cause_no_stall() {
     assert_reached([48, 234, 110, 244], 0.8);
 }
