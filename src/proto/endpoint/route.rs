@@ -359,7 +359,7 @@ impl Endpoint {
         Ok(Route::Arrival(Arrival { open, fast: None }, packet))
     }
 
-    /// Sends a stateless reply, subject to the rate limits.
+    /// Sends a stateless reply. The rate limits apply only to UDP, whose source can be forged.
     fn reply<'d>(
         &mut self,
         incoming: &mut Incoming<'_, 'd>,
@@ -367,7 +367,9 @@ impl Endpoint {
         dcid: ConnectionId,
         pn: PacketNumber,
     ) -> Result<Route<'d>, DropReason> {
-        self.limit.take(incoming.now, incoming.meta)?;
+        if incoming.transport == Transport::Udp {
+            self.limit.take(incoming.now, incoming.meta)?;
+        }
         incoming.reply(REPLY_BYTES, |room| Some(reply.write(room, dcid, pn)))
     }
 }

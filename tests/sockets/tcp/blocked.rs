@@ -137,6 +137,36 @@ fn hundred_streams_switch_both_ways() {
     );
 }
 
+/// Each new UDP socket passes its trial, and fails soon afterwards.
+#[test]
+fn flows_that_only_start_are_left() {
+    in_own_process(
+        "tcp::blocked::flows_that_only_start_are_left",
+        1_024,
+        || {
+            let Some(network) = Network::new(|it| it) else {
+                return;
+            };
+            let rule = "meta l4proto udp ct original packets > 6 drop;";
+            network.filter(["", &format!("ct state new counter; {rule}")]);
+            let (pairs, began) = (network.connect(2), Instant::now());
+            for number in 0..100 {
+                for (client, _) in &pairs {
+                    { client }.write_all(&[number]).unwrap();
+                }
+                for (_, server) in &pairs {
+                    let mut got = [0];
+                    server.set_read_timeout(Some(TIMEOUT)).unwrap();
+                    { server }.read_exact(&mut got).unwrap();
+                    assert_eq!(got, [number]);
+                }
+                assert!(began.elapsed() < Duration::from_secs(8), "at byte {number}");
+            }
+            assert_use(&pairs, Transport::Tcp, Duration::from_secs(4));
+        },
+    );
+}
+
 #[test]
 fn connect_without_udp_then_return() {
     in_own_process(

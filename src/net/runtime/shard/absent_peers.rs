@@ -47,6 +47,8 @@ struct Entry {
     pending: Option<Absence>,
     is_repeated: bool,
     is_alive: bool,
+    /// Whether any report was an UNKNOWN packet.
+    has_restarted: bool,
 }
 
 /// The recent reports of one shard.
@@ -83,7 +85,9 @@ impl AbsentPeers {
 
     fn record(&mut self, now: Time, key: Key, first_ip: IpAddr, absence: Absence) {
         let current = self.entries.get(&key).filter(|it| !it.has_expired(now));
-        let entry = match current {
+        // The peer may have outlived a firewall's errors just before it restarted.
+        let is_restart = absence == Absence::Forgotten;
+        let entry = match current.filter(|it| it.has_restarted || !is_restart) {
             Some(entry) if entry.is_alive => return,
             // That the peer outlived earlier reports says nothing about these.
             Some(entry) if now >= entry.latest_at + ALIVE_PAUSE => Entry {
@@ -98,6 +102,7 @@ impl AbsentPeers {
                 pending: None,
                 is_repeated: false,
                 is_alive: false,
+                has_restarted: is_restart,
             },
         };
         if self.entries.len() < PEERS_MAX || self.entries.contains_key(&key) {
@@ -196,8 +201,16 @@ mod tests {
             namespace: Namespace::current(),
             local: None,
         };
-        for (at, first_at) in [(0, 0), (1_000, 0), (2_500, 0), (4_500, 4_500)] {
-            peers.record(Time::from_millis(at), key, ip, Absence::Forgotten);
+        let (closed, forgotten) = (Absence::PortClosed, Absence::Forgotten);
+        for (at, absence, first_at) in [
+            (0, closed, 0),
+            (1_500, closed, 0),
+            (3_500, closed, 3_500),
+            (3_600, forgotten, 3_600),
+            (3_700, closed, 3_600),
+            (3_800, forgotten, 3_600),
+        ] {
+            peers.record(Time::from_millis(at), key, ip, absence);
             assert_eq!(peers.entries[&key].first_at, Time::from_millis(first_at));
         }
     }

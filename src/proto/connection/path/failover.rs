@@ -291,6 +291,9 @@ impl Connection {
         if was_over_tcp {
             self.leave_tcp(now);
         }
+        if !is_new_path {
+            self.on_tcp_failed_over(now);
+        }
         self.end_tcp_outage();
         if is_new_path || was_over_tcp {
             self.apply_path_action(now, super::PathAction::Moved);

@@ -109,6 +109,17 @@ fn only_ack_eliciting_packets_get_unknown_connection_reply() {
 }
 
 #[test]
+fn replies_over_tcp_are_not_limited() {
+    let mut host = Host::new(Listening::Yes);
+    let (packet, meta) = (data(id(5), 1, b"x"), meta(address(CLIENT)));
+    for _ in 0..2_000 {
+        let (tcp, mut reply) = (crate::wire::Transport::Tcp, Batch::new());
+        let route = (host.endpoint).handle_packet_over(tcp, secs(1), &meta, &packet, &mut reply);
+        assert!(matches!(route, Route::Reply(_)), "{route:?}");
+    }
+}
+
+#[test]
 fn replies_are_limited_per_network_and_socket() {
     let mut host = Host::new(Listening::No);
     let packet = data(id(5), 1, b"x");

@@ -161,6 +161,12 @@ impl Connection {
         }
     }
 
+    pub(in crate::connection) fn on_tcp_failed_over(&mut self, now: Time) {
+        if let Some(client) = self.tcp_client_mut() {
+            client.on_failed_over(now);
+        }
+    }
+
     pub(in crate::connection) fn end_tcp_outage(&mut self) {
         let transport = self.transport();
         if let Some(client) = self.tcp_client_mut() {

@@ -41,6 +41,8 @@ const CHECKS_NEEDED: u8 = 3;
 /// If UDP fails this soon after a return, the wait before the first check doubles.
 const RELAPSE_SPAN: Duration = Duration::from_secs(60);
 const HOLD_MAX: Duration = Duration::from_secs(600);
+/// If UDP fails this soon after a failover, the path may pass only the start of each flow.
+const REPEATED_FAILOVER_SPAN: Duration = Duration::from_secs(30);
 /// The most PROBEs that ask the server to follow a move.
 const REMINDERS_MAX: u8 = 16;
 
@@ -57,6 +59,8 @@ pub(super) struct Client {
     outage: Option<Time>,
     /// UDP delivers no data, so one link is tried even if the peer acknowledges probes.
     is_stalled: bool,
+    /// When the connection last moved to a new UDP socket on the same path.
+    failed_over_at: Option<Time>,
     /// A link has failed since the last valid packet, so ICMP errors may end the connection.
     pub(super) is_ruled_out: bool,
     /// The peer is gone, but that matters only once there is data to send.
@@ -146,6 +150,7 @@ impl Client {
             failures: 0,
             outage: None,
             is_stalled: false,
+            failed_over_at: None,
             is_ruled_out: false,
             is_dormant: false,
             refusal: None,
@@ -324,11 +329,27 @@ impl Client {
 
     /// Handles a probe timeout. `step` is the time until failover tries a new UDP socket.
     pub(super) fn on_probe_timeout(&mut self, now: Time, step: Duration) {
-        self.outage.get_or_insert(now + step + HEAD_START);
+        let goes_first = self.has_just_failed_over(now) && !self.is_in_use();
+        let wait = if goes_first {
+            step / 2
+        } else {
+            step + HEAD_START
+        };
+        self.outage.get_or_insert(now + wait);
     }
 
     pub(super) fn on_stall(&mut self) {
         self.is_stalled = true;
+    }
+
+    /// Handles a move to a new UDP socket on the same path.
+    pub(super) fn on_failed_over(&mut self, now: Time) {
+        self.is_stalled |= self.has_just_failed_over(now);
+        self.failed_over_at = Some(now);
+    }
+
+    fn has_just_failed_over(&self, now: Time) -> bool {
+        (self.failed_over_at).is_some_and(|at| now < at + REPEATED_FAILOVER_SPAN)
     }
 
     /// Tries the other transport now.
