@@ -117,7 +117,7 @@ pub(crate) async fn accept_any<L, T>(
     listeners: &mut [(L, SocketAddr)],
     poll_accept: impl Fn(&L, &mut Context<'_>) -> Poll<T>,
 ) -> T {
-    listeners.rotate_left(1);
+    listeners.rotate_left(listeners.len().min(1));
     std::future::poll_fn(|cx| {
         let mut polls = listeners.iter().map(|(it, _)| poll_accept(it, cx));
         polls.find(Poll::is_ready).unwrap_or(Poll::Pending)

@@ -73,7 +73,8 @@ fn require_keys(command: clap::Command) -> clap::Command {
     let Some(key) = key.map(|it| it.get_id().clone()) else {
         return command;
     };
-    let is_for_keys = |it: &&Arg| matches!(it.get_long(), Some("peer" | "allow" | "node-key"));
+    let is_for_keys =
+        |it: &&Arg| matches!(it.get_long(), Some("peer" | "allow" | "node-key" | "owner"));
     let others = Vec::from_iter(
         command
             .get_arguments()

@@ -79,6 +79,11 @@ impl Error {
         move |error| Error::new(Code::Other, format!("cannot listen on {address}: {error}"))
     }
 
+    pub(crate) fn prefixed(mut self, prefix: &str) -> Self {
+        self.text.insert_str(0, prefix);
+        self
+    }
+
     pub(crate) fn report(self) -> ExitCode {
         if !self.text.is_empty() {
             log(format_args!("error: {self}"));

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::mpsc::{self, SyncSender};
+use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread;
 use std::time::Duration;
 
@@ -28,8 +28,7 @@ impl Write for Stderr {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         match QUEUE.get() {
             None => _ = io::stderr().write_all(line),
-            Some(queue) if queue.try_send(Message::Line(line.to_vec())).is_ok() => {}
-            Some(_) => _ = DROPPED.fetch_add(1, Relaxed),
+            Some(queue) => enqueue(queue, line),
         }
         Ok(line.len())
     }
@@ -48,20 +47,48 @@ impl Write for Stderr {
 
 /// Makes later writes return at once. The program must flush [`Stderr`] before it exits.
 pub(crate) fn write_in_background() -> io::Result<()> {
-    let (queue, messages) = mpsc::sync_channel(LINES_MAX);
-    thread::Builder::new().spawn(move || {
-        for message in messages {
-            if let dropped @ 1.. = DROPPED.swap(0, Relaxed) {
-                let warning =
-                    format!("warning: stderr was blocked; {dropped} lines were dropped\n");
-                let _ = io::stderr().write_all(warning.as_bytes());
-            }
-            match message {
-                Message::Line(line) => _ = io::stderr().write_all(&line),
-                Message::Flush(sender) => drop(sender),
-            }
-        }
-    })?;
+    let (queue, messages) = channel();
+    thread::Builder::new().spawn(move || write_queued(messages, io::stderr()))?;
     QUEUE.get_or_init(|| queue);
     Ok(())
+}
+
+fn channel() -> (SyncSender<Message>, Receiver<Message>) {
+    mpsc::sync_channel(LINES_MAX)
+}
+
+fn enqueue(queue: &SyncSender<Message>, line: &[u8]) {
+    if queue.try_send(Message::Line(line.to_vec())).is_err() {
+        DROPPED.fetch_add(1, Relaxed);
+    }
+}
+
+fn write_queued(messages: Receiver<Message>, mut to: impl Write) {
+    for message in messages {
+        if let dropped @ 1.. = DROPPED.swap(0, Relaxed) {
+            let warning = format!("warning: stderr was blocked; {dropped} lines were dropped\n");
+            let _ = to.write_all(warning.as_bytes());
+        }
+        match message {
+            Message::Line(line) => _ = to.write_all(&line),
+            Message::Flush(sender) => drop(sender),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_beyond_the_queue_are_counted() {
+        let ((queue, messages), mut written) = (channel(), Vec::new());
+        let line = |number| format!("{number}\n");
+        (0..10_000).for_each(|it| enqueue(&queue, line(it).as_bytes()));
+        drop(queue);
+        write_queued(messages, &mut written);
+        let warning = "warning: stderr was blocked; 1808 lines were dropped\n";
+        let kept = String::from_iter((0..8_192).map(line));
+        assert!(written == [warning, &kept].concat().as_bytes());
+    }
 }

@@ -15,6 +15,7 @@ mod namespace;
 mod outage;
 mod perf;
 mod process;
+mod services;
 mod store;
 mod tcp;
 mod trees;

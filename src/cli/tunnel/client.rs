@@ -1,67 +1,128 @@
 //! The `tunnel connect` command.
 
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use aqueduct::Delivered;
 use aqueduct::tokio::Stream;
 use tokio::io::{AsyncWriteExt, BufReader, copy_buf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use super::dialer::Dialer;
-use super::service::{self, Options, Service};
-use super::{loopback, pipe};
-use crate::address::{ListenAddress, accept_any};
+use super::named::{self, Listeners, Named};
+use super::protocol::{Action, ServiceName};
+use super::reverse::{Announced, Reverse};
+use super::service::{self, Service};
+use super::{ConnectOptions, pipe, request};
 use crate::error::{Code, Error, log};
 
 const STDIO_BUFFER_BYTES: usize = 256 << 10;
+/// How long the first connections wait for the startup check, which takes a place at the server.
+const CHECK_WAIT: Duration = Duration::from_millis(250);
 
-pub(super) async fn listen(
-    address: &ListenAddress,
-    dialer: Dialer,
-    options: Options,
-) -> Result<(), Error> {
-    let (signals, dialer) = (service::signals()?, Arc::new(dialer));
-    service::start_log()?;
-    let listeners = address.bind_tcp()?;
-    for (listener, address) in &listeners {
-        loopback::limit(listener.into(), *address).map_err(Error::listen(*address))?;
-        log(format_args!("listening on {address}"));
-        if !address.ip().to_canonical().is_loopback() {
-            log(format_args!(
-                "warning: anyone who can reach {address} can use the tunnel"
-            ));
-        }
+pub(super) async fn run(flags: ConnectOptions) -> Result<(), Error> {
+    let (config, options) = (flags.tcp.apply(flags.keys.config()?), flags.options);
+    let dialer = Arc::new(Dialer::new(flags.server, config, options));
+    if let Some(name) = flags.stdio {
+        return stdio(&dialer, &name.unwrap_or_default()).await;
     }
-    let client = Client { listeners, dialer };
+    let (signals, targets) = (service::signals()?, named::targets(flags.to)?);
+    service::start_log()?;
+    let listeners = Listeners::bind(&flags.listen)?;
+    listeners.announce();
+    let (mut tasks, (announcements, announced)) = (JoinSet::new(), mpsc::channel(1));
+    for name in BTreeSet::from_iter(flags.listen.into_iter().map(|it| it.name)) {
+        let dialer = dialer.clone();
+        tasks.spawn(async move {
+            if let Err(error) = check(&dialer, &name).await {
+                log(format_args!("warning: {}{error}", name.prefix()));
+            }
+        });
+    }
+    let checked = async { while tasks.join_next().await.is_some() {} };
+    let _ = timeout(CHECK_WAIT, checked).await;
+    for (name, target) in targets {
+        let dialer = dialer.clone();
+        let reverse = Reverse {
+            name,
+            target,
+            dialer,
+        };
+        tasks.spawn(Arc::new(reverse).run(announcements.clone()));
+    }
+    let client = Client {
+        listeners,
+        announced,
+        dialer,
+        _tasks: tasks,
+    };
     service::run(signals, client, options.max_connections(), options).await;
     Ok(())
 }
 
+/// Finds a wrong key or name before a program needs the tunnel.
+async fn check(dialer: &Dialer, name: &ServiceName) -> Result<(), Error> {
+    let (mut remote, _permit) = dialer.open(Action::Check, name).await?;
+    let confirmed = async {
+        if request::is_supported(&remote)? {
+            request::confirmation(&mut remote).await?;
+            return remote.set_linger(None);
+        }
+        // A server of version 1 shows that it accepts the key only by an acknowledgement.
+        remote.shutdown().await?;
+        remote.wait_delivered(Delivered::Acked).await
+    };
+    let confirmed = confirmed.await;
+    confirmed.map_err(|error| Error::lost(pipe::explain(Some(&remote), error)))
+}
+
 struct Client {
-    listeners: Vec<(TcpListener, SocketAddr)>,
+    listeners: Listeners,
+    announced: mpsc::Receiver<(Announced, SocketAddr)>,
     dialer: Arc<Dialer>,
+    /// The checks and control connections, which end with the listeners.
+    _tasks: JoinSet<()>,
+}
+
+enum Incoming {
+    Local(Named<TcpStream>),
+    Reverse(Announced),
 }
 
 impl Service for Client {
-    type Stream = TcpStream;
+    type Stream = Incoming;
 
-    async fn accept(&mut self) -> io::Result<(TcpStream, SocketAddr)> {
-        accept_any(&mut self.listeners, TcpListener::poll_accept).await
+    async fn accept(&mut self) -> io::Result<(Incoming, SocketAddr)> {
+        tokio::select! {
+            accepted = self.listeners.accept() => {
+                accepted.map(|(local, peer)| (Incoming::Local(local), peer))
+            }
+            Some((it, server)) = self.announced.recv() => Ok((Incoming::Reverse(it), server)),
+        }
     }
 
     fn serve(
         &self,
-        local: TcpStream,
+        incoming: Incoming,
         _: SocketAddr,
     ) -> impl Future<Output = Result<(), Error>> + Send + 'static {
         let dialer = self.dialer.clone();
         async move {
-            local.set_zero_linger().map_err(Error::lost)?;
-            // Box the future, so that its memory is freed once the connection is open.
-            let (remote, _permit) = Box::pin(dialer.connect()).await?;
-            pipe::join(local, remote).await.map_err(Error::lost)
+            let Named { name, value } = match incoming {
+                Incoming::Local(local) => local,
+                Incoming::Reverse(announced) => return announced.carry().await,
+            };
+            let carried = match dialer.open(Action::Connect, &name).await {
+                Ok((remote, _permit)) => pipe::join(value, remote).await.map_err(Error::lost),
+                Err(error) => Err(error),
+            };
+            carried.map_err(|error| error.prefixed(&name.prefix()))
         }
     }
 
@@ -70,15 +131,17 @@ impl Service for Client {
         false
     }
 
-    fn refuse(&self, stream: TcpStream) {
-        let _ = stream.set_zero_linger();
+    fn refuse(&self, incoming: Incoming) {
+        if let Incoming::Reverse(announced) = incoming {
+            announced.refuse();
+        }
     }
 }
 
-pub(super) async fn stdio(dialer: Dialer) -> Result<(), Error> {
+async fn stdio(dialer: &Dialer, name: &ServiceName) -> Result<(), Error> {
     let mut signals = service::signals()?;
     let session = async {
-        let (mut remote, _permit) = dialer.connect().await?;
+        let (mut remote, _permit) = dialer.open(Action::Connect, name).await?;
         let result = exchange(&mut remote).await;
         result.map_err(|error| Error::lost(pipe::explain(Some(&remote), error)))
     };
@@ -91,7 +154,6 @@ pub(super) async fn stdio(dialer: Dialer) -> Result<(), Error> {
 }
 
 async fn exchange(remote: &mut Stream) -> io::Result<()> {
-    remote.set_zero_linger()?;
     let (from_remote, mut to_remote) = remote.split();
     let up = async {
         let mut stdin = BufReader::with_capacity(STDIO_BUFFER_BYTES, tokio::io::stdin());

@@ -8,8 +8,9 @@ use aqueduct::Config;
 use aqueduct::tokio::{Endpoint, Stream};
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 
-use super::pipe;
+use super::protocol::{Action, Request, ServiceName};
 use super::service::{self, Options};
+use super::{pipe, request};
 use crate::dial::{Name, race, wildcard};
 use crate::error::Error;
 use crate::transport::explain_connect;
@@ -48,8 +49,22 @@ impl Dialer {
         }
     }
 
-    /// Returns a stream, and a permit to keep as long as the stream.
-    pub(super) async fn connect(&self) -> Result<(Stream, Option<SemaphorePermit<'_>>), Error> {
+    /// Connects and sends a request. Returns a stream that is reset if it is dropped, and a permit
+    /// to keep as long as the stream.
+    pub(super) async fn open(
+        &self,
+        action: Action,
+        name: &ServiceName,
+    ) -> Result<(Stream, Option<SemaphorePermit<'_>>), Error> {
+        // Box the future, so that its memory is freed once the connection is open.
+        let (mut stream, permit) = Box::pin(self.connect()).await?;
+        let name = name.clone();
+        let sent = request::send(&mut stream, &Request { action, name }).await;
+        sent.map_err(|error| Error::lost(pipe::explain(Some(&stream), error)))?;
+        Ok((stream, permit))
+    }
+
+    async fn connect(&self) -> Result<(Stream, Option<SemaphorePermit<'_>>), Error> {
         let addresses = self.server.resolve().await?;
         let permit = self.own_sockets.try_acquire().ok();
         let connected = match permit {

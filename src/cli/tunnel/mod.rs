@@ -1,14 +1,25 @@
 //! Carries each TCP connection over an aqueduct connection of its own.
 //!
-//! The stream has no header or framing. A server explains a refusal by its reset code.
+//! The client opens every connection, and `request` says what it is for. In the reverse direction,
+//! the server's `ports` announce each TCP connection to the client's `reverse` on a control
+//! connection. A server explains a refusal by its reset code.
 
 mod client;
 mod dialer;
 mod loopback;
+mod named;
 mod pipe;
+mod ports;
+mod protocol;
+mod request;
+mod reverse;
 mod server;
 mod service;
 
+use std::path::PathBuf;
+
+use self::named::Named;
+use self::protocol::ServiceName;
 use crate::address::{ListenAddress, host_and_port};
 use crate::error::{Code, Error};
 use crate::keys::{ClientKeys, ServerKeys};
@@ -16,45 +27,66 @@ use crate::tcp::{ClientTcp, ServerTcp};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Command {
-    /// Accept tunnel connections, and connect each to one TCP address
-    #[command(after_help = "Example:
-  aqueduct tunnel serve 0.0.0.0:4000 --to 127.0.0.1:22 --key server.key --allow client.key.pub")]
-    Serve {
-        /// The UDP address to listen on
-        #[arg(value_name = "UDP_ADDR", value_parser = ListenAddress::parse)]
-        address: ListenAddress,
-        /// The HOST:PORT of the TCP server
-        #[arg(long, value_name = "TCP_ADDR", value_parser = host_and_port)]
-        to: String,
-        #[command(flatten)]
-        options: service::Options,
-        #[command(flatten)]
-        tcp: ServerTcp,
-        #[command(flatten)]
-        keys: ServerKeys,
-    },
-    /// Accept TCP connections, and carry each to a tunnel server
+    /// Accept tunnel clients, and connect them to TCP servers or let them serve TCP ports
+    #[command(after_help = "Examples:
+  aqueduct tunnel serve 0.0.0.0:4000 --to 127.0.0.1:22 --key server.key --allow client.key.pub
+  aqueduct tunnel serve 0.0.0.0:4000 --to ssh=127.0.0.1:22 --to db=127.0.0.1:5432 --key server.key --allow client.key.pub
+  aqueduct tunnel serve 0.0.0.0:4000 --listen web=0.0.0.0:8080 --owner web=client.key.pub --key server.key --allow client.key.pub")]
+    Serve(ServeOptions),
+    /// Carry TCP connections to a tunnel server, or from one of its ports
     #[command(after_help = "Examples:
   aqueduct tunnel connect example.org:4000 --listen 127.0.0.1:2222 --key client.key --peer server.key.pub
+  aqueduct tunnel connect example.org:4000 --listen ssh=127.0.0.1:2222 --listen db=127.0.0.1:5432 --key client.key --peer server.key.pub
+  aqueduct tunnel connect example.org:4000 --to web=127.0.0.1:80 --key client.key --peer server.key.pub
   ssh -o ProxyCommand='aqueduct tunnel connect %h:4000 --stdio --key client.key --peer server.key.pub' example.org")]
-    #[command(group = clap::ArgGroup::new("local").required(true))]
-    Connect {
-        /// The HOST:PORT of the tunnel server
-        #[arg(value_name = "UDP_ADDR", value_parser = host_and_port)]
-        server: String,
-        /// The TCP address to listen on
-        #[arg(long, value_name = "TCP_ADDR", value_parser = ListenAddress::parse, group = "local")]
-        listen: Option<ListenAddress>,
-        /// Carry standard input and output instead, as for ssh's ProxyCommand
-        #[arg(long, group = "local")]
-        stdio: bool,
-        #[command(flatten)]
-        options: service::Options,
-        #[command(flatten)]
-        tcp: ClientTcp,
-        #[command(flatten)]
-        keys: ClientKeys,
-    },
+    Connect(ConnectOptions),
+}
+
+#[derive(clap::Args)]
+#[command(group = clap::ArgGroup::new("services").required(true).multiple(true))]
+pub(crate) struct ServeOptions {
+    /// The UDP address to listen on
+    #[arg(value_name = "UDP_ADDR", value_parser = ListenAddress::parse)]
+    address: ListenAddress,
+    /// The HOST:PORT of a TCP server, for a client's --listen of the same name; repeatable
+    #[arg(long, value_name = "[NAME=]TCP_ADDR", value_parser = named::target::<false>, group = "services")]
+    to: Vec<Named<String>>,
+    /// A TCP address to listen on, for a client's --to of the same name; repeatable
+    #[arg(long, value_name = "NAME=TCP_ADDR", value_parser = named::listener::<true>, group = "services")]
+    listen: Vec<Named<ListenAddress>>,
+    /// The public keys that may serve a --listen, as NAME=FILE,... They must be in --allow too
+    #[arg(long, value_name = "NAME=FILE", value_delimiter = ',', value_parser = named::file, requires = "key")]
+    owner: Vec<Named<PathBuf>>,
+    #[command(flatten)]
+    options: service::Options,
+    #[command(flatten)]
+    tcp: ServerTcp,
+    #[command(flatten)]
+    keys: ServerKeys,
+}
+
+#[derive(clap::Args)]
+#[command(group = clap::ArgGroup::new("local").required(true).multiple(true))]
+pub(crate) struct ConnectOptions {
+    /// The HOST:PORT of the tunnel server
+    #[arg(value_name = "UDP_ADDR", value_parser = host_and_port)]
+    server: String,
+    /// A TCP address to listen on, for the server's --to of the same name; repeatable
+    #[arg(long, value_name = "[NAME=]TCP_ADDR", value_parser = named::listener::<false>, group = "local")]
+    listen: Vec<Named<ListenAddress>>,
+    /// The HOST:PORT of a TCP server, for the server's --listen of the same name; repeatable
+    #[arg(long, value_name = "NAME=TCP_ADDR", value_parser = named::target::<true>, group = "local")]
+    to: Vec<Named<String>>,
+    /// Carry standard input and output instead, as for ssh's ProxyCommand
+    #[arg(long, value_name = "NAME", require_equals = true, value_parser = named::name)]
+    #[arg(group = "local", conflicts_with_all = ["listen", "to"])]
+    stdio: Option<Option<ServiceName>>,
+    #[command(flatten)]
+    options: service::Options,
+    #[command(flatten)]
+    tcp: ClientTcp,
+    #[command(flatten)]
+    keys: ClientKeys,
 }
 
 pub(crate) fn run(command: Command) -> Result<(), Error> {
@@ -64,27 +96,8 @@ pub(crate) fn run(command: Command) -> Result<(), Error> {
     let runtime = runtime.map_err(|error| Error::new(Code::Other, error))?;
     let result = runtime.block_on(async {
         match command {
-            Command::Serve {
-                address,
-                to,
-                options,
-                tcp,
-                keys,
-            } => server::run(&address, to, &keys, options, tcp).await,
-            Command::Connect {
-                server,
-                listen,
-                options,
-                tcp,
-                keys,
-                ..
-            } => {
-                let dialer = dialer::Dialer::new(server, tcp.apply(keys.config()?), options);
-                match listen {
-                    Some(address) => client::listen(&address, dialer, options).await,
-                    None => client::stdio(dialer).await,
-                }
-            }
+            Command::Serve(flags) => server::run(flags).await,
+            Command::Connect(flags) => client::run(flags).await,
         }
     });
     // Do not wait for blocking tasks, because a read of standard input cannot be cancelled.

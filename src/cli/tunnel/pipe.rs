@@ -20,6 +20,14 @@ use crate::error::reason;
 pub(super) const AT_LIMIT: u16 = 257;
 /// The code with which a tunnel server resets a stream when it cannot connect to its TCP target.
 pub(super) const NO_TARGET: u16 = 258;
+/// The code for a request that names no `--to` of the server.
+pub(super) const UNKNOWN_TARGET: u16 = 260;
+/// The code for a request that names no `--listen` of which the client's key is an owner.
+pub(super) const UNKNOWN_PORT: u16 = 261;
+/// The code for a control connection whose port a newer one serves.
+pub(super) const REPLACED: u16 = 262;
+/// The code for a request that the server cannot decode.
+pub(super) const BAD_REQUEST: u16 = 263;
 
 const BUFFER_BYTES: usize = 64 << 10;
 /// After one stream is reset, the data already received from it is still forwarded to the other
@@ -29,9 +37,13 @@ const STALL: Duration = Duration::from_secs(2);
 /// Copies data between the two streams until both directions have ended. Both streams are reset if
 /// an error occurs, or if this process exits before the copying is finished.
 pub(super) async fn join(local: TcpStream, remote: Stream) -> io::Result<()> {
-    // Applications often reset their connections, so that does not count as a tunnel error. A local
-    // abort has been logged with its cause.
-    let is_routine = |error: &io::Error| match reason(error) {
+    carry(local, remote).await.or_else(unless_routine)
+}
+
+/// Applications often reset their connections, so that does not count as a tunnel error. A local
+/// abort has been logged with its cause.
+pub(super) fn unless_routine(error: io::Error) -> io::Result<()> {
+    let is_routine = match reason(&error) {
         Some(reason) => matches!(
             reason,
             CloseReason::Reset(_) | CloseReason::ReadSideGone | CloseReason::Aborted(_)
@@ -41,13 +53,7 @@ pub(super) async fn join(local: TcpStream, remote: Stream) -> io::Result<()> {
             ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::NotConnected
         ),
     };
-    carry(local, remote).await.or_else(|error| {
-        if is_routine(&error) {
-            Ok(())
-        } else {
-            Err(error)
-        }
-    })
+    if is_routine { Ok(()) } else { Err(error) }
 }
 
 async fn carry(local: TcpStream, remote: Stream) -> io::Result<()> {
@@ -93,6 +99,10 @@ pub(super) fn explain(remote: Option<&Stream>, error: io::Error) -> io::Error {
     let why = match code {
         Some(AT_LIMIT) => "the tunnel server is at its --max-connections",
         Some(NO_TARGET) => "the tunnel server cannot connect to its --to address",
+        Some(UNKNOWN_TARGET) => "the tunnel server has no such --to; the names must be the same",
+        Some(UNKNOWN_PORT) => "the tunnel server has no such --listen with this key as its --owner",
+        Some(REPLACED) => "another client has taken over the server's port",
+        Some(BAD_REQUEST) => "the tunnel server does not understand the request",
         Some(KEY_REMOVED) => KEY_REMOVED_TEXT,
         _ => return remote.and_then(|it| it.take_error().ok()?).unwrap_or(error),
     };

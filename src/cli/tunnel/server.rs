@@ -1,5 +1,6 @@
 //! The `tunnel serve` command.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,103 +9,188 @@ use std::time::Duration;
 use aqueduct::TcpMode;
 use aqueduct::tokio::{Listener, Stream};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
 
-use super::service::{self, Options, Service};
-use super::{loopback, pipe};
-use crate::address::{ListenAddress, accept_any};
+use super::named::{self, Listeners, Named, Target};
+use super::ports::{self, Port};
+use super::protocol::{Action, Request, ServiceName};
+use super::service::{self, Service};
+use super::{ServeOptions, pipe, request};
+use crate::address::accept_any;
 use crate::clients::Clients;
-use crate::dial::{Name, race};
 use crate::error::{Code, Error, log};
-use crate::keys::ServerKeys;
-use crate::tcp::ServerTcp;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
-
-pub(super) async fn run(
-    address: &ListenAddress,
-    to: String,
-    keys: &ServerKeys,
-    options: Options,
-    tcp: ServerTcp,
-) -> Result<(), Error> {
+pub(super) async fn run(flags: ServeOptions) -> Result<(), Error> {
+    let ServeOptions { options, keys, .. } = flags;
     service::start_log()?;
     let (config, clients) = keys.load(|line| log(line))?;
-    let (config, signals) = (
-        options.server_config(tcp.apply(config)),
-        service::signals()?,
-    );
+    let config = options.server_config(flags.tcp.apply(config));
+    let signals = service::signals()?;
+    let services = Arc::new(Services {
+        clients,
+        targets: named::targets(flags.to)?,
+        ports: ports::load(&flags.listen, &flags.owner, config.is_secure())?,
+    });
+    let tcp = Listeners::bind(&flags.listen)?;
     let bind = async |address| Listener::bind_with(address, &config).await;
-    let listeners = address.bind(bind, Listener::local_addr).await?;
+    let listeners = flags.address.bind(bind, Listener::local_addr).await?;
     listeners.iter().for_each(|it| keys.announce(it.1));
+    tcp.announce();
+    // Without free descriptors, the server could neither make room nor read its key files.
+    let descriptors = service::descriptors().saturating_sub(tcp.len());
+    let limit = options.max_connections().min(match config.tcp() {
+        TcpMode::Off => descriptors.max(1),
+        // A quarter may go to unauthenticated TCP connections, and each stream may need a second.
+        _ => (descriptors / 8 * 3).max(1),
+    });
     let keepalive = config.keepalive().unwrap_or_default();
     let server = Server {
         listeners,
-        clients,
-        to: Name::new(to),
+        tcp,
+        reversed: Arc::new(()),
+        reversed_max: limit.saturating_sub(services.ports.len()) / 2,
+        services,
         silence: keepalive.idle + keepalive.interval,
     };
-    // Without free descriptors, the server could neither make room nor read its key files.
-    let limit = options.max_connections().min(match config.tcp() {
-        TcpMode::Off => service::descriptors(),
-        // A quarter may go to unauthenticated TCP connections, and each stream may need a second.
-        _ => (service::descriptors() / 8 * 3).max(1),
-    });
+    if server.reversed_max == 0 && !flags.listen.is_empty() {
+        let text = format!("a limit of {limit} connections leaves none for --listen");
+        return Err(Error::new(Code::Usage, text));
+    }
     service::run(signals, server, limit, options).await;
     Ok(())
 }
 
 struct Server {
     listeners: Vec<(Listener, SocketAddr)>,
-    clients: Arc<Clients>,
-    to: Arc<Name>,
+    tcp: Listeners,
+    services: Arc<Services>,
+    /// Each connection of a TCP port holds a clone, which thus counts them.
+    reversed: Arc<()>,
+    /// Anyone can connect to a TCP port, so these leave half of the places to the clients.
+    reversed_max: usize,
     /// A client that is silent for this long has missed a keep-alive probe.
     silence: Duration,
 }
 
-impl Service for Server {
-    type Stream = Stream;
+struct Services {
+    clients: Arc<Clients>,
+    targets: BTreeMap<ServiceName, Target>,
+    ports: BTreeMap<ServiceName, Arc<Port>>,
+}
 
-    async fn accept(&mut self) -> io::Result<(Stream, SocketAddr)> {
-        accept_any(&mut self.listeners, Listener::poll_accept).await
+enum Incoming {
+    Client(Stream),
+    Port(Named<TcpStream>),
+}
+
+impl Service for Server {
+    type Stream = Incoming;
+
+    async fn accept(&mut self) -> io::Result<(Incoming, SocketAddr)> {
+        tokio::select! {
+            accepted = accept_any(&mut self.listeners, Listener::poll_accept) => {
+                accepted.map(|(stream, peer)| (Incoming::Client(stream), peer))
+            }
+            accepted = self.tcp.accept() => {
+                accepted.map(|(stream, peer)| (Incoming::Port(stream), peer))
+            }
+        }
     }
 
     fn serve(
         &self,
-        remote: Stream,
+        incoming: Incoming,
         peer: SocketAddr,
     ) -> impl Future<Output = Result<(), Error>> + Send + 'static {
-        let (admitted, to) = (self.clients.admit(remote.blocking(), peer), self.to.clone());
+        let (services, max) = (self.services.clone(), self.reversed_max);
+        let has_place = matches!(incoming, Incoming::Port(_))
+            && (Arc::strong_count(&self.reversed) <= max || self.make_room());
+        let place = has_place.then(|| self.reversed.clone());
         async move {
-            let Some(_admitted) = admitted else {
-                return Ok(());
+            let Named { name, value } = match incoming {
+                Incoming::Client(remote) => return services.serve(remote, peer).await,
+                Incoming::Port(local) => local,
             };
-            remote.set_zero_linger().map_err(Error::lost)?;
-            // Box the future, so that its memory is freed once the connection is open.
-            let connected = Box::pin(connect(&to)).await;
-            let local = connected.inspect_err(|_| remote.abort(pipe::NO_TARGET))?;
-            pipe::join(local, remote).await.map_err(Error::lost)
+            let carried = match &place {
+                Some(_) => services.ports[&name].carry(value).await,
+                None => Err(Error::new(
+                    Code::Connect,
+                    format!("refused at the limit of {max} connections for --listen"),
+                )),
+            };
+            carried.map_err(|error| error.prefixed(&name.prefix()))
         }
     }
 
     fn make_room(&self) -> bool {
-        self.clients.make_room(self.silence)
+        self.services.clients.make_room(self.silence)
     }
 
-    fn refuse(&self, stream: Stream) {
-        stream.abort(pipe::AT_LIMIT);
+    fn refuse(&self, incoming: Incoming) {
+        if let Incoming::Client(stream) = incoming {
+            stream.abort(pipe::AT_LIMIT);
+        }
     }
 }
 
-async fn connect(to: &Arc<Name>) -> Result<TcpStream, Error> {
-    let failed = |error| {
-        let text = format!("cannot connect to {}: {error}", to.as_str());
-        Error::new(Code::Connect, text)
-    };
-    let connect = async {
-        let addresses = to.resolve().await?;
-        race(&addresses, loopback::connect).await.map_err(failed)
-    };
-    let connected = timeout(CONNECT_TIMEOUT, connect).await;
-    connected.map_err(|elapsed| failed(io::Error::from(elapsed)))?
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.services.ports.values().for_each(|port| port.close());
+    }
+}
+
+impl Services {
+    async fn serve(&self, mut remote: Stream, peer: SocketAddr) -> Result<(), Error> {
+        let Some(admitted) = self.clients.admit(remote.blocking(), peer) else {
+            return Ok(());
+        };
+        remote.set_zero_linger().map_err(Error::lost)?;
+        let Request { action, name } = match request::read(&mut remote).await {
+            Ok(request) => request,
+            Err(error) => return pipe::unless_routine(error).map_err(Error::lost),
+        };
+        let result = match action {
+            Action::Connect => {
+                let connected = self.target(&name, &remote)?.connect().await;
+                let local = connected.inspect_err(|_| remote.abort(pipe::NO_TARGET))?;
+                pipe::join(local, remote).await
+            }
+            Action::Check => {
+                self.target(&name, &remote)?;
+                let confirmed = request::confirm(&mut remote).await;
+                confirmed.and(remote.set_linger(None))
+            }
+            Action::Listen => {
+                let port = self.port(&name, &remote)?;
+                log(format_args!("{peer}: {}serves the port", name.prefix()));
+                let served = port.serve(remote).await;
+                log(format_args!("{peer}: {}has left the port", name.prefix()));
+                served
+            }
+            Action::Accept(id) => {
+                self.port(&name, &remote)?.accept(id, remote, admitted);
+                Ok(())
+            }
+        };
+        result.or_else(pipe::unless_routine).map_err(Error::lost)
+    }
+
+    fn target(&self, name: &ServiceName, remote: &Stream) -> Result<&Target, Error> {
+        self.targets.get(name).ok_or_else(|| {
+            // A client of version 1 reports only the reset codes that it knows.
+            remote.abort(match request::is_supported(remote) {
+                Ok(true) => pipe::UNKNOWN_TARGET,
+                _ => pipe::NO_TARGET,
+            });
+            Error::new(Code::Connect, format!("refused: there is no --to {name}"))
+        })
+    }
+
+    fn port(&self, name: &ServiceName, remote: &Stream) -> Result<&Arc<Port>, Error> {
+        let port = self.ports.get(name).filter(|it| it.is_owner(remote));
+        port.ok_or_else(|| {
+            remote.abort(pipe::UNKNOWN_PORT);
+            let text = format!("refused: its key owns no --listen {name}");
+            Error::new(Code::Connect, text)
+        })
+    }
 }

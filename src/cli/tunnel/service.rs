@@ -4,11 +4,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use aqueduct::Config;
+use aqueduct::tokio::Stream;
+use aqueduct::{Config, Keepalive};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::protocol::VERSION;
 use crate::error::{Code, Error, log};
 use crate::outage::Outage;
 use crate::stderr::{self, Stderr};
@@ -41,6 +43,7 @@ pub(crate) struct Options {
 impl Options {
     pub(super) fn client_config(self, config: Config) -> Config {
         let config = config.with_fec(!self.no_fec).with_nodelay(true);
+        let config = config.with_datagram_max(VERSION);
         self.outage
             .client(config, KEEPALIVE_IDLE, KEEPALIVE_INTERVAL)
     }
@@ -54,6 +57,17 @@ impl Options {
     pub(super) fn max_connections(self) -> usize {
         self.max_connections as usize
     }
+}
+
+/// Makes a control connection fail after about 15 s of silence, whatever `--outage` says. A new one
+/// loses nothing, and reaches a server that has restarted or moved.
+pub(super) fn watch_control(control: &Stream) -> io::Result<()> {
+    control.set_user_timeout(Some(Duration::from_secs(15)))?;
+    control.set_keepalive(Some(Keepalive {
+        idle: Duration::from_secs(5),
+        interval: Duration::from_secs(2),
+        count: 5,
+    }))
 }
 
 /// Returns how many descriptors the connections may use in all.

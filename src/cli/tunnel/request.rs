@@ -1,0 +1,65 @@
+//! Sends and reads the request of a connection, if both peers support requests.
+
+use std::io::{self, ErrorKind};
+
+use aqueduct::tokio::Stream;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::pipe;
+use super::protocol::{Action, HEADER, Request, ServiceName, VERSIONS};
+
+/// Returns whether the peer has announced version 2 or later in the handshake.
+pub(super) fn is_supported(stream: &Stream) -> io::Result<bool> {
+    match (stream.datagram_len_max(), stream.failure()) {
+        (Some(limit), _) => Ok(VERSIONS.contains(&limit)),
+        (None, None) => Ok(false),
+        // A failed connection no longer tells the peer's limit.
+        (None, Some(_)) => Err(stream
+            .take_error()?
+            .unwrap_or(ErrorKind::NotConnected.into())),
+    }
+}
+
+/// Sends `request`. A server of version 1 would pass it on to its target, and so gets nothing.
+pub(super) async fn send(stream: &mut Stream, request: &Request) -> io::Result<()> {
+    stream.set_zero_linger()?;
+    if is_supported(stream)? {
+        return stream.write_all(&request.encode()).await;
+    }
+    if request.name.is_empty() {
+        return Ok(());
+    }
+    let why = "the tunnel server is too old for named services; upgrade it";
+    Err(io::Error::new(ErrorKind::InvalidData, why))
+}
+
+/// Reads the client's request. A client of version 1 always connects to the unnamed target.
+pub(super) async fn read(stream: &mut Stream) -> io::Result<Request> {
+    if !is_supported(stream)? {
+        let (action, name) = (Action::Connect, ServiceName::default());
+        return Ok(Request { action, name });
+    }
+    let mut header = [0; HEADER];
+    stream.read_exact(&mut header).await?;
+    let mut body = vec![0; Request::body_len(header).unwrap_or(0)];
+    stream.read_exact(&mut body).await?;
+    Request::decode(&body).ok_or_else(|| {
+        stream.abort(pipe::BAD_REQUEST);
+        io::Error::new(ErrorKind::InvalidData, "its request is malformed")
+    })
+}
+
+/// Tells the client that its `Check` or `Listen` request is granted.
+pub(super) async fn confirm(stream: &mut Stream) -> io::Result<()> {
+    stream.write_u8(0).await
+}
+
+pub(super) async fn confirmation(stream: &mut Stream) -> io::Result<()> {
+    match stream.read_u8().await? {
+        0 => Ok(()),
+        _ => Err(io::Error::new(
+            ErrorKind::InvalidData,
+            "the response is malformed",
+        )),
+    }
+}
