@@ -1,4 +1,4 @@
-//! Parses the frames of `aqueduct send` and the messages of `aqueduct perf`.
+//! Parses the frames of `aqueduct send`, the messages of `perf` and the requests of `tunnel`.
 
 #![no_main]
 #![allow(dead_code, reason = "only the parsers of these modules are used")]
@@ -9,6 +9,8 @@ mod digest;
 mod perf;
 #[path = "../../src/cli/transfer/protocol.rs"]
 mod transfer;
+#[path = "../../src/cli/tunnel/protocol.rs"]
+mod tunnel;
 
 use transfer::Frame;
 
@@ -25,6 +27,14 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
         let mut again = Vec::new();
         frame.write(&mut again).expect("a vector takes it");
         assert_eq!(Frame::read(&mut &again[..]).ok(), Some(frame));
+    }
+    let framed = bytes.split_first_chunk().and_then(|(header, rest)| {
+        rest.get(..tunnel::Request::body_len(*header)?)
+    });
+    let body = framed.unwrap_or(bytes);
+    if let Some(request) = tunnel::Request::decode(body) {
+        assert_eq!(&request.encode()[tunnel::HEADER..], body);
+        assert!(!request.name.prefix().contains(char::is_control));
     }
     let message = [&(bytes.len() as u16).to_be_bytes(), bytes].concat();
     if let Ok(request) = perf::Request::read(&mut &[&perf::PREFACE, &message[..]].concat()[..]) {

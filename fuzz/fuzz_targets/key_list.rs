@@ -1,16 +1,22 @@
-//! Parses a file of public keys. Accepted keys must survive a round trip.
+//! Parses a file of public keys, or a private key. Accepted public keys must survive a round trip.
 
 #![no_main]
 
-use aqueduct::secure::parse_public_keys;
+use aqueduct::secure::{PrivateKey, parse_public_keys};
 
 const KEY: &str = "MCowBQYDK2VwAyEAGb9ECWmEzf6FQbrBZ9w7lshQhqowtrbLDFw4rXAxZuE=";
 
 libfuzzer_sys::fuzz_target!(|text: &str| {
+    if text.starts_with("-----BEGIN OPENSSH") {
+        let file = tempfile::NamedTempFile::new().expect("a file can be created");
+        std::fs::write(&file, text).expect("the file can be written");
+        let _ = PrivateKey::load(&file);
+    }
     // Random input rarely contains a valid key or PEM markers, so substitute them for certain
     // single characters.
     let text = text
         .replace('K', KEY)
+        .replace('$', "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAI")
         .replace('<', "-----BEGIN PUBLIC KEY-----");
     match parse_public_keys(&text.replace('>', "-----END PUBLIC KEY-----"), "file") {
         Ok(keys) => {

@@ -183,6 +183,26 @@ local function dissect(tvb, pinfo, root)
     return tvb:len()
 end
 
-proto.dissector = dissect
+-- Wireshark tries the protocol that is registered for a port before any heuristic. So this takes
+-- over each registered port, and passes all other packets on to the port's own dissector.
+local ports, displaced = DissectorTable.get("udp.port"), {}
+
+function proto.dissector(tvb, pinfo, root)
+    local len, other = dissect(tvb, pinfo, root), displaced[pinfo.match_uint]
+    if len > 0 or not other then return len end
+    return other:call(tvb, pinfo, root)
+end
+
+function proto.init()
+    local own, none = Dissector.get("aqueduct"), tostring(Dissector.get("data"))
+    for port = 1, 65535 do
+        local other = ports:get_dissector(port)
+        if other and tostring(other) ~= none and tostring(other) ~= tostring(own) then
+            displaced[port] = other
+            ports:add(port, own)
+        end
+    end
+end
+
 proto:register_heuristic("udp", function(tvb, pinfo, root) return dissect(tvb, pinfo, root) > 0 end)
-DissectorTable.get("udp.port"):add_for_decode_as(proto)
+ports:add_for_decode_as(proto)

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgGroup, CommandFactory, FromArgMatches, Parser};
 
-use crate::error::{EXIT_CODES, log};
-use crate::{chain, files, kv, perf, plot, tunnel};
+use crate::error::{EXIT_CODES, Error, log};
+use crate::{chain, files, kv, perf, plot, trace, tunnel};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -61,12 +61,12 @@ pub(crate) enum Command {
 }
 
 pub(crate) fn definition() -> clap::Command {
-    require_keys(Command::command())
+    add_network_flags(Command::command())
 }
 
-/// Makes every command that has `--key` require either it or `--insecure`.
-fn require_keys(command: clap::Command) -> clap::Command {
-    let command = command.mut_subcommands(require_keys);
+/// Makes every command that has `--key` require either it or `--insecure`, and adds `--trace`.
+fn add_network_flags(command: clap::Command) -> clap::Command {
+    let command = command.mut_subcommands(add_network_flags);
     let key = command
         .get_arguments()
         .find(|it| it.get_long() == Some("key"));
@@ -86,6 +86,7 @@ fn require_keys(command: clap::Command) -> clap::Command {
         .action(ArgAction::SetTrue)
         .conflicts_with_all(others);
     command
+        .arg(trace::flag())
         .arg(insecure.help("Use no keys: nothing is encrypted, and the peer is not authenticated"))
         .group(
             ArgGroup::new("security")
@@ -96,18 +97,18 @@ fn require_keys(command: clap::Command) -> clap::Command {
 
 /// Returns the command, or the exit code after a usage error.
 pub(crate) fn parse() -> Result<Command, ExitCode> {
-    let matches = definition().try_get_matches();
-    matches
-        .and_then(|it| Command::from_arg_matches(&it))
-        .map_err(|error| {
-            if !error.use_stderr() {
-                error.exit();
-            }
-            // Print through `log`, which escapes control characters. The usage error may quote an
-            // untrusted file name that was mistaken for an option.
-            error.to_string().lines().for_each(log);
-            ExitCode::from(2)
-        })
+    let usage = |error: clap::Error| {
+        if !error.use_stderr() {
+            error.exit();
+        }
+        // Print through `log`, which escapes control characters. The usage error may quote an
+        // untrusted file name that was mistaken for an option.
+        error.to_string().lines().for_each(log);
+        ExitCode::from(2)
+    };
+    let matches = definition().try_get_matches().map_err(usage)?;
+    trace::start(&matches).map_err(Error::report)?;
+    Command::from_arg_matches(&matches).map_err(usage)
 }
 
 #[cfg(test)]

@@ -27,8 +27,8 @@ pub(crate) struct ClientKeys {
     /// This side's private key
     #[arg(long, value_name = "FILE", requires = "peer")]
     key: Option<PathBuf>,
-    /// The server's public key
-    #[arg(long, value_name = "FILE")]
+    /// Comma-separated files of the server's public keys
+    #[arg(long, value_name = "FILES")]
     peer: Vec<PathBuf>,
 }
 
@@ -42,7 +42,7 @@ impl ServerKeys {
         crate::refusals::log();
         let invalid = |error| Error::new(Code::Usage, error);
         let allowed = AllowList::load(&[(Role::Client, &self.allow)]).map_err(invalid)?;
-        let (mut config, trusted) = (Config::new(), allowed.trusted().clone());
+        let (mut config, trusted) = (crate::trace::config(), allowed.trusted().clone());
         if let Some(file) = &self.key {
             config = config.with_security(security(file, &trusted).map_err(invalid)?);
         }
@@ -71,7 +71,12 @@ impl ServerKeys {
 
 impl ClientKeys {
     pub(crate) fn config(&self) -> Result<Config, Error> {
-        read_all(&self.peer)
+        // Earlier releases did not split this flag, so the name of an existing file stays whole.
+        let split = |path: &PathBuf| match path.to_str().filter(|_| !path.exists()) {
+            Some(list) => Vec::from_iter(list.split(',').map(PathBuf::from)),
+            None => vec![path.clone()],
+        };
+        read_all(&Vec::from_iter(self.peer.iter().flat_map(split)))
             .and_then(|trusted| config(self.key.as_ref(), trusted))
             .map_err(|error| Error::new(Code::Usage, error))
     }

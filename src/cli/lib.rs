@@ -21,6 +21,7 @@ mod plot;
 mod refusals;
 mod stderr;
 mod tcp;
+mod trace;
 mod transfer;
 mod transport;
 mod tunnel;
@@ -43,7 +44,7 @@ pub fn main() -> ExitCode {
     };
     // A tunnel needs up to four descriptors per connection, and the usual soft limit is 1,024.
     let _ = rlimit::increase_nofile_limit(1 << 20);
-    #[cfg(target_os = "linux")]
+    #[cfg(unix)]
     respect_nohup();
     let _guard = aqueduct::ExitGuard::new();
     let result = match command {
@@ -75,22 +76,34 @@ pub fn main() -> ExitCode {
 
 /// Blocks SIGHUP if the process was started with it ignored, as under `nohup`. Otherwise the
 /// `ctrlc` crate would install a SIGHUP handler, and the signal would stop the program.
-#[cfg(target_os = "linux")]
+#[cfg(unix)]
 fn respect_nohup() {
     use nix::sys::signal::{SigSet, Signal};
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status
-        .lines()
-        .find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    if ignored.is_some_and(|signals| signals & 1 == 1) {
+    if is_sighup_ignored() {
         // Threads that start later inherit this thread's signal mask.
         let _ = SigSet::from(Signal::SIGHUP).thread_block();
     }
 }
 
+/// Safe Rust cannot query a signal's action. Without Linux's `/proc`, this tests a shell instead,
+/// which inherits an ignored signal (POSIX `exec`).
+#[cfg(unix)]
+fn is_sighup_ignored() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status
+        .lines()
+        .find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    let shell_survives = || {
+        let mut shell = std::process::Command::new("/bin/sh");
+        let output = shell.args(["-c", "kill -s HUP $$"]).output();
+        output.is_ok_and(|it| it.status.success())
+    };
+    ignored.map_or_else(shell_survives, |signals| signals & 1 == 1)
+}
+
 /// Runs the `kv` example.
 pub fn kv_example() -> ExitCode {
-    #[cfg(target_os = "linux")]
+    #[cfg(unix)]
     respect_nohup();
     program::set("kv", false);
     kv::run(kv::Arguments::parse())
@@ -98,7 +111,7 @@ pub fn kv_example() -> ExitCode {
 
 /// Runs the `chain` example.
 pub fn chain_example() -> ExitCode {
-    #[cfg(target_os = "linux")]
+    #[cfg(unix)]
     respect_nohup();
     program::set("chain", false);
     chain::run(chain::Arguments::parse())

@@ -9,14 +9,15 @@ use rustls::pki_types::SubjectPublicKeyInfoDer;
 use webpki::RawPublicKeyEntity;
 
 use crate::file::{KeyError, read_text};
+use crate::openssh;
 
 pub(crate) const BEGIN: &str = "-----BEGIN PUBLIC KEY-----";
 pub(crate) const END: &str = "-----END PUBLIC KEY-----";
 
 /// Reads a file of one or more public keys.
 ///
-/// Each entry is a `PUBLIC KEY` PEM block, or its base64 on one line. Blank lines, comments from
-/// `#` on, any line ending and a byte order mark are allowed.
+/// Each entry is a `PUBLIC KEY` PEM block, its base64 on one line, or an `ssh-ed25519` line of
+/// OpenSSH. Blank lines, comments from `#` on, any line ending and a byte order mark are allowed.
 ///
 /// # Errors
 /// If the file cannot be read, has no key, or has a bad entry. The error gives a bad entry's line
@@ -54,7 +55,8 @@ pub fn parse_public_keys(text: &str, origin: impl AsRef<Path>) -> Result<Vec<Pee
             (_, None) => (number, line.to_owned()),
         };
         block = None;
-        keys.push(decode(&base64).ok_or_else(|| invalid(Some(first), diagnose(&base64)))?);
+        let key = decode(&base64).or_else(|| openssh::public_key(&base64));
+        keys.push(key.ok_or_else(|| invalid(Some(first), diagnose(&base64)))?);
     }
     match block {
         Some((first, _)) => Err(invalid(
@@ -83,8 +85,8 @@ fn diagnose(entry: &str) -> &'static str {
         "this is a private key; use its .pub file, or `openssl pkey -pubout`"
     } else if entry.contains("CERTIFICATE") {
         "this is a certificate, not a public key"
-    } else if entry.starts_with("ssh-") {
-        "this is an OpenSSH key, not a PEM public key"
+    } else if entry.contains("ssh-") || entry.contains("ecdsa-") {
+        "this is an OpenSSH key that is damaged, has options, or is not Ed25519"
     } else {
         "expected a PUBLIC KEY block, its base64 on one line, or a comment after #"
     }

@@ -24,6 +24,7 @@
 
 mod file;
 mod key_list;
+mod openssh;
 mod pinning;
 mod private_key;
 mod security;

@@ -17,9 +17,8 @@ use zeroize::Zeroizing;
 
 use crate::file::{KeyError, read_text};
 use crate::key_list::{BEGIN, END};
+use crate::openssh::{self, ED25519_PREFIX};
 
-/// The bytes that precede the 32 key bytes in the PKCS #8 encoding of an Ed25519 key (RFC 8410 s7).
-const ED25519_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 const PEM_LINE_BYTES: usize = 48;
 
 /// The key with which one side proves its identity. Its `Debug` output has only the public half.
@@ -42,7 +41,7 @@ impl PrivateKey {
     }
 
     /// Loads a PEM file with an unencrypted Ed25519, ECDSA or RSA key, such as one from
-    /// `openssl genpkey -algorithm ed25519`.
+    /// `openssl genpkey -algorithm ed25519`, or an Ed25519 key from `ssh-keygen`.
     ///
     /// # Errors
     /// If the file cannot be read or has no such key.
@@ -51,8 +50,11 @@ impl PrivateKey {
         // A key pasted from a YAML file or a web page may be indented.
         let mut lines = Zeroizing::new(String::with_capacity(text.len() + 1));
         lines.extend(text.lines().flat_map(|line| [line.trim(), "\n"]));
-        let der = PrivateKeyDer::from_pem_slice(lines.as_bytes());
-        let der = der.map_err(|_| KeyError::invalid(path, None, diagnose(&text)))?;
+        let der = match lines.find(openssh::BEGIN) {
+            Some(start) => openssh::private_key(lines[start..].trim_end()),
+            None => PrivateKeyDer::from_pem_slice(lines.as_bytes()).map_err(|_| diagnose(&text)),
+        };
+        let der = der.map_err(|what| KeyError::invalid(path, None, what))?;
         PrivateKey::from_der(der).map_err(|error| KeyError::invalid(path, None, error))
     }
 
@@ -136,9 +138,7 @@ fn signer(
 fn diagnose(text: &str) -> &'static str {
     if text.contains("ENCRYPTED") {
         "the key is encrypted; remove its passphrase with `openssl pkey`"
-    } else if text.contains("OPENSSH") {
-        "this is an OpenSSH key, not a PKCS #8 key"
-    } else if text.contains(BEGIN) {
+    } else if text.contains(BEGIN) || text.contains("ssh-ed25519 ") {
         "this is a public key; a private key is needed"
     } else {
         "the file has no complete PRIVATE KEY block"

@@ -74,7 +74,7 @@ impl NodeKeys {
         }
         let node_keys = Vec::from_iter(nodes.iter().map(|(_, key)| key.clone()));
         let clients = clients.with_permanent(node_keys.clone());
-        let mut config = Config::new();
+        let mut config = crate::trace::config();
         if let Some(file) = &self.key {
             config = config.with_security(LogAccepted {
                 security: security(file, clients.trusted())?,
@@ -110,9 +110,9 @@ fn follow(clients: AllowList, endpoint: Endpoint, out: Output) {
 
 pub(crate) fn config(key: Option<&PathBuf>, trusted: Vec<PeerKey>) -> Result<Config, KeyError> {
     let Some(file) = key else {
-        return Ok(Config::new());
+        return Ok(crate::trace::config());
     };
-    Ok(Config::new().with_security(security(file, &TrustList::new(trusted))?))
+    Ok(crate::trace::config().with_security(security(file, &TrustList::new(trusted))?))
 }
 
 pub(crate) fn security(file: &Path, trusted: &TrustList) -> Result<Security, KeyError> {

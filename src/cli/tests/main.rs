@@ -91,3 +91,65 @@ fn a_server_under_nohup_outlives_its_terminal() {
         .run(&format!("send client.pub {address} --insecure"))
         .expect(0, "1 file");
 }
+
+/// Other systems have no `/proc/self/status`.
+#[cfg(target_os = "linux")]
+#[test]
+fn nohup_is_respected_without_proc() {
+    if !namespace::enter() {
+        return;
+    }
+    let mut mount = std::process::Command::new("mount");
+    assert!(
+        mount
+            .args(["-t", "tmpfs", "none", "/proc"])
+            .status()
+            .unwrap()
+            .success()
+    );
+    a_server_under_nohup_outlives_its_terminal();
+    let sandbox = Sandbox::new();
+    let (server, _) = sandbox.serve("tunnel serve 127.0.0.1:0 --to 127.0.0.1:1 --insecure");
+    server.signal("HUP");
+    server.finish().expect(0, "");
+}
+
+#[test]
+fn key_flags_are_repeated_or_separated_by_commas() {
+    let sandbox = Sandbox::new();
+    std::fs::copy(sandbox.path("server.pub"), sandbox.path("a,b")).unwrap();
+    let allow = "--allow server.pub,unknown.pub --allow client.pub";
+    let (_receiver, address) = sandbox.serve(&format!(
+        "receive 127.0.0.1:0 --into inbox --force --key server {allow}"
+    ));
+    for peer in [
+        "unknown.pub,server.pub",
+        "server.pub --peer unknown.pub",
+        "a,b",
+    ] {
+        let command = format!("send client.pub {address} --key client --peer {peer}");
+        sandbox.run(&command).expect(0, "1 file");
+    }
+}
+
+#[test]
+fn plot_draws_what_trace_records() {
+    let sandbox = Sandbox::new();
+    std::fs::write(sandbox.path("file"), process::content(100_000)).unwrap();
+    let (receiver, address) =
+        sandbox.serve("receive 127.0.0.1:0 --into inbox --once --insecure --trace traces/in");
+    let send = |to| sandbox.run(&format!("send file {address} --insecure --trace {to}"));
+    send("file/below").expect(2, "cannot write traces");
+    send("traces/out").expect(0, "1 file");
+    receiver.finish().expect(0, "1 file");
+    for directory in ["traces/in", "traces/out"] {
+        let mut files = std::fs::read_dir(sandbox.path(directory)).unwrap();
+        let trace = files.next().unwrap().unwrap().path();
+        let text = std::fs::read_to_string(&trace).unwrap();
+        assert!(text.matches("\"stream\"").count() > 2 && text.ends_with('\n'));
+        let command = format!("plot {} -o {directory}.svg", trace.display());
+        sandbox.run(&command).expect(0, "");
+        let svg = std::fs::read_to_string(sandbox.path(&format!("{directory}.svg")));
+        assert!(svg.unwrap().contains("<polyline"));
+    }
+}

@@ -1,0 +1,90 @@
+//! Converts the Ed25519 keys of `ssh-keygen` to the DER forms that TLS uses.
+
+use aqueduct_proto::crypto::PeerKey;
+use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
+
+/// The bytes that precede the 32 key bytes in the PKCS #8 encoding of an Ed25519 key (RFC 8410 s7).
+pub(crate) const ED25519_PREFIX: &[u8] =
+    b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+/// The same for a `SubjectPublicKeyInfo` (RFC 8410 s4).
+const ED25519_PUBLIC_PREFIX: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
+pub(crate) const BEGIN: &str = "-----BEGIN OPENSSH PRIVATE KEY-----";
+
+/// Parses a line of a `.pub` file. Options, as in `authorized_keys`, are refused, because their
+/// restrictions would not apply.
+pub(crate) fn public_key(line: &str) -> Option<PeerKey> {
+    let mut fields = line.split_whitespace();
+    let line = format!("{} {}", fields.next()?, fields.next()?);
+    let key = ssh_key::PublicKey::from_openssh(&line).ok()?;
+    let der = [ED25519_PUBLIC_PREFIX, &key.key_data().ed25519()?.0].concat();
+    Some(PeerKey::from_der(&der))
+}
+
+pub(crate) fn private_key(pem: &str) -> Result<PrivateKeyDer<'static>, &'static str> {
+    const UNSUPPORTED: &str = "this OpenSSH key is damaged, or is not Ed25519";
+    let key = ssh_key::PrivateKey::from_openssh(pem).map_err(|_| UNSUPPORTED)?;
+    if key.is_encrypted() {
+        return Err("the key has a passphrase; remove it from a copy with `ssh-keygen -p -f COPY`");
+    }
+    let seed: &[u8; 32] = key
+        .key_data()
+        .ed25519()
+        .ok_or(UNSUPPORTED)?
+        .private
+        .as_ref();
+    Ok(PrivatePkcs8KeyDer::from([ED25519_PREFIX, seed].concat()).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{PrivateKey, parse_public_keys};
+
+    /// These keys are from `ssh-keygen`, and have no other use.
+    const PUBLIC: &str =
+        "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIE7FfvYRqj/WxIFXLkuTMBzmkCXWQJwt8MkBzsVofqcP test";
+    const PRIVATE: &str = "
+        b3BlbnNzaC1rZXktdjEAAAAABG5vbmUAAAAEbm9uZQAAAAAAAAABAAAAMwAAAAtzc2gtZW
+        QyNTUxOQAAACBOxX72Eao/1sSBVy5LkzAc5pAl1kCcLfDJAc7FaH6nDwAAAIgtivNgLYrz
+        YAAAAAtzc2gtZWQyNTUxOQAAACBOxX72Eao/1sSBVy5LkzAc5pAl1kCcLfDJAc7FaH6nDw
+        AAAEDRePNb5kfhjBqQESrFSGCxM4Y72dj0C6HonfhJ7rhIZE7FfvYRqj/WxIFXLkuTMBzm
+        kCXWQJwt8MkBzsVofqcPAAAABHRlc3QB";
+    const WITH_PASSPHRASE: &str = "
+        b3BlbnNzaC1rZXktdjEAAAAACmFlczI1Ni1jdHIAAAAGYmNyeXB0AAAAGAAAABAvgPrdlL
+        Fk0ET0i465LgxQAAAAEAAAAAEAAAAzAAAAC3NzaC1lZDI1NTE5AAAAICuaxRr+X4JTfU+i
+        620fc1zla9GSvCgOgSdMcDGA4tBdAAAAkB/F6cPN3gaCVdy7qAk5GFVdVs8iP1ahe+8fPI
+        Lp14+zhnGPgdG0tnXp0AoAUlUyM4n5NckSGoRxHl79QwIaKOwzo7bfPI+/VYLfEqXkCCD8
+        K4MECXQnuUDKpocG01tN+mpj4m/pcnav3mTqh4RLd/6hOZiZ1JXvK4tMMoJ8NX4BaesPcn
+        cc4pM4uduENBJEvQ==";
+
+    fn load(base64: &str) -> Result<PeerKey, String> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = format!("\n{BEGIN}{base64}\n{}\n\n", BEGIN.replace("BEGIN", "END"));
+        std::fs::write(&file, text.replace('\n', "\r\n")).unwrap();
+        let key = PrivateKey::load(&file).map_err(|error| error.to_string())?;
+        Ok(key.public_key())
+    }
+
+    #[test]
+    fn both_halves_of_an_openssh_key_match() {
+        let text = format!("{PUBLIC}\n{}", PUBLIC.replace(' ', " \t"));
+        let key = load(PRIVATE).unwrap();
+        assert_eq!(
+            parse_public_keys(&text, "list").unwrap(),
+            [key.clone(), key]
+        );
+    }
+
+    #[test]
+    fn unusable_openssh_keys_get_clear_errors() {
+        assert!(load(WITH_PASSPHRASE).unwrap_err().contains("ssh-keygen -p"));
+        assert!(load(&PRIVATE[..200]).unwrap_err().contains("damaged"));
+        for (line, expected) in [
+            (format!("restrict {PUBLIC}"), "has options"),
+            (PUBLIC.replace("ssh-ed25519", "ssh-rsa"), "not Ed25519"),
+        ] {
+            let error = parse_public_keys(&line, "list").unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+}
