@@ -175,16 +175,70 @@ fn unchanged_files_cost_no_data_or_round_trips() {
     let (sent, bytes) = proxied(&sandbox, "tree --resume", |_, _| {});
     sent.expect(0, "25 files");
     assert!(bytes < 3_000, "{bytes}");
-    // The last file is offered although the receiver has answered only the greeting.
+    // The last file is offered although the receiver has answered only the greeting and the batch.
     let listener = Listener::bind("127.0.0.1:0").unwrap();
     let at = listener.local_addr().unwrap();
     let _sender = sandbox.start(&format!("send tree {at} --resume --insecure"));
     let (mut stream, mut seen) = (listener.accept().unwrap().0, Vec::new());
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    stream.write_all(&[9, 0, 0, 0, 1, 2]).unwrap();
+    stream
+        .write_all(&[9, 0, 0, 0, 1, 2, 16, 0, 0, 0, 1, 0])
+        .unwrap();
     while !seen.ends_with(b"deep") {
         assert_eq!((&stream).take(1).read_to_end(&mut seen).unwrap(), 1);
     }
+}
+
+#[test]
+fn unchanged_small_files_cost_under_one_percent() {
+    let sandbox = Sandbox::new();
+    for number in 0..1_200 {
+        let directory = sandbox.path(&format!("tree/{}/{}", number % 20, number % 60));
+        fs::create_dir_all(&directory).unwrap();
+        fs::write(directory.join(number.to_string()), content(100)).unwrap();
+    }
+    chmod(&sandbox, "tree/0/0/0", 0o600);
+    transfer(&sandbox, "tree -a --resume", "").expect(0, "");
+    for send in ["tree --resume", "tree -a --resume"] {
+        let (sent, bytes) = proxied(&sandbox, send, |_, _| {});
+        sent.expect(0, "1200 files");
+        assert!(bytes < 1_200, "{bytes}");
+    }
+    // Neither the size nor the time shows this change. The later batches are still the same.
+    let changed = File::options()
+        .write(true)
+        .open(sandbox.path("inbox/tree/0/0/60"));
+    let (changed, time) = (changed.unwrap(), stat(&sandbox, "tree/0/0/60").modified());
+    changed.write_all_at(b"?", 50).unwrap();
+    changed.set_modified(time.unwrap()).unwrap();
+    let (sent, bytes) = proxied(&sandbox, "tree -a --resume", |_, _| {});
+    sent.expect(10, "tree/0/0/60 exists already and differs");
+    assert!(bytes < 512 * 120, "{bytes}");
+    transfer(&sandbox, "tree --resume", " --force").expect(0, "1200 files");
+    assert_arrived(&sandbox);
+}
+
+#[test]
+fn batches_hide_no_difference_of_the_copy() {
+    let sandbox = place_with_tree();
+    transfer(&sandbox, "tree -a", "").expect(0, "");
+    let [source, copy] = ["tree/a", "inbox/tree/a"].map(|it| sandbox.path(it));
+    // A large file is in no digest, and its directory looks unchanged.
+    fs::remove_file(copy.join("large")).unwrap();
+    let time = source.metadata().unwrap().modified().unwrap();
+    File::open(&copy).unwrap().set_modified(time).unwrap();
+    transfer(&sandbox, "tree -a --resume", "").expect(0, "5 files");
+    assert_eq!(copy.metadata().unwrap().modified().unwrap(), time);
+    assert_arrived(&sandbox);
+
+    fs::rename(copy.join("z"), copy.join("y")).unwrap();
+    transfer(&sandbox, "tree --resume", "").expect(0, "5 files");
+    fs::remove_file(copy.join("y")).unwrap();
+    assert_arrived(&sandbox);
+
+    fs::rename(copy.join("b"), sandbox.path("outside")).unwrap();
+    symlink(sandbox.path("outside"), copy.join("b")).unwrap();
+    transfer(&sandbox, "tree --resume", "").expect(10, "is not a directory");
 }
 
 #[test]

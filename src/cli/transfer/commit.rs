@@ -21,6 +21,8 @@ const THREADS_MAX: usize = 16;
 #[derive(Default)]
 pub(super) struct Change {
     pub(super) index: u64,
+    /// Whether a verdict has confirmed the entry, which then has no index.
+    pub(super) is_confirmed: bool,
     /// Present if the entry is a file.
     pub(super) arrival: Option<Arrival>,
     /// The partial file, unless the receiver already had an identical file.

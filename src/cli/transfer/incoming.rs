@@ -13,6 +13,7 @@ use std::time::Duration;
 use std::{mem, thread};
 
 use super::commit::{BATCH_MAX, Change, commit};
+use super::comparer::Comparer;
 use super::content::{Frames, Target};
 use super::digest::Hasher;
 use super::failure::{Failure, Tally};
@@ -20,7 +21,8 @@ use super::idle::IdleReader;
 use super::inbox::Inbox;
 use super::name::join;
 use super::protocol::{
-    DATA_MAX, Entry, Frame, FrameError, Kind, OPEN_MAX, Problem, Properties, VERSION,
+    Batch, DATA_MAX, Entry, Frame, FrameError, Kind, OPEN_MAX, Problem, Properties, VERSION,
+    Verdict,
 };
 use super::report::{Arrival, Stopwatch, Terminal, escaped};
 use super::tree;
@@ -137,6 +139,8 @@ impl<'s> Incoming<'s> {
                 drop(change.written);
                 if let Err(failure) = result {
                     ended = ended.and(self.reject(change.index, failure));
+                } else if change.is_confirmed {
+                    change.arrival.iter().for_each(&mut *arrived);
                 } else {
                     if self.is_version_2.load(Relaxed) {
                         self.reply(&Frame::Done {
@@ -225,6 +229,7 @@ struct Reader<'s> {
     closed: Option<Vec<u8>>,
     open: VecDeque<Open>,
     next_index: u64,
+    comparer: Comparer,
 }
 
 impl<'s> Reader<'s> {
@@ -239,6 +244,7 @@ impl<'s> Reader<'s> {
             closed,
             open,
             next_index,
+            comparer: Comparer::default(),
         }
     }
 
@@ -324,11 +330,29 @@ impl<'s> Reader<'s> {
                 })?;
             }
             Frame::Entry(entry) if is_version_2 => self.entry(&entry)?,
+            Frame::Batch(batch) if is_version_2 => self.compare(&batch)?,
             Frame::Start { offset } => self.content(Some(offset))?,
             Frame::Cancel if is_version_2 => self.content(None)?,
             frame => return Err(Failure::unexpected(frame)),
         }
         Ok(())
+    }
+
+    fn compare(&mut self, batch: &Batch) -> Result<(), Failure> {
+        let (verdict, files) = match self.shared.destination {
+            Destination::Inbox(inbox) => self.comparer.compare(inbox.directory(), batch),
+            Destination::Stdout { .. } => (Verdict::Different, Vec::new()),
+        };
+        self.shared.reply(&Frame::Verdict(verdict));
+        let flushed = self.shared.flush();
+        flushed.map_err(|error| Failure::stream(BETWEEN_FILES, &error))?;
+        files.into_iter().try_for_each(|arrival| {
+            self.commit(Change {
+                is_confirmed: true,
+                arrival: Some(arrival),
+                ..Change::default()
+            })
+        })
     }
 
     fn commit(&self, change: Change) -> Result<(), Failure> {
@@ -484,6 +508,7 @@ impl<'s> Reader<'s> {
         };
         match content {
             Ok(Some(content)) => self.commit(Change {
+                is_confirmed: false,
                 index,
                 arrival: Some(Arrival {
                     path,

@@ -8,10 +8,14 @@
 //! At the receiver, `incoming` reads the entries from one stream, and `content` stores a file's
 //! data. `inbox` is the receiving directory, `name` and `part` are its file names and partial
 //! files, `tree` creates its directories and links, and `commit` makes all of them durable.
+//!
+//! To resume, the sender first asks about batches of entries by their `summary`, which the
+//! receiver's `comparer` checks.
 
 use std::time::Duration;
 
 mod commit;
+mod comparer;
 mod content;
 pub(crate) mod digest;
 pub(crate) mod failure;
@@ -29,6 +33,7 @@ pub(crate) mod receive;
 pub(crate) mod report;
 pub(crate) mod send;
 pub(crate) mod source;
+mod summary;
 mod tree;
 mod wire;
 

@@ -19,6 +19,11 @@ fn read_bits(metadata: &Metadata) -> u16 {
     if metadata.is_dir() { 0o055 } else { 0o044 }
 }
 
+/// Returns those of the bits for reading that the entry grants to users other than its owner.
+pub(super) fn readers(metadata: &Metadata) -> u16 {
+    of(metadata) & read_bits(metadata)
+}
+
 /// Returns whether some users may not read the file or directory.
 pub(super) fn is_restricted(metadata: &Metadata) -> bool {
     !of(metadata) & read_bits(metadata) != 0

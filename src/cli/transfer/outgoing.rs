@@ -5,6 +5,7 @@ use std::net::Shutdown;
 use std::time::Duration;
 use std::{io, mem};
 
+use self::batches::Batches;
 use super::digest::Digest;
 use super::failure::Failure;
 use super::protocol::{
@@ -17,6 +18,7 @@ use super::source::{Source, Type, bad_name};
 use super::wire::{Reply, UNCONFIRMED_MAX, Wire};
 use crate::transport::{self, Repairs};
 
+mod batches;
 mod upload;
 
 /// How long to wait for the end of the receiver's stream after the last confirmation.
@@ -63,6 +65,8 @@ pub(super) struct Outgoing<'s, 'q> {
     unanswered: VecDeque<u64>,
     /// The files whose content is not sent yet. Only a file that is sent next stays open.
     open: VecDeque<(u64, Option<Reading>)>,
+    /// Present if the receiver is asked about batches before their entries are offered.
+    batches: Option<Batches>,
     /// Whether the user has been told that the receiver cannot restrict directories.
     has_warned: bool,
     buffer: Vec<u8>,
@@ -87,6 +91,7 @@ impl<'s, 'q> Outgoing<'s, 'q> {
             unconfirmed: BTreeMap::new(),
             unanswered: VecDeque::new(),
             open: VecDeque::new(),
+            batches: None,
             has_warned: false,
             buffer: vec![0; DATA_MAX],
             repairs: Repairs::default(),
@@ -177,7 +182,11 @@ impl<'s, 'q> Outgoing<'s, 'q> {
     }
 
     fn entries(&mut self) -> Result<(), Failure> {
+        if self.is_version_2 && self.queue.sources.options.may_exist {
+            self.batches = Some(Batches::new(self.queue));
+        }
         loop {
+            self.ask()?;
             while self.may_offer() {
                 let Some(next) = self.queue.next() else { break };
                 self.offer(next)?;
@@ -185,12 +194,34 @@ impl<'s, 'q> Outgoing<'s, 'q> {
             if let Some((index, reading)) = self.open.pop_front() {
                 self.upload(index, reading)?;
                 self.take_ready()?;
-            } else if !self.unconfirmed.is_empty() || !self.unanswered.is_empty() {
+            } else if self.is_waiting() {
                 self.take_next()?;
-            } else if !self.queue.next_round()? {
+            } else if self.batches.as_ref().is_none_or(Batches::is_walked)
+                && !self.queue.next_round()?
+            {
                 return self.end();
             }
         }
+    }
+
+    /// Sends the batches that are due.
+    fn ask(&mut self) -> Result<(), Failure> {
+        while let Some(batches) = &mut self.batches {
+            let Some(batch) = batches.next(self.queue, &mut self.buffer) else {
+                break;
+            };
+            self.doing = escaped(&batch.last);
+            self.write(&Frame::Batch(batch))?;
+            self.flush()?;
+            self.take_ready()?;
+        }
+        Ok(())
+    }
+
+    fn is_waiting(&self) -> bool {
+        !self.unconfirmed.is_empty()
+            || !self.unanswered.is_empty()
+            || self.batches.as_ref().is_some_and(Batches::is_waiting)
     }
 
     fn may_offer(&self) -> bool {
@@ -372,6 +403,15 @@ impl<'s, 'q> Outgoing<'s, 'q> {
                 if let Some(entry) = self.unconfirmed.remove(&index) {
                     self.queue
                         .retry_or_fail(entry.source, Failure::AtPeer { problem, text });
+                }
+                Ok(())
+            }
+            Frame::Verdict(verdict) => {
+                let batches = self.batches.as_mut();
+                let batches = batches.ok_or(Failure::Protocol("it answered no batch"))?;
+                for arrival in batches.take(self.queue, verdict)? {
+                    self.queue.bar.inc(arrival.size);
+                    (self.arrived)(&arrival, Repairs::default());
                 }
                 Ok(())
             }

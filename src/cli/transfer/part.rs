@@ -34,9 +34,13 @@ impl Candidate {
     /// A symbolic link is not followed, because it could lead out of the directory.
     pub(crate) fn examine(path: &Path, sizes: RangeInclusive<u64>) -> Option<Candidate> {
         let metadata = path.symlink_metadata().ok()?;
-        if !sizes.contains(&metadata.len()) {
-            return None;
-        }
+        sizes
+            .contains(&metadata.len())
+            .then(|| Candidate::hash(path, metadata))?
+    }
+
+    /// Hashes the file at `path`, if it is still the regular file that `metadata` describes.
+    pub(crate) fn hash(path: &Path, metadata: Metadata) -> Option<Candidate> {
         let mut file = open_regular(path, &metadata).ok()??;
         let mut hasher = Hasher::default();
         hasher.update_from(&mut file, metadata.len()).ok()?;

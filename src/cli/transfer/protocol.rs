@@ -61,6 +61,8 @@
 //! | 12 | `Rejected` | receiver | index of the entry (64 bits), then as in `Failed` |
 //! | 13 | `Cancel` | sender | empty |
 //! | 14 | `Hole` | sender | a number of zero bytes, from 1 to [`DATA_MAX`] (64 bits) |
+//! | 15 | `Batch` | sender | see [`Batch`] |
+//! | 16 | `Verdict` | receiver | the answer to the oldest `Batch` (8 bits, in the order of [`Verdict`]) |
 //!
 //! `Entry` replaces `Offer`, and `Done` replaces `Verified`. `Directory` selects an existing
 //! directory, or the top one if its path is empty. `Rejected` may come at any time, and ends only
@@ -70,6 +72,9 @@
 //! may be open, so resuming does not wait a round trip for each. `Start`, `Data`, `Hole` and `End`
 //! refer to the oldest. `End` closes it, and so does `Cancel` in place of any of the four. A
 //! canceled entry gets no `Done`.
+//!
+//! A `Batch` asks whether the receiver has a run of a tree's entries, without naming them. The run
+//! starts after the previous batch, or with the top directory if that batch was in another tree.
 
 use std::io::{self, Read, Write};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -86,8 +91,10 @@ pub(crate) const NAME_MAX: usize = 255;
 const LEGACY_NAME_MAX: usize = 250;
 /// The longest message in a `Failed` frame, in bytes.
 pub(crate) const TEXT_MAX: usize = 512;
-/// The longest body of a frame other than `Data`, in bytes.
-pub(crate) const BODY_MAX: usize = 29 + NAME_MAX + DIGEST + PATH_MAX;
+/// The longest body of a frame other than `Data`, in bytes. It is that of a `Batch`.
+pub(crate) const BODY_MAX: usize = 3 + 3 * DIGEST + PATH_MAX + 1 + NAME_MAX;
+/// The most entries in a `Batch`. One that differs costs an offer for each.
+pub(crate) const BATCH_MAX: usize = 512;
 /// The longest path of a directory in bytes.
 pub(crate) const PATH_MAX: usize = 4_096;
 /// The size of a frame header, which holds the kind and the length.
@@ -148,6 +155,62 @@ pub(crate) enum Frame {
     Hole {
         length: usize,
     },
+    Batch(Batch),
+    Verdict(Verdict),
+}
+
+/// A run of entries. `summary` defines their order and digests.
+///
+/// The body holds flags (8 bits: 1 is `is_directory`, 2 `is_archive`), `count` (16 bits), `digests`
+/// and `last`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Batch {
+    /// The path of the entry with which the run ends.
+    pub(crate) last: Vec<u8>,
+    /// Whether that entry is a directory.
+    pub(crate) is_directory: bool,
+    pub(crate) is_archive: bool,
+    /// The number of entries in the digests, at most [`BATCH_MAX`].
+    pub(crate) count: u16,
+    /// The receiver's own digest must be one of these.
+    pub(crate) digests: [Digest; 3],
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Verdict {
+    Different,
+    /// The entries in the digest count as received.
+    Same,
+    /// The top directory does not exist.
+    New,
+}
+
+impl Batch {
+    fn encode(&self) -> Vec<u8> {
+        let flags = [to_bits([self.is_directory, self.is_archive])];
+        let digests = self.digests.map(|it| it.0);
+        [
+            &flags[..],
+            &self.count.to_be_bytes(),
+            digests.as_flattened(),
+            &self.last,
+        ]
+        .concat()
+    }
+
+    fn decode(mut fields: Fields<'_>) -> Result<Batch, FrameError> {
+        let ([flags], count) = (fields.take()?, u16::from_be_bytes(fields.take()?));
+        if usize::from(count) > BATCH_MAX {
+            return Err(FrameError::Malformed("a batch is too long"));
+        }
+        Ok(Batch {
+            digests: [fields.take()?, fields.take()?, fields.take()?].map(Digest),
+            last: fields.0.to_vec(),
+            is_directory: flags & 1 != 0,
+            is_archive: flags & 2 != 0,
+            count,
+        })
+    }
 }
 
 /// Something to store in the selected directory.
@@ -405,6 +468,8 @@ impl Frame {
             }
             Frame::Cancel => (13, Vec::new()),
             Frame::Hole { length } => (14, (*length as u64).to_be_bytes().to_vec()),
+            Frame::Batch(batch) => (15, batch.encode()),
+            Frame::Verdict(verdict) => (16, vec![*verdict as u8]),
         }
     }
 
@@ -429,10 +494,11 @@ impl Frame {
             5 | 6 => DIGEST..=DIGEST,
             7 => 1..=1 + TEXT_MAX,
             8 => 0..=PATH_MAX,
-            9 => 1..=1,
-            10 => 13..=BODY_MAX,
+            9 | 16 => 1..=1,
+            10 => 13..=29 + NAME_MAX + DIGEST + PATH_MAX,
             12 => 9..=9 + TEXT_MAX,
             13 => 0..=0,
+            15 => 4 + 3 * DIGEST..=BODY_MAX,
             _ => return Err(FrameError::Malformed("unknown frame type")),
         };
         if !allowed.contains(&length) {
@@ -499,6 +565,12 @@ impl Frame {
                 Ok(length @ 1..=DATA_MAX) => Frame::Hole { length },
                 _ => return Err(FrameError::Malformed("a hole has an invalid length")),
             },
+            15 => Frame::Batch(Batch::decode(fields)?),
+            16 => Frame::Verdict(match fields.take()? {
+                [1] => Verdict::Same,
+                [2] => Verdict::New,
+                _ => Verdict::Different,
+            }),
             _ => {
                 let [code] = fields.take()?;
                 Frame::Failed {
@@ -582,131 +654,5 @@ fn shortened(text: &str) -> &str {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn every_frame() -> Vec<Frame> {
-        let digest = Digest([7; 32]);
-        vec![
-            Frame::Offer {
-                size: u64::MAX,
-                resume: true,
-                attributes: Attributes {
-                    is_private: true,
-                    ..Attributes::default()
-                },
-                name: "größe.txt".into(),
-            },
-            Frame::Directory { path: "a/b".into() },
-            Frame::Part {
-                length: 1 << 40,
-                digest,
-            },
-            Frame::Start { offset: 5 },
-            Frame::Data { length: DATA_MAX },
-            Frame::End { digest },
-            Frame::Verified { digest },
-            Frame::Failed {
-                problem: Problem::DiskFull,
-                text: "no space left".into(),
-            },
-            Frame::Hello { version: VERSION },
-            Frame::Entry(Entry {
-                kind: Kind::HardLink {
-                    digest,
-                    target: vec![b'p'; PATH_MAX],
-                },
-                name: vec![b'n'; NAME_MAX],
-                properties: Properties {
-                    mode: 0o640,
-                    modified: Some(UNIX_EPOCH - Duration::from_millis(1_500)),
-                },
-                may_exist: true,
-                ..Entry::default()
-            }),
-            Frame::Done { index: 3 },
-            Frame::Rejected {
-                index: 4,
-                problem: Problem::Exists,
-                text: "it exists".into(),
-            },
-            Frame::Cancel,
-            Frame::Hole { length: DATA_MAX },
-        ]
-    }
-
-    fn encoded(frame: &Frame) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        frame.write(&mut bytes).unwrap();
-        bytes
-    }
-
-    #[test]
-    fn every_frame_round_trips() {
-        for frame in every_frame() {
-            assert_eq!(Frame::read(&mut &encoded(&frame)[..]).unwrap(), frame);
-        }
-    }
-
-    #[test]
-    fn truncated_frame_is_not_a_clean_eof() {
-        for frame in every_frame() {
-            let bytes = encoded(&frame);
-            for length in 0..bytes.len() {
-                let error = Frame::read(&mut &bytes[..length]).unwrap_err();
-                assert_eq!(
-                    matches!(error, FrameError::Ended),
-                    length == 0,
-                    "{frame:?}, {length}"
-                );
-            }
-        }
-    }
-
-    #[test]
-    fn huge_length_is_rejected_for_every_frame_kind() {
-        for kind in 0..=u8::MAX {
-            let bytes = [kind, 0xff, 0xff, 0xff, 0xff];
-            let error = Frame::read(&mut &bytes[..]).unwrap_err();
-            assert!(
-                matches!(error, FrameError::Malformed(_)),
-                "kind {kind}: {error}"
-            );
-        }
-    }
-
-    #[test]
-    fn empty_data_frame_is_rejected() {
-        assert!(matches!(
-            Frame::read(&mut &[4, 0, 0, 0, 0][..]),
-            Err(FrameError::Malformed(_))
-        ));
-    }
-
-    #[test]
-    fn legacy_names_are_utf_8_of_at_most_250_bytes() {
-        assert!(is_legacy_name(&[b'n'; 250]));
-        assert!(!is_legacy_name(&[b'n'; 251]) && !is_legacy_name(b"\xff"));
-    }
-
-    #[test]
-    fn error_codes_round_trip() {
-        for problem in Problem::ALL {
-            assert_eq!(Problem::from_code(problem.code()), problem);
-        }
-        assert_eq!(Problem::from_code(200), Problem::Other);
-    }
-
-    #[test]
-    fn failure_text_is_truncated_and_sanitized() {
-        let text = format!("\x1b[2J{}", "é".repeat(TEXT_MAX));
-        let bytes = encoded(&Frame::Failed {
-            problem: Problem::Other,
-            text,
-        });
-        let Frame::Failed { text, .. } = Frame::read(&mut &bytes[..]).unwrap() else {
-            panic!()
-        };
-        assert!(text.len() <= TEXT_MAX && text.starts_with("?[2Jé"));
-    }
-}
+#[path = "protocol/tests.rs"]
+mod tests;

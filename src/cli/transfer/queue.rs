@@ -44,6 +44,7 @@ pub(super) struct Queue<'s> {
     pub(super) has_own_failure: bool,
     woken: Receiver<()>,
     walk: Walk<'s>,
+    is_walk_detached: bool,
     /// The entries that come before the rest of the walk.
     ready: VecDeque<Source>,
     changed: Vec<Source>,
@@ -75,6 +76,7 @@ impl<'s> Queue<'s> {
             has_own_failure: false,
             woken,
             walk: sources.walk(),
+            is_walk_detached: false,
             ready: VecDeque::new(),
             changed: Vec::new(),
             busy: Vec::new(),
@@ -87,13 +89,36 @@ impl<'s> Queue<'s> {
     }
 
     fn pop(&mut self) -> Option<Source> {
-        while self.ready.is_empty() {
+        match self.ready.pop_front() {
+            None if !self.is_walk_detached => self.walk(),
+            next => next,
+        }
+    }
+
+    /// Returns the next entry of the walk, and reports those that fail.
+    pub(super) fn walk(&mut self) -> Option<Source> {
+        loop {
             match self.walk.next()? {
                 Ok(source) => return Some(source),
                 Err(failure) => self.fail(failure),
             }
         }
-        self.ready.pop_front()
+    }
+
+    /// Leaves it to the caller to [`Queue::walk`] and [`Queue::push`]. Returns the entries that
+    /// come before the rest of the walk.
+    pub(super) fn detach_walk(&mut self) -> VecDeque<Source> {
+        self.is_walk_detached = true;
+        mem::take(&mut self.ready)
+    }
+
+    pub(super) fn push(&mut self, source: Source) {
+        self.ready.push_back(source);
+    }
+
+    /// Returns the number of entries that are ready to be offered.
+    pub(super) fn len(&self) -> usize {
+        self.ready.len()
     }
 
     /// Puts `sources` before all other entries.

@@ -52,12 +52,20 @@ pub(super) struct Source {
     pub(super) is_hidden: bool,
     /// How often the file has changed before it was completely read.
     pub(super) changes: u8,
+    /// Whether the receiver is known to have no part of it.
+    pub(super) is_new: bool,
 }
 
 impl Source {
     /// Returns the path at the receiver.
     pub(super) fn destination(&self) -> Vec<u8> {
         join(&self.directory, &self.name)
+    }
+
+    /// Returns the first component of the path at the receiver.
+    pub(super) fn root(&self) -> &[u8] {
+        let first = self.directory.split(|it| *it == b'/').next();
+        first.filter(|it| !it.is_empty()).unwrap_or(&self.name)
     }
 
     /// Follows a symbolic link only if the user has named it.
@@ -173,6 +181,7 @@ fn root(kind: Type, path: &Path, name: Option<&OsStr>) -> Source {
         name: name.unwrap_or_default().as_encoded_bytes().to_vec(),
         is_hidden: false,
         changes: 0,
+        is_new: false,
     }
 }
 

@@ -11,8 +11,8 @@ use crate::transport::Stream;
 /// The maximum number of entries that are offered but not yet confirmed.
 pub(super) const UNCONFIRMED_MAX: usize = 2 * OPEN_MAX;
 /// The capacity of the response queue. It holds the responses for all unconfirmed and canceled
-/// entries, so the receiver never blocks on a write.
-pub(super) const REPLIES_MAX: usize = 2 * (UNCONFIRMED_MAX + OPEN_MAX) + 4;
+/// entries and for all batches, so the receiver never blocks on a write.
+pub(super) const REPLIES_MAX: usize = 2 * (UNCONFIRMED_MAX + OPEN_MAX) + UNCONFIRMED_MAX + 4;
 /// How many bytes to collect for one write.
 const BUFFER: usize = 16 << 10;
 

@@ -111,7 +111,7 @@ impl Outgoing<'_, '_> {
     ) -> Result<Option<Sent>, Failure> {
         let (options, size) = (self.queue.sources.options, offered.map_or(0, |it| it.size));
         // In version 1, sending a small file again is faster than a round trip.
-        if options.resume && (self.is_version_2 || size > DATA_MAX as u64) {
+        if options.resume && !source.is_new && (self.is_version_2 || size > DATA_MAX as u64) {
             self.await_part(index)?;
         }
         let mut reading = reading.map_or_else(|| Reading::open(source), Ok)?;
