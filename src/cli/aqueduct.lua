@@ -190,7 +190,9 @@ local ports, displaced = DissectorTable.get("udp.port"), {}
 function proto.dissector(tvb, pinfo, root)
     local len, other = dissect(tvb, pinfo, root), displaced[pinfo.match_uint]
     if len > 0 or not other then return len end
-    return other:call(tvb, pinfo, root)
+    -- A malformed packet raises an error, which Wireshark has shown already.
+    local is_done, taken = pcall(other.call, other, tvb, pinfo, root)
+    return is_done and taken or tvb:len()
 end
 
 function proto.init()

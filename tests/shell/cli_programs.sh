@@ -107,3 +107,15 @@ files = list(pathlib.Path("www/tree").iterdir())
 assert len(files) == 200 and all(file.read_bytes() in stream for file in files)'
 [ -n "$(fields plain 'aqueduct.ack.offset > 2000000 && aqueduct.ack.range' -e frame.number)" ] || fail "no final ACK"
 echo "tshark dissected both captures"
+
+# A SYN wins on the ports of other protocols, whose own packets still reach their dissectors.
+python3 -c '
+import struct
+syn = b"\x11" + bytes(15) + struct.pack(">IBBH", 1000, 12, 0, 1472) + b"\1" * 8 + bytes(16)
+dns = bytes.fromhex("abcd01000001000000000000") + b"\4test\0\0\1\0\1"
+for port, data in [(53, syn), (123, syn), (4500, syn), (5000, syn), (53, dns), (53, dns[:15])]:
+    print("000000", (struct.pack(">HHHH", 50000, port, 8 + len(data), 0) + data).hex(" "))' |
+    text2pcap -q -i 17 - ports.pcapng >/dev/null
+[ "$(fields ports aqueduct -e udp.dstport | xargs)" = "53 123 4500 5000" ] || fail "another protocol wins"
+[ "$(fields ports 'dns && !_ws.lua.error' -e frame.number | xargs)" = "5 6" ] || fail "DNS is not dissected"
+echo "tshark prefers aqueduct on other protocols' ports"

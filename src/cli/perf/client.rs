@@ -11,9 +11,8 @@ use super::diagnosis;
 use super::flow::{self, Connection};
 use super::protocol::{
     self, CONNECT_TIMEOUT, Direction, Greeting, INTERVALS, Load, Received, Request, Sent, Token,
-    WARM_UP_INTERVALS,
 };
-use super::report::{Latency, Ping, Report, Test, Transport};
+use super::report::{Ping, Report, Test, Transport};
 use crate::dial::{race, wildcard};
 use crate::error::{Code, Error, log, reason};
 use crate::transfer::report::escaped;
@@ -169,28 +168,12 @@ impl Client {
                 (loaded, flow.join().expect("a flow does not panic"))
             });
             let ((received, sent), loaded) = (carried?, loaded?);
-            let interval = (plan.time / INTERVALS).as_secs_f64();
-            let rates = received.bytes.map(|bytes| bytes as f64 * 8e-6 / interval);
-            let counted = &rates[WARM_UP_INTERVALS as usize..];
-            let goodput = counted.iter().sum::<f64>() / counted.len() as f64;
-            let warm =
-                loaded.partition_point(|it| it.at_s < interval * f64::from(WARM_UP_INTERVALS));
             report.tests.push(Test {
-                transport,
-                direction,
                 tcp_algorithm: match direction {
                     Direction::Up => echo.algorithm(),
                     Direction::Down => self.server_algorithm.as_ref().map(escaped),
                 },
-                goodput_mbps: goodput,
-                idle_rtt_ms: Latency::of(&idle),
-                loaded_rtt_ms: Latency::of(&loaded[warm..]).or(Latency::of(&loaded)),
-                loss_percent: sent.map(|it| it.loss() * 100.0),
-                sender: sent,
-                socket_drops: received.socket_drops,
-                interval_s: interval,
-                interval_mbps: rates,
-                pings: loaded,
+                ..Test::new(transport, load, (&received, sent), (&idle, loaded))
             });
         }
         Ok(())

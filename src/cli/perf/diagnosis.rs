@@ -175,6 +175,7 @@ mod tests {
             loss_percent: None,
             sender: (transport == Transport::Aqueduct).then_some(sent),
             socket_drops: 0,
+            silence_s: Some(pause_ms / 1e3),
             interval_s: 0.25,
             interval_mbps,
             pings,

@@ -6,6 +6,11 @@ use super::report::{Test, bit_rate};
 /// The shortest pause that counts as an outage, in seconds and in loaded round trips.
 const OUTAGE_S: f64 = 0.75;
 const OUTAGE_RTTS: f64 = 4.0;
+/// A pause is no outage unless the flow's mean rate would have carried this many packets in it.
+const OUTAGE_PACKETS: f64 = 4.0;
+/// The same for an earlier release, which reports only the stream's data. After a loss, that pauses
+/// while packets keep arriving, until the retransmission has passed the queue.
+const OUTAGE_PACKETS_UNSEEN: f64 = 100.0;
 /// Fewer packets than this give no reliable rate.
 const PACKETS_MIN: u64 = 100;
 /// The rate is unsteady if one third of the measurement has less than this share of another.
@@ -24,7 +29,13 @@ pub(super) fn outage(test: &Test) -> Option<f64> {
         .median
         .min(test.idle_rtt_ms?.median * 4.0)
         / 1e3;
-    (pause.min(slowest) >= OUTAGE_S.max(rtt * OUTAGE_RTTS)).then_some(pause)
+    let (pause, packets) = match test.silence_s {
+        Some(silence) => (pause.min(silence), OUTAGE_PACKETS),
+        None => (pause, OUTAGE_PACKETS_UNSEEN),
+    };
+    let mbps = test.interval_mbps.iter().sum::<f64>() / test.interval_mbps.len() as f64;
+    let is_missed = pause * mbps * 1e6 / 8.0 >= packets * f64::from(test.sender?.path_mtu);
+    (is_missed && pause.min(slowest) >= OUTAGE_S.max(rtt * OUTAGE_RTTS)).then_some(pause)
 }
 
 /// Returns why the measurement is too short for this path, if it is.

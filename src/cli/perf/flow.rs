@@ -132,7 +132,7 @@ pub(super) fn send(
     Ok(())
 }
 
-fn since(before: &Info, now: &Info, window_bytes: u64) -> Sent {
+pub(super) fn since(before: &Info, now: &Info, window_bytes: u64) -> Sent {
     let total = now
         .time_sending
         .saturating_sub(before.time_sending)
@@ -170,6 +170,10 @@ pub(super) fn receive(mut from: &Connection, load: Load) -> io::Result<Received>
             Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
             result => or_zero_on_timeout(result)?,
         };
+        if let Some(stream) = from.aqueduct() {
+            let silence = (len == 0).then(|| stream.info().since_heard);
+            received.note_silence(silence.unwrap_or_default());
+        }
         let index = start.elapsed().div_duration_f64(interval) as usize;
         if index >= WARM_UP_INTERVALS as usize {
             baseline.get_or_insert_with(drops);

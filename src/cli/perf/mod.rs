@@ -8,6 +8,8 @@ mod flow;
 mod protocol;
 mod report;
 mod server;
+#[cfg(test)]
+mod tests;
 
 use std::fmt::Display;
 use std::fs::File;

@@ -66,6 +66,8 @@ pub(super) struct Received {
     pub(super) bytes: [u64; INTERVALS as usize],
     /// The number of packets that the receiver's kernel dropped after the warm-up.
     pub(super) socket_drops: u64,
+    /// The longest time in which no packet arrived, in seconds. TCP and earlier releases have none.
+    pub(super) silence_s: Option<f64>,
 }
 
 /// The statistics from an aqueduct sender's `info()` since the warm-up.
@@ -82,6 +84,12 @@ pub(super) struct Sent {
     /// The largest receive window seen, including unread data.
     pub(super) window_bytes: u64,
     pub(super) min_rtt_s: f64,
+}
+
+impl Received {
+    pub(super) fn note_silence(&mut self, time: Duration) {
+        self.silence_s = Some(time.as_secs_f64().max(self.silence_s.unwrap_or(0.0)));
+    }
 }
 
 impl Sent {

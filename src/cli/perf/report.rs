@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::protocol::{Direction, INTERVALS, Sent};
+use super::protocol::{Direction, INTERVALS, Load, Received, Sent, WARM_UP_INTERVALS};
 
 #[derive(Serialize)]
 pub(super) struct Report {
@@ -61,6 +61,8 @@ pub(super) struct Test {
     pub(super) loss_percent: Option<f64>,
     pub(super) sender: Option<Sent>,
     pub(super) socket_drops: u64,
+    #[serde(skip)]
+    pub(super) silence_s: Option<f64>,
     pub(super) interval_s: f64,
     pub(super) interval_mbps: [f64; INTERVALS as usize],
     pub(super) pings: Vec<Ping>,
@@ -91,6 +93,33 @@ impl Latency {
 }
 
 impl Test {
+    pub(super) fn new(
+        transport: Transport,
+        load: Load,
+        (received, sent): (&Received, Option<Sent>),
+        (idle, loaded): (&[Ping], Vec<Ping>),
+    ) -> Self {
+        let interval = (load.time / INTERVALS).as_secs_f64();
+        let rates = received.bytes.map(|bytes| bytes as f64 * 8e-6 / interval);
+        let counted = &rates[WARM_UP_INTERVALS as usize..];
+        let warm = loaded.partition_point(|it| it.at_s < interval * f64::from(WARM_UP_INTERVALS));
+        Test {
+            transport,
+            direction: load.direction,
+            tcp_algorithm: None,
+            goodput_mbps: counted.iter().sum::<f64>() / counted.len() as f64,
+            idle_rtt_ms: Latency::of(idle),
+            loaded_rtt_ms: Latency::of(&loaded[warm..]).or(Latency::of(&loaded)),
+            loss_percent: sent.map(|it| it.loss() * 100.0),
+            sender: sent,
+            socket_drops: received.socket_drops,
+            silence_s: received.silence_s,
+            interval_s: interval,
+            interval_mbps: rates,
+            pings: loaded,
+        }
+    }
+
     pub(super) fn name(&self) -> String {
         let algorithm = self.tcp_algorithm.as_ref().map(|name| format!(" ({name})"));
         format!(
