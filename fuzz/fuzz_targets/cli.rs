@@ -28,9 +28,9 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
         frame.write(&mut again).expect("a vector takes it");
         assert_eq!(Frame::read(&mut &again[..]).ok(), Some(frame));
     }
-    let framed = bytes.split_first_chunk().and_then(|(header, rest)| {
-        rest.get(..tunnel::Request::body_len(*header)?)
-    });
+    let framed = bytes
+        .split_first_chunk()
+        .and_then(|(header, rest)| rest.get(..tunnel::Request::body_len(*header)?));
     let body = framed.unwrap_or(bytes);
     if let Some(request) = tunnel::Request::decode(body) {
         assert_eq!(&request.encode()[tunnel::HEADER..], body);
