@@ -10,6 +10,7 @@ use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 
 use super::protocol::{Action, Request, ServiceName};
 use super::service::{self, Options};
+use super::turns::Turns;
 use super::{pipe, request};
 use crate::dial::{Name, race, wildcard};
 use crate::error::Error;
@@ -26,6 +27,7 @@ pub(super) struct Dialer {
     server: Arc<Name>,
     own_sockets: Semaphore,
     shared: Arc<Shared>,
+    turns: Turns,
 }
 
 struct Shared {
@@ -46,6 +48,7 @@ impl Dialer {
                 config: options.client_config(config),
                 endpoints: Default::default(),
             }),
+            turns: Turns::default(),
         }
     }
 
@@ -67,10 +70,13 @@ impl Dialer {
     async fn connect(&self) -> Result<(Stream, Option<SemaphorePermit<'_>>), Error> {
         let addresses = self.server.resolve().await?;
         let permit = self.own_sockets.try_acquire().ok();
-        let connected = match permit {
-            Some(_) => Stream::connect_with(&addresses[..], &self.shared.config).await,
-            None => race(&addresses, |it| self.shared.clone().connect(it)).await,
+        let connect = || async {
+            match permit {
+                Some(_) => Stream::connect_with(&addresses[..], &self.shared.config).await,
+                None => race(&addresses, |it| self.shared.clone().connect(it)).await,
+            }
         };
+        let connected = self.turns.run(connect).await;
         let explain = |error| explain_connect(&self.shared.config, pipe::explain(None, error));
         let failed = |error| Error::connect(self.server.as_str(), &explain(error));
         Ok((connected.map_err(failed)?, permit))

@@ -15,6 +15,7 @@ mod request;
 mod reverse;
 mod server;
 mod service;
+mod turns;
 
 use std::path::PathBuf;
 
