@@ -29,8 +29,8 @@ mod linux {
 
     /// `RTMGRP_IPV4_IFADDR`, `RTMGRP_IPV4_ROUTE`, `RTMGRP_IPV6_IFADDR` and `RTMGRP_IPV6_ROUTE`.
     const GROUPS: u32 = 0x10 | 0x40 | 0x100 | 0x400;
-    /// The length of `nlmsghdr`, and of the four bytes that start `ifaddrmsg` and `rtmsg`.
-    const PREFIX_BYTES: usize = 20;
+    /// The length of `nlmsghdr`, and of the six bytes that start `ifaddrmsg` and `rtmsg`.
+    const PREFIX_BYTES: usize = 22;
     /// The most messages that one call reads, so that a busy router cannot hold the event loop.
     const MESSAGES_MAX: usize = 256;
 
@@ -68,11 +68,14 @@ mod linux {
     }
 
     /// Whether a message concerns a routable address or a default route. VPNs install theirs as two
-    /// routes with a prefix length of 1.
+    /// routes with a prefix length of 1. The kernel announces an IPv4 address before it adds the
+    /// route to its subnet, so that route counts too.
     fn is_relevant(prefix: [u8; PREFIX_BYTES]) -> bool {
-        let [_, _, _, _, a, b, .., length, _, scope] = prefix;
+        let [_, _, _, _, a, b, .., family, length, _, scope, _, protocol] = prefix;
+        let is_subnet = i32::from(family) == libc::AF_INET && protocol == libc::RTPROT_KERNEL;
         match u16::from_ne_bytes([a, b]) {
             libc::RTM_NEWADDR | libc::RTM_DELADDR => scope < libc::RT_SCOPE_LINK,
+            libc::RTM_NEWROUTE if is_subnet => true,
             libc::RTM_NEWROUTE | libc::RTM_DELROUTE => length <= 1,
             _ => false,
         }
