@@ -24,6 +24,7 @@ pub(crate) struct WriteStep<'a> {
 impl<'a> WriteStep<'a> {
     /// Prepares to write `bufs`, starting at the byte offset `from`. The caller must not hold the
     /// connection's lock.
+    #[inline]
     pub(crate) fn new(conn: &ConnectionRef, bufs: &'a [IoSlice<'a>], from: usize) -> Self {
         let step = WriteStep { bufs, from };
         let mut len = 0;
@@ -52,6 +53,7 @@ impl<'a> WriteStep<'a> {
     }
 
     /// Writes as much as fits in the send buffer. Returns an error only if no bytes were accepted.
+    #[inline]
     pub(crate) fn write(self, connection: &mut Connection) -> Result<usize, WriteError> {
         let mut taken = 0;
         for chunk in self.chunks() {
@@ -125,6 +127,7 @@ pub(crate) fn read_rest(conn: &ConnectionRef, bufs: &mut [IoSliceMut<'_>], first
 /// Continues a write until the send buffer is full. `first` is the number of bytes that its first
 /// step accepted.
 #[cfg(feature = "_tasks")]
+#[inline]
 pub(crate) fn write_rest(conn: &ConnectionRef, bufs: &[IoSlice<'_>], first: usize) -> usize {
     let (mut total, mut last) = (first, first);
     while last == STEP_MAX {

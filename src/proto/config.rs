@@ -91,6 +91,7 @@ pub struct Config {
     pub(crate) congestion: Congestion,
     pub(crate) loss_tolerance: u16,
     pub(crate) fec: bool,
+    pub(crate) fast_paths: bool,
     pub(crate) fast_handshake: bool,
     pub(crate) tcp: TcpMode,
     pub(crate) max_burst_segments: u16,
@@ -125,6 +126,7 @@ impl Default for Config {
             congestion: Congestion::default(),
             loss_tolerance: 0,
             fec: true,
+            fast_paths: true,
             fast_handshake: true,
             tcp: TcpMode::Off,
             max_burst_segments: BURST_SEGMENTS,
@@ -559,6 +561,14 @@ impl Config {
     /// See [`Config::with_fec`].
     pub fn fec(&self) -> bool {
         self.fec
+    }
+
+    /// Makes the sender take only the general paths, so that tests can compare the fast ones.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_fast_paths(mut self) -> Self {
+        self.fast_paths = false;
+        self
     }
 
     /// Limits how many datagrams a paced connection sends back to back, from 2 to 44.

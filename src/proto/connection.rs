@@ -496,7 +496,9 @@ impl Connection {
             why: Timer::AckDelay,
         }));
         consider(self.failover.deadline());
-        consider(self.tcp_deadline());
+        if self.tcp.is_some() {
+            consider(self.tcp_deadline());
+        }
         consider(self.idle_probe_deadline());
         first
     }

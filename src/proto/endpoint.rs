@@ -190,8 +190,6 @@ pub struct Endpoint {
     has_connected_securely: bool,
     cookies: Cookies,
     table: Table,
-    /// Caches the last lookup. The datagrams of a GRO batch nearly always share one connection.
-    latest: Option<Handle>,
     /// The number of live accepted connections. When one closes, its ID needs an entry in `spent`,
     /// the table of recently closed IDs.
     passive: usize,
@@ -222,7 +220,6 @@ impl Endpoint {
             has_connected_securely: false,
             cookies: Cookies::new(&mut random),
             table: Table::new(&hash),
-            latest: None,
             passive: 0,
             spent_max: SPENT_MAX,
             time_wait: TimeWait::new(&hash, config.time_wait),

@@ -109,3 +109,19 @@ pub const REPAIR_BLOCK_BYTES_MAX: usize = 48 << 10;
 pub const REPAIR_SYMBOLS_MAX: usize = 512;
 /// The most FEC blocks that one connection decodes per second. Each takes about 1 ms of CPU time.
 pub const REPAIR_DECODES_PER_SECOND: u32 = 100;
+
+/// Adds up the sizes of live allocations, each given as a number of items and the size of one. They
+/// all fit into the address space, so this omits the overflow checks, which would cost more than
+/// the sum.
+#[inline]
+pub(crate) fn heap_bytes<const N: usize>(parts: [(usize, usize); N]) -> usize {
+    let add =
+        |sum: usize, (count, size): &(usize, usize)| sum.wrapping_add(count.wrapping_mul(*size));
+    parts.iter().fold(0, add)
+}
+
+/// Like [`heap_bytes`], for sizes in bytes.
+#[inline]
+pub(crate) fn heap_total<const N: usize>(parts: [usize; N]) -> usize {
+    parts.iter().fold(0, |sum, part| sum.wrapping_add(*part))
+}

@@ -10,6 +10,8 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+use crate::limits::heap_bytes;
+
 /// A sorted set of numbers held as disjoint ranges.
 ///
 /// ```
@@ -35,6 +37,7 @@ impl RangeSet {
     }
 
     /// Adds a range. Returns true if any of its numbers was new.
+    #[inline]
     pub fn insert(&mut self, range: Range<u64>) -> bool {
         if range.is_empty() {
             return false;
@@ -60,6 +63,7 @@ impl RangeSet {
     }
 
     /// Adds a range that begins below the last one.
+    #[inline(never)]
     fn insert_below_last(&mut self, range: Range<u64>) -> bool {
         let from = self.ranges.partition_point(|held| held.end < range.start);
         let to = self.ranges.partition_point(|held| held.start <= range.end);
@@ -108,6 +112,7 @@ impl RangeSet {
     }
 
     /// Removes all numbers below `limit`.
+    #[inline]
     pub fn remove_below(&mut self, limit: u64) {
         while let Some(first) = self.ranges.front_mut() {
             if first.end > limit {
@@ -216,13 +221,15 @@ impl RangeSet {
     }
 
     /// Returns the allocated memory in bytes.
+    #[inline]
     pub fn memory(&self) -> usize {
-        self.ranges.capacity() * size_of::<Range<u64>>()
+        heap_bytes([(self.ranges.capacity(), size_of::<Range<u64>>())])
     }
 
     /// Frees the allocation if the set is empty.
+    #[inline]
     pub fn shrink(&mut self) {
-        if self.ranges.is_empty() {
+        if self.ranges.capacity() > 0 && self.ranges.is_empty() {
             self.ranges = VecDeque::new();
         }
     }

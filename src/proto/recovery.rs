@@ -33,7 +33,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::congestion::{Algorithm, Congestion, Controller, Sent, Setup};
-use crate::time::Time;
+use crate::time::{Nanos, Time};
 use crate::trace::Log;
 use crate::wire::{Ecn, PacketNumber};
 
@@ -63,7 +63,7 @@ pub use types::{
 
 /// The congestion window is stale after an idle period that is longer than both this duration and
 /// the probe timeout (PTO).
-const IDLE_MIN: Duration = Duration::from_secs(1);
+const IDLE_MIN: Nanos = Nanos::of(Duration::from_secs(1));
 
 /// Loss recovery, congestion control and pacing of one connection.
 ///
@@ -219,7 +219,7 @@ impl Recovery {
 
     /// Records the RTT that the handshake measured.
     pub fn on_handshake_rtt(&mut self, rtt: Duration) {
-        self.sample_rtt(rtt, Duration::ZERO);
+        self.sample_rtt(Nanos::of(rtt), Nanos::ZERO);
         self.update_pacing(Time::ZERO);
     }
 
@@ -304,15 +304,21 @@ impl Recovery {
 
     /// Records that the connection has sent all that it currently may, and that the socket has
     /// accepted those packets. `limit` is what prevents sending more.
+    #[inline]
     pub fn on_drained(&mut self, now: Time, limit: Limit) {
-        let (mtu, room) = (self.mtu, self.cwnd_room());
-        let open_at =
-            (!self.is_window_full()).then(|| self.pacer.ready_at(now, mtu, room).unwrap_or(now));
+        let begins_gap = self.delivery.may_begin_gap(limit);
+        let open_at = begins_gap.then(|| self.open_at(now)).flatten();
         self.delivery.on_drained(limit, open_at);
         self.pacer.on_drained(limit == Limit::Pacing);
         // A packet number is sometimes skipped to detect forged ACKs. Do that only between batches,
         // because the packet numbers of a batch must be consecutive.
         self.skip_number_if_due();
+    }
+
+    /// Returns when the pacer allows a full datagram, or `None` if the window does not.
+    fn open_at(&self, now: Time) -> Option<Time> {
+        let room = self.cwnd_room();
+        (room >= self.mtu.into()).then(|| self.pacer.ready_at(now, self.mtu, room).unwrap_or(now))
     }
 
     /// Returns the number of probe timeouts since a packet was last acknowledged.
@@ -346,7 +352,11 @@ impl Recovery {
     /// Returns the probe timeout without backoff: `srtt + max(4 * rttvar, G) + max_ack_delay`,
     /// where `G` is the timer granularity.
     pub fn pto(&self) -> Duration {
-        pto::timeout(&self.rtt, self.max_ack_delay())
+        self.pto_nanos().duration()
+    }
+
+    fn pto_nanos(&self) -> Nanos {
+        pto::timeout(&self.rtt, self.ack_delay_limit())
     }
 
     /// Forgets all packets in flight, after the connection was reset.
@@ -390,7 +400,11 @@ impl Recovery {
 
     /// Returns the peer's maximum ACK delay, as capped by [`Recovery::set_max_ack_delay`].
     pub(crate) fn max_ack_delay(&self) -> Duration {
-        Duration::from_nanos(self.max_ack_delay_nanos.into())
+        self.ack_delay_limit().duration()
+    }
+
+    fn ack_delay_limit(&self) -> Nanos {
+        Nanos(self.max_ack_delay_nanos.into())
     }
 
     /// Returns the fraction of recent packets lost on the current path, or `None` without recent
@@ -441,6 +455,7 @@ impl Recovery {
 
     /// Returns the unused bytes of the congestion window. During proportional rate reduction (PRR),
     /// returns the bytes that PRR allows instead.
+    #[inline]
     pub fn cwnd_room(&self) -> u64 {
         match &self.reduction {
             Some(reduction) => reduction.allowance(),
@@ -454,8 +469,8 @@ impl Recovery {
         self.cwnd_room().min(self.pacer.burst_room())
     }
 
-    fn sample_rtt(&mut self, rtt: Duration, ack_delay: Duration) {
-        self.rtt.sample(rtt, ack_delay);
+    fn sample_rtt(&mut self, rtt: Nanos, ack_delay: Nanos) {
+        self.rtt.sample_nanos(rtt, ack_delay);
         if self.sampled_from.is_none() {
             self.sampled_from = Some(self.next_number());
         }
@@ -477,8 +492,8 @@ impl Recovery {
     /// After a long idle period the window is stale, so the controller and the pacer restart.
     fn end_idle(&mut self, now: Time) -> Option<Duration> {
         let since = self.idle_since.take()?;
-        let idle = now - since;
-        if idle > self.pto().max(IDLE_MIN) {
+        let idle = now.since(since);
+        if idle > IDLE_MIN && idle > self.pto_nanos() {
             if self.is_new_idle_period(since) {
                 let delivered = self.usage.recent_round_bytes(self.delivery.delivered());
                 self.controller.on_restart_from_idle(now, delivered);
@@ -486,16 +501,21 @@ impl Recovery {
             self.update_pacing(now);
             self.pacer.restart(now);
         }
-        Some(idle)
+        Some(idle.duration())
     }
 
     /// Forgets lost packets once it is too late for an ACK to prove their loss spurious.
+    #[inline]
     fn forget_old_losses(&mut self, now: Time) {
-        let (rtt, max_ack_delay) = (&self.rtt, self.max_ack_delay());
-        self.sent.forget_lost(|| {
-            let srtt = rtt.srtt().unwrap_or(INITIAL_RTT);
-            now - (srtt * 2).max(pto::timeout(rtt, max_ack_delay))
-        });
+        if self.sent.remembers_losses() {
+            self.expire_losses(now);
+        }
+    }
+
+    #[cold]
+    fn expire_losses(&mut self, now: Time) {
+        let age = (self.rtt.srtt().unwrap_or(INITIAL_RTT) * 2).max(self.pto());
+        self.sent.forget_lost(|| now - age);
     }
 
     fn restart_congestion(&mut self, mtu: u16) {

@@ -3,7 +3,7 @@
 //! Every input carries `now`, so the same code runs in real and virtual time.
 
 use std::fmt;
-use std::ops::{Add, AddAssign, Sub};
+use std::ops::{Add, AddAssign, Div, Mul, Sub};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -55,6 +55,7 @@ impl Time {
     }
 
     /// Rounds up to a whole millisecond.
+    #[inline]
     pub const fn next_millisecond(self) -> Time {
         Time::from_millis(self.0.div_ceil(MILLISECOND))
     }
@@ -63,17 +64,73 @@ impl Time {
     pub const fn as_micros(self) -> u64 {
         self.0 / 1_000
     }
+
+    pub(crate) const fn plus(self, span: Nanos) -> Time {
+        Time(self.0.saturating_add(span.0))
+    }
+
+    pub(crate) const fn minus(self, span: Nanos) -> Time {
+        Time(self.0.saturating_sub(span.0))
+    }
+
+    pub(crate) const fn since(self, earlier: Time) -> Nanos {
+        Nanos(self.0.saturating_sub(earlier.0))
+    }
 }
 
-/// Converts `duration` to nanoseconds, saturating at `u64::MAX`.
-fn nanos(duration: Duration) -> u64 {
-    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+/// A duration in nanoseconds, for code that runs for every packet. Its arithmetic saturates, and
+/// takes a fraction of the instructions that the two fields of a `Duration` need.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Nanos(pub(crate) u64);
+
+impl Nanos {
+    pub(crate) const ZERO: Nanos = Nanos(0);
+
+    #[inline]
+    #[expect(clippy::as_conversions, reason = "`u64::from` is not const")]
+    pub(crate) const fn of(duration: Duration) -> Self {
+        let whole = duration.as_secs().saturating_mul(1_000 * MILLISECOND);
+        Nanos(whole.saturating_add(duration.subsec_nanos() as u64))
+    }
+
+    pub(crate) const fn duration(self) -> Duration {
+        Duration::from_nanos(self.0)
+    }
+}
+
+impl Add for Nanos {
+    type Output = Nanos;
+    fn add(self, rhs: Nanos) -> Nanos {
+        Nanos(self.0.saturating_add(rhs.0))
+    }
+}
+
+impl Sub for Nanos {
+    type Output = Nanos;
+    fn sub(self, rhs: Nanos) -> Nanos {
+        Nanos(self.0.saturating_sub(rhs.0))
+    }
+}
+
+impl Mul<u64> for Nanos {
+    type Output = Nanos;
+    fn mul(self, rhs: u64) -> Nanos {
+        Nanos(self.0.saturating_mul(rhs))
+    }
+}
+
+impl Div<u64> for Nanos {
+    type Output = Nanos;
+    fn div(self, rhs: u64) -> Nanos {
+        Nanos(self.0 / rhs)
+    }
 }
 
 impl Add<Duration> for Time {
     type Output = Time;
+    #[inline]
     fn add(self, rhs: Duration) -> Time {
-        Time(self.0.saturating_add(nanos(rhs)))
+        self.plus(Nanos::of(rhs))
     }
 }
 
@@ -85,15 +142,17 @@ impl AddAssign<Duration> for Time {
 
 impl Sub<Duration> for Time {
     type Output = Time;
+    #[inline]
     fn sub(self, rhs: Duration) -> Time {
-        Time(self.0.saturating_sub(nanos(rhs)))
+        self.minus(Nanos::of(rhs))
     }
 }
 
 impl Sub<Time> for Time {
     type Output = Duration;
+    #[inline]
     fn sub(self, rhs: Time) -> Duration {
-        Duration::from_nanos(self.0.saturating_sub(rhs.0))
+        self.since(rhs).duration()
     }
 }
 
@@ -114,6 +173,7 @@ pub struct Deadline {
 
 impl Deadline {
     /// Returns the earlier of two optional deadlines, or `a` on a tie.
+    #[inline]
     pub fn earlier(a: Option<Deadline>, b: Option<Deadline>) -> Option<Deadline> {
         match b {
             Some(b) if a.is_none_or(|a| b.at < a.at) => Some(b),

@@ -12,6 +12,7 @@ mod detect;
 mod determinism;
 mod ecn;
 mod failover;
+mod fast_paths;
 mod fault_subsets;
 mod handshake;
 mod icmp;

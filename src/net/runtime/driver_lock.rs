@@ -407,13 +407,20 @@ impl<T> DriverLock<T> {
 
     /// Records that a task may wait on the shard.
     #[cfg(feature = "_tasks")]
+    #[inline]
     pub(crate) fn expect_tasks(&self) {
         if !self.has_tasks.load(Ordering::Relaxed) {
-            let mut state = self.lock();
-            self.has_tasks.store(true, Ordering::Relaxed);
-            if state.is_free() && state.handover == Handover::Deferred {
-                self.hand_over(&mut state, Handover::Immediate);
-            }
+            self.on_first_task();
+        }
+    }
+
+    #[cfg(feature = "_tasks")]
+    #[cold]
+    fn on_first_task(&self) {
+        let mut state = self.lock();
+        self.has_tasks.store(true, Ordering::Relaxed);
+        if state.is_free() && state.handover == Handover::Deferred {
+            self.hand_over(&mut state, Handover::Immediate);
         }
     }
 

@@ -358,10 +358,11 @@ impl<'a> EventLoop<'a> {
             Routes::new(shard, &mut state, udp, now, batch, receiver).deliver(touched)
         };
         self.evict_stalled(&mut state, now);
-        batch.len.div_ceil(batch.stride.clamp(1, DATAGRAM_BYTES))
+        batch.len.div_ceil(stride.min(DATAGRAM_BYTES))
     }
 
     /// Aborts stalled connections while the endpoint's memory budget is exhausted.
+    #[inline]
     fn evict_stalled(&mut self, state: &mut ShardState, now: Time) {
         while let Some((handle, eviction)) = state.endpoint.poll_eviction_at(now) {
             let Some(conn) = state.conn(handle) else {

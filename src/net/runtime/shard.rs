@@ -236,6 +236,7 @@ impl Shard {
     ///
     /// Starts no new batch after `quantum` bytes. In that case it returns true, and the connection
     /// must be flushed again before the loop sleeps.
+    #[inline]
     pub(crate) fn flush(
         &self,
         conn: &Arc<SharedConnection>,
@@ -245,12 +246,20 @@ impl Shard {
     ) -> bool {
         let outcome = conn.flush(state, now, quantum);
         self.apply_outcome(conn, now, &outcome);
-        while let Some((next, grant)) = conn.udp().credit.next(now) {
+        if conn.udp().credit.is_active() {
+            self.grant_credit(conn.udp(), now);
+        }
+        outcome.more
+    }
+
+    /// Grants the socket's free receive credit to waiting connections, and flushes them.
+    #[inline(never)]
+    fn grant_credit(&self, udp: &Udp, now: Time) {
+        while let Some((next, grant)) = udp.credit.next(now) {
             let mut state = next.admit(grant);
             let now = state.now(now);
             self.apply_outcome(&next, now, &next.flush(state, now, usize::MAX));
         }
-        outcome.more
     }
 
     /// Applies the outcome of a flush to the endpoint and the shard.

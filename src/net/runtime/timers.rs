@@ -35,6 +35,7 @@ impl Timers {
     }
 
     /// Sets a connection's deadline. Returns true if the caller must wake the loop.
+    #[inline]
     pub(crate) fn set(&mut self, handle: Handle, at: Option<Time>) -> bool {
         self.deadlines.set(handle, at);
         at.is_some_and(|at| self.shorten_sleep(at))

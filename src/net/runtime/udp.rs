@@ -341,6 +341,7 @@ impl<W> UdpIo<W> {
     }
 
     /// Receives one datagram or GRO batch. Returns `WouldBlock` if there is none.
+    #[inline]
     pub(crate) fn receive(&self, into: &mut Receiver) -> io::Result<RecvBatch> {
         let batch = self.with_socket(|socket| socket.receive(into))?;
         if self.drops.on_received(&batch) && !self.single {
@@ -374,6 +375,7 @@ impl<W> UdpIo<W> {
         self.with_socket(|socket| Settings::of(socket, congestion))
     }
 
+    #[inline]
     fn try_send(
         &self,
         now: Time,
@@ -402,6 +404,7 @@ impl<W> UdpIo<W> {
     }
 
     /// Sends, and retries once if the error may have been an ICMP report about an earlier packet.
+    #[inline]
     fn send_once(&self, to: &Transmit, bytes: &[u8], segment: usize) -> Result<(), SendFailure> {
         let socket = self.read_socket();
         let Some(socket) = socket.as_ref() else {

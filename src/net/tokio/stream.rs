@@ -376,11 +376,11 @@ impl Stream {
 }
 
 fn completed_read(outcome: Result<usize, ReadError>) -> Option<Result<usize, ReadError>> {
-    (outcome != Err(ReadError::Blocked)).then_some(outcome)
+    (!matches!(outcome, Err(ReadError::Blocked))).then_some(outcome)
 }
 
 fn completed_write(outcome: Result<usize, WriteError>) -> Option<Result<usize, WriteError>> {
-    (outcome != Err(WriteError::Blocked)).then_some(outcome)
+    (!matches!(outcome, Err(WriteError::Blocked))).then_some(outcome)
 }
 
 fn read_result(

@@ -349,7 +349,7 @@ impl Controller for Cubic {
     fn pacing_rate(&self, srtt: Duration) -> u64 {
         let min_rtt = self.min_rtt.filter(|_| self.has_reduced);
         let unqueued = min_rtt.map_or(srtt, |min_rtt| min_rtt.min(srtt));
-        let doubles = self.is_slow_start() || unqueued < srtt / 8 * 5;
+        let doubles = self.is_slow_start() || (unqueued < srtt && unqueued < srtt / 8 * 5);
         window::pacing_rate(self.cwnd(), doubles, if doubles { srtt } else { unqueued })
     }
 

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::RECEIVED_RANGES_MAX;
 use crate::range_set::RangeSet;
-use crate::time::Time;
+use crate::time::{Nanos, Time};
 use crate::wire::{Ecn, EcnCounts, PacketNumber, TruncatedNumber, len_u64};
 use ping_pong::PingPong;
 
@@ -34,7 +34,7 @@ const EAGER_PACKETS: u64 = 16;
 /// sender that is blocked until the ACK arrives.
 const HELD_BYTES_MAX: u64 = 1_200;
 /// The minimum delay of a delayed ACK.
-const DELAY_MIN: Duration = Duration::from_millis(1);
+const DELAY_MIN: Nanos = Nanos::of(Duration::from_millis(1));
 
 /// Whether a packet number has been received before.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -68,6 +68,7 @@ pub(super) struct ReceivedPackets {
 pub(super) struct Acks {
     received: RangeSet,
     floor: PacketNumber,
+    largest: PacketNumber,
     largest_at: Time,
     packets: u64,
     unacked_packets: u32,
@@ -79,7 +80,7 @@ pub(super) struct Acks {
     ecn: EcnCounts,
     pending: PendingAck,
     ping_pong: PingPong,
-    max_delay: Duration,
+    max_delay: Nanos,
     next_ack_number: u64,
     dropped: bool,
 }
@@ -103,6 +104,7 @@ impl Acks {
         Acks {
             received,
             floor: first.prev(),
+            largest: first.prev(),
             largest_at: Time::ZERO,
             packets: 0,
             unacked_packets: 0,
@@ -112,7 +114,7 @@ impl Acks {
             ecn: EcnCounts::default(),
             pending: PendingAck::Nothing,
             ping_pong: PingPong::default(),
-            max_delay,
+            max_delay: Nanos::of(max_delay),
             next_ack_number: 1,
             dropped: false,
         }
@@ -121,11 +123,7 @@ impl Acks {
     /// Returns the largest packet number received. Before any packet has arrived, this is the
     /// peer's first packet number minus one.
     pub(super) fn largest(&self) -> PacketNumber {
-        let end = self
-            .received
-            .last()
-            .map_or(self.floor.get(), |range| range.end - 1);
-        PacketNumber::new(end)
+        self.largest
     }
 
     /// Expands a truncated packet number relative to the largest one received (RFC 9000 A.3).
@@ -152,11 +150,12 @@ impl Acks {
     /// Records new packets whose contents were fully accepted, and schedules their ACK.
     ///
     /// A short `srtt` shortens the ACK delay. `window` is this side's receive window in bytes.
+    #[inline]
     pub(super) fn on_received(
         &mut self,
         now: Time,
         received: ReceivedPackets,
-        srtt: Option<Duration>,
+        srtt: Option<Nanos>,
         window: u64,
     ) {
         let largest = self.largest();
@@ -167,6 +166,7 @@ impl Acks {
         let count = u64::from(received.count);
         self.received
             .insert(received.number.get()..received.number.get() + count);
+        self.largest = largest.max(received.number.plus(count).prev());
         self.forget_oldest_range();
         self.packets += count;
         self.unacked_packets += received.count;
@@ -183,9 +183,9 @@ impl Acks {
         } else if received.ack_immediately {
             self.on_ack_requested();
         } else if expects_response && self.unacked_bytes <= HELD_BYTES_MAX {
-            self.schedule_by(now + self.longest_delay().max(self.delay(srtt)));
+            self.schedule_by(now.plus(self.longest_delay().max(self.delay(srtt))));
         } else {
-            self.schedule_by(now + self.delay(srtt));
+            self.schedule_by(now.plus(self.delay(srtt)));
         }
     }
 
@@ -196,12 +196,12 @@ impl Acks {
 
     /// Returns the ACK delay for request-response traffic: the announced maximum, less a quarter in
     /// case the timer fires late.
-    fn longest_delay(&self) -> Duration {
+    fn longest_delay(&self) -> Nanos {
         self.max_delay - self.max_delay / 4
     }
 
     /// Returns the usual ACK delay: a quarter of the RTT, within the minimum and maximum.
-    fn delay(&self, srtt: Option<Duration>) -> Duration {
+    fn delay(&self, srtt: Option<Nanos>) -> Nanos {
         let quarter = srtt.map_or(self.max_delay, |srtt| srtt / 4);
         self.max_delay.min(quarter.max(DELAY_MIN))
     }
@@ -227,6 +227,7 @@ impl Acks {
 
     /// Drops the received packet numbers below `oldest`, because the sender no longer tracks those
     /// packets (docs/WIRE.md, DATA `aux`).
+    #[inline]
     pub(super) fn raise_floor(&mut self, oldest: PacketNumber) {
         let floor = oldest.min(self.largest());
         if floor > self.floor {
@@ -254,8 +255,8 @@ impl Acks {
     /// Briefly delays a requested ACK for a small message, so that the application's response can
     /// carry it.
     pub(super) fn hold(&mut self, now: Time) {
-        if self.pending == PendingAck::Requested && self.unacked_bytes <= HELD_BYTES_MAX {
-            self.pending = PendingAck::By(now + DELAY_MIN);
+        if matches!(self.pending, PendingAck::Requested) && self.unacked_bytes <= HELD_BYTES_MAX {
+            self.pending = PendingAck::By(now.plus(DELAY_MIN));
         }
     }
 
@@ -284,7 +285,7 @@ impl Acks {
 
     /// Returns whether an ACK is pending, so that any outgoing packet should carry it.
     pub(super) fn is_pending(&self) -> bool {
-        self.pending != PendingAck::Nothing
+        !matches!(self.pending, PendingAck::Nothing)
     }
 
     /// Returns when the delayed ACK is due.

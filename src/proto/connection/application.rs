@@ -102,6 +102,7 @@ impl Connection {
     /// Reserves memory for as many additional bytes as `more` specifies, and returns whether that
     /// succeeded. On failure it sets a timer to wake the writer, because there may be no later ACK
     /// that would wake it.
+    #[inline]
     fn may_hold(&mut self, more: usize) -> bool {
         let grown = self
             .send
@@ -294,12 +295,14 @@ impl Connection {
     ///
     /// The ACK of a small packet then waits up to 1 ms for the response, even if the peer requested
     /// an immediate ACK.
+    #[inline]
     pub fn await_answer(&mut self, now: Time) {
         self.acks.hold(now);
     }
 
     /// Returns whether no more data will arrive, because the peer sent its FIN, reading was shut
     /// down, or the connection failed. Buffered data may still be unread.
+    #[inline]
     pub fn is_read_ended(&self) -> bool {
         self.recv_half.is_complete()
             || self.recv_half == RecvHalf::Reset

@@ -165,9 +165,12 @@ impl Connection {
     /// Closes the connection if it is finished, or starts the FIN_WAIT_2 timer of a dropped stream.
     #[inline]
     pub(super) fn close_if_finished(&mut self, now: Time) {
-        if self.phase != Phase::Open {
-            return;
+        if self.phase == Phase::Open && (self.released || self.send_half == SendHalf::FinAcked) {
+            self.continue_close(now);
         }
+    }
+
+    fn continue_close(&mut self, now: Time) {
         if self.released && self.reset_at_end && self.is_all_acked() {
             self.abort(ResetCode::UNREAD);
             return;

@@ -78,9 +78,19 @@ pub(super) struct Pending {
 }
 
 impl Pending {
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        let is_flagged = self.readable || self.writable || self.delivered;
+        let is_rare = self.opened.is_some() || self.failed.is_some() || self.stalled.is_some();
+        !is_flagged && !is_rare && self.closed.is_none()
+    }
+
     /// Removes the next event. `Opened` comes first, and `Closed` last.
     #[inline]
     pub(super) fn take(&mut self) -> Option<Event> {
+        if self.is_empty() {
+            return None;
+        }
         if let Some(peer_cid) = self.opened.take() {
             return Some(Event::Opened { peer_cid });
         }

@@ -31,7 +31,7 @@ use crate::error::{CloseReason, PeerFault, ResetCode};
 use crate::fec::Repair;
 use crate::limits::UNSENT_ACKS_MAX;
 use crate::stream::Inserted;
-use crate::time::{Time, Timer};
+use crate::time::{Nanos, Time, Timer};
 use crate::wire::{
     AckBlock, AckFields, Body, Data, Meta, Offset, Packet, PacketNumber, Slab, len_u64,
 };
@@ -41,7 +41,7 @@ const NUMBER_AHEAD_MAX: u64 = 1 << 24;
 /// The exclusive upper bound of packet numbers, as in QUIC (RFC 9000 s12.3).
 const NUMBER_MAX: u64 = 1 << 62;
 /// If bursts of writes are at most this far apart, the send buffer keeps its memory between them.
-const BURST_GAP_MAX: Duration = Duration::from_millis(20);
+const BURST_GAP_MAX: Nanos = Nanos::of(Duration::from_millis(20));
 
 /// The packet is invalid or cannot be buffered. It is dropped, and not acknowledged.
 struct Rejected;
@@ -57,11 +57,13 @@ impl Connection {
     /// Starts a receive (GRO) batch. Until [`Connection::end_train`], all packets must lie within
     /// the first `len` bytes of `slab`. The connection may then keep references into `slab` instead
     /// of copying their data.
+    #[inline]
     pub fn begin_train(&mut self, slab: &Arc<Slab>, len: usize) {
         self.assembler.begin_train(slab, len);
     }
 
     /// Ends the receive batch that [`Connection::begin_train`] started.
+    #[inline]
     pub fn end_train(&mut self) {
         self.assembler.end_train();
     }
@@ -183,7 +185,7 @@ impl Connection {
             ack_immediately: accepted.ack_immediately,
             ecn: meta.ecn,
         };
-        let srtt = self.recovery.rtt().srtt();
+        let srtt = self.recovery.rtt().smoothed_nanos();
         self.acks
             .on_received(now, received, srtt, self.recv_credit.window());
         if let Body::Data(data) = &packet.body {
@@ -245,13 +247,11 @@ impl Connection {
         if ranges.largest() >= next || block.fields.ack_offset > self.sent_end() {
             return self.on_ack_of_unsent();
         }
-        let mut outcome = std::mem::take(&mut self.outcome);
         let AckFields { delay, ecn, .. } = block.fields;
         let timeouts = self.recovery.pto_count();
         let result = self
             .recovery
-            .on_ack(now, ranges.iter(), delay, ecn, &mut outcome);
-        self.outcome = outcome;
+            .on_ack(now, ranges.iter(), delay, ecn, &mut self.outcome);
         if result.is_err() {
             return self.on_ack_of_unsent();
         }
@@ -265,13 +265,15 @@ impl Connection {
         }
         let snd_una = self.send.snd_una();
         let largest_size = self.outcome.largest_size;
-        let gap_max = BURST_GAP_MAX.saturating_add(self.recovery.rtt().expected());
-        #[expect(
-            clippy::arithmetic_side_effects,
-            reason = "arithmetic on `Time` saturates"
-        )]
-        let is_recent = now - self.idle.advanced_at < gap_max;
-        self.send.before_ack(is_recent && !self.account.is_tight());
+        if self.send.is_between_bursts() {
+            let gap = now.since(
+                self.idle
+                    .advanced_at
+                    .plus(self.recovery.rtt().expected_nanos()),
+            );
+            self.send
+                .before_ack(gap < BURST_GAP_MAX && !self.account.is_tight());
+        }
         self.apply_recovery_outcome();
         if self.mtu.check_base(largest_size, timeouts) {
             self.recovery.set_mtu(self.mtu.size());
@@ -309,12 +311,12 @@ impl Connection {
     /// Applies the results of loss detection: frees acknowledged data, and queues lost data for
     /// retransmission.
     pub(super) fn apply_recovery_outcome(&mut self) {
-        let mut outcome = std::mem::take(&mut self.outcome);
+        let mut acked = std::mem::take(&mut self.outcome.acked);
         let before = self.send.snd_una();
         // Only the cumulative offset acknowledges the FIN, because the FIN's packet may arrive
         // while earlier data is still missing.
         let mut run = Offset::ZERO..Offset::ZERO;
-        for contents in outcome.acked.drain(..) {
+        for contents in &acked {
             if let Some(size) = contents.mtu_probe {
                 self.on_mtu_probe_acked(size);
             } else if contents.data.end == run.start {
@@ -323,11 +325,37 @@ impl Connection {
                 run.start = contents.data.start;
             } else {
                 self.send
-                    .on_acked(std::mem::replace(&mut run, contents.data));
+                    .on_acked(std::mem::replace(&mut run, contents.data.clone()));
             }
         }
         self.send.on_acked(run);
-        for contents in outcome.lost.drain(..) {
+        acked.clear();
+        self.outcome.acked = acked;
+        if !self.outcome.lost.is_empty() {
+            self.requeue_lost();
+        }
+        self.mtu
+            .on_lost(std::mem::take(&mut self.outcome.lost_large));
+        self.mtu
+            .on_lost_above_floor(self.recovery.take_lost_above_floor());
+        if let Some(newest) = self.outcome.largest_newly_acked.take() {
+            self.wants.probes = 0;
+            self.on_acked_sizes(newest, self.outcome.largest_size);
+        }
+        if !self.is_awaiting_delivery() {
+            self.timers.stop(Timer::User);
+        }
+        self.wants.probes = self
+            .wants
+            .probes
+            .max(std::mem::take(&mut self.outcome.probes));
+        self.wake_writer(before);
+    }
+
+    #[cold]
+    fn requeue_lost(&mut self) {
+        let mut lost = std::mem::take(&mut self.outcome.lost);
+        for contents in lost.drain(..) {
             self.send.on_lost(contents.data);
             if contents.fin {
                 self.send_half.on_fin_lost();
@@ -338,19 +366,7 @@ impl Connection {
                 self.on_mtu_probe_lost(size);
             }
         }
-        self.mtu.on_lost(std::mem::take(&mut outcome.lost_large));
-        self.mtu
-            .on_lost_above_floor(self.recovery.take_lost_above_floor());
-        if let Some(newest) = outcome.largest_newly_acked.take() {
-            self.wants.probes = 0;
-            self.on_acked_sizes(newest, outcome.largest_size);
-        }
-        if !self.is_awaiting_delivery() {
-            self.timers.stop(Timer::User);
-        }
-        self.wants.probes = self.wants.probes.max(std::mem::take(&mut outcome.probes));
-        self.outcome = outcome;
-        self.wake_writer(before);
+        self.outcome.lost = lost;
     }
 
     fn on_fin_acked(&mut self) {
@@ -403,6 +419,7 @@ impl Connection {
 
     // --- stream data ---
 
+    #[inline]
     fn process_data(&mut self, data: &Data<'_>, fin: bool) -> Result<Accepted, Rejected> {
         let end = data.offset.plus_len(data.payload.len());
         if let Err(fault) = self.recv_half.check(end, fin, self.assembler.highest()) {
@@ -461,6 +478,7 @@ impl Connection {
 
     // --- path changes ---
 
+    #[inline]
     fn check_path(&mut self, now: Time, meta: &Meta, len: usize, is_newest: bool) {
         if self.failover.is_on_trial() {
             return self.finish_trial(now, meta.from);
@@ -471,6 +489,11 @@ impl Connection {
         if self.path.is_current(meta) && !self.path.is_changing() {
             return;
         }
+        self.validate_path(now, meta, len, is_newest);
+    }
+
+    #[cold]
+    fn validate_path(&mut self, now: Time, meta: &Meta, len: usize, is_newest: bool) {
         let is_newest = is_newest || self.take_udp_check(now);
         let (random, pto) = (&mut self.random, self.recovery.pto());
         let info = PacketInfo {
@@ -487,9 +510,7 @@ impl Connection {
             PathAction::Keep => {}
             PathAction::Rebound => {
                 self.mtu.on_rebound();
-                let mut outcome = std::mem::take(&mut self.outcome);
-                self.recovery.on_rebound(now, &mut outcome);
-                self.outcome = outcome;
+                self.recovery.on_rebound(now, &mut self.outcome);
                 self.apply_recovery_outcome();
             }
             PathAction::ProbeOld => self.wants.liveness = true,
@@ -500,9 +521,7 @@ impl Connection {
             PathAction::Moved => {
                 // The latest ACKs went to the old address.
                 self.acks.schedule_now();
-                let mut outcome = std::mem::take(&mut self.outcome);
-                self.recovery.abandon_flight(now, &mut outcome);
-                self.outcome = outcome;
+                self.recovery.abandon_flight(now, &mut self.outcome);
                 self.apply_recovery_outcome();
                 self.reset_path_state();
             }

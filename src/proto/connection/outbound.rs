@@ -10,7 +10,7 @@
 mod coalesce;
 mod data;
 mod drained;
-pub(super) mod packet_run;
+mod packet_run;
 mod plan;
 mod repair;
 mod unbatched;
@@ -35,6 +35,7 @@ const SEALED_ACK_BYTES: usize = 32 + 28 + 12 + 16;
 impl Connection {
     /// Fills an empty batch with datagrams for one destination. Returns `None` if nothing can be
     /// sent now.
+    #[inline]
     pub fn poll_transmit(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
         self.poll_unsealed(now, batch).filter(|_| self.seal(batch))
     }
@@ -62,12 +63,14 @@ impl Connection {
         self.record_limit(now, transmit.is_some());
         self.close_if_finished(now);
         let timeout_probes = usize::from(probes.saturating_sub(self.wants.probes));
-        self.trace_sent(now, transmit.is_some(), batch, timeout_probes);
+        if self.recovery.log().is_on() {
+            self.trace_sent(now, transmit.is_some(), batch, timeout_probes);
+        }
         self.account.settle(self.memory());
         transmit
     }
 
-    #[inline]
+    #[inline(always)]
     fn begin_batch(&mut self, now: Time) {
         self.advance(now);
         self.restart_timeouts_for_data(now);
@@ -234,7 +237,7 @@ impl Connection {
             if !self.build(now, plan, batch) {
                 break;
             }
-            if plan == Plan::New && !self.recovery.is_sharing_pacer() {
+            if plan == Plan::New && self.unsent() > 0 && !self.recovery.is_sharing_pacer() {
                 self.build_packet_run(now, batch);
             }
         }
@@ -462,6 +465,7 @@ impl Connection {
 
     /// Writes an ACK block if one is pending or `always` is set, and returns whether it did. If
     /// possible, the block leaves `reserve` bytes of the packet free.
+    #[inline]
     fn put_ack(
         &mut self,
         now: Time,
@@ -522,6 +526,7 @@ impl Connection {
 
     /// Records a sent numbered packet for loss detection, the timers and the anti-amplification
     /// limit.
+    #[inline]
     fn on_numbered_sent(&mut self, now: Time, len: usize, imm: bool, contents: Contents) {
         // Restart the user timeout only if no earlier data awaits an ACK. Checking for packets in
         // flight is not enough: when the peer's port changes, no packet counts as in flight any

@@ -11,7 +11,6 @@
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use super::event::Pending;
 use super::handshake::Handshake;
 use super::handshake::open::Rendezvous;
 use super::memory::budget::Account;
@@ -70,7 +69,7 @@ impl Connection {
             && !self.is_in_flight()
             && self.phase == Phase::Open
             && matches!(self.handshake, Handshake::Done)
-            && self.pending == Pending::default()
+            && self.pending.is_empty()
             && self.recovery.may_pack();
         is_idle.then_some(self.idle.used_at.max(self.idle.advanced_at))
     }

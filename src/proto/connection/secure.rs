@@ -146,6 +146,7 @@ impl Connection {
     /// Encrypts, in place and where required, a batch that [`Connection::poll_unsealed`] has
     /// filled. If encryption fails, this clears the batch, fails the connection and returns false.
     #[doc(hidden)]
+    #[inline]
     pub fn seal(&mut self, batch: &mut Batch) -> bool {
         if !batch.wants_seal() || batch.datagrams_mut().all(|it| self.seal_datagram(it)) {
             return true;

@@ -13,6 +13,7 @@ use super::stats::info::Load;
 use super::{Connection, Phase};
 use crate::config::Config;
 use crate::error::ResetCode;
+use crate::limits::heap_total;
 use crate::recovery::RecoverySnapshot;
 use crate::time::Time;
 use crate::wire::ConnectionId;
@@ -93,8 +94,14 @@ impl Connection {
 
     /// Returns the bytes of memory held by the stream buffers, the datagram queues and forward
     /// error correction.
+    #[inline]
     pub fn memory(&self) -> usize {
-        self.send.memory() + self.assembler.memory() + self.datagrams.memory() + self.fec.memory()
+        heap_total([
+            self.send.memory(),
+            self.assembler.memory(),
+            self.datagrams.memory(),
+            self.fec.memory(),
+        ])
     }
 
     /// Returns the part of [`Connection::info`] that is cheap enough to query for every packet.

@@ -86,6 +86,7 @@ impl Endpoint {
     /// exhausted.
     ///
     /// After each received datagram, call this method until it returns `None`.
+    #[inline]
     pub fn poll_eviction_at(&mut self, now: Time) -> Option<(Handle, Eviction)> {
         if !self.stalled.is_evicting && !self.budget.is_exhausted() {
             self.stalled.exhausted_since = None;

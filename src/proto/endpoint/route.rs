@@ -26,6 +26,7 @@ pub(super) struct Incoming<'a, 'd> {
 
 impl<'d> Incoming<'_, 'd> {
     /// Verifies the checksum and decodes the datagram.
+    #[inline]
     fn packet(&self) -> Result<Packet<'d>, DropReason> {
         self.check_integrity()?;
         wire::decode(self.datagram).map_err(|_| DropReason::Malformed)
@@ -104,17 +105,9 @@ impl Endpoint {
     }
 
     /// Looks up a connection by its local ID.
+    #[inline]
     pub(super) fn find(&mut self, dcid: ConnectionId) -> Option<Handle> {
-        let is_match = |handle: &Handle| {
-            let entry = self.table.get(*handle);
-            entry.is_some_and(|entry| entry.cid == dcid)
-        };
-        if self.latest.as_ref().is_some_and(is_match) {
-            return self.latest;
-        }
-        let handle = self.table.find(dcid)?;
-        self.latest = Some(handle);
-        self.latest
+        self.table.find_cached(dcid)
     }
 
     /// Handles a SYN of an unsupported version.

@@ -13,7 +13,11 @@ use siphasher::sip::SipHasher13;
 
 use super::Handle;
 use super::random::Key;
-use crate::wire::ConnectionId;
+use crate::wire::{ConnectionId, low_u32};
+
+/// The bounds on the number of cached lookups, which is otherwise twice the number of slots.
+const CACHED_MIN: usize = 256;
+const CACHED_MAX: usize = 16 << 10;
 
 /// Builds SipHash hashers with a secret key.
 #[derive(Clone)]
@@ -76,6 +80,9 @@ pub(super) struct Table {
     slots: Vec<Slot>,
     free: Vec<u32>,
     by_cid: HashMap<ConnectionId, u32, KeyedHasher>,
+    /// Caches `by_cid`, indexed by the low bits of the ID. A peer that makes IDs collide here only
+    /// causes lookups in the map. Entries may be stale. The length is 0 or a power of two.
+    recent: Vec<u32>,
     by_peer: HashMap<ConnectionId, u32, KeyedHasher>,
     by_token: HashMap<u64, u32, KeyedHasher>,
     /// The number of entries with `is_fast`.
@@ -88,6 +95,7 @@ impl Table {
             slots: Vec::new(),
             free: Vec::new(),
             fast: 0,
+            recent: Vec::new(),
             by_cid: HashMap::with_hasher(hash.clone()),
             by_peer: HashMap::with_hasher(hash.clone()),
             by_token: HashMap::with_hasher(hash.clone()),
@@ -100,8 +108,23 @@ impl Table {
     }
 
     /// Looks up a connection by its local ID.
+    #[inline(never)]
     pub(super) fn find(&self, cid: ConnectionId) -> Option<Handle> {
         self.handle(*self.by_cid.get(&cid)?)
+    }
+
+    /// Like [`Table::find`], but needs no keyed hash for most packets of an active connection.
+    #[inline]
+    pub(super) fn find_cached(&mut self, cid: ConnectionId) -> Option<Handle> {
+        let at = position(low_u32(cid.get())) & self.recent.len().checked_sub(1)?;
+        let index = *self.recent.get(at)?;
+        let slot = self.slots.get(position(index))?;
+        if slot.entry.as_ref().is_some_and(|entry| entry.cid == cid) {
+            return self.handle(index);
+        }
+        let handle = self.find(cid)?;
+        *self.recent.get_mut(at)? = handle.index;
+        Some(handle)
     }
 
     /// Looks up a connection by its peer's ID.
@@ -130,6 +153,12 @@ impl Table {
         );
         let Handle { index, generation } = self.fill_slot(entry);
         self.by_cid.insert(entry.cid, index);
+        let cached = self
+            .slots
+            .len()
+            .saturating_mul(2)
+            .clamp(CACHED_MIN, CACHED_MAX);
+        self.recent.resize(cached.next_power_of_two(), 0);
         self.fast = self.fast.saturating_add(entry.is_fast.into());
         if let Some(peer) = entry.peer {
             self.by_peer.entry(peer).or_insert(index);

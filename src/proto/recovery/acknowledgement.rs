@@ -15,7 +15,7 @@ use super::sent_packets::{Resolved, Snapshot};
 use super::types::{AckOfUnsent, Outcome};
 use super::{Recovery, detection::NewlyLost};
 use crate::congestion::{AckSample, Controller, minimum_window};
-use crate::time::Time;
+use crate::time::{Nanos, Time};
 use crate::wire::{AckFields, EcnCounts, PacketNumber};
 
 /// The packets that one ACK block newly acknowledges.
@@ -93,16 +93,17 @@ impl Recovery {
         self.ecn.on_window(is_minimum);
         self.largest_acked = self.largest_acked.max(Some(largest));
         self.has_ack_clock = self.probe_timer.count() == 0;
-        self.probe_timer
-            .on_newly_acked(now, delay.min(self.max_ack_delay()));
+        let delay = Nanos::of(delay);
+        let allowed_delay = delay.min(self.ack_delay_limit());
+        self.probe_timer.on_newly_acked(now, allowed_delay);
         // The block's ACK delay applies only to its largest packet number (RFC 9002 s5.1).
         let rtt = sent_at
             .filter(|_| largest_in_block == Some(largest) && largest >= self.path_from)
             .filter(|_| largest >= self.resumed_from && !self.is_repeated_ack(delay))
-            .map(|sent_at| now - sent_at);
+            .map(|sent_at| now.since(sent_at));
         if let Some(rtt) = rtt {
             self.rtt.advance(now);
-            self.sample_rtt(rtt, delay.min(self.max_ack_delay()));
+            self.sample_rtt(rtt, allowed_delay);
         }
         if newly.all_spurious {
             self.undo(now);
@@ -116,7 +117,7 @@ impl Recovery {
             lost.is_congestion |= self.on_ce_marks(now, largest, inflight, before.inflight);
         }
         self.update_prr(newly.bytes, largest, !lost.any);
-        self.notify_ack(now, before, &newly, &lost, rtt);
+        self.notify_ack(now, before, &newly, &lost, rtt.map(Nanos::duration));
         if !lost.any {
             self.sent.quiet();
         }
@@ -128,7 +129,8 @@ impl Recovery {
     /// process was then probably suspended, and an RTT sample would include the time that the ACK
     /// spent in the socket buffer.
     fn was_suspended(&self, now: Time) -> bool {
-        self.deadline().is_some_and(|due| due.at + self.pto() < now)
+        self.deadline()
+            .is_some_and(|due| due.at < now && now.since(due.at) > self.pto_nanos())
     }
 
     /// Returns whether the ACK delay is so long that this ACK must be a repeat of a lost ACK. The
@@ -137,8 +139,8 @@ impl Recovery {
     /// An RTT sample would then measure the outage. RFC 9002 s5.3 subtracts at most the peer's
     /// maximum ACK delay, so a one-minute outage would raise the PTO above a minute. A delay of up
     /// to one PTO counts as a slow peer, and does enter the RTT.
-    fn is_repeated_ack(&self, delay: Duration) -> bool {
-        delay > self.pto() || delay >= AckFields::DELAY_MAX
+    fn is_repeated_ack(&self, delay: Nanos) -> bool {
+        delay > self.pto_nanos() || delay >= Nanos::of(AckFields::DELAY_MAX)
     }
 
     /// Removes the packets in `ranges` from flight and returns their totals.
@@ -158,7 +160,9 @@ impl Recovery {
                 let is_sample = in_flight && !packet.contents.path_probe;
                 let sent_at = is_sample.then_some(packet.sent.sent_at);
                 self.log.record_acked(now, number, packet.was_lost);
-                newly.largest = newly.largest.max(Some((number, sent_at)));
+                if newly.largest.is_none_or(|(largest, _)| number > largest) {
+                    newly.largest = Some((number, sent_at));
+                }
                 if in_flight {
                     self.counts.acked += 1;
                 } else {
@@ -206,6 +210,7 @@ impl Recovery {
 
     /// Passes an `AckSample` to the controller, unless no bytes were acknowledged or lost on the
     /// current path.
+    #[inline]
     fn notify_ack(
         &mut self,
         now: Time,

@@ -5,10 +5,10 @@ use std::time::Duration;
 use super::{Admission, Recovery, SendClass};
 use crate::congestion::Controller;
 use crate::limits::BURST_SEGMENTS;
-use crate::time::Time;
+use crate::time::{Nanos, Time};
 
 /// Pacing is off below this RTT, where a timer would cost more than it gains.
-const PACED_RTT_MIN: Duration = Duration::from_micros(250);
+const PACED_RTT_MIN: Nanos = Nanos::of(Duration::from_micros(250));
 /// A path's first flights last until it has delivered this many bytes. They are paced faster than
 /// the controller asks, because no rate is known yet and a short transfer consists only of these
 /// flights. Spreading each flight over half an RTT would delay it by that much.
@@ -23,6 +23,7 @@ const SHORT_TRANSFER_BYTES: u64 = 128 << 10;
 
 impl Recovery {
     /// Returns whether a packet of `size` bytes may be sent now, or what it must wait for.
+    #[inline]
     pub fn admission(&self, now: Time, size: u16, class: SendClass) -> Admission {
         let SendClass::Data { waiting } = class else {
             return Admission::Send;
@@ -73,7 +74,7 @@ impl Recovery {
     }
 
     pub(super) fn update_pacing(&mut self, now: Time) {
-        let is_paced = self.rtt.srtt().is_some_and(|srtt| srtt >= PACED_RTT_MIN);
+        let is_paced = self.rtt.smoothed_nanos() >= Some(PACED_RTT_MIN);
         let is_exempt = self.is_low_rtt && self.setup.max_burst_segments >= BURST_SEGMENTS;
         let spreading = self.rtt.spreading().filter(|_| is_paced && !is_exempt);
         let gain = if self.is_in_first_flights() {

@@ -22,7 +22,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::congestion::RateSample;
-use crate::time::Time;
+use crate::time::{Nanos, Time};
 use crate::wire::PacketNumber;
 
 use super::sent_packets::Snapshot;
@@ -97,6 +97,11 @@ impl Delivery {
         }
     }
 
+    /// Returns whether [`Delivery::on_drained`] needs `open_at` for this limit.
+    pub(super) fn may_begin_gap(&self, limit: Limit) -> bool {
+        limit == Limit::Application && self.unused_from.is_none()
+    }
+
     /// Records that everything allowed has been sent, and that `limit` prevents sending more.
     /// `open_at` is when the pacer would allow the next packet, or `None` if the window is full.
     pub(super) fn on_drained(&mut self, limit: Limit, open_at: Option<Time>) {
@@ -121,6 +126,7 @@ impl Delivery {
     /// Returns the rate sample for the newest packet of an ACK. Call it after
     /// [`Delivery::on_delivered`] has counted the whole ACK. An interval shorter than `min_rtt` is
     /// invalid and gives no rate.
+    #[inline]
     pub(super) fn sample(
         &mut self,
         number: PacketNumber,
@@ -130,11 +136,12 @@ impl Delivery {
         if self.after_gap.is_some_and(|first| number >= first) {
             self.after_gap = None;
         }
-        let sending = sent.sent_at - sent.first_sent_at;
-        let interval = sending.max(self.delivered_at - sent.delivered_at);
+        let sending = sent.sent_at.since(sent.first_sent_at);
+        let nanos = sending.max(self.delivered_at.since(sent.delivered_at));
+        let interval = nanos.duration();
         let delivered = self.delivered - sent.delivered;
         let rate = (interval >= min_rtt)
-            .then(|| bytes_per_second(delivered, interval))
+            .then(|| bytes_per_second(delivered, nanos))
             .flatten();
         self.first_sent_at = self.first_sent_at.max(sent.sent_at);
         if !sent.app_limited {
@@ -167,9 +174,8 @@ impl Delivery {
     }
 }
 
-/// Returns the rate of `bytes` over `time`, or `None` if `time` is zero.
-fn bytes_per_second(bytes: u64, time: Duration) -> Option<u64> {
-    let nanos = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+/// Returns the rate of `bytes` over `nanos`, or `None` if that is zero.
+fn bytes_per_second(bytes: u64, Nanos(nanos): Nanos) -> Option<u64> {
     // 128-bit division is much slower, and is needed only for samples above 18 GB.
     if let Some(product) = bytes.checked_mul(1_000_000_000) {
         return product.checked_div(nanos);

@@ -122,7 +122,13 @@ impl Recovery {
 
     /// Returns when `on_timeout` must be called, or `None` exactly when no ack-eliciting packet is
     /// in flight.
+    #[inline]
     pub fn deadline(&self) -> Option<Deadline> {
+        self.has_packets_in_flight()
+            .then(|| self.flight_deadline())?
+    }
+
+    fn flight_deadline(&self) -> Option<Deadline> {
         let oldest = self.sent.oldest_in_flight()?;
         let age = || self.reordering.threshold(&self.rtt).age;
         Some(
@@ -132,9 +138,11 @@ impl Recovery {
                     why: Timer::Loss,
                 },
                 None => Deadline {
-                    at: self
-                        .probe_timer
-                        .deadline(&self.rtt, self.max_ack_delay(), oldest.sent_at),
+                    at: self.probe_timer.deadline(
+                        &self.rtt,
+                        self.ack_delay_limit(),
+                        oldest.sent_at,
+                    ),
                     why: Timer::Probe,
                 },
             },
@@ -159,10 +167,15 @@ impl Recovery {
     /// Declares lost every packet that has passed the packet or time threshold. The controller is
     /// notified of each loss, and of at most one congestion event per round trip (RFC 9002 s7.3.2).
     /// `flight` is the bytes in flight before the ACK or timeout.
+    #[inline]
     pub(super) fn detect_losses(&mut self, now: Time, flight: u64, out: &mut Outcome) -> NewlyLost {
-        if self.sent.in_flight() == 0 {
-            return NewlyLost::default();
+        match self.has_packets_in_flight() {
+            true => self.check_flight(now, flight, out),
+            false => NewlyLost::default(),
         }
+    }
+
+    fn check_flight(&mut self, now: Time, flight: u64, out: &mut Outcome) -> NewlyLost {
         let inflight = self.bytes_in_flight;
         let threshold = self.reordering.threshold(&self.rtt);
         let mut newly = NewlyLost::default();

@@ -70,6 +70,11 @@ impl Recovery {
         self.loss_rate.all = Counts { lost, packets };
     }
 
+    /// Returns false if [`Recovery::loss_rate`] is certain to be `None`.
+    pub(crate) fn has_recent_loss(&self) -> bool {
+        self.loss_rate.all.lost > 0
+    }
+
     /// Takes the counts since the last call, if `is_final` or if an update about a loss is due.
     #[inline]
     pub(crate) fn take_loss_counts(&mut self, now: Time, is_final: bool) -> Option<Counts> {

@@ -142,6 +142,7 @@ impl Pacer {
     }
 
     /// Sets the preferred quantum in bytes. `None` means one millisecond at the pacing rate.
+    #[inline]
     pub fn set_quantum(&mut self, bytes: Option<u64>) {
         if bytes != self.wanted {
             self.wanted = bytes;
@@ -204,6 +205,7 @@ impl Pacer {
     /// Returns when `size` bytes may be sent, or `None` if they may be sent now. `room` is the most
     /// that can be sent before the next ACK. If it is less than a quantum, the sender waits only
     /// for that much credit.
+    #[inline]
     pub fn ready_at(&self, now: Time, size: u16, room: u64) -> Option<Time> {
         if self.rate == 0 {
             return None;
@@ -242,6 +244,7 @@ impl Pacer {
 
     /// Charges a sent packet of `size` bytes, even if it bypassed the pacer. `last` is true if
     /// nothing more is queued.
+    #[inline]
     pub fn on_sent(&mut self, now: Time, size: u16, last: bool) {
         self.credit = self.credit_at(now);
         self.updated = now;
@@ -256,6 +259,7 @@ impl Pacer {
 
     /// Returns the credit at `now`. Credit accrues only up to the bucket size, but the initial
     /// credit for the first burst is kept even if it is larger.
+    #[inline]
     fn credit_at(&self, now: Time) -> i64 {
         let full = to_credit(self.bucket_size());
         if self.credit >= full {
@@ -318,11 +322,9 @@ fn bytes_in(rate: u64, nanos: u64) -> u64 {
     u64::try_from(bytes).unwrap_or(u64::MAX)
 }
 
-/// Converts bytes to credit.
+/// Converts bytes to credit. The limit of 4 GiB is far above any bucket size.
 fn to_credit(bytes: u64) -> i64 {
-    i64::try_from(bytes)
-        .unwrap_or(i64::MAX)
-        .saturating_mul(BYTE)
+    i64::from(u32::try_from(bytes).unwrap_or(u32::MAX)) * BYTE
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::rtt::RttEstimator;
 use crate::limits::BACKOFF_MAX;
-use crate::time::Time;
+use crate::time::{Nanos, Time};
 
 /// The timeout before the first RTT sample (RFC 6298 s2.1).
 const INITIAL_PTO: Duration = Duration::from_secs(1);
@@ -23,8 +23,9 @@ const DIVIDED_MAX: u32 = 6;
 /// Returns the timeout without backoff: `srtt + max(4 * rttvar, G) + delay` (RFC 9002 s6.2.1),
 /// where `delay` is how long the peer may delay its ACK. It is one second before the first sample.
 #[inline]
-pub(super) fn timeout(rtt: &RttEstimator, delay: Duration) -> Duration {
-    rtt.upper_bound().map_or(INITIAL_PTO, |it| it + delay)
+pub(super) fn timeout(rtt: &RttEstimator, delay: Nanos) -> Nanos {
+    rtt.upper_bound()
+        .map_or(Nanos::of(INITIAL_PTO), |it| it + delay)
 }
 
 /// The probe timer. It restarts when a packet is sent, newly acknowledged or lost, but not on a
@@ -57,8 +58,8 @@ impl ProbeTimer {
     /// Restarts the timer and resets the backoff for a newly acknowledged packet. The restart is
     /// backdated by the peer's `ack_delay`, because holding back this ACK does not make the ACKs of
     /// later packets any later.
-    pub(super) fn on_newly_acked(&mut self, now: Time, ack_delay: Duration) {
-        let acked_at = now - ack_delay;
+    pub(super) fn on_newly_acked(&mut self, now: Time, ack_delay: Nanos) {
+        let acked_at = now.minus(ack_delay);
         self.armed_at = self.armed_at.max(acked_at);
         self.progress_at = self.progress_at.max(acked_at);
         self.reset_backoff();
@@ -112,34 +113,38 @@ impl ProbeTimer {
     }
 
     /// Returns when the timer fires. `oldest` is the send time of the oldest packet in flight.
-    pub(super) fn deadline(
-        &self,
-        rtt: &RttEstimator,
-        max_ack_delay: Duration,
-        oldest: Time,
-    ) -> Time {
+    #[inline]
+    pub(super) fn deadline(&self, rtt: &RttEstimator, max_ack_delay: Nanos, oldest: Time) -> Time {
         if self.steps > 0 {
-            let whole = backed_off(timeout(rtt, Duration::ZERO), self.count);
-            // Subtracting the rounded remainders makes the steps add up exactly.
-            let left = |steps: u8| whole.saturating_mul(steps.into()) / u32::from(STEPS);
-            return self.progress_at + (left(self.steps) - left(self.steps - 1));
+            return self.end_of_step(rtt);
         }
-        let with_ack_delay = backed_off(timeout(rtt, max_ack_delay), self.count);
-        let latest = self.progress_at.max(oldest) + with_ack_delay;
+        let wait = |delay| match self.count {
+            0 => timeout(rtt, delay),
+            count => Nanos::of(backed_off(timeout(rtt, delay).duration(), count)),
+        };
+        let with_ack_delay = wait(max_ack_delay);
+        let latest = self.progress_at.max(oldest).plus(with_ack_delay);
         let from_newest = match self.wants_immediate_ack {
-            true => backed_off(timeout(rtt, Duration::ZERO), self.count),
+            true => wait(Nanos::ZERO),
             false => with_ack_delay,
         };
-        latest.min(self.armed_at + from_newest)
+        latest.min(self.armed_at.plus(from_newest))
+    }
+
+    /// Returns when the current step of a divided timeout ends.
+    #[cold]
+    fn end_of_step(&self, rtt: &RttEstimator) -> Time {
+        let whole = backed_off(timeout(rtt, Nanos::ZERO).duration(), self.count);
+        // Subtracting the rounded remainders makes the steps add up exactly.
+        let left = |steps: u8| whole.saturating_mul(steps.into()) / u32::from(STEPS);
+        self.progress_at + (left(self.steps) - left(self.steps - 1))
     }
 }
 
 /// Doubles `timeout` `count` times, up to one minute. A timeout that is already longer is
 /// unchanged.
+#[cold]
 fn backed_off(timeout: Duration, count: u32) -> Duration {
-    if count == 0 {
-        return timeout;
-    }
     let factor = 1_u32.checked_shl(count).unwrap_or(u32::MAX);
     let doubled = timeout.saturating_mul(factor);
     doubled.min(BACKOFF_MAX).max(timeout)
@@ -149,7 +154,7 @@ fn backed_off(timeout: Duration, count: u32) -> Duration {
 mod tests {
     use super::*;
 
-    const DELAY: Duration = Duration::from_millis(8);
+    const DELAY: Nanos = Nanos::of(Duration::from_millis(8));
     /// A send time for the oldest packet that is too late to affect the deadline.
     const LATEST: Time = Time::from_millis(1 << 40);
 
@@ -163,13 +168,19 @@ mod tests {
 
     #[test]
     fn pto_follows_the_rfc_9002_formula() {
-        assert_eq!(timeout(&RttEstimator::default(), DELAY), INITIAL_PTO);
+        assert_eq!(
+            timeout(&RttEstimator::default(), DELAY).duration(),
+            INITIAL_PTO
+        );
         let mut rtt = RttEstimator::default();
         rtt.sample(Duration::from_millis(100), Duration::ZERO);
-        assert_eq!(timeout(&rtt, DELAY), Duration::from_millis(100 + 200 + 8));
+        assert_eq!(
+            timeout(&rtt, DELAY).duration(),
+            Duration::from_millis(100 + 200 + 8)
+        );
         // The RTT variation has decayed to zero, so the timer granularity applies.
         assert_eq!(
-            timeout(&rtt_of(40), DELAY),
+            timeout(&rtt_of(40), DELAY).duration(),
             Duration::from_millis(40 + 1 + 8)
         );
     }
@@ -189,7 +200,7 @@ mod tests {
     fn sending_cannot_postpone_pto_indefinitely() {
         let rtt = rtt_of(40);
         let mut timer = ProbeTimer::default();
-        timer.on_newly_acked(Time::from_millis(100), Duration::ZERO);
+        timer.on_newly_acked(Time::from_millis(100), Nanos::ZERO);
         for millis in (100..200).step_by(5) {
             timer.on_sent(Time::from_millis(millis), false);
             let oldest = Time::from_millis(90);
@@ -199,7 +210,7 @@ mod tests {
             let due = timer.deadline(&rtt, DELAY, oldest);
             assert_eq!(
                 due,
-                oldest + timeout(&rtt, DELAY),
+                oldest + timeout(&rtt, DELAY).duration(),
                 "from the oldest packet in flight"
             );
         }
@@ -235,7 +246,7 @@ mod tests {
             timer.deadline(&rtt, DELAY, LATEST),
             Time::from_millis(123 + 164)
         );
-        timer.on_newly_acked(Time::from_millis(130), Duration::ZERO);
+        timer.on_newly_acked(Time::from_millis(130), Nanos::ZERO);
         assert_eq!(
             timer.deadline(&rtt, DELAY, LATEST),
             Time::from_millis(130 + 41)
@@ -269,7 +280,7 @@ mod tests {
             timer.divide();
             let (began, mut sent) = (now, 0);
             loop {
-                now = timer.deadline(&rtt, Duration::ZERO, Time::ZERO);
+                now = timer.deadline(&rtt, Nanos::ZERO, Time::ZERO);
                 if !timer.is_small_probe_next() {
                     break;
                 }

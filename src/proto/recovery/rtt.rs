@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::time::Time;
+use crate::time::{Nanos, Time};
 
 /// The timer granularity G, which is the floor for the PTO's variance term and the reordering
 /// window (RFC 9002 s6.1.2, kGranularity).
@@ -18,10 +18,10 @@ pub const GRANULARITY: Duration = Duration::from_millis(1);
 pub const INITIAL_RTT: Duration = Duration::from_millis(333);
 
 /// Samples are raised to at least this, so that dividing by an RTT is safe.
-const RTT_MIN: Duration = Duration::from_micros(1);
+const RTT_MIN: Nanos = Nanos::of(Duration::from_micros(1));
 
 /// A sample restarts the estimate if it is less than half the minimum RTT, and this much below it.
-const RESTART_GAP_MIN: Duration = Duration::from_millis(100);
+const RESTART_GAP_MIN: Nanos = Nanos::of(Duration::from_millis(100));
 
 /// The minimum RTT expires after between half of this time and all of it, so that a longer route is
 /// noticed even without loss. Linux also uses five minutes.
@@ -63,17 +63,16 @@ struct WindowedMin {
 struct Rtt(NonZeroU64);
 
 impl Rtt {
-    fn new(rtt: Duration) -> Self {
-        let nanos = u64::try_from(rtt.as_nanos()).unwrap_or(u64::MAX);
-        Rtt(NonZeroU64::new(nanos).unwrap_or(NonZeroU64::MIN))
+    fn new(rtt: Nanos) -> Self {
+        Rtt(NonZeroU64::new(rtt.0).unwrap_or(NonZeroU64::MIN))
     }
 
-    fn nanos(self) -> u64 {
-        self.0.get()
+    fn nanos(self) -> Nanos {
+        Nanos(self.0.get())
     }
 
     fn get(self) -> Duration {
-        Duration::from_nanos(self.nanos())
+        self.nanos().duration()
     }
 }
 
@@ -81,8 +80,7 @@ impl Rtt {
 struct Estimate {
     latest: Rtt,
     srtt: Rtt,
-    /// In nanoseconds.
-    rttvar: u64,
+    rttvar: Nanos,
 }
 
 impl RttEstimator {
@@ -106,20 +104,21 @@ impl RttEstimator {
     /// A sample far below the minimum RTT restarts the estimate. All earlier samples then included
     /// a wait, as in a burst of handshakes, and would inflate the timeouts for many round trips.
     pub fn sample(&mut self, rtt: Duration, ack_delay: Duration) {
+        self.sample_nanos(Nanos::of(rtt), Nanos::of(ack_delay));
+    }
+
+    pub(super) fn sample_nanos(&mut self, rtt: Nanos, ack_delay: Nanos) {
         let rtt = rtt.max(RTT_MIN);
-        if self
-            .min_rtt()
-            .is_some_and(|min| min > rtt.saturating_add(rtt.max(RESTART_GAP_MIN)))
-        {
+        if self.min_nanos() > Some(rtt + rtt.max(RESTART_GAP_MIN)) {
             self.estimate = None;
         }
         let min_rtt = self.min_filter.take(rtt);
-        let adjusted = rtt.saturating_sub(ack_delay).max(min_rtt);
+        let adjusted = (rtt - ack_delay).max(min_rtt);
         self.estimate = Some(match self.estimate {
             None => Estimate {
                 latest: Rtt::new(rtt),
                 srtt: Rtt::new(rtt),
-                rttvar: Rtt::new(rtt).nanos() / 2,
+                rttvar: rtt / 2,
             },
             Some(old) => old.updated(rtt, adjusted),
         });
@@ -133,15 +132,27 @@ impl RttEstimator {
     /// Returns the mean deviation of the RTT, or zero before the first sample.
     pub fn rttvar(&self) -> Duration {
         self.estimate
-            .map_or(Duration::ZERO, |it| Duration::from_nanos(it.rttvar))
+            .map_or(Duration::ZERO, |it| it.rttvar.duration())
     }
 
     /// Returns `srtt + max(4 * rttvar, GRANULARITY)`, or `None` before the first sample.
     #[inline]
-    pub(super) fn upper_bound(&self) -> Option<Duration> {
+    pub(super) fn upper_bound(&self) -> Option<Nanos> {
         let Estimate { srtt, rttvar, .. } = self.estimate?;
-        let margin = rttvar.saturating_mul(4).max(Rtt::new(GRANULARITY).nanos());
-        Some(Duration::from_nanos(srtt.nanos().saturating_add(margin)))
+        Some(srtt.nanos() + (rttvar * 4).max(Nanos::of(GRANULARITY)))
+    }
+
+    pub(crate) fn smoothed_nanos(&self) -> Option<Nanos> {
+        self.estimate.map(|estimate| estimate.srtt.nanos())
+    }
+
+    pub(crate) fn min_nanos(&self) -> Option<Nanos> {
+        self.min_filter.smallest()
+    }
+
+    pub(crate) fn expected_nanos(&self) -> Nanos {
+        let expected = |it: Estimate| it.srtt.max(it.latest).nanos();
+        self.estimate.map_or(Nanos::of(INITIAL_RTT), expected)
     }
 
     /// Returns the latest RTT sample, or `None` before the first.
@@ -151,7 +162,7 @@ impl RttEstimator {
 
     /// Returns the minimum RTT of the last few minutes, or `None` before the first sample.
     pub fn min_rtt(&self) -> Option<Duration> {
-        self.min_filter.smallest()
+        self.min_nanos().map(Nanos::duration)
     }
 
     /// Expires an old minimum RTT. Call it just before adding a sample.
@@ -162,9 +173,7 @@ impl RttEstimator {
     /// Returns the larger of the smoothed and the latest RTT, which is how long an ACK may take
     /// without being late (RFC 9002 s6.1.2). Returns [`INITIAL_RTT`] before the first sample.
     pub fn expected(&self) -> Duration {
-        self.estimate.map_or(INITIAL_RTT, |estimate| {
-            estimate.srtt.max(estimate.latest).get()
-        })
+        self.expected_nanos().duration()
     }
 
     /// Returns the RTT to use for pacing, which is the smaller of the smoothed and the latest RTT,
@@ -185,26 +194,26 @@ impl RttEstimator {
 
 impl WindowedMin {
     /// Adds a sample and returns the new minimum.
-    fn take(&mut self, rtt: Duration) -> Duration {
+    fn take(&mut self, rtt: Nanos) -> Nanos {
         let rtt = Rtt::new(rtt);
         let current = self.current.map_or(rtt, |least| least.min(rtt));
         self.current = Some(current);
         self.previous
             .map_or(current, |least| least.min(current))
-            .get()
+            .nanos()
     }
 
-    fn smallest(&self) -> Option<Duration> {
+    fn smallest(&self) -> Option<Nanos> {
         let smallest = match (self.current, self.previous) {
             (Some(current), Some(previous)) => Some(current.min(previous)),
             (current, previous) => current.or(previous),
         };
-        smallest.map(Rtt::get)
+        smallest.map(Rtt::nanos)
     }
 
     fn advance(&mut self, now: Time) {
-        let half = MIN_RTT_WINDOW / 2;
-        let passed = now - *self.began.get_or_insert(now);
+        let half = Nanos::of(MIN_RTT_WINDOW) / 2;
+        let passed = now.since(*self.began.get_or_insert(now));
         if passed >= half {
             self.previous = self.current.take().filter(|_| passed < half * 2);
             self.began = Some(now);
@@ -219,14 +228,13 @@ impl WindowedMin {
 impl Estimate {
     /// Returns the estimate after a sample (RFC 9002 s5.3), with the gains of 1/8 and 1/4 from RFC
     /// 6298 s2.3.
-    fn updated(self, latest: Duration, adjusted: Duration) -> Self {
-        let (srtt, adjusted) = (self.srtt.nanos(), Rtt::new(adjusted).nanos());
-        let deviation = srtt.abs_diff(adjusted);
-        let srtt = srtt.saturating_mul(7).saturating_add(adjusted) / 8;
+    fn updated(self, latest: Nanos, adjusted: Nanos) -> Self {
+        let srtt = self.srtt.nanos();
+        let deviation = Nanos(srtt.0.abs_diff(adjusted.0));
         Estimate {
             latest: Rtt::new(latest),
-            srtt: Rtt(NonZeroU64::new(srtt).unwrap_or(NonZeroU64::MIN)),
-            rttvar: self.rttvar.saturating_mul(3).saturating_add(deviation) / 4,
+            srtt: Rtt::new((srtt * 7 + adjusted) / 8),
+            rttvar: (self.rttvar * 3 + deviation) / 4,
         }
     }
 }

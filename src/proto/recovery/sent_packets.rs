@@ -164,6 +164,7 @@ impl SentPackets {
     }
 
     /// Returns the oldest packet in flight.
+    #[inline]
     pub fn oldest_in_flight(&self) -> Option<Oldest> {
         match self.slots.get(self.resolved)? {
             Slot::Tracked(record) => Some(Oldest {
@@ -186,6 +187,7 @@ impl SentPackets {
     ///
     /// # Panics
     /// If its number is not [`SentPackets::next_number`], or its data longer than a datagram.
+    #[inline]
     pub fn push(&mut self, packet: &SentPacket, sent: &Snapshot) {
         assert_eq!(
             packet.number,
@@ -208,6 +210,7 @@ impl SentPackets {
     /// first.
     ///
     /// The cost depends on the number of those packets, not on the length of the range.
+    #[inline]
     pub fn acknowledge(
         &mut self,
         range: RangeInclusive<PacketNumber>,
@@ -226,16 +229,22 @@ impl SentPackets {
         while below > low {
             let index = below - 1;
             visit();
-            below = match self.slots[index] {
+            let slot = &mut self.slots[index];
+            below = match *slot {
                 Slot::Acked { skip } => self.step_over(index, skip),
                 Slot::Tracked(record) => {
                     self.in_flight -= usize::from(!record.lost);
-                    self.slots[index] = Slot::Acked { skip: 1 };
+                    *slot = Slot::Acked { skip: 1 };
                     let sent = self.batches.get(record.batch);
                     found(self.number_of(index), record.resolved(sent));
                     index
                 }
             };
+        }
+        if self.in_flight == 0 && !self.remembers_losses() {
+            (self.first, self.resolved) = (self.next_number(), 0);
+            self.slots.clear();
+            return self.release_memory();
         }
         // Let the next ACK that repeats this range cross it in one step.
         let skip = to_skip(high + 1 - below);
@@ -308,6 +317,11 @@ impl SentPackets {
     /// since must have been removed, and nothing else may have changed.
     pub(super) fn restore(&mut self, mark: Mark) {
         self.batches.restore(mark);
+    }
+
+    /// Returns whether a packet that was declared lost may still be tracked.
+    pub(super) fn remembers_losses(&self) -> bool {
+        !self.losses.is_empty()
     }
 
     /// Forgets the packets that were declared lost at or before the time that `declared` returns.
@@ -397,6 +411,7 @@ impl SentPackets {
     }
 
     /// Frees the excess capacity of an empty ring.
+    #[inline]
     fn release_memory(&mut self) {
         self.batches.clear();
         if self.losses.capacity() > 0 {

@@ -101,7 +101,7 @@ impl Skips {
 
     /// Returns whether `range` includes a number that is known to have been skipped.
     pub(super) fn is_in(&self, range: &RangeInclusive<PacketNumber>) -> bool {
-        let earlier = self.earlier.as_deref().into_iter().flatten();
+        let earlier = self.earlier.as_deref().map_or(&[][..], |it| it).iter();
         let earlier = earlier.take_while(|number| **number != 0);
         let earlier = earlier.copied().map(PacketNumber::new);
         let mut skipped = self.skipped().into_iter().chain(earlier);

@@ -10,7 +10,7 @@
 //! of packets only once they have definitely been sent. That notification still precedes any later
 //! event.
 
-use crate::congestion::{Controller, Sent};
+use crate::congestion::{Algorithm, Controller, Sent};
 use crate::time::Time;
 use crate::wire::PacketNumber;
 
@@ -36,9 +36,17 @@ pub(super) struct PendingBatch {
     reported_idle: Option<Time>,
 }
 
-#[cfg(test)]
 impl PendingBatch {
+    #[inline(never)]
+    fn report(&mut self, controller: &mut Algorithm) {
+        for queued in &self.packets {
+            controller.on_sent(&queued.event);
+        }
+        self.packets.clear();
+    }
+
     /// Returns the start of the last idle period that was reported to the controller.
+    #[cfg(test)]
     pub(super) fn reported_idle(&self) -> Option<Time> {
         self.reported_idle
     }
@@ -70,34 +78,43 @@ struct Checkpoint {
 
 impl Recovery {
     /// Starts a new batch. Earlier packets can no longer be rolled back.
+    #[inline]
     pub fn begin_batch(&mut self, now: Time) {
         self.commit_batch();
         self.forget_old_losses(now);
     }
 
     /// Reports the pending packets to the controller and discards the checkpoint.
+    #[inline]
     pub(super) fn commit_batch(&mut self) {
-        let Some(pending) = &mut self.pending else {
-            return;
-        };
-        pending.checkpoint = None;
-        for queued in pending.packets.drain(..) {
-            self.controller.on_sent(&queued.event);
+        if let Some(pending) = &mut self.pending {
+            pending.checkpoint = None;
+            if !pending.packets.is_empty() {
+                pending.report(&mut self.controller);
+            }
         }
     }
 
     /// Saves a checkpoint if the packet about to be recorded is the first of its batch.
     pub(super) fn checkpoint_batch(&mut self) {
-        let mut pending = self.pending.take().unwrap_or_default();
+        let pending = self.pending.get_or_insert_default();
         if pending.packets.len() >= PENDING_MAX {
-            self.pending = Some(pending);
-            self.commit_batch();
-            pending = self.pending.take().unwrap_or_default();
+            pending.report(&mut self.controller);
+        } else if pending.checkpoint.is_some() {
+            return;
         }
-        if pending.checkpoint.is_none() {
-            pending.checkpoint = Some(self.checkpoint());
-        }
-        self.pending = Some(pending);
+        pending.checkpoint = Some(Checkpoint {
+            sent: self.sent.mark(),
+            pacer: self.pacer.clone(),
+            delivery: self.delivery,
+            usage: self.usage,
+            ecn: self.ecn.clone(),
+            probe_timer: self.probe_timer,
+            reduction: self.reduction,
+            idle_since: self.idle_since,
+            bytes_in_flight: self.bytes_in_flight,
+            counts: self.counts,
+        });
     }
 
     /// Returns true only on the first call for the idle period that began at `since`. The
@@ -110,6 +127,7 @@ impl Recovery {
 
     /// Delays reporting a sent packet to the congestion controller until its batch can no longer be
     /// rolled back.
+    #[inline]
     pub(super) fn queue_sent_event(&mut self, event: Sent, imm: bool, last: bool) {
         let pending = self.pending.get_or_insert_default();
         pending.packets.push(PendingPacket { event, imm, last });
@@ -150,21 +168,6 @@ impl Recovery {
         self.pending = Some(pending);
         for (queued, packet) in replay.into_iter().rev() {
             self.on_sent(queued.event.now, packet, queued.last);
-        }
-    }
-
-    fn checkpoint(&self) -> Checkpoint {
-        Checkpoint {
-            sent: self.sent.mark(),
-            pacer: self.pacer.clone(),
-            delivery: self.delivery,
-            usage: self.usage,
-            ecn: self.ecn.clone(),
-            probe_timer: self.probe_timer,
-            reduction: self.reduction,
-            idle_since: self.idle_since,
-            bytes_in_flight: self.bytes_in_flight,
-            counts: self.counts,
         }
     }
 

@@ -18,7 +18,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{CHUNK_BYTES, GAPS_MAX, LARGE_WINDOW_GAPS_MAX, REPAIR_BLOCK_BYTES_MAX};
+use crate::limits::{
+    CHUNK_BYTES, GAPS_MAX, LARGE_WINDOW_GAPS_MAX, REPAIR_BLOCK_BYTES_MAX, heap_total,
+};
 use crate::range_set::RangeSet;
 use crate::stream::chunks::ChunkStore;
 use crate::stream::slab_refs::{KEPT_MIN, SlabRefs};
@@ -123,6 +125,7 @@ impl Assembler {
     /// assert_eq!(Arc::strong_count(&slab), 1);
     /// # Ok::<(), aqueduct::stream::AssemblerError>(())
     /// ```
+    #[inline]
     pub fn begin_train(&mut self, slab: &Arc<Slab>, len: usize) {
         if len >= KEPT_MIN {
             self.slab_refs.begin(slab);
@@ -131,9 +134,12 @@ impl Assembler {
 
     /// Ends the receive batch. If this stream's data fills less than half of the batch's receive
     /// buffer (its slab), the data is copied out and that buffer is released.
+    #[inline]
     pub fn end_train(&mut self) {
-        let chunks = &mut self.chunks;
-        self.slab_refs.end(|at, data| chunks.write(at, data));
+        if self.slab_refs.is_in_batch() {
+            let chunks = &mut self.chunks;
+            self.slab_refs.end(|at, data| chunks.write(at, data));
+        }
     }
 
     /// Inserts a segment, which must end at or below `limit`, the right edge of the window.
@@ -143,6 +149,7 @@ impl Assembler {
     ///
     /// # Errors
     /// See [`AssemblerError`]. Nothing is inserted on an error.
+    #[inline]
     pub fn insert(
         &mut self,
         at: Offset,
@@ -170,7 +177,7 @@ impl Assembler {
     fn insert_in_order(&mut self, data: &[u8], end: Offset) -> Inserted {
         let start = self.rcv_nxt;
         if self.out_of_order.is_empty() {
-            if !self.slab_refs.keep(start, data) {
+            if !(self.slab_refs.is_in_batch() && self.slab_refs.keep(start, data)) {
                 self.chunks.write(start, data);
             }
             self.rcv_nxt = end;
@@ -200,6 +207,7 @@ impl Assembler {
     }
 
     /// Inserts out-of-order data, which begins beyond `rcv_nxt`.
+    #[inline(never)]
     fn insert_out_of_order(
         &mut self,
         at: Offset,
@@ -226,6 +234,7 @@ impl Assembler {
     }
 
     /// Stores the bytes of `data` that were not received before, and returns their number.
+    #[inline(never)]
     fn write_missing(&mut self, at: Offset, data: &[u8], end: Offset) -> usize {
         let mut new = 0;
         for hole in self.out_of_order.missing(at.get()..end.get()) {
@@ -238,6 +247,7 @@ impl Assembler {
     }
 
     /// Reads in-order bytes into `buf`, and returns their number.
+    #[inline]
     pub fn read(&mut self, buf: &mut [u8]) -> usize {
         if self.unread() == 0 {
             return 0;
@@ -279,9 +289,13 @@ impl Assembler {
     }
 
     /// Copies in-order bytes into `buf` without consuming them, and returns their number.
+    #[inline]
     pub fn peek(&self, buf: &mut [u8]) -> usize {
         let len = buf.len().min(self.unread());
-        self.copy_held(self.read_offset, &mut buf[..len]);
+        match self.slab_refs.is_empty() {
+            true => self.chunks.copy_to(self.read_offset, &mut buf[..len]),
+            false => self.copy_held(self.read_offset, &mut buf[..len]),
+        }
         len
     }
 
@@ -307,6 +321,7 @@ impl Assembler {
     }
 
     /// Copies out bytes for which [`Assembler::holds`] is true.
+    #[inline(never)]
     pub(crate) fn copy_held(&self, start: Offset, mut buf: &mut [u8]) {
         let chunks = &self.chunks;
         self.slab_refs.walk(
@@ -353,14 +368,16 @@ impl Assembler {
         self.release();
     }
 
+    /// Releases the memory of data that was read. The chunk that the next data continues stays.
+    #[inline]
     fn release(&mut self) {
         let held_from = self.held_from();
-        self.slab_refs.release_below(held_from);
-        if held_from == self.highest() {
-            self.chunks.release_all(held_from);
+        if !self.slab_refs.is_empty() {
+            self.slab_refs.release_below(held_from);
+        }
+        self.chunks.release_below(held_from);
+        if held_from == self.rcv_nxt {
             self.out_of_order.shrink();
-        } else {
-            self.chunks.release_below(held_from);
         }
     }
 
@@ -398,7 +415,11 @@ impl Assembler {
     /// Retained slabs add at most twice the window plus one slab.
     #[inline]
     pub fn memory(&self) -> usize {
-        self.chunks.memory() + self.out_of_order.memory() + self.slab_refs.memory()
+        heap_total([
+            self.chunks.memory(),
+            self.out_of_order.memory(),
+            self.slab_refs.memory(),
+        ])
     }
 
     /// Returns the most memory that inserting a segment could allocate, in bytes. This is 0 if the
@@ -417,6 +438,9 @@ impl Assembler {
     pub fn shrink(&mut self) {
         if std::mem::take(&mut self.history) > 0 {
             self.release();
+        }
+        if self.read_offset == self.highest() {
+            self.chunks.release_all(self.read_offset);
         }
         self.chunks.shrink();
         self.out_of_order.shrink();

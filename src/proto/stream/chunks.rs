@@ -15,7 +15,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::CHUNK_BYTES;
+use crate::limits::{CHUNK_BYTES, heap_bytes};
 use crate::wire::Offset;
 
 /// The number of empty chunks that may always be kept for reuse. They total 64 KiB, which one
@@ -78,6 +78,7 @@ impl ChunkStore {
     }
 
     /// Copies stored bytes into `buf` without consuming them.
+    #[inline]
     pub(super) fn copy_to(&self, from: Offset, buf: &mut [u8]) {
         let mut at = 0;
         for part in self.slices(from, buf.len()) {
@@ -112,6 +113,7 @@ impl ChunkStore {
     }
 
     /// Releases the chunks that lie entirely below `offset`.
+    #[inline]
     pub(super) fn release_below(&mut self, offset: Offset) {
         while offset.len_since(self.base) >= CHUNK_BYTES {
             self.pop_front();
@@ -190,9 +192,12 @@ impl ChunkStore {
     /// Returns the allocated memory in bytes.
     #[inline]
     pub(super) fn memory(&self) -> usize {
-        (self.held + self.spare.len()) * CHUNK_BYTES
-            + self.chunks.capacity() * size_of::<Option<Chunk>>()
-            + self.spare.capacity() * size_of::<Chunk>()
+        heap_bytes([
+            (self.held, CHUNK_BYTES),
+            (self.spare.len(), CHUNK_BYTES),
+            (self.chunks.capacity(), size_of::<Option<Chunk>>()),
+            (self.spare.capacity(), size_of::<Chunk>()),
+        ])
     }
 }
 

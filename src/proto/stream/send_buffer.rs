@@ -14,6 +14,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::limits::heap_total;
 use crate::range_set::RangeSet;
 use crate::stream::store::Store;
 use crate::wire::{Offset, range_len};
@@ -45,6 +46,7 @@ pub struct SendBuffer {
     bytes: Store,
     snd_una: Offset,
     snd_nxt: Offset,
+    end: Offset,
     /// The ranges acknowledged out of order, within `snd_una + 1..snd_nxt`. Like `lost`, it has at
     /// most one range per packet in flight.
     acked: RangeSet,
@@ -78,6 +80,7 @@ impl SendBuffer {
             bytes: Store::default(),
             snd_una: Offset::ZERO,
             snd_nxt: Offset::ZERO,
+            end: Offset::ZERO,
             acked: RangeSet::new(),
             lost: RangeSet::new(),
             bursts: Bursts::Isolated,
@@ -88,6 +91,7 @@ impl SendBuffer {
     pub fn write(&mut self, data: &[u8]) -> usize {
         let taken = data.len().min(self.free());
         self.bytes.copy(&data[..taken], self.ring_for(taken));
+        self.end = self.end.plus_len(taken);
         taken
     }
 
@@ -99,6 +103,7 @@ impl SendBuffer {
             return self.write(&data[..taken]);
         }
         self.bytes.link(data.slice(..taken));
+        self.end = self.end.plus_len(taken);
         taken
     }
 
@@ -145,7 +150,7 @@ impl SendBuffer {
 
     /// Returns the offset after the last byte written.
     pub fn end(&self) -> Offset {
-        self.snd_una.plus_len(self.bytes.len())
+        self.end
     }
 
     /// Returns whether any lost data awaits retransmission.
@@ -196,6 +201,7 @@ impl SendBuffer {
     ///
     /// # Panics
     /// If the range is not within `snd_una..end`.
+    #[inline]
     pub fn pieces(&self, range: Range<Offset>) -> impl Iterator<Item = &[u8]> {
         assert!(
             self.snd_una <= range.start && range.start <= range.end && range.end <= self.end(),
@@ -218,12 +224,19 @@ impl SendBuffer {
 
     /// Marks `range` as acknowledged, and returns the number of newly acknowledged bytes. Any part
     /// beyond `snd_nxt` is ignored.
+    #[inline]
     pub fn on_acked(&mut self, range: Range<Offset>) -> usize {
         let range = self.in_flight_part(range);
-        if range.is_empty() {
-            return 0;
+        match range.is_empty() {
+            true => 0,
+            false => self.ack_in_flight(range),
         }
-        self.lost.remove(numbers(&range));
+    }
+
+    fn ack_in_flight(&mut self, range: Range<Offset>) -> usize {
+        if self.has_lost() {
+            self.lost.remove(numbers(&range));
+        }
         if range.start > self.snd_una {
             return self.ack_out_of_order(&range);
         }
@@ -231,6 +244,7 @@ impl SendBuffer {
     }
 
     /// Records a range that was acknowledged out of order. Returns the number of new bytes.
+    #[inline(never)]
     fn ack_out_of_order(&mut self, range: &Range<Offset>) -> usize {
         let new = self
             .acked
@@ -282,11 +296,16 @@ impl SendBuffer {
         self.lost = RangeSet::new();
     }
 
+    /// Returns whether [`SendBuffer::before_ack`] has anything to decide.
+    pub(crate) fn is_between_bursts(&self) -> bool {
+        self.bursts == Bursts::Paused && self.bytes.len() > 0
+    }
+
     /// Detects back-to-back bursts of writes, for which the ring buffer stays allocated. Call it
     /// before acknowledging data, with `is_recent` set if the previous data was acknowledged
     /// recently.
     pub(crate) fn before_ack(&mut self, is_recent: bool) {
-        if self.bytes.len() > 0 && self.bursts == Bursts::Paused {
+        if self.is_between_bursts() {
             self.bursts = if is_recent {
                 Bursts::Continuing
             } else {
@@ -298,7 +317,7 @@ impl SendBuffer {
     /// Returns the allocated memory in bytes.
     #[inline]
     pub fn memory(&self) -> usize {
-        self.bytes.memory() + self.acked.memory() + self.lost.memory()
+        heap_total([self.bytes.memory(), self.acked.memory(), self.lost.memory()])
     }
 
     /// Frees the memory of an empty buffer. Call it when the connection has been idle for a while.
@@ -322,6 +341,7 @@ impl SendBuffer {
     fn invariants(&self) {
         self.acked.invariants();
         self.lost.invariants();
+        assert_eq!(self.end, self.snd_una.plus_len(self.bytes.len()));
         assert!(
             self.snd_una <= self.snd_nxt && self.snd_nxt <= self.end(),
             "{self:?}"

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::limits::SLAB_BYTES;
+use crate::limits::{SLAB_BYTES, heap_bytes};
 use crate::wire::{Offset, Slab};
 
 /// The shortest segment that stays in its receive buffer (a slab). Shorter ones are copied, because
@@ -75,6 +75,16 @@ impl Part {
 }
 
 impl SlabRefs {
+    /// Returns whether no data is in a slab.
+    pub(super) fn is_empty(&self) -> bool {
+        self.parts.is_empty()
+    }
+
+    /// Returns whether a receive batch has begun and not ended.
+    pub(super) fn is_in_batch(&self) -> bool {
+        self.current.is_some()
+    }
+
     /// Starts a receive batch whose segments lie in `slab`.
     pub(super) fn begin(&mut self, slab: &Arc<Slab>) {
         self.current = Some(Arc::clone(slab));
@@ -264,9 +274,11 @@ impl SlabRefs {
     /// Returns the allocated memory in bytes, counting each slab in full.
     #[inline]
     pub(super) fn memory(&self) -> usize {
-        self.slabs.len() * SLAB_BYTES
-            + self.slabs.capacity() * size_of::<PinnedSlab>()
-            + self.parts.capacity() * size_of::<Part>()
+        heap_bytes([
+            (self.slabs.len(), SLAB_BYTES),
+            (self.slabs.capacity(), size_of::<PinnedSlab>()),
+            (self.parts.capacity(), size_of::<Part>()),
+        ])
     }
 
     /// Asserts the internal invariants.

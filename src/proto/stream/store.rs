@@ -15,6 +15,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use crate::limits::heap_bytes;
 use crate::wire::len_u64;
 
 /// The shortest slice that is referenced instead of copied. Tracking a shorter one would cost more
@@ -54,6 +55,7 @@ enum Location {
 
 impl Store {
     /// Appends a copy of `data`, first growing the ring to a capacity of `room` if it is smaller.
+    #[inline]
     pub(super) fn copy(&mut self, data: &[u8], room: usize) {
         if data.is_empty() {
             return;
@@ -121,29 +123,36 @@ impl Store {
     }
 
     /// Returns the memory used in bytes, including the referenced slices.
+    #[inline]
     pub(super) fn memory(&self) -> usize {
-        self.ring.capacity() + self.pinned + self.pieces.capacity() * size_of::<Piece>()
+        heap_bytes([
+            (self.ring.capacity(), 1),
+            (self.pinned, 1),
+            (self.pieces.capacity(), size_of::<Piece>()),
+        ])
     }
 
     /// Iterates over the slices that hold `from..to`, relative to the first stored byte.
+    #[inline]
     pub(super) fn slices(&self, from: usize, to: usize) -> impl Iterator<Item = &[u8]> {
-        let position = self.first + len_u64(from);
-        let next = self.pieces.partition_point(|piece| piece.start <= position);
-        // `next` is the first piece that starts after `from`, so the piece before it holds the byte
-        // at `from`.
-        let (mut at, mut index) = (from, next);
-        let mut back: &[u8] = &[];
+        let (mut at, mut index) = (from, 0);
+        let (mut front, mut back): (&[u8], &[u8]) = (&[], &[]);
+        if self.pieces.is_empty() {
+            (at, (front, back)) = (to, self.ring_slices(from, to));
+        } else {
+            // This is the first piece that starts after `from`, so the piece before it holds the
+            // byte at `from`.
+            let position = self.first + len_u64(from);
+            index = self.pieces.partition_point(|piece| piece.start <= position);
+        }
         std::iter::from_fn(move || {
-            if !back.is_empty() {
-                return Some(std::mem::take(&mut back));
+            if front.is_empty() && at < to {
+                let end = self.piece_end(index).min(to);
+                (front, back) = self.piece_slices(index, at, end);
+                (at, index) = (end, index + 1);
             }
-            if at >= to {
-                return None;
-            }
-            let end = self.piece_end(index).min(to);
-            let (front, rest) = self.piece_slices(index, at, end);
-            (at, index, back) = (end, index + 1, rest);
-            Some(front)
+            let next = std::mem::replace(&mut front, std::mem::take(&mut back));
+            (!next.is_empty()).then_some(next)
         })
     }
 
@@ -179,6 +188,7 @@ impl Store {
         }
     }
 
+    #[inline]
     fn ring_slices(&self, from: usize, to: usize) -> (&[u8], &[u8]) {
         let (front, back) = self.ring.as_slices();
         let seam = front.len();
@@ -190,7 +200,18 @@ impl Store {
 
     /// Drops the first `count` bytes, and releases each referenced slice once all its bytes are
     /// dropped.
+    #[inline]
     pub(super) fn drop_front(&mut self, count: usize) {
+        if count < self.len || !self.pieces.is_empty() {
+            return self.drop_by_piece(count);
+        }
+        self.ring.clear();
+        self.first += len_u64(count);
+        self.ring_first += len_u64(count);
+        self.len -= count;
+    }
+
+    fn drop_by_piece(&mut self, count: usize) {
         let mut left = count;
         while left > 0 {
             let front = self.pieces.front();
@@ -241,11 +262,12 @@ impl Store {
     }
 
     /// Frees the ring buffer if it is empty and its capacity in bytes exceeds the `kept` argument.
+    #[inline]
     pub(super) fn shrink(&mut self, kept: usize) {
         if self.ring.is_empty() && self.ring.capacity() > kept {
             self.ring = VecDeque::new();
         }
-        if self.pieces.is_empty() {
+        if self.pieces.capacity() > 0 && self.pieces.is_empty() {
             self.pieces = VecDeque::new();
         }
     }

@@ -158,6 +158,7 @@ impl<'b> PacketBuilder<'b> {
     ///
     /// # Panics
     /// If there is no range.
+    #[inline]
     pub fn ack(
         &mut self,
         fields: &AckFields,
@@ -266,6 +267,7 @@ impl<'b> PacketBuilder<'b> {
     ///
     /// # Panics
     /// If the payload is longer than a datagram can be.
+    #[inline]
     pub fn finish(mut self) -> usize {
         if self.kind == Kind::Syn {
             self.pad_to(SYN_BYTES);

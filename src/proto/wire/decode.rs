@@ -36,6 +36,7 @@ pub struct Glance {
 /// Fails for a truncated header, an unsupported version, an unknown type, a zero connection ID, or
 /// a SYN that is too short or has a destination ID. A SYN of another version gives
 /// [`DecodeError::ForeignSyn`]. The caller should verify its checksum and then reply.
+#[inline]
 pub fn glance(datagram: &[u8]) -> Result<Glance, DecodeError> {
     let base = Base::read(&mut Reader(datagram)).ok_or(DecodeError::Truncated)?;
     base.glance(datagram.len())

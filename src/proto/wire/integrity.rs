@@ -12,8 +12,15 @@
     clippy::as_conversions
 )]
 
+use std::sync::LazyLock;
+
+use crc32fast::Hasher;
+
 use super::layout::{BASE_LEN, at};
 use super::reader::Reader;
+
+/// A new hasher. Copying it saves detecting the CPU's features for each packet.
+static EMPTY: LazyLock<Hasher> = LazyLock::new(Hasher::new);
 
 /// Computes the checksum for bytes 4..8 of `datagram`, ignoring their current value.
 ///
@@ -31,12 +38,14 @@ pub fn checksum(datagram: &[u8]) -> u32 {
 /// skipped, so one pass is enough. That saves a fifth of the time (107 ns instead of 135 ns for
 /// 1,472 bytes).
 pub(super) fn checksum_of_new(datagram: &[u8]) -> u32 {
-    crc32fast::hash(datagram)
+    let mut hasher = EMPTY.clone();
+    hasher.update(datagram);
+    hasher.finalize()
 }
 
 /// Like [`checksum_of_new`], for a payload that is stored separately from the header.
 pub(super) fn checksum_of_parts<'p>(header: &[u8], payload: impl Iterator<Item = &'p [u8]>) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
+    let mut hasher = EMPTY.clone();
     hasher.update(header);
     payload.for_each(|piece| hasher.update(piece));
     hasher.finalize()
@@ -49,11 +58,12 @@ pub fn is_intact(datagram: &[u8]) -> bool {
 }
 
 /// Returns the checksum stored in the datagram, and the one computed from its contents.
+#[inline]
 fn split(datagram: &[u8]) -> Option<(u32, u32)> {
     let mut reader = Reader(datagram);
     let [a, b, c, d]: [u8; at::CHECKSUM] = *reader.take()?;
     let carried = reader.u32()?;
-    let mut hasher = crc32fast::Hasher::new();
+    let mut hasher = EMPTY.clone();
     hasher.update(&[a, b, c, d, 0, 0, 0, 0]);
     hasher.update(reader.take_rest());
     Some((carried, hasher.finalize()))

@@ -70,7 +70,9 @@ impl SharedConnection {
         let mut batch = None;
         let mut rounds = 1..FLUSH_ROUNDS_MAX;
         let due = loop {
-            self.share_credit(&mut state, now);
+            if self.udp().credit.is_active() || state.share.is_some() {
+                self.share_credit(&mut state, now);
+            }
             if state.connection().is_trial_due() {
                 self.try_carrier(state.connection(), now, self.empty_batch(&mut batch));
             }
@@ -103,18 +105,14 @@ impl SharedConnection {
         state.touched = outcome.more;
         state.write_trace();
         self.move_deadline(&mut state, due, &mut outcome);
-        let has_wakeups = outcome.readers || outcome.writers || outcome.delivered;
-        let wakeups = has_wakeups.then(|| self.wakeups(&outcome));
-        outcome.wake_loop |= has_wakeups && state.is_driven_by_another();
-        drop(state);
         if let Some(batch) = batch {
             self.context.batches.give(batch);
         }
-        if let Some([readers, writers, delivery_waiters]) = wakeups {
-            let wake = |it: Option<Wakeup<'_>>| it.map_or((), Wakeup::wake);
-            wake(readers);
-            wake(writers);
-            wake(delivery_waiters);
+        if outcome.readers || outcome.writers || outcome.delivered {
+            outcome.wake_loop |= state.is_driven_by_another();
+            self.unlock_and_wake(state, &outcome);
+        } else {
+            drop(state);
         }
         if outcome.wake_loop {
             self.context.mailbox.wake();
@@ -122,8 +120,8 @@ impl SharedConnection {
         outcome
     }
 
-    /// Selects the waiters to wake once the lock is released.
-    fn wakeups(&self, outcome: &FlushOutcome) -> [Option<Wakeup<'_>>; 3] {
+    /// Selects the waiters to wake, and wakes them once the lock is released.
+    fn unlock_and_wake(&self, state: MutexGuard<'_, ConnectionState>, outcome: &FlushOutcome) {
         let writers = match outcome.writers {
             true => Some(self.writers.prepare_wakeup()),
             // Wake blocked writer threads on every ACK, even if it frees little space. Waiting
@@ -137,7 +135,11 @@ impl SharedConnection {
         let delivery_waiters = outcome
             .delivered
             .then(|| self.delivery_waiters.prepare_wakeup());
-        [readers, writers, delivery_waiters]
+        drop(state);
+        let wake = |it: Option<Wakeup<'_>>| it.map_or((), Wakeup::wake);
+        wake(readers);
+        wake(writers);
+        wake(delivery_waiters);
     }
 
     fn empty_batch<'b>(&self, batch: &'b mut LazyBatch) -> &'b mut Batch {
@@ -147,6 +149,7 @@ impl SharedConnection {
     }
 
     /// Opens or closes a trial socket if failover calls for it, and sends the trial's probe.
+    #[cold]
     fn try_carrier(&self, connection: &mut Connection, now: Time, batch: &mut Batch) {
         let (udp, registry) = (&**self.udp(), &*self.context.registry);
         let trial = connection.poll_trial(now, &mut UdpCarriers { udp, registry }, batch);
@@ -188,29 +191,45 @@ impl SharedConnection {
             sent += batch.bytes().len();
             match self.send(state.connection(), now, &to, batch) {
                 Sent::All => {}
-                Sent::Stalled => {
-                    outcome.news().is_held = true;
-                    state.parked = self.udp().park(self, true);
-                }
-                Sent::Congested(unsent) => {
-                    outcome.news().is_held = true;
-                    state.congested = true;
-                    self.udp().hold(unsent, Some(self));
-                }
-                Sent::TooLarge { before } => state.connection().handle_refused(now, batch, before),
-                Sent::NoRoute { before } => {
-                    if self.udp().reopen(now, &self.context.registry) {
-                        state.connection().handle_moved(now, before);
-                    } else if state.connection().state() == TcpState::SynSent {
-                        if let Some(error) = route_error(to.to, self.udp().options.namespace) {
-                            state.connection().handle_unreachable(now, error, None);
-                        }
-                    }
-                }
+                sent => self.on_unsent(state, now, (&to, batch), sent, outcome),
             }
         }
         state.deficit = sent - quantum;
         !state.parked && !state.congested
+    }
+
+    /// Handles a batch that the socket did not accept completely.
+    #[cold]
+    fn on_unsent(
+        self: &Arc<Self>,
+        state: &mut ConnectionState,
+        now: Time,
+        (to, batch): (&Transmit, &Batch),
+        sent: Sent,
+        outcome: &mut FlushOutcome,
+    ) {
+        match sent {
+            Sent::All => {}
+            Sent::Stalled => {
+                outcome.news().is_held = true;
+                state.parked = self.udp().park(self, true);
+            }
+            Sent::Congested(unsent) => {
+                outcome.news().is_held = true;
+                state.congested = true;
+                self.udp().hold(unsent, Some(self));
+            }
+            Sent::TooLarge { before } => state.connection().handle_refused(now, batch, before),
+            Sent::NoRoute { before } => {
+                if self.udp().reopen(now, &self.context.registry) {
+                    state.connection().handle_moved(now, before);
+                } else if state.connection().state() == TcpState::SynSent {
+                    if let Some(error) = route_error(to.to, self.udp().options.namespace) {
+                        state.connection().handle_unreachable(now, error, None);
+                    }
+                }
+            }
+        }
     }
 
     /// Sends a batch. If a scatter-gather datagram cannot be sent at once, its payload is copied
@@ -233,11 +252,9 @@ impl SharedConnection {
     }
 
     /// Limits the advertised window to this connection's share of the socket's receive buffer.
+    #[inline(never)]
     fn share_credit(self: &Arc<Self>, state: &mut ConnectionState, now: Time) {
         let credit = &self.udp().credit;
-        if !credit.is_active() && state.share.is_none() {
-            return;
-        }
         let (connection, share) = (state.slot.unpacked(), state.share.get_or_insert_default());
         let inflow = connection.inflow();
         connection.limit_inflow(credit.update(now, self, share, inflow));
@@ -263,6 +280,7 @@ impl SharedConnection {
 
     /// Registers the connection's next deadline with the shard: a protocol timer, the time to
     /// compact it, or the expiry of its receive credit. Compacts it now if that is already due.
+    #[inline(always)]
     fn move_deadline(
         &self,
         state: &mut ConnectionState,

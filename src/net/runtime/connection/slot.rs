@@ -44,6 +44,7 @@ impl ConnectionSlot {
 
     /// Packs the connection into its compact form if it has been idle for long enough. If it has
     /// been idle for less time, returns when it should be packed.
+    #[inline]
     pub(crate) fn compact(&mut self, now: Time) -> Option<Time> {
         let since = self.unpacked.as_ref()?.idle_since()?;
         let was_reactivated = self.packed_idle_since.is_some_and(|before| before != since);
@@ -56,9 +57,14 @@ impl ConnectionSlot {
         if now < due {
             return Some(due);
         }
-        self.packed = self.unpacked.take().map(pack);
-        self.packed_idle_since = Some(since);
+        self.pack(since);
         None
+    }
+
+    #[cold]
+    fn pack(&mut self, idle_since: Time) {
+        self.packed = self.unpacked.take().map(pack);
+        self.packed_idle_since = Some(idle_since);
     }
 
     #[cfg(test)]

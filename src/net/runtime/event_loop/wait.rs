@@ -21,7 +21,10 @@ impl EventLoop<'_> {
         let is_idle = self.state.ready.is_empty()
             && self.state.with_errors.is_empty()
             && self.state.touched.is_empty();
-        let polled = if is_idle {
+        let polled = if is_idle && options.limit == Some(Time::ZERO) {
+            self.shard.context.timers().awake();
+            self.poll_events().map(|()| 0)
+        } else if is_idle {
             let until = self.shard.context.timers().sleep();
             let polled = self.sleep(until, options);
             self.shard.context.timers().awake();

@@ -11,7 +11,7 @@ use crate::runtime::sys::{Mutex, lock};
 pub(crate) struct TaskState {
     /// The number of waits since an application task last found data by polling the sockets itself.
     pub(crate) empty_polls: AtomicU32,
-    /// Whether the driver task has just woken several tasks, and will run again after them.
+    /// Whether the driver task's last poll woke several tasks.
     pub(crate) is_loaded: AtomicBool,
     /// Tasks that the driver has yet to wake.
     held: Mutex<Vec<Waker>>,

@@ -29,6 +29,7 @@ impl Slabs {
 
     /// Returns an unreferenced slab to receive into. It prefers the most recently used slab, then
     /// the first free one, so that few slabs are in use and they stay in the CPU cache.
+    #[inline]
     pub(crate) fn space(&mut self) -> &mut [u8] {
         if Arc::get_mut(&mut self.latest).is_none() {
             let free = self

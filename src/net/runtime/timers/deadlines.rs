@@ -43,7 +43,20 @@ pub(crate) struct Deadlines {
 
 impl Deadlines {
     /// Sets or clears a connection's deadline.
+    #[inline]
     pub(crate) fn set(&mut self, handle: Handle, at: Option<Time>) {
+        let wanted = at.unwrap_or(Time::MAX);
+        match self.slots.get_mut(slot_index(handle)) {
+            Some(slot) if slot.generation == handle.generation && slot.armed <= wanted => {
+                slot.wanted = wanted;
+            }
+            _ => self.insert(handle, wanted),
+        }
+    }
+
+    /// Sets a deadline that may need a new slot or a new heap entry.
+    #[inline(never)]
+    fn insert(&mut self, handle: Handle, wanted: Time) {
         let index = slot_index(handle);
         if index >= self.slots.len() {
             self.slots.resize(index + 1, EMPTY);
@@ -52,7 +65,7 @@ impl Deadlines {
             self.forget(index, handle.generation);
         }
         let slot = &mut self.slots[index];
-        slot.wanted = at.unwrap_or(Time::MAX);
+        slot.wanted = wanted;
         if slot.wanted < slot.armed {
             self.live += usize::from(slot.armed == Time::MAX);
             slot.armed = slot.wanted;

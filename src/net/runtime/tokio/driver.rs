@@ -131,6 +131,9 @@ struct Driver {
     /// The sockets to poll next, if the task must run the loop again without waiting for the
     /// reactor.
     due: Option<PollScope>,
+    /// Whether the last poll that woke a task woke several. The next event then probably brings
+    /// several requests too, and yielding after the first would only add a pass of the scheduler.
+    is_batching: bool,
     /// Decides whether to busy-poll before waiting for the reactor.
     spin: TaskSpin,
     watch: Watch,
@@ -174,6 +177,7 @@ impl Driver {
             has_other_workers: Handle::current().metrics().num_workers() > 1,
             owner,
             due: Some(PollScope::All),
+            is_batching: false,
             spin: TaskSpin::new(),
             watch: Watch::new(shard, serve)?,
         })
@@ -202,6 +206,7 @@ impl Driver {
                     Poll::Pending => return Poll::Pending,
                     // The runtime is shutting down. Dropping this task hands the shard to a thread.
                     Poll::Ready(Err(_)) => return Poll::Ready(()),
+                    Poll::Ready(Ok(())) if self.is_batching => PollScope::All,
                     Poll::Ready(Ok(())) => PollScope::HotFirst,
                 },
             };
@@ -211,12 +216,16 @@ impl Driver {
                 true => Yielding::Avoided,
             };
             let ((advance, found), woken) = batch::collect(
+                self.has_other_workers,
                 || advance(&self.shard, scope, yielding),
                 |wakers| self.shared.hold(wakers),
             );
             let is_loaded = woken > 1 && advance != Advance::Ended;
             self.shared.is_loaded.store(is_loaded, Ordering::Relaxed);
-            if woken > 1 {
+            if woken > 0 {
+                self.is_batching = woken > 1 && !self.has_other_workers;
+            }
+            if woken > 1 && self.has_other_workers {
                 // Only the first of the waiting application tasks was woken directly. The worker
                 // thread wakes the others when it next polls for I/O, as it would for TCP sockets.
                 let waker = Waker::from(self.shared.clone());
@@ -224,10 +233,11 @@ impl Driver {
             }
             self.due = match advance {
                 Advance::Ended => return Poll::Ready(()),
-                Advance::Idle if !is_loaded => None,
+                // Polling again after the woken tasks keeps the reactor from waking another worker.
+                Advance::Idle if !(is_loaded && self.has_other_workers) => None,
                 Advance::Idle | Advance::Busy => Some(PollScope::All),
             };
-            if self.keeps_spinning(found) {
+            if self.keeps_spinning(found, woken > 0) {
                 self.due = Some(PollScope::HotOnly);
             }
             if self.due.is_some() {
@@ -246,9 +256,10 @@ impl Driver {
 
     /// Records what a poll of the most recently active socket found, and returns whether to
     /// continue busy-polling.
-    fn keeps_spinning(&mut self, found: HotPoll) -> bool {
+    fn keeps_spinning(&mut self, found: HotPoll, has_woken: bool) -> bool {
         let now = clock::now();
         match found {
+            HotPoll::Nothing if has_woken && self.is_batching => self.spin.on_arrival(now, None),
             HotPoll::Nothing => {}
             HotPoll::Data(mode) => self.spin.on_arrival(now, Some(mode)),
             HotPoll::Something | HotPoll::Bulk => {

@@ -14,12 +14,14 @@ pub(crate) struct Batches(Mutex<Vec<Box<Batch>>>);
 
 impl Batches {
     /// Returns an empty batch.
+    #[inline]
     pub(crate) fn take(&self) -> Box<Batch> {
         let kept = lock(&self.0).pop();
         kept.unwrap_or_else(|| Box::new(Batch::gathered()))
     }
 
     /// Returns a batch to the pool.
+    #[inline]
     pub(crate) fn give(&self, mut batch: Box<Batch>) {
         batch.clear();
         let mut kept = lock(&self.0);

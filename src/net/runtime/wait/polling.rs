@@ -18,6 +18,7 @@ impl ConnectionRef {
     ///
     /// As in [`ConnectionRef::block_on`], an attempt that returns `None` must not modify the
     /// connection.
+    #[inline]
     pub(crate) fn poll_on<T, const N: usize>(
         &self,
         slots: &[(Side, &WakerSlot); N],
@@ -35,10 +36,9 @@ impl ConnectionRef {
         };
         let polls = tokio::is_poll_due(&self.shard);
         if polls {
-            if let Some(outcome) = self.try_here(&mut attempt, |_| ()) {
+            if let Some(outcome) = self.try_or_receive(&mut attempt) {
                 return Poll::Ready(outcome);
             }
-            tokio::poll_now(&self.shard);
         }
         let outcome = self.try_here(&mut attempt, enter);
         if polls || outcome.is_none() {
@@ -52,15 +52,28 @@ impl ConnectionRef {
         &self,
         mut attempt: impl FnMut(&mut ConnectionState) -> Option<T>,
     ) -> Result<T, Blocked> {
-        if let Some(outcome) = self.try_here(&mut attempt, |_| ()) {
+        if let Some(outcome) = self.try_or_receive(&mut attempt) {
             return outcome;
         }
-        tokio::poll_now(&self.shard);
         let outcome = self.try_here(&mut attempt, |_| ());
         outcome.unwrap_or(Err(Blocked::Nonblocking))
     }
 
+    /// Calls `attempt`. If it returns `None`, polls the sockets.
+    #[inline(never)]
+    fn try_or_receive<T>(
+        &self,
+        attempt: &mut impl FnMut(&mut ConnectionState) -> Option<T>,
+    ) -> Option<Result<T, Blocked>> {
+        let outcome = self.try_here(attempt, |_| ());
+        if outcome.is_none() {
+            tokio::poll_now(&self.shard);
+        }
+        outcome
+    }
+
     /// Calls `attempt`. If it returns `None`, calls `or_else` before releasing the lock.
+    #[inline(always)]
     fn try_here<T>(
         &self,
         attempt: &mut impl FnMut(&mut ConnectionState) -> Option<T>,

@@ -26,7 +26,7 @@ impl Default for WakerSlot {
 pub(crate) struct Tasks {
     /// Allocated on first use, because most streams are idle or are read by threads.
     table: Mutex<Option<Box<Table>>>,
-    /// The number of registered wakers.
+    /// The number of registered wakers. It changes only while `table` is locked.
     count: AtomicUsize,
 }
 
@@ -66,13 +66,16 @@ impl Tasks {
         if index == NONE {
             return;
         }
-        let waker = lock(&self.table).as_mut().and_then(|table| {
+        let mut table = lock(&self.table);
+        let waker = table.as_mut().and_then(|table| {
             table.free.push(index);
             table.wakers[index].take()
         });
         if waker.is_some() {
             self.count.fetch_sub(1, Ordering::Relaxed);
         }
+        // The waker's destructor may take this lock.
+        drop(table);
     }
 
     /// Whether any task waits.
@@ -90,21 +93,22 @@ impl Tasks {
 
     fn wake_all(&self) {
         let mut table = lock(&self.table);
-        let wakers = table.iter_mut().flat_map(|table| &mut table.wakers);
-        let mut waiting = wakers.filter_map(Option::take);
-        // There is nearly always a single waker, and this avoids an allocation for it.
-        let first = waiting.next();
-        let others: Option<Vec<Waker>> = waiting
-            .next()
-            .map(|it| [it].into_iter().chain(waiting).collect());
-        drop(table);
-        let woken = usize::from(first.is_some()) + others.as_ref().map_or(0, Vec::len);
-        self.count.fetch_sub(woken, Ordering::Relaxed);
-        if let Some(first) = first {
-            wake(first);
-        }
-        if let Some(others) = others {
-            others.into_iter().for_each(wake);
+        match table.as_deref_mut().map(|table| &mut table.wakers[..]) {
+            // There is nearly always a single slot, and this avoids an allocation for it.
+            Some([only]) => {
+                let waker = only.take();
+                self.count.store(0, Ordering::Relaxed);
+                drop(table);
+                waker.into_iter().for_each(wake);
+            }
+            Some(slots) => {
+                let mut waiting = slots.iter_mut().filter_map(Option::take);
+                let (first, others): (_, Vec<_>) = (waiting.next(), waiting.collect());
+                self.count.store(0, Ordering::Relaxed);
+                drop(table);
+                first.into_iter().chain(others).for_each(wake);
+            }
+            None => {}
         }
     }
 }

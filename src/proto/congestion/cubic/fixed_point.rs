@@ -17,8 +17,12 @@ impl FixedBytes {
     }
 
     /// Returns the bytes, rounded down.
+    #[expect(
+        clippy::as_conversions,
+        reason = "every operation saturates at `u64::MAX` bytes"
+    )]
     pub(super) fn bytes(self) -> u64 {
-        u64::try_from(self.0 >> FRACTION_BITS).unwrap_or(u64::MAX)
+        (self.0 >> FRACTION_BITS) as u64
     }
 
     /// Returns `numerator / denominator`, saturating at `u64::MAX` bytes.

@@ -4,11 +4,9 @@
 //! response. A 1 ms timer would instead wake the event loop a thousand times a second, or send a
 //! separate ACK just before the response. Linux calls this "pingpong" mode.
 
-use std::time::Duration;
-
 use serde::{Deserialize, Serialize};
 
-use crate::time::Time;
+use crate::time::{Nanos, Time};
 
 /// ACKs are delayed for longer, so that responses can carry them, once this side has responded to
 /// received data in time this many times in a row. The number is high, so that a peer that
@@ -39,9 +37,9 @@ impl PingPong {
     }
 
     /// Records sent data, which counts as a response if it follows received data within `timeout`.
-    pub(super) fn on_sent(&mut self, now: Time, timeout: Duration) {
+    pub(super) fn on_sent(&mut self, now: Time, timeout: Nanos) {
         match self.last_received_at.take() {
-            Some(at) if now - at < timeout => self.responses = self.responses.wrapping_add(1),
+            Some(at) if now.since(at) < timeout => self.responses = self.responses.wrapping_add(1),
             Some(_) => self.responses = 0,
             None => {}
         }

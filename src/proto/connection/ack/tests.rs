@@ -76,8 +76,8 @@ fn only_small_packets_have_their_immediate_ack_briefly_delayed() {
     assert!(acks.is_due(now));
     acks.hold(now);
     assert!(!acks.is_due(now) && acks.is_pending());
-    assert_eq!(acks.deadline(), Some(now + DELAY_MIN));
-    assert!(acks.is_due(now + DELAY_MIN));
+    assert_eq!(acks.deadline(), Some(now.plus(DELAY_MIN)));
+    assert!(acks.is_due(now.plus(DELAY_MIN)));
     // A full packet with IMM suggests a blocked bulk sender, so its ACK is not delayed.
     acks.on_received(now, with_imm(EAGER_PACKETS + 1, 1_200), None, WINDOW);
     acks.hold(now);
@@ -100,7 +100,7 @@ fn ack_delay_is_a_clamped_quarter_rtt() {
     for (srtt, wait) in table {
         let mut acks = warm();
         let now = Time::from_millis(50);
-        acks.on_received(now, packet(EAGER_PACKETS), srtt, WINDOW);
+        acks.on_received(now, packet(EAGER_PACKETS), srtt.map(Nanos::of), WINDOW);
         assert_eq!(acks.deadline(), Some(now + wait), "srtt {srtt:?}");
         assert!(!acks.is_due(now) && acks.is_due(now + wait));
     }
@@ -234,7 +234,7 @@ fn delays(responses: &[Option<u64>]) -> Vec<u128> {
     acks.on_data_sent(Time::from_millis(100));
     let exchange = |(number, response): (u64, &Option<u64>)| {
         let now = Time::from_millis(10 * number);
-        acks.on_received(now, packet(number), Some(Duration::from_micros(50)), WINDOW);
+        acks.on_received(now, packet(number), Some(Nanos(50_000)), WINDOW);
         let delay = acks.deadline().expect("an ACK is pending") - now;
         if let Some(after) = response {
             acks.on_data_sent(now + Duration::from_millis(*after));

@@ -53,7 +53,7 @@ impl Connection {
             ack_immediately: false,
             ecn: meta.ecn,
         };
-        let srtt = self.recovery.rtt().srtt();
+        let srtt = self.recovery.rtt().smoothed_nanos();
         self.acks
             .on_received(now, received, srtt, self.recv_credit.window());
         self.arm_housekeeping(now);

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::Config;
 use crate::connection::Connection;
-use crate::time::Time;
+use crate::time::{Nanos, Time};
 use crate::wire::Offset;
 
 /// The receive window is this multiple of the bytes read per RTT. One share covers the data in
@@ -279,8 +279,8 @@ impl Connection {
     /// Returns whether the peer's RTT is as low as on loopback: the minimum RTT is below 250 µs, or
     /// [`Connection::set_near`] has marked it so.
     pub fn is_near(&self) -> bool {
-        let min_rtt = self.recovery.rtt().min_rtt();
-        self.recovery.is_low_rtt() || min_rtt.is_some_and(|rtt| rtt < LOCAL_RTT)
+        let min_rtt = self.recovery.rtt().min_nanos();
+        self.recovery.is_low_rtt() || min_rtt.is_some_and(|rtt| rtt < Nanos::of(LOCAL_RTT))
     }
 
     pub(in crate::connection) fn is_loopback(&self) -> bool {
@@ -304,6 +304,7 @@ impl Connection {
         }
     }
 
+    #[inline(never)]
     fn end_receive_round(&mut self, now: Time) {
         let rtt = self.recovery.rtt();
         let tuned = self.tuner.on_round(Round {

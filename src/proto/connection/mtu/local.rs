@@ -43,12 +43,12 @@ impl Connection {
             // One of the unsent packets may have carried the pending ACK.
             self.acks.schedule_now();
         }
-        let mut outcome = std::mem::take(&mut self.outcome);
-        self.recovery.unsend(from, &mut outcome);
+        self.recovery.unsend(from, &mut self.outcome);
         // An MTU probe that was never sent is no evidence about the path, so it must not count as
         // lost.
-        outcome.lost.retain(|contents| contents.mtu_probe.is_none());
-        self.outcome = outcome;
+        self.outcome
+            .lost
+            .retain(|contents| contents.mtu_probe.is_none());
         self.apply_recovery_outcome();
     }
 
@@ -60,6 +60,7 @@ impl Connection {
         may_probe.then(|| self.choose_mtu_probe(now))?
     }
 
+    #[inline(never)]
     fn choose_mtu_probe(&self, now: Time) -> Option<u16> {
         let is_near = self.is_near();
         // On a low-RTT path, add one datagram to cwnd when deciding whether to probe. The receive

@@ -18,6 +18,7 @@ const COALESCE_FLIGHT_MIN: u64 = 256 << 10;
 
 impl Connection {
     /// Returns whether new data must wait for more writes to fill a batch.
+    #[inline]
     pub(in crate::connection) fn is_coalescing(&self) -> bool {
         let snd_nxt = self.send.snd_nxt();
         let unsent = self.send.end().since(snd_nxt);

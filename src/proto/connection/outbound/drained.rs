@@ -43,17 +43,18 @@ impl Connection {
             || self.released
             || self.datagrams.is_waiting()
             || self.wants.probes > 0
-            || (self.is_fec_useful() && self.recovery.loss_rate().is_some())
+            || (self.recovery.has_recent_loss() && self.may_need_repair())
+    }
+
+    fn may_need_repair(&self) -> bool {
+        self.is_fec_useful() && self.recovery.loss_rate().is_some()
     }
 
     /// Returns false if no packet can be due that needs a batch of its own, except an MTU probe.
     #[inline]
     pub(super) fn may_send_unbatched(&self) -> bool {
-        #[cfg(test)]
-        if super::packet_run::ONE_BY_ONE.get() {
-            return true;
-        }
-        self.phase != Phase::Open
+        !self.config.fast_paths
+            || self.phase != Phase::Open
             || !matches!(self.handshake, Handshake::Done)
             || self.wants.reset.is_some()
             || self.rendezvous.is_some()

@@ -8,14 +8,9 @@ use crate::recovery::{Contents, SentPacket};
 use crate::time::Time;
 use crate::wire::{Batch, Kind, PlainData, len_u64};
 
-#[cfg(test)]
-thread_local! {
-    /// Disables the fast paths, so that tests can compare them with the normal path.
-    pub(in crate::connection) static ONE_BY_ONE: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
-}
-
 impl Connection {
     /// Appends a run of DATA packets, if the last packet of the batch carries only payload.
+    #[inline(never)]
     pub(super) fn build_packet_run(&mut self, now: Time, batch: &mut Batch) {
         let read = match self.is_secure() {
             true => PlainData::read_unsealed,
@@ -69,8 +64,7 @@ impl Connection {
     /// Returns how many full DATA packets the fast path can add after the packet given as `before`,
     /// until one needs the normal path.
     fn packet_run_max(&self, now: Time, before: &PlainData, batch: &Batch) -> u64 {
-        #[cfg(test)]
-        if ONE_BY_ONE.get() {
+        if !self.config.fast_paths {
             return 0;
         }
         let (payload, size) = (u64::from(before.payload_len), self.datagram_size());

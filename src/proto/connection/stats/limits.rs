@@ -14,22 +14,22 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::recovery::Limit;
-use crate::time::Time;
+use crate::time::{Nanos, Time};
 
 /// How long each limit has blocked the sender.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(in crate::connection) struct Spent {
+pub(in crate::connection) struct Spent<T = Duration> {
     /// The sender's whole lifetime. The part that the other fields do not cover was spent sending,
     /// or waiting for the socket or for path validation.
-    pub total: Duration,
+    pub total: T,
     /// Time with no data to send.
-    pub application: Duration,
+    pub application: T,
     /// Time blocked by the peer's receive window.
-    pub window: Duration,
+    pub window: T,
     /// Time blocked by the congestion window.
-    pub cwnd: Duration,
+    pub cwnd: T,
     /// Time blocked by the pacer.
-    pub pacing: Duration,
+    pub pacing: T,
 }
 
 /// Accumulates the time that one sender spends under each limit.
@@ -40,7 +40,7 @@ pub(in crate::connection) struct Limits {
     since: Option<Time>,
     /// The current limit, or `None` while the sender is not blocked.
     limit: Option<Limit>,
-    spent: Spent,
+    spent: Spent<Nanos>,
 }
 
 impl Limits {
@@ -50,16 +50,14 @@ impl Limits {
         if self.since.is_some() && self.limit == limit {
             return;
         }
-        if self.since != Some(now) {
-            self.spent = self.spent(now);
-        }
+        self.close_interval(now);
         self.since = Some(now);
         self.limit = limit;
     }
 
     /// Stops the measurement, because the sender has finished.
     pub(in crate::connection) fn end(&mut self, now: Time) {
-        self.spent = self.spent(now);
+        self.close_interval(now);
         self.since = None;
     }
 
@@ -70,20 +68,32 @@ impl Limits {
 
     /// Returns the totals up to `now`.
     pub(in crate::connection) fn spent(&self, now: Time) -> Spent {
-        let mut spent = self.spent;
-        let Some(since) = self.since else {
-            return spent;
-        };
-        let time = now - since;
-        spent.total += time;
-        match self.limit {
-            Some(Limit::Application) => spent.application += time,
-            Some(Limit::Window) => spent.window += time,
-            Some(Limit::Cwnd) => spent.cwnd += time,
-            Some(Limit::Pacing) => spent.pacing += time,
-            None => {}
+        let mut ended = *self;
+        ended.close_interval(now);
+        Spent {
+            total: ended.spent.total.duration(),
+            application: ended.spent.application.duration(),
+            window: ended.spent.window.duration(),
+            cwnd: ended.spent.cwnd.duration(),
+            pacing: ended.spent.pacing.duration(),
         }
-        spent
+    }
+
+    /// Adds the current interval, which ends at `now`, to the totals.
+    #[inline]
+    fn close_interval(&mut self, now: Time) {
+        let Some(time) = self.since.map(|since| now.since(since)) else {
+            return;
+        };
+        self.spent.total = self.spent.total + time;
+        let part = match self.limit {
+            Some(Limit::Application) => &mut self.spent.application,
+            Some(Limit::Window) => &mut self.spent.window,
+            Some(Limit::Cwnd) => &mut self.spent.cwnd,
+            Some(Limit::Pacing) => &mut self.spent.pacing,
+            None => return,
+        };
+        *part = *part + time;
     }
 }
 

@@ -6,7 +6,6 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::congestion::Congestion;
-use crate::connection::outbound::packet_run::ONE_BY_ONE;
 use crate::limits::SLAB_BYTES;
 use crate::wire::{Slab, Succession};
 
@@ -101,8 +100,10 @@ impl Pair {
 /// Runs `ops` on one pair. Returns the packets sent and the state after each operation, and how
 /// many packets were received by the fast path.
 fn run_ops(config: &Config, ops: &[Op], is_per_packet: bool) -> (Vec<String>, usize) {
-    ONE_BY_ONE.set(is_per_packet);
-    let mut pair = Pair::open(config.clone());
+    let mut pair = Pair::open(match is_per_packet {
+        true => config.clone().without_fast_paths(),
+        false => config.clone(),
+    });
     (pair.uses_gro, pair.uses_fast_path) = (true, !is_per_packet);
     let (mut written, mut read) = (0, 0);
     let mut seen = Vec::new();
@@ -134,9 +135,9 @@ fn run_ops(config: &Config, ops: &[Op], is_per_packet: bool) -> (Vec<String>, us
         }
         pair.transmit();
         let sent: Vec<_> = pair.sent.drain(..).collect();
-        seen.push(format!("{sent:?} {:?} {:?}", pair.client, pair.server));
+        let state = format!("{sent:?} {:?} {:?}", pair.client, pair.server);
+        seen.push(state.replace("fast_paths: false", "fast_paths: true"));
     }
-    ONE_BY_ONE.set(false);
     (seen, pair.fast_path_packets)
 }
 

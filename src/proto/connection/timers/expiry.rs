@@ -81,10 +81,8 @@ impl Connection {
             return;
         }
         self.wants.liveness |= self.recovery.is_small_probe_next();
-        let mut outcome = std::mem::take(&mut self.outcome);
-        self.recovery.on_timeout(now, &mut outcome);
-        let probes = outcome.probes;
-        self.outcome = outcome;
+        self.recovery.on_timeout(now, &mut self.outcome);
+        let probes = self.outcome.probes;
         self.apply_recovery_outcome();
         if probes > 0 {
             self.on_probe_timeout();
@@ -238,6 +236,7 @@ impl Connection {
 
     /// Starts the timer of the user timeout, unless it is running. The timeout counts from the time
     /// given as `since`.
+    #[inline]
     pub(in crate::connection) fn arm_user_timer(&mut self, since: Time) {
         if let Some(after) = self.idle.user_timeout {
             self.timers.set_if_stopped(Timer::User, since + after);

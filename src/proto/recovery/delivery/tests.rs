@@ -312,12 +312,15 @@ fn samples_stay_exact_after_ten_terabytes() {
 #[test]
 fn extreme_rates_do_not_overflow() {
     assert_eq!(
-        bytes_per_second(u64::MAX, Duration::from_nanos(1)),
+        bytes_per_second(u64::MAX, Nanos::of(Duration::from_nanos(1))),
         Some(u64::MAX)
     );
     assert_eq!(
-        bytes_per_second(u64::MAX, Duration::from_nanos(u64::MAX)),
+        bytes_per_second(u64::MAX, Nanos::of(Duration::from_nanos(u64::MAX))),
         Some(1_000_000_000)
     );
-    assert_eq!(bytes_per_second(1, Duration::from_secs(u64::MAX)), Some(0));
+    assert_eq!(
+        bytes_per_second(1, Nanos::of(Duration::from_secs(u64::MAX))),
+        Some(0)
+    );
 }

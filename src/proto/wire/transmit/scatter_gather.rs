@@ -56,6 +56,7 @@ impl Batch {
 
     /// Returns the header and stream range of a hollow (scatter-gather) datagram, whose payload
     /// is still in the send buffer.
+    #[inline]
     pub fn hollow(&self) -> Option<(&[u8], Range<Offset>)> {
         let payload = self.hollow.clone()?;
         Some((&self.buffer[..self.used - range_len(&payload)], payload))

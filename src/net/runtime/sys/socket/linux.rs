@@ -336,6 +336,7 @@ impl RecvBatch {
     }
 }
 
+#[inline]
 fn socket_addr(address: &SockaddrStorage) -> Option<SocketAddr> {
     if let Some(v4) = address.as_sockaddr_in() {
         return Some(SocketAddr::from((v4.ip(), v4.port())));

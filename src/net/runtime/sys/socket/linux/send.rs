@@ -20,6 +20,7 @@ impl Socket {
     ///
     /// # Errors
     /// See [`SendFailure`]. On an error, nothing was sent.
+    #[inline]
     pub(crate) fn send(
         &self,
         to: &Transmit,
