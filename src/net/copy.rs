@@ -27,18 +27,21 @@ impl<'a> WriteStep<'a> {
     #[inline]
     pub(crate) fn new(conn: &ConnectionRef, bufs: &'a [IoSlice<'a>], from: usize) -> Self {
         let step = WriteStep { bufs, from };
-        let mut len = 0;
-        for chunk in step.chunks() {
-            len += chunk.len();
-            for page in chunk.chunks(PAGE) {
-                std::hint::black_box(page[0]);
-            }
-            std::hint::black_box(chunk.last().copied());
-        }
+        let len = match step.only_chunk() {
+            Some(chunk) => touch(chunk),
+            None => step.chunks().map(touch).sum(),
+        };
         if len == STEP_MAX {
             conn.let_others_lock();
         }
         step
+    }
+
+    /// Returns the data of this step if it comes from a single buffer.
+    fn only_chunk(self) -> Option<&'a [u8]> {
+        let [buf] = self.bufs else { return None };
+        let rest = buf.get(self.from..)?;
+        Some(&rest[..rest.len().min(STEP_MAX)])
     }
 
     fn chunks(self) -> impl Iterator<Item = &'a [u8]> {
@@ -55,6 +58,13 @@ impl<'a> WriteStep<'a> {
     /// Writes as much as fits in the send buffer. Returns an error only if no bytes were accepted.
     #[inline]
     pub(crate) fn write(self, connection: &mut Connection) -> Result<usize, WriteError> {
+        match self.only_chunk() {
+            Some(chunk) => connection.write(chunk),
+            None => self.write_chunks(connection),
+        }
+    }
+
+    fn write_chunks(self, connection: &mut Connection) -> Result<usize, WriteError> {
         let mut taken = 0;
         for chunk in self.chunks() {
             match connection.write(chunk) {
@@ -82,6 +92,15 @@ impl<'a> WriteStep<'a> {
             false => self.write(connection),
         }
     }
+}
+
+/// Reads a byte of each page of `chunk`, and returns the chunk's length.
+fn touch(chunk: &[u8]) -> usize {
+    for page in chunk.chunks(PAGE) {
+        std::hint::black_box(page[0]);
+    }
+    std::hint::black_box(chunk.last().copied());
+    chunk.len()
 }
 
 /// Reads up to [`STEP_MAX`] bytes into `bufs`, starting at offset `from`.

@@ -484,6 +484,7 @@ impl Connection {
     }
 
     /// Returns when to call [`Connection::handle_timeout`].
+    #[inline]
     pub fn poll_timeout(&self) -> Option<Deadline> {
         if self.phase == Phase::Closed {
             return None;

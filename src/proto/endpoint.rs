@@ -351,18 +351,26 @@ impl Endpoint {
         reply: &mut Batch,
     ) -> Route<'d> {
         debug_assert!(reply.is_empty(), "the reply batch must be empty");
-        let mut incoming = Incoming {
-            now,
-            meta,
-            transport,
-            datagram,
-            reply,
+        let reason = match self.addressee(datagram) {
+            Some(_) if !wire::integrity::is_intact(datagram) => DropReason::Checksum,
+            Some(handle) => match wire::decode_inline(datagram) {
+                Ok(packet) => return Route::Connection(handle, packet),
+                Err(_) => DropReason::Malformed,
+            },
+            None => match self.route(&mut Incoming {
+                now,
+                meta,
+                transport,
+                datagram,
+                reply,
+            }) {
+                Ok(route) => return route,
+                Err(reason) => reason,
+            },
         };
-        self.route(&mut incoming).unwrap_or_else(|reason| {
-            trace!(?reason, from = %meta.from, len = datagram.len(), "dropped");
-            self.drops.count(reason);
-            Route::Drop(reason)
-        })
+        trace!(?reason, from = %meta.from, len = datagram.len(), "dropped");
+        self.drops.count(reason);
+        Route::Drop(reason)
     }
 
     /// Counts a datagram that the socket truncated, which cannot be routed.

@@ -304,7 +304,7 @@ impl Recovery {
 
     /// Records that the connection has sent all that it currently may, and that the socket has
     /// accepted those packets. `limit` is what prevents sending more.
-    #[inline]
+    #[inline(always)]
     pub fn on_drained(&mut self, now: Time, limit: Limit) {
         let begins_gap = self.delivery.may_begin_gap(limit);
         let open_at = begins_gap.then(|| self.open_at(now)).flatten();
@@ -316,6 +316,7 @@ impl Recovery {
     }
 
     /// Returns when the pacer allows a full datagram, or `None` if the window does not.
+    #[inline(always)]
     fn open_at(&self, now: Time) -> Option<Time> {
         let room = self.cwnd_room();
         (room >= self.mtu.into()).then(|| self.pacer.ready_at(now, self.mtu, room).unwrap_or(now))

@@ -19,6 +19,7 @@ use std::sync::atomic::Ordering;
 
 #[cfg(all(feature = "tokio", target_os = "linux"))]
 use aqueduct_proto::config::BusyPoll;
+use aqueduct_proto::connection::Eviction;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::is_sealed;
 
@@ -365,14 +366,18 @@ impl<'a> EventLoop<'a> {
     #[inline]
     fn evict_stalled(&mut self, state: &mut ShardState, now: Time) {
         while let Some((handle, eviction)) = state.endpoint.poll_eviction_at(now) {
-            let Some(conn) = state.conn(handle) else {
-                continue;
-            };
-            let mut held = conn.lock();
-            if held.connection().evict_with(eviction) && SharedConnection::touch(&mut held) {
-                tracing::warn!(peer = %conn.peer, ?now, "aborted a stalled connection: the endpoint's memory budget is exhausted");
-                self.state.touched.push_back(conn.clone());
+            if let Some(conn) = state.conn(handle) {
+                self.evict(conn, eviction, now);
             }
+        }
+    }
+
+    #[cold]
+    fn evict(&mut self, conn: &Arc<SharedConnection>, eviction: Eviction, now: Time) {
+        let mut held = conn.lock();
+        if held.connection().evict_with(eviction) && SharedConnection::touch(&mut held) {
+            tracing::warn!(peer = %conn.peer, ?now, "aborted a stalled connection: the endpoint's memory budget is exhausted");
+            self.state.touched.push_back(conn.clone());
         }
     }
 

@@ -92,6 +92,7 @@ impl Timers {
     }
 
     /// Shortens the loop's sleep to end by `at`. Returns true if that requires waking it.
+    #[inline]
     fn shorten_sleep(&mut self, at: Time) -> bool {
         if at >= self.asleep_until {
             return false;

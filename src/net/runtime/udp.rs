@@ -383,9 +383,23 @@ impl<W> UdpIo<W> {
         bytes: &[u8],
         segment: usize,
     ) -> Result<(), PartialSend> {
-        let is_batch = bytes.len() > segment;
+        match bytes.len() > segment {
+            true => self.try_send_batch(now, to, bytes, segment),
+            false => check_progress(self.send_once(to, bytes, segment), 0),
+        }
+    }
+
+    /// Sends several datagrams, with GSO if it works.
+    #[inline(never)]
+    fn try_send_batch(
+        &self,
+        now: Time,
+        to: &Transmit,
+        bytes: &[u8],
+        segment: usize,
+    ) -> Result<(), PartialSend> {
         let mut refused = false;
-        if is_batch && !self.is_paused(now, to.to.ip()) {
+        if !self.is_paused(now, to.to.ip()) {
             match self.send_once(to, bytes, segment) {
                 Err(SendFailure::Offload) => refused = true,
                 sent => return check_progress(sent, 0),
@@ -404,7 +418,7 @@ impl<W> UdpIo<W> {
     }
 
     /// Sends, and retries once if the error may have been an ICMP report about an earlier packet.
-    #[inline]
+    #[inline(always)]
     fn send_once(&self, to: &Transmit, bytes: &[u8], segment: usize) -> Result<(), SendFailure> {
         let socket = self.read_socket();
         let Some(socket) = socket.as_ref() else {
@@ -444,6 +458,7 @@ impl<W> UdpIo<W> {
         socket.send(to, bytes, segment)
     }
 
+    #[inline(always)]
     fn with_socket<T>(&self, act: impl FnOnce(&Socket) -> io::Result<T>) -> io::Result<T> {
         match self.read_socket().as_ref() {
             Some(socket) => act(socket),

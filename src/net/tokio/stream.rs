@@ -313,6 +313,9 @@ impl Stream {
         read: impl Fn(&mut Connection, &mut [u8]) -> Result<usize, ReadError>,
     ) -> Poll<io::Result<usize>> {
         self.poll_reading(cx, |connection| {
+            if !connection.is_readable() && buf.remaining() > 0 {
+                return Err(ReadError::Blocked);
+            }
             // Uninitialized memory must be zeroed first, so initialize only as much as the data
             // needs.
             let most = buf.remaining().min(connection.unread().clamp(1, max));
@@ -375,10 +378,12 @@ impl Stream {
     }
 }
 
+#[inline(always)]
 fn completed_read(outcome: Result<usize, ReadError>) -> Option<Result<usize, ReadError>> {
     (!matches!(outcome, Err(ReadError::Blocked))).then_some(outcome)
 }
 
+#[inline(always)]
 fn completed_write(outcome: Result<usize, WriteError>) -> Option<Result<usize, WriteError>> {
     (!matches!(outcome, Err(WriteError::Blocked))).then_some(outcome)
 }

@@ -102,7 +102,7 @@ impl Connection {
     /// Reserves memory for as many additional bytes as `more` specifies, and returns whether that
     /// succeeded. On failure it sets a timer to wake the writer, because there may be no later ACK
     /// that would wake it.
-    #[inline]
+    #[inline(always)]
     fn may_hold(&mut self, more: usize) -> bool {
         let grown = self
             .send

@@ -249,9 +249,11 @@ impl Connection {
         }
         let AckFields { delay, ecn, .. } = block.fields;
         let timeouts = self.recovery.pto_count();
-        let result = self
-            .recovery
-            .on_ack(now, ranges.iter(), delay, ecn, &mut self.outcome);
+        let (recovery, out) = (&mut self.recovery, &mut self.outcome);
+        let result = match ranges.single() {
+            Some(range) => recovery.on_ack(now, std::iter::once(range), delay, ecn, out),
+            None => recovery.on_ack(now, ranges.iter(), delay, ecn, out),
+        };
         if result.is_err() {
             return self.on_ack_of_unsent();
         }
@@ -376,6 +378,7 @@ impl Connection {
 
     /// Applies the cumulative fields of an ACK block: offset, window and unread count. They make up
     /// for any earlier ACK that was lost.
+    #[inline(always)]
     fn process_cumulative(&mut self, block: &AckBlock<'_>) {
         let fields = &block.fields;
         let before = self.send.snd_una();
@@ -419,7 +422,7 @@ impl Connection {
 
     // --- stream data ---
 
-    #[inline]
+    #[inline(always)]
     fn process_data(&mut self, data: &Data<'_>, fin: bool) -> Result<Accepted, Rejected> {
         let end = data.offset.plus_len(data.payload.len());
         if let Err(fault) = self.recv_half.check(end, fin, self.assembler.highest()) {
@@ -445,6 +448,7 @@ impl Connection {
     }
 
     /// Inserts the data into the reassembly buffer. Returns `None` if there is no space for it.
+    #[inline(always)]
     fn insert(&mut self, data: &Data<'_>, limit: Offset) -> Option<Inserted> {
         let room = self.assembler.room_for(data.offset, data.payload.len());
         if room > 0 && !self.account.admits(self.memory().saturating_add(room)) {
@@ -453,6 +457,7 @@ impl Connection {
         self.assembler.insert(data.offset, data.payload, limit).ok()
     }
 
+    #[inline(always)]
     fn on_inserted(&mut self, inserted: &Inserted) {
         if inserted.out_of_order {
             // A gap suggests a loss, to which the peer may respond with FEC repair packets. Keep
@@ -478,7 +483,7 @@ impl Connection {
 
     // --- path changes ---
 
-    #[inline]
+    #[inline(always)]
     fn check_path(&mut self, now: Time, meta: &Meta, len: usize, is_newest: bool) {
         if self.failover.is_on_trial() {
             return self.finish_trial(now, meta.from);

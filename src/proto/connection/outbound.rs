@@ -263,11 +263,19 @@ impl Connection {
 
     #[inline]
     fn wants_window_update(&self) -> bool {
-        let (rcv_nxt, start) = (self.assembler.rcv_nxt(), self.window_start());
-        let (highest, edge) = (self.assembler.highest(), self.recv_credit.edge());
+        let (rcv_nxt, edge) = (self.assembler.rcv_nxt(), self.recv_credit.edge());
+        // Without a receive limit, no update is due while over half of the window is open.
+        let is_open = edge.since(rcv_nxt) > self.recv_credit.window() / 2;
+        if is_open && !self.receive_limit.is_applied() {
+            return false;
+        }
         self.recv_half.final_size().is_none()
-            && (self.recv_credit.wants_update(rcv_nxt, start, self.mss())
-                || self.receive_limit.wants_update(highest, edge))
+            && (self
+                .recv_credit
+                .wants_update(rcv_nxt, self.window_start(), self.mss())
+                || self
+                    .receive_limit
+                    .wants_update(self.assembler.highest(), edge))
     }
 
     /// Returns the number of stream bytes sent at least once.
@@ -288,13 +296,17 @@ impl Connection {
     /// Returns whether no data is queued for sending, and the peer needs no update about data that
     /// was read. If so, a driver that flushed the connection before an application call need not
     /// flush it again afterwards.
+    #[inline]
     pub fn is_quiet(&self) -> bool {
         let is_sending = self.send.snd_nxt() < self.send.end()
             || self.send.has_lost()
             || self.fin_plan().is_some()
             || self.datagrams.is_waiting();
-        let has_read_report = self.reported_unread > 0 && self.assembler.never_read() == 0;
-        !is_sending && !has_read_report && !self.wants_window_update() && !self.stall.is_reported()
+        let has_read_report = || self.reported_unread > 0 && self.assembler.never_read() == 0;
+        !is_sending
+            && !has_read_report()
+            && !self.wants_window_update()
+            && !self.stall.is_reported()
     }
 
     /// Schedules an ACK once the application has read all data that an earlier ACK reported as
@@ -302,8 +314,8 @@ impl Connection {
     fn schedule_read_report(&mut self, now: Time) {
         // A peer that is blocked by the receive limit needs no extra ACK, because the next window
         // update carries the unread count.
-        let is_waiting = self.receive_limit.is_applied() && self.peer_has_more();
-        if self.reported_unread > 0 && self.assembler.never_read() == 0 && !is_waiting {
+        let is_waiting = || self.receive_limit.is_applied() && self.peer_has_more();
+        if self.reported_unread > 0 && self.assembler.never_read() == 0 && !is_waiting() {
             self.reported_unread = 0;
             self.acks.schedule_by(now + self.config.max_ack_delay());
         }
@@ -465,7 +477,7 @@ impl Connection {
 
     /// Writes an ACK block if one is pending or `always` is set, and returns whether it did. If
     /// possible, the block leaves `reserve` bytes of the packet free.
-    #[inline]
+    #[inline(always)]
     fn put_ack(
         &mut self,
         now: Time,
@@ -526,7 +538,7 @@ impl Connection {
 
     /// Records a sent numbered packet for loss detection, the timers and the anti-amplification
     /// limit.
-    #[inline]
+    #[inline(always)]
     fn on_numbered_sent(&mut self, now: Time, len: usize, imm: bool, contents: Contents) {
         // Restart the user timeout only if no earlier data awaits an ACK. Checking for packets in
         // flight is not enough: when the peer's port changes, no packet counts as in flight any

@@ -21,10 +21,14 @@ impl Connection {
     pub(super) fn restart_timeouts_for_data(&mut self, now: Time) {
         let is_outstanding = self.has_data_outstanding();
         let was_outstanding = std::mem::replace(&mut self.idle.was_outstanding, is_outstanding);
-        let has_probed = self.is_in_flight() || self.failover.is_in_outage();
-        if was_outstanding || !is_outstanding || !has_probed {
-            return;
+        let has_probed = || self.is_in_flight() || self.failover.is_in_outage();
+        if is_outstanding && !was_outstanding && has_probed() {
+            self.restart_timeouts(now);
         }
+    }
+
+    #[cold]
+    fn restart_timeouts(&mut self, now: Time) {
         self.idle.progress_at = now;
         self.timers.stop(Timer::User);
         self.arm_user_timer(now);

@@ -39,9 +39,9 @@ impl Connection {
     /// Returns whether all written data, and the FIN if one is due, is acknowledged. After
     /// [`Connection::release`], the queued datagrams must have been sent as well.
     pub fn is_all_acked(&self) -> bool {
-        let fin_settled = matches!(self.send_half, SendHalf::Open | SendHalf::FinAcked);
-        let has_datagrams = self.released && self.datagrams.is_waiting();
-        self.send.snd_una() == self.send.end() && fin_settled && !has_datagrams
+        self.send.snd_una() == self.send.end()
+            && matches!(self.send_half, SendHalf::Open | SendHalf::FinAcked)
+            && !(self.released && self.datagrams.is_waiting())
     }
 
     /// Returns whether the peer has reported that its application has read all written data.

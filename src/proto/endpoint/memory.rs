@@ -92,6 +92,11 @@ impl Endpoint {
             self.stalled.exhausted_since = None;
             return None;
         }
+        self.choose_eviction(now)
+    }
+
+    #[cold]
+    fn choose_eviction(&mut self, now: Time) -> Option<(Handle, Eviction)> {
         if let Some(handle) = self.poll_eviction() {
             return Some((handle, Eviction::Unconfirmed));
         }

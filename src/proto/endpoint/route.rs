@@ -67,7 +67,20 @@ impl<'d> Incoming<'_, 'd> {
 }
 
 impl Endpoint {
-    /// Routes the datagram, or returns the reason for dropping it.
+    /// Returns the connection that a datagram is addressed to, if it has one.
+    #[inline]
+    pub(super) fn addressee(&mut self, datagram: &[u8]) -> Option<Handle> {
+        let glance = wire::glance(datagram).ok()?;
+        match glance.kind {
+            // An UNKNOWN packet echoes the destination ID of a packet that this side sent, so it
+            // carries the peer's ID.
+            Kind::Unknown => self.table.find_by_peer(glance.dcid?),
+            _ => self.find(glance.dcid?),
+        }
+    }
+
+    /// Routes a datagram that has no [`Endpoint::addressee`], or returns the reason for dropping it.
+    #[inline(never)]
     pub(super) fn route<'d>(
         &mut self,
         incoming: &mut Incoming<'_, 'd>,
@@ -80,15 +93,6 @@ impl Endpoint {
         let Some(dcid) = glance.dcid else {
             return self.syn(incoming);
         };
-        let handle = match glance.kind {
-            // An UNKNOWN packet echoes the destination ID of a packet that this side sent, so it
-            // carries the peer's ID.
-            Kind::Unknown => self.table.find_by_peer(dcid),
-            _ => self.find(dcid),
-        };
-        if let Some(handle) = handle {
-            return Ok(Route::Connection(handle, incoming.packet()?));
-        }
         let is_secure = self.offer.is_secure() || self.has_connected_securely;
         if is_secure && wire::is_sealed(incoming.datagram) {
             return self.sealed(incoming, dcid);

@@ -128,7 +128,13 @@ impl Recovery {
     /// Returns whether the event loop has missed the recovery deadline by more than a PTO. The
     /// process was then probably suspended, and an RTT sample would include the time that the ACK
     /// spent in the socket buffer.
+    #[inline]
     fn was_suspended(&self, now: Time) -> bool {
+        // Before the first timeout, the deadline is later than the oldest packet in flight.
+        let is_recent = |sent_at| now.since(sent_at) <= self.pto_nanos();
+        if self.pto_count() == 0 && self.oldest_in_flight().is_none_or(is_recent) {
+            return false;
+        }
         self.deadline()
             .is_some_and(|due| due.at < now && now.since(due.at) > self.pto_nanos())
     }
@@ -210,7 +216,7 @@ impl Recovery {
 
     /// Passes an `AckSample` to the controller, unless no bytes were acknowledged or lost on the
     /// current path.
-    #[inline]
+    #[inline(always)]
     fn notify_ack(
         &mut self,
         now: Time,

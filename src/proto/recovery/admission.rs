@@ -23,7 +23,7 @@ const SHORT_TRANSFER_BYTES: u64 = 128 << 10;
 
 impl Recovery {
     /// Returns whether a packet of `size` bytes may be sent now, or what it must wait for.
-    #[inline]
+    #[inline(always)]
     pub fn admission(&self, now: Time, size: u16, class: SendClass) -> Admission {
         let SendClass::Data { waiting } = class else {
             return Admission::Send;

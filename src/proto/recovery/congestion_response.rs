@@ -74,6 +74,7 @@ impl Recovery {
     }
 
     /// Skips a packet number if one is due, which is about once per window (RFC 9000 s21.4).
+    #[inline(always)]
     pub(super) fn skip_number_if_due(&mut self) {
         let next = self.next_number();
         if self.skips.is_due(next, self.sent.in_flight()) {
@@ -84,6 +85,7 @@ impl Recovery {
 
     /// Forgets the last skipped packet number once it no longer affects loss detection, and chooses
     /// the next packet number to skip.
+    #[inline(always)]
     pub(super) fn retire_skipped_number(&mut self) {
         let window = self.window_packets();
         let oldest = self.sent.oldest_tracked();

@@ -166,6 +166,7 @@ impl EcnValidation {
     }
 
     /// Processes an ACK and returns how many CE marks it newly reports.
+    #[inline]
     pub fn on_ack(&mut self, report: &EcnReport) -> u64 {
         // The peer may omit counts that are all zero.
         let counts = report.counts.unwrap_or_default();
@@ -196,6 +197,7 @@ impl EcnValidation {
 
     /// Checks the counts against the packets sent. Returns the increase in CE, or 0 if the counts
     /// are invalid.
+    #[inline]
     fn compare(&mut self, counts: EcnCounts, newly_acked: u64) -> u64 {
         let before = self.counted;
         let uncounted = self.uncounted;

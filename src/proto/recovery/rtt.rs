@@ -107,6 +107,7 @@ impl RttEstimator {
         self.sample_nanos(Nanos::of(rtt), Nanos::of(ack_delay));
     }
 
+    #[inline(always)]
     pub(super) fn sample_nanos(&mut self, rtt: Nanos, ack_delay: Nanos) {
         let rtt = rtt.max(RTT_MIN);
         if self.min_nanos() > Some(rtt + rtt.max(RESTART_GAP_MIN)) {

@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Contents, SentPacket};
 use crate::time::Time;
-use crate::wire::{Offset, PacketNumber, range_len};
+use crate::wire::{Offset, PacketNumber, len_u64, range_len};
 
 use batches::Batches;
 pub(super) use batches::Mark;
@@ -164,7 +164,7 @@ impl SentPackets {
     }
 
     /// Returns the oldest packet in flight.
-    #[inline]
+    #[inline(always)]
     pub fn oldest_in_flight(&self) -> Option<Oldest> {
         match self.slots.get(self.resolved)? {
             Slot::Tracked(record) => Some(Oldest {
@@ -187,7 +187,7 @@ impl SentPackets {
     ///
     /// # Panics
     /// If its number is not [`SentPackets::next_number`], or its data longer than a datagram.
-    #[inline]
+    #[inline(always)]
     pub fn push(&mut self, packet: &SentPacket, sent: &Snapshot) {
         assert_eq!(
             packet.number,
@@ -427,8 +427,8 @@ impl SentPackets {
     }
 
     fn number_of(&self, index: usize) -> PacketNumber {
-        // A ring never holds more slots than a u64 counts.
-        self.first.plus(u64::try_from(index).unwrap_or(u64::MAX))
+        // Numbers start below 2^30 and rise by one per packet, so this cannot overflow.
+        PacketNumber::new(self.first.get().wrapping_add(len_u64(index)))
     }
 
     fn index_of(&self, number: PacketNumber) -> Option<usize> {

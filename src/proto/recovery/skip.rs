@@ -151,6 +151,7 @@ impl Skips {
 
     /// Chooses the next packet number to skip at random, between half a congestion window and two
     /// windows after `next`.
+    #[inline(never)]
     fn draw(&mut self, next: PacketNumber, window: u64) {
         let (least, most) = span(window);
         let mut hasher = SipHasher13::new_with_keys(self.seed, KEY);

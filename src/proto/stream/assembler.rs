@@ -174,19 +174,26 @@ impl Assembler {
     }
 
     /// Inserts in-order data, which begins at `rcv_nxt`.
+    #[inline]
     fn insert_in_order(&mut self, data: &[u8], end: Offset) -> Inserted {
-        let start = self.rcv_nxt;
-        if self.out_of_order.is_empty() {
-            if !(self.slab_refs.is_in_batch() && self.slab_refs.keep(start, data)) {
-                self.chunks.write(start, data);
-            }
-            self.rcv_nxt = end;
-            return Inserted {
-                new: data.len(),
-                advanced: data.len(),
-                ..Inserted::default()
-            };
+        if !self.out_of_order.is_empty() {
+            return self.fill_gap(data, end);
         }
+        if !(self.slab_refs.is_in_batch() && self.slab_refs.keep(self.rcv_nxt, data)) {
+            self.chunks.write(self.rcv_nxt, data);
+        }
+        self.rcv_nxt = end;
+        Inserted {
+            new: data.len(),
+            advanced: data.len(),
+            ..Inserted::default()
+        }
+    }
+
+    /// Inserts data that begins at `rcv_nxt`, while later data is held.
+    #[inline(never)]
+    fn fill_gap(&mut self, data: &[u8], end: Offset) -> Inserted {
+        let start = self.rcv_nxt;
         let new = self.write_missing(start, data, end);
         self.rcv_nxt = end;
         while let Some(range) = self
@@ -234,7 +241,6 @@ impl Assembler {
     }
 
     /// Stores the bytes of `data` that were not received before, and returns their number.
-    #[inline(never)]
     fn write_missing(&mut self, at: Offset, data: &[u8], end: Offset) -> usize {
         let mut new = 0;
         for hole in self.out_of_order.missing(at.get()..end.get()) {
@@ -289,7 +295,7 @@ impl Assembler {
     }
 
     /// Copies in-order bytes into `buf` without consuming them, and returns their number.
-    #[inline]
+    #[inline(always)]
     pub fn peek(&self, buf: &mut [u8]) -> usize {
         let len = buf.len().min(self.unread());
         match self.slab_refs.is_empty() {
@@ -359,6 +365,7 @@ impl Assembler {
     }
 
     /// Marks the next `len` in-order bytes as read, and releases their memory.
+    #[inline(always)]
     fn consume(&mut self, len: usize) {
         self.read_offset = self.read_offset.plus_len(len);
         self.history = match self.keeps_history {
@@ -424,6 +431,7 @@ impl Assembler {
 
     /// Returns the most memory that inserting a segment could allocate, in bytes. This is 0 if the
     /// segment would stay in a receive buffer (a slab) that the stream already holds.
+    #[inline(always)]
     pub fn room_for(&self, at: Offset, len: usize) -> usize {
         let is_next = at == self.rcv_nxt && self.out_of_order.is_empty();
         if len == 0 || (is_next && self.slab_refs.has_room_for(len)) {

@@ -88,6 +88,7 @@ impl SendBuffer {
     }
 
     /// Copies as much of `data` as fits, and returns the number of bytes accepted.
+    #[inline(always)]
     pub fn write(&mut self, data: &[u8]) -> usize {
         let taken = data.len().min(self.free());
         self.bytes.copy(&data[..taken], self.ring_for(taken));
@@ -201,7 +202,7 @@ impl SendBuffer {
     ///
     /// # Panics
     /// If the range is not within `snd_una..end`.
-    #[inline]
+    #[inline(always)]
     pub fn pieces(&self, range: Range<Offset>) -> impl Iterator<Item = &[u8]> {
         assert!(
             self.snd_una <= range.start && range.start <= range.end && range.end <= self.end(),

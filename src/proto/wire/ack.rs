@@ -157,7 +157,17 @@ impl<'d> AckRanges<'d> {
         self.walk().map_while(Result::ok)
     }
 
+    /// Returns the range if there is only one, as there is while no packet is missing.
+    pub(crate) fn single(&self) -> Option<RangeInclusive<PacketNumber>> {
+        let range = self.largest.checked_minus(self.run.into())?..=self.largest;
+        self.ranges.is_empty().then_some(range)
+    }
+
+    #[inline]
     fn check(&self, lowest: PacketNumber) -> Result<(), InvalidAck> {
+        if self.single().is_some_and(|range| *range.start() >= lowest) {
+            return Ok(());
+        }
         for range in self.walk() {
             if *range?.start() < lowest {
                 return Err(InvalidAck);

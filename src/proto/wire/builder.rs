@@ -178,6 +178,7 @@ impl<'b> PacketBuilder<'b> {
         let (run, is_whole) = count_below(&top);
         let spare = self.room().saturating_sub(ecn_len + reserve);
         let count = match is_whole {
+            true if ranges.size_hint().1 == Some(0) => 0,
             true => self.further_ranges(*top.start(), ranges, spare / RANGE_LEN),
             // The first range was too long to encode in full. Omit the lower ranges, because each
             // gap is measured from the start of the range above it.
@@ -267,7 +268,7 @@ impl<'b> PacketBuilder<'b> {
     ///
     /// # Panics
     /// If the payload is longer than a datagram can be.
-    #[inline]
+    #[inline(always)]
     pub fn finish(mut self) -> usize {
         if self.kind == Kind::Syn {
             self.pad_to(SYN_BYTES);

@@ -36,7 +36,7 @@ pub struct Glance {
 /// Fails for a truncated header, an unsupported version, an unknown type, a zero connection ID, or
 /// a SYN that is too short or has a destination ID. A SYN of another version gives
 /// [`DecodeError::ForeignSyn`]. The caller should verify its checksum and then reply.
-#[inline]
+#[inline(always)]
 pub fn glance(datagram: &[u8]) -> Result<Glance, DecodeError> {
     let base = Base::read(&mut Reader(datagram)).ok_or(DecodeError::Truncated)?;
     base.glance(datagram.len())
@@ -47,6 +47,12 @@ pub fn glance(datagram: &[u8]) -> Result<Glance, DecodeError> {
 /// # Errors
 /// Fails if the packet is malformed (docs/WIRE.md, "Malformed packets").
 pub fn decode(datagram: &[u8]) -> Result<Packet<'_>, DecodeError> {
+    decode_inline(datagram)
+}
+
+/// Like [`decode`], for the path of every packet. A call would copy the large result several times.
+#[inline(always)]
+pub(crate) fn decode_inline(datagram: &[u8]) -> Result<Packet<'_>, DecodeError> {
     let mut rest = Reader(datagram);
     let base = Base::read(&mut rest).ok_or(DecodeError::Truncated)?;
     let Glance { kind, dcid } = base.glance(datagram.len())?;
@@ -133,7 +139,7 @@ struct Sections<'d> {
 }
 
 impl Base {
-    #[inline]
+    #[inline(always)]
     pub(super) fn read(datagram: &mut Reader<'_>) -> Option<Base> {
         let mut field = Reader(datagram.take::<BASE_LEN>()?);
         let [version_type, flags] = *field.take()?;
@@ -207,7 +213,7 @@ impl Base {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn flags(&self, kind: Kind) -> Result<Flags, DecodeError> {
         let is_data = matches!(kind, Kind::Data);
         let has_stream_flag = self.has(flag::FIN | flag::PSH);
@@ -226,7 +232,7 @@ impl Base {
     }
 
     /// Splits the bytes after the base header into header and payload, and checks the padding.
-    #[inline]
+    #[inline(always)]
     fn sections<'d>(&self, kind: Kind, mut rest: Reader<'d>) -> Result<Sections<'d>, DecodeError> {
         let words = self.header_words.checked_sub(BASE_WORDS);
         let words = words.ok_or(DecodeError::HeaderTooShort)?;
@@ -248,7 +254,7 @@ impl Base {
     }
 
     /// Decodes the type-specific content. For a SYN or SYNACK, consumes its fields from `header`.
-    #[inline]
+    #[inline(always)]
     fn body<'d>(
         &self,
         kind: Kind,

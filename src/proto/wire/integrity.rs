@@ -37,6 +37,7 @@ pub fn checksum(datagram: &[u8]) -> u32 {
 /// Computes the checksum of a datagram whose checksum field is still zero. The field need not be
 /// skipped, so one pass is enough. That saves a fifth of the time (107 ns instead of 135 ns for
 /// 1,472 bytes).
+#[inline(always)]
 pub(super) fn checksum_of_new(datagram: &[u8]) -> u32 {
     let mut hasher = EMPTY.clone();
     hasher.update(datagram);
@@ -52,13 +53,14 @@ pub(super) fn checksum_of_parts<'p>(header: &[u8], payload: impl Iterator<Item =
 }
 
 /// Returns whether the checksum is correct. Returns false for a datagram shorter than a header.
+#[inline]
 pub fn is_intact(datagram: &[u8]) -> bool {
     datagram.len() >= BASE_LEN
         && split(datagram).is_some_and(|(carried, computed)| carried == computed)
 }
 
 /// Returns the checksum stored in the datagram, and the one computed from its contents.
-#[inline]
+#[inline(always)]
 fn split(datagram: &[u8]) -> Option<(u32, u32)> {
     let mut reader = Reader(datagram);
     let [a, b, c, d]: [u8; at::CHECKSUM] = *reader.take()?;

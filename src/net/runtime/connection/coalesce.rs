@@ -33,6 +33,7 @@ pub(crate) struct Coalescer {
 
 impl Coalescer {
     /// Counts a write, and returns true if its data should wait for more.
+    #[inline]
     fn on_write(&mut self, now: Time) -> bool {
         if now - std::mem::replace(&mut self.last_write, now) > GAP_MAX {
             self.writes = 0;
@@ -56,6 +57,7 @@ impl Coalescer {
 impl SharedConnection {
     /// Returns true if the written data should be held for further writes. The caller then skips
     /// the flush.
+    #[inline]
     pub(in crate::runtime) fn hold_write(&self, state: &mut ConnectionState, now: Time) -> bool {
         let holds = !state.options.nodelay
             && state.coalescer.on_write(now)

@@ -142,6 +142,7 @@ impl SharedConnection {
         wake(delivery_waiters);
     }
 
+    #[inline(always)]
     fn empty_batch<'b>(&self, batch: &'b mut LazyBatch) -> &'b mut Batch {
         let batch = batch.get_or_insert_with(|| self.context.batches.take());
         batch.clear();
@@ -267,14 +268,20 @@ impl SharedConnection {
 
     /// Registers the retry timer after a write was refused for lack of memory. The writer needs the
     /// timer, because the peer may never send a packet that wakes it.
+    #[inline]
     pub(in crate::runtime) fn schedule_memory_retry(&self, state: &mut ConnectionState) {
         if state.connection().lacks_memory() {
-            let mut outcome = FlushOutcome::default();
-            let due = state.connection().poll_timeout();
-            self.move_deadline(state, due, &mut outcome);
-            if outcome.wake_loop {
-                self.context.mailbox.wake();
-            }
+            self.update_deadline(state);
+        }
+    }
+
+    #[cold]
+    fn update_deadline(&self, state: &mut ConnectionState) {
+        let mut outcome = FlushOutcome::default();
+        let due = state.connection().poll_timeout();
+        self.move_deadline(state, due, &mut outcome);
+        if outcome.wake_loop {
+            self.context.mailbox.wake();
         }
     }
 

@@ -44,7 +44,7 @@ impl ConnectionSlot {
 
     /// Packs the connection into its compact form if it has been idle for long enough. If it has
     /// been idle for less time, returns when it should be packed.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn compact(&mut self, now: Time) -> Option<Time> {
         let since = self.unpacked.as_ref()?.idle_since()?;
         let was_reactivated = self.packed_idle_since.is_some_and(|before| before != since);

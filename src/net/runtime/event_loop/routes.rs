@@ -194,18 +194,20 @@ impl<'a, 'd> Routes<'a, 'd> {
                 .handle_packet(now, self.meta, packet, datagram.len());
         }
         held.connection().end_train();
-        if SharedConnection::touch(&mut held) {
-            touched.push_back(conn.clone());
-        }
+        let is_new = SharedConnection::touch(&mut held);
         let has_opened = !was_open && held.connection().is_open();
         drop(held);
         if has_opened && self.state.handshakes.complete(handle) {
-            self.enqueue(conn);
+            self.enqueue(conn.clone());
+        }
+        if is_new {
+            touched.push_back(conn);
         }
     }
 
     /// Creates the connection for the third packet of a handshake, or the SYN of a fast one. A secure connection is queued
     /// for `accept` only when its TLS handshake completes.
+    #[inline(never)]
     fn admit(
         &mut self,
         arrival: Arrival,
@@ -259,6 +261,7 @@ impl<'a, 'd> Routes<'a, 'd> {
     }
 
     /// Queues a connection for `accept`.
+    #[cold]
     fn enqueue(&mut self, conn: Arc<SharedConnection>) {
         if let Some(backlog) = self.state.backlog.clone() {
             backlog.push(OwnedConnection(ConnectionRef::new(self.shard, conn)));
@@ -276,6 +279,7 @@ impl<'a, 'd> Routes<'a, 'd> {
     }
 
     /// Sends the endpoint's stateless reply. Under backpressure it may be dropped, like any packet.
+    #[cold]
     fn send_reply(&mut self, to: &Transmit) {
         if self.udp.is_stalled() {
             return;

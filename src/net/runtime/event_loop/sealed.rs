@@ -49,10 +49,10 @@ impl SealedBatch<'_> {
                 rest = rest.split_at_mut(first.len()).1;
                 continue;
             };
-            let same = rest
-                .chunks(stride)
-                .take_while(|it| state.endpoint.find_sealed(it) == Some(handle));
-            let (run, others) = rest.split_at_mut(same.map(<[u8]>::len).sum());
+            let following = rest[first.len()..].chunks(stride);
+            let same = following.take_while(|it| state.endpoint.find_sealed(it) == Some(handle));
+            let len = first.len() + same.map(<[u8]>::len).sum::<usize>();
+            let (run, others) = rest.split_at_mut(len);
             rest = others;
             let conn = state.conn(handle).cloned();
             if let Some(conn) = conn.filter(|conn| {
@@ -62,7 +62,8 @@ impl SealedBatch<'_> {
                 let now = held.now(now);
                 held.connection().handle_sealed(now, meta, run, stride);
                 if SharedConnection::touch(&mut held) {
-                    touched.push_back(conn.clone());
+                    drop(held);
+                    touched.push_back(conn);
                 }
             }
         }

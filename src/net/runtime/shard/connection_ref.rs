@@ -27,7 +27,7 @@ impl ConnectionRef {
     }
 
     /// Flushes the connection completely and releases its lock.
-    #[inline]
+    #[inline(never)]
     pub(crate) fn flush(&self, state: MutexGuard<'_, ConnectionState>, now: Time) {
         self.shard.flush(&self.shared, state, now, usize::MAX);
     }
@@ -70,6 +70,7 @@ impl ConnectionRef {
     }
 
     /// Releases the lock after an application call has completed, and flushes first if necessary.
+    #[inline]
     pub(crate) fn finish_call(&self, mut state: MutexGuard<'_, ConnectionState>) {
         let has_written = std::mem::take(&mut state.coalescer.has_written);
         let must_send = !has_written && state.coalescer.end_burst();

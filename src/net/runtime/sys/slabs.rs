@@ -31,7 +31,7 @@ impl Slabs {
     /// the first free one, so that few slabs are in use and they stay in the CPU cache.
     #[inline]
     pub(crate) fn space(&mut self) -> &mut [u8] {
-        if Arc::get_mut(&mut self.latest).is_none() {
+        if Arc::strong_count(&self.latest) > 1 {
             let free = self
                 .kept
                 .iter_mut()

@@ -113,6 +113,7 @@ impl Tasks {
     }
 }
 
+#[inline]
 fn wake(waker: Waker) {
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     super::batch::wake(waker);
@@ -121,6 +122,7 @@ fn wake(waker: Waker) {
 }
 
 impl Table {
+    #[cold]
     fn reserve(&mut self) -> usize {
         self.free.pop().unwrap_or_else(|| {
             self.wakers.push(None);

@@ -247,7 +247,7 @@ impl Connection {
 
     /// Records a valid packet other than a SYNACK. It confirms the handshake, so the cookie is no
     /// longer needed.
-    #[inline]
+    #[inline(always)]
     pub(in crate::connection) fn on_peer_packet(&mut self, now: Time) {
         if matches!(self.handshake, Handshake::Confirming { .. }) {
             self.handshake = Handshake::Done;

@@ -142,6 +142,7 @@ impl Account {
 
     /// Adjusts the reservation to the `memory` bytes in use, even if that exceeds the budget's
     /// limit. A reservation that is only slightly too large is left unchanged.
+    #[inline(always)]
     pub(in crate::connection) fn settle(&mut self, memory: usize) {
         if memory > self.held || self.held - memory > SLACK_MAX {
             self.set(memory.next_multiple_of(STEP));
@@ -165,6 +166,7 @@ impl Account {
         })
     }
 
+    #[inline(never)]
     fn set(&mut self, held: usize) {
         let Some(budget) = &self.budget else {
             return;

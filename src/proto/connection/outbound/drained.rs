@@ -29,7 +29,9 @@ impl Connection {
         self.timers.stop(Timer::Pacing);
         self.limits.record(now, Some(Limit::Application));
         self.recovery.on_drained(now, Limit::Application);
-        self.trace_changes(now);
+        if self.recovery.log().is_on() {
+            self.trace_changes(now);
+        }
         self.account.settle(self.memory());
         true
     }

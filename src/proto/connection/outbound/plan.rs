@@ -117,6 +117,7 @@ impl Connection {
 
     /// Returns when cwnd and the pacer allow a packet of `size` bytes, given how much data is
     /// queued.
+    #[inline(always)]
     pub(super) fn admission(&self, now: Time, size: u16) -> Admission {
         if self.is_over_tcp() {
             return self.tcp_admission();

@@ -89,6 +89,7 @@ impl Connection {
     }
 
     /// Records the arrival of `count` new DATA packets.
+    #[inline]
     pub(in crate::connection) fn on_data_packets(&mut self, now: Time, count: u32) {
         self.idle.used_at = now;
         self.idle_probe.on_data_received(now);
@@ -103,6 +104,7 @@ impl Connection {
     }
 
     /// Restarts the wait for more data, or stops it if the peer has none that it may send.
+    #[inline]
     pub(in crate::connection) fn expect_data(&mut self, now: Time) {
         self.silence.since = now;
         if !self.is_data_due() {

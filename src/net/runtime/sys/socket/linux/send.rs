@@ -44,20 +44,36 @@ impl Socket {
     }
 
     /// Sends with the control messages that are needed for GSO, ECN and the source address.
+    #[inline]
     fn send_slices(
         &self,
         to: &Transmit,
         slices: &[IoSlice<'_>],
         segment: Option<&u16>,
     ) -> Result<(), Errno> {
-        let mut cmsgs = [segment.map(ControlMessage::UdpGsoSegments), None, None];
         let ecn = ecn_bits(to.ecn);
         let tos = self.dscp | ecn;
-        let class = i32::from(tos);
         let own = (!self.had_successors()).then(|| self.marking.hold(ecn, || self.set_tos(tos)));
-        if own.as_deref() != Some(&ecn) {
+        let tos = (own.as_deref() != Some(&ecn)).then_some(tos);
+        match (slices, segment, tos, to.from_ip) {
+            ([bytes], None, None, None) => self.send_plain(&to.to, bytes),
+            _ => self.send_with_control(to, slices, segment, tos),
+        }
+    }
+
+    #[inline(never)]
+    fn send_with_control(
+        &self,
+        to: &Transmit,
+        slices: &[IoSlice<'_>],
+        segment: Option<&u16>,
+        tos: Option<u8>,
+    ) -> Result<(), Errno> {
+        let mut cmsgs = [segment.map(ControlMessage::UdpGsoSegments), None, None];
+        let class = tos.map_or(0, i32::from);
+        if let Some(tos) = &tos {
             cmsgs[1] = Some(if to.to.ip().to_canonical().is_ipv4() {
-                ControlMessage::Ipv4Tos(&tos)
+                ControlMessage::Ipv4Tos(tos)
             } else {
                 ControlMessage::Ipv6TClass(&class)
             });
@@ -68,6 +84,7 @@ impl Socket {
     }
 
     /// Sets the socket's default TOS byte. Returns true on success.
+    #[cold]
     pub(in crate::runtime::sys::socket) fn set_tos(&self, tos: u8) -> bool {
         let set = set_ip_tos(&self.io, tos).and_then(|()| match self.v4 {
             true => Ok(()),
@@ -96,9 +113,6 @@ impl Socket {
         slices: &[IoSlice<'_>],
         cmsgs: [Option<ControlMessage<'_>>; 3],
     ) -> Result<(), Errno> {
-        if let ([bytes], [None, None, None]) = (slices, &cmsgs) {
-            return self.send_plain(to, bytes);
-        }
         let address = (!self.connected).then(|| SockaddrStorage::from(*to));
         let (mut used, mut count) = ([ControlMessage::UdpGsoSegments(&0); 3], 0);
         for cmsg in cmsgs.into_iter().flatten() {
