@@ -379,7 +379,7 @@ impl ConnectionState {
     /// connection and will flush it after reading. A response can then carry the ACK. The flush is
     /// not skipped if there is data or a window update to send.
     pub(super) fn can_defer_flush(&mut self) -> bool {
-        self.driver == Some(current_id())
+        self.driver.is_some_and(|driver| driver == current_id())
             && self.connection().unread() <= SHORT_MESSAGE
             && self.connection().is_quiet()
     }

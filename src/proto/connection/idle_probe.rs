@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use self::feed::Feed;
 use super::{Connection, Phase};
-use crate::time::{Deadline, Time, Timer};
+use crate::time::{Deadline, Nanos, Time, Timer};
 
 /// The delay before the first idle probe after this side has sent a request, or after a probe has
 /// gone unanswered.
@@ -126,14 +126,16 @@ impl IdleProbe {
         } else {
             self.delay
         };
-        let due = (last_received_at.max(self.sent_at) + delay).as_nanos();
-        let step = ((Time::ZERO + delay).as_nanos() / GRID_STEPS).next_power_of_two();
+        let delay = Nanos::of(delay);
+        let due = last_received_at.max(self.sent_at).plus(delay).as_nanos();
+        let step = (delay.0 / GRID_STEPS).next_power_of_two();
         Time::from_nanos(due.saturating_add(step - 1) & !(step - 1))
     }
 }
 
 impl Connection {
     /// Returns when the next idle probe is due, if this connection needs one.
+    #[inline(always)]
     pub(super) fn idle_probe_deadline(&self) -> Option<Deadline> {
         self.config.idle_probe()?;
         // While data is in flight, the probe timeout already monitors the peer.

@@ -240,6 +240,9 @@ impl Connection {
             if plan == Plan::New && self.unsent() > 0 && !self.recovery.is_sharing_pacer() {
                 self.build_packet_run(now, batch);
             }
+            if self.config.fast_paths && !self.has_queued() && !self.wants.liveness {
+                break;
+            }
         }
         (!batch.is_empty()).then(|| self.transmit(self.path.current()))
     }

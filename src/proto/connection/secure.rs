@@ -94,9 +94,12 @@ impl Connection {
         while !datagrams.is_empty() {
             let (first, rest) = datagrams.split_at(stride.clamp(1, datagrams.len()));
             datagrams = rest;
-            if let Ok(packet) = wire::decode(first) {
-                self.check_key_acked(&packet);
-                self.process_packet(now, meta, &packet, first.len());
+            if let Ok(packet) = &wire::decode_inline(first) {
+                self.check_key_acked(packet);
+                self.process_packet(now, meta, packet, first.len());
+            }
+            if rest.is_empty() {
+                break;
             }
             if let Some(packets) = Succession::after_decrypted(first, rest) {
                 self.process_packet_run(now, meta, &packets);

@@ -128,7 +128,7 @@ impl Recovery {
     /// Returns whether the event loop has missed the recovery deadline by more than a PTO. The
     /// process was then probably suspended, and an RTT sample would include the time that the ACK
     /// spent in the socket buffer.
-    #[inline]
+    #[inline(always)]
     fn was_suspended(&self, now: Time) -> bool {
         // Before the first timeout, the deadline is later than the oldest packet in flight.
         let is_recent = |sent_at| now.since(sent_at) <= self.pto_nanos();

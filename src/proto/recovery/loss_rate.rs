@@ -92,6 +92,7 @@ impl Recovery {
 }
 
 impl LossRate {
+    #[inline]
     pub(super) fn on_acked(&mut self, contents: &Contents) {
         self.since_loss = self.since_loss.saturating_add(1);
         if u32::from(self.since_loss) * u32::from(self.all.lost)

@@ -211,6 +211,9 @@ impl Pacer {
             return None;
         }
         let size = u64::from(size);
+        if !self.exhausted && self.credit >= to_credit(size) {
+            return None;
+        }
         let bytes = if self.exhausted {
             self.quantum.min(room).max(size)
         } else {

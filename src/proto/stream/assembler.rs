@@ -149,7 +149,7 @@ impl Assembler {
     ///
     /// # Errors
     /// See [`AssemblerError`]. Nothing is inserted on an error.
-    #[inline]
+    #[inline(always)]
     pub fn insert(
         &mut self,
         at: Offset,

@@ -140,7 +140,8 @@ impl ChunkStore {
     fn pop_front(&mut self) {
         if let Some(chunk) = self.chunks.pop_front().flatten() {
             self.held -= 1;
-            if self.spare.len() < self.spare_max() {
+            // A partly read chunk stays in place, and counts as one of the spare ones.
+            if self.spare.len() + usize::from(self.held > 0) < self.spare_max() {
                 self.spare.push(chunk);
             }
         }

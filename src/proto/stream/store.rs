@@ -133,7 +133,7 @@ impl Store {
     }
 
     /// Iterates over the slices that hold `from..to`, relative to the first stored byte.
-    #[inline]
+    #[inline(always)]
     pub(super) fn slices(&self, from: usize, to: usize) -> impl Iterator<Item = &[u8]> {
         let (mut at, mut index) = (from, 0);
         let (mut front, mut back): (&[u8], &[u8]) = (&[], &[]);

@@ -17,7 +17,7 @@ pub(crate) struct TaskSpin {
     spin: Spin,
     wait: Option<Wait>,
     /// The mode of the connection that last received data.
-    mode: BusyPoll,
+    mode: Option<BusyPoll>,
 }
 
 /// A wait in progress, and its polling budget.
@@ -32,20 +32,28 @@ impl TaskSpin {
         TaskSpin {
             spin: Spin::new(),
             wait: None,
-            mode: BusyPoll::default(),
+            mode: None,
         }
+    }
+
+    /// Whether a connection's busy-poll mode has been reported.
+    pub(crate) fn knows_mode(&self) -> bool {
+        self.mode.is_some()
     }
 
     /// Whether the next wait would busy-poll.
     pub(crate) fn is_active(&self) -> bool {
-        !self.spin.budget(super::mode(self.mode)).is_zero()
+        !self
+            .spin
+            .budget(super::mode(self.mode.unwrap_or_default()))
+            .is_zero()
     }
 
     /// Returns whether to poll again, after a poll that found nothing.
     pub(crate) fn should_continue(&mut self, now: Time) -> bool {
         let wait = *self.wait.get_or_insert_with(|| Wait {
             began: now,
-            budget: self.spin.budget(super::mode(self.mode)),
+            budget: self.spin.budget(super::mode(self.mode.unwrap_or_default())),
         });
         now < wait.began + wait.budget
     }
@@ -53,7 +61,7 @@ impl TaskSpin {
     /// Ends the current wait because packets arrived. `mode` is the busy-poll mode of their
     /// connection, if known.
     pub(crate) fn on_arrival(&mut self, now: Time, mode: Option<BusyPoll>) {
-        self.mode = mode.unwrap_or(self.mode);
+        self.mode = mode.or(self.mode);
         if let Some(Wait { began, budget }) = self.wait.take() {
             let waited = now - began;
             self.spin.on_wait(budget, waited, waited > budget);

@@ -6,6 +6,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+use std::collections::binary_heap::PeekMut;
 
 use aqueduct_proto::endpoint::Handle;
 use aqueduct_proto::time::Time;
@@ -99,25 +100,24 @@ impl Deadlines {
         }
         let mut ahead = 0..AHEAD_MAX;
         while self.earliest()? <= now || (self.is_first_stale() && ahead.next().is_some()) {
-            let Reverse((at, handle)) = self.heap.pop()?;
+            let mut first = self.heap.peek_mut()?;
+            let Reverse((at, handle)) = *first;
             let slot = &mut self.slots[slot_index(handle)];
-            if slot.generation != handle.generation || slot.armed != at {
+            let is_live = slot.generation == handle.generation && slot.armed == at;
+            if is_live && now < slot.wanted && slot.wanted < Time::MAX {
+                // The deadline was postponed after this entry was added.
+                slot.armed = slot.wanted;
+                *first = Reverse((slot.wanted, handle));
                 continue;
             }
-            if slot.wanted <= now {
-                *slot = Slot {
-                    generation: slot.generation,
-                    ..EMPTY
-                };
+            PeekMut::pop(first);
+            if is_live {
+                let is_due = slot.wanted <= now;
+                (slot.wanted, slot.armed) = (Time::MAX, Time::MAX);
                 self.live -= 1;
-                return Some(handle);
-            }
-            // The deadline was postponed or cleared after this entry was added.
-            slot.armed = slot.wanted;
-            if slot.wanted == Time::MAX {
-                self.live -= 1;
-            } else {
-                self.heap.push(Reverse((slot.wanted, handle)));
+                if is_due {
+                    return Some(handle);
+                }
             }
         }
         None

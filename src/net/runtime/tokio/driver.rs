@@ -223,7 +223,8 @@ impl Driver {
             let is_loaded = woken > 1 && advance != Advance::Ended;
             self.shared.is_loaded.store(is_loaded, Ordering::Relaxed);
             if woken > 0 {
-                self.is_batching = woken > 1 && !self.has_other_workers;
+                // Only a poll of the most recently active socket reports the busy-poll mode.
+                self.is_batching = woken > 1 && !self.has_other_workers && self.spin.knows_mode();
             }
             if woken > 1 && self.has_other_workers {
                 // Only the first of the waiting application tasks was woken directly. The worker

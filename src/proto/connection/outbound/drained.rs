@@ -38,7 +38,7 @@ impl Connection {
 
     /// Returns whether data, a timeout probe, a repair packet or the close may need attention.
     #[inline]
-    fn has_queued(&self) -> bool {
+    pub(super) fn has_queued(&self) -> bool {
         self.send.snd_nxt() < self.send.end()
             || self.send.has_lost()
             || self.send_half != SendHalf::Open

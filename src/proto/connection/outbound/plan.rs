@@ -54,7 +54,10 @@ impl Connection {
             false => data,
         };
         let is_drained = data.is_none() && self.send.snd_nxt() == self.send.end();
-        let repair = self.repair_plan(now, is_drained);
+        let has_loss = self.recovery.has_recent_loss();
+        let repair = has_loss
+            .then(|| self.repair_plan(now, is_drained))
+            .flatten();
         if repair.is_some() || data.is_some_and(|plan| self.is_admitted(now, plan)) {
             return data.or(repair);
         }
