@@ -10,8 +10,6 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::heap_bytes;
-
 /// A sorted set of numbers held as disjoint ranges.
 ///
 /// ```
@@ -223,7 +221,8 @@ impl RangeSet {
     /// Returns the allocated memory in bytes.
     #[inline]
     pub fn memory(&self) -> usize {
-        heap_bytes([(self.ranges.capacity(), size_of::<Range<u64>>())])
+        // The size of an allocation cannot overflow.
+        self.ranges.capacity().wrapping_mul(size_of::<Range<u64>>())
     }
 
     /// Frees the allocation if the set is empty.

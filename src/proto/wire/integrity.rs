@@ -12,15 +12,8 @@
     clippy::as_conversions
 )]
 
-use std::sync::LazyLock;
-
-use crc32fast::Hasher;
-
 use super::layout::{BASE_LEN, at};
 use super::reader::Reader;
-
-/// A new hasher. Copying it saves detecting the CPU's features for each packet.
-static EMPTY: LazyLock<Hasher> = LazyLock::new(Hasher::new);
 
 /// Computes the checksum for bytes 4..8 of `datagram`, ignoring their current value.
 ///
@@ -39,14 +32,12 @@ pub fn checksum(datagram: &[u8]) -> u32 {
 /// 1,472 bytes).
 #[inline(always)]
 pub(super) fn checksum_of_new(datagram: &[u8]) -> u32 {
-    let mut hasher = EMPTY.clone();
-    hasher.update(datagram);
-    hasher.finalize()
+    crc32fast::hash(datagram)
 }
 
 /// Like [`checksum_of_new`], for a payload that is stored separately from the header.
 pub(super) fn checksum_of_parts<'p>(header: &[u8], payload: impl Iterator<Item = &'p [u8]>) -> u32 {
-    let mut hasher = EMPTY.clone();
+    let mut hasher = crc32fast::Hasher::new();
     hasher.update(header);
     payload.for_each(|piece| hasher.update(piece));
     hasher.finalize()
@@ -65,7 +56,7 @@ fn split(datagram: &[u8]) -> Option<(u32, u32)> {
     let mut reader = Reader(datagram);
     let [a, b, c, d]: [u8; at::CHECKSUM] = *reader.take()?;
     let carried = reader.u32()?;
-    let mut hasher = EMPTY.clone();
+    let mut hasher = crc32fast::Hasher::new();
     hasher.update(&[a, b, c, d, 0, 0, 0, 0]);
     hasher.update(reader.take_rest());
     Some((carried, hasher.finalize()))

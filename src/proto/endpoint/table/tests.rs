@@ -177,3 +177,25 @@ fn maps_shrink_after_connections_are_removed() {
     let maps = table.by_cid.capacity() + table.by_peer.capacity();
     assert!(maps < 500, "{maps}");
 }
+
+#[test]
+fn lookup_cache_is_bounded_and_never_stale() {
+    let mut table = table();
+    assert_eq!(table.find_cached(id(1)), None);
+    // These IDs share one cache entry, and the second takes over the slot of the first.
+    let [first, second, third] = [1, 2, 3].map(|high: u64| (high << 32) | 7);
+    let old = table.insert(entry(first));
+    let other = table.insert(entry(third));
+    assert_eq!(table.find_cached(id(third)), Some(other));
+    assert_eq!(table.find_cached(id(first)), Some(old));
+    table.remove(old);
+    assert_eq!(table.find_cached(id(first)), None);
+    let new = table.insert(entry(second));
+    assert_eq!(table.find_cached(id(first)), None);
+    assert_eq!(table.find_cached(id(second)), Some(new));
+    for cid in 1..20_000 {
+        let handle = table.insert(entry(cid));
+        assert_eq!(table.find_cached(id(cid)), Some(handle));
+    }
+    assert_eq!(table.recent.len(), CACHED_MAX);
+}
