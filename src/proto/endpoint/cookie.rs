@@ -160,7 +160,8 @@ impl Cookies {
             Transport::Udp => good.len(),
             Transport::Tcp => HALF_HASH_BYTES,
         };
-        if !is_equal(&good[..checked], &cookie[BODY_BYTES..][..checked]) {
+        let hashes = good.get(..checked).zip(cookie[BODY_BYTES..].get(..checked));
+        if !hashes.is_some_and(|(good, carried)| is_equal(good, carried)) {
             return Err(BadCookie::Forged);
         }
         let body = Body::decode(&mut Reader(&cookie[2..BODY_BYTES])).ok_or(BadCookie::Forged)?;
