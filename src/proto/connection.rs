@@ -484,6 +484,7 @@ impl Connection {
     }
 
     /// Returns when to call [`Connection::handle_timeout`].
+    #[inline]
     pub fn poll_timeout(&self) -> Option<Deadline> {
         if self.phase == Phase::Closed {
             return None;
@@ -496,7 +497,9 @@ impl Connection {
             why: Timer::AckDelay,
         }));
         consider(self.failover.deadline());
-        consider(self.tcp_deadline());
+        if self.tcp.is_some() {
+            consider(self.tcp_deadline());
+        }
         consider(self.idle_probe_deadline());
         first
     }

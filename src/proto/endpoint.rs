@@ -190,8 +190,6 @@ pub struct Endpoint {
     has_connected_securely: bool,
     cookies: Cookies,
     table: Table,
-    /// Caches the last lookup. The datagrams of a GRO batch nearly always share one connection.
-    latest: Option<Handle>,
     /// The number of live accepted connections. When one closes, its ID needs an entry in `spent`,
     /// the table of recently closed IDs.
     passive: usize,
@@ -222,7 +220,6 @@ impl Endpoint {
             has_connected_securely: false,
             cookies: Cookies::new(&mut random),
             table: Table::new(&hash),
-            latest: None,
             passive: 0,
             spent_max: SPENT_MAX,
             time_wait: TimeWait::new(&hash, config.time_wait),
@@ -354,18 +351,26 @@ impl Endpoint {
         reply: &mut Batch,
     ) -> Route<'d> {
         debug_assert!(reply.is_empty(), "the reply batch must be empty");
-        let mut incoming = Incoming {
-            now,
-            meta,
-            transport,
-            datagram,
-            reply,
+        let reason = match self.addressee(datagram) {
+            Some(_) if !wire::integrity::is_intact(datagram) => DropReason::Checksum,
+            Some(handle) => match wire::decode_inline(datagram) {
+                Ok(packet) => return Route::Connection(handle, packet),
+                Err(_) => DropReason::Malformed,
+            },
+            None => match self.route(&mut Incoming {
+                now,
+                meta,
+                transport,
+                datagram,
+                reply,
+            }) {
+                Ok(route) => return route,
+                Err(reason) => reason,
+            },
         };
-        self.route(&mut incoming).unwrap_or_else(|reason| {
-            trace!(?reason, from = %meta.from, len = datagram.len(), "dropped");
-            self.drops.count(reason);
-            Route::Drop(reason)
-        })
+        trace!(?reason, from = %meta.from, len = datagram.len(), "dropped");
+        self.drops.count(reason);
+        Route::Drop(reason)
     }
 
     /// Counts a datagram that the socket truncated, which cannot be routed.

@@ -35,6 +35,7 @@ impl Timers {
     }
 
     /// Sets a connection's deadline. Returns true if the caller must wake the loop.
+    #[inline]
     pub(crate) fn set(&mut self, handle: Handle, at: Option<Time>) -> bool {
         self.deadlines.set(handle, at);
         at.is_some_and(|at| self.shorten_sleep(at))
@@ -91,6 +92,7 @@ impl Timers {
     }
 
     /// Shortens the loop's sleep to end by `at`. Returns true if that requires waking it.
+    #[inline]
     fn shorten_sleep(&mut self, at: Time) -> bool {
         if at >= self.asleep_until {
             return false;

@@ -10,7 +10,7 @@
 mod coalesce;
 mod data;
 mod drained;
-pub(super) mod packet_run;
+mod packet_run;
 mod plan;
 mod repair;
 mod unbatched;
@@ -35,6 +35,7 @@ const SEALED_ACK_BYTES: usize = 32 + 28 + 12 + 16;
 impl Connection {
     /// Fills an empty batch with datagrams for one destination. Returns `None` if nothing can be
     /// sent now.
+    #[inline]
     pub fn poll_transmit(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
         self.poll_unsealed(now, batch).filter(|_| self.seal(batch))
     }
@@ -62,12 +63,14 @@ impl Connection {
         self.record_limit(now, transmit.is_some());
         self.close_if_finished(now);
         let timeout_probes = usize::from(probes.saturating_sub(self.wants.probes));
-        self.trace_sent(now, transmit.is_some(), batch, timeout_probes);
+        if self.recovery.log().is_on() {
+            self.trace_sent(now, transmit.is_some(), batch, timeout_probes);
+        }
         self.account.settle(self.memory());
         transmit
     }
 
-    #[inline]
+    #[inline(always)]
     fn begin_batch(&mut self, now: Time) {
         self.advance(now);
         self.restart_timeouts_for_data(now);
@@ -234,8 +237,11 @@ impl Connection {
             if !self.build(now, plan, batch) {
                 break;
             }
-            if plan == Plan::New && !self.recovery.is_sharing_pacer() {
+            if plan == Plan::New && self.unsent() > 0 && !self.recovery.is_sharing_pacer() {
                 self.build_packet_run(now, batch);
+            }
+            if self.config.fast_paths && !self.has_queued() && !self.wants.liveness {
+                break;
             }
         }
         (!batch.is_empty()).then(|| self.transmit(self.path.current()))
@@ -260,11 +266,19 @@ impl Connection {
 
     #[inline]
     fn wants_window_update(&self) -> bool {
-        let (rcv_nxt, start) = (self.assembler.rcv_nxt(), self.window_start());
-        let (highest, edge) = (self.assembler.highest(), self.recv_credit.edge());
+        let (rcv_nxt, edge) = (self.assembler.rcv_nxt(), self.recv_credit.edge());
+        // Without a receive limit, no update is due while over half of the window is open.
+        let is_open = edge.since(rcv_nxt) > self.recv_credit.window() / 2;
+        if is_open && !self.receive_limit.is_applied() {
+            return false;
+        }
         self.recv_half.final_size().is_none()
-            && (self.recv_credit.wants_update(rcv_nxt, start, self.mss())
-                || self.receive_limit.wants_update(highest, edge))
+            && (self
+                .recv_credit
+                .wants_update(rcv_nxt, self.window_start(), self.mss())
+                || self
+                    .receive_limit
+                    .wants_update(self.assembler.highest(), edge))
     }
 
     /// Returns the number of stream bytes sent at least once.
@@ -285,13 +299,17 @@ impl Connection {
     /// Returns whether no data is queued for sending, and the peer needs no update about data that
     /// was read. If so, a driver that flushed the connection before an application call need not
     /// flush it again afterwards.
+    #[inline]
     pub fn is_quiet(&self) -> bool {
         let is_sending = self.send.snd_nxt() < self.send.end()
             || self.send.has_lost()
             || self.fin_plan().is_some()
             || self.datagrams.is_waiting();
-        let has_read_report = self.reported_unread > 0 && self.assembler.never_read() == 0;
-        !is_sending && !has_read_report && !self.wants_window_update() && !self.stall.is_reported()
+        let has_read_report = || self.reported_unread > 0 && self.assembler.never_read() == 0;
+        !is_sending
+            && !has_read_report()
+            && !self.wants_window_update()
+            && !self.stall.is_reported()
     }
 
     /// Schedules an ACK once the application has read all data that an earlier ACK reported as
@@ -299,8 +317,8 @@ impl Connection {
     fn schedule_read_report(&mut self, now: Time) {
         // A peer that is blocked by the receive limit needs no extra ACK, because the next window
         // update carries the unread count.
-        let is_waiting = self.receive_limit.is_applied() && self.peer_has_more();
-        if self.reported_unread > 0 && self.assembler.never_read() == 0 && !is_waiting {
+        let is_waiting = || self.receive_limit.is_applied() && self.peer_has_more();
+        if self.reported_unread > 0 && self.assembler.never_read() == 0 && !is_waiting() {
             self.reported_unread = 0;
             self.acks.schedule_by(now + self.config.max_ack_delay());
         }
@@ -462,6 +480,7 @@ impl Connection {
 
     /// Writes an ACK block if one is pending or `always` is set, and returns whether it did. If
     /// possible, the block leaves `reserve` bytes of the packet free.
+    #[inline(always)]
     fn put_ack(
         &mut self,
         now: Time,
@@ -522,6 +541,7 @@ impl Connection {
 
     /// Records a sent numbered packet for loss detection, the timers and the anti-amplification
     /// limit.
+    #[inline(always)]
     fn on_numbered_sent(&mut self, now: Time, len: usize, imm: bool, contents: Contents) {
         // Restart the user timeout only if no earlier data awaits an ACK. Checking for packets in
         // flight is not enough: when the peer's port changes, no packet counts as in flight any

@@ -94,9 +94,12 @@ impl Connection {
         while !datagrams.is_empty() {
             let (first, rest) = datagrams.split_at(stride.clamp(1, datagrams.len()));
             datagrams = rest;
-            if let Ok(packet) = wire::decode(first) {
-                self.check_key_acked(&packet);
-                self.process_packet(now, meta, &packet, first.len());
+            if let Ok(packet) = &wire::decode_inline(first) {
+                self.check_key_acked(packet);
+                self.process_packet(now, meta, packet, first.len());
+            }
+            if rest.is_empty() {
+                break;
             }
             if let Some(packets) = Succession::after_decrypted(first, rest) {
                 self.process_packet_run(now, meta, &packets);
@@ -146,6 +149,7 @@ impl Connection {
     /// Encrypts, in place and where required, a batch that [`Connection::poll_unsealed`] has
     /// filled. If encryption fails, this clears the batch, fails the connection and returns false.
     #[doc(hidden)]
+    #[inline]
     pub fn seal(&mut self, batch: &mut Batch) -> bool {
         if !batch.wants_seal() || batch.datagrams_mut().all(|it| self.seal_datagram(it)) {
             return true;

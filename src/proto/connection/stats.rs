@@ -13,6 +13,7 @@ use super::stats::info::Load;
 use super::{Connection, Phase};
 use crate::config::Config;
 use crate::error::ResetCode;
+use crate::limits::heap_total;
 use crate::recovery::RecoverySnapshot;
 use crate::time::Time;
 use crate::wire::ConnectionId;
@@ -38,9 +39,9 @@ impl Connection {
     /// Returns whether all written data, and the FIN if one is due, is acknowledged. After
     /// [`Connection::release`], the queued datagrams must have been sent as well.
     pub fn is_all_acked(&self) -> bool {
-        let fin_settled = matches!(self.send_half, SendHalf::Open | SendHalf::FinAcked);
-        let has_datagrams = self.released && self.datagrams.is_waiting();
-        self.send.snd_una() == self.send.end() && fin_settled && !has_datagrams
+        self.send.snd_una() == self.send.end()
+            && matches!(self.send_half, SendHalf::Open | SendHalf::FinAcked)
+            && !(self.released && self.datagrams.is_waiting())
     }
 
     /// Returns whether the peer has reported that its application has read all written data.
@@ -93,8 +94,14 @@ impl Connection {
 
     /// Returns the bytes of memory held by the stream buffers, the datagram queues and forward
     /// error correction.
+    #[inline]
     pub fn memory(&self) -> usize {
-        self.send.memory() + self.assembler.memory() + self.datagrams.memory() + self.fec.memory()
+        heap_total([
+            self.send.memory(),
+            self.assembler.memory(),
+            self.datagrams.memory(),
+            self.fec.memory(),
+        ])
     }
 
     /// Returns the part of [`Connection::info`] that is cheap enough to query for every packet.

@@ -86,11 +86,17 @@ impl Endpoint {
     /// exhausted.
     ///
     /// After each received datagram, call this method until it returns `None`.
+    #[inline]
     pub fn poll_eviction_at(&mut self, now: Time) -> Option<(Handle, Eviction)> {
         if !self.stalled.is_evicting && !self.budget.is_exhausted() {
             self.stalled.exhausted_since = None;
             return None;
         }
+        self.choose_eviction(now)
+    }
+
+    #[cold]
+    fn choose_eviction(&mut self, now: Time) -> Option<(Handle, Eviction)> {
         if let Some(handle) = self.poll_eviction() {
             return Some((handle, Eviction::Unconfirmed));
         }

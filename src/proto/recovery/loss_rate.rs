@@ -70,6 +70,11 @@ impl Recovery {
         self.loss_rate.all = Counts { lost, packets };
     }
 
+    /// Returns false if [`Recovery::loss_rate`] is certain to be `None`.
+    pub(crate) fn has_recent_loss(&self) -> bool {
+        self.loss_rate.all.lost > 0
+    }
+
     /// Takes the counts since the last call, if `is_final` or if an update about a loss is due.
     #[inline]
     pub(crate) fn take_loss_counts(&mut self, now: Time, is_final: bool) -> Option<Counts> {
@@ -87,6 +92,7 @@ impl Recovery {
 }
 
 impl LossRate {
+    #[inline]
     pub(super) fn on_acked(&mut self, contents: &Contents) {
         self.since_loss = self.since_loss.saturating_add(1);
         if u32::from(self.since_loss) * u32::from(self.all.lost)
@@ -116,6 +122,7 @@ impl LossRate {
         self.unshared.lost = self.unshared.lost.saturating_sub(1);
     }
 
+    #[inline(always)]
     fn count(&mut self, contents: &Contents, lost: u16) {
         (self.all.lost, self.all.packets) = (self.all.lost + lost, self.all.packets + 1);
         self.unshared = self.unshared.merged(Counts { lost, packets: 1 });

@@ -18,7 +18,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{CHUNK_BYTES, GAPS_MAX, LARGE_WINDOW_GAPS_MAX, REPAIR_BLOCK_BYTES_MAX};
+use crate::limits::{
+    CHUNK_BYTES, GAPS_MAX, LARGE_WINDOW_GAPS_MAX, REPAIR_BLOCK_BYTES_MAX, heap_total,
+};
 use crate::range_set::RangeSet;
 use crate::stream::chunks::ChunkStore;
 use crate::stream::slab_refs::{KEPT_MIN, SlabRefs};
@@ -123,6 +125,7 @@ impl Assembler {
     /// assert_eq!(Arc::strong_count(&slab), 1);
     /// # Ok::<(), aqueduct::stream::AssemblerError>(())
     /// ```
+    #[inline]
     pub fn begin_train(&mut self, slab: &Arc<Slab>, len: usize) {
         if len >= KEPT_MIN {
             self.slab_refs.begin(slab);
@@ -131,9 +134,12 @@ impl Assembler {
 
     /// Ends the receive batch. If this stream's data fills less than half of the batch's receive
     /// buffer (its slab), the data is copied out and that buffer is released.
+    #[inline]
     pub fn end_train(&mut self) {
-        let chunks = &mut self.chunks;
-        self.slab_refs.end(|at, data| chunks.write(at, data));
+        if self.slab_refs.is_in_batch() {
+            let chunks = &mut self.chunks;
+            self.slab_refs.end(|at, data| chunks.write(at, data));
+        }
     }
 
     /// Inserts a segment, which must end at or below `limit`, the right edge of the window.
@@ -143,6 +149,7 @@ impl Assembler {
     ///
     /// # Errors
     /// See [`AssemblerError`]. Nothing is inserted on an error.
+    #[inline(always)]
     pub fn insert(
         &mut self,
         at: Offset,
@@ -167,19 +174,26 @@ impl Assembler {
     }
 
     /// Inserts in-order data, which begins at `rcv_nxt`.
+    #[inline]
     fn insert_in_order(&mut self, data: &[u8], end: Offset) -> Inserted {
-        let start = self.rcv_nxt;
-        if self.out_of_order.is_empty() {
-            if !self.slab_refs.keep(start, data) {
-                self.chunks.write(start, data);
-            }
-            self.rcv_nxt = end;
-            return Inserted {
-                new: data.len(),
-                advanced: data.len(),
-                ..Inserted::default()
-            };
+        if !self.out_of_order.is_empty() {
+            return self.fill_gap(data, end);
         }
+        if !(self.slab_refs.is_in_batch() && self.slab_refs.keep(self.rcv_nxt, data)) {
+            self.chunks.write(self.rcv_nxt, data);
+        }
+        self.rcv_nxt = end;
+        Inserted {
+            new: data.len(),
+            advanced: data.len(),
+            ..Inserted::default()
+        }
+    }
+
+    /// Inserts data that begins at `rcv_nxt`, while later data is held.
+    #[inline(never)]
+    fn fill_gap(&mut self, data: &[u8], end: Offset) -> Inserted {
+        let start = self.rcv_nxt;
         let new = self.write_missing(start, data, end);
         self.rcv_nxt = end;
         while let Some(range) = self
@@ -200,6 +214,7 @@ impl Assembler {
     }
 
     /// Inserts out-of-order data, which begins beyond `rcv_nxt`.
+    #[inline(never)]
     fn insert_out_of_order(
         &mut self,
         at: Offset,
@@ -238,6 +253,7 @@ impl Assembler {
     }
 
     /// Reads in-order bytes into `buf`, and returns their number.
+    #[inline]
     pub fn read(&mut self, buf: &mut [u8]) -> usize {
         if self.unread() == 0 {
             return 0;
@@ -279,9 +295,13 @@ impl Assembler {
     }
 
     /// Copies in-order bytes into `buf` without consuming them, and returns their number.
+    #[inline(always)]
     pub fn peek(&self, buf: &mut [u8]) -> usize {
         let len = buf.len().min(self.unread());
-        self.copy_held(self.read_offset, &mut buf[..len]);
+        match self.slab_refs.is_empty() {
+            true => self.chunks.copy_to(self.read_offset, &mut buf[..len]),
+            false => self.copy_held(self.read_offset, &mut buf[..len]),
+        }
         len
     }
 
@@ -307,6 +327,7 @@ impl Assembler {
     }
 
     /// Copies out bytes for which [`Assembler::holds`] is true.
+    #[inline(never)]
     pub(crate) fn copy_held(&self, start: Offset, mut buf: &mut [u8]) {
         let chunks = &self.chunks;
         self.slab_refs.walk(
@@ -344,6 +365,7 @@ impl Assembler {
     }
 
     /// Marks the next `len` in-order bytes as read, and releases their memory.
+    #[inline(always)]
     fn consume(&mut self, len: usize) {
         self.read_offset = self.read_offset.plus_len(len);
         self.history = match self.keeps_history {
@@ -353,14 +375,16 @@ impl Assembler {
         self.release();
     }
 
+    /// Releases the memory of data that was read. The chunk that the next data continues stays.
+    #[inline]
     fn release(&mut self) {
         let held_from = self.held_from();
-        self.slab_refs.release_below(held_from);
-        if held_from == self.highest() {
-            self.chunks.release_all(held_from);
+        if !self.slab_refs.is_empty() {
+            self.slab_refs.release_below(held_from);
+        }
+        self.chunks.release_below(held_from);
+        if held_from == self.rcv_nxt {
             self.out_of_order.shrink();
-        } else {
-            self.chunks.release_below(held_from);
         }
     }
 
@@ -398,11 +422,16 @@ impl Assembler {
     /// Retained slabs add at most twice the window plus one slab.
     #[inline]
     pub fn memory(&self) -> usize {
-        self.chunks.memory() + self.out_of_order.memory() + self.slab_refs.memory()
+        heap_total([
+            self.chunks.memory(),
+            self.out_of_order.memory(),
+            self.slab_refs.memory(),
+        ])
     }
 
     /// Returns the most memory that inserting a segment could allocate, in bytes. This is 0 if the
     /// segment would stay in a receive buffer (a slab) that the stream already holds.
+    #[inline(always)]
     pub fn room_for(&self, at: Offset, len: usize) -> usize {
         let is_next = at == self.rcv_nxt && self.out_of_order.is_empty();
         if len == 0 || (is_next && self.slab_refs.has_room_for(len)) {
@@ -417,6 +446,9 @@ impl Assembler {
     pub fn shrink(&mut self) {
         if std::mem::take(&mut self.history) > 0 {
             self.release();
+        }
+        if self.read_offset == self.highest() {
+            self.chunks.release_all(self.read_offset);
         }
         self.chunks.shrink();
         self.out_of_order.shrink();

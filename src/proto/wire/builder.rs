@@ -158,6 +158,7 @@ impl<'b> PacketBuilder<'b> {
     ///
     /// # Panics
     /// If there is no range.
+    #[inline]
     pub fn ack(
         &mut self,
         fields: &AckFields,
@@ -177,6 +178,7 @@ impl<'b> PacketBuilder<'b> {
         let (run, is_whole) = count_below(&top);
         let spare = self.room().saturating_sub(ecn_len + reserve);
         let count = match is_whole {
+            true if ranges.size_hint().1 == Some(0) => 0,
             true => self.further_ranges(*top.start(), ranges, spare / RANGE_LEN),
             // The first range was too long to encode in full. Omit the lower ranges, because each
             // gap is measured from the start of the range above it.
@@ -266,6 +268,7 @@ impl<'b> PacketBuilder<'b> {
     ///
     /// # Panics
     /// If the payload is longer than a datagram can be.
+    #[inline(always)]
     pub fn finish(mut self) -> usize {
         if self.kind == Kind::Syn {
             self.pad_to(SYN_BYTES);

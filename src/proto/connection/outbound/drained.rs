@@ -29,31 +29,34 @@ impl Connection {
         self.timers.stop(Timer::Pacing);
         self.limits.record(now, Some(Limit::Application));
         self.recovery.on_drained(now, Limit::Application);
-        self.trace_changes(now);
+        if self.recovery.log().is_on() {
+            self.trace_changes(now);
+        }
         self.account.settle(self.memory());
         true
     }
 
     /// Returns whether data, a timeout probe, a repair packet or the close may need attention.
     #[inline]
-    fn has_queued(&self) -> bool {
+    pub(super) fn has_queued(&self) -> bool {
         self.send.snd_nxt() < self.send.end()
             || self.send.has_lost()
             || self.send_half != SendHalf::Open
             || self.released
             || self.datagrams.is_waiting()
             || self.wants.probes > 0
-            || (self.is_fec_useful() && self.recovery.loss_rate().is_some())
+            || (self.recovery.has_recent_loss() && self.may_need_repair())
+    }
+
+    fn may_need_repair(&self) -> bool {
+        self.is_fec_useful() && self.recovery.loss_rate().is_some()
     }
 
     /// Returns false if no packet can be due that needs a batch of its own, except an MTU probe.
     #[inline]
     pub(super) fn may_send_unbatched(&self) -> bool {
-        #[cfg(test)]
-        if super::packet_run::ONE_BY_ONE.get() {
-            return true;
-        }
-        self.phase != Phase::Open
+        !self.config.fast_paths
+            || self.phase != Phase::Open
             || !matches!(self.handshake, Handshake::Done)
             || self.wants.reset.is_some()
             || self.rendezvous.is_some()
