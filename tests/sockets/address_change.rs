@@ -57,7 +57,10 @@ fn upload_survives_nat_rebinding() {
 fn server_replies_to_each_new_client_port() {
     let _serial = serialize_tests();
     each_ip(|addr| {
-        let listener = Listener::bind(addr).expect("a free port");
+        // The relay stands for a NAT on another host, so use the timeout for other hosts.
+        let config = Config::default();
+        let config = (config.clone()).with_unreachable_timeout(config.unreachable_timeout());
+        let listener = Listener::bind_with(addr, &config).expect("a free port");
         let relay = Relay::start(
             listener.local_addr().expect("bound"),
             Impairments::default(),
