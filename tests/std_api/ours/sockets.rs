@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use aqueduct::{Endpoint, Listener, Stream};
 use aqueduct_testkit::relay::{Impairments, Relay};
+use aqueduct_testkit::wait::eventually;
 use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, with_watchdog};
 use socket2::{Domain, SockRef, Socket, Type};
 
@@ -116,6 +117,10 @@ fn dropped_client_frees_its_port_before_fin_is_acknowledged() {
     let client = Stream::connect(relay.local_addr()).expect("a listener");
     let (server, _) = listener.accept().expect("a connection");
     exchange(&server, &client);
+    // A retransmission to the old port would reach the new listener, which does not know it.
+    eventually("the server is idle", || {
+        server.info().packets_in_flight == 0
+    });
     relay.cut(true);
     let local = client.local_addr().expect("bound");
     drop(client);
