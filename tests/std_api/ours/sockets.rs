@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use aqueduct::{Endpoint, Listener, Stream};
 use aqueduct_testkit::relay::{Impairments, Relay};
-use aqueduct_testkit::wait::eventually;
-use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, with_watchdog};
+use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually, with_watchdog};
 use socket2::{Domain, SockRef, Socket, Type};
 
 const LONG: Duration = Duration::from_secs(30);
