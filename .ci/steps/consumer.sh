@@ -31,7 +31,8 @@ step_features() {
     path_consumer
     check_features
     for feature in "${features[@]}"; do
-        check_features "$feature"
+        # These have large dependencies, and are left to step_feature_pairs.
+        [[ $feature =~ ^(raft|kv|chain|axum|hyper|tonic)$ ]] || check_features "$feature"
     done
     check_features rpc tokio
     check_features mio tokio
@@ -41,6 +42,7 @@ step_features() {
 step_feature_pairs() {
     path_consumer
     for first in "${!features[@]}"; do
+        check_features "${features[first]}"
         for second in "${features[@]:first+1}"; do
             check_features "${features[first]}" "$second"
         done
