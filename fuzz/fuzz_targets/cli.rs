@@ -18,7 +18,7 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let mut rest = bytes;
     while let Ok(frame) = Frame::read(&mut rest) {
         match &frame {
-            Frame::Entry(entry) => assert!(entry.properties.mode <= 0o777),
+            Frame::Entry(entry) => assert!(entry.properties.mode <= 0o1777),
             Frame::Data { length } | Frame::Hole { length } => {
                 assert!((1..=transfer::DATA_MAX).contains(length));
             }

@@ -159,7 +159,7 @@ pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
         Box::new(move |path, is_directory| {
             patterns.iter().any(|it| it.matches(path, is_directory))
         }),
-    )?;
+    );
     let addresses = resolve(&to)?;
     let sender = Sender {
         interrupt: interrupt()?,

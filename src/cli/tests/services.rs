@@ -169,7 +169,7 @@ struct Reverse {
 }
 
 impl Reverse {
-    const KEYS: &str = "--key server --allow allowed,unknown.pub --owner web=client.pub";
+    const KEYS: &str = "--key server --allow allowed,unknown.pub --owner web=server.pub,client.pub";
 
     fn new(flags: &str) -> Self {
         let sandbox = Sandbox::new();

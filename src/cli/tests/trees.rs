@@ -153,6 +153,85 @@ fn sender_does_not_follow_its_own_copy() {
 }
 
 #[test]
+fn directory_replaced_by_a_link_is_not_followed() {
+    let sandbox = Sandbox::new();
+    for name in ["tree/y", "private", "inbox"] {
+        fs::create_dir_all(sandbox.path(name)).unwrap();
+    }
+    fs::write(sandbox.path("tree/y/file"), "public").unwrap();
+    fs::write(sandbox.path("private/file"), "secret").unwrap();
+    let large = File::create(sandbox.path("tree/large")).unwrap();
+    large.set_len(48 << 20).unwrap();
+    large.set_modified(UNIX_EPOCH).unwrap();
+    let (sent, _) = proxied(&sandbox, "tree", |near, mut far| {
+        io::copy(&mut near.take(100_000), &mut far).unwrap();
+        fs::remove_dir_all(sandbox.path("tree/y")).unwrap();
+        symlink("../private", sandbox.path("tree/y")).unwrap();
+    });
+    sent.expect(3, "it changed");
+    assert!(!sandbox.path("inbox/tree/y/file").exists());
+}
+
+#[test]
+fn truncated_partial_file_is_not_verified() {
+    let sandbox = place_with_tree();
+    let (sent, _) = proxied(&sandbox, "tree/a/large", |near, mut far| {
+        io::copy(&mut near.take(600_000), &mut far).unwrap();
+        let written = || {
+            let entries = fs::read_dir(sandbox.path("inbox")).unwrap().flatten();
+            entries
+                .map(|it| it.path())
+                .find(|it| it.metadata().is_ok_and(|it| it.len() > 0))
+        };
+        aqueduct_testkit::wait::eventually("a partial file", || written().is_some());
+        File::create(written().unwrap()).unwrap();
+    });
+    sent.expect(4, "another process changed");
+    assert!(!sandbox.path("inbox/large").exists());
+}
+
+#[test]
+fn new_mode_spares_other_links_of_the_copy() {
+    let sandbox = place_with_tree();
+    let link = |from, to| fs::hard_link(sandbox.path(from), sandbox.path(to)).unwrap();
+    let mode = |name| stat(&sandbox, name).mode() & 0o7777;
+    link("tree/small", "tree/twin");
+    chmod(&sandbox, "tree/small", 0o644);
+    chmod(&sandbox, "tree/empty", 0o1777);
+    transfer(&sandbox, "tree --archive", "").expect(0, "");
+    assert_eq!(mode("inbox/tree/empty"), 0o1777);
+
+    link("inbox/tree/small", "snapshot");
+    chmod(&sandbox, "tree/small", 0o640);
+    transfer(&sandbox, "tree --archive --resume", "").expect(0, "");
+    let names = ["inbox/tree/small", "inbox/tree/twin", "snapshot"];
+    assert_eq!(names.map(mode), [0o640, 0o640, 0o644]);
+    assert_eq!(
+        stat(&sandbox, names[0]).ino(),
+        stat(&sandbox, names[1]).ino()
+    );
+
+    fs::remove_file(sandbox.path("tree/twin")).unwrap();
+    fs::copy(sandbox.path("tree/small"), sandbox.path("tree/twin")).unwrap();
+    chmod(&sandbox, "tree/small", 0o600);
+    transfer(&sandbox, "tree --archive --resume", " --force").expect(0, "");
+    assert_eq!(names.map(mode), [0o600, 0o640, 0o644]);
+    assert_arrived(&sandbox);
+}
+
+#[test]
+fn duplicate_name_costs_only_that_entry() {
+    let sandbox = place_with_tree();
+    fs::write(sandbox.path("small"), "other").unwrap();
+    transfer(&sandbox, "small tree/small tree/a/z", "").expect(3, "of the same name");
+    let read = |name| fs::read(sandbox.path(name)).unwrap();
+    assert_eq!(
+        (read("inbox/small"), read("inbox/z")),
+        (b"other".into(), content(1))
+    );
+}
+
+#[test]
 fn excluded_entries_are_left_out() {
     let sandbox = place_with_tree();
     let patterns =

@@ -40,10 +40,10 @@ pub(crate) enum Failure {
     #[error("cannot write into {}: {source}", .path.display())]
     Directory { path: PathBuf, source: io::Error },
     /// A received file could not be written.
-    #[error("cannot write {}: {source}; the partial file is kept", .path.display())]
+    #[error("cannot write {}: {source}; any partial file is kept", .path.display())]
     Target { path: PathBuf, source: io::Error },
     /// The disk is full.
-    #[error("the disk is full: {}: {source}; the partial file is kept", .path.display())]
+    #[error("the disk is full: {}: {source}; any partial file is kept", .path.display())]
     DiskFull { path: PathBuf, source: io::Error },
     /// The peer's host name could not be resolved.
     #[error("cannot resolve {name}: {source}")]

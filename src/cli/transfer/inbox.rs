@@ -17,9 +17,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::SILENCE;
+use super::digest::Digest;
 use super::failure::Failure;
 use super::mode;
-use super::name::FileName;
+use super::name::{FileName, PARTIAL_SUFFIX};
 use super::part::{self, Candidate, Closed, Part};
 use super::protocol::{Entry, Problem, Properties};
 use super::report::escaped;
@@ -210,7 +211,39 @@ impl Claim {
         self.inbox
             .check_mode(&self.shown, &found, self.properties)?;
         let file = existing.open().map_err(failed)?;
-        mode::apply(&file, self.properties).map_err(failed)
+        match part::has_other_links(&found) {
+            true => self.separate(existing, file).map_err(failed),
+            false => mode::apply(&file, self.properties).map_err(failed),
+        }
+    }
+
+    /// Replaces `existing` with a copy that has the new mode and time, so that its other names keep
+    /// theirs.
+    fn separate(&self, existing: &Candidate, mut file: fs::File) -> io::Result<()> {
+        let mut copy = tempfile::NamedTempFile::with_suffix_in(PARTIAL_SUFFIX, &self.directory)?;
+        io::copy(&mut file, copy.as_file_mut())?;
+        let found = file.metadata()?;
+        if !existing.is_current(&found) {
+            return Err(io::Error::other("another process changed it"));
+        }
+        if let Some(permissions) = mode::change(&copy.as_file().metadata()?, mode::of(&found)) {
+            copy.as_file().set_permissions(permissions)?;
+        }
+        mode::apply(copy.as_file(), self.properties)?;
+        copy.as_file().sync_all()?;
+        Ok(copy.persist(&self.target).map(drop)?)
+    }
+
+    /// Fails unless the name may be given to a file with `size` and `digest`. That may replace an
+    /// identical file.
+    pub(crate) fn check_free_for(&self, size: u64, digest: Digest) -> Result<(), Failure> {
+        let is_identical = self.existing(size).is_some_and(|it| it.digest() == digest);
+        match self.target.symlink_metadata() {
+            Ok(found) if is_identical => {
+                (self.inbox).check_mode(&self.shown, &found, self.properties)
+            }
+            _ => self.check_free(),
+        }
     }
 
     /// Sets the mode and time of the complete partial file, and writes it to the disk.

@@ -5,10 +5,14 @@ use std::io;
 
 use super::protocol::Properties;
 
-/// Returns the nine permission bits, or the usual ones on a system that has none.
+/// Returns the nine permission bits and a directory's sticky bit, or the usual ones on a system that
+/// has none.
 pub(super) fn of(metadata: &Metadata) -> u16 {
     #[cfg(unix)]
-    let mode = (std::os::unix::fs::MetadataExt::mode(metadata) & 0o777) as u16;
+    let mode = {
+        let copied = if metadata.is_dir() { 0o1777 } else { 0o777 };
+        (std::os::unix::fs::MetadataExt::mode(metadata) & copied) as u16
+    };
     #[cfg(not(unix))]
     let mode = if metadata.is_dir() { 0o755 } else { 0o644 };
     mode
@@ -42,12 +46,14 @@ pub(super) fn limited(found: &Metadata, source: u16) -> u16 {
 #[cfg(unix)]
 pub(super) fn change(found: &Metadata, mode: u16) -> Option<Permissions> {
     use std::os::unix::fs::{MetadataExt, PermissionsExt};
-    let kept = if found.is_dir() {
-        found.mode() & 0o7000
-    } else {
-        0
+    let (wanted, present) = match found.is_dir() {
+        true => (
+            found.mode() & 0o7000 | u32::from(mode),
+            found.mode() & 0o7777,
+        ),
+        false => (u32::from(mode) & 0o777, found.mode() & 0o777),
     };
-    (of(found) != mode).then(|| Permissions::from_mode(kept | u32::from(mode)))
+    (wanted != present).then(|| Permissions::from_mode(wanted))
 }
 
 #[cfg(not(unix))]

@@ -90,7 +90,7 @@ impl Candidate {
         if !self.path.symlink_metadata().is_ok_and(is_unchanged) {
             return None;
         }
-        let mut file = OpenOptions::new().write(true).open(&self.path).ok()?;
+        let mut file = appending().open(&self.path).ok()?;
         file.seek(SeekFrom::Start(self.length())).ok()?;
         file.metadata().is_ok_and(is_unchanged).then(|| Part {
             file,
@@ -116,15 +116,12 @@ impl Part {
     /// their content. Anything else at `path` is left alone and causes `AlreadyExists`.
     pub(crate) fn create(path: &Path, mode: u16) -> io::Result<Part> {
         remove_stale(path)?;
-        let mut options = File::options();
+        let mut options = appending();
         #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, u32::from(mode) | 0o600);
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, u32::from(mode) & 0o777 | 0o600);
         #[cfg(not(unix))]
         let _ = mode;
-        Ok(Part::new(
-            options.write(true).create_new(true).open(path)?,
-            true,
-        ))
+        Ok(Part::new(options.create_new(true).open(path)?, true))
     }
 
     pub(crate) fn stdout() -> io::Result<Part> {
@@ -187,15 +184,21 @@ impl Part {
         if !self.is_seekable {
             return self.append(zeros);
         }
+        self.check_length()?;
         self.length += zeros.len() as u64;
         self.hasher.update(zeros);
         self.file.set_len(self.length)?;
         self.file.seek(SeekFrom::Start(self.length)).map(drop)
     }
 
-    /// Closes the file, after checking that no other process has replaced it at `path`.
+    fn check_length(&self) -> io::Result<Metadata> {
+        let found = Some(self.file.metadata()?).filter(|it| it.len() == self.length);
+        found.ok_or_else(|| io::Error::other("another process changed the partial file"))
+    }
+
+    /// Closes the file, after checking that no other process has resized or replaced it at `path`.
     pub(crate) fn close(self, path: &Path) -> io::Result<Closed> {
-        let closed = Closed(self.file.metadata()?);
+        let closed = Closed(self.check_length()?);
         closed.check(&path.symlink_metadata()?)?;
         Ok(closed)
     }
@@ -204,6 +207,14 @@ impl Part {
     pub(crate) fn roll_back(self, length: u64) -> io::Result<()> {
         self.file.set_len(length)
     }
+}
+
+/// Returns the options for writing a partial file. In append mode, a file that another process
+/// truncates stays too short, instead of being filled with zeros. Windows cannot resize such a file.
+fn appending() -> OpenOptions {
+    let mut options = File::options();
+    options.write(true).append(cfg!(unix));
+    options
 }
 
 /// A complete partial file that is waiting to be synced and renamed. It holds no file descriptor,
@@ -245,7 +256,7 @@ pub(crate) fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
 }
 
 #[cfg(unix)]
-fn has_other_links(metadata: &Metadata) -> bool {
+pub(crate) fn has_other_links(metadata: &Metadata) -> bool {
     std::os::unix::fs::MetadataExt::nlink(metadata) > 1
 }
 
@@ -257,6 +268,6 @@ pub(crate) fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
 
 /// Always returns false, because stable Rust exposes hard link counts only on Unix.
 #[cfg(not(unix))]
-fn has_other_links(_: &Metadata) -> bool {
+pub(crate) fn has_other_links(_: &Metadata) -> bool {
     false
 }

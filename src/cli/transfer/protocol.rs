@@ -252,7 +252,7 @@ pub(crate) enum Kind {
 /// The mode and time of an entry.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Properties {
-    /// The nine permission bits of the source.
+    /// The nine permission bits of the source, and a directory's sticky bit.
     pub(crate) mode: u16,
     /// If present, the copy gets this time and exactly `mode`. Otherwise `mode` is an upper limit
     /// for users other than the owner.
@@ -285,7 +285,7 @@ impl Entry {
 
     fn decode(mut fields: Fields<'_>) -> Result<Entry, FrameError> {
         let [kind, flags] = fields.take()?;
-        let mode = u16::from_be_bytes(fields.take()?) & 0o777;
+        let mode = u16::from_be_bytes(fields.take()?) & 0o1777;
         let size = fields.number()?;
         let modified = (flags & 4 != 0).then(|| fields.time()).transpose()?;
         let [length] = fields.take()?;

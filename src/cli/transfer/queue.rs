@@ -232,7 +232,7 @@ impl<'s> Queue<'s> {
     }
 
     /// Records that the receiver has stored `source`. `file` identifies its content, if it has any.
-    pub(super) fn confirm(&mut self, source: Source, file: Option<(Version, Digest)>) {
+    pub(super) fn confirm(&mut self, mut source: Source, file: Option<(Version, Digest)>) {
         if let Some((version, digest)) = file {
             self.busy_retries = 0;
             let path = source.destination();
@@ -242,10 +242,8 @@ impl<'s> Queue<'s> {
                 *original = Some((path, digest));
             }
         } else if source.kind == Type::Directory && self.sources.options.archive {
-            self.directories.push(Source {
-                kind: Type::DirectoryEnd,
-                ..source
-            });
+            source.kind = Type::DirectoryEnd;
+            self.directories.push(source);
         }
     }
 

@@ -5,10 +5,12 @@ use std::ffi::OsStr;
 use std::fs::{self, Metadata};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::failure::Failure;
 use super::mode;
 use super::name::{self, join};
+use super::part::is_same_file;
 use super::protocol::PATH_MAX;
 use super::report::Stopwatch;
 
@@ -44,6 +46,8 @@ pub(super) enum Type {
 pub(super) struct Source {
     pub(super) kind: Type,
     pub(super) path: PathBuf,
+    /// The directory in which the entry was listed, unless the user has named the entry.
+    listed_in: Option<Arc<Metadata>>,
     /// The directory at the receiver, with its components joined by `/`.
     pub(super) directory: Vec<u8>,
     /// The receiver decides whether its system allows the name.
@@ -68,13 +72,18 @@ impl Source {
         first.filter(|it| !it.is_empty()).unwrap_or(&self.name)
     }
 
-    /// Follows a symbolic link only if the user has named it.
+    /// Follows a symbolic link only if the user has named it. So it fails if the path no longer
+    /// leads through the directory that was listed.
     pub(super) fn metadata(&self) -> Result<Metadata, Failure> {
-        let found = match self.directory.is_empty() {
-            true => self.path.metadata(),
-            false => self.path.symlink_metadata(),
+        let failed = unreadable(&self.path);
+        let (Some(listed), Some(parent)) = (&self.listed_in, self.path.parent()) else {
+            return self.path.metadata().map_err(failed);
         };
-        found.map_err(unreadable(&self.path))
+        let found = self.path.symlink_metadata().map_err(&failed)?;
+        match is_same_file(listed, &parent.metadata().map_err(failed)?) {
+            true => Ok(found),
+            false => Err(Failure::Changed(self.path.clone())),
+        }
     }
 }
 
@@ -82,6 +91,8 @@ impl Source {
 pub(crate) struct Sources {
     /// Files come first, because version 1 cannot return to the top directory.
     roots: Vec<Source>,
+    /// The paths whose name an earlier one has.
+    duplicates: Vec<PathBuf>,
     is_excluded: Filter,
     pub(super) options: Options,
 }
@@ -99,20 +110,20 @@ impl Sources {
             resume,
             ..Options::default()
         };
-        Sources::new(roots.collect(), options, Box::new(|_, _| false))
+        let sources = Sources::new(roots.collect(), options, Box::new(|_, _| false));
+        match sources.duplicates.first() {
+            Some(path) => Err(duplicate(path)),
+            None => Ok(sources),
+        }
     }
 
     /// Selects regular files, directories with their contents, and [`STDIN`] as `stdin_name`.
-    ///
-    /// # Errors
-    ///
-    /// Returns `SourceName` if two paths have the same name.
     pub(crate) fn trees(
         paths: &[PathBuf],
         stdin_name: &OsStr,
         options: Options,
         is_excluded: Filter,
-    ) -> Result<Self, Failure> {
+    ) -> Self {
         let mut roots = Vec::from_iter(paths.iter().map(|path| {
             if path.as_os_str() == STDIN {
                 root(Type::Stdin, path, Some(stdin_name))
@@ -128,21 +139,18 @@ impl Sources {
         Sources::new(roots, options, is_excluded)
     }
 
-    fn new(mut roots: Vec<Source>, options: Options, is_excluded: Filter) -> Result<Self, Failure> {
+    fn new(mut roots: Vec<Source>, options: Options, is_excluded: Filter) -> Self {
         roots.retain(|it| {
             it.kind == Type::Stdin || !is_excluded(&it.name, it.kind == Type::Directory)
         });
         let mut names = BTreeSet::new();
-        match roots.iter().find(|it| !names.insert(it.name.clone())) {
-            Some(it) => Err(bad_name(
-                &it.path,
-                "another file of the same name is sent too",
-            )),
-            None => Ok(Sources {
-                roots,
-                is_excluded,
-                options,
-            }),
+        let (roots, others): (_, Vec<_>) =
+            (roots.into_iter()).partition(|it| names.insert(it.name.clone()));
+        Sources {
+            roots,
+            duplicates: others.into_iter().map(|it| it.path).collect(),
+            is_excluded,
+            options,
         }
     }
 
@@ -166,8 +174,10 @@ impl Sources {
         Walk {
             sources: self,
             left: self.roots.iter().rev().cloned().collect(),
+            duplicates: self.duplicates.iter(),
             listed: VecDeque::new(),
             parent: None,
+            parent_metadata: None,
             watch: Stopwatch::start(),
         }
     }
@@ -177,6 +187,7 @@ fn root(kind: Type, path: &Path, name: Option<&OsStr>) -> Source {
     Source {
         kind,
         path: path.to_owned(),
+        listed_in: None,
         directory: Vec::new(),
         name: name.unwrap_or_default().as_encoded_bytes().to_vec(),
         is_hidden: false,
@@ -190,10 +201,12 @@ pub(super) struct Walk<'s> {
     sources: &'s Sources,
     /// The roots and directories that are still to be visited, the next one last.
     left: Vec<Source>,
+    duplicates: std::slice::Iter<'s, PathBuf>,
     /// The entries of `parent` that are not directories, and are still to be visited.
     listed: VecDeque<(Box<OsStr>, fs::FileType)>,
     /// The path and the destination of the current directory, and whether its entries are hidden.
     parent: Option<(PathBuf, Vec<u8>, bool)>,
+    parent_metadata: Option<Arc<Metadata>>,
     watch: Stopwatch,
 }
 
@@ -201,6 +214,7 @@ impl Walk<'_> {
     fn child(&self, kind: Type, name: &OsStr) -> Source {
         let (path, directory, is_hidden) = self.parent.clone().unwrap_or_default();
         Source {
+            listed_in: self.parent_metadata.clone(),
             directory,
             is_hidden,
             ..root(kind, &path.join(name), Some(name))
@@ -245,6 +259,7 @@ impl Walk<'_> {
         children.sort_unstable_by(|one, other| one.0.cmp(&other.0));
         let is_hidden = source.is_hidden || mode::is_restricted(&metadata);
         self.parent = Some((source.path.clone(), directory, is_hidden));
+        self.parent_metadata = Some(Arc::new(metadata));
         for (name, _) in children.iter().rev().filter(|it| it.1.is_dir()) {
             self.left.push(self.child(Type::Directory, name));
         }
@@ -271,6 +286,9 @@ impl Iterator for Walk<'_> {
     type Item = Result<Source, Failure>;
 
     fn next(&mut self) -> Option<Self::Item> {
+        if let Some(path) = self.duplicates.next() {
+            return Some(Err(duplicate(path)));
+        }
         let source = match self.listed.pop_front() {
             None => self.left.pop()?,
             Some((name, kind)) if kind.is_file() => self.child(Type::File, &name),
@@ -288,6 +306,10 @@ impl Iterator for Walk<'_> {
         };
         Some(self.check(source))
     }
+}
+
+fn duplicate(path: &Path) -> Failure {
+    bad_name(path, "another file of the same name is sent too")
 }
 
 pub(super) fn bad_name(path: &Path, problem: &'static str) -> Failure {

@@ -137,6 +137,7 @@ pub(super) fn symlink(
 ) -> Result<(), Failure> {
     let target = name::to_os_string(target).ok_or_else(|| bad_name(target, "it is not UTF-8"))?;
     if !fs::read_link(claim.target()).is_ok_and(|it| it.as_os_str() == target) {
+        claim.check_free()?;
         place(claim, |path| system::symlink(Path::new(&target), path))?;
     }
     let set = modified.map_or(Ok(()), |time| system::set_link_time(claim.target(), time));
@@ -167,15 +168,17 @@ pub(super) fn hard_link(
         claim.target().symlink_metadata(),
     ) {
         (Ok(one), Ok(other)) if cfg!(unix) && is_same_file(&one, &other) => Ok(()),
-        _ => place(claim, |path| fs::hard_link(&original, path)),
+        _ => {
+            claim.check_free_for(size, digest)?;
+            place(claim, |path| fs::hard_link(&original, path))
+        }
     }
 }
 
-/// Creates the claimed name with `make`. Replaces an existing entry atomically, if that is allowed.
+/// Creates the claimed name with `make`. Replaces an existing entry atomically.
 fn place(claim: &Claim, make: impl Fn(&Path) -> io::Result<()>) -> Result<(), Failure> {
     let made = match make(claim.target()) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            claim.check_free()?;
             let new = tempfile::Builder::new()
                 .suffix(PARTIAL_SUFFIX)
                 .make_in(claim.directory(), make);

@@ -56,8 +56,8 @@ pub(crate) struct ServeOptions {
     #[arg(long, value_name = "NAME=TCP_ADDR", value_parser = named::listener::<true>, group = "services")]
     listen: Vec<Named<ListenAddress>>,
     /// The public keys that may serve a --listen, as NAME=FILE,... They must be in --allow too
-    #[arg(long, value_name = "NAME=FILE", value_delimiter = ',', value_parser = named::file, requires = "key")]
-    owner: Vec<Named<PathBuf>>,
+    #[arg(long, value_name = "NAME=FILE", value_parser = named::files, requires = "key")]
+    owner: Vec<Named<Vec<PathBuf>>>,
     #[command(flatten)]
     options: service::Options,
     #[command(flatten)]

@@ -53,8 +53,8 @@ pub(super) fn listener<const NEEDS_NAME: bool>(
     parse(text, NEEDS_NAME, ListenAddress::parse)
 }
 
-pub(super) fn file(text: &str) -> Result<Named<PathBuf>, &'static str> {
-    parse(text, true, |it| Ok(it.into()))
+pub(super) fn files(text: &str) -> Result<Named<Vec<PathBuf>>, &'static str> {
+    parse(text, true, |it| Ok(it.split(',').map(Into::into).collect()))
 }
 
 /// Returns the target of each `--to` by its name.

@@ -42,7 +42,7 @@ struct State {
 /// Returns the port of each `--listen` by its name.
 pub(super) fn load(
     listen: &[Named<ListenAddress>],
-    owners: &[Named<PathBuf>],
+    owners: &[Named<Vec<PathBuf>>],
     is_secure: bool,
 ) -> Result<BTreeMap<ServiceName, Arc<Port>>, Error> {
     let usage = |text| Error::new(Code::Usage, text);
@@ -50,7 +50,9 @@ pub(super) fn load(
     for Named { name, value } in owners {
         let keys = keys.get_mut(name);
         let keys = keys.ok_or_else(|| usage(format!("--owner needs a --listen {name}")))?;
-        keys.extend(read_public_keys(value).map_err(|error| usage(error.to_string()))?);
+        for path in value {
+            keys.extend(read_public_keys(path).map_err(|error| usage(error.to_string()))?);
+        }
     }
     // IDs start at random, so that one from before a restart matches no connection.
     let last_id = getrandom::u64().map_err(|error| Error::new(Code::Other, error))? >> 1;
