@@ -9,8 +9,8 @@ use aqueduct::tokio::{Endpoint, Stream};
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 
 use super::protocol::{Action, Request, ServiceName};
+use super::retry::Progress;
 use super::service::{self, Options};
-use super::turns::Turns;
 use super::{pipe, request};
 use crate::dial::{Name, race, wildcard};
 use crate::error::Error;
@@ -27,7 +27,7 @@ pub(super) struct Dialer {
     server: Arc<Name>,
     own_sockets: Semaphore,
     shared: Arc<Shared>,
-    turns: Turns,
+    progress: Progress,
 }
 
 struct Shared {
@@ -48,7 +48,7 @@ impl Dialer {
                 config: options.client_config(config),
                 endpoints: Default::default(),
             }),
-            turns: Turns::default(),
+            progress: Progress::default(),
         }
     }
 
@@ -76,7 +76,7 @@ impl Dialer {
                 None => race(&addresses, |it| self.shared.clone().connect(it)).await,
             }
         };
-        let connected = self.turns.run(connect).await;
+        let connected = self.progress.run(connect).await;
         let explain = |error| explain_connect(&self.shared.config, pipe::explain(None, error));
         let failed = |error| Error::connect(self.server.as_str(), &explain(error));
         Ok((connected.map_err(failed)?, permit))

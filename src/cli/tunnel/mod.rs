@@ -12,10 +12,10 @@ mod pipe;
 mod ports;
 mod protocol;
 mod request;
+mod retry;
 mod reverse;
 mod server;
 mod service;
-mod turns;
 
 use std::path::PathBuf;
 

@@ -70,12 +70,12 @@ impl Endpoint {
     /// Returns the connection that a datagram is addressed to, if it has one.
     #[inline]
     pub(super) fn addressee(&mut self, datagram: &[u8]) -> Option<Handle> {
-        let glance = wire::glance(datagram).ok()?;
-        match glance.kind {
+        let header = wire::glance(datagram).ok()?;
+        match header.kind {
             // An UNKNOWN packet echoes the destination ID of a packet that this side sent, so it
             // carries the peer's ID.
-            Kind::Unknown => self.table.find_by_peer(glance.dcid?),
-            _ => self.find(glance.dcid?),
+            Kind::Unknown => self.table.find_by_peer(header.dcid?),
+            _ => self.find(header.dcid?),
         }
     }
 

@@ -57,7 +57,8 @@ pub(super) struct Client {
     failures: u8,
     /// When to try the other transport. Set until the peer acknowledges a packet.
     outage: Option<Time>,
-    /// UDP delivers no data, so one link is tried even if the peer acknowledges probes.
+    /// UDP delivers no data, or only at the start of each flow. So one link is tried even if the
+    /// peer acknowledges probes.
     is_stalled: bool,
     /// When the connection last moved to a new UDP socket on the same path.
     failed_over_at: Option<Time>,

@@ -8,9 +8,9 @@ const ATTEMPTS_MAX: usize = 6;
 
 /// Counts the connects to one server that have succeeded.
 #[derive(Default)]
-pub(super) struct Turns(AtomicU64);
+pub(super) struct Progress(AtomicU64);
 
-impl Turns {
+impl Progress {
     /// Runs `connect`, and repeats it if it timed out while others succeeded. On a busy host, it
     /// was then only waiting behind their handshakes.
     pub(super) async fn run<T, F>(&self, connect: impl Fn() -> F) -> io::Result<T>
@@ -39,14 +39,14 @@ mod tests {
     /// Returns the attempts of a connect that fails with `kind`. Another connect succeeds during
     /// each of the first `busy` attempts.
     async fn attempts(kind: ErrorKind, busy: usize) -> usize {
-        let (turns, count) = (Turns::default(), Cell::new(0));
+        let (progress, count) = (Progress::default(), Cell::new(0));
         let connect = || async {
             if count.replace(count.get() + 1) < busy {
-                turns.run(|| async { Ok(()) }).await?;
+                progress.run(|| async { Ok(()) }).await?;
             }
             Err::<(), _>(kind.into())
         };
-        assert_eq!(turns.run(connect).await.unwrap_err().kind(), kind);
+        assert_eq!(progress.run(connect).await.unwrap_err().kind(), kind);
         count.get()
     }
 
