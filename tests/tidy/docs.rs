@@ -6,7 +6,7 @@ use crate::assert_none;
 use crate::source::{Source, files, root};
 
 /// Returns the inline code spans of a Markdown page.
-fn code_spans(page: &Source) -> impl Iterator<Item = &str> {
+pub(crate) fn code_spans(page: &Source) -> impl Iterator<Item = &str> {
     page.text
         .lines()
         .flat_map(|line| line.split('`').skip(1).step_by(2))
@@ -38,12 +38,12 @@ fn documented_paths_and_links_exist() {
 }
 
 #[test]
-fn tests_named_in_limits_documentation_exist() {
+fn tests_named_in_documentation_exist() {
     let code: String = files("", ".rs")
         .into_iter()
         .map(|source| source.text)
         .collect();
-    let pages = ["docs/ARCHITECTURE.md", "docs/LIMITS.md"].map(|page| files(page, ""));
+    let pages = ["docs/ARCHITECTURE.md", "tests/COVERAGE.md"].map(|page| files(page, ""));
     let spans = pages.iter().flatten().flat_map(code_spans);
     let names = spans.filter_map(|span| span.rsplit([':', ' ']).next());
     let is_test = |name: &&str| {

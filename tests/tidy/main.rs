@@ -3,6 +3,7 @@
 //! Lints cover `unsafe`, `unwrap`, casts and function length; see the workspace manifest.
 #![cfg(test)]
 
+mod coverage;
 mod docs;
 mod graph;
 mod imports;
