@@ -143,7 +143,7 @@ pub use aqueduct_secure as secure;
 #[doc(inline)]
 pub use aqueduct_sim as sim;
 
-/// The programs in the README are compiled with the tests.
+// The Rust blocks of these pages are doctests. `tests/manual` includes the other pages.
 #[cfg(all(doctest, feature = "runtime"))]
 #[doc = include_str!("../README.md")]
 struct Readme;
@@ -151,3 +151,11 @@ struct Readme;
 #[cfg(all(doctest, feature = "sim", feature = "tokio"))]
 #[doc = include_str!("../docs/GUIDE.md")]
 struct Guide;
+
+#[cfg(all(doctest, feature = "rpc"))]
+#[doc = include_str!("../docs/RPC.md")]
+struct Rpc;
+
+#[cfg(all(doctest, feature = "runtime", feature = "trace"))]
+#[doc = include_str!("../docs/TRACES.md")]
+struct Traces;

@@ -69,3 +69,35 @@ fn every_regression_names_a_test_that_exists() {
     });
     assert_none(missing.map(str::to_owned), "These tests do not exist.");
 }
+
+/// Returns the rest of each line that opens a code block, such as `rust,no_run`.
+fn block_tags(page: &Source) -> impl Iterator<Item = &str> {
+    let lines = page.text.lines().map(str::trim);
+    lines.filter_map(|line| line.strip_prefix("```")).step_by(2)
+}
+
+#[test]
+fn every_rust_block_is_compiled() {
+    let libraries = ["src/lib.rs", "tests/manual/lib.rs"].map(|name| files(name, "").remove(0));
+    let mut wrong = Vec::new();
+    for page in files("docs", ".md").iter().chain(&files("README.md", "")) {
+        let include = format!("../{}\")]", page.name);
+        let is_included = (libraries.iter().flat_map(|library| library.text.lines()))
+            .any(|line| line.starts_with("#[doc = include_str!(") && line.ends_with(&include));
+        // rustdoc treats a block without a language as Rust.
+        for tag in block_tags(page).filter(|tag| tag.is_empty() || tag.starts_with("rust")) {
+            if !is_included || tag.contains("ignore") {
+                wrong.push(format!("{}: ```{tag}", page.name));
+            }
+        }
+    }
+    let manifest = files("Cargo.toml", "").remove(0).text;
+    let (_, members) = manifest.split_once("\ndefault-members").unwrap();
+    if !members.contains("\"tests/manual\"") {
+        wrong.push("Cargo.toml: tests/manual is not a default member".into());
+    }
+    assert_none(
+        wrong,
+        "Include the page in src/lib.rs or tests/manual/lib.rs, and use no_run instead of ignore.",
+    );
+}
