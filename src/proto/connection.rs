@@ -96,6 +96,8 @@ pub use close::Linger;
 #[expect(deprecated, reason = "the deprecated API stays exported")]
 pub use crowd::Crowd;
 pub use datagrams::DatagramError;
+#[doc(hidden)]
+pub use event::Readiness;
 pub use event::{Event, Farewell, LastAck};
 pub(crate) use memory::autotune::SMALL_WINDOW;
 pub use memory::budget::Budget;
@@ -483,8 +485,27 @@ impl Connection {
         self.pending.take()
     }
 
-    /// Returns when to call [`Connection::handle_timeout`].
+    /// Takes the pending events that have no data, all at once.
+    #[doc(hidden)]
     #[inline]
+    pub fn take_readiness(&mut self) -> Readiness {
+        self.pending.take_readiness()
+    }
+
+    /// Returns false if there is no other event, and nothing to do for [`Connection::take_absence`],
+    /// [`Connection::take_path_metrics`] and [`Connection::write_trace`].
+    #[doc(hidden)]
+    #[inline]
+    pub fn has_news(&self) -> bool {
+        self.pending.has_rare_event()
+            || self.reports.has_unshared()
+            || self.recovery.has_unshared_loss()
+            || self.recovery.is_traced()
+            || self.phase == Phase::Closed
+    }
+
+    /// Returns when to call [`Connection::handle_timeout`].
+    #[inline(always)]
     pub fn poll_timeout(&self) -> Option<Deadline> {
         if self.phase == Phase::Closed {
             return None;
@@ -500,8 +521,10 @@ impl Connection {
         if self.tcp.is_some() {
             consider(self.tcp_deadline());
         }
-        consider(self.idle_probe_deadline());
-        first
+        if first.is_some_and(|it| it.at <= self.idle_probe.earliest(self.idle.last_received_at)) {
+            return first;
+        }
+        Deadline::earlier(first, self.idle_probe_deadline())
     }
 
     /// Records the time of an input, which must never decrease.

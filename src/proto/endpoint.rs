@@ -353,10 +353,15 @@ impl Endpoint {
         debug_assert!(reply.is_empty(), "the reply batch must be empty");
         let reason = match self.addressee(datagram) {
             Some(_) if !wire::integrity::is_intact(datagram) => DropReason::Checksum,
-            Some(handle) => match wire::decode_inline(datagram) {
-                Ok(packet) => return Route::Connection(handle, packet),
-                Err(_) => DropReason::Malformed,
-            },
+            Some(handle) => {
+                if let Some(packet) = wire::decode_data(datagram) {
+                    return Route::Connection(handle, packet);
+                }
+                match wire::decode(datagram) {
+                    Ok(packet) => return Route::Connection(handle, packet),
+                    Err(_) => DropReason::Malformed,
+                }
+            }
             None => match self.route(&mut Incoming {
                 now,
                 meta,

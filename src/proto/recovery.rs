@@ -399,6 +399,11 @@ impl Recovery {
         &mut self.log
     }
 
+    #[inline]
+    pub(crate) fn is_traced(&self) -> bool {
+        self.log.is_on()
+    }
+
     /// Returns the peer's maximum ACK delay, as capped by [`Recovery::set_max_ack_delay`].
     pub(crate) fn max_ack_delay(&self) -> Duration {
         self.ack_delay_limit().duration()
@@ -478,6 +483,7 @@ impl Recovery {
     }
 
     /// Does the housekeeping that follows every ACK and timeout.
+    #[inline(always)]
     fn after_event(&mut self, now: Time) {
         self.forget_old_losses(now);
         self.retire_skipped_number();

@@ -57,7 +57,10 @@ impl Time {
     /// Rounds up to a whole millisecond.
     #[inline]
     pub const fn next_millisecond(self) -> Time {
-        Time::from_millis(self.0.div_ceil(MILLISECOND))
+        match self.0.checked_add(MILLISECOND - 1) {
+            Some(nanos) => Time(nanos / MILLISECOND * MILLISECOND),
+            None => Time::MAX,
+        }
     }
 
     /// Returns the whole microseconds since the origin.

@@ -54,7 +54,7 @@ mod transmit;
 pub use ack::{AckBlock, AckFields, AckRanges, EcnCounts, InvalidAck};
 pub use builder::PacketBuilder;
 pub use decode::{Glance, decode, glance, quoted};
-pub(crate) use decode::{decode_inline, payload};
+pub(crate) use decode::{decode_data, payload};
 pub use handshake::{Opening, Options};
 pub use layout::Kind;
 pub use packet::{Body, Data, Flags, Packet, PathMessage, ProbeKind, VERSION};

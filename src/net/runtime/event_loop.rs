@@ -33,10 +33,10 @@ use super::driver_lock::WaitTarget;
 use super::shard::loop_state::LoopState;
 use super::shard::{Shard, ShardState};
 use super::sys::clock;
-use super::sys::socket::{RecvBatch, is_icmp_error};
+use super::sys::socket::{Remaining, is_icmp_error};
 
 /// The most datagrams that one iteration receives, including empty and malformed ones. The GRO
-/// batch that reaches the limit is still processed whole.
+/// batches of the call that reaches the limit are still processed whole.
 const DATAGRAMS_PER_ITERATION: usize = 64;
 /// An iteration stops receiving once this many connections have packets. Their applications can
 /// then respond within the shortest ACK delay, so the responses carry the ACKs.
@@ -268,15 +268,15 @@ impl<'a> EventLoop<'a> {
         let (mut datagrams, touched) = (0, self.state.touched.len());
         while datagrams < most {
             let Some(udp) = self.state.ready.pop_front() else {
-                self.state.has_consumed_event = false;
                 break;
             };
-            match udp.receive(&mut self.state.receiver) {
-                Ok(batch) => {
+            let left = most - datagrams;
+            match udp.receive(&mut self.state.receiver, left, &mut self.state.received) {
+                Ok(remaining) => {
                     // Read the clock again. If the thread was preempted, the batch may have arrived
                     // after `now`, and the stale time would give an RTT sample below the true RTT.
                     let now = clock::now().max(now);
-                    let count = self.deliver(&udp, now, &batch);
+                    let count = self.deliver(&udp, now);
                     datagrams += count;
                     if self
                         .state
@@ -286,7 +286,10 @@ impl<'a> EventLoop<'a> {
                     {
                         self.state.hot = Some(udp.clone());
                     }
-                    self.state.ready.push_back(udp);
+                    match remaining {
+                        Remaining::Nothing => udp.is_ready.store(false, Ordering::Relaxed),
+                        Remaining::Unknown => self.state.ready.push_back(udp),
+                    }
                     let is_enough = most == DATAGRAMS_PER_ITERATION
                         && self.state.touched.len() >= touched + CONNECTIONS_PER_ITERATION;
                     if is_enough || (count < SHORT_BATCH && self.may_have_received(target)) {
@@ -312,6 +315,7 @@ impl<'a> EventLoop<'a> {
                 }
             }
         }
+        self.state.has_consumed_event &= !self.state.ready.is_empty();
         datagrams
     }
 
@@ -328,38 +332,49 @@ impl<'a> EventLoop<'a> {
         }
     }
 
-    /// Routes a received batch to its connections. Returns how much it counts toward
+    /// Routes the received batches to their connections. Returns how much they count toward
     /// [`DATAGRAMS_PER_ITERATION`].
-    fn deliver(&mut self, udp: &Arc<Udp>, now: Time, batch: &RecvBatch) -> usize {
-        if batch.len == 0 {
-            return 1;
-        }
+    fn deliver(&mut self, udp: &Arc<Udp>, now: Time) -> usize {
         let shard = self.shard;
         let mut state = shard.lock();
-        if batch.truncated {
-            state.endpoint.on_truncated();
-            return 1;
-        }
-        let now = state.now(now);
+        let (now, mut count) = (state.now(now), 0);
         let LoopState {
-            receiver, touched, ..
+            receiver,
+            received,
+            touched,
+            admitted,
+            ..
         } = &mut *self.state;
-        let (meta, stride) = (&batch.meta, batch.stride.max(1));
-        self.state.admitted += if receiver.bytes(batch.len).chunks(stride).any(is_sealed) {
-            let (bytes, group) = (receiver.bytes_mut(batch.len), shard.group());
-            SealedBatch {
-                udp,
-                meta,
-                bytes,
-                stride,
-                group,
+        for (index, batch) in received.iter().enumerate() {
+            if batch.truncated {
+                state.endpoint.on_truncated();
+                count += 1;
+                continue;
             }
-            .deliver((shard, &mut state), now, touched)
-        } else {
-            Routes::new(shard, &mut state, udp, now, batch, receiver).deliver(touched)
-        };
+            receiver.select(index);
+            let (meta, stride) = (&batch.meta, batch.stride.max(1));
+            let (bytes, is_single) = (receiver.bytes(batch.len), batch.len <= stride);
+            let has_sealed = is_sealed(bytes) || !is_single && bytes.chunks(stride).any(is_sealed);
+            *admitted += if has_sealed {
+                let (bytes, group) = (receiver.bytes_mut(batch.len), shard.group());
+                SealedBatch {
+                    udp,
+                    meta,
+                    bytes,
+                    stride,
+                    group,
+                }
+                .deliver((shard, &mut state), now, touched)
+            } else {
+                Routes::new(shard, &mut state, udp, now, batch, receiver).deliver(touched)
+            };
+            count += match stride.min(DATAGRAM_BYTES) {
+                unit if batch.len <= unit => 1,
+                unit => batch.len.div_ceil(unit),
+            };
+        }
         self.evict_stalled(&mut state, now);
-        batch.len.div_ceil(stride.min(DATAGRAM_BYTES))
+        count
     }
 
     /// Aborts stalled connections while the endpoint's memory budget is exhausted.

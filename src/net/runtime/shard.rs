@@ -236,7 +236,7 @@ impl Shard {
     ///
     /// Starts no new batch after `quantum` bytes. In that case it returns true, and the connection
     /// must be flushed again before the loop sleeps.
-    #[inline(always)]
+    #[inline(never)]
     pub(crate) fn flush(
         &self,
         conn: &Arc<SharedConnection>,

@@ -31,7 +31,9 @@ use self::credit::SharedCredit;
 use self::drops::Drops;
 use self::failover::Alternatives;
 use self::retry_queue::RetryQueue;
-use super::sys::socket::{IcmpReport, Receiver, RecvBatch, SendFailure, Socket, SocketOptions};
+use super::sys::socket::{
+    IcmpReport, Receiver, RecvBatch, Remaining, SendFailure, Socket, SocketOptions,
+};
 use super::sys::tcp::Settings;
 use super::sys::{
     AtomicBool, Interest, Mutex, Registry, RwLock, RwLockReadGuard, RwLockWriteGuard, Token, clock,
@@ -218,12 +220,18 @@ impl<W> UdpIo<W> {
 
     /// Sends a batch, and queues the rest if the send buffer fills. The caller must then schedule a
     /// retry.
+    #[inline(always)]
     pub(crate) fn send(&self, now: Time, to: &Transmit, batch: &Batch) -> Sent {
         let to = self.with_needed_source(to);
+        match self.try_send(now, &to, batch.bytes(), batch.segment_size()) {
+            Ok(()) => Sent::All,
+            Err(partial) => self.on_partial_send(to, batch, &partial),
+        }
+    }
+
+    #[cold]
+    fn on_partial_send(&self, to: Transmit, batch: &Batch, partial: &PartialSend) -> Sent {
         let segment = batch.segment_size();
-        let Err(partial) = self.try_send(now, &to, batch.bytes(), segment) else {
-            return Sent::All;
-        };
         let before = partial.at / segment.max(1);
         let rest = || Unsent {
             to,
@@ -340,14 +348,27 @@ impl<W> UdpIo<W> {
         }
     }
 
-    /// Receives one datagram or GRO batch. Returns `WouldBlock` if there is none.
+    /// Receives up to `most` datagrams or GRO batches, which replace the contents of `batches`.
+    /// Returns `WouldBlock` if there is none.
     #[inline]
-    pub(crate) fn receive(&self, into: &mut Receiver) -> io::Result<RecvBatch> {
-        let batch = self.with_socket(|socket| socket.receive(into))?;
-        if self.drops.on_received(&batch) && !self.single {
-            self.credit.on_overflow(clock::now());
+    pub(crate) fn receive(
+        &self,
+        into: &mut Receiver,
+        most: usize,
+        batches: &mut Vec<RecvBatch>,
+    ) -> io::Result<Remaining> {
+        batches.clear();
+        let remaining = self.with_socket(|socket| socket.receive_several(into, most, batches))?;
+        for batch in batches {
+            if self.drops.on_received(batch) && !self.single {
+                self.credit.on_overflow(clock::now());
+            }
         }
-        Ok(batch)
+        // A trial socket shares this socket's events.
+        Ok(match self.has_trial.load(Ordering::Acquire) {
+            true => Remaining::Unknown,
+            false => remaining,
+        })
     }
 
     /// Takes one ICMP error off the socket's queue.
@@ -375,7 +396,7 @@ impl<W> UdpIo<W> {
         self.with_socket(|socket| Settings::of(socket, congestion))
     }
 
-    #[inline]
+    #[inline(always)]
     fn try_send(
         &self,
         now: Time,
@@ -426,10 +447,21 @@ impl<W> UdpIo<W> {
         };
         match self.send_raw(socket, to, bytes, segment) {
             Err(SendFailure::EarlierIcmp | SendFailure::TooLarge | SendFailure::NoRoute) => {
-                self.send_raw(socket, to, bytes, segment)
+                self.send_again(socket, to, bytes, segment)
             }
             sent => sent,
         }
+    }
+
+    #[cold]
+    fn send_again(
+        &self,
+        socket: &Socket,
+        to: &Transmit,
+        bytes: &[u8],
+        segment: usize,
+    ) -> Result<(), SendFailure> {
+        self.send_raw(socket, to, bytes, segment)
     }
 
     /// Marks the socket as stalled.
@@ -444,6 +476,7 @@ impl<W> UdpIo<W> {
         lock(&self.faults).extend(faults);
     }
 
+    #[inline(always)]
     fn send_raw(
         &self,
         socket: &Socket,

@@ -200,9 +200,9 @@ impl Stream {
     pub fn try_write_vectored(&self, bufs: &[IoSlice<'_>]) -> io::Result<usize> {
         let conn = self.conn();
         let step = WriteStep::new(conn, bufs, 0);
-        let outcome = conn.try_on(|state| completed_write(state.write(|it| step.write(it))));
+        let outcome = conn.try_on(|state| completed_write(conn, state.write(|it| step.write(it))));
         self.write.set_ready(outcome.is_ok());
-        Ok(write_rest(conn, bufs, write_result(conn, outcome)?))
+        Ok(write_rest(conn, bufs, io_result(conn, outcome)?))
     }
 
     fn try_reading(
@@ -210,9 +210,9 @@ impl Stream {
         mut read: impl FnMut(&mut Connection) -> Result<usize, ReadError>,
     ) -> io::Result<usize> {
         let conn = self.conn();
-        let outcome = conn.try_on(|state| completed_read(read(state.connection())));
+        let outcome = conn.try_on(|state| completed_read(conn, read(state.connection())));
         self.read.set_ready(outcome.is_ok());
-        read_result(conn, outcome)
+        io_result(conn, outcome)
     }
 
     // --- peeking ---
@@ -230,10 +230,10 @@ impl Stream {
         let conn = self.conn();
         let outcome = conn
             .wait_on([Side::Read], |state| {
-                completed_read(state.connection().peek(buf))
+                completed_read(conn, state.connection().peek(buf))
             })
             .await;
-        read_result(conn, outcome)
+        io_result(conn, outcome)
     }
 
     /// Polls for data and appends it to `buf` without consuming it. Returns the number of bytes.
@@ -305,6 +305,7 @@ impl Stream {
     }
 
     /// Polls `read` with the unfilled part of `buf`, without advancing `buf`.
+    #[inline(always)]
     fn poll_filling(
         &self,
         cx: &mut Context<'_>,
@@ -312,18 +313,23 @@ impl Stream {
         max: usize,
         read: impl Fn(&mut Connection, &mut [u8]) -> Result<usize, ReadError>,
     ) -> Poll<io::Result<usize>> {
-        self.poll_reading(cx, |connection| {
-            if !connection.is_readable() && buf.remaining() > 0 {
-                return Err(ReadError::Blocked);
-            }
-            // Uninitialized memory must be zeroed first, so initialize only as much as the data
-            // needs.
-            let most = buf.remaining().min(connection.unread().clamp(1, max));
-            read(connection, buf.initialize_unfilled_to(most))
-        })
+        self.poll_reading(
+            cx,
+            #[inline(always)]
+            |connection| {
+                if !connection.is_readable() && buf.remaining() > 0 {
+                    return Err(ReadError::Blocked);
+                }
+                // Uninitialized memory must be zeroed first, so initialize only as much as the data
+                // needs.
+                let most = buf.remaining().min(connection.unread().clamp(1, max));
+                read(connection, buf.initialize_unfilled_to(most))
+            },
+        )
     }
 
     /// Polls `read`, and registers the waker if it would block.
+    #[inline(always)]
     pub(super) fn poll_reading(
         &self,
         cx: &mut Context<'_>,
@@ -331,13 +337,16 @@ impl Stream {
     ) -> Poll<io::Result<usize>> {
         let budget = ready!(coop::poll_proceed(cx));
         let conn = self.conn();
-        let polled = conn.poll_on(&[(Side::Read, &self.read.slot)], cx, |state| {
-            completed_read(read(state.connection()))
-        });
+        let polled = conn.poll_on(
+            &[(Side::Read, &self.read.slot)],
+            cx,
+            #[inline(always)]
+            |state| completed_read(conn, read(state.connection())),
+        );
         self.read.set_ready(polled.is_ready());
         let outcome = ready!(polled);
         budget.made_progress();
-        Poll::Ready(read_result(conn, outcome))
+        Poll::Ready(io_result(conn, outcome))
     }
 
     pub(super) fn poll_write_in(
@@ -357,12 +366,12 @@ impl Stream {
         let conn = self.conn();
         let step = WriteStep::new(conn, bufs, 0);
         let polled = conn.poll_on(&[(Side::Write, &self.write.slot)], cx, |state| {
-            completed_write(state.write(|connection| step.write(connection)))
+            completed_write(conn, state.write(|connection| step.write(connection)))
         });
         self.write.set_ready(polled.is_ready());
         let outcome = ready!(polled);
         budget.made_progress();
-        Poll::Ready(write_result(conn, outcome).map(|first| write_rest(conn, bufs, first)))
+        Poll::Ready(io_result(conn, outcome).map(|first| write_rest(conn, bufs, first)))
     }
 
     pub(super) fn poll_flush_in(&self) -> Poll<io::Result<()>> {
@@ -378,34 +387,38 @@ impl Stream {
     }
 }
 
+/// Returns the result of a read, or `None` if it would block.
 #[inline(always)]
-fn completed_read(outcome: Result<usize, ReadError>) -> Option<Result<usize, ReadError>> {
-    (!matches!(outcome, Err(ReadError::Blocked))).then_some(outcome)
-}
-
-#[inline(always)]
-fn completed_write(outcome: Result<usize, WriteError>) -> Option<Result<usize, WriteError>> {
-    (!matches!(outcome, Err(WriteError::Blocked))).then_some(outcome)
-}
-
-fn read_result(
+fn completed_read(
     conn: &ConnectionRef,
-    outcome: Result<Result<usize, ReadError>, Blocked>,
-) -> io::Result<usize> {
+    outcome: Result<usize, ReadError>,
+) -> Option<io::Result<usize>> {
     match outcome {
-        Ok(outcome) => outcome.map_err(|error| read_error(conn.peer, error)),
-        Err(blocked) => Err(blocked_error(conn.peer, blocked)),
+        Ok(len) => Some(Ok(len)),
+        Err(ReadError::Blocked) => None,
+        Err(error) => Some(Err(read_error(conn.peer, error))),
     }
 }
 
-fn write_result(
+/// Returns the result of a write, or `None` if it would block.
+#[inline(always)]
+fn completed_write(
     conn: &ConnectionRef,
-    outcome: Result<Result<usize, WriteError>, Blocked>,
-) -> io::Result<usize> {
+    outcome: Result<usize, WriteError>,
+) -> Option<io::Result<usize>> {
     match outcome {
-        Ok(outcome) => outcome.map_err(|error| write_error(conn.peer, error)),
-        Err(blocked) => Err(blocked_error(conn.peer, blocked)),
+        Ok(len) => Some(Ok(len)),
+        Err(WriteError::Blocked) => None,
+        Err(error) => Some(Err(write_error(conn.peer, error))),
     }
+}
+
+#[inline(always)]
+fn io_result(
+    conn: &ConnectionRef,
+    outcome: Result<io::Result<usize>, Blocked>,
+) -> io::Result<usize> {
+    outcome.unwrap_or_else(|blocked| Err(blocked_error(conn.peer, blocked)))
 }
 
 impl AsyncRead for Stream {

@@ -107,6 +107,7 @@ impl Controller for Algorithm {
         each!(self, controller => controller.on_mtu(mtu));
     }
 
+    #[inline]
     fn cwnd(&self) -> u64 {
         each!(self, controller => controller.cwnd())
     }
@@ -115,6 +116,7 @@ impl Controller for Algorithm {
         each!(self, controller => controller.pacing_rate(srtt))
     }
 
+    #[inline]
     fn on_sent(&mut self, sent: &Sent) {
         each!(self, controller => controller.on_sent(sent));
     }

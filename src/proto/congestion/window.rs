@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use crate::time::Nanos;
+
 use serde::{Deserialize, Serialize};
 
 use super::{AckSample, Congested, Sent, initial_window};
@@ -67,8 +69,16 @@ impl Flight {
 /// start, and otherwise 1.25 windows. This spreads the window over the RTT without limiting
 /// throughput (RFC 9002 s7.7).
 pub(super) fn pacing_rate(cwnd: u64, doubles: bool, srtt: Duration) -> u64 {
-    let quarters: u128 = if doubles { 8 } else { 5 };
-    let bytes = u128::from(cwnd) * quarters * 1_000_000_000 / 4;
+    let gain: u64 = if doubles {
+        2_000_000_000
+    } else {
+        1_250_000_000
+    };
+    // 128-bit division is much slower, and is needed only for windows above 8 GB.
+    if let Some(bytes) = cwnd.checked_mul(gain) {
+        return bytes / Nanos::of(srtt).0.max(1);
+    }
+    let bytes = u128::from(cwnd) * u128::from(gain);
     let rate = bytes / srtt.as_nanos().max(1);
     u64::try_from(rate).unwrap_or(u64::MAX)
 }

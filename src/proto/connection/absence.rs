@@ -95,6 +95,13 @@ struct Suspicion {
     is_direct: bool,
 }
 
+impl Reports {
+    #[inline]
+    pub(super) fn has_unshared(&self) -> bool {
+        self.unshared.is_some()
+    }
+}
+
 impl Connection {
     /// Makes port-unreachable errors end the connection within four RTTs, unless the application
     /// has set [`Config::with_unreachable_timeout`](crate::Config::with_unreachable_timeout). For

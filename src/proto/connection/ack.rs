@@ -150,7 +150,7 @@ impl Acks {
     /// Records new packets whose contents were fully accepted, and schedules their ACK.
     ///
     /// A short `srtt` shortens the ACK delay. `window` is this side's receive window in bytes.
-    #[inline]
+    #[inline(always)]
     pub(super) fn on_received(
         &mut self,
         now: Time,
@@ -164,10 +164,12 @@ impl Acks {
             self.largest_at = now;
         }
         let count = u64::from(received.count);
-        self.received
-            .insert(received.number.get()..received.number.get() + count);
-        self.largest = largest.max(received.number.plus(count).prev());
-        self.forget_oldest_range();
+        let end = received.number.get() + count;
+        self.received.insert(received.number.get()..end);
+        self.largest = largest.max(PacketNumber::new(end - 1));
+        if !in_order {
+            self.forget_oldest_range();
+        }
         self.packets += count;
         self.unacked_packets += received.count;
         self.unacked_data += if received.is_data { received.count } else { 0 };
@@ -302,6 +304,12 @@ impl Acks {
             .iter()
             .rev()
             .map(|range| PacketNumber::new(range.start)..=PacketNumber::new(range.end - 1))
+    }
+
+    /// Returns the range to report if there is only one, as there is while no packet is missing.
+    pub(super) fn only_range(&self) -> Option<RangeInclusive<PacketNumber>> {
+        let first = self.received.first().filter(|_| self.received.len() == 1)?;
+        Some(PacketNumber::new(first.start)..=self.largest)
     }
 
     /// Returns the time since the largest number was received, or zero before the first packet.

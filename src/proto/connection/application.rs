@@ -104,6 +104,9 @@ impl Connection {
     /// that would wake it.
     #[inline(always)]
     fn may_hold(&mut self, more: usize) -> bool {
+        if self.send.has_space_for(more) {
+            return true;
+        }
         let grown = self
             .send
             .room_for(more)

@@ -77,12 +77,36 @@ pub(super) struct Pending {
     pub closed: Option<Box<Farewell>>,
 }
 
+/// The events `Readable`, `Writable` and `Delivered`, which nearly every packet causes.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Readiness {
+    pub readable: bool,
+    pub writable: bool,
+    pub delivered: bool,
+}
+
 impl Pending {
     #[inline]
+    pub(super) fn take_readiness(&mut self) -> Readiness {
+        Readiness {
+            readable: std::mem::take(&mut self.readable),
+            writable: std::mem::take(&mut self.writable),
+            delivered: std::mem::take(&mut self.delivered),
+        }
+    }
+
+    #[inline]
+    pub(super) fn has_rare_event(&self) -> bool {
+        self.opened.is_some()
+            || self.failed.is_some()
+            || self.stalled.is_some()
+            || self.closed.is_some()
+    }
+
+    #[inline]
     pub(super) fn is_empty(&self) -> bool {
-        let is_flagged = self.readable || self.writable || self.delivered;
-        let is_rare = self.opened.is_some() || self.failed.is_some() || self.stalled.is_some();
-        !is_flagged && !is_rare && self.closed.is_none()
+        !(self.readable || self.writable || self.delivered || self.has_rare_event())
     }
 
     /// Removes the next event. `Opened` comes first, and `Closed` last.

@@ -23,9 +23,9 @@ use crate::time::{Deadline, Nanos, Time, Timer};
 
 /// The delay before the first idle probe after this side has sent a request, or after a probe has
 /// gone unanswered.
-const FIRST_DELAY: Duration = Duration::from_secs(1);
+const FIRST_DELAY: Nanos = Nanos::of(Duration::from_secs(1));
 /// While probes go unanswered, their delay doubles up to this multiple of the configured interval.
-const BACKOFF_INTERVALS: u32 = 4;
+const BACKOFF_INTERVALS: u64 = 4;
 /// Deadlines are rounded up to a grid with about this many steps per delay, so that connections
 /// share wakeups. A coarser grid would send so many probes at once that they overflow a default
 /// socket buffer.
@@ -36,9 +36,9 @@ const GRID_STEPS: u64 = 128;
 pub(super) struct IdleProbe {
     /// The time until the next probe, including jitter. It counts from the last packet received or
     /// the last probe sent, whichever is later.
-    delay: Duration,
+    delay: Nanos,
     /// The configured interval, including jitter.
-    idle_delay: Duration,
+    idle_delay: Nanos,
     sent_at: Time,
     /// The number of probes sent since the last packet from the peer.
     unanswered: u8,
@@ -54,8 +54,8 @@ pub(super) struct IdleProbe {
 impl IdleProbe {
     pub(super) fn new(is_client: bool) -> Self {
         IdleProbe {
-            delay: Duration::ZERO,
-            idle_delay: Duration::ZERO,
+            delay: Nanos::ZERO,
+            idle_delay: Nanos::ZERO,
             sent_at: Time::ZERO,
             unanswered: 0,
             since_request: None,
@@ -72,7 +72,8 @@ impl IdleProbe {
     /// Sets the delay to `interval` plus up to 10% of jitter. The jitter is never negative, because
     /// the default interval of 15 s is the minimum that RFC 8085 s3.5 allows.
     pub(super) fn randomize_delay(&mut self, interval: Duration, random: u64) {
-        self.idle_delay = interval + interval / 10 * u32::from(random.to_be_bytes()[0]) / 255;
+        let interval = Nanos::of(interval);
+        self.idle_delay = interval + interval / 10 * u64::from(random.to_be_bytes()[0]) / 255;
         self.update_delay();
     }
 
@@ -111,11 +112,17 @@ impl IdleProbe {
     fn update_delay(&mut self) {
         let doubled = |times: u8| FIRST_DELAY.min(self.idle_delay) * (1 << times.min(24));
         self.delay = match (self.unanswered, self.since_request) {
-            (0, None) if self.feed.is_steady() => feed::PAUSE_MAX.min(self.idle_delay),
+            (0, None) if self.feed.is_steady() => Nanos::of(feed::PAUSE_MAX).min(self.idle_delay),
             (0, None) => self.idle_delay,
             (0, Some(probes)) => doubled(probes).min(self.idle_delay),
             (probes, _) => doubled(probes - 1).min(self.idle_delay * BACKOFF_INTERVALS),
         };
+    }
+
+    /// Returns a time before which no idle probe is due.
+    #[inline]
+    pub(super) fn earliest(&self, last_received_at: Time) -> Time {
+        last_received_at.plus(self.delay.min(self.idle_delay))
     }
 
     /// Returns when the next idle probe is due. While data is waiting to be sent, the delay is the
@@ -126,7 +133,6 @@ impl IdleProbe {
         } else {
             self.delay
         };
-        let delay = Nanos::of(delay);
         let due = last_received_at.max(self.sent_at).plus(delay).as_nanos();
         let step = (delay.0 / GRID_STEPS).next_power_of_two();
         Time::from_nanos(due.saturating_add(step - 1) & !(step - 1))
@@ -135,7 +141,7 @@ impl IdleProbe {
 
 impl Connection {
     /// Returns when the next idle probe is due, if this connection needs one.
-    #[inline(always)]
+    #[inline(never)]
     pub(super) fn idle_probe_deadline(&self) -> Option<Deadline> {
         self.config.idle_probe()?;
         // While data is in flight, the probe timeout already monitors the peer.

@@ -312,11 +312,36 @@ impl Connection {
 
     /// Applies the results of loss detection: frees acknowledged data, and queues lost data for
     /// retransmission.
+    #[inline]
     pub(super) fn apply_recovery_outcome(&mut self) {
-        let mut acked = std::mem::take(&mut self.outcome.acked);
         let before = self.send.snd_una();
-        // Only the cumulative offset acknowledges the FIN, because the FIN's packet may arrive
-        // while earlier data is still missing.
+        match &self.outcome.acked[..] {
+            [only] if only.mtu_probe.is_none() => _ = self.send.on_acked(only.data.clone()),
+            _ => self.free_acked(),
+        }
+        self.outcome.acked.clear();
+        if !self.outcome.lost.is_empty() || self.mtu.has_lost_large() {
+            self.requeue_lost();
+        }
+        if let Some(newest) = self.outcome.largest_newly_acked.take() {
+            self.wants.probes = 0;
+            self.on_acked_sizes(newest, self.outcome.largest_size);
+        }
+        if !self.is_awaiting_delivery() {
+            self.timers.stop(Timer::User);
+        }
+        self.wants.probes = self
+            .wants
+            .probes
+            .max(std::mem::take(&mut self.outcome.probes));
+        self.wake_writer(before);
+    }
+
+    /// Frees the data of the acknowledged packets. Only the cumulative offset acknowledges the FIN,
+    /// because the FIN's packet may arrive while earlier data is still missing.
+    #[inline(never)]
+    fn free_acked(&mut self) {
+        let acked = std::mem::take(&mut self.outcome.acked);
         let mut run = Offset::ZERO..Offset::ZERO;
         for contents in &acked {
             if let Some(size) = contents.mtu_probe {
@@ -331,27 +356,7 @@ impl Connection {
             }
         }
         self.send.on_acked(run);
-        acked.clear();
         self.outcome.acked = acked;
-        if !self.outcome.lost.is_empty() {
-            self.requeue_lost();
-        }
-        self.mtu
-            .on_lost(std::mem::take(&mut self.outcome.lost_large));
-        self.mtu
-            .on_lost_above_floor(self.recovery.take_lost_above_floor());
-        if let Some(newest) = self.outcome.largest_newly_acked.take() {
-            self.wants.probes = 0;
-            self.on_acked_sizes(newest, self.outcome.largest_size);
-        }
-        if !self.is_awaiting_delivery() {
-            self.timers.stop(Timer::User);
-        }
-        self.wants.probes = self
-            .wants
-            .probes
-            .max(std::mem::take(&mut self.outcome.probes));
-        self.wake_writer(before);
     }
 
     #[cold]
@@ -369,6 +374,10 @@ impl Connection {
             }
         }
         self.outcome.lost = lost;
+        self.mtu
+            .on_lost(std::mem::take(&mut self.outcome.lost_large));
+        self.mtu
+            .on_lost_above_floor(self.recovery.take_lost_above_floor());
     }
 
     fn on_fin_acked(&mut self) {
@@ -382,8 +391,9 @@ impl Connection {
     fn process_cumulative(&mut self, block: &AckBlock<'_>) {
         let fields = &block.fields;
         let before = self.send.snd_una();
-        self.send
-            .on_acked(before..fields.ack_offset.min(self.send.snd_nxt()));
+        if fields.ack_offset > before {
+            self.send.on_acked(before..fields.ack_offset);
+        }
         if self.fin_ever_sent && fields.ack_offset == self.send.end().plus(1) {
             self.on_fin_acked();
         }

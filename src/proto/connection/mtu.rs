@@ -446,6 +446,11 @@ impl Mtu {
         }
     }
 
+    /// Returns whether a packet larger than the base size was lost since one was acknowledged.
+    pub(super) fn has_lost_large(&self) -> bool {
+        self.lost_large > 0
+    }
+
     /// Counts lost packets larger than the base size. This detects a black hole even if ACKs of
     /// small packets keep the probe timeout from expiring.
     pub(super) fn on_lost(&mut self, packets: u32) {
@@ -459,6 +464,7 @@ impl Mtu {
 
     /// Handles an ACK. Of the packets that it acknowledges, `newest` is the highest number and
     /// `largest` is the greatest size in bytes. Returns true if the MTU changed.
+    #[inline]
     pub(super) fn on_acked(&mut self, newest: PacketNumber, largest: u16) -> bool {
         if largest > self.base {
             self.lost_large = 0;

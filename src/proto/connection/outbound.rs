@@ -37,37 +37,57 @@ impl Connection {
     /// sent now.
     #[inline]
     pub fn poll_transmit(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
-        self.poll_unsealed(now, batch).filter(|_| self.seal(batch))
+        let mut transmit = self.poll_unsealed(now, batch);
+        if batch.wants_seal() && transmit.is_some() && !self.seal(batch) {
+            transmit = None;
+        }
+        transmit
     }
 
     /// Fills the batch like [`Connection::poll_transmit`], but does not encrypt it. The caller must
     /// pass the batch to [`Connection::seal`] before sending it.
     #[doc(hidden)]
+    #[inline]
     pub fn poll_unsealed(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
         debug_assert!(
             batch.is_empty(),
             "the driver sends or clears a batch before the next"
         );
-        if self.poll_drained(now) {
-            return None;
+        match self.poll_drained(now) {
+            true => None,
+            false => self.fill_batch(now, batch),
         }
+    }
+
+    fn fill_batch(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
         let probes = self.wants.probes;
         self.begin_batch(now);
         batch.set_wants_seal(self.is_secure());
-        let transmit = (self.may_send_unbatched())
-            .then(|| self.poll_unbatched(now, batch))
-            .flatten()
-            .or_else(|| self.poll_mtu_probe(now, batch))
-            .or_else(|| self.poll_stream(now, batch));
+        let is_usual = !self.may_send_unbatched() && !self.mtu.may_probe(self.unsent());
+        let unbatched = (!is_usual).then(|| self.poll_unbatched(now, batch));
+        let unbatched = unbatched.flatten();
+        let is_sending = unbatched.is_some() || self.poll_stream(now, batch, is_usual);
         self.recovery.end_shared_batch(now);
-        self.record_limit(now, transmit.is_some());
+        self.record_limit(now, is_sending);
         self.close_if_finished(now);
-        let timeout_probes = usize::from(probes.saturating_sub(self.wants.probes));
         if self.recovery.log().is_on() {
-            self.trace_sent(now, transmit.is_some(), batch, timeout_probes);
+            let timeout_probes = usize::from(probes.saturating_sub(self.wants.probes));
+            self.trace_sent(now, is_sending, batch, timeout_probes);
         }
-        self.account.settle(self.memory());
-        transmit
+        self.settle_memory();
+        match unbatched {
+            None if is_sending => Some(self.transmit(self.path.current())),
+            unbatched => unbatched,
+        }
+    }
+
+    /// Reports the connection's memory to the endpoint's budget. While an ACK is pending, that is
+    /// left to the poll that sends it. Growth has been admitted beforehand.
+    #[inline(always)]
+    fn settle_memory(&mut self) {
+        if !self.acks.is_pending() {
+            self.account.settle(self.memory());
+        }
     }
 
     #[inline(always)]
@@ -86,6 +106,9 @@ impl Connection {
     /// Builds a packet of the handshake, a RST, or a packet that tests a path.
     #[inline(never)]
     fn poll_unbatched(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
+        if !self.may_send_unbatched() {
+            return self.poll_mtu_probe(now, batch);
+        }
         let clear = self
             .poll_syn(now, batch)
             .or_else(|| self.poll_tcp_syn(now, batch))
@@ -97,6 +120,7 @@ impl Connection {
             .or_else(|| self.poll_path(now, batch))
             .or_else(|| self.poll_outage_probe(now, batch))
             .or_else(|| self.poll_transport_test(now, batch))
+            .or_else(|| self.poll_mtu_probe(now, batch))
     }
 
     /// Returns roughly how many bytes are ready to be sent, or `None` if the shared pacer does not
@@ -114,6 +138,7 @@ impl Connection {
     /// Records what limits the sender. If there is nothing to transmit, it also reports that limit
     /// to the congestion controller, because the socket is then known to have accepted all earlier
     /// packets.
+    #[inline(always)]
     fn record_limit(&mut self, now: Time, is_busy: bool) {
         let is_done = self.phase == Phase::Closed || self.send_half == SendHalf::FinAcked;
         if is_done {
@@ -141,6 +166,7 @@ impl Connection {
     /// Returns what prevents further sending, or `None` if the connection is not open or can send
     /// now. The result depends on what data is queued, not just on how full the congestion window
     /// is.
+    #[inline(never)]
     fn limit(&self, now: Time) -> Option<Limit> {
         if self.phase != Phase::Open {
             return None;
@@ -217,9 +243,11 @@ impl Connection {
         packet
     }
 
-    fn poll_stream(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
+    /// Builds the packets that share a batch. Returns false if there are none.
+    #[inline(always)]
+    fn poll_stream(&mut self, now: Time, batch: &mut Batch, is_usual: bool) -> bool {
         if self.phase != Phase::Open {
-            return None;
+            return false;
         }
         self.timers.stop(Timer::Pacing);
         self.tune_receive(now);
@@ -241,10 +269,11 @@ impl Connection {
                 self.build_packet_run(now, batch);
             }
             if self.config.fast_paths && !self.has_queued() && !self.wants.liveness {
+                batch.set_is_last(is_usual && !self.acks.is_pending());
                 break;
             }
         }
-        (!batch.is_empty()).then(|| self.transmit(self.path.current()))
+        !batch.is_empty()
     }
 
     /// Returns the ECN codepoint for a packet. ACK-only packets have none, because they are not
@@ -344,6 +373,7 @@ impl Connection {
     /// The last probe of a timeout prefers the oldest data. If that data was lost, the reader then
     /// gets it one RTT sooner. Over TCP, the kernel retransmits, so the packet is always a PROBE.
     /// On a full path it is a single PROBE too, because the data is probably still in a queue.
+    #[inline(never)]
     fn build_timeout_probe(&mut self, now: Time, batch: &mut Batch) -> bool {
         let timeouts = self.recovery.pto_count();
         let floor = self.mtu.floor_probe_size(timeouts);
@@ -380,6 +410,7 @@ impl Connection {
 
     /// Builds a PROBE. While this side asks the peer to buffer the rest of the stream
     /// (`remainder.rs`), it builds an empty DATA packet instead, which carries that request.
+    #[inline(never)]
     fn build_liveness(&mut self, now: Time, size: usize, batch: &mut Batch) -> bool {
         let Some(room) = packet_space(size, batch) else {
             return false;
@@ -418,6 +449,7 @@ impl Connection {
         true
     }
 
+    #[inline(never)]
     fn build_ack(&mut self, now: Time, batch: &mut Batch) -> bool {
         let size = usize::from(self.datagram_size());
         let Some(room) = packet_space(size, batch) else {
@@ -501,8 +533,8 @@ impl Connection {
         // The ACK's `dropped` flag also tells the peer that this side advertises a smaller window
         // than it could (a receive limit). The flag is not set for that reason when the real window
         // blocks the peer because the application does not read.
-        let has_window = edge.since(ack_offset) >= self.recv_credit.window() / 2;
-        let is_limited = offered < edge || (self.receive_limit.is_set() && has_window);
+        let has_window = || edge.since(ack_offset) >= self.recv_credit.window() / 2;
+        let is_limited = offered < edge || (self.receive_limit.is_set() && has_window());
         let unread = u32::try_from(self.assembler.never_read()).unwrap_or(u32::MAX);
         let fields = AckFields {
             delay: self.acks.age_of_largest(now),
@@ -513,7 +545,10 @@ impl Connection {
             ecn: self.acks.ecn_counts().filter(|_| self.counts_marks),
         };
         self.reported_unread = unread;
-        packet.ack(&fields, self.acks.ranges(), reserve);
+        match self.acks.only_range() {
+            Some(range) => packet.ack(&fields, std::iter::once(range), reserve),
+            None => packet.ack(&fields, self.acks.ranges(), reserve),
+        }
         true
     }
 
@@ -522,6 +557,7 @@ impl Connection {
     }
 
     /// Adds the cookie, which every packet carries until the handshake is confirmed.
+    #[inline(always)]
     fn put_cookie(&self, packet: &mut PacketBuilder<'_>) {
         if let Handshake::Confirming { cookie } = &self.handshake {
             if !cookie.is_empty() {

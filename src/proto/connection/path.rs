@@ -227,6 +227,7 @@ impl Path {
     }
 
     /// Returns whether that packet came by the route in use.
+    #[inline]
     pub(super) fn is_current(&self, meta: &Meta) -> bool {
         meta.from == self.current.remote && self.arrival == self.current.transport
     }

@@ -94,9 +94,10 @@ impl Connection {
         while !datagrams.is_empty() {
             let (first, rest) = datagrams.split_at(stride.clamp(1, datagrams.len()));
             datagrams = rest;
-            if let Ok(packet) = &wire::decode_inline(first) {
-                self.check_key_acked(packet);
-                self.process_packet(now, meta, packet, first.len());
+            if let Some(packet) = &wire::decode_data(first) {
+                self.process_opened(now, meta, packet, first.len());
+            } else if let Ok(packet) = &wire::decode(first) {
+                self.process_opened(now, meta, packet, first.len());
             }
             if rest.is_empty() {
                 break;
@@ -106,6 +107,12 @@ impl Connection {
                 datagrams = &rest[packets.bytes().len()..];
             }
         }
+    }
+
+    #[inline(always)]
+    fn process_opened(&mut self, now: Time, meta: &Meta, packet: &Packet<'_>, len: usize) {
+        self.check_key_acked(packet);
+        self.process_packet(now, meta, packet, len);
     }
 
     /// Allows the next key update, if `packet` acknowledges a packet that this side encrypted with

@@ -69,7 +69,8 @@ impl Recovery {
         }
         self.commit_batch();
         let largest_in_block = ranges.clone().next().map(|range| *range.end());
-        if self.was_suspended(now) {
+        let pto = self.pto_nanos();
+        if self.was_suspended(now, pto) {
             self.resumed_from = next;
         }
         let before = BeforeAck {
@@ -99,7 +100,7 @@ impl Recovery {
         // The block's ACK delay applies only to its largest packet number (RFC 9002 s5.1).
         let rtt = sent_at
             .filter(|_| largest_in_block == Some(largest) && largest >= self.path_from)
-            .filter(|_| largest >= self.resumed_from && !self.is_repeated_ack(delay))
+            .filter(|_| largest >= self.resumed_from && !is_repeated_ack(delay, pto))
             .map(|sent_at| now.since(sent_at));
         if let Some(rtt) = rtt {
             self.rtt.advance(now);
@@ -129,24 +130,14 @@ impl Recovery {
     /// process was then probably suspended, and an RTT sample would include the time that the ACK
     /// spent in the socket buffer.
     #[inline(always)]
-    fn was_suspended(&self, now: Time) -> bool {
-        // Before the first timeout, the deadline is later than the oldest packet in flight.
-        let is_recent = |sent_at| now.since(sent_at) <= self.pto_nanos();
-        if self.pto_count() == 0 && self.oldest_in_flight().is_none_or(is_recent) {
+    fn was_suspended(&self, now: Time, pto: Nanos) -> bool {
+        // Before the first timeout, the deadline is later than the oldest tracked packet.
+        let is_recent = |sent_at| now.since(sent_at) <= pto;
+        if self.pto_count() == 0 && self.sent.oldest_sent_at().is_none_or(is_recent) {
             return false;
         }
         self.deadline()
-            .is_some_and(|due| due.at < now && now.since(due.at) > self.pto_nanos())
-    }
-
-    /// Returns whether the ACK delay is so long that this ACK must be a repeat of a lost ACK. The
-    /// peer sends such a repeat after a probe timeout on either side.
-    ///
-    /// An RTT sample would then measure the outage. RFC 9002 s5.3 subtracts at most the peer's
-    /// maximum ACK delay, so a one-minute outage would raise the PTO above a minute. A delay of up
-    /// to one PTO counts as a slow peer, and does enter the RTT.
-    fn is_repeated_ack(&self, delay: Nanos) -> bool {
-        delay > self.pto_nanos() || delay >= Nanos::of(AckFields::DELAY_MAX)
+            .is_some_and(|due| due.at < now && now.since(due.at) > pto)
     }
 
     /// Removes the packets in `ranges` from flight and returns their totals.
@@ -159,54 +150,58 @@ impl Recovery {
         let mut newly = NewlyAcked::default();
         let (overtaking, next) = (self.largest_acked, self.next_number());
         for range in ranges {
-            self.sent.acknowledge(range, |number, packet| {
-                let is_current_path = number >= self.path_from;
-                let size = u64::from(packet.size);
-                let in_flight = !packet.was_lost;
-                let is_sample = in_flight && !packet.contents.path_probe;
-                let sent_at = is_sample.then_some(packet.sent.sent_at);
-                self.log.record_acked(now, number, packet.was_lost);
-                if newly.largest.is_none_or(|(largest, _)| number > largest) {
-                    newly.largest = Some((number, sent_at));
-                }
-                if in_flight {
-                    self.counts.acked += 1;
-                } else {
-                    self.counts.spurious += 1;
-                    self.counts.bytes_spurious += size;
-                    self.lost_run.on_late_ack(number);
-                }
-                if is_current_path {
-                    newly.largest_size = newly.largest_size.max(packet.size);
-                    newly.bytes += size;
-                    newly.marked += u64::from(packet.contents.marked);
-                    if !in_flight {
-                        self.reordering.on_spurious(number, next);
-                        let is_congestion_signal = !packet.contents.is_probe();
-                        if is_congestion_signal {
-                            self.loss_rate.on_spurious();
-                        }
-                        newly.all_spurious |=
-                            is_congestion_signal && self.period.on_spurious(number);
+            self.sent.acknowledge(
+                range,
+                #[inline(always)]
+                |number, packet| {
+                    let is_current_path = number >= self.path_from;
+                    let size = u64::from(packet.size);
+                    let in_flight = !packet.was_lost;
+                    let is_sample = in_flight && !packet.contents.path_probe;
+                    let sent_at = is_sample.then_some(packet.sent.sent_at);
+                    self.log.record_acked(now, number, packet.was_lost);
+                    if newly.largest.is_none_or(|(largest, _)| number > largest) {
+                        newly.largest = Some((number, sent_at));
+                    }
+                    if in_flight {
+                        self.counts.acked += 1;
                     } else {
-                        if Some(number) < overtaking {
-                            self.reordering.on_overtaken();
-                        }
-                        self.bytes_in_flight -= size;
-                        self.loss_rate.on_acked(&packet.contents);
-                        if is_sample {
-                            newly.keep_newest(number, &packet);
-                        }
-                        if number >= self.period.first_after_reduction()
-                            && self.usage.was_full_since(number)
-                        {
-                            newly.growth += size;
+                        self.counts.spurious += 1;
+                        self.counts.bytes_spurious += size;
+                        self.lost_run.on_late_ack(number);
+                    }
+                    if is_current_path {
+                        newly.largest_size = newly.largest_size.max(packet.size);
+                        newly.bytes += size;
+                        newly.marked += u64::from(packet.contents.marked);
+                        if !in_flight {
+                            self.reordering.on_spurious(number, next);
+                            let is_congestion_signal = !packet.contents.is_probe();
+                            if is_congestion_signal {
+                                self.loss_rate.on_spurious();
+                            }
+                            newly.all_spurious |=
+                                is_congestion_signal && self.period.on_spurious(number);
+                        } else {
+                            if Some(number) < overtaking {
+                                self.reordering.on_overtaken();
+                            }
+                            self.bytes_in_flight -= size;
+                            self.loss_rate.on_acked(&packet.contents);
+                            if is_sample {
+                                newly.keep_newest(number, &packet);
+                            }
+                            if number >= self.period.first_after_reduction()
+                                && self.usage.was_full_since(number)
+                            {
+                                newly.growth += size;
+                            }
                         }
                     }
-                }
-                out.acked
-                    .push(drop_stale_mtu_probe(packet.contents, is_current_path));
-            });
+                    out.acked
+                        .push(drop_stale_mtu_probe(packet.contents, is_current_path));
+                },
+            );
         }
         if newly.bytes > 0 {
             self.delivery.on_delivered(now, newly.bytes);
@@ -228,16 +223,18 @@ impl Recovery {
         if newly.bytes == 0 && lost.bytes == 0 {
             return;
         }
-        let (delivery, min_rtt) = (&mut self.delivery, self.rtt.min_rtt());
-        let rate = newly.newest.as_ref().map(|(number, sent)| {
-            delivery.sample(*number, sent, min_rtt.unwrap_or(Duration::ZERO))
-        });
+        let (delivery, min_rtt) = (&mut self.delivery, self.rtt.min_nanos());
+        let rate = newly
+            .newest
+            .as_ref()
+            .map(|(number, sent)| delivery.sample(*number, sent, min_rtt.unwrap_or(Nanos::ZERO)));
         let mut cwnd_limited = false;
         if let Some((newest, _)) = newly.newest {
             let next = self.sent.next_number();
             self.usage.on_acked(newest, next, before.delivered);
             cwnd_limited = self.usage.was_full_since(newest);
         }
+        let or_initial = |rtt: Option<Nanos>| rtt.unwrap_or(Nanos::of(INITIAL_RTT)).duration();
         self.controller.on_ack(&AckSample {
             now,
             newly_acked: newly.bytes,
@@ -249,8 +246,8 @@ impl Recovery {
             delivered: self.delivery.delivered(),
             lost: self.delivery.lost(),
             rtt,
-            srtt: self.rtt.srtt().unwrap_or(INITIAL_RTT),
-            min_rtt: min_rtt.unwrap_or(INITIAL_RTT),
+            srtt: or_initial(self.rtt.smoothed_nanos()),
+            min_rtt: or_initial(min_rtt),
             rate,
             cwnd_limited,
         });
@@ -260,6 +257,16 @@ impl Recovery {
         }
         self.begin_marking();
     }
+}
+
+/// Returns whether the ACK delay is so long that this ACK must be a repeat of a lost ACK. The peer
+/// sends such a repeat after a probe timeout on either side.
+///
+/// An RTT sample would then measure the outage. RFC 9002 s5.3 subtracts at most the peer's maximum
+/// ACK delay, so a one-minute outage would raise the PTO above a minute. A delay of up to one PTO
+/// counts as a slow peer, and does enter the RTT.
+fn is_repeated_ack(delay: Nanos, pto: Nanos) -> bool {
+    delay > pto || delay >= Nanos::of(AckFields::DELAY_MAX)
 }
 
 impl NewlyAcked {

@@ -28,20 +28,25 @@ impl Recovery {
         let SendClass::Data { waiting } = class else {
             return Admission::Send;
         };
-        let room = self.burst_room();
         // With nothing in flight no ACK will arrive, so send even if the window is too small.
-        if u64::from(size) > room && self.bytes_in_flight > 0 {
+        if self.bytes_in_flight > 0 && u64::from(size) > self.burst_room() {
             return Admission::AwaitAck;
         }
         if let Some(at) = self.shared_pacer_wait() {
             return Admission::At(at);
+        }
+        if self.pacer.has_credit(size) {
+            return Admission::Send;
         }
         if waiting.saturating_add(self.bytes_in_flight) <= SHORT_TRANSFER_BYTES
             && self.is_in_first_flights()
         {
             return Admission::Send;
         }
-        match self.pacer.ready_at(now, size, room.min(waiting)) {
+        match self
+            .pacer
+            .ready_at(now, size, self.burst_room().min(waiting))
+        {
             Some(at) => Admission::At(at),
             None => Admission::Send,
         }

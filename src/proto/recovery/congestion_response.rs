@@ -87,9 +87,11 @@ impl Recovery {
     /// the next packet number to skip.
     #[inline(always)]
     pub(super) fn retire_skipped_number(&mut self) {
-        let window = self.window_packets();
-        let oldest = self.sent.oldest_tracked();
         let next = self.sent.next_number();
+        if self.skips.is_overdue(next) {
+            return;
+        }
+        let (window, oldest) = (self.window_packets(), self.sent.oldest_tracked());
         self.skips.on_window(next, window);
         let retired = self.skips.retire(oldest, self.largest_acked, next, window);
         if let Some(number) = retired {

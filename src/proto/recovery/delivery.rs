@@ -17,8 +17,6 @@
 //! bytes delivered, which must be corrected for every loss. This module uses a packet number, which
 //! needs no correction.
 
-use std::time::Duration;
-
 use serde::{Deserialize, Serialize};
 
 use crate::congestion::RateSample;
@@ -131,16 +129,15 @@ impl Delivery {
         &mut self,
         number: PacketNumber,
         sent: &Snapshot,
-        min_rtt: Duration,
+        min_rtt: Nanos,
     ) -> RateSample {
         if self.after_gap.is_some_and(|first| number >= first) {
             self.after_gap = None;
         }
         let sending = sent.sent_at.since(sent.first_sent_at);
         let nanos = sending.max(self.delivered_at.since(sent.delivered_at));
-        let interval = nanos.duration();
         let delivered = self.delivered - sent.delivered;
-        let rate = (interval >= min_rtt)
+        let rate = (nanos >= min_rtt)
             .then(|| bytes_per_second(delivered, nanos))
             .flatten();
         self.first_sent_at = self.first_sent_at.max(sent.sent_at);
@@ -150,7 +147,7 @@ impl Delivery {
         RateSample {
             prior_delivered: sent.delivered,
             delivered,
-            interval,
+            interval: nanos.duration(),
             rate,
             tx_in_flight: sent.tx_in_flight,
             lost: self.lost - sent.lost,

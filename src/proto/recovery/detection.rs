@@ -158,7 +158,8 @@ impl Recovery {
     /// Returns how many packets the largest acknowledged one is ahead of `packet`, not counting
     /// skipped numbers.
     fn overtaken_by(&self, packet: Oldest) -> u64 {
-        self.largest_acked.map_or(0, |largest| {
+        let later = self.largest_acked.filter(|it| *it > packet.number);
+        later.map_or(0, |largest| {
             let skipped = self.skips.between(packet.number, largest);
             largest.since(packet.number) - skipped
         })

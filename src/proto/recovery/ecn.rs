@@ -166,7 +166,7 @@ impl EcnValidation {
     }
 
     /// Processes an ACK and returns how many CE marks it newly reports.
-    #[inline]
+    #[inline(always)]
     pub fn on_ack(&mut self, report: &EcnReport) -> u64 {
         // The peer may omit counts that are all zero.
         let counts = report.counts.unwrap_or_default();
@@ -197,7 +197,7 @@ impl EcnValidation {
 
     /// Checks the counts against the packets sent. Returns the increase in CE, or 0 if the counts
     /// are invalid.
-    #[inline]
+    #[inline(always)]
     fn compare(&mut self, counts: EcnCounts, newly_acked: u64) -> u64 {
         let before = self.counted;
         let uncounted = self.uncounted;
@@ -221,6 +221,7 @@ impl EcnValidation {
 
     /// Fails validation if the first ten packets all arrive with CE, which indicates a middlebox
     /// that marks everything.
+    #[inline]
     fn check_all_marked(&mut self, ce: u64, saw_ect0: bool) {
         self.saw_ect0 |= saw_ect0;
         let ce = u8::try_from(ce).unwrap_or(u8::MAX);
@@ -241,6 +242,7 @@ impl EcnValidation {
     /// A middlebox that starts marking every packet mid-transfer would otherwise pin the window at
     /// its minimum. A sender that cannot slow down further must let the path signal congestion by
     /// dropping packets (RFC 3168 s6.1.2, RFC 9000 s13.4.2).
+    #[inline]
     pub fn on_window(&mut self, is_minimum: bool) {
         if !is_minimum {
             self.ce_at_min_window = 0;
@@ -258,6 +260,7 @@ impl EcnValidation {
         increase
     }
 
+    #[cold]
     fn fail(&mut self, why: &'static str) {
         tracing::debug!(why, "this path does not carry ECN marks");
         self.state = EcnState::Failed;

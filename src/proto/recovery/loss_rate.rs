@@ -75,8 +75,13 @@ impl Recovery {
         self.loss_rate.all.lost > 0
     }
 
-    /// Takes the counts since the last call, if `is_final` or if an update about a loss is due.
+    /// Returns whether the path cache has yet to learn of a loss.
     #[inline]
+    pub(crate) fn has_unshared_loss(&self) -> bool {
+        self.loss_rate.unshared.lost > 0
+    }
+
+    /// Takes the counts since the last call, if `is_final` or if an update about a loss is due.
     pub(crate) fn take_loss_counts(&mut self, now: Time, is_final: bool) -> Option<Counts> {
         let rate = &mut self.loss_rate;
         let is_due = rate.unshared.lost > 0 && now >= rate.shares_at;
@@ -95,9 +100,8 @@ impl LossRate {
     #[inline]
     pub(super) fn on_acked(&mut self, contents: &Contents) {
         self.since_loss = self.since_loss.saturating_add(1);
-        if u32::from(self.since_loss) * u32::from(self.all.lost)
-            > MISSED_MAX * u32::from(self.all.packets)
-        {
+        let predicted = u32::from(self.since_loss) * u32::from(self.all.lost);
+        if self.all.lost > 0 && predicted > MISSED_MAX * u32::from(self.all.packets) {
             self.all.lost = 0;
         }
         self.count(contents, 0);

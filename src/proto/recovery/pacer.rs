@@ -130,6 +130,7 @@ impl Pacer {
     }
 
     /// Sets the pacing rate in bytes per second. A rate of 0 disables pacing.
+    #[inline]
     pub fn set_rate(&mut self, now: Time, rate: u64) {
         if rate == self.rate {
             return;
@@ -219,13 +220,21 @@ impl Pacer {
     /// for that much credit.
     #[inline]
     pub fn ready_at(&self, now: Time, size: u16, room: u64) -> Option<Time> {
-        if self.rate == 0 {
-            return None;
+        match self.has_credit(size) {
+            true => None,
+            false => self.credited_at(now, size.into(), room),
         }
-        let size = u64::from(size);
-        if !self.exhausted && self.credit >= to_credit(size) {
-            return None;
-        }
+    }
+
+    /// Returns true if `size` bytes may be sent without any credit that has accrued since the last
+    /// update.
+    #[inline]
+    pub(super) fn has_credit(&self, size: u16) -> bool {
+        self.rate == 0 || (!self.exhausted && self.credit >= to_credit(size.into()))
+    }
+
+    #[inline(never)]
+    fn credited_at(&self, now: Time, size: u64, room: u64) -> Option<Time> {
         let bytes = if self.exhausted {
             self.quantum.min(room).max(size)
         } else {
@@ -261,14 +270,15 @@ impl Pacer {
     /// nothing more is queued.
     #[inline]
     pub fn on_sent(&mut self, now: Time, size: u16, last: bool) {
-        self.credit = self.credit_at(now);
-        self.updated = now;
         self.burst = self.burst.saturating_sub(u64::from(size));
         // Without pacing, packets use up the first burst's credit but incur no debt.
         let paced = self.rate > 0;
-        let debt_max = if paced { self.capacity } else { 0 };
-        let spent = self.credit.saturating_sub(to_credit(u64::from(size)));
-        self.credit = spent.max(to_credit(debt_max).saturating_neg());
+        let (credit, debt_max) = match paced {
+            true => (self.credit_at(now), to_credit(self.capacity)),
+            false => (self.credit, 0),
+        };
+        self.credit = credit.saturating_sub(to_credit(size.into())).max(-debt_max);
+        self.updated = now;
         self.exhausted = paced && !last && self.credit < to_credit(self.mtu);
     }
 

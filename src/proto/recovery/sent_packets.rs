@@ -175,6 +175,11 @@ impl SentPackets {
         }
     }
 
+    /// Returns a time at or before which the oldest tracked packet was sent.
+    pub(super) fn oldest_sent_at(&self) -> Option<Time> {
+        self.batches.oldest().map(|batch| batch.sent_at)
+    }
+
     /// Returns whether the packet was sent and is neither acknowledged nor forgotten.
     pub fn is_outstanding(&self, number: PacketNumber) -> bool {
         let Some(index) = self.index_of(number) else {
@@ -210,12 +215,15 @@ impl SentPackets {
     /// first.
     ///
     /// The cost depends on the number of those packets, not on the length of the range.
-    #[inline]
+    #[inline(always)]
     pub fn acknowledge(
         &mut self,
         range: RangeInclusive<PacketNumber>,
         mut found: impl FnMut(PacketNumber, Resolved),
     ) {
+        if let Some((number, packet)) = self.acknowledge_only(&range) {
+            return found(number, packet);
+        }
         let newest = self.next_number().prev();
         let (start, end) = (self.first.max(*range.start()), newest.min(*range.end()));
         if self.slots.is_empty() || start > end {
@@ -250,6 +258,29 @@ impl SentPackets {
         let skip = to_skip(high + 1 - below);
         self.slots[high] = Slot::Acked { skip };
         self.advance_cursor();
+    }
+
+    /// Like [`SentPackets::acknowledge`], for the common case that one packet is tracked, is in
+    /// flight and is in `range`. Otherwise it changes nothing and returns `None`.
+    #[inline(always)]
+    fn acknowledge_only(
+        &mut self,
+        range: &RangeInclusive<PacketNumber>,
+    ) -> Option<(PacketNumber, Resolved)> {
+        let (number, is_only) = (self.first, self.slots.len() == 1 && self.in_flight == 1);
+        let is_acked = is_only && range.contains(&number) && !self.remembers_losses();
+        let Some(&Slot::Tracked(record)) = self.slots.front().filter(|_| is_acked) else {
+            return None;
+        };
+        let packet = Resolved {
+            was_lost: false,
+            ..record.resolved(self.batches.oldest()?)
+        };
+        visit();
+        (self.first, self.in_flight) = (self.next_number(), 0);
+        self.slots.clear();
+        self.release_memory();
+        Some((number, packet))
     }
 
     /// Jumps over the acknowledged slots from `index` down, and returns one past the next slot to

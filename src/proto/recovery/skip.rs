@@ -80,7 +80,12 @@ impl Skips {
     /// window that holds a single packet, and request-response traffic should not pay for an extra
     /// ACK.
     pub(super) fn is_due(&self, next: PacketNumber, in_flight: usize) -> bool {
-        in_flight > 1 && self.due().is_some_and(|due| next >= due)
+        in_flight > 1 && self.is_overdue(next)
+    }
+
+    /// Returns whether a number is to be skipped as soon as enough packets are in flight.
+    pub(super) fn is_overdue(&self, next: PacketNumber) -> bool {
+        self.due().is_some_and(|due| next >= due)
     }
 
     /// Records that `number` was skipped.
@@ -101,8 +106,10 @@ impl Skips {
 
     /// Returns whether `range` includes a number that is known to have been skipped.
     pub(super) fn is_in(&self, range: &RangeInclusive<PacketNumber>) -> bool {
-        let earlier = self.earlier.as_deref().map_or(&[][..], |it| it).iter();
-        let earlier = earlier.take_while(|number| **number != 0);
+        let Some(earlier) = &self.earlier else {
+            return self.skipped().is_some_and(|number| range.contains(&number));
+        };
+        let earlier = earlier.iter().take_while(|number| **number != 0);
         let earlier = earlier.copied().map(PacketNumber::new);
         let mut skipped = self.skipped().into_iter().chain(earlier);
         let newest_within = skipped.find(|number| number <= range.end());

@@ -21,7 +21,7 @@ use super::pto::ProbeTimer;
 use super::sent_packets::Mark;
 use super::types::{Outcome, SentPacket};
 use super::window_usage::WindowUsage;
-use super::{Counts, Pacer, Recovery};
+use super::{Pacer, Recovery};
 
 /// The most sent packets not yet reported to the congestion controller: one full send batch, plus
 /// one packet.
@@ -30,7 +30,9 @@ const PENDING_MAX: usize = 65;
 /// The rollback state of the current batch. It is boxed so that an idle connection can free it.
 #[derive(Debug, Default)]
 pub(super) struct PendingBatch {
-    checkpoint: Option<Checkpoint>,
+    checkpoint: Checkpoint,
+    /// Whether `checkpoint` belongs to the current batch.
+    has_checkpoint: bool,
     packets: Vec<PendingPacket>,
     /// The start of the last idle period that was reported to the controller.
     reported_idle: Option<Time>,
@@ -73,12 +75,29 @@ struct Checkpoint {
     reduction: Option<Reduction>,
     idle_since: Option<Time>,
     bytes_in_flight: u64,
-    counts: Counts,
+    packets_sent: u64,
+}
+
+impl Default for Checkpoint {
+    fn default() -> Self {
+        Checkpoint {
+            sent: Mark::default(),
+            pacer: Pacer::new(0),
+            delivery: Delivery::default(),
+            usage: WindowUsage::new(PacketNumber::default()),
+            ecn: EcnValidation::default(),
+            probe_timer: ProbeTimer::default(),
+            reduction: None,
+            idle_since: None,
+            bytes_in_flight: 0,
+            packets_sent: 0,
+        }
+    }
 }
 
 impl Recovery {
     /// Starts a new batch. Earlier packets can no longer be rolled back.
-    #[inline]
+    #[inline(always)]
     pub fn begin_batch(&mut self, now: Time) {
         self.commit_batch();
         self.forget_old_losses(now);
@@ -88,7 +107,7 @@ impl Recovery {
     #[inline]
     pub(super) fn commit_batch(&mut self) {
         if let Some(pending) = &mut self.pending {
-            pending.checkpoint = None;
+            pending.has_checkpoint = false;
             if !pending.packets.is_empty() {
                 pending.report(&mut self.controller);
             }
@@ -100,21 +119,22 @@ impl Recovery {
         let pending = self.pending.get_or_insert_default();
         if pending.packets.len() >= PENDING_MAX {
             pending.report(&mut self.controller);
-        } else if pending.checkpoint.is_some() {
+        } else if pending.has_checkpoint {
             return;
         }
-        pending.checkpoint = Some(Checkpoint {
-            sent: self.sent.mark(),
-            pacer: self.pacer.clone(),
-            delivery: self.delivery,
-            usage: self.usage,
-            ecn: self.ecn.clone(),
-            probe_timer: self.probe_timer,
-            reduction: self.reduction,
-            idle_since: self.idle_since,
-            bytes_in_flight: self.bytes_in_flight,
-            counts: self.counts,
-        });
+        pending.has_checkpoint = true;
+        // Building a new value would copy each field twice.
+        let saved = &mut pending.checkpoint;
+        saved.sent = self.sent.mark();
+        saved.pacer = self.pacer.clone();
+        saved.delivery = self.delivery;
+        saved.usage = self.usage;
+        saved.ecn = self.ecn.clone();
+        saved.probe_timer = self.probe_timer;
+        saved.reduction = self.reduction;
+        saved.idle_since = self.idle_since;
+        saved.bytes_in_flight = self.bytes_in_flight;
+        saved.packets_sent = self.counts.sent;
     }
 
     /// Returns true only on the first call for the idle period that began at `since`. The
@@ -162,8 +182,8 @@ impl Recovery {
             };
             replay.push((queued, again));
         }
-        if let Some(checkpoint) = pending.checkpoint.take() {
-            self.restore(checkpoint);
+        if std::mem::take(&mut pending.has_checkpoint) {
+            self.restore(pending.checkpoint.clone());
         }
         self.pending = Some(pending);
         for (queued, packet) in replay.into_iter().rev() {
@@ -181,6 +201,6 @@ impl Recovery {
         self.reduction = checkpoint.reduction;
         self.idle_since = checkpoint.idle_since;
         self.bytes_in_flight = checkpoint.bytes_in_flight;
-        self.counts = checkpoint.counts;
+        self.counts.sent = checkpoint.packets_sent;
     }
 }

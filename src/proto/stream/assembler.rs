@@ -174,7 +174,7 @@ impl Assembler {
     }
 
     /// Inserts in-order data, which begins at `rcv_nxt`.
-    #[inline]
+    #[inline(always)]
     fn insert_in_order(&mut self, data: &[u8], end: Offset) -> Inserted {
         if !self.out_of_order.is_empty() {
             return self.fill_gap(data, end);
@@ -430,11 +430,15 @@ impl Assembler {
     }
 
     /// Returns the most memory that inserting a segment could allocate, in bytes. This is 0 if the
-    /// segment would stay in a receive buffer (a slab) that the stream already holds.
+    /// segment would go into a chunk or a receive buffer (a slab) that the stream already holds.
     #[inline(always)]
     pub fn room_for(&self, at: Offset, len: usize) -> usize {
         let is_next = at == self.rcv_nxt && self.out_of_order.is_empty();
-        if len == 0 || (is_next && self.slab_refs.has_room_for(len)) {
+        let fits = match self.slab_refs.is_in_batch() {
+            true => self.slab_refs.has_room_for(len),
+            false => self.chunks.has_room_for(at, len),
+        };
+        if len == 0 || (is_next && fits) {
             return 0;
         }
         len + 2 * CHUNK_BYTES + self.slab_refs.room_for_next()

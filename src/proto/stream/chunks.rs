@@ -49,9 +49,32 @@ pub(super) struct ChunkStore {
 
 impl ChunkStore {
     /// Stores `data` at offset `at`, which must not be below `base`.
-    pub(super) fn write(&mut self, at: Offset, mut data: &[u8]) {
+    #[inline(always)]
+    pub(super) fn write(&mut self, at: Offset, data: &[u8]) {
         debug_assert!(at >= self.base, "write below the read offset");
         let distance = at.len_since(self.base);
+        let first = self.chunks.front_mut().and_then(Option::as_deref_mut);
+        match first.and_then(|it| it.get_mut(distance..)?.get_mut(..data.len())) {
+            Some(part) => part.copy_from_slice(data),
+            None => self.write_chunks(distance, data),
+        }
+    }
+
+    /// Returns whether `len` bytes at offset `at` lie within the first chunk, and it is allocated.
+    #[inline(always)]
+    pub(super) fn has_room_for(&self, at: Offset, len: usize) -> bool {
+        self.in_first_chunk(at, len).is_some()
+    }
+
+    #[inline]
+    fn in_first_chunk(&self, at: Offset, len: usize) -> Option<&[u8]> {
+        let first = self.chunks.front()?.as_deref()?;
+        first.get(at.len_since(self.base)..)?.get(..len)
+    }
+
+    /// Stores `data` at `distance` bytes from `base`, allocating chunks as needed.
+    #[inline(never)]
+    fn write_chunks(&mut self, distance: usize, mut data: &[u8]) {
         let mut index = distance / CHUNK_BYTES;
         let mut from = distance % CHUNK_BYTES;
         while !data.is_empty() {
@@ -80,6 +103,14 @@ impl ChunkStore {
     /// Copies stored bytes into `buf` without consuming them.
     #[inline]
     pub(super) fn copy_to(&self, from: Offset, buf: &mut [u8]) {
+        match self.in_first_chunk(from, buf.len()) {
+            Some(part) => buf.copy_from_slice(part),
+            None => self.copy_chunks_to(from, buf),
+        }
+    }
+
+    #[inline(never)]
+    fn copy_chunks_to(&self, from: Offset, buf: &mut [u8]) {
         let mut at = 0;
         for part in self.slices(from, buf.len()) {
             buf[at..at + part.len()].copy_from_slice(part);

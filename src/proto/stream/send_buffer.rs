@@ -119,6 +119,12 @@ impl SendBuffer {
         needed.max(held.saturating_mul(2)).min(self.capacity)
     }
 
+    /// Returns whether a write of `more` bytes needs no further memory.
+    #[inline]
+    pub(crate) fn has_space_for(&self, more: usize) -> bool {
+        !Store::links(more) && more <= self.bytes.ring_capacity() - self.bytes.ring_len()
+    }
+
     /// Returns the memory in bytes that the data would occupy after a write of `more` bytes.
     pub fn room_for(&self, more: usize) -> usize {
         self.ring_for(more.min(self.free())) + self.bytes.pinned()
@@ -215,6 +221,28 @@ impl SendBuffer {
         self.bytes.slices(from, to)
     }
 
+    /// Copies the data of `range` into `to`, which must be as long.
+    ///
+    /// # Panics
+    /// As [`SendBuffer::pieces`].
+    #[inline(always)]
+    pub(crate) fn copy(&self, range: Range<Offset>, to: &mut [u8]) {
+        let from = range.start.get().checked_sub(self.snd_una.get());
+        match from.and_then(|from| self.bytes.contiguous(from.try_into().ok()?, to.len())) {
+            Some(data) => to.copy_from_slice(data),
+            None => self.copy_pieces(range, to),
+        }
+    }
+
+    #[inline(never)]
+    fn copy_pieces(&self, range: Range<Offset>, mut to: &mut [u8]) {
+        for piece in self.pieces(range) {
+            let (filled, rest) = to.split_at_mut(piece.len());
+            filled.copy_from_slice(piece);
+            to = rest;
+        }
+    }
+
     /// Collects [`SendBuffer::pieces`] into a vector.
     ///
     /// # Panics
@@ -234,7 +262,20 @@ impl SendBuffer {
         }
     }
 
+    #[inline]
     fn ack_in_flight(&mut self, range: Range<Offset>) -> usize {
+        let is_all = range == (self.snd_una..self.end) && self.acked.is_empty() && !self.has_lost();
+        if !is_all {
+            return self.ack_part(range);
+        }
+        self.bytes.drop_front(self.bytes.len());
+        self.snd_una = self.end;
+        self.on_all_acked();
+        range_len(&range)
+    }
+
+    #[inline(never)]
+    fn ack_part(&mut self, range: Range<Offset>) -> usize {
         if self.has_lost() {
             self.lost.remove(numbers(&range));
         }
@@ -368,6 +409,7 @@ impl SendBuffer {
 
     /// Frees spare memory once all data is acknowledged. The ring buffer is kept if bursts of
     /// writes follow each other closely.
+    #[inline]
     fn on_all_acked(&mut self) {
         let was_large = self.bytes.ring_capacity() > IDLE_BYTES_MAX;
         if self.bursts != Bursts::Continuing {

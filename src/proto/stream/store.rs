@@ -63,14 +63,8 @@ impl Store {
         if room > self.ring.capacity() {
             self.ring.reserve_exact(room - self.ring.len());
         }
-        let follows_linked = matches!(
-            self.pieces.back(),
-            Some(Piece {
-                location: Location::Linked(_),
-                ..
-            })
-        );
-        if follows_linked {
+        let is_linked = |piece: &Piece| matches!(piece.location, Location::Linked(_));
+        if !self.pieces.is_empty() && self.pieces.back().is_some_and(is_linked) {
             let location = Location::Ring(self.ring_first + len_u64(self.ring.len()));
             self.append(location);
         }
@@ -154,6 +148,17 @@ impl Store {
             let next = std::mem::replace(&mut front, std::mem::take(&mut back));
             (!next.is_empty()).then_some(next)
         })
+    }
+
+    /// Returns `len` bytes from position `from` on, if they are one slice of the ring.
+    #[inline(always)]
+    pub(super) fn contiguous(&self, from: usize, len: usize) -> Option<&[u8]> {
+        if !self.pieces.is_empty() {
+            return None;
+        }
+        let (front, back) = self.ring.as_slices();
+        let rest = front.get(from..).or_else(|| back.get(from - front.len()..));
+        rest?.get(..len)
     }
 
     /// Returns the end of the piece before index `next`, relative to the first stored byte.

@@ -158,7 +158,7 @@ impl<'b> PacketBuilder<'b> {
     ///
     /// # Panics
     /// If there is no range.
-    #[inline]
+    #[inline(always)]
     pub fn ack(
         &mut self,
         fields: &AckFields,
@@ -174,63 +174,37 @@ impl<'b> PacketBuilder<'b> {
         let ecn_len = fields.ecn.map_or(0, |_| ECN_LEN);
         self.set_flag(flag::ACK, true);
         let block_at = self.len;
-        self.extend_header(ACK_LEN);
         let (run, is_whole) = count_below(&top);
-        let spare = self.room().saturating_sub(ecn_len + reserve);
-        let count = match is_whole {
-            true if ranges.size_hint().1 == Some(0) => 0,
-            true => self.further_ranges(*top.start(), ranges, spare / RANGE_LEN),
-            // The first range was too long to encode in full. Omit the lower ranges, because each
-            // gap is measured from the start of the range above it.
-            false => 0,
-        };
-        if let Some(counts) = fields.ecn {
-            self.ecn_counts(counts);
-        }
-
-        let block = &mut self.buffer[block_at..block_at + ACK_LEN];
+        let block = self.extend_header(ACK_LEN);
         block[..4].copy_from_slice(&top.end().truncate().get().to_be_bytes());
         block[4..6].copy_from_slice(&delay_units(fields.delay).to_be_bytes());
-        block[6] = count;
+        block[6] = 0;
         block[7] = ack_flags(fields);
         block[8..16].copy_from_slice(&fields.ack_offset.get().to_be_bytes());
         block[16..20].copy_from_slice(&fields.window.get().to_be_bytes());
         block[20..24].copy_from_slice(&fields.unread.to_be_bytes());
         block[24..].copy_from_slice(&run.to_be_bytes());
+        // If the first range was too long to encode in full, omit the lower ranges, because each
+        // gap is measured from the start of the range above it.
+        if ranges.size_hint().1 != Some(0) && is_whole {
+            let spare = self.room().saturating_sub(ecn_len + reserve);
+            let count = encode_ranges(&mut self.buffer[self.len..][..spare], *top.start(), ranges);
+            self.extend_header(usize::from(count) * RANGE_LEN);
+            self.buffer[block_at + 6] = count;
+        }
+        if let Some(counts) = fields.ecn {
+            self.ecn_counts(counts);
+        }
     }
 
     /// Writes the options.
     ///
     /// # Panics
     /// If a cookie or token is longer than `COOKIE_BYTES_MAX`.
+    #[inline(always)]
     pub fn options(&mut self, options: &Options<'_>) {
-        let begin = self.len;
-        if let Some(cookie) = options.cookie {
-            self.opaque(option::COOKIE, cookie);
-        }
-        if let Some(token) = options.token {
-            self.opaque(option::TOKEN, token);
-        }
-        if let Some(delay) = options.max_ack_delay {
-            self.option(option::MAX_ACK_DELAY, &saturate(delay.as_micros()));
-        }
-        if let Some(timeout) = options.idle_timeout {
-            self.option(option::IDLE_TIMEOUT, &saturate(timeout.as_millis()));
-        }
-        if let Some(bytes) = options.dgram_max {
-            self.option(option::DGRAM_MAX, &bytes.to_be_bytes());
-        }
-        if let Some(bits) = options.features {
-            self.option(option::FEATURES, &bits.to_be_bytes());
-        }
-        if let Some(incarnation) = options.incarnation {
-            self.option(option::INCARNATION, &incarnation.to_be_bytes());
-        }
-        if options.grease {
-            self.option(option::GREASE, &[]);
-        }
-        let len = self.len - begin;
-        self.extend_header(len.next_multiple_of(WORD) - len).fill(0);
+        let len = encode_options(&mut self.buffer[self.len..], options);
+        self.extend_header(len);
         self.set_flag(flag::EXT, len > 0 && !self.kind.is_opening());
     }
 
@@ -241,8 +215,14 @@ impl<'b> PacketBuilder<'b> {
 
     /// Appends to the payload.
     pub fn payload(&mut self, data: &[u8]) {
+        self.extend_payload(data.len()).copy_from_slice(data);
+    }
+
+    /// Extends the payload by `len` bytes, and returns them for writing.
+    #[inline(always)]
+    pub(crate) fn extend_payload(&mut self, len: usize) -> &mut [u8] {
         debug_assert!(
-            data.is_empty() || self.kind.may_carry_payload(),
+            len == 0 || self.kind.may_carry_payload(),
             "this kind has no payload"
         );
         debug_assert_eq!(
@@ -250,9 +230,10 @@ impl<'b> PacketBuilder<'b> {
             self.header_len + self.payload_len,
             "no payload behind the padding"
         );
-        self.buffer[self.len..self.len + data.len()].copy_from_slice(data);
-        self.len += data.len();
-        self.payload_len += data.len();
+        let begin = self.len;
+        self.len += len;
+        self.payload_len += len;
+        &mut self.buffer[begin..self.len]
     }
 
     /// Pads the datagram with zeros to `len` bytes, unless it is already that long.
@@ -297,6 +278,7 @@ impl<'b> PacketBuilder<'b> {
     ///
     /// # Panics
     /// If the payload is longer than [`PacketBuilder::room`].
+    #[inline(always)]
     pub fn finish_hollow<'p>(
         mut self,
         len: usize,
@@ -314,6 +296,7 @@ impl<'b> PacketBuilder<'b> {
     }
 
     /// Encodes the base header with a zero checksum.
+    #[inline(always)]
     fn base(&self) -> [u8; BASE_LEN] {
         let words = u8::try_from(self.header_len / WORD).expect("all parts together fit a header");
         let payload_len = u16::try_from(self.payload_len).expect("a payload fits a datagram");
@@ -329,36 +312,7 @@ impl<'b> PacketBuilder<'b> {
         base
     }
 
-    /// Writes up to `max` additional ACK ranges below packet number `start`, and returns how many
-    /// were written.
-    fn further_ranges(
-        &mut self,
-        mut start: PacketNumber,
-        ranges: impl Iterator<Item = RangeInclusive<PacketNumber>>,
-        max: usize,
-    ) -> u8 {
-        let mut count = 0;
-        for range in ranges.take(max.min(ACK_RANGES_ENCODE_MAX)) {
-            debug_assert!(
-                range.end().plus(1) < start && range.start() <= range.end(),
-                "ranges go down, with a gap between any two"
-            );
-            let gap = start.since(*range.end()).checked_sub(2).map(u32::try_from);
-            // The gap is too large to encode, so this range and all lower ones are omitted.
-            let Some(Ok(gap)) = gap else { break };
-            let (len, is_whole) = count_below(&range);
-            let part = self.extend_header(RANGE_LEN);
-            part[..4].copy_from_slice(&gap.to_be_bytes());
-            part[4..].copy_from_slice(&len.to_be_bytes());
-            count += 1;
-            start = *range.start();
-            if !is_whole {
-                break;
-            }
-        }
-        count
-    }
-
+    #[inline(always)]
     fn ecn_counts(&mut self, counts: EcnCounts) {
         let part = self.extend_header(ECN_LEN);
         part[..4].copy_from_slice(&counts.ect0.to_be_bytes());
@@ -366,22 +320,8 @@ impl<'b> PacketBuilder<'b> {
         part[8..].copy_from_slice(&counts.ce.to_be_bytes());
     }
 
-    fn opaque(&mut self, id: u8, value: &[u8]) {
-        assert!(
-            value.len() <= COOKIE_BYTES_MAX,
-            "a cookie or token is at most {COOKIE_BYTES_MAX} bytes long"
-        );
-        self.option(id, value);
-    }
-
-    fn option(&mut self, id: u8, value: &[u8]) {
-        let len = u8::try_from(value.len()).expect("a value's length fits a byte");
-        let part = self.extend_header(2 + value.len());
-        part[..2].copy_from_slice(&[id, len]);
-        part[2..].copy_from_slice(value);
-    }
-
     /// Extends the header by `len` bytes, and returns them for writing.
+    #[inline(always)]
     fn extend_header(&mut self, len: usize) -> &mut [u8] {
         debug_assert_eq!(
             self.len, self.header_len,
@@ -402,6 +342,79 @@ impl<'b> PacketBuilder<'b> {
     }
 }
 
+/// Writes the ACK ranges below packet number `start` that fit into `buffer`. Returns their number.
+#[inline(never)]
+fn encode_ranges(
+    buffer: &mut [u8],
+    mut start: PacketNumber,
+    ranges: impl Iterator<Item = RangeInclusive<PacketNumber>>,
+) -> u8 {
+    let mut count = 0;
+    let parts = buffer.chunks_exact_mut(RANGE_LEN);
+    for (part, range) in parts.take(ACK_RANGES_ENCODE_MAX).zip(ranges) {
+        debug_assert!(
+            range.end().plus(1) < start && range.start() <= range.end(),
+            "ranges go down, with a gap between any two"
+        );
+        let gap = start.since(*range.end()).checked_sub(2).map(u32::try_from);
+        // The gap is too large to encode, so this range and all lower ones are omitted.
+        let Some(Ok(gap)) = gap else { break };
+        let (len, is_whole) = count_below(&range);
+        part[..4].copy_from_slice(&gap.to_be_bytes());
+        part[4..].copy_from_slice(&len.to_be_bytes());
+        count += 1;
+        start = *range.start();
+        if !is_whole {
+            break;
+        }
+    }
+    count
+}
+
+/// Writes the options, padded to whole words, and returns their length.
+#[inline(never)]
+fn encode_options(buffer: &mut [u8], options: &Options<'_>) -> usize {
+    let mut len = 0;
+    let mut put = |id: u8, value: &[u8]| {
+        assert!(
+            value.len() <= COOKIE_BYTES_MAX,
+            "a cookie or token is at most {COOKIE_BYTES_MAX} bytes long"
+        );
+        let value_len = u8::try_from(value.len()).expect("a value's length fits a byte");
+        let part = &mut buffer[len..][..2 + value.len()];
+        part[..2].copy_from_slice(&[id, value_len]);
+        part[2..].copy_from_slice(value);
+        len += part.len();
+    };
+    if let Some(cookie) = options.cookie {
+        put(option::COOKIE, cookie);
+    }
+    if let Some(token) = options.token {
+        put(option::TOKEN, token);
+    }
+    if let Some(delay) = options.max_ack_delay {
+        put(option::MAX_ACK_DELAY, &saturate(delay.as_micros()));
+    }
+    if let Some(timeout) = options.idle_timeout {
+        put(option::IDLE_TIMEOUT, &saturate(timeout.as_millis()));
+    }
+    if let Some(bytes) = options.dgram_max {
+        put(option::DGRAM_MAX, &bytes.to_be_bytes());
+    }
+    if let Some(bits) = options.features {
+        put(option::FEATURES, &bits.to_be_bytes());
+    }
+    if let Some(incarnation) = options.incarnation {
+        put(option::INCARNATION, &incarnation.to_be_bytes());
+    }
+    if options.grease {
+        put(option::GREASE, &[]);
+    }
+    let padded = len.next_multiple_of(WORD);
+    buffer[len..padded].fill(0);
+    padded
+}
+
 /// Returns the range's length minus 1, saturated to `u32`, and whether that value is exact.
 fn count_below(range: &RangeInclusive<PacketNumber>) -> (u32, bool) {
     let count = u32::try_from(range.end().since(*range.start()));
@@ -419,7 +432,10 @@ fn ack_flags(fields: &AckFields) -> u8 {
 }
 
 fn delay_units(delay: Duration) -> u16 {
-    u16::try_from(delay.as_micros() / u128::from(DELAY_UNIT)).unwrap_or(u16::MAX)
+    match delay.as_secs() {
+        0 => u16::try_from(delay.subsec_micros() / u32::from(DELAY_UNIT)).unwrap_or(u16::MAX),
+        _ => u16::MAX,
+    }
 }
 
 fn saturate(number: u128) -> [u8; 4] {

@@ -18,6 +18,7 @@ use super::{
     AckBlock, Body, ConnectionId, Data, Flags, Kind, Offset, Opening, Options, Packet, PathMessage,
     ProbeKind, TruncatedNumber, VERSION,
 };
+use crate::crypto::TAG_BYTES;
 use crate::error::ResetCode;
 use crate::limits::SYN_BYTES;
 
@@ -50,9 +51,8 @@ pub fn decode(datagram: &[u8]) -> Result<Packet<'_>, DecodeError> {
     decode_inline(datagram)
 }
 
-/// Like [`decode`], for the path of every packet. A call would copy the large result several times.
 #[inline(always)]
-pub(crate) fn decode_inline(datagram: &[u8]) -> Result<Packet<'_>, DecodeError> {
+fn decode_inline(datagram: &[u8]) -> Result<Packet<'_>, DecodeError> {
     let mut rest = Reader(datagram);
     let base = Base::read(&mut rest).ok_or(DecodeError::Truncated)?;
     let Glance { kind, dcid } = base.glance(datagram.len())?;
@@ -89,6 +89,18 @@ pub(crate) fn decode_inline(datagram: &[u8]) -> Result<Packet<'_>, DecodeError> 
     Ok(packet(options))
 }
 
+/// Like [`decode`], but returns `None` unless the packet is a well-formed DATA packet without
+/// options. Knowing that lets the compiler write the large result in place.
+#[inline(always)]
+pub(crate) fn decode_data(datagram: &[u8]) -> Option<Packet<'_>> {
+    let base = Base::read(&mut Reader(datagram))?;
+    let is_data = base.kind_bits == Kind::Data.bits() && !base.has(flag::EXT);
+    if !is_data {
+        return None;
+    }
+    decode_inline(datagram).ok()
+}
+
 /// Returns the payload of a well-formed packet. [`decode`] omits that of a SYN.
 pub(crate) fn payload(datagram: &[u8]) -> Option<&[u8]> {
     let mut rest = Reader(datagram);
@@ -115,6 +127,16 @@ pub fn quoted(bytes: &[u8]) -> Option<(Kind, Option<ConnectionId>, TruncatedNumb
     let dcid = ConnectionId::new(dcid);
     let is_possible = dcid.is_none() == matches!(kind, Kind::Syn);
     is_possible.then_some((kind, dcid, pn))
+}
+
+#[inline(always)]
+fn is_zero(padding: &[u8]) -> bool {
+    // A decrypted packet has zeros in place of its tag.
+    match <[u8; TAG_BYTES]>::try_from(padding) {
+        Ok(tag) => tag == [0; TAG_BYTES],
+        // The loop has no early exit, so that the compiler can vectorize it.
+        Err(_) => padding.iter().fold(0, |all, byte| all | byte) == 0,
+    }
 }
 
 /// The raw fields of the base header.
@@ -245,9 +267,7 @@ impl Base {
         if !payload.is_empty() && !kind.may_carry_payload() {
             return Err(DecodeError::UnexpectedPayload);
         }
-        // The loop has no early exit, so that the compiler can vectorize it.
-        let padding = rest.take_rest();
-        if padding.iter().fold(0, |all, byte| all | byte) != 0 {
+        if !is_zero(rest.take_rest()) {
             return Err(DecodeError::Padding);
         }
         Ok(Sections { header, payload })

@@ -160,6 +160,9 @@ impl TruncatedNumber {
         const HALF: u64 = 1 << 31;
         const FULL: u64 = 1 << 32;
         let candidate = (expected.0 & !(FULL - 1)) | self.0 as u64;
+        if candidate == expected.0 {
+            return expected;
+        }
         if candidate.saturating_add(HALF) <= expected.0 {
             return match candidate.checked_add(FULL) {
                 Some(above) => PacketNumber(above),

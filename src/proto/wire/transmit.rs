@@ -101,6 +101,8 @@ pub struct Batch {
     hollow: Option<Range<Offset>>,
     /// The datagrams are still plaintext, and must be encrypted.
     wants_seal: bool,
+    /// The connection had nothing to send after these datagrams.
+    is_last: bool,
 }
 
 impl Default for Batch {
@@ -122,13 +124,14 @@ impl Batch {
             can_gather: false,
             hollow: None,
             wants_seal: false,
+            is_last: false,
         }
     }
 
     /// Removes all datagrams, and keeps the buffer.
     pub fn clear(&mut self) {
         (self.used, self.segment, self.count, self.ended) = (0, 0, 0, false);
-        (self.hollow, self.wants_seal) = (None, false);
+        (self.hollow, self.wants_seal, self.is_last) = (None, false, false);
     }
 
     /// Returns the space for one more datagram of up to `max` bytes, or `None` if the batch is
@@ -177,6 +180,12 @@ impl Batch {
         fit.map_or(0, |fit| fit.min(BATCH_DATAGRAMS_MAX - self.count))
     }
 
+    /// Returns whether [`Batch::room_for_more`] is at least 2, without its division.
+    pub(crate) fn has_room_for_two(&self, size: usize) -> bool {
+        let is_open = !self.ended && self.count < BATCH_DATAGRAMS_MAX - 1;
+        is_open && size <= (self.buffer.len() - self.used) / 2
+    }
+
     /// Returns the last datagram.
     pub fn last(&self) -> Option<&[u8]> {
         self.bytes().chunks(self.segment.max(1)).last()
@@ -206,6 +215,14 @@ impl Batch {
 
     pub(crate) fn set_wants_seal(&mut self, wants_seal: bool) {
         self.wants_seal = wants_seal;
+    }
+
+    pub(crate) fn set_is_last(&mut self, is_last: bool) {
+        self.is_last = is_last;
+    }
+
+    pub(crate) fn is_last(&self) -> bool {
+        self.is_last
     }
 
     /// Returns whether the datagrams have yet to be encrypted.

@@ -96,6 +96,11 @@ impl Sim {
                 return self.violate(violation);
             }
             self.seal_and_send(key, (!is_refused).then_some(Role::InUse), &transmit);
+            let connection = self.connections[key].connection.as_mut();
+            if !is_refused && connection.is_some_and(|it| it.poll_drained_after(clock, &self.batch))
+            {
+                return;
+            }
         }
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use aqueduct_proto::connection::{
-    Absence, Connection, Event, Farewell, PathMetrics, PeerId, TcpState,
+    Absence, Connection, Event, Farewell, PathMetrics, PeerId, Readiness, TcpState,
 };
 use aqueduct_proto::time::{Deadline, Time, Timer};
 use aqueduct_proto::wire::{Batch, ConnectionId, Transmit, Transport};
@@ -18,16 +18,19 @@ use crate::runtime::waiters::Wakeup;
 /// The most rounds of transmits, events and timeouts in one flush. The event loop handles the rest,
 /// so that a connection whose timer is always due cannot hold the thread.
 const FLUSH_ROUNDS_MAX: usize = 8;
+/// The readiness that wakes every waiter.
+const ALL: Readiness = Readiness {
+    readable: true,
+    writable: true,
+    delivered: true,
+};
 
-/// The results of a flush that affect the shard or the waiters.
+/// The results of a flush that affect the shard.
 #[derive(Debug, Default)]
 #[must_use = "pass it to `Shard::apply_outcome`"]
 pub(crate) struct FlushOutcome {
     /// Boxed, because most flushes have none.
     pub(crate) news: Option<Box<News>>,
-    readers: bool,
-    writers: bool,
-    delivered: bool,
     wake_loop: bool,
     /// The flush reached its limit of `quantum` bytes, so there may be more to send.
     pub(crate) more: bool,
@@ -49,13 +52,11 @@ pub(crate) struct News {
     pub(crate) path_metrics: Option<PathMetrics>,
 }
 
-/// A batch from the shard's pool, which is taken only when there is something to send.
-type LazyBatch = Option<Box<Batch>>;
-
 impl SharedConnection {
     /// Sends this connection's pending packets, wakes its waiters and updates its deadline. This
     /// may free credit for the socket's receive buffer, which the caller must then grant to waiting
     /// connections.
+    #[inline(always)]
     pub(crate) fn flush(
         self: &Arc<Self>,
         mut state: MutexGuard<'_, ConnectionState>,
@@ -63,24 +64,82 @@ impl SharedConnection {
         quantum: usize,
     ) -> FlushOutcome {
         let mut outcome = FlushOutcome::default();
-        if state.connection().is_readable() && self.readers.any() {
-            state.connection().await_answer(now);
-        }
         state.coalescer.on_flush();
-        let mut batch = None;
+        let is_usual = self.is_usual(&state);
+        let connection = state.connection();
+        if self.readers.any() && connection.is_readable() {
+            connection.await_answer(now);
+        }
+        if !is_usual || connection.is_trial_due() {
+            self.prepare_and_transmit(&mut state, now, quantum, &mut outcome);
+        } else if !connection.poll_drained(now) {
+            self.transmit(&mut state, now, quantum, &mut outcome);
+        }
+        let connection = state.connection();
+        let mut due = connection.poll_timeout();
+        let mut ready = connection.take_readiness();
+        if !is_usual || connection.has_news() || due.is_some_and(|due| due.at <= now) {
+            (due, ready) = self.take_news(&mut state, now, quantum, ready, &mut outcome);
+        }
+        state.touched = outcome.more;
+        self.move_deadline(&mut state, due, &mut outcome);
+        if ready != Readiness::default() {
+            outcome.wake_loop |= state.is_driven_by_another();
+            self.unlock_and_wake(state, ready);
+        } else {
+            drop(state);
+        }
+        if outcome.wake_loop {
+            self.context.mailbox.wake();
+        }
+        outcome
+    }
+
+    /// Returns whether the connection uses only UDP, and neither waits for its socket nor shares
+    /// the socket's receive buffer.
+    #[inline(always)]
+    fn is_usual(&self, state: &ConnectionState) -> bool {
+        let udp = self.udp();
+        let waits = state.is_waiting_for_socket() || state.deficit > 0 || udp.is_stalled();
+        let shares = udp.credit.is_active() || state.share.is_some();
+        !(self.has_tcp || waits || shares)
+    }
+
+    /// Updates the receive credit, the trial socket and the TCP link, and then sends.
+    #[inline(never)]
+    fn prepare_and_transmit(
+        self: &Arc<Self>,
+        state: &mut ConnectionState,
+        now: Time,
+        quantum: usize,
+        outcome: &mut FlushOutcome,
+    ) {
+        if self.udp().credit.is_active() || state.share.is_some() {
+            self.share_credit(state, now);
+        }
+        if state.connection().is_trial_due() {
+            self.try_carrier(state.connection(), now);
+        }
+        if self.has_tcp {
+            self.update_link(state.connection(), now);
+        }
+        self.transmit(state, now, quantum, outcome);
+    }
+
+    /// Fires the connection's expired timers, and collects everything that the shard must learn.
+    /// Returns the next deadline, and `ready` with the further events added.
+    #[inline(never)]
+    fn take_news(
+        self: &Arc<Self>,
+        state: &mut ConnectionState,
+        now: Time,
+        quantum: usize,
+        mut ready: Readiness,
+        outcome: &mut FlushOutcome,
+    ) -> (Option<Deadline>, Readiness) {
         let mut rounds = 1..FLUSH_ROUNDS_MAX;
         let due = loop {
-            if self.udp().credit.is_active() || state.share.is_some() {
-                self.share_credit(&mut state, now);
-            }
-            if state.connection().is_trial_due() {
-                self.try_carrier(state.connection(), now, self.empty_batch(&mut batch));
-            }
-            if self.has_tcp {
-                self.update_link(state.connection(), now);
-            }
-            outcome.more = self.transmit(&mut state, now, &mut batch, quantum, &mut outcome);
-            state.take_events(&mut outcome);
+            state.take_events(&mut ready, outcome);
             let due = state.connection().poll_timeout();
             // If a packet from the peer could cancel the expired timer, leave the timer to the
             // event loop. That packet may be in the socket, unread.
@@ -89,6 +148,7 @@ impl SharedConnection {
                 break due;
             }
             state.connection().handle_timeout(now);
+            self.prepare_and_transmit(state, now, quantum, outcome);
         };
         let connection = state.connection();
         if let Some(absence) = connection.take_absence() {
@@ -102,37 +162,40 @@ impl SharedConnection {
             // Any news makes the shard schedule the deadline of the link that is now pending.
             outcome.news();
         }
-        state.touched = outcome.more;
-        state.write_trace();
-        self.move_deadline(&mut state, due, &mut outcome);
-        if let Some(batch) = batch {
-            self.context.batches.give(batch);
-        }
-        if outcome.readers || outcome.writers || outcome.delivered {
-            outcome.wake_loop |= state.is_driven_by_another();
-            self.unlock_and_wake(state, &outcome);
-        } else {
-            drop(state);
-        }
-        if outcome.wake_loop {
-            self.context.mailbox.wake();
-        }
-        outcome
+        state.slot.unpacked().write_trace(&mut state.tracer);
+        (due, ready)
     }
 
     /// Selects the waiters to wake, and wakes them once the lock is released.
-    fn unlock_and_wake(&self, state: MutexGuard<'_, ConnectionState>, outcome: &FlushOutcome) {
-        let writers = match outcome.writers {
+    #[inline(always)]
+    fn unlock_and_wake(&self, state: MutexGuard<'_, ConnectionState>, ready: Readiness) {
+        let readers = ready.readable.then(|| self.readers.prepare_wakeup());
+        if self.writers.any() || self.delivery_waiters.any() {
+            return self.unlock_and_wake_senders(state, ready, readers);
+        }
+        drop(state);
+        if let Some(readers) = readers {
+            readers.wake();
+        }
+    }
+
+    #[inline(never)]
+    fn unlock_and_wake_senders(
+        &self,
+        state: MutexGuard<'_, ConnectionState>,
+        ready: Readiness,
+        readers: Option<Wakeup<'_>>,
+    ) {
+        let writers = match ready.writable {
             true => Some(self.writers.prepare_wakeup()),
             // Wake blocked writer threads on every ACK, even if it frees little space. Waiting
             // until a third of the buffer is free saves wakeups, but costs a sixth of the loopback
             // throughput.
-            false => outcome
+            false => ready
                 .delivered
                 .then(|| self.writers.prepare_thread_wakeup()),
         };
-        let readers = outcome.readers.then(|| self.readers.prepare_wakeup());
-        let delivery_waiters = outcome
+        let delivery_waiters = ready
             .delivered
             .then(|| self.delivery_waiters.prepare_wakeup());
         drop(state);
@@ -142,61 +205,58 @@ impl SharedConnection {
         wake(delivery_waiters);
     }
 
-    #[inline(always)]
-    fn empty_batch<'b>(&self, batch: &'b mut LazyBatch) -> &'b mut Batch {
-        let batch = batch.get_or_insert_with(|| self.context.batches.take());
-        batch.clear();
-        batch
-    }
-
     /// Opens or closes a trial socket if failover calls for it, and sends the trial's probe.
     #[cold]
-    fn try_carrier(&self, connection: &mut Connection, now: Time, batch: &mut Batch) {
+    fn try_carrier(&self, connection: &mut Connection, now: Time) {
         let (udp, registry) = (&**self.udp(), &*self.context.registry);
-        let trial = connection.poll_trial(now, &mut UdpCarriers { udp, registry }, batch);
-        if let Some(to) = trial.filter(|_| connection.seal(batch)) {
-            udp.send_on_trial(&to, batch);
-        }
+        self.context.batches.with(|batch| {
+            batch.clear();
+            let trial = connection.poll_trial(now, &mut UdpCarriers { udp, registry }, batch);
+            if let Some(to) = trial.filter(|_| connection.seal(batch)) {
+                udp.send_on_trial(&to, batch);
+            }
+        });
     }
 
-    /// Sends until nothing is left, the socket is full or `quantum` bytes are sent. Returns true
-    /// only in the last case.
+    /// Sends until nothing is left, the socket is full or `quantum` bytes are sent. Sets
+    /// `outcome.more` only in the last case.
+    #[inline(never)]
     fn transmit(
         self: &Arc<Self>,
         state: &mut ConnectionState,
         now: Time,
-        batch: &mut LazyBatch,
         quantum: usize,
         outcome: &mut FlushOutcome,
-    ) -> bool {
-        let mut sent = std::mem::take(&mut state.deficit);
-        while sent < quantum {
-            // Even if the socket has space by now, connections that queued earlier send first.
-            if state.parked || state.congested {
-                return false;
+    ) {
+        self.context.batches.with(|batch| {
+            let mut sent = std::mem::take(&mut state.deficit);
+            while sent < quantum {
+                // Even if the socket has space by now, connections that queued earlier send first.
+                if state.is_waiting_for_socket() {
+                    return;
+                }
+                let connection = state.connection();
+                if self.udp().is_stalled() && connection.transport() == Transport::Udp {
+                    state.parked = self.udp().park(self, false);
+                    continue;
+                }
+                if self.has_tcp {
+                    self.report_link_state(connection, now);
+                }
+                batch.clear();
+                let Some(to) = &connection.poll_transmit(now, batch) else {
+                    return;
+                };
+                sent += batch.bytes().len();
+                match self.send(connection, now, to, batch) {
+                    Sent::All if connection.poll_drained_after(now, batch) => return,
+                    Sent::All => {}
+                    sent => self.on_unsent(state, now, (to, batch), sent, outcome),
+                }
             }
-            if self.udp().is_stalled() && state.connection().transport() == Transport::Udp {
-                state.parked = self.udp().park(self, false);
-                continue;
-            }
-            if self.has_tcp {
-                self.report_link_state(state.connection(), now);
-            }
-            if state.connection().poll_drained(now) {
-                return false;
-            }
-            let batch = self.empty_batch(batch);
-            let Some(to) = state.connection().poll_transmit(now, batch) else {
-                return false;
-            };
-            sent += batch.bytes().len();
-            match self.send(state.connection(), now, &to, batch) {
-                Sent::All => {}
-                sent => self.on_unsent(state, now, (&to, batch), sent, outcome),
-            }
-        }
-        state.deficit = sent - quantum;
-        !state.parked && !state.congested
+            state.deficit = sent - quantum;
+            outcome.more = !state.is_waiting_for_socket();
+        });
     }
 
     /// Handles a batch that the socket did not accept completely.
@@ -235,6 +295,7 @@ impl SharedConnection {
 
     /// Sends a batch. If a scatter-gather datagram cannot be sent at once, its payload is copied
     /// into the batch, which is then sent normally.
+    #[inline(always)]
     fn send(&self, connection: &Connection, now: Time, to: &Transmit, batch: &mut Batch) -> Sent {
         if connection.batch_transport() == Transport::Tcp {
             self.send_on_link(connection, to, batch);
@@ -313,25 +374,20 @@ impl SharedConnection {
 }
 
 impl ConnectionState {
-    /// Writes the connection's pending trace events, if tracing is enabled.
-    fn write_trace(&mut self) {
-        self.slot.unpacked().write_trace(&mut self.tracer);
-    }
-
-    fn take_events(&mut self, outcome: &mut FlushOutcome) {
+    fn take_events(&mut self, ready: &mut Readiness, outcome: &mut FlushOutcome) {
         while let Some(event) = self.connection().poll_event() {
             match event {
                 Event::Opened { peer_cid } => {
                     outcome.news().opened = Some(peer_cid);
-                    outcome.writers = true;
+                    ready.writable = true;
                 }
-                Event::Readable => outcome.readers = true,
-                Event::Writable => outcome.writers = true,
-                Event::Delivered => outcome.delivered = true,
+                Event::Readable => ready.readable = true,
+                Event::Writable => ready.writable = true,
+                Event::Delivered => ready.delivered = true,
                 Event::Stalled(since) => outcome.news().stalled = Some(since),
                 Event::Failed(reason) => {
                     self.failure = Some(Box::new(reason));
-                    outcome.wake_all();
+                    *ready = ALL;
                 }
                 Event::Closed(farewell) => {
                     self.closed = true;
@@ -339,7 +395,7 @@ impl ConnectionState {
                     let cid = self.connection().local_cid();
                     let ack = self.connection().take_sealed_ack();
                     outcome.news().sealed_ack = ack.map(|ack| (cid, ack));
-                    outcome.wake_all();
+                    *ready = ALL;
                 }
             }
         }
@@ -350,10 +406,6 @@ impl FlushOutcome {
     #[cold]
     fn news(&mut self) -> &mut News {
         self.news.get_or_insert_default()
-    }
-
-    fn wake_all(&mut self) {
-        (self.readers, self.writers, self.delivered) = (true, true, true);
     }
 }
 

@@ -23,7 +23,7 @@ use crate::runtime::shard::connection_ref::{ConnectionRef, OwnedConnection};
 use crate::runtime::shard::loop_state::LoopState;
 use crate::runtime::shard::{Backlog, Shard};
 use crate::runtime::sys::clock;
-use crate::runtime::sys::socket::{Receiver, RecvBatch, SocketOptions};
+use crate::runtime::sys::socket::{Receiver, SocketOptions};
 use crate::runtime::waiters::{Blocked, Limit};
 
 /// Returns options for an iteration that does not block.
@@ -275,7 +275,10 @@ fn datagram_flood_does_not_block_timeouts() {
     rig.client.event_loop().fire_overdue(due, 200);
     let info = rig.conn.lock().connection().info(clock::now());
     assert_eq!(info.pto_count, 1);
-    let left = rig.client.udp.receive(&mut Receiver::new());
+    let left = rig
+        .client
+        .udp
+        .receive(&mut Receiver::new(), 1, &mut Vec::new());
     assert!(left.is_ok(), "no more was read than was allowed");
 }
 
@@ -310,19 +313,20 @@ fn truncated_datagram_is_counted_but_not_parsed() {
     let mut side = Host::new(1);
     let junk_sender = UdpSocket::bind("127.0.0.1:0").unwrap();
     junk_sender.send_to(&[0; 100], side.udp.local).unwrap();
-    let batch = loop {
-        if let Ok(batch) = side.udp.receive(&mut side.loop_state.receiver) {
-            break batch;
-        }
-    };
+    let state = &mut side.loop_state;
+    while state.received.is_empty() {
+        let _ = side
+            .udp
+            .receive(&mut state.receiver, 1, &mut state.received);
+    }
     let dropped = |side: &Host| {
         let endpoint = &side.shard.lock().endpoint;
         [DropReason::Truncated, DropReason::Malformed].map(|reason| endpoint.dropped(reason))
     };
     for (truncated, counts) in [(true, [1, 0]), (false, [1, 1])] {
         let udp = side.udp.clone();
-        let batch = RecvBatch { truncated, ..batch };
-        assert_eq!(side.event_loop().deliver(&udp, clock::now(), &batch), 1);
+        side.loop_state.received[0].truncated = truncated;
+        assert_eq!(side.event_loop().deliver(&udp, clock::now()), 1);
         assert_eq!(dropped(&side), counts);
     }
 }
@@ -410,6 +414,6 @@ fn driver_polls_all_sockets_before_sleeping() {
     );
     side.iterate();
     assert!(!side.loop_state.has_more());
-    let left = other.receive(&mut Receiver::new());
+    let left = other.receive(&mut Receiver::new(), 1, &mut Vec::new());
     assert!(left.is_err(), "the second socket was read");
 }

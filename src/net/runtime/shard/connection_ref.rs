@@ -27,7 +27,7 @@ impl ConnectionRef {
     }
 
     /// Flushes the connection completely and releases its lock.
-    #[inline(never)]
+    #[inline]
     pub(crate) fn flush(&self, state: MutexGuard<'_, ConnectionState>, now: Time) {
         self.shard.flush(&self.shared, state, now, usize::MAX);
     }
@@ -61,7 +61,7 @@ impl ConnectionRef {
     }
 
     /// Sends any writes that are held for coalescing, and releases the lock.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn send_held(&self, mut state: MutexGuard<'_, ConnectionState>) {
         if state.coalescer.end_burst() && !self.shard.is_inherited() {
             let now = state.now(clock::now());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::runtime::busy_poll::Spin;
 use crate::runtime::busy_poll::yield_policy::YieldPolicy;
 use crate::runtime::connection::{SharedConnection, Udp};
-use crate::runtime::sys::socket::Receiver;
+use crate::runtime::sys::socket::{Receiver, RecvBatch};
 use crate::runtime::sys::{Events, Poll};
 
 /// The most events that one poll returns.
@@ -18,6 +18,8 @@ pub(crate) struct LoopState {
     pub(crate) poll: Poll,
     pub(crate) events: Events,
     pub(crate) receiver: Receiver,
+    /// The batches of the last receive call, whose bytes are in `receiver`.
+    pub(crate) received: Vec<RecvBatch>,
     /// The buffer for reading links. It is empty until the first link.
     pub(crate) link_buffer: Vec<u8>,
     /// Sockets that may be readable, served round-robin.
@@ -58,6 +60,7 @@ impl LoopState {
             poll,
             events: Events::with_capacity(EVENTS_MAX),
             receiver: Receiver::new(),
+            received: Vec::new(),
             link_buffer: Vec::new(),
             ready: VecDeque::new(),
             has_consumed_event: false,

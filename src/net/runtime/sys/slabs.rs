@@ -14,58 +14,82 @@ const KEPT_MAX: usize = 32;
 /// The receive buffers of one event loop.
 #[derive(Debug)]
 pub(crate) struct Slabs {
+    /// The slabs of the last receive call, and those that longer calls have used.
+    targets: Vec<Arc<Slab>>,
+    /// The index of the target whose data is being processed.
+    selected: usize,
+    /// Slabs that were pinned when they were last needed.
     kept: Vec<Arc<Slab>>,
-    /// The slab that `space` last returned.
-    latest: Arc<Slab>,
 }
 
 impl Slabs {
     pub(crate) fn new() -> Self {
         Slabs {
+            targets: vec![Arc::default()],
+            selected: 0,
             kept: Vec::new(),
-            latest: Arc::default(),
         }
     }
 
-    /// Returns an unreferenced slab to receive into. It prefers the most recently used slab, then
-    /// the first free one, so that few slabs are in use and they stay in the CPU cache.
-    #[inline]
+    /// Returns an unreferenced slab to receive into.
     pub(crate) fn space(&mut self) -> &mut [u8] {
-        if Arc::strong_count(&self.latest) > 1 {
-            let free = self
-                .kept
-                .iter_mut()
-                .find(|slab| Arc::strong_count(slab) == 1);
-            match free {
-                Some(slab) => std::mem::swap(slab, &mut self.latest),
-                None => {
-                    let pinned = std::mem::take(&mut self.latest);
-                    if self.kept.len() < KEPT_MAX {
-                        self.kept.push(pinned);
-                    }
-                }
-            }
-        }
-        let slab = Arc::get_mut(&mut self.latest).expect("the slab is new or unreferenced");
-        slab.space()
+        self.spaces(1).next().unwrap_or_default()
     }
 
-    /// Returns the first `len` bytes of the latest slab.
+    /// Returns `count` unreferenced slabs to receive into, and selects the first. It prefers the
+    /// most recently used slabs, then the first free ones, so that few slabs are in use and they
+    /// stay in the CPU cache.
+    #[inline]
+    pub(crate) fn spaces(&mut self, count: usize) -> impl Iterator<Item = &mut [u8]> {
+        if self.targets.len() < count {
+            self.targets.resize_with(count, Arc::default);
+        }
+        self.selected = 0;
+        self.targets[..count].iter_mut().map(|slab| {
+            if Arc::strong_count(slab) > 1 {
+                replace_pinned(slab, &mut self.kept);
+            }
+            let slab = Arc::get_mut(slab).expect("the slab is new or unreferenced");
+            slab.space()
+        })
+    }
+
+    /// Selects one of the slabs that `spaces` last returned.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn select(&mut self, index: usize) {
+        self.selected = index;
+    }
+
+    /// Returns the first `len` bytes of the selected slab.
     pub(crate) fn bytes(&self, len: usize) -> &[u8] {
-        let bytes = (*self.latest).as_ref();
+        let bytes = (**self.latest()).as_ref();
         &bytes[..len.min(bytes.len())]
     }
 
     /// Like `bytes`, but mutable. The result is empty if a connection references the slab.
     pub(crate) fn bytes_mut(&mut self, len: usize) -> &mut [u8] {
-        let slab = Arc::get_mut(&mut self.latest);
+        let slab = Arc::get_mut(&mut self.targets[self.selected]);
         slab.and_then(|slab| slab.space().get_mut(..len))
             .unwrap_or_default()
     }
 
-    /// Returns the slab that `space` last returned.
+    /// Returns the selected slab.
     pub(crate) fn latest(&self) -> &Arc<Slab> {
-        &self.latest
+        &self.targets[self.selected]
+    }
+}
+
+/// Replaces a pinned slab with a free or a new one.
+#[inline(never)]
+fn replace_pinned(slab: &mut Arc<Slab>, kept: &mut Vec<Arc<Slab>>) {
+    match kept.iter_mut().find(|it| Arc::strong_count(it) == 1) {
+        Some(free) => std::mem::swap(free, slab),
+        None => {
+            let pinned = std::mem::take(slab);
+            if kept.len() < KEPT_MAX {
+                kept.push(pinned);
+            }
+        }
     }
 }
 

@@ -60,6 +60,15 @@ pub(crate) struct RecvBatch {
     pub(crate) drops: Option<u32>,
 }
 
+/// What a socket still holds after a receive call.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Remaining {
+    /// The socket was empty, so an event will report its next datagram.
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
+    Nothing,
+    Unknown,
+}
+
 /// An entry of the error queue. The sent packet that it quotes is in the receive buffer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct IcmpReport {

@@ -2,31 +2,26 @@
 
 use aqueduct_proto::wire::Batch;
 
-use crate::runtime::sys::{Mutex, lock};
+use crate::runtime::sys::Mutex;
 
 /// The most buffers that are kept. If more threads send at once, the others allocate their own.
 const KEPT_MAX: usize = 4;
 
-/// A pool of batches.
+/// A pool of batches, each of which is allocated on first use. No thread waits for these locks.
 #[derive(Debug, Default)]
-#[expect(clippy::vec_box, reason = "a batch is moved in and out at every flush")]
-pub(crate) struct Batches(Mutex<Vec<Box<Batch>>>);
+pub(crate) struct Batches([Mutex<Option<Box<Batch>>>; KEPT_MAX]);
 
 impl Batches {
-    /// Returns an empty batch.
-    #[inline]
-    pub(crate) fn take(&self) -> Box<Batch> {
-        let kept = lock(&self.0).pop();
-        kept.unwrap_or_else(|| Box::new(Batch::gathered()))
+    /// Calls `act` with a batch, which it must clear before use.
+    #[inline(always)]
+    pub(crate) fn with<T>(&self, act: impl FnOnce(&mut Batch) -> T) -> T {
+        let (mut kept, mut own) = (self.0.iter().find_map(|it| it.try_lock().ok()), None);
+        let slot = kept.as_deref_mut().unwrap_or(&mut own);
+        act(slot.get_or_insert_with(allocate))
     }
+}
 
-    /// Returns a batch to the pool.
-    #[inline]
-    pub(crate) fn give(&self, mut batch: Box<Batch>) {
-        batch.clear();
-        let mut kept = lock(&self.0);
-        if kept.len() < KEPT_MAX {
-            kept.push(batch);
-        }
-    }
+#[cold]
+fn allocate() -> Box<Batch> {
+    Box::new(Batch::gathered())
 }

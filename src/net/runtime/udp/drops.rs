@@ -24,6 +24,9 @@ pub(super) struct Drops {
 impl Drops {
     /// Returns whether `batch` reports new drops.
     pub(super) fn on_received(&self, batch: &RecvBatch) -> bool {
+        if batch.len <= batch.stride && batch.drops.is_none() && self.further.load(Relaxed) == 0 {
+            return false;
+        }
         let further = batch.len.saturating_sub(1) / batch.stride.max(1);
         self.record(u16::try_from(further).unwrap_or(u16::MAX), batch.drops)
     }

@@ -28,19 +28,22 @@ impl ConnectionRef {
         self.shard.expect_tasks();
         // The replaced wakers are dropped on return, after the connection's lock has been released.
         let mut replaced = [const { None }; N];
-        let enter = |state: &mut ConnectionState| {
-            state.compact();
-            for ((side, slot), replaced) in slots.iter().zip(&mut replaced) {
-                *replaced = self.waiters(*side).tasks.enter(slot, cx.waker());
-            }
-        };
         let polls = tokio::is_poll_due(&self.shard);
         if polls {
             if let Some(outcome) = self.try_or_receive(&mut attempt) {
                 return Poll::Ready(outcome);
             }
         }
-        let outcome = self.try_here(&mut attempt, enter);
+        let outcome = self.try_here(
+            &mut attempt,
+            #[inline(always)]
+            |state| {
+                state.compact();
+                for ((side, slot), replaced) in slots.iter().zip(&mut replaced) {
+                    *replaced = self.waiters(*side).tasks.enter(slot, cx.waker());
+                }
+            },
+        );
         if polls || outcome.is_none() {
             tokio::on_poll(&self.shard, outcome.is_some());
         }

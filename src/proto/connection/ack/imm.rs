@@ -103,6 +103,11 @@ impl Imm {
         imm
     }
 
+    /// Counts a packet that is a whole flight, and so needs no IMM unless that is mandatory.
+    pub(in crate::connection) fn on_lone_packet(&mut self) {
+        self.since = 1;
+    }
+
     /// Returns how many more packets like this one can be sent in mid-flight before one needs IMM.
     pub(in crate::connection) fn packets_until_imm(&self, packet: &OutgoingPacket) -> u64 {
         if packet.sent < EAGER_PACKETS {

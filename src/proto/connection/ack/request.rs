@@ -7,11 +7,18 @@ impl Connection {
     /// Returns whether the next packet sets IMM, the request for an immediate ACK. The `ends` flag
     /// is set if that packet is the last of the stream or of a send quantum.
     pub(in crate::connection) fn wants_imm(&mut self, ends: bool, is_last_of_batch: bool) -> bool {
+        let is_forced = ends || self.is_probing_timeout();
+        let is_first = !self.is_in_flight();
+        let has_more = self.send.snd_nxt() < self.send.end();
+        if is_first && !has_more && !is_forced && self.config.fast_paths {
+            self.imm.on_lone_packet();
+            return false;
+        }
         let waits_for_batch = is_last_of_batch && self.is_coalescing();
         let packet = OutgoingPacket {
-            is_forced: ends || self.is_probing_timeout(),
-            is_first: !self.is_in_flight(),
-            has_more: self.send.snd_nxt() < self.send.end(),
+            is_forced,
+            is_first,
+            has_more,
             is_blocked: self.is_last_admitted()
                 || self.send_grant == SendGrant::Wait
                 || waits_for_batch,

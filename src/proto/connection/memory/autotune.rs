@@ -35,10 +35,10 @@ const ROUNDS: u64 = 3;
 /// round trips of slow start. It is somewhat more than the initial window of RFC 6928 s2.
 const EXTRA_PACKETS: u64 = 16;
 /// Below this RTT, all data in flight is in the receiver's socket buffer.
-const SHORT_RTT: Duration = Duration::from_millis(1);
+const SHORT_RTT: Nanos = Nanos::of(Duration::from_millis(1));
 /// Below this RTT a path counts as local, as loopback always does. On a local path, data reaches
 /// the receiver's socket buffer as soon as it is sent.
-const LOCAL_RTT: Duration = Duration::from_micros(250);
+const LOCAL_RTT: Nanos = Nanos::of(Duration::from_micros(250));
 /// The largest receive window on a local path. With a smaller window, the two sides keep blocking
 /// each other, because a wakeup takes as long as sending 100 KiB. Measured on loopback: 1.1 GB/s
 /// with 256 KiB, 1.6 GB/s with 512 KiB, 2.0 GB/s with 1 MiB, and no gain with 2 MiB.
@@ -54,7 +54,7 @@ const LOCAL_SEND_MAX: usize = 1 << 20;
 const SCHEDULED_SEND_MAX: usize = (256 + 8) << 10;
 /// The minimum time between two adjustments of the receive window on a local path. Elsewhere they
 /// are one RTT apart, but on a local path the handshake's RTT underestimates the RTT under load.
-const LOCAL_ROUND: Duration = Duration::from_millis(1);
+const LOCAL_ROUND: Nanos = Nanos::of(Duration::from_millis(1));
 /// On a local path, the receive window grows only after the packets were large in this many
 /// consecutive tuning rounds, each about one RTT long. Small writes benefit from a small window,
 /// because they accumulate while it is closed. With a large window they are sent one by one, which
@@ -65,7 +65,7 @@ const LARGE_ROUNDS: u8 = 8;
 const LARGE_ON_LOOPBACK: u64 = 4_096;
 const LARGE: u64 = 1_000;
 /// A receiver probes for a new RTT sample once its last sample is this old.
-const SAMPLE_AGE_MAX: Duration = Duration::from_secs(1);
+const SAMPLE_AGE_MAX: Nanos = Nanos::of(Duration::from_secs(1));
 /// The receive window under memory pressure, in bytes. A few packets keep the stream moving.
 pub(crate) const SMALL_WINDOW: u32 = 16 << 10;
 /// The send buffer size under memory pressure, in bytes.
@@ -104,9 +104,9 @@ pub(in crate::connection) struct WindowTuner {
 pub(in crate::connection) struct Round {
     pub now: Time,
     /// The RTT, if it is known.
-    pub rtt: Option<Duration>,
+    pub rtt: Option<Nanos>,
     /// The minimum RTT, which excludes queueing and scheduling delays.
-    pub min_rtt: Option<Duration>,
+    pub min_rtt: Option<Nanos>,
     /// The peer has a loopback address.
     pub is_loopback: bool,
     /// The stream offset up to which the application has read.
@@ -177,16 +177,17 @@ impl WindowTuner {
     }
 
     /// Ends a tuning round, which lasts about one RTT, and computes the new receive window.
+    #[inline(always)]
     pub(in crate::connection) fn on_round(&mut self, round: Round) -> Tuned {
         let least = if round.is_local() {
             LOCAL_ROUND
         } else {
-            Duration::ZERO
+            Nanos::ZERO
         };
         let rtt = round.rtt.unwrap_or(SAMPLE_AGE_MAX).max(least);
         let drained = round.read.since(self.read_at);
         self.count_large_rounds(&round, drained);
-        let follows_pause = round.now - self.round_at >= rtt * 2;
+        let follows_pause = round.now.since(self.round_at) >= rtt * 2;
         // After a pause, the bytes read in the previous tuning round say nothing about how fast the
         // read rate is growing.
         let before = if follows_pause || self.drained_before == 0 {
@@ -195,7 +196,7 @@ impl WindowTuner {
             self.drained_before
         };
         self.round_at = round.now;
-        self.due_at = round.now + rtt;
+        self.due_at = round.now.plus(rtt);
         self.read_at = round.read;
         self.drained_before = drained;
         let expected = drained + drained.min(2 * drained.saturating_sub(before));
@@ -211,8 +212,11 @@ impl WindowTuner {
         if round.is_tight {
             return self.initial.min(SMALL_WINDOW.into());
         }
-        let wanted = (ROUNDS * expected).saturating_add(EXTRA_PACKETS * round.mss);
         let window_max = self.window_max(round);
+        if window_max == self.initial {
+            return self.initial;
+        }
+        let wanted = (ROUNDS * expected).saturating_add(EXTRA_PACKETS * round.mss);
         let grown = if expected > 0 && round.rtt.is_some() {
             wanted.min(window_max)
         } else {
@@ -252,10 +256,10 @@ impl WindowTuner {
     fn wants_sample(&mut self, round: &Round) -> bool {
         let is_old = self
             .sampled_at
-            .is_none_or(|at| round.now - at >= SAMPLE_AGE_MAX);
-        let has_flowed = round.received.since(self.received_at) >= round.window / 4;
+            .is_none_or(|at| round.now.since(at) >= SAMPLE_AGE_MAX);
+        let has_flowed = || round.received.since(self.received_at) >= round.window / 4;
         let flows = round.received > std::mem::replace(&mut self.received_before, round.received);
-        let wants = is_old && has_flowed && flows && self.max > self.initial;
+        let wants = is_old && has_flowed() && flows && self.max > self.initial;
         if wants {
             // Count the request as a sample, so that an unanswered probe is not repeated until the
             // next sample is due.
@@ -280,7 +284,7 @@ impl Connection {
     /// [`Connection::set_near`] has marked it so.
     pub fn is_near(&self) -> bool {
         let min_rtt = self.recovery.rtt().min_nanos();
-        self.recovery.is_low_rtt() || min_rtt.is_some_and(|rtt| rtt < Nanos::of(LOCAL_RTT))
+        self.recovery.is_low_rtt() || min_rtt.is_some_and(|rtt| rtt < LOCAL_RTT)
     }
 
     pub(in crate::connection) fn is_loopback(&self) -> bool {
@@ -309,8 +313,8 @@ impl Connection {
         let rtt = self.recovery.rtt();
         let tuned = self.tuner.on_round(Round {
             now,
-            rtt: rtt.srtt().map(|_| rtt.expected()),
-            min_rtt: rtt.min_rtt(),
+            rtt: rtt.smoothed_nanos().map(|_| rtt.expected_nanos()),
+            min_rtt: rtt.min_nanos(),
             is_loopback: self.is_loopback(),
             read: self.assembler.read_offset(),
             received: self.assembler.rcv_nxt(),
@@ -325,19 +329,16 @@ impl Connection {
     }
 
     /// Resizes the send buffer after the congestion window may have changed.
+    #[inline(always)]
     pub(in crate::connection) fn tune_send(&mut self) {
         if self.account.is_tight() {
             return self.reduce_send_capacity();
         }
-        let is_tuned = self.config.send_buffer() < self.config.send_buffer_max();
-        if self.is_crowded || (self.receive_limit.is_peer_short && is_tuned) {
+        let is_tuned = || self.config.send_buffer() < self.config.send_buffer_max();
+        if self.is_crowded || (self.receive_limit.is_peer_short && is_tuned()) {
             return self
                 .send
                 .set_capacity(self.config.send_buffer().min(SCHEDULED_SEND_MAX));
-        }
-        let (least, mut most) = (self.config.send_buffer(), self.config.send_buffer_max());
-        if self.is_local() {
-            most = most.min(LOCAL_SEND_MAX).max(least);
         }
         let cwnd = usize::try_from(self.effective_cwnd()).unwrap_or(usize::MAX);
         // Data that was acknowledged behind a gap still occupies the buffer.
@@ -345,10 +346,20 @@ impl Connection {
         let held = sent.saturating_sub(self.recovery.bytes_in_flight());
         let held = usize::try_from(held).unwrap_or(usize::MAX);
         let wanted = cwnd.saturating_mul(2).saturating_add(held);
-        let wanted = wanted.clamp(least, most);
+        let wanted = wanted.max(self.config.send_buffer());
         if wanted > self.send.capacity() {
-            self.send.set_capacity(wanted);
+            self.grow_send_buffer(wanted);
         }
+    }
+
+    #[inline(never)]
+    fn grow_send_buffer(&mut self, wanted: usize) {
+        let mut most = self.config.send_buffer_max();
+        if self.is_local() {
+            most = most.min(LOCAL_SEND_MAX).max(self.config.send_buffer());
+        }
+        let capacity = wanted.min(most).max(self.send.capacity());
+        self.send.set_capacity(capacity);
     }
 
     /// Reduces the send buffer's capacity under memory pressure.

@@ -15,8 +15,8 @@ impl Connection {
     /// Returns the receive window that lets the peer keep sending while it fills the gaps. It is 0
     /// under memory pressure, and on a path where the window must fit in the socket buffer.
     pub(super) fn window_for_gaps(&self) -> u64 {
-        let is_far = self.recovery.rtt().min_rtt() >= Some(Inflow::NEAR_RTT);
-        if !is_far || self.is_local() || self.account.is_tight() {
+        let is_far = || self.recovery.rtt().min_rtt() >= Some(Inflow::NEAR_RTT);
+        if self.assembler.gaps() == 0 || !is_far() || self.is_local() || self.account.is_tight() {
             return 0;
         }
         let held = self.assembler.highest().since(self.assembler.rcv_nxt());

@@ -21,12 +21,10 @@ impl Connection {
     #[inline]
     pub(in crate::connection) fn is_coalescing(&self) -> bool {
         let snd_nxt = self.send.snd_nxt();
-        let unsent = self.send.end().since(snd_nxt);
-        // The first check is cheap, and spares most packets the computation of the exact batch
-        // size.
-        (1..len_u64(BATCH_BYTES_MAX)).contains(&unsent)
-            && snd_nxt.since(self.send.snd_una()) >= COALESCE_FLIGHT_MIN
-            && unsent < self.batch_payload()
+        snd_nxt.since(self.send.snd_una()) >= COALESCE_FLIGHT_MIN
+            // This check spares most packets the computation of the exact batch size.
+            && (1..len_u64(BATCH_BYTES_MAX)).contains(&self.unsent())
+            && self.unsent() < self.batch_payload()
             && !self.send_half.is_shut()
             && self.is_local()
     }

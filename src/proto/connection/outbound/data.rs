@@ -29,7 +29,7 @@ impl Connection {
         size: usize,
         batch: &mut Batch,
     ) -> bool {
-        let is_last_of_batch = batch.room_for_more(size) <= 1;
+        let is_last_of_batch = !batch.has_room_for_two(size);
         let hollow_above = batch.hollow_above().filter(|_| !self.is_secure());
         let Some(room) = packet_space(size, batch) else {
             return false;
@@ -66,13 +66,14 @@ impl Connection {
             retransmitted: is_retransmission,
         };
         packet.flags(flags);
-        let (payload, pieces) = (range_len(&range), self.send.pieces(range.clone()));
+        let payload = range_len(&range);
         let len = if hollow_above.is_some_and(|least| payload > least) {
-            let len = packet.finish_hollow(payload, pieces);
+            let len = packet.finish_hollow(payload, self.send.pieces(range.clone()));
             batch.push_hollow(len, range.clone());
             len
         } else {
-            pieces.for_each(|piece| packet.payload(piece));
+            self.send
+                .copy(range.clone(), packet.extend_payload(payload));
             let len = packet.finish();
             batch.push(len);
             len

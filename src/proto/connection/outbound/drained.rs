@@ -6,6 +6,7 @@ use crate::connection::lifecycle::SendHalf;
 use crate::connection::{Connection, Phase};
 use crate::recovery::Limit;
 use crate::time::{Time, Timer};
+use crate::wire::Batch;
 
 impl Connection {
     /// Stands in for a [`Connection::poll_transmit`] that would return `None`, without a batch.
@@ -25,6 +26,25 @@ impl Connection {
         if self.wants.liveness || self.acks.is_due(now) || self.wants_window_update() {
             return false;
         }
+        self.on_nothing_to_send(now);
+        self.settle_memory();
+        true
+    }
+
+    /// Like [`Connection::poll_drained`], but does not repeat the checks that were made for `batch`.
+    /// The socket must have accepted all of it, and the connection must have had no input since.
+    #[doc(hidden)]
+    pub fn poll_drained_after(&mut self, now: Time, batch: &Batch) -> bool {
+        // Encryption may have asked for a PROBE.
+        let is_drained = batch.is_last() && !self.wants.liveness;
+        if is_drained {
+            self.on_nothing_to_send(now);
+        }
+        is_drained
+    }
+
+    #[inline(always)]
+    fn on_nothing_to_send(&mut self, now: Time) {
         self.begin_batch(now);
         self.timers.stop(Timer::Pacing);
         self.limits.record(now, Some(Limit::Application));
@@ -32,8 +52,6 @@ impl Connection {
         if self.recovery.log().is_on() {
             self.trace_changes(now);
         }
-        self.account.settle(self.memory());
-        true
     }
 
     /// Returns whether data, a timeout probe, a repair packet or the close may need attention.

@@ -38,9 +38,7 @@ impl Connection {
             let mut packet = self.numbered_builder(number, room, Kind::Data);
             packet.aux(plain.tracked);
             packet.offset(plain.offset.get());
-            for piece in self.send.pieces(range) {
-                packet.payload(piece);
-            }
+            self.send.copy(range, packet.extend_payload(payload));
             let len = packet.finish();
             batch.push(len);
             number = number.next();

@@ -49,7 +49,7 @@ impl Connection {
             .lost_plan()
             .or_else(|| self.new_plan(now, batch))
             .or_else(|| self.fin_plan());
-        let data = match self.is_datagram_next(data.is_some()) {
+        let data = match self.datagrams.is_waiting() && self.is_datagram_next(data.is_some()) {
             true => Some(Plan::Datagram),
             false => data,
         };
@@ -102,13 +102,16 @@ impl Connection {
         let snd_nxt = self.send.snd_nxt();
         let unsent = self.send.end().since(snd_nxt);
         let room = self.send_credit.limit().since(snd_nxt);
+        if unsent <= room {
+            return unsent > 0;
+        }
         let small = self.wants.small_segment && room > 0;
         // The window counts only payload, so exclude the header from the size of a full packet.
         let payload = self
             .mss()
             .saturating_sub(len_u64(self.overhead()))
             .min(WORTH_SENDING);
-        unsent > 0 && (small || self.send_credit.is_worth_sending(snd_nxt, unsent, payload))
+        small || self.send_credit.is_worth_sending(snd_nxt, unsent, payload)
     }
 
     /// Plans the FIN, which needs no space in the peer's window. It is sent after all stream data

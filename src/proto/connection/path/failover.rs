@@ -128,6 +128,7 @@ impl Failover {
         self.active.as_ref().is_some_and(|it| it.outage.is_some())
     }
 
+    #[inline]
     pub(in crate::connection) fn deadline(&self) -> Option<Deadline> {
         let active = self.active.as_ref().filter(|it| !it.is_due)?;
         let outage = active.outage.as_ref().map(Schedule::deadline);

@@ -72,6 +72,7 @@ impl Silence {
 
 impl Connection {
     /// Records a new DATA packet, and whether it ends the data that the peer had queued.
+    #[inline(always)]
     pub(in crate::connection) fn on_data_packet(
         &mut self,
         now: Time,
@@ -89,7 +90,7 @@ impl Connection {
     }
 
     /// Records the arrival of `count` new DATA packets.
-    #[inline]
+    #[inline(always)]
     pub(in crate::connection) fn on_data_packets(&mut self, now: Time, count: u32) {
         self.idle.used_at = now;
         self.idle_probe.on_data_received(now);
@@ -104,7 +105,7 @@ impl Connection {
     }
 
     /// Restarts the wait for more data, or stops it if the peer has none that it may send.
-    #[inline]
+    #[inline(always)]
     pub(in crate::connection) fn expect_data(&mut self, now: Time) {
         self.silence.since = now;
         if !self.is_data_due() {

@@ -1,5 +1,7 @@
 //! Tests for the known pitfalls of delivery rate sampling.
 
+use std::time::Duration;
+
 use super::*;
 
 const SIZE: u64 = 1_000;
@@ -44,7 +46,8 @@ impl Flow {
             self.inflight -= SIZE;
         }
         let number = PacketNumber::new(u64::try_from(newest).unwrap());
-        self.delivery.sample(number, &self.sent[newest], MIN_RTT)
+        self.delivery
+            .sample(number, &self.sent[newest], Nanos::of(MIN_RTT))
     }
 
     fn lose(&mut self) {
@@ -112,7 +115,7 @@ fn zero_interval_gives_no_rate() {
     flow.delivery.on_delivered(at(0), SIZE);
     let sample = flow
         .delivery
-        .sample(PacketNumber::new(0), &flow.sent[0], Duration::ZERO);
+        .sample(PacketNumber::new(0), &flow.sent[0], Nanos::ZERO);
     assert_eq!((sample.interval, sample.rate), (Duration::ZERO, None));
 }
 
@@ -301,7 +304,7 @@ fn samples_stay_exact_after_ten_terabytes() {
         let sent = delivery.on_sent(now, number, size, 0);
         delivery.on_lost(size / 100);
         delivery.on_delivered(at(10 * step + 10), size - size / 100);
-        sample = delivery.sample(number, &sent, MIN_RTT);
+        sample = delivery.sample(number, &sent, Nanos::of(MIN_RTT));
     }
     assert_eq!(delivery.delivered() + delivery.lost(), 10_500_000_000_000);
     assert_eq!((sample.delivered, sample.lost), (1_485_000_000, 15_000_000));

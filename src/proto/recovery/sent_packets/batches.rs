@@ -47,10 +47,11 @@ impl Snapshot {
 }
 
 /// A checkpoint of [`Batches`], for rolling back packets that were not sent.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(in crate::recovery) struct Mark {
     end: u32,
-    newest: Option<Snapshot>,
+    /// The only field of the newest snapshot that later packets can change.
+    tx_in_flight: u64,
     bytes: usize,
 }
 
@@ -79,9 +80,7 @@ impl Batches {
                 self.bytes = size;
             }
         }
-        let newest = u32::try_from(self.ring.len() - 1)
-            .expect("fewer batches are in flight than a u32 counts");
-        self.first.wrapping_add(newest)
+        self.end().wrapping_sub(1)
     }
 
     /// Returns the snapshot of a tracked packet's batch.
@@ -90,11 +89,15 @@ impl Batches {
         &self.ring[index]
     }
 
+    pub(super) fn oldest(&self) -> Option<&Snapshot> {
+        self.ring.front()
+    }
+
     /// Returns a checkpoint of the current state.
     pub(super) fn mark(&self) -> Mark {
         Mark {
             end: self.end(),
-            newest: self.ring.back().copied(),
+            tx_in_flight: self.ring.back().map_or(0, |it| it.tx_in_flight),
             bytes: self.bytes,
         }
     }
@@ -103,8 +106,8 @@ impl Batches {
     /// at `mark`.
     pub(super) fn restore(&mut self, mark: Mark) {
         while self.end() != mark.end && self.ring.pop_back().is_some() {}
-        if let (Some(newest), Some(was)) = (self.ring.back_mut(), mark.newest) {
-            *newest = was;
+        if let Some(newest) = self.ring.back_mut() {
+            newest.tx_in_flight = mark.tx_in_flight;
         }
         self.bytes = mark.bytes;
     }

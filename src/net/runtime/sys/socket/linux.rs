@@ -11,17 +11,18 @@
 
 mod headers;
 mod marking;
+mod mmsg;
+mod receive;
 mod send;
 
 use std::io::{self, IoSliceMut};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd};
 use std::sync::{Arc, OnceLock};
 
-use aqueduct_proto::wire::{Ecn, Meta, Slab};
+use aqueduct_proto::wire::Ecn;
 use mio::event::Source;
 use mio::{Interest, Registry, Token};
-use nix::cmsg_space;
 use nix::errno::Errno;
 use nix::libc;
 use nix::sys::socket::sockopt::{
@@ -38,8 +39,12 @@ use socket2::SockRef;
 
 use self::marking::Marking;
 use super::ports::PortUse;
-use super::{Icmp, IcmpReport, RecvBatch, SocketOptions, adopt_plain, open_plain};
-use crate::runtime::sys::slabs::Slabs;
+use super::{Icmp, IcmpReport, SocketOptions, adopt_plain, open_plain};
+
+pub(crate) use receive::Receiver;
+
+/// Space for an extended error, and for the control messages that any datagram may have.
+const ERROR_CONTROL_BYTES: usize = 256;
 
 /// A UDP socket.
 #[derive(Debug)]
@@ -61,44 +66,6 @@ pub(crate) struct Socket {
     /// Whether the kernel supports GSO. Before Linux 4.18, it would send a batch as one datagram
     /// without any error.
     pub(super) has_gso: bool,
-}
-
-/// Receive buffers, which any number of sockets can share.
-#[derive(Debug)]
-pub(crate) struct Receiver {
-    slabs: Slabs,
-    control: Vec<u8>,
-}
-
-impl Receiver {
-    pub(crate) fn new() -> Self {
-        Receiver {
-            slabs: Slabs::new(),
-            control: cmsg_space!(
-                libc::in6_pktinfo,
-                libc::in_pktinfo,
-                libc::c_int,
-                libc::c_int,
-                u32,
-                [u8; size_of::<libc::sock_extended_err>() + size_of::<libc::sockaddr_in6>()]
-            ),
-        }
-    }
-
-    /// Returns the first `len` received bytes.
-    pub(crate) fn bytes(&self, len: usize) -> &[u8] {
-        self.slabs.bytes(len)
-    }
-
-    /// Like `bytes`, but mutable. Call it before any connection references the buffer.
-    pub(crate) fn bytes_mut(&mut self, len: usize) -> &mut [u8] {
-        self.slabs.bytes_mut(len)
-    }
-
-    /// Returns the slab that holds the received bytes.
-    pub(crate) fn slab(&self) -> Option<&Arc<Slab>> {
-        Some(self.slabs.latest())
-    }
 }
 
 impl Socket {
@@ -181,53 +148,14 @@ impl Socket {
         super::ttl(&SockRef::from(&self.io), self.v4)
     }
 
-    /// Receives one datagram or GRO batch.
-    ///
-    /// # Errors
-    /// `WouldBlock` if there is none. The socket remains usable after any error.
-    pub(crate) fn receive(&self, into: &mut Receiver) -> io::Result<RecvBatch> {
-        if self.has_successors() {
-            return Err(io::ErrorKind::WouldBlock.into());
-        }
-        let Receiver { slabs, control } = into;
-        let mut slices = [IoSliceMut::new(slabs.space())];
-        let message = recvmsg::<SockaddrStorage>(
-            self.io.as_raw_fd(),
-            &mut slices,
-            Some(control),
-            MsgFlags::MSG_DONTWAIT,
-        )?;
-        let from = message
-            .address
-            .as_ref()
-            .and_then(socket_addr)
-            .ok_or(Errno::EAFNOSUPPORT)?;
-        let mut batch = RecvBatch {
-            meta: Meta {
-                from,
-                to_ip: self.sole_ip,
-                ecn: None,
-            },
-            len: message.bytes,
-            stride: message.bytes,
-            truncated: message.flags.contains(MsgFlags::MSG_TRUNC),
-            drops: None,
-        };
-        for cmsg in message.cmsgs().into_iter().flatten() {
-            batch.apply_cmsg(&cmsg);
-        }
-        self.relay(&mut batch, into);
-        Ok(batch)
-    }
-
     /// Takes one entry from the error queue, and stores the packet that it quotes in `into`.
     pub(crate) fn receive_error(&self, into: &mut Receiver) -> Option<IcmpReport> {
-        let Receiver { slabs, control } = into;
-        let mut slices = [IoSliceMut::new(slabs.space())];
+        let mut slices = [IoSliceMut::new(into.slabs.space())];
+        let mut control = vec![0; ERROR_CONTROL_BYTES];
         let message = recvmsg::<SockaddrStorage>(
             self.io.as_raw_fd(),
             &mut slices,
-            Some(control),
+            Some(&mut control),
             MsgFlags::MSG_ERRQUEUE | MsgFlags::MSG_DONTWAIT,
         )
         .ok()?;
@@ -289,7 +217,7 @@ impl Socket {
         false
     }
 
-    fn relay(&self, _: &mut RecvBatch, _: &mut Receiver) {}
+    fn relay(&self, _: &mut [super::RecvBatch], _: &mut Receiver) {}
 }
 
 impl Source for Socket {
@@ -313,30 +241,6 @@ impl Source for Socket {
     }
 }
 
-impl RecvBatch {
-    /// Applies the contents of a control message.
-    fn apply_cmsg(&mut self, cmsg: &ControlMessageOwned) {
-        match cmsg {
-            ControlMessageOwned::UdpGroSegments(stride) => {
-                self.stride = usize::try_from(*stride).unwrap_or(self.len);
-            }
-            ControlMessageOwned::Ipv4Tos(tos) => self.meta.ecn = ecn(i32::from(*tos)),
-            ControlMessageOwned::Ipv6TClass(class) => self.meta.ecn = ecn(*class),
-            ControlMessageOwned::Ipv4PacketInfo(info) => {
-                let ip = Ipv4Addr::from(info.ipi_addr.s_addr.to_ne_bytes());
-                self.meta.to_ip = Some(IpAddr::V4(ip));
-            }
-            ControlMessageOwned::Ipv6PacketInfo(info) => {
-                let ip = Ipv6Addr::from(info.ipi6_addr.s6_addr);
-                self.meta.to_ip = Some(IpAddr::V6(ip));
-            }
-            ControlMessageOwned::RxqOvfl(drops) => self.drops = Some(*drops),
-            _ => {}
-        }
-    }
-}
-
-#[inline]
 fn socket_addr(address: &SockaddrStorage) -> Option<SocketAddr> {
     if let Some(v4) = address.as_sockaddr_in() {
         return Some(SocketAddr::from((v4.ip(), v4.port())));

@@ -15,7 +15,9 @@ use quinn_udp::{EcnCodepoint, RecvMeta, UdpSocketState};
 use socket2::SockRef;
 
 use super::ports::PortUse;
-use super::{Icmp, IcmpReport, RecvBatch, SendFailure, SocketOptions, adopt_plain, open_plain};
+use super::{
+    Icmp, IcmpReport, RecvBatch, Remaining, SendFailure, SocketOptions, adopt_plain, open_plain,
+};
 use crate::runtime::sys::slabs::Slabs;
 use crate::runtime::sys::{Mutex, lock};
 
@@ -50,6 +52,9 @@ impl Receiver {
             slabs: Slabs::new(),
         }
     }
+
+    /// Does nothing, because a call receives only one batch.
+    pub(crate) fn select(&mut self, _index: usize) {}
 
     /// Returns the first `len` received bytes.
     pub(crate) fn bytes(&self, len: usize) -> &[u8] {
@@ -117,6 +122,17 @@ impl Socket {
     /// Returns the TTL or hop limit of outgoing packets.
     pub(crate) fn ttl(&self) -> io::Result<u32> {
         super::ttl(&SockRef::from(&self.io), self.v4)
+    }
+
+    /// Like [`Socket::receive`], but adds the batch to `batches`.
+    pub(crate) fn receive_several(
+        &self,
+        into: &mut Receiver,
+        _most: usize,
+        batches: &mut Vec<RecvBatch>,
+    ) -> io::Result<Remaining> {
+        batches.push(self.receive(into)?);
+        Ok(Remaining::Unknown)
     }
 
     /// Receives one datagram or GRO batch.

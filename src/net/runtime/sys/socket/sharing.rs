@@ -298,9 +298,13 @@ impl Socket {
         self.port_if(|port| &port.had_successors).is_some()
     }
 
-    /// Relays the datagrams of a received batch that are for predecessors, and removes them.
-    pub(super) fn relay(&self, batch: &mut RecvBatch, receiver: &mut Receiver) {
-        if let Some(port) = self.port_if(|port| &port.has_predecessors) {
+    /// Relays the datagrams of received batches that are for predecessors, and removes them.
+    pub(super) fn relay(&self, batches: &mut [RecvBatch], receiver: &mut Receiver) {
+        let Some(port) = self.port_if(|port| &port.has_predecessors) else {
+            return;
+        };
+        for (index, batch) in batches.iter_mut().enumerate() {
+            receiver.select(index);
             let bytes = receiver.bytes_mut(batch.len);
             if !batch.truncated {
                 batch.len = predecessor::relay(&port.predecessors(), batch, bytes);

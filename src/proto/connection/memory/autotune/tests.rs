@@ -8,7 +8,7 @@ use super::{
 };
 use crate::config::Config;
 use crate::stream::RecvCredit;
-use crate::time::Time;
+use crate::time::{Nanos, Time};
 use crate::wire::Offset;
 
 const MSS: u64 = 1_452;
@@ -31,8 +31,8 @@ impl Reader {
             tuner,
             round: Round {
                 now: Time::ZERO,
-                rtt: Some(RTT),
-                min_rtt: Some(RTT),
+                rtt: Some(Nanos::of(RTT)),
+                min_rtt: Some(Nanos::of(RTT)),
                 is_loopback: false,
                 read: Offset::ZERO,
                 received: Offset::ZERO,
@@ -127,17 +127,17 @@ fn burst_after_pause_is_not_mistaken_for_slow_start() {
 fn low_rtt_caps_window_at_half_the_socket_buffer() {
     let mut reader = Reader::new(&Config::default());
     reader.tuner.set_socket_buffer(800_000);
-    reader.round.min_rtt = Some(Duration::from_micros(300));
+    reader.round.min_rtt = Some(Nanos::of(Duration::from_micros(300)));
     for _ in 0..9 {
         assert!(reader.round(RTT, 1 << 20) <= 400_000);
     }
     assert_eq!(reader.round.window, 400_000);
-    reader.round.min_rtt = Some(Duration::from_millis(1));
+    reader.round.min_rtt = Some(Nanos::of(Duration::from_millis(1)));
     assert!(
         reader.round(RTT, 1 << 20) > 1 << 20,
         "a longer path is not limited by the socket buffer"
     );
-    reader.round.min_rtt = Some(Duration::from_micros(999));
+    reader.round.min_rtt = Some(Nanos::of(Duration::from_micros(999)));
     assert_eq!(
         reader.round(RTT, 1 << 20),
         400_000,
@@ -149,7 +149,7 @@ fn low_rtt_caps_window_at_half_the_socket_buffer() {
 fn same_host_window_grows_to_cap_with_large_packets() {
     let mut reader = Reader::new(&Config::default());
     reader.tuner.set_socket_buffer(8 << 20);
-    reader.round.min_rtt = Some(Duration::from_micros(249));
+    reader.round.min_rtt = Some(Nanos::of(Duration::from_micros(249)));
     for _ in 1..LARGE_ROUNDS {
         assert_eq!(reader.round(RTT, 1 << 20), INITIAL, "not yet");
     }
@@ -159,7 +159,7 @@ fn same_host_window_grows_to_cap_with_large_packets() {
         LOCAL_WINDOW_MAX,
         "a small read in full packets keeps the window"
     );
-    reader.round.min_rtt = Some(Duration::from_millis(3));
+    reader.round.min_rtt = Some(Nanos::of(Duration::from_millis(3)));
     reader.round.is_loopback = true;
     reader.packet = 16_304;
     assert_eq!(
@@ -191,7 +191,7 @@ fn loopback_window_does_not_grow_with_small_packets() {
 fn loopback_window_is_tuned_at_most_once_per_millisecond() {
     let mut reader = Reader::new(&Config::default());
     reader.round.is_loopback = true;
-    reader.round.rtt = Some(Duration::from_micros(40));
+    reader.round.rtt = Some(Nanos::of(Duration::from_micros(40)));
     reader.round(RTT, 1 << 20);
     assert!(
         !reader
@@ -305,8 +305,8 @@ proptest! {
                     if tuner.is_due(now) {
                         let tuned = tuner.on_round(Round {
                             now,
-                            rtt: Some(Duration::from_micros(rtt_micros)),
-                            min_rtt: Some(Duration::from_micros(rtt_micros)),
+                            rtt: Some(Nanos::of(Duration::from_micros(rtt_micros))),
+                            min_rtt: Some(Nanos::of(Duration::from_micros(rtt_micros))),
                             is_loopback: false,
                             read,
                             received,

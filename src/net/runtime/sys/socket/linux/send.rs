@@ -20,7 +20,7 @@ impl Socket {
     ///
     /// # Errors
     /// See [`SendFailure`]. On an error, nothing was sent.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn send(
         &self,
         to: &Transmit,
@@ -44,7 +44,7 @@ impl Socket {
     }
 
     /// Sends with the control messages that are needed for GSO, ECN and the source address.
-    #[inline]
+    #[inline(always)]
     fn send_slices(
         &self,
         to: &Transmit,
@@ -98,6 +98,7 @@ impl Socket {
 
     /// Sends one datagram without control messages. This saves the kernel copying a header and an
     /// iovec.
+    #[inline(always)]
     fn send_plain(&self, to: &SocketAddr, bytes: &[u8]) -> Result<(), Errno> {
         let sent = rustix::io::retry_on_intr(|| match self.connected {
             true => rustix::net::send(&self.io, bytes, SendFlags::DONTWAIT),
