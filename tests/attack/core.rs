@@ -1,4 +1,4 @@
-//! Attacks on the protocol state machines, without I/O. docs/LIMITS.md defines the attack numbers.
+//! Attacks on the protocol state machines, without I/O. tests/COVERAGE.md defines their numbers.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! Many peers that together exceed the endpoint's memory budget (attacks 14 and 16 in
-//! docs/LIMITS.md).
+//! tests/COVERAGE.md).
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;

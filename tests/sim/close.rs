@@ -70,7 +70,7 @@ fn linger_delivers_data_or_resets_on_timeout() {
 }
 
 /// The server closes with unread data. The client receives the server's bytes and then a reset
-/// (docs/SEMANTICS.md, rows 3, 5 and 22).
+/// (tests/COVERAGE.md, rows 3, 5 and 22).
 #[test]
 fn close_with_unread_data_sends_queued_data_before_reset() {
     let mut pair = Pair::new(5, path());
@@ -98,7 +98,7 @@ fn close_with_unread_data_sends_queued_data_before_reset() {
 }
 
 /// After a reset, reads return the data already received, then the error once, then EOF
-/// (docs/SEMANTICS.md, row 5).
+/// (tests/COVERAGE.md, row 5).
 #[test]
 fn reset_is_reported_once_after_buffered_data() {
     let mut pair = Pair::new(6, path());

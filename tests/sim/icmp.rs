@@ -8,7 +8,7 @@ use aqueduct::sim::{Link, Rejecter};
 
 use crate::{Pair, ms, secs};
 
-/// Connecting to a closed port fails in one RTT (docs/SEMANTICS.md, row 11).
+/// Connecting to a closed port fails in one RTT (tests/COVERAGE.md, row 11).
 #[test]
 fn a_closed_port_refuses_the_connection() {
     let mut pair = Pair::new(1, Link::new().delay(ms(10)));
@@ -23,7 +23,7 @@ fn a_closed_port_refuses_the_connection() {
     assert_eq!(pair.sim.now() - begin, ms(20));
 }
 
-/// The peer's process is killed during a transfer to it (docs/SEMANTICS.md, row 25).
+/// The peer's process is killed during a transfer to it (tests/COVERAGE.md, row 25).
 #[test]
 fn killed_peer_is_detected_within_a_second_of_the_unreachable_timeout() {
     let chosen = |timeout| Config::default().with_unreachable_timeout(timeout);

@@ -5,7 +5,7 @@
 //! each case expects what TCP really does.
 //!
 //! Where aqueduct differs by design, a case branches on `KERNEL` and asserts both results. A name
-//! that starts with `row_07` refers to row 7 of the table in docs/SEMANTICS.md.
+//! that starts with `row_07` checks the seventh situation in tests/COVERAGE.md.
 #![expect(
     clippy::duplicate_mod,
     reason = "the cases are compiled once per transport"

@@ -12,7 +12,7 @@ use shuttle::rand::{Rng, thread_rng};
 use super::poll::{Interest, Registry, Token};
 use super::sync::{Mutex, held};
 use super::world::world;
-use crate::runtime::sys::socket::{IcmpReport, RecvBatch, SendFailure, SocketOptions};
+use crate::runtime::sys::socket::{IcmpReport, RecvBatch, Remaining, SendFailure, SocketOptions};
 
 /// A socket's receive queue.
 #[derive(Debug, Default)]
@@ -48,6 +48,8 @@ impl Receiver {
     pub(crate) fn new() -> Self {
         Receiver(Vec::new())
     }
+
+    pub(crate) fn select(&mut self, _: usize) {}
 
     pub(crate) fn bytes(&self, len: usize) -> &[u8] {
         &self.0[..len.min(self.0.len())]
@@ -112,6 +114,19 @@ impl Socket {
 
     pub(crate) fn ttl(&self) -> io::Result<u32> {
         Ok(64)
+    }
+
+    pub(crate) fn receive_several(
+        &self,
+        into: &mut Receiver,
+        _: usize,
+        batches: &mut Vec<RecvBatch>,
+    ) -> io::Result<Remaining> {
+        batches.push(self.receive(into)?);
+        Ok(match self.inbox.lock().datagrams.is_empty() {
+            true => Remaining::Nothing,
+            false => Remaining::Unknown,
+        })
     }
 
     pub(crate) fn receive(&self, into: &mut Receiver) -> io::Result<RecvBatch> {
