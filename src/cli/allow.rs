@@ -191,7 +191,7 @@ impl AllowFile {
         let polls = self.unchanged_polls;
         // Keep trying after a failure, which may not be the file's fault.
         let is_due = polls <= RECENT_POLLS || self.problem.is_some();
-        if !is_due || polls % SETTLED_POLLS != 0 {
+        if !is_due || !polls.is_multiple_of(SETTLED_POLLS) {
             return Ok(false);
         }
         let read = self.read();

@@ -35,7 +35,7 @@ impl App for Messages {
             let got = &buffer[self.read % self.size..][..len];
             assert_eq!(content::mismatch(1, self.read as u64, got), None);
             self.read += len;
-            if self.read % self.size == 0 {
+            if self.read.is_multiple_of(self.size) {
                 self.latencies.borrow_mut().push(now - due(self.read - 1));
             }
         }

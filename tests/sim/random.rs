@@ -647,13 +647,14 @@ fn check(scenario: &Scenario, sim: &Sim, keys: &[ConnectionKey]) {
         if scenario.is_orderly() && !sim.is_delivered(key) {
             sim.fail(&format!("bytes are missing: {report:?}\n{scenario:#?}"));
         }
-        if let Some(peer) = sim.peer(key) {
-            if scenario.is_orderly() && !sim.is_delivered(peer) {
-                sim.fail(&format!(
-                    "bytes are missing: {:?}\n{scenario:#?}",
-                    sim.report(peer)
-                ));
-            }
+        if let Some(peer) = sim.peer(key)
+            && scenario.is_orderly()
+            && !sim.is_delivered(peer)
+        {
+            sim.fail(&format!(
+                "bytes are missing: {:?}\n{scenario:#?}",
+                sim.report(peer)
+            ));
         }
     }
 }

@@ -87,10 +87,10 @@ struct Node {
 
 impl Service for Node {
     async fn call(&self, cx: CallCx, body: BodyReader) -> Result<Reply, Status> {
-        if let Some(peers) = &self.peers {
-            if RaftService::<KvTypes>::handles(cx.method) {
-                return peers.call(cx, body).await;
-            }
+        if let Some(peers) = &self.peers
+            && RaftService::<KvTypes>::handles(cx.method)
+        {
+            return peers.call(cx, body).await;
         }
         let method = cx.method;
         let body = body.read_whole(16 << 20).await;

@@ -158,10 +158,9 @@ impl<S: StateMachine> Participant<'_, S> {
             let chain = view.chain(S::NAME).map_err(NodeError::Incompatible)?;
             if let Some((chain, (adopted, _))) =
                 chain.as_ref().zip(shared.membership.borrow().as_ref())
+                && !chain.may_follow(adopted)
             {
-                if !chain.may_follow(adopted) {
-                    return Ok("the control plane has an earlier membership");
-                }
+                return Ok("the control plane has an earlier membership");
             }
             let chain = match self.step(chain, &view)? {
                 Step::Propose(chain) if self.may_propose(&chain).await => chain,

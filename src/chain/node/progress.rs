@@ -41,10 +41,10 @@ async fn probe_bypass<S: StateMachine>(shared: &Shared<S>) -> Infallible {
     loop {
         sleep(shared.config.lease / TICKS_PER_LEASE).await;
         let bypass = shared.lock().watchdog.bypass(shared.now()).cloned();
-        if let Some(member) = bypass {
-            if reaches(shared, &member).await {
-                shared.lock().watchdog.on_bypass(shared.now());
-            }
+        if let Some(member) = bypass
+            && reaches(shared, &member).await
+        {
+            shared.lock().watchdog.on_bypass(shared.now());
         }
     }
 }

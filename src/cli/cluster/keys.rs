@@ -65,12 +65,12 @@ impl NodeKeys {
         if let Some((id, _)) = nodes.iter().find(shares_key) {
             return Err(format!("--node-key gives the key of ID {id} to another ID too").into());
         }
-        if let Some(file) = &self.key {
-            if !nodes.contains(&(id, PrivateKey::load(file)?.public_key())) {
-                return Err(
-                    format!("--node-key must list the public half of --key for ID {id}").into(),
-                );
-            }
+        if let Some(file) = &self.key
+            && !nodes.contains(&(id, PrivateKey::load(file)?.public_key()))
+        {
+            return Err(
+                format!("--node-key must list the public half of --key for ID {id}").into(),
+            );
         }
         let node_keys = Vec::from_iter(nodes.iter().map(|(_, key)| key.clone()));
         let clients = clients.with_permanent(node_keys.clone());

@@ -189,10 +189,10 @@ impl Cluster {
             "node {id} is not a member; give its address to add it"
         ))?;
         self.check_destination(id, &address).await?;
-        if let Some(old) = old.filter(|old| **old != address) {
-            if self.client.status(old).await.is_ok_and(|it| it.id == id) {
-                return Err(format!("node {id} is still running at {old}; stop it first").into());
-            }
+        if let Some(old) = old.filter(|old| **old != address)
+            && self.client.status(old).await.is_ok_and(|it| it.id == id)
+        {
+            return Err(format!("node {id} is still running at {old}; stop it first").into());
         }
         let was_voter = status.voters.contains(&id);
         let report = self.client.report(&address).await;

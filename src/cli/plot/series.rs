@@ -37,10 +37,10 @@ impl Series {
             steps.push((at, value));
         }
         // Extend the last value to the end of the range.
-        if let Some(&(at, value)) = steps.last() {
-            if at < to {
-                steps.push((to, value));
-            }
+        if let Some(&(at, value)) = steps.last()
+            && at < to
+        {
+            steps.push((to, value));
         }
         steps
     }

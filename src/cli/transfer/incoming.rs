@@ -462,10 +462,11 @@ impl<'s> Reader<'s> {
     }
 
     fn target(&mut self, path: &[u8], entry: &Entry, size: Option<u64>) -> Result<Target, Failure> {
-        if let Destination::Stdout { is_taken } = self.shared.destination {
-            if self.directory.0.is_empty() && !is_taken.swap(true, Relaxed) {
-                return Ok(Target::Stdout);
-            }
+        if let Destination::Stdout { is_taken } = self.shared.destination
+            && self.directory.0.is_empty()
+            && !is_taken.swap(true, Relaxed)
+        {
+            return Ok(Target::Stdout);
         }
         let inbox = self.shared.destination.inbox(path)?;
         let claim = Box::new(inbox.claim(&self.within(path)?, entry)?);

@@ -66,10 +66,10 @@ impl Drop for Shared {
     fn drop(&mut self) {
         // Do not save after a panic, which may have left an entry half applied. Skipping the save
         // loses nothing, because the log has every entry.
-        if !self.state.is_poisoned() {
-            if let Err(error) = self.flush(&self.disk(), true) {
-                tracing::debug!(%error, "the state was not saved on close");
-            }
+        if !self.state.is_poisoned()
+            && let Err(error) = self.flush(&self.disk(), true)
+        {
+            tracing::debug!(%error, "the state was not saved on close");
         }
     }
 }

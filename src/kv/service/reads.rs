@@ -183,10 +183,10 @@ impl KvService {
         loop {
             changes.mark_unchanged();
             is_partitioned.mark_unchanged();
-            if let Some(address) = self.node.leader_address() {
-                if Some(&address) != except.as_ref() {
-                    return Outcome::Done(address);
-                }
+            if let Some(address) = self.node.leader_address()
+                && Some(&address) != except.as_ref()
+            {
+                return Outcome::Done(address);
             }
             let changed = tokio::select! {
                 changed = changes.changed() => changed,

@@ -217,10 +217,11 @@ impl Core {
     /// Syncs deferred and unsynced writes, so that the next start sees them.
     fn close(&mut self) {
         let deferred = self.observer.take_deferred();
-        if (self.unsynced || deferred.is_some()) && self.failed.is_none() {
-            if let Err(error) = self.file.commit(deferred.iter(), true) {
-                self.fail(&error);
-            }
+        if (self.unsynced || deferred.is_some())
+            && self.failed.is_none()
+            && let Err(error) = self.file.commit(deferred.iter(), true)
+        {
+            self.fail(&error);
         }
     }
 }

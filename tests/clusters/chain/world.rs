@@ -234,10 +234,10 @@ impl World {
         };
         let members = self.nodes.iter().flat_map(|it| &it.replica);
         let members = members.filter(|it| it.role().is_member());
-        if let Some(latest) = members.max_by_key(|it| it.committed()) {
-            if latest.committed() > self.visible.index() {
-                self.visible = latest.state().clone();
-            }
+        if let Some(latest) = members.max_by_key(|it| it.committed())
+            && latest.committed() > self.visible.index()
+        {
+            self.visible = latest.state().clone();
         }
     }
 
