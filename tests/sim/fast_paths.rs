@@ -1,4 +1,4 @@
-//! The sender's fast paths give the same datagrams and state as its general paths.
+//! The fast paths give the same datagrams and state as the general paths.
 
 use aqueduct::config::Config;
 use aqueduct::congestion::Congestion;
@@ -8,7 +8,8 @@ use crate::{Pair, ms, secs};
 
 #[derive(Clone, Copy, Debug)]
 enum Traffic {
-    Requests,
+    /// Requests of 256 bytes, with responses of this size.
+    Requests(usize),
     Bulk,
     SlowReader,
 }
@@ -24,9 +25,9 @@ fn run(seed: u64, link: Link, config: &Config, traffic: Traffic) -> Vec<String> 
     let upload = apps::Transfer::send(600_000).label(1);
     let sink = || apps::Transfer::sink().expecting(1);
     let (key, expected) = match traffic {
-        Traffic::Requests => {
-            sim.listen(server, theirs, || apps::Responder::new(256, 3_000));
-            let requests = apps::Requests::new(40, 256, 3_000);
+        Traffic::Requests(response) => {
+            sim.listen(server, theirs, move || apps::Responder::new(256, response));
+            let requests = apps::Requests::new(40, 256, response);
             (sim.connect(client, server, ours, requests), 40 * 256)
         }
         Traffic::Bulk => {
@@ -70,7 +71,8 @@ fn fast_paths_match_the_general_paths() {
         let fast = Config::default().with_congestion(congestion);
         let general = fast.clone().without_fast_paths();
         for (path, link) in links.into_iter().enumerate() {
-            for traffic in [Traffic::Requests, Traffic::Bulk, Traffic::SlowReader] {
+            let requests = [256, 3_000].map(Traffic::Requests).into_iter();
+            for traffic in requests.chain([Traffic::Bulk, Traffic::SlowReader]) {
                 let [fast, general] =
                     [&fast, &general].map(|config| run(seed, link.clone(), config, traffic));
                 for (step, (fast, general)) in fast.iter().zip(&general).enumerate() {

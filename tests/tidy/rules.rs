@@ -37,7 +37,11 @@ const HASH_MAPS: &[&str] = &[
 ];
 
 /// The only places where `unsafe` is allowed.
-const UNSAFE: &[&str] = &["benches/linkem/", "src/net/exit/hook.rs"];
+const UNSAFE: &[&str] = &[
+    "benches/linkem/",
+    "src/net/exit/hook.rs",
+    "src/net/runtime/sys/socket/linux/mmsg.rs",
+];
 
 #[test]
 fn no_file_is_longer_than_the_limit() {

@@ -250,7 +250,7 @@ impl Connection {
         let AckFields { delay, ecn, .. } = block.fields;
         let timeouts = self.recovery.pto_count();
         let (recovery, out) = (&mut self.recovery, &mut self.outcome);
-        let result = match ranges.single() {
+        let result = match ranges.single().filter(|_| self.config.fast_paths) {
             Some(range) => recovery.on_ack(now, std::iter::once(range), delay, ecn, out),
             None => recovery.on_ack(now, ranges.iter(), delay, ecn, out),
         };
@@ -316,7 +316,9 @@ impl Connection {
     pub(super) fn apply_recovery_outcome(&mut self) {
         let before = self.send.snd_una();
         match &self.outcome.acked[..] {
-            [only] if only.mtu_probe.is_none() => _ = self.send.on_acked(only.data.clone()),
+            [only] if only.mtu_probe.is_none() && self.config.fast_paths => {
+                _ = self.send.on_acked(only.data.clone())
+            }
             _ => self.free_acked(),
         }
         self.outcome.acked.clear();

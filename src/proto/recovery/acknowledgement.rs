@@ -149,8 +149,10 @@ impl Recovery {
     ) -> NewlyAcked {
         let mut newly = NewlyAcked::default();
         let (overtaking, next) = (self.largest_acked, self.next_number());
+        let is_single = ranges.size_hint() == (1, Some(1));
         for range in ranges {
-            self.sent.acknowledge(
+            self.sent.acknowledge_with(
+                is_single,
                 range,
                 #[inline(always)]
                 |number, packet| {

@@ -215,14 +215,27 @@ impl SentPackets {
     /// first.
     ///
     /// The cost depends on the number of those packets, not on the length of the range.
-    #[inline(always)]
+    #[inline]
     pub fn acknowledge(
         &mut self,
         range: RangeInclusive<PacketNumber>,
+        found: impl FnMut(PacketNumber, Resolved),
+    ) {
+        self.acknowledge_with(true, range, found);
+    }
+
+    /// Like [`SentPackets::acknowledge`], with or without its fast path.
+    #[inline(always)]
+    pub(super) fn acknowledge_with(
+        &mut self,
+        has_fast_path: bool,
+        range: RangeInclusive<PacketNumber>,
         mut found: impl FnMut(PacketNumber, Resolved),
     ) {
-        if let Some((number, packet)) = self.acknowledge_only(&range) {
-            return found(number, packet);
+        if has_fast_path {
+            if let Some((number, packet)) = self.acknowledge_only(&range) {
+                return found(number, packet);
+            }
         }
         let newest = self.next_number().prev();
         let (start, end) = (self.first.max(*range.start()), newest.min(*range.end()));

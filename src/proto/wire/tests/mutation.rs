@@ -13,7 +13,12 @@ fn repair(datagram: &mut [u8]) {
 fn exercise(datagram: &[u8]) {
     let glanced = glance(datagram);
     let _ = quoted(datagram);
-    let Ok(packet) = decode(datagram) else { return };
+    let Ok(packet) = decode(datagram) else {
+        return assert_eq!(decode_data(datagram), None);
+    };
+    let has_options = datagram[1] & 0x20 != 0;
+    let plain_data = Some(&packet).filter(|it| it.kind() == Kind::Data && !has_options);
+    assert_eq!(decode_data(datagram).as_ref(), plain_data);
     let glanced = glanced.expect("a decodable packet has a valid header");
     assert_eq!((glanced.kind, glanced.dcid), (packet.kind(), packet.dcid));
     let Some(ack) = packet.ack else { return };

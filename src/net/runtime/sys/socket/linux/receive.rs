@@ -197,3 +197,103 @@ fn source(name: &[u8]) -> Option<SocketAddr> {
 fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..)?.first_chunk().copied()
 }
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, UdpSocket};
+
+    use aqueduct_proto::wire::{Ecn, Transmit};
+    use aqueduct_testkit::random::Random;
+
+    use super::super::super::SocketOptions;
+    use super::*;
+
+    fn open() -> Socket {
+        Socket::open(&SocketOptions::at((Ipv4Addr::LOCALHOST, 0).into(), 1 << 20)).unwrap()
+    }
+
+    /// Receives `count` batches. Returns them with their bytes, and the size of the largest call.
+    fn receive(socket: &Socket, into: &mut Receiver, count: usize) -> (Vec<Received>, usize) {
+        let (mut all, mut largest) = (Vec::new(), 0);
+        for _ in 0..1_000_000 {
+            let mut batches = Vec::new();
+            // Loopback delivery may finish on another CPU.
+            if let Err(error) = socket.receive_several(into, usize::MAX, &mut batches) {
+                assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
+            }
+            largest = largest.max(batches.len());
+            for (index, batch) in batches.into_iter().enumerate() {
+                into.select(index);
+                all.push((batch, into.bytes(batch.len).to_vec()));
+            }
+            if all.len() >= count {
+                return (all, largest);
+            }
+        }
+        panic!("{} of {count} batches were received", all.len());
+    }
+
+    type Received = (RecvBatch, Vec<u8>);
+
+    #[test]
+    fn one_call_receives_from_several_peers() {
+        let (socket, mut receiver) = (open(), Receiver::new());
+        let peers = [(); 30].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
+        let message = |index: usize| format!("peer {index}").repeat(index).into_bytes();
+        for (index, peer) in peers.iter().enumerate() {
+            let to = socket.local_addr().unwrap();
+            peer.send_to(&message(index), to).unwrap();
+        }
+        let (received, largest) = receive(&socket, &mut receiver, peers.len());
+        assert_eq!(largest, MESSAGES_MAX);
+        for (batch, bytes) in received {
+            let is_source = |it: &UdpSocket| it.local_addr().unwrap() == batch.meta.from;
+            assert_eq!(bytes, message(peers.iter().position(is_source).unwrap()));
+        }
+    }
+
+    #[test]
+    fn control_messages_survive_a_call_with_fewer() {
+        let (sender, socket, mut receiver) = (open(), open(), Receiver::new());
+        for (len, ecn) in [(100, None), (2_500, Some(Ecn::Ect0)), (100, None)] {
+            let (to, from_ip) = (socket.local_addr().unwrap(), None);
+            let bytes = Random::new(1).bytes(len);
+            let transmit = Transmit { to, from_ip, ecn };
+            sender.send(&transmit, &bytes, 1_000).unwrap();
+            let (batch, received) = receive(&socket, &mut receiver, 1).0.remove(0);
+            let seen = (batch.stride, batch.meta.ecn, received);
+            assert_eq!(seen, (len.min(1_000), ecn, bytes));
+        }
+    }
+
+    #[test]
+    fn only_a_short_result_reports_an_empty_socket() {
+        let (socket, mut receiver) = (open(), Receiver::new());
+        let peer = UdpSocket::bind("127.0.0.1:0").unwrap();
+        for (most, expected) in [(1, Remaining::Unknown), (2, Remaining::Nothing)] {
+            peer.send_to(b"one", socket.local_addr().unwrap()).unwrap();
+            let attempt = || socket.receive_several(&mut receiver, most, &mut Vec::new());
+            let remaining = std::iter::repeat_with(attempt)
+                .take(1_000_000)
+                .flatten()
+                .next();
+            assert_eq!(remaining, Some(expected));
+        }
+    }
+
+    #[test]
+    fn truncated_control_messages_are_ignored() {
+        let data = 1_200_i32.to_ne_bytes();
+        let len = size_of::<libc::cmsghdr>() + data.len();
+        let (level, kind) = (libc::SOL_UDP.to_ne_bytes(), libc::UDP_GRO.to_ne_bytes());
+        let whole = [&len.to_ne_bytes()[..], &level, &kind, &data].concat();
+        let expected = ((libc::SOL_UDP, libc::UDP_GRO), &data[..]);
+        assert_eq!(take_cmsg(&mut &whole[..]), Some(expected));
+        for len in 0..whole.len() {
+            assert_eq!(take_cmsg(&mut &whole[..len]), None);
+            let short = [&len.to_ne_bytes()[..], &whole[size_of::<usize>()..]].concat();
+            let data = take_cmsg(&mut &short[..]).map(|(_, data)| data.len());
+            assert_eq!(data, len.checked_sub(size_of::<libc::cmsghdr>()));
+        }
+    }
+}
