@@ -1,5 +1,5 @@
 //! Counts instructions and system calls with callgrind. Unlike times, the counts change little on
-//! a busy machine: those of an echo rise by up to 4%, because more timers expire per request.
+//! a busy machine: those of an echo rise by up to 3%, because more timers expire per request.
 //!
 //! `cargo bench --bench instructions` prints the cost of one operation of each case. It runs a case
 //! twice, with different numbers of operations, so that the cost of starting cancels out.
@@ -71,13 +71,13 @@ impl Case {
     /// Returns the counts per operation on x86-64 Linux, if this project controls them.
     fn recorded(self) -> Option<Counts> {
         let (instructions, system_calls) = match self {
-            Case::Echo => (11_900.0, 6.8),
-            Case::SecureEcho => (15_500.0, 6.8),
+            Case::Echo => (8_800.0, 4.8),
+            Case::SecureEcho => (12_600.0, 4.9),
             Case::TcpEcho => return None,
-            Case::CoreEcho => (12_640.0, 0.0),
-            Case::SecureCoreEcho => (19_830.0, 0.0),
-            Case::CoreBatch => (271_600.0, 0.0),
-            Case::SecureCoreBatch => (644_500.0, 0.0),
+            Case::CoreEcho => (10_050.0, 0.0),
+            Case::SecureCoreEcho => (17_270.0, 0.0),
+            Case::CoreBatch => (264_200.0, 0.0),
+            Case::SecureCoreBatch => (641_000.0, 0.0),
         };
         Some(Counts {
             instructions,

@@ -246,7 +246,7 @@ impl Shard {
     ) -> bool {
         let outcome = conn.flush(state, now, quantum);
         self.apply_outcome(conn, now, &outcome);
-        if conn.udp().credit.is_active() {
+        if outcome.frees_credit && conn.udp().credit.is_active() {
             self.grant_credit(conn.udp(), now);
         }
         outcome.more

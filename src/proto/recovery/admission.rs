@@ -82,13 +82,9 @@ impl Recovery {
         let is_paced = self.rtt.smoothed_nanos() >= Some(PACED_RTT_MIN);
         let is_exempt = self.is_low_rtt && self.setup.max_burst_segments >= BURST_SEGMENTS;
         let spreading = self.rtt.spreading().filter(|_| is_paced && !is_exempt);
-        let gain = if self.is_in_first_flights() {
-            FIRST_GAIN
-        } else {
-            1
-        };
-        let rate = spreading.map_or(0, |rtt| {
-            self.controller.pacing_rate(rtt).saturating_mul(gain)
+        let rate = spreading.map_or(0, |rtt| match self.controller.pacing_rate(rtt) {
+            rate if self.is_in_first_flights() => rate.saturating_mul(FIRST_GAIN),
+            rate => rate,
         });
         self.pacer.set_rate(now, rate);
         self.pacer.set_quantum(self.controller.send_quantum());

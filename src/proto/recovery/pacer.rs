@@ -19,6 +19,8 @@ const BURST_NANOS: u64 = 2_000_000;
 /// The largest token bucket size, unless a quantum (the bytes released at a time) plus one datagram
 /// is larger.
 const BURST_BYTES_MAX: u64 = 256 << 10;
+/// From this rate on (1 Gbit/s), the bucket and the quantum have their largest sizes.
+const CAPPED_RATE: u64 = BURST_BYTES_MAX * 1_000_000_000 / BURST_NANOS;
 /// While data waits only for the pacer, sending credit keeps accruing for this long after the next
 /// batch (quantum) is due.
 ///
@@ -138,8 +140,11 @@ impl Pacer {
         self.credit = self.credit_at(now);
         self.updated = self.updated.max(now);
         let paced_before = self.rate > 0;
+        let is_capped = self.rate.min(rate) >= CAPPED_RATE && self.burst_max >= BURST_SEGMENTS;
         self.rate = rate;
-        self.resize();
+        if !is_capped {
+            self.resize();
+        }
         if paced_before {
             self.credit = self.credit.min(to_credit(self.bucket_size()));
         }

@@ -32,6 +32,8 @@ pub(crate) struct FlushOutcome {
     /// Boxed, because most flushes have none.
     pub(crate) news: Option<Box<News>>,
     wake_loop: bool,
+    /// The flush may have freed credit for the socket's receive buffer.
+    pub(crate) frees_credit: bool,
     /// The flush reached its limit of `quantum` bytes, so there may be more to send.
     pub(crate) more: bool,
 }
@@ -116,6 +118,7 @@ impl SharedConnection {
     ) {
         if self.udp().credit.is_active() || state.share.is_some() {
             self.share_credit(state, now);
+            outcome.frees_credit = true;
         }
         if state.connection().is_trial_due() {
             self.try_carrier(state.connection(), now);

@@ -199,7 +199,8 @@ impl WindowTuner {
         self.due_at = round.now.plus(rtt);
         self.read_at = round.read;
         self.drained_before = drained;
-        let expected = drained + drained.min(2 * drained.saturating_sub(before));
+        let growth = drained.saturating_sub(before).saturating_mul(2);
+        let expected = drained.saturating_add(drained.min(growth));
         Tuned {
             window: self.window(&round, expected),
             wants_sample: self.wants_sample(&round),

@@ -465,3 +465,18 @@ fn short_packets_are_charged_their_actual_size() {
         "{bytes} instead of {expected}"
     );
 }
+
+#[test]
+fn sizes_depend_only_on_the_current_rate() {
+    let rates = [1, 1_000_000, 131_071_999, 131_072_000, 10_000_000_000];
+    for (mtu, burst) in [(1_200, 44), (1_200, 4), (65_507, 44), (65_507, 40)] {
+        let sizes = |rates: &[u64]| {
+            let mut pacer = Pacer::new(mtu).with_burst_max(burst);
+            rates.iter().for_each(|it| pacer.set_rate(Time::ZERO, *it));
+            (pacer.quantum(), pacer.capacity())
+        };
+        for (before, rate) in rates.iter().flat_map(|it| rates.map(|rate| (*it, rate))) {
+            assert_eq!(sizes(&[before, rate]), sizes(&[rate]), "{before} to {rate}");
+        }
+    }
+}
