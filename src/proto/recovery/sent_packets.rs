@@ -287,7 +287,7 @@ impl SentPackets {
         };
         let packet = Resolved {
             was_lost: false,
-            ..record.resolved(self.batches.oldest()?)
+            ..record.resolved(self.batches.get(record.batch))
         };
         visit();
         (self.first, self.in_flight) = (self.next_number(), 0);
