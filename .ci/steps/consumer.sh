@@ -52,14 +52,24 @@ step_feature_pairs() {
     check_features raft
 }
 
-# Leaves out `raft`, `kv` and `chain`, because redb needs a newer compiler.
-step_msrv() {
+# need_declared_rust MANIFEST: puts the manifest's `rust-version` first on the PATH.
+need_declared_rust() {
     local version
-    version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+    version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' "$root/$1" | grep .)
     need_conda "rust-$version" "rust=$version.0"
-    rustc --version | grep -F "rustc $version." | sed 's/^/= /'
+    rustc --version | grep -F "rustc $version." | sed "s|^|= $1: |"
+}
+
+# `raft`, `kv`, `chain` and the command declare a newer compiler, which redb needs.
+step_msrv() {
+    export CARGO_TARGET_DIR=$root/target/msrv
     path_consumer
-    CARGO_TARGET_DIR=$root/target/msrv check_features trace rpc futures mio sim axum tonic secure
+    need_declared_rust Cargo.toml
+    check_features trace rpc futures mio sim axum tonic secure
+    need_declared_rust src/chain/Cargo.toml
+    check_features chain secure
+    need_declared_rust src/cli/Cargo.toml
+    cargo check --locked --manifest-path "$root/Cargo.toml" -p aqueduct-cli
 }
 
 # Compiles, but does not link or run, for other systems.
@@ -81,24 +91,45 @@ step_other_targets() {
     echo "= wasm32-unknown-unknown, without the runtime"
 }
 
-# Transfers data with aqueduct from a git URL (the last commit) and from `cargo package`.
-step_packaging() {
-    local crates=(aqueduct aqueduct-{proto,net,secure,sim,rpc,raft,kv,chain}) crate
-    use_scratch
-    cargo package --no-verify --allow-dirty --target-dir "$scratch" "${crates[@]/#/--package=}"
+# command_transfers ORIGIN ARGUMENT...: installs the command, and sends a file in secure mode.
+command_transfers() {
+    local prefix=$scratch/$1
+    local aqueduct=$prefix/bin/aqueduct
+    cargo install --debug --root "$prefix" "${@:2}"
+    "$aqueduct" keygen "$prefix"/{server,client}
+    head -c 3000000 /dev/urandom >"$prefix/file"
+    serve "$aqueduct" receive 127.0.0.1:0 --once --into "$prefix/inbox" \
+        --key "$prefix/server" --allow "$prefix/client.pub"
+    timeout 60 "$aqueduct" send "$prefix/file" "$address" \
+        --key "$prefix/client" --peer "$prefix/server.pub"
+    wait $!
+    cmp "$prefix/file" "$prefix/inbox/file"
+    echo "= from $1: the command sent a file"
+}
 
-    consumer "git = \"file://$root\", rev = \"$(git rev-parse HEAD)\""
+# Transfers data with the library and the command, from a git URL (the last commit) and from the
+# output of `cargo package`.
+step_packaging() {
+    local packages=(aqueduct "${crates[@]/#/aqueduct-}" aqueduct-cli) package commit
+    commit=$(git rev-parse HEAD)
+    use_scratch
+    cargo package --no-verify --allow-dirty --target-dir "$scratch" "${packages[@]/#/--package=}"
+    # Outside the workspace, its debug profile does not apply.
+    export CARGO_PROFILE_DEV_DEBUG=false
+
+    consumer "git = \"file://$root\", rev = \"$commit\""
     cp "$root/tests/compat/consumer.rs" src/main.rs
     timeout 600 cargo run | sed 's/^/= from git: /'
-    cargo install --locked --debug --git "file://$root" --root "$scratch" aqueduct-cli
-    "$scratch/bin/aqueduct" --version | sed 's/^/= from git: /'
+    command_transfers git --locked --git "file://$root" --rev "$commit" aqueduct-cli
 
-    consumer 'version = "*", features = ["chain", "mio", "secure", "sim", "trace"]'
-    echo '[patch.crates-io]' >>Cargo.toml
-    for crate in "${crates[@]}"; do
-        mkdir "../$crate"
-        tar -xf "../package/$crate"-[0-9]*.crate -C "../$crate" --strip-components 1
-        echo "$crate.path = \"../$crate\"" >>Cargo.toml
+    # The unpacked packages take the place of a registry.
+    echo '[patch.crates-io]' >../patch.toml
+    for package in "${packages[@]}"; do
+        mkdir "../$package"
+        tar -xf "../package/$package"-[0-9]*.crate -C "../$package" --strip-components 1
+        echo "$package.path = \"$scratch/$package\"" >>../patch.toml
     done
-    timeout 600 cargo run | sed 's/^/= from packages: /'
+    consumer 'version = "*", features = ["chain", "mio", "secure", "sim", "trace"]'
+    timeout 600 cargo run --config ../patch.toml | sed 's/^/= from packages: /'
+    command_transfers packages --config "$scratch/patch.toml" --path ../aqueduct-cli
 }

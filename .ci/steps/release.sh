@@ -1,69 +1,146 @@
-# Compatibility with the last release.
+# Compatibility with the earlier releases. The first is one crate, and has neither secure mode nor
+# the command.
 
-release=0fa8c88
+releases=(0fa8c88 caf9491)
+# The crates that `aqueduct` re-exports.
+crates=(proto net secure sim rpc raft kv chain)
 
-# Runs cargo in a copy of the release.
-release_cargo() (
-    mkdir -p "$tools/$release"
-    [ -e "$tools/$release/Cargo.toml" ] || git archive "$release" | tar -x -C "$tools/$release"
-    cd "$tools/$release"
-    CARGO_TARGET_DIR=target cargo "$@"
+# cargo_of VERSION ARGUMENT...: runs cargo in a copy of a release, or here for `current`.
+cargo_of() (
+    [ "$1" != current ] || exec cargo "${@:2}"
+    if [ ! -e "$tools/$1/wrapper" ]; then
+        mkdir -p "$tools/$1/.cargo"
+        git archive "$1" | tar -x -C "$tools/$1"
+        # Today's debug profile overrides that of the release.
+        sed -n '/^\[profile.release\]/q; /^\[profile.dev\]/,$p' Cargo.toml |
+            sed '1a opt-level = 0' >"$tools/$1/.cargo/config.toml"
+        script "$tools/$1/wrapper" 'exec "$@"'
+    fi
+    cd "$tools/$1"
+    # All versions share compiled dependencies. Cargo hashes the wrapper's path into the file names
+    # of workspace members, which it would otherwise confuse: their names and versions are the same.
+    RUSTC_WORKSPACE_WRAPPER=$PWD/wrapper CARGO_BUILD_BUILD_DIR=$root/target \
+        CARGO_TARGET_DIR=$(target_of "$1") cargo --locked "${@:2}"
 )
 
-step_interop() {
-    local old=$tools/$release/target/release/examples new=target/release/examples
-    use_scratch
-    release_cargo build --locked --release --example echo --example file_transfer
-    cargo build --release --example echo --example file_transfer
-    for exchange in echo_between file_between; do
-        "$exchange" "$old" "$new"
-        "$exchange" "$new" "$old"
-        echo "= $exchange $release and this tree, in both directions"
+target_of() { if [ "$1" = current ]; then echo "$root/target"; else echo "$root/target/$1"; fi; }
+
+# script FILE COMMAND
+script() {
+    printf '#!/bin/sh\n%s\n' "$2" >"$1"
+    chmod +x "$1"
+}
+
+# Builds the programs of each version, and sets ${bin[VERSION]} to their directory.
+build_programs() {
+    local version targets library
+    declare -gA bin
+    for version in "${releases[@]}" current; do
+        bin[$version]=$(target_of "$version")/debug
+        targets=(--bin aqueduct)
+        [ "$version" != 0fa8c88 ] || targets=(--features kv)
+        library=$(cargo_of "$version" build "${targets[@]}" --example={echo,file_transfer,kv} \
+            --message-format json-render-diagnostics | grep -o '[^"]*/libaqueduct-[0-9a-f]*\.rlib')
+        rustc --edition 2024 tests/compat/rpc.rs --extern "aqueduct=$library" -L target/debug/deps \
+            -o "${bin[$version]}/examples/rpc"
     done
 }
 
+# rpc_between CLIENT_DIRECTORY SERVER_DIRECTORY
+rpc_between() {
+    serve "$2/rpc"
+    timeout 60 "$1/rpc" "$address"
+}
+
+step_interop() {
+    local release exchange program
+    need_apt jq jq
+    need_apt socat socat
+    use_scratch
+    build_programs
+    for release in "${releases[@]}"; do
+        for exchange in echo_between file_between rpc_between; do
+            "$exchange" "${bin[$release]}/examples" "${bin[current]}/examples"
+            "$exchange" "${bin[current]}/examples" "${bin[$release]}/examples"
+            echo "= $exchange $release and this tree, in both directions"
+        done
+    done
+    # The kv example of caf9491 is the command's `kv`.
+    for program in {0fa8c88,caf9491}/examples/{echo,file_transfer} 0fa8c88/examples/kv caf9491/aqueduct; do
+        python3 tests/compat/flags.py {"${bin[${program%%/*}]}","${bin[current]}"}/"${program#*/}" |
+            sed "s|^|= $program: |"
+    done
+    timeout 900 tests/shell/cli_interop.sh {"${bin[caf9491]}","${bin[current]}"}/aqueduct |
+        sed 's/^/= /'
+}
+
 step_upgrade() {
-    release_cargo build --locked --features kv --example kv
-    cargo build --example kv
-    timeout 600 tests/shell/kv_upgrade.sh {"$tools/$release/",}target/debug/examples/kv | sed 's/^/= /'
-    cargo build -p aqueduct-cli
-    timeout 1800 tests/shell/chain_upgrade.sh target/debug/aqueduct | sed 's/^/= /'
+    local release
+    build_programs
+    for release in "${releases[@]}"; do
+        timeout 600 tests/shell/kv_upgrade.sh {"${bin[$release]}","${bin[current]}"}/examples/kv |
+            sed "s/^/= $release: /"
+    done
+    timeout 600 tests/shell/kv_upgrade.sh {"${bin[caf9491]}","${bin[current]}"}/examples/kv \
+        "${bin[caf9491]}/aqueduct" | sed 's/^/= caf9491, secure: /'
+    timeout 1800 tests/shell/chain_upgrade.sh {"${bin[caf9491]}","${bin[current]}"}/aqueduct |
+        sed 's/^/= caf9491: /'
 }
 
-# Runs `cargo doc` with JSON output. The first argument is the cargo command.
+# released_features COMMIT...: prints the features of these commits, as cargo arguments.
+released_features() {
+    git show "${@/%/:Cargo.toml}" |
+        sed -n '/^\[features\]/,/^\[/s/^\([a-z_]*\) = .*/--features=aqueduct\/\1/p' | sort -u | grep .
+}
+
+# rustdoc_json VERSION: writes a JSON file for each crate to doc/ in that version's target directory.
 rustdoc_json() {
-    RUSTC_BOOTSTRAP=1 \
+    local packages=(aqueduct) features
+    [ "$1" = 0fa8c88 ] || packages+=("${crates[@]/#/aqueduct-}")
+    features=$(released_features "${1/current/HEAD}")
+    rm -f "$(target_of "$1")"/doc/*.json
+    # If build scripts saw this variable, cargo would compile the dependencies again.
+    script target/ci/rustdoc 'RUSTC_BOOTSTRAP=1 exec rustdoc "$@"'
+    RUSTDOC=$root/target/ci/rustdoc \
         RUSTDOCFLAGS='-Zunstable-options --output-format json --document-hidden-items' \
-        "$1" doc --no-deps --all-features "${@:2}"
+        cargo_of "$1" doc --no-deps --lib "${packages[@]/#/--package=}" $features >&2
 }
 
-# Prints the rustdoc JSON of the release.
-release_json() {
-    rustdoc_json release_cargo --locked --lib -p aqueduct >&2
-    cat "$tools/$release/target/doc/aqueduct.json"
-}
-
-# Generates a use of every public item of the release, and compiles it against this tree.
+# Generates a use of every public item of each release, and compiles it against this tree.
 step_released_api() {
+    local release features
+    for release in "${releases[@]}"; do
+        rustdoc_json "$release"
+        python3 tests/compat/generate.py "$(target_of "$release")"/doc/*.json >"target/ci/$release.rs"
+        echo "= $(wc -l <"target/ci/$release.rs") uses of the API of $release"
+    done
     export AQUEDUCT_RELEASED_API=$root/target/ci/released_api.rs
-    release_json | python3 tests/compat/generate.py >"$AQUEDUCT_RELEASED_API"
+    for release in "${releases[@]}"; do cat "target/ci/$release.rs"; done >"$AQUEDUCT_RELEASED_API"
     cp Cargo.lock tests/compat
-    cargo clippy --manifest-path tests/compat/Cargo.toml --lib --examples -- -D warnings
-    echo "= $(wc -l <"$AQUEDUCT_RELEASED_API") uses of the API of $release compile"
+    features=$(released_features "${releases[@]}")
+    cargo clippy --manifest-path tests/compat/Cargo.toml --lib --examples $features -- -D warnings
 }
 
 # cargo-semver-checks does not follow re-exports into other crates, so each crate is compared with
-# the part of the release that it now holds. step_released_api covers the facade.
+# the part of a release that it now holds. step_released_api covers the facade.
 step_semver() {
-    local crate
+    local release crate json
     need_crate cargo-semver-checks 0.51.0
     use_scratch
-    release_json >"$scratch/release.json"
-    rustdoc_json cargo --target-dir target/semver --package=aqueduct-{proto,net,sim,rpc,raft,kv}
-    for crate in proto net sim rpc raft kv; do
-        python3 tests/compat/baseline.py "$crate" <"$scratch/release.json" >"$scratch/baseline.json"
-        cargo semver-checks --release-type minor --baseline-rustdoc "$scratch/baseline.json" \
-            --current-rustdoc "target/semver/doc/aqueduct_$crate.json" 2>&1 |
-            sed "s/^ *Checked /= $crate: /"
+    rustdoc_json current
+    for release in "${releases[@]}"; do
+        rustdoc_json "$release"
+        for crate in "${crates[@]}"; do
+            json=aqueduct_$crate.json
+            case $release/$crate in
+            0fa8c88/secure | 0fa8c88/chain) continue ;;
+            0fa8c88/*) json=aqueduct.json ;;
+            esac
+            python3 tests/compat/baseline.py "$crate" <"$(target_of "$release")/doc/$json" \
+                >"$scratch/baseline.json"
+            cargo semver-checks --release-type minor --baseline-rustdoc "$scratch/baseline.json" \
+                --current-rustdoc "target/doc/aqueduct_$crate.json" 2>&1 |
+                sed "s/^ *Checked /= $release, $crate: /"
+        done
     done
 }

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Cuts the rustdoc JSON of the single-crate release down to what one of today's crates holds."""
+"""Prepares a release's rustdoc JSON as the baseline for one of today's crates."""
 
 import json
 import sys
@@ -25,11 +25,8 @@ def restore_private_fields(index: dict[str, dict]) -> None:
             plain["fields"].append(key)
 
 
-def main() -> None:
-    wanted, crate = sys.argv[1], json.load(sys.stdin)
-    index = crate["index"]
-    restore_private_fields(index)
-    root = index[str(crate["root"])]
+def cut(index: dict[str, dict], root: dict, wanted: str) -> None:
+    """Cuts the single-crate release down to what the crate `wanted` now holds."""
     kept = []
     for key in root["inner"]["module"]["items"]:
         export = index[str(key)]["inner"].get("use", index[str(key)])
@@ -40,6 +37,15 @@ def main() -> None:
     if not kept:
         sys.exit(f"the release has no items for {wanted}")
     root["name"], root["inner"]["module"]["items"] = f"aqueduct_{wanted}", kept
+
+
+def main() -> None:
+    wanted, crate = sys.argv[1], json.load(sys.stdin)
+    index = crate["index"]
+    restore_private_fields(index)
+    root = index[str(crate["root"])]
+    if root["name"] == "aqueduct":
+        cut(index, root, wanted)
     json.dump(crate, sys.stdout)
 
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Prints Rust code that uses every public item of a release, given its rustdoc JSON.
+"""Prints Rust code that uses every public item of a release, given its crates' rustdoc JSON.
 
 The code names each path, field and variant, calls each function with its declared signature and
 requires each trait implementation. `.ci/full released_api` compiles it.
@@ -8,9 +8,12 @@ requires each trait implementation. `.ci/full released_api` compiles it.
 import json
 import sys
 from collections.abc import Iterable, Iterator
+from pathlib import Path
 from typing import Any
 
 Json = dict[str, Any]
+# A crate's name, and the ID of an item in that crate's JSON.
+Key = tuple[str, int]
 
 # Unstable traits, which stable Rust cannot name.
 UNSTABLE = {"Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"}
@@ -37,28 +40,52 @@ def angled(parts: list[str]) -> str:
 
 
 class Api:
-    """The public items of one crate."""
+    """The public items of `aqueduct`. A bare ID refers to the crate that `current` names."""
 
-    def __init__(self, crate: Json) -> None:
-        self.crate = crate
-        self.exports = sorted(self.walk(crate["root"], "aqueduct"))
+    def __init__(self, crates: list[Json]) -> None:
+        self.crates = {crate["index"][str(crate["root"])]["name"]: crate for crate in crates}
+        self.definitions = {
+            (entry["kind"], *entry["path"]): (name, int(key))
+            for name, crate in self.crates.items()
+            for key, entry in crate["paths"].items()
+            if entry["crate_id"] == 0
+        }
+        self.current = "aqueduct"
+        self.exports = sorted(self.walk((self.current, self.crate["root"]), "aqueduct"))
         self.names = {key: path for path, key in reversed(self.exports)}
         self.self_type = "Self"
+
+    @property
+    def crate(self) -> Json:
+        return self.crates[self.current]
 
     def item(self, key: int) -> Json:
         return self.crate["index"][str(key)]
 
-    def walk(self, module: int, prefix: str) -> Iterator[tuple[str, int]]:
-        for key in self.item(module)["inner"]["module"]["items"]:
-            export = self.item(key)["inner"].get("use", self.item(key))
-            path = f"{prefix}::{export['name']}"
-            yield path, export["id"]
-            if "module" in self.item(export["id"])["inner"]:
-                yield from self.walk(export["id"], path)
+    def public(self, keys: list[int | None]) -> list[Json]:
+        """In a release of several crates, hidden items are those that the crates share."""
+        items = [self.item(key) for key in keys if key is not None]
+        hidden = {"other": "#[doc(hidden)]"}
+        return [item for item in items if len(self.crates) == 1 or hidden not in item["attrs"]]
+
+    def resolve(self, key: int) -> Key:
+        """Follows an ID to the crate that defines the item."""
+        entry = self.crate["paths"].get(str(key))
+        if entry and entry["crate_id"] != 0 and entry["path"][0] in self.crates:
+            return self.definitions[entry["kind"], *entry["path"]]
+        return self.current, key
+
+    def walk(self, key: Key, prefix: str) -> Iterator[tuple[str, Key]]:
+        self.current = key[0]
+        module = self.item(key[1])["inner"].get("module", {"items": []})
+        exports = [item["inner"].get("use", item) for item in self.public(module["items"])]
+        for name, target in [(export["name"], self.resolve(export["id"])) for export in exports]:
+            yield f"{prefix}::{name}", target
+            yield from self.walk(target, f"{prefix}::{name}")
 
     def name(self, key: int) -> str:
-        if key in self.names:
-            return self.names[key]
+        if self.resolve(key) in self.names:
+            return self.names[self.resolve(key)]
         crate, *modules, name = self.crate["paths"][str(key)]["path"]
         crate = CRATES.get(crate, crate)
         defined = "::".join([crate, *modules, ""])
@@ -149,7 +176,7 @@ class Api:
         )
 
     def members(self, keys: list[int], scopes: list[Json]) -> Iterator[str]:
-        for member in map(self.item, keys):
+        for member in self.public(keys):
             kind, inner = tagged(member["inner"])
             path = f"<{self.self_type}>::{member['name']}"
             if kind == "function":
@@ -160,7 +187,7 @@ class Api:
     def fields(self, path: str, shape: Json | str, scope: Json) -> str:
         keys = [] if isinstance(shape, str) else tagged(shape)[1]
         keys = keys["fields"] if isinstance(keys, dict) else keys
-        fields = [self.item(key) for key in keys if key is not None]
+        fields = self.public(keys)
         pattern = "".join(f"{f['name']}: f{n}, " for n, f in enumerate(fields))
         types = (self.type(f["inner"]["struct_field"]) for f in fields)
         body = "".join(f"let _: &{kind} = f{n}; " for n, kind in enumerate(types))
@@ -169,8 +196,8 @@ class Api:
 
     def implementations(self, definition: Json) -> Iterator[str]:
         traits: dict[tuple[str, str], list[str]] = {}
-        for key in definition["impls"]:
-            block = self.item(key)["inner"]["impl"]
+        for item in self.public(definition["impls"]):
+            block = item["inner"]["impl"]
             if block["blanket_impl"] or block["is_negative"]:
                 continue
             self.self_type = self.type(block["for"])
@@ -192,8 +219,9 @@ class Api:
                 f"impl{angled(names)} {head} for {self.self_type}{where} {{}} }};"
             )
 
-    def uses(self, key: int, path: str) -> Iterator[str]:
-        kind, inner = tagged(self.item(key)["inner"])
+    def uses(self, key: Key, path: str) -> Iterator[str]:
+        self.current = key[0]
+        kind, inner = tagged(self.item(key[1])["inner"])
         if kind == "function":
             yield self.call(path, inner, [])
         elif kind == "constant":
@@ -209,14 +237,14 @@ class Api:
             self.self_type = path + angled(self.generics(scope)[0])
             if kind == "struct":
                 yield self.fields(path, inner["kind"], scope)
-            for variant in map(self.item, inner.get("variants", [])):
+            for variant in self.public(inner.get("variants", [])):
                 shape = variant["inner"]["variant"]["kind"]
                 yield self.fields(f"{path}::{variant['name']}", shape, scope)
             yield from self.implementations(inner)
 
 
 def main() -> None:
-    api = Api(json.load(sys.stdin))
+    api = Api([json.loads(Path(file).read_bytes()) for file in sys.argv[1:]])
     if not api.exports:
         sys.exit("the release has no public items")
     for path, key in api.exports:

@@ -1,5 +1,5 @@
-//! Compiles only while every public path, signature and trait implementation of release 0.1.0
-//! still exists.
+//! Compiles only while every public path, signature and trait implementation of each earlier
+//! release still exists.
 #![cfg(target_os = "linux")]
 #![allow(warnings, clippy::all, reason = "generated code that is never run")]
 

@@ -2,32 +2,34 @@
 # Upgrades a chain and its control plane one process at a time while clients of both releases write
 # and read, and then reads every acknowledged write from every replica.
 #
-# Usage: tests/shell/chain_upgrade.sh AQUEDUCT_BINARY [head-first|tail-first]
-# OLD_AQUEDUCT names the command of the old release. Without it, that is built from git.
+# Usage: tests/shell/chain_upgrade.sh OLD_AQUEDUCT NEW_AQUEDUCT [head-first|tail-first [secure]]
 set -euo pipefail
-release=caf9491
-new=$(realpath "$1") tests=$(dirname "$(realpath "$0")")
-if [ -z "${OLD_AQUEDUCT:-}" ]; then
-    copy=${XDG_CACHE_HOME:-$HOME/.cache}/aqueduct-ci/$release
-    mkdir -p "$copy"
-    [ -e "$copy/Cargo.toml" ] || git -C "$tests/../.." archive $release | tar -x -C "$copy"
-    (cd "$copy" && CARGO_TARGET_DIR=target cargo build --locked -p aqueduct-cli)
-    export OLD_AQUEDUCT=$copy/target/debug/aqueduct
+if [ $# = 2 ]; then
+    "$0" "$@" head-first
+    exec "$0" "$@" tail-first secure
 fi
-if [ $# = 1 ]; then
-    for order in head-first tail-first; do "$0" "$new" $order; done
-    exit
-fi
-old=$(realpath "$OLD_AQUEDUCT") order=$2
-source "$tests/kv_nodes.sh"
+old=$(realpath "$1") new=$(realpath "$2") order=$3 secure=${4:-}
+source "$(dirname "$0")/kv_nodes.sh"
 
-# Control nodes are processes 1 to 3, and replicas 4 to 6. The first argument is `old` or `new`.
-chain() { "${!1}" chain "${@:2}" --control "$all" --timeout 60 --insecure; }
+# Control nodes are processes 1 to 3, and replicas 4 to 6.
+"$old" keygen k{1..6} client >/dev/null 2>&1
+controls=k1.pub,k2.pub,k3.pub replicas=k4.pub,k5.pub,k6.pub
+keys() { if [ -n "$secure" ]; then echo --key "$@"; else echo --insecure; fi; }
+client_keys=$(keys client --peer $controls,$replicas)
+# A client's key may only read the control plane.
+probe_keys=$(keys k4 --peer $controls)
+
+# The first argument is `old` or `new`.
+chain() { "${!1}" chain "${@:2}" --control "$all" --timeout 60 $client_keys; }
 # The timeouts are long so that a busy machine does not reorder the chain.
 launch() {
-    local role=(control --rtt 30ms)
-    (($2 <= 3)) || role=(node --listen "$(at "$2")" --lease-ms 10000)
-    "${!1}" chain "${role[@]}" --id "$2" --data "n$2" --control "$all" --insecure >>"out$2" 2>&1 &
+    local role=(control --rtt 30ms) trust=(1=k1.pub,2=k2.pub,3=k3.pub --replicas $replicas)
+    if (($2 > 3)); then
+        role=(node --listen "$(at "$2")" --lease-ms 10000)
+        trust=(4=k4.pub,5=k5.pub,6=k6.pub --peer $controls)
+    fi
+    "${!1}" chain "${role[@]}" --id "$2" --data "n$2" --control "$all" \
+        $(keys "k$2" --allow client.pub --node-key "${trust[@]}") >>"out$2" 2>&1 &
     pid[$2]=$!
 }
 
@@ -63,13 +65,13 @@ restart() {
     await_writes
     launch "$1" "$2"
     if (($2 <= 3)); then
-        "$new" kv put probe "$2" --nodes "$all" --timeout 60 --insecure >/dev/null
+        "$new" kv put probe "$2" --nodes "$all" --timeout 60 $probe_keys >/dev/null
         eventually has_probe "$2"
     fi
     eventually has_members 3
     await_writes
 }
-has_probe() { [[ $("$new" kv get probe --eventual --nodes "$(at "$1")" --insecure) == "$1" ]]; }
+has_probe() { [[ $("$new" kv get probe --eventual --nodes "$(at "$1")" $probe_keys) == "$1" ]]; }
 
 upgrade_control() { for id in 1 2 3; do restart new $id; done; }
 
@@ -101,7 +103,7 @@ pid[old]=$!
 write new old &
 pid[new]=$!
 # This client always has a write in flight, and keeps its connections and session throughout.
-"$old" chain bench --clients 1 --seconds 3600 --control "$all" --timeout 60 --insecure &
+"$old" chain bench --clients 1 --seconds 3600 --control "$all" --timeout 60 $client_keys &
 bench=$!
 await_writes
 
@@ -135,5 +137,5 @@ for id in 4 5 6; do
     verify new $id
     wait $!
 done
-echo "upgraded a chain $order under load; every replica has all" \
+echo "upgraded a ${secure:-plaintext} chain $order under load; every replica has all" \
     "$(count old) + $(count new) keys that old and new clients wrote"

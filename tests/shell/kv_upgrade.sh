@@ -1,27 +1,32 @@
 #!/usr/bin/env bash
 # Upgrades a cluster one node at a time while a client of the old release writes, rolls one node
 # back, and reads every acknowledged write.
-# Usage: tests/shell/kv_upgrade.sh OLD_BINARY NEW_BINARY
-old=$(realpath "$1") new=$(realpath "$2")
+# Usage: tests/shell/kv_upgrade.sh OLD_BINARY NEW_BINARY [AQUEDUCT_BINARY]
+# With the last argument, the cluster runs in secure mode with keys that this command generates.
+old=$(realpath "$1") new=$(realpath "$2") keygen=${3:+$(realpath "$3")}
 source "$(dirname "$0")/kv_nodes.sh"
+
+[ -z "$keygen" ] || "$keygen" keygen k1 k2 k3 client >/dev/null 2>&1
+keys=${keygen:+--key client --peer k1.pub,k2.pub,k3.pub}
+node_keys() { echo "${keygen:+--key k$1 --node-key 1=k1.pub,2=k2.pub,3=k3.pub --allow client.pub}"; }
 
 write() {
     local number=0
     until [ -e done ]; do
-        "$old" put "key/$((++number))" "$number" --nodes "$all" --timeout 30 >/dev/null
+        "$old" put "key/$((++number))" "$number" --nodes "$all" --timeout 30 $keys >/dev/null
         echo "key/$number = $number" >>acknowledged
     done
 }
 has_written() { (($(wc -l <acknowledged) >= $1)); }
 restart() {
     stop "$2"
-    start "$1" "$2"
+    start "$1" "$2" $(node_keys "$2")
     eventually has_written $(($(wc -l <acknowledged) + 100))
-    eventually "$new" get "key/$(wc -l <acknowledged)" --eventual --nodes "$(at "$2")"
+    eventually "$new" get "key/$(wc -l <acknowledged)" --eventual --nodes "$(at "$2")" $keys
 }
 
 touch acknowledged
-for id in 1 2 3; do start "$old" $id; done
+for id in 1 2 3; do start "$old" $id $(node_keys $id); done
 write &
 writer=$!
 eventually has_written 100
@@ -31,9 +36,9 @@ restart "$new" 2
 touch done
 wait "$writer" || fail "a write failed"
 for id in 1 2 3; do
-    "$new" list key/ --nodes "$(at $id)" | sort | diff - <(sort acknowledged)
+    "$new" list key/ --nodes "$(at $id)" $keys | sort | diff - <(sort acknowledged)
 done
 stop 3
 rm -r n3
-refuses '*empty or new*' timeout 60 "$new" node --id 3 --listen "$(at 3)" --data n3
+refuses '*empty or new*' timeout 60 "$new" node --id 3 --listen "$(at 3)" --data n3 $(node_keys 3)
 echo "upgraded under load; all $(wc -l <acknowledged) acknowledged writes are there"

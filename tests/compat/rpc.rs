@@ -1,0 +1,101 @@
+//! An RPC server and its client. `.ci/full interop` compiles this with each version of aqueduct.
+//!
+//! Without arguments, it serves on loopback and prints its address. With one, it calls that address.
+
+use std::error::Error;
+use std::io::{Read, Write};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Duration;
+use std::{env, thread};
+
+use aqueduct::msg::{
+    BodyReader, CallCx, CallOptions, Class, ClientConfig, Hello, Pool, Reply, RpcServer, Sequencer,
+    ServerConfig, Service, Status,
+};
+use aqueduct::{Endpoint, Listener};
+
+const ECHO: u16 = 1;
+const KEY: u16 = 2;
+const HANG: u16 = 3;
+const CANCELLED: u16 = 4;
+
+#[derive(Default)]
+struct Server {
+    cancelled: AtomicU8,
+}
+
+impl Service for Server {
+    fn call(&self, cx: &CallCx, mut body: BodyReader) -> Result<Reply, Status> {
+        let mut reply = Vec::new();
+        match cx.method {
+            ECHO => drop(body.read_to_end(&mut reply).expect("the request is whole")),
+            KEY => reply.push(u8::from(cx.ext.idem == Some(Sequencer::new(7).next_key()))),
+            HANG => {
+                while !cx.is_cancelled() {
+                    thread::sleep(Duration::from_millis(10));
+                }
+                self.cancelled.fetch_add(1, Ordering::Relaxed);
+                return Err(Status::new(500, "cancelled"));
+            }
+            CANCELLED => reply.push(self.cancelled.load(Ordering::Relaxed)),
+            _ => return Err(Status::refused(404, "no such method")),
+        }
+        Ok(Reply::Whole(reply.into()))
+    }
+}
+
+fn hello(node: &str, expected: &str) -> Hello {
+    Hello {
+        node: node.into(),
+        expect_node: expected.into(),
+        ..Hello::default()
+    }
+}
+
+fn call(address: SocketAddr) -> Result<(), Box<dyn Error>> {
+    let endpoint = Endpoint::bind("127.0.0.1:0")?;
+    let connect = move |_| endpoint.connect(address);
+    let config = ClientConfig::default();
+    let pool = Pool::new(connect, hello("client", "server"), config, 1);
+    let client = pool.client(Class::NORMAL)?;
+    let call = |id, body: &[u8], options| client.call_with(id, body.to_vec().into(), &options);
+    let plain = CallOptions::default;
+
+    let data: Vec<u8> = (0..2_000_000_u32).flat_map(u32::to_le_bytes).collect();
+    for size in [0, 1, 100_000] {
+        assert!(call(ECHO, &data[..size], plain())? == data[..size]);
+    }
+    let bulk = pool.client(Class::BULK)?;
+    let (mut request, mut response) = bulk.call_streaming(ECHO, &plain())?;
+    request.write_all(&data)?;
+    request.finish();
+    let mut echoed = Vec::new();
+    response.read_to_end(&mut echoed)?;
+    assert!(echoed == data, "the streamed data differs");
+
+    let idem = Some(Sequencer::new(7).next_key());
+    assert_eq!(call(KEY, &[], CallOptions { idem, ..plain() })?[..], [1]);
+
+    let refusal = call(99, &[], plain()).expect_err("the method does not exist");
+    assert!(refusal.to_string().contains("no such method") && !refusal.maybe_executed());
+
+    let timeout = Some(Duration::from_secs(1));
+    let late = call(HANG, &[], CallOptions { timeout, ..plain() }).expect_err("it never returns");
+    assert!(late.maybe_executed());
+    while call(CANCELLED, &[], plain())?[..] != [1] {
+        thread::sleep(Duration::from_millis(10));
+    }
+    Ok(())
+}
+
+fn main() -> Result<(), Box<dyn Error>> {
+    if let Some(address) = env::args().nth(1) {
+        return call(address.parse()?);
+    }
+    let listener = Listener::bind("127.0.0.1:0")?;
+    println!("{}", listener.local_addr()?);
+    let config = ServerConfig::default();
+    RpcServer::with_service(hello("server", ""), config, Server::default()).serve(&listener)?;
+    Ok(())
+}
