@@ -37,11 +37,11 @@ exits() {
     [ $status = "$1" ] || fail "$2 exited with $status instead of $1: $(<stderr)"
     echo "$2: exit $status"
 }
-# json_keys LABEL FILE... Whether a value is null can depend on timing, so null has no type here.
+# json_keys LABEL FILE... Leaves out warnings and the type null, which depend on timing.
 json_keys() {
-    jq -er --arg name "$1" 'paths as $path | getpath($path) as $value
+    jq -r --arg name "$1" 'del(.warning) | paths as $path | getpath($path) as $value
         | "\($name): \($path | map(strings) | join("."))" | ., . + " " + ($value | values | type)' \
-        "${@:2}"
+        "${@:2}" | grep .
 }
 
 files() {
@@ -151,7 +151,7 @@ stores() {
     json 0 kv health
     json 0 kv write-once final value
     json 0 kv lease grant 600
-    lease=$(jq .lease stdout)
+    lease=$(tr -dc 0-9 <stdout)
     json 0 kv put leased value --lease "$lease"
     json 0 kv list
     json 0 kv lease renew "$lease"
@@ -172,8 +172,8 @@ stores() {
     json 0 chain bench --seconds 1 --clients 1
     finish 1 "chain node" TERM
     finish 8 "kv node" TERM
-    jq -c 'del(.warning) | select(length > 0)' out1 | json_keys "chain node"
-    jq -c 'del(.warning) | select(length > 0)' out8 | json_keys "kv node"
+    json_keys "chain node" out1
+    json_keys "kv node" out8
 }
 
 files
