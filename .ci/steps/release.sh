@@ -90,7 +90,7 @@ step_upgrade() {
 # released_features COMMIT...: prints the features of these commits, as cargo arguments.
 released_features() {
     git show "${@/%/:Cargo.toml}" |
-        sed -n '/^\[features\]/,/^\[/s/^\([a-z_]*\) = .*/--features=aqueduct\/\1/p' | sort -u | grep .
+        sed -n '/^\[features\]/,/^\[/s/^\([a-z_]*\) = .*/--features=\1/p' | sort -u | grep .
 }
 
 # rustdoc_json VERSION: writes a JSON file for each crate to doc/ in that version's target directory.
@@ -112,12 +112,13 @@ step_released_api() {
     for release in "${releases[@]}"; do
         rustdoc_json "$release"
         python3 tests/compat/generate.py "$(target_of "$release")"/doc/*.json >"target/ci/$release.rs"
+        grep -q aqueduct::kv:: "target/ci/$release.rs" || fail "the optional features were left out"
         echo "= $(wc -l <"target/ci/$release.rs") uses of the API of $release"
     done
     export AQUEDUCT_RELEASED_API=$root/target/ci/released_api.rs
     for release in "${releases[@]}"; do cat "target/ci/$release.rs"; done >"$AQUEDUCT_RELEASED_API"
     cp Cargo.lock tests/compat
-    features=$(released_features "${releases[@]}")
+    features=$(released_features "${releases[@]}" | sed 's|=|=aqueduct/|')
     cargo clippy --manifest-path tests/compat/Cargo.toml --lib --examples $features -- -D warnings
 }
 

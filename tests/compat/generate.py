@@ -20,11 +20,16 @@ UNSTABLE = {"Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"}
 # Public modules of other crates. rustdoc reports an item's defining module, which may be private.
 FOREIGN_MODULES = """
     axum::extract::connect_info axum::serve hyper_util::client::legacy::connect hyper_util::rt
-    mio::event openraft::error openraft::network openraft::raft openraft::storage serde::de
-    std::os::fd std::sync::mpsc tokio::io tokio::sync::watch tokio::sync::mpsc tokio::task
+    mio::event openraft::error openraft::network openraft::raft openraft::storage rustls::crypto
+    serde::de std::os::fd std::sync::mpsc tokio::io tokio::sync::watch tokio::sync::mpsc tokio::task
     tokio::net tokio::time tonic::transport::server
 """.split()
-CRATES = {"core": "std", "alloc": "std", "serde_core": "serde"}
+CRATES = {
+    "core": "std",
+    "alloc": "std",
+    "serde_core": "serde",
+    "rustls_pki_types": "rustls::pki_types",
+}
 
 
 def tagged(value: Json) -> tuple[str, Any]:
@@ -62,6 +67,11 @@ class Api:
     def item(self, key: int) -> Json:
         return self.crate["index"][str(key)]
 
+    def enter(self, key: Key) -> Json:
+        """Makes the item's crate current, and returns its definition. A third party's has none."""
+        self.current = key[0]
+        return self.crate["index"].get(str(key[1]), {"inner": {"foreign": None}})["inner"]
+
     def public(self, keys: list[int | None]) -> list[Json]:
         """In a release of several crates, hidden items are those that the crates share."""
         items = [self.item(key) for key in keys if key is not None]
@@ -76,8 +86,7 @@ class Api:
         return self.current, key
 
     def walk(self, key: Key, prefix: str) -> Iterator[tuple[str, Key]]:
-        self.current = key[0]
-        module = self.item(key[1])["inner"].get("module", {"items": []})
+        module = self.enter(key).get("module", {"items": []})
         exports = [item["inner"].get("use", item) for item in self.public(module["items"])]
         for name, target in [(export["name"], self.resolve(export["id"])) for export in exports]:
             yield f"{prefix}::{name}", target
@@ -220,8 +229,7 @@ class Api:
             )
 
     def uses(self, key: Key, path: str) -> Iterator[str]:
-        self.current = key[0]
-        kind, inner = tagged(self.item(key[1])["inner"])
+        kind, inner = tagged(self.enter(key))
         if kind == "function":
             yield self.call(path, inner, [])
         elif kind == "constant":

@@ -45,7 +45,7 @@ impl Service for Server {
     }
 }
 
-fn hello(node: &str, expected: &str) -> Hello {
+fn hello(node: &'static str, expected: &'static str) -> Hello {
     Hello {
         node: node.into(),
         expect_node: expected.into(),
