@@ -37,11 +37,13 @@ exits() {
     [ $status = "$1" ] || fail "$2 exited with $status instead of $1: $(<stderr)"
     echo "$2: exit $status"
 }
-# json_keys LABEL FILE... Leaves out warnings and the type null, which depend on timing.
+# json_keys LABEL FILE... Leaves out what depends on timing: warnings, the type null, and the
+# library's notice of undelivered data, which is text in every release.
 json_keys() {
-    jq -r --arg name "$1" 'del(.warning) | paths as $path | getpath($path) as $value
-        | "\($name): \($path | map(strings) | join("."))" | ., . + " " + ($value | values | type)' \
-        "${@:2}" | grep .
+    grep -hv '^aqueduct: exiting with .* undelivered' "${@:2}" | jq -r --arg name "$1" '
+        del(.warning) | paths as $path | getpath($path) as $value
+        | "\($name): \($path | map(strings) | join("."))" | ., . + " " + ($value | values | type)' |
+        grep .
 }
 
 files() {
