@@ -1,6 +1,7 @@
 //! An RPC server and its client. `.ci/full interop` compiles this with each version of aqueduct.
 //!
-//! Without arguments, it serves on loopback and prints its address. With one, it calls that address.
+//! Without arguments, it serves on loopback and prints its address. With an address, it calls.
+#![allow(clippy::disallowed_methods, reason = "cancellation must be polled")]
 
 use std::error::Error;
 use std::io::{Read, Write};
