@@ -27,16 +27,13 @@ check_features() {
     fi
 }
 
+# Each combination compiles the core again, so the others are left to step_feature_pairs.
 step_features() {
     path_consumer
     check_features
-    for feature in "${features[@]}"; do
-        # These have large dependencies, and are left to step_feature_pairs.
-        [[ $feature =~ ^(raft|kv|chain|axum|hyper|tonic)$ ]] || check_features "$feature"
-    done
+    check_features runtime
     check_features rpc tokio
-    check_features mio tokio
-    check_features sim trace
+    check_features mio sim trace
 }
 
 step_feature_pairs() {
