@@ -131,6 +131,10 @@ impl SharedPacer {
         };
         let min_rtt = lower(&mut self.min_rtt, own_min);
         lower(&mut self.sampled_min, own_min);
+        if min_rtt < RTT_MIN {
+            // A burst of handshakes on a busy host had made the path seem longer.
+            self.queue = None;
+        }
         self.latest_rtt = rtt;
         self.heard_at = self.heard_at.max(now);
         if bytes == 0 || now <= self.round.began {
@@ -267,6 +271,14 @@ mod tests {
         let last = tickets.last().unwrap();
         assert!(pacer.recheck_at(now + WAIT_MAX / 2, last).is_some());
         assert_eq!(pacer.recheck_at(now + WAIT_MAX, last), None);
+    }
+
+    #[test]
+    fn short_rtt_turns_the_pacer_off_at_once() {
+        let ((mut pacer, now), mut rtt) = (after_burst(100), RttEstimator::default());
+        rtt.sample(RTT_MIN / 2, Duration::ZERO);
+        pacer.on_acked(now, 1_000, &rtt);
+        assert!(!pacer.is_on());
     }
 
     #[test]
