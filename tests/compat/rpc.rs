@@ -1,14 +1,13 @@
 //! An RPC server and its client. `.ci/full interop` compiles this with each version of aqueduct.
 //!
 //! Without arguments, it serves on loopback and prints its address. With an address, it calls.
-#![allow(clippy::disallowed_methods, reason = "cancellation must be polled")]
 
+use std::env;
 use std::error::Error;
 use std::io::{Read, Write};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::OnceLock;
 use std::time::Duration;
-use std::{env, thread};
 
 use aqueduct::msg::{
     BodyReader, CallCx, CallOptions, Class, ClientConfig, Hello, Pool, Reply, RpcServer, Sequencer,
@@ -23,7 +22,8 @@ const CANCELLED: u16 = 4;
 
 #[derive(Default)]
 struct Server {
-    cancelled: AtomicU8,
+    /// Whether the call to `HANG` was cancelled. Set when that call ends.
+    cancelled: OnceLock<bool>,
 }
 
 impl Service for Server {
@@ -33,13 +33,12 @@ impl Service for Server {
             ECHO => drop(body.read_to_end(&mut reply).expect("the request is whole")),
             KEY => reply.push(u8::from(cx.ext.idem == Some(Sequencer::new(7).next_key()))),
             HANG => {
-                while !cx.is_cancelled() {
-                    thread::sleep(Duration::from_millis(10));
-                }
-                self.cancelled.fetch_add(1, Ordering::Relaxed);
+                // The client never finishes this request, so only a cancellation ends the read.
+                let read = body.read_to_end(&mut reply);
+                self.cancelled.get_or_init(|| read.is_err());
                 return Err(Status::new(500, "cancelled"));
             }
-            CANCELLED => reply.push(self.cancelled.load(Ordering::Relaxed)),
+            CANCELLED => reply.push(u8::from(*self.cancelled.wait())),
             _ => return Err(Status::refused(404, "no such method")),
         }
         Ok(Reply::Whole(reply.into()))
@@ -82,11 +81,12 @@ fn call(address: SocketAddr) -> Result<(), Box<dyn Error>> {
     assert!(refusal.to_string().contains("no such method") && !refusal.maybe_executed());
 
     let timeout = Some(Duration::from_secs(1));
-    let late = call(HANG, &[], CallOptions { timeout, ..plain() }).expect_err("it never returns");
+    let (mut request, mut response) =
+        client.call_streaming(HANG, &CallOptions { timeout, ..plain() })?;
+    request.send(vec![0].into())?;
+    let late = response.next_chunk().expect_err("it never returns");
     assert!(late.maybe_executed());
-    while call(CANCELLED, &[], plain())?[..] != [1] {
-        thread::sleep(Duration::from_millis(10));
-    }
+    assert_eq!(call(CANCELLED, &[], plain())?[..], [1]);
     Ok(())
 }
 
