@@ -8,6 +8,14 @@ pub use aqueduct_testkit::statistics::percentile;
 #[derive(Clone, Debug, Default)]
 pub struct Samples(Vec<u64>);
 
+impl From<&[u64]> for Samples {
+    fn from(values: &[u64]) -> Self {
+        let mut sorted = values.to_vec();
+        sorted.sort_unstable();
+        Samples(sorted)
+    }
+}
+
 impl Samples {
     /// Adds a sample.
     pub fn add(&mut self, value: u64) {
@@ -65,4 +73,13 @@ pub fn print_table(head: &[&str], rows: &[Vec<String>]) {
         println!("| {} |", row.join(" | "));
     }
     println!();
+}
+
+/// Formats the median and range of the ratios between the values of the same round.
+pub fn ratios(parts: &[u64], wholes: &[u64]) -> String {
+    let mut hundredths = Samples::default();
+    for (part, whole) in parts.iter().zip(wholes) {
+        hundredths.add(part.saturating_mul(100) / whole.max(&1));
+    }
+    hundredths.show(|value| ratio(value, 100))
 }

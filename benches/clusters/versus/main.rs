@@ -11,7 +11,7 @@ use std::time::Duration;
 use aqueduct::tokio::Endpoint;
 use aqueduct_benchkit::now;
 use aqueduct_benchkit::statistics::{
-    Samples, micros, nanos, per_second, percentile, print_table, ratio,
+    Samples, micros, nanos, per_second, percentile, print_table, ratios,
 };
 use aqueduct_chain::{ChainClient, ChainNode, ReadFrom, Store};
 use aqueduct_kv::{Consistency, KvClient, KvNode};
@@ -127,7 +127,7 @@ async fn compare(workload: &Workload, arguments: &Arguments) -> Outcome<()> {
             clients.push(cluster.connect(*system).await?);
         }
         clients[0].put("read".into(), value.clone()).await?;
-        results.push((name, clients, Samples::default(), Samples::default()));
+        results.push((name, clients, Vec::new(), Vec::new()));
     }
     let time = Duration::from_millis(arguments.time_ms);
     for _ in 0..arguments.rounds {
@@ -146,19 +146,19 @@ async fn compare(workload: &Workload, arguments: &Arguments) -> Outcome<()> {
                 .into_iter()
                 .collect::<Outcome<Vec<_>>>()?
                 .concat();
-            rates.add(per_second(times.len() as u64, begin.elapsed()));
+            rates.push(per_second(times.len() as u64, begin.elapsed()));
             times.sort_unstable();
-            medians.add(percentile(&times, 50));
+            medians.push(percentile(&times, 50));
         }
     }
     let (_, _, first_rates, first_medians) = &results[0];
     let rows = results.iter().map(|(name, _, rates, medians)| {
         vec![
             (**name).to_owned(),
-            rates.show(|rate| rate.to_string()),
-            medians.show(micros),
-            ratio(rates.median(), first_rates.median()),
-            ratio(medians.median(), first_medians.median()),
+            Samples::from(&rates[..]).show(|rate| rate.to_string()),
+            Samples::from(&medians[..]).show(micros),
+            ratios(rates, first_rates),
+            ratios(medians, first_medians),
         ]
     });
     let head = [

@@ -34,7 +34,7 @@ struct StatusResponse {
     leader: u64,
 }
 
-pub struct EtcdClient(Grpc<Channel>);
+pub(crate) struct EtcdClient(Grpc<Channel>);
 
 impl EtcdClient {
     async fn connect(id: u64) -> Outcome<Self> {
@@ -70,7 +70,7 @@ fn peer_url(id: u64) -> String {
     format!("http://127.0.0.1:2393{id}")
 }
 
-pub async fn start(
+pub(crate) async fn start(
     binary: &Path,
     directory: &Path,
     count: usize,

@@ -14,7 +14,7 @@ fn address(id: u64) -> String {
     format!("127.0.0.1:2391{id}")
 }
 
-pub async fn run_node(id: u64, directory: &Path) -> Outcome<()> {
+pub(crate) async fn run_node(id: u64, directory: &Path) -> Outcome<()> {
     let endpoint = Endpoint::bind(address(id)).await?;
     let config = NodeConfig::new(CLUSTER, id, directory.join(format!("kv{id}")));
     let node = KvNode::start(endpoint, config).await?;
@@ -25,7 +25,7 @@ pub async fn run_node(id: u64, directory: &Path) -> Outcome<()> {
     Err(node.stopped().await.into())
 }
 
-pub async fn start(directory: &Path, count: usize) -> Outcome<(Vec<Child>, Vec<KvClient>)> {
+pub(crate) async fn start(directory: &Path, count: usize) -> Outcome<(Vec<Child>, Vec<KvClient>)> {
     let (mut nodes, mut clients) = (Vec::new(), Vec::new());
     for id in 1..=3 {
         let mut node = Command::new(std::env::current_exe()?);

@@ -9,9 +9,10 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use crate::connection::{Connection, Counters, kernel_counters};
 use crate::content::fill;
 use crate::order::{Answer, Order};
-use crate::stack::{Connection, Counters, Stack, kernel_counters};
+use crate::stack::Stack;
 
 const WRITE: usize = 64 << 10;
 

@@ -1,18 +1,21 @@
-//! Compares aqueduct with kernel TCP on emulated paths, by goodput, delay, retransmissions and
-//! fairness.
+//! Compares aqueduct with kernel TCP, quinn and kcptun on emulated paths, by goodput, delay,
+//! retransmissions and fairness.
 //!
 //! `path run PLAN --out RESULTS.jsonl` measures, and resumes an interrupted run. It needs root, and
 //! uses `benches/linkem` unless `LINKEM` names another program. `path report RESULTS.jsonl DIR`
 //! writes tables and plots. `path flows` and `path sized` are the clients of one measurement.
 
 mod client;
+mod connection;
 mod content;
+mod encrypted;
 mod kcptun;
 mod latency;
 mod order;
 mod path;
 mod plan;
 mod plot;
+mod published;
 mod report;
 mod results;
 mod run;
@@ -70,6 +73,9 @@ enum Command {
     /// Run the server for both aqueduct and TCP
     Serve {
         at: SocketAddr,
+        /// Serve only this stack, and respond with its settings
+        #[arg(long)]
+        stack: Option<Stack>,
         /// Print the bytes received from all timed flows, once per second
         #[arg(long)]
         progress: bool,
@@ -153,6 +159,7 @@ fn execute(command: Command) -> io::Result<()> {
         Command::Report { results, directory } => report::write(results, &directory),
         Command::Serve {
             at,
+            stack,
             progress,
             kcptun,
             raft,
@@ -162,8 +169,8 @@ fn execute(command: Command) -> io::Result<()> {
             }
             let _tunnel = kcptun.then(|| kcptun::serve(at)).transpose()?;
             match raft {
-                true => latency::with_followers(at, move || serve::run(at)),
-                false => serve::run(at),
+                true => latency::with_followers(at, move || serve::run(at, stack)),
+                false => serve::run(at, stack),
             }
         }
         Command::Latency {

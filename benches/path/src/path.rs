@@ -8,6 +8,10 @@ use std::process::{Command, Stdio};
 
 use serde::{Deserialize, Serialize};
 
+use crate::encrypted::CERTIFICATE;
+
+/// The emulator's exit code when it stops both ends at the time limit.
+const LIMIT_REACHED: i32 = 124;
 /// The server's address inside the emulator.
 const SERVER: &str = "10.88.0.1:5000";
 /// Sysctls that give kernel TCP enough buffer for the longest path. Its throughput is then limited
@@ -106,32 +110,37 @@ struct Links {
     link: Vec<Directed>,
 }
 
+/// The two ends of a measurement.
+pub(crate) struct Ends<'a> {
+    pub(crate) server: Vec<String>,
+    pub(crate) client: Vec<String>,
+    pub(crate) certificate: &'a std::path::Path,
+    pub(crate) is_real_time: bool,
+    /// The seconds after which both are stopped.
+    pub(crate) limit: u64,
+}
+
 impl Path {
-    /// Runs a server and a client with `arguments` on this path. Returns the client's JSON output
-    /// and the link's statistics.
-    pub(crate) fn run(
-        &self,
-        arguments: &[String],
-        serve: &[&str],
-        is_real_time: bool,
-        limit: u64,
-    ) -> io::Result<(String, Link)> {
-        let priority: &[&str] = if is_real_time { &REAL_TIME } else { &[] };
+    /// Runs both ends on this path. Returns the lines of JSON that they printed, and the link's
+    /// statistics.
+    pub(crate) fn run(&self, ends: &Ends<'_>) -> io::Result<(Vec<String>, Link)> {
+        let priority: &[&str] = if ends.is_real_time { &REAL_TIME } else { &[] };
         let program = env::current_exe()?;
         let output = emulator()
             .args(self.options())
-            .args(["--json", "--limit", &limit.to_string()])
+            .args(["--json", "--limit", &ends.limit.to_string()])
             .args(KERNEL.iter().flat_map(|setting| ["--sysctl", setting]))
             .arg("--")
             .args(priority)
             .arg(&program)
             .args(["serve", SERVER])
-            .args(serve)
+            .args(&ends.server)
             .arg("::")
             .args(priority)
             .arg(&program)
-            .args(arguments)
+            .args(&ends.client)
             .args(["--to", SERVER])
+            .env(CERTIFICATE, ends.certificate)
             .stdin(Stdio::null())
             .stderr(Stdio::inherit())
             .output()
@@ -142,22 +151,17 @@ impl Path {
                 ))
             })?;
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        if !output.status.success() {
+        if !matches!(output.status.code(), Some(0 | LIMIT_REACHED)) {
             return Err(io::Error::other(format!(
                 "{self}: {}: {text}",
                 output.status
             )));
         }
-        let mut lines = text.lines().filter(|line| line.starts_with(['{', '[']));
-        let (Some(answer), Some(link)) = (lines.next(), lines.next()) else {
-            return Err(io::Error::other(format!("{self}: no result: {text}")));
-        };
-        let links: Links = serde_json::from_str(link)?;
+        let lines = text.lines().filter(|line| line.starts_with(['{', '[']));
+        let mut lines: Vec<_> = lines.map(str::to_owned).collect();
+        let links: Links = serde_json::from_str(&lines.pop().unwrap_or_default())?;
         let up = links.link.into_iter().find(|one| one.dir == "up");
-        Ok((
-            answer.to_owned(),
-            up.map(|one| one.link).unwrap_or_default(),
-        ))
+        Ok((lines, up.map(|one| one.link).unwrap_or_default()))
     }
 
     fn options(&self) -> Vec<String> {

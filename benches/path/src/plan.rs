@@ -43,6 +43,9 @@ pub(crate) enum Work {
         skip: u64,
         until: u64,
     },
+    /// One flow, measured by what the server reads between two seconds. A flow that stalls has a
+    /// result too.
+    Goodput { stack: Stack, from: u64, until: u64 },
     /// Consecutive transfers of a fixed size.
     Sized {
         stack: Stack,
@@ -84,6 +87,7 @@ impl Task {
     pub(crate) fn name(&self) -> String {
         match &self.work {
             Work::Flows { stacks, .. } => join(stacks),
+            Work::Goodput { stack, .. } => stack.to_string(),
             Work::Sized { stack, bytes, .. } => format!("{stack} {bytes}"),
             Work::Latency {
                 stack,
@@ -134,7 +138,7 @@ pub(crate) fn cells() -> Vec<Path> {
     cells
 }
 
-fn stack(name: &str) -> Stack {
+pub(crate) fn stack(name: &str) -> Stack {
     name.parse().expect("a stack of the plan")
 }
 
@@ -162,7 +166,7 @@ pub(crate) fn matrix(seconds: u64) -> Vec<Task> {
 /// an ACK-clocked flow's packets always arrive just before the queue has space. That flow then
 /// suffers all the drops, and its competitor none (Floyd and Jacobson, "On Traffic Phase Effects in
 /// Packet-Switched Gateways").
-fn shared(queue: f64) -> Path {
+pub(crate) fn shared(queue: f64) -> Path {
     Path {
         rate: 50.0,
         rtt: 40.0,

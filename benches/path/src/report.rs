@@ -17,6 +17,7 @@ pub(crate) fn write(results: PathBuf, directory: &File) -> io::Result<()> {
     let mut text = String::new();
     matrix(&results, &mut text);
     single(&results, &mut text);
+    goodputs(&results, &mut text);
     shares(&results, &mut text);
     sizes(&results, &mut text);
     latency(&results, &mut text);
@@ -143,6 +144,20 @@ fn single(results: &Results, text: &mut String) {
     line(text, format_args!(""));
 }
 
+fn goodputs(results: &Results, text: &mut String) {
+    text.push_str("| path | seed | flow | Mbit/s |\n|---|---:|---|---:|\n");
+    for one in &results.all {
+        if let Some(goodput) = one.goodput {
+            let (path, seed, name) = (one.path, one.path.seed, &one.name);
+            line(
+                text,
+                format_args!("| {path} | {seed} | {name} | {goodput:.2} |"),
+            );
+        }
+    }
+    text.push('\n');
+}
+
 fn shares(results: &Results, text: &mut String) {
     line(
         text,
@@ -150,7 +165,7 @@ fn shares(results: &Results, text: &mut String) {
             "| path | flows | Mbit/s | share of the first, or Jain's index |\n|---|---|---|---:|"
         ),
     );
-    let kinds = ["share", "jain"];
+    let kinds = ["share", "competition", "jain"];
     for one in results.all.iter().filter(|one| kinds.contains(&&*one.kind)) {
         let goodput: Vec<_> = one.flows.iter().map(|flow| flow.goodput).collect();
         let figure = if one.kind == "jain" {
@@ -202,7 +217,11 @@ fn sizes(results: &Results, text: &mut String) {
 
 fn latency(results: &Results, text: &mut String) {
     text.push_str("\n| work | seed | median, ms | p99, ms | IP bytes sent per message |\n|---|---|---:|---:|---:|\n");
-    for one in results.all.iter().filter(|one| one.kind == "latency") {
+    for one in results
+        .all
+        .iter()
+        .filter(|one| ["latency", "messages"].contains(&&*one.kind))
+    {
         let [median, p99] = [50, 99].map(|at| percentile(&one.times, at) * 1e3);
         let bytes = one.link.in_bytes as f64 / one.times.len() as f64;
         line(

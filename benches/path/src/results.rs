@@ -12,13 +12,16 @@ use crate::path::{Link, Path};
 /// One measurement.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Result {
-    /// The kind of task: `matrix`, `share`, `jain`, `sized`, `figures`, `lossy` or `latency`.
+    /// The kind of task: `share`, `jain`, `sized`, or else the name of its plan.
     pub(crate) kind: String,
     pub(crate) path: Path,
     /// The task's name, which lists its stacks and any transfer or message size.
     pub(crate) name: String,
     #[serde(default)]
     pub(crate) flows: Vec<Flow>,
+    /// The goodput in Mbit/s that the server counted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) goodput: Option<f64>,
     /// The duration in seconds of each transfer, echo or commit.
     #[serde(default)]
     pub(crate) times: Vec<f64>,

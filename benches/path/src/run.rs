@@ -1,17 +1,19 @@
 //! Runs the measurements of a plan that have no stored result yet.
 
-use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::thread;
 use std::time::Duration;
+use std::{io, slice, thread};
 
 use clap::ValueEnum;
 
-use crate::path::Link;
+use crate::path::Ends;
 use crate::plan::{self, Task, Work};
+use crate::published;
 use crate::results::{Result, Results};
+use crate::serve::Progress;
+use crate::stack::Stack;
 
 /// Measurements up to this rate in Mbit/s leave the CPUs mostly idle, so several can run at once.
 const LIGHT: f64 = 100.0;
@@ -21,6 +23,9 @@ const VERY_LIGHT: f64 = 15.0;
 const VERY_LIGHT_PER_JOB: usize = 4;
 /// The delay between starting concurrent measurements, because each is busiest in slow start.
 const STAGGER: Duration = Duration::from_millis(1_700);
+
+/// The kinds of task whose ends run at real-time priority.
+const REAL_TIME: [&str; 5] = ["matrix", "share", "jain", "sized", "figures"];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum Plan {
@@ -36,10 +41,21 @@ pub(crate) enum Plan {
     Lossy,
     /// Echoes and Raft commits under loss
     Latency,
+    /// Encrypted transports under increasing random loss
+    Loss,
+    /// Echoes on encrypted transports under loss
+    Messages,
+    /// Jitter, short queues, heavy loss and fast paths
+    Difficult,
+    /// One flow beside kernel CUBIC
+    Competition,
+    /// One random path per seed: 64 kbit/s to 300 Mbit/s, 2 to 600 ms, jitter up to the RTT, up to
+    /// 25% loss in bursts of up to 15, and 0.1 to 10 BDP
+    Drawn,
 }
 
 impl Plan {
-    fn tasks(self, seconds: u64) -> Vec<Task> {
+    fn tasks(self, seed: u64, seconds: u64) -> Vec<Task> {
         match self {
             Plan::Matrix => plan::matrix(seconds),
             Plan::Shares => plan::shares(),
@@ -47,6 +63,11 @@ impl Plan {
             Plan::Figures => plan::figures(seconds),
             Plan::Lossy => plan::lossy(seconds),
             Plan::Latency => plan::latency(seconds),
+            Plan::Loss => published::loss(seconds),
+            Plan::Messages => published::messages(seconds),
+            Plan::Difficult => published::difficult(seconds),
+            Plan::Competition => published::competition(seconds),
+            Plan::Drawn => published::drawn(seed, seconds),
         }
     }
 }
@@ -69,7 +90,10 @@ impl Wanted {
     /// If the benchmark is interrupted, they all have about the same number of repetitions.
     fn tasks(&self) -> Vec<Task> {
         let planned = (1..=self.seeds).flat_map(|seed| {
-            let tasks = self.plans.iter().flat_map(|plan| plan.tasks(self.seconds));
+            let tasks = self
+                .plans
+                .iter()
+                .flat_map(move |plan| plan.tasks(seed, self.seconds));
             tasks.map(move |task| task.with_seed(seed))
         });
         planned.filter(|task| self.includes(task)).collect()
@@ -93,13 +117,37 @@ pub(crate) fn run(wanted: &Wanted, out: PathBuf, jobs: usize) -> io::Result<()> 
     let (light, heavy): (Vec<_>, Vec<_>) = tasks.into_iter().partition(|it| it.load() <= LIGHT);
     let (very_light, light): (Vec<_>, Vec<_>) =
         light.into_iter().partition(|it| it.load() <= VERY_LIGHT);
-    let results = Mutex::new(results);
-    measure_all(&very_light, VERY_LIGHT_PER_JOB * jobs.max(1), &results)?;
-    measure_all(&light, jobs.max(1), &results)?;
-    measure_all(&heavy, 1, &results)
+    let (results, certificate) = (Mutex::new(results), tempfile::tempdir()?);
+    aqueduct_bench_tls::make_certificate(certificate.path())?;
+    let failures = AtomicUsize::new(0);
+    let work = |task: &Task| match measure(task, certificate.path()) {
+        Ok(result) => {
+            print_result(&result);
+            let poisoned = |_| io::Error::other("another measurement panicked");
+            results.lock().map_err(poisoned)?.add(result)
+        }
+        Err(error) => {
+            println!("{} on {}: FAILED: {error}", task.name(), task.path);
+            failures.fetch_add(1, Ordering::Relaxed);
+            Ok(())
+        }
+    };
+    in_parallel(&very_light, VERY_LIGHT_PER_JOB * jobs.max(1), work)?;
+    in_parallel(&light, jobs.max(1), work)?;
+    in_parallel(&heavy, 1, work)?;
+    match failures.into_inner() {
+        0 => Ok(()),
+        count => Err(io::Error::other(format!(
+            "{count} measurements failed; the same command retries them"
+        ))),
+    }
 }
 
-fn measure_all(tasks: &[Task], jobs: usize, results: &Mutex<Results>) -> io::Result<()> {
+fn in_parallel(
+    tasks: &[Task],
+    jobs: usize,
+    work: impl Fn(&Task) -> io::Result<()> + Sync,
+) -> io::Result<()> {
     let next = AtomicUsize::new(0);
     thread::scope(|scope| {
         let workers: Vec<_> = (0..jobs.min(tasks.len()))
@@ -107,7 +155,7 @@ fn measure_all(tasks: &[Task], jobs: usize, results: &Mutex<Results>) -> io::Res
                 thread::sleep(STAGGER);
                 scope.spawn(|| {
                     while let Some(task) = tasks.get(next.fetch_add(1, Ordering::Relaxed)) {
-                        measure(task, results)?;
+                        work(task)?;
                     }
                     Ok(())
                 })
@@ -119,42 +167,69 @@ fn measure_all(tasks: &[Task], jobs: usize, results: &Mutex<Results>) -> io::Res
     })
 }
 
-fn measure(task: &Task, results: &Mutex<Results>) -> io::Result<()> {
-    let (arguments, limit) = arguments(&task.work);
-    let serve: &[&str] = match task.work {
-        Work::Latency { interval: None, .. } => &["--raft"],
-        _ if task.name().contains("kcptun") => &["--kcptun"],
-        _ => &[],
-    };
-    let is_real_time = !["lossy", "latency"].contains(&task.kind);
-    let (answer, link) = match task.path.run(&arguments, serve, is_real_time, limit) {
-        Ok(found) => found,
-        // Continue with the other measurements. The next run retries this one.
-        Err(error) => {
-            println!("{} on {}: FAILED: {error}", task.name(), task.path);
-            return Ok(());
-        }
-    };
+fn measure(task: &Task, certificate: &Path) -> io::Result<Result> {
+    let (client, limit) = client_arguments(&task.work);
+    let (lines, link) = task.path.run(&Ends {
+        server: server_arguments(&task.work),
+        client,
+        certificate,
+        is_real_time: REAL_TIME.contains(&task.kind),
+        limit,
+    })?;
     let mut result = Result {
         kind: task.kind.to_owned(),
         path: task.path,
         name: task.name(),
         flows: Vec::new(),
+        goodput: None,
         times: Vec::new(),
         link,
     };
-    match &task.work {
-        Work::Flows { .. } => result.flows = serde_json::from_str(&answer)?,
-        Work::Sized { .. } | Work::Latency { .. } => result.times = serde_json::from_str(&answer)?,
+    let late = || io::Error::other(format!("no result within {limit} s"));
+    let first = lines.first().ok_or_else(late)?;
+    match task.work {
+        Work::Flows { .. } => result.flows = serde_json::from_str(first)?,
+        Work::Goodput { from, until, .. } => result.goodput = Some(goodput(&lines, from, until)?),
+        Work::Sized { .. } | Work::Latency { .. } => result.times = serde_json::from_str(first)?,
     }
-    print_result(&result, &link);
-    results
-        .lock()
-        .map_err(|_| io::Error::other("another measurement panicked"))?
-        .add(result)
+    Ok(result)
 }
 
-fn arguments(work: &Work) -> (Vec<String>, u64) {
+/// Returns the goodput in Mbit/s between two seconds, from the server's lines of [`Progress`].
+fn goodput(lines: &[String], from: u64, until: u64) -> io::Result<f64> {
+    let received = |second| {
+        let mut all = lines
+            .iter()
+            .flat_map(|line| serde_json::from_str::<Progress>(line));
+        match all.find(|progress| progress.second == second) {
+            Some(progress) if !progress.altered => Ok(progress.received),
+            Some(_) => Err(io::Error::other("the content arrived altered")),
+            None => Err(io::Error::other(format!("no count for second {second}"))),
+        }
+    };
+    Ok((received(until)? - received(from)?) as f64 * 8e-6 / (until - from) as f64)
+}
+
+fn server_arguments(work: &Work) -> Vec<String> {
+    let (stacks, mut arguments) = match work {
+        Work::Latency { interval: None, .. } => return vec!["--raft".to_owned()],
+        Work::Flows { stacks, .. } => (&stacks[..], Vec::new()),
+        Work::Goodput { stack, .. } => (slice::from_ref(stack), vec!["--progress".to_owned()]),
+        Work::Sized { stack, .. } | Work::Latency { stack, .. } => {
+            (slice::from_ref(stack), Vec::new())
+        }
+    };
+    if let [stack] = stacks {
+        arguments.push(format!("--stack={stack}"));
+    }
+    if stacks.contains(&Stack::Kcptun) {
+        arguments.push("--kcptun".to_owned());
+    }
+    arguments
+}
+
+/// Returns the client's arguments, and its time limit in seconds.
+fn client_arguments(work: &Work) -> (Vec<String>, u64) {
     match work {
         Work::Flows {
             stacks,
@@ -168,6 +243,14 @@ fn arguments(work: &Work) -> (Vec<String>, u64) {
             arguments.extend(["--skip".to_owned(), skip.to_string()]);
             arguments.extend(["--until".to_owned(), until.to_string()]);
             (arguments, until + 60)
+        }
+        // The time limit ends this flow.
+        Work::Goodput { stack, until, .. } => {
+            let duration = format!("--until={}", until + 10);
+            (
+                vec!["flows".to_owned(), stack.to_string(), duration],
+                until + 1,
+            )
         }
         Work::Sized {
             stack,
@@ -193,11 +276,14 @@ fn arguments(work: &Work) -> (Vec<String>, u64) {
     }
 }
 
-fn print_result(result: &Result, link: &Link) {
+fn print_result(result: &Result) {
+    let link = &result.link;
     let goodput: Vec<_> = result
         .flows
         .iter()
-        .map(|flow| format!("{:.2}", flow.goodput))
+        .map(|flow| flow.goodput)
+        .chain(result.goodput)
+        .map(|goodput| format!("{goodput:.2}"))
         .collect();
     let times: Vec<_> = result
         .times

@@ -3,36 +3,58 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
+
+use crate::connection::{Connection, Handler};
 use crate::content::Checker;
 use crate::order::{Answer, Order};
-use crate::stack::{Connection, Server};
+use crate::stack::{Stack, serve_both};
 
 const READ: usize = 256 << 10;
 
-/// The bytes received from all timed flows, up to the first altered byte of each.
+/// The bytes received from all timed flows.
 static RECEIVED: AtomicU64 = AtomicU64::new(0);
+/// Whether a byte of a timed flow was wrong.
+static ALTERED: AtomicBool = AtomicBool::new(false);
 
-/// Prints [`RECEIVED`] once per second. Unlike a flow's answer, this also covers a stalled flow.
-pub(crate) fn print_progress() {
-    let begin = Instant::now();
-    for second in 1.. {
-        thread::sleep(Duration::from_secs(second).saturating_sub(begin.elapsed()));
-        let received = RECEIVED.load(Ordering::Relaxed);
-        println!(r#"{{"second":{second},"received":{received}}}"#);
-    }
+/// What the server has received by a whole second after its start.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Progress {
+    pub(crate) second: u64,
+    pub(crate) received: u64,
+    pub(crate) altered: bool,
 }
 
-/// Serves flows until the process is killed.
-pub(crate) fn run(at: SocketAddr) -> io::Result<()> {
-    Server::bind(at)?.run(|mut connection| {
+/// Prints the [`Progress`] once per second. Unlike a flow's answer, it also covers a stalled flow.
+pub(crate) fn print_progress() -> io::Result<()> {
+    let begin = Instant::now();
+    (1..).try_for_each(|second| {
+        thread::sleep(Duration::from_secs(second).saturating_sub(begin.elapsed()));
+        let progress = Progress {
+            second,
+            received: RECEIVED.load(Ordering::Relaxed),
+            altered: ALTERED.load(Ordering::Relaxed),
+        };
+        println!("{}", serde_json::to_string(&progress)?);
+        Ok(())
+    })
+}
+
+/// Serves flows of `stack`, or else of plaintext TCP and aqueduct, until the process is killed.
+pub(crate) fn run(at: SocketAddr, stack: Option<Stack>) -> io::Result<()> {
+    let handler: Handler = |mut connection| {
         if let Err(error) = serve(&mut *connection) {
             eprintln!("a flow ended early: {error}");
         }
-    })
+    };
+    match stack {
+        Some(stack) => stack.serve(at, handler),
+        None => serve_both(at, handler),
+    }
 }
 
 fn serve(connection: &mut dyn Connection) -> io::Result<()> {
@@ -64,9 +86,8 @@ fn serve(connection: &mut dyn Connection) -> io::Result<()> {
                 if len == 0 {
                     break;
                 }
-                if checker.is_right() {
-                    RECEIVED.fetch_add(len as u64, Ordering::Relaxed);
-                }
+                RECEIVED.fetch_add(len as u64, Ordering::Relaxed);
+                ALTERED.fetch_or(!checker.is_right(), Ordering::Relaxed);
             }
             answer(&checker, before)
         }

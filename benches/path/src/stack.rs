@@ -1,13 +1,16 @@
-//! A common interface to the transports that are compared.
+//! The transports that are compared: their names, and how each connects and listens.
 
-use std::fmt;
-use std::fs;
-use std::io::{self, Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::str::FromStr;
+use std::{fmt, io, thread};
 
 use aqueduct::{Config, Congestion, Listener, Stream};
 use socket2::{Domain, Socket, Type};
+
+use crate::connection::{Connection, Handler};
+use crate::encrypted::{self, QuicControl};
+
+const BACKLOG: i32 = 128;
 
 /// A transport and its congestion control, written like `aqueduct:bbr` or `tcp:cubic`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +24,14 @@ pub(crate) enum Stack {
     Tcp {
         control: String,
     },
+    /// `aqueduct:secure`: the defaults, in secure mode.
+    Secure,
+    /// `tls:bbr`: rustls over kernel TCP.
+    Tls {
+        control: String,
+    },
+    /// `quinn:cubic` or `quinn:bbr`.
+    Quic(QuicControl),
     /// `kcptun:fast3`: TCP through a kcptun tunnel.
     Kcptun,
 }
@@ -35,6 +46,12 @@ impl FromStr for Stack {
         match name {
             "kcptun" if control == "fast3" => Ok(Stack::Kcptun),
             "aqueduct" if control == "nofec" => Ok(Stack::WithoutFec),
+            "aqueduct" if control == "secure" => Ok(Stack::Secure),
+            "quinn" if control == "cubic" => Ok(Stack::Quic(QuicControl::Cubic)),
+            "quinn" if control == "bbr" => Ok(Stack::Quic(QuicControl::Bbr)),
+            "tls" => Ok(Stack::Tls {
+                control: control.to_owned(),
+            }),
             "tcp" => Ok(Stack::Tcp {
                 control: control.to_owned(),
             }),
@@ -52,7 +69,7 @@ impl FromStr for Stack {
                 })
             }
             _ => Err(format!(
-                "unknown transport {name}: aqueduct, tcp or kcptun:fast3"
+                "unknown transport {text}: aqueduct, tcp, tls, quinn:cubic, quinn:bbr or kcptun:fast3"
             )),
         }
     }
@@ -62,6 +79,10 @@ impl fmt::Display for Stack {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Stack::WithoutFec => f.write_str("aqueduct:nofec"),
+            Stack::Secure => f.write_str("aqueduct:secure"),
+            Stack::Tls { control } => write!(f, "tls:{control}"),
+            Stack::Quic(QuicControl::Cubic) => f.write_str("quinn:cubic"),
+            Stack::Quic(QuicControl::Bbr) => f.write_str("quinn:bbr"),
             Stack::Kcptun => f.write_str("kcptun:fast3"),
             Stack::Tcp { control } => write!(f, "tcp:{control}"),
             Stack::Aqueduct { control, tolerance } if *tolerance == 0 => {
@@ -85,84 +106,35 @@ fn congestion(name: &str) -> Result<Congestion, String> {
     }
 }
 
-/// A sender's packet counters. For kernel TCP they cover the whole network namespace.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Counters {
-    pub(crate) sent: u64,
-    pub(crate) retransmitted: u64,
-}
-
-/// An open connection.
-pub(crate) trait Connection: Read + Write + Send {
-    fn try_clone_boxed(&self) -> io::Result<Box<dyn Connection>>;
-    fn finish_writing(&self) -> io::Result<()>;
-    fn set_nodelay(&self) -> io::Result<()>;
-    /// Returns the connection's counters, or `None` if only [`kernel_counters`] has them.
-    fn counters(&self) -> Option<Counters>;
-    /// Returns the transport's statistics as text, to help explain unexpected results.
-    fn describe(&self) -> String;
-}
-
-impl Connection for TcpStream {
-    fn set_nodelay(&self) -> io::Result<()> {
-        TcpStream::set_nodelay(self, true)
-    }
-
-    fn try_clone_boxed(&self) -> io::Result<Box<dyn Connection>> {
-        Ok(Box::new(self.try_clone()?))
-    }
-
-    fn finish_writing(&self) -> io::Result<()> {
-        self.shutdown(Shutdown::Write)
-    }
-
-    fn counters(&self) -> Option<Counters> {
-        None
-    }
-
-    fn describe(&self) -> String {
-        String::new()
-    }
-}
-
-impl Connection for Stream {
-    fn set_nodelay(&self) -> io::Result<()> {
-        Stream::set_nodelay(self, true)
-    }
-
-    fn try_clone_boxed(&self) -> io::Result<Box<dyn Connection>> {
-        Ok(Box::new(self.try_clone()?))
-    }
-
-    fn finish_writing(&self) -> io::Result<()> {
-        self.shutdown(Shutdown::Write)
-    }
-
-    fn counters(&self) -> Option<Counters> {
-        let info = self.info();
-        Some(Counters {
-            sent: info.packets_sent,
-            retransmitted: info.packets_retransmitted,
-        })
-    }
-
-    fn describe(&self) -> String {
-        format!("{:?}", self.info())
-    }
-}
-
 impl Stack {
     /// Opens a connection on a new socket.
     pub(crate) fn connect(&self, to: SocketAddr) -> io::Result<Box<dyn Connection>> {
+        let tcp = |control| {
+            let socket = tcp_socket(to, control)?;
+            socket.connect(&to.into()).map(|()| TcpStream::from(socket))
+        };
+        Ok(match self {
+            Stack::Tcp { control } => Box::new(tcp(control)?),
+            Stack::Tls { control } => Box::new(encrypted::connect_tls(tcp(control)?)?),
+            Stack::Quic(control) => Box::new(encrypted::connect_quic(to, *control)?),
+            Stack::Kcptun => Box::new(crate::kcptun::connect(to)?),
+            _ => Box::new(Stream::connect_with(to, &self.config()?)?),
+        })
+    }
+
+    /// Calls `handler` on a new thread for each connection. Returns only on an error.
+    pub(crate) fn serve(&self, at: SocketAddr, handler: Handler) -> io::Result<()> {
+        let listen = |control| {
+            let socket = tcp_socket(at, control)?;
+            socket.bind(&at.into())?;
+            socket.listen(BACKLOG).map(|()| TcpListener::from(socket))
+        };
         match self {
-            Stack::Tcp { control } => {
-                let socket = Socket::new(Domain::for_address(to), Type::STREAM, None)?;
-                socket.set_tcp_congestion(control.as_bytes())?;
-                socket.connect(&to.into())?;
-                Ok(Box::new(TcpStream::from(socket)))
-            }
-            Stack::Kcptun => Ok(Box::new(crate::kcptun::connect(to)?)),
-            _ => Ok(Box::new(Stream::connect_with(to, &self.config()?)?)),
+            Stack::Tcp { control } => serve_tcp(&listen(control)?, handler),
+            Stack::Tls { control } => encrypted::serve_tls(&listen(control)?, handler),
+            Stack::Quic(control) => encrypted::serve_quic(at, *control, handler),
+            Stack::Kcptun => serve_tcp(&TcpListener::bind(at)?, handler),
+            _ => serve_aqueduct(&Listener::bind_with(at, &self.config()?)?, handler),
         }
     }
 
@@ -172,57 +144,35 @@ impl Stack {
                 .with_congestion(congestion(control).map_err(io::Error::other)?)
                 .with_loss_tolerance(*tolerance)),
             Stack::WithoutFec => Ok(Config::new().with_fec(false)),
+            Stack::Secure => Ok(encrypted::settings()?.for_aqueduct()),
             _ => Err(io::Error::other(format!("{self} is not aqueduct"))),
         }
     }
 }
 
-/// Listens for TCP and aqueduct on the same port number, which TCP and UDP can share.
-pub(crate) struct Server {
-    tcp: TcpListener,
-    aqueduct: Listener,
+fn tcp_socket(address: SocketAddr, control: &str) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    socket.set_tcp_congestion(control.as_bytes())?;
+    Ok(socket)
 }
 
-impl Server {
-    pub(crate) fn bind(at: SocketAddr) -> io::Result<Self> {
-        Ok(Server {
-            tcp: TcpListener::bind(at)?,
-            aqueduct: Listener::bind(at)?,
-        })
-    }
+/// Serves plaintext TCP and aqueduct on the same port number, with their default settings.
+pub(crate) fn serve_both(at: SocketAddr, handler: Handler) -> io::Result<()> {
+    let tcp = TcpListener::bind(at)?;
+    thread::spawn(move || serve_tcp(&tcp, handler));
+    serve_aqueduct(&Listener::bind(at)?, handler)
+}
 
-    /// Calls `serve` on a new thread for each connection. Returns only on an error.
-    pub(crate) fn run(self, serve: fn(Box<dyn Connection>)) -> io::Result<()> {
-        let tcp = self.tcp;
-        std::thread::spawn(move || {
-            for stream in tcp.incoming().flatten() {
-                std::thread::spawn(move || serve(Box::new(stream)));
-            }
-        });
-        loop {
-            let (stream, _) = self.aqueduct.accept()?;
-            std::thread::spawn(move || serve(Box::new(stream)));
-        }
+fn serve_tcp(listener: &TcpListener, handler: Handler) -> io::Result<()> {
+    loop {
+        let (stream, _) = listener.accept()?;
+        thread::spawn(move || handler(Box::new(stream)));
     }
 }
 
-/// Returns the numbers of TCP segments sent and retransmitted in this namespace (RFC 4022).
-pub(crate) fn kernel_counters() -> io::Result<Counters> {
-    let text = fs::read_to_string("/proc/net/snmp")?;
-    let mut lines = text.lines().filter(|line| line.starts_with("Tcp:"));
-    let (Some(names), Some(values)) = (lines.next(), lines.next()) else {
-        return Ok(Counters::default());
-    };
-    let value = |wanted: &str| {
-        names
-            .split_whitespace()
-            .zip(values.split_whitespace())
-            .find(|(name, _)| *name == wanted)
-            .and_then(|(_, value)| value.parse().ok())
-            .unwrap_or(0)
-    };
-    Ok(Counters {
-        sent: value("OutSegs"),
-        retransmitted: value("RetransSegs"),
-    })
+fn serve_aqueduct(listener: &Listener, handler: Handler) -> io::Result<()> {
+    loop {
+        let (stream, _) = listener.accept()?;
+        thread::spawn(move || handler(Box::new(stream)));
+    }
 }

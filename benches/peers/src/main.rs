@@ -21,7 +21,6 @@
 //! QUIC always encrypts, but aqueduct does so only in its `secure` variant. The other rows
 //! therefore show what each transport costs, not which is better.
 
-mod goals;
 mod peers;
 mod placement;
 mod plot;

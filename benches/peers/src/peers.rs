@@ -10,19 +10,14 @@ mod s2n;
 mod tls;
 
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 
 use ::aqueduct::congestion::Congestion;
 use ::aqueduct::{BusyPoll, Config};
+use aqueduct_bench_tls::Settings;
 
 use crate::scenarios::{Scenario, Streams, Workloads};
 use aqueduct_benchkit::bare_udp::BareUdp;
-
-pub(crate) use quic::make_certificate;
-
-/// The send and receive buffer size requested for every UDP socket.
-const SOCKET_BUFFER: usize = 4 << 20;
 
 /// A transport in one configuration.
 pub(crate) struct Variant {
@@ -125,7 +120,7 @@ pub(crate) const VARIANTS: &[Variant] = &[
     variant("aqueduct, Bytes", BULK, |_| streams(aqueduct::sharing(Config::new()))),
     variant("aqueduct, BBR", BULK, |_| streams(aqueduct::copying(Config::new().with_congestion(Congestion::Bbr)))),
     variant("aqueduct, one socket", SHARED, |_| streams(aqueduct::on_one_socket(Config::new())?)),
-    variant("aqueduct, secure", SECURE, |at| streams(aqueduct::copying(tls::Tls::new(at)?.for_aqueduct()))),
+    variant("aqueduct, secure", SECURE, |at| streams(aqueduct::copying(Settings::load(at)?.for_aqueduct()))),
     variant("rustls over TCP", SECURE, |at| streams(tls::Tls::new(at)?)),
     variant("quinn", ALL, |at| streams(quic::Quic::with_threads(at)?)).under(&[Scenario::Echo64, Scenario::Echo1000]),
     variant("quinn, one thread", IN_TURN, |at| streams(quic::Quic::on_one_thread(at)?)),
@@ -150,16 +145,6 @@ fn streams(peer: impl crate::stream::Peer) -> io::Result<Box<dyn Workloads>> {
 /// Boxes a variant, and wraps it in `Ok` to match the constructors that can fail.
 fn boxed(workloads: impl Workloads + 'static) -> io::Result<Box<dyn Workloads>> {
     Ok(Box::new(workloads))
-}
-
-/// Binds a non-blocking UDP socket with the buffer sizes that all variants use.
-fn udp_socket(at: SocketAddr) -> io::Result<UdpSocket> {
-    let socket = UdpSocket::bind(at)?;
-    let options = socket2::SockRef::from(&socket);
-    options.set_recv_buffer_size(SOCKET_BUFFER)?;
-    options.set_send_buffer_size(SOCKET_BUFFER)?;
-    socket.set_nonblocking(true)?;
-    Ok(socket)
 }
 
 /// Looks up a variant by name.

@@ -6,9 +6,9 @@ use std::io;
 use std::path::Path;
 
 use crate::peers::{VARIANTS, Variant};
+use crate::plot;
 use crate::results::{Results, median};
 use crate::scenarios::Scenario;
-use crate::{goals, plot};
 
 /// The layout of one scenario's table.
 pub(crate) struct Table {
@@ -81,7 +81,6 @@ pub(crate) fn write(results: &Results, directory: &Path) -> io::Result<String> {
         // Writing to a string does not fail.
         let _ = write_table(results, table, &mut text);
     }
-    text += &goals::table(results);
     fs::write(directory.join("peers.md"), &text)?;
     plot::draw(results, &directory.join("peers.svg"))?;
     Ok(text)

@@ -9,7 +9,7 @@ use std::time::Duration;
 use aqueduct_benchkit::peer::Running;
 
 use crate::Options;
-use crate::peers::{self, VARIANTS, Variant};
+use crate::peers::{VARIANTS, Variant};
 use crate::placement::{self, Side, Veth};
 use crate::results::{Outcome, Results};
 use crate::scenarios::{Figures, Scenario};
@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(45);
 pub(crate) fn run(options: &Options, results: &mut Results) -> io::Result<()> {
     system::raise_file_limit()?;
     let certificate = tempfile::tempdir()?;
-    peers::make_certificate(certificate.path())?;
+    aqueduct_bench_tls::make_certificate(certificate.path())?;
     for &scenario in &options.scenarios() {
         let veth = match scenario.uses_veth().then(Veth::new).transpose() {
             Ok(veth) => veth,

@@ -9,8 +9,8 @@ use tokio::net::UdpSocket;
 use tokio::sync::Mutex;
 use tokio_kcp::{KcpConfig, KcpListener, KcpNoDelayConfig, KcpStream};
 
-use super::udp_socket;
 use crate::stream::{Buffer, Peer, Stream, Tasks};
+use aqueduct_bench_tls::udp_socket;
 
 /// The size of the send and receive windows, in packets.
 const WINDOW: u16 = 1_024;

@@ -4,56 +4,21 @@
 //! which avoids handoffs between threads. It uses quinn's defaults, except for the socket buffer
 //! size that all variants share. Unlike most variants, it encrypts.
 
-use std::fs;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::sync::Arc;
 
+use aqueduct_bench_tls::{NAME, Settings, quinn_endpoint};
 use bytes::Bytes;
-use quinn::{
-    ClientConfig, Connection, Endpoint, EndpointConfig, RecvStream, SendStream, ServerConfig,
-};
-use rustls::RootCertStore;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use quinn::{Connection, Endpoint, RecvStream, SendStream, ServerConfig};
 
 use crate::stream::{Buffer, Peer, Stream, Tasks};
-
-/// The server name in the certificate.
-pub(super) const NAME: &str = "localhost";
-const CERTIFICATE: &str = "certificate.der";
-const KEY: &str = "key.der";
-/// The name of the file that holds the certificate in PEM format.
-pub(super) const CERTIFICATE_TEXT: &str = "certificate.pem";
-/// The name of the file that holds the private key in PEM format.
-pub(super) const KEY_TEXT: &str = "key.pem";
 
 /// A QUIC client and server configuration. Both processes load the same certificate.
 pub(crate) struct Quic {
     tasks: Tasks,
     client: Endpoint,
     server: ServerConfig,
-}
-
-/// Writes a self-signed certificate and its key into `directory`.
-///
-/// # Errors
-///
-/// Fails if the certificate cannot be generated or written.
-pub(crate) fn make_certificate(directory: &Path) -> io::Result<()> {
-    let made = rcgen::generate_simple_self_signed(vec![NAME.into()]).map_err(io::Error::other)?;
-    fs::write(directory.join(CERTIFICATE), made.cert.der())?;
-    fs::write(directory.join(KEY), made.signing_key.serialize_der())?;
-    fs::write(directory.join(CERTIFICATE_TEXT), made.cert.pem())?;
-    fs::write(directory.join(KEY_TEXT), made.signing_key.serialize_pem())
-}
-
-pub(super) fn read_certificate(
-    directory: &Path,
-) -> io::Result<(CertificateDer<'static>, PrivateKeyDer<'static>)> {
-    let certificate = CertificateDer::from(fs::read(directory.join(CERTIFICATE))?);
-    let key = PrivateKeyDer::try_from(fs::read(directory.join(KEY))?);
-    Ok((certificate, key.map_err(io::Error::other)?))
 }
 
 impl Quic {
@@ -76,26 +41,16 @@ impl Quic {
     }
 
     fn new(tasks: Tasks, directory: &Path) -> io::Result<Quic> {
-        let (certificate, key) = read_certificate(directory)?;
-        let server = ServerConfig::with_single_cert(vec![certificate.clone()], key);
-        let mut roots = RootCertStore::empty();
-        roots.add(certificate).map_err(io::Error::other)?;
-        let config = ClientConfig::with_root_certificates(Arc::new(roots));
+        let (config, server) = Settings::load(directory)?.for_quinn()?;
         let any = (Ipv4Addr::UNSPECIFIED, 0).into();
-        let mut client = tasks.inside(|| endpoint(any, None))?;
-        client.set_default_client_config(config.map_err(io::Error::other)?);
+        let mut client = tasks.inside(|| quinn_endpoint(any, None))?;
+        client.set_default_client_config(config);
         Ok(Quic {
             tasks,
             client,
-            server: server.map_err(io::Error::other)?,
+            server,
         })
     }
-}
-
-fn endpoint(at: SocketAddr, server: Option<ServerConfig>) -> io::Result<Endpoint> {
-    let socket = super::udp_socket(at)?;
-    let runtime = Arc::new(quinn::TokioRuntime);
-    Endpoint::new(EndpointConfig::default(), server, socket, runtime)
 }
 
 impl Peer for Quic {
@@ -105,7 +60,7 @@ impl Peer for Quic {
     fn listen(&self, at: SocketAddr) -> io::Result<(Endpoint, SocketAddr)> {
         let listener = self
             .tasks
-            .inside(|| endpoint(at, Some(self.server.clone())))?;
+            .inside(|| quinn_endpoint(at, Some(self.server.clone())))?;
         let address = listener.local_addr()?;
         Ok((listener, address))
     }

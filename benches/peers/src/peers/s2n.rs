@@ -7,6 +7,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use aqueduct_bench_tls::{CERTIFICATE_PEM, KEY_PEM, NAME, SOCKET_BUFFER};
 use bytes::{Buf, Bytes};
 use s2n_quic::client::Connect;
 use s2n_quic::connection::{self, Handle};
@@ -16,8 +17,6 @@ use s2n_quic::stream::{BidirectionalStream, Error};
 use s2n_quic::{Client, Server};
 use tokio::sync::Mutex;
 
-use super::SOCKET_BUFFER;
-use super::quic::{CERTIFICATE_TEXT, KEY_TEXT, NAME};
 use crate::stream::{Buffer, Peer, Stream, Tasks};
 
 /// An s2n-quic client, and the directory that holds the server's certificate.
@@ -36,7 +35,7 @@ impl S2n {
     pub(crate) fn new(directory: &Path) -> io::Result<S2n> {
         let tasks = Tasks::tokio()?;
         let tls = rustls::Client::builder()
-            .with_certificate(&*directory.join(CERTIFICATE_TEXT))
+            .with_certificate(&*directory.join(CERTIFICATE_PEM))
             .and_then(rustls::client::Builder::build)
             .map_err(io::Error::other)?;
         let client = tasks.inside(|| {
@@ -69,9 +68,9 @@ impl Peer for S2n {
     type Stream = S2nStream;
 
     fn listen(&self, at: SocketAddr) -> io::Result<(Self::Listener, SocketAddr)> {
-        let certificate = self.directory.join(CERTIFICATE_TEXT);
+        let certificate = self.directory.join(CERTIFICATE_PEM);
         let tls = rustls::Server::builder()
-            .with_certificate(&*certificate, &*self.directory.join(KEY_TEXT))
+            .with_certificate(&*certificate, &*self.directory.join(KEY_PEM))
             .and_then(rustls::server::Builder::build)
             .map_err(io::Error::other)?;
         let server = self.tasks.inside(|| {

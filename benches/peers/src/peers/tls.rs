@@ -1,61 +1,29 @@
-//! rustls over kernel TCP, and the same settings for aqueduct's secure mode.
+//! rustls over kernel TCP.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::ops::DerefMut;
 use std::path::Path;
-use std::sync::Arc;
 
-use aqueduct::Config;
-use aqueduct::secure::{Security, default_provider};
+use aqueduct_bench_tls::Settings;
 use bytes::Bytes;
-use rustls::pki_types::ServerName;
-use rustls::{
-    ClientConfig, ClientConnection, ConnectionCommon, RootCertStore, ServerConfig,
-    ServerConnection, SideData, StreamOwned,
-};
+use rustls::{ClientConnection, ConnectionCommon, ServerConnection, SideData, StreamOwned};
 
 use super::kernel::Kernel;
-use super::quic::{NAME, read_certificate};
 use crate::stream::{Buffer, Peer, Stream, Tasks};
 
 pub(crate) struct Tls {
     kernel: Kernel,
-    client: Arc<ClientConfig>,
-    server: Arc<ServerConfig>,
-    name: ServerName<'static>,
+    settings: Settings,
 }
 
 impl Tls {
-    /// Uses the certificate in `directory`, and the same cipher and provider as quinn.
+    /// Uses the certificate in `directory`.
     pub(crate) fn new(directory: &Path) -> io::Result<Tls> {
-        let (certificate, key) = read_certificate(directory)?;
-        let configs = || -> Result<_, rustls::Error> {
-            let mut roots = RootCertStore::empty();
-            roots.add(certificate.clone())?;
-            let client = ClientConfig::builder_with_provider(default_provider())
-                .with_safe_default_protocol_versions()?
-                .with_root_certificates(roots)
-                .with_no_client_auth();
-            let server = ServerConfig::builder_with_provider(default_provider())
-                .with_safe_default_protocol_versions()?
-                .with_no_client_auth()
-                .with_single_cert(vec![certificate], key)?;
-            Ok((Arc::new(client), Arc::new(server)))
-        };
-        let (client, server) = configs().map_err(io::Error::other)?;
-        let name = NAME.try_into().map_err(io::Error::other)?;
         Ok(Tls {
             kernel: Kernel::new("cubic"),
-            client,
-            server,
-            name,
+            settings: Settings::load(directory)?,
         })
-    }
-
-    pub(crate) fn for_aqueduct(self) -> Config {
-        let client = Security::client(Arc::unwrap_or_clone(self.client), self.name);
-        Config::new().with_security(client.and_server(Arc::unwrap_or_clone(self.server)))
     }
 }
 
@@ -82,12 +50,12 @@ impl Peer for Tls {
     }
 
     async fn accept(&self, listener: &TcpListener) -> io::Result<Self::Stream> {
-        let tls = ServerConnection::new(self.server.clone()).map_err(io::Error::other)?;
+        let tls = ServerConnection::new(self.settings.server.clone()).map_err(io::Error::other)?;
         secured(tls, self.kernel.accept(listener).await?)
     }
 
     async fn connect(&self, server: SocketAddr) -> io::Result<Self::Stream> {
-        let tls = ClientConnection::new(self.client.clone(), self.name.clone());
+        let tls = ClientConnection::new(self.settings.client.clone(), self.settings.name.clone());
         secured(
             tls.map_err(io::Error::other)?,
             self.kernel.connect(server).await?,

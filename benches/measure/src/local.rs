@@ -1,0 +1,189 @@
+//! The tables of `benches/peers`: two processes on one machine, without an emulated path.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Deserialize;
+
+use crate::Outcome;
+use crate::figure::Better::{self, Higher, Lower};
+use crate::figure::Figure;
+use crate::page::{Row, row, table};
+
+/// A row: its label, and the scenario and figure of `benches/peers` that it shows.
+#[derive(Clone, Copy)]
+struct Workload(&'static str, &'static str, &'static str, Better);
+
+const BULK: Workload = Workload("Bulk, veth, MB/s", "veth", "MB/s", Higher);
+const BULK_CPU: Workload = Workload("Its CPU time, s/GiB", "veth", "CPU s/GiB", Lower);
+const RTT: Workload = Workload(
+    "64 B round trip, loopback, µs",
+    "ping-pong",
+    "p50 us",
+    Lower,
+);
+const ECHO: Workload = Workload(
+    "tokio echoes/s, 64 connections",
+    "echo-64",
+    "a second",
+    Higher,
+);
+const CONNECTS: Workload = Workload("Sequential connects/s", "connects", "a second", Higher);
+const IDLE: Workload = Workload(
+    "Server bytes per idle connection",
+    "idle",
+    "server, B",
+    Lower,
+);
+
+/// The variants of aqueduct and of kernel TCP that a plaintext row compares.
+type Pair = [&'static str; 2];
+const BLOCKING: Pair = ["aqueduct", "kernel TCP, cubic"];
+const NO_SPIN: Pair = ["aqueduct, no spin", "kernel TCP, cubic"];
+const TOKIO: Pair = ["aqueduct, tokio", "tokio TCP"];
+
+#[rustfmt::skip]
+const PLAINTEXT: [(Workload, Pair); 14] = [
+    (BULK, BLOCKING),
+    (BULK_CPU, BLOCKING),
+    (RTT, BLOCKING),
+    (Workload("The same without busy polling", "ping-pong", "p50 us", Lower), NO_SPIN),
+    (ECHO, TOKIO),
+    (Workload("The same, 1,000", "echo-1000", "a second", Higher), TOKIO),
+    (Workload("The same, 10,000", "echo-10000", "a second", Higher), TOKIO),
+    (Workload("axum requests/s, 64 connections", "http", "a second", Higher), TOKIO),
+    (Workload("CPU µs per request at 1,000/s", "paced-1000", "CPU us", Lower), BLOCKING),
+    (Workload("CPU µs per 20 B write", "small-writes", "CPU us", Lower), BLOCKING),
+    (Workload("128 processes upload, CPU s/GiB", "incast", "CPU s/GiB", Lower), BLOCKING),
+    (CONNECTS, BLOCKING),
+    (Workload("Thread and connection per request, µs", "thread-per-connection", "us per request", Lower), BLOCKING),
+    (IDLE, BLOCKING),
+];
+
+const ENCRYPTED: [Workload; 5] = [BULK, BULK_CPU, RTT, CONNECTS, IDLE];
+const SECURE: &str = "aqueduct, secure";
+const TLS: &str = "rustls over TCP";
+const QUINN: [&str; 2] = ["quinn", "quinn, one thread"];
+
+/// Returns the variants to run in each scenario.
+pub(crate) fn scenarios() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
+    let mut scenarios = BTreeMap::<_, BTreeSet<_>>::new();
+    for (Workload(_, scenario, ..), pair) in PLAINTEXT {
+        scenarios.entry(scenario).or_default().extend(pair);
+    }
+    for Workload(_, scenario, ..) in ENCRYPTED {
+        let variants = [[SECURE, TLS], QUINN].concat();
+        scenarios.entry(scenario).or_default().extend(variants);
+    }
+    scenarios
+}
+
+pub(crate) fn rounds(scenario: &str) -> usize {
+    match scenario {
+        // These take long to open their connections.
+        "idle" | "echo-10000" | "incast" => 3,
+        _ => 7,
+    }
+}
+
+#[derive(Deserialize)]
+struct Record {
+    scenario: String,
+    variant: String,
+    figures: BTreeMap<String, f64>,
+    failure: Option<String>,
+}
+
+/// The results, in the order of their rounds.
+pub(crate) struct Local(Vec<Record>);
+
+impl Local {
+    pub(crate) fn parse(text: &str) -> Outcome<Local> {
+        let records = text.lines().map(serde_json::from_str);
+        Ok(Local(records.collect::<Result<_, _>>()?))
+    }
+
+    fn figure(&self, Workload(_, scenario, name, _): Workload, variant: &str) -> Outcome<Figure> {
+        let title = format!("{scenario}, {variant}");
+        let mut values = Vec::new();
+        for record in &self.0 {
+            if record.scenario == scenario && record.variant == variant {
+                if let Some(failure) = &record.failure {
+                    return Err(format!("{title}: {failure}").into());
+                }
+                values.extend(record.figures.get(name));
+            }
+        }
+        Figure::new(&title, rounds(scenario), values)
+    }
+
+    /// Returns quinn's figure on the tokio runtime that suits it better.
+    fn quinn(&self, workload: Workload) -> Outcome<Figure> {
+        let Workload(_, scenario, _, better) = workload;
+        let threads = self.figure(workload, QUINN[0])?;
+        if scenario == IDLE.1 {
+            return Ok(threads);
+        }
+        let single = self.figure(workload, QUINN[1])?;
+        let single_is_better = (single.median() > threads.median()) == (better == Higher);
+        Ok(if single_is_better { single } else { threads })
+    }
+
+    pub(crate) fn plaintext_table(&self) -> Outcome<String> {
+        let mut rows = Vec::new();
+        for (workload @ Workload(label, .., better), [ours, tcp]) in PLAINTEXT {
+            let (ours, tcp) = (self.figure(workload, ours)?, self.figure(workload, tcp)?);
+            rows.push(row(
+                label,
+                [ours.short(), tcp.short(), ours.ratio_to(&tcp, better)],
+            ));
+        }
+        Ok(table(&["Plaintext", "aqueduct", "TCP", "Ratio"], rows))
+    }
+
+    pub(crate) fn encrypted_table(&self) -> Outcome<String> {
+        let mut rows = Vec::new();
+        for workload @ Workload(label, .., better) in ENCRYPTED {
+            let (ours, tls) = (self.figure(workload, SECURE)?, self.figure(workload, TLS)?);
+            let quinn = self.quinn(workload)?;
+            let medians = [&ours, &tls, &quinn].map(Figure::short);
+            let ratios = [&tls, &quinn].map(|other| ours.ratio_to(other, better));
+            rows.push(row(label, medians.into_iter().chain(ratios)));
+        }
+        let head = [
+            "Encrypted",
+            "aqueduct",
+            "TLS",
+            "quinn",
+            "Ratio to TLS",
+            "To quinn",
+        ];
+        Ok(table(&head, rows))
+    }
+
+    /// Returns the README's rows, with the columns aqueduct, TCP, quinn and kcptun.
+    pub(crate) fn headlines(&self) -> Outcome<Vec<Row>> {
+        let mut rows = Vec::new();
+        for workload @ Workload(label, ..) in [BULK, RTT] {
+            let (ours, tls) = (self.figure(workload, SECURE)?, self.figure(workload, TLS)?);
+            let quinn = self.quinn(workload)?;
+            rows.push(row(
+                label,
+                [&ours.short(), &tls.short(), &quinn.short(), ""],
+            ));
+        }
+        let plaintext = [
+            (BULK, BLOCKING),
+            (ECHO, TOKIO),
+            (CONNECTS, BLOCKING),
+            (IDLE, BLOCKING),
+        ];
+        for (workload @ Workload(label, ..), [ours, tcp]) in plaintext {
+            let (ours, tcp) = (self.figure(workload, ours)?, self.figure(workload, tcp)?);
+            rows.push(row(
+                format!("{label} (plaintext)"),
+                [&ours.short(), &tcp.short(), "", ""],
+            ));
+        }
+        Ok(rows)
+    }
+}

@@ -1,0 +1,117 @@
+//! The plots of goodput against loss and of message latency, as SVG.
+
+use plotters::prelude::*;
+use plotters::style::text_anchor::{HPos, Pos, VPos};
+
+use crate::Outcome;
+use crate::paths::{ENCRYPTED, LOSSES, MESSAGES, Paths, work_label};
+
+pub(crate) const GOODPUT: &str = "docs/pictures/goodput.svg";
+pub(crate) const LATENCY: &str = "docs/pictures/latency.svg";
+
+const SIZE: (u32, u32) = (760, 420);
+/// The color of each of [`ENCRYPTED`], from a palette for color-blind readers (Okabe and Ito).
+const COLORS: [RGBColor; 6] = [
+    RGBColor(213, 94, 0),
+    RGBColor(0, 114, 178),
+    RGBColor(0, 158, 115),
+    RGBColor(204, 121, 167),
+    RGBColor(86, 180, 233),
+    RGBColor(90, 90, 90),
+];
+/// The distance in pixels between two lines of text.
+const LINE: i32 = 16;
+
+fn font(color: &RGBColor, anchor: HPos) -> TextStyle<'static> {
+    let style = ("sans-serif", 17).into_font().color(color);
+    style.pos(Pos::new(anchor, VPos::Center))
+}
+
+pub(crate) fn goodput(paths: &Paths) -> Outcome<String> {
+    let mut svg = String::new();
+    {
+        let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
+        area.fill(&WHITE)?;
+        let title = "Encrypted goodput on 100 Mbit/s and 40 ms (higher is better)";
+        let mut chart = ChartBuilder::on(&area)
+            .caption(title, ("sans-serif", 22))
+            .margin(12)
+            .margin_right(160)
+            .x_label_area_size(44)
+            .y_label_area_size(52)
+            .build_cartesian_2d(0.0..LOSSES[LOSSES.len() - 1], 0.0..100.0)?;
+        chart
+            .configure_mesh()
+            .max_light_lines(0)
+            .bold_line_style(BLACK.mix(0.08))
+            .label_style(("sans-serif", 16))
+            .x_label_formatter(&|loss| format!("{loss:.0}%"))
+            .y_label_formatter(&|rate| format!("{rate:.0}"))
+            .x_desc("Random loss in each direction")
+            .y_desc("Mbit/s")
+            .draw()?;
+        let mut labels = Vec::new();
+        for ((stack, label), color) in ENCRYPTED.into_iter().zip(COLORS).rev() {
+            let point = |loss: &f64| Ok((*loss, paths.goodput(stack, *loss)?.median()));
+            let points = LOSSES.iter().map(point).collect::<Outcome<Vec<_>>>()?;
+            labels.extend(
+                points
+                    .last()
+                    .map(|end| (chart.backend_coord(end), label, color)),
+            );
+            let style = color.filled().stroke_width(2);
+            chart.draw_series(LineSeries::new(points, style).point_size(3))?;
+        }
+        // From the bottom up, so that each label can move above the previous one.
+        labels.sort_by_key(|((_, y), ..)| -y);
+        let mut previous = i32::MAX;
+        for ((x, y), label, color) in labels {
+            previous = y.min(previous - LINE);
+            area.draw_text(label, &font(&color, HPos::Left), (x + 10, previous))?;
+        }
+        area.present()?;
+    }
+    Ok(svg)
+}
+
+pub(crate) fn latency(paths: &Paths) -> Outcome<String> {
+    /// The x coordinate at which bars start, and the length of the longest.
+    const BARS: (i32, f64) = (160, 480.0);
+    let mut svg = String::new();
+    {
+        let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
+        area.fill(&WHITE)?;
+        let title = "Encrypted echo on 80 ms with 5% loss: median and p99 (shorter is better)";
+        let area = area.margin(12, 0, 0, 0).titled(title, ("sans-serif", 22))?;
+        let mut y = 0;
+        for (work, stacks) in MESSAGES {
+            y += 2 * LINE;
+            area.draw_text(&work_label(work), &font(&BLACK, HPos::Left), (BARS.0, y))?;
+            let mut bars = Vec::new();
+            for (stack, _) in stacks {
+                bars.push([
+                    paths.latency(stack, work, 50)?,
+                    paths.latency(stack, work, 99)?,
+                ]);
+            }
+            let longest = bars.iter().map(|[_, p99]| p99.median()).fold(0.0, f64::max);
+            let end = |ms: f64| BARS.0 + (ms / longest * BARS.1) as i32;
+            for (((_, label), [median, p99]), color) in stacks.iter().zip(bars).zip(COLORS) {
+                y += 29;
+                for (figure, opacity) in [(&p99, 0.35), (&median, 1.0)] {
+                    let corners = [(BARS.0, y - 10), (end(figure.median()), y + 10)];
+                    area.draw(&Rectangle::new(corners, color.mix(opacity).filled()))?;
+                }
+                let value = format!("{}, {} ms", median.short(), p99.short());
+                area.draw_text(label, &font(&BLACK, HPos::Right), (BARS.0 - 8, y))?;
+                area.draw_text(
+                    &value,
+                    &font(&BLACK, HPos::Left),
+                    (end(p99.median()) + 8, y),
+                )?;
+            }
+        }
+        area.present()?;
+    }
+    Ok(svg)
+}

@@ -1,0 +1,177 @@
+//! The tables of the benchmarks that print their results as text.
+
+use crate::Outcome;
+use crate::figure::{Figure, TIE, number};
+use crate::page::{row, table};
+
+/// The seeds that `benches/cli.sh` runs.
+const COMMAND_SEEDS: usize = 3;
+/// The nodes that each demo kills.
+pub(crate) const KILLS: usize = 9;
+
+/// Returns the number after `marker` in each line that contains it. Fails unless there are `count`.
+fn numbers_after(text: &str, marker: &str, count: usize) -> Outcome<Figure> {
+    let rests = text
+        .lines()
+        .filter_map(|line| Some(line.split_once(marker)?.1));
+    let words = rests.filter_map(|rest| rest.split_whitespace().next());
+    Figure::new(
+        marker,
+        count,
+        words.map(str::parse).collect::<Result<_, _>>()?,
+    )
+}
+
+/// Returns the `N` cells after the first, in the first Markdown row that starts with `label`.
+fn cells<'t, const N: usize>(text: &'t str, label: &str) -> Outcome<[&'t str; N]> {
+    let start = format!("| {label} | ");
+    let rest = text.lines().find_map(|line| line.strip_prefix(&start));
+    let cells = rest.map(|rest| rest.trim_end_matches(" |").split(" | ").collect::<Vec<_>>());
+    let cells = cells.and_then(|cells| cells.try_into().ok());
+    Ok(cells.ok_or(format!("no row {label} with {N} values"))?)
+}
+
+pub(crate) fn instructions(text: &str) -> Outcome<String> {
+    let count = |case| {
+        let [instructions, _] = cells(text, case)?;
+        let count = instructions.parse()?;
+        Outcome::Ok(number(count, count))
+    };
+    let calls = |case| cells(text, case).map(|[_, calls]| calls);
+    let rows = vec![
+        row(
+            "Server of a tokio echo",
+            [count("echo")?, count("secure-echo")?, count("tcp-echo")?],
+        ),
+        row(
+            "Its system calls",
+            [calls("echo")?, calls("secure-echo")?, calls("tcp-echo")?],
+        ),
+        row(
+            "Both ends of an echo, core only",
+            [&count("core-echo")?, &count("secure-core-echo")?, ""],
+        ),
+        row(
+            "Both ends of 64 KiB, core only",
+            [&count("core-batch")?, &count("secure-core-batch")?, ""],
+        ),
+    ];
+    Ok(table(&["Instructions", "Plaintext", "Secure", "TCP"], rows))
+}
+
+pub(crate) fn command(text: &str) -> Outcome<String> {
+    let figure = |marker: &str| numbers_after(text, &format!("{marker}: "), COMMAND_SEEDS);
+    let mut rows = Vec::new();
+    for loss in ["1% loss", "5% loss"] {
+        let rate = |client| figure(&format!("{loss}, {client}"));
+        let others = format!("kcptun {}; CUBIC {}", rate("kcp")?, rate("cubic")?);
+        rows.push(row(
+            format!("Tunnel at {loss}, Mbit/s"),
+            [rate("tunnel")?.to_string(), others],
+        ));
+    }
+    let rsync = format!("rsync over ssh {}", figure("files, over_ssh")?);
+    rows.push(row(
+        "`send` of 10,000 files of 4 KiB, s",
+        [figure("files, send")?.to_string(), rsync],
+    ));
+    let mebibytes = numbers_after(text, "server VmRSS: ", 1)?.median() / 1_024.0;
+    rows.push(row(
+        "Server with 1,000 idle connections, MiB",
+        [&number(mebibytes, mebibytes), ""],
+    ));
+    Ok(table(&["", "aqueduct", "Others"], rows))
+}
+
+pub(crate) fn etcd(text: &str) -> Outcome<String> {
+    let mut rows = Vec::new();
+    for clients in ["1", "64"] {
+        let line = text
+            .lines()
+            .find(|line| line.split_whitespace().next() == Some(clients));
+        let words: Vec<_> = line.unwrap_or_default().split_whitespace().collect();
+        let [_, ours, etcd, ratio, low, "to", high] = words[..] else {
+            return Err(format!("no result of etcd for {clients} clients").into());
+        };
+        let mark = if ratio.parse::<f64>()? < 1.0 - TIE {
+            "**"
+        } else {
+            ""
+        };
+        let [ours, etcd] = [ours.parse()?, etcd.parse()?].map(|rate| number(rate, rate));
+        rows.push(row(
+            clients,
+            [ours, etcd, format!("{mark}{ratio} {low}–{high}{mark}")],
+        ));
+    }
+    Ok(table(
+        &["Clients", "aqueduct, writes/s", "etcd", "Ratio"],
+        rows,
+    ))
+}
+
+pub(crate) fn chain(text: &str) -> Outcome<String> {
+    let ratios = |title: &str, system| {
+        let (_, section) = text
+            .split_once(&format!("| {title} |"))
+            .ok_or(format!("no {title}"))?;
+        let [_, _, rate, latency] = cells(section, system)?;
+        Outcome::Ok([rate, latency].map(|ratio| ratio.replace('-', "–")))
+    };
+    let any = "chain, any replica";
+    let rows = vec![
+        row("Writes, 64 clients", ratios("writes, 64 clients", "chain")?),
+        row("Writes, one client", ratios("writes, 1 client", "chain")?),
+        row(
+            "The same at 10 ms RTT",
+            ratios("writes, 10 ms RTT", "chain")?,
+        ),
+        row(
+            "Linearizable reads at 10 ms RTT",
+            ratios("reads, 10 ms RTT", any)?,
+        ),
+        row(
+            "1 kB reads at any replica, relative to the tail",
+            ratios("1 kB reads, 20 Mbit/s each", any)?,
+        ),
+    ];
+    Ok(table(
+        &["Chain, relative to the store", "Rate", "Latency"],
+        rows,
+    ))
+}
+
+pub(crate) fn failover([kv, chain]: &[String; 2]) -> Outcome<String> {
+    let rows = vec![
+        row(
+            "The store's leader",
+            [numbers_after(kv, "acknowledged write after ", KILLS)?],
+        ),
+        row(
+            "A replica of a chain",
+            [numbers_after(chain, "writes resumed after ", KILLS)?],
+        ),
+    ];
+    Ok(table(&["Killed", "Until the next write, ms"], rows))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn etcd_table_marks_a_loss_and_needs_both_rows() {
+        let text =
+            "clients ...\n 1 655 667 0.90 (0.73 to 1.34)\n64 6309 3954 1.57 (1.39 to 1.92)\n";
+        let table = etcd(text).expect("both rows exist");
+        assert!(
+            table.contains("| 1 | 655 | 667 | **0.90 (0.73–1.34)** |"),
+            "{table}"
+        );
+        assert!(
+            table.contains("| 64 | 6,309 | 3,954 | 1.57 (1.39–1.92) |"),
+            "{table}"
+        );
+        assert!(etcd(&text.replace("64 ", "32 ")).is_err());
+    }
+}

@@ -1,0 +1,131 @@
+//! The certificate and TLS settings that all encrypted transports in a comparison share.
+//!
+//! aqueduct, rustls over TCP and quinn all use ring, TLS 1.3 and AES-256-GCM. The client verifies
+//! the server's certificate, and has none of its own.
+
+use std::fs;
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
+use std::path::Path;
+use std::sync::Arc;
+
+use aqueduct::Config;
+use aqueduct::secure::{Security, default_provider};
+use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
+
+/// The server name in the certificate.
+pub const NAME: &str = "localhost";
+/// The name of the file that holds the certificate in PEM format.
+pub const CERTIFICATE_PEM: &str = "certificate.pem";
+/// The name of the file that holds the private key in PEM format.
+pub const KEY_PEM: &str = "key.pem";
+/// The send and receive buffer size in bytes that is requested for a UDP socket.
+pub const SOCKET_BUFFER: usize = 4 << 20;
+
+const CERTIFICATE_DER: &str = "certificate.der";
+const KEY_DER: &str = "key.der";
+
+/// Writes a self-signed certificate and its key into `directory`.
+///
+/// # Errors
+///
+/// Fails if the certificate cannot be generated or written.
+pub fn make_certificate(directory: &Path) -> io::Result<()> {
+    let made = rcgen::generate_simple_self_signed(vec![NAME.into()]).map_err(io::Error::other)?;
+    fs::write(directory.join(CERTIFICATE_DER), made.cert.der())?;
+    fs::write(directory.join(KEY_DER), made.signing_key.serialize_der())?;
+    fs::write(directory.join(CERTIFICATE_PEM), made.cert.pem())?;
+    fs::write(directory.join(KEY_PEM), made.signing_key.serialize_pem())
+}
+
+/// The settings of both ends.
+pub struct Settings {
+    pub client: Arc<ClientConfig>,
+    pub server: Arc<ServerConfig>,
+    pub name: ServerName<'static>,
+}
+
+impl Settings {
+    /// Uses the certificate that [`make_certificate`] wrote into `directory`.
+    ///
+    /// # Errors
+    ///
+    /// Fails on an I/O or TLS error.
+    pub fn load(directory: &Path) -> io::Result<Settings> {
+        let certificate = CertificateDer::from(fs::read(directory.join(CERTIFICATE_DER))?);
+        let key = PrivateKeyDer::try_from(fs::read(directory.join(KEY_DER))?);
+        let key = key.map_err(io::Error::other)?;
+        let configs = || -> Result<_, rustls::Error> {
+            let mut roots = RootCertStore::empty();
+            roots.add(certificate.clone())?;
+            let client = ClientConfig::builder_with_provider(default_provider())
+                .with_safe_default_protocol_versions()?
+                .with_root_certificates(roots)
+                .with_no_client_auth();
+            let server = ServerConfig::builder_with_provider(default_provider())
+                .with_safe_default_protocol_versions()?
+                .with_no_client_auth()
+                .with_single_cert(vec![certificate], key)?;
+            Ok((Arc::new(client), Arc::new(server)))
+        };
+        let (client, server) = configs().map_err(io::Error::other)?;
+        let name = NAME.try_into().map_err(io::Error::other)?;
+        Ok(Settings {
+            client,
+            server,
+            name,
+        })
+    }
+
+    /// Returns aqueduct's default configuration in secure mode.
+    pub fn for_aqueduct(self) -> Config {
+        let client = Security::client(Arc::unwrap_or_clone(self.client), self.name);
+        Config::new().with_security(client.and_server(Arc::unwrap_or_clone(self.server)))
+    }
+
+    /// Returns quinn's default configurations.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the provider lacks the cipher suite of QUIC's Initial packets.
+    pub fn for_quinn(self) -> io::Result<(quinn::ClientConfig, quinn::ServerConfig)> {
+        let client = QuicClientConfig::try_from(self.client).map_err(io::Error::other)?;
+        let server = QuicServerConfig::try_from(self.server).map_err(io::Error::other)?;
+        Ok((
+            quinn::ClientConfig::new(Arc::new(client)),
+            quinn::ServerConfig::with_crypto(Arc::new(server)),
+        ))
+    }
+}
+
+/// Binds a non-blocking UDP socket with buffers of [`SOCKET_BUFFER`] bytes.
+///
+/// # Errors
+///
+/// Fails if the address cannot be bound.
+pub fn udp_socket(at: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = UdpSocket::bind(at)?;
+    let options = socket2::SockRef::from(&socket);
+    options.set_recv_buffer_size(SOCKET_BUFFER)?;
+    options.set_send_buffer_size(SOCKET_BUFFER)?;
+    socket.set_nonblocking(true)?;
+    Ok(socket)
+}
+
+/// Binds a quinn endpoint on a [`udp_socket`]. Must be called within a tokio runtime.
+///
+/// # Errors
+///
+/// Fails if the address cannot be bound.
+pub fn quinn_endpoint(
+    at: SocketAddr,
+    server: Option<quinn::ServerConfig>,
+) -> io::Result<quinn::Endpoint> {
+    let (config, runtime) = (
+        quinn::EndpointConfig::default(),
+        Arc::new(quinn::TokioRuntime),
+    );
+    quinn::Endpoint::new(config, server, udp_socket(at)?, runtime)
+}

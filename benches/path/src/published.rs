@@ -1,0 +1,109 @@
+//! The plans behind docs/BENCHMARKS.md, and the plan of random paths. All run at normal priority.
+
+use crate::content::word;
+use crate::path::Path;
+use crate::plan::{START, Task, Work, shared, stack};
+
+/// The encrypted transports. The last two back off on every loss.
+const ENCRYPTED: [&str; 6] = [
+    "aqueduct:secure",
+    "tls:bbr",
+    "quinn:bbr",
+    "kcptun:fast3",
+    "tls:cubic",
+    "quinn:cubic",
+];
+const PLAINTEXT: [&str; 2] = ["aqueduct:default", "tcp:bbr"];
+
+fn goodputs(kind: &'static str, path: Path, names: &[&str], from: u64, until: u64) -> Vec<Task> {
+    let work = |name: &&str| Work::Goodput {
+        stack: stack(name),
+        from,
+        until,
+    };
+    let task = |work| Task { kind, path, work };
+    names.iter().map(work).map(task).collect()
+}
+
+/// Returns the goodput of the encrypted transports under increasing random loss.
+pub(crate) fn loss(seconds: u64) -> Vec<Task> {
+    let paths = [0.0, 1.0, 5.0, 10.0].map(|loss| Path::new(100.0, 40.0, loss, 1.0));
+    let tasks = |path| goodputs("loss", path, &ENCRYPTED, START, seconds);
+    paths.into_iter().flat_map(tasks).collect()
+}
+
+/// Returns the latency of small and large echoes on the encrypted transports.
+pub(crate) fn messages(seconds: u64) -> Vec<Task> {
+    // The large messages exceed the rate that CUBIC reaches on this path.
+    let workloads = [(200, 20, &ENCRYPTED[..]), (20_000, 100, &ENCRYPTED[..4])];
+    let mut tasks = Vec::new();
+    for (bytes, interval, names) in workloads {
+        tasks.extend(names.iter().map(|name| Task {
+            kind: "messages",
+            path: Path::new(10.0, 80.0, 5.0, 1.0),
+            work: Work::Latency {
+                stack: stack(name),
+                bytes,
+                interval: Some(interval),
+                times: seconds * 1_000 / interval,
+            },
+        }));
+    }
+    tasks
+}
+
+/// Returns the goodput of the default controller and of kernel BBR on difficult paths.
+pub(crate) fn difficult(seconds: u64) -> Vec<Task> {
+    let paths = [
+        Path::new(20.0, 40.0, 20.0, 1.0),
+        Path {
+            jitter: 10.0,
+            burst: 5,
+            ..Path::new(50.0, 20.0, 2.0, 2.0)
+        },
+        Path {
+            jitter: 10.0,
+            ..Path::new(100.0, 20.0, 0.0, 0.1)
+        },
+        Path::new(200.0, 1.0, 2.0, 4.0),
+        Path::new(500.0, 10.0, 0.0, 1.0),
+    ];
+    let tasks = |path| goodputs("difficult", path, &PLAINTEXT, START, seconds);
+    paths.into_iter().flat_map(tasks).collect()
+}
+
+/// Returns the default controller and kernel BBR, each beside one kernel CUBIC flow.
+pub(crate) fn competition(seconds: u64) -> Vec<Task> {
+    let task = |queue, name| Task {
+        kind: "competition",
+        path: shared(queue),
+        work: Work::Flows {
+            stacks: vec![stack(name), stack("tcp:cubic")],
+            apart: 0,
+            skip: seconds / 4,
+            until: seconds,
+        },
+    };
+    let tasks = |queue| PLAINTEXT.map(|name| task(queue, name));
+    [0.25, 1.0, 4.0].into_iter().flat_map(tasks).collect()
+}
+
+/// Returns the goodput of the default controller and of kernel BBR on a path drawn from `seed`.
+pub(crate) fn drawn(seed: u64, seconds: u64) -> Vec<Task> {
+    let uniform = |index| (word(seed, index) % 1_000) as f64 / 1e3;
+    let log_uniform = |index, low: f64, high: f64| low * (high / low).powf(uniform(index));
+    // Short decimals read back from the results file unchanged.
+    let round = |value: f64| (value * 100.0).round() / 100.0;
+    let (rate, rtt) = (log_uniform(0, 0.064, 300.0), log_uniform(1, 2.0, 600.0));
+    let two_packets = 24.0 / (rate * rtt);
+    let path = Path {
+        rate: round(rate),
+        rtt: round(rtt),
+        loss: round(25.0 * uniform(2)),
+        queue: round(log_uniform(3, 0.1, 10.0).max(1.1 * two_packets)),
+        jitter: round(rtt * uniform(4)),
+        burst: log_uniform(5, 1.0, 15.0).round() as u32,
+        seed,
+    };
+    goodputs("drawn", path, &PLAINTEXT, seconds / 4, seconds)
+}
