@@ -24,6 +24,7 @@ const PLANS: [(&str, u32, u32); 4] = [
     ("messages", 25, 1),
     ("competition", 32, 3),
 ];
+const PLAN_ATTEMPTS: u32 = 4;
 
 /// Returns the current commit. Fails if anything but the results has changed since.
 pub(crate) fn clean_commit() -> Outcome<String> {
@@ -50,7 +51,12 @@ pub(crate) fn all(programs: &Programs, commit: &str, results: &Path) -> Outcome<
             .env("LINKEM", linkem)
             .args(["run", plan])
             .args(flags.split(' '));
-        run(command.arg("--out").arg(results.join(PATHS)))?;
+        command.arg("--out").arg(results.join(PATHS));
+        // quinn closes a connection whose stream has more than 1,024 gaps, which its BBR can
+        // cause. A further attempt repeats only the measurements that failed.
+        if !(1..PLAN_ATTEMPTS).any(|_| run(&mut command).is_ok()) {
+            run(&mut command)?;
+        }
     }
     for (scenario, variants) in local::scenarios() {
         let mut command = programs.command("aqueduct-peers")?;
