@@ -126,7 +126,7 @@ fn one_percent_loss_barely_reduces_goodput() {
 ///
 /// For large N p the rate falls less than modeled, because each round trip uses the maximum of its
 /// rate samples instead of their mean. At 30 ms RTT and 1% loss the result is 1.22 times the model,
-/// so the upper bound is not checked there. docs/BENCHMARKS.md lists this as a missed goal.
+/// so the upper bound is not checked there.
 #[test]
 fn ietf_draft_bbr_goodput_under_loss_matches_formula() {
     for (rtt, rounds) in cases([(30, 62.0_f64), (100, 25.0), (200, 12.0)]) {

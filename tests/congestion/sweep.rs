@@ -109,7 +109,7 @@ fn summary(paths: &[Path]) -> (f64, f64) {
     (tenth, mean)
 }
 
-/// Single paths still fall short; docs/BENCHMARKS.md lists the causes as missed goals.
+/// Single paths still fall short; docs/LIMITS.md gives the cause.
 #[test]
 fn drawn_paths_reach_most_of_their_capacity() {
     let (roomy, small): (Vec<_>, Vec<_>) = (0..tier(60, 300))

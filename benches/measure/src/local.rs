@@ -105,8 +105,10 @@ impl Local {
     fn figure(&self, Workload(_, scenario, name, _): Workload, variant: &str) -> Outcome<Figure> {
         let title = format!("{scenario}, {variant}");
         let mut values = Vec::new();
+        // The results file has `echo64` where the flag has `echo-64`.
+        let key = |scenario: &str| scenario.replace('-', "");
         for record in &self.0 {
-            if record.scenario == scenario && record.variant == variant {
+            if key(&record.scenario) == key(scenario) && record.variant == variant {
                 if let Some(failure) = &record.failure {
                     return Err(format!("{title}: {failure}").into());
                 }
