@@ -326,6 +326,28 @@ fn data_arrives_soon_after_a_long_outage() {
 }
 
 #[test]
+fn server_tracks_few_packets_until_its_user_timeout() {
+    for (config, len) in configs().into_iter().zip([100, 100_000]) {
+        let config = config.with_user_timeout(Some(HOUR * 6));
+        let mut session = Session::new(seed(5), path(), &config);
+        let server = session.ends[1];
+        session.cut(Direction::Both);
+        session.write(1, len);
+        for _ in 0..35 {
+            session.sim.run_for(HOUR / 6);
+            let tracked = session.sim.info(server).unwrap().packets_in_flight;
+            assert!((1..200).contains(&tracked), "{tracked} packets");
+        }
+        session.sim.run_for(HOUR / 6 + secs(1));
+        let failure = &session.sim.report(server).failure;
+        assert!(
+            matches!(failure, Some(CloseReason::TimedOut { .. })),
+            "{failure:?}"
+        );
+    }
+}
+
+#[test]
 fn wrong_servers_only_fail_their_trials() {
     for config in configs() {
         let mut session = Session::on_shared_socket(seed(6), path(), &config);

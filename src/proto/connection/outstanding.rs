@@ -8,6 +8,9 @@ use crate::time::{Time, Timer};
 
 /// Once this many unanswered probes are in flight, all of them are dropped from loss detection.
 const PROBES_TRACKED_MAX: u64 = 32;
+/// After this many probe timeouts in a row, which take about an hour, the data in flight is dropped
+/// from loss detection and sent again. Otherwise each timeout would add to the tracked packets.
+const TIMEOUTS_TRACKED_MAX: u32 = 64;
 
 impl Connection {
     /// Returns whether stream data, a FIN or a datagram has yet to be acknowledged.
@@ -46,6 +49,15 @@ impl Connection {
         }
         if self.recovery.snapshot().packets_in_flight >= PROBES_TRACKED_MAX {
             self.forget_probes(now);
+        }
+    }
+
+    /// Handles a probe timeout that found data in flight.
+    pub(super) fn on_data_unanswered(&mut self, now: Time) {
+        // Failover has its own bound, which also counts its probes and trials.
+        if self.recovery.pto_count() % TIMEOUTS_TRACKED_MAX == 0 && !self.failover.is_in_outage() {
+            self.forget_probes(now);
+            self.recovery.restart_after_outage(self.mtu.size());
         }
     }
 

@@ -90,8 +90,9 @@ impl Connection {
             if self.recovery.pto_count() == 1 {
                 self.wants.unanswered_from = now;
             }
-            if !self.has_data_outstanding() {
-                self.on_probes_unanswered(now);
+            match self.has_data_outstanding() {
+                true => self.on_data_unanswered(now),
+                false => self.on_probes_unanswered(now),
             }
         }
     }
