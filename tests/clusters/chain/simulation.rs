@@ -36,8 +36,9 @@ pub(crate) struct Simulation {
 }
 
 enum Request {
-    /// A write, with the node, the node's lease and the log index of its latest attempt.
-    Write(Set, Option<(usize, u64, u64)>),
+    /// A write, with the node, the node's lease and the log index of each attempt at the node that
+    /// last accepted it. The outcome of any of them completes the write.
+    Write(Set, Vec<(usize, u64, u64)>),
     Read(u64),
     DirtyRead {
         key: u64,
@@ -165,7 +166,7 @@ impl Simulation {
         self.started += 1;
         let (id, key) = (self.started, self.key());
         let current = self.world.visible.machine().query(&key);
-        let set = |expect| Request::Write(Set { id, key, expect }, None);
+        let set = |expect| Request::Write(Set { id, key, expect }, Vec::new());
         let (call, request) = match self.random.below(5) {
             0 => (Call::Put(id), set(None)),
             1 => (
@@ -184,19 +185,20 @@ impl Simulation {
     fn advance(&mut self, request: Request, at: usize) -> Result<Option<u64>, Request> {
         let (now, lease) = (self.world.now, self.world.nodes[at].lease);
         let retries = self.random.happens(0.1);
+        let is_here = |attempt: &(usize, u64, u64)| (attempt.0, attempt.1) == (at, lease);
         let Some(replica) = &mut self.world.nodes[at].replica else {
             return Err(request);
         };
         match request {
-            Request::Write(set, attempt) if attempt.is_none() || retries => {
+            Request::Write(set, mut attempts) if retries || !attempts.iter().any(is_here) => {
                 if replica.has_lease(now) {
                     replica.start_branch(self.random.next());
                 }
-                let index = replica.propose(now, set.write(SESSION)).ok();
-                Err(Request::Write(
-                    set,
-                    index.map(|index| (at, lease, index)).or(attempt),
-                ))
+                if let Ok(index) = replica.propose(now, set.write(SESSION)) {
+                    attempts.retain(is_here);
+                    attempts.push((at, lease, index));
+                }
+                Err(Request::Write(set, attempts))
             }
             Request::Read(key) => match replica.read(now, &key) {
                 Ok(Read::Now) => Ok(replica.state().machine().query(&key)),
@@ -247,8 +249,11 @@ impl Simulation {
                 .as_mut()
                 .and_then(|it| it.poll_recorded_outcome())
             {
-                let attempt = Some((at, node.lease, index));
-                let waits = |it: &mut (Open, Request)| matches!(it.1, Request::Write(_, it) if it == attempt);
+                let attempt = (at, node.lease, index);
+                let waits = |(_, request): &mut (Open, Request)| match request {
+                    Request::Write(_, attempts) => attempts.contains(&attempt),
+                    _ => false,
+                };
                 let client = self.clients.iter_mut().find_map(|it| it.take_if(waits));
                 if let Some((open, Request::Write(set, _))) = client {
                     let Outcome::Applied(response) = outcome else {
