@@ -7,7 +7,7 @@ use std::io::{Read, Write};
 use std::net::Ipv4Addr;
 use std::thread;
 
-use aqueduct::{Endpoint, EndpointConfig, Stream};
+use aqueduct::{Config, Endpoint, EndpointConfig, Stream};
 use aqueduct_testkit::{tier, wait};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 
@@ -47,13 +47,22 @@ fn idle_connections_stay_within_their_memory_limit() {
     // Without `AQUEDUCT_FULL`, use a sixteenth of the connections. That gives the hash tables the
     // same load factor as the full number does.
     let connections: usize = tier(6_250, 100_000);
+    // Keep the total rate of idle probes at that of 6,250 connections. Those of 100,000 take more
+    // than a core in an unoptimized build.
+    let interval = Config::default().idle_probe().expect("on by default");
+    let factor = u32::try_from(connections / 6_250).expect("a small number");
+    let config = Config::default().with_idle_probe(Some(interval * factor));
     let server = Endpoint::builder()
+        .config(config.clone())
         .endpoint_config(EndpointConfig::default())
         .bind((Ipv4Addr::LOCALHOST, 0))
         .expect("a free port");
     let address = server.local_addr().expect("bound");
     let listener = server.listen().expect("one listener");
-    let client = Endpoint::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
+    let client = Endpoint::builder()
+        .config(config)
+        .bind((Ipv4Addr::LOCALHOST, 0))
+        .expect("a free port");
     let region = Region::new(ALLOCATOR);
     let serving = thread::spawn(move || {
         let accepted = (0..connections).map(|_| listener.accept().expect("a client").0);
