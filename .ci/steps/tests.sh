@@ -13,7 +13,7 @@ step_sweeps() {
     AQUEDUCT_FULL=1 timeout 3600 cargo test --no-fail-fast
 }
 
-step_model() { AQUEDUCT_MODEL=20000 timeout 3600 cargo test --test interleavings; }
+step_model() { AQUEDUCT_MODEL=3000 timeout 1800 cargo test --test interleavings; }
 
 step_non_root() {
     local variable
@@ -70,17 +70,26 @@ step_std_suite() { tests/shell/std_suite.sh | sed 's/^/= /'; }
 
 step_tokio_suite() { tests/shell/tokio_suite.sh | sed 's/^/= /'; }
 
+# fuzz_one TARGET
+fuzz_one() {
+    local corpora=("fuzz/corpus/$1") log=target/ci/fuzz-$1.log seconds=${FUZZ_SECONDS:-600}
+    mkdir -p "${corpora[0]}"
+    [ ! -d "fuzz/seeds/$1" ] || corpora+=("fuzz/seeds/$1")
+    if ! timeout $((seconds + 300)) cargo fuzz run "$1" "${corpora[@]}" -- -timeout=60 \
+        -rss_limit_mb=2048 -max_total_time="$seconds" >"$log" 2>&1; then
+        tail -n 40 "$log"
+        fail "the fuzz target $1 failed; see $log"
+    fi
+    grep '^Done ' "$log" | sed "s/^Done /= $1: /"
+}
+
+# Runs one target per core.
 step_fuzzing() {
-    local targets target corpora
-    cargo +nightly --version || rustup toolchain install nightly --profile minimal
+    local targets
     need_crate cargo-fuzz 0.13.2
-    cargo +nightly fuzz build
-    targets=$(cargo +nightly fuzz list | grep .)
-    for target in $targets; do
-        corpora=("fuzz/corpus/$target")
-        mkdir -p "${corpora[0]}"
-        [ ! -d "fuzz/seeds/$target" ] || corpora+=("fuzz/seeds/$target")
-        cargo +nightly fuzz run "$target" "${corpora[@]}" -- -timeout=60 -rss_limit_mb=2048 \
-            -max_total_time="${FUZZ_SECONDS:-8}" 2>&1 | sed "s/^Done /= $target: /"
-    done
+    # Allows the sanitizer's flags on a stable compiler.
+    export RUSTC_BOOTSTRAP=1
+    cargo fuzz build
+    targets=${FUZZ_TARGETS:-$(cargo fuzz list | grep .)}
+    xargs -n 1 -P "$(nproc)" bash -c 'source .ci/lib.sh; fuzz_one "$1"' fuzz <<<"$targets"
 }

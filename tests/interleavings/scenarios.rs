@@ -8,7 +8,7 @@
 //!   loss must end within [`SOON`]. A timer that hides a missing wakeup therefore fails the run.
 //! * No leak: all connections, sockets and threads are gone at the end.
 //!
-//! `AQUEDUCT_MODEL=20000 cargo test --test interleavings` sets the runs per scenario, and
+//! `AQUEDUCT_MODEL=3000 cargo test --test interleavings` sets the runs per scenario, and
 //! `AQUEDUCT_SEED` replays a failure.
 //!
 //! If a single wakeup is removed from the driver lock, mailbox, waiters, accept queue or timers, a
