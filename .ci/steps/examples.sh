@@ -66,12 +66,12 @@ step_secure_examples() {
 serve() {
     local log
     log=$(mktemp -p "$scratch")
-    timeout 120 "$@" >"$log" &
+    timeout 120 "$@" >"$log" 2>&1 &
     for _ in {1..100}; do
         address=$(grep -m1 -oE '127\.0\.0\.1:[1-9][0-9]*' "$log") && return
         sleep 0.1
     done
-    fail "$1 printed no address within 10 s"
+    fail "$1 printed no address within 10 s: $(<"$log")"
 }
 
 # echo_between CLIENT_DIRECTORY SERVER_DIRECTORY

@@ -81,10 +81,10 @@ fn call(address: SocketAddr) -> Result<(), Box<dyn Error>> {
     assert!(refusal.to_string().contains("no such method") && !refusal.maybe_executed());
 
     let timeout = Some(Duration::from_secs(1));
-    let (mut request, mut response) =
+    let (mut request, response) =
         client.call_streaming(HANG, &CallOptions { timeout, ..plain() })?;
     request.send(vec![0].into())?;
-    let late = response.next_chunk().expect_err("it never returns");
+    let late = response.read_whole(1).expect_err("it never returns");
     assert!(late.maybe_executed());
     assert_eq!(call(CANCELLED, &[], plain())?[..], [1]);
     Ok(())
