@@ -57,7 +57,7 @@ use crate::error::{CloseReason, ResetCode, Unreachable};
 use crate::recovery::{Outcome, Recovery};
 use crate::stream::{Assembler, RecvCredit, SendBuffer, SendCredit};
 use crate::time::{Deadline, Time, Timer};
-use crate::wire::{ConnectionId, Ecn, Offset, PacketNumber, TruncatedNumber, Window};
+use crate::wire::{ConnectionId, Ecn, Offset, PacketNumber, Window};
 
 use absence::Reports;
 use ack::Acks;
@@ -559,13 +559,6 @@ impl Connection {
     /// the window is being reduced gradually, it is the value that the reduction has reached.
     pub fn flight_limit(&self) -> u64 {
         self.recovery.bytes_in_flight() + self.recovery.cwnd_room()
-    }
-
-    /// Returns whether a packet number, as quoted in an error report, belongs to a packet in
-    /// flight.
-    fn is_outstanding(&self, number: TruncatedNumber) -> bool {
-        let number = number.expand(self.recovery.next_number());
-        self.recovery.is_outstanding(number)
     }
 }
 

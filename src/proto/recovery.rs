@@ -345,6 +345,12 @@ impl Recovery {
         self.sent.is_outstanding(number)
     }
 
+    /// Returns whether the packet was sent after every acknowledged one, even if it is no longer
+    /// tracked.
+    pub(crate) fn was_sent_after_last_acked(&self, number: PacketNumber) -> bool {
+        self.largest_acked < Some(number) && number < self.next_number()
+    }
+
     /// Returns when the oldest packet in flight was sent.
     pub fn oldest_in_flight(&self) -> Option<Time> {
         self.sent.oldest_in_flight().map(|packet| packet.sent_at)

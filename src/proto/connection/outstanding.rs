@@ -5,6 +5,7 @@
 
 use super::Connection;
 use crate::time::{Time, Timer};
+use crate::wire::TruncatedNumber;
 
 /// Once this many unanswered probes are in flight, all of them are dropped from loss detection.
 const PROBES_TRACKED_MAX: u64 = 32;
@@ -16,6 +17,15 @@ impl Connection {
     /// Returns whether stream data, a FIN or a datagram has yet to be acknowledged.
     pub(super) fn has_data_outstanding(&self) -> bool {
         !self.is_all_acked() || self.datagrams.is_waiting() || self.idle.has_unacked_datagram
+    }
+
+    /// Returns whether a packet number, as quoted in an error report, belongs to a packet in
+    /// flight. That includes those that [`Connection::on_data_unanswered`] has dropped.
+    pub(super) fn is_outstanding(&self, number: TruncatedNumber) -> bool {
+        let number = number.expand(self.recovery.next_number());
+        let has_dropped = self.recovery.pto_count() >= TIMEOUTS_TRACKED_MAX;
+        self.recovery.is_outstanding(number)
+            || (has_dropped && self.recovery.was_sent_after_last_acked(number))
     }
 
     /// Restarts the user timeout and the probe timeout's backoff when new data is queued, so that

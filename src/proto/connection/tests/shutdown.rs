@@ -1,4 +1,5 @@
 use super::*;
+use crate::wire::TruncatedNumber;
 
 fn closed(events: &[Event]) -> Option<Farewell> {
     events.iter().find_map(|event| match event {
