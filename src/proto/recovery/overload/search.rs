@@ -13,6 +13,8 @@ const DRAIN: f64 = 0.9;
 const DECREASE: f64 = 0.75;
 /// A rate of at least this share of another counts as equal to it.
 const EQUAL: f64 = 0.93;
+/// A round has gained nothing if the one before delivered at least this share of its rate.
+const UNCHANGED: f64 = 0.96;
 /// One round that delivers less than this share of what was sent causes a decrease. With less loss,
 /// it takes two in a row.
 const HEAVY_LOSS: f64 = 0.8;
@@ -52,6 +54,8 @@ pub(super) struct Search {
     /// The moving average of the delivery rate, and its highest recent value.
     delivered: f64,
     best: f64,
+    /// The delivery rate of the previous round.
+    previous: f64,
     step: Step,
     was_lossy: bool,
     /// The consecutive rounds that used less than half of the rate.
@@ -66,6 +70,7 @@ impl Search {
             rate: delivered,
             delivered,
             best: delivered,
+            previous: delivered,
             step: Step::Increase(0),
             was_lossy: false,
             unused: 0,
@@ -89,7 +94,7 @@ impl Search {
             self.unused = 0;
             self.adjust(sample, is_lossy);
         }
-        self.was_lossy = is_lossy;
+        (self.was_lossy, self.previous) = (is_lossy, sample.delivered);
         self.rate = self.rate.max(self.delivered * DRAIN);
         self.best = self.delivered.max(self.best * DECAY);
         self.unused < UNUSED_MAX
@@ -112,13 +117,35 @@ impl Search {
             (self.rate, self.step) = (self.rate * DECREASE, Step::Decrease);
         } else {
             let has_room = !is_lossy && sample.sent > self.rate * LIMITED;
+            // After a dip, the average keeps rising for some rounds at a constant delivery rate.
+            let has_gained = has_risen && sample.delivered * UNCHANGED > self.previous;
             let index = match self.step {
-                Step::Increase(index) if has_risen || has_room => index + 1,
+                Step::Increase(index) if has_gained || has_room => index + 1,
                 Step::Decrease if has_risen => 1,
                 _ => 0,
             };
             let index = index.min(STEPS.len() - 1);
             (self.rate, self.step) = (self.rate * STEPS[index], Step::Increase(index));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_slow_round_does_not_multiply_the_rate() {
+        const LINK: f64 = 1_000_000.0;
+        let mut search = Search::new(LINK * 0.86);
+        for round in 0..20 {
+            let capacity = if round == 1 { LINK * 0.57 } else { LINK };
+            assert!(search.on_sample(Sample {
+                sent: search.rate(),
+                delivered: search.rate().min(capacity),
+                has_queue: true,
+            }));
+            assert!(search.rate() < 3.0 * LINK, "{search:?}");
         }
     }
 }
