@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aqueduct::congestion::Congestion;
-use aqueduct_testkit::cases;
+use aqueduct_testkit::{cases, tier};
 
 use crate::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
 use crate::reference::{reference_cubic, reference_reno};
@@ -52,9 +52,11 @@ fn cubic_shares_bandwidth_equally_with_reference_implementation() {
 /// A link that delivers in bursts inflates BBR's allowance for ACK aggregation, as busy hosts do.
 #[test]
 fn default_controller_leaves_cubic_its_share() {
-    for (bdps, burst) in cases([(1.0, 10), (1.0, 1), (4.0, 10)]) {
+    let paths = cases([(1.0, 10), (1.0, 1), (4.0, 10)]).into_iter();
+    for ((bdps, burst), seed) in paths.flat_map(|path| (22..tier(23, 26)).map(move |it| (path, it)))
+    {
         let link = drop_tail(mbit(30), ms(40), bdps).bursts_every(ms(burst));
-        let mut testbed = Testbed::new(22, link);
+        let mut testbed = Testbed::new(seed, link);
         for congestion in [Congestion::Auto, reference_cubic()] {
             let flow = testbed.start(FlowPlan::new(congestion, ms(40)));
             testbed.change_links(flow, |link| link.jitter(ms(2)));

@@ -34,11 +34,10 @@ const LOSSY_PROBE_GAIN: u64 = 150;
 /// Extra datagrams in flight during ProbeBW's Up phase, without which a path with a small BDP could
 /// not be probed.
 const PROBE_DATAGRAMS: u64 = 2;
-/// While a queue that has overflowed is filling again, the flow keeps these percentages of the
-/// long-term bound or of the BDP in flight, whichever is more. A probe measures both while it
-/// displaces the other flows, so they exceed a fair share.
+/// While a queue that has overflowed is filling again, the flow keeps this percentage of the
+/// long-term bound in flight, or the BDP if that is more. A probe measures the bound while it
+/// displaces the other flows, so it exceeds a fair share.
 const SHARED_INFLIGHT: u64 = 50;
-const SHARED_BDP: u64 = 90;
 
 impl State {
     /// Returns the draft's pacing rate for this state, as a percentage of the estimated bandwidth.
@@ -203,7 +202,7 @@ impl Bbr {
         }
         if self.shares_full_queue() {
             let share = percent(self.long_term.inflight_longterm, SHARED_INFLIGHT);
-            let least = percent(self.bdp(), SHARED_BDP).max(self.min_pipe_cwnd());
+            let least = self.bdp().max(self.min_pipe_cwnd());
             return headroom.min(share.max(least));
         }
         headroom.max(
