@@ -160,8 +160,8 @@ fn server(minutes: u32) -> io::Result<()> {
     let end = now() + DRAIN;
     while now() < end {
         let usage = sample()?;
-        if usage.threads <= at_rest.threads && held.descriptors <= at_rest.descriptors {
-            println!("no wrong byte, and no growth; at rest again: {held:?}");
+        if usage.threads <= at_rest.threads && usage.descriptors <= at_rest.descriptors {
+            println!("no wrong byte, and no growth; at rest again: {usage:?}");
             return Ok(());
         }
         thread::sleep(KILL_INTERVAL);
