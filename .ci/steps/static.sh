@@ -10,7 +10,11 @@ step_format() {
     done
 }
 
-step_lints() { cargo clippy --locked --workspace --all-targets --all-features -- -D warnings; }
+step_lints() {
+    cargo clippy --locked --workspace --all-targets --all-features -- -D warnings
+    # `--all-targets` leaves out a benchmark that has `bench = false`.
+    cargo clippy --locked --workspace --bench '*' --all-features -- -D warnings
+}
 
 step_other_packages() {
     for package in "${separate[@]}"; do

@@ -5,9 +5,11 @@ use std::time::Duration;
 use aqueduct_proto::time::Time;
 use openraft::{LogId, RaftTypeConfig, StorageError};
 
-// A re-export cannot be deprecated, so these two are only hidden from the documentation. `Place`
-// is not a type alias, because its variants could not be imported through one.
+// A re-export cannot be deprecated, so these two give no warning. `Place` is not a type alias,
+// because its variants could not be imported through one.
+/// The former name of [`PreVoteTransport`](crate::PreVoteTransport).
 pub use crate::elections::PreVoteTransport as Electorate;
+/// The former name of [`CorruptionLocation`](crate::CorruptionLocation).
 pub use crate::log::CorruptionLocation as Place;
 use crate::{QuorumGuard, RaftNetBuilder, RaftService, RedbLog};
 

@@ -45,7 +45,6 @@ pub use admission::check_admission;
 pub use deprecated::check_cards;
 #[allow(deprecated, reason = "the alias must stay exported")]
 pub use deprecated::is_same_for_clients;
-#[doc(hidden)]
 pub use deprecated::{Electorate, Place};
 #[doc(hidden)]
 pub use elections::quiet_for;

@@ -52,7 +52,7 @@ fn cubic_shares_bandwidth_equally_with_reference_implementation() {
 /// A link that delivers in bursts inflates BBR's allowance for ACK aggregation, as busy hosts do.
 #[test]
 fn default_controller_leaves_cubic_its_share() {
-    let paths = cases([(1.0, 10), (1.0, 1), (4.0, 10)]).into_iter();
+    let paths = cases([(1.0, 10), (1.0, 1), (4.0, 10)]);
     for ((bdps, burst), seed) in paths.flat_map(|path| (22..tier(23, 26)).map(move |it| (path, it)))
     {
         let link = drop_tail(mbit(30), ms(40), bdps).bursts_every(ms(burst));
