@@ -46,7 +46,8 @@ def main() -> None:
     root = index[str(crate["root"])]
     if root["name"] == "aqueduct":
         cut(index, root, wanted)
-    json.dump(crate, sys.stdout)
+    # One write: `json.dump` makes millions, which takes minutes if the output is unbuffered.
+    sys.stdout.write(json.dumps(crate))
 
 
 if __name__ == "__main__":
