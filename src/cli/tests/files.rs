@@ -1,6 +1,6 @@
 use std::fs::{self, Permissions};
 use std::io::{self, Write};
-use std::net::Shutdown;
+use std::net::{Shutdown, TcpListener};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::process::Command;
 use std::thread;
@@ -50,6 +50,21 @@ pub(crate) fn assert_arrived(sandbox: &Sandbox) {
             .unwrap()
             .success()
     );
+}
+
+#[test]
+fn sender_warns_if_the_peer_is_a_tunnel_whose_target_stays_silent() {
+    let (sandbox, target) = (place_with_tree(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let to = target.local_addr().unwrap();
+    let (_tunnel, address) = sandbox.serve(&format!("tunnel serve 127.0.0.1:0 --to {to} {SERVER}"));
+    // `--archive` greets with a `Hello` frame instead of an offer.
+    let senders =
+        ["", " --archive"].map(|it| sandbox.start(&format!("send tree {address} {CLIENT}{it}")));
+    for sender in senders {
+        sender.wait_for("warning: the peer has not responded yet");
+        sender.signal("INT");
+        sender.finish().expect(130, "interrupted");
+    }
 }
 
 #[test]

@@ -78,7 +78,7 @@ impl Inbox {
         Err(Failure::Refused {
             problem: Problem::Exists,
             text: format!(
-                "{shown} exists already with a stricter mode; the receiver's --force changes it"
+                "{shown} exists already with a stricter mode; start the receiver with --force to change it"
             ),
         })
     }
@@ -261,7 +261,7 @@ impl Claim {
         Err(Failure::Refused {
             problem: Problem::Exists,
             text: format!(
-                "{} exists already{how}; the receiver's --force overwrites",
+                "{} exists already{how}; start the receiver with --force to overwrite",
                 self.shown
             ),
         })

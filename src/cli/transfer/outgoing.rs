@@ -23,6 +23,8 @@ mod upload;
 
 /// How long to wait for the end of the receiver's stream after the last confirmation.
 const END_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to wait for the receiver's first response before warning the user.
+const GREETING_WARNING: Duration = Duration::from_secs(5);
 
 /// Why a connection ended before the transfer did.
 pub(super) enum Stop {
@@ -155,7 +157,7 @@ impl<'s, 'q> Outgoing<'s, 'q> {
         let source = first.source.clone();
         self.offer(first)?;
         self.flush()?;
-        match self.wire.reply() {
+        match self.first_reply() {
             Ok(Frame::Hello { version: VERSION.. }) => {
                 (self.is_version_2, self.next_index) = (true, 0);
                 (self.directory, self.unconfirmed, self.unanswered, self.open) = Default::default();
@@ -170,7 +172,7 @@ impl<'s, 'q> Outgoing<'s, 'q> {
     fn hello(&mut self, feature: &'static str) -> Result<(), Failure> {
         self.write(&Frame::Hello { version: VERSION })?;
         self.flush()?;
-        match self.wire.reply() {
+        match self.first_reply() {
             Ok(Frame::Hello { version: VERSION.. }) => self.is_version_2 = true,
             Ok(Frame::Failed {
                 problem: Problem::Protocol,
@@ -179,6 +181,18 @@ impl<'s, 'q> Outgoing<'s, 'q> {
             reply => self.take(reply)?,
         }
         Ok(())
+    }
+
+    /// Waits for the response to the greeting. A delay is no failure, because the path may have an
+    /// outage, or an older receiver may be reading a large partial file.
+    fn first_reply(&self) -> Reply {
+        self.wire.reply_within(GREETING_WARNING).unwrap_or_else(|| {
+            self.queue.terminal.problem(
+                "warning: the peer has not responded yet; check that the address is that of a \
+                 receiver, and not of a tunnel",
+            );
+            self.wire.reply()
+        })
     }
 
     fn entries(&mut self) -> Result<(), Failure> {

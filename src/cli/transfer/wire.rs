@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 use std::net::Shutdown;
-use std::sync::mpsc::{Receiver, SyncSender};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
 use super::protocol::{Frame, FrameError, OPEN_MAX, PREFACE};
@@ -76,6 +76,15 @@ impl<'s> Wire<'s> {
 
     pub(super) fn reply(&self) -> Reply {
         self.replies.recv().unwrap_or(Err(FrameError::Ended))
+    }
+
+    /// Returns the next response, or `None` if none arrives within `timeout`.
+    pub(super) fn reply_within(&self, timeout: Duration) -> Option<Reply> {
+        match self.replies.recv_timeout(timeout) {
+            Ok(reply) => Some(reply),
+            Err(RecvTimeoutError::Timeout) => None,
+            Err(RecvTimeoutError::Disconnected) => Some(Err(FrameError::Ended)),
+        }
     }
 
     /// Waits up to `timeout` for the end of the receiver's stream.
