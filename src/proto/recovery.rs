@@ -269,6 +269,7 @@ impl Recovery {
     ///
     /// # Panics
     /// If the packet's number is not `next_number()`.
+    #[inline(always)]
     pub fn on_sent(&mut self, now: Time, packet: SentPacket, last: bool) {
         self.checkpoint_batch();
         let idle = self.end_idle(now);
@@ -503,6 +504,7 @@ impl Recovery {
 
     /// Ends the idle period, if any, before a packet is sent, and returns the period's length.
     /// After a long idle period the window is stale, so the controller and the pacer restart.
+    #[inline(always)]
     fn end_idle(&mut self, now: Time) -> Option<Duration> {
         let since = self.idle_since.take()?;
         let idle = now.since(since);

@@ -293,7 +293,7 @@ impl Connection {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn wants_window_update(&self) -> bool {
         let (rcv_nxt, edge) = (self.assembler.rcv_nxt(), self.recv_credit.edge());
         // Without a receive limit, no update is due while over half of the window is open.
@@ -328,7 +328,7 @@ impl Connection {
     /// Returns whether no data is queued for sending, and the peer needs no update about data that
     /// was read. If so, a driver that flushed the connection before an application call need not
     /// flush it again afterwards.
-    #[inline]
+    #[inline(always)]
     pub fn is_quiet(&self) -> bool {
         let is_sending = self.send.snd_nxt() < self.send.end()
             || self.send.has_lost()

@@ -60,7 +60,7 @@ impl Connection {
     /// A connection can be packed if it is open and has nothing outstanding: no buffered data, no
     /// ACK to send, no packet in flight and no pending event. A connection that is being traced or
     /// has a custom congestion controller can never be packed.
-    #[inline]
+    #[inline(always)]
     pub fn idle_since(&self) -> Option<Time> {
         let is_idle = self.send.snd_una() == self.send.end()
             && !self.acks.is_pending()

@@ -78,6 +78,7 @@ impl Recovery {
             && self.setup.max_burst_segments >= BURST_SEGMENTS
     }
 
+    #[inline(always)]
     pub(super) fn update_pacing(&mut self, now: Time) {
         let is_paced = self.rtt.smoothed_nanos() >= Some(PACED_RTT_MIN);
         let is_exempt = self.is_low_rtt && self.setup.max_burst_segments >= BURST_SEGMENTS;

@@ -115,6 +115,7 @@ impl Recovery {
     }
 
     /// Saves a checkpoint if the packet about to be recorded is the first of its batch.
+    #[inline(always)]
     pub(super) fn checkpoint_batch(&mut self) {
         let pending = self.pending.get_or_insert_default();
         if pending.packets.len() >= PENDING_MAX {

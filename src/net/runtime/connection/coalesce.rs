@@ -57,7 +57,7 @@ impl Coalescer {
 impl SharedConnection {
     /// Returns true if the written data should be held for further writes. The caller then skips
     /// the flush.
-    #[inline]
+    #[inline(always)]
     pub(in crate::runtime) fn hold_write(&self, state: &mut ConnectionState, now: Time) -> bool {
         let holds = !state.options.nodelay
             && state.coalescer.on_write(now)

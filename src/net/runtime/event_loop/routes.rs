@@ -94,6 +94,7 @@ impl<'a, 'd> Routes<'a, 'd> {
 
     /// Routes all datagrams, and adds their connections to the flush list. Returns the number of
     /// connections that were added to the accept queue.
+    #[inline(always)]
     pub(super) fn deliver(&mut self, touched: &mut VecDeque<Arc<SharedConnection>>) -> usize {
         while let Some(datagram) = self.take_datagram() {
             let group = self.group;
@@ -153,6 +154,7 @@ impl<'a, 'd> Routes<'a, 'd> {
     /// Delivers the packet `first` to its connection, along with the packets for that connection
     /// that directly follow in the batch. The connection is locked only once, since a batch nearly
     /// always belongs to one connection.
+    #[inline(always)]
     fn deliver_to_connection(
         &mut self,
         handle: Handle,

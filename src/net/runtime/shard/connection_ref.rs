@@ -70,7 +70,7 @@ impl ConnectionRef {
     }
 
     /// Releases the lock after an application call has completed, and flushes first if necessary.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn finish_call(&self, mut state: MutexGuard<'_, ConnectionState>) {
         let has_written = std::mem::take(&mut state.coalescer.has_written);
         let must_send = !has_written && state.coalescer.end_burst();

@@ -41,6 +41,7 @@ struct Table {
 impl Tasks {
     /// Registers a waker for the next [`Tasks::wake`] only. Returns the waker that it replaces.
     #[must_use = "drop the waker after releasing all locks, because its destructor may take them"]
+    #[inline(always)]
     pub(crate) fn enter(&self, slot: &WakerSlot, waker: &Waker) -> Option<Waker> {
         let mut table = lock(&self.table);
         let table = table.get_or_insert_default();

@@ -84,6 +84,7 @@ impl Socket {
     ///
     /// # Errors
     /// As [`Socket::receive`].
+    #[inline(always)]
     pub(crate) fn receive_several(
         &self,
         into: &mut Receiver,
