@@ -75,8 +75,9 @@ fuzz_one() {
     local corpora=("fuzz/corpus/$1") log=target/ci/fuzz-$1.log seconds=${FUZZ_SECONDS:-600}
     mkdir -p "${corpora[0]}"
     [ ! -d "fuzz/seeds/$1" ] || corpora+=("fuzz/seeds/$1")
+    # With libFuzzer's length control, the inputs of a slow target stay at a few dozen bytes.
     if ! timeout $((seconds + 300)) cargo fuzz run "$1" "${corpora[@]}" -- -timeout=60 \
-        -rss_limit_mb=2048 -max_total_time="$seconds" >"$log" 2>&1; then
+        -len_control=0 -rss_limit_mb=2048 -max_total_time="$seconds" >"$log" 2>&1; then
         tail -n 40 "$log"
         fail "the fuzz target $1 failed; see $log"
     fi
