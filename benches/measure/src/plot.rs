@@ -4,6 +4,7 @@ use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 
 use crate::Outcome;
+use crate::figure::number;
 use crate::paths::{ENCRYPTED, LOSSES, MESSAGES, Paths, work_label};
 
 pub(crate) const GOODPUT: &str = "docs/pictures/goodput.svg";
@@ -74,44 +75,83 @@ pub(crate) fn goodput(paths: &Paths) -> Outcome<String> {
     Ok(svg)
 }
 
+/// The latency of one transport, in ms.
+struct Bar {
+    label: &'static str,
+    median: f64,
+    p99: f64,
+}
+
 pub(crate) fn latency(paths: &Paths) -> Outcome<String> {
+    let mut groups = Vec::new();
+    for (work, stacks) in MESSAGES {
+        let mut bars = Vec::new();
+        for (stack, label) in stacks {
+            bars.push(Bar {
+                label,
+                median: paths.latency(stack, work, 50)?.median(),
+                p99: paths.latency(stack, work, 99)?.median(),
+            });
+        }
+        groups.push((work_label(work), bars));
+    }
+    draw_bars(&groups)
+}
+
+/// Draws each group under its heading, all on one scale.
+fn draw_bars(groups: &[(String, Vec<Bar>)]) -> Outcome<String> {
     /// The x coordinate at which bars start, and the length of the longest.
-    const BARS: (i32, f64) = (160, 480.0);
+    const BARS: (i32, f64) = (160, 520.0);
+    /// The opacity of a bar from the median to the p99.
+    const TAIL: f64 = 0.35;
+    let bars = groups.iter().flat_map(|(_, bars)| bars);
+    let longest = bars.map(|bar| bar.p99).fold(0.0, f64::max);
+    let end = |ms: f64| BARS.0 + (ms / longest * BARS.1) as i32;
     let mut svg = String::new();
     {
         let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
         area.fill(&WHITE)?;
-        let title = "Encrypted echo on 80 ms with 5% loss: median and p99 (shorter is better)";
+        let title = "Encrypted echo on 80 ms with 5% loss (shorter is better)";
         let area = area.margin(12, 0, 0, 0).titled(title, ("sans-serif", 22))?;
+        let fill = |left, right, y: i32, color: RGBAColor| {
+            let corners = [(left, y - 10), (right, y + 10)];
+            area.draw(&Rectangle::new(corners, color.filled()))
+        };
+        let text_after =
+            |text: &str, x: i32, y| area.draw_text(text, &font(&BLACK, HPos::Left), (x + 8, y));
+        for (name, opacity, y) in [("Median", 1.0, 61), ("99th percentile", TAIL, 90)] {
+            fill(590, 610, y, BLACK.mix(0.65 * opacity))?;
+            text_after(name, 610, y)?;
+        }
         let mut y = 0;
-        for (work, stacks) in MESSAGES {
+        for (heading, bars) in groups {
             y += 2 * LINE;
-            area.draw_text(&work_label(work), &font(&BLACK, HPos::Left), (BARS.0, y))?;
-            let mut bars = Vec::new();
-            for (stack, _) in stacks {
-                bars.push([
-                    paths.latency(stack, work, 50)?,
-                    paths.latency(stack, work, 99)?,
-                ]);
-            }
-            let longest = bars.iter().map(|[_, p99]| p99.median()).fold(0.0, f64::max);
-            let end = |ms: f64| BARS.0 + (ms / longest * BARS.1) as i32;
-            for (((_, label), [median, p99]), color) in stacks.iter().zip(bars).zip(COLORS) {
+            area.draw_text(heading, &font(&BLACK, HPos::Left), (BARS.0, y))?;
+            for (&Bar { label, median, p99 }, color) in bars.iter().zip(COLORS) {
                 y += 29;
-                for (figure, opacity) in [(&p99, 0.35), (&median, 1.0)] {
-                    let corners = [(BARS.0, y - 10), (end(figure.median()), y + 10)];
-                    area.draw(&Rectangle::new(corners, color.mix(opacity).filled()))?;
-                }
-                let value = format!("{}, {} ms", median.short(), p99.short());
                 area.draw_text(label, &font(&BLACK, HPos::Right), (BARS.0 - 8, y))?;
-                area.draw_text(
-                    &value,
-                    &font(&BLACK, HPos::Left),
-                    (end(p99.median()) + 8, y),
-                )?;
+                fill(BARS.0, end(p99), y, color.mix(TAIL))?;
+                fill(BARS.0, end(median), y, color.mix(1.0))?;
+                let inside = (end(median) - 4, y);
+                area.draw_text(&number(median, median), &font(&WHITE, HPos::Right), inside)?;
+                text_after(&format!("{} ms", number(p99, p99)), end(p99), y)?;
             }
         }
         area.present()?;
     }
     Ok(svg)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn groups_share_one_scale() {
+        let group = |label, median, p99| (String::from(label), vec![Bar { label, median, p99 }]);
+        let svg = draw_bars(&[group("small", 50.0, 100.0), group("large", 100.0, 400.0)]).unwrap();
+        let bars = svg.lines().filter(|it| it.starts_with("<rect x=\"160\""));
+        let widths = bars.filter_map(|it| it.split_once("width=\"")?.1.split('"').next());
+        assert_eq!(Vec::from_iter(widths), ["130", "65", "520", "130"]);
+    }
 }
