@@ -111,7 +111,7 @@ fn draw_bars(groups: &[(String, Vec<Bar>)]) -> Outcome<String> {
     {
         let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
         area.fill(&WHITE)?;
-        let title = "Encrypted echo on 80 ms with 5% loss (shorter is better)";
+        let title = "Encrypted echo latency at 80 ms RTT and 5% loss (shorter is better)";
         let area = area.margin(12, 0, 0, 0).titled(title, ("sans-serif", 22))?;
         let fill = |left, right, y: i32, color: RGBAColor| {
             let corners = [(left, y - 10), (right, y + 10)];
