@@ -11,6 +11,7 @@ use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
 use aqueduct::{Listener, Stream};
+use aqueduct_testkit::wait::eventually;
 
 use crate::files::{assert_arrived, place_with_tree, transfer};
 use crate::process::{Output, PROGRAM, Sandbox, TIMEOUT, content};
@@ -454,4 +455,24 @@ fn old_receiver_is_named_when_flags_need_more() {
             .finish()
             .expect(11, &format!("too old for {feature}"));
     }
+}
+
+#[test]
+fn directory_that_is_swapped_for_a_link_receives_nothing() {
+    let sandbox = Sandbox::new();
+    for directory in ["tree/d", "outside"] {
+        fs::create_dir_all(sandbox.path(directory)).unwrap();
+    }
+    for number in 0..50 {
+        fs::write(sandbox.path(&format!("tree/d/{number}")), content(20_000)).unwrap();
+    }
+    let count = |name| fs::read_dir(sandbox.path(name)).map_or(0, Iterator::count);
+    let (sent, _) = proxied(&sandbox, "tree", |near, mut far| {
+        io::copy(&mut near.take(10_000), &mut far).unwrap();
+        eventually("a file has begun", || count("inbox/tree/d") == 1);
+        fs::rename(sandbox.path("inbox/tree/d"), sandbox.path("moved")).unwrap();
+        symlink("../../outside", sandbox.path("inbox/tree/d")).unwrap();
+    });
+    assert_eq!((count("outside"), count("moved")), (0, 1));
+    sent.expect(4, "50 entries were not transferred");
 }

@@ -1,14 +1,13 @@
 //! Makes received files durable in batches, so that many small files share the latency of `fsync`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 use std::io;
-use std::path::{Path, PathBuf};
 use std::thread;
 
 use super::failure::Failure;
 use super::inbox::Claim;
 use super::part::Closed;
+use super::place::Place;
 use super::report::Arrival;
 
 /// The maximum number of received files and new directories that are synced in one batch.
@@ -28,7 +27,7 @@ pub(super) struct Change {
     /// The partial file, unless the receiver already had an identical file.
     pub(super) written: Option<Box<(Claim, Closed)>>,
     /// The directory that has gained a name.
-    pub(super) directory: Option<PathBuf>,
+    pub(super) directory: Option<Place>,
 }
 
 /// Syncs the files and gives them their final names. Returns the result for each change.
@@ -44,14 +43,18 @@ pub(super) fn commit(batch: &[Change]) -> Vec<Result<(), Failure>> {
     }));
     let directories = BTreeSet::from_iter(batch.iter().filter_map(|it| it.directory.as_ref()));
     let directories = Vec::from_iter(directories);
-    let synced = in_parallel(&directories, |path| sync_directory(path));
+    let synced = in_parallel(&directories, |place| sync_directory(place));
     let synced = BTreeMap::from_iter(directories.into_iter().zip(synced));
     let result = |(change, placed): (&Change, Result<(), Failure>)| {
         placed?;
-        match change.directory.as_ref().map(|path| (path, &synced[path])) {
-            Some((path, Err(error))) => {
+        match change
+            .directory
+            .as_ref()
+            .map(|place| (place, &synced[place]))
+        {
+            Some((place, Err(error))) => {
                 let error = io::Error::new(error.kind(), error.to_string());
-                Err(Failure::updating(path, error))
+                Err(Failure::updating(&place.path(), error))
             }
             _ => Ok(()),
         }
@@ -73,9 +76,9 @@ fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> 
 }
 
 /// Syncs `directory`, so that new names in it survive a power failure.
-fn sync_directory(directory: &Path) -> io::Result<()> {
+fn sync_directory(directory: &Place) -> io::Result<()> {
     if cfg!(unix) {
-        File::open(directory)?.sync_all()
+        directory.open_directory()?.sync_all()
     } else {
         Ok(())
     }

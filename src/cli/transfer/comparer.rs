@@ -1,12 +1,11 @@
 //! Walks a tree in the inbox, and compares it with the sender's batches.
 
-use std::fs;
 use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::name::{FileName, join};
 use super::part::Candidate;
+use super::place::Place;
 use super::protocol::{Batch, Verdict};
 use super::report::Arrival;
 use super::summary::Summary;
@@ -21,14 +20,14 @@ pub(super) struct Comparer {
 
 struct Listed {
     path: Vec<u8>,
-    local: PathBuf,
+    local: Place,
     is_directory: bool,
 }
 
 impl Comparer {
     /// Compares the entries after the previous batch, up to the last one of `batch`. Also returns
     /// their files, if they are the same.
-    pub(super) fn compare(&mut self, inbox: &Path, batch: &Batch) -> (Verdict, Vec<Arrival>) {
+    pub(super) fn compare(&mut self, inbox: &Place, batch: &Batch) -> (Verdict, Vec<Arrival>) {
         let root = batch
             .last
             .split(|it| *it == b'/')
@@ -39,8 +38,8 @@ impl Comparer {
             let Ok(name) = FileName::parse(root) else {
                 return (Verdict::Different, Vec::new());
             };
-            let local = inbox.join(name.as_os_str());
-            match local.symlink_metadata() {
+            let local = inbox.child(name.as_os_str());
+            match local.status() {
                 Ok(found) if found.is_dir() => {
                     let (path, is_directory) = (root.to_vec(), true);
                     self.left.push(Listed {
@@ -78,12 +77,11 @@ impl Comparer {
 
     fn list(&mut self, directory: &Listed) -> io::Result<()> {
         let mut children = Vec::new();
-        for child in fs::read_dir(&directory.local)? {
-            let child = child?;
+        for (name, is_directory) in directory.local.list()? {
             children.push(Listed {
-                path: join(&directory.path, child.file_name().as_encoded_bytes()),
-                local: child.path(),
-                is_directory: child.file_type()?.is_dir(),
+                path: join(&directory.path, name.as_encoded_bytes()),
+                local: directory.local.child(name),
+                is_directory,
             });
         }
         children.sort_unstable_by(|a, b| (b.is_directory, &b.path).cmp(&(a.is_directory, &a.path)));
@@ -103,17 +101,19 @@ fn order(path: &[u8], is_directory: bool) -> impl Iterator<Item = (bool, &[u8])>
 
 /// Returns `None` if the entry cannot be read.
 fn add(summary: &mut Summary, files: &mut Vec<Arrival>, entry: &Listed) -> Option<()> {
-    let metadata = entry.local.symlink_metadata().ok()?;
-    if !summary.includes(&metadata) {
+    let status = entry.local.status().ok()?;
+    if !summary.includes(&status) {
         return Some(());
-    } else if !metadata.is_file() {
-        return summary.add_other(&entry.path, &entry.local, &metadata).ok();
+    } else if !status.is_file() {
+        return summary
+            .add_other(&entry.path, &status, || entry.local.read_link())
+            .ok();
     }
-    let digest = Candidate::hash(&entry.local, metadata.clone())?.digest();
-    summary.add(&entry.path, &metadata, digest);
+    let digest = Candidate::hash(&entry.local, status)?.digest();
+    summary.add(&entry.path, &status, digest);
     files.push(Arrival {
         path: entry.path.clone(),
-        size: metadata.len(),
+        size: status.len,
         moved: 0,
         digest,
         elapsed: Duration::ZERO,

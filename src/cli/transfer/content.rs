@@ -96,10 +96,10 @@ impl<'s> Frames<'s> {
         };
         let (claim, candidate) = (*claim, candidate.map(|it| *it));
         match candidate {
-            Some(existing) if existing.path() == claim.target() && offset == existing.length() => {
+            Some(existing) if existing.place() == claim.target() && offset == existing.length() => {
                 self.keep(&claim, &existing)
             }
-            Some(existing) if existing.path() == claim.target() => {
+            Some(existing) if existing.place() == claim.target() => {
                 // A sender of version 1 does not compare digests in advance for a small file, so
                 // the existing file may still be identical. A large one is known to differ.
                 if existing.length() > DATA_MAX as u64 {
@@ -137,7 +137,7 @@ impl<'s> Frames<'s> {
     ) -> Result<Option<Content>, Failure> {
         let mut part = claim.open_part(prefix)?;
         let begin = part.length();
-        let received = self.data(claim.shown(), (&mut part, claim.part_path()), size);
+        let received = self.data(claim.shown(), (&mut part, &claim.part().path()), size);
         let mut content = Content {
             begin,
             size: part.length(),
@@ -155,8 +155,8 @@ impl<'s> Frames<'s> {
             (Ok(true), existing) => match existing.map_or(Ok(()), |_| claim.check_free()) {
                 Err(failure) => Err(failure),
                 Ok(()) => {
-                    let closed = part.close(claim.part_path());
-                    let closed = closed.map_err(|it| Failure::writing(claim.part_path(), it))?;
+                    let closed = part.close(claim.part());
+                    let closed = closed.map_err(|it| Failure::writing(&claim.part().path(), it))?;
                     content.written = Some(Box::new((claim, closed)));
                     return Ok(Some(content));
                 }

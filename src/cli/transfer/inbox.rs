@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map;
-use std::fs;
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,10 +20,12 @@ use super::SILENCE;
 use super::digest::Digest;
 use super::failure::Failure;
 use super::mode;
-use super::name::{FileName, PARTIAL_SUFFIX};
+use super::name::FileName;
 use super::part::{self, Candidate, Closed, Part};
+use super::place::{Access, Place};
 use super::protocol::{Entry, Problem, Properties};
 use super::report::escaped;
+use super::status::Status;
 use crate::transport::Stream;
 
 /// The name prefix of the temporary file that tests whether the directory is writable.
@@ -31,10 +33,10 @@ const PROBE: &str = ".file_transfer.probe.";
 
 /// A directory that receives files from any number of senders at once.
 pub(crate) struct Inbox {
-    directory: PathBuf,
+    directory: Place,
     overwrite: bool,
     /// The claimed paths, each with the stream of its sender.
-    busy: Mutex<BTreeMap<PathBuf, Option<Stream>>>,
+    busy: Mutex<BTreeMap<Place, Option<Stream>>>,
 }
 
 impl Inbox {
@@ -48,7 +50,7 @@ impl Inbox {
         let probe = tempfile::NamedTempFile::with_prefix_in(PROBE, &directory);
         match probe.and_then(tempfile::NamedTempFile::close) {
             Ok(()) => Ok(Arc::new(Inbox {
-                directory,
+                directory: Place::inbox(directory),
                 overwrite,
                 busy: Mutex::default(),
             })),
@@ -59,7 +61,7 @@ impl Inbox {
         }
     }
 
-    pub(super) fn directory(&self) -> &Path {
+    pub(super) fn directory(&self) -> &Place {
         &self.directory
     }
 
@@ -68,7 +70,7 @@ impl Inbox {
     pub(super) fn check_mode(
         &self,
         shown: &str,
-        found: &fs::Metadata,
+        found: &Status,
         properties: Properties,
     ) -> Result<(), Failure> {
         let added = properties.mode & !mode::of(found) & 0o077;
@@ -83,20 +85,16 @@ impl Inbox {
         })
     }
 
-    /// Reserves the name of `entry` for one transfer. `within` is a directory from
-    /// [`super::tree::locate`].
+    /// Reserves the name of `entry` in the directory `within`, for one transfer.
     ///
     /// # Errors
     ///
     /// Returns `Refused` if the name is invalid, the file exists, or another sender is sending it.
-    pub(crate) fn claim(self: &Arc<Self>, within: &Path, entry: &Entry) -> Result<Claim, Failure> {
+    pub(crate) fn claim(self: &Arc<Self>, within: &Place, entry: &Entry) -> Result<Claim, Failure> {
         let name = &entry.name;
         let name = FileName::parse(name).map_err(|problem| bad_name(name, problem))?;
-        let (directory, shown) = (
-            self.directory.join(within),
-            shown(&within.join(name.as_os_str())),
-        );
-        let target = directory.join(name.as_os_str());
+        let target = within.child(name.as_os_str());
+        let shown = shown(target.relative());
         if !self.reserve(&target) {
             let text = format!("{shown} is being received from another sender");
             return Err(Failure::Refused {
@@ -106,10 +104,9 @@ impl Inbox {
         }
         let claim = Claim {
             target,
-            part: directory.join(name.partial()),
-            legacy: directory.join(name.legacy_partial()),
+            part: within.child(name.partial()),
+            legacy: within.child(name.legacy_partial()),
             adopted: None,
-            directory,
             shown,
             properties: entry.properties,
             may_exist: entry.may_exist,
@@ -123,7 +120,7 @@ impl Inbox {
 
     /// Marks `target` as claimed, unless it is. If its sender is silent, resets that sender's
     /// stream, so that a later attempt succeeds.
-    fn reserve(&self, target: &Path) -> bool {
+    fn reserve(&self, target: &Place) -> bool {
         match self.busy().entry(target.to_owned()) {
             btree_map::Entry::Vacant(entry) => {
                 entry.insert(None);
@@ -141,7 +138,7 @@ impl Inbox {
 
     /// Locks the set of claimed paths. Ignores poisoning, because every update leaves the set
     /// consistent.
-    fn busy(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Option<Stream>>> {
+    fn busy(&self) -> MutexGuard<'_, BTreeMap<Place, Option<Stream>>> {
         self.busy.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -163,10 +160,9 @@ pub(crate) struct Claim {
     shown: String,
     properties: Properties,
     may_exist: bool,
-    directory: PathBuf,
-    target: PathBuf,
-    part: PathBuf,
-    legacy: PathBuf,
+    target: Place,
+    part: Place,
+    legacy: Place,
     /// The original length of `NAME.part` (the path in `legacy`), if that file was renamed to the
     /// partial file's reserved name to resume from it.
     adopted: Option<u64>,
@@ -190,18 +186,14 @@ impl Claim {
         &self.shown
     }
 
-    pub(crate) fn directory(&self) -> &Path {
-        &self.directory
-    }
-
-    pub(crate) fn target(&self) -> &Path {
+    pub(crate) fn target(&self) -> &Place {
         &self.target
     }
 
     /// Accepts the identical file `existing` as the copy, and updates its mode and time.
     pub(crate) fn keep(&self, existing: &Candidate) -> Result<(), Failure> {
-        let failed = |source| Failure::updating(&self.target, source);
-        let found = self.target.symlink_metadata().map_err(failed)?;
+        let failed = |source| Failure::updating(&self.target.path(), source);
+        let found = self.target.status().map_err(failed)?;
         if !existing.is_current(&found) {
             return Err(failed(io::Error::other("another process changed it")));
         }
@@ -211,7 +203,7 @@ impl Claim {
         self.inbox
             .check_mode(&self.shown, &found, self.properties)?;
         let file = existing.open().map_err(failed)?;
-        match part::has_other_links(&found) {
+        match found.has_other_links {
             true => self.separate(existing, file).map_err(failed),
             false => mode::apply(&file, self.properties).map_err(failed),
         }
@@ -219,26 +211,25 @@ impl Claim {
 
     /// Replaces `existing` with a copy that has the new mode and time, so that its other names keep
     /// theirs.
-    fn separate(&self, existing: &Candidate, mut file: fs::File) -> io::Result<()> {
-        let mut copy = tempfile::NamedTempFile::with_suffix_in(PARTIAL_SUFFIX, &self.directory)?;
-        io::copy(&mut file, copy.as_file_mut())?;
-        let found = file.metadata()?;
-        if !existing.is_current(&found) {
-            return Err(io::Error::other("another process changed it"));
-        }
-        if let Some(permissions) = mode::change(&copy.as_file().metadata()?, mode::of(&found)) {
-            copy.as_file().set_permissions(permissions)?;
-        }
-        mode::apply(copy.as_file(), self.properties)?;
-        copy.as_file().sync_all()?;
-        Ok(copy.persist(&self.target).map(drop)?)
+    fn separate(&self, existing: &Candidate, mut file: File) -> io::Result<()> {
+        self.target.replace(|new| {
+            let mut copy = new.open(Access::Create { mode: 0o600 })?;
+            io::copy(&mut file, &mut copy)?;
+            let found = Status::of(&file)?;
+            if !existing.is_current(&found) {
+                return Err(io::Error::other("another process changed it"));
+            }
+            mode::set(&copy, mode::of(&found))?;
+            mode::apply(&copy, self.properties)?;
+            copy.sync_all()
+        })
     }
 
     /// Fails unless the name may be given to a file with `size` and `digest`. That may replace an
     /// identical file.
     pub(crate) fn check_free_for(&self, size: u64, digest: Digest) -> Result<(), Failure> {
         let is_identical = self.existing(size).is_some_and(|it| it.digest() == digest);
-        match self.target.symlink_metadata() {
+        match self.target.status() {
             Ok(found) if is_identical => {
                 (self.inbox).check_mode(&self.shown, &found, self.properties)
             }
@@ -249,12 +240,13 @@ impl Claim {
     /// Sets the mode and time of the complete partial file, and writes it to the disk.
     pub(crate) fn sync(&self, part: &Closed) -> Result<(), Failure> {
         let synced = part.sync(&self.part, self.properties);
-        synced.map_err(|source| Failure::writing(&self.part, source))
+        synced.map_err(|source| Failure::writing(&self.part.path(), source))
     }
 
     /// Fails if the file exists and may not be replaced.
     pub(crate) fn check_free(&self) -> Result<(), Failure> {
-        if self.inbox.overwrite || self.target.symlink_metadata().is_err() {
+        let failed = |source| Failure::updating(&self.target.path(), source);
+        if self.inbox.overwrite || !self.target.exists().map_err(failed)? {
             return Ok(());
         }
         let how = if self.may_exist { " and differs" } else { "" };
@@ -278,7 +270,7 @@ impl Claim {
     /// a length of `size` bytes, and a sender that lets an identical file count as delivered.
     /// Returns `None` if an earlier transfer has started to overwrite the file.
     pub(crate) fn existing(&self, size: u64) -> Option<Candidate> {
-        let is_replaced = self.inbox.overwrite && self.part.exists();
+        let is_replaced = self.inbox.overwrite && self.part.status().is_ok();
         (self.may_exist && !is_replaced).then(|| Candidate::examine(&self.target, size..=size))?
     }
 
@@ -290,7 +282,7 @@ impl Claim {
     /// Returns `Target` or `DiskFull` if the file cannot be created or written.
     pub(crate) fn open_part(&mut self, prefix: Option<Candidate>) -> Result<Part, Failure> {
         let adopted = prefix.as_ref().and_then(|prefix| self.adopt(prefix));
-        let failed = |source| Failure::writing(&self.part, source);
+        let failed = |source| Failure::writing(&self.part.path(), source);
         if let Some(part) = adopted {
             part.restrict(self.properties.mode).map_err(failed)?;
             return Ok(part);
@@ -308,7 +300,7 @@ impl Claim {
     /// Reuses the file of `prefix` as the partial file. Returns `None` if it must be copied
     /// instead.
     fn adopt(&mut self, prefix: &Candidate) -> Option<Part> {
-        if prefix.path() == self.part {
+        if *prefix.place() == self.part {
             return prefix.reopen();
         }
         // The lock keeps other senders from delivering a file named `NAME.part` meanwhile.
@@ -318,7 +310,7 @@ impl Claim {
         }
         let part = prefix.reopen()?;
         part::remove_stale(&self.part).ok()?;
-        rename_without_overwriting(&self.legacy, &self.part).ok()?;
+        self.legacy.rename_without_overwriting(&self.part).ok()?;
         self.adopted = Some(part.length());
         Some(part)
     }
@@ -331,10 +323,10 @@ impl Claim {
     /// `DiskFull` for other errors.
     pub(crate) fn place(&self, part: &Closed) -> Result<(), Failure> {
         let rename = || {
-            part.check(&self.part.symlink_metadata()?)?;
+            part.check(&self.part.status()?)?;
             match self.inbox.overwrite {
-                true => fs::rename(&self.part, &self.target),
-                false => rename_without_overwriting(&self.part, &self.target),
+                true => self.part.rename(&self.target),
+                false => self.part.rename_without_overwriting(&self.target),
             }
         };
         rename().map_err(|source| match source.kind() {
@@ -342,7 +334,7 @@ impl Claim {
                 problem: Problem::Exists,
                 text: format!("{} appeared while it was received", self.shown),
             },
-            _ => Failure::writing(&self.target, source),
+            _ => Failure::writing(&self.target.path(), source),
         })
     }
 
@@ -351,41 +343,29 @@ impl Claim {
         let result = match self.adopted {
             Some(length) => part
                 .roll_back(length)
-                .and_then(|()| rename_without_overwriting(&self.part, &self.legacy)),
-            None => part
-                .close(&self.part)
-                .and_then(|_| fs::remove_file(&self.part)),
+                .and_then(|()| self.part.rename_without_overwriting(&self.legacy)),
+            None => part.close(&self.part).and_then(|_| self.part.remove_file()),
         };
         if let Err(error) = result {
-            eprintln!("cannot remove {}: {error}", shown(&self.part));
+            eprintln!("cannot remove {}: {error}", shown(&self.part.path()));
         }
     }
 
-    /// Returns the path of the partial file.
-    pub(crate) fn part_path(&self) -> &Path {
+    pub(crate) fn part(&self) -> &Place {
         &self.part
-    }
-}
-
-/// Renames `from` to `to`, and fails if `to` exists. Uses a hard link to make the check atomic. On
-/// a file system without hard links, the check and the rename are separate steps.
-fn rename_without_overwriting(from: &Path, to: &Path) -> io::Result<()> {
-    match fs::hard_link(from, to) {
-        Ok(()) => fs::remove_file(from),
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(error),
-        Err(_) if to.symlink_metadata().is_ok() => Err(io::ErrorKind::AlreadyExists.into()),
-        Err(_) => fs::rename(from, to),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     impl Inbox {
         fn claim_at_top(self: &Arc<Self>, name: &[u8]) -> Result<Claim, Failure> {
             self.claim(
-                Path::new(""),
+                &self.directory,
                 &Entry {
                     name: name.into(),
                     ..Entry::default()
@@ -397,7 +377,7 @@ mod tests {
     impl Claim {
         fn commit(self, part: Part) -> Result<(), Failure> {
             let closed = part.close(&self.part);
-            self.place(&closed.map_err(|error| Failure::writing(&self.part, error))?)
+            self.place(&closed.map_err(|error| Failure::writing(&self.part.path(), error))?)
         }
     }
 
@@ -477,12 +457,12 @@ mod tests {
     fn oversized_partial_file_is_not_resumed() {
         let directory = tempfile::tempdir().unwrap();
         let claim = claim_in(&directory);
-        for path in [&claim.legacy, &claim.part] {
-            fs::write(path, "abcd").unwrap();
+        for path in [claim.legacy.path(), claim.part.path()] {
+            fs::write(&path, "abcd").unwrap();
             for (size, length) in [(4, Some(4)), (9, Some(4)), (3, None)] {
                 assert_eq!(claim.candidate(size).map(|found| found.length()), length);
             }
-            assert_eq!(claim.candidate(9).unwrap().path(), path);
+            assert_eq!(claim.candidate(9).unwrap().place().path(), path);
         }
     }
 
@@ -490,12 +470,12 @@ mod tests {
     fn resume_copies_only_hashed_prefix_of_grown_partial_file() {
         let directory = tempfile::tempdir().unwrap();
         let mut claim = claim_in(&directory);
-        fs::write(&claim.legacy, "ab").unwrap();
+        fs::write(claim.legacy.path(), "ab").unwrap();
         let candidate = claim.candidate(4);
-        fs::write(&claim.legacy, "ab and more").unwrap();
+        fs::write(claim.legacy.path(), "ab and more").unwrap();
         claim.open_part(candidate).unwrap().append(b"cd").unwrap();
-        assert_eq!(fs::read(&claim.legacy).unwrap(), b"ab and more");
-        assert_eq!(fs::read(&claim.part).unwrap(), b"abcd");
+        assert_eq!(fs::read(claim.legacy.path()).unwrap(), b"ab and more");
+        assert_eq!(fs::read(claim.part.path()).unwrap(), b"abcd");
     }
 
     #[test]
@@ -515,10 +495,10 @@ mod tests {
         let victim = directory.path().join("victim");
         fs::write(&victim, "precious").unwrap();
         let mut claim = claim_in(&directory);
-        std::os::unix::fs::symlink(&victim, &claim.part).unwrap();
+        std::os::unix::fs::symlink(&victim, claim.part.path()).unwrap();
         assert!(claim.candidate(9).is_none());
         assert!(claim.open_part(None).is_err());
-        assert_eq!(fs::read(&claim.part).unwrap(), b"precious");
+        assert_eq!(fs::read(claim.part.path()).unwrap(), b"precious");
     }
 
     #[cfg(unix)]

@@ -4,7 +4,6 @@
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::net::Shutdown;
-use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::mpsc::{self, SyncSender};
@@ -20,6 +19,7 @@ use super::failure::{Failure, Tally};
 use super::idle::IdleReader;
 use super::inbox::Inbox;
 use super::name::join;
+use super::place::Place;
 use super::protocol::{
     Batch, DATA_MAX, Entry, Frame, FrameError, Kind, OPEN_MAX, Problem, Properties, VERSION,
     Verdict,
@@ -223,8 +223,8 @@ struct Reader<'s> {
     shared: &'s Incoming<'s>,
     frames: Frames<'s>,
     changes: SyncSender<Change>,
-    /// The selected directory as the sender names it, and its path once that has been checked.
-    directory: (Vec<u8>, Option<PathBuf>),
+    /// The selected directory as the sender names it, and its place once that has been found.
+    directory: (Vec<u8>, Option<Place>),
     /// The latest rejected directory. It may be too readable, so nothing is stored below it.
     closed: Option<Vec<u8>>,
     open: VecDeque<Open>,
@@ -294,8 +294,8 @@ impl<'s> Reader<'s> {
             Frame::Directory { path } => {
                 self.shared.is_end_awaited.store(true, Relaxed);
                 let (inbox, mut changed) = (self.shared.destination.inbox(&path)?, Vec::new());
-                let checked = tree::create_all(inbox, &path, &mut changed)?;
-                self.directory = (path, Some(checked));
+                let found = tree::create_all(inbox, &path, &mut changed)?;
+                self.directory = (path, Some(found));
                 for directory in changed.into_iter().map(Some) {
                     self.commit(Change {
                         directory,
@@ -361,19 +361,19 @@ impl<'s> Reader<'s> {
         self.changes.send(change).map_err(|_| Failure::Interrupted)
     }
 
-    /// Returns the path of the selected directory, in which `path` is to be stored.
-    fn within(&mut self, path: &[u8]) -> Result<PathBuf, Failure> {
+    /// Returns the selected directory, in which `path` is to be stored.
+    fn within(&mut self, path: &[u8]) -> Result<Place, Failure> {
         let inbox = self.shared.destination.inbox(path);
         let located = match (&self.directory.1, &self.closed) {
             (_, Some(closed)) if path.starts_with(closed) => Err(Problem::Exists),
-            (Some(checked), _) => return Ok(checked.clone()),
+            (Some(found), _) => return Ok(found.clone()),
             (None, _) => tree::locate(inbox?, &self.directory.0).map_err(|it| it.problem()),
         };
-        let checked = located.map_err(|problem| Failure::Refused {
+        let found = located.map_err(|problem| Failure::Refused {
             problem,
             text: format!("{} is refused: its directory was not stored", escaped(path)),
         })?;
-        Ok(self.directory.1.insert(checked).clone())
+        Ok(self.directory.1.insert(found).clone())
     }
 
     fn entry(&mut self, entry: &Entry) -> Result<(), Failure> {
@@ -399,19 +399,19 @@ impl<'s> Reader<'s> {
         let (inbox, within) = (self.shared.destination.inbox(path)?, self.within(path)?);
         let mut change = Change::default();
         match &entry.kind {
-            Kind::Directory => change.directory = tree::begin_directory(inbox, &within, entry)?,
+            Kind::Directory => change.directory = tree::begin_directory(&within, entry)?,
             Kind::Symlink { target } => {
                 tree::symlink(
                     &inbox.claim(&within, entry)?,
                     target,
                     entry.properties.modified,
                 )?;
-                change.directory = Some(inbox.directory().join(within));
+                change.directory = Some(within);
             }
             Kind::HardLink { digest, target } => {
                 let (size, digest) = (entry.size, *digest);
                 tree::hard_link(inbox, &inbox.claim(&within, entry)?, target, (size, digest))?;
-                change.directory = Some(inbox.directory().join(within));
+                change.directory = Some(within);
                 let (path, elapsed) = (path.to_vec(), Duration::ZERO);
                 change.arrival = Some(Arrival {
                     path,
@@ -462,13 +462,14 @@ impl<'s> Reader<'s> {
     }
 
     fn target(&mut self, path: &[u8], entry: &Entry, size: Option<u64>) -> Result<Target, Failure> {
-        if let Destination::Stdout { is_taken } = self.shared.destination
-            && self.directory.0.is_empty()
-            && !is_taken.swap(true, Relaxed)
-        {
-            return Ok(Target::Stdout);
-        }
-        let inbox = self.shared.destination.inbox(path)?;
+        let inbox = match self.shared.destination {
+            Destination::Stdout { is_taken }
+                if self.directory.0.is_empty() && !is_taken.swap(true, Relaxed) =>
+            {
+                return Ok(Target::Stdout);
+            }
+            destination => destination.inbox(path)?,
+        };
         let claim = Box::new(inbox.claim(&self.within(path)?, entry)?);
         claim.hold_for(self.shared.stream);
         let mut candidate = size.and_then(|size| claim.existing(size));
@@ -518,10 +519,7 @@ impl<'s> Reader<'s> {
                     digest: content.digest,
                     elapsed: watch.elapsed(),
                 }),
-                directory: content
-                    .written
-                    .as_ref()
-                    .map(|it| it.0.directory().to_owned()),
+                directory: content.written.as_ref().map(|it| it.0.target().parent()),
                 written: content.written,
             })?,
             Ok(None) => {}

@@ -7,7 +7,8 @@
 //!
 //! At the receiver, `incoming` reads the entries from one stream, and `content` stores a file's
 //! data. `inbox` is the receiving directory, `name` and `part` are its file names and partial
-//! files, `tree` creates its directories and links, and `commit` makes all of them durable.
+//! files, `tree` creates its directories and links, and `commit` makes all of them durable. They
+//! reach the file system only through `place`, which keeps them inside the inbox.
 //!
 //! To resume, the sender first asks about batches of entries by their `summary`, which the
 //! receiver's `comparer` checks.
@@ -26,6 +27,7 @@ mod mode;
 mod name;
 mod outgoing;
 mod part;
+mod place;
 mod protocol;
 mod queue;
 mod reading;
@@ -33,6 +35,7 @@ pub(crate) mod receive;
 pub(crate) mod report;
 pub(crate) mod send;
 pub(crate) mod source;
+mod status;
 mod summary;
 mod tree;
 mod wire;

@@ -1,67 +1,50 @@
 //! Gives a copy its mode and time, so that it is never more readable than its source.
 
-use std::fs::{File, Metadata, Permissions};
+use std::fs::File;
 use std::io;
 
 use super::protocol::Properties;
+use super::status::Status;
 
-/// Returns the nine permission bits and a directory's sticky bit, or the usual ones on a system that
-/// has none.
-pub(super) fn of(metadata: &Metadata) -> u16 {
-    #[cfg(unix)]
-    let mode = {
-        let copied = if metadata.is_dir() { 0o1777 } else { 0o777 };
-        (std::os::unix::fs::MetadataExt::mode(metadata) & copied) as u16
-    };
-    #[cfg(not(unix))]
-    let mode = if metadata.is_dir() { 0o755 } else { 0o644 };
-    mode
+/// Returns the nine permission bits and a directory's sticky bit.
+pub(super) fn of(status: &Status) -> u16 {
+    status.mode & if status.is_dir() { 0o1777 } else { 0o777 }
 }
 
 /// Returns the permission bits with which users other than the owner can read.
-fn read_bits(metadata: &Metadata) -> u16 {
-    if metadata.is_dir() { 0o055 } else { 0o044 }
+fn read_bits(status: &Status) -> u16 {
+    if status.is_dir() { 0o055 } else { 0o044 }
 }
 
 /// Returns those of the bits for reading that the entry grants to users other than its owner.
-pub(super) fn readers(metadata: &Metadata) -> u16 {
-    of(metadata) & read_bits(metadata)
+pub(super) fn readers(status: &Status) -> u16 {
+    of(status) & read_bits(status)
 }
 
 /// Returns whether some users may not read the file or directory.
-pub(super) fn is_restricted(metadata: &Metadata) -> bool {
-    !of(metadata) & read_bits(metadata) != 0
+pub(super) fn is_restricted(status: &Status) -> bool {
+    !of(status) & read_bits(status) != 0
 }
 
 /// Returns the mode of `found`, reduced if it is more readable than a source with mode `source`.
-pub(super) fn limited(found: &Metadata, source: u16) -> u16 {
+pub(super) fn limited(found: &Status, source: u16) -> u16 {
     match of(found) & !source & read_bits(found) {
         0 => of(found),
         _ => of(found) & (source | 0o700),
     }
 }
 
-/// Returns the permissions that give `found` the bits `mode`, or `None` if it has them. A directory
-/// keeps the set-group-ID and sticky bits that it has at the receiver.
-#[cfg(unix)]
-pub(super) fn change(found: &Metadata, mode: u16) -> Option<Permissions> {
-    use std::os::unix::fs::{MetadataExt, PermissionsExt};
+/// Returns the mode that gives `found` the bits `mode`, or `None` if it has them or the system has
+/// no modes. A directory keeps the set-group-ID and sticky bits that it has at the receiver.
+pub(super) fn change(found: &Status, mode: u16) -> Option<u16> {
     let (wanted, present) = match found.is_dir() {
-        true => (
-            found.mode() & 0o7000 | u32::from(mode),
-            found.mode() & 0o7777,
-        ),
-        false => (u32::from(mode) & 0o777, found.mode() & 0o777),
+        true => (found.mode & 0o7000 | mode, found.mode),
+        false => (mode & 0o777, found.mode & 0o777),
     };
-    (wanted != present).then(|| Permissions::from_mode(wanted))
+    (cfg!(unix) && wanted != present).then_some(wanted)
 }
 
-#[cfg(not(unix))]
-pub(super) fn change(_: &Metadata, _: u16) -> Option<Permissions> {
-    None
-}
-
-fn wanted(found: &Metadata, properties: Properties) -> Option<Permissions> {
+fn wanted(found: &Status, properties: Properties) -> Option<u16> {
     match properties.modified {
         Some(_) => change(found, properties.mode),
         None => change(found, limited(found, properties.mode)),
@@ -69,8 +52,8 @@ fn wanted(found: &Metadata, properties: Properties) -> Option<Permissions> {
 }
 
 /// Returns whether [`apply`] would change nothing.
-pub(super) fn is_applied(found: &Metadata, properties: Properties) -> bool {
-    let has_time = |time| found.modified().is_ok_and(|it| it == time);
+pub(super) fn is_applied(found: &Status, properties: Properties) -> bool {
+    let has_time = |time| found.modified == Some(time);
     wanted(found, properties).is_none() && properties.modified.is_none_or(has_time)
 }
 
@@ -78,5 +61,12 @@ pub(super) fn apply(file: &File, properties: Properties) -> io::Result<()> {
     if let Some(time) = properties.modified {
         file.set_modified(time)?;
     }
-    wanted(&file.metadata()?, properties).map_or(Ok(()), |it| file.set_permissions(it))
+    wanted(&Status::of(file)?, properties).map_or(Ok(()), |it| set(file, it))
+}
+
+#[cfg_attr(not(unix), expect(unused_variables, reason = "only Unix has modes"))]
+pub(super) fn set(file: &File, mode: u16) -> io::Result<()> {
+    #[cfg(unix)]
+    file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(mode.into()))?;
+    Ok(())
 }

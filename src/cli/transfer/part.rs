@@ -1,79 +1,62 @@
 //! Examines existing partial files, and writes new ones.
 
-use std::fs::{self, File, Metadata, OpenOptions};
+use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::ops::RangeInclusive;
-use std::path::{Path, PathBuf};
 
 use super::digest::{Digest, Hasher};
 use super::mode;
+use super::place::{Access, Place};
 use super::protocol::{DATA_MAX, Properties};
-
-/// Opens `path` for reading if it leads to the regular file that `expected` describes.
-///
-/// The type is checked first, because opening a FIFO blocks and opening a device has side effects.
-pub(crate) fn open_regular(path: &Path, expected: &Metadata) -> io::Result<Option<File>> {
-    if !expected.is_file() {
-        return Err(io::Error::other("it is not a plain file"));
-    }
-    let file = File::open(path)?;
-    Ok(is_same_file(expected, &file.metadata()?).then_some(file))
-}
+use super::status::Status;
 
 /// An existing file that may be a prefix of the offered one. It holds no file descriptor, so many
 /// offers can be open at once.
 pub(crate) struct Candidate {
-    path: PathBuf,
-    metadata: Metadata,
+    place: Place,
+    status: Status,
     hasher: Hasher,
 }
 
 impl Candidate {
-    /// Hashes the file at `path`, if it is a readable regular file whose length is within `sizes`.
-    ///
-    /// A symbolic link is not followed, because it could lead out of the directory.
-    pub(crate) fn examine(path: &Path, sizes: RangeInclusive<u64>) -> Option<Candidate> {
-        let metadata = path.symlink_metadata().ok()?;
+    /// Hashes the file at `place`, if it is a readable regular file whose length is within `sizes`.
+    pub(crate) fn examine(place: &Place, sizes: RangeInclusive<u64>) -> Option<Candidate> {
+        let status = place.status().ok()?;
         sizes
-            .contains(&metadata.len())
-            .then(|| Candidate::hash(path, metadata))?
+            .contains(&status.len)
+            .then(|| Candidate::hash(place, status))?
     }
 
-    /// Hashes the file at `path`, if it is still the regular file that `metadata` describes.
-    pub(crate) fn hash(path: &Path, metadata: Metadata) -> Option<Candidate> {
-        let mut file = open_regular(path, &metadata).ok()??;
+    /// Hashes the file at `place`, if it is still the regular file that `status` describes.
+    pub(crate) fn hash(place: &Place, status: Status) -> Option<Candidate> {
+        let mut file = open_same(place, &status, Access::Read).ok()?;
         let mut hasher = Hasher::default();
-        hasher.update_from(&mut file, metadata.len()).ok()?;
+        hasher.update_from(&mut file, status.len).ok()?;
         Some(Candidate {
-            path: path.to_owned(),
-            metadata,
+            place: place.clone(),
+            status,
             hasher,
         })
     }
 
     /// Opens the file for reading, unless another has taken its place.
     pub(crate) fn open(&self) -> io::Result<File> {
-        let found = self.path.symlink_metadata()?;
-        let file = match is_same_file(&self.metadata, &found) {
-            true => open_regular(&self.path, &found)?,
-            false => None,
-        };
-        file.ok_or_else(|| io::Error::other("another process replaced it"))
+        open_same(&self.place, &self.status, Access::Read)
     }
 
     /// Returns whether `found` describes this file with the content that was hashed.
-    pub(crate) fn is_current(&self, found: &Metadata) -> bool {
-        is_same_file(&self.metadata, found)
-            && found.len() == self.length()
-            && found.modified().ok() == self.metadata.modified().ok()
+    pub(crate) fn is_current(&self, found: &Status) -> bool {
+        self.status.is_same_file(found)
+            && found.len == self.length()
+            && found.modified == self.status.modified
     }
 
-    pub(crate) fn path(&self) -> &Path {
-        &self.path
+    pub(crate) fn place(&self) -> &Place {
+        &self.place
     }
 
     pub(crate) fn length(&self) -> u64 {
-        self.metadata.len()
+        self.status.len
     }
 
     pub(crate) fn digest(&self) -> Digest {
@@ -84,15 +67,11 @@ impl Candidate {
     /// it was hashed. Also returns `None` if it has another hard link, because appending would
     /// change the content under that name too.
     pub(crate) fn reopen(&self) -> Option<Part> {
-        let is_unchanged = |now: Metadata| {
-            self.is_current(&now) && !has_other_links(&now) && !now.permissions().readonly()
-        };
-        if !self.path.symlink_metadata().is_ok_and(is_unchanged) {
-            return None;
-        }
-        let mut file = appending().open(&self.path).ok()?;
+        let is_unchanged =
+            |now: Status| self.is_current(&now) && !now.has_other_links && now.mode & 0o222 != 0;
+        let mut file = open_same(&self.place, &self.status, Access::Write).ok()?;
         file.seek(SeekFrom::Start(self.length())).ok()?;
-        file.metadata().is_ok_and(is_unchanged).then(|| Part {
+        Status::of(&file).is_ok_and(is_unchanged).then(|| Part {
             file,
             hasher: self.hasher.clone(),
             length: self.length(),
@@ -110,18 +89,14 @@ pub(crate) struct Part {
 }
 
 impl Part {
-    /// Creates an empty file at `path`, which must be a name reserved for partial files.
+    /// Creates an empty file at `place`, which must be a name reserved for partial files.
     ///
     /// An earlier partial file is unlinked instead of truncated, so that its other hard links keep
-    /// their content. Anything else at `path` is left alone and causes `AlreadyExists`.
-    pub(crate) fn create(path: &Path, mode: u16) -> io::Result<Part> {
-        remove_stale(path)?;
-        let mut options = appending();
-        #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, u32::from(mode) & 0o777 | 0o600);
-        #[cfg(not(unix))]
-        let _ = mode;
-        Ok(Part::new(options.create_new(true).open(path)?, true))
+    /// their content. Anything else at `place` is left alone and causes `AlreadyExists`.
+    pub(crate) fn create(place: &Place, mode: u16) -> io::Result<Part> {
+        remove_stale(place)?;
+        let mode = mode & 0o777 | 0o600;
+        Ok(Part::new(place.open(Access::Create { mode })?, true))
     }
 
     pub(crate) fn stdout() -> io::Result<Part> {
@@ -191,15 +166,15 @@ impl Part {
         self.file.seek(SeekFrom::Start(self.length)).map(drop)
     }
 
-    fn check_length(&self) -> io::Result<Metadata> {
-        let found = Some(self.file.metadata()?).filter(|it| it.len() == self.length);
+    fn check_length(&self) -> io::Result<Status> {
+        let found = Some(Status::of(&self.file)?).filter(|it| it.len == self.length);
         found.ok_or_else(|| io::Error::other("another process changed the partial file"))
     }
 
-    /// Closes the file, after checking that no other process has resized or replaced it at `path`.
-    pub(crate) fn close(self, path: &Path) -> io::Result<Closed> {
+    /// Closes the file, after checking that no other process has resized or replaced it at `place`.
+    pub(crate) fn close(self, place: &Place) -> io::Result<Closed> {
         let closed = Closed(self.check_length()?);
-        closed.check(&path.symlink_metadata()?)?;
+        closed.check(&place.status()?)?;
         Ok(closed)
     }
 
@@ -209,30 +184,22 @@ impl Part {
     }
 }
 
-/// Returns the options for writing a partial file. In append mode, a file that another process
-/// truncates stays too short, instead of being filled with zeros. Windows cannot resize such a file.
-fn appending() -> OpenOptions {
-    let mut options = File::options();
-    options.write(true).append(cfg!(unix));
-    options
-}
-
 /// A complete partial file that is waiting to be synced and renamed. It holds no file descriptor,
 /// so many such files can wait at once.
-pub(crate) struct Closed(Metadata);
+pub(crate) struct Closed(Status);
 
 impl Closed {
     /// Sets the mode and time, and writes the file to the disk.
-    pub(crate) fn sync(&self, path: &Path, properties: Properties) -> io::Result<()> {
-        let file = OpenOptions::new().write(true).open(path)?;
-        self.check(&file.metadata()?)?;
+    pub(crate) fn sync(&self, place: &Place, properties: Properties) -> io::Result<()> {
+        let file = open_same(place, &self.0, Access::Write)?;
+        self.check(&Status::of(&file)?)?;
         mode::apply(&file, properties)?;
         file.sync_all()
     }
 
     /// Fails unless `found` describes this file, unchanged.
-    pub(crate) fn check(&self, found: &Metadata) -> io::Result<()> {
-        match is_same_file(&self.0, found) && self.0.len() == found.len() {
+    pub(crate) fn check(&self, found: &Status) -> io::Result<()> {
+        match self.0.is_same_file(found) && self.0.len == found.len {
             true => Ok(()),
             false => Err(io::Error::other(
                 "another process replaced the partial file",
@@ -241,33 +208,23 @@ impl Closed {
     }
 }
 
-/// Unlinks `path`, a name reserved for partial files, if it is a regular file.
-pub(crate) fn remove_stale(path: &Path) -> io::Result<()> {
-    match path.symlink_metadata() {
-        Ok(metadata) if metadata.is_file() => fs::remove_file(path),
+/// Unlinks `place`, a name reserved for partial files, if it is a regular file.
+pub(crate) fn remove_stale(place: &Place) -> io::Result<()> {
+    match place.status() {
+        Ok(status) if status.is_file() => place.remove_file(),
         _ => Ok(()),
     }
 }
 
-#[cfg(unix)]
-pub(crate) fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
-    use std::os::unix::fs::MetadataExt;
-    (one.dev(), one.ino()) == (other.dev(), other.ino())
-}
-
-#[cfg(unix)]
-pub(crate) fn has_other_links(metadata: &Metadata) -> bool {
-    std::os::unix::fs::MetadataExt::nlink(metadata) > 1
-}
-
-/// Compares only the file types, because stable Rust exposes file identity only on Unix.
-#[cfg(not(unix))]
-pub(crate) fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
-    one.file_type() == other.file_type()
-}
-
-/// Always returns false, because stable Rust exposes hard link counts only on Unix.
-#[cfg(not(unix))]
-pub(crate) fn has_other_links(_: &Metadata) -> bool {
-    false
+/// Opens the regular file that `expected` describes, unless another has taken its place.
+///
+/// The name is checked first, because opening a FIFO blocks and opening a device has side effects.
+fn open_same(place: &Place, expected: &Status, access: Access) -> io::Result<File> {
+    let check = |found: Status| match found.is_file() && found.is_same_file(expected) {
+        true => Ok(()),
+        false => Err(io::Error::other("another process replaced it")),
+    };
+    check(place.status()?)?;
+    let file = place.open(access)?;
+    check(Status::of(&file)?).map(|()| file)
 }

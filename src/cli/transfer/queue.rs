@@ -17,6 +17,7 @@ use super::protocol::{Entry, Kind, PATH_MAX, Problem, Properties};
 use super::reading::{Reading, Version};
 use super::report::Terminal;
 use super::source::{Source, Sources, Type, Walk, bad_name, unreadable};
+use super::status::Status;
 use crate::interrupt::Interrupt;
 
 /// How many times to start again with a file that has changed.
@@ -191,7 +192,7 @@ impl<'s> Queue<'s> {
             Type::File => reading.insert(Reading::open(source)?).metadata.clone(),
             _ => source.metadata()?,
         };
-        entry.properties.mode = mode::of(&metadata);
+        entry.properties.mode = mode::of(&Status::from(&metadata));
         if options.archive {
             entry.properties.modified =
                 Some(metadata.modified().map_err(unreadable(&source.path))?);

@@ -2,13 +2,13 @@
 
 use std::fs::{File, Metadata};
 use std::io::{self, Read, Seek};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use super::digest::{Digest, Hasher};
 use super::failure::Failure;
-use super::part::open_regular;
 use super::source::{Source, unreadable};
+use super::status::Status;
 
 /// A file modified within this time is read twice, because a further write may not change its
 /// timestamps. They are coarse, and a write through a memory mapping updates them only if the page
@@ -148,6 +148,19 @@ impl Read for Reading {
         }
         Ok(length)
     }
+}
+
+/// Opens `path` for reading if it leads to the regular file that `expected` describes.
+///
+/// The type is checked first, because opening a FIFO blocks and opening a device has side effects.
+fn open_regular(path: &Path, expected: &Metadata) -> io::Result<Option<File>> {
+    if !expected.is_file() {
+        return Err(io::Error::other("it is not a plain file"));
+    }
+    let file = File::open(path)?;
+    Ok(Status::of(&file)?
+        .is_same_file(&expected.into())
+        .then_some(file))
 }
 
 #[cfg(test)]

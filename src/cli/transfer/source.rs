@@ -10,9 +10,9 @@ use std::sync::Arc;
 use super::failure::Failure;
 use super::mode;
 use super::name::{self, join};
-use super::part::is_same_file;
 use super::protocol::PATH_MAX;
 use super::report::Stopwatch;
+use super::status::Status;
 
 /// The path that stands for standard input.
 pub(crate) const STDIN: &str = "-";
@@ -80,7 +80,8 @@ impl Source {
             return self.path.metadata().map_err(failed);
         };
         let found = self.path.symlink_metadata().map_err(&failed)?;
-        match is_same_file(listed, &parent.metadata().map_err(failed)?) {
+        let parent = Status::from(&parent.metadata().map_err(failed)?);
+        match parent.is_same_file(&Status::from(&**listed)) {
             true => Ok(found),
             false => Err(Failure::Changed(self.path.clone())),
         }
@@ -257,7 +258,7 @@ impl Walk<'_> {
             !(self.sources.is_excluded)(&join(&directory, name.as_encoded_bytes()), kind.is_dir())
         });
         children.sort_unstable_by(|one, other| one.0.cmp(&other.0));
-        let is_hidden = source.is_hidden || mode::is_restricted(&metadata);
+        let is_hidden = source.is_hidden || mode::is_restricted(&Status::from(&metadata));
         self.parent = Some((source.path.clone(), directory, is_hidden));
         self.parent_metadata = Some(Arc::new(metadata));
         for (name, _) in children.iter().rev().filter(|it| it.1.is_dir()) {

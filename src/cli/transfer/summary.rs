@@ -8,13 +8,13 @@
 //! If the sides disagree on the order or the selection, the digests differ, and the entries are
 //! offered one by one. So that costs only bytes.
 
-use std::fs::{self, Metadata};
+use std::ffi::OsString;
 use std::io;
 
 use super::digest::{Digest, Hasher};
 use super::mode;
 use super::protocol::unix_nanos;
-use super::reading::Version;
+use super::status::{FileType, Status};
 
 /// A larger file is offered by itself. That costs about 0.2% of its size, and a change in its batch
 /// does not make both sides read it twice.
@@ -37,11 +37,13 @@ impl Summary {
     }
 
     /// Returns whether an entry belongs in the summary. A hard link of an archive does not.
-    pub(super) fn includes(&self, metadata: &Metadata) -> bool {
-        let is_linked = self.is_archive && Version::of(metadata).has_other_names;
-        match metadata.file_type() {
-            kind if kind.is_file() => metadata.len() <= FILE_MAX && !is_linked,
-            kind => kind.is_dir() || kind.is_symlink() && self.is_archive,
+    pub(super) fn includes(&self, status: &Status) -> bool {
+        let is_linked = self.is_archive && status.has_other_links;
+        match status.file_type {
+            FileType::File => status.len <= FILE_MAX && !is_linked,
+            FileType::Directory => true,
+            FileType::Symlink => self.is_archive,
+            FileType::Other => false,
         }
     }
 
@@ -49,32 +51,32 @@ impl Summary {
         self.readers.len()
     }
 
-    pub(super) fn add(&mut self, path: &[u8], metadata: &Metadata, content: Digest) {
+    pub(super) fn add(&mut self, path: &[u8], status: &Status, content: Digest) {
         self.hasher.update(&(path.len() as u64).to_be_bytes());
         self.hasher.update(path);
         self.hasher
-            .update(&[metadata.is_dir().into(), metadata.is_symlink().into()]);
+            .update(&[status.is_dir().into(), status.is_symlink().into()]);
         self.hasher.update(&content.0);
         if self.is_archive {
-            let time = metadata.modified().map_or(i128::MIN, unix_nanos);
-            self.hasher.update(&mode::of(metadata).to_be_bytes());
+            let time = status.modified.map_or(i128::MIN, unix_nanos);
+            self.hasher.update(&mode::of(status).to_be_bytes());
             self.hasher.update(&time.to_be_bytes());
         }
-        self.readers.push(mode::readers(metadata));
+        self.readers.push(mode::readers(status));
     }
 
-    /// Adds a directory or a symbolic link, which is at `local` on this host.
+    /// Adds a directory or a symbolic link.
     pub(super) fn add_other(
         &mut self,
         path: &[u8],
-        local: &std::path::Path,
-        metadata: &Metadata,
+        status: &Status,
+        read_link: impl FnOnce() -> io::Result<OsString>,
     ) -> io::Result<()> {
         let mut target = Hasher::default();
-        if metadata.is_symlink() {
-            target.update(fs::read_link(local)?.as_os_str().as_encoded_bytes());
+        if status.is_symlink() {
+            target.update(read_link()?.as_encoded_bytes());
         }
-        self.add(path, metadata, target.digest());
+        self.add(path, status, target.digest());
         Ok(())
     }
 

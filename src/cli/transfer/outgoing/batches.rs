@@ -10,6 +10,7 @@ use super::super::queue::Queue;
 use super::super::reading::Reading;
 use super::super::report::Arrival;
 use super::super::source::{Source, Type};
+use super::super::status::Status;
 use super::super::summary::Summary;
 use super::super::wire::UNCONFIRMED_MAX;
 
@@ -140,21 +141,22 @@ impl Batches {
 fn add(summary: &mut Summary, source: &Source, buffer: &mut [u8]) -> Option<Summarized> {
     let path = source.destination();
     if source.kind != Type::File {
-        let metadata = source.metadata().ok();
-        let metadata = metadata.filter(|it| !it.is_file() && summary.includes(it))?;
-        summary.add_other(&path, &source.path, &metadata).ok()?;
+        let status = source.metadata().ok().as_ref().map(Status::from);
+        let status = status.filter(|it| !it.is_file() && summary.includes(it))?;
+        let read_link = || Ok(source.path.read_link()?.into());
+        summary.add_other(&path, &status, read_link).ok()?;
         return Some(Summarized::Other);
     }
     let mut reading = Reading::open(source)
         .ok()
-        .filter(|it| summary.includes(&it.metadata))?;
+        .filter(|it| summary.includes(&Status::from(&it.metadata)))?;
     let (metadata, mut hasher) = (reading.metadata.clone(), Hasher::default());
     let content = &mut buffer[..metadata.len() as usize];
     reading.fill(content).ok()?;
     hasher.update(content);
     reading.finish(buffer).ok()?;
     let digest = hasher.digest();
-    summary.add(&path, &metadata, digest);
+    summary.add(&path, &Status::from(&metadata), digest);
     Some(Summarized::File(Arrival {
         path,
         size: metadata.len(),
