@@ -197,7 +197,8 @@ pub(crate) fn receive(options: ReceiveOptions) -> Result<(), Error> {
         .server(options.tcp.apply(config), PROBE, PROBE);
     transport::configure(config.clone());
     if let Some(path) = options.into.clone().filter(|it| !it.exists()) {
-        std::fs::create_dir_all(&path).map_err(|source| Failure::Directory { path, source })?;
+        aqueduct_raft::create_directory(&path)
+            .map_err(|source| Failure::Directory { path, source })?;
     }
     let receiver = Receiver {
         destination: match options.into {

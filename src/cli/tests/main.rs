@@ -8,6 +8,8 @@
 mod allow;
 mod cluster;
 mod control_plane;
+#[cfg(target_os = "linux")]
+mod disk;
 mod files;
 mod lines;
 mod names;

@@ -167,6 +167,16 @@ impl Drop for Process {
 }
 
 impl Output {
+    /// Asserts a failure whose exit code depends on the kernel.
+    #[cfg(target_os = "linux")]
+    #[track_caller]
+    pub(crate) fn expect_failure(self, message: &str) {
+        assert!(
+            self.code > Some(0) && self.stderr.contains(message),
+            "{self:?}"
+        );
+    }
+
     #[track_caller]
     pub(crate) fn expect_without(self, code: i32, message: &str) {
         assert!(

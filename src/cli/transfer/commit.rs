@@ -26,7 +26,8 @@ pub(super) struct Change {
     pub(super) arrival: Option<Arrival>,
     /// The partial file, unless the receiver already had an identical file.
     pub(super) written: Option<Box<(Claim, Closed)>>,
-    /// The directory that has gained a name.
+    /// The directory that holds the entry. It is synced for an existing entry too, because the
+    /// transfer that created the entry may have failed to do so.
     pub(super) directory: Option<Place>,
 }
 
@@ -60,6 +61,12 @@ pub(super) fn commit(batch: &[Change]) -> Vec<Result<(), Failure>> {
         }
     };
     batch.iter().zip(placed).map(result).collect()
+}
+
+/// Syncs `directories`, and returns whether all are durable.
+pub(super) fn sync_directories(directories: BTreeSet<Place>) -> bool {
+    let synced = in_parallel(&Vec::from_iter(directories), sync_directory);
+    synced.iter().all(Result::is_ok)
 }
 
 fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {

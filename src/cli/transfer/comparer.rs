@@ -1,8 +1,10 @@
 //! Walks a tree in the inbox, and compares it with the sender's batches.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
+use super::commit::sync_directories;
 use super::name::{FileName, join};
 use super::part::Candidate;
 use super::place::Place;
@@ -53,17 +55,20 @@ impl Comparer {
             }
         }
         let (mut summary, mut files) = (Summary::new(batch.is_archive), Vec::new());
-        let mut is_possible = true;
+        let (mut is_possible, mut directories) = (true, BTreeSet::new());
         while let Some(entry) = self.next_in(batch) {
             is_possible = is_possible
                 && add(&mut summary, &mut files, &entry).is_some()
                 && summary.len() <= batch.count.into();
+            directories.extend(is_possible.then(|| entry.local.parent()));
             // What cannot be listed is missing from the summary, and is then offered by itself.
             if entry.is_directory {
                 let _ = self.list(&entry);
             }
         }
-        match is_possible && batch.digests.contains(&summary.digests()[0]) {
+        let is_same = is_possible && batch.digests.contains(&summary.digests()[0]);
+        // The verdict confirms the entries, so their names must be durable.
+        match is_same && sync_directories(directories) {
             true => (Verdict::Same, files),
             false => (Verdict::Different, Vec::new()),
         }

@@ -237,10 +237,22 @@ impl Claim {
         }
     }
 
-    /// Sets the mode and time of the complete partial file, and writes it to the disk.
+    /// Sets the mode and time of the complete partial file, and writes it to the disk. If the disk
+    /// fails, removes the file, because its cached content would still pass every check.
     pub(crate) fn sync(&self, part: &Closed) -> Result<(), Failure> {
-        let synced = part.sync(&self.part, self.properties);
-        synced.map_err(|source| Failure::writing(&self.part.path(), source))
+        let path = self.part.path();
+        let failed = |source| Failure::writing(&path, source);
+        let file = part.finish(&self.part, self.properties).map_err(failed)?;
+        file.sync_all().map_err(|source| {
+            let outcome = match self.part.remove_file() {
+                Ok(()) => "its partial file is discarded".to_owned(),
+                Err(error) => format!("cannot remove {}: {error}", shown(&path)),
+            };
+            Failure::Refused {
+                text: format!("the disk did not store {}: {source}; {outcome}", self.shown),
+                problem: failed(source).problem(),
+            }
+        })
     }
 
     /// Fails if the file exists and may not be replaced.
@@ -262,8 +274,8 @@ impl Claim {
     /// Looks for a partial file from an earlier transfer of a file of `size` bytes. Does not modify
     /// the directory.
     pub(crate) fn candidate(&self, size: u64) -> Option<Candidate> {
-        Candidate::examine(&self.part, 1..=size)
-            .or_else(|| Candidate::examine(&self.legacy, 1..=size))
+        Candidate::examine_stored(&self.part, 1..=size)
+            .or_else(|| Candidate::examine_stored(&self.legacy, 1..=size))
     }
 
     /// Returns the existing target file, if it may be identical to the offered file. That requires

@@ -293,10 +293,10 @@ impl<'s> Reader<'s> {
             }
             Frame::Directory { path } => {
                 self.shared.is_end_awaited.store(true, Relaxed);
-                let (inbox, mut changed) = (self.shared.destination.inbox(&path)?, Vec::new());
-                let found = tree::create_all(inbox, &path, &mut changed)?;
+                let (inbox, mut parents) = (self.shared.destination.inbox(&path)?, Vec::new());
+                let found = tree::create_all(inbox, &path, &mut parents)?;
                 self.directory = (path, Some(found));
-                for directory in changed.into_iter().map(Some) {
+                for directory in parents.into_iter().map(Some) {
                     self.commit(Change {
                         directory,
                         ..Change::default()
@@ -399,19 +399,17 @@ impl<'s> Reader<'s> {
         let (inbox, within) = (self.shared.destination.inbox(path)?, self.within(path)?);
         let mut change = Change::default();
         match &entry.kind {
-            Kind::Directory => change.directory = tree::begin_directory(&within, entry)?,
+            Kind::Directory => tree::begin_directory(&within, entry)?,
             Kind::Symlink { target } => {
                 tree::symlink(
                     &inbox.claim(&within, entry)?,
                     target,
                     entry.properties.modified,
                 )?;
-                change.directory = Some(within);
             }
             Kind::HardLink { digest, target } => {
                 let (size, digest) = (entry.size, *digest);
                 tree::hard_link(inbox, &inbox.claim(&within, entry)?, target, (size, digest))?;
-                change.directory = Some(within);
                 let (path, elapsed) = (path.to_vec(), Duration::ZERO);
                 change.arrival = Some(Arrival {
                     path,
@@ -423,6 +421,7 @@ impl<'s> Reader<'s> {
             }
             _ => tree::end_directory(inbox, &within, entry)?,
         }
+        change.directory = (entry.kind != Kind::DirectoryEnd).then_some(within);
         Ok(change)
     }
 
@@ -494,6 +493,10 @@ impl<'s> Reader<'s> {
             target,
         } = open.ok_or(Failure::Protocol("it sent content without an offer"))?;
         let (name, watch) = (escaped(&path), Stopwatch::start());
+        let directory = match &target {
+            Some(Target::File { claim, .. }) => Some(claim.target().parent()),
+            _ => None,
+        };
         let content = match (target, offset) {
             (_, Some(offset)) if offset != 0 && offset != offered => Err(Failure::Protocol(
                 "it starts at an offset that was not offered",
@@ -519,7 +522,7 @@ impl<'s> Reader<'s> {
                     digest: content.digest,
                     elapsed: watch.elapsed(),
                 }),
-                directory: content.written.as_ref().map(|it| it.0.target().parent()),
+                directory,
                 written: content.written,
             })?,
             Ok(None) => {}

@@ -27,6 +27,20 @@ impl Candidate {
             .then(|| Candidate::hash(place, status))?
     }
 
+    /// Like [`Candidate::examine`], for a file that may never have been synced. Hashes what the
+    /// disk holds: after a failed write, Linux keeps the lost pages in its cache as clean ones, and
+    /// a later process gets no error for them.
+    pub(crate) fn examine_stored(place: &Place, sizes: RangeInclusive<u64>) -> Option<Candidate> {
+        let status = place.status().ok().filter(|it| sizes.contains(&it.len))?;
+        #[cfg(any(target_os = "linux", target_os = "android"))]
+        {
+            let file = open_same(place, &status, Access::Read).ok()?;
+            file.sync_data().ok()?;
+            rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).ok()?;
+        }
+        Candidate::hash(place, status)
+    }
+
     /// Hashes the file at `place`, if it is still the regular file that `status` describes.
     pub(crate) fn hash(place: &Place, status: Status) -> Option<Candidate> {
         let mut file = open_same(place, &status, Access::Read).ok()?;
@@ -189,12 +203,12 @@ impl Part {
 pub(crate) struct Closed(Status);
 
 impl Closed {
-    /// Sets the mode and time, and writes the file to the disk.
-    pub(crate) fn sync(&self, place: &Place, properties: Properties) -> io::Result<()> {
+    /// Sets the mode and time, and returns the file for syncing.
+    pub(crate) fn finish(&self, place: &Place, properties: Properties) -> io::Result<File> {
         let file = open_same(place, &self.0, Access::Write)?;
         self.check(&Status::of(&file)?)?;
         mode::apply(&file, properties)?;
-        file.sync_all()
+        Ok(file)
     }
 
     /// Fails unless `found` describes this file, unchanged.

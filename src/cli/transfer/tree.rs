@@ -51,43 +51,42 @@ pub(super) fn locate(inbox: &Inbox, path: &[u8]) -> Result<Place, Failure> {
     Ok(place)
 }
 
-/// Like [`locate`], but creates missing directories, and appends their parents to `changed`.
+/// Like [`locate`], but creates missing directories, and appends each parent to `parents`.
 pub(super) fn create_all(
     inbox: &Inbox,
     path: &[u8],
-    changed: &mut Vec<Place>,
+    parents: &mut Vec<Place>,
 ) -> Result<Place, Failure> {
     let mut place = inbox.directory().clone();
     for name in parse(path)? {
         place = place.child(name.as_os_str());
-        changed.extend(create(&place, 0o777)?);
+        create(&place, 0o777)?;
+        parents.push(place.parent());
     }
     Ok(place)
 }
 
-/// Creates a directory unless it exists. Returns its parent if it is new.
-fn create(place: &Place, mode: u16) -> Result<Option<Place>, Failure> {
+/// Creates a directory unless it exists. Returns whether it is new.
+fn create(place: &Place, mode: u16) -> Result<bool, Failure> {
     match place.create_directory(mode | 0o700) {
-        Ok(()) => Ok(Some(place.parent())),
+        Ok(()) => Ok(true),
         Err(error) if place.status().is_err() => Err(failed(place)(error)),
-        Err(_) => require_directory(place).map(|_| None),
+        Err(_) => require_directory(place).map(|_| false),
     }
 }
 
-/// Makes `entry` a directory that is no more readable than its source. Returns its parent if it is
-/// new.
-pub(super) fn begin_directory(within: &Place, entry: &Entry) -> Result<Option<Place>, Failure> {
+/// Makes `entry` a directory that is no more readable than its source.
+pub(super) fn begin_directory(within: &Place, entry: &Entry) -> Result<(), Failure> {
     let (place, Properties { mode, modified }) = (child(within, &entry.name)?, entry.properties);
-    let parent = create(&place, mode)?;
+    let is_new = create(&place, mode)?;
     let found = require_directory(&place)?;
     // An archived directory stays writable for its owner until its end.
-    let mode = match (modified, &parent) {
-        (Some(_), Some(_)) => mode | 0o700,
-        (Some(_), None) => mode::limited(&found, mode) | 0o700,
+    let mode = match (modified, is_new) {
+        (Some(_), true) => mode | 0o700,
+        (Some(_), false) => mode::limited(&found, mode) | 0o700,
         (None, _) => mode::limited(&found, mode),
     };
-    set_mode(&place, &found, mode)?;
-    Ok(parent)
+    set_mode(&place, &found, mode)
 }
 
 /// Closes the directory `path` to all users but its owner.
