@@ -2,7 +2,7 @@
 
 #![no_main]
 
-use aqueduct::secure::{PrivateKey, parse_public_keys};
+use aqueduct::secure::{KeyList, PrivateKey, parse_public_keys, parse_server_keys};
 
 const KEY: &str = "MCowBQYDK2VwAyEAGb9ECWmEzf6FQbrBZ9w7lshQhqowtrbLDFw4rXAxZuE=";
 
@@ -17,9 +17,17 @@ libfuzzer_sys::fuzz_target!(|text: &str| {
     let text = text
         .replace('K', KEY)
         .replace('$', "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAI")
-        .replace('<', "-----BEGIN PUBLIC KEY-----");
-    match parse_public_keys(&text.replace('>', "-----END PUBLIC KEY-----"), "file") {
+        .replace('<', "-----BEGIN PUBLIC KEY-----")
+        .replace('>', "-----END PUBLIC KEY-----");
+    let list = KeyList::parse(&text, "file");
+    let servers = parse_server_keys(&text, "file");
+    // Nothing that comes before a key can hide it.
+    let longer = KeyList::parse(&format!("{text}\n{KEY}"), "file");
+    assert_eq!(longer.keys.len(), list.keys.len() + 1);
+    match parse_public_keys(&text, "file") {
         Ok(keys) => {
+            assert!(list.keys == keys && list.skipped.is_empty());
+            assert_eq!(servers.expect("it takes the same formats"), keys);
             let lines: String = keys.iter().map(|key| format!("{key}\n")).collect();
             assert_eq!(
                 parse_public_keys(&lines, "file").expect("they were valid"),

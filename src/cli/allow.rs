@@ -4,22 +4,22 @@
 //! on any file system.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{File, Metadata};
-use std::io::Read;
+use std::collections::BTreeMap;
+use std::fs::Metadata;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
-use aqueduct_secure::{KeyError, PeerKey, TrustList, read_public_keys};
+use aqueduct_secure::{KeyError, KeyList, PeerKey, TrustList};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// A file is read once it has been unchanged for this many polls, so that a writer can finish.
+/// A file applies once it has been unchanged for this many polls, so that a writer can finish.
 const SETTLED_POLLS: u32 = 4;
 /// It is read again until this many polls, because a coarse timestamp can hide a second change.
 const RECENT_POLLS: u32 = 12;
-/// The largest file that is checked for having only comments.
-const COMMENTS_BYTES_MAX: u64 = 16 << 20;
+/// A file that is empty, missing, unreadable or still changing may be in the middle of a save. It
+/// loses a key only when this many polls in a row have not found that key.
+const ABSENT_POLLS: u32 = 12;
 
 /// What the keys in a file may do. A store fixes the roles when it starts, and gives `Client` to
 /// every other key that it trusts.
@@ -49,12 +49,16 @@ pub(crate) enum Event {
 
 impl AllowList {
     /// Reads the files. A key has the role of the first group that lists it.
+    /// Fails if a group has files, but no usable key.
     pub(crate) fn load(groups: &[(Role, &[PathBuf])]) -> Result<Self, KeyError> {
         let mut files = Vec::new();
         for (role, paths) in groups {
-            for path in *paths {
-                files.push(AllowFile::load(path, *role)?);
+            let group = paths.iter().map(|path| AllowFile::load(path, *role));
+            let mut group = group.collect::<Result<Vec<_>, _>>()?;
+            if !group.is_empty() && group.iter().all(|it| it.keys.is_empty()) {
+                return Err(group.remove(0).into_error());
             }
+            files.append(&mut group);
         }
         let initial = roles(&files);
         Ok(AllowList {
@@ -84,8 +88,9 @@ impl AllowList {
         keys.map(|(key, _)| key.clone()).collect()
     }
 
-    /// Follows the files on a thread, until the process ends.
+    /// Reports the skipped lines, and follows the files on a thread, until the process ends.
     pub(crate) fn watch(mut self, report: impl Fn(Event) + Send + 'static) {
+        self.files.iter_mut().for_each(|it| it.warn(&report));
         if !self.files.iter().any(|it| it.is_watched) {
             return;
         }
@@ -100,10 +105,8 @@ impl AllowList {
     fn poll(&mut self, report: &impl Fn(Event)) {
         let mut is_settling = false;
         for file in self.files.iter_mut().filter(|it| it.is_watched) {
-            match file.poll() {
-                Ok(true) => _ = self.deferred_polls.get_or_insert(0),
-                Ok(false) => {}
-                Err(why) => report(Event::Warning(why)),
+            if file.poll(report) {
+                self.deferred_polls.get_or_insert(0);
             }
             is_settling |= file.unchanged_polls < SETTLED_POLLS;
         }
@@ -146,7 +149,7 @@ pub(crate) fn describe_change(count: usize) -> String {
 fn roles(files: &[AllowFile]) -> BTreeMap<PeerKey, Role> {
     let mut roles = BTreeMap::new();
     for file in files {
-        for key in &file.keys {
+        for key in file.keys.keys() {
             roles.entry(key.clone()).or_insert(file.role);
         }
     }
@@ -158,85 +161,106 @@ struct AllowFile {
     role: Role,
     /// False for a pipe, which can be read only once.
     is_watched: bool,
-    /// The keys of the last valid content.
-    keys: BTreeSet<PeerKey>,
+    /// The allowed keys, each with the number of polls since it was last found.
+    keys: BTreeMap<PeerKey, u32>,
+    /// The bad lines that are not reported yet.
+    skipped: Vec<KeyError>,
     version: Option<Version>,
     unchanged_polls: u32,
-    /// The problem that was reported last, while it lasts.
-    problem: Option<String>,
+    /// Whether `keys` is the content of `version`.
+    is_applied: bool,
 }
 
 impl AllowFile {
     fn load(path: &Path, role: Role) -> Result<Self, KeyError> {
         let version = Version::of(path);
+        let KeyList { keys, skipped, .. } = KeyList::read(path)?;
         Ok(AllowFile {
             path: path.to_owned(),
             role,
             is_watched: version.is_some(),
-            keys: read_public_keys(path)?.into_iter().collect(),
+            keys: keys.into_iter().map(|key| (key, 0)).collect(),
+            skipped,
             version,
             unchanged_polls: 0,
-            problem: None,
+            is_applied: true,
         })
     }
 
-    /// Returns whether the keys have changed or the file is repaired, or else a new problem.
-    fn poll(&mut self) -> Result<bool, String> {
+    /// Explains why the file has no usable key.
+    fn into_error(self) -> KeyError {
+        self.skipped
+            .into_iter()
+            .next()
+            .unwrap_or(KeyError::Invalid {
+                path: self.path,
+                line: None,
+                what: "the file has no public key".into(),
+            })
+    }
+
+    fn warn(&mut self, report: &impl Fn(Event)) {
+        for error in self.skipped.drain(..) {
+            report(Event::Warning(format!("{error}; it grants nothing")));
+        }
+    }
+
+    /// Returns whether the keys have changed.
+    fn poll(&mut self, report: &impl Fn(Event)) -> bool {
         let version = Version::of(&self.path);
-        if version != self.version {
-            (self.version, self.unchanged_polls) = (version, 0);
-            return Ok(false);
-        }
         self.unchanged_polls = self.unchanged_polls.saturating_add(1);
+        if version != self.version {
+            (self.version, self.unchanged_polls, self.is_applied) = (version, 0, false);
+        }
         let polls = self.unchanged_polls;
-        // Keep trying after a failure, which may not be the file's fault.
-        let is_due = polls <= RECENT_POLLS || self.problem.is_some();
-        if !is_due || !polls.is_multiple_of(SETTLED_POLLS) {
-            return Ok(false);
+        if self.is_applied && (polls > RECENT_POLLS || !polls.is_multiple_of(SETTLED_POLLS)) {
+            return false;
         }
-        let read = self.read();
-        if Version::of(&self.path) != version {
-            return Ok(false);
-        }
-        match read {
-            Ok(keys) => {
-                let is_repaired = self.problem.take().is_some();
-                Ok(std::mem::replace(&mut self.keys, keys) != self.keys || is_repaired)
+        match self.read() {
+            Ok(list) if polls >= SETTLED_POLLS && Version::of(&self.path) == version => {
+                self.replace(list, report)
             }
-            Err(why) if self.problem.as_ref() == Some(&why) => Ok(false),
-            Err(why) => Err(format!(
-                "{}; its previous keys stay allowed",
-                self.problem.insert(why)
-            )),
+            _ if self.is_applied => false,
+            Ok(list) => self.remove_absent(&list.keys),
+            Err(why) => {
+                if polls == ABSENT_POLLS - 1 {
+                    report(Event::Warning(format!("{why}; its keys are revoked")));
+                }
+                self.remove_absent(&[])
+            }
         }
     }
 
-    fn read(&self) -> Result<BTreeSet<PeerKey>, String> {
+    fn replace(&mut self, list: KeyList, report: &impl Fn(Event)) -> bool {
+        let keys = BTreeMap::from_iter(list.keys.into_iter().map(|key| (key, 0)));
+        let has_changed = keys.keys().ne(self.keys.keys());
+        if has_changed || !self.is_applied {
+            self.skipped = list.skipped;
+            self.warn(report);
+        }
+        (self.keys, self.is_applied) = (keys, true);
+        has_changed
+    }
+
+    fn remove_absent(&mut self, found: &[PeerKey]) -> bool {
+        let before = self.keys.len();
+        self.keys.values_mut().for_each(|polls| *polls += 1);
+        for key in found {
+            self.keys.entry(key.clone()).and_modify(|polls| *polls = 0);
+        }
+        self.keys.retain(|_, polls| *polls < ABSENT_POLLS);
+        self.keys.len() < before
+    }
+
+    fn read(&self) -> Result<KeyList, String> {
         let path = self.path.display();
-        // Opening a FIFO would block.
-        if self.version.is_none() {
-            return Err(format!("{path}: the file is missing or not a plain file"));
-        }
-        match read_public_keys(&self.path) {
-            Ok(keys) => Ok(keys.into_iter().collect()),
-            Err(_) if has_only_comments(&self.path) => Ok(BTreeSet::new()),
-            Err(_) if self.version.is_some_and(|it| it.len == 0) => Err(format!(
-                "{path}: the file is empty (to remove all keys, leave a # comment in it)"
-            )),
-            Err(error) => Err(error.to_string()),
+        match self.version {
+            // Opening a FIFO would block.
+            None => Err(format!("{path}: the file is missing or not a plain file")),
+            Some(Version { len: 0, .. }) => Err(format!("{path}: the file is empty")),
+            Some(_) => KeyList::read(&self.path).map_err(|error| error.to_string()),
         }
     }
-}
-
-/// Returns whether the last key was removed on purpose. An empty file may only be truncated.
-fn has_only_comments(path: &Path) -> bool {
-    let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|it| it.take(COMMENTS_BYTES_MAX).read_to_end(&mut bytes));
-    let text = String::from_utf8_lossy(&bytes);
-    let mut lines = text.trim_start_matches('\u{feff}').split(['\n', '\r']);
-    read.is_ok_and(|len| (len as u64) < COMMENTS_BYTES_MAX)
-        && text.contains('#')
-        && lines.all(|it| it.trim().is_empty() || it.trim().starts_with('#'))
 }
 
 /// The metadata that changes with the content of a regular file.

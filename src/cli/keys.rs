@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use aqueduct::Config;
-use aqueduct_secure::{KeyError, PrivateKey};
+use aqueduct_secure::{KeyError, PrivateKey, read_server_keys};
 
 use crate::allow::{AllowList, Event, Role, describe_change};
 use crate::clients::Clients;
-use crate::cluster::keys::{config, read_all, security};
+use crate::cluster::keys::{config, security};
 use crate::error::{Code, Error, log};
 
 #[derive(clap::Args)]
@@ -27,7 +27,7 @@ pub(crate) struct ClientKeys {
     /// This side's private key
     #[arg(long, value_name = "FILE", requires = "peer")]
     key: Option<PathBuf>,
-    /// Comma-separated files of the server's public keys
+    /// Comma-separated files of the server's public keys, or of the output of ssh-keyscan
     #[arg(long, value_name = "FILES")]
     peer: Vec<PathBuf>,
 }
@@ -76,8 +76,10 @@ impl ClientKeys {
             Some(list) => Vec::from_iter(list.split(',').map(PathBuf::from)),
             None => vec![path.clone()],
         };
-        read_all(&Vec::from_iter(self.peer.iter().flat_map(split)))
-            .and_then(|trusted| config(self.key.as_ref(), trusted))
+        let lists = self.peer.iter().flat_map(split).map(read_server_keys);
+        lists
+            .collect::<Result<Vec<_>, _>>()
+            .and_then(|lists| config(self.key.as_ref(), lists.concat()))
             .map_err(|error| Error::new(Code::Usage, error))
     }
 }

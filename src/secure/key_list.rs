@@ -13,6 +13,56 @@ use crate::openssh;
 
 pub(crate) const BEGIN: &str = "-----BEGIN PUBLIC KEY-----";
 pub(crate) const END: &str = "-----END PUBLIC KEY-----";
+const NO_KEY: &str = "the file has no public key";
+/// The most bad entries that a [`KeyList`] names, so that a wrong file cannot flood a log.
+const SKIPPED_MAX: usize = 1_000;
+
+/// The usable keys of a file, and the reasons why its other entries grant nothing.
+///
+/// Unlike [`read_public_keys`], this lets the removal of a key apply beside a bad entry, as sshd
+/// does. The formats are the same.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct KeyList {
+    /// The keys, in the order of the file. There may be none.
+    pub keys: Vec<PeerKey>,
+    /// An error for each of the first 1,000 unsupported or malformed entries.
+    pub skipped: Vec<KeyError>,
+}
+
+impl KeyList {
+    /// Reads a file of public keys.
+    ///
+    /// # Errors
+    /// If the file cannot be read.
+    pub fn read(path: impl AsRef<Path>) -> Result<KeyList, KeyError> {
+        Ok(KeyList::parse(&read_text(path.as_ref())?, path))
+    }
+
+    /// Like [`KeyList::read`], but parses a string. `origin` is the file name to show in errors.
+    pub fn parse(text: &str, origin: impl AsRef<Path>) -> KeyList {
+        let mut list = KeyList::default();
+        entries(text).for_each(|(line, entry)| list.add(&entry, origin.as_ref(), line));
+        list
+    }
+
+    fn add(&mut self, entry: &str, origin: &Path, line: usize) {
+        if let Some(key) = decode(entry).or_else(|| openssh::public_key(entry)) {
+            self.keys.push(key);
+        } else if self.skipped.len() < SKIPPED_MAX {
+            let error = KeyError::invalid(origin, Some(line), diagnose(entry));
+            self.skipped.push(error);
+        }
+    }
+
+    fn require_all(self, origin: &Path, if_empty: &str) -> Result<Vec<PeerKey>, KeyError> {
+        match self.skipped.into_iter().next() {
+            Some(error) => Err(error),
+            None if self.keys.is_empty() => Err(KeyError::invalid(origin, None, if_empty)),
+            None => Ok(self.keys),
+        }
+    }
+}
 
 /// Reads a file of one or more public keys.
 ///
@@ -31,41 +81,50 @@ pub fn read_public_keys(path: impl AsRef<Path>) -> Result<Vec<PeerKey>, KeyError
 /// # Errors
 /// If the text has no key, or a bad entry.
 pub fn parse_public_keys(text: &str, origin: impl AsRef<Path>) -> Result<Vec<PeerKey>, KeyError> {
-    let invalid = |line, what| KeyError::invalid(origin.as_ref(), line, what);
-    let mut keys = Vec::new();
-    // The PEM block being read: the number of its first line, and its base64 text so far.
-    let mut block: Option<(usize, String)> = None;
-    let lines = text.lines().flat_map(|line| line.split('\r'));
-    for (number, line) in (1..).zip(lines) {
-        // Concatenated files can each have a byte order mark.
+    KeyList::parse(text, &origin).require_all(origin.as_ref(), NO_KEY)
+}
+
+/// Like [`read_public_keys`], but also takes the Ed25519 keys from the output of `ssh-keyscan`.
+/// Host names are ignored, so every listed host is trusted.
+///
+/// # Errors
+/// If the file cannot be read, has no usable key, or has a bad entry.
+pub fn read_server_keys(path: impl AsRef<Path>) -> Result<Vec<PeerKey>, KeyError> {
+    parse_server_keys(&read_text(path.as_ref())?, path)
+}
+
+/// Like [`read_server_keys`], but parses a string. `origin` is the file name to show in errors.
+///
+/// # Errors
+/// If the text has no usable key, or a bad entry.
+pub fn parse_server_keys(text: &str, origin: impl AsRef<Path>) -> Result<Vec<PeerKey>, KeyError> {
+    let (mut list, mut if_empty) = (KeyList::default(), NO_KEY);
+    for (line, entry) in entries(text) {
+        match openssh::strip_host(&entry) {
+            Some(key) if !key.starts_with("ssh-ed25519") => if_empty = "no host key is Ed25519",
+            key => list.add(key.unwrap_or(&entry), origin.as_ref(), line),
+        }
+    }
+    list.require_all(origin.as_ref(), if_empty)
+}
+
+/// Yields the base64 of each complete PEM block and every other line, with their line numbers.
+fn entries(text: &str) -> impl Iterator<Item = (usize, String)> {
+    let lines = text.lines().flat_map(|line| line.split('\r')).map(|line| {
         let line = line.split('#').next().unwrap_or_default();
-        let line = line.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}');
-        let (first, base64) = match (line, &mut block) {
-            ("", _) => continue,
-            (BEGIN, None) => {
-                block = Some((number, String::new()));
-                continue;
-            }
-            (END, Some(open)) => std::mem::take(open),
-            (_, Some(_)) if line.starts_with("-----") => break,
-            (_, Some((_, base64))) => {
-                base64.push_str(line);
-                continue;
-            }
-            (_, None) => (number, line.to_owned()),
-        };
-        block = None;
-        let key = decode(&base64).or_else(|| openssh::public_key(&base64));
-        keys.push(key.ok_or_else(|| invalid(Some(first), diagnose(&base64)))?);
-    }
-    match block {
-        Some((first, _)) => Err(invalid(
-            Some(first),
-            "this PEM block has no END line of its own",
-        )),
-        None if keys.is_empty() => Err(invalid(None, "the file has no public key")),
-        None => Ok(keys),
-    }
+        // Concatenated files can each have a byte order mark.
+        line.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}')
+    });
+    let mut lines = (1..).zip(lines).filter(|(_, line)| !line.is_empty());
+    std::iter::from_fn(move || {
+        let (number, line) = lines.next()?;
+        let mut ahead = lines.clone().map(|it| it.1);
+        if line != BEGIN || ahead.find(|it| it.starts_with("-----")) != Some(END) {
+            return Some((number, line.to_owned()));
+        }
+        let block = lines.by_ref().map(|it| it.1).take_while(|it| *it != END);
+        Some((number, block.collect()))
+    })
 }
 
 fn decode(base64: &str) -> Option<PeerKey> {
@@ -81,7 +140,9 @@ fn decode(base64: &str) -> Option<PeerKey> {
 
 /// Describes a bad entry without quoting it, because it may be a secret.
 fn diagnose(entry: &str) -> &'static str {
-    if entry.contains("PRIVATE KEY") {
+    if entry == BEGIN {
+        "this PEM block has no END line of its own"
+    } else if entry.contains("PRIVATE KEY") {
         "this is a private key; use its .pub file, or `openssl pkey -pubout`"
     } else if entry.contains("CERTIFICATE") {
         "this is a certificate, not a public key"
@@ -139,5 +200,19 @@ mod tests {
         }
         let error = parse_public_keys("# none\n", "list").unwrap_err();
         assert_eq!(error.to_string(), "list: the file has no public key");
+    }
+
+    #[test]
+    fn bad_entries_hide_no_other_and_are_bounded() {
+        let text = format!("ssh-rsa AAAA\n{BEGIN}\nMCow\n{KEY}\n{BEGIN}\n{KEY}\n{END}\n{END}\n");
+        let list = KeyList::parse(&text, "list");
+        let lines = list.skipped.iter().map(|it| it.to_string()[..6].to_owned());
+        assert_eq!(
+            Vec::from_iter(lines),
+            ["list:1", "list:2", "list:3", "list:8"]
+        );
+        assert_eq!(list.keys.len(), 2);
+        let list = KeyList::parse(&text.repeat(300), "list");
+        assert_eq!((list.keys.len(), list.skipped.len()), (600, SKIPPED_MAX));
     }
 }

@@ -34,7 +34,9 @@ mod trust;
 pub use aqueduct_proto::crypto::PeerKey;
 pub use aqueduct_proto::error::SecureError;
 pub use file::KeyError;
-pub use key_list::{parse_public_keys, read_public_keys};
+pub use key_list::{
+    KeyList, parse_public_keys, parse_server_keys, read_public_keys, read_server_keys,
+};
 pub use private_key::{PrivateKey, default_provider};
 /// The version of rustls that [`Security::client`] and [`Security::server`] take.
 pub use rustls;

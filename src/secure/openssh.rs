@@ -20,6 +20,18 @@ pub(crate) fn public_key(line: &str) -> Option<PeerKey> {
     Some(PeerKey::from_der(&der))
 }
 
+/// Returns a line of `ssh-keyscan` without its host name.
+pub(crate) fn strip_host(line: &str) -> Option<&str> {
+    let (host, key) = line.split_once(char::is_whitespace)?;
+    let key = key.trim_start();
+    // Markers and options stand where the host does, and would limit the trust in the key.
+    let is_host = !host.contains(['@', '"']) && !["restrict", "cert-authority"].contains(&host);
+    let has_type = ["ssh-", "ecdsa-", "sk-"]
+        .iter()
+        .any(|it| key.starts_with(it));
+    (is_host && has_type).then_some(key)
+}
+
 pub(crate) fn private_key(pem: &str) -> Result<PrivateKeyDer<'static>, &'static str> {
     const UNSUPPORTED: &str = "this OpenSSH key is damaged, or is not Ed25519";
     let key = ssh_key::PrivateKey::from_openssh(pem).map_err(|_| UNSUPPORTED)?;
@@ -38,7 +50,7 @@ pub(crate) fn private_key(pem: &str) -> Result<PrivateKeyDer<'static>, &'static 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{PrivateKey, parse_public_keys};
+    use crate::{PrivateKey, parse_public_keys, parse_server_keys};
 
     /// These keys are from `ssh-keygen`, and have no other use.
     const PUBLIC: &str =
@@ -86,5 +98,28 @@ mod tests {
             let error = parse_public_keys(&line, "list").unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
+    }
+
+    #[test]
+    fn only_server_keys_may_follow_a_host_name() {
+        let others = "# a:22 SSH-2.0\na ssh-rsa AAAA\na ecdsa-sha2-nistp256 AAAA\n";
+        for host in [
+            "example.org",
+            "[::1]:2222",
+            "a,192.0.2.1",
+            "|1|c2FsdA==|aGFzaA==",
+        ] {
+            let text = format!("{others}{host} {PUBLIC}");
+            assert_eq!(
+                parse_server_keys(&text, "list").unwrap(),
+                [load(PRIVATE).unwrap()]
+            );
+            assert_eq!(crate::KeyList::parse(&text, "list").keys, []);
+        }
+        for limit in ["@revoked a", "@cert-authority *", "restrict", "from=\"a\""] {
+            parse_server_keys(&format!("a {PUBLIC}\n{limit} {PUBLIC}"), "list").unwrap_err();
+        }
+        let error = parse_server_keys(others, "list").unwrap_err();
+        assert_eq!(error.to_string(), "list: no host key is Ed25519");
     }
 }

@@ -73,36 +73,75 @@ fn write_rename_and_link_swap_are_noticed() {
 }
 
 #[test]
-fn bad_file_keeps_its_keys_and_warns_once() {
+fn file_that_stays_unusable_loses_its_keys() {
     let (directory, keys) = (TempDir::new().unwrap(), keys());
     let path = write(&directory, "list", &[&keys[0]]);
     let mut list = load(&[&path, &write(&directory, "other", &[&keys[1]])]);
-    let cut = format!("{}\n{}", keys[2], &keys[0].to_string()[..40]);
     for (content, why) in [
-        (Some(cut.as_str()), "list:2: expected a PUBLIC KEY"),
-        (Some("# a\n-----BEGIN PUBLIC KEY-----\nMCow"), "no END line"),
-        (Some(""), "the file is empty"),
+        (Some(&b""[..]), "the file is empty"),
+        (Some(b"\xff\xfe"), "the file is UTF-16"),
         (None, "the file is missing"),
     ] {
-        match content {
+        let spoil = || match content {
             Some(content) => fs::write(&path, content).unwrap(),
             None => fs::remove_file(&path).unwrap(),
-        }
+        };
+        spoil();
+        assert_eq!(poll(&mut list, ABSENT_POLLS - 1), [""; 0]);
+        write(&directory, "list", &[&keys[0]]);
+        assert_eq!(settle(&mut list), [""; 0], "a slow save drops no key");
+        spoil();
         let reports = settle(&mut list);
         assert!(
-            reports.len() == 1 && reports[0].contains(why),
+            reports.len() == 2 && reports[0].contains(why),
             "{reports:?}"
         );
-        assert_eq!(trusted(&list, &keys), [true, true, false]);
+        assert_eq!(trusted(&list, &keys), [false, true, false]);
+        write(&directory, "list", &[&keys[0]]);
+        assert_eq!(settle(&mut list), ["2"]);
     }
-    write(&directory, "other", &[&keys[2]]);
-    assert_eq!(settle(&mut list), ["2"]);
-    assert_eq!(trusted(&list, &keys), [true, false, true]);
-    write(&directory, "list", &[&keys[0]]);
-    assert_eq!(settle(&mut list), ["2"], "the repair is reported");
-    fs::write(&path, format!("# {}\n", keys[0])).unwrap();
-    assert_eq!(settle(&mut list), ["1"]);
-    assert_eq!(trusted(&list, &keys), [false, false, true]);
+}
+
+#[test]
+fn each_version_applies_beside_a_bad_line_and_names_it() {
+    let (directory, keys) = (TempDir::new().unwrap(), keys());
+    let path = write(&directory, "list", &[&keys[0]]);
+    let mut list = load(&[&path]);
+    for (rest, expected) in [
+        (format!("{}\n{}", keys[1], keys[2]), [false, true, true]),
+        (keys[2].to_string(), [false, false, true]),
+        (String::new(), [false; 3]),
+    ] {
+        fs::write(&path, format!("ssh-rsa AAAA\n{rest}")).unwrap();
+        let reports = settle(&mut list);
+        assert!(
+            reports.len() == 2 && reports[0].contains("list:1:"),
+            "{reports:?}"
+        );
+        assert_eq!(trusted(&list, &keys), expected);
+    }
+}
+
+#[test]
+fn file_that_never_settles_still_revokes() {
+    let (directory, keys) = (TempDir::new().unwrap(), keys());
+    let mut list = load(&[&write(&directory, "list", &[&keys[0], &keys[1]])]);
+    for round in 0..=(ABSENT_POLLS + SETTLED_POLLS) as usize {
+        write(&directory, "list", &vec![&keys[1]; round % 2]);
+        poll(&mut list, 1);
+    }
+    assert_eq!(trusted(&list, &keys), [false, true, false]);
+}
+
+#[test]
+fn each_given_role_needs_a_usable_key_at_the_start() {
+    let (directory, keys) = (TempDir::new().unwrap(), keys());
+    let files = [
+        write(&directory, "none", &[]),
+        write(&directory, "one", &[&keys[0]]),
+    ];
+    assert!(AllowList::load(&[(Role::Admin, &[]), (Role::Client, &files)]).is_ok());
+    assert!(AllowList::load(&[(Role::Admin, &files[..1]), (Role::Client, &files)]).is_err());
 }
 
 #[test]

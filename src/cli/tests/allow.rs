@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::{TcpListener, TcpStream};
+use std::process::Command;
 
 use aqueduct_secure::read_public_keys;
 
@@ -44,7 +45,8 @@ fn tunnel_resets_only_the_removed_keys_connections() {
     allow(&sandbox, &server, &["client", "unknown"]);
     let [near, far] = open_through(new.1, &target);
     server.wait_for(&format!("accepted key {}", key(&sandbox, "unknown")));
-    fs::write(sandbox.path("allowed"), "oops").unwrap();
+    let listed = fs::read_to_string(sandbox.path("allowed")).unwrap();
+    fs::write(sandbox.path("allowed"), format!("oops\n{listed}")).unwrap();
     server.wait_for("warning: allowed:1:");
     open_through(old.1, &target);
     pass(&removed[0][0], &removed[0][1], 10);
@@ -54,6 +56,62 @@ fn tunnel_resets_only_the_removed_keys_connections() {
     old.0.wait_for("no longer allows this key");
     until_reset(&TcpStream::connect(old.1).unwrap());
     pass(&near, &far, 10);
+}
+
+/// Returns the key `name` as a line of OpenSSH.
+fn ssh_line(sandbox: &Sandbox, name: &str) -> String {
+    let script = r"printf 'ssh-ed25519 '
+        (printf '\0\0\0\13ssh-ed25519\0\0\0 '; echo $0 | base64 -d | tail -c 32) | base64";
+    let output = Command::new("sh")
+        .args(["-c", script, &key(sandbox, name)])
+        .output();
+    String::from_utf8(output.unwrap().stdout).unwrap()
+}
+
+#[test]
+fn unsupported_line_grants_nothing_and_blocks_no_change() {
+    let sandbox = sandbox();
+    let list = |restricted, plain| {
+        let [restricted, plain] = [restricted, plain].map(|it| ssh_line(&sandbox, it));
+        fs::write(
+            sandbox.path("allowed"),
+            format!("restrict {restricted}{plain}"),
+        )
+        .unwrap();
+    };
+    list("unknown", "client");
+    let server = sandbox.start(&format!("receive 127.0.0.1:0 --into inbox {SERVER}"));
+    server.wait_for("warning: allowed:1:");
+    let address = server
+        .wait_for("listening on ")
+        .replace("listening on ", "");
+    let send = |keys| sandbox.run(&format!("send --resume server.pub {address} {keys}"));
+    send(OTHER).expect(7, "does not allow");
+    send(CLIENT).expect(0, "1 file");
+    list("client", "unknown");
+    server.wait_for("reloaded the allowed keys (1)");
+    send(CLIENT).expect(7, "does not allow");
+    send(OTHER).expect(0, "1 file");
+}
+
+#[test]
+fn deleted_file_revokes_its_keys() {
+    let sandbox = sandbox();
+    let (server, address) = sandbox.serve(&format!("receive 127.0.0.1:0 --into inbox {SERVER}"));
+    fs::remove_file(sandbox.path("allowed")).unwrap();
+    server.wait_for("reloaded the allowed keys (0)");
+    let sent = sandbox.run(&format!("send server.pub {address} {CLIENT}"));
+    sent.expect(7, "does not allow");
+}
+
+#[test]
+fn peer_takes_the_output_of_ssh_keyscan() {
+    let sandbox = sandbox();
+    let scan = format!("# a:22\na ssh-rsa AAAA\na {}", ssh_line(&sandbox, "server"));
+    fs::write(sandbox.path("scan"), scan).unwrap();
+    let (_server, address) = sandbox.serve(&format!("receive 127.0.0.1:0 --into inbox {SERVER}"));
+    let sent = sandbox.run(&format!("send scan {address} --key client --peer scan"));
+    sent.expect(0, "1 file");
 }
 
 #[test]
