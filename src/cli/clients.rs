@@ -18,7 +18,14 @@ pub(crate) struct Clients {
     is_allowed: Box<dyn Fn(&PeerKey) -> bool + Send + Sync>,
     log: Box<dyn Fn(&str) + Send + Sync>,
     next_id: AtomicU64,
-    open: Mutex<BTreeMap<u64, (Stream, SocketAddr)>>,
+    open: Mutex<BTreeMap<u64, Client>>,
+}
+
+struct Client {
+    stream: Stream,
+    peer: SocketAddr,
+    /// Whether the connection carries an anonymous visitor of a public port.
+    has_visitor: bool,
 }
 
 /// Keeps a connection in its [`Clients`] until it is dropped.
@@ -44,8 +51,13 @@ impl Clients {
     /// after the handshake.
     pub(crate) fn admit(self: &Arc<Self>, stream: &Stream, peer: SocketAddr) -> Option<Admitted> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let client = Client {
+            stream: stream.try_clone().ok()?,
+            peer,
+            has_visitor: false,
+        };
         // Register before the check, so that a concurrent removal cannot miss the connection.
-        self.open().insert(id, (stream.try_clone().ok()?, peer));
+        self.open().insert(id, client);
         let clients = self.clone();
         let admitted = Admitted { clients, id };
         if self.end_if_removed(stream, peer) {
@@ -60,7 +72,7 @@ impl Clients {
     /// Resets the connections whose keys are no longer allowed.
     pub(crate) fn end_removed(&self) {
         self.open()
-            .retain(|_, (stream, peer)| !self.end_if_removed(stream, *peer));
+            .retain(|_, it| !self.end_if_removed(&it.stream, it.peer));
     }
 
     fn end_if_removed(&self, stream: &Stream, peer: SocketAddr) -> bool {
@@ -75,10 +87,20 @@ impl Clients {
     /// Resets the connection that has been silent longest, if that is at least `silence`. Returns
     /// whether there was one.
     pub(crate) fn make_room(&self, silence: Duration) -> bool {
+        self.evict(silence, |_| true)
+    }
+
+    /// Like [`Clients::make_room`], but resets only the connection of another visitor.
+    pub(crate) fn make_room_for_visitor(&self, silence: Duration) -> bool {
+        self.evict(silence, |it| it.has_visitor)
+    }
+
+    fn evict(&self, silence: Duration, may_evict: fn(&Client) -> bool) -> bool {
         let mut open = self.open();
-        let silences = open.iter().map(|(id, it)| (it.0.info().since_heard, *id));
+        let candidates = open.iter().filter(|(_, it)| may_evict(it));
+        let silences = candidates.map(|(id, it)| (it.stream.info().since_heard, *id));
         let longest = silences.max().filter(|(time, _)| *time >= silence);
-        let Some((time, (stream, peer))) =
+        let Some((time, Client { stream, peer, .. })) =
             longest.and_then(|(time, id)| Some((time, open.remove(&id)?)))
         else {
             return false;
@@ -90,8 +112,17 @@ impl Clients {
         true
     }
 
-    fn open(&self) -> MutexGuard<'_, BTreeMap<u64, (Stream, SocketAddr)>> {
+    fn open(&self) -> MutexGuard<'_, BTreeMap<u64, Client>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Admitted {
+    /// Records that the connection carries an anonymous visitor.
+    pub(crate) fn mark_visitor(&self) {
+        if let Some(client) = self.clients.open().get_mut(&self.id) {
+            client.has_visitor = true;
+        }
     }
 }
 

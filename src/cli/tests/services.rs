@@ -3,9 +3,11 @@
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::time::Duration;
 
 use aqueduct::{Config, Listener, Stream};
 
+use crate::outage::pause;
 use crate::process::{CLIENT, Process, SERVER, Sandbox, TIMEOUT};
 use crate::tunnel::{open_through, pass, until_reset};
 
@@ -255,6 +257,27 @@ fn reverse_connections_take_half_of_the_limit() {
         .server
         .wait_for("limit of 2 connections for --listen");
     pass(&ends[0][0], &ends[0][1], 10);
+}
+
+#[test]
+fn visitor_evicts_only_another_visitor() {
+    let (target, to) = target();
+    let reverse = Reverse::new(&format!(" --to {to} --max-connections 9 --outage 8s"));
+    let owner = reverse.client(CLIENT, "serving");
+    let connect = format!(
+        "tunnel connect {} --listen 127.0.0.1:0 {OTHER}",
+        reverse.udp
+    );
+    let (sleeper, entrance) = reverse.sandbox.serve(&connect);
+    let [near, far] = open_through(entrance, &target);
+    sleeper.signal("STOP");
+    let _visitors = [(); 4].map(|()| reverse.open());
+    owner.signal("STOP");
+    pause(Duration::from_secs(5));
+    let _visitor = TcpStream::connect(reverse.port).unwrap();
+    reverse.server.wait_for("to make room");
+    sleeper.signal("CONT");
+    pass(&near, &far, 10);
 }
 
 #[test]

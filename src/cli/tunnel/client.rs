@@ -127,7 +127,7 @@ impl Service for Client {
     }
 
     /// All connections lead to one server. While it is silent, a new one would not work either.
-    fn make_room(&self) -> bool {
+    fn make_room(&self, _: &Self::Stream) -> bool {
         false
     }
 

@@ -99,6 +99,7 @@ impl Port {
     /// Hands `remote` to the TCP connection with `id`. Drops it if that no longer waits.
     pub(super) fn accept(&self, id: u64, remote: Stream, admitted: Admitted) {
         if let Some(waiting) = self.take(id) {
+            admitted.mark_visitor();
             let _ = waiting.send((remote, admitted));
         }
     }

@@ -82,6 +82,12 @@ enum Incoming {
     Port(Named<TcpStream>),
 }
 
+impl Server {
+    fn are_ports_full(&self) -> bool {
+        Arc::strong_count(&self.reversed) > self.reversed_max
+    }
+}
+
 impl Service for Server {
     type Stream = Incoming;
 
@@ -103,7 +109,7 @@ impl Service for Server {
     ) -> impl Future<Output = Result<(), Error>> + Send + 'static {
         let (services, max) = (self.services.clone(), self.reversed_max);
         let has_place = matches!(incoming, Incoming::Port(_))
-            && (Arc::strong_count(&self.reversed) <= max || self.make_room());
+            && (!self.are_ports_full() || services.clients.make_room_for_visitor(self.silence));
         let place = has_place.then(|| self.reversed.clone());
         async move {
             let Named { name, value } = match incoming {
@@ -121,8 +127,14 @@ impl Service for Server {
         }
     }
 
-    fn make_room(&self) -> bool {
-        self.services.clients.make_room(self.silence)
+    fn make_room(&self, incoming: &Incoming) -> bool {
+        let clients = &self.services.clients;
+        match incoming {
+            Incoming::Client(_) => clients.make_room(self.silence),
+            // `serve` makes room for this visitor, or refuses it.
+            Incoming::Port(_) if self.are_ports_full() => true,
+            Incoming::Port(_) => clients.make_room_for_visitor(self.silence),
+        }
     }
 
     fn refuse(&self, incoming: Incoming) {

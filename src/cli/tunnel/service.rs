@@ -92,8 +92,8 @@ pub(super) trait Service {
         peer: SocketAddr,
     ) -> impl Future<Output = Result<(), Error>> + Send + 'static;
 
-    /// Tries to end a connection, because a new one has arrived at the limit.
-    fn make_room(&self) -> bool;
+    /// Tries to end a connection, because `stream` has arrived at the limit.
+    fn make_room(&self, stream: &Self::Stream) -> bool;
 
     fn refuse(&self, stream: Self::Stream);
 }
@@ -130,7 +130,7 @@ pub(super) async fn run(
             accepted = service.accept() => accepted,
         };
         match accepted {
-            Ok((stream, peer)) if tasks.len() < limit || service.make_room() => {
+            Ok((stream, peer)) if tasks.len() < limit || service.make_room(&stream) => {
                 let serving = service.serve(stream, peer);
                 tasks.spawn(async move {
                     serving
