@@ -1,13 +1,13 @@
 //! Changes to the allow list of a running server.
 
 use std::fs;
-use std::net::{TcpListener, TcpStream};
+use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::process::Command;
 
 use aqueduct_secure::read_public_keys;
 
 use crate::outage::{slow_relay, start_endless};
-use crate::process::{CLIENT, Process, Sandbox};
+use crate::process::{CLIENT, Process, Sandbox, TIMEOUT};
 use crate::store::free_addresses;
 use crate::tunnel::{open_through, pass, until_reset};
 
@@ -170,4 +170,28 @@ fn control_plane_refuses_new_reader_until_restart() {
         let put = sandbox.run(&format!("kv put a 1 --nodes {address} {keys}"));
         put.expect(1, "does not allow");
     }
+}
+
+#[test]
+fn refusal_names_only_a_validated_address() {
+    let (sandbox, socket) = (sandbox(), UdpSocket::bind("127.0.0.1:0").unwrap());
+    let (server, address) = sandbox.serve(&format!("receive 127.0.0.1:0 --into inbox {SERVER}"));
+    let _sender = sandbox.start(&format!(
+        "send allowed {} {CLIENT}",
+        socket.local_addr().unwrap()
+    ));
+    let mut buffer = [0; 2_000];
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let len = socket.recv(&mut buffer).unwrap();
+    let syn = &mut buffer[..len];
+    // Change the type of the ClientHello, which follows the header, and correct the checksum.
+    syn[4 * usize::from(syn[20])] = 2;
+    syn[4..8].fill(0);
+    let checksum = crc32fast::hash(syn);
+    syn[4..8].copy_from_slice(&checksum.to_be_bytes());
+    socket.send_to(syn, address).unwrap();
+    let line = server.wait_for("refused a secure connection");
+    assert!(!line.contains("127.0.0.1"), "{line}");
+    sandbox.run(&format!("send allowed {address} {OTHER}"));
+    server.wait_for("refused a secure connection peer=127.0.0.1:");
 }

@@ -218,7 +218,10 @@ impl Connection {
             let exchange = self.exchange()?;
             exchange.fail(alert);
             if exchange.side() == Side::Server && alert.is_some() && self.rendezvous.is_none() {
-                tracing::info!(target: "aqueduct::secure", peer = %self.remote, %error, "refused a secure connection");
+                // Anyone can forge the source of a SYN, and tools ban the addresses in this log.
+                let is_validated = self.handshaking()?.unvalidated.is_none();
+                let peer = is_validated.then_some(tracing::field::display(self.remote));
+                tracing::info!(target: "aqueduct::secure", peer, %error, "refused a secure connection");
                 self.handshaking()?.refusal = Some(error);
             } else {
                 self.fail(CloseReason::Secure(error));
