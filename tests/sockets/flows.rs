@@ -83,7 +83,10 @@ fn use_up_narrow_port_range() {
     inside(&link, 0, || {
         let set = |name, value| fs::write(format!("/proc/sys/net/ipv4/{name}"), value);
         set("ip_local_port_range", "11200 11299").expect("root");
-        set("ip_local_reserved_ports", "11250-11258").expect("root");
+        // The entry that matters comes after 10 kB of others.
+        let others = String::from_iter((1_000..3_000).map(|it| format!("{},", 2 * it)));
+        let reserved = others + "11250-11258";
+        set("ip_local_reserved_ports", &reserved).expect("root");
         let listener = Listener::bind("127.0.0.1:700").expect("a free port");
         let connect = |to| Stream::connect_timeout(&to, TIMEOUT).expect("a port");
         let used = ports(&listener, 200, connect);

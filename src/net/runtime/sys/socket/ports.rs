@@ -9,6 +9,7 @@
 //! lock. Destinations may share a slot, which can only make a port look more recent than it is.
 
 use std::hash::{BuildHasher, RandomState};
+use std::io::Read;
 use std::net::{SocketAddr, UdpSocket};
 use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering::Relaxed;
@@ -31,6 +32,8 @@ const CANDIDATES_MAX: usize = 64;
 const BINDS_MAX: usize = 64;
 /// How long the system's port range is cached. Reading it costs as much as opening a socket.
 const RANGE_LIFE: Duration = Duration::from_millis(10);
+/// The longest list of reserved ports that is read. With a longer one, the system chooses.
+const SYSCTL_BYTES_MAX: usize = 16 << 10;
 
 const PORTS: usize = 1 << 16;
 /// The size of the table that records when each pair of port and peer was last used.
@@ -193,9 +196,11 @@ impl PortRange {
         if !cfg!(target_os = "linux") || !namespace.is_current() {
             return None;
         }
-        let read = |name| std::fs::read_to_string(format!("/proc/sys/net/ipv4/{name}")).ok();
-        let reserved = read("ip_local_reserved_ports")?;
-        let range = Arc::new(PortRange::parse(&read("ip_local_port_range")?, &reserved)?);
+        let reserved = read_sysctl("ip_local_reserved_ports")?;
+        let range = Arc::new(PortRange::parse(
+            &read_sysctl("ip_local_port_range")?,
+            &reserved,
+        )?);
         if let Ok(mut cached) = RANGE.try_lock() {
             *cached = Some((namespace, now, range.clone()));
         }
@@ -223,7 +228,13 @@ impl PortRange {
     /// Whether `port` may be chosen. Reserved ports may not. Nor may ports used in reflection
     /// attacks, because servers ignore SYNs from them.
     fn allows(&self, port: u16) -> bool {
-        !is_reflector(port) && !self.reserved.iter().any(|span| span.contains(&port))
+        // The kernel lists them in order.
+        let next = self.reserved.partition_point(|span| *span.end() < port);
+        !is_reflector(port)
+            && self
+                .reserved
+                .get(next)
+                .is_none_or(|span| port < *span.start())
     }
 
     /// Returns a permutation of the range, which `key` selects.
@@ -235,6 +246,17 @@ impl PortRange {
         }
         move |step| first + ((offset + u64::from(step) * stride) % len) as u16
     }
+}
+
+/// Reads a whole setting in one call, because the kernel returns nothing at a later offset.
+fn read_sysctl(name: &str) -> Option<String> {
+    let mut file = std::fs::File::open(format!("/proc/sys/net/ipv4/{name}")).ok()?;
+    let mut bytes = vec![0; SYSCTL_BYTES_MAX];
+    let len = file.read(&mut bytes).ok()?;
+    bytes.truncate(len);
+    String::from_utf8(bytes)
+        .ok()
+        .filter(|it| it.ends_with('\n'))
 }
 
 fn gcd(a: u64, b: u64) -> u64 {
