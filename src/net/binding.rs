@@ -356,7 +356,10 @@ fn take_over_shards(
         Ok(taken) => taken.ok_or(error)?,
         Err(cause) if is_exhaustion(&cause) => return Err(cause),
         // For example, a sandbox may forbid Unix sockets.
-        Err(cause) if cause.raw_os_error().is_some() => return Err(error),
+        Err(cause) if cause.raw_os_error().is_some() => {
+            tracing::info!(target: "aqueduct::transport", %cause, "cannot take over {bind}");
+            return Err(error);
+        }
         Err(cause) => {
             let why = format!("cannot take over {bind} from a dropped listener: {cause}");
             return Err(io::Error::new(io::ErrorKind::AddrInUse, why));

@@ -17,6 +17,8 @@ mod namespace;
 mod outage;
 mod perf;
 mod process;
+#[cfg(target_os = "linux")]
+mod restart;
 mod services;
 mod store;
 mod tcp;

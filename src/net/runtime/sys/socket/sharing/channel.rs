@@ -3,6 +3,7 @@
 //! Their names are abstract, so they belong to a network namespace, as the port does, and vanish
 //! with their process. Any user can connect to such a name, so both sides check the other's user.
 
+use std::fs;
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::net::{Shutdown, SocketAddr, UdpSocket};
@@ -12,8 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aqueduct_proto::limits::SLAB_BYTES;
+use nix::sys::socket::{getsockopt, sockopt};
 use rustix::io::retry_on_intr;
-use rustix::net::sockopt::socket_peercred;
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, ReturnFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recv, recvmsg, sendmsg,
@@ -32,6 +33,8 @@ const SOCKETS_MAX: usize = 128;
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The requested send buffer size. Packets that do not fit are dropped, as by a full UDP socket.
 const BUFFER_BYTES: usize = 4 << 20;
+/// The default of `kernel.overflowuid`.
+const OVERFLOW_UID: u32 = 65_534;
 
 fn open() -> io::Result<Socket> {
     Socket::new(Domain::UNIX, Type::SEQPACKET, None)
@@ -118,10 +121,8 @@ impl Channel {
     }
 
     fn prepare(&self) -> io::Result<()> {
-        if socket_peercred(&self.0)?.uid != rustix::process::geteuid() {
-            let why = "it belongs to another user";
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
-        }
+        // A peer in another PID namespace has the PID 0, which the type of rustix cannot hold.
+        check_user(getsockopt(&self.0, sockopt::PeerCredentials)?.uid())?;
         self.0.set_send_buffer_size(BUFFER_BYTES)?;
         self.0.set_write_timeout(Some(STEP_TIMEOUT))?;
         self.0.set_read_timeout(Some(STEP_TIMEOUT))
@@ -207,6 +208,32 @@ impl Channel {
             _ => Err(io::ErrorKind::InvalidData.into()),
         }
     }
+}
+
+fn check_user(uid: u32) -> io::Result<()> {
+    let why = if uid != rustix::process::geteuid().as_raw() {
+        "it belongs to another user"
+    } else if may_be_unmapped(uid) {
+        "its user cannot be identified, because unmapped users have the same ID as this process"
+    } else {
+        return Ok(());
+    };
+    Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
+}
+
+/// Whether `uid` also stands for the users that this user namespace does not map
+/// (user_namespaces(7)). An unreadable map counts as incomplete.
+fn may_be_unmapped(uid: u32) -> bool {
+    let read = |path| fs::read_to_string(path).unwrap_or_default();
+    let overflow = read("/proc/sys/kernel/overflowuid").trim().parse();
+    let length = |range: &str| range.split_whitespace().nth(2)?.parse::<u64>().ok();
+    let mapped = || {
+        read("/proc/self/uid_map")
+            .lines()
+            .filter_map(length)
+            .sum::<u64>()
+    };
+    uid == overflow.unwrap_or(OVERFLOW_UID) && mapped() < u32::MAX.into()
 }
 
 fn decode(bytes: &[u8]) -> io::Result<Message<'_>> {
