@@ -320,6 +320,53 @@ fn idle_client_notices_its_new_address() {
     });
 }
 
+/// Moves idle clients from the link `w` to `v`, by a `change` that causes no route message.
+fn reroute_silently(change: &str) {
+    let Some(mut network) = Network::new() else {
+        return;
+    };
+    let (link, runtime) = (&network.link, runtime());
+    let cable = format!(
+        "link add w type veth peer name w netns {}",
+        link.name(SERVER)
+    );
+    for (host, command) in [
+        (CLIENT, &cable[..]),
+        (CLIENT, "addr add 10.78.0.1/24 dev w"),
+        (SERVER, "addr add 10.78.0.2/24 dev w"),
+        (SERVER, "addr add 192.0.2.1/32 dev v"),
+        (CLIENT, "link set w up"),
+        (SERVER, "link set w up"),
+        (CLIENT, "route add default via 10.78.0.2 metric 1"),
+        (CLIENT, "route add default via 10.77.0.2 metric 2"),
+        (CLIENT, "route add default via 10.77.0.2 table 7"),
+    ] {
+        link.change(host, command);
+    }
+    network.connect_each(&runtime, [192, 0, 2, 1], 6);
+    network.assert_silent_for(Duration::from_millis(200));
+    network.filter(CLIENT, "ip daddr 10.78.0.1 drop;");
+    network.link.change(CLIENT, change);
+    for (seed, (_, server)) in (0..).zip(&mut network.connections) {
+        server.write_all(&bytes(seed, MESSAGE)).expect("open");
+    }
+    network.read_responses(Instant::now(), Duration::from_secs(4));
+}
+
+#[test]
+fn idle_client_notices_a_link_that_goes_down() {
+    in_namespaces("idle_client_notices_a_link_that_goes_down", || {
+        reroute_silently("link set w down");
+    });
+}
+
+#[test]
+fn idle_client_notices_a_new_routing_rule() {
+    in_namespaces("idle_client_notices_a_new_routing_rule", || {
+        reroute_silently("rule add to 192.0.2.1 table 7");
+    });
+}
+
 fn open_until(network: &mut Network, runtime: &Runtime, count: usize) {
     while network.connections.len() < count {
         let to = ([10, 77, 0, 2], PORTS[0]).into();

@@ -7,6 +7,8 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
+use aqueduct_proto::time::Time;
+
 use self::mailbox::Mailbox;
 use self::route_watch::RouteWatch;
 use super::sys::{AtomicBool, Mutex, MutexGuard, Registry, Token, Waker, lock};
@@ -63,6 +65,11 @@ impl ShardContext {
     pub(crate) fn take_route_change(&self) -> bool {
         let watch = self.route_watch.get().and_then(Option::as_ref);
         watch.is_some_and(|watch| watch.take_change(&self.registry))
+    }
+
+    /// Returns when the routes must be checked again.
+    pub(crate) fn route_deadline(&self) -> Option<Time> {
+        self.route_watch.get()?.as_ref()?.deadline()
     }
 
     /// Whether the event loop has ended, so that the shard cannot serve new connections.

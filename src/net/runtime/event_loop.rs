@@ -210,6 +210,7 @@ impl<'a> EventLoop<'a> {
         }
         if self.state.events.iter().any(|it| it.token() == ROUTE_WATCH) {
             self.check_routes();
+            self.shard.schedule_housekeeping(&self.shard.lock());
         }
         self.serve_links();
         let state = self.shard.lock();
@@ -418,6 +419,10 @@ impl<'a> EventLoop<'a> {
         self.fire_overdue(now, DATAGRAMS_BEFORE_TIMEOUT);
         if !self.shard.context.timers().is_housekeeping_due(now) {
             return Flow::Continue;
+        }
+        let routes_due = self.shard.context.route_deadline();
+        if routes_due.is_some_and(|at| at <= now) {
+            self.check_routes();
         }
         self.state.retries.extend(self.shard.run_housekeeping(now));
         if self.shard.check_finished() {

@@ -328,6 +328,7 @@ impl Shard {
             state.absent_peers.deadline(),
             self.context.links.deadline(),
             self.context.acceptor.deadline(),
+            self.context.route_deadline(),
             state.wake_idle_at,
             state.check_expendable_at,
             state.retries.first().map(|(at, _)| *at),

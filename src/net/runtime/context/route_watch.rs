@@ -1,4 +1,4 @@
-//! Reports changes to the host's addresses and default routes, through rtnetlink(7).
+//! Reports changes to the host's addresses, links, rules and default routes, through rtnetlink(7).
 //!
 //! An idle client sends nothing, so without this it would learn of a new network only at its next
 //! idle probe. Other systems rely on that probe.
@@ -17,7 +17,9 @@ pub(crate) use unsupported::RouteWatch;
 mod linux {
     use std::io;
     use std::os::fd::{AsRawFd, OwnedFd};
+    use std::time::Duration;
 
+    use aqueduct_proto::time::Time;
     use mio::unix::SourceFd;
     use nix::errno::Errno;
     use nix::sys::socket::{
@@ -25,33 +27,55 @@ mod linux {
     };
 
     use super::ROUTE_WATCH;
-    use crate::runtime::sys::{Interest, Registry};
+    use crate::runtime::sys::{Interest, Mutex, Registry, clock, lock};
 
-    /// `RTMGRP_IPV4_IFADDR`, `RTMGRP_IPV4_ROUTE`, `RTMGRP_IPV6_IFADDR` and `RTMGRP_IPV6_ROUTE`.
-    const GROUPS: u32 = 0x10 | 0x40 | 0x100 | 0x400;
-    /// The length of `nlmsghdr`, and of the six bytes that start `ifaddrmsg` and `rtmsg`.
-    const PREFIX_BYTES: usize = 22;
+    /// `RTNLGRP_LINK`, then `IFADDR`, `ROUTE` and `RULE` for IPv4 and for IPv6.
+    const GROUPS: [u32; 7] = [1, 5, 7, 8, 9, 11, 19];
+    /// The length of `nlmsghdr`, and of `ifinfomsg` up to its flags.
+    const PREFIX_BYTES: usize = 28;
+    /// A change is reported again after this time. The kernel announces a lost link or address
+    /// first, and then removes its IPv4 routes without a message.
+    const SETTLE_TIME: Duration = Duration::from_millis(100);
     /// The most messages that one call reads, so that a busy router cannot hold the event loop.
     const MESSAGES_MAX: usize = 256;
 
     /// A netlink socket in the namespace of the thread that opened it.
     #[derive(Debug)]
-    pub(crate) struct RouteWatch(OwnedFd);
+    pub(crate) struct RouteWatch {
+        socket: OwnedFd,
+        repeat_at: Mutex<Option<Time>>,
+    }
 
     impl RouteWatch {
         pub(crate) fn open(registry: &Registry) -> io::Result<Self> {
             let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
             let protocol = SockProtocol::NetlinkRoute;
             let socket = socket(AddressFamily::Netlink, SockType::Raw, flags, protocol)?;
-            let fd = socket.as_raw_fd();
-            bind(fd, &NetlinkAddr::new(0, GROUPS))?;
+            let groups = GROUPS.iter().map(|group| 1 << (group - 1)).sum();
+            let (fd, repeat_at) = (socket.as_raw_fd(), Mutex::default());
+            bind(fd, &NetlinkAddr::new(0, groups))?;
             registry.register(&mut SourceFd(&fd), ROUTE_WATCH, Interest::READABLE)?;
-            Ok(RouteWatch(socket))
+            Ok(RouteWatch { socket, repeat_at })
         }
 
-        /// Reads the pending messages. Returns whether a source address may have changed.
+        /// Returns when to call [`RouteWatch::take_change`] without an event.
+        pub(crate) fn deadline(&self) -> Option<Time> {
+            *lock(&self.repeat_at)
+        }
+
+        /// Returns whether a source address may have changed since the last call.
         pub(crate) fn take_change(&self, registry: &Registry) -> bool {
-            let (fd, mut has_changed) = (self.0.as_raw_fd(), false);
+            let (is_new, now) = (self.read_messages(registry), clock::now());
+            let mut repeat_at = lock(&self.repeat_at);
+            if is_new {
+                *repeat_at = Some(now + SETTLE_TIME);
+            }
+            is_new || repeat_at.take_if(|at| *at <= now).is_some()
+        }
+
+        /// Reads the pending messages. Returns whether one is relevant.
+        fn read_messages(&self, registry: &Registry) -> bool {
+            let (fd, mut has_changed) = (self.socket.as_raw_fd(), false);
             for _ in 0..MESSAGES_MAX {
                 let mut prefix = [0; PREFIX_BYTES];
                 match recv(fd, &mut prefix, MsgFlags::empty()) {
@@ -67,13 +91,17 @@ mod linux {
         }
     }
 
-    /// Whether a message concerns a routable address or a default route. VPNs install theirs as two
-    /// routes with a prefix length of 1. The kernel announces an IPv4 address before it adds the
-    /// route to its subnet, so that route counts too.
+    /// Whether a message concerns a link that is down, a rule, a routable address or a default
+    /// route. VPNs install theirs as two routes with a prefix length of 1. The kernel announces an
+    /// IPv4 address before it adds the route to its subnet, so that route counts too.
     fn is_relevant(prefix: [u8; PREFIX_BYTES]) -> bool {
-        let [_, _, _, _, a, b, .., family, length, _, scope, _, protocol] = prefix;
+        let [start @ .., _, _, c, d, e, f] = prefix;
+        let [_, _, _, _, a, b, .., family, length, _, scope, _, protocol] = start;
+        let link_flags = i32::from_ne_bytes([c, d, e, f]);
         let is_subnet = i32::from(family) == libc::AF_INET && protocol == libc::RTPROT_KERNEL;
         match u16::from_ne_bytes([a, b]) {
+            libc::RTM_NEWLINK | libc::RTM_DELLINK => link_flags & libc::IFF_RUNNING == 0,
+            libc::RTM_NEWRULE | libc::RTM_DELRULE => true,
             libc::RTM_NEWADDR | libc::RTM_DELADDR => scope < libc::RT_SCOPE_LINK,
             libc::RTM_NEWROUTE if is_subnet => true,
             libc::RTM_NEWROUTE | libc::RTM_DELROUTE => length <= 1,
@@ -86,6 +114,8 @@ mod linux {
 mod unsupported {
     use std::io;
 
+    use aqueduct_proto::time::Time;
+
     use crate::runtime::sys::Registry;
 
     #[derive(Debug)]
@@ -94,6 +124,10 @@ mod unsupported {
     impl RouteWatch {
         pub(crate) fn open(_: &Registry) -> io::Result<Self> {
             Err(io::ErrorKind::Unsupported.into())
+        }
+
+        pub(crate) fn deadline(&self) -> Option<Time> {
+            match *self {}
         }
 
         pub(crate) fn take_change(&self, _: &Registry) -> bool {
