@@ -241,13 +241,34 @@ fn streams_outlive_a_rebound_listener() {
         let at = listener.local_addr().unwrap();
         let old = pair(&listener, relay(at, 2, 50_000), &config);
         drop(listener);
-        // This needs a second TCP connection.
-        exchange(&old, 100_000);
+        exchange(&old, 10_000);
+        let health_check = TcpStream::connect(at).unwrap_err();
+        assert_eq!(health_check.kind(), ErrorKind::ConnectionRefused);
         let refused = Stream::connect_with(at, &config).unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
         let listener = Listener::bind_with(at, &config).unwrap();
         exchange(&pair(&listener, at, &config), 1_000);
-        exchange(&old, 1_000);
+        // This needs a second TCP connection.
+        exchange(&old, 100_000);
+    });
+}
+
+#[test]
+fn tcp_port_accepts_only_while_the_endpoint_listens() {
+    isolated("tcp_port_accepts_only_while_the_endpoint_listens", || {
+        for (config, shards) in configs(TcpMode::Only).into_iter().zip([1, 4]) {
+            let builder = Endpoint::builder().shards(shards).config(config.clone());
+            let endpoint = builder.bind("127.0.0.1:0").unwrap();
+            let (at, mut open) = (endpoint.local_addr().unwrap(), Vec::new());
+            for _ in 0..2 {
+                let listener = endpoint.listen().unwrap();
+                endpoint.listen().unwrap_err();
+                open.extend((0..25).map(|_| pair(&listener, at, &config)));
+                drop(listener);
+                TcpStream::connect(at).unwrap_err();
+                open.iter().for_each(|it| exchange(it, 1_000));
+            }
+        }
     });
 }
 

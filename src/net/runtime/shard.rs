@@ -472,6 +472,7 @@ impl Shard {
             return;
         }
         let mut state = self.lock();
+        self.context.acceptor.unlisten();
         state.backlog = None;
         state.endpoint.set_listening(Listening::No, &backlog.config);
         let handshakes = state.handshakes.take_all().into_iter();

@@ -90,12 +90,7 @@ impl Handover {
 
     fn hand_over(self: &Arc<Self>, offer: &Offer, channel: &Arc<Channel>) {
         let parts = self.parts();
-        let vacate = || {
-            parts
-                .iter()
-                .for_each(|(it, _)| it.context.acceptor.suspend())
-        };
-        if self.port.add_successor(offer, channel, vacate).is_err() {
+        if self.port.add_successor(offer, channel).is_err() {
             return self.remove_successor(channel);
         }
         self.update_interest();
@@ -118,12 +113,7 @@ impl Handover {
     }
 
     fn remove_successor(&self, channel: &Arc<Channel>) {
-        let parts = self.parts();
-        self.port.remove_successor(channel, || {
-            for (shard, _) in &parts {
-                shard.context.acceptor.resume(&shard.context.registry);
-            }
-        });
+        self.port.remove_successor(channel);
         self.update_interest();
     }
 

@@ -15,7 +15,7 @@ impl Shard {
     /// Binds the TCP port with the address of `udp`, if `config` allows TCP.
     pub(crate) fn bind_tcp(&self, udp: &Udp, config: &Config) -> io::Result<()> {
         if config.tcp() == TcpMode::Off {
-            // A dropped listener may have left its port.
+            // A dropped binding may have left its port or settings.
             self.context.acceptor.close();
             return Ok(());
         }

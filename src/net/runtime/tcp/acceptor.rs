@@ -1,7 +1,7 @@
 //! The TCP port of a bound address.
 //!
-//! It stays open as long as the UDP socket, because the streams of a dropped listener may still
-//! fall back. Only a process that takes the address over makes it close sooner.
+//! It accepts connections only while the address has a listener, so that a health check fails when
+//! clients are refused. Links that it has accepted outlive it.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use aqueduct_proto::time::Time;
 
 use super::Links;
 use crate::runtime::sys::tcp::{Settings, TcpPort};
-use crate::runtime::sys::{Mutex, Registry, Token, lock};
+use crate::runtime::sys::{Mutex, Namespace, Registry, Token, lock};
 
 /// The token of the listening socket.
 pub(crate) const ACCEPTOR: Token = Token(usize::MAX - 3);
@@ -28,8 +28,9 @@ pub(crate) struct Acceptor(Mutex<Option<Box<Bound>>>);
 #[derive(Debug)]
 struct Bound {
     local: SocketAddr,
+    namespace: Namespace,
     settings: Settings,
-    /// `None` while another process has the address.
+    /// `None` between one listener and the next.
     port: Option<TcpPort>,
     is_listening: bool,
     /// When to accept the connections that the last call left in the kernel.
@@ -47,6 +48,7 @@ impl Acceptor {
         let port = TcpPort::bind(&settings, local).map_err(|error| explain(local, &error))?;
         *bound = Some(Box::new(Bound {
             local,
+            namespace: Namespace::current(),
             settings,
             port: Some(port),
             is_listening: false,
@@ -64,23 +66,10 @@ impl Acceptor {
         (bound.listen(registry)).map_err(|error| explain(bound.local, &error))
     }
 
-    /// Frees the port for another process.
-    #[cfg_attr(any(not(target_os = "linux"), feature = "_portable"), allow(dead_code))]
-    pub(crate) fn suspend(&self) {
+    /// Frees the port until the next [`Acceptor::listen`].
+    pub(crate) fn unlisten(&self) {
         if let Some(port) = lock(&self.0).as_mut().and_then(|it| it.port.take()) {
             port.close();
-        }
-    }
-
-    /// Undoes [`Acceptor::suspend`], because the other process has gone.
-    #[cfg_attr(any(not(target_os = "linux"), feature = "_portable"), allow(dead_code))]
-    pub(crate) fn resume(&self, registry: &Registry) {
-        let mut bound = lock(&self.0);
-        if let Some(Err(error)) = (bound.as_mut())
-            .filter(|it| it.is_listening)
-            .map(|it| it.listen(registry))
-        {
-            tracing::warn!(%error, "cannot open the TCP port again");
         }
     }
 
@@ -110,6 +99,10 @@ impl Bound {
                 return Ok(());
             }
             Some(port) => port,
+            None if !self.namespace.is_current() => {
+                let why = "this thread is in another network namespace";
+                return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+            }
             None => TcpPort::bind(&self.settings, self.local)?,
         };
         port.listen(registry, ACCEPTOR)?;

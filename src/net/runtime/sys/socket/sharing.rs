@@ -181,18 +181,11 @@ impl SharedPort {
     }
 
     /// Sends the sockets to a process that has requested them through `offer`, and stops reading.
-    /// `vacate` first frees whatever else that process needs.
-    pub(crate) fn add_successor(
-        &self,
-        offer: &Offer,
-        channel: &Arc<Channel>,
-        vacate: impl FnOnce(),
-    ) -> io::Result<()> {
+    pub(crate) fn add_successor(&self, offer: &Offer, channel: &Arc<Channel>) -> io::Result<()> {
         let mut state = lock(&self.state);
         if offer.is_closed() || state.successors.len() >= OFFERS_MAX {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
-        vacate();
         channel.send_sockets(&state.sockets)?;
         state.successors.push(channel.clone());
         self.has_successors.store(true, Ordering::Relaxed);
@@ -200,9 +193,8 @@ impl SharedPort {
         Ok(())
     }
 
-    /// Removes a successor. If it was the last, this process reads the sockets again, and calls
-    /// `resume`.
-    pub(crate) fn remove_successor(&self, channel: &Arc<Channel>, resume: impl FnOnce()) {
+    /// Removes a successor. If it was the last, this process reads the sockets again.
+    pub(crate) fn remove_successor(&self, channel: &Arc<Channel>) {
         channel.close();
         let mut state = lock(&self.state);
         state.successors.retain(|it| !Arc::ptr_eq(it, channel));
@@ -210,7 +202,6 @@ impl SharedPort {
             // This fails for a socket that is in no group, and so needs no steering.
             let _ = steer(first, state.sockets.len());
             self.has_successors.store(false, Ordering::Relaxed);
-            resume();
         }
     }
 
