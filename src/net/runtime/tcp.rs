@@ -2,6 +2,7 @@
 //!
 //! A link is *pending* while no connection uses it: from `accept` until a valid packet, after the
 //! connection has moved away, and while it closes. Pending links are limited in number and age.
+//! The link of a TLS handshake counts against the same number, until its peer is authenticated.
 //!
 //! Links are kept here rather than in their connections, so that UDP pays no memory for them. The
 //! lock order is a connection, the table, then one link.
@@ -32,6 +33,8 @@ const TOKENS: usize = usize::MAX / 4;
 /// A pending link must be this old before a new one may evict it. Until then, the new one waits in
 /// the kernel, so that a burst of honest clients gets through.
 const EVICTION_AGE: Duration = Duration::from_millis(500);
+/// The same for the link of a TLS handshake, whose client needs a round trip and a signature.
+const HANDSHAKE_EVICTION_AGE: Duration = Duration::from_secs(2);
 
 /// The links of one shard.
 #[derive(Debug, Default)]
@@ -47,6 +50,8 @@ struct Table {
     owned: BTreeMap<Handle, Vec<Arc<Link>>>,
     /// The pending links, by the time at which they close.
     pending: BTreeSet<(Time, Token)>,
+    /// The links of TLS handshakes, oldest first.
+    handshakes: BTreeSet<(Time, Token)>,
     /// The stalled links that clients are replacing. See [`Links::abandon`].
     stalled: BTreeMap<Handle, Arc<Link>>,
     opened: usize,
@@ -64,7 +69,42 @@ struct Entry {
 #[derive(Clone, Copy, Debug)]
 enum Role {
     Owned(Handle),
+    Handshake { owner: Handle, since: Time },
     Pending { close_at: Time },
+}
+
+impl Role {
+    fn owner(self) -> Option<Handle> {
+        match self {
+            Role::Owned(owner) | Role::Handshake { owner, .. } => Some(owner),
+            Role::Pending { .. } => None,
+        }
+    }
+}
+
+/// Whether an address may accept another link.
+enum Room<'a> {
+    Free,
+    /// The new link must replace this one.
+    InPlaceOf(&'a Links, Token),
+    Full,
+}
+
+impl<'a> Room<'a> {
+    /// Counts the unauthenticated links in all shards of an address.
+    fn find(shards: &[&'a Links], now: Time) -> Self {
+        let (mut count, mut evictable) = (0, Vec::new());
+        for links in shards {
+            let table = lock(&links.table);
+            count += table.pending.len() + table.handshakes.len();
+            evictable.extend(table.most_overdue(now).map(|it| (it, *links)));
+        }
+        match evictable.into_iter().max_by_key(|it| it.0) {
+            _ if count < pending_max() => Room::Free,
+            Some(((_, token), links)) => Room::InPlaceOf(links, token),
+            None => Room::Full,
+        }
+    }
 }
 
 /// Returns whether an event with this token is about a link.
@@ -99,22 +139,20 @@ impl Links {
         table.insert(registry, link, (Role::Pending { close_at }, since), None)
     }
 
-    /// Returns whether another pending link fits, if need be in place of an old one.
-    pub(crate) fn has_room(&self, now: Time) -> bool {
-        let table = lock(&self.table);
-        let is_old = |(at, _): &(Time, Token)| *at + EVICTION_AGE <= now + TCP_PENDING_LIFE;
-        table.pending.len() < pending_max() || table.pending.first().is_some_and(is_old)
+    /// Closes a link to make room, unless its shard has authenticated it meanwhile. A handshake
+    /// that loses its link holds no descriptor, and times out.
+    fn evict(&self, token: Token) {
+        let mut table = lock(&self.table);
+        if (table.entries.get(&token)).is_some_and(|it| !matches!(it.role, Role::Owned(_))) {
+            table.remove(token);
+        }
     }
 
     /// Returns the link with this token, and its connection.
     pub(crate) fn get(&self, token: Token) -> Option<(Arc<Link>, Option<Handle>)> {
         let table = lock(&self.table);
         let entry = table.entries.get(&token)?;
-        let owner = match entry.role {
-            Role::Owned(owner) => Some(owner),
-            Role::Pending { .. } => None,
-        };
-        Some((entry.link.clone(), owner))
+        Some((entry.link.clone(), entry.role.owner()))
     }
 
     /// Returns a connection's link to `remote`.
@@ -128,9 +166,21 @@ impl Links {
         lock(&self.table).tokens_of(owner)
     }
 
-    /// Gives a pending link to a connection.
-    pub(crate) fn attach(&self, token: Token, owner: Handle) {
-        lock(&self.table).set_role(token, Role::Owned(owner));
+    /// Gives a pending link to a connection, which is open or in its TLS handshake.
+    pub(crate) fn attach(&self, now: Time, token: Token, owner: Handle, is_open: bool) {
+        let role = match is_open {
+            true => Role::Owned(owner),
+            false => Role::Handshake { owner, since: now },
+        };
+        lock(&self.table).set_role(token, role);
+    }
+
+    /// Exempts the links of `owner` from eviction, because its TLS handshake is complete.
+    pub(crate) fn on_authenticated(&self, owner: Handle) {
+        let mut table = lock(&self.table);
+        for token in table.tokens_of(owner) {
+            table.set_role(token, Role::Owned(owner));
+        }
     }
 
     /// Keeps a pending link open for as long as a cookie lasts, because the listener is busy.
@@ -263,6 +313,16 @@ impl Table {
         links.map(|link| link.token).collect()
     }
 
+    /// Returns the link that has been old enough to evict for longest, with that time.
+    fn most_overdue(&self, now: Time) -> Option<(Duration, Token)> {
+        let first = |links: &BTreeSet<(Time, Token)>, now: Time, age| {
+            let &(at, token) = links.first()?;
+            (at + age <= now).then(|| (now - (at + age), token))
+        };
+        let pending = first(&self.pending, now + TCP_PENDING_LIFE, EVICTION_AGE);
+        pending.max(first(&self.handshakes, now, HANDSHAKE_EVICTION_AGE))
+    }
+
     fn insert(
         &mut self,
         registry: &Registry,
@@ -288,8 +348,14 @@ impl Table {
 
     /// Stores an entry. If too many links are pending, closes the one that is due first.
     fn index(&mut self, entry: Entry) {
+        if let Some(owner) = entry.role.owner() {
+            (self.owned.entry(owner).or_default()).push(entry.link.clone());
+        }
         match entry.role {
-            Role::Owned(owner) => (self.owned.entry(owner).or_default()).push(entry.link.clone()),
+            Role::Owned(_) => {}
+            Role::Handshake { since, .. } => {
+                self.handshakes.insert((since, entry.link.token));
+            }
             Role::Pending { close_at } => {
                 let is_full = self.pending.len() >= pending_max();
                 if let Some(&(_, oldest)) = self.pending.first().filter(|_| is_full) {
@@ -305,12 +371,14 @@ impl Table {
         let entry = self.entries.remove(&token)?;
         match entry.role {
             Role::Pending { close_at } => drop(self.pending.remove(&(close_at, token))),
-            Role::Owned(owner) => {
-                let links = self.owned.entry(owner).or_default();
-                links.retain(|link| link.token != token);
-                if links.is_empty() {
-                    self.owned.remove(&owner);
-                }
+            Role::Handshake { since, .. } => drop(self.handshakes.remove(&(since, token))),
+            Role::Owned(_) => {}
+        }
+        if let Some(owner) = entry.role.owner() {
+            let links = self.owned.entry(owner).or_default();
+            links.retain(|link| link.token != token);
+            if links.is_empty() {
+                self.owned.remove(&owner);
             }
         }
         Some(entry)

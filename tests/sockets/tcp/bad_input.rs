@@ -1,7 +1,7 @@
 //! TCP connections that are not from an aqueduct client.
 
 use std::io::{ErrorKind, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use aqueduct::{Config, Listener, Stream, TcpMode};
 use aqueduct_testkit::tier;
 use aqueduct_testkit::wait::eventually;
 
-use super::{exchange, isolated, open_descriptors, pair};
+use super::{TIMEOUT, configs, exchange, isolated, open_descriptors, pair};
 use crate::{in_own_process, serialize_tests};
 
 /// Returns whether the server closes the connection within `limit`, without sending a byte.
@@ -97,6 +97,58 @@ fn silent_and_slow_clients_are_bounded() {
             assert!(began.elapsed() < TCP_PENDING_LIFE + Duration::from_secs(2));
             assert!(idle.iter().all(|it| is_closed(it, Duration::from_secs(1))));
         }
+        exchange(&honest, 1_000);
+    });
+}
+
+/// Reads `skipped` bytes and one frame.
+fn read_frame(mut from: &TcpStream, skipped: usize) -> Vec<u8> {
+    let mut bytes = vec![0; skipped + 2];
+    from.set_read_timeout(Some(TIMEOUT)).unwrap();
+    from.read_exact(&mut bytes).unwrap();
+    let len = u16::from_be_bytes([bytes[skipped], bytes[skipped + 1]]);
+    from.take(len.into()).read_to_end(&mut bytes).unwrap();
+    bytes
+}
+
+/// Returns a TCP connection whose client has begun the TLS handshake, and never continues.
+fn stalled_handshake(to: SocketAddr, config: &Config) -> TcpStream {
+    let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
+    let _client = aqueduct::mio::Stream::connect_with(proxy.local_addr().unwrap(), config).unwrap();
+    let (mut near, mut far) = (proxy.accept().unwrap().0, TcpStream::connect(to).unwrap());
+    far.write_all(&read_frame(&near, PREFIX.len())).unwrap();
+    near.write_all(&read_frame(&far, PREFIX.len())).unwrap();
+    far.write_all(&read_frame(&near, 0)).unwrap();
+    read_frame(&far, 0);
+    far
+}
+
+#[test]
+fn stalled_handshakes_of_all_shards_share_one_bound() {
+    const DESCRIPTORS: usize = 320;
+    let name = "tcp::bad_input::stalled_handshakes_of_all_shards_share_one_bound";
+    in_own_process(name, DESCRIPTORS, || {
+        let [_, config] = configs(TcpMode::Only).map(|it| it.with_fast_handshake(false));
+        let builder = aqueduct::Endpoint::builder()
+            .shards(4)
+            .config(config.clone());
+        let listener = builder.bind("127.0.0.1:0").unwrap().listen().unwrap();
+        let to = listener.local_addr().unwrap();
+        let honest = pair(&listener, to, &config);
+        let stalled = (0..DESCRIPTORS / 4 + 10).map(|_| stalled_handshake(to, &config));
+        let stalled = Vec::from_iter(stalled);
+        let is_open = |mut link: &TcpStream| {
+            link.set_nonblocking(true).unwrap();
+            let read = link.read_to_end(&mut Vec::new());
+            read.is_err_and(|it| it.kind() == ErrorKind::WouldBlock)
+        };
+        assert_eq!(
+            stalled.iter().filter(|it| is_open(it)).count(),
+            DESCRIPTORS / 4
+        );
+        exchange(&pair(&listener, to, &config), 1_000);
+        // Without a listener, an evicted link could not be replaced.
+        drop(listener);
         exchange(&honest, 1_000);
     });
 }

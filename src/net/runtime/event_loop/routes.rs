@@ -199,8 +199,8 @@ impl<'a, 'd> Routes<'a, 'd> {
         let is_new = SharedConnection::touch(&mut held);
         let has_opened = !was_open && held.connection().is_open();
         drop(held);
-        if has_opened && self.state.handshakes.complete(handle) {
-            self.enqueue(conn.clone());
+        if has_opened {
+            self.on_opened(&conn);
         }
         if is_new {
             touched.push_back(conn);
@@ -246,7 +246,8 @@ impl<'a, 'd> Routes<'a, 'd> {
         match link {
             Some(link) => {
                 held.connection().receive_over_tcp(true, deliver);
-                self.shard.context.links.attach(link.token, conn.handle);
+                let (links, is_open) = (&self.shard.context.links, !backlog.config.is_secure());
+                links.attach(now, link.token, conn.handle, is_open);
             }
             None => deliver(held.connection()),
         }
@@ -260,6 +261,15 @@ impl<'a, 'd> Routes<'a, 'd> {
             false => self.enqueue(conn),
         }
         Some(())
+    }
+
+    /// Queues a connection that has opened, if it is an incoming secure one.
+    #[cold]
+    fn on_opened(&mut self, conn: &Arc<SharedConnection>) {
+        if self.state.handshakes.complete(conn.handle) {
+            self.shard.context.links.on_authenticated(conn.handle);
+            self.enqueue(conn.clone());
+        }
     }
 
     /// Queues a connection for `accept`.

@@ -72,10 +72,14 @@ impl ShardGroup {
         let (busy, time_wait_end) = (shared.busy, shared.time_wait_end);
         drop(shared);
         if busy == 0 && is_first {
-            let others = self.others().filter_map(|index| self.all[index].upgrade());
+            let others = self.other_shards();
             others.for_each(|context| context.mailbox.send(Command::CheckFinished));
         }
         (busy == 0).then_some(time_wait_end)
+    }
+
+    pub(super) fn other_shards(&self) -> impl Iterator<Item = Arc<ShardContext>> {
+        self.others().filter_map(|index| self.all[index].upgrade())
     }
 
     /// Undoes [`ShardGroup::leave`].

@@ -33,9 +33,15 @@ impl Shard {
     }
 
     pub(crate) fn accept_links(&self, now: Time) {
-        let context = &self.context;
-        (context.acceptor).accept(now, &context.links, &context.registry);
+        self.accept_waiting(now);
         self.schedule_housekeeping(&self.lock());
+    }
+
+    fn accept_waiting(&self, now: Time) {
+        let context = &self.context;
+        let others = Vec::from_iter(self.group().into_iter().flat_map(|it| it.other_shards()));
+        let shards = Vec::from_iter([context].into_iter().chain(&others).map(|it| &it.links));
+        context.acceptor.accept(now, &shards, &context.registry);
     }
 
     /// Lets the loop end if it was waiting for a pending link to close.
@@ -50,7 +56,7 @@ impl Shard {
         let context = &self.context;
         context.links.expire(now);
         if context.acceptor.deadline().is_some_and(|at| at <= now) {
-            (context.acceptor).accept(now, &context.links, &context.registry);
+            self.accept_waiting(now);
         }
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 
-use super::Links;
+use super::{Links, Room};
 use crate::runtime::sys::tcp::{Settings, TcpPort};
 use crate::runtime::sys::{Mutex, Namespace, Registry, Token, lock};
 
@@ -83,10 +83,10 @@ impl Acceptor {
         lock(&self.0).as_ref()?.retry_at
     }
 
-    /// Moves new connections from the kernel to `links`.
-    pub(crate) fn accept(&self, now: Time, links: &Links, registry: &Registry) {
+    /// Moves new connections from the kernel to the first of `shards`, which share the address.
+    pub(crate) fn accept(&self, now: Time, shards: &[&Links], registry: &Registry) {
         if let Some(bound) = lock(&self.0).as_mut() {
-            bound.retry_at = bound.accept(now, links, registry);
+            bound.retry_at = bound.accept(now, shards, registry);
         }
     }
 }
@@ -111,14 +111,18 @@ impl Bound {
     }
 
     /// Returns when to go on, if connections may be left.
-    fn accept(&self, now: Time, links: &Links, registry: &Registry) -> Option<Time> {
+    fn accept(&self, now: Time, shards: &[&Links], registry: &Registry) -> Option<Time> {
         let port = self.port.as_ref()?;
         for _ in 0..ACCEPTS_MAX {
-            if !links.has_room(now) {
+            let room = Room::find(shards, now);
+            if matches!(room, Room::Full) {
                 return Some(now + ACCEPT_PAUSE);
             }
             let accepted = port.accept(&self.settings);
-            match accepted.and_then(|link| links.add_accepted(registry, link, now)) {
+            if let (Ok(_), Room::InPlaceOf(links, token)) = (&accepted, room) {
+                links.evict(token);
+            }
+            match accepted.and_then(|link| shards[0].add_accepted(registry, link, now)) {
                 Ok(()) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return None,
                 Err(error) => {

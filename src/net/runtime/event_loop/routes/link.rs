@@ -79,7 +79,7 @@ impl Routes<'_, '_> {
         let was_open = connection.is_open();
         connection.receive_over_tcp(link.is_accepted(), |it| deliver(it, now));
         if owner.is_none() && connection.accepts_link(link.remote) {
-            links.attach(link.token, handle);
+            links.attach(now, link.token, handle, connection.is_open());
         } else if !link.is_accepted() && connection.transport() == Transport::Tcp {
             links.on_used(link.token, handle);
         }
@@ -88,8 +88,8 @@ impl Routes<'_, '_> {
             touched.push_back(conn.clone());
         }
         drop(held);
-        if has_opened && self.state.handshakes.complete(handle) {
-            self.enqueue(conn);
+        if has_opened {
+            self.on_opened(&conn);
         }
         Some(())
     }
