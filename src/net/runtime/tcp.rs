@@ -9,12 +9,12 @@
 
 pub(super) mod acceptor;
 mod link;
+mod room;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use aqueduct_proto::endpoint::Handle;
 use aqueduct_proto::limits::{COOKIE_LIFE, TCP_PENDING_LIFE, TCP_PENDING_MAX};
@@ -30,11 +30,6 @@ use super::waiters::Waiters;
 /// Links have the tokens from here up to [`TOKENS`] more, above those of UDP sockets.
 const FIRST_TOKEN: usize = usize::MAX / 2;
 const TOKENS: usize = usize::MAX / 4;
-/// A pending link must be this old before a new one may evict it. Until then, the new one waits in
-/// the kernel, so that a burst of honest clients gets through.
-const EVICTION_AGE: Duration = Duration::from_millis(500);
-/// The same for the link of a TLS handshake, whose client needs a round trip and a signature.
-const HANDSHAKE_EVICTION_AGE: Duration = Duration::from_secs(2);
 
 /// The links of one shard.
 #[derive(Debug, Default)]
@@ -52,6 +47,8 @@ struct Table {
     pending: BTreeSet<(Time, Token)>,
     /// The links of TLS handshakes, oldest first.
     handshakes: BTreeSet<(Time, Token)>,
+    /// When the latest of them completed.
+    authenticated_at: Option<Time>,
     /// The stalled links that clients are replacing. See [`Links::abandon`].
     stalled: BTreeMap<Handle, Arc<Link>>,
     opened: usize,
@@ -78,31 +75,6 @@ impl Role {
         match self {
             Role::Owned(owner) | Role::Handshake { owner, .. } => Some(owner),
             Role::Pending { .. } => None,
-        }
-    }
-}
-
-/// Whether an address may accept another link.
-enum Room<'a> {
-    Free,
-    /// The new link must replace this one.
-    InPlaceOf(&'a Links, Token),
-    Full,
-}
-
-impl<'a> Room<'a> {
-    /// Counts the unauthenticated links in all shards of an address.
-    fn find(shards: &[&'a Links], now: Time) -> Self {
-        let (mut count, mut evictable) = (0, Vec::new());
-        for links in shards {
-            let table = lock(&links.table);
-            count += table.pending.len() + table.handshakes.len();
-            evictable.extend(table.most_overdue(now).map(|it| (it, *links)));
-        }
-        match evictable.into_iter().max_by_key(|it| it.0) {
-            _ if count < pending_max() => Room::Free,
-            Some(((_, token), links)) => Room::InPlaceOf(links, token),
-            None => Room::Full,
         }
     }
 }
@@ -176,10 +148,11 @@ impl Links {
     }
 
     /// Exempts the links of `owner` from eviction, because its TLS handshake is complete.
-    pub(crate) fn on_authenticated(&self, owner: Handle) {
+    pub(crate) fn on_authenticated(&self, now: Time, owner: Handle) {
         let mut table = lock(&self.table);
         for token in table.tokens_of(owner) {
             table.set_role(token, Role::Owned(owner));
+            table.authenticated_at = Some(now);
         }
     }
 
@@ -311,16 +284,6 @@ impl Table {
     fn tokens_of(&self, owner: Handle) -> Vec<Token> {
         let links = self.owned.get(&owner).into_iter().flatten();
         links.map(|link| link.token).collect()
-    }
-
-    /// Returns the link that has been old enough to evict for longest, with that time.
-    fn most_overdue(&self, now: Time) -> Option<(Duration, Token)> {
-        let first = |links: &BTreeSet<(Time, Token)>, now: Time, age| {
-            let &(at, token) = links.first()?;
-            (at + age <= now).then(|| (now - (at + age), token))
-        };
-        let pending = first(&self.pending, now + TCP_PENDING_LIFE, EVICTION_AGE);
-        pending.max(first(&self.handshakes, now, HANDSHAKE_EVICTION_AGE))
     }
 
     fn insert(

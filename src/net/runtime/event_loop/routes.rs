@@ -267,7 +267,7 @@ impl<'a, 'd> Routes<'a, 'd> {
     #[cold]
     fn on_opened(&mut self, conn: &Arc<SharedConnection>) {
         if self.state.handshakes.complete(conn.handle) {
-            self.shard.context.links.on_authenticated(conn.handle);
+            (self.shard.context.links).on_authenticated(self.now, conn.handle);
             self.enqueue(conn.clone());
         }
     }

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 
-use super::{Links, Room};
+use super::room::Room;
+use super::{Links, pending_max};
 use crate::runtime::sys::tcp::{Settings, TcpPort};
 use crate::runtime::sys::{Mutex, Namespace, Registry, Token, lock};
 
@@ -114,7 +115,7 @@ impl Bound {
     fn accept(&self, now: Time, shards: &[&Links], registry: &Registry) -> Option<Time> {
         let port = self.port.as_ref()?;
         for _ in 0..ACCEPTS_MAX {
-            let room = Room::find(shards, now);
+            let room = Room::find(shards, pending_max(), now);
             if matches!(room, Room::Full) {
                 return Some(now + ACCEPT_PAUSE);
             }
