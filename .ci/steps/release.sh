@@ -1,7 +1,7 @@
 # Compatibility with the earlier releases. The first is one crate, and has neither secure mode nor
 # the command.
 
-releases=(0fa8c88 caf9491)
+releases=(0fa8c88 caf9491 09db6343)
 # The crates that `aqueduct` re-exports.
 crates=(proto net secure sim rpc raft kv chain)
 
@@ -52,8 +52,17 @@ rpc_between() {
     timeout 60 "$1/rpc" "$address"
 }
 
+# same_flags RELEASE PROGRAM...
+same_flags() {
+    local program
+    for program in "${@:2}"; do
+        python3 tests/compat/flags.py {"${bin[$1]}","${bin[current]}"}/"$program" |
+            sed "s|^|= $1/$program: |"
+    done
+}
+
 step_interop() {
-    local release exchange program
+    local release exchange
     need_apt jq jq
     need_apt socat socat
     use_scratch
@@ -65,13 +74,13 @@ step_interop() {
             echo "= $exchange $release and this tree, in both directions"
         done
     done
-    # The kv example of caf9491 is the command's `kv`.
-    for program in {0fa8c88,caf9491}/examples/{echo,file_transfer} 0fa8c88/examples/kv caf9491/aqueduct; do
-        python3 tests/compat/flags.py {"${bin[${program%%/*}]}","${bin[current]}"}/"${program#*/}" |
-            sed "s|^|= $program: |"
+    same_flags 0fa8c88 examples/{echo,file_transfer,kv}
+    for release in "${releases[@]:1}"; do
+        # The kv example of these releases is the command's `kv`.
+        same_flags "$release" examples/{echo,file_transfer} aqueduct
+        timeout 900 tests/shell/cli_interop.sh {"${bin[$release]}","${bin[current]}"}/aqueduct |
+            sed "s/^/= $release: /"
     done
-    timeout 900 tests/shell/cli_interop.sh {"${bin[caf9491]}","${bin[current]}"}/aqueduct |
-        sed 's/^/= /'
 }
 
 step_upgrade() {
@@ -81,10 +90,12 @@ step_upgrade() {
         timeout 600 tests/shell/kv_upgrade.sh {"${bin[$release]}","${bin[current]}"}/examples/kv |
             sed "s/^/= $release: /"
     done
-    timeout 600 tests/shell/kv_upgrade.sh {"${bin[caf9491]}","${bin[current]}"}/examples/kv \
-        "${bin[caf9491]}/aqueduct" | sed 's/^/= caf9491, secure: /'
-    timeout 1800 tests/shell/chain_upgrade.sh {"${bin[caf9491]}","${bin[current]}"}/aqueduct |
-        sed 's/^/= caf9491: /'
+    for release in "${releases[@]:1}"; do
+        timeout 600 tests/shell/kv_upgrade.sh {"${bin[$release]}","${bin[current]}"}/examples/kv \
+            "${bin[$release]}/aqueduct" | sed "s/^/= $release, secure: /"
+        timeout 1800 tests/shell/chain_upgrade.sh {"${bin[$release]}","${bin[current]}"}/aqueduct |
+            sed "s/^/= $release: /"
+    done
 }
 
 # released_features COMMIT...: prints the features of these commits, as cargo arguments.

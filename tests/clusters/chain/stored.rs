@@ -1,4 +1,4 @@
-//! Opens the directories that two replicas of release caf9491 and their control plane left when
+//! Opens the directories that two replicas of each release and their control plane left when
 //! they were killed.
 //!
 //! Replica 1 has all writes in its log, and replica 2 has the first half in its snapshot. Each
@@ -20,26 +20,37 @@ use aqueduct_chain::{
 use aqueduct_kv::{Cmd, KvClient, KvNode};
 use aqueduct_raft::PeerIdentity;
 
-use self::archive::{Archive, CLUSTER, records_of};
+use self::archive::{Archive, CLUSTER, RELEASES, records_of};
 use crate::cluster::{endpoint, run};
 
 const NAME: &str = "default";
-const WRITES: u8 = 36;
+const COMMANDS: u8 = 18;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn chain_from_previous_release_restarts_from_its_head() {
-    run(restart([1, 2]));
+    for release in RELEASES {
+        run(restart(release, [1, 2]));
+    }
 }
 
 #[test]
 fn chain_from_previous_release_restarts_from_its_tail() {
-    run(restart([2, 1]));
+    for release in RELEASES {
+        run(restart(release, [2, 1]));
+    }
 }
 
-async fn restart(order: [u64; 2]) {
-    let archive = Archive::unpack("chain");
-    let (sessions, records) = (sessions(&archive), archive.records("records.json"));
+async fn restart(release: &str, order: [u64; 2]) {
+    let archive = Archive::unpack(release, "chain");
+    let has_branches = release != "caf9491";
+    // Each command follows the write that opens its session, and a branch precedes each nine.
+    let opened_at = |number: u8| 2 * number + 1 + u8::from(has_branches) * (1 + number / 9);
+    let writes = u64::from(opened_at(COMMANDS - 1) + 1);
+    let (sessions, records) = (
+        sessions(&archive, opened_at),
+        archive.records("records.json"),
+    );
     assert_eq!(records.len(), 12);
     let (_node, control) = start_control(&archive).await;
     check_membership(&archive, &control).await;
@@ -61,12 +72,16 @@ async fn restart(order: [u64; 2]) {
         (node, address)
     };
     let (first, address) = start(order[0]).await;
-    assert_eq!(first.status().committed, u64::from(WRITES));
+    assert_eq!(first.status().committed, writes);
     check_retries(order[0], address, &sessions).await;
     let (second, _) = start(order[1]).await;
-    // That release recorded no branches, so its data cannot be compared with the tail's.
-    let aside = second.last_set_aside().unwrap();
-    assert!(aside.ends_with("1-unverified") && aside.join("log.redb").exists());
+    if has_branches {
+        assert_eq!(second.last_set_aside(), None);
+    } else {
+        // Without branches, the data cannot be compared with the tail's.
+        let aside = second.last_set_aside().unwrap();
+        assert!(aside.ends_with("1-unverified") && aside.join("log.redb").exists());
+    }
     first.shutdown().await.unwrap();
     second.shutdown().await.unwrap();
 
@@ -74,7 +89,7 @@ async fn restart(order: [u64; 2]) {
     let (_last, address) = start(order[1]).await;
     check_retries(order[1], address, &sessions).await;
     let written = connect(&control).await.put("new", "").await;
-    assert!(written.unwrap() > u64::from(WRITES));
+    assert!(written.unwrap() > writes);
 }
 
 async fn start_control(archive: &Archive) -> (KvNode, Vec<String>) {
@@ -137,7 +152,7 @@ async fn end_leases(archive: &Archive, control: &[String]) {
 
 /// Finds the session IDs, which no command prints, in the log of replica 1. Each is a varint whose
 /// low 64 bits are the index of the write that opened the session.
-fn sessions(archive: &Archive) -> Vec<u128> {
+fn sessions(archive: &Archive, opened_at: impl Fn(u8) -> u8) -> Vec<u128> {
     let log = std::fs::read(archive.path("1/log.redb")).unwrap();
     let find = |index: u8| {
         let low = [&[0x80 | index][..], &[0x80; 8]].concat();
@@ -145,7 +160,7 @@ fn sessions(archive: &Archive) -> Vec<u128> {
         let len = log[at..].iter().position(|byte| *byte < 0x80).unwrap();
         Postcard.decode::<u128>(&log[at..=at + len]).unwrap()
     };
-    (1..WRITES).step_by(2).map(find).collect()
+    (0..COMMANDS).map(opened_at).map(find).collect()
 }
 
 /// Repeats each session's command number as a client of that release would. The replica must send
@@ -173,7 +188,7 @@ async fn check_retries(id: u64, address: String, sessions: &[u128]) {
         let body = client.call(WRITE, Postcard.encode(&write).unwrap()).await;
         let outcome: Result<Outcome, Rejection> = Postcard.decode(&body.unwrap()).unwrap();
         // The sixth and seventh of each nine commands change an existing key.
-        let (rev, existed) = (2 * number + 2, matches!(number % 9, 5 | 6));
+        let (rev, existed) = (session as u64 + 1, matches!(number % 9, 5 | 6));
         let response = Postcard.encode(&Response::Done { rev, existed }).unwrap();
         assert_eq!(outcome.unwrap(), Outcome::Applied(response));
     }

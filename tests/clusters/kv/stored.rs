@@ -3,12 +3,12 @@
 //! `fixtures/0fa8c88` was written by that release with `single-term-leader`, and the process ended
 //! without closing it. The snapshot ends at revision 39, and the log at 53.
 //!
-//! `fixtures/caf9491.sh` describes the archives of the second release.
+//! `fixtures/create.sh` describes the archives of the later releases.
 
 #[cfg(feature = "single-term-leader")]
 mod archive;
 #[cfg(feature = "single-term-leader")]
-mod second_release;
+mod archived;
 
 use std::path::Path;
 

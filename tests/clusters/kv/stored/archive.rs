@@ -1,4 +1,4 @@
-//! The archives that `fixtures/caf9491.sh` creates. Each holds data written by release caf9491, and
+//! The archives that `fixtures/create.sh` creates. Each holds data written by a release, and
 //! JSON files with what that release printed about the data.
 
 use std::collections::BTreeMap;
@@ -13,14 +13,19 @@ use tempfile::TempDir;
 /// The cluster ID that the `aqueduct` command uses.
 pub(super) const CLUSTER: u128 = 0x6b76_6578;
 
+pub(super) const RELEASES: [&str; 2] = ["caf9491", "09db6343"];
+
 pub(super) type Records = BTreeMap<Bytes, Versioned>;
 
 pub(super) struct Archive(TempDir);
 
 impl Archive {
-    pub(super) fn unpack(name: &str) -> Self {
+    pub(super) fn unpack(release: &str, name: &str) -> Self {
+        println!("release {release}");
         let directory = tempfile::tempdir().unwrap();
-        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("kv/fixtures/caf9491");
+        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("kv/fixtures")
+            .join(release);
         let mut tar = Command::new("tar");
         tar.arg("-xozf")
             .arg(fixtures.join(format!("{name}.tar.gz")));

@@ -1,4 +1,4 @@
-//! Tests data that release caf9491 wrote: the directories of three killed nodes, and a backup. The
+//! Tests data that each release wrote: the directories of three killed nodes, and a backup. The
 //! keys under `early/` are in each node's snapshot, and the other keys are in its log.
 
 use std::collections::BTreeMap;
@@ -11,8 +11,14 @@ use aqueduct_kv::{
 };
 use aqueduct_raft::{OpenError, RefusalCause};
 
-use super::archive::{Archive, CLUSTER, records_of};
+use super::archive::{Archive, CLUSTER, RELEASES, records_of};
 use crate::cluster::{STEP_TIMEOUT, run};
+
+fn for_each_release<F: Future<Output = ()> + Send + 'static>(name: &str, test: fn(Archive) -> F) {
+    for release in RELEASES {
+        run(test(Archive::unpack(release, name)));
+    }
+}
 
 async fn endpoint() -> Endpoint {
     Endpoint::bind("127.0.0.1:0").await.unwrap()
@@ -60,9 +66,8 @@ fn assert_whole(state: &StateMachine, archive: &Archive) {
 }
 
 #[test]
-fn second_release_store_opens_with_all_data() {
-    run(async {
-        let archive = Archive::unpack("store");
+fn released_store_opens_with_all_data() {
+    for_each_release("store", |archive| async move {
         // The log plus either the state file or the snapshot is enough to start.
         fs::remove_file(archive.path("2/state/state.redb")).unwrap();
         fs::remove_file(archive.path("3/state/current.snap")).unwrap();
@@ -93,8 +98,7 @@ fn second_release_store_opens_with_all_data() {
 
 #[test]
 fn node_with_wiped_directory_is_refused_after_upgrade() {
-    run(async {
-        let archive = Archive::unpack("store");
+    for_each_release("store", |archive| async move {
         fs::remove_dir_all(archive.path(3)).unwrap();
         fs::create_dir(archive.path(3)).unwrap();
         match start(&archive).await.0[2].stopped().await {
@@ -106,8 +110,7 @@ fn node_with_wiped_directory_is_refused_after_upgrade() {
 
 #[test]
 fn upgraded_node_refuses_older_copy_of_its_log() {
-    run(async {
-        let archive = Archive::unpack("store");
+    for_each_release("store", |archive| async move {
         fs::rename(archive.path("earlier-log.redb"), archive.path("1/log.redb")).unwrap();
         let config = NodeConfig::new(CLUSTER, 1, archive.path(1));
         match KvNode::start(endpoint().await, config).await.unwrap_err() {
@@ -118,9 +121,8 @@ fn upgraded_node_refuses_older_copy_of_its_log() {
 }
 
 #[test]
-fn second_release_backup_restores_all_data() {
-    run(async {
-        let archive = Archive::unpack("backup");
+fn released_backup_restores_all_data() {
+    for_each_release("backup", |archive| async move {
         let path = archive.path("backup");
         let backup = read_backup(&mut File::open(&path).unwrap(), &Limits::default()).unwrap();
         assert_whole(&backup.state, &archive);
