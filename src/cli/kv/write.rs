@@ -128,6 +128,12 @@ async fn in_session<T>(
 ) -> Result<T, Box<dyn Error>> {
     let client = nodes.connect().await?;
     let result = work(&client).await;
+    if result.as_ref().is_err_and(|error| error.is::<LockLost>()) {
+        // The next holder starts in a tenth of the TTL, so neither the message nor the exit may
+        // wait for the cluster.
+        aqueduct::set_exit_drain(Duration::ZERO);
+        return result;
+    }
     // Close the session now. If that fails, the session expires after a minute.
     let _ = tokio::time::timeout(Duration::from_secs(2), client.close()).await;
     result
@@ -169,6 +175,10 @@ fn holds(start: &str, record: Option<Versioned>, out: Output) -> Escaped {
     Escaped(format!("{start} holds {value}"))
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("the lease expired, so the lock was lost")]
+struct LockLost;
+
 /// Waits for a lock, and holds it until the program is interrupted.
 async fn hold(lock: impl Future<Output = Result<LockGuard, KvError>>, out: Output) -> Done {
     let (mut lock, mut interrupted) = (pin!(lock), pin!(interrupted()));
@@ -189,7 +199,7 @@ async fn hold(lock: impl Future<Output = Result<LockGuard, KvError>>, out: Outpu
         json!({ "held": true, "token": token }),
     )?;
     tokio::select! {
-        () = guard.lease().lost() => Err("the lease expired, so the lock was lost".into()),
+        () = guard.lease().lost() => Err(LockLost.into()),
         () = interrupted => {
             guard.release().await?;
             out.print("released", json!({ "held": false, "token": token }))

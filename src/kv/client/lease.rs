@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use aqueduct_net::system_clock::boot;
+use aqueduct_proto::time::Time;
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -114,6 +115,10 @@ impl KvClient {
             token = self.wait_for_lock(&recipe) => token?,
             () = lease.lost() => return Err(KvError::NotHeld),
         };
+        // After a pause, the response may be read before the renewal task notices the loss.
+        if !lease.is_held() {
+            return Err(KvError::NotHeld);
+        }
         Ok(LockGuard {
             recipe,
             lease,
@@ -227,26 +232,31 @@ async fn renew_until_lost(
 ) {
     let current_view = || *view.lock().unwrap_or_else(PoisonError::into_inner);
     while current_view().is_held(boot()) {
-        // tokio's timers stop while the system is suspended, but the lease's clock keeps running.
-        // Sleep in short steps, so that a suspend is noticed soon.
-        let until_renewal = current_view().renew_at() - boot();
-        if !until_renewal.is_zero() {
-            tokio::time::sleep(until_renewal.min(CLOCK_CHECK)).await;
-            continue;
-        }
-        let sent_at = boot();
-        let renew = Renew::Lease(id);
-        let renewal = shared.renew(renew);
-        let left = current_view().lost_at() - sent_at;
-        let renewed = tokio::time::timeout(left, renewal).await;
+        let renewal = async {
+            sleep_until(current_view().renew_at()).await;
+            (boot(), shared.renew(Renew::Lease(id)).await)
+        };
+        let (sent_at, renewed) = tokio::select! {
+            biased;
+            () = sleep_until(current_view().lost_at()) => break,
+            renewed = renewal => renewed,
+        };
         let mut view = view.lock().unwrap_or_else(PoisonError::into_inner);
         match renewed {
-            Ok(Ok(true)) => view.on_renewed(boot(), sent_at),
-            Ok(Ok(false)) => view.on_lost(),
-            Ok(Err(_)) | Err(_) => {}
+            Ok(true) => view.on_renewed(boot(), sent_at),
+            Ok(false) => view.on_lost(),
+            Err(_) => {}
         }
     }
     lost.send_replace(true);
+}
+
+/// Sleeps in short steps, because tokio's timers stop while the system is suspended, and the
+/// lease's clock does not.
+async fn sleep_until(at: Time) {
+    while boot() < at {
+        tokio::time::sleep((at - boot()).min(CLOCK_CHECK)).await;
+    }
 }
 
 /// A guard for a lock or leadership, which is held for as long as its lease is.
