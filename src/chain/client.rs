@@ -294,6 +294,8 @@ impl Shared {
         attempts: &mut Attempts,
     ) -> Result<A, ChainError> {
         let (mut chains, mut pause) = (self.chain.clone(), PAUSE_MIN);
+        // Another member can serve a read, but only the head can serve a write.
+        let stall = (method == READ).then_some(self.timeout / 3);
         for attempt in 0.. {
             let chain = chains.borrow_and_update().clone();
             let member = &chain.members[choose(&chain, attempt)];
@@ -303,11 +305,8 @@ impl Shared {
             let has_left = |chain: &Arc<Chain>| !chain.role(member.lease).is_member();
             let result = tokio::select! {
                 biased;
-                result = self.peers.call(member, method, body.clone()) => result,
+                result = self.peers.call_until_stalled(member, method, body.clone(), stall) => result,
                 _ = chains.wait_for(has_left) => Err(RpcError::Unknown("it was removed".into())),
-                () = sleep(self.timeout / 3), if method == READ => {
-                    Err(RpcError::Deadline { maybe_executed: false })
-                }
             };
             attempts.maybe_applied = before || result.as_ref().is_err_and(RpcError::maybe_executed);
             let why = match result {

@@ -7,7 +7,9 @@ use std::time::Duration;
 use aqueduct_proto::Config;
 use aqueduct_proto::crypto::PeerKey;
 use aqueduct_rpc::msg::tokio::{Pool, RpcClient};
-use aqueduct_rpc::msg::{Class, ClientConfig, Codec, Hello, PoolConfig, Postcard, RpcError};
+use aqueduct_rpc::msg::{
+    CallOptions, Class, ClientConfig, Codec, Hello, PoolConfig, Postcard, RpcError,
+};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
@@ -70,8 +72,25 @@ impl Peers {
         method: u16,
         body: Bytes,
     ) -> Result<Result<A, Rejection>, RpcError> {
-        let client = self.connect(to, Class::NORMAL).await?;
-        let response = Postcard.decode(&client.call(method, body).await?);
+        self.call_until_stalled(to, method, body, None).await
+    }
+
+    /// Calls a method, and fails if connecting or the response makes no progress for `stall`.
+    pub(crate) async fn call_until_stalled<A: DeserializeOwned>(
+        &self,
+        to: &Member,
+        method: u16,
+        body: Bytes,
+        stall: Option<Duration>,
+    ) -> Result<Result<A, Rejection>, RpcError> {
+        let connecting = self.connect(to, Class::NORMAL);
+        let connected = tokio::time::timeout(stall.unwrap_or(Duration::MAX), connecting).await;
+        let client = connected.map_err(|_| RpcError::NotSent("connecting timed out".into()))??;
+        let options = CallOptions {
+            timeout: stall,
+            ..CallOptions::default()
+        };
+        let response = Postcard.decode(&client.call_extended(method, body, &options, stall).await?);
         response.map_err(|error| RpcError::Protocol(error.to_string()))
     }
 

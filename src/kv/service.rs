@@ -32,6 +32,8 @@ use super::shared::{Leader, NodeShared};
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The upper limit on a caller's timeout. It exceeds the longest wait of a watch.
 const TIMEOUT_MAX: Duration = Duration::from_secs(15);
+/// The same for a request over 64 KiB, which a slow link takes long to receive and to replicate.
+const LARGE_TIMEOUT_MAX: Duration = Duration::from_secs(120);
 
 /// The maximum number of concurrent handler tasks. Each waiting watch occupies one.
 pub(super) const HANDLERS_MAX: usize = 4_096;
@@ -77,7 +79,7 @@ impl Service for KvService {
         if cx.method == BACKUP {
             return self.backup(body).await;
         }
-        let timeout = cx.time_left().unwrap_or(DEFAULT_TIMEOUT).min(TIMEOUT_MAX);
+        let timeout = timeout_of(cx.time_left(), !body.is_buffered());
         let answered = async {
             // The semaphore is never closed.
             let _permit = match body.is_buffered() {
@@ -183,6 +185,15 @@ impl KvService {
     }
 }
 
+fn timeout_of(asked: Option<Duration>, is_large: bool) -> Duration {
+    let max = if is_large {
+        LARGE_TIMEOUT_MAX
+    } else {
+        TIMEOUT_MAX
+    };
+    asked.unwrap_or(DEFAULT_TIMEOUT).min(max)
+}
+
 /// Completes a renewal. Call it after a majority has confirmed that this node was the leader when
 /// the renewal began.
 fn finish_renewal(
@@ -233,6 +244,12 @@ mod tests {
     use crate::command::Cmd;
     use crate::limits::Limits;
     use aqueduct_raft::PeerIdentity;
+
+    #[test]
+    fn the_duration_of_a_request_is_bounded() {
+        let longest = [false, true].map(|it| timeout_of(Some(Duration::MAX), it).as_secs());
+        assert_eq!(longest, [15, 120]);
+    }
 
     /// A node that loses leadership during a renewal must tell the client to retry. If it refused
     /// the renewal instead, the client would report a lock as lost while its lease is still valid.

@@ -27,7 +27,9 @@ use tokio::task::JoinSet;
 
 use super::addresses::Addresses;
 use super::{ClientConfig, KvError, is_unexecuted};
-use crate::protocol::{ANSWER_BYTES_MAX, LEADER, NodeStatus, Outcome, REQUEST_BYTES_MAX, STATUS};
+use crate::protocol::{
+    ANSWER_BYTES_MAX, LEADER, NodeStatus, Outcome, REQUEST_BYTES_MAX, STATUS, WRITE,
+};
 
 /// The backoff after the second failed attempt. It doubles with each further failure, up to
 /// `BACKOFF_MAX`.
@@ -44,6 +46,8 @@ const KEEPALIVE: Keepalive = Keepalive {
     interval: Duration::from_millis(250),
     count: 4,
 };
+/// How often a node is pinged before its silence ends a write. One lost packet must not end it.
+const PINGS_PER_ATTEMPT: u32 = 4;
 const NO_ADDRESS: &str = "no node address is known";
 
 /// The kind of node that can serve a request.
@@ -151,6 +155,10 @@ impl Router {
     /// Returns the total timeout of a call, including retries.
     pub(super) fn timeout(&self) -> Duration {
         self.shared.config.timeout
+    }
+
+    pub(super) fn transport(&self) -> &aqueduct_proto::Config {
+        &self.shared.config.transport
     }
 
     /// Returns all known addresses, in the order in which they are tried.
@@ -320,7 +328,7 @@ impl Router {
             Target::Leader => tokio::select! {
                 biased;
                 outcome = call => outcome,
-                leader = self.find_leader_after_delay(address) => return Err(AttemptError {
+                leader = self.find_leader_after_delay(address, wait.step) => return Err(AttemptError {
                     why: format!("{address} does not answer, and {leader} leads now"),
                     cause: Cause::NoResponse,
                     is_unexecuted: false,
@@ -370,7 +378,8 @@ impl Router {
         };
         let next = match next {
             None if target == Target::Leader => {
-                let seeking = self.other_leader(excluded);
+                let others = self.shared.known().addresses.others(excluded);
+                let seeking = self.other_leader(others, excluded);
                 let left = wait.left(self.shared.clock.now());
                 let sought = tokio::time::timeout(left, seeking).await;
                 sought.ok().flatten()
@@ -387,22 +396,29 @@ impl Router {
 
     /// Gives the node at `address` time to respond, and then looks for a different leader. Never
     /// completes if there is none.
-    async fn find_leader_after_delay(&self, address: &str) -> String {
+    async fn find_leader_after_delay(&self, address: &str, mut step: Duration) -> String {
         let latency = self.shared.known().latency;
         tokio::time::sleep(LEADER_SEARCH_DELAY_MIN.max(latency * 4)).await;
-        match self.other_leader(address).await {
-            Some(leader) => leader,
-            None => std::future::pending().await,
+        let mut asked = self.shared.known().addresses.others(address);
+        loop {
+            let round = tokio::time::sleep(step);
+            let seeking = tokio::time::timeout(step, self.other_leader(asked, address));
+            if let Ok(Some(leader)) = seeking.await {
+                return leader;
+            }
+            round.await;
+            // The node itself may have been deposed, and be the only one that the client knows.
+            (asked, step) = (self.addresses(), step.saturating_mul(2));
         }
     }
 
-    /// Asks all other nodes for the leader, and returns the first address reported. `except` is an
+    /// Asks these nodes for the leader, and returns the first address reported. `except` is an
     /// address to ignore as leader, or empty to ignore none. Returns `None` if all the requests
     /// fail.
-    async fn other_leader(&self, except: &str) -> Option<String> {
+    async fn other_leader(&self, asked: Vec<String>, except: &str) -> Option<String> {
         let request = Postcard.encode(&Some(except)).ok()?;
         let mut pending = JoinSet::new();
-        for address in self.shared.known().addresses.others(except) {
+        for address in asked {
             let (shared, request) = (Arc::clone(&self.shared), request.clone());
             pending.spawn(async move {
                 let wait = shared.wait(shared.config.timeout);
@@ -439,11 +455,24 @@ impl Shared {
         let client = self
             .connect_within(address, wait.left(self.clock.now()))
             .await?;
+        let left = wait.end - self.clock.now();
+        // A write takes as long as its replication does, and repeating it at the same leader would
+        // only replicate it twice.
+        let is_write = method == WRITE;
         let options = CallOptions {
-            timeout: Some(wait.left(self.clock.now())),
+            timeout: Some(if is_write { left } else { left.min(wait.step) }),
             ..CallOptions::default()
         };
-        let answer = client.call_with(method, body, &options).await?;
+        let stall = wait.step.max(self.config.attempt);
+        let late = RpcError::Deadline {
+            maybe_executed: true,
+        };
+        let answer = tokio::select! {
+            biased;
+            answer = client.call_extended(method, body, &options, Some(stall)) => answer,
+            () = silence(&client, wait.step), if is_write => Err(late),
+            () = tokio::time::sleep(left) => Err(late),
+        }?;
         let decoded = Postcard.decode(&answer);
         decoded.map_err(|error| RpcError::Protocol(error.to_string()).into())
     }
@@ -505,5 +534,19 @@ impl Shared {
 
     fn known(&self) -> MutexGuard<'_, RouteState> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Completes once no packet has arrived from the node for `limit`, although it was pinged.
+async fn silence(client: &RpcClient, limit: Duration) {
+    loop {
+        for _ in 0..PINGS_PER_ATTEMPT {
+            tokio::time::sleep(limit / PINGS_PER_ATTEMPT).await;
+            client.send_ping();
+        }
+        let since_heard = client.health().evidence.and_then(|it| it.since_heard);
+        if since_heard.is_none_or(|since| since >= limit) {
+            return;
+        }
     }
 }

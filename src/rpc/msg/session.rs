@@ -55,6 +55,8 @@ struct Call {
     /// Whether the REQUEST frame has been handed to the stream.
     is_sent: bool,
     deadline: Option<Time>,
+    /// If set, the deadline is at least this long after the last part of a large message arrived.
+    stall: Option<Duration>,
     /// The receive window of the response body, while it is being streamed.
     recv_window: Option<RecvWindow>,
     /// Whether the RESPONSE frame has been received.
@@ -129,6 +131,8 @@ pub struct Session {
     phase: Phase,
     latest: Time,
     parser: Parser,
+    /// When a chunk of a body, or a part of a frame, last arrived.
+    part_received_at: Option<Time>,
     frame_queue: FrameQueue,
     /// Whether input processing is paused because too many responses are queued.
     is_input_paused: bool,
@@ -176,6 +180,7 @@ impl Session {
             has_sent_hello: false,
             phase: Phase::Handshake,
             latest: Time::ZERO,
+            part_received_at: None,
             frame_queue: FrameQueue::default(),
             is_input_paused: false,
             body_queue: BodyQueue::new(),
@@ -247,6 +252,10 @@ impl Session {
             return self.fail(&RpcError::NotSent(
                 "timed out waiting for the peer's HELLO".into(),
             ));
+        }
+        for call in self.calls.values_mut().filter(|call| late(call.deadline)) {
+            let extended = self.part_received_at.zip(call.stall);
+            call.deadline = call.deadline.max(extended.map(|(at, stall)| at + stall));
         }
         let ids = self.calls.iter().filter(|(_, call)| late(call.deadline));
         for id in ids.map(|(id, _)| *id).collect::<Vec<_>>() {
@@ -370,6 +379,7 @@ impl Session {
         let call = Call {
             is_sent: false,
             deadline: timeout.map(|timeout| now + timeout),
+            stall: None,
             recv_window: None,
             has_response: false,
         };
@@ -381,6 +391,15 @@ impl Session {
             self.body_queue.open(id);
         }
         Ok(id)
+    }
+
+    /// Lets a call outlast its timeout until no part of a large message has arrived for `stall`.
+    /// That message is its response, or one that its response may be queued behind.
+    #[cfg(feature = "tokio")]
+    pub(super) fn extend_while_receiving(&mut self, id: u64, stall: Option<Duration>) {
+        if let Some(call) = self.calls.get_mut(&id) {
+            call.stall = stall;
+        }
     }
 
     /// Cancels a call. Returns whether it may have been executed, or `None` if it has already

@@ -32,6 +32,10 @@ use crate::wire::has_inconsistent_entries;
 
 /// An append is aborted after this time, which is enough for one megabyte at 150 kbit/s.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(60);
+/// How much longer a connection may be silent for each byte of the append in flight: 2 s for a
+/// megabyte. A large append fills the queue of a slow link, which delays and drops packets, and
+/// reconnecting would send all of it again.
+const SILENCE_PER_BYTE: Duration = Duration::from_micros(2);
 
 type AppendResult<C> =
     Result<AppendEntriesResponse<<C as RaftTypeConfig>::NodeId>, (Failure, Option<u64>)>;
@@ -69,6 +73,11 @@ fn last_of<C: RaftTypeConfig>(rpc: &AppendEntriesRequest<C>) -> Option<LogId<C::
 }
 
 impl<C: RaftTypeConfig> InFlightAppend<C> {
+    /// Returns how long the log connection may be silent, if `base` is the limit for a small call.
+    fn silence(&self, base: Duration) -> Duration {
+        base + SILENCE_PER_BYTE * u32::try_from(self.bytes).unwrap_or(u32::MAX)
+    }
+
     /// Returns whether the entries in flight are a prefix of the request's entries.
     fn is_prefix_of(&self, rpc: &AppendEntriesRequest<C>) -> bool {
         let is_same = self.vote == rpc.vote && self.prev == rpc.prev_log_id;
@@ -110,7 +119,7 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
             // more. Make it acknowledge a ping, so that it is not mistaken for a dead peer.
             peer.connection(Class::Log).send_ping();
         }
-        heartbeats.send(&peer, body, timeout * 2);
+        heartbeats.send(&peer, body, in_flight.silence(timeout * 2));
         tokio::select! {
             biased;
             result = &mut in_flight.call => {
@@ -194,14 +203,20 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         timeout: Duration,
     ) -> Outcome<C, AppendEntriesResponse<C::NodeId>, RaftFailure<C>> {
         let action = RPCTypes::AppendEntries;
-        match heartbeat_result
-            .map_err(|(failure, handling)| self.to_rpc_error(action, &failure, handling, timeout))?
-        {
-            AppendEntriesResponse::Success => {}
-            response => return Ok(response),
+        let is_silent = self
+            .peer
+            .is_silent(Class::Log, in_flight.silence(timeout * 2));
+        match heartbeat_result {
+            Ok(AppendEntriesResponse::Success) => {}
+            Ok(response) => return Ok(response),
+            Err((failure, handling)) => {
+                // The entries have a connection of their own, which may be making progress.
+                self.progress().in_flight = (!is_silent).then_some(in_flight);
+                return Err(self.to_rpc_error(action, &failure, handling, timeout));
+            }
         }
         let is_open = self.peer.connection(Class::Log).open_number().is_some();
-        if is_open && self.is_overdue(&in_flight) && self.peer.is_silent(Class::Log, timeout * 2) {
+        if is_open && self.is_overdue(&in_flight) && is_silent {
             // Heartbeats get responses, but nothing arrives on the separate connection that carries
             // log entries. Treat the append as lost.
             return Err(self.close_silent(Class::Log, timeout));
@@ -225,7 +240,7 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         in_flight: InFlightAppend<C>,
         timeout: Duration,
     ) -> Outcome<C, AppendEntriesResponse<C::NodeId>, RaftFailure<C>> {
-        let is_silent = |class| self.peer.is_silent(class, timeout);
+        let is_silent = |class| self.peer.is_silent(class, in_flight.silence(timeout));
         if self.is_overdue(&in_flight) && is_silent(Class::Log) && is_silent(Class::Control) {
             self.close_silent(Class::Control, timeout);
             return Err(self.close_silent(Class::Log, timeout));

@@ -28,6 +28,9 @@ impl Session {
         self.on_peer_activity(now);
         self.parser.push(bytes);
         self.process();
+        if self.buffered_len() > 0 {
+            self.part_received_at = Some(now);
+        }
     }
 
     /// Like [`Session::handle_bytes`], but borrows the driver's read buffer to avoid a copy. An
@@ -284,6 +287,7 @@ impl Session {
         let Frame {
             id, payload: data, ..
         } = frame;
+        self.part_received_at = Some(self.latest);
         if !self.recv_window.take(data.len()) {
             return Err("connection flow-control window exceeded");
         }

@@ -170,13 +170,33 @@ impl RpcClient {
         body: Bytes,
         options: &CallOptions,
     ) -> Result<Bytes, RpcError> {
+        self.call_extended(method, body, options, None).await
+    }
+
+    /// Like [`RpcClient::call_with`], but with `stall`, the call outlasts its timeout while a large
+    /// response keeps arriving with shorter pauses. The caller must bound the total time.
+    ///
+    /// # Errors
+    /// As [`RpcClient::call`].
+    ///
+    /// # Cancel safety
+    /// As [`RpcClient::call`].
+    #[doc(hidden)]
+    pub async fn call_extended(
+        &self,
+        method: u16,
+        body: Bytes,
+        options: &CallOptions,
+        stall: Option<Duration>,
+    ) -> Result<Bytes, RpcError> {
         let (done, response) = oneshot::channel();
         let timeout: Option<Duration> = options.timeout.or(self.config.call_timeout);
         let limits = (timeout, self.config.answer_max);
         let call = (method, options.ext(), body);
         let begun = self.link().with(|core, now| {
             let done = |result| drop(done.send(result));
-            core.call(now, call, limits, Box::new(done))
+            let begun = core.call(now, call, limits, Box::new(done));
+            begun.inspect(|id| core.session.extend_while_receiving(*id, stall))
         });
         let mut guard = CancelOnDrop {
             link: self.link(),

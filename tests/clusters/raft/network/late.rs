@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use aqueduct_testkit::relay::{Impairments, Relay};
+use openraft::EntryPayload;
 use openraft::error::RPCError;
 use openraft::raft::AppendEntriesResponse;
 use openraft::testing::log_id;
@@ -51,6 +53,36 @@ fn append_that_misses_its_deadline_completes_without_resend() {
         }
         assert!(partial_successes >= 2, "{partial_successes}");
         assert_eq!(appends.load(Ordering::SeqCst), 1, "sent once");
+    });
+}
+
+/// The log connection is silent for several deadlines, and one heartbeat fails meanwhile.
+#[test]
+fn large_append_outlasts_a_pause_and_a_failed_heartbeat() {
+    block_on(async {
+        let net = net(identity(1)).await;
+        let counts = Arc::new([(); 2].map(|()| AtomicUsize::new(0)));
+        let seen = counts.clone();
+        let addr = fake(hello_of(2).await, move |_, body| {
+            let ([appends, heartbeats], is_append) = (&*seen, !is_heartbeat(&body));
+            let has_begun = appends.fetch_add(is_append.into(), Ordering::SeqCst) > 0;
+            let fails = !is_append && has_begun && heartbeats.fetch_add(1, Ordering::SeqCst) == 0;
+            async move {
+                if is_append && !has_begun {
+                    tokio::time::sleep(Duration::from_millis(600)).await;
+                }
+                Ok(if fails { "malformed".into() } else { success() })
+            }
+        });
+        let mut peer = peer_at(&net, addr.await).await;
+        let mut entries = large();
+        entries[0].payload = EntryPayload::Normal("x".repeat(2 << 20));
+        let deadline = Duration::from_millis(100);
+        while !matches!(
+            append(&mut peer, entries.clone(), deadline).await,
+            Ok(AppendEntriesResponse::Success)
+        ) {}
+        assert_eq!(counts[0].load(Ordering::SeqCst), 1, "sent once");
     });
 }
 
