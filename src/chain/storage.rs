@@ -12,7 +12,7 @@ use std::fs::{self, File};
 use std::io::{self, Cursor, Write as _};
 use std::path::{Path, PathBuf};
 
-use aqueduct_raft::{OpenError, PeerIdentity, RedbLog, create_directory};
+use aqueduct_raft::{DiskFailure, OpenError, PeerIdentity, RedbLog, create_directory};
 use aqueduct_rpc::msg::{Codec, Postcard};
 use bytes::Bytes;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
@@ -300,7 +300,7 @@ impl Storage {
 
     /// Moves all data to a new directory, and returns its path. No checkpoint may be in progress.
     pub(crate) async fn move_aside(&mut self, kind: &'static str) -> Result<PathBuf, NodeError> {
-        self.close().await;
+        self.close().await?;
         let (directory, me, steps) = (self.directory.clone(), self.me.clone(), self.steps());
         let moving = blocking(move || {
             let path = files::move_aside(&directory, kind)?;
@@ -354,11 +354,23 @@ impl Storage {
         Ok(())
     }
 
-    /// Waits until the files can be opened again.
-    pub(crate) async fn close(&mut self) {
+    /// Waits until the files can be opened again. Fails if the log has failed, also while closing.
+    pub(crate) async fn close(&mut self) -> Result<(), NodeError> {
+        let failure = self.failure();
         if let Some(closed) = self.log.take().map(|log| log.closed()) {
             closed.await;
         }
+        failure
+            .get()
+            .map_or(Ok(()), |why| Err(io::Error::other(why).into()))
+    }
+
+    /// Returns the handle to the current log's failure. The log also writes while it is idle.
+    pub(crate) fn failure(&self) -> DiskFailure {
+        self.log
+            .as_ref()
+            .map(RedbLog::disk_failure)
+            .unwrap_or_default()
     }
 
     fn log(&mut self) -> io::Result<&mut RedbLog<Types>> {
@@ -466,6 +478,7 @@ fn open_log(directory: &Path, me: &PeerIdentity) -> Result<RedbLog<Types>, NodeE
             ),
             Err(_) => wrong(directory, "it belongs to a Raft node"),
         },
+        OpenError::Io(error) => wrong(directory, format!("cannot open `{LOG}`: {error}")),
         OpenError::InUse => wrong(directory, "another process is using it"),
         other => wrong(directory, other),
     })

@@ -1,6 +1,8 @@
 //! The layout of a node's data directory, and the checks when it is opened.
 
-use aqueduct_raft::{PeerIdentity, RedbLog};
+use std::io;
+
+use aqueduct_raft::{OpenError, PeerIdentity, RedbLog};
 use openraft::LogIdOptionExt;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 
@@ -13,7 +15,7 @@ pub(super) const STATE: &str = "state";
 pub(super) const UNFINISHED: &str = "restore.unfinished";
 
 pub(super) fn open(config: &NodeConfig) -> Result<(KvStore, RedbLog<KvTypes>), NodeError> {
-    if config.folder.join(UNFINISHED).exists() {
+    if config.folder.join(UNFINISHED).try_exists()? {
         return Err(NodeError::Unfinished);
     }
     let me = PeerIdentity::of(config.cluster, &config.id)?;
@@ -23,7 +25,17 @@ pub(super) fn open(config: &NodeConfig) -> Result<(KvStore, RedbLog<KvTypes>), N
     let existing = log
         .try_exists()?
         .then(|| RedbLog::open(&log, &me))
-        .transpose()?;
+        .transpose()
+        .map_err(|mut error| {
+            match &mut error {
+                OpenError::Corrupt { what, .. } => *what += &format!(" ({})", log.display()),
+                OpenError::Io(cause) => {
+                    *cause = io::Error::new(cause.kind(), format!("cannot open `{LOG}`: {cause}"))
+                }
+                _ => {}
+            }
+            error
+        })?;
     let store = KvStore::open(config.folder.join(STATE), &me, config.limits)?;
     match existing {
         Some(log) => Ok((store, log)),

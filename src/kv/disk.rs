@@ -6,20 +6,22 @@
 //! | `leases` | lease ID | TTL in milliseconds |
 //! | `sessions` | session ID | `ack_below` |
 //! | `results` | session ID, sequence number | response, encoded with postcard |
-//! | `meta` | a name | `format`, `owner`, `directory`, `limits`, `applied`, `engine`, `summary` |
+//! | `meta` | a name | `format`, `owner`, `directory`, `limits`, `applied`, `engine`, `summary`, `digest` |
 //!
 //! Most commits are not synced. After a crash, the file is as of the last durable commit, and the
 //! missing entries are replayed from the log. The log is purged only after a snapshot is built,
 //! which includes a durable commit.
 
-use std::cell::Cell;
+mod digest;
+
+use std::cell::{Cell, RefCell};
 use std::fs::File;
 use std::io::{self, Write};
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-use aqueduct_raft::{PeerIdentity, begin_database};
+use aqueduct_raft::{DiskFailure, OpenDatabase, PeerIdentity, begin_database, is_damage};
 use bytes::Bytes;
 use redb::{
     Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable, StorageBackend,
@@ -28,6 +30,7 @@ use redb::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use self::digest::Digest;
 use super::answer::{Answer, Change, Versioned};
 use super::events::Summary;
 use super::limits::Limits;
@@ -50,6 +53,10 @@ const SLACK_BYTES: u64 = 16 << 20;
 const FORMAT: &str = "format";
 const DIRECTORY: &str = "directory";
 const SUMMARY: &str = "summary";
+/// The record `(DIGEST_VERSION, index, Digest)`. Earlier releases leave it unchanged when they
+/// write, so it counts only if its index is that of the state.
+const DIGEST: &str = "digest";
+const DIGEST_VERSION: u8 = 1;
 const OWNER: &str = "owner";
 const LIMITS: &str = "limits";
 const APPLIED: &str = "applied";
@@ -100,12 +107,17 @@ pub enum StoreError {
     },
 }
 
-/// Converts redb's per-operation error types to [`StoreError::Database`].
+/// Converts redb's per-operation error types to [`StoreError::Database`] or
+/// [`StoreError::Damaged`].
 macro_rules! from_redb {
     ($($error:ident),*) => {$(
         impl From<redb::$error> for StoreError {
             fn from(error: redb::$error) -> Self {
-                StoreError::Database(Box::new(error.into()))
+                match error.into() {
+                    redb::Error::Corrupted(what) => damaged(&what),
+                    redb::Error::Io(error) if is_damage(&error) => damaged(&error.to_string()),
+                    error => StoreError::Database(Box::new(error)),
+                }
             }
         }
     )*};
@@ -133,14 +145,6 @@ fn open_verified(
         .set_check_integrity_on_open(true);
     let open = || create(&builder);
     match catch_unwind(AssertUnwindSafe(open)) {
-        Ok(Err(redb::DatabaseError::Storage(redb::StorageError::Corrupted(what)))) => {
-            Err(damaged(&what))
-        }
-        Ok(Err(redb::DatabaseError::Storage(redb::StorageError::Io(error))))
-            if error.kind() == io::ErrorKind::InvalidData =>
-        {
-            Err(damaged(&error.to_string()))
-        }
         Ok(Err(
             redb::DatabaseError::DatabaseAlreadyOpen | redb::DatabaseError::LockProtocolMismatch,
         )) => Err(StoreError::InUse),
@@ -149,34 +153,62 @@ fn open_verified(
     }
 }
 
+/// Runs work on the open state file, and records a failure of that file, which stops the node.
+/// Errors of other files, such as a full disk under a backup, are only returned.
+pub(super) fn guarded<T>(
+    failure: &DiskFailure,
+    work: impl FnOnce() -> Result<T, StoreError>,
+) -> Result<T, StoreError> {
+    let result = catch_unwind(AssertUnwindSafe(work));
+    let result = result.unwrap_or_else(|_| Err(damaged("invalid B-tree")));
+    result.inspect_err(|error| match error {
+        StoreError::Damaged { .. } => failure.set(error),
+        StoreError::Database(cause) => failure.set(format!("{error}: {cause}")),
+        _ => {}
+    })
+}
+
 /// The state database.
 #[derive(Debug)]
 pub(super) struct Disk {
-    db: Database,
+    db: OpenDatabase,
     /// A second handle to the file, to sync it without blocking commits.
     file: Option<File>,
-    has_failed: Cell<bool>,
+    pub(super) failure: DiskFailure,
+    /// What the last commit wrote. It is never read back from the file while that is open.
+    head: RefCell<Head>,
+}
+
+/// What the file holds besides the rows.
+#[derive(Clone, Debug, Default)]
+struct Head {
+    applied: Position,
+    engine: Bytes,
+    digest: Digest,
 }
 
 impl Disk {
     /// Opens the file, or creates it.
     pub(super) fn open(path: &Path) -> Result<Self, StoreError> {
         begin_database(path)?;
-        Ok(Disk {
-            db: open_verified(|builder| builder.create(path))?,
-            file: Some(File::options().write(true).open(path)?),
-            has_failed: Cell::new(false),
-        })
+        let db = open_verified(|builder| builder.create(path))?;
+        Ok(Disk::new(db, Some(File::options().write(true).open(path)?)))
     }
 
     /// Opens or creates the database on a custom storage backend.
     pub(super) fn open_backend(backend: impl StorageBackend) -> Result<Self, StoreError> {
         let db = open_verified(|builder| builder.create_with_backend(backend))?;
-        Ok(Disk {
-            db,
-            file: None,
-            has_failed: Cell::new(false),
-        })
+        Ok(Disk::new(db, None))
+    }
+
+    fn new(db: Database, file: Option<File>) -> Self {
+        let failure = DiskFailure::default();
+        Disk {
+            db: OpenDatabase::new(db, "`state.redb`".into(), failure.clone()),
+            file,
+            failure,
+            head: RefCell::default(),
+        }
     }
 
     /// Loads the state. A new database is initialized with its owner and an empty state.
@@ -210,14 +242,15 @@ impl Disk {
     /// Records the data directory's ID. Returns false if a different ID is already recorded and
     /// `may_replace` is false.
     pub(super) fn bind(&self, directory: u128, may_replace: bool) -> Result<bool, StoreError> {
-        match self
-            .meta(DIRECTORY)?
-            .map(|it| decode::<u128>(&it))
-            .transpose()?
-        {
+        match self.directory()? {
             Some(found) if found == directory || !may_replace => Ok(found == directory),
             _ => self.set_meta(DIRECTORY, &directory).map(|()| true),
         }
+    }
+
+    /// Returns the ID that [`Disk::bind`] has recorded.
+    pub(super) fn directory(&self) -> Result<Option<u128>, StoreError> {
+        self.meta(DIRECTORY)?.map(|it| decode(&it)).transpose()
     }
 
     /// Returns the stored summary of when keys last changed, if that summary ends at revision
@@ -242,9 +275,28 @@ impl Disk {
             meta.insert(OWNER, owner)?;
             meta.insert(LIMITS, encode(limits)?.as_slice())?;
         }
-        save_position(&transaction, Position::default(), &Bytes::new())?;
         open_all(&transaction)?;
+        self.commit(transaction, Head::default())
+    }
+
+    fn commit(&self, transaction: WriteTransaction, head: Head) -> Result<(), StoreError> {
+        // The caller has discarded the changes of a failed write, so a later commit would leave a
+        // gap in the stored state.
+        if let Some(why) = self.failure.get() {
+            return Err(io::Error::other(why).into());
+        }
+        {
+            let Position { index, term } = head.applied;
+            let mut meta = transaction.open_table(META)?;
+            meta.insert(APPLIED, encode(&(index, term))?.as_slice())?;
+            meta.insert(ENGINE, &head.engine[..])?;
+            meta.insert(
+                DIGEST,
+                encode(&(DIGEST_VERSION, index, head.digest))?.as_slice(),
+            )?;
+        }
         transaction.commit()?;
+        self.head.replace(head);
         Ok(())
     }
 
@@ -259,9 +311,10 @@ impl Disk {
     fn load(&self, limits: &Limits) -> Result<StateMachine, StoreError> {
         let copy = self.copy()?;
         let mut state = StateMachine::new(*limits);
-        let (index, term) = copy.position;
+        let required = |name| self.meta(name)?.ok_or_else(|| damaged(name));
+        let (index, term) = decode(&required(APPLIED)?)?;
         state.set_applied(Position { index, term });
-        state.set_engine(copy.engine.clone());
+        state.set_engine(required(ENGINE)?.into());
         let (store, sessions) = state.parts_mut();
         let mut is_intact = true;
         copy.each_lease(|id, ttl_ms| {
@@ -279,6 +332,13 @@ impl Disk {
                 Ok(())
             })
         })?;
+        if let Some([DIGEST_VERSION, stored @ ..]) = self.meta(DIGEST)?.as_deref() {
+            let (at, digest): (u64, Digest) = decode(stored)?;
+            if at == index {
+                copy.verify(digest)?;
+            }
+        }
+        self.head.replace(Head::of(&state, copy.read.get()));
         is_intact.then_some(state).ok_or_else(|| damaged("tables"))
     }
 
@@ -291,11 +351,6 @@ impl Disk {
         engine: &Bytes,
         summary: Option<&Summary>,
     ) -> Result<(), StoreError> {
-        // After a failed write, refuse all later commits. The caller has discarded the changes of
-        // the failed write, so the stored state would have a gap.
-        if self.has_failed.replace(true) {
-            return Err(io::Error::other("an earlier write to `state.redb` failed").into());
-        }
         let mut transaction = self.db.begin_write()?;
         match summary {
             Some(summary) => {
@@ -306,11 +361,16 @@ impl Disk {
             }
             None => transaction.set_durability(Durability::None)?,
         }
-        save_changes(&transaction, changes)?;
-        save_position(&transaction, applied, engine)?;
-        transaction.commit()?;
-        self.has_failed.set(false);
-        Ok(())
+        let (mut digest, engine) = (self.head.borrow().digest, engine.clone());
+        save_changes(&transaction, changes, &mut digest)?;
+        self.commit(
+            transaction,
+            Head {
+                applied,
+                engine,
+                digest,
+            },
+        )
     }
 
     /// Returns another handle to the file, unless this is a custom backend.
@@ -344,78 +404,104 @@ impl Disk {
         transaction.delete_table(RESULTS)?;
         open_all(&transaction)?;
         let (store, sessions) = state.parts();
+        let mut digest = Digest::default();
         {
             let mut leases = transaction.open_table(LEASES)?;
             for (id, ttl_ms) in store.leases() {
-                leases.insert(id, ttl_ms)?;
+                digest.set(&mut leases, id, Some(ttl_ms))?;
             }
             let mut records = transaction.open_table(RECORDS)?;
             for (key, record) in store.records_from(Bound::Unbounded) {
-                records.insert(&key[..], encode(record)?.as_slice())?;
+                digest.set(&mut records, key, Some(&encode(record)?))?;
             }
             let mut acknowledged = transaction.open_table(SESSIONS)?;
             let mut results = transaction.open_table(RESULTS)?;
             for (client, session) in sessions.iter() {
-                acknowledged.insert(client, session.ack_below())?;
+                digest.set(&mut acknowledged, client, Some(session.ack_below()))?;
                 for (seq, answer) in session.results() {
-                    results.insert((client, seq), encode(answer)?.as_slice())?;
+                    digest.set(&mut results, (client, seq), Some(&encode(answer)?))?;
                 }
             }
         }
-        save_position(&transaction, state.applied(), state.engine())?;
-        transaction.commit()?;
-        Ok(())
+        self.commit(transaction, Head::of(state, digest))
     }
 
     /// Returns a view of the current state, which later commits do not affect.
     pub(super) fn copy(&self) -> Result<ReadView, StoreError> {
-        let transaction = self.db.begin_read()?;
-        let meta = transaction.open_table(META)?;
-        let value = |name: &str| -> Result<Vec<u8>, StoreError> {
-            let found = meta.get(name)?.ok_or_else(|| damaged(name))?;
-            Ok(found.value().to_vec())
-        };
-        let position = decode(&value(APPLIED)?)?;
-        let engine = value(ENGINE)?.into();
         Ok(ReadView {
-            transaction,
-            position,
-            engine,
+            transaction: self.db.begin_read()?,
+            head: self.head.borrow().clone(),
+            read: Cell::default(),
         })
+    }
+}
+
+impl Head {
+    fn of(state: &StateMachine, digest: Digest) -> Self {
+        Head {
+            applied: state.applied(),
+            engine: state.engine().clone(),
+            digest,
+        }
     }
 }
 
 /// A consistent, read-only view of the stored state.
 pub(super) struct ReadView {
     transaction: ReadTransaction,
-    /// The index and term of the last applied entry.
-    position: (u64, u64),
-    pub(super) engine: Bytes,
+    head: Head,
+    /// The digest of the rows that have been read.
+    read: Cell<Digest>,
 }
 
 type Each = Result<(), StoreError>;
 
 impl ReadView {
     pub(super) fn applied(&self) -> Position {
-        let (index, term) = self.position;
-        Position { index, term }
+        self.head.applied
     }
 
-    /// Writes the state as a snapshot, and returns its size in bytes.
-    pub(super) fn write(&self, limits: &Limits, out: &mut impl Write) -> Result<u64, StoreError> {
-        let mut writer = SnapshotWriter::new(out, self.applied(), limits, &self.engine)?;
+    pub(super) fn engine(&self) -> &Bytes {
+        &self.head.engine
+    }
+
+    /// Writes the state as a snapshot, and returns its size in bytes. The snapshot gets its
+    /// checksum only if the rows are those that were written.
+    pub(super) fn write(self, limits: &Limits, out: &mut impl Write) -> Result<u64, StoreError> {
+        let mut writer = SnapshotWriter::new(out, self.applied(), limits, self.engine())?;
         self.each_lease(|id, ttl_ms| Ok(writer.lease(id, ttl_ms)?))?;
         self.each_record(|key, record| Ok(writer.record(&key, &record)?))?;
         self.each_session(|client, ack_below| {
             writer.session(client, ack_below)?;
             self.each_result(client, |seq, answer| Ok(writer.result(seq, &answer)?))
         })?;
+        self.verify(self.head.digest)?;
         Ok(writer.finish()?)
+    }
+
+    /// Call it after reading each row once.
+    fn verify(&self, written: Digest) -> Result<(), StoreError> {
+        match self.read.get() == written {
+            true => Ok(()),
+            false => Err(damaged("its content differs from what was written")),
+        }
+    }
+
+    fn on_row<K: redb::Key, V: redb::Value>(
+        &self,
+        table: TableDefinition<'_, K, V>,
+        key: K::SelfType<'_>,
+        value: V::SelfType<'_>,
+    ) {
+        let mut read = self.read.get();
+        read.add::<K, V>(&table, &key, &value);
+        self.read.set(read);
     }
 
     fn each_lease(&self, mut each: impl FnMut(u64, u64) -> Each) -> Each {
         for lease in self.transaction.open_table(LEASES)?.iter()? {
             let (id, ttl_ms) = lease?;
+            self.on_row(LEASES, id.value(), ttl_ms.value());
             each(id.value(), ttl_ms.value())?;
         }
         Ok(())
@@ -424,6 +510,7 @@ impl ReadView {
     fn each_record(&self, mut each: impl FnMut(Bytes, Versioned) -> Each) -> Each {
         for record in self.transaction.open_table(RECORDS)?.iter()? {
             let (key, record) = record?;
+            self.on_row(RECORDS, key.value(), record.value());
             each(Bytes::copy_from_slice(key.value()), decode(record.value())?)?;
         }
         Ok(())
@@ -432,6 +519,7 @@ impl ReadView {
     fn each_session(&self, mut each: impl FnMut(u128, u64) -> Each) -> Each {
         for session in self.transaction.open_table(SESSIONS)?.iter()? {
             let (client, ack_below) = session?;
+            self.on_row(SESSIONS, client.value(), ack_below.value());
             each(client.value(), ack_below.value())?;
         }
         Ok(())
@@ -441,6 +529,7 @@ impl ReadView {
         let results = self.transaction.open_table(RESULTS)?;
         for result in results.range((client, 0)..=(client, u64::MAX))? {
             let (key, answer) = result?;
+            self.on_row(RESULTS, key.value(), answer.value());
             each(key.value().1, decode(answer.value())?)?;
         }
         Ok(())
@@ -455,18 +544,11 @@ fn open_all(transaction: &WriteTransaction) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn save_position(
+fn save_changes(
     transaction: &WriteTransaction,
-    applied: Position,
-    engine: &Bytes,
+    changes: &[Change],
+    digest: &mut Digest,
 ) -> Result<(), StoreError> {
-    let mut meta = transaction.open_table(META)?;
-    meta.insert(APPLIED, encode(&(applied.index, applied.term))?.as_slice())?;
-    meta.insert(ENGINE, &engine[..])?;
-    Ok(())
-}
-
-fn save_changes(transaction: &WriteTransaction, changes: &[Change]) -> Result<(), StoreError> {
     let mut records = transaction.open_table(RECORDS)?;
     let mut leases = transaction.open_table(LEASES)?;
     let mut sessions = transaction.open_table(SESSIONS)?;
@@ -474,32 +556,25 @@ fn save_changes(transaction: &WriteTransaction, changes: &[Change]) -> Result<()
     for change in changes {
         match change {
             Change::Record { key, record } => {
-                match record {
-                    Some(record) => records.insert(&key[..], encode(record)?.as_slice())?,
-                    None => records.remove(&key[..])?,
-                };
+                let record = record.as_ref().map(encode).transpose()?;
+                digest.set(&mut records, key, record.as_deref())?;
             }
-            Change::Lease { id, ttl_ms } => {
-                match ttl_ms {
-                    Some(ttl_ms) => leases.insert(id, ttl_ms)?,
-                    None => leases.remove(id)?,
-                };
-            }
+            Change::Lease { id, ttl_ms } => digest.set(&mut leases, *id, *ttl_ms)?,
             // Remove all of the session's cached responses. The unacknowledged ones are inserted
             // again by the `Change::Result` items that follow.
             Change::Session { client, ack_below } => {
-                match ack_below {
-                    Some(ack_below) => sessions.insert(client, ack_below)?,
-                    None => sessions.remove(client)?,
-                };
-                results.retain_in((*client, 0)..=(*client, u64::MAX), |_, _| false)?;
+                digest.set(&mut sessions, *client, *ack_below)?;
+                let cached = results.range((*client, 0)..=(*client, u64::MAX))?;
+                for key in Vec::from_iter(cached.map(|row| row.map(|(key, _)| key.value()))) {
+                    digest.set(&mut results, key?, None)?;
+                }
             }
             Change::Result {
                 client,
                 seq,
                 answer,
             } => {
-                results.insert((*client, *seq), encode(answer)?.as_slice())?;
+                digest.set(&mut results, (*client, *seq), Some(&encode(answer)?))?;
             }
         }
     }

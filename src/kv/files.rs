@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
+use aqueduct_raft::{DiskFailure, sync_name};
+
 pub(super) const CURRENT: &str = "current.snap";
 const UNFINISHED: &str = "unfinished-";
 
@@ -19,6 +21,7 @@ pub(super) struct SnapshotDir {
     published: Mutex<u64>,
     /// A reader has found the current snapshot to be corrupt.
     is_corrupt: AtomicBool,
+    failure: DiskFailure,
 }
 
 /// A temporary snapshot file. It is removed on drop unless it has been published.
@@ -37,7 +40,7 @@ impl Drop for TempFile {
 
 impl SnapshotDir {
     /// Opens the directory, and removes temporary files left by an earlier run.
-    pub(super) fn open(directory: &Path) -> io::Result<Self> {
+    pub(super) fn open(directory: &Path, failure: DiskFailure) -> io::Result<Self> {
         fs::create_dir_all(directory)?;
         for entry in fs::read_dir(directory)? {
             let entry = entry?;
@@ -51,6 +54,7 @@ impl SnapshotDir {
             next: AtomicU64::new(0),
             published: Mutex::new(0),
             is_corrupt: AtomicBool::new(false),
+            failure,
         })
     }
 
@@ -69,8 +73,16 @@ impl SnapshotDir {
     }
 
     /// Atomically and durably makes this file the current snapshot, unless the current one has a
-    /// higher index.
+    /// higher index. A failure stops the node.
     pub(super) fn publish(&self, unfinished: &TempFile, index: u64) -> io::Result<()> {
+        self.replace_current(unfinished, index)
+            .inspect_err(|error| {
+                self.failure
+                    .set(format!("`{CURRENT}` cannot be written: {error}"));
+            })
+    }
+
+    fn replace_current(&self, unfinished: &TempFile, index: u64) -> io::Result<()> {
         unfinished.file.sync_all()?;
         let mut published = self
             .published
@@ -82,11 +94,7 @@ impl SnapshotDir {
         fs::rename(&unfinished.path, self.directory.join(CURRENT))?;
         *published = index;
         self.is_corrupt.store(false, Ordering::Relaxed);
-        if cfg!(unix) {
-            // Sync the directory, so that the rename is durable.
-            File::open(&self.directory)?.sync_all()?;
-        }
-        Ok(())
+        sync_name(&self.directory.join(CURRENT))
     }
 
     /// Opens the current snapshot, if there is one.

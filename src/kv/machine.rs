@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use aqueduct_net::system_clock;
 use aqueduct_proto::time::Time;
+use aqueduct_raft::DiskFailure;
 use bytes::Bytes;
 use openraft::storage::{RaftStateMachine, Snapshot};
 use openraft::{
@@ -27,7 +28,7 @@ pub(super) use self::rebase::{members_of, rebase};
 use super::answer::{Answer, Change};
 use super::clock::{ExpiryId, LeaseClock, NotHeld, Renewal};
 use super::command::{Cmd, Request};
-use super::disk::{Disk, StoreError};
+use super::disk::{Disk, StoreError, guarded};
 use super::events::{EventLog, Watched, Watcher, Watchers};
 use super::files::SnapshotDir;
 use super::limits::Limits;
@@ -76,6 +77,7 @@ struct Shared {
     limits: Limits,
     state: Mutex<Current>,
     disk: Mutex<Disk>,
+    failure: DiskFailure,
     files: Arc<SnapshotDir>,
     /// Publishes the index of the last applied entry. It is declared after `disk`, so that
     /// subscribers see the channel close only after the file is closed.
@@ -137,6 +139,11 @@ impl KvStore {
     pub(super) fn closed(&self) -> impl Future<Output = ()> + use<> {
         let mut applied = self.shared.applied.subscribe();
         async move { _ = applied.wait_for(|_| false).await }
+    }
+
+    /// Returns the handle through which the state and snapshot files report that they have failed.
+    pub(super) fn disk_failure(&self) -> DiskFailure {
+        self.shared.failure.clone()
     }
 
     /// Sets the term in which this node is the leader (`None` if it is not), and returns the expiry
@@ -372,7 +379,8 @@ async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce(&Shared) -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, AnyError> {
     let shared = Arc::clone(shared);
-    let done = tokio::task::spawn_blocking(move || work(&shared)).await;
+    let done =
+        tokio::task::spawn_blocking(move || guarded(&shared.failure, || work(&shared))).await;
     match done {
         Ok(result) => result.map_err(|error| AnyError::new(&error)),
         Err(error) => Err(AnyError::new(&error)),

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use aqueduct_net::tokio::{Endpoint, Listener};
-use aqueduct_raft::{PeerHealth, PeerIdentity, RaftNet, RaftService, elections};
+use aqueduct_raft::{DiskFailure, PeerHealth, PeerIdentity, RaftNet, RaftService, elections};
 use aqueduct_rpc::msg::tokio::RpcServer;
 use aqueduct_rpc::msg::{Codec, CodecError, Postcard, ServerConfig};
 use openraft::{BasicNode, Raft, ServerState, SnapshotPolicy};
@@ -166,7 +166,7 @@ impl KvNode {
     /// Hands over leadership, stops the node and closes its files. Acknowledged writes are durable.
     ///
     /// # Errors
-    /// [`NodeError::Raft`] if Raft had failed.
+    /// [`NodeError::Raft`] if Raft or the disk has failed.
     ///
     /// # Cancel safety
     /// Cancelling drops the node without waiting for Raft.
@@ -175,12 +175,19 @@ impl KvNode {
         let ended = self.shared.raft.shutdown().await;
         self.tasks().shutdown().await;
         let (log, store) = (self.shared.log.closed(), self.shared.store.closed());
+        let disks = [
+            self.shared.log.disk_failure(),
+            self.shared.store.disk_failure(),
+        ];
         drop(self);
         let _ = tokio::time::timeout(CLOSE_WAIT, log).await;
         // Wait only briefly for the store to close, because the application may still hold a clone
         // of it.
         let _ = tokio::time::timeout(CLOSE_WAIT / 5, store).await;
-        ended.map_err(raft)
+        match disks.iter().find_map(DiskFailure::get) {
+            Some(why) => Err(raft(why)),
+            None => ended.map_err(raft),
+        }
     }
 
     fn tasks(&mut self) -> &mut JoinSet<()> {
@@ -267,6 +274,7 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
     let mut tasks = JoinSet::new();
     let service = shared.net.service(shared.raft.clone());
     tasks.spawn(serve(Arc::clone(&shared), service, listener));
+    tasks.spawn(stop_on_store_failure(Arc::clone(&shared)));
     tasks.spawn(expire_leases(Arc::clone(&shared)));
     tasks.spawn(partition::run(
         shared.raft.clone(),
@@ -307,6 +315,13 @@ async fn serve(shared: Arc<NodeShared>, raft: RaftService<KvTypes>, listener: Li
     if let Err(error) = server.serve(&listener).await {
         tracing::warn!(%error, "the node stopped accepting connections");
     }
+}
+
+/// Stops Raft when the store's files fail outside openraft's calls, as during a backup or while a
+/// snapshot is received.
+async fn stop_on_store_failure(shared: Arc<NodeShared>) {
+    shared.store.disk_failure().wait().await;
+    let _ = shared.raft.shutdown().await;
 }
 
 /// Returns a random seed for the election timer.

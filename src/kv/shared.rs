@@ -76,8 +76,8 @@ impl NodeShared {
         if let Some(refusal) = self.net.refusal() {
             return Some(refusal.into());
         }
-        if let Some(why) = self.log.failure() {
-            return Some(raft(format!("the log cannot be written: {why}")));
+        if let Some(why) = self.log.failure().or(self.store.disk_failure().get()) {
+            return Some(raft(why));
         }
         let fatal = self.raft.metrics().borrow().running_state.clone().err();
         fatal.map(raft)

@@ -308,6 +308,12 @@ impl<C: RaftTypeConfig> RedbLog<C> {
         ledger.founding_id().or_else(|| ledger.predecessor?.id)
     }
 
+    /// Returns the ID of the data directory, as stored when the log was opened.
+    #[doc(hidden)]
+    pub fn directory_id(&self) -> Option<u128> {
+        Some(self.link().as_opened().0?.history.directory)
+    }
+
     /// Marks a new log as belonging to a new cluster that replaces an old one. `founding_id` is the
     /// random ID that identifies the old cluster.
     ///

@@ -20,6 +20,7 @@
 
 mod admission;
 mod deprecated;
+mod durable;
 mod elections;
 mod gate;
 mod guard;
@@ -47,13 +48,15 @@ pub use deprecated::check_cards;
 pub use deprecated::is_same_for_clients;
 pub use deprecated::{Electorate, Place};
 #[doc(hidden)]
+pub use durable::{
+    DiskFailure, OpenDatabase, begin_database, create_directory, is_damage, sync_name,
+};
+#[doc(hidden)]
 pub use elections::quiet_for;
 pub use elections::{PreVoteTransport, elections, would_vote};
 pub use guard::QuorumGuard;
 pub use identity::PeerIdentity;
 pub use log::{CorruptionLocation, LogConfig, OpenError, RedbLog};
-#[doc(hidden)]
-pub use log::{begin_database, create_directory, sync_name};
 pub use net::{ClassHealth, NodeAddr, PeerHealth, RaftNet, RaftNetBuilder, RaftPeer};
 pub use profile::RaftProfile;
 pub use reads::{ReadBatcher, ReadError};

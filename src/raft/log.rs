@@ -44,10 +44,10 @@ pub use self::error::{CorruptionLocation, OpenError};
 use self::file::{Db, LogFile};
 pub(crate) use self::link::{LogLink, Unflushed};
 use self::open::Contents;
-pub use self::open::{begin_database, create_directory, sync_name};
 use self::seal::unseal;
 use self::writer::{CommitTimes, Completion, Job, WriteObserver, Writer};
 use super::PeerIdentity;
+use crate::durable::{DiskFailure, OpenDatabase};
 use aqueduct_rpc::msg::{Codec, Postcard};
 
 /// Settings for a [`RedbLog`].
@@ -119,7 +119,9 @@ struct State<C: RaftTypeConfig> {
     /// Tracks the appends that are not on disk yet. It is `Some` only if a leader's appends may
     /// complete before they are durable.
     unflushed: Option<Unflushed>,
-    failed: Option<String>,
+    /// What messages call the log: its path, if it has one.
+    name: String,
+    failed: DiskFailure,
 }
 
 type Outcome<C, T> = Result<T, StorageError<<C as RaftTypeConfig>::NodeId>>;
@@ -168,12 +170,18 @@ impl<C: RaftTypeConfig> RedbLog<C> {
             vote.committed &= vote.leader_id().voted_for() != me;
         }
         let sweep = sweep::Sweep::below(next(&contents.purged));
+        let name = path
+            .as_ref()
+            .map_or("the log".into(), |it| it.display().to_string());
+        let failed = DiskFailure::default();
+        let db = OpenDatabase::new(db, name.clone(), failed.clone());
         let state = State {
             contents,
             backlog: 0,
             deferred: None,
             unflushed: None,
-            failed: None,
+            name,
+            failed,
         };
         let (db, state) = (Db::new(db), Arc::new(Mutex::new(state)));
         let times = Arc::new(CommitTimes::default());
@@ -255,6 +263,12 @@ impl<C: RaftTypeConfig> RedbLog<C> {
 
     /// Returns the error that stopped the log, if any.
     pub fn failure(&self) -> Option<String> {
+        self.lock().failed.get()
+    }
+
+    /// Returns a handle to [`RedbLog::failure`] that can be awaited, and outlives the log.
+    #[doc(hidden)]
+    pub fn disk_failure(&self) -> DiskFailure {
         self.lock().failed.clone()
     }
 
@@ -315,10 +329,14 @@ impl<C: RaftTypeConfig> RedbLog<C> {
             let tail: Vec<_> = state.contents.tail.range(indices).collect();
             (on_disk, tail)
         };
+        let damaged = |index, what: &dyn fmt::Display| {
+            let why = self.lock().on_damaged(index, what);
+            failure(ErrorSubject::LogIndex(index), ErrorVerb::Read, why)
+        };
         let mut sealed = Vec::new();
         if !on_disk.is_empty() {
             sealed = disk::entries(&self.shared.db.get(), on_disk.clone(), bytes_max)
-                .map_err(|error| failure(ErrorSubject::Logs, ErrorVerb::Read, error))?;
+                .map_err(|error| damaged(on_disk.start, &error))?;
         }
         // If the byte limit cut the disk read short, adding cached entries would leave a gap.
         if sealed
@@ -336,20 +354,27 @@ impl<C: RaftTypeConfig> RedbLog<C> {
                 *at == 0 || bytes <= bytes_max
             });
         within
-            .map(|(_, (index, entry))| {
-                unseal(&entry)
-                    .map_err(|error| failure(ErrorSubject::LogIndex(index), ErrorVerb::Read, error))
-            })
+            .map(|(_, (index, entry))| unseal(&entry).map_err(|error| damaged(index, &error)))
             .collect()
     }
 }
 
 impl<C: RaftTypeConfig> State<C> {
     fn check(&self, subject: ErrorSubject<C::NodeId>, verb: ErrorVerb) -> Outcome<C, ()> {
-        match &self.failed {
+        match self.failed.get() {
             None => Ok(()),
             Some(why) => Err(failure(subject, verb, why)),
         }
+    }
+
+    /// Stops the log because an entry cannot be read back, and returns the message.
+    fn on_damaged(&self, index: u64, what: impl fmt::Display) -> String {
+        let why = format!(
+            "{} is damaged in entry {index} ({what}); replace this member with an empty one",
+            self.name
+        );
+        self.failed.set(&why);
+        why
     }
 
     /// Clamps a range to the entries that have been appended and not purged.
@@ -370,12 +395,14 @@ impl<C: RaftTypeConfig> State<C> {
             Some((_, sealed)) => Some(sealed),
             None if index >= next(&self.contents.last) => None,
             None => disk::entries(&db.get(), index..index + 1, usize::MAX)
-                .map_err(|error| error.to_string())?
+                .map_err(|error| self.on_damaged(index, error))?
                 .pop()
                 .map(|(_, sealed)| sealed),
         };
         let entry = sealed.map(|sealed: Bytes| unseal::<C::Entry>(&sealed));
-        let entry = entry.transpose().map_err(|error| error.to_string())?;
+        let entry = entry
+            .transpose()
+            .map_err(|error| self.on_damaged(index, error))?;
         Ok(entry.map(|entry| entry.get_log_id().clone()))
     }
 
@@ -400,7 +427,10 @@ impl<C: RaftTypeConfig> WriteObserver for Mutex<State<C>> {
     }
 
     fn on_failed(&self, why: &str) {
-        lock(self).failed = Some(why.to_owned());
+        let state = lock(self);
+        state
+            .failed
+            .set(format!("{} cannot be written: {why}", state.name));
     }
 
     fn take_deferred(&self) -> Option<Write> {
@@ -444,7 +474,7 @@ impl<C: RaftTypeConfig> Debug for RedbLog<C> {
             .field("vote", &state.contents.vote)
             .field("purged", &state.contents.purged)
             .field("last", &state.contents.last)
-            .field("failed", &state.failed)
+            .field("failed", &state.failed.get())
             .finish_non_exhaustive()
     }
 }

@@ -40,6 +40,7 @@ use self::late_votes::VoteTally;
 use self::peer::Peer;
 use self::quorum::Quorum;
 use self::shared_settings::service;
+use super::durable::DiskFailure;
 use super::gate::{Gate, IDENTIFY_FEATURE};
 use super::identify::Identifier;
 use super::keys::NodeKeys;
@@ -196,6 +197,7 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
             log.report_commits(latency.clone());
         }
         let unflushed = self.log.as_ref().map(|log| log.overlap_writes());
+        let log_failure = self.log.as_ref().map(|log| log.disk_failure());
         let gate = self
             .log
             .map(|log| Gate::new(self.me.node.to_vec(), log, format_id::<C::NodeId>));
@@ -206,6 +208,7 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
         let shared = Shared {
             identifier: gate.map(|gate| Arc::new(Identifier::new(gate, header, clock, timeout))),
             unflushed,
+            log_failure: log_failure.unwrap_or_default(),
             latency,
             raft: Mutex::default(),
             tally: Mutex::new(None),
@@ -273,6 +276,7 @@ pub(super) struct Shared<C: RaftTypeConfig> {
     /// Tracks the appends that are not on disk yet. It is `Some` if the network was built with a
     /// log.
     unflushed: Option<Unflushed>,
+    log_failure: DiskFailure,
     latency: Arc<Latency>,
     /// Weak, because Raft owns the network.
     raft: Mutex<Weak<Raft<C>>>,

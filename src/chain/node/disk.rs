@@ -50,9 +50,14 @@ pub(super) async fn run<S: StateMachine>(
         checkpoint,
     };
     let result = disk.serve(jobs).await;
-    disk.checkpoint.join_next().await;
-    disk.storage.close().await;
-    result
+    let checkpointed = disk.checkpoint.join_next().await.map(joined).transpose();
+    // The log's own error comes first, because it names the file.
+    let closed = disk.storage.close().await;
+    closed.and(result).and(checkpointed).map(drop)
+}
+
+fn joined(done: Result<Checkpointed, JoinError>) -> Checkpointed {
+    done.map_err(|error| NodeError::Panicked(error.to_string()))?
 }
 
 impl<S: StateMachine> Disk<S> {
@@ -67,8 +72,10 @@ impl<S: StateMachine> Disk<S> {
                 }
                 !is_stored
             });
+            let failure = self.storage.failure();
             let work = tokio::select! {
                 biased;
+                why = failure.wait() => return Err(std::io::Error::other(why).into()),
                 Some(job) = jobs.recv() => Work::Job(job),
                 Some(done) = self.checkpoint.join_next() => Work::Checkpointed(done),
                 () = self.shared.wake_disk.notified() => Work::Append,
@@ -121,7 +128,7 @@ impl<S: StateMachine> Disk<S> {
         &mut self,
         done: Result<Checkpointed, JoinError>,
     ) -> Result<(), NodeError> {
-        let (index, bytes) = done.map_err(|error| NodeError::Panicked(error.to_string()))??;
+        let (index, bytes) = joined(done)?;
         self.storage.on_checkpoint(index, bytes).await?;
         self.update_retention();
         Ok(())

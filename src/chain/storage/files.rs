@@ -111,8 +111,9 @@ impl Seek for &NewSnapshot {
 pub(super) fn write_aside(directory: &Path, kind: &str, bytes: &[u8]) -> io::Result<PathBuf> {
     let path = next_aside(directory, kind)?;
     let mut file = File::create_new(&path)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
+    // A file that is not on the disk must not look like a copy. The log still has the writes.
+    let written = file.write_all(bytes).and_then(|()| file.sync_all());
+    written.inspect_err(|_| drop(fs::remove_file(&path)))?;
     sync_name(&path)?;
     Ok(path)
 }

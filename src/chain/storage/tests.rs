@@ -58,7 +58,7 @@ async fn create(directory: &Path) -> Storage {
 
 async fn reopen(mut storage: Storage) -> (Storage, (Stamp, u64, Vec<Write>)) {
     let directory = storage.directory.clone();
-    storage.close().await;
+    storage.close().await.expect("the log closes");
     let (storage, Contents { state, writes, .. }) = open(&directory).await.unwrap();
     let found = (storage.stamp(), state.index(), writes);
     (storage, found)
@@ -131,7 +131,7 @@ async fn an_interrupted_move_is_finished_on_opening() {
         for renamed in 0..8 {
             let directory = tempfile::tempdir().unwrap();
             let path = directory.path();
-            create(path).await.close().await;
+            create(path).await.close().await.expect("the log closes");
             let moving = path.join(format!("aside/moving-{kind}"));
             fs::create_dir_all(&moving).unwrap();
             for (bit, name) in [files::RECEIPT, LOG, SNAPSHOT].into_iter().enumerate() {
@@ -155,8 +155,12 @@ async fn an_interrupted_move_is_finished_on_opening() {
 async fn a_resumed_move_overwrites_no_file() {
     let directory = tempfile::tempdir().unwrap();
     let moving = directory.path().join("aside/moving-overwritten");
-    create(directory.path()).await.close().await;
-    create(&moving).await.close().await;
+    create(directory.path())
+        .await
+        .close()
+        .await
+        .expect("the log closes");
+    create(&moving).await.close().await.expect("the log closes");
     let error = open(directory.path()).await.err().unwrap();
     assert!(error.to_string().starts_with("cannot move"), "{error}");
 }
@@ -182,7 +186,7 @@ async fn a_used_session_proves_a_version_1_commit() {
         .unwrap()
         .blocking_append([Entry { log_id, payload }]);
     appending.await.unwrap();
-    storage.close().await;
+    storage.close().await.expect("the log closes");
     let (_, contents) = open(directory.path()).await.unwrap();
     assert_eq!(
         (contents.committed, contents.state.history.unreliable),
@@ -225,7 +229,11 @@ async fn damage_is_reported_with_the_file() {
     ];
     for (file, damage) in damages {
         let directory = tempfile::tempdir().unwrap();
-        create(directory.path()).await.close().await;
+        create(directory.path())
+            .await
+            .close()
+            .await
+            .expect("the log closes");
         damage(&directory.path().join(file));
         let error = open(directory.path()).await.err().unwrap();
         assert!(

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use aqueduct_chain::{ChainNode, Command, NodeConfig, NodeError, Store, Wait};
 use aqueduct_kv::KvNode;
-use aqueduct_raft::create_directory;
+use aqueduct_raft::{OpenError, create_directory};
 use serde_json::json;
 
 use super::cli::{CLUSTER, ControlArguments, NodeArguments};
@@ -51,8 +51,15 @@ pub(crate) async fn control(arguments: ControlArguments, out: Output) -> Done {
     create_directory(&data)
         .map_err(|error| format!("cannot create {}: {error}", data.display()))?;
     let failed = |error| {
+        let advice = match error {
+            aqueduct_kv::NodeError::Log(OpenError::Corrupt { .. }) => format!(
+                ". Move the directory away, run `kv replace-member {id}` on the control plane, \
+                 and meanwhile start this node again."
+            ),
+            _ => String::new(),
+        };
         format!(
-            "control node {id} in {}: {}",
+            "control node {id} in {}: {}{advice}",
             data.display(),
             with_causes(&error)
         )

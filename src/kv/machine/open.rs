@@ -62,7 +62,7 @@ impl KvStore {
         limits: Limits,
     ) -> Result<Self, StoreError> {
         let mut state = disk.state(owner, &limits)?;
-        let files = Arc::new(SnapshotDir::open(directory)?);
+        let files = Arc::new(SnapshotDir::open(directory, disk.failure.clone())?);
         if let Some(newer) = newer_snapshot(&files, &state)? {
             disk.replace(&newer)?;
             state = newer;
@@ -77,6 +77,7 @@ impl KvStore {
         let shared = Arc::new(Shared {
             limits,
             state: Mutex::new(current),
+            failure: disk.failure.clone(),
             disk: Mutex::new(disk),
             files,
             applied,

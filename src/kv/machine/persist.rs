@@ -6,7 +6,7 @@ use std::sync::{MutexGuard, PoisonError};
 use openraft::storage::Snapshot;
 
 use super::{Engine, KvStore, KvTypes, Shared, run_blocking};
-use crate::disk::{Disk, StoreError};
+use crate::disk::{Disk, StoreError, guarded};
 use crate::files::TempFile;
 
 /// The number of unsaved bytes at which changes are written to the state file as one batch.
@@ -38,7 +38,9 @@ impl Shared {
         let events = durable.then(|| current.events.clone());
         drop(current);
         let summary = events.map(|events| events.into_summary());
-        disk.save(&changes, applied, &engine, summary.as_ref())
+        guarded(&self.failure, || {
+            disk.save(&changes, applied, &engine, summary.as_ref())
+        })
     }
 
     /// Builds a snapshot while entries continue to be applied.
@@ -46,17 +48,17 @@ impl Shared {
         // Sync most of the file without holding the database lock, so that the durable commit below
         // is short.
         let file = self.disk().file()?;
-        file.map_or(Ok(()), |file| file.sync_data())?;
+        file.map_or(Ok(()), |file| file.sync_data())
+            .map_err(redb::StorageError::Io)?;
         let copy = {
             let disk = self.disk();
             self.flush(&disk, true)?;
             disk.copy()?
         };
         let unfinished = self.files.begin()?;
+        let (index, engine) = (copy.applied().index, Engine::read(copy.engine())?);
         let bytes = copy.write(&self.limits, &mut BufWriter::new(&unfinished.file))?;
-        self.files.publish(&unfinished, copy.applied().index)?;
-        let engine = Engine::read(&copy.engine)?;
-        drop(copy);
+        self.files.publish(&unfinished, index)?;
         self.disk().compact_if_sparse(bytes)?;
         self.snapshot(engine, unfinished.file.try_clone()?)
     }
@@ -69,7 +71,7 @@ impl Drop for Shared {
         if !self.state.is_poisoned()
             && let Err(error) = self.flush(&self.disk(), true)
         {
-            tracing::debug!(%error, "the state was not saved on close");
+            self.failure.set(error);
         }
     }
 }
@@ -98,6 +100,12 @@ impl KvStore {
     pub(crate) fn bind(&self, directory: u128) -> Result<bool, StoreError> {
         let is_empty = self.applied_index() == 0;
         self.shared.disk().bind(directory, is_empty)
+    }
+
+    /// Returns false if the state has data, and is tied to another log than the one with this ID.
+    pub(crate) fn belongs_to(&self, directory: Option<u128>) -> Result<bool, StoreError> {
+        let bound = self.shared.disk().directory()?;
+        Ok(self.applied_index() == 0 || bound.is_none() || bound == directory)
     }
 
     /// Returns the size of the current snapshot in bytes, or 0.

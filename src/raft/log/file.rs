@@ -4,14 +4,13 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
-use redb::Database;
-
 use super::disk::{self, Commit, Write};
 use super::error::{CorruptionLocation, OpenError};
 use super::open::record;
 use super::receipt::{Receipt, Serial};
 use super::seal::seal;
 use super::sweep::Sweep;
+use crate::durable::OpenDatabase;
 
 /// This much unused space is tolerated without a compaction.
 const SLACK_BYTES: u64 = 16 << 20;
@@ -20,14 +19,14 @@ const COMPACT_BYTES_MAX: u64 = 64 << 20;
 
 /// The database. Only compaction needs exclusive access.
 #[derive(Clone, Debug)]
-pub(super) struct Db(Arc<RwLock<Database>>);
+pub(super) struct Db(Arc<RwLock<OpenDatabase>>);
 
 impl Db {
-    pub(super) fn new(db: Database) -> Self {
+    pub(super) fn new(db: OpenDatabase) -> Self {
         Db(Arc::new(RwLock::new(db)))
     }
 
-    pub(super) fn get(&self) -> RwLockReadGuard<'_, Database> {
+    pub(super) fn get(&self) -> RwLockReadGuard<'_, OpenDatabase> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 }

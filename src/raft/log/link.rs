@@ -11,6 +11,7 @@ use tokio::sync::{oneshot, watch};
 use super::disk::{self, Write};
 use super::seal::seal;
 use super::{RedbLog, Shared, State, lock, next};
+use crate::durable::DiskFailure;
 use crate::history::LogPosition;
 use crate::latency::Latency;
 use crate::ledger::Ledger;
@@ -35,6 +36,8 @@ pub(crate) trait LogLink: Send + Sync + RefUnwindSafe {
     fn overlap_writes(&self) -> Unflushed;
     /// Reports the duration of each durable commit from now on.
     fn report_commits(&self, latency: Arc<Latency>);
+    /// Returns the handle through which the log reports that it has failed.
+    fn disk_failure(&self) -> DiskFailure;
 }
 
 /// Tracks the appends that were reported to openraft as durable but have not reached the disk yet.
@@ -134,6 +137,10 @@ impl<C: RaftTypeConfig> LogLink for Link<C> {
         if let Some(log) = self.log.upgrade() {
             log.times.latency.get_or_init(|| latency);
         }
+    }
+
+    fn disk_failure(&self) -> DiskFailure {
+        lock(&self.state).failed.clone()
     }
 
     fn overlap_writes(&self) -> Unflushed {

@@ -12,11 +12,13 @@ use serde::de::DeserializeOwned;
 use super::disk::{self, CLUSTER, COMMITTED, Commit, FORMAT, LEDGER, NODE, PURGED, VOTE, Write};
 use super::error::{CorruptionLocation, OpenError};
 use super::link::LEDGER_VERSION;
+use super::receipt::Receipt;
 use super::seal::{CHECKSUM_BYTES, UnsealError, seal, unseal};
 use super::sizes::Sizes;
 use super::sweep::Sweep;
 use super::tail::Tail;
 use crate::PeerIdentity;
+use crate::durable::{begin_database, is_damage};
 use crate::history::LogPosition;
 use crate::ledger::Ledger;
 
@@ -51,61 +53,16 @@ impl<C: RaftTypeConfig> Contents<C> {
     }
 }
 
-/// Creates a directory and its missing parents, so that they survive a power loss.
-///
-/// # Errors
-/// Any file system error.
-pub fn create_directory(path: &Path) -> io::Result<()> {
-    let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
-    let missing = path.ancestors().take_while(is_missing).count();
-    fs::create_dir_all(path)?;
-    path.ancestors().take(missing).try_for_each(sync_name)
-}
-
-/// Makes the creation, renaming or removal of `path` durable.
-///
-/// # Errors
-/// Any file system error.
-pub fn sync_name(path: &Path) -> io::Result<()> {
-    if cfg!(unix) {
-        let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
-        fs::File::open(parent.unwrap_or(Path::new(".")))?.sync_all()?;
-    }
-    Ok(())
-}
-
-/// Atomically creates an empty database at `path`, unless the file exists.
-///
-/// redb initializes a new file in two steps, and a crash between them would leave a file that looks
-/// corrupt.
-///
-/// # Errors
-/// Any file system error.
-pub fn begin_database(path: &Path) -> io::Result<()> {
-    if path.try_exists()? {
-        return Ok(());
-    }
-    let unfinished = path.with_extension("unfinished");
-    let _ = fs::remove_file(&unfinished);
-    let begun = Builder::new().create(&unfinished);
-    drop(begun.map_err(|error| match error {
-        DatabaseError::Storage(StorageError::Io(error)) => error,
-        error => io::Error::other(error),
-    })?);
-    fs::rename(&unfinished, path)?;
-    // Sync the file's directory entry, or a power loss could remove the file and the vote in it.
-    // The directory may be new too, so its own entry is synced next.
-    sync_name(path)?;
-    if let Some(directory) = path.parent() {
-        // Ignore errors, because the directory's parent need not be readable.
-        let _ = sync_name(directory);
-    }
-    Ok(())
-}
-
 /// Opens or creates the database file.
 pub(super) fn open_path(path: &Path) -> Result<Database, OpenError> {
     begin_database(path).map_err(OpenError::Io)?;
+    // redb would start a new database in an empty file.
+    if fs::metadata(path)?.len() == 0 && Receipt::beside(path)?.read().is_some() {
+        return Err(corrupt(
+            CorruptionLocation::File,
+            "it is truncated to 0 bytes",
+        ));
+    }
     checked(|| builder(true).create(path)).map_err(|what| {
         let found = catch_unwind(AssertUnwindSafe(|| {
             let database = builder(false).open(path).ok()?;
@@ -152,9 +109,7 @@ fn checked(open: impl FnOnce() -> Result<Database, DatabaseError>) -> Result<Dat
             let text = format!("the log is intact, but has the older redb file format {version}");
             Err(io::Error::new(io::ErrorKind::Unsupported, text).into())
         }
-        Ok(Err(DatabaseError::Storage(StorageError::Io(error))))
-            if error.kind() != std::io::ErrorKind::InvalidData =>
-        {
+        Ok(Err(DatabaseError::Storage(StorageError::Io(error)))) if !is_damage(&error) => {
             Err(OpenError::Io(error))
         }
         Ok(Err(DatabaseError::Storage(StorageError::Backend(error)))) => {
@@ -311,7 +266,7 @@ pub(super) fn record<T: DeserializeOwned>(
 
 fn failed(error: impl Into<redb::Error>) -> OpenError {
     match error.into() {
-        redb::Error::Io(error) => OpenError::Io(error),
+        redb::Error::Io(error) if !is_damage(&error) => OpenError::Io(error),
         error => corrupt(CorruptionLocation::File, error),
     }
 }

@@ -209,7 +209,6 @@ impl Core {
 
     fn fail(&mut self, error: &redb::Error) {
         let why = error.to_string();
-        tracing::warn!(%why, "the log cannot be written: this node stops");
         self.observer.on_failed(&why);
         self.failed = Some(why);
     }

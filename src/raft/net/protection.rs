@@ -131,7 +131,8 @@ impl<C: RaftTypeConfig> Shared<C> {
 }
 
 /// While this node leads, distributes its records of the nodes' data directories (the ledger) to
-/// its peers. Shuts Raft down if a peer refuses this node's data.
+/// its peers. Shuts Raft down if a peer refuses this node's data, or if the log fails. openraft
+/// would notice that only at its next write.
 pub(super) async fn supervise<C: RaftTypeConfig>(
     net: RaftNet<C>,
     identifier: Arc<Identifier>,
@@ -140,6 +141,7 @@ pub(super) async fn supervise<C: RaftTypeConfig>(
     tokio::select! {
         () = gossip(&net.shared, &identifier, &raft) => {}
         _ = net.refused() => drop(raft.shutdown().await),
+        _ = net.shared.log_failure.wait() => drop(raft.shutdown().await),
     }
 }
 

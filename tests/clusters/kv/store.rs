@@ -373,3 +373,50 @@ fn store_fails_to_open_with_mismatched_node_id_or_limits() {
     assert!(matches!(other, Err(StoreError::Limits { found }) if *found == Limits::default()));
     drop(open(directory.path()).unwrap());
 }
+
+/// Writes a row of a closed state file with valid page checksums, and returns the old row.
+fn swap_row<K: redb::Key + 'static>(
+    directory: &Path,
+    table: &str,
+    key: K::SelfType<'_>,
+    value: &[u8],
+) -> Vec<u8> {
+    let db = redb::Database::open(directory.join("state/state.redb")).unwrap();
+    let transaction = db.begin_write().unwrap();
+    let mut table = transaction
+        .open_table(redb::TableDefinition::<K, &[u8]>::new(table))
+        .unwrap();
+    let old = table.insert(key, value).unwrap().unwrap().value().to_vec();
+    drop(table);
+    transaction.commit().unwrap();
+    old
+}
+
+/// redb gives a damaged page a new checksum when another row in that page changes.
+#[test]
+fn damage_under_a_valid_page_checksum_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path();
+    block_on(open(path).unwrap().apply((0..=20).map(numbered))).unwrap();
+    let mut row = swap_row::<&[u8]>(path, "records", b"key-1", b"");
+    row[5] ^= 1;
+    swap_row::<&[u8]>(path, "records", b"key-1", &row);
+    let opened = open(path);
+    assert!(
+        matches!(opened, Err(StoreError::Damaged { .. })),
+        "{opened:?}"
+    );
+}
+
+#[test]
+fn state_opens_after_an_earlier_release_wrote_without_updating_its_digest() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path();
+    block_on(open(path).unwrap().apply((0..=20).map(numbered))).unwrap();
+    let outdated = swap_row::<&str>(path, "meta", "digest", b"");
+    block_on(open(path).unwrap().apply((21..=30).map(numbered))).unwrap();
+    swap_row::<&str>(path, "meta", "digest", &outdated);
+    let mut store = open(path).unwrap();
+    assert_applied(&store, 30);
+    block_on(store.build_snapshot()).unwrap();
+}

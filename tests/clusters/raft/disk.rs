@@ -306,3 +306,35 @@ fn r14_log_opens_consistent_or_fails_if_disk_ignores_fsync() {
     }
     println!("{older} older, {refused} refused");
 }
+
+/// The entries exceed both caches of the log, so some are read from the file.
+#[test]
+fn r14_damage_to_an_open_log_stops_it_and_names_the_file() {
+    use std::io::{Seek, SeekFrom, Write};
+    block_on(async {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("log.redb");
+        let mut log = RedbLog::<Types>::open(&path, &identity(1)).unwrap();
+        for mut entry in (0..56).map(entry) {
+            entry.payload = openraft::EntryPayload::Normal("x".repeat(1_000_000));
+            log.blocking_append([entry]).await.unwrap();
+        }
+        let bytes = std::fs::read(&path).unwrap();
+        let mut file = std::fs::File::options().write(true).open(&path).unwrap();
+        for at in (0..bytes.len())
+            .step_by(500_000)
+            .filter(|at| bytes[*at] == b'x')
+        {
+            file.seek(SeekFrom::Start(at as u64)).unwrap();
+            file.write_all(b"y").unwrap();
+        }
+        let error = log
+            .try_get_log_entries(..)
+            .await
+            .map(drop)
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains("log.redb is damaged in entry"), "{error}");
+        assert_stopped(&mut log).await;
+    });
+}
