@@ -60,6 +60,24 @@ step_tcp() {
     tests/shell/tcp_suites.sh | sed -n 's/^test result/= &/p'
 }
 
+# The operator tests of the store and the chain, in secure mode.
+step_cluster_keys() {
+    local program
+    need_apt curl curl
+    CLUSTER_KEYS=1 timeout 1500 cargo test --test kv --test chain -- --skip sim:: \
+        {cluster,directories,failover,members,operations,progress,recovery,wrong_data}::
+    cargo build --bin aqueduct
+    for program in kv chain; do
+        timeout 300 tests/shell/kv_with_keys.sh $program target/debug/aqueduct | sed 's/^/= /'
+    done
+}
+
+step_bad_disks() {
+    need_apt mkfs.ext4 e2fsprogs
+    cargo build --bin aqueduct
+    timeout 900 tests/shell/kv_bad_disk.sh target/debug/aqueduct | sed 's/^/= /'
+}
+
 step_chain_mutations() { tests/shell/chain_mutations.sh | sed 's/^/= /'; }
 
 step_chain_kills() {

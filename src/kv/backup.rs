@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use aqueduct_raft::sync_name;
 
 use super::limits::Limits;
-use super::snapshot::{SnapshotError, read_snapshot};
+use super::snapshot::{SnapshotError, read_position, read_snapshot};
 use super::state::StateMachine;
 
 const MAGIC: &[u8; 4] = b"AQKB";
@@ -88,6 +88,12 @@ fn read_header(input: &mut impl Read) -> Result<Option<u128>, BackupError> {
     Ok(Some(id).filter(|id| *id != 0))
 }
 
+/// Returns the founding ID and the revision of a backup.
+fn origin(mut file: &File) -> Result<(Option<u128>, u64), BackupError> {
+    file.rewind()?;
+    Ok((read_header(&mut file)?, read_position(&mut file)?.index))
+}
+
 /// A backup that is being written. It replaces its destination only once it is complete.
 #[derive(Debug)]
 pub(super) struct Draft {
@@ -99,7 +105,8 @@ pub(super) struct Draft {
 impl Draft {
     /// Fails if the destination exists and is neither empty nor a backup.
     pub(super) fn create(destination: &Path) -> io::Result<Self> {
-        if let Ok(metadata) = fs::metadata(destination) {
+        if destination.try_exists()? {
+            let metadata = fs::metadata(destination)?;
             let mut magic = Vec::new();
             if metadata.is_file() {
                 File::open(destination)?.take(4).read_to_end(&mut magic)?;
@@ -123,6 +130,28 @@ impl Draft {
         self.file.rewind()?;
         read_header(&mut self.file)?;
         Ok(super::snapshot::verify_snapshot(&mut self.file)?.index)
+    }
+
+    /// Fails if the destination holds a backup that this one is not known to continue.
+    pub(super) fn check_is_successor(&self) -> io::Result<()> {
+        let old = match File::open(&self.destination) {
+            Ok(old) if old.metadata()?.len() > 0 => old,
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => return Ok(()),
+        };
+        let (cluster, revision) = origin(&self.file).map_err(io::Error::other)?;
+        let why = match origin(&old) {
+            Err(error) => format!("it holds a backup that cannot be compared ({error})"),
+            Ok((old @ Some(_), _)) if old != cluster => {
+                "it holds a backup of another cluster, or from before a restore".to_owned()
+            }
+            Ok((_, old)) if old > revision => {
+                format!("it holds revision {old}, and the node has only revision {revision}")
+            }
+            Ok(_) => return Ok(()),
+        };
+        let text = format!("{why}, so it is not replaced; move it away, or choose another name");
+        Err(io::Error::new(io::ErrorKind::AlreadyExists, text))
     }
 
     /// Moves the file to its destination, durably.

@@ -4,6 +4,7 @@ mod addresses;
 mod backup;
 mod lease;
 mod members;
+mod probe;
 mod router;
 mod sequence;
 
@@ -23,6 +24,7 @@ use super::protocol::{
     Consistency, Found, Query, READ, RENEW, Read, Renew, WATCH, WRITE, Watch, Written,
 };
 pub use lease::{Lease, LockGuard};
+pub use probe::Probe;
 use router::{Router, Target};
 use sequence::SequenceWindow;
 
@@ -38,9 +40,10 @@ pub struct ClientConfig {
     pub cluster: u128,
     /// The total timeout of a call, including retries. Default 10 s.
     pub timeout: Duration,
-    /// The timeout of one attempt. Default 1 s. It doubles within a call whenever an attempt times
-    /// out. A read can be served by any node, so its first attempts are shorter, starting at a
-    /// quarter of this timeout.
+    /// How long one attempt may make no progress. Default 1 s. It doubles within a call whenever an
+    /// attempt times out. A read can be served by any node, so its first attempts are shorter,
+    /// starting at a quarter of this timeout. A write waits for as long as its node is heard from
+    /// and no other node leads.
     #[doc(alias = "attempt_timeout")]
     pub attempt: Duration,
     /// The node to try first for reads and watches. The default is the last known leader. Every

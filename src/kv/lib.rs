@@ -63,7 +63,7 @@ mod transfer;
 pub use access::Access;
 pub use answer::{Answer, Change, OpAnswer, Refusal, Versioned};
 pub use backup::{Backup, BackupError, read_backup};
-pub use client::{ClientConfig, KvClient, KvError, Lease, LockGuard, WriteOnce};
+pub use client::{ClientConfig, KvClient, KvError, Lease, LockGuard, Probe, WriteOnce};
 pub use clock::{ExpiryId, LeaseClock, NotHeld, Renewal, SESSION_TTL};
 pub use command::{Cmd, Compare, Expect, Op, Request, Txn};
 pub use config::{NodeConfig, NodeError};
@@ -76,7 +76,7 @@ pub use machine::{KvStore, KvTypes};
 pub use node::KvNode;
 pub use protocol::{Consistency, Found, NodeReport, NodeStatus, PeerProblem};
 pub use recipe::{LockState, Mutex};
-pub use restore::{RestoreError, Restored, recover, restore};
+pub use restore::{RecoverOptions, RestoreError, Restored, recover, recover_with, restore};
 pub use snapshot::{
     SnapshotError, SnapshotWriter, read_snapshot, read_snapshot_head, write_snapshot,
 };

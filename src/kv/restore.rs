@@ -1,17 +1,17 @@
 //! Starts a new cluster from a backup, or from one surviving node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use aqueduct_net::system_clock;
-use aqueduct_raft::{PeerIdentity, RedbLog, create_directory, sync_name};
+use aqueduct_raft::{DiskFailure, PeerIdentity, RedbLog, create_directory, sync_name};
 use openraft::storage::RaftLogStorage;
 use openraft::{RaftLogReader, Vote};
 
 use super::backup::{Backup, BackupError, Draft, header, read_backup};
-use super::client::{ClientConfig, KvClient};
+use super::client::{ClientConfig, KvClient, Probe};
 use super::config::{NodeConfig, NodeError, raft};
 use super::directory::{self, LOG, STATE, UNFINISHED};
 use super::files::CURRENT;
@@ -60,6 +60,27 @@ pub enum RestoreError {
     /// An I/O error.
     #[error(transparent)]
     Io(#[from] io::Error),
+    /// A member could not be asked, so it may be running or have newer data. Nothing was written.
+    /// See [`RecoverOptions`].
+    #[error("cannot tell whether node {id} at {address} is running or has newer data: {why}")]
+    Unchecked {
+        /// The member's ID.
+        id: u64,
+        /// The address that was tried.
+        address: String,
+        /// Why it gave no status.
+        why: String,
+    },
+}
+
+/// How [`recover_with`] checks the other members.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct RecoverOptions {
+    /// The settings of the connections to them. A cluster with keys needs secure mode.
+    pub transport: aqueduct_proto::Config,
+    /// The IDs of members that are lost for good, and so need not answer. An answer still counts.
+    pub lost: Vec<u64>,
 }
 
 /// The result of [`restore`] or [`recover`].
@@ -74,6 +95,8 @@ pub struct Restored {
     pub records: usize,
     /// The voters of the new cluster.
     pub members: BTreeMap<u64, String>,
+    /// After a recovery, the old members whose data was not compared, because they were not running.
+    pub not_compared: Vec<u64>,
 }
 
 /// Creates the data directory of the first node of a new cluster from a backup.
@@ -95,8 +118,9 @@ pub async fn restore(
     members: BTreeMap<u64, String>,
 ) -> Result<Restored, RestoreError> {
     let content = load(backup, config)?;
-    let exists = |name| config.folder.join(name).exists();
-    if !exists(UNFINISHED) && (exists(LOG) || exists(STATE)) {
+    let exists = |name| config.folder.join(name).try_exists();
+    // An interrupted restore may be replaced. An interrupted recovery holds the node's own data.
+    if exists(SAVED)? || (!exists(UNFINISHED)? && (exists(LOG)? || exists(STATE)?)) {
         return Err(RestoreError::NotEmpty(config.folder.clone()));
     }
     install(content, config, members).await
@@ -113,7 +137,8 @@ pub async fn restore(
 ///
 /// # Errors
 /// See [`RestoreError`]. Leave the other survivors running: this asks them whether recovery is
-/// needed, and whether one of them has newer data.
+/// needed, and whether one of them has newer data. It fails unless each other member answers, or its
+/// host reports that nothing listens there. For keys or lost hosts, use [`recover_with`].
 ///
 /// # Cancel safety
 /// A node refuses to start in a directory whose recovery was interrupted. Repeat the call.
@@ -121,19 +146,47 @@ pub async fn recover(
     config: &NodeConfig,
     members: Option<BTreeMap<u64, String>>,
 ) -> Result<Restored, RestoreError> {
+    recover_with(config, members, &RecoverOptions::default()).await
+}
+
+/// Like [`recover`], with options.
+///
+/// # Errors
+/// As [`recover`].
+///
+/// # Cancel safety
+/// As [`recover`].
+pub async fn recover_with(
+    config: &NodeConfig,
+    members: Option<BTreeMap<u64, String>>,
+    options: &RecoverOptions,
+) -> Result<Restored, RestoreError> {
     let saved = config.folder.join(SAVED);
-    let is_resumed = saved.exists() && config.folder.join(UNFINISHED).exists();
-    let content = if is_resumed {
-        load(&saved, config)?
+    let is_resumed = saved.try_exists()? && config.folder.join(UNFINISHED).try_exists()?;
+    // The open log keeps the node from starting, and taking writes, during the checks.
+    let (content, lock) = if is_resumed {
+        (load(&saved, config)?, None)
     } else {
-        salvage(config).await?
+        let (content, log) = salvage(config).await?;
+        (content, Some(log))
     };
     let mut old = members_of(&content.state).map_err(NodeError::from)?;
     let alone = old.remove_entry(&config.id).into_iter().collect();
     let members = members.unwrap_or(alone);
     check_member(config, &members)?;
+    // Check a repeated recovery too, because the cluster may have returned in between.
+    let moved = config
+        .moved
+        .iter()
+        .chain(&members)
+        .filter(|(id, _)| old.contains_key(id));
+    let others = old
+        .iter()
+        .chain(moved)
+        .map(|(id, at)| (*id, at.as_str()))
+        .collect();
+    let not_compared = check_needed(config, options, others, &content).await?;
     if !is_resumed {
-        check_needed(config, old, content.state.applied()).await?;
         let draft = Draft::create(&saved)?;
         let mut out = BufWriter::new(&draft.file);
         out.write_all(&header(content.founding_id))?;
@@ -141,9 +194,13 @@ pub async fn recover(
         drop(out);
         draft.publish()?;
     }
+    drop(lock);
     let restored = install(content, config, members).await?;
     fs::remove_file(saved)?;
-    Ok(restored)
+    Ok(Restored {
+        not_compared,
+        ..restored
+    })
 }
 
 fn load(path: &Path, config: &NodeConfig) -> Result<Backup, RestoreError> {
@@ -157,12 +214,18 @@ fn load(path: &Path, config: &NodeConfig) -> Result<Backup, RestoreError> {
 
 /// Returns the state after applying all entries of the log. This includes entries that this node
 /// does not know to be committed, because the leader may have acknowledged them to a client.
-async fn salvage(config: &NodeConfig) -> Result<Backup, RestoreError> {
+async fn salvage(config: &NodeConfig) -> Result<(Backup, RedbLog<KvTypes>), RestoreError> {
     let no_data = || RestoreError::NoData(config.folder.clone());
-    if !config.folder.join(LOG).exists() {
+    if !config.folder.join(LOG).try_exists()? {
         return Err(no_data());
     }
     let (store, mut log) = directory::open(config)?;
+    if !store
+        .belongs_to(log.directory_id())
+        .map_err(NodeError::from)?
+    {
+        return Err(NodeError::Mismatched.into());
+    }
     let next = directory::reconcile(&store, &mut log).await?;
     let entries = log.try_get_log_entries(next..).await.map_err(raft)?;
     let state = store.preview(entries).map_err(NodeError::from)?;
@@ -170,31 +233,53 @@ async fn salvage(config: &NodeConfig) -> Result<Backup, RestoreError> {
         return Err(no_data());
     }
     let founding_id = log.founding_id();
-    Ok(Backup { founding_id, state })
+    Ok((Backup { founding_id, state }, log))
 }
 
+/// Asks the other members at each of their addresses, and returns those that are not running.
 async fn check_needed(
     config: &NodeConfig,
-    others: BTreeMap<u64, String>,
-    last: Position,
-) -> Result<(), RestoreError> {
-    let client = KvClient::without_session(Vec::new(), ClientConfig::new(config.cluster));
-    let client = client.map_err(io::Error::other)?;
-    let mut newer = None;
+    options: &RecoverOptions,
+    others: BTreeSet<(u64, &str)>,
+    ours: &Backup,
+) -> Result<Vec<u64>, RestoreError> {
+    let mut client = ClientConfig::new(config.cluster);
+    client.transport = options.transport.clone();
+    let client = KvClient::without_session(Vec::new(), client).map_err(io::Error::other)?;
+    let mut absent = BTreeSet::from_iter(others.iter().map(|(id, _)| *id));
+    let (last, mut newer, mut unchecked) = (ours.state.applied(), None, None);
     for (id, address) in others {
-        let Ok(report) = client.report(&address).await else {
-            continue;
+        let report = match client.probe(address).await {
+            Probe::Closed => continue,
+            Probe::Running(_) => client.report(address).await.map_err(|it| it.to_string()),
+            Probe::Unreachable(why) | Probe::Refused(why) => Err(why),
+        };
+        let report = match report {
+            Ok(report) => report,
+            Err(_) if options.lost.contains(&id) => continue,
+            Err(why) => {
+                let address = address.to_owned();
+                unchecked.get_or_insert(RestoreError::Unchecked { id, address, why });
+                continue;
+            }
         };
         let status = report.status;
-        let theirs = (report.last_log_term, status.last_log_index.unwrap_or(0));
-        if status.id == id && status.leader == Some(id) && status.has_quorum {
-            return Err(RestoreError::ClusterIsRunning(id));
+        if status.id != id && report.founding_id != ours.founding_id {
+            continue;
         }
-        if status.id == id && theirs > (last.term, last.index) {
-            newer = newer.max(Some((theirs, id)));
+        absent.remove(&status.id);
+        if status.leader == Some(status.id) && status.has_quorum {
+            return Err(RestoreError::ClusterIsRunning(status.id));
+        }
+        let theirs = (report.last_log_term, status.last_log_index.unwrap_or(0));
+        if theirs > (last.term, last.index) {
+            newer = newer.max(Some((theirs, status.id)));
         }
     }
-    newer.map_or(Ok(()), |(_, id)| Err(RestoreError::NewerSurvivor(id)))
+    let refusal = newer
+        .map(|(_, id)| RestoreError::NewerSurvivor(id))
+        .or(unchecked);
+    refusal.map_or(Ok(Vec::from_iter(absent)), Err)
 }
 
 fn check_member(config: &NodeConfig, members: &BTreeMap<u64, String>) -> Result<(), RestoreError> {
@@ -227,7 +312,8 @@ async fn install(
 
     write_state(&state, &config.folder.join(STATE))?;
     let me = PeerIdentity::of(config.cluster, &config.id).map_err(NodeError::from)?;
-    KvStore::open(config.folder.join(STATE), &me, config.limits).map_err(NodeError::from)?;
+    let store =
+        KvStore::open(config.folder.join(STATE), &me, config.limits).map_err(NodeError::from)?;
     let log = RedbLog::<KvTypes>::open(config.folder.join(LOG), &me);
     let mut log = log.map_err(NodeError::from)?;
     log.reconcile(Some(last)).await.map_err(raft)?;
@@ -235,7 +321,11 @@ async fn install(
         .await
         .map_err(raft)?;
     log.supersede(founding_id).await?;
-    drop(log);
+    let disks = [store.disk_failure(), log.disk_failure()];
+    drop((store, log));
+    if let Some(why) = disks.iter().find_map(DiskFailure::get) {
+        return Err(io::Error::other(why).into());
+    }
 
     fs::remove_file(&marker)?;
     sync_name(&marker)?;
@@ -244,6 +334,7 @@ async fn install(
         revision: at.index,
         records: state.records(),
         members,
+        not_compared: Vec::new(),
     })
 }
 

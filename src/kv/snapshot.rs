@@ -256,6 +256,11 @@ pub fn read_snapshot_head(
     Ok((applied, loader.state.engine().clone()))
 }
 
+/// Reads only a snapshot's log position.
+pub(super) fn read_position(input: &mut impl Read) -> Result<Position, SnapshotError> {
+    Reader::new(input).head()
+}
+
 /// Checks a snapshot's framing and checksum without loading it, and returns its position.
 pub(super) fn verify_snapshot(input: &mut impl Read) -> Result<Position, SnapshotError> {
     /// Exceeds the size of any item, because a request has at most 4 MiB.

@@ -42,6 +42,8 @@ prints '*aqueduct_kv_records 3*# EOF* 200' http /metrics
 echo "reads, writes, leases and HTTP work"
 
 stop 3
+eventually kv health
+refuses '*the cluster is working*' local_kv recover --id 3 --data n3
 refuses '*n3 belongs to node 3, not to node 4*' local_kv node --id 4 --listen "$(at 4)" --data n3
 rm -r n3
 refuses '*empty or new*`kv replace-member 3`*' local_kv node --id 3 --listen "$(at 3)" --data n3

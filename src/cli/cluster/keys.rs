@@ -34,6 +34,33 @@ impl ClientKeys {
     }
 }
 
+/// The flags of [`ClientKeys`], for a command that also runs with neither `--key` nor `--insecure`.
+#[derive(Args)]
+pub(crate) struct OptionalKeys {
+    // `--key` is an alias, because `aqueduct` makes a flag of that name or `--insecure` mandatory.
+    /// Ask the other members with this private key, such as the node's own
+    #[arg(long, visible_alias = "key", value_name = "FILE", requires = "peer")]
+    key_file: Option<PathBuf>,
+    /// Comma-separated files of the other members' public keys
+    #[arg(
+        long,
+        value_name = "FILES",
+        value_delimiter = ',',
+        requires = "key_file"
+    )]
+    peer: Vec<PathBuf>,
+    /// Ask the other members without keys, which is the default
+    #[arg(long, conflicts_with_all = ["key_file", "peer"])]
+    insecure: bool,
+}
+
+impl OptionalKeys {
+    pub(crate) fn config(self) -> Result<Config, KeyError> {
+        let OptionalKeys { key_file, peer, .. } = self;
+        ClientKeys { key_file, peer }.config()
+    }
+}
+
 #[derive(Args)]
 pub(crate) struct NodeKeys {
     /// Encrypt and authenticate with this private key

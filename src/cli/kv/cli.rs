@@ -7,7 +7,7 @@ use std::time::Duration;
 use aqueduct_kv::{ClientConfig, Consistency, KvClient, KvError};
 use clap::{Args, Parser, Subcommand};
 
-use crate::cluster::keys::{ClientKeys, NodeKeys};
+use crate::cluster::keys::{ClientKeys, NodeKeys, OptionalKeys};
 use crate::cluster::timing::Timing;
 
 /// The cluster ID that all nodes and clients of this program use.
@@ -351,7 +351,8 @@ pub(crate) enum Members {
 
 #[derive(Subcommand)]
 pub(crate) enum Recovery {
-    /// Write a backup of the running cluster to a file
+    /// Write a backup of the running cluster to a file. Replaces only an earlier backup of the same
+    /// cluster
     Backup {
         file: PathBuf,
         #[command(flatten)]
@@ -378,6 +379,12 @@ pub(crate) enum Recovery {
         /// empty. By default, the recovered node is the only member
         #[arg(long, value_delimiter = ',')]
         join: Vec<String>,
+        /// The IDs of members that are lost for good. Any other member that cannot be asked stops
+        /// the recovery, unless its host reports that it is not running
+        #[arg(long, value_name = "IDS", value_delimiter = ',')]
+        lost: Vec<u64>,
+        #[command(flatten)]
+        keys: OptionalKeys,
     },
 }
 

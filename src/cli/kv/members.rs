@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::time::Duration;
 
-use aqueduct_kv::{Consistency, KvClient, NodeStatus};
+use aqueduct_kv::{Consistency, KvClient, NodeStatus, Probe};
 use serde_json::json;
 
 use super::cli::{Members, Nodes, check_address};
@@ -83,13 +83,23 @@ impl Cluster {
         Err("no node in --nodes is up to date".into())
     }
 
+    /// Returns the ID of the node that runs at `address`. Fails if one runs there but cannot be
+    /// asked.
+    async fn running_at(&self, address: &str) -> Result<Option<u64>, String> {
+        match self.client.probe(address).await {
+            Probe::Running(status) => Ok(Some(status.id)),
+            Probe::Closed | Probe::Unreachable(_) => Ok(None),
+            Probe::Refused(why) => Err(format!("cannot tell which node runs at {address}: {why}")),
+        }
+    }
+
     /// Fails if a node with another ID responds at `address`. No response is not an error, because
     /// the node may be started later.
     async fn check_destination(&self, id: u64, address: &str) -> Done {
         check_address(address)?;
-        match self.client.status(address).await {
-            Ok(there) if there.id != id => {
-                Err(format!("{address} is node {}, not node {id}", there.id).into())
+        match self.running_at(address).await? {
+            Some(there) if there != id => {
+                Err(format!("{address} is node {there}, not node {id}").into())
             }
             _ => Ok(()),
         }
@@ -190,7 +200,7 @@ impl Cluster {
         ))?;
         self.check_destination(id, &address).await?;
         if let Some(old) = old.filter(|old| **old != address)
-            && self.client.status(old).await.is_ok_and(|it| it.id == id)
+            && self.running_at(old).await? == Some(id)
         {
             return Err(format!("node {id} is still running at {old}; stop it first").into());
         }

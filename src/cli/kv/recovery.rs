@@ -1,6 +1,8 @@
 //! Commands that back up, restore and recover a cluster.
 
-use aqueduct_kv::{NodeConfig, NodeError, RestoreError, Restored, recover, restore};
+use aqueduct_kv::{
+    NodeConfig, NodeError, RecoverOptions, RestoreError, Restored, recover_with, restore,
+};
 use aqueduct_raft::OpenError;
 use serde_json::json;
 
@@ -35,12 +37,24 @@ pub(crate) async fn run(command: Recovery, out: Output) -> Done {
             let restored = restore(&file, &config(&directory), parse_members(&join)?).await?;
             report(&restored, directory.id, out)
         }
-        Recovery::Recover { directory, join } => {
+        Recovery::Recover {
+            directory,
+            join,
+            lost,
+            keys,
+        } => {
+            let mut options = RecoverOptions::default();
+            (options.transport, options.lost) = (keys.config()?, lost);
             let members = Some(parse_members(&join)?).filter(|members| !members.is_empty());
-            match recover(&config(&directory), members).await {
+            match recover_with(&config(&directory), members, &options).await {
                 Err(RestoreError::Node(NodeError::Log(OpenError::InUse))) => {
                     Err(format!("node {} is running; stop it first", directory.id).into())
                 }
+                Err(error @ RestoreError::Unchecked { id, .. }) => Err(format!(
+                    "{error}. Nothing was changed. If the cluster has keys, give --key and --peer. \
+                     If that node is lost for good, add --lost {id}"
+                )
+                .into()),
                 recovered => report(&recovered?, directory.id, out),
             }
         }
@@ -55,6 +69,11 @@ fn report(restored: &Restored, id: u64, out: Output) -> Done {
         members,
         ..
     } = restored;
+    for id in &restored.not_compared {
+        out.warn(&format!(
+            "node {id} did not answer, so its data was not compared. Keep any that is left"
+        ));
+    }
     let join = format_members(members);
     let others = match members.len() {
         1 => "add members with `kv add-learner`",

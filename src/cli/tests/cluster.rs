@@ -1,10 +1,13 @@
+use std::fs::{self, File};
+use std::io::Write;
+use std::process::Command;
 use std::time::Duration;
 
 use aqueduct_testkit::relay::{Impairments, Relay};
 
 use crate::namespace::{add_address, enter, set_firewall};
-use crate::process::{Process, Sandbox};
-use crate::store::free_addresses;
+use crate::process::{CLIENT, Process, Sandbox};
+use crate::store::{Store, free_addresses};
 
 /// Starts two nodes with an RTT of 80 ms between them. Returns their processes, the relays that add
 /// the delay, and the addresses for `--nodes`.
@@ -79,4 +82,149 @@ fn cluster_survives_a_blocked_flow() {
     set_firewall("udp sport { 7001, 7002 } udp dport { 7001, 7002 } drop");
     run("put color blue").expect(0, "");
     assert_eq!(run("get color --raw").expect(0, ""), "blue");
+}
+
+#[test]
+fn recovery_is_refused_while_a_member_cannot_be_asked() {
+    let sandbox = Sandbox::new();
+    let at = Vec::from_iter(free_addresses(12_000).take(2));
+    let [first, second] = [(1, "server"), (2, "client")].map(|(id, key)| {
+        sandbox.start(&format!(
+            "kv node --id {id} --listen {} --join 1={},2={} --data n{id} --key {key} \
+             --node-key 1=server.pub,2=client.pub",
+            at[id - 1],
+            at[0],
+            at[1]
+        ))
+    });
+    let keys = "--key client --peer server.pub,client.pub";
+    sandbox
+        .run(&format!("kv put a 1 --nodes {} --timeout 50 {keys}", at[0]))
+        .expect(0, "");
+    let moved = format!("kv set-address 1 {} --nodes {} {CLIENT}", at[1], at[0]);
+    sandbox.run(&moved).expect(1, "cannot tell which node runs");
+    drop(second);
+    let recover = |flags| sandbox.run(format!("kv recover --id 2 --data n2 {flags}").trim());
+    for flags in [
+        "",
+        "--key unknown --peer server.pub",
+        "--key client --peer client.pub",
+    ] {
+        recover(flags).expect(1, "cannot tell whether node 1");
+    }
+    first.signal("STOP");
+    recover(keys).expect(1, "add --lost 1");
+    first.signal("CONT");
+    let recovered = recover("--lost 1").expect(0, "node 1 did not answer");
+    assert!(recovered.contains("the 1 record "), "{recovered}");
+}
+
+#[test]
+fn backup_replaces_neither_a_newer_one_nor_that_of_another_cluster() {
+    let sandbox = Sandbox::new();
+    let store = Store::start(&sandbox, 13_000);
+    store.kv(&["put", "a", "1"]).expect(0, "");
+    drop(store);
+    let files = ["n1/log.redb", "n1/log.redb.receipt", "n1/state/state.redb"];
+    let older = files.map(|it| (sandbox.path(it), fs::read(sandbox.path(it)).unwrap()));
+    let store = Store::start(&sandbox, 13_000);
+    for value in ["2", "3"] {
+        store.kv(&["put", "a", value]).expect(0, "");
+        store.kv(&["backup", "saved"]).expect(0, "");
+    }
+    drop(store);
+    let saved = fs::read(sandbox.path("saved")).unwrap();
+    let back_up = || Store::start(&sandbox, 13_000).kv(&["backup", "saved"]);
+    for (path, bytes) in older {
+        fs::write(path, bytes).unwrap();
+    }
+    back_up().expect(1, "has only revision");
+    fs::remove_dir_all(sandbox.path("n1")).unwrap();
+    back_up().expect(1, "another cluster");
+    assert_eq!(fs::read(sandbox.path("saved")).unwrap(), saved);
+}
+
+#[test]
+fn truncated_file_is_named_with_its_remedy() {
+    let sandbox = Sandbox::new();
+    Store::start(&sandbox, 14_000)
+        .kv(&["put", "a", "1"])
+        .expect(0, "");
+    for (name, remedy, lengths) in [
+        ("state/state.redb", "delete that file", &[8_192, 100][..]),
+        ("log.redb", "kv replace-member 1", &[8_192, 100, 0]),
+    ] {
+        for length in lengths {
+            let file = File::options()
+                .write(true)
+                .open(sandbox.path("n1").join(name));
+            file.unwrap().set_len(*length).unwrap();
+            let node = sandbox.start("kv node --id 1 --listen 127.0.0.1:0 --data n1 --insecure");
+            let line = node.wait_for(remedy);
+            assert!(line.contains(name.trim_start_matches("state/")), "{line}");
+        }
+    }
+}
+
+#[test]
+fn holder_that_is_cut_off_exits_before_the_next_one_starts() {
+    let sandbox = Sandbox::new();
+    let store = Store::start(&sandbox, 15_000);
+    store.kv(&["health"]).expect(0, "");
+    let relay = Relay::start(store.address.parse().unwrap(), Impairments::default());
+    let lock = |at: &str| sandbox.start(&format!("kv lock job --ttl 5 --nodes {at} --insecure"));
+    let mut old = lock(&relay.local_addr().to_string());
+    old.wait_for_output("held");
+    relay.cut(true);
+    lock(&store.address).wait_for_output("held");
+    assert_eq!(
+        old.child.try_wait().unwrap().map(|it| it.code()),
+        Some(Some(1))
+    );
+    old.wait_for("the lock was lost");
+}
+
+/// Each of the three transfers (to the leader, to the follower, and back to a client) takes 1.2 s,
+/// which is longer than an attempt of the client.
+#[test]
+fn large_value_crosses_a_slow_link_once() {
+    if !enter() {
+        return;
+    }
+    let shape =
+        "ip link set lo mtu 1500 && tc qdisc add dev lo root tbf rate 4mbit burst 16k latency 50ms";
+    assert!(
+        Command::new("sh")
+            .args(["-c", shape])
+            .status()
+            .unwrap()
+            .success()
+    );
+    let sent = || -> usize {
+        let devices = fs::read_to_string("/proc/net/dev").unwrap();
+        let mut counters = devices.split_once("lo:").unwrap().1.split_whitespace();
+        counters.next().unwrap().parse().unwrap()
+    };
+    let sandbox = Sandbox::new();
+    let _nodes = [1, 2].map(|id| {
+        sandbox.start(&format!(
+            "kv node --id {id} --listen 127.0.0.1:700{id} --data n{id} --insecure \
+             --join 1=127.0.0.1:7001,2=127.0.0.1:7002"
+        ))
+    });
+    let start = |command| sandbox.start(&format!("kv {command} --timeout 50 --insecure"));
+    start("put small 1").finish().expect(0, "");
+    let (value, before) = ("0123456789".repeat(60_000), sent());
+    let mut put = start("put large");
+    put.child
+        .stdin
+        .take()
+        .unwrap()
+        .write_all(value.as_bytes())
+        .unwrap();
+    put.finish().expect(0, "");
+    let written = sent();
+    assert!(start("get large --raw").finish().expect(0, "") == value);
+    let copies = [written - before, sent() - written].map(|bytes| bytes / value.len());
+    assert_eq!(copies, [2, 1]);
 }

@@ -17,8 +17,11 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 impl KvClient {
     /// Writes a backup of the running cluster to a file, and returns its revision.
     ///
-    /// The file is verified and synced before it appears at `path`. It replaces an earlier backup,
-    /// but no other file. [`Consistency::Eventual`] works without a majority. The client's timeout
+    /// The file is verified and synced before it appears at `path`. It replaces an earlier backup
+    /// of the same cluster, but no other file ([`io::ErrorKind::AlreadyExists`]). A restored cluster
+    /// counts as another one.
+    ///
+    /// [`Consistency::Eventual`] works without a majority. The client's timeout
     /// limits the search for a node, not the transfer. See [`restore`](crate::restore).
     ///
     /// # Errors
@@ -44,8 +47,11 @@ impl KvClient {
                 let verified;
                 (verified, draft) = tokio::task::spawn_blocking(verify).await?;
                 match verified {
+                    Ok(0) => result = Err("the node has no data yet".into()),
                     Ok(revision) => {
-                        tokio::task::spawn_blocking(move || draft.publish()).await??;
+                        let publish =
+                            move || draft.check_is_successor().and_then(|()| draft.publish());
+                        tokio::task::spawn_blocking(publish).await??;
                         return Ok(revision);
                     }
                     Err(error) => result = Err(error),

@@ -21,6 +21,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::history::Recorder;
 use crate::linearizability::is_linearizable;
+use crate::mode;
 use crate::register::{Call, Reply};
 
 pub(crate) const CLUSTER: u128 = 0xC4;
@@ -50,12 +51,12 @@ pub(crate) async fn until(condition: impl Fn() -> bool) {
 }
 
 pub(crate) async fn endpoint() -> Endpoint {
-    Endpoint::bind("127.0.0.1:0").await.unwrap()
+    mode::bind(None).await.unwrap()
 }
 
 pub(crate) fn client_config(timeout: Duration) -> ClientConfig {
     let mut config = ClientConfig::new(CLUSTER, CHAIN);
-    config.timeout = timeout;
+    (config.timeout, config.transport) = (timeout, mode::client());
     config
 }
 
@@ -68,6 +69,7 @@ impl<S: StateMachine> Cluster<S> {
             let (endpoint, directory) =
                 (endpoint().await, directories.path().join(format!("kv{id}")));
             let mut config = aqueduct_kv::NodeConfig::new(CLUSTER, id, directory);
+            config.access = mode::access();
             config.profile = RaftProfile::from_measured(Duration::ZERO, Duration::from_millis(60));
             addresses.push(endpoint.local_addr().unwrap().to_string());
             control.push(KvNode::start(endpoint, config).await.unwrap());
@@ -94,6 +96,7 @@ impl<S: StateMachine> Cluster<S> {
         let control = self.addresses.clone();
         let mut config = NodeConfig::new(CLUSTER, control, CHAIN, id, self.directory(id));
         (config.lease, config.snapshot_after_bytes) = (self.lease, 10_000);
+        (config.replica_keys, config.control_transport) = (mode::access().nodes, mode::client());
         config
     }
 

@@ -11,6 +11,8 @@ mod journal;
 mod keys;
 #[path = "../kv/linearizability.rs"]
 mod linearizability;
+#[path = "../kv/mode.rs"]
+mod mode;
 mod model;
 mod progress;
 mod recovery;

@@ -21,6 +21,7 @@ use tempfile::TempDir;
 
 use crate::history::Recorder;
 use crate::linearizability::is_linearizable;
+use crate::mode;
 use crate::register::{Call, Reply};
 
 pub(crate) const CLUSTER: u128 = 0xA9;
@@ -74,6 +75,7 @@ impl Cluster {
         // Use timeouts that tolerate a busy machine.
         config.profile = RaftProfile::from_measured(Duration::ZERO, Duration::from_millis(60));
         config.snapshot_after = 50;
+        config.access = mode::access();
         config
     }
 
@@ -124,6 +126,7 @@ impl Cluster {
     /// Connects a client that prefers this node for reads.
     pub(crate) async fn client_near(&self, id: Option<u64>) -> KvClient {
         let mut config = ClientConfig::new(CLUSTER);
+        config.transport = mode::client();
         config.near = id.map(|id| self.addresses[&id].to_string());
         config.timeout = STEP_TIMEOUT;
         let seeds = self.addresses.values().map(ToString::to_string).collect();
@@ -169,12 +172,9 @@ pub(crate) async fn value(client: &KvClient, key: &'static str) -> Option<Bytes>
 }
 
 async fn bind(address: Option<SocketAddr>) -> Endpoint {
-    let Some(address) = address else {
-        return Endpoint::bind("127.0.0.1:0").await.unwrap();
-    };
     // A stopped node's socket closes only after the runtime has dropped its tasks, so retry.
     for _ in 0..2_000 {
-        match Endpoint::bind(address).await {
+        match mode::bind(address).await {
             Ok(endpoint) => return endpoint,
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -372,6 +372,7 @@ fn k7_minority_serves_only_eventual_reads() {
             cluster.stop_node(id).await;
         }
         let mut config = ClientConfig::new(CLUSTER);
+        config.transport = mode::client();
         config.timeout = Duration::from_secs(3);
         let address = cluster.addresses[&last].to_string();
         let alone = KvClient::connect(vec![address.clone()], config.clone()).await;

@@ -17,6 +17,7 @@ mod histories;
 mod history;
 mod linearizability;
 mod members;
+mod mode;
 mod operations;
 mod processes;
 mod recovery;

@@ -7,6 +7,7 @@ use aqueduct_kv::{ClientConfig, Consistency, KvClient, KvError, Limits};
 use openraft::{BasicNode, RaftMetrics};
 
 use crate::cluster::{CLUSTER, Cluster, STEP_TIMEOUT, run};
+use crate::mode;
 
 /// Returns a socket that never responds, and its address.
 pub(crate) fn silent_socket() -> (UdpSocket, String) {
@@ -24,6 +25,7 @@ async fn members(cluster: &Cluster) -> Vec<(u64, String)> {
 /// Creates a read-only client that tries these addresses in order.
 fn reader(seeds: Vec<String>) -> KvClient {
     let mut config = ClientConfig::new(CLUSTER);
+    config.transport = mode::client();
     config.timeout = Duration::from_secs(10);
     KvClient::without_session(seeds, config).unwrap()
 }

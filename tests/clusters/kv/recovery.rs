@@ -3,12 +3,22 @@
 use std::fs;
 use std::time::Duration;
 
-use aqueduct_kv::{Consistency, KvError, NodeError, RestoreError, recover, restore};
+use aqueduct_kv::{
+    Consistency, KvError, NodeConfig, NodeError, RecoverOptions, RestoreError, Restored,
+    recover_with, restore,
+};
 use aqueduct_raft::RefusalCause;
 
-use crate::cluster::{Cluster, run, value};
+use crate::cluster::{Cluster, copy_directory, run, value};
+use crate::mode;
 
 const TTL: Duration = Duration::from_secs(600);
+
+async fn recover(config: &NodeConfig) -> Result<Restored, RestoreError> {
+    let mut options = RecoverOptions::default();
+    options.transport = mode::client();
+    recover_with(config, None, &options).await
+}
 
 #[test]
 fn restore_keeps_data_and_never_reuses_revisions() {
@@ -123,7 +133,7 @@ fn disaster_recovery_keeps_all_entries_of_surviving_node() {
         let survivor = cluster.leader().await % 3 + 1;
         let (other, config) = (survivor % 3 + 1, cluster.config(survivor));
         cluster.stop_node(survivor).await;
-        let result = recover(&config, None).await;
+        let result = recover(&config).await;
         assert!(
             matches!(result, Err(RestoreError::ClusterIsRunning(_))),
             "{result:?}"
@@ -136,7 +146,7 @@ fn disaster_recovery_keeps_all_entries_of_surviving_node() {
         cluster.stop_all().await;
 
         cluster.start_node(survivor).await;
-        let result = recover(&cluster.config(other), None).await;
+        let result = recover(&cluster.config(other)).await;
         assert!(
             matches!(result, Err(RestoreError::NewerSurvivor(id)) if id == survivor),
             "{result:?}"
@@ -144,7 +154,7 @@ fn disaster_recovery_keeps_all_entries_of_surviving_node() {
         cluster.stop_all().await;
 
         for _ in 0..2 {
-            assert!(recover(&config, None).await.unwrap().source_revision >= revision);
+            assert!(recover(&config).await.unwrap().source_revision >= revision);
         }
         cluster.start_node(survivor).await;
         cluster.start_node(other).await;
@@ -177,9 +187,31 @@ fn node_refuses_to_start_until_interrupted_recovery_is_rerun() {
         fs::remove_file(cluster.path("1/log.redb")).unwrap();
         let started = cluster.try_start(cluster.config(1)).await;
         assert!(matches!(started, Err(NodeError::Unfinished)), "{started:?}");
-        recover(&cluster.config(1), None).await.unwrap();
+        let restored = restore(&saved, &cluster.config(1), cluster.members()).await;
+        assert!(
+            matches!(restored, Err(RestoreError::NotEmpty(_))),
+            "{restored:?}"
+        );
+        recover(&cluster.config(1)).await.unwrap();
         cluster.start_node(1).await;
         assert_eq!(value(&client, "a").await, Some("1".into()));
         assert!(!saved.exists());
+    });
+}
+
+#[test]
+fn recovery_refuses_a_state_from_another_directory() {
+    run(async {
+        let mut clusters = [Cluster::of(1).await, Cluster::of(1).await];
+        for cluster in &mut clusters {
+            cluster.client().await.put("a", "1").await.unwrap();
+            cluster.stop_all().await;
+        }
+        copy_directory(&clusters[1].path("1/state"), &clusters[0].path("1/state"));
+        let result = recover(&clusters[0].config(1)).await;
+        assert!(
+            matches!(result, Err(RestoreError::Node(NodeError::Mismatched))),
+            "{result:?}"
+        );
     });
 }
