@@ -23,7 +23,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{LogId, RPCTypes, RaftLogId, RaftTypeConfig, Vote};
 
 use super::heartbeats::HeartbeatResult;
-use super::{Outcome, RaftFailure, RaftPeer, network, unreachable};
+use super::{Outcome, Progress, RaftFailure, RaftPeer, network, unreachable};
 use crate::net::failure::Failure;
 use crate::net::lock;
 use crate::net::peer::{Class, Peer};
@@ -87,6 +87,9 @@ impl<C: RaftTypeConfig> InFlightAppend<C> {
 
 impl<C: RaftTypeConfig> RaftPeer<C> {
     /// Sends entries, or keeps waiting for those already in flight. Returns within `timeout`.
+    ///
+    /// On a busy host that may be too late, and openraft drops this future. So the append stays in
+    /// `self` during every wait.
     pub(super) async fn append(
         &mut self,
         rpc: AppendEntriesRequest<C>,
@@ -97,38 +100,45 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
             let why = "the log has changed while it was read";
             return Err(RPCError::Network(network(&why)));
         }
+        let end = self.peer.clock.now() + timeout;
         let known = self.progress().in_flight.take();
-        let mut in_flight = match known.filter(|in_flight| in_flight.is_prefix_of(&rpc)) {
+        let in_flight = match known.filter(|in_flight| in_flight.is_prefix_of(&rpc)) {
             Some(in_flight) => in_flight,
             None => self.begin(&rpc)?,
         };
         let last = last_of(&rpc);
         let committed = rpc.leader_commit;
         drop(rpc.entries);
-        let half = timeout / 2;
-        if let Ok(result) = tokio::time::timeout(half, &mut in_flight.call).await {
-            return self.on_response(&in_flight, last, result, timeout);
-        }
-        let (peer, body) = (
-            self.peer.clone(),
-            self.encode_heartbeat(&in_flight, committed)?,
-        );
-        let heartbeats = &mut self.progress().heartbeats;
-        if heartbeats.is_waiting() {
-            // A peer with a stalled disk has acknowledged all packets by now, and sends nothing
-            // more. Make it acknowledge a ping, so that it is not mistaken for a dead peer.
-            peer.connection(Class::Log).send_ping();
-        }
-        heartbeats.send(&peer, body, in_flight.silence(timeout * 2));
-        tokio::select! {
+        let (peer, half) = (self.peer.clone(), timeout / 2);
+        let body = self.encode_heartbeat(&in_flight, committed)?;
+        let Progress {
+            in_flight: slot,
+            heartbeats,
+            ..
+        } = self.progress();
+        let silence = in_flight.silence(timeout * 2);
+        let call = &mut slot.insert(in_flight).call;
+        let heartbeat = async {
+            tokio::time::sleep(half).await;
+            if heartbeats.is_waiting() {
+                // A peer with a stalled disk has acknowledged all packets by now, and sends nothing
+                // more. Make it acknowledge a ping, so that it is not mistaken for a dead peer.
+                peer.connection(Class::Log).send_ping();
+            }
+            heartbeats.send(&peer, body, silence);
+            // Use only the time that is left, or openraft would never learn of the response.
+            heartbeats.newest(end - peer.clock.now()).await
+        };
+        let first = tokio::select! {
             biased;
-            result = &mut in_flight.call => {
-                self.on_response(&in_flight, last, result, timeout)
-            }
-            heartbeat_result = heartbeats.newest(half) => match heartbeat_result {
-                Some(result) => self.on_heartbeat_result(in_flight, result, timeout),
-                None => self.on_late(in_flight, timeout),
-            }
+            response = call => Ok(response),
+            heartbeat = heartbeat => Err(heartbeat),
+        };
+        let in_flight = slot.take().expect("it was stored before the wait");
+        match first {
+            Ok(response) => self.on_response(&in_flight, last, response, timeout),
+            Err(Some(heartbeat)) => self.on_heartbeat_result(in_flight, heartbeat, timeout),
+            Err(None) => self.on_late(in_flight, timeout),
         }
     }
 

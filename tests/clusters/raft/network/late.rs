@@ -56,7 +56,8 @@ fn append_that_misses_its_deadline_completes_without_resend() {
     });
 }
 
-/// The log connection is silent for several deadlines, and one heartbeat fails meanwhile.
+/// openraft cancels the first call, as on a busy host. The log connection is then silent for several
+/// deadlines, and one heartbeat fails.
 #[test]
 fn large_append_outlasts_a_pause_and_a_failed_heartbeat() {
     block_on(async {
@@ -78,6 +79,14 @@ fn large_append_outlasts_a_pause_and_a_failed_heartbeat() {
         let mut entries = large();
         entries[0].payload = EntryPayload::Normal("x".repeat(2 << 20));
         let deadline = Duration::from_millis(100);
+        tokio::select! {
+            result = append(&mut peer, entries.clone(), deadline * 100) => panic!("{result:?}"),
+            () = async {
+                while counts[0].load(Ordering::SeqCst) == 0 {
+                    tokio::task::yield_now().await;
+                }
+            } => {}
+        }
         while !matches!(
             append(&mut peer, entries.clone(), deadline).await,
             Ok(AppendEntriesResponse::Success)
