@@ -148,7 +148,7 @@ impl Checker {
             .bytes_in_flight
             .saturating_sub(self.load.bytes_in_flight);
         let over = load.bytes_in_flight.saturating_sub(self.cwnd);
-        if grown == 0 || over == 0 {
+        if grown == 0 || over == 0 || connection.transport() == wire::Transport::Tcp {
             return Ok(());
         }
         let probes = load.packets_sent - self.load.packets_sent;

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use aqueduct_proto::Transport;
 use aqueduct_proto::config::Config;
 use aqueduct_proto::connection::{Connection, Info};
 use aqueduct_proto::endpoint::{ConnectError, Handle, Listening};
@@ -89,17 +90,24 @@ impl Sim {
         let endpoint = &mut self.hosts[from.0].endpoint;
         let (handle, connection) =
             endpoint.connect_rendezvous(now, to, token, Arc::clone(&config))?;
-        Ok(self.start(from, handle, connection, (&config, Box::new(app))))
+        let key = self.start(from, handle, connection, (&config, Box::new(app)));
+        // A simultaneous open uses the socket of its endpoint.
+        self.connections[key.0].sockets = Sockets::default();
+        Ok(key)
     }
 
     fn start(
         &mut self,
         host: HostId,
         handle: Handle,
-        connection: Connection,
+        mut connection: Connection,
         (config, app): (&Config, Box<dyn App>),
     ) -> ConnectionKey {
+        connection.enable_tcp(Transport::Udp);
         let key = self.add_connection(host, handle, connection, (config, app));
+        if self.hosts[host.0].has_failover {
+            self.enable_failover(ConnectionKey(key), &[]);
+        }
         self.wake_application(key);
         self.drain(key);
         self.stop_on_violation();
@@ -124,6 +132,8 @@ impl Sim {
             checker: Checker::new(connection.remote(), config),
             tracer,
             sockets: Sockets::default(),
+            links: Vec::new(),
+            links_opened: 0,
             connection: Some(connection),
             app: Some(app),
             app_state: AppState::new(host, flow, rng),

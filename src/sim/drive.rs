@@ -2,6 +2,7 @@
 //! connection after each input.
 
 mod drain;
+mod links;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use aqueduct_proto::connection::Connection;
 use aqueduct_proto::endpoint::Route;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::trace::Tracer;
-use aqueduct_proto::wire::{self, Ecn, Kind, Meta, Packet, Transmit};
+use aqueduct_proto::wire::{self, Ecn, Kind, Meta, Packet, Transmit, Transport};
 
 use super::app::Io;
 use super::check::Checker;
@@ -18,11 +19,19 @@ use super::datagram::Datagram;
 use super::host::{ConnectionSlot, Process};
 use super::network::SimEvent;
 use super::sockets::Role;
+use super::tcp::{End, SERVER};
 use super::trace::Step;
 use super::{HostId, Rejecter, Sim};
 
 /// The most datagrams that a host reads from its socket before it flushes its connections.
 const RECEIVE_BATCH: usize = 64;
+
+/// Where a packet has arrived.
+#[derive(Clone, Copy, Debug)]
+enum Via {
+    Udp(SocketAddr),
+    Tcp(End),
+}
 
 impl Sim {
     pub(super) fn handle(&mut self, event: SimEvent) {
@@ -38,6 +47,8 @@ impl Sim {
             SimEvent::ConnectionTimer { connection } => self.on_connection_timer(connection),
             SimEvent::EndpointTimer { host } => self.on_endpoint_timer(host),
             SimEvent::Application { connection } => self.on_application_timer(connection),
+            SimEvent::Segment(end, segment) => self.on_segment(end, segment),
+            SimEvent::Retransmission(end) => self.send_segments(end),
             SimEvent::Resume { host } => self.on_resume(host),
             SimEvent::Action(action) => action(self),
         }
@@ -82,7 +93,7 @@ impl Sim {
         bytes: &[u8],
     ) {
         self.is_reset = wire::glance(bytes).is_ok_and(|glance| glance.kind == Kind::Rst);
-        if let Some(key) = self.receive(host, ends, ecn, bytes) {
+        if let Some(key) = self.receive(host, (ends.0, Via::Udp(ends.1)), ecn, bytes) {
             self.drain(key);
         }
         self.is_reset = false;
@@ -108,7 +119,7 @@ impl Sim {
     fn receive(
         &mut self,
         host: HostId,
-        (from, to): (SocketAddr, SocketAddr),
+        (from, via): (SocketAddr, Via),
         ecn: Option<Ecn>,
         bytes: &[u8],
     ) -> Option<usize> {
@@ -121,23 +132,24 @@ impl Sim {
         let state = &mut self.hosts[host.0];
         if let Some(handle) = state.endpoint.find_sealed(bytes) {
             let key = state.connection(handle)?;
-            let role = self.role(key, to);
-            self.connections[key].receive(role, |connection, checker| {
+            self.receive_via(key, via, |connection, checker| {
                 receive_sealed(connection, checker, now, &meta, bytes);
             });
             return Some(key);
         }
+        let transport = match via {
+            Via::Udp(_) => Transport::Udp,
+            Via::Tcp(_) => Transport::Tcp,
+        };
         self.batch.clear();
         match state
             .endpoint
-            .handle_datagram(now, &meta, bytes, &mut self.batch)
+            .handle_packet_over(transport, now, &meta, bytes, &mut self.batch)
         {
             Route::Connection(handle, packet) => {
                 let key = state.connection(handle);
                 match key {
-                    Some(key) => {
-                        self.deliver((key, self.role(key, to)), &meta, &packet, bytes.len())
-                    }
+                    Some(key) => self.deliver((key, via), &meta, &packet, bytes.len()),
                     None => {
                         self.violate("a datagram was routed to a removed connection".to_owned())
                     }
@@ -148,19 +160,24 @@ impl Sim {
                 let listener = state.listener.as_mut()?;
                 let config = Arc::clone(&listener.config);
                 let app = (listener.make)();
-                let (handle, connection) = state.endpoint.accept(now, arrival, Arc::clone(&config));
+                let (handle, mut connection) =
+                    state.endpoint.accept(now, arrival, Arc::clone(&config));
+                connection.enable_tcp(transport);
                 let key = self.add_connection(host, handle, connection, (&config, app));
                 if !config.is_secure() {
                     self.hosts[host.0].accepted.push(key);
                 }
                 self.connections[key].is_unauthenticated = config.is_secure();
-                self.deliver((key, Role::InUse), &meta, &packet, bytes.len());
+                self.deliver((key, via), &meta, &packet, bytes.len());
                 self.wake_application(key);
                 Some(key)
             }
             Route::Reply(transmit) => {
                 self.check_reply(from, bytes.len(), &transmit);
-                self.send_batch(host, to, &transmit);
+                match via {
+                    Via::Udp(to) => self.send_batch(host, to, &transmit),
+                    Via::Tcp(end) => self.send_on_link(end),
+                }
                 None
             }
             Route::Drop(_) => None,
@@ -182,18 +199,34 @@ impl Sim {
         }
     }
 
-    fn deliver(
-        &mut self,
-        (key, role): (usize, Role),
-        meta: &Meta,
-        packet: &Packet<'_>,
-        len: usize,
-    ) {
+    fn deliver(&mut self, (key, via): (usize, Via), meta: &Meta, packet: &Packet<'_>, len: usize) {
         let now = self.clock(self.connections[key].app_state.report.host);
-        self.connections[key].receive(role, |connection, checker| {
+        self.receive_via(key, via, |connection, checker| {
             checker.on_received(meta.from, packet, len);
             connection.handle_packet(now, meta, packet, len);
         });
+    }
+
+    /// Runs `deliver` for a packet, if the connection reads the socket at which it arrived.
+    fn receive_via(
+        &mut self,
+        key: usize,
+        via: Via,
+        deliver: impl FnOnce(&mut Connection, &mut Checker),
+    ) {
+        match via {
+            Via::Udp(to) => {
+                let role = self.role(key, to);
+                self.connections[key].receive(role, deliver);
+            }
+            Via::Tcp((_, side)) => {
+                let slot = &mut self.connections[key];
+                if let Some(connection) = &mut slot.connection {
+                    connection
+                        .receive_over_tcp(side == SERVER, |it| deliver(it, &mut slot.checker));
+                }
+            }
+        }
     }
 
     fn on_connection_timer(&mut self, key: usize) {
@@ -272,6 +305,7 @@ impl Sim {
         while !self.hosts[host.0].inbox.is_empty() {
             self.receive_batch(host);
         }
+        self.read_links(host);
         for key in 0..self.connections.len() {
             if self.connections[key].app_state.report.host == host
                 && !self.connections[key].is_removed
@@ -291,7 +325,7 @@ impl Sim {
                 break;
             };
             self.hosts[host.0].inbox_bytes -= datagram.bytes.len();
-            let ends = (datagram.from, datagram.to);
+            let ends = (datagram.from, Via::Udp(datagram.to));
             touched.extend(self.receive(host, ends, datagram.ecn, &datagram.bytes));
         }
         touched.sort_unstable();
@@ -357,6 +391,7 @@ impl Sim {
 
     /// Drops all connections of a host without notifying their peers, as when its process dies.
     pub(super) fn drop_connections(&mut self, host: HostId) {
+        self.close_host_links(host);
         let now = self.now;
         let here = |app_state: &super::app_state::AppState| app_state.report.host == host;
         for slot in self.connections.iter_mut().filter(|it| here(&it.app_state)) {

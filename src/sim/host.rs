@@ -17,6 +17,7 @@ use super::datagram::Datagram;
 use super::icmp::Icmp;
 use super::random::{fnv1a, mix};
 use super::sockets::Sockets;
+use super::tcp::{End, TcpFault};
 use super::{App, HostId, Rng, Sim};
 
 /// The state of a host's process.
@@ -121,6 +122,9 @@ pub(super) struct Host {
     /// The number of route changes.
     pub(super) route: u32,
     pub(super) icmp: Icmp,
+    pub(super) tcp_fault: TcpFault,
+    /// Whether new outgoing connections probe and fail over.
+    pub(super) has_failover: bool,
     pub(super) accepted: Vec<usize>,
 }
 
@@ -164,6 +168,8 @@ impl Host {
             mappings: 0,
             route: 0,
             icmp: Icmp::default(),
+            tcp_fault: TcpFault::None,
+            has_failover: true,
             accepted: Vec::new(),
         }
     }
@@ -216,6 +222,9 @@ pub(super) struct ConnectionSlot {
     pub(super) app: Option<Box<dyn App>>,
     pub(super) app_state: AppState,
     pub(super) sockets: Sockets,
+    /// The TCP connections that are open for this connection.
+    pub(super) links: Vec<End>,
+    pub(super) links_opened: u64,
     pub(super) checker: Checker,
     pub(super) tracer: Tracer,
     /// The host that had the peer's address when the connection began.

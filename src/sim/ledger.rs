@@ -10,8 +10,7 @@ use aqueduct_proto::wire::ConnectionId;
 pub(super) struct Flow {
     /// The number of bytes that `write` accepted.
     pub(super) written: u64,
-    /// The receive window that the writer's side announced in its SYN. Set only for a secure
-    /// connection.
+    /// The receive window that the writer's side announced in its SYN.
     pub(super) syn_window: u32,
     /// The number of bytes that the peer's application has read.
     pub(super) read: u64,

@@ -4,6 +4,9 @@
 //! ready-made [`apps`], or implement [`App`] to test your own protocol; `docs/GUIDE.md` has an
 //! example. Time jumps from event to event, and a seed reproduces a run exactly on any machine.
 //!
+//! A client behaves like a stream of `Stream::connect`. It probes during an outage, fails over to
+//! new sockets, and falls back to TCP if its configuration allows that.
+//!
 //! After each event the simulator checks that data arrives intact and in order, that senders
 //! respect all windows and amplification limits, that packet numbers are unique, and that
 //! outstanding data has a timer. A violation panics with the seed.
@@ -41,6 +44,7 @@
 mod app;
 mod app_state;
 pub mod apps;
+mod balancer;
 mod bottleneck;
 mod check;
 mod connections;
@@ -58,6 +62,7 @@ mod queue;
 mod random;
 pub mod script;
 mod sockets;
+mod tcp;
 mod trace;
 
 use std::fmt;
@@ -74,6 +79,7 @@ pub use bottleneck::{Bottleneck, BottleneckId, BottleneckStats, QueueMeter};
 pub use fault::{Corruption, EcnFault, Fate, Loss, Passing, Rejecter};
 pub use link::{Link, LinkStats, Reorder};
 pub use random::Rng;
+pub use tcp::TcpFault;
 pub use trace::{Described, Trace};
 
 use host::{ConnectionSlot, Host, Process};
@@ -102,6 +108,8 @@ pub struct Sim {
     network: Network,
     hosts: Vec<Host>,
     connections: Vec<ConnectionSlot>,
+    /// Both ends of every TCP connection so far.
+    tcp: Vec<[tcp::TcpSocket; 2]>,
     ledger: Ledger,
     violation: Option<String>,
     /// Whether a RST is being handled, in which case sending another RST is a violation.
@@ -121,6 +129,7 @@ impl Sim {
             network: Network::new(seed),
             hosts: Vec::new(),
             connections: Vec::new(),
+            tcp: Vec::new(),
             ledger: Ledger::default(),
             violation: None,
             is_reset: false,
@@ -170,6 +179,16 @@ impl Sim {
         let host = HostId(self.hosts.len() - 1);
         self.network.bind(address, host);
         host
+    }
+
+    /// Adds a load balancer, and returns its address. It assigns each new UDP flow or TCP
+    /// connection to the next of `servers`. Clients need a link to each of them.
+    ///
+    /// # Panics
+    /// If `servers` is empty.
+    pub fn add_balancer(&mut self, servers: &[HostId]) -> SocketAddr {
+        let servers = servers.iter().map(|it| self.address(*it)).collect();
+        self.network.add_balancer(servers)
     }
 
     /// Returns a host's current network address.
@@ -257,6 +276,17 @@ impl Sim {
             let link = self.route(from, to);
             self.network.links[link].is_down = false;
         }
+    }
+
+    /// Makes the link in one direction queue what enters it for `time`, and then send all of it, as
+    /// a radio does. The size of its queue still applies.
+    ///
+    /// # Panics
+    /// If there is no such link.
+    pub fn hold(&mut self, from: HostId, to: HostId, time: Duration) {
+        let link = self.route(from, to);
+        let until = &mut self.network.links[link].paused_until;
+        *until = (self.now + time).max(*until);
     }
 
     /// Moves a host to a new port, like a NAT rebinding. Datagrams to the old port are lost.

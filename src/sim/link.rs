@@ -5,6 +5,7 @@
 //! refer to the UDP payload and exclude the UDP and IP headers.
 
 mod backlog;
+mod recording;
 mod stats;
 
 use std::time::Duration;
@@ -13,6 +14,7 @@ use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::Ecn;
 
 use self::backlog::Backlog;
+use self::recording::{Capacity, Delays, SlotQueue};
 use super::datagram::Datagram;
 use super::fault::{Corruption, EcnFault, Loss, LossState};
 use super::{BottleneckId, Rng};
@@ -36,6 +38,8 @@ pub use stats::LinkStats;
 #[derive(Clone, Debug)]
 pub struct Link {
     pub(super) rate_bits: Option<u64>,
+    capacity: Option<Capacity>,
+    delays: Option<Delays>,
     pub(super) queue_bytes: u64,
     pub(super) delay: Duration,
     pub(super) jitter: Duration,
@@ -74,6 +78,8 @@ impl Link {
     pub fn new() -> Self {
         Link {
             rate_bits: None,
+            capacity: None,
+            delays: None,
             queue_bytes: u64::MAX,
             delay: Duration::ZERO,
             jitter: Duration::ZERO,
@@ -97,6 +103,33 @@ impl Link {
     #[must_use]
     pub fn rate_bits(mut self, bits_per_second: u64) -> Self {
         self.rate_bits = Some(bits_per_second.max(1));
+        self
+    }
+
+    /// Replays a recorded capacity instead of a constant rate. At each of `times`, 1,500 bytes may
+    /// leave the queue, as in Mahimahi's traces. The recording starts with the simulation, and
+    /// repeats.
+    ///
+    /// # Panics
+    /// Unless the times ascend, and the last is after zero.
+    #[must_use]
+    pub fn recorded_capacity(mut self, times: impl IntoIterator<Item = Duration>) -> Self {
+        self.capacity = Some(Capacity::new(times.into_iter().collect()));
+        self
+    }
+
+    /// Adds each of `delays` to the propagation delay for one `interval`. The recording starts with
+    /// the simulation, and repeats.
+    ///
+    /// # Panics
+    /// If the interval is zero, or there are no delays.
+    #[must_use]
+    pub fn recorded_delays(
+        mut self,
+        interval: Duration,
+        delays: impl IntoIterator<Item = Duration>,
+    ) -> Self {
+        self.delays = Some(Delays::new(interval, delays.into_iter().collect()));
         self
     }
 
@@ -245,11 +278,14 @@ pub(super) struct LinkState {
     pub(super) link: Link,
     pub(super) stats: LinkStats,
     pub(super) is_down: bool,
+    /// No transmission starts before this time.
+    pub(super) paused_until: Time,
     /// The smallest propagation delay that this link has ever had.
     pub(super) delay_min: Duration,
     loss: LossState,
     rng: Rng,
     backlog: Backlog,
+    slots: SlotQueue,
     last_arrival: Time,
     held: Vec<Held>,
     held_count: u64,
@@ -275,9 +311,11 @@ impl LinkState {
             link,
             stats: LinkStats::default(),
             is_down: false,
+            paused_until: Time::ZERO,
             loss: LossState::default(),
             rng: Rng::new(seed, name),
             backlog: Backlog::default(),
+            slots: SlotQueue::default(),
             last_arrival: Time::ZERO,
             held: Vec::new(),
             held_count: 0,
@@ -409,7 +447,7 @@ impl LinkState {
                 self.hold(sent_at, left, datagram, out);
             }
             Reorder::Delay(delay) if is_reordered => {
-                let at = sent_at + self.link.delay + self.reorder_jitter() + delay;
+                let at = sent_at + self.delay(sent_at) + self.reorder_jitter() + delay;
                 self.deliver(at, datagram, out);
             }
             _ => {
@@ -420,17 +458,37 @@ impl LinkState {
         }
     }
 
+    /// Returns when a TCP segment arrives. It never overflows the queue, and a loss costs `rtt`.
+    pub(super) fn carry_segment(&mut self, now: Time, bytes: usize, rtt: Duration) -> Time {
+        let sent_at = self.departure(now.max(self.paused_until), bytes);
+        let is_lost = self.loss.is_lost(&self.link.loss, &mut self.rng);
+        self.arrival(sent_at) + rtt * u32::from(is_lost)
+    }
+
     /// Enqueues a datagram and returns when its transmission ends, or `None` if the queue is full.
     fn enqueue(&mut self, now: Time, bytes: usize) -> Option<Time> {
-        let Some(rate) = self.link.rate_bits else {
-            return Some(now);
+        let start = now.max(self.paused_until);
+        let backlog = match (&self.link.capacity, self.link.rate_bits) {
+            (Some(_), _) => self.slots.bytes(start).into(),
+            (None, Some(rate)) => self.backlog.bytes(start, rate),
+            (None, None) => 0,
         };
-        let backlog = self.backlog.bytes(now, rate);
         let wanted = backlog + u128::from(length_of(bytes));
-        if backlog > 0 && wanted > u128::from(self.link.queue_bytes) {
-            return None;
+        let fits = backlog == 0 || wanted <= u128::from(self.link.queue_bytes);
+        fits.then(|| self.departure(start, bytes))
+    }
+
+    fn departure(&mut self, start: Time, bytes: usize) -> Time {
+        match (&self.link.capacity, self.link.rate_bits) {
+            (Some(capacity), _) => self.slots.enqueue(start, capacity, length_of(bytes)),
+            (None, Some(_)) => self.backlog.enqueue(start, self.link.serialization(bytes)),
+            (None, None) => start,
         }
-        Some(self.backlog.enqueue(now, self.link.serialization(bytes)))
+    }
+
+    fn delay(&self, at: Time) -> Duration {
+        let recorded = self.link.delays.as_ref().map(|it| it.at(at));
+        self.link.delay + recorded.unwrap_or_default()
     }
 
     /// Returns the jitter for a reordered datagram. A link without jitter does not advance the RNG.
@@ -444,7 +502,7 @@ impl LinkState {
     }
 
     fn arrival(&mut self, sent_at: Time) -> Time {
-        let at = sent_at + self.link.delay + self.rng.duration(self.link.jitter);
+        let at = sent_at + self.delay(sent_at) + self.rng.duration(self.link.jitter);
         if self.link.jitter_reorders {
             return at;
         }
@@ -484,7 +542,7 @@ impl LinkState {
     pub(super) fn release(&mut self, now: Time, id: u64, out: &mut Vec<LinkOutput>) {
         if let Some(index) = self.held.iter().position(|held| held.id == id) {
             let held = self.held.remove(index);
-            self.deliver(now + self.link.delay, held.datagram, out);
+            self.deliver(now + self.delay(now), held.datagram, out);
         }
     }
 }

@@ -8,11 +8,13 @@ use std::time::Duration;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::Transmit;
 
+use super::balancer::Balancer;
 use super::bottleneck::{Admission, BottleneckState};
 use super::datagram::Datagram;
 use super::fault::{Fate, Passing};
 use super::link::{LinkOutput, LinkState};
 use super::queue::Queue;
+use super::tcp::{End, Segment};
 use super::trace::Step;
 use super::{HostId, Link, Rejecter, Sim, Trace};
 
@@ -34,6 +36,10 @@ pub(super) enum SimEvent {
         by: Rejecter,
         datagram: Datagram,
     },
+    /// A TCP segment reaches this end.
+    Segment(End, Segment),
+    /// The retransmission timer of a TCP socket fires.
+    Retransmission(End),
     /// A connection's timer fires.
     ConnectionTimer { connection: usize },
     /// An endpoint's timer fires.
@@ -58,6 +64,8 @@ impl fmt::Debug for SimEvent {
             SimEvent::ConnectionTimer { .. } => "connection timer",
             SimEvent::EndpointTimer { .. } => "endpoint timer",
             SimEvent::Application { .. } => "application",
+            SimEvent::Segment(..) => "TCP segment",
+            SimEvent::Retransmission(_) => "TCP retransmission",
             SimEvent::Resume { .. } => "resume",
             SimEvent::Action(_) => "action",
         })
@@ -88,6 +96,7 @@ pub(super) struct Network {
     ends: Vec<(HostId, HostId)>,
     routes: BTreeMap<(HostId, HostId), usize>,
     addresses: BTreeMap<SocketAddr, HostId>,
+    balancers: Vec<Balancer>,
     filters: Vec<Filter>,
     outputs: Vec<LinkOutput>,
     spare: Vec<Vec<u8>>,
@@ -107,6 +116,7 @@ impl Network {
             ends: Vec::new(),
             routes: BTreeMap::new(),
             addresses: BTreeMap::new(),
+            balancers: Vec::new(),
             filters: Vec::new(),
             outputs: Vec::new(),
             spare: Vec::new(),
@@ -150,6 +160,25 @@ impl Network {
         self.addresses.get(&address).copied()
     }
 
+    pub(super) fn add_balancer(&mut self, servers: Vec<SocketAddr>) -> SocketAddr {
+        let number = u8::try_from(self.balancers.len()).expect("at most 256 balancers");
+        let address = SocketAddr::from(([198, 18, number, 1], 4_000));
+        self.balancers.push(Balancer::new(address, servers));
+        address
+    }
+
+    /// Returns the source and destination of a packet after it has passed the balancers.
+    pub(super) fn translate(
+        &mut self,
+        mut from: SocketAddr,
+        mut to: SocketAddr,
+    ) -> (SocketAddr, SocketAddr) {
+        for balancer in &mut self.balancers {
+            balancer.translate(&mut from, &mut to);
+        }
+        (from, to)
+    }
+
     pub(super) fn filter(&mut self, link: usize, decide: Box<dyn FnMut(&Passing<'_>) -> Fate>) {
         self.filters.push(Filter {
             link,
@@ -177,6 +206,7 @@ impl Network {
         bytes: &[u8],
     ) {
         let Transmit { to, ecn, .. } = *transmit;
+        let (from, to) = self.translate(from, to);
         let Some(receiver) = self.host_at(to) else {
             return;
         };

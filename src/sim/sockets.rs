@@ -96,15 +96,24 @@ impl Sockets {
 }
 
 impl Sim {
-    /// Makes a client keep probing during an outage, as a stream of `Endpoint::connect` does.
+    /// Makes the clients that a host opens from now on wait out an outage, with nothing but the
+    /// retransmissions of the probe timeout. No runtime does that, so it serves for comparisons.
+    pub fn disable_failover(&mut self, host: HostId) {
+        self.hosts[host.0].has_failover = false;
+    }
+
+    /// Makes a client keep probing during an outage but try no new sockets, as a stream of
+    /// `Endpoint::connect` does.
     pub fn enable_outage_probes(&mut self, key: ConnectionKey) {
+        let sockets = &mut self.connections[key.0].sockets;
+        (sockets.addresses, sockets.spare, sockets.trial) = (Vec::new(), None, None);
         if let Some(connection) = &mut self.connections[key.0].connection {
             connection.enable_failover();
         }
     }
 
-    /// Makes a client fail over, as a stream of `Stream::connect` does. `others` are further
-    /// addresses that the server's name resolved to.
+    /// Makes a client fail over, which is the default. `others` are further addresses
+    /// that the server's name resolved to.
     pub fn enable_failover(&mut self, key: ConnectionKey, others: &[SocketAddr]) {
         self.enable_outage_probes(key);
         let route = self.hosts[self.report(key).host.0].route;

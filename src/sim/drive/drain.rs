@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use aqueduct_proto::connection::Event;
 use aqueduct_proto::limits::DATAGRAM_FLOOR;
 use aqueduct_proto::trace::Tracer;
-use aqueduct_proto::wire::{self, Batch, Body, Kind, Transmit};
+use aqueduct_proto::wire::{self, Batch, Body, Kind, Transmit, Transport};
 
 use crate::network::SimEvent;
 use crate::sockets::Role;
@@ -69,6 +69,7 @@ impl Sim {
                     "endless output: {ROUNDS_MAX} batches at one instant"
                 ));
             }
+            self.update_links(key);
             let slot = &mut self.connections[key];
             let Some(connection) = &mut slot.connection else {
                 return;
@@ -82,7 +83,8 @@ impl Sim {
                 return self.violate("a transmit contained no datagram".to_owned());
             }
             let interface = self.hosts[slot.app_state.report.host.0].interface_mtu;
-            let is_refused = self.batch.segment_size() > interface;
+            let is_udp = connection.batch_transport() == Transport::Udp;
+            let is_refused = is_udp && self.batch.segment_size() > interface;
             if is_refused {
                 connection.handle_refused(clock, &self.batch, 0);
                 // The connection cannot shrink its datagrams below `DATAGRAM_FLOOR`. A refused
@@ -95,7 +97,14 @@ impl Sim {
             if let Err(violation) = checked.and_then(|()| self.check_sent(key, &transmit)) {
                 return self.violate(violation);
             }
-            self.seal_and_send(key, (!is_refused).then_some(Role::InUse), &transmit);
+            self.seal_and_send(
+                key,
+                (is_udp && !is_refused).then_some(Role::InUse),
+                &transmit,
+            );
+            if let Some(end) = self.link_toward(key, transmit.to).filter(|_| !is_udp) {
+                self.send_on_link(end);
+            }
             let connection = self.connections[key].connection.as_mut();
             if !is_refused && connection.is_some_and(|it| it.poll_drained_after(clock, &self.batch))
             {
@@ -111,13 +120,18 @@ impl Sim {
             .as_ref()
             .and_then(|connection| connection.peer_cid());
         let flow = slot.app_state.flow;
+        if let Some(peer) = peer.and_then(|it| self.ledger.find(it)) {
+            (slot.checker).on_syn_window(self.ledger.flow(peer).syn_window);
+        }
         let wants_seal = self.batch.wants_seal();
-        if !wants_seal && slot.connection.as_ref().is_some_and(|it| it.is_secure()) {
+        if peer.is_none() {
             for packet in self.batch.datagrams().flat_map(wire::decode) {
                 if let Body::Syn(opening) = packet.body {
                     self.ledger.flow_mut(flow).syn_window = opening.window.get();
                 }
             }
+        }
+        if !wants_seal && slot.connection.as_ref().is_some_and(|it| it.is_secure()) {
             return check_clear(&self.batch);
         }
         for datagram in self.batch.datagrams() {
@@ -158,9 +172,6 @@ impl Sim {
                     host.endpoint.on_opened(slot.handle, peer_cid);
                     if std::mem::take(&mut slot.is_unauthenticated) {
                         host.accepted.push(key);
-                        let peer = slot.app_state.peer_flow.map(|it| self.ledger.flow(it));
-                        slot.checker
-                            .on_syn_window(peer.map_or(0, |it| it.syn_window));
                     }
                 }
                 Event::Closed(time_wait) => {
@@ -223,6 +234,7 @@ impl Sim {
                 }
             }
             let host = slot.app_state.report.host;
+            self.close_links(key);
             return self.arm_endpoint(host);
         }
         let deadline = connection
