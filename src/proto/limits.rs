@@ -15,8 +15,8 @@ pub const SYN_BYTES: usize = 256;
 
 /// The largest packet that a TCP connection may carry.
 pub const TCP_PACKET_MAX: usize = 16_384;
-/// The most TCP connections on one shard that no connection uses. A quarter of the descriptor limit
-/// applies if that is less.
+/// The most TCP connections on one address that are unused or in a TLS handshake. A quarter of the
+/// descriptor limit applies if that is less.
 pub const TCP_PENDING_MAX: usize = 1_024;
 /// How long such a TCP connection stays open.
 pub const TCP_PENDING_LIFE: Duration = Duration::from_secs(5);

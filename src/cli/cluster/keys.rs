@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 
 use aqueduct::Config;
 use aqueduct::tokio::Endpoint;
-use aqueduct_secure::{KeyError, PeerKey, PrivateKey, Security, TrustList, read_public_keys};
+use aqueduct_secure::{
+    KeyError, PeerKey, PrivateKey, Security, TrustList, read_public_keys, read_server_keys,
+};
 use clap::Args;
 
 use super::accepted::LogAccepted;
@@ -167,7 +169,7 @@ fn warn_if_world_readable(file: &Path) {
 }
 
 pub(crate) fn read_all(files: &[PathBuf]) -> Result<Vec<PeerKey>, KeyError> {
-    let lists: Result<Vec<_>, _> = files.iter().map(read_public_keys).collect();
+    let lists: Result<Vec<_>, _> = files.iter().map(read_server_keys).collect();
     Ok(lists?.concat())
 }
 
