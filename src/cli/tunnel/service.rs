@@ -20,6 +20,8 @@ use crate::units::parse_duration;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// The server's first probe waits this much longer, so that the client's makes it unnecessary.
+const SERVER_LAG: Duration = Duration::from_secs(1);
 /// The descriptors that are left for listeners, event loops, lookups and key files.
 const DESCRIPTORS_RESERVED: usize = 48;
 
@@ -50,8 +52,11 @@ impl Options {
 
     pub(super) fn server_config(self, config: Config) -> Config {
         let config = self.client_config(config);
-        self.outage
-            .server(config, KEEPALIVE_IDLE, KEEPALIVE_INTERVAL)
+        self.outage.server(
+            config,
+            KEEPALIVE_IDLE + SERVER_LAG,
+            KEEPALIVE_INTERVAL - SERVER_LAG,
+        )
     }
 
     pub(super) fn max_connections(self) -> usize {
