@@ -17,31 +17,27 @@
 mod absence;
 mod ack;
 mod application;
+mod carriers;
 mod close;
 mod crowd;
 mod datagrams;
 mod discard;
 mod event;
+mod expiry;
 mod fec;
 mod handshake;
-mod icmp;
-mod idle;
-mod idle_probe;
 mod inbound;
 mod lifecycle;
 mod memory;
 mod mtu;
 mod outbound;
-mod outstanding;
 mod packed;
-mod path;
 mod path_metrics;
-mod random;
+mod reachability;
 mod receive_limit;
 mod remainder;
 mod secure;
 mod stats;
-mod timers;
 mod trace;
 
 use std::net::{IpAddr, SocketAddr};
@@ -53,13 +49,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::Config;
 use crate::congestion::Setup;
-use crate::error::{CloseReason, ResetCode, Unreachable};
+use crate::error::{CloseReason, ResetCode};
+use crate::random::Random;
+use crate::reach::Reach;
 use crate::recovery::{Outcome, Recovery};
 use crate::stream::{Assembler, RecvCredit, SendBuffer, SendCredit};
 use crate::time::{Deadline, Time, Timer};
+use crate::timers::Timers;
 use crate::wire::{ConnectionId, Ecn, Offset, PacketNumber, Window};
 
-use absence::Reports;
 use ack::Acks;
 use ack::imm::Imm;
 use crowd::SendGrant;
@@ -69,29 +67,26 @@ use event::Pending;
 use fec::Fec;
 use handshake::open::Rendezvous;
 use handshake::{Handshake, SynSent};
-use idle::Idle;
-use idle_probe::IdleProbe;
 use lifecycle::{FinOrder, RecvHalf, SendHalf};
 use memory::autotune::WindowTuner;
 use memory::budget::Account;
 use memory::stall::StallState;
 use mtu::Mtu;
-use path::Path;
-use path::failover::Failover;
-use path::silence::Silence;
-use path::tcp::Tcp;
-use random::Random;
 use receive_limit::ReceiveLimit;
 use remainder::RemainderRequests;
 use secure::Secure;
 use stats::info::Counters;
 use stats::limits::Limits;
-use timers::Timers;
 
 pub use self::lifecycle::TcpState;
 #[doc(hidden)]
-pub use absence::{Absence, PeerId};
+pub use crate::reach::{
+    Absence, Carrier, Carriers, LinkAction, LinkError, LinkId, LinkState, PathClass, PeerId, Trial,
+    TrialError,
+};
 pub use application::{ReadError, WriteError};
+#[doc(hidden)]
+pub use carriers::CarrierUse;
 pub use close::Linger;
 #[expect(deprecated, reason = "the deprecated API stays exported")]
 pub use crowd::Crowd;
@@ -104,10 +99,6 @@ pub use memory::budget::Budget;
 pub use memory::stall::Eviction;
 pub use packed::Packed;
 #[doc(hidden)]
-pub use path::failover::{Carriers, Trial, TrialError};
-#[doc(hidden)]
-pub use path::tcp::{LinkAction, LinkError, LinkState};
-#[doc(hidden)]
 pub use path_metrics::PathMetrics;
 #[doc(hidden)]
 pub use receive_limit::Inflow;
@@ -118,6 +109,9 @@ pub use stats::info::Load;
 
 /// Bytes of the base header: a packet's size without its payload, ACK block and options.
 const HEADER_BYTES: usize = 32;
+
+/// The kernel's initial congestion window in bytes (RFC 6928).
+const TCP_CWND_MIN: u64 = 14_600;
 
 /// The parameters from which a server creates a connection, once the third packet of the handshake
 /// has returned a valid cookie.
@@ -214,13 +208,16 @@ pub struct Connection {
     local_cid: ConnectionId,
     local_first: PacketNumber,
     peer: Option<Peer>,
-    /// The peer's address at `connect` or `accept`. `path` has its current address.
-    #[serde(with = "packed::address")]
+    /// The peer's address at `connect` or `accept`. `reach` has its current address.
+    #[serde(with = "crate::reach::address")]
     remote: SocketAddr,
-    path: Path,
-    failover: Failover,
-    /// Set if the connection may use TCP.
-    tcp: Option<Box<Tcp>>,
+    reach: Reach,
+    /// The carrier that [`Connection::receive_on`] has named for the packets being handled.
+    #[serde(skip)]
+    arrival: Carrier,
+    /// The carrier for the last batch.
+    #[serde(skip)]
+    departure: Carrier,
     mtu: Mtu,
     /// The first packet number of the last batch of packets given to the driver, kept to undo that
     /// batch if sending it fails.
@@ -258,11 +255,8 @@ pub struct Connection {
     #[serde(skip)]
     outcome: Outcome,
     acks: Acks,
-    idle: Idle,
-    idle_probe: IdleProbe,
     timers: Timers,
     limits: Limits,
-    silence: Silence,
     wants: Wants,
     /// The stream offset up to which the peer's application has read.
     read_by_peer: Offset,
@@ -270,13 +264,9 @@ pub struct Connection {
     /// The count of unread bytes in the last ACK block that this side sent.
     reported_unread: u32,
     unsent_acks: u32,
-    reports: Reports,
     /// What earlier connections have measured, until the handshake completes.
     #[serde(skip)]
     cached_path: Option<Box<PathMetrics>>,
-    /// The latest routing error since the last packet from the peer. If the user timeout expires,
-    /// this error is reported instead of `TimedOut`.
-    soft_error: Option<Unreachable>,
     /// The backoff exponent of the zero-window probe.
     window_probes: u32,
     imm: Imm,
@@ -322,15 +312,10 @@ struct Peer {
 struct Wants {
     /// The number of ack-eliciting packets still to send after a probe timeout.
     probes: u8,
-    /// A PROBE packet is due. It serves, for example, as a keep-alive, a zero-window probe, the
-    /// third packet of the handshake, or a check of the peer's previous address.
-    liveness: bool,
     /// The override timer of silly window avoidance has expired, so a small segment may be sent.
     small_segment: bool,
     /// The code of a RST to send as the last packet.
     reset: Option<ResetCode>,
-    /// When the first of the current consecutive probe timeouts expired.
-    unanswered_from: Time,
 }
 
 impl Connection {
@@ -346,7 +331,7 @@ impl Connection {
             seed,
         );
         connection.rendezvous = Rendezvous::of(&open);
-        connection.idle_probe = IdleProbe::new(true);
+        connection.reach.on_connect();
         connection.set_incarnation(open.incarnation);
         connection.handshake = Handshake::SynSent(Box::new(SynSent::new(now, &open)));
         connection
@@ -420,9 +405,9 @@ impl Connection {
             local_first,
             peer: None,
             remote,
-            path: Path::new(remote, local_ip),
-            failover: Failover::default(),
-            tcp: None,
+            reach: Reach::new(now, remote, local_ip, &config),
+            arrival: Carrier::Socket,
+            departure: Carrier::Socket,
             send: SendBuffer::new(config.send_buffer()),
             send_half: SendHalf::Open,
             send_credit: SendCredit::new(Window::new(0)),
@@ -447,19 +432,14 @@ impl Connection {
             batch_from: local_first,
             outcome: Outcome::default(),
             acks: Acks::new(PacketNumber::new(1), config.max_ack_delay()),
-            idle: Idle::new(now, config.user_timeout(), config.keepalive()),
-            idle_probe: IdleProbe::new(false),
             timers: Timers::default(),
             limits: Limits::default(),
-            silence: Silence::new(now),
             wants: Wants::default(),
             read_by_peer: Offset::ZERO,
             unread_at_peer: 0,
             reported_unread: 0,
             unsent_acks: 0,
-            reports: Reports::default(),
             cached_path: None,
-            soft_error: None,
             window_probes: 0,
             imm: Imm::default(),
             counts_marks: false,
@@ -498,7 +478,7 @@ impl Connection {
     #[inline]
     pub fn has_news(&self) -> bool {
         self.pending.has_rare_event()
-            || self.reports.has_unshared()
+            || self.reach.has_absence()
             || self.recovery.has_unshared_loss()
             || self.recovery.is_traced()
             || self.phase == Phase::Closed
@@ -517,14 +497,11 @@ impl Connection {
             at,
             why: Timer::AckDelay,
         }));
-        consider(self.failover.deadline());
-        if self.tcp.is_some() {
-            consider(self.tcp_deadline());
-        }
-        if first.is_some_and(|it| it.at <= self.idle_probe.earliest(self.idle.last_received_at)) {
+        consider(self.route_deadline());
+        if first.is_some_and(|it| it.at <= self.reach.idle_probe_earliest()) {
             return first;
         }
-        Deadline::earlier(first, self.idle_probe_deadline())
+        Deadline::earlier(first, self.reach.idle_probe_deadline(&self.situation()))
     }
 
     /// Records the time of an input, which must never decrease.
@@ -553,6 +530,14 @@ impl Connection {
     /// Returns whether any packet is in flight.
     fn is_in_flight(&self) -> bool {
         self.recovery.has_packets_in_flight()
+    }
+
+    /// Returns the congestion window. Over TCP, the flight stands in for that of the kernel.
+    fn effective_cwnd(&self) -> u64 {
+        match self.reach.routing.is_over_tcp() {
+            true => self.recovery.bytes_in_flight().max(TCP_CWND_MIN),
+            false => self.recovery.cwnd(),
+        }
     }
 
     /// Returns how many bytes may be in flight now. This is normally the congestion window. While

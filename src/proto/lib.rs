@@ -18,10 +18,13 @@ pub mod error;
 #[doc(hidden)]
 pub mod fec;
 pub mod limits;
+mod random;
 pub mod range_set;
+mod reach;
 pub mod recovery;
 pub mod stream;
 pub mod time;
+mod timers;
 // Drivers hold a `Tracer` with or without the feature.
 #[cfg_attr(not(feature = "trace"), doc(hidden))]
 pub mod trace;

@@ -35,7 +35,7 @@ use serde::{Deserialize, Serialize};
 use crate::congestion::{Algorithm, Congestion, Controller, Sent, Setup};
 use crate::time::{Nanos, Time};
 use crate::trace::Log;
-use crate::wire::{Ecn, PacketNumber};
+use crate::wire::{Ecn, PacketNumber, TruncatedNumber};
 
 use delivery::Delivery;
 use loss::LostRun;
@@ -131,8 +131,11 @@ pub struct Recovery {
     /// The first packet sent on the current path. Older packets give no information about this
     /// path.
     path_from: PacketNumber,
-    /// The first packet sent since this process was last suspended. Earlier ones give no RTT sample.
+    /// The first packet sent since the last pause of this process, the path or the peer. Earlier
+    /// ones give no RTT sample.
     resumed_from: PacketNumber,
+    /// The last RTT sample was far beyond the probe timeout.
+    was_sample_late: bool,
     /// The first packet sent after the first RTT sample. Older packets do not count toward
     /// persistent congestion.
     sampled_from: Option<PacketNumber>,
@@ -196,6 +199,7 @@ impl Recovery {
             largest_acked: None,
             path_from: first,
             resumed_from: first,
+            was_sample_late: false,
             sampled_from: None,
             idle_since: None,
             pending: None,
@@ -284,7 +288,10 @@ impl Recovery {
             self.ecn.on_marked_sent();
         }
         self.bytes_in_flight += size;
-        self.probe_timer.on_sent(now, packet.imm);
+        // The probes and trials of an outage must not delay its retransmissions.
+        if !packet.contents.path_probe || self.pto_count() == 0 {
+            self.probe_timer.on_sent(now, packet.imm);
+        }
         let is_full = self.is_window_full();
         if is_full {
             self.usage.on_full(packet.number);
@@ -346,10 +353,14 @@ impl Recovery {
         self.sent.is_outstanding(number)
     }
 
-    /// Returns whether the packet was sent after every acknowledged one, even if it is no longer
-    /// tracked.
-    pub(crate) fn was_sent_after_last_acked(&self, number: PacketNumber) -> bool {
-        self.largest_acked < Some(number) && number < self.next_number()
+    /// Expands a packet number that an error report quotes, if that packet awaits an ACK. During a
+    /// backoff, this includes the packets that were dropped from loss detection.
+    pub(crate) fn outstanding(&self, number: TruncatedNumber) -> Option<PacketNumber> {
+        let number = number.expand(self.next_number());
+        let was_sent = self.next_number().since(number) <= self.counts.sent;
+        let is_unacked = was_sent && self.largest_acked < Some(number);
+        let was_dropped = self.pto_count() > 0 && is_unacked && number < self.path_from;
+        (self.is_outstanding(number) || was_dropped).then_some(number)
     }
 
     /// Returns when the oldest packet in flight was sent.
@@ -429,6 +440,10 @@ impl Recovery {
     /// Returns whether any packet is neither acknowledged nor declared lost.
     pub(crate) fn has_packets_in_flight(&self) -> bool {
         self.sent.in_flight() > 0
+    }
+
+    pub(crate) fn packets_in_flight(&self) -> usize {
+        self.sent.in_flight()
     }
 
     /// Returns the load that this connection shares with the others to its peer.

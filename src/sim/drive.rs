@@ -7,7 +7,7 @@ mod links;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use aqueduct_proto::connection::Connection;
+use aqueduct_proto::connection::{Carrier, Connection};
 use aqueduct_proto::endpoint::Route;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::trace::Tracer;
@@ -19,7 +19,7 @@ use super::datagram::Datagram;
 use super::host::{ConnectionSlot, Process};
 use super::network::SimEvent;
 use super::sockets::Role;
-use super::tcp::{End, SERVER};
+use super::tcp::End;
 use super::trace::Step;
 use super::{HostId, Rejecter, Sim};
 
@@ -219,11 +219,12 @@ impl Sim {
                 let role = self.role(key, to);
                 self.connections[key].receive(role, deliver);
             }
-            Via::Tcp((_, side)) => {
+            Via::Tcp((link, side)) => {
                 let slot = &mut self.connections[key];
                 if let Some(connection) = &mut slot.connection {
-                    connection
-                        .receive_over_tcp(side == SERVER, |it| deliver(it, &mut slot.checker));
+                    connection.receive_on(self.tcp[link][side].carrier, |it| {
+                        deliver(it, &mut slot.checker)
+                    });
                 }
             }
         }
@@ -424,7 +425,9 @@ impl ConnectionSlot {
         };
         if role == Role::InUse {
             deliver(connection, checker);
-        } else if role == Role::Trial && connection.receive_on_trial(|it| deliver(it, checker)) {
+        } else if role == Role::Spare
+            && connection.receive_on(Carrier::Spare, |it| deliver(it, checker))
+        {
             self.sockets.finish_trial();
         }
     }

@@ -48,8 +48,9 @@ enum Port {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Role {
     InUse,
-    Trial,
-    /// The socket is open, but is not read or has lost its route.
+    /// The socket is on trial, or has been replaced.
+    Spare,
+    /// The socket is open, but has lost its route.
     Deaf,
     Closed,
 }
@@ -154,7 +155,7 @@ impl Sim {
         let (id, sockets) = (slot.app_state.report.host, &mut slot.sockets);
         let host = &mut self.hosts[id.0];
         let socket = match role {
-            Role::Trial => sockets.spare.as_mut()?,
+            Role::Spare => sockets.spare.as_mut()?,
             _ => &mut sockets.in_use,
         };
         match socket.port {
@@ -180,10 +181,9 @@ impl Sim {
             true => Port::Host,
             false => Port::Mapped(at),
         };
-        let (socket, role) = match (sockets.spare, sockets.trial) {
+        let (socket, role) = match sockets.spare {
             _ if sockets.in_use.port == port => (sockets.in_use, Role::InUse),
-            (Some(spare), Some(_)) if spare.port == port => (spare, Role::Trial),
-            (Some(spare), None) if spare.port == port => (spare, Role::Deaf),
+            Some(spare) if spare.port == port => (spare, Role::Spare),
             _ => return Role::Closed,
         };
         match socket.route == host.route || sockets.addresses.is_empty() {

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use aqueduct_proto::connection::Carrier;
 use aqueduct_proto::time::Time;
 
 use super::HostId;
@@ -73,6 +74,7 @@ pub(super) struct TcpSocket {
     pub(super) host: HostId,
     /// The address of the other end, as this end sees it.
     pub(super) remote: SocketAddr,
+    pub(super) carrier: Carrier,
     pub(super) stage: Stage,
     /// The connection whose packets the socket carries.
     pub(super) owner: Option<usize>,
@@ -93,10 +95,16 @@ pub(super) enum Attempt {
 }
 
 impl TcpSocket {
-    pub(super) fn new(host: HostId, remote: SocketAddr, owner: Option<usize>) -> Self {
+    pub(super) fn new(
+        host: HostId,
+        remote: SocketAddr,
+        carrier: Carrier,
+        owner: Option<usize>,
+    ) -> Self {
         TcpSocket {
             host,
             remote,
+            carrier,
             stage: Stage::Connecting,
             owner,
             received: VecDeque::new(),

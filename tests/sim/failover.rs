@@ -426,6 +426,78 @@ fn download_resumes_with_its_paused_server() {
 }
 
 #[test]
+fn held_link_neither_moves_the_stream_nor_inflates_its_timers() {
+    for (config, hold) in configs()
+        .iter()
+        .flat_map(|it| [3, 4, 6, 8].map(|s| (it, secs(s))))
+    {
+        let mut session = Session::new(seed(14), path(), config);
+        session.sim.hold(session.client, session.server, hold);
+        session.write(0, 200);
+        session.write(1, 200);
+        session.deliver_within(hold + ms(100));
+        session.sim.run_for(secs(1));
+        assert!(session.trials() > 0);
+        let server = session.sim.connection(session.ends[1]).unwrap();
+        assert_eq!(server.current_remote(), session.sim.address(session.client));
+        for info in session.ends.map(|it| session.sim.info(it).unwrap()) {
+            assert!(info.srtt.unwrap() + info.rttvar * 4 < ms(250), "{info:?}");
+        }
+    }
+}
+
+#[test]
+fn lasting_rise_of_the_rtt_is_not_taken_for_a_pause() {
+    let link = path().recorded_delays(secs(100), [ms(0), secs(1)]);
+    let mut session = Session::new(seed(15), link, &configs()[0]);
+    session.sim.run_for(secs(100));
+    for _ in 0..20 {
+        session.write(0, 100);
+        session.deliver_within(ms(2_200));
+    }
+    let info = session.sim.info(session.ends[0]).unwrap();
+    assert!(info.srtt > Some(ms(1_800)), "{info:?}");
+}
+
+/// The server hears the client throughout, so only its own backoff says when to retransmit.
+#[test]
+fn download_resumes_soon_after_its_packets_were_dropped() {
+    for open in [Session::new, Session::on_shared_socket] {
+        for outage in [secs(30), secs(100)] {
+            let mut session = open(seed(16), path(), &configs()[0]);
+            session.cut(Direction::Down);
+            session.write(1, 100);
+            session.sim.run_for(outage);
+            session.heal();
+            session.deliver_within(secs(2));
+        }
+    }
+}
+
+#[test]
+fn idle_secure_stream_costs_at_most_fifty_kilobytes_an_hour() {
+    const IP_AND_UDP_BYTES: u64 = 28;
+    let Session {
+        mut sim,
+        client,
+        server,
+        ..
+    } = Session::new(seed(17), path(), &configs()[1]);
+    let [before, after] = [secs(60), HOUR].map(|time| {
+        sim.run_for(time);
+        let links = [
+            sim.link_stats(client, server),
+            sim.link_stats(server, client),
+        ];
+        links
+            .iter()
+            .map(|it| it.entered_bytes + it.entered * IP_AND_UDP_BYTES)
+            .sum::<u64>()
+    });
+    assert!(after - before <= 50_000, "{}", after - before);
+}
+
+#[test]
 fn probes_do_not_postpone_the_user_timeout() {
     let config = Config::default().with_user_timeout(Some(secs(400)));
     // The first path carries nothing. The second carries probes, but no data.
@@ -458,13 +530,13 @@ fn probes_do_not_hide_a_narrow_path() {
 fn ten_minutes(seed: u64, link: Link, requests: Option<u32>, has_failover: bool) -> (u64, u64) {
     let mut pair = Pair::new(seed, link);
     pair.listen(|| Responder::new(100, 1_000));
+    if !has_failover {
+        pair.sim.disable_failover(pair.client);
+    }
     let key = match requests {
         Some(count) => pair.connect(Requests::new(count, 100, 1_000)),
         None => pair.connect(read_all),
     };
-    if has_failover {
-        pair.sim.enable_failover(key, &[]);
-    }
     pair.sim.run_for(secs(600));
     assert_eq!(pair.sim.report(key).failure, None);
     (pair.sim.trials(key), pair.sim.trace().hash())

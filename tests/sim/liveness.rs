@@ -134,12 +134,17 @@ fn a_server_notices_a_killed_client() {
 #[test]
 fn unanswered_idle_probes_back_off_without_closing() {
     let config = Config::default().with_user_timeout(Some(secs(5)));
-    let (mut pair, key) = waiting_pair(4, config, secs(60));
+    let (mut pair, client) = waiting_pair(4, config, secs(60));
+    // Observe the server, because a client also sends the probes of failover.
+    let key = pair.peer(client);
+    std::mem::swap(&mut pair.client, &mut pair.server);
     let times = record_sends(&mut pair, || Fate::Drop);
     pair.sim.partition_one_way(pair.server, pair.client);
     for _ in 0..24 {
         pair.sim.run_for(secs(3_600));
         let info = pair.sim.info(key).expect("it is open");
+        assert!(info.packets_in_flight <= 34, "{info:?}");
+        let info = pair.sim.info(client).expect("it is open");
         assert!(info.packets_in_flight <= 34, "{info:?}");
     }
     let gaps = gaps(&times);

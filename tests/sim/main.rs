@@ -20,6 +20,7 @@ mod idle;
 mod liveness;
 mod loss;
 mod memory_pressure;
+mod never_worse;
 mod partition;
 mod path_mtu;
 mod random;

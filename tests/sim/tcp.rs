@@ -1,18 +1,16 @@
 //! Switches between UDP and TCP in virtual time.
-//!
-//! The simulator has no TCP, so these tests drive one client and one server themselves. A TCP
-//! connection is an ordered queue, which a block stalls instead of emptying.
 
-mod pair;
+mod firewalled;
 
 use std::time::Duration;
 
+use aqueduct::sim::TcpFault;
 use aqueduct::{CloseReason, Config, TcpMode, Transport};
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::tier;
 
-use self::pair::{CLIENT, Filter, Pair, RTT, SERVER};
+use self::firewalled::{CLIENT, Filter, Pair, RTT, SERVER};
 
 const PASS: [Filter; 2] = [Filter::Pass; 2];
 const DROP: [Filter; 2] = [Filter::Drop; 2];
@@ -38,7 +36,7 @@ fn working_udp_opens_no_link() {
     let mut pair = flowing(fallback(), [50, 50]);
     pair.run_for(seconds(120));
     assert_eq!(
-        (pair.links_opened, pair.transports()),
+        (pair.links_opened(), pair.transports()),
         (0, [Transport::Udp; 2])
     );
 }
@@ -53,7 +51,11 @@ fn fallback_adds_no_packet_on_working_udp() {
             pair.run_for(seconds(10));
         }
         pair.assert_all_delivered();
-        (pair.datagrams, pair.udp_bytes, pair.links_opened)
+        (
+            pair.sim.trace().count(),
+            pair.sent.each_ref().map(|it| it.bytes.get()),
+            pair.links_opened(),
+        )
     });
     assert_eq!(on, off);
 }
@@ -62,9 +64,9 @@ fn fallback_adds_no_packet_on_working_udp() {
 fn resumed_client_stays_on_udp() {
     for pause in [3, 20] {
         let mut pair = flowing(fallback(), [0, 50]);
-        (pair.rates, pair.paused) = ([0; 2], Some(CLIENT));
+        pair.rates = [0; 2];
+        pair.sim.pause(pair.hosts[CLIENT], seconds(pause));
         pair.run_for(seconds(pause));
-        pair.paused = None;
         pair.assert_all_delivered();
         assert_eq!(pair.switches, 0, "{pause} s");
     }
@@ -72,17 +74,17 @@ fn resumed_client_stays_on_udp() {
 
 #[test]
 fn answers_to_checks_stay_within_threefold() {
-    for tcp in [PASS, DROP] {
+    for tcp in [TcpFault::None, TcpFault::Stall] {
         let mut pair = Pair::new(fallback());
         pair.udp = DROP;
-        pair.run_until(|it| it.checks == 1);
+        pair.run_for(seconds(1));
+        pair.udp = [Filter::Drop, Filter::Pass];
+        pair.run_until(|it| it.checks() == 1);
         // The check arrives, and no challenge does.
-        let before = pair.udp_bytes[SERVER];
-        (pair.udp, pair.tcp) = ([Filter::Drop, Filter::Pass], tcp);
-        pair.run_for(RTT);
-        pair.udp = DROP;
+        let before = pair.sent[SERVER].bytes.get();
+        (pair.udp, pair.tcp) = (DROP, tcp);
         pair.run_for(seconds(10));
-        let sent = pair.udp_bytes[SERVER] - before;
+        let sent = pair.sent[SERVER].bytes.get() - before;
         assert!((1_200..=3 * 1_200).contains(&sent), "{tcp:?}: {sent}");
     }
 }
@@ -96,9 +98,9 @@ fn connect_waits_a_quarter_second_for_udp() {
     for (filter, head_start) in head_starts {
         let mut pair = Pair::new(fallback());
         pair.udp = [filter; 2];
-        let took = pair.run_until(|it| it.client.is_open());
+        let took = pair.run_until(|it| it.end(CLIENT).is_open());
         assert_eq!(
-            (took, pair.client.transport()),
+            (took, pair.end(CLIENT).transport()),
             (head_start + 2 * RTT, Transport::Tcp)
         );
     }
@@ -127,7 +129,7 @@ fn stalled_handshake_continues_over_tcp() {
                 let case = format!("{index}, {udp:?}, {rates:?}");
                 assert_eq!(pair.transports(), [Transport::Tcp; 2], "{case}");
                 pair.assert_all_delivered();
-                assert_eq!((pair.links_opened, pair.switches), (1, 1), "{case}");
+                assert_eq!((pair.links_opened(), pair.switches), (1, 1), "{case}");
             }
         }
     }
@@ -139,7 +141,8 @@ fn handshake_survives_a_block_at_any_time() {
     for config in handshakes() {
         for udp in [DROP, [drop, pass], [pass, drop]] {
             // UDP may return while the handshake is moving, or be the only way.
-            let ends = [1_400, 1_560, 1_640, 1_720, 5_000].map(|end| [(end, PASS), (end, DROP)]);
+            let ends = [1_400, 1_560, 1_640, 1_720, 5_000]
+                .map(|end| [(end, TcpFault::None), (end, TcpFault::Stall)]);
             for (end, tcp) in ends.into_iter().flatten() {
                 for start in (40..=240).step_by(tier(80, 20)) {
                     let mut pair = Pair::new(config.clone());
@@ -160,9 +163,9 @@ fn handshake_survives_a_block_at_any_time() {
 #[test]
 fn refused_udp_and_silent_tcp_fail_soon() {
     let mut pair = Pair::new(fallback());
-    (pair.udp, pair.tcp) = ([Filter::Reject; 2], DROP);
-    assert!(pair.run_until(|it| it.client.is_failed()) < seconds(3));
-    assert_eq!(pair.client.take_error(), Some(CloseReason::Refused));
+    (pair.udp, pair.tcp) = ([Filter::Reject; 2], TcpFault::Stall);
+    assert!(pair.run_until(|it| it.end(CLIENT).is_failed()) < seconds(3));
+    assert_eq!(pair.take_error(CLIENT), Some(CloseReason::Refused));
 }
 
 #[test]
@@ -180,7 +183,7 @@ fn cut_udp_pauses_the_stream_briefly() {
             pair.run_for(seconds(25));
             pair.assert_all_delivered();
             assert_eq!(
-                (pair.switches, pair.links_opened),
+                (pair.switches, pair.links_opened()),
                 (1, 1),
                 "{udp:?}, {rates:?}"
             );
@@ -202,18 +205,19 @@ fn returns_to_udp_within_sixteen_seconds() {
         let mut pair = Pair::new(fallback());
         (pair.udp, pair.rates) = (DROP, rates);
         pair.run_for(seconds(blocked));
-        pair.udp = PASS;
+        // An idle stream rarely checks UDP, but does so once it is used again.
+        (pair.udp, pair.rates) = (PASS, if rates == [0, 0] { [1, 0] } else { rates });
         let took = pair.run_until(|it| it.transports() == [Transport::Udp; 2]);
         assert!(took < seconds(16), "{rates:?}: {took:?}");
         pair.run_for(seconds(25));
         pair.assert_all_delivered();
-        assert!(!pair.has_link() && pair.links_opened == 1);
+        assert!(!pair.has_link() && pair.links_opened() == 1);
     }
 }
 
 #[test]
 fn relapsing_udp_is_tried_ever_less() {
-    let mut pair = flowing(fallback(), [10, 10]);
+    let mut pair = flowing(fallback(), [10, 0]);
     let mut stays = Vec::new();
     for _ in 0..8 {
         pair.udp = DROP;
@@ -233,9 +237,9 @@ fn relapsing_udp_is_tried_ever_less() {
 fn stalled_tcp_causes_no_retransmission() {
     let mut pair = flowing(Config::new().with_tcp(TcpMode::Only), [2_000, 2_000]);
     for stall in [1, 3, 6] {
-        pair.tcp = DROP;
+        pair.tcp = TcpFault::Stall;
         pair.run_for(seconds(stall));
-        pair.tcp = PASS;
+        pair.tcp = TcpFault::None;
         pair.run_for(seconds(5));
     }
     pair.assert_all_delivered();
@@ -243,31 +247,38 @@ fn stalled_tcp_causes_no_retransmission() {
         assert_eq!((info.bytes_retransmitted, info.repair_bytes_sent), (0, 0));
         assert_eq!(info.limited_by_pacing, Duration::ZERO);
     }
-    assert_eq!((pair.links_opened, pair.datagrams), (1, 0));
+    assert_eq!(
+        (
+            pair.links_opened(),
+            pair.sent[CLIENT].bytes.get() + pair.sent[SERVER].bytes.get()
+        ),
+        (1, 0)
+    );
 }
 
 #[test]
 fn long_tcp_outage_ends_with_a_new_link() {
     let mut pair = flowing(Config::new().with_tcp(TcpMode::Only), [10, 10]);
-    pair.tcp = DROP;
+    pair.tcp = TcpFault::Stall;
     pair.run_for(seconds(7));
-    assert_eq!(pair.links_opened, 1);
+    assert_eq!(pair.links_opened(), 1);
     pair.run_for(seconds(300));
-    pair.tcp = PASS;
+    pair.tcp = TcpFault::None;
     pair.run_for(seconds(5));
     pair.assert_all_delivered();
-    assert!(pair.links_opened < 100, "{}", pair.links_opened);
+    assert!(pair.links_opened() < 100, "{}", pair.links_opened());
 }
 
 #[test]
 fn closed_link_and_refusals_end_both_sides() {
-    let mut pair = flowing(Config::new().with_tcp(TcpMode::Only), [0, 0]);
-    pair.close_link();
-    pair.run_for(seconds(5));
-    assert!(!pair.client.is_failed() && !pair.server().is_failed());
-    pair.run_for(seconds(6));
-    assert_eq!(pair.client.take_error(), Some(CloseReason::Gone));
-    assert_eq!(pair.server().take_error(), Some(CloseReason::Gone));
+    for survivor in [CLIENT, SERVER] {
+        let mut pair = flowing(Config::new().with_tcp(TcpMode::Only), [0, 0]);
+        pair.sim.kill(pair.hosts[1 - survivor]);
+        pair.run_for(seconds(5));
+        assert!(!pair.end(survivor).is_failed());
+        pair.run_for(seconds(6));
+        assert_eq!(pair.take_error(survivor), Some(CloseReason::Gone));
+    }
 }
 
 #[test]
@@ -279,19 +290,19 @@ fn resets_are_tolerated_for_thirty_seconds() {
             let mut pair = Pair::new(config);
             (pair.udp, pair.rates) = (DROP, [10, 10]);
             pair.run_for(seconds(2));
-            pair.tcp = [Filter::Reject; 2];
+            pair.tcp = TcpFault::Reset;
             pair.run_for(seconds(timeout - 5));
-            pair.tcp = PASS;
+            pair.tcp = TcpFault::None;
             pair.run_for(seconds(5));
             pair.assert_all_delivered();
 
             // An idle stream does not wait forever for a peer that was killed.
-            pair.tcp = [Filter::Reject; 2];
-            let took = pair.run_until(|it| it.client.is_failed());
+            pair.tcp = TcpFault::Reset;
+            let took = pair.run_until(|it| it.end(CLIENT).is_failed());
             assert!((timeout..timeout + 5).contains(&took.as_secs()), "{took:?}");
             pair.run_for(seconds(21));
-            assert_eq!(pair.client.take_error(), Some(CloseReason::Gone));
-            assert_eq!(pair.server().take_error(), Some(CloseReason::Gone));
+            assert_eq!(pair.take_error(CLIENT), Some(CloseReason::Gone));
+            assert_eq!(pair.take_error(SERVER), Some(CloseReason::Gone));
         }
     }
 }
@@ -300,11 +311,15 @@ fn resets_are_tolerated_for_thirty_seconds() {
 fn silence_between_resets_does_not_count() {
     let only = Config::new().with_tcp(TcpMode::Only);
     let mut pair = flowing(only.with_unreachable_timeout(seconds(6)), [10, 10]);
-    for (filter, time) in [(Filter::Reject, 2), (Filter::Drop, 10), (Filter::Reject, 4)] {
-        pair.tcp = [filter; 2];
+    for (fault, time) in [
+        (TcpFault::Reset, 2),
+        (TcpFault::Stall, 10),
+        (TcpFault::Reset, 4),
+    ] {
+        pair.tcp = fault;
         pair.run_for(seconds(time));
     }
-    pair.tcp = PASS;
+    pair.tcp = TcpFault::None;
     pair.run_for(seconds(5));
     pair.assert_all_delivered();
 }
@@ -337,20 +352,15 @@ fn udp_that_drops_only_data_is_left() {
 fn lost_check_delays_the_return_little() {
     for lost in 0..3 {
         let mut pair = Pair::new(fallback());
-        pair.udp = DROP;
-        pair.run_for(seconds(30));
+        (pair.udp, pair.rates) = (DROP, [10, 0]);
         // UDP returns just after a check, and later loses one.
+        pair.run_until(|it| it.checks() == 5);
         let mut took = Duration::ZERO;
-        for check in 0..lost + 2 {
-            let sent = pair.checks;
-            let waited = pair.run_until(|it| it.checks > sent);
-            pair.udp = if check == 0 || check == lost + 1 {
-                DROP
-            } else {
-                PASS
-            };
-            pair.run_for(RTT + RTT / 8);
-            took += (waited + RTT) * u32::from(check > 0);
+        for check in 0..=lost {
+            let sent = pair.checks();
+            pair.udp = if check == lost { DROP } else { PASS };
+            took += pair.run_until(|it| it.checks() > sent) + RTT;
+            pair.run_for(RTT);
         }
         pair.udp = PASS;
         took += pair.run_until(|it| it.transports() == [Transport::Udp; 2]);
@@ -359,12 +369,24 @@ fn lost_check_delays_the_return_little() {
 }
 
 #[test]
+fn idle_stream_checks_udp_rarely() {
+    let mut pair = Pair::new(fallback());
+    pair.udp = DROP;
+    pair.run_for(seconds(1));
+    pair.sim.run_for(seconds(3_600));
+    assert!((6..=12).contains(&pair.checks()), "{}", pair.checks());
+    pair.udp = PASS;
+    let took = pair.run_until(|it| it.transports() == [Transport::Udp; 2]);
+    assert!(took < seconds(605), "{took:?}");
+}
+
+#[test]
 fn checks_of_udp_spare_the_idle_timeout() {
     let mut pair = Pair::new(fallback().with_idle_timeout(Some(seconds(30))));
     pair.udp = DROP;
     pair.run_for(seconds(45));
     assert!(matches!(
-        pair.server().take_error(),
+        pair.take_error(SERVER),
         Some(CloseReason::Idle { .. })
     ));
 }
@@ -379,28 +401,33 @@ fn random_blocks_lose_no_byte() {
         for _ in 0..40 {
             let mut draw =
                 || [Filter::Pass, Filter::Pass, Filter::Drop, Filter::Reject][random.below(4)];
-            (pair.udp, pair.tcp) = ([draw(), draw()], [draw(); 2]);
+            pair.udp = [draw(), draw()];
+            pair.tcp = match draw() {
+                Filter::Drop => TcpFault::Stall,
+                Filter::Reject => TcpFault::Reset,
+                _ => TcpFault::None,
+            };
             pair.run_for(Duration::from_millis(1 << random.below(15)));
         }
-        (pair.udp, pair.tcp) = [(PASS, DROP), (DROP, PASS)][random.below(2)];
+        (pair.udp, pair.tcp) = [(PASS, TcpFault::Stall), (DROP, TcpFault::None)][random.below(2)];
         pair.run_for(seconds(75));
         pair.assert_all_delivered();
     }
 }
 
-/// The stall inflates the server's probe timeout, which spaces its address changes.
+/// The stall must not inflate the server's probe timeout, which spaces its address changes.
 #[test]
 fn server_leaves_a_closed_link_despite_earlier_stall() {
     let mut pair = flowing(Config::new().with_tcp(TcpMode::Only), [0, 50]);
-    (pair.rates, pair.tcp) = ([0; 2], DROP);
+    (pair.rates, pair.tcp) = ([0; 2], TcpFault::Stall);
     pair.run_for(seconds(7));
-    pair.tcp = PASS;
+    pair.tcp = TcpFault::None;
     pair.run_for(RTT * 2);
-    assert!(pair.infos()[SERVER].srtt > Some(seconds(1)));
+    assert!(pair.infos()[SERVER].srtt < Some(RTT * 2));
     for _ in 0..2 {
-        pair.tcp = [Filter::Reject; 2];
+        pair.tcp = TcpFault::Reset;
         pair.run_for(RTT / 8);
-        pair.tcp = PASS;
+        pair.tcp = TcpFault::None;
         pair.run_for(RTT * 6);
     }
     pair.rates = [0, 50];

@@ -27,7 +27,16 @@ const RUNTIME: &[&str] = &[
 ];
 
 /// The base modules of the protocol core. Every module in `PROTO` may import them.
-const PROTO_BASE: &[&str] = &["time", "range_set", "config", "limits", "error", "crypto"];
+const PROTO_BASE: &[&str] = &[
+    "time",
+    "range_set",
+    "config",
+    "limits",
+    "error",
+    "crypto",
+    "random",
+    "timers",
+];
 
 /// The other modules of the protocol core, each with the additional modules that it may import.
 const PROTO: &[(&str, &[&str])] = &[
@@ -37,11 +46,23 @@ const PROTO: &[(&str, &[&str])] = &[
     ("congestion", &["wire"]),
     ("trace", &["wire"]),
     ("recovery", &["wire", "congestion", "trace"]),
+    ("reach", &["wire"]),
     (
         "connection",
-        &["wire", "stream", "fec", "congestion", "trace", "recovery"],
+        &[
+            "wire",
+            "stream",
+            "fec",
+            "congestion",
+            "trace",
+            "recovery",
+            "reach",
+        ],
     ),
-    ("endpoint", &["wire", "stream", "recovery", "connection"]),
+    (
+        "endpoint",
+        &["wire", "stream", "recovery", "reach", "connection"],
+    ),
 ];
 
 #[test]
@@ -69,6 +90,7 @@ fn core_modules_import_only_lower_layers() {
     assert_layers("src/proto", "", |from, to| {
         match PROTO.iter().find(|(name, _)| *name == from) {
             Some((_, below)) => PROTO_BASE.contains(&to) || below.contains(&to),
+            None if from == "timers" => to == "time",
             None if from == "crypto" => to == "error",
             None => {
                 from == "config"

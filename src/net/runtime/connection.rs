@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aqueduct_proto::config::TcpMode;
-use aqueduct_proto::connection::{Connection, TcpState, WriteError};
+use aqueduct_proto::connection::{Connection, PathClass, TcpState, WriteError};
 use aqueduct_proto::endpoint::Handle;
 use aqueduct_proto::error::CloseReason;
 use aqueduct_proto::time::Time;
@@ -131,7 +131,7 @@ impl SharedConnection {
         let tracer = connection.open_trace(local, clock::wall);
         if connection.state() == TcpState::SynSent {
             connection.enable_failover();
-            if udp.can_fail_over() && !udp.local.ip().to_canonical().is_loopback() {
+            if udp.can_fail_over() && !PathClass::of(udp.local).is_loopback() {
                 context.watch_routes();
             }
         }

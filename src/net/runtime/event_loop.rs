@@ -302,7 +302,7 @@ impl<'a> EventLoop<'a> {
                     self.receive_errors(&udp, now);
                     self.state.ready.push_back(udp);
                 }
-                Err(_) if self.receive_on_trial(&udp, now) => {
+                Err(_) if self.receive_on_spare(&udp, now) => {
                     datagrams += 1;
                     self.state.ready.push_back(udp);
                 }

@@ -16,6 +16,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use aqueduct_proto::connection::{Carrier, LinkId};
 use aqueduct_proto::endpoint::Handle;
 use aqueduct_proto::limits::{COOKIE_LIFE, TCP_PENDING_LIFE, TCP_PENDING_MAX};
 use aqueduct_proto::time::Time;
@@ -49,8 +50,6 @@ struct Table {
     handshakes: BTreeSet<(Time, Token)>,
     /// When the latest of them completed.
     authenticated_at: Option<Time>,
-    /// The stalled links that clients are replacing. See [`Links::abandon`].
-    stalled: BTreeMap<Handle, Arc<Link>>,
     opened: usize,
 }
 
@@ -90,11 +89,11 @@ impl Links {
         &self,
         registry: &Registry,
         (socket, remote): (TcpSocket, SocketAddr),
-        owner: Handle,
+        (owner, id): (Handle, LinkId),
         permit: Option<Permit>,
     ) -> io::Result<()> {
         let mut table = lock(&self.table);
-        let link = Link::outgoing(table.next_token(), socket, remote);
+        let link = Link::outgoing(table.next_token(), socket, remote, id);
         table.insert(registry, link, (Role::Owned(owner), Time::ZERO), permit)
     }
 
@@ -128,10 +127,17 @@ impl Links {
     }
 
     /// Returns a connection's link to `remote`.
-    pub(crate) fn toward(&self, owner: Handle, remote: SocketAddr) -> Option<Arc<Link>> {
+    pub(crate) fn toward(
+        &self,
+        owner: Handle,
+        carrier: Carrier,
+        remote: SocketAddr,
+    ) -> Option<Arc<Link>> {
         let table = lock(&self.table);
         let mut links = table.owned.get(&owner)?.iter().rev();
-        links.find(|link| link.remote == remote).cloned()
+        links
+            .find(|link| (link.carrier, link.remote) == (carrier, remote))
+            .cloned()
     }
 
     pub(crate) fn tokens_of(&self, owner: Handle) -> Vec<Token> {
@@ -183,27 +189,21 @@ impl Links {
         !unused.is_empty()
     }
 
-    /// Removes a client's link. If the client uses TCP, the socket stays open until another link
-    /// works, because the server would take its close for the client's end.
-    pub(crate) fn abandon(&self, owner: Handle, is_over_tcp: bool) {
+    /// Closes one of a client's links.
+    pub(crate) fn close(&self, owner: Handle, id: LinkId) {
         let mut table = lock(&self.table);
-        for token in table.tokens_of(owner) {
-            let link = table.remove(token).map(|entry| entry.link);
-            if let Some(link) = link.filter(|it| is_over_tcp && !it.is_connecting()) {
-                table.stalled.entry(owner).or_insert(link);
-            }
+        let mut links = table.owned.get(&owner).into_iter().flatten();
+        if let Some(token) = links
+            .find(|it| it.carrier == Carrier::Link(id))
+            .map(|it| it.token)
+        {
+            table.remove(token);
         }
     }
 
-    /// Closes the link that [`Links::abandon`] has kept open.
-    pub(crate) fn close_stalled(&self, owner: Handle) {
-        lock(&self.table).stalled.remove(&owner);
-    }
-
     /// Records that a client uses this link, which is thus no spare socket.
-    pub(crate) fn on_used(&self, token: Token, owner: Handle) {
+    pub(crate) fn on_used(&self, token: Token) {
         let mut table = lock(&self.table);
-        table.stalled.remove(&owner);
         if let Some(entry) = table.entries.get_mut(&token) {
             entry.permit = None;
         }

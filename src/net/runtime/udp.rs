@@ -61,8 +61,8 @@ pub(crate) struct UdpIo<W> {
     /// The socket, or `None` once it is closed.
     socket: RwLock<Option<Socket>>,
     alternatives: Mutex<Option<Box<Alternatives>>>,
-    /// Whether `alternatives` has a trial socket. This avoids taking its lock on the hot path.
-    has_trial: AtomicBool,
+    /// Whether `alternatives` has a spare socket. This avoids taking its lock on the hot path.
+    has_spare: AtomicBool,
     stalled: AtomicBool,
     send_queue: Mutex<SendQueue<W>>,
     retry_queue: RetryQueue<W>,
@@ -170,7 +170,7 @@ impl<W> UdpIo<W> {
             reopened_at: Mutex::default(),
             socket: RwLock::new(Some(socket)),
             alternatives: Mutex::default(),
-            has_trial: AtomicBool::new(false),
+            has_spare: AtomicBool::new(false),
             stalled: AtomicBool::new(false),
             send_queue: Mutex::default(),
             retry_queue: RetryQueue::default(),
@@ -364,8 +364,8 @@ impl<W> UdpIo<W> {
                 self.credit.on_overflow(clock::now());
             }
         }
-        // A trial socket shares this socket's events.
-        Ok(match self.has_trial.load(Ordering::Acquire) {
+        // A spare socket shares this socket's events.
+        Ok(match self.has_spare.load(Ordering::Acquire) {
             true => Remaining::Unknown,
             false => remaining,
         })

@@ -298,12 +298,24 @@ impl Acks {
         }
     }
 
+    /// Records a trial that directly follows the known numbers, so that it leaves no gap for every
+    /// later ACK to describe. It is reported only once a higher number has been accepted.
+    pub(super) fn on_trial(&mut self, number: PacketNumber) {
+        if number > self.largest && self.received.contains(number.prev().get()) {
+            self.received.insert(number.get()..number.next().get());
+        }
+    }
+
     /// Returns the ranges of packet numbers to report, highest first.
     pub(super) fn ranges(&self) -> impl Iterator<Item = RangeInclusive<PacketNumber>> + '_ {
-        self.received
-            .iter()
-            .rev()
-            .map(|range| PacketNumber::new(range.start)..=PacketNumber::new(range.end - 1))
+        let ranges = self.received.iter().rev();
+        ranges
+            .map(|it| PacketNumber::new(it.start)..=PacketNumber::new(it.end - 1).min(self.largest))
+    }
+
+    /// Returns how many ranges can have changed since the last ACK, if packets arrive in order.
+    pub(super) fn recent_ranges(&self) -> usize {
+        usize::try_from(self.unacked_packets).map_or(usize::MAX, |it| it.saturating_add(1))
     }
 
     /// Returns the range to report if there is only one, as there is while no packet is missing.

@@ -9,7 +9,7 @@ use crate::config::Keepalive;
 use crate::connection::lifecycle::{FinOrder, RecvHalf};
 use crate::error::CloseReason;
 use crate::stream::SendBuffer;
-use crate::time::{Time, Timer};
+use crate::time::Time;
 
 /// The reason why a write failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -248,28 +248,26 @@ impl Connection {
 
     /// Sets keep-alive, or turns it off.
     pub fn set_keepalive(&mut self, now: Time, keepalive: Option<Keepalive>) {
-        self.idle.keepalive = keepalive;
-        self.timers.stop(Timer::KeepAlive);
-        self.arm_idle_timers(now);
+        self.reach.set_keepalive(now, keepalive, &mut self.timers);
     }
 
     /// Sets the user timeout, or turns it off.
     pub fn set_user_timeout(&mut self, now: Time, timeout: Option<Duration>) {
-        self.idle.user_timeout = timeout;
-        self.timers.stop(Timer::User);
-        if self.is_in_flight() {
-            self.arm_user_timer(now);
-        }
+        let since = self.is_in_flight().then_some(now);
+        self.reach
+            .set_user_timeout(timeout, since, &mut self.timers);
     }
 
     /// Returns the user timeout.
     pub fn user_timeout(&self) -> Option<Duration> {
-        self.idle.user_timeout
+        self.reach.user_timeout()
     }
 
     /// Sends a PROBE, which asks the peer for an immediate acknowledgement.
     pub fn probe(&mut self) {
-        self.wants.liveness |= self.phase == Phase::Open;
+        if self.phase == Phase::Open {
+            self.reach.request_probe();
+        }
     }
 
     /// Returns whether `read` would return without blocking.

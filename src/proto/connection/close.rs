@@ -32,7 +32,9 @@ impl Connection {
             if pn == self.local_first.truncate() {
                 self.reset_code = Some(code);
                 match refusal(code) {
-                    CloseReason::Refused => self.fail_as_absent(Absence::Refused),
+                    CloseReason::Refused => self.with_reach(self.latest, |reach, cx| {
+                        reach.on_certain_absence(Absence::Refused, cx)
+                    }),
                     reason => self.fail(reason),
                 }
             }
@@ -45,29 +47,21 @@ impl Connection {
             return;
         }
         self.reset_code = Some(code);
-        self.fail(self.reset_reason(CloseReason::Reset(code)));
+        // After the peer's FIN, a reset only means that the peer has stopped reading, which Linux
+        // reports as `EPIPE`.
+        self.fail(match self.recv_half.is_complete() {
+            true => CloseReason::ReadSideGone,
+            false => CloseReason::Reset(code),
+        });
     }
 
-    /// Returns the error for a reset. After the peer's FIN, a reset only means that the peer has
-    /// stopped reading, which Linux reports as `EPIPE`.
-    pub(super) fn reset_reason(&self, otherwise: CloseReason) -> CloseReason {
-        if self.recv_half.is_complete() {
-            CloseReason::ReadSideGone
-        } else {
-            otherwise
-        }
-    }
-
-    /// Handles an UNKNOWN packet, with which the peer reports that it has no such connection. The
-    /// packet is valid only if it quotes a packet in flight and comes from the peer's validated
-    /// address.
-    ///
-    /// An attacker that replays a packet from another address receives a path challenge there, and
-    /// must not be able to close the connection by responding with UNKNOWN.
+    /// Handles an UNKNOWN packet, with which the peer reports that it has no such connection.
     pub(super) fn on_unknown(&mut self, from: SocketAddr, pn: TruncatedNumber) {
-        let is_peer = from == self.path.current().remote && !self.path.is_changing();
-        if self.phase == Phase::Open && is_peer && self.is_outstanding(pn) {
-            self.fail_as_absent(Absence::Forgotten);
+        if self.phase == Phase::Open {
+            let (via, quoted) = (self.arrival, self.recovery.outstanding(pn));
+            self.with_reach(self.latest, |reach, cx| {
+                reach.on_unknown(via, from, quoted, cx)
+            });
         }
     }
 
@@ -139,8 +133,7 @@ impl Connection {
                 if let Linger::For(time) = linger {
                     self.timers.set(Timer::Linger, now + time);
                 }
-                self.idle.advanced_at = now;
-                self.arm_user_timer(now);
+                self.reach.on_released(now, &mut self.timers);
                 if unread {
                     self.reset_at_end = true;
                 } else {
@@ -213,7 +206,7 @@ impl Connection {
         let peer_cid = self.peer.map_or(self.local_cid, |peer| peer.cid);
         LastAck {
             peer_cid,
-            remote: self.path.current().remote,
+            remote: self.reach.routing.route().remote,
             largest: self.acks.largest(),
             ack_offset: self.ack_offset(),
             all_read: self.assembler.never_read() == 0,

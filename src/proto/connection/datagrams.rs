@@ -227,7 +227,7 @@ impl Connection {
             return false;
         }
         self.datagrams.counts.received += 1;
-        self.idle.used_at = self.latest;
+        self.reach.on_datagram(self.latest, false);
         let after = self.memory().saturating_add(data.len());
         // Datagrams are unreliable, so drop this one if the application has dropped the stream or
         // memory is short. A connection is never evicted for its unread datagrams, so they must not
@@ -255,7 +255,7 @@ impl Connection {
     /// Returns whether a packet of this size may be sent to the current address. Until that address
     /// is validated, a packet must fit both the base MTU and the anti-amplification limit.
     fn fits_path(&self, size: u16) -> bool {
-        let is_small = !self.path.is_unvalidated() || size <= self.datagram_size();
+        let is_small = !self.reach.path().is_unvalidated() || size <= self.datagram_size();
         is_small && self.path_allows(size.into())
     }
 

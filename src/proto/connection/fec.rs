@@ -63,6 +63,6 @@ impl Connection {
     pub(super) fn is_fec_useful(&self) -> bool {
         self.fec.is_negotiated
             && self.recovery.rtt().min_rtt() >= Some(RTT_MIN)
-            && !self.is_over_tcp()
+            && !self.reach.routing.is_over_tcp()
     }
 }

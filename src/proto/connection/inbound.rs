@@ -24,16 +24,16 @@ use std::time::Duration;
 
 use super::ack::{PacketStatus, ReceivedPackets};
 use super::discard::Truncation;
-use super::path::{PacketInfo, PathAction};
 use super::{Connection, Phase};
 use crate::connection::lifecycle::FinOrder;
 use crate::error::{CloseReason, PeerFault, ResetCode};
 use crate::fec::Repair;
 use crate::limits::UNSENT_ACKS_MAX;
+use crate::reach::{Acked, PacketInfo, Reach};
 use crate::stream::Inserted;
 use crate::time::{Nanos, Time, Timer};
 use crate::wire::{
-    AckBlock, AckFields, Body, Data, Meta, Offset, Packet, PacketNumber, Slab, len_u64,
+    AckBlock, AckFields, Body, Data, Meta, Offset, Packet, PacketNumber, ProbeKind, Slab, len_u64,
 };
 
 /// How far a packet number may be ahead of the largest one received.
@@ -71,20 +71,10 @@ impl Connection {
     /// Handles an unencrypted datagram of `len` bytes whose checksum has been verified.
     #[inline]
     pub fn handle_packet(&mut self, now: Time, meta: &Meta, packet: &Packet<'_>, len: usize) {
-        if self.tcp.is_some() && self.on_stray_unknown(now, packet) {
-            return;
-        }
-        let is_handled = self.is_secure()
-            && (self.failover.is_on_trial() || self.on_unsealed(now, meta, packet, len));
+        let is_handled = self.is_secure() && self.on_unsealed(now, meta, packet, len);
         if !is_handled {
             self.process_packet(now, meta, packet, len);
         }
-    }
-
-    /// Returns whether the packet arrived on a trial carrier, and may be from another server.
-    fn is_ignored_on_trial(&self, packet: &Packet<'_>) -> bool {
-        self.failover.is_on_trial()
-            && !(packet.kind().is_numbered() || matches!(packet.body, Body::Ack { .. }))
     }
 
     /// Handles a packet that has passed the checksum or, in secure mode, authentication.
@@ -96,10 +86,13 @@ impl Connection {
         len: usize,
     ) {
         self.advance(now);
-        if self.phase == Phase::Closed || self.is_ignored_on_trial(packet) {
+        if self.phase == Phase::Closed {
             return;
         }
-        if self.tcp.is_some() && self.drops_packet(now, packet) {
+        let via = self.arrival;
+        if self.reach.routing.screens(via, packet)
+            && !self.with_reach(now, move |reach, cx| reach.admits(via, packet, cx))
+        {
             return;
         }
         let arrival = self.trace_received(now, meta, packet, len);
@@ -133,7 +126,15 @@ impl Connection {
         }
         let is_newest = self.on_ack_number(number);
         self.on_peer_packet(now);
-        self.check_path(now, meta, len, is_newest);
+        self.check_path(
+            now,
+            meta,
+            PacketInfo {
+                len: len_u64(len),
+                is_newest,
+                is_probing: false,
+            },
+        );
     }
 
     /// Handles a numbered packet: DATA, DGRAM, PROBE or PATH.
@@ -155,15 +156,36 @@ impl Connection {
             self.counters.packets_rejected = self.counters.packets_rejected.saturating_add(1);
             return;
         }
-        if self
-            .process_numbered(now, meta, packet, number, len)
-            .is_err()
-        {
-            self.counters.packets_rejected = self.counters.packets_rejected.saturating_add(1);
-            return;
+        // A trial says nothing about the route in use. It gets no ACK either, because its
+        // sender would take that ACK as proof of that route.
+        let is_bare =
+            matches!(packet.body, Body::Probe(ProbeKind::Liveness)) && packet.ack.is_none();
+        let is_probing = is_bare && !self.reach.routing.is_current(self.arrival, meta);
+        if is_probing {
+            self.acks.on_trial(number);
+        } else {
+            if self
+                .process_numbered(now, meta, packet, number, len)
+                .is_err()
+            {
+                self.counters.packets_rejected = self.counters.packets_rejected.saturating_add(1);
+                return;
+            }
+            self.on_peer_packet(now);
+            let is_waiting = || self.is_in_flight() && self.has_data_outstanding();
+            if is_bare && is_waiting() && !self.reach.wants_probe() {
+                self.with_reach(now, Reach::on_bare_probe);
+            }
         }
-        self.on_peer_packet(now);
-        self.check_path(now, meta, len, is_newest);
+        self.check_path(
+            now,
+            meta,
+            PacketInfo {
+                len: len_u64(len),
+                is_newest,
+                is_probing,
+            },
+        );
     }
 
     fn process_numbered(
@@ -190,7 +212,10 @@ impl Connection {
             .on_received(now, received, srtt, self.recv_credit.window());
         if let Body::Data(data) = &packet.body {
             self.arm_housekeeping(now);
-            self.on_data_packet(now, data, packet.flags);
+            let is_last = packet.flags.push || packet.flags.fin;
+            let pushed = is_last.then(|| data.offset.plus_len(data.payload.len()));
+            self.reach.on_data(now, 1, pushed, &mut self.timers);
+            self.expect_data(now);
             self.forget_untracked(number, data.tracked);
         }
         Ok(())
@@ -216,8 +241,10 @@ impl Connection {
                 ack_immediately: true,
             }),
             Body::Path(message) => {
-                let action = self.path.on_message(now, meta, *message);
-                self.apply_path_action(now, action);
+                let via = self.arrival;
+                self.with_reach(now, |reach, cx| {
+                    reach.on_path_message(via, meta, *message, cx)
+                });
                 Ok(Accepted {
                     ack_immediately: true,
                 })
@@ -257,11 +284,8 @@ impl Connection {
         if result.is_err() {
             return self.on_ack_of_unsent();
         }
-        let has_newly_acked = self.outcome.largest_newly_acked.is_some();
-        if has_newly_acked {
-            self.path.on_acknowledged(len_u64(self.outcome.acked.len()));
-            self.idle.progress_at = now;
-            self.idle.has_unacked_datagram = false;
+        let packets = self.outcome.acked.len();
+        if packets > 0 {
             self.tuner.on_sample(now, self.assembler.rcv_nxt());
             self.tune_send();
         }
@@ -269,7 +293,8 @@ impl Connection {
         let largest_size = self.outcome.largest_size;
         if self.send.is_between_bursts() {
             let gap = now.since(
-                self.idle
+                self.reach
+                    .progress()
                     .advanced_at
                     .plus(self.recovery.rtt().expected_nanos()),
             );
@@ -281,15 +306,15 @@ impl Connection {
             self.recovery.set_mtu(self.mtu.size());
         }
         self.process_cumulative(block);
-        // A peer that drops data for lack of memory is reachable, and needs the usual backoff.
-        if has_newly_acked || block.fields.dropped {
-            self.end_outage();
-        }
-        if has_newly_acked && !self.is_in_flight() {
-            self.path.on_all_acknowledged();
-        }
-        if self.send.snd_una() > snd_una {
-            self.idle.advanced_at = now;
+        let acked = Acked {
+            packets,
+            has_advanced: self.send.snd_una() > snd_una,
+            is_peer_short: block.fields.dropped,
+            has_unacked_data: self.send.snd_una() < self.send.snd_nxt(),
+            has_flight: self.is_in_flight(),
+        };
+        self.reach.on_ack(now, self.arrival, acked);
+        if acked.has_advanced {
             self.recheck_stall(now);
         }
         Ok(())
@@ -329,7 +354,11 @@ impl Connection {
             self.wants.probes = 0;
             self.on_acked_sizes(newest, self.outcome.largest_size);
         }
-        if !self.is_awaiting_delivery() {
+        let is_waiting = match self.released {
+            true => !self.is_all_acked(),
+            false => self.is_in_flight() && self.has_data_outstanding(),
+        };
+        if !is_waiting {
             self.timers.stop(Timer::User);
         }
         self.wants.probes = self
@@ -450,8 +479,9 @@ impl Connection {
             self.acks.on_dropped();
             return Err(Rejected);
         };
-        if inserted.new == 0 && !is_first_fin && (fin || !data.payload.is_empty()) {
-            self.on_duplicate_data();
+        let is_duplicate = inserted.new == 0 && !is_first_fin && (fin || !data.payload.is_empty());
+        if is_duplicate && !self.is_in_flight() {
+            self.reach.on_duplicate_data();
         }
         self.on_inserted(&inserted);
         Ok(Accepted {
@@ -496,61 +526,11 @@ impl Connection {
     // --- path changes ---
 
     #[inline(always)]
-    fn check_path(&mut self, now: Time, meta: &Meta, len: usize, is_newest: bool) {
-        if self.failover.is_on_trial() {
-            return self.finish_trial(now, meta.from);
+    fn check_path(&mut self, now: Time, meta: &Meta, info: PacketInfo) {
+        let via = self.arrival;
+        if !self.reach.routing.is_current(via, meta) || self.reach.path().is_changing() {
+            self.with_reach(now, move |reach, cx| reach.on_source(via, meta, info, cx));
         }
-        if self.tcp.is_some() && self.check_transport(now) {
-            return;
-        }
-        if self.path.is_current(meta) && !self.path.is_changing() {
-            return;
-        }
-        self.validate_path(now, meta, len, is_newest);
-    }
-
-    #[cold]
-    fn validate_path(&mut self, now: Time, meta: &Meta, len: usize, is_newest: bool) {
-        let is_newest = is_newest || self.take_udp_check(now);
-        let (random, pto) = (&mut self.random, self.recovery.pto());
-        let info = PacketInfo {
-            len: len_u64(len),
-            is_newest,
-        };
-        let action = self.path.on_packet(now, meta, info, pto, || random.next());
-        self.apply_path_action(now, action);
-    }
-
-    /// Carries out the action that path validation requires.
-    pub(super) fn apply_path_action(&mut self, now: Time, action: PathAction) {
-        match action {
-            PathAction::Keep => {}
-            PathAction::Rebound => {
-                self.mtu.on_rebound();
-                self.recovery.on_rebound(now, &mut self.outcome);
-                self.apply_recovery_outcome();
-            }
-            PathAction::ProbeOld => self.wants.liveness = true,
-            PathAction::AbandonAndProbeOld => {
-                self.forget_probes(now);
-                self.wants.liveness = true;
-            }
-            PathAction::Moved => {
-                // The latest ACKs went to the old address.
-                self.acks.schedule_now();
-                self.recovery.abandon_flight(now, &mut self.outcome);
-                self.apply_recovery_outcome();
-                self.reset_path_state();
-            }
-        }
-        self.arm_path();
-    }
-
-    /// Resets the RTT estimate, the congestion window and the path MTU for a new path.
-    pub(super) fn reset_path_state(&mut self) {
-        self.mtu.on_new_path();
-        self.recovery.on_new_path(self.mtu.size());
-        self.apply_transport();
     }
 
     /// Resets the connection because the peer violated the protocol.

@@ -28,6 +28,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::reach::PathClass;
 use crate::time::Time;
 use crate::wire::PacketNumber;
 
@@ -149,14 +150,12 @@ impl Mtu {
     /// Creates the state for the peer at `remote`. `peer_max` is the largest datagram that the peer
     /// accepts, and `own_max` the largest that this side sends.
     pub(super) fn new(remote: SocketAddr, peer_max: u16, own_max: u16) -> Self {
-        let is_loopback = remote.ip().is_loopback();
+        let class = PathClass::of(remote);
         let ceiling = peer_max.min(own_max).max(BASE);
-        let likely = if is_loopback {
-            LOOPBACK
-        } else if remote.is_ipv4() {
-            ETHERNET_V4
-        } else {
-            ETHERNET_V6
+        let likely = match class {
+            PathClass::Loopback => LOOPBACK,
+            PathClass::Ipv4 => ETHERNET_V4,
+            PathClass::Ipv6 => ETHERNET_V6,
         };
         Mtu {
             size: BASE,
@@ -164,7 +163,7 @@ impl Mtu {
             lost_above_floor: 0,
             likely,
             ceiling,
-            is_loopback,
+            is_loopback: class.is_loopback(),
             refused: Vec::new(),
             in_flight: None,
             next_search_at: Time::ZERO,

@@ -1,7 +1,7 @@
 //! Builds outgoing packets. The kinds of packet are tried in this order:
 //!
 //! ```text
-//! one per batch:   SYN, SYNACK, TLS handshake, RST, PATH, failover or MTU probe, transport test
+//! one per batch:   SYN, SYNACK, TLS handshake, RST, PATH, test of a route, MTU probe
 //! share a batch:   timeout probe, datagram, lost data, new data, FIN, FEC, PROBE, ACK
 //! ```
 //! The first kind that is pending and allowed is added to the batch, with any pending ACK block.
@@ -17,11 +17,11 @@ mod unbatched;
 
 use super::handshake::Handshake;
 use super::lifecycle::SendHalf;
-use super::path::Route;
 use super::{Connection, Phase, SendGrant};
 use plan::Plan;
 
 use crate::limits::DATAGRAM_MIN;
+use crate::reach::{Action, ProbeReason, late_data};
 use crate::recovery::{Admission, Contents, Limit, SentPacket};
 use crate::time::{Time, Timer};
 use crate::wire::{
@@ -76,7 +76,7 @@ impl Connection {
         }
         self.settle_memory();
         match unbatched {
-            None if is_sending => Some(self.transmit(self.path.current())),
+            None if is_sending => Some(self.reach.routing.route().transmit(self.mark)),
             unbatched => unbatched,
         }
     }
@@ -93,14 +93,22 @@ impl Connection {
     #[inline(always)]
     fn begin_batch(&mut self, now: Time) {
         self.advance(now);
-        self.restart_timeouts_for_data(now);
+        let (has_data, has_flight) = (self.has_data_outstanding(), self.is_in_flight());
+        let follows_probes = self
+            .reach
+            .on_poll(now, has_data, has_flight, &mut self.timers);
+        if follows_probes && self.recovery.pto_count() > 0 && self.is_confirmed() {
+            // New data does not inherit the backoff of unanswered probes.
+            self.apply(now, Action::ForgetFlight);
+            self.recovery.reset_backoff();
+        }
         self.mark = None;
         self.batch_from = self.recovery.next_number();
         self.recovery.begin_batch(now);
         if self.recovery.may_share_pacer() {
             self.recovery.begin_shared_batch(now, self.ready_bytes());
         }
-        self.path.departure = self.transport();
+        self.departure = self.reach.routing.carrier();
     }
 
     /// Builds a packet of the handshake, a RST, or a packet that tests a path.
@@ -111,22 +119,20 @@ impl Connection {
         }
         let clear = self
             .poll_syn(now, batch)
-            .or_else(|| self.poll_tcp_syn(now, batch))
             .or_else(|| self.poll_syn_ack(now, batch))
             .or_else(|| self.poll_tls(batch));
         batch.set_wants_seal(self.is_secure() && clear.is_none());
         clear
             .or_else(|| self.poll_reset(now, batch))
             .or_else(|| self.poll_path(now, batch))
-            .or_else(|| self.poll_outage_probe(now, batch))
-            .or_else(|| self.poll_transport_test(now, batch))
+            .or_else(|| self.poll_route_test(now, batch))
             .or_else(|| self.poll_mtu_probe(now, batch))
     }
 
     /// Returns roughly how many bytes are ready to be sent, or `None` if the shared pacer does not
     /// apply. The kernel paces TCP, and a local receiver shares out its own capacity.
     fn ready_bytes(&self) -> Option<u64> {
-        if self.phase != Phase::Open || self.is_over_tcp() || self.is_local() {
+        if self.phase != Phase::Open || self.reach.routing.is_over_tcp() || self.is_local() {
             return None;
         }
         Some(match self.send.has_lost() {
@@ -186,7 +192,7 @@ impl Connection {
         }
         match self.admission(now, self.datagram_size()) {
             Admission::Send => None,
-            _ if self.is_over_tcp() => Some(Limit::Cwnd),
+            _ if self.reach.routing.is_over_tcp() => Some(Limit::Cwnd),
             Admission::AwaitAck if self.recovery.cwnd_room() < self.mss() => Some(Limit::Cwnd),
             Admission::At(_) | Admission::AwaitAck => Some(Limit::Pacing),
         }
@@ -197,7 +203,7 @@ impl Connection {
     pub(super) fn datagram_size(&self) -> u16 {
         let size = self.mtu.size();
         let least = u16::try_from(DATAGRAM_MIN).unwrap_or(u16::MAX);
-        if self.path.is_unvalidated() {
+        if self.reach.path().is_unvalidated() {
             size.min(least)
         } else {
             size
@@ -212,15 +218,7 @@ impl Connection {
     /// Returns whether the anti-amplification limit allows `len` more bytes.
     pub(super) fn path_allows(&self, len: u64) -> bool {
         // The size of a path challenge is just the packet overhead, because it has no payload.
-        self.path.may_send(len, len_u64(self.overhead()))
-    }
-
-    pub(super) fn transmit(&self, route: Route) -> Transmit {
-        Transmit {
-            to: route.remote,
-            from_ip: route.local_ip,
-            ecn: self.mark,
-        }
+        self.reach.path().may_send(len, len_u64(self.overhead()))
     }
 
     fn builder<'b>(&self, room: &'b mut [u8], kind: Kind) -> PacketBuilder<'b> {
@@ -251,10 +249,7 @@ impl Connection {
         }
         self.timers.stop(Timer::Pacing);
         self.tune_receive(now);
-        if self.wants_window_update() {
-            self.acks.schedule_now();
-        }
-        self.schedule_read_report(now);
+        self.schedule_updates(now);
         while let Some(plan) = self.next_plan(now, batch) {
             let mark = self.mark_for(plan);
             // All datagrams of a batch share one ECN codepoint.
@@ -268,7 +263,7 @@ impl Connection {
             if plan == Plan::New && self.unsent() > 0 && !self.recovery.is_sharing_pacer() {
                 self.build_packet_run(now, batch);
             }
-            if self.config.fast_paths && !self.has_queued() && !self.wants.liveness {
+            if self.config.fast_paths && !self.has_queued() && !self.reach.wants_probe() {
                 batch.set_is_last(is_usual && !self.acks.is_pending());
                 break;
             }
@@ -282,7 +277,7 @@ impl Connection {
     fn mark_for(&self, plan: Plan) -> Option<Ecn> {
         match plan {
             Plan::TimeoutProbe | Plan::Ack => None,
-            Plan::Liveness if self.idle_probe.is_unanswered() => None,
+            Plan::Liveness if self.reach.probe_reason() == ProbeReason::Idle => None,
             Plan::Lost
             | Plan::New
             | Plan::Fin
@@ -341,12 +336,18 @@ impl Connection {
             && !self.stall.is_reported()
     }
 
-    /// Schedules an ACK once the application has read all data that an earlier ACK reported as
-    /// unread. The peer may be waiting to learn that its data was read.
-    fn schedule_read_report(&mut self, now: Time) {
+    /// Schedules an ACK if the window has opened, or once the application has read all data that an
+    /// earlier ACK reported as unread. The peer may be waiting for either.
+    #[inline(always)]
+    fn schedule_updates(&mut self, now: Time) {
+        if self.wants_window_update() {
+            self.acks.schedule_now();
+        }
         // A peer that is blocked by the receive limit needs no extra ACK, because the next window
         // update carries the unread count.
-        let is_waiting = || self.receive_limit.is_applied() && self.peer_has_more();
+        let is_waiting = || {
+            self.receive_limit.is_applied() && self.reach.peer_has_more(self.assembler.highest())
+        };
         if self.reported_unread > 0 && self.assembler.never_read() == 0 && !is_waiting() {
             self.reported_unread = 0;
             self.acks.schedule_by(now + self.config.max_ack_delay());
@@ -388,7 +389,7 @@ impl Connection {
         }
         let in_flight = self.send.snd_una() < self.send.snd_nxt();
         let unsent = self.send.end().min(self.send_credit.limit()) > self.send.snd_nxt();
-        let built = if self.is_over_tcp() {
+        let built = if self.reach.routing.is_over_tcp() {
             self.build_liveness(now, size, batch)
         } else if self.recovery.is_path_full() {
             self.wants.probes = 1;
@@ -428,18 +429,18 @@ impl Connection {
             imm: true,
             ..Flags::default()
         });
-        let with_ack = self.put_ack(now, &mut packet, ack_reserve(size), true);
+        let reason = self.reach.probe_reason();
+        let repeats_ack = matches!(reason, ProbeReason::Request | ProbeReason::LateData);
+        let with_ack = self.put_ack(now, &mut packet, ack_reserve(size), repeats_ack);
         self.put_cookie(&mut packet);
-        if self.silence.is_probing() {
-            packet.pad_to(super::path::silence::PADDED_PROBE_BYTES);
+        if reason == ProbeReason::LateData {
+            packet.pad_to(late_data::PADDED_PROBE_BYTES);
         }
         let len = packet.finish();
         batch.push(len);
-        self.wants.liveness = false;
-        // The loss of an idle probe is no sign of congestion, and a paused peer's late response is
-        // no RTT sample.
+        self.reach.on_probe_sent();
         let contents = Contents {
-            path_probe: self.idle_probe.is_unanswered(),
+            path_probe: reason == ProbeReason::Idle,
             ..Contents::default()
         };
         self.on_numbered_sent(now, len, true, contents);
@@ -461,40 +462,9 @@ impl Connection {
         self.put_ack(now, &mut packet, ack_reserve(size), true);
         let len = packet.finish();
         batch.push(len);
-        self.path.on_sent(len_u64(len));
+        self.reach.routing.on_bytes_sent(len_u64(len));
         self.acks.on_reported();
         true
-    }
-
-    /// Builds an ACK of the base size, to test a path that may not deliver it. It has no packet
-    /// number, so it cannot make the packets that it overtakes look lost.
-    pub(super) fn build_padded_ack(&mut self, now: Time, batch: &mut Batch) -> Option<()> {
-        let (room, number) = (batch.room(DATAGRAM_MIN)?, self.acks.take_ack_number());
-        let mut packet = self.builder(room, Kind::Ack);
-        packet.offset(number);
-        self.put_ack(now, &mut packet, ack_reserve(DATAGRAM_MIN), true);
-        packet.pad_to(DATAGRAM_MIN);
-        let len = packet.finish();
-        batch.push(len);
-        // The block may have announced a larger window.
-        self.acks.schedule_now();
-        Some(())
-    }
-
-    /// Builds a small ACK with the flag RETX, which says that retransmissions do not arrive.
-    pub(super) fn build_stall_report(&mut self, now: Time, batch: &mut Batch) -> Option<()> {
-        let (room, number) = (batch.room(DATAGRAM_MIN)?, self.acks.take_ack_number());
-        let mut packet = self.builder(room, Kind::Ack);
-        packet.offset(number);
-        packet.flags(Flags {
-            retransmitted: true,
-            ..Flags::default()
-        });
-        self.put_ack(now, &mut packet, ack_reserve(DATAGRAM_MIN), true);
-        let len = packet.finish();
-        batch.push(len);
-        self.acks.on_reported();
-        Some(())
     }
 
     /// Encrypts an ACK in advance, because the TIME_WAIT entry keeps no keys.
@@ -524,10 +494,10 @@ impl Connection {
             return false;
         }
         let ack_offset = self.ack_offset();
-        let was_blocked = self.is_peer_window_blocked();
+        let was_blocked = self.inbound().is_blocked;
         let edge = self.recv_credit.advertise(self.window_start(), self.mss());
         let offered = self.receive_limit.offer(edge);
-        if was_blocked && !self.is_peer_window_blocked() {
+        if was_blocked && !self.inbound().is_blocked {
             self.expect_data(now);
         }
         // The ACK's `dropped` flag also tells the peer that this side advertises a smaller window
@@ -547,7 +517,14 @@ impl Connection {
         self.reported_unread = unread;
         match self.acks.only_range() {
             Some(range) => packet.ack(&fields, std::iter::once(range), reserve),
-            None => packet.ack(&fields, self.acks.ranges(), reserve),
+            None => {
+                // TCP loses no ACK, so the older ranges need no repetition.
+                let count = match self.reach.routing.is_over_tcp() {
+                    true => self.acks.recent_ranges(),
+                    false => usize::MAX,
+                };
+                packet.ack(&fields, self.acks.ranges().take(count), reserve)
+            }
         }
         true
     }
@@ -583,15 +560,13 @@ impl Connection {
         // flight is not enough: when the peer's port changes, no packet counts as in flight any
         // more, but the data stays unacknowledged. A peer could then postpone the timeout by
         // alternating between two ports.
-        // During an outage, too, the flight may be empty only because it was abandoned.
-        let is_waiting = self.is_in_flight()
-            || self.follows_unacknowledged(&contents)
-            || (self.failover.is_in_outage() && self.idle.was_outstanding);
-        if !is_waiting {
-            self.idle.progress_at = now;
-        }
+        let is_first = !self.is_in_flight() && !self.follows_unacknowledged(&contents);
         let number = self.recovery.next_number();
-        let size = u16::try_from(len).unwrap_or(u16::MAX);
+        // A packet that only tests a route takes no room from the data in the congestion window.
+        let size = match contents.path_probe {
+            true => 0,
+            false => u16::try_from(len).unwrap_or(u16::MAX),
+        };
         let last = self.send.snd_nxt() == self.send.end() && !self.send.has_lost();
         if contents.mtu_probe.is_none() {
             self.mtu.on_sent(number, size);
@@ -609,10 +584,10 @@ impl Connection {
             },
             last,
         );
-        self.path.on_sent(len_u64(len));
-        if self.has_data_outstanding() {
-            self.arm_user_timer(self.unacknowledged_since());
-        }
+        self.reach.routing.on_bytes_sent(len_u64(len));
+        let has_data = self.has_data_outstanding();
+        self.reach
+            .on_sent(now, is_first, has_data, &mut self.timers);
     }
 
     /// Returns whether stream data sent before this packet is unacknowledged, whether in flight or

@@ -71,7 +71,7 @@ impl Connection {
             && matches!(self.handshake, Handshake::Done)
             && self.pending.is_empty()
             && self.recovery.may_pack();
-        is_idle.then_some(self.idle.used_at.max(self.idle.advanced_at))
+        is_idle.then_some(self.reach.progress().active_at())
     }
 
     /// Packs an idle connection.
@@ -125,30 +125,5 @@ impl Packed {
         connection.rendezvous = self.rendezvous;
         connection.secure = self.secure;
         connection
-    }
-}
-
-/// Serializes a socket address including its IPv6 flow label and scope ID. Serde's own format omits
-/// both, and a link-local address is unusable without its scope ID.
-pub(super) mod address {
-    use std::net::SocketAddr;
-
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    pub(crate) fn serialize<S: Serializer>(address: &SocketAddr, to: S) -> Result<S::Ok, S::Error> {
-        match address {
-            SocketAddr::V4(_) => (address, 0, 0),
-            SocketAddr::V6(v6) => (address, v6.flowinfo(), v6.scope_id()),
-        }
-        .serialize(to)
-    }
-
-    pub(crate) fn deserialize<'d, D: Deserializer<'d>>(from: D) -> Result<SocketAddr, D::Error> {
-        let (mut address, flowinfo, scope_id) = Deserialize::deserialize(from)?;
-        if let SocketAddr::V6(v6) = &mut address {
-            v6.set_flowinfo(flowinfo);
-            v6.set_scope_id(scope_id);
-        }
-        Ok(address)
     }
 }

@@ -84,7 +84,7 @@ impl Connection {
     }
 
     fn min_rtt_or_loopback(&self) -> Option<Duration> {
-        match self.is_loopback() {
+        match self.reach.routing.is_loopback() {
             true => Some(Duration::ZERO),
             false => self.recovery.rtt().min_rtt(),
         }
@@ -106,7 +106,7 @@ impl Connection {
             Inflow {
                 received: self.assembler.highest().get(),
                 window_end: window_end.max(self.recv_credit.edge()).get(),
-                has_more: self.peer_has_more(),
+                has_more: self.reach.peer_has_more(self.assembler.highest()),
                 min_rtt: self.min_rtt_or_loopback(),
             }
         })

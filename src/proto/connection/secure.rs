@@ -144,9 +144,7 @@ impl Connection {
                 self.on_fragment(now, *id, payload);
             }
             (Phase::Open, Body::Syn(_) | Body::SynAck(_)) => self.counters.packets_duplicate += 1,
-            (Phase::Open, Body::Unknown) if meta.from == self.path.current().remote => {
-                self.on_absence_reported(now, packet.pn, super::Absence::Forgotten);
-            }
+            (Phase::Open, Body::Unknown) => self.on_unknown(meta.from, packet.pn),
             (Phase::Open, _) => self.counters.packets_rejected += 1,
             _ => {}
         }
@@ -175,7 +173,7 @@ impl Connection {
         // A key update must wait for an ACK of a packet with the current key. A side that sends
         // only ACKs gets none back, so it sends a PROBE to elicit one.
         if protection.is_update_blocked() && self.phase == Phase::Open && !self.is_in_flight() {
-            self.wants.liveness = true;
+            self.reach.request_probe();
         }
         sealed.is_some()
     }

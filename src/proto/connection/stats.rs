@@ -67,7 +67,7 @@ impl Connection {
 
     /// Returns the address that packets are sent to now, which changes if the peer moves.
     pub fn current_remote(&self) -> SocketAddr {
-        self.path.current().remote
+        self.reach.routing.route().remote
     }
 
     /// Returns this side's connection ID.
@@ -117,7 +117,7 @@ impl Connection {
     /// Returns the statistics of loss recovery, without those of a controller that is not in use.
     pub(super) fn recovery_snapshot(&self) -> RecoverySnapshot {
         let mut snapshot = self.recovery.snapshot();
-        if self.is_over_tcp() {
+        if self.reach.routing.is_over_tcp() {
             (snapshot.algorithm, snapshot.state) = ("kernel", "");
             (snapshot.ssthresh, snapshot.pacing_rate) = (u64::MAX, 0);
             snapshot.cwnd = self.effective_cwnd();
@@ -178,7 +178,7 @@ impl Connection {
             pto_count: recovery.pto_count,
             unread_at_peer: self.unread_at_peer,
             window: self.send_credit.limit().since(self.send.snd_una()),
-            since_heard: now - self.idle.last_received_at,
+            since_heard: now - self.reach.progress().heard_at,
             oldest_unacked: self.recovery.oldest_in_flight().map(|sent| now - sent),
             peer_incarnation: self.peer.and_then(|peer| peer.incarnation),
             reset_code: self.reset_code.map(ResetCode::get),

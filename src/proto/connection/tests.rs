@@ -10,6 +10,7 @@ mod connect;
 mod crowd;
 mod datagrams;
 mod hostile;
+mod late_data;
 mod packed;
 mod packet_run;
 mod path_mtu;

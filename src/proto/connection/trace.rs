@@ -136,7 +136,7 @@ impl Connection {
             mtu: self.mtu.size(),
             ecn: ecn_name(snapshot.ecn),
             limit: self.limits.current().map_or("", limit_name),
-            remote: self.path.current().remote,
+            remote: self.reach.routing.route().remote,
             transport: self.transport(),
             is_finished: self.phase == Phase::Closed && !self.failed,
         };
@@ -175,7 +175,7 @@ impl Connection {
             window: self.send_credit.limit().get(),
             max_datagram: None,
             max_ack_delay: self.recovery.max_ack_delay(),
-            idle_timeout: self.idle.idle_timeout,
+            idle_timeout: self.reach.idle_timeout(),
         };
         [own, peer]
     }

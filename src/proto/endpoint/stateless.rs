@@ -12,6 +12,7 @@ use super::random::{Key, keyed_hash};
 use super::{DropReason, whole_seconds};
 use crate::error::ResetCode;
 use crate::limits::{ANSWER_SLOTS, ANSWERS_PER_NETWORK, ANSWERS_PER_SECOND};
+use crate::reach::PathClass;
 use crate::time::Time;
 use crate::wire::{ConnectionId, Kind, Meta, PacketBuilder, PacketNumber, VERSION};
 
@@ -108,7 +109,7 @@ impl ReplyLimiter {
         let network = self.networks.get_mut(slot).ok_or(DropReason::RateLimited)?;
         // Loopback is exempt from the per-network limit. Remote hosts cannot spoof it, and many
         // local clients may need a reply at once after a server restarts.
-        let is_loopback = meta.from.ip().to_canonical().is_loopback();
+        let is_loopback = PathClass::of(meta.from).is_loopback();
         if !self.all.has_room(second, ANSWERS_PER_SECOND)
             || !(is_loopback || network.has_room(second, ANSWERS_PER_NETWORK))
         {

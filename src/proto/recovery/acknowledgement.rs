@@ -18,6 +18,9 @@ use crate::congestion::{AckSample, Controller, minimum_window};
 use crate::time::{Nanos, Time};
 use crate::wire::{AckFields, EcnCounts, PacketNumber};
 
+/// An ACK that is this much later than the probe timeout has met a pause of the path or the peer.
+const PAUSE_MIN: Nanos = Nanos::of(Duration::from_millis(500));
+
 /// The packets that one ACK block newly acknowledges.
 #[derive(Debug, Default)]
 struct NewlyAcked {
@@ -101,7 +104,8 @@ impl Recovery {
         let rtt = sent_at
             .filter(|_| largest_in_block == Some(largest) && largest >= self.path_from)
             .filter(|_| largest >= self.resumed_from && !is_repeated_ack(delay, pto))
-            .map(|sent_at| now.since(sent_at));
+            .map(|sent_at| now.since(sent_at))
+            .filter(|rtt| !self.skips_pause(*rtt, pto));
         if let Some(rtt) = rtt {
             self.rtt.advance(now);
             self.sample_rtt(rtt, allowed_delay);
@@ -138,6 +142,19 @@ impl Recovery {
         }
         self.deadline()
             .is_some_and(|due| due.at < now && now.since(due.at) > pto)
+    }
+
+    /// Returns whether `rtt` has measured a pause, which is over now and must not inflate the timers.
+    /// The rest of the flight then gives no sample either. If the next flight is as slow, the RTT
+    /// has really grown, and its samples count.
+    #[inline(always)]
+    fn skips_pause(&mut self, rtt: Nanos, pto: Nanos) -> bool {
+        let is_late = rtt > pto + PAUSE_MIN && self.sampled_from.is_some();
+        let was_late = std::mem::replace(&mut self.was_sample_late, is_late);
+        if is_late && !was_late {
+            self.resumed_from = self.next_number();
+        }
+        is_late && !was_late
     }
 
     /// Removes the packets in `ranges` from flight and returns their totals.

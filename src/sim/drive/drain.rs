@@ -45,7 +45,7 @@ impl Sim {
             return;
         };
         match self.check_sent(key, &transmit) {
-            Ok(()) => self.seal_and_send(key, Some(Role::Trial), &transmit),
+            Ok(()) => self.seal_and_send(key, Some(Role::Spare), &transmit),
             Err(violation) => self.violate(violation),
         }
     }
@@ -83,7 +83,8 @@ impl Sim {
                 return self.violate("a transmit contained no datagram".to_owned());
             }
             let interface = self.hosts[slot.app_state.report.host.0].interface_mtu;
-            let is_udp = connection.batch_transport() == Transport::Udp;
+            let carrier = connection.carriers().batch;
+            let is_udp = carrier.transport() == Transport::Udp;
             let is_refused = is_udp && self.batch.segment_size() > interface;
             if is_refused {
                 connection.handle_refused(clock, &self.batch, 0);
@@ -102,7 +103,7 @@ impl Sim {
                 (is_udp && !is_refused).then_some(Role::InUse),
                 &transmit,
             );
-            if let Some(end) = self.link_toward(key, transmit.to).filter(|_| !is_udp) {
+            if let Some(end) = self.link_toward(key, carrier, transmit.to) {
                 self.send_on_link(end);
             }
             let connection = self.connections[key].connection.as_mut();

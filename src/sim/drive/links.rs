@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use aqueduct_proto::TcpMode;
-use aqueduct_proto::connection::{LinkAction, LinkError, LinkState};
+use aqueduct_proto::connection::{Carrier, LinkAction, LinkError, LinkState};
 
 use super::Via;
 use crate::host::Process;
@@ -49,19 +49,20 @@ impl Sim {
         let now = self.clock(self.connections[key].app_state.report.host);
         while let Some(connection) = &mut self.connections[key].connection {
             let (remote, is_over) = (connection.current_remote(), connection.is_over());
-            let Some(action) = connection.poll_link() else {
+            let Some((id, action)) = connection.poll_links() else {
                 break;
             };
-            // The socket of a stalled link stays open, but is not read.
-            for (link, side) in std::mem::take(&mut self.connections[key].links) {
-                self.tcp[link][side].stage = Stage::Closed;
+            let (carrier, mut ends) = (Carrier::Link(id), self.connections[key].links.iter());
+            if let Some(end) = ends.find(|it| self.tcp[it.0][it.1].carrier == carrier) {
+                self.close_link(*end);
             }
             if action == LinkAction::Open && !is_over {
-                self.open_link(key, remote);
+                self.open_link(key, carrier, remote);
             }
         }
         let connection = self.connections[key].connection.as_ref();
-        let end = connection.and_then(|it| self.link_toward(key, it.current_remote()));
+        let end = connection
+            .and_then(|it| self.link_toward(key, it.carriers().in_use, it.current_remote()));
         let state = match end.map(|(link, side)| self.tcp[link][side].is_writable()) {
             Some(true) => LinkState::Writable,
             Some(false) => LinkState::Full,
@@ -72,7 +73,7 @@ impl Sim {
         }
     }
 
-    fn open_link(&mut self, key: usize, remote: SocketAddr) {
+    fn open_link(&mut self, key: usize, carrier: Carrier, remote: SocketAddr) {
         let (link, slot) = (self.tcp.len(), &mut self.connections[key]);
         let client = slot.app_state.report.host;
         let port = u16::try_from(PORTS.start + link % PORTS.len()).expect("a port");
@@ -84,15 +85,23 @@ impl Sim {
         };
         slot.links.push((link, CLIENT));
         self.tcp.push([
-            TcpSocket::new(client, remote, Some(key)),
-            TcpSocket::new(server, local, None),
+            TcpSocket::new(client, remote, carrier, Some(key)),
+            TcpSocket::new(server, local, Carrier::Accepted, None),
         ]);
         self.send_segment((link, CLIENT), Segment::Syn);
     }
 
-    pub(super) fn link_toward(&self, key: usize, remote: SocketAddr) -> Option<End> {
+    pub(super) fn link_toward(
+        &self,
+        key: usize,
+        carrier: Carrier,
+        remote: SocketAddr,
+    ) -> Option<End> {
         let mut ends = self.connections[key].links.iter().copied();
-        ends.find(|it| self.tcp[it.0][it.1].remote == remote)
+        ends.find(|&(link, side)| {
+            let socket = &self.tcp[link][side];
+            (socket.carrier, socket.remote) == (carrier, remote)
+        })
     }
 
     /// Sends the batch on a link.
@@ -184,10 +193,7 @@ impl Sim {
         }
         let connection = self.connections[owner?].connection.as_mut();
         let connection = connection.filter(|it| it.needs_link(remote))?;
-        match result {
-            Ok(local) => connection.handle_link_connected(now, local),
-            Err(error) => connection.handle_link_error(now, error),
-        }
+        connection.handle_link(now, self.tcp[link][side].carrier, result);
         owner
     }
 

@@ -300,7 +300,7 @@ impl SharedConnection {
     /// into the batch, which is then sent normally.
     #[inline(always)]
     fn send(&self, connection: &Connection, now: Time, to: &Transmit, batch: &mut Batch) -> Sent {
-        if connection.batch_transport() == Transport::Tcp {
+        if connection.carriers().batch.transport() == Transport::Tcp {
             self.send_on_link(connection, to, batch);
             return Sent::All;
         }

@@ -4,7 +4,9 @@ use std::io;
 use std::net::SocketAddr;
 
 use aqueduct_proto::config::TcpMode;
-use aqueduct_proto::connection::{Connection, LinkAction, LinkError, LinkState, TrialError};
+use aqueduct_proto::connection::{
+    Carrier, Connection, LinkAction, LinkError, LinkId, LinkState, TrialError,
+};
 use aqueduct_proto::error::Unreachable;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::{Batch, Transmit, Transport};
@@ -14,20 +16,19 @@ use crate::runtime::sys::tcp::TcpSocket;
 use crate::runtime::udp::spare::Permit;
 
 impl SharedConnection {
-    /// Opens or closes a client's link, if its connection asks for that.
+    /// Opens or closes a client's links, if its connection asks for that.
     pub(super) fn update_link(&self, connection: &mut Connection, now: Time) {
-        while let Some(action) = connection.poll_link() {
-            let is_over_tcp = connection.transport() == Transport::Tcp;
-            self.context.links.abandon(self.handle, is_over_tcp);
+        while let Some((id, action)) = connection.poll_links() {
+            self.context.links.close(self.handle, id);
             if action == LinkAction::Open && !connection.is_over() {
-                if let Err(error) = self.open_link(connection) {
-                    connection.handle_link_error(now, error);
+                if let Err(error) = self.open_link(connection, id) {
+                    connection.handle_link(now, Carrier::Link(id), Err(error));
                 }
             }
         }
     }
 
-    fn open_link(&self, connection: &Connection) -> Result<(), LinkError> {
+    fn open_link(&self, connection: &Connection, id: LinkId) -> Result<(), LinkError> {
         let (udp, remote) = (self.udp(), connection.current_remote());
         if !udp.options.namespace.is_current() {
             return Err(LinkError::Other);
@@ -42,7 +43,12 @@ impl SharedConnection {
         let open = || {
             let settings = udp.tcp_settings(config.congestion())?;
             let socket = TcpSocket::connect(&settings, self.link_source(config.tcp()), remote)?;
-            (context.links).add_outgoing(&context.registry, (socket, remote), self.handle, permit)
+            (context.links).add_outgoing(
+                &context.registry,
+                (socket, remote),
+                (self.handle, id),
+                permit,
+            )
         };
         open().map_err(|error| link_error(remote, &error))
     }
@@ -60,7 +66,11 @@ impl SharedConnection {
     pub(super) fn report_link_state(&self, connection: &mut Connection, now: Time) {
         let links = &self.context.links;
         let link = match connection.transport() {
-            Transport::Tcp => links.toward(self.handle, connection.current_remote()),
+            Transport::Tcp => links.toward(
+                self.handle,
+                connection.carriers().in_use,
+                connection.current_remote(),
+            ),
             Transport::Udp => None,
         };
         let link = link.inspect(|it| it.set_flight(connection.bytes_in_flight()));
@@ -69,7 +79,8 @@ impl SharedConnection {
 
     /// Sends a batch over TCP. Without a link, it is lost.
     pub(super) fn send_on_link(&self, connection: &Connection, to: &Transmit, batch: &mut Batch) {
-        if let Some(link) = self.context.links.toward(self.handle, to.to) {
+        let carrier = connection.carriers().batch;
+        if let Some(link) = self.context.links.toward(self.handle, carrier, to.to) {
             if let Some((_, missing)) = batch.hollow() {
                 batch.fill(connection.payload(missing));
             }
@@ -81,9 +92,6 @@ impl SharedConnection {
     /// new deadline.
     pub(super) fn release_links(&self, connection: &Connection, now: Time) -> bool {
         let links = &self.context.links;
-        if connection.is_over() || connection.transport() == Transport::Udp {
-            links.close_stalled(self.handle);
-        }
         if connection.is_over() {
             links.finish(now, self.handle, connection.is_failed());
             return true;

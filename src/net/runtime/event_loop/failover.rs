@@ -1,10 +1,10 @@
-//! The event loop's part in failover: route changes, and the datagrams of trial sockets. Those
+//! The event loop's part in failover: route changes, and the datagrams of spare sockets. Those
 //! reach only the socket's own connection, and get no stateless reply.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use aqueduct_proto::connection::Connection;
+use aqueduct_proto::connection::{Carrier, Connection};
 use aqueduct_proto::endpoint::Route;
 use aqueduct_proto::time::Time;
 
@@ -43,18 +43,18 @@ impl EventLoop<'_> {
         }
     }
 
-    /// Receives one batch from the trial socket of `udp`. Returns false if there is none.
-    pub(super) fn receive_on_trial(&mut self, udp: &Arc<Udp>, now: Time) -> bool {
-        let Some(batch) = udp.receive_on_trial(&mut self.state.receiver) else {
+    /// Receives one batch from the spare socket of `udp`. Returns false if there is none.
+    pub(super) fn receive_on_spare(&mut self, udp: &Arc<Udp>, now: Time) -> bool {
+        let Some(batch) = udp.receive_on_spare(&mut self.state.receiver) else {
             return false;
         };
         if !batch.truncated {
-            self.deliver_from_trial(udp, clock::now().max(now), &batch);
+            self.deliver_from_spare(udp, clock::now().max(now), &batch);
         }
         true
     }
 
-    fn deliver_from_trial(&mut self, udp: &Arc<Udp>, now: Time, batch: &RecvBatch) {
+    fn deliver_from_spare(&mut self, udp: &Arc<Udp>, now: Time, batch: &RecvBatch) {
         let mut state = self.shard.lock();
         let now = state.now(now);
         let Some(conn) = udp.owner().and_then(|it| state.conn(it).cloned()) else {
@@ -83,8 +83,8 @@ impl EventLoop<'_> {
             };
             if has_moved {
                 deliver(held.connection());
-            } else if udp.has_trial_toward(meta.from) {
-                has_moved = held.connection().receive_on_trial(deliver);
+            } else if udp.has_spare_toward(meta.from) {
+                has_moved = held.connection().receive_on(Carrier::Spare, deliver);
             }
         }
         if has_moved {

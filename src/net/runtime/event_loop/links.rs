@@ -62,7 +62,7 @@ impl EventLoop<'_> {
         let Some((link, owner)) = self.shard.context.links.get(token) else {
             return;
         };
-        let remote = link.remote;
+        let (remote, carrier) = (link.remote, link.carrier);
         let Err(error) = self.try_serve(link, owner) else {
             return;
         };
@@ -72,7 +72,7 @@ impl EventLoop<'_> {
         // A client's flush may replace its link, so remove this one under the connection's lock.
         self.notify(owner, |connection, now| {
             if links.remove(token) {
-                connection.handle_link_error(now, error);
+                connection.handle_link(now, carrier, Err(error));
             }
         });
         if links.remove(token) {
@@ -88,7 +88,7 @@ impl EventLoop<'_> {
             };
             self.notify(owner, |connection, now| {
                 if links.get(token).is_some() {
-                    connection.handle_link_connected(now, local);
+                    connection.handle_link(now, link.carrier, Ok(local));
                 }
             });
         }

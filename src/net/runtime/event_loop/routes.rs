@@ -245,7 +245,7 @@ impl<'a, 'd> Routes<'a, 'd> {
         let deliver = |it: &mut Connection| it.handle_packet(now, self.meta, packet, len);
         match link {
             Some(link) => {
-                held.connection().receive_over_tcp(true, deliver);
+                held.connection().receive_on(link.carrier, deliver);
                 let (links, is_open) = (&self.shard.context.links, !backlog.config.is_secure());
                 links.attach(now, link.token, conn.handle, is_open);
             }

@@ -4,6 +4,7 @@ use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr};
 
 use aqueduct_proto::congestion::Congestion;
+use aqueduct_proto::connection::PathClass;
 use mio::{Interest, Registry, Token};
 use socket2::{Domain, Protocol, SockRef, Type};
 
@@ -75,7 +76,7 @@ impl Settings {
     fn tune(&self, socket: &SockRef<'_>, peer: SocketAddr) {
         let _ = socket.set_tcp_nodelay(true);
         // Loopback has no queue to keep short, and is faster without pacing.
-        if !peer.ip().to_canonical().is_loopback() {
+        if !PathClass::of(peer).is_loopback() {
             #[cfg(target_os = "linux")]
             {
                 let _ = socket.set_tcp_notsent_lowat(UNSENT_MAX);

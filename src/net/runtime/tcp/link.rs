@@ -5,7 +5,7 @@
 use std::io;
 use std::net::SocketAddr;
 
-use aqueduct_proto::connection::LinkState;
+use aqueduct_proto::connection::{Carrier, LinkId, LinkState, PathClass};
 use aqueduct_proto::limits::BATCH_BYTES_MAX;
 use aqueduct_proto::wire::framing::{self, Deframer, PREFIX};
 use aqueduct_proto::wire::{Batch, Meta};
@@ -28,6 +28,7 @@ const UNSENT_ALL: u32 = 1 << 30;
 pub(crate) struct Link {
     pub(crate) token: Token,
     pub(crate) remote: SocketAddr,
+    pub(crate) carrier: Carrier,
     /// The local address, if a listener has accepted the link.
     accepted_at: Option<SocketAddr>,
     sender: Mutex<Sender>,
@@ -61,8 +62,16 @@ enum Stage {
 }
 
 impl Link {
-    pub(super) fn outgoing(token: Token, socket: TcpSocket, remote: SocketAddr) -> Self {
-        Link::new(token, socket, remote, None)
+    pub(super) fn outgoing(
+        token: Token,
+        socket: TcpSocket,
+        remote: SocketAddr,
+        id: LinkId,
+    ) -> Self {
+        Link {
+            carrier: Carrier::Link(id),
+            ..Link::new(token, socket, remote, None)
+        }
     }
 
     pub(super) fn accepted(token: Token, socket: TcpSocket, from: SocketAddr) -> io::Result<Self> {
@@ -74,6 +83,7 @@ impl Link {
         Link {
             token,
             remote,
+            carrier: Carrier::Accepted,
             accepted_at: at,
             sender: Mutex::new(Sender {
                 socket,
@@ -135,7 +145,7 @@ impl Link {
     /// Adapts the socket to `flight` unacknowledged bytes.
     pub(crate) fn set_flight(&self, flight: u64) {
         let (mut sender, extra) = (lock(&self.sender), extra_unsent(flight));
-        let is_limited = !self.remote.ip().to_canonical().is_loopback();
+        let is_limited = !PathClass::of(self.remote).is_loopback();
         if sender.stage == Stage::Open && is_limited && sender.extra_unsent != extra {
             sender.extra_unsent = extra;
             sender.socket.raise_unsent_limit(extra);
@@ -276,7 +286,7 @@ mod tests {
         let settings = Settings::of(&udp, &Congestion::Auto).unwrap();
         let socket = TcpSocket::connect(&settings, None, to).unwrap();
         let (link, peer) = (
-            Link::outgoing(Token(1), socket, to),
+            Link::outgoing(Token(1), socket, to, LinkId::First),
             listener.accept().unwrap().0,
         );
         eventually("it connects", || link.poll_connect().unwrap().is_some());

@@ -31,12 +31,12 @@ pub(super) struct Alternatives {
     spare: Option<Spare>,
 }
 
-/// A socket besides the one in use.
+/// A socket on trial, or the one that a trial has replaced.
 #[derive(Debug)]
 struct Spare {
     socket: Socket,
-    /// The index of the address on trial, or `None` for a replaced socket, which is never read.
-    trial: Option<usize>,
+    /// The index of the peer's address.
+    address: usize,
     permit: Permit,
 }
 
@@ -130,22 +130,22 @@ impl<W> UdpIo<W> {
     /// Closes the trial socket or the replaced socket, if there is one.
     pub(crate) fn close_spare(&self) {
         if let Some(alternatives) = lock(&self.alternatives).as_mut() {
-            self.has_trial.store(false, Ordering::Release);
+            self.has_spare.store(false, Ordering::Release);
             alternatives.spare = None;
         }
     }
 
     /// Sends a batch on the trial socket. Any error counts as packet loss.
     pub(crate) fn send_on_trial(&self, to: &Transmit, batch: &Batch) {
-        let sent = self.with_trial(|socket| socket.send(to, batch.bytes(), batch.segment_size()));
+        let sent = self.with_spare(|socket| socket.send(to, batch.bytes(), batch.segment_size()));
         if let Some(Err(error)) = sent {
             tracing::debug!(?error, "cannot send on a trial socket");
         }
     }
 
-    /// Receives from the trial socket, if there is one, and discards its ICMP errors.
-    pub(crate) fn receive_on_trial(&self, into: &mut Receiver) -> Option<RecvBatch> {
-        self.with_trial(|socket| {
+    /// Receives from the spare socket, if there is one, and discards its ICMP errors.
+    pub(crate) fn receive_on_spare(&self, into: &mut Receiver) -> Option<RecvBatch> {
+        self.with_spare(|socket| {
             for _ in 0..ERRORS_MAX {
                 match socket.receive(into) {
                     Err(error) if is_icmp_error(&error) => drop(socket.receive_error(into)),
@@ -156,13 +156,13 @@ impl<W> UdpIo<W> {
         })?
     }
 
-    /// Whether a trial socket is open toward this address. Another thread may have replaced the
-    /// trial since a datagram was received on it. Call this under the connection's lock.
-    pub(crate) fn has_trial_toward(&self, peer: SocketAddr) -> bool {
+    /// Whether the spare socket leads to this address. Another thread may have opened a new trial
+    /// since a datagram was received on it. Call this under the connection's lock.
+    pub(crate) fn has_spare_toward(&self, peer: SocketAddr) -> bool {
         let alternatives = lock(&self.alternatives);
         let index = alternatives
             .as_ref()
-            .and_then(|it| it.spare.as_ref()?.trial);
+            .and_then(|it| Some(it.spare.as_ref()?.address));
         drop(alternatives);
         let tried = index.and_then(|index| self.peer_address(index));
         tried.is_some_and(|it| (it.ip(), it.port()) == (peer.ip(), peer.port()))
@@ -182,20 +182,20 @@ impl<W> UdpIo<W> {
         let (Some(old), mut socket) = (spare.as_mut(), self.write_socket()) else {
             return;
         };
-        let (Some(index), Some(in_use)) = (old.trial.take(), socket.as_mut()) else {
+        let (index, Some(in_use)) = (old.address, socket.as_mut()) else {
             return;
         };
-        self.has_trial.store(false, Ordering::Release);
         std::mem::swap(in_use, &mut old.socket);
         if index < addresses.len() {
             addresses.swap(0, index);
         }
         let ttl = old.socket.ttl().and_then(|ttl| in_use.set_ttl(ttl));
         let registered = registry.reregister(in_use, self.token, self.interest());
-        if let Err(error) = ttl
-            .and(registered)
-            .and(registry.deregister(&mut old.socket))
-        {
+        if let Err(error) = ttl.and(registered).and(registry.reregister(
+            &mut old.socket,
+            self.token,
+            Interest::READABLE,
+        )) {
             tracing::debug!(%error, "cannot hand a socket's settings to its replacement");
         }
         let (local, peer) = (in_use.local_addr().ok(), addresses.first());
@@ -207,6 +207,7 @@ impl<W> UdpIo<W> {
             "a connection has failed over to a new socket"
         );
         spare.take_if(|it| it.permit.is_scarce());
+        self.has_spare.store(spare.is_some(), Ordering::Release);
     }
 
     fn or_new<'a>(&self, alternatives: &'a mut Option<Box<Alternatives>>) -> &'a mut Alternatives {
@@ -247,22 +248,22 @@ impl<W> UdpIo<W> {
         registry.register(&mut socket, self.token, Interest::READABLE)?;
         self.or_new(&mut alternatives).spare = Some(Spare {
             socket,
-            trial: Some(index),
+            address: index,
             permit,
         });
-        self.has_trial.store(true, Ordering::Release);
+        self.has_spare.store(true, Ordering::Release);
         Ok(Trial {
             remote,
             is_new_path,
         })
     }
 
-    fn with_trial<T>(&self, act: impl FnOnce(&Socket) -> T) -> Option<T> {
-        if !self.has_trial.load(Ordering::Acquire) {
+    fn with_spare<T>(&self, act: impl FnOnce(&Socket) -> T) -> Option<T> {
+        if !self.has_spare.load(Ordering::Acquire) {
             return None;
         }
         let alternatives = lock(&self.alternatives);
         let spare = alternatives.as_ref()?.spare.as_ref()?;
-        spare.trial.map(|_| act(&spare.socket))
+        Some(act(&spare.socket))
     }
 }

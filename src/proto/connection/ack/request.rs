@@ -55,6 +55,8 @@ impl Connection {
         let cwnd = self.recovery.burst_room();
         let mss = self.mss();
         let hits_amplification_limit = !self.path_allows(2 * u64::from(self.datagram_size()));
-        window < mss || (cwnd < 2 * mss && !self.is_over_tcp()) || hits_amplification_limit
+        window < mss
+            || (cwnd < 2 * mss && !self.reach.routing.is_over_tcp())
+            || hits_amplification_limit
     }
 }

@@ -10,6 +10,7 @@ use crate::connection::mtu::Mtu;
 use crate::connection::{ActiveOpen, Connection, Peer, Phase};
 use crate::error::{CloseReason, ResetCode};
 use crate::limits::DATAGRAM_MIN;
+use crate::reach::Reach;
 use crate::stream::SendCredit;
 use crate::time::{Time, Timer};
 use crate::wire::{ConnectionId, Opening, Options, Packet, PacketNumber, VERSION, Window};
@@ -126,7 +127,8 @@ impl Connection {
             return;
         };
         let params = PeerParameters::new(packet, opening, rtt);
-        self.choose_transport(now);
+        let (via, from) = (self.arrival, self.remote);
+        self.with_reach(now, |reach, cx| reach.on_handshake_packet(via, from, cx));
         if self.is_secure() {
             return self.start_tls(now, params, Some(cookie.into()));
         }
@@ -166,9 +168,9 @@ impl Connection {
             // The peer is connecting with a new connection ID, so it may have restarted. If so, it
             // responds to a PROBE with UNKNOWN. That closes this connection, and frees the
             // simultaneous open's token for a new one (RFC 9293 s3.5.1).
-            let may_probe =
-                self.phase == Phase::Open && !self.wants.liveness && self.path.spend_credit();
-            self.wants.liveness |= may_probe;
+            if self.phase == Phase::Open {
+                self.reach.request_probe_for_peer();
+            }
             return;
         }
         rendezvous.syn_ack_due = Some(opening.clock);
@@ -227,22 +229,16 @@ impl Connection {
             self.counts_marks = true;
             self.recovery.start_ecn();
         }
-        if self.is_over_tcp() {
+        if self.reach.routing.is_over_tcp() {
             self.apply_transport();
         }
         self.fec.is_negotiated =
             self.config.fec() && params.features.unwrap_or(0) & Options::REPAIR != 0;
-        self.idle.on_received(now);
-        self.idle.used_at = now;
         let peer_idle_timeout = params.idle_timeout.filter(|timeout| !timeout.is_zero());
-        self.idle.idle_timeout = shorter(self.config.idle_timeout(), peer_idle_timeout);
-        self.randomize_idle_probe_delay();
-        self.arm_idle_timers(now);
+        let idle_timeout = shorter(self.config.idle_timeout(), peer_idle_timeout);
+        self.with_reach(now, |reach, cx| reach.on_established(idle_timeout, cx));
         self.pending.opened = Some(params.cid);
         self.pending.writable = true;
-        // This PROBE is the third packet of the handshake, unless data is written before it is
-        // sent.
-        self.wants.liveness = matches!(self.handshake, Handshake::Confirming { .. });
     }
 
     /// Records a valid packet other than a SYNACK. It confirms the handshake, so the cookie is no
@@ -253,25 +249,10 @@ impl Connection {
             self.handshake = Handshake::Done;
             self.timers.stop(Timer::Connect);
         }
-        self.probe_after_outage();
-        self.idle.on_received(now);
-        self.idle_probe.on_received();
-        self.soft_error = None;
-        self.clear_suspicion();
-        self.on_heard_with_tcp(now);
-    }
-
-    /// Probes immediately when the first packet arrives after repeated probe timeouts. The path
-    /// works again, and the next timeout may be a minute away.
-    ///
-    /// If the peer's packets kept arriving during the timeouts, only the outgoing direction is
-    /// broken, and more probes would not help.
-    fn probe_after_outage(&mut self) {
-        let is_back = self.recovery.pto_count() >= OUTAGE_PTO_COUNT
-            && self.idle.last_received_at < self.wants.unanswered_from;
-        if is_back && self.is_in_flight() {
-            self.wants.probes = self.wants.probes.max(1);
+        if self.recovery.pto_count() >= OUTAGE_PTO_COUNT && self.is_in_flight() {
+            self.with_reach(now, Reach::on_heard_in_backoff);
         }
+        self.reach.on_heard(now, &mut self.timers);
     }
 
     /// Returns the options for this side's SYN or SYNACK.

@@ -57,7 +57,8 @@ impl Connection {
         self.acks
             .on_received(now, received, srtt, self.recv_credit.window());
         self.arm_housekeeping(now);
-        self.on_data_packets(now, count);
+        self.reach.on_data(now, count, None, &mut self.timers);
+        self.expect_data(now);
         self.forget_untracked(self.acks.largest(), packets.last().tracked);
         self.on_peer_packet(now);
         self.close_if_finished(now);
@@ -86,8 +87,8 @@ impl Connection {
             && !self.acks.is_eager()
             && !self.released
             && self.read_shut_at.is_none()
-            && meta.from == self.path.current().remote
-            && !self.path.is_changing()
+            && self.reach.routing.is_current(self.arrival, meta)
+            && !self.reach.path().is_changing()
             && !self.recovery.log().is_on();
         let end = last.offset.plus(last.payload_len.into());
         let is_taken =

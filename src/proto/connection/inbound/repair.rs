@@ -8,7 +8,7 @@ use crate::fec::{Decoder, Repair};
 use crate::limits::REPAIR_DECODES_PER_SECOND;
 use crate::time::Time;
 use crate::trace::Event;
-use crate::wire::{Data, Flags};
+use crate::wire::Data;
 
 /// FEC decoding is rate-limited. A single burst may do as much decoding as the limit allows in this
 /// much time.
@@ -43,13 +43,10 @@ impl Connection {
             tracked: u16::MAX,
         };
         self.process_data(&data, false)?;
-        // Set PSH on the recovered data. The sender ends a FEC block only where it has no more
-        // data, and PSH signals exactly that.
-        let flags = Flags {
-            push: true,
-            ..Flags::default()
-        };
-        self.on_data_packet(now, &data, flags);
+        // The sender ends a FEC block only where it has no more data, as if it had set PSH.
+        self.reach
+            .on_data(now, 1, Some(range.end), &mut self.timers);
+        self.expect_data(now);
         self.fec.recovered = self.fec.recovered.saturating_add(1);
         self.recovery.log().record(now, || Event::Recovered(range));
         Ok(Accepted {

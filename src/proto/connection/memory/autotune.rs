@@ -278,7 +278,7 @@ impl WindowTuner {
 impl Connection {
     /// Returns whether the peer is on loopback, or has a similarly low RTT.
     pub(in crate::connection) fn is_local(&self) -> bool {
-        self.is_loopback() || self.is_near()
+        self.reach.routing.is_loopback() || self.is_near()
     }
 
     /// Returns whether the peer's RTT is as low as on loopback: the minimum RTT is below 250 µs, or
@@ -286,10 +286,6 @@ impl Connection {
     pub fn is_near(&self) -> bool {
         let min_rtt = self.recovery.rtt().min_nanos();
         self.recovery.is_low_rtt() || min_rtt.is_some_and(|rtt| rtt < LOCAL_RTT)
-    }
-
-    pub(in crate::connection) fn is_loopback(&self) -> bool {
-        self.path.current().remote.ip().is_loopback()
     }
 
     /// Sets the size of the receive buffer of this connection's socket, as granted by the system.
@@ -316,7 +312,7 @@ impl Connection {
             now,
             rtt: rtt.smoothed_nanos().map(|_| rtt.expected_nanos()),
             min_rtt: rtt.min_nanos(),
-            is_loopback: self.is_loopback(),
+            is_loopback: self.reach.routing.is_loopback(),
             read: self.assembler.read_offset(),
             received: self.assembler.rcv_nxt(),
             packets: self.acks.packets(),
@@ -326,7 +322,9 @@ impl Connection {
         });
         let window = tuned.window.max(self.window_for_gaps());
         self.recv_credit.set_window(window);
-        self.wants.liveness |= tuned.wants_sample && self.recv_half.final_size().is_none();
+        if tuned.wants_sample && self.recv_half.final_size().is_none() {
+            self.reach.request_probe();
+        }
     }
 
     /// Resizes the send buffer after the congestion window may have changed.

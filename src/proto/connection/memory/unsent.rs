@@ -42,7 +42,7 @@ impl Connection {
         if !is_default || is_closed || self.is_local() {
             return u64::MAX;
         }
-        if self.is_over_tcp() {
+        if self.reach.routing.is_over_tcp() {
             return self.effective_cwnd().max(UNSENT_MIN);
         }
         if rate == 0 {

@@ -24,7 +24,7 @@ impl Connection {
         let Ok(size) = u16::try_from(batch.segment_size()) else {
             return;
         };
-        if size <= FLOOR || self.is_over_tcp() {
+        if size <= FLOOR || self.reach.routing.is_over_tcp() {
             return;
         }
         self.unsend_batch(sent);
@@ -79,7 +79,8 @@ impl Connection {
         // On a full path, a probe takes the place of data, and pays off only in a long transfer.
         let is_costly = self.recovery.is_path_full() && self.sent() < PROBE_PAYBACK;
         let may = self.mtu.is_size_suspect() || !(in_recovery || is_costly);
-        (may && !self.path.is_changing() && !self.is_over_tcp()).then_some(size)
+        (may && !self.reach.path().is_changing() && !self.reach.routing.is_over_tcp())
+            .then_some(size)
     }
 
     /// Updates the MTU after an ACK. Of the packets that it acknowledges, `newest` is the highest

@@ -115,7 +115,7 @@ impl Connection {
         }
         self.wants.small_segment = false;
         self.datagrams.on_stream_sent();
-        self.idle_probe.on_data_sent(self.arrived() > 0);
+        self.reach.on_data_sent(self.arrived() > 0);
         self.arm_housekeeping(now);
         let contents = Contents {
             data,

@@ -22,8 +22,8 @@ impl Connection {
             return false;
         }
         self.tune_receive(now);
-        self.schedule_read_report(now);
-        if self.wants.liveness || self.acks.is_due(now) || self.wants_window_update() {
+        self.schedule_updates(now);
+        if self.reach.wants_probe() || self.acks.is_due(now) {
             return false;
         }
         self.on_nothing_to_send(now);
@@ -36,7 +36,7 @@ impl Connection {
     #[doc(hidden)]
     pub fn poll_drained_after(&mut self, now: Time, batch: &Batch) -> bool {
         // Encryption may have asked for a PROBE.
-        let is_drained = batch.is_last() && !self.wants.liveness;
+        let is_drained = batch.is_last() && !self.reach.wants_probe();
         if is_drained {
             self.on_nothing_to_send(now);
         }
@@ -78,10 +78,9 @@ impl Connection {
             || !matches!(self.handshake, Handshake::Done)
             || self.wants.reset.is_some()
             || self.rendezvous.is_some()
-            || self.tcp.is_some()
+            || self.reach.routing.has_alternatives()
             || self.has_tls_handshake()
-            || self.path.has_message()
-            || self.path.is_changing()
-            || self.failover.is_active()
+            || self.reach.path().has_message()
+            || self.reach.path().is_changing()
     }
 }

@@ -68,7 +68,7 @@ impl Connection {
         let (payload, size) = (u64::from(before.payload_len), self.datagram_size());
         let is_uniform = payload + len_u64(self.overhead()) == u64::from(size)
             && !self.datagrams.is_waiting()
-            && !self.path.is_unvalidated();
+            && !self.reach.path().is_unvalidated();
         if !is_uniform {
             return 0;
         }

@@ -61,11 +61,11 @@ impl Connection {
         if repair.is_some() || data.is_some_and(|plan| self.is_admitted(now, plan)) {
             return data.or(repair);
         }
-        if self.wants.liveness {
+        if self.reach.wants_probe() && !batch.is_empty() {
             // A packet already in this batch elicits an ACK too, which makes the PROBE unnecessary.
-            self.wants.liveness = batch.is_empty();
+            self.reach.on_probe_sent();
         }
-        if self.wants.liveness {
+        if self.reach.wants_probe() {
             return Some(Plan::Liveness);
         }
         (batch.is_empty() && self.acks.is_due(now)).then_some(Plan::Ack)
@@ -125,8 +125,13 @@ impl Connection {
     /// queued.
     #[inline(always)]
     pub(super) fn admission(&self, now: Time, size: u16) -> Admission {
-        if self.is_over_tcp() {
-            return self.tcp_admission();
+        if self.reach.routing.is_over_tcp() {
+            // The kernel controls congestion. One packet goes out in any case, so that the probe
+            // timeout and the user timeout run.
+            return match self.reach.routing.is_link_writable() || !self.is_in_flight() {
+                true => Admission::Send,
+                false => Admission::AwaitAck,
+            };
         }
         let waiting = if self.send.has_lost() {
             u64::MAX

@@ -73,7 +73,7 @@ impl Connection {
             && self.recovery.cwnd_room() >= next + self.mss()
             && self.recovery.pto_count() == 0
             && !self.recovery.is_path_full()
-            && !self.path.is_changing()
+            && !self.reach.path().is_changing()
             && !self.account.is_tight()
     }
 

@@ -1,15 +1,20 @@
 //! Builds the packets whose size or destination differs from those of the stream: RST, SYN, SYNACK,
 //! PATH, MTU probes and DGRAM. All but DGRAM are sent in a batch of their own.
 
+use super::ack_reserve;
 use crate::connection::handshake::Handshake;
 use crate::connection::{Connection, Phase};
 use crate::limits::{DATAGRAM_MIN, SYN_BYTES};
+use crate::reach::{Carrier, PATH_BYTES_MAX, Reach, RouteTest};
 use crate::recovery::Contents;
 use crate::time::{Time, Timer};
 use crate::wire::{Batch, Flags, Kind, Options, PacketBuilder, PathMessage, Transmit};
 
 /// The size of an ACK block with ECN counts and a single range.
 const ACK_BLOCK_BYTES: usize = 28 + 12;
+/// How many SYNs over UDP have the base size, if TCP may work instead. The next leaves after about
+/// 1.4 s.
+const PADDED_SYNS: u32 = 3;
 
 impl Connection {
     pub(super) fn poll_reset(&mut self, _now: Time, batch: &mut Batch) -> Option<Transmit> {
@@ -20,13 +25,13 @@ impl Connection {
         packet.offset(highest.get());
         let len = packet.finish();
         batch.push(len);
-        let route = self.path.route_for_reset(crate::wire::len_u64(len));
-        Some(self.transmit(route))
+        let route = self.reach.path().route_for_reset(crate::wire::len_u64(len));
+        Some(route.transmit(self.mark))
     }
 
     pub(super) fn poll_syn(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
         self.syn_sent().filter(|syn| syn.due)?;
-        if self.is_over_tcp() {
+        if self.reach.routing.is_over_tcp() {
             return None;
         }
         let jitter = self.random.next().to_be_bytes();
@@ -46,24 +51,22 @@ impl Connection {
         }
         // A retransmitted SYN is small, in case the path is too narrow for the first.
         self.build_syn(clock, is_first, batch)?;
-        Some(self.transmit(self.path.current()))
+        Some(self.reach.routing.route().transmit(self.mark))
     }
 
-    pub(in crate::connection) fn build_syn(
-        &mut self,
-        clock: u32,
-        with_hello: bool,
-        batch: &mut Batch,
-    ) -> Option<()> {
+    fn build_syn(&mut self, clock: u32, with_hello: bool, batch: &mut Batch) -> Option<()> {
         let syn = self.syn_sent()?;
         let (service, incarnation) = (syn.service, syn.incarnation);
+        let is_early = syn.attempts <= PADDED_SYNS;
         let options = Options {
             grease: syn.grease.unwrap_or(false),
             ..self.opening_options(incarnation)
         };
         let opening = self.opening(clock, service);
         let hello = with_hello.then(|| self.client_hello()).flatten();
-        let size = match hello.is_some() || self.pads_syn() {
+        // Where only small UDP packets pass, TCP must win the race, or TLS would stall for a second.
+        let is_padded = is_early && self.is_secure() && self.reach.may_fall_back();
+        let size = match hello.is_some() || is_padded {
             true => DATAGRAM_MIN,
             false => SYN_BYTES,
         };
@@ -96,18 +99,26 @@ impl Connection {
         packet.options(&options);
         let len = packet.finish();
         batch.push(len);
-        Some(self.transmit(self.path.current()))
+        Some(self.reach.routing.route().transmit(self.mark))
     }
 
     pub(super) fn poll_path(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
         // PATH packets are exempt from cwnd, because packets sent to the peer's former address may
         // have filled it. Instead, `Path` limits the number of PATH packets, so that a flood of
         // challenges cannot exhaust memory.
-        if self.phase != Phase::Open || !self.path.has_message() {
+        if self.phase != Phase::Open || !self.reach.path().has_message() {
             return None;
         }
         let room = batch.room(DATAGRAM_MIN)?;
-        let (route, message) = self.path.take_message(now, self.recovery.pto())?;
+        let (route, message) = self.with_reach(now, Reach::poll_path_message)?;
+        // The ACK block may not arrive, so it must not be the only one with news.
+        self.schedule_updates(now);
+        let has_ack = self.reach.path().carries_ack(route, message);
+        let room = if has_ack {
+            &mut room[..PATH_BYTES_MAX]
+        } else {
+            room
+        };
         let mut packet = self.builder(room, Kind::Path);
         let (aux, nonce) = match message {
             PathMessage::Challenge(nonce) => (0, nonce),
@@ -115,7 +126,15 @@ impl Connection {
         };
         packet.aux(aux);
         packet.offset(nonce);
-        if matches!(message, PathMessage::Challenge(_)) && self.is_answering_udp_check() {
+        let is_challenge = matches!(message, PathMessage::Challenge(_));
+        packet.flags(Flags {
+            // In a challenge, the flag says that this side has not moved to the route.
+            imm: is_challenge && !self.reach.path().is_unvalidated(),
+            ..Flags::default()
+        });
+        if has_ack {
+            self.put_ack(now, &mut packet, 0, true);
+        } else if is_challenge && self.reach.path().is_answering_udp_check() {
             packet.pad_to(DATAGRAM_MIN);
         }
         let len = packet.finish();
@@ -125,9 +144,50 @@ impl Connection {
             ..Contents::default()
         };
         self.on_numbered_sent(now, len, true, contents);
-        self.arm_path();
-        self.path.departure = route.transport;
-        Some(self.transmit(route))
+        self.departure = self.reach.routing.carrier_for(route.transport);
+        Some(route.transmit(self.mark))
+    }
+
+    /// Builds a packet that tests a route, if one is due.
+    pub(super) fn poll_route_test(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
+        let test = self.reach.routing.poll_route_test()?;
+        match (test, self.syn_sent().map(|syn| syn.stamp(now))) {
+            (_, Some(clock)) => {
+                batch.set_wants_seal(false);
+                self.build_syn(clock, true, batch)?;
+            }
+            _ if self.phase != Phase::Open => return None,
+            (RouteTest::Probe(_), _) => self.build_bare_probe(now, batch)?,
+            _ => self.build_test_ack(now, test, batch)?,
+        }
+        self.departure = match test {
+            RouteTest::Probe(carrier) => carrier,
+            RouteTest::UdpCheck | RouteTest::StallReport => Carrier::Socket,
+        };
+        Some(self.reach.routing.route().transmit(self.mark))
+    }
+
+    /// Builds a check of UDP or a stall report. As an ACK it has no packet number, so it cannot
+    /// make the packets that it overtakes look lost.
+    fn build_test_ack(&mut self, now: Time, test: RouteTest, batch: &mut Batch) -> Option<()> {
+        let (room, number) = (batch.room(DATAGRAM_MIN)?, self.acks.take_ack_number());
+        let mut packet = self.builder(room, Kind::Ack);
+        packet.offset(number);
+        packet.flags(Flags {
+            retransmitted: test == RouteTest::StallReport,
+            ..Flags::default()
+        });
+        self.put_ack(now, &mut packet, ack_reserve(DATAGRAM_MIN), true);
+        if test == RouteTest::UdpCheck {
+            packet.pad_to(DATAGRAM_MIN);
+            // The block may have announced a larger window, and may not arrive.
+            self.acks.schedule_now();
+        } else {
+            self.acks.on_reported();
+        }
+        let len = packet.finish();
+        batch.push(len);
+        Some(())
     }
 
     /// Builds a PROBE without an ACK block or ECN mark. Its loss is no sign of congestion.
@@ -175,8 +235,7 @@ impl Connection {
             dgram: true,
             ..Contents::default()
         };
-        self.idle.has_unacked_datagram = true;
-        self.idle.used_at = now;
+        self.reach.on_datagram(now, true);
         self.on_numbered_sent(now, len, false, contents);
         if with_ack {
             self.acks.on_reported();
@@ -205,6 +264,6 @@ impl Connection {
             ..Contents::default()
         };
         self.on_numbered_sent(now, len, true, contents);
-        Some(self.transmit(self.path.current()))
+        Some(self.reach.routing.route().transmit(self.mark))
     }
 }

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use super::Secure;
 use super::exchange::{Completed, Exchange, Failure, FragmentId};
 use super::fast::{Unvalidated, is_from};
 use super::protection::{Protection, span_log2};
@@ -15,9 +16,7 @@ use crate::crypto::Side;
 use crate::error::{CloseReason, ResetCode, SecureError};
 use crate::limits::{DATAGRAM_FLOOR, TLS_HANDSHAKE_LIFE};
 use crate::time::{Time, Timer};
-use crate::wire::{
-    Batch, Body, Kind, Meta, Options, Packet, PacketBuilder, Transmit, Transport, VERSION,
-};
+use crate::wire::{Batch, Body, Kind, Meta, Options, Packet, PacketBuilder, Transmit, VERSION};
 
 /// The first retransmission timeout is three RTTs, but at least this long. The minimum leaves time
 /// for computing signatures and for a delayed ACK.
@@ -63,6 +62,26 @@ impl Handshaking {
             self.params.rtt = rtt.filter(|_| is_first);
         }
         self.cookie.is_empty() || is_from(self.params.first, number)
+    }
+}
+
+impl Secure {
+    /// Returns whether a TLS handshake is in progress with a peer that has announced TCP.
+    pub(in crate::connection) fn peer_has_tcp(&self) -> bool {
+        let handshaking = self.handshaking.as_ref();
+        handshaking.is_some_and(|it| it.params.features.unwrap_or(0) & Options::TCP != 0)
+    }
+
+    /// Sends a client's flight, if it still has one, once on the link that it is trying.
+    pub(in crate::connection) fn retransmit_on_link(&mut self) {
+        let Some(handshaking) = &mut self.handshaking else {
+            return;
+        };
+        if let Some(exchange) = &mut handshaking.exchange {
+            exchange.retransmit();
+            (handshaking.copies_due, handshaking.has_sent) = (0, true);
+            handshaking.is_for_link = true;
+        }
     }
 }
 
@@ -184,7 +203,10 @@ impl Connection {
                     None => self.keep_early_fragment(packet.pn, id, payload),
                     Some(handshaking) => {
                         if handshaking.accepts_fragment(now, packet) {
-                            self.move_handshake(now, meta.from);
+                            let via = self.arrival;
+                            self.with_reach(now, |reach, cx| {
+                                reach.on_handshake_packet(via, meta.from, cx)
+                            });
                             self.on_fragment(now, id, payload);
                         }
                     }
@@ -257,7 +279,6 @@ impl Connection {
         } else {
             self.timers.stop(Timer::Connect);
         }
-        self.end_tcp_outage();
         self.establish(now, params);
         if let Some(handshaking) = self.handshaking() {
             handshaking.is_for_link = false;
@@ -287,23 +308,8 @@ impl Connection {
         handshaking.retransmissions += 1;
         handshaking.is_for_link = false;
         self.arm_retransmission(now);
-        self.on_tcp_probe_timeout(now, RETRANSMIT_MAX);
+        self.with_reach(now, |reach, cx| reach.routing.on_unanswered(&cx.is));
         Some(())
-    }
-
-    /// Sends a client's flight once on the link that it is trying.
-    pub(in crate::connection) fn retransmit_tls_on_link(&mut self) -> Option<()> {
-        self.exchange()?.retransmit();
-        let handshaking = self.handshaking()?;
-        (handshaking.copies_due, handshaking.has_sent) = (0, true);
-        handshaking.is_for_link = true;
-        Some(())
-    }
-
-    /// Returns whether a TLS handshake is in progress with a peer that has announced TCP.
-    pub(in crate::connection) fn tls_peer_has_tcp(&self) -> bool {
-        let handshaking = self.secure.as_ref().and_then(|it| it.handshaking.as_ref());
-        handshaking.is_some_and(|it| it.params.features.unwrap_or(0) & Options::TCP != 0)
     }
 
     /// Returns the error to report when the connect timer expires, if a TLS handshake is in
@@ -327,14 +333,9 @@ impl Connection {
         self.build_fragment(batch)
             .or_else(|| self.build_fast_syn_ack(batch))?;
         if self.handshaking()?.is_for_link {
-            self.path.departure = Transport::Tcp;
+            self.departure = self.reach.routing.newest_link();
         }
-        let route = self.path.current();
-        Some(Transmit {
-            to: route.remote,
-            from_ip: route.local_ip,
-            ecn: None,
-        })
+        Some(self.reach.routing.route().transmit(None))
     }
 
     fn build_fragment(&mut self, batch: &mut Batch) -> Option<()> {

@@ -115,7 +115,7 @@ fn acked_probe_on_old_path_does_not_raise_mtu() {
         "an MTU probe was sent"
     );
     let now = pair.now;
-    pair.client.apply_path_action(now, path::PathAction::Moved);
+    pair.client.apply(now, crate::reach::Action::Moved(None));
     assert_eq!(pair.client.mtu.size(), 1_200);
     let probed_again = pair.sent.len();
     pair.filter = Box::new(|_, up, packet| !(up && matches!(packet.body, Body::Probe(_))));

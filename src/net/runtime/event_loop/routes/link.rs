@@ -77,11 +77,11 @@ impl Routes<'_, '_> {
         let now = held.now(self.now);
         let connection = held.connection();
         let was_open = connection.is_open();
-        connection.receive_over_tcp(link.is_accepted(), |it| deliver(it, now));
+        let has_moved = connection.receive_on(link.carrier, |it| deliver(it, now));
         if owner.is_none() && connection.accepts_link(link.remote) {
             links.attach(now, link.token, handle, connection.is_open());
-        } else if !link.is_accepted() && connection.transport() == Transport::Tcp {
-            links.on_used(link.token, handle);
+        } else if has_moved {
+            links.on_used(link.token);
         }
         let has_opened = !was_open && connection.is_open();
         if SharedConnection::touch(&mut held) {

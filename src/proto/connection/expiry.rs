@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use crate::connection::handshake::Handshake;
-use crate::connection::idle::TimerAction;
 use crate::connection::{Connection, Phase};
-use crate::error::{CloseReason, ResetCode};
+use crate::error::CloseReason;
 use crate::limits::BACKOFF_MAX;
+use crate::reach::{ProbeReason, Reach};
 use crate::recovery::Outcome;
-use crate::time::{Time, Timer};
+use crate::time::{Deadline, Time, Timer};
 
 /// The idle time after which buffers are freed. It is long compared with any usual RTT.
 const HOUSEKEEPING_DELAY: Duration = Duration::from_secs(1);
@@ -31,9 +31,13 @@ impl Connection {
             self.trace_timer(now, Some(due));
             self.fire(now, due.why);
         }
-        self.fire_idle_probe(now);
-        self.failover.on_timeout(now);
-        self.fire_tcp(now);
+        if self.reach.idle_probe_earliest() <= now {
+            self.with_reach(now, Reach::on_idle_probe_timer);
+        }
+        if let Some(due) = self.route_deadline().filter(|due| due.at <= now) {
+            self.trace_timer(now, Some(due));
+            self.with_reach(now, Reach::on_route_timer);
+        }
         self.close_if_finished(now);
         self.trace_changes(now);
     }
@@ -43,11 +47,25 @@ impl Connection {
     pub fn is_overdue(&self, now: Time) -> bool {
         let has_come = |at: Time, why: Timer| at <= now && why.awaits_peer();
         // Nothing can arrive before a connect has opened its link.
-        let tcp = self.tcp_deadline().filter(|_| self.phase == Phase::Open);
-        let computed = [self.recovery.deadline(), self.failover.deadline(), tcp];
+        let route = self.route_deadline().filter(|_| self.phase == Phase::Open);
+        let computed = [self.recovery.deadline(), route];
         self.phase != Phase::Closed
             && (computed.into_iter().flatten().chain(self.timers.iter()))
                 .any(|due| has_come(due.at, due.why))
+    }
+
+    /// Returns whether no timer remains except for the idle probe, which never stops by itself.
+    #[doc(hidden)]
+    pub fn is_at_rest(&self) -> bool {
+        let awaits_ack = self.is_in_flight() && self.reach.probe_reason() != ProbeReason::Idle;
+        let is_busy = awaits_ack || self.has_data_outstanding() || self.acks.is_pending();
+        self.phase == Phase::Closed || (!is_busy && self.timers.next().is_none())
+    }
+
+    #[inline(always)]
+    pub(super) fn route_deadline(&self) -> Option<Deadline> {
+        let has_any = self.reach.routing.has_alternatives();
+        has_any.then(|| self.reach.route_deadline(&self.situation()))?
     }
 
     fn fire(&mut self, now: Time, timer: Timer) {
@@ -55,17 +73,14 @@ impl Connection {
             Timer::Syn => self.fire_syn(now),
             Timer::Connect => self.fire_connect(now),
             Timer::ZeroWindow => self.fire_zero_window(),
-            Timer::KeepAlive => self.fire_keepalive(now),
-            Timer::Idle => self.apply_timer_action(Timer::Idle, self.idle.on_idle_timer(now)),
-            Timer::User => self.fire_user(now),
-            Timer::Path => {
-                let action = self.path.on_timer(now, self.recovery.pto());
-                self.apply_path_action(now, action);
-            }
-            Timer::Liveness => self.fire_liveness(now),
+            Timer::KeepAlive
+            | Timer::Idle
+            | Timer::User
+            | Timer::Path
+            | Timer::Liveness
+            | Timer::Silence => self.with_reach(now, |reach, cx| reach.on_timer(timer, cx)),
             Timer::Linger => self.end_linger(),
             Timer::FinWait2 => self.end_fin_wait_2(),
-            Timer::Silence => self.fire_silence(now),
             Timer::Rest => self.fire_housekeeping(now),
             // These timers only wake the driver, which then polls for packets to send.
             Timer::Pacing | Timer::Loss | Timer::Probe | Timer::AckDelay => {}
@@ -80,20 +95,20 @@ impl Connection {
         {
             return;
         }
-        self.wants.liveness |= self.recovery.is_small_probe_next();
+        if self.recovery.is_small_probe_next() {
+            self.reach.request_probe();
+        }
         self.recovery.on_timeout(now, &mut self.outcome);
         let probes = self.outcome.probes;
         self.apply_recovery_outcome();
         if probes > 0 {
             self.on_probe_timeout();
-            self.suspect_outage(now);
-            if self.recovery.pto_count() == 1 {
-                self.wants.unanswered_from = now;
+            if !self.has_data_outstanding() && self.reach.probe_reason() == ProbeReason::Idle {
+                // The idle probe has its own, slower backoff.
+                self.wants.probes = 0;
             }
-            match self.has_data_outstanding() {
-                true => self.on_data_unanswered(now),
-                false => self.on_probes_unanswered(now),
-            }
+            let is_first = self.recovery.pto_count() == 1;
+            self.with_reach(now, |reach, cx| reach.on_probe_timeout(is_first, cx));
         }
     }
 
@@ -127,42 +142,8 @@ impl Connection {
         if self.send_credit.limit() > self.send.snd_nxt() {
             self.wants.small_segment = true;
         } else {
-            self.wants.liveness = true;
+            self.reach.request_probe();
         }
-    }
-
-    fn fire_keepalive(&mut self, now: Time) {
-        // Only unacknowledged stream data suspends keep-alive. MTU probes and datagrams in flight
-        // do not, because they are not retransmitted, and must not delay the detection of a dead
-        // peer.
-        let action = self.idle.on_keepalive_timer(now, !self.is_all_acked());
-        self.apply_timer_action(Timer::KeepAlive, action);
-    }
-
-    fn fire_user(&mut self, now: Time) {
-        let action = self.idle.on_user_timer(now, self.waiting_since());
-        match (action, self.soft_error) {
-            (TimerAction::Fail(_), Some(error)) => {
-                self.fail_on_timeout(CloseReason::Unreachable(error))
-            }
-            (action, _) => self.apply_timer_action(Timer::User, action),
-        }
-    }
-
-    /// Returns the time from which the user timeout counts, if it applies. While the application
-    /// holds the stream, it may wait indefinitely for a closed window. A dropped stream times out
-    /// unless its data keeps being acknowledged.
-    fn waiting_since(&self) -> Option<Time> {
-        if self.released {
-            return (!self.is_all_acked()).then_some(self.idle.advanced_at);
-        }
-        let is_waiting = self.is_in_flight() && self.has_data_outstanding();
-        is_waiting.then(|| self.unacknowledged_since())
-    }
-
-    /// Returns whether the user timeout currently applies, so that its timer must run.
-    pub(in crate::connection) fn is_awaiting_delivery(&self) -> bool {
-        self.waiting_since().is_some()
     }
 
     /// Handles the housekeeping timer. It checks for a stall, wakes a writer that lacked memory,
@@ -172,7 +153,7 @@ impl Connection {
         if std::mem::take(&mut self.lacks_memory) {
             self.pending.writable = true;
         }
-        let due = self.idle.last_received_at + HOUSEKEEPING_DELAY;
+        let due = self.reach.progress().heard_at + HOUSEKEEPING_DELAY;
         if now < due {
             self.timers.set(Timer::Rest, due);
             return;
@@ -194,54 +175,12 @@ impl Connection {
         self.account.trim(self.memory());
     }
 
-    fn apply_timer_action(&mut self, timer: Timer, action: TimerAction) {
-        match action {
-            TimerAction::Rearm(at) => self.timers.set(timer, at),
-            TimerAction::Probe(at) => {
-                self.wants.liveness = true;
-                self.timers.set(timer, at);
-            }
-            TimerAction::Stop => {}
-            TimerAction::Fail(reason) => self.fail_on_timeout(reason),
-        }
-    }
-
-    /// Fails the connection after a timeout, and sends a RST in case the peer is still alive. The
-    /// idle timeout needs no RST, because the peer applies it too.
-    fn fail_on_timeout(&mut self, reason: CloseReason) {
-        let agreed = matches!(reason, CloseReason::Idle { .. });
-        if self.phase == Phase::Open && !agreed {
-            self.wants.reset = Some(ResetCode::TIMED_OUT);
-        }
-        self.fail(reason);
-    }
-
     // --- setting timers ---
-
-    /// Starts the idle and keep-alive timers, unless they are running.
-    pub(in crate::connection) fn arm_idle_timers(&mut self, now: Time) {
-        if let Some(after) = self.idle.idle_timeout {
-            self.timers.set_if_stopped(Timer::Idle, now + after);
-        }
-        if let Some(keepalive) = self.idle.keepalive {
-            let due = self.idle.last_received_at + keepalive.idle;
-            self.timers.set_if_stopped(Timer::KeepAlive, due.max(now));
-        }
-    }
 
     /// Starts the housekeeping timer, unless it is running.
     pub(in crate::connection) fn arm_housekeeping(&mut self, now: Time) {
         self.timers
             .set_if_stopped(Timer::Rest, now + HOUSEKEEPING_DELAY);
-    }
-
-    /// Starts the timer of the user timeout, unless it is running. The timeout counts from the time
-    /// given as `since`.
-    #[inline]
-    pub(in crate::connection) fn arm_user_timer(&mut self, since: Time) {
-        if let Some(after) = self.idle.user_timeout {
-            self.timers.set_if_stopped(Timer::User, since + after);
-        }
     }
 
     /// Starts the zero-window timer, unless it is running. It begins at one PTO, and doubles with
@@ -254,13 +193,5 @@ impl Connection {
         let wait = first.saturating_mul(1 << self.window_probes.min(16));
         self.timers
             .set_if_stopped(Timer::ZeroWindow, now + wait.min(BACKOFF_MAX));
-    }
-
-    /// Sets the path timer to the deadline of the current validation, or stops it if there is none.
-    pub(in crate::connection) fn arm_path(&mut self) {
-        match self.path.deadline() {
-            Some(at) => self.timers.set(Timer::Path, at),
-            None => self.timers.stop(Timer::Path),
-        }
     }
 }

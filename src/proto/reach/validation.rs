@@ -1,23 +1,23 @@
 //! Tracks the peer's address, and validates changes to it (docs/WIRE.md, "Address changes").
 //!
-//! A packet from a new address may be a replay by an attacker. A new port on the same IP address
-//! (NAT rebinding) is used immediately. Until that port is validated, this side sends at most three
-//! times as many bytes as it has received from there. A new IP address is used only once it has
-//! responded to a challenge **and** the old path has failed to respond to a probe. The same
-//! holds for a change between UDP and TCP.
-
-pub(super) mod failover;
-mod local_address;
-pub(super) mod silence;
-pub(super) mod tcp;
+//! A packet from a new address may be a replay by an attacker, or a trial whose socket has long been
+//! closed. So the address is used only once it has responded to a challenge. For a new IP address
+//! or transport, the old path must also have failed to respond to a probe.
+//!
+//! The exception is NAT rebinding: ordinary traffic from a new port shows that the peer has left
+//! the old one. That port is used immediately. Until it is validated, this side sends at most three
+//! times as many bytes as it has received from there.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::progress::Acked;
+use super::route::Route;
+use crate::limits::DATAGRAM_MIN;
 use crate::time::Time;
-use crate::wire::{Meta, PathMessage, Transport};
+use crate::wire::{PathMessage, Transport, len_u64};
 
 /// The number of challenges after which a candidate address is abandoned.
 const CHALLENGES_MAX: u8 = 3;
@@ -27,6 +27,8 @@ const CHALLENGES_MAX: u8 = 3;
 const CHALLENGE_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 /// The anti-amplification limit: bytes sent to an unvalidated address per byte received from it.
 const AMPLIFICATION_MAX: u64 = 3;
+/// What that limit allows in return for the smallest packet.
+pub(crate) const PATH_BYTES_MAX: usize = 96;
 /// The maximum number of queued responses to path challenges, which bounds the effect of a flood of
 /// challenges.
 const RESPONSES_MAX: usize = 2;
@@ -39,32 +41,16 @@ const UNACKED_MAX: u8 = 64;
 const CHANGE_COST: u8 = CHALLENGES_MAX + 1;
 /// The interval between validations, once the peer has triggered [`UNACKED_MAX`] packets without
 /// acknowledging them. Validation must not stop entirely: a peer that receives nothing for minutes
-/// cannot acknowledge anything, but must still be reachable when its path recovers. Each such
-/// validation abandons the packets in flight, so they do not accumulate. It is short enough
-/// that a client's failover trials, four or more seconds apart, are not refused.
+/// cannot acknowledge anything, but must still be reachable when its path recovers. It is short
+/// enough that a client's failover trials, four or more seconds apart, are not refused.
 const THROTTLED_INTERVAL: Duration = Duration::from_secs(2);
-
-/// A remote address, and the local address to send from.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct Route {
-    /// The peer's address.
-    #[serde(with = "super::packed::address")]
-    pub remote: SocketAddr,
-    /// The local IP address, if the socket is bound to a wildcard address.
-    pub local_ip: Option<IpAddr>,
-    pub transport: Transport,
-}
-
-impl Route {
-    /// Returns whether both routes lead to the same socket of the peer.
-    fn has_peer_of(&self, other: &Route) -> bool {
-        (self.remote, self.transport) == (other.remote, other.transport)
-    }
-}
+/// After the peer has appeared at a new address, a closed port is no proof for this long. The peer
+/// may have closed an earlier socket, while its packets from the latest are being lost.
+const AFTER_ADDRESS_CHANGE: Duration = Duration::from_secs(30);
 
 /// The path in use, and any new path that is being validated.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Path {
+pub(crate) struct Path {
     current: Route,
     change: Option<Box<Change>>,
     responses: Vec<(Route, u64)>,
@@ -75,14 +61,8 @@ pub(super) struct Path {
     /// No new path validation starts before this time, so that the previous candidate address has
     /// one PTO to respond.
     next_change: Time,
-    /// The transport of the packet that is being handled.
-    #[serde(skip)]
-    pub arrival: Transport,
-    /// The transport of the last batch.
-    #[serde(skip)]
-    pub departure: Transport,
-    /// The last candidate address that did not respond in time, and its nonce. Another validation
-    /// of that address reuses the nonce, so that a response can take longer than one attempt lasts.
+    /// The last candidate address that was abandoned, and its nonce. Its response still counts,
+    /// because that can take longer than one validation lasts.
     abandoned: Option<Box<Abandoned>>,
 }
 
@@ -100,6 +80,9 @@ struct Change {
     kind: ChangeKind,
     nonce: u64,
     challenges: u8,
+    /// If a probing packet has started the validation, the number of packets from the candidate.
+    /// Each pays for one challenge with an ACK block.
+    paid: Option<u8>,
     challenge_due: bool,
     /// The deadline of the path timer. It moves only when a challenge is sent or the `ChangeKind`
     /// changes, so the peer's packets cannot postpone it.
@@ -114,7 +97,7 @@ struct Change {
 enum ChangeKind {
     /// A new port on the same IP address, which is already in use.
     Rebound,
-    /// A new IP address that has not responded yet.
+    /// An address that is not in use, and has not responded yet.
     Moving,
     /// A new IP address that has responded. The old path may still respond to its probe.
     Responded,
@@ -122,11 +105,13 @@ enum ChangeKind {
 
 /// The properties of a valid received packet that matter for path validation.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct PacketInfo {
+pub(crate) struct PacketInfo {
     /// The size of the datagram in bytes.
     pub len: u64,
     /// The packet has the highest number received so far.
     pub is_newest: bool,
+    /// The packet only tests its route, which the peer may not be using (RFC 9000 s9.1).
+    pub is_probing: bool,
 }
 
 /// What the connection must do about its path.
@@ -139,9 +124,8 @@ pub(super) enum PathAction {
     Rebound,
     /// Send a probe on the old path, because a packet has arrived from a new IP address.
     ProbeOld,
-    /// As `ProbeOld`, but the peer has stopped acknowledging, so first abandon the packets in
-    /// flight.
-    AbandonAndProbeOld,
+    /// A new port gets a challenge, and nothing else.
+    Challenge,
     /// The path has changed. Reset the RTT estimate, the congestion window and the MTU.
     Moved,
 }
@@ -155,8 +139,6 @@ impl Path {
                 local_ip,
                 transport: Transport::Udp,
             },
-            arrival: Transport::Udp,
-            departure: Transport::Udp,
             change: None,
             responses: Vec::new(),
             credit: UNACKED_MAX,
@@ -175,14 +157,9 @@ impl Path {
     /// Lets the peer trigger one more packet, such as a path response, for each packet that it has
     /// newly acknowledged. If an ACK earned more than that, a peer could grow the set of tracked
     /// packets without bound by acknowledging only the oldest.
-    pub(super) fn on_acknowledged(&mut self, packets: u64) {
+    fn on_acknowledged(&mut self, packets: u64) {
         let more = u8::try_from(packets).unwrap_or(UNACKED_MAX);
         self.credit = self.credit.saturating_add(more).min(UNACKED_MAX);
-    }
-
-    /// Restores the full credit, because no packet that the peer triggered is tracked any more.
-    pub(super) fn on_all_acknowledged(&mut self) {
-        self.credit = UNACKED_MAX;
     }
 
     /// Counts a packet that the peer triggered, such as a path response, against the limit on such
@@ -198,61 +175,72 @@ impl Path {
         self.current
     }
 
-    /// Sends to another address of the peer, which has responded to a trial.
-    fn move_to(&mut self, remote: SocketAddr) {
-        self.current.remote = remote;
-        self.change = None;
+    /// Sends on another route, which a trial or a TCP handshake has validated.
+    pub(super) fn move_to(&mut self, remote: SocketAddr, transport: Transport) {
+        (self.current.remote, self.current.transport) = (remote, transport);
+        (self.change, self.abandoned) = (None, None);
     }
 
-    /// Changes the transport to the peer's address, which needs no validation at a client.
-    fn set_transport(&mut self, transport: Transport) {
-        self.current.transport = transport;
-        self.change = None;
+    /// Returns whether all that has arrived from the candidate is one check of UDP. Its challenges
+    /// are as large, so that the check covers both directions.
+    pub(crate) fn is_answering_udp_check(&self) -> bool {
+        self.change.as_ref().is_some_and(|it| {
+            let transports = (self.current.transport, it.candidate.transport);
+            transports == (Transport::Tcp, Transport::Udp)
+                && it.paid.is_none()
+                && it.received == len_u64(DATAGRAM_MIN)
+        })
     }
 
-    /// Returns whether packets may have to be sent over TCP to `remote`.
-    fn has_tcp_route(&self, remote: SocketAddr) -> bool {
-        let changing = self.change.iter().flat_map(|it| [it.candidate, it.old]);
-        let mut routes = changing.chain([self.current]);
-        routes.any(|it| (it.remote, it.transport) == (remote, Transport::Tcp))
-    }
-
-    /// Returns the route back to the source of the packet that is being handled.
-    fn source(&self, meta: &Meta) -> Route {
-        Route {
-            remote: meta.from,
-            local_ip: meta.to_ip,
-            transport: self.arrival,
+    /// Returns whether a PATH packet carries an ACK block, which spares a peer that moves from
+    /// retransmitting what has arrived. The packet must then fit into [`PATH_BYTES_MAX`].
+    pub(crate) fn carries_ack(&self, to: Route, message: PathMessage) -> bool {
+        match message {
+            PathMessage::Challenge(_) => self.change.as_ref().is_some_and(|it| it.paid.is_some()),
+            PathMessage::Response(_) => to.has_peer_of(&self.current) && !self.is_unvalidated(),
         }
     }
 
-    /// Returns whether that packet came by the route in use.
-    #[inline]
-    pub(super) fn is_current(&self, meta: &Meta) -> bool {
-        meta.from == self.current.remote && self.arrival == self.current.transport
+    /// Without a flight, the credit is full, because no packet that the peer triggered is tracked.
+    #[inline(always)]
+    pub(super) fn on_ack(&mut self, acked: Acked) {
+        match acked.has_flight {
+            true => self.on_acknowledged(len_u64(acked.packets)),
+            false => self.credit = UNACKED_MAX,
+        }
+    }
+
+    /// Returns whether packets may have to be sent over TCP to `remote`.
+    pub(crate) fn has_tcp_route(&self, remote: SocketAddr) -> bool {
+        let changing = self.change.iter().flat_map(|it| [it.candidate, it.old]);
+        let mut routes = changing.chain([self.current]);
+        routes.any(|it| (it.remote, it.transport) == (remote, Transport::Tcp))
     }
 
     /// Handles the source address of a valid packet. `pto` is how long a response may take.
     pub(super) fn on_packet(
         &mut self,
         now: Time,
-        meta: &Meta,
+        from: Route,
         info: PacketInfo,
         pto: Duration,
         nonce: impl FnOnce() -> u64,
     ) -> PathAction {
-        let from = self.source(meta);
         if let Some(change) = &mut self.change {
             if from.has_peer_of(&change.candidate) {
                 change.received = change.received.saturating_add(info.len);
+                if let Some(paid) = change.paid.as_mut().filter(|it| **it < CHALLENGES_MAX) {
+                    *paid += 1;
+                    change.challenge_due = change.kind == ChangeKind::Moving;
+                }
                 return PathAction::Keep;
             }
             if from.has_peer_of(&change.old) {
                 return self.on_old_path_packet(now, info.is_newest);
             }
         }
-        if info.is_newest && !self.is_current(meta) && self.may_begin(now) {
-            return self.begin_change(from, info.len, nonce(), now + pto);
+        if info.is_newest && !from.has_peer_of(&self.current) && self.may_begin(now) {
+            return self.begin_change(from, info, nonce(), now + pto);
         }
         PathAction::Keep
     }
@@ -261,19 +249,21 @@ impl Path {
     /// However, a new port that is already in use is kept for at least one PTO. Otherwise, with
     /// alternating ports, every switch would retransmit the whole flight.
     ///
-    /// A change of transport outlasts the old one's backlog, and always sends its first challenge.
+    /// A candidate at the same IP address or on the other transport outlasts the old route's
+    /// backlog, and always gets its first challenge.
     fn on_old_path_packet(&mut self, now: Time, is_newest: bool) -> PathAction {
-        let in_use = |change: &Change| change.kind == ChangeKind::Rebound;
-        let stays = |change: &Change| match change.candidate.transport == change.old.transport {
-            true => in_use(change) && !(is_newest && change.old_until <= now),
-            false => !is_newest || change.challenges == 0,
-        };
-        match self.change.take_if(|change| !stays(change)) {
-            Some(change) if in_use(&change) => {
-                self.current = change.old;
-                PathAction::Rebound
+        let stays = self.change.as_ref().is_some_and(|it| {
+            let is_other_host =
+                it.candidate.transport == it.old.transport && !it.candidate.has_path_of(&it.old);
+            match it.kind {
+                ChangeKind::Rebound => !is_newest || now < it.old_until,
+                _ => !is_other_host && (!is_newest || it.challenges == 0),
             }
-            _ => PathAction::Keep,
+        });
+        if stays {
+            PathAction::Keep
+        } else {
+            self.abandon()
         }
     }
 
@@ -287,47 +277,57 @@ impl Path {
         now >= self.next_change + wait
     }
 
-    /// Returns whether `candidate` has the same IP address and transport as the current path.
-    fn is_other_port(&self, candidate: Route) -> bool {
-        candidate.remote.ip() == self.current.remote.ip()
-            && candidate.transport == self.current.transport
-    }
-
     fn begin_change(
         &mut self,
         candidate: Route,
-        received: u64,
+        info: PacketInfo,
         nonce: u64,
         due: Time,
     ) -> PathAction {
-        // Fall back to the last validated address, never to an unvalidated candidate.
-        let validated = self.unvalidated().map_or(self.current, |change| change.old);
-        let (kind, action) = if self.is_other_port(candidate) {
-            self.current = candidate;
-            (ChangeKind::Rebound, PathAction::Rebound)
-        } else {
-            self.current = validated;
-            match self.credit {
-                CHANGE_COST.. => (ChangeKind::Moving, PathAction::ProbeOld),
-                _ => (ChangeKind::Moving, PathAction::AbandonAndProbeOld),
-            }
+        let nonce = self.abandoned_nonce(&candidate).unwrap_or(nonce);
+        self.abandon();
+        let old = self.current;
+        let (kind, action) = match candidate.has_path_of(&old) {
+            true if info.is_probing => (ChangeKind::Moving, PathAction::Challenge),
+            true => (ChangeKind::Rebound, PathAction::Rebound),
+            false => (ChangeKind::Moving, PathAction::ProbeOld),
         };
+        if kind == ChangeKind::Rebound {
+            self.current = candidate;
+        }
         self.credit = self.credit.saturating_sub(CHANGE_COST);
         self.next_change = due;
-        let nonce = self.abandoned_nonce(&candidate).unwrap_or(nonce);
         self.change = Some(Box::new(Change {
             candidate,
-            old: validated,
+            old,
             kind,
             nonce,
             challenges: 0,
+            paid: info.is_probing.then_some(1),
             challenge_due: true,
             due,
             old_until: due,
-            received,
+            received: info.len,
             sent: 0,
         }));
         action
+    }
+
+    /// Ends the validation, and returns to the last validated address. `Rebound` discards the
+    /// packets in flight to the abandoned port, so that their loss does not count as congestion.
+    fn abandon(&mut self) -> PathAction {
+        let Some(change) = self.change.take() else {
+            return PathAction::Keep;
+        };
+        if change.challenges > 0 {
+            let (candidate, nonce) = (change.candidate, change.nonce);
+            self.abandoned = Some(Box::new(Abandoned { candidate, nonce }));
+        }
+        self.current = change.old;
+        match change.kind {
+            ChangeKind::Rebound => PathAction::Rebound,
+            ChangeKind::Moving | ChangeKind::Responded => PathAction::Keep,
+        }
     }
 
     fn abandoned_nonce(&self, route: &Route) -> Option<u64> {
@@ -336,58 +336,62 @@ impl Path {
     }
 
     /// Stops waiting for the last candidate address. [`UNACKED_MAX`] still applies.
-    fn end_pause(&mut self, now: Time) {
+    pub(super) fn end_pause(&mut self, now: Time) {
         self.next_change = self.next_change.min(now);
     }
 
-    /// Returns whether the peer has appeared at a new address within `time` before `now`.
-    pub(super) fn has_changed_within(&self, now: Time, time: Duration) -> bool {
-        self.next_change > Time::ZERO && now < self.next_change + time
+    /// Returns whether the peer has recently appeared at a new address.
+    pub(super) fn has_just_changed(&self, now: Time) -> bool {
+        self.next_change > Time::ZERO && now < self.next_change + AFTER_ADDRESS_CHANGE
     }
 
-    /// Handles a PATH packet from `meta.from`.
+    /// Handles a PATH packet.
     pub(super) fn on_message(
         &mut self,
         now: Time,
-        meta: &Meta,
+        from: Route,
         message: PathMessage,
     ) -> PathAction {
         match message {
             PathMessage::Challenge(nonce) => {
-                let back = self.source(meta);
                 if self.responses.len() < RESPONSES_MAX && self.spend_credit() {
-                    self.responses.push((back, nonce));
+                    self.responses.push((from, nonce));
                 }
                 PathAction::Keep
             }
-            PathMessage::Response(nonce) => self.on_response(now, self.source(meta), nonce),
+            PathMessage::Response(nonce) => self.on_response(now, from, nonce),
         }
     }
 
     fn on_response(&mut self, now: Time, from: Route, nonce: u64) -> PathAction {
-        let was_sent_before = self.abandoned_nonce(&from) == Some(nonce);
-        let Some(change) = &mut self.change else {
+        let is_late = self.abandoned_nonce(&from) == Some(nonce);
+        let change = (self.change.as_mut()).filter(|it| from.has_peer_of(&it.candidate));
+        if !is_late
+            && !change
+                .as_ref()
+                .is_some_and(|it| it.nonce == nonce && it.challenges > 0)
+        {
+            return PathAction::Keep;
+        }
+        (self.unanswered, self.abandoned) = (0, None);
+        if from.has_path_of(&self.current) {
+            let old = std::mem::replace(&mut self.current, from);
+            self.change = None;
+            self.refund();
+            return if old.has_peer_of(&from) {
+                PathAction::Keep
+            } else {
+                PathAction::Rebound
+            };
+        }
+        let Some(change) = change else {
+            // The old path must be probed again, and this packet may start that.
+            self.end_pause(now);
             return PathAction::Keep;
         };
-        let was_sent = change.challenges > 0 || was_sent_before;
-        let is_valid = nonce == change.nonce && from.has_peer_of(&change.candidate) && was_sent;
-        if is_valid {
-            (self.unanswered, self.abandoned) = (0, None);
-        }
-        match change.kind {
-            ChangeKind::Rebound if is_valid => {
-                self.change = None;
-                self.refund();
-                PathAction::Keep
-            }
-            ChangeKind::Moving if is_valid => {
-                change.kind = ChangeKind::Responded;
-                change.challenge_due = false;
-                change.due = change.old_until;
-                self.move_if_old_is_silent(now)
-            }
-            _ => PathAction::Keep,
-        }
+        change.kind = ChangeKind::Responded;
+        (change.challenge_due, change.due) = (false, change.old_until);
+        self.move_if_old_is_silent(now)
     }
 
     /// Switches to the validated candidate address, if the old path has missed its deadline to
@@ -418,24 +422,13 @@ impl Path {
         if change.kind == ChangeKind::Responded {
             return self.move_if_old_is_silent(now);
         }
-        if change.challenges < CHALLENGES_MAX {
+        if change.challenges < change.paid.unwrap_or(CHALLENGES_MAX) {
             change.challenge_due = true;
             change.due = now + challenge_timeout;
             return PathAction::Keep;
         }
-        let in_use = change.kind == ChangeKind::Rebound;
-        let (candidate, nonce) = (change.candidate, change.nonce);
-        self.abandoned = Some(Box::new(Abandoned { candidate, nonce }));
-        self.current = change.old;
         self.unanswered = self.unanswered.saturating_add(1);
-        self.change = None;
-        // `Rebound` discards the packets in flight to the abandoned port, so that their loss does
-        // not count as congestion.
-        if in_use {
-            PathAction::Rebound
-        } else {
-            PathAction::Keep
-        }
+        self.abandon()
     }
 
     /// Returns the deadline of the path timer.
@@ -444,12 +437,12 @@ impl Path {
     }
 
     /// Returns whether a path validation is in progress.
-    pub(super) fn is_changing(&self) -> bool {
+    pub(crate) fn is_changing(&self) -> bool {
         self.change.is_some()
     }
 
     /// Returns whether a PATH packet is queued.
-    pub(super) fn has_message(&self) -> bool {
+    pub(crate) fn has_message(&self) -> bool {
         !self.responses.is_empty()
             || self
                 .change
@@ -477,7 +470,7 @@ impl Path {
     /// Returns whether `len` more bytes may be sent to the current address. Until it is validated,
     /// the limit is three times the bytes received from it, less a reserve for the remaining
     /// challenges, each of `challenge_bytes`.
-    pub(super) fn may_send(&self, len: u64, challenge_bytes: u64) -> bool {
+    pub(crate) fn may_send(&self, len: u64, challenge_bytes: u64) -> bool {
         self.unvalidated().is_none_or(|change| {
             let challenges = u64::from(CHALLENGES_MAX.saturating_sub(change.challenges));
             let wanted = len.saturating_add(challenges * challenge_bytes);
@@ -487,7 +480,7 @@ impl Path {
 
     /// Returns the route for a reset of `len` bytes. That is the last validated one if the
     /// anti-amplification limit rules out the current one.
-    pub(super) fn route_for_reset(&self, len: u64) -> Route {
+    pub(crate) fn route_for_reset(&self, len: u64) -> Route {
         let limited = self.unvalidated().filter(|_| !self.may_send(len, 0));
         limited.map_or(self.current, |change| change.old)
     }
@@ -502,7 +495,7 @@ impl Path {
     }
 
     /// Returns whether the address in use has yet to respond to its challenge.
-    pub(super) fn is_unvalidated(&self) -> bool {
+    pub(crate) fn is_unvalidated(&self) -> bool {
         self.unvalidated().is_some()
     }
 

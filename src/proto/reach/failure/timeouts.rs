@@ -9,24 +9,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::Keepalive;
 use crate::error::CloseReason;
-use crate::time::Time;
+use crate::time::{Time, Timer};
+use crate::timers::Timers;
 
-/// The timestamps and settings that decide when an unresponsive peer times out.
+/// The settings that decide when an unresponsive peer times out.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Idle {
-    /// When the last valid packet arrived from the peer.
-    pub last_received_at: Time,
-    /// The last time that the peer acknowledged a new packet, or that this side sent a packet while
-    /// no other was in flight.
-    pub progress_at: Time,
-    /// When the peer last acknowledged bytes of the stream.
-    pub advanced_at: Time,
-    /// When the connection opened, or last received data or sent a datagram.
-    pub used_at: Time,
-    /// A datagram was sent, and nothing has been acknowledged since.
-    pub has_unacked_datagram: bool,
-    /// Whether data was outstanding at the last poll for transmits.
-    pub was_outstanding: bool,
+pub(in crate::reach) struct Timeouts {
     /// The idle timeout negotiated in the handshake.
     pub idle_timeout: Option<Duration>,
     pub user_timeout: Option<Duration>,
@@ -47,20 +35,9 @@ pub(super) enum TimerAction {
     Fail(CloseReason),
 }
 
-impl Idle {
-    /// Creates the state with all timestamps at `now`.
-    pub(super) fn new(
-        now: Time,
-        user_timeout: Option<Duration>,
-        keepalive: Option<Keepalive>,
-    ) -> Self {
-        Idle {
-            last_received_at: now,
-            progress_at: now,
-            advanced_at: now,
-            used_at: now,
-            has_unacked_datagram: false,
-            was_outstanding: false,
+impl Timeouts {
+    pub(super) fn new(user_timeout: Option<Duration>, keepalive: Option<Keepalive>) -> Self {
+        Timeouts {
             idle_timeout: None,
             user_timeout,
             keepalive,
@@ -68,18 +45,41 @@ impl Idle {
         }
     }
 
+    /// Starts the idle and keep-alive timers, unless they are running.
+    pub(in crate::reach) fn arm_idle(&self, now: Time, heard_at: Time, timers: &mut Timers) {
+        if let Some(after) = self.idle_timeout {
+            timers.set_if_stopped(Timer::Idle, now + after);
+        }
+        if let Some(keepalive) = self.keepalive {
+            timers.set_if_stopped(Timer::KeepAlive, now.max(heard_at + keepalive.idle));
+        }
+    }
+
+    /// Starts the timer of the user timeout from `since`, unless it is running.
+    #[inline]
+    pub(in crate::reach) fn arm_user(&self, since: Time, timers: &mut Timers) {
+        if let Some(after) = self.user_timeout {
+            timers.set_if_stopped(Timer::User, since + after);
+        }
+    }
+
+    /// Returns whether a keep-alive probe is unanswered.
+    pub(in crate::reach) fn is_probing(&self) -> bool {
+        self.probes > 0
+    }
+
     /// Records a valid packet from the peer.
-    pub(super) fn on_received(&mut self, now: Time) {
-        self.last_received_at = now;
+    #[inline]
+    pub(in crate::reach) fn on_heard(&mut self) {
         self.probes = 0;
     }
 
     /// Handles the idle timer.
-    pub(super) fn on_idle_timer(&self, now: Time) -> TimerAction {
+    pub(super) fn on_idle_timer(&self, now: Time, heard_at: Time) -> TimerAction {
         let Some(after) = self.idle_timeout else {
             return TimerAction::Stop;
         };
-        let due = self.last_received_at + after;
+        let due = heard_at + after;
         if now < due {
             TimerAction::Rearm(due)
         } else {
@@ -104,11 +104,16 @@ impl Idle {
     /// Handles the keep-alive timer. `unacked` is true if stream data is unacknowledged. Probing
     /// does not start in that case, because retransmissions and the user timeout already monitor
     /// the peer.
-    pub(super) fn on_keepalive_timer(&mut self, now: Time, unacked: bool) -> TimerAction {
+    pub(super) fn on_keepalive_timer(
+        &mut self,
+        now: Time,
+        heard_at: Time,
+        unacked: bool,
+    ) -> TimerAction {
         let Some(keepalive) = self.keepalive else {
             return TimerAction::Stop;
         };
-        let due = self.last_received_at + keepalive.idle;
+        let due = heard_at + keepalive.idle;
         if now < due {
             return TimerAction::Rearm(due);
         }
@@ -135,13 +140,13 @@ mod tests {
     fn at(secs: u64) -> Time {
         Time::from_millis(secs * 1_000)
     }
-    fn idle() -> Idle {
+    fn idle() -> Timeouts {
         let keepalive = Keepalive {
             idle: secs(10),
             interval: secs(2),
             count: 3,
         };
-        let mut idle = Idle::new(Time::ZERO, Some(secs(60)), Some(keepalive));
+        let mut idle = Timeouts::new(Some(secs(60)), Some(keepalive));
         idle.idle_timeout = Some(secs(30));
         idle
     }
@@ -149,20 +154,20 @@ mod tests {
     #[test]
     fn keepalive_fails_after_configured_unanswered_probes() {
         let mut idle = idle();
-        idle.on_received(at(5));
+        idle.on_heard();
         assert_eq!(
-            idle.on_keepalive_timer(at(10), false),
+            idle.on_keepalive_timer(at(10), at(5), false),
             TimerAction::Rearm(at(15))
         );
         for (now, next) in [(15, 17), (17, 19), (19, 21)] {
             assert_eq!(
-                idle.on_keepalive_timer(at(now), false),
+                idle.on_keepalive_timer(at(now), at(5), false),
                 TimerAction::Probe(at(next))
             );
         }
         let end = CloseReason::KeepAlive { probes: 3 };
         assert_eq!(
-            idle.on_keepalive_timer(at(21), false),
+            idle.on_keepalive_timer(at(21), at(5), false),
             TimerAction::Fail(end)
         );
     }
@@ -171,16 +176,16 @@ mod tests {
     fn received_packet_restarts_keepalive() {
         let mut idle = idle();
         assert_eq!(
-            idle.on_keepalive_timer(at(10), false),
+            idle.on_keepalive_timer(at(10), at(0), false),
             TimerAction::Probe(at(12))
         );
-        idle.on_received(at(11));
+        idle.on_heard();
         assert_eq!(
-            idle.on_keepalive_timer(at(12), false),
+            idle.on_keepalive_timer(at(12), at(11), false),
             TimerAction::Rearm(at(21))
         );
         assert_eq!(
-            idle.on_keepalive_timer(at(21), false),
+            idle.on_keepalive_timer(at(21), at(11), false),
             TimerAction::Probe(at(23))
         );
     }
@@ -189,25 +194,27 @@ mod tests {
     fn keepalive_does_not_probe_while_data_is_unacked() {
         let mut idle = idle();
         assert_eq!(
-            idle.on_keepalive_timer(at(10), true),
+            idle.on_keepalive_timer(at(10), at(0), true),
             TimerAction::Rearm(at(12))
         );
         idle.keepalive = None;
-        assert_eq!(idle.on_keepalive_timer(at(12), false), TimerAction::Stop);
+        assert_eq!(
+            idle.on_keepalive_timer(at(12), at(0), false),
+            TimerAction::Stop
+        );
     }
 
     #[test]
     fn user_timeout_counts_from_the_last_progress() {
-        let mut idle = idle();
-        idle.progress_at = at(7);
+        let idle = idle();
         assert_eq!(
-            idle.on_user_timer(at(60), Some(idle.progress_at)),
+            idle.on_user_timer(at(60), Some(at(7))),
             TimerAction::Rearm(at(67))
         );
         assert_eq!(idle.on_user_timer(at(60), None), TimerAction::Stop);
         let end = CloseReason::TimedOut { after: secs(60) };
         assert_eq!(
-            idle.on_user_timer(at(67), Some(idle.progress_at)),
+            idle.on_user_timer(at(67), Some(at(7))),
             TimerAction::Fail(end)
         );
     }
@@ -215,13 +222,16 @@ mod tests {
     #[test]
     fn idle_timeout_counts_from_the_last_packet() {
         let mut idle = idle();
-        idle.on_received(at(3));
-        assert_eq!(idle.on_idle_timer(at(30)), TimerAction::Rearm(at(33)));
+        idle.on_heard();
         assert_eq!(
-            idle.on_idle_timer(at(33)),
+            idle.on_idle_timer(at(30), at(3)),
+            TimerAction::Rearm(at(33))
+        );
+        assert_eq!(
+            idle.on_idle_timer(at(33), at(3)),
             TimerAction::Fail(CloseReason::Idle { after: secs(30) })
         );
         idle.idle_timeout = None;
-        assert_eq!(idle.on_idle_timer(at(99)), TimerAction::Stop);
+        assert_eq!(idle.on_idle_timer(at(99), at(3)), TimerAction::Stop);
     }
 }

@@ -3,8 +3,6 @@
 //! With about a dozen kinds, a linear scan is cheaper than a queue, and easier to read in debug
 //! output. The scan is needed only when the earliest timer stops or is postponed.
 
-pub(super) mod expiry;
-
 use serde::{Deserialize, Serialize};
 
 use crate::time::{Deadline, Time, Timer};
@@ -32,7 +30,7 @@ const STOPPED: Time = Time::MAX;
 /// The timers of one connection.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(into = "PackedTimers", from = "PackedTimers")]
-pub(super) struct Timers {
+pub(crate) struct Timers {
     slots: [Time; KINDS.len()],
     /// The first slot with the earliest deadline.
     first: usize,
@@ -67,7 +65,7 @@ impl Default for Timers {
 impl Timers {
     /// Sets the timer, replacing any earlier deadline.
     #[inline]
-    pub(super) fn set(&mut self, timer: Timer, at: Time) {
+    pub(crate) fn set(&mut self, timer: Timer, at: Time) {
         let Some(index) = index_of(timer).filter(|it| self.slots[*it] != at) else {
             return;
         };
@@ -81,7 +79,7 @@ impl Timers {
 
     /// Sets the timer unless it is set already.
     #[inline]
-    pub(super) fn set_if_stopped(&mut self, timer: Timer, at: Time) {
+    pub(crate) fn set_if_stopped(&mut self, timer: Timer, at: Time) {
         if !self.is_set(timer) {
             self.set(timer, at);
         }
@@ -89,29 +87,29 @@ impl Timers {
 
     /// Returns whether the timer is set.
     #[inline]
-    pub(super) fn is_set(&self, timer: Timer) -> bool {
+    pub(crate) fn is_set(&self, timer: Timer) -> bool {
         index_of(timer).is_some_and(|index| self.slots[index] != STOPPED)
     }
 
     /// Stops the timer.
     #[inline]
-    pub(super) fn stop(&mut self, timer: Timer) {
+    pub(crate) fn stop(&mut self, timer: Timer) {
         self.set(timer, STOPPED);
     }
 
     /// Stops all timers.
-    pub(super) fn stop_all(&mut self) {
+    pub(crate) fn stop_all(&mut self) {
         *self = Timers::default();
     }
 
     /// Returns the earliest deadline.
-    pub(super) fn next(&self) -> Option<Deadline> {
+    pub(crate) fn next(&self) -> Option<Deadline> {
         let (at, why) = (self.slots[self.first], KINDS[self.first]);
         (at != STOPPED).then_some(Deadline { at, why })
     }
 
     /// Returns the deadlines of all running timers.
-    pub(super) fn iter(&self) -> impl Iterator<Item = Deadline> + '_ {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Deadline> + '_ {
         let slots = KINDS.into_iter().zip(self.slots);
         let set = slots.filter(|(_, at)| *at != STOPPED);
         set.map(|(why, at)| Deadline { at, why })

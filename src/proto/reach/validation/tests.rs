@@ -3,11 +3,11 @@ use super::*;
 const PTO: Duration = Duration::from_millis(30);
 const NONCE: u64 = 77;
 
-fn meta(from: &str) -> Meta {
-    Meta {
-        from: from.parse().expect("an address"),
-        to_ip: None,
-        ecn: None,
+fn route(from: &str) -> Route {
+    Route {
+        remote: from.parse().expect("an address"),
+        local_ip: None,
+        transport: Transport::Udp,
     }
 }
 
@@ -23,8 +23,9 @@ fn newest_at(path: &mut Path, now: Time, from: &str, len: u64) -> PathAction {
     let info = PacketInfo {
         len,
         is_newest: true,
+        is_probing: false,
     };
-    path.on_packet(now, &meta(from), info, PTO, || NONCE)
+    path.on_packet(now, route(from), info, PTO, || NONCE)
 }
 
 fn take(path: &mut Path) -> Option<(Route, PathMessage)> {
@@ -41,8 +42,9 @@ fn reordered_packet_from_new_address_is_ignored() {
     let info = PacketInfo {
         len: 100,
         is_newest: false,
+        is_probing: false,
     };
-    path.on_packet(Time::ZERO, &meta("198.51.100.9:5"), info, PTO, || NONCE);
+    path.on_packet(Time::ZERO, route("198.51.100.9:5"), info, PTO, || NONCE);
     assert!(!path.is_changing() && !path.has_message());
     assert_eq!(remote(&path), "192.0.2.1:1000");
 }
@@ -62,9 +64,9 @@ fn new_port_is_used_within_amplification_limit() {
     let action = newest(&mut path, "192.0.2.1:2000", 100);
     assert_eq!(action, PathAction::Rebound);
     assert_eq!(remote(&path), "192.0.2.1:2000");
-    let (route, message) = take(&mut path).expect("a challenge");
+    let (to, message) = take(&mut path).expect("a challenge");
     assert_eq!(
-        (route.remote.port(), message),
+        (to.remote.port(), message),
         (2000, PathMessage::Challenge(NONCE))
     );
     path.on_sent(32);
@@ -79,7 +81,7 @@ fn new_port_is_used_within_amplification_limit() {
     assert!(path.may_send(30, 32));
     let action = path.on_message(
         Time::ZERO,
-        &meta("192.0.2.1:2000"),
+        route("192.0.2.1:2000"),
         PathMessage::Response(NONCE),
     );
     assert_eq!(action, PathAction::Keep);
@@ -117,8 +119,8 @@ fn challenge_timeout_doubles_until_slow_path_validates() {
         let answer_at = asked.map_or(now, |asked| asked + Duration::from_millis(2_300));
         let due = path.deadline().expect("a timer");
         if answer_at <= due {
-            let from = meta("192.0.2.1:2000");
-            path.on_message(answer_at, &from, PathMessage::Response(NONCE));
+            let from = route("192.0.2.1:2000");
+            path.on_message(answer_at, from, PathMessage::Response(NONCE));
             break;
         }
         now = due;
@@ -212,7 +214,7 @@ fn successful_validations_do_not_exhaust_challenge_limit() {
         let Some((_, PathMessage::Challenge(nonce))) = path.take_message(now, PTO) else {
             panic!("a challenge");
         };
-        path.on_message(now, &meta(from), PathMessage::Response(nonce));
+        path.on_message(now, route(from), PathMessage::Response(nonce));
     }
     let now = Time::ZERO + PTO * 402;
     let moved = newest_at(&mut path, now, "198.51.100.1:1", 100);
@@ -248,9 +250,10 @@ fn packet_from_old_port_restores_it_after_one_pto() {
     let info = PacketInfo {
         len: 100,
         is_newest: false,
+        is_probing: false,
     };
     let late = Time::ZERO + PTO;
-    let old = path.on_packet(late, &meta("192.0.2.1:1000"), info, PTO, || NONCE);
+    let old = path.on_packet(late, route("192.0.2.1:1000"), info, PTO, || NONCE);
     assert_eq!(old, PathAction::Keep, "a reordered packet is ignored");
     let back = newest_at(&mut path, late, "192.0.2.1:1000", 100);
     assert_eq!((back, path.is_changing()), (PathAction::Rebound, false));
@@ -270,7 +273,7 @@ fn migration_needs_challenge_response_and_silent_old_path() {
     assert_eq!(remote(&path), "192.0.2.1:1000", "not yet");
     assert!(path.may_send(u64::MAX, 32), "the old path has no new limit");
     let answer = |path: &mut Path, at, from: &str, nonce| {
-        path.on_message(at, &meta(from), PathMessage::Response(nonce))
+        path.on_message(at, route(from), PathMessage::Response(nonce))
     };
     let early = answer(&mut path, Time::ZERO, "198.51.100.9:5", NONCE);
     assert_eq!(early, PathAction::Keep, "a response before any challenge");
@@ -298,7 +301,7 @@ fn path_response_completes_migration_once_old_path_timed_out() {
     newest(&mut path, "198.51.100.9:5", 100);
     take(&mut path).expect("a challenge");
     let late = Time::ZERO + PTO * 2;
-    let action = path.on_message(late, &meta("198.51.100.9:5"), PathMessage::Response(NONCE));
+    let action = path.on_message(late, route("198.51.100.9:5"), PathMessage::Response(NONCE));
     assert_eq!(action, PathAction::Moved);
 }
 
@@ -315,8 +318,8 @@ fn incoming_path_messages_do_not_postpone_challenge_timeout() {
                 timers += 1;
                 path.on_timer(now, PTO);
             }
-            path.on_message(now, &meta(from), PathMessage::Challenge(1));
-            path.on_message(now, &meta(from), PathMessage::Response(NONCE + 1));
+            path.on_message(now, route(from), PathMessage::Challenge(1));
+            path.on_message(now, route(from), PathMessage::Response(NONCE + 1));
             while path.take_message(now, PTO).is_some() {}
         }
         assert_eq!(timers, 3, "each of three challenges timed out");
@@ -331,7 +334,7 @@ fn packet_on_old_path_cancels_migration() {
     take(&mut path).expect("a challenge");
     path.on_message(
         Time::ZERO,
-        &meta("198.51.100.9:5"),
+        route("198.51.100.9:5"),
         PathMessage::Response(NONCE),
     );
     newest(&mut path, "192.0.2.1:1000", 40);
@@ -345,10 +348,46 @@ fn challenge_flood_queues_only_two_responses() {
     for nonce in 0..1_000 {
         path.on_message(
             Time::ZERO,
-            &meta("192.0.2.1:1000"),
+            route("192.0.2.1:1000"),
             PathMessage::Challenge(nonce),
         );
     }
     let sent = std::iter::from_fn(|| take(&mut path)).count();
     assert_eq!(sent, RESPONSES_MAX);
+}
+
+fn trial(path: &mut Path, from: &str) -> PathAction {
+    let info = PacketInfo {
+        len: 32,
+        is_newest: true,
+        is_probing: true,
+    };
+    path.on_packet(Time::ZERO, route(from), info, PTO, || NONCE)
+}
+
+#[test]
+fn trial_gets_one_challenge_and_does_not_move_the_path() {
+    let mut path = path();
+    assert_eq!(trial(&mut path, "192.0.2.1:2000"), PathAction::Challenge);
+    assert_eq!(remote(&path), "192.0.2.1:1000");
+    assert!(take(&mut path).is_some());
+    assert_eq!(path.on_timer(Time::ZERO + PTO, PTO), PathAction::Keep);
+    assert!(take(&mut path).is_none() && !path.is_changing());
+}
+
+#[test]
+fn response_moves_the_path_although_the_old_port_was_heard() {
+    let mut path = path();
+    trial(&mut path, "192.0.2.1:2000");
+    take(&mut path).expect("a challenge");
+    newest(&mut path, "192.0.2.1:1000", 100);
+    assert!(!path.is_changing());
+    for (nonce, action) in [(NONCE + 1, PathAction::Keep), (NONCE, PathAction::Rebound)] {
+        let response = PathMessage::Response(nonce);
+        assert_eq!(
+            path.on_message(Time::ZERO, route("192.0.2.1:2000"), response),
+            action
+        );
+    }
+    assert_eq!(remote(&path), "192.0.2.1:2000");
 }

@@ -11,18 +11,18 @@ const KEY: u64 = 0x6171_7565_6475_6374;
 
 /// A generator whose output depends only on its seed, which keeps the connection deterministic.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Random {
+pub(crate) struct Random {
     seed: u64,
     count: u64,
 }
 
 impl Random {
-    pub(super) fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         Random { seed, count: 0 }
     }
 
     /// Returns the next random number.
-    pub(super) fn next(&mut self) -> u64 {
+    pub(crate) fn next(&mut self) -> u64 {
         self.count = self.count.wrapping_add(1);
         let mut hasher = SipHasher13::new_with_keys(self.seed, KEY);
         hasher.write_u64(self.count);

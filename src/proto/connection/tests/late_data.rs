@@ -1,6 +1,10 @@
-use super::*;
+//! A receiver probes when incoming data stops unexpectedly.
+
+use std::time::Duration;
+
 use crate::config::Config;
 use crate::connection::tests::Pair;
+use crate::reach::late_data::SILENCE_LONG;
 use crate::time::Timer;
 use crate::wire::{Body, decode};
 

@@ -4,16 +4,17 @@
 //! steps:   0       1       2       3       4       5      (0 is the first probe timeout)
 //! probes:     p  p     p           p           p          on the carrier in use
 //! trials:          t       t               t              then 4 s later, then every 6 s
+//! fallback:          f       f               f            250 ms after each round
 //! ```
 //!
-//! With several carriers, each `t` is a round that tries all of them, one step apart. A trial's PROBE
-//! is sent three times within its step.
+//! If the peer has several addresses, each `t` is a round that tries all of them, one step apart.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Carriers, Trial, TrialError};
+use crate::reach::carrier::{Carriers, Trial, TrialError};
+use crate::reach::context::Situation;
 use crate::time::Time;
 
 /// The limits of a step.
@@ -30,26 +31,29 @@ const LONG_OUTAGE: Duration = Duration::from_secs(15 * 60);
 const DOUBLINGS_MAX: u8 = 3;
 /// The doubling stops here, which leaves time to validate the path within 10 s of its return.
 const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(6);
-/// How often a trial's PROBE is repeated, so that one lost packet does not cost a whole step.
-const REPEATS: u8 = 2;
+/// The head start of a new UDP socket over the other transport (RFC 8305 s5).
+pub(super) const HEAD_START: Duration = Duration::from_millis(250);
 
 /// Returns the time from the first probe timeout to the first trial. That is three probe timeouts,
 /// unless an earlier queue or stall has inflated them far beyond the minimum RTT.
-pub(super) fn step(pto: Duration, min_rtt: Duration) -> Duration {
+pub(super) fn step(is: &Situation) -> Duration {
+    // Without an RTT sample, the probe timeout has already waited a second.
+    let pto = is.srtt.map_or(Duration::ZERO, |_| is.pto);
+    let min_rtt = is.min_rtt.unwrap_or_default();
     let margin = (pto.saturating_mul(2)).min(min_rtt.saturating_mul(4));
     pto.saturating_add(margin).clamp(STEP_MIN, STEP_MAX)
 }
 
 /// The timers of one outage.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Schedule {
+pub(in crate::reach) struct Schedule {
     began: Time,
     step: Duration,
     probe_at: Time,
     probes: u8,
     trial_at: Time,
-    /// When to repeat the PROBE of the last trial, and how many repeats are left after that.
-    repeat: Option<(Time, u8)>,
+    /// When to try the other transport, and how often that was done before.
+    fallback: (Time, u8),
     /// The carrier to try next.
     carrier: usize,
     /// When the current round began, and how many came before it.
@@ -64,15 +68,26 @@ impl Schedule {
             probe_at: now + step / 3,
             probes: 0,
             trial_at: now + step,
-            repeat: None,
+            fallback: (now + step + HEAD_START, 0),
             carrier: 0,
             round: (now, 0),
         }
     }
 
-    pub(super) fn deadline(&self) -> Time {
-        let at = self.probe_at.min(self.trial_at);
-        self.repeat.map_or(at, |(repeat_at, _)| at.min(repeat_at))
+    pub(super) fn probe_at(&self) -> Time {
+        self.probe_at
+    }
+
+    pub(super) fn has_probed(&self) -> bool {
+        self.probes > 0
+    }
+
+    pub(super) fn trial_at(&self) -> Time {
+        self.trial_at
+    }
+
+    pub(super) fn fallback_at(&self) -> Time {
+        self.fallback.0
     }
 
     /// Returns how long a trial stays open, unless the next one replaces it. After the first
@@ -101,16 +116,40 @@ impl Schedule {
         true
     }
 
-    /// Returns whether the PROBE of the last trial must be repeated, and if so schedules the next.
-    pub(super) fn take_due_repeat(&mut self, now: Time, has_data: bool) -> bool {
-        let Some((_, left)) = self.repeat.take_if(|(at, _)| *at <= now) else {
-            return false;
-        };
-        self.repeat = left.checked_sub(1).map(|left| (now + self.step / 3, left));
-        !self.is_slow(now, has_data)
+    /// Returns whether to try the other transport now, and if so schedules the next time.
+    pub(super) fn take_due_fallback(&mut self, now: Time) -> bool {
+        let (at, before) = self.fallback;
+        if at <= now {
+            self.fallback = (now + self.interval(before), (before + 1).min(DOUBLINGS_MAX));
+        }
+        at <= now
     }
 
-    fn is_slow(&self, now: Time, has_data: bool) -> bool {
+    /// Makes the first attempt at the other transport no later than `at`.
+    pub(in crate::reach) fn advance_fallback(&mut self, at: Time) {
+        if let (first, 0) = &mut self.fallback {
+            *first = at.min(*first);
+        }
+    }
+
+    /// Tries the other transport at `at`, and resets the backoff.
+    pub(in crate::reach) fn restart_fallback(&mut self, at: Time) {
+        self.fallback = (at, 0);
+    }
+
+    /// Repeats an attempt for which the driver had no descriptor.
+    pub(in crate::reach) fn retry_fallback(&mut self, now: Time) {
+        self.fallback.0 = now + self.step;
+    }
+
+    /// Returns the time between a round and the next, if `before` rounds have preceded it.
+    fn interval(&self, before: u8) -> Duration {
+        self.step
+            .saturating_mul(1 << before)
+            .min(ROUND_INTERVAL_MAX)
+    }
+
+    pub(super) fn is_slow(&self, now: Time, has_data: bool) -> bool {
         !has_data && now >= self.began + LONG_OUTAGE
     }
 
@@ -126,7 +165,7 @@ impl Schedule {
         if now < self.trial_at {
             return None;
         }
-        (self.trial_at, self.repeat) = (now + self.step, None);
+        self.trial_at = now + self.step;
         if self.carrier == 0 {
             self.round.0 = now;
         }
@@ -141,7 +180,6 @@ impl Schedule {
         if self.carrier >= count {
             self.end_round();
         }
-        self.repeat = trial.map(|_| (now + self.step / 3, REPEATS - 1));
         trial
     }
 
@@ -152,8 +190,7 @@ impl Schedule {
 
     fn end_round(&mut self) {
         let (began, before) = self.round;
-        let interval = self.step.saturating_mul(1 << before);
-        self.trial_at = self.trial_at.max(began + interval.min(ROUND_INTERVAL_MAX));
+        self.trial_at = self.trial_at.max(began + self.interval(before));
         self.carrier = 0;
         self.round.1 = (before + 1).min(DOUBLINGS_MAX);
     }
@@ -200,15 +237,14 @@ mod tests {
         };
         let mut schedule = Schedule::new(Time::ZERO, STEP_MIN);
         let (mut trials, mut change) = (Vec::new(), Some(change));
-        while schedule.deadline() < Time::from_millis(25_000) {
-            let now = schedule.deadline();
+        while schedule.probe_at().min(schedule.trial_at()) < Time::from_millis(25_000) {
+            let now = schedule.probe_at().min(schedule.trial_at());
             if let Some(change) = change.take_if(|_| now > Time::from_millis(9_000)) {
                 change(&mut carriers);
             }
             let trial = schedule.open_due_trial(now, &mut carriers);
             trials.extend(trial.map(|it| ((now - Time::ZERO).as_secs(), it.remote.port())));
             schedule.take_due_probe(now, true);
-            schedule.take_due_repeat(now, true);
         }
         trials
     }

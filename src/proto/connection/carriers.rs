@@ -1,0 +1,235 @@
+//! The calls with which a driver provides failover and TCP (docs/ARCHITECTURE.md, "Reachability").
+
+use std::net::SocketAddr;
+
+use super::{Connection, Phase};
+use crate::config::TcpMode;
+use crate::reach::{Carrier, Carriers, LinkAction, LinkError, LinkId, LinkState};
+use crate::time::Time;
+use crate::wire::{Batch, Transmit, Transport};
+
+impl Connection {
+    /// Returns the transport in use.
+    #[inline]
+    pub fn transport(&self) -> Transport {
+        self.reach.routing.route().transport
+    }
+
+    /// Returns the carrier in use, and the one for the last batch of
+    /// [`Connection::poll_transmit`].
+    #[doc(hidden)]
+    #[inline]
+    pub fn carriers(&self) -> CarrierUse {
+        CarrierUse {
+            in_use: self.reach.routing.carrier(),
+            batch: self.departure,
+        }
+    }
+
+    /// Handles packets from a carrier, which `deliver` passes in as usual. Returns true if that has
+    /// moved the connection there. After a move to the spare socket, the driver must exchange it
+    /// with the connection's socket.
+    #[doc(hidden)]
+    pub fn receive_on(&mut self, carrier: Carrier, deliver: impl FnOnce(&mut Self)) -> bool {
+        if !self.reach.routing.has_carrier(carrier) {
+            return false;
+        }
+        let was_candidate = self.reach.routing.is_candidate(carrier);
+        self.arrival = carrier;
+        deliver(self);
+        self.arrival = Carrier::Socket;
+        match carrier {
+            Carrier::Spare => was_candidate && !self.reach.routing.is_candidate(carrier),
+            _ => was_candidate && self.reach.routing.carrier() == carrier,
+        }
+    }
+
+    // --- UDP ---
+
+    /// Returns the number of probe timeouts since the peer last acknowledged a packet.
+    pub fn pto_count(&self) -> u32 {
+        self.recovery.pto_count()
+    }
+
+    /// Handles a change of this side's address, and with it the path (docs/WIRE.md, "Address
+    /// changes").
+    ///
+    /// `sent` is how many datagrams of the last [`Connection::poll_transmit`] were sent, or
+    /// `usize::MAX` for all. The others count as never sent, and their data is queued again. The
+    /// driver should continue polling: if no data is queued, a PROBE shows the peer the new
+    /// address. During the handshake, this call does nothing, because the handshake's timers
+    /// retransmit what is needed.
+    pub fn handle_moved(&mut self, now: Time, sent: usize) {
+        self.advance(now);
+        if self.phase != Phase::Open {
+            return;
+        }
+        self.unsend_batch(sent);
+        self.reset_path_state();
+        self.reach.request_probe();
+        self.close_if_finished(now);
+    }
+
+    /// Turns failover on. Each flush must then start with [`Connection::poll_trial`].
+    #[doc(hidden)]
+    pub fn enable_failover(&mut self) {
+        self.reach.routing.enable_failover();
+    }
+
+    /// Handles the news that this host would now send from another local address, or has a route
+    /// again. A PROBE checks the carrier in use, and an outage continues with a trial at once.
+    #[doc(hidden)]
+    pub fn handle_new_route(&mut self, now: Time) {
+        self.with_reach(now, |reach, cx| reach.on_new_route(&cx.is));
+    }
+
+    /// Returns false if [`Connection::poll_trial`] has nothing to do.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_trial_due(&self) -> bool {
+        self.reach.routing.is_spare_due()
+    }
+
+    /// Opens or closes the spare socket if that is due. If a PROBE is due there, it fills the empty
+    /// batch. The caller must pass that to [`Connection::seal`], and send it on the spare socket.
+    #[doc(hidden)]
+    pub fn poll_trial(
+        &mut self,
+        now: Time,
+        carriers: &mut impl Carriers,
+        batch: &mut Batch,
+    ) -> Option<Transmit> {
+        if !self.is_trial_due() {
+            return None;
+        }
+        let to = self.with_reach(now, |reach, cx| reach.poll_spare(carriers, cx))?;
+        self.recovery.begin_batch(now);
+        self.build_bare_probe(now, batch)?;
+        batch.set_wants_seal(self.is_secure());
+        self.trace_sent(now, true, batch, 0);
+        Some(Transmit {
+            to,
+            from_ip: None,
+            ecn: None,
+        })
+    }
+
+    // --- TCP ---
+
+    /// Lets the connection use TCP as its configuration allows. Call it before any other input.
+    /// `transport` is that of the packet from which a server accepted the connection.
+    ///
+    /// Each flush must then call [`Connection::poll_links`] and [`Connection::set_link_state`].
+    #[doc(hidden)]
+    pub fn enable_tcp(&mut self, transport: Transport) {
+        let first = match self.config.tcp() {
+            _ if self.rendezvous.is_some() => return,
+            TcpMode::Off => return,
+            TcpMode::Only if self.syn_sent().is_some() => Transport::Tcp,
+            _ => transport,
+        };
+        self.with_reach(self.latest, |reach, cx| reach.routing.enable_tcp(first, cx));
+    }
+
+    /// Returns what a client's driver must do with one of its links.
+    #[doc(hidden)]
+    pub fn poll_links(&mut self) -> Option<(LinkId, LinkAction)> {
+        let (link, action) = self.reach.routing.poll_link()?;
+        let is_attempt = action == LinkAction::Open && self.reach.routing.is_over_tcp();
+        if let Some(syn) = self.syn_sent() {
+            syn.attempts += u32::from(is_attempt);
+        }
+        Some((link, action))
+    }
+
+    /// Handles the local address of a link that has connected, or the error that has ended a link.
+    #[doc(hidden)]
+    pub fn handle_link(&mut self, now: Time, link: Carrier, event: Result<SocketAddr, LinkError>) {
+        if self.phase != Phase::Closed && self.reach.routing.has_carrier(link) {
+            self.with_reach(now, |reach, cx| reach.on_link(link, event, cx));
+        }
+    }
+
+    /// Reports the state of the link in use.
+    #[doc(hidden)]
+    pub fn set_link_state(&mut self, now: Time, state: LinkState) {
+        self.reach.set_link_state(now, state);
+    }
+
+    /// Returns whether the driver must keep the link to `remote`.
+    #[doc(hidden)]
+    pub fn needs_link(&self, remote: SocketAddr) -> bool {
+        self.reach.routing.candidate_link().is_some() || self.reach.path().has_tcp_route(remote)
+    }
+
+    /// Returns whether a server has a use for the link from `remote`.
+    #[doc(hidden)]
+    pub fn accepts_link(&self, remote: SocketAddr) -> bool {
+        self.reach.routing.has_carrier(Carrier::Accepted)
+            && self.phase != Phase::Closed
+            && self.needs_link(remote)
+    }
+
+    /// Returns the local address of the link over which the connection was opened.
+    #[doc(hidden)]
+    pub fn first_link_addr(&self) -> Option<SocketAddr> {
+        self.reach.routing.first_link_addr()
+    }
+
+    // --- for a driver that holds only one link ---
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `poll_links`")]
+    pub fn poll_link(&mut self) -> Option<LinkAction> {
+        let (link, action) = self.poll_links()?;
+        let other = Carrier::Link(link.other());
+        if action == LinkAction::Open {
+            // This driver closes the other link now, so it needs no order for that.
+            self.handle_link(self.latest, other, Err(LinkError::Other));
+            self.poll_links();
+        }
+        Some(action)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `handle_link`")]
+    pub fn handle_link_connected(&mut self, now: Time, local: SocketAddr) {
+        self.handle_link(now, self.reach.routing.newest_link(), Ok(local));
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `handle_link`")]
+    pub fn handle_link_error(&mut self, now: Time, error: LinkError) {
+        self.handle_link(now, self.reach.routing.newest_link(), Err(error));
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `receive_on`")]
+    pub fn receive_over_tcp(&mut self, is_accepted: bool, deliver: impl FnOnce(&mut Self)) {
+        let link = self.reach.routing.newest_link();
+        if is_accepted == (link == Carrier::Accepted) {
+            self.receive_on(link, deliver);
+        }
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `receive_on`")]
+    pub fn receive_on_trial(&mut self, deliver: impl FnOnce(&mut Self)) -> bool {
+        self.receive_on(Carrier::Spare, deliver)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `carriers`")]
+    pub fn batch_transport(&self) -> Transport {
+        self.departure.transport()
+    }
+}
+
+/// The carriers that a connection sends on.
+#[derive(Clone, Copy, Debug)]
+pub struct CarrierUse {
+    /// The carrier of the route in use.
+    pub in_use: Carrier,
+    /// The carrier for the last batch, which may test another route.
+    pub batch: Carrier,
+}

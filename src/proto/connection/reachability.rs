@@ -1,0 +1,158 @@
+//! Describes the connection to [`Reach`], and carries out its decisions.
+
+use super::handshake::Handshake;
+use super::{Connection, Phase};
+use crate::error::ResetCode;
+use crate::reach::{Action, Context, Inbound, Reach, Situation, Stage};
+use crate::time::Time;
+
+impl Connection {
+    /// Passes an event to `reach`, and carries out the actions that it asks for.
+    #[inline(never)]
+    pub(super) fn with_reach<R>(
+        &mut self,
+        now: Time,
+        event: impl FnOnce(&mut Reach, &mut Context<'_>) -> R,
+    ) -> R {
+        self.advance(now);
+        let mut cx = Context {
+            is: self.situation(),
+            timers: &mut self.timers,
+            random: &mut self.random,
+            actions: Vec::new(),
+        };
+        let result = event(&mut self.reach, &mut cx);
+        for action in cx.actions {
+            self.apply(now, action);
+        }
+        result
+    }
+
+    #[inline(never)]
+    pub(super) fn situation(&self) -> Situation {
+        let has_unacked = self.send.snd_una() < self.send.snd_nxt();
+        Situation {
+            now: self.latest,
+            stage: match (self.phase, &self.handshake) {
+                (Phase::Opening, Handshake::SynSent(_)) => Stage::SynSent,
+                (Phase::Opening, _) => Stage::Tls,
+                (Phase::Open, Handshake::Done) => Stage::Confirmed,
+                (Phase::Open, _) => Stage::Confirming,
+                (Phase::Closed, _) => Stage::Closed,
+            },
+            is_secure: self.is_secure(),
+            is_loopback: self.reach.routing.is_loopback(),
+            peer_has_tcp: match self.peer {
+                Some(peer) => peer.has_tcp,
+                None => self.secure.as_ref().is_some_and(|it| it.peer_has_tcp()),
+            },
+            pto: self.recovery.pto(),
+            srtt: self.recovery.rtt().srtt(),
+            min_rtt: self.recovery.rtt().min_rtt(),
+            packets_in_flight: self.recovery.packets_in_flight(),
+            next_number: self.recovery.next_number(),
+            has_data: self.has_data_outstanding(),
+            is_all_acked: self.is_all_acked(),
+            awaits_stream_ack: has_unacked && !self.receive_limit.is_peer_short,
+            is_released: self.released,
+            inbound: self.inbound(),
+            idle_probe: self.config.idle_probe(),
+            unreachable_timeout: self.config.unreachable_timeout(),
+            is_timeout_chosen: self.config.unreachable_timeout.is_some(),
+        }
+    }
+
+    /// Describes the incoming stream. The window counts as blocking if less than a quarter of it is
+    /// open, because a sender does not use a small one (RFC 9293 s3.8.6.2).
+    #[inline(always)]
+    pub(super) fn inbound(&self) -> Inbound {
+        let edge = self.receive_limit.offered_or(self.recv_credit.edge());
+        Inbound {
+            rcv_nxt: self.assembler.rcv_nxt(),
+            highest: self.assembler.highest(),
+            is_complete: self.recv_half.is_complete(),
+            is_blocked: edge.since(self.assembler.highest()) < self.recv_credit.window() / 4,
+        }
+    }
+
+    /// Returns whether stream data, a FIN or a datagram has yet to be acknowledged.
+    #[inline]
+    pub(super) fn has_data_outstanding(&self) -> bool {
+        !self.is_all_acked()
+            || self.datagrams.is_waiting()
+            || self.reach.progress().has_unacked_datagram
+    }
+
+    /// Restarts the wait for the peer's next data.
+    #[inline(always)]
+    pub(super) fn expect_data(&mut self, now: Time) {
+        let (inbound, recovery) = (self.inbound(), &self.recovery);
+        let rtt = || recovery.rtt().srtt().unwrap_or_else(|| recovery.pto());
+        self.reach.expect_data(now, inbound, rtt, &mut self.timers);
+    }
+
+    #[cold]
+    pub(super) fn apply(&mut self, now: Time, action: Action) {
+        match action {
+            Action::Rebound => {
+                self.mtu.on_rebound();
+                self.recovery.on_rebound(now, &mut self.outcome);
+                self.apply_recovery_outcome();
+            }
+            Action::Moved(rtt) => {
+                // The latest ACKs went to the old address.
+                self.acks.schedule_now();
+                self.recovery.abandon_flight(now, &mut self.outcome);
+                self.apply_recovery_outcome();
+                self.reset_path_state();
+                if let Some(rtt) = rtt {
+                    self.recovery.on_handshake_rtt(rtt);
+                }
+            }
+            Action::HandshakeMoved => {
+                self.cached_path = None;
+                self.apply_transport();
+            }
+            Action::RepeatHandshake => {
+                if let Some(secure) = &mut self.secure {
+                    secure.retransmit_on_link();
+                }
+            }
+            Action::Retransmit => self.wants.probes = self.wants.probes.max(1),
+            Action::ForgetFlight => {
+                self.recovery.forget_probes(now, &mut self.outcome);
+                self.mtu.on_rebound();
+                self.apply_recovery_outcome();
+            }
+            Action::RestartCongestion => self.recovery.restart_after_outage(self.mtu.size()),
+            Action::Fail(reason) => self.fail(reason),
+            Action::TimeOut(reason) => {
+                if self.phase == Phase::Open {
+                    self.wants.reset = Some(ResetCode::TIMED_OUT);
+                }
+                self.fail(reason);
+            }
+        }
+    }
+
+    /// Resets the RTT estimate, the congestion window and the path MTU for a new path.
+    pub(super) fn reset_path_state(&mut self) {
+        self.mtu.on_new_path();
+        self.recovery.on_new_path(self.mtu.size());
+        self.apply_transport();
+    }
+
+    /// Adapts the packet size and ECN to the transport of a new path.
+    pub(super) fn apply_transport(&mut self) {
+        if self.phase != Phase::Open || !self.reach.routing.on_new_path(self.latest, self.remote) {
+            return;
+        }
+        if self.reach.routing.is_over_tcp() {
+            self.mtu.use_tcp_size();
+            self.recovery.set_mtu(self.mtu.size());
+            self.recovery.stop_ecn();
+        } else if self.counts_marks {
+            self.recovery.start_ecn();
+        }
+    }
+}

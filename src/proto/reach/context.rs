@@ -1,0 +1,98 @@
+//! What reachability learns from its connection with each event, and what it asks in return.
+
+use std::time::Duration;
+
+use crate::error::CloseReason;
+use crate::random::Random;
+use crate::time::Time;
+use crate::timers::Timers;
+use crate::wire::{Offset, PacketNumber};
+
+/// How far the handshake has come.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Stage {
+    SynSent,
+    Tls,
+    /// The client is open, but has yet to hear that the server is.
+    Confirming,
+    Confirmed,
+    Closed,
+}
+
+/// The state of the incoming stream.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Inbound {
+    pub rcv_nxt: Offset,
+    /// The end of the highest data received.
+    pub highest: Offset,
+    /// The FIN and all data before it have arrived.
+    pub is_complete: bool,
+    /// The receive window may be holding the peer back.
+    pub is_blocked: bool,
+}
+
+/// A read-only view of the connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Situation {
+    pub now: Time,
+    pub stage: Stage,
+    pub is_secure: bool,
+    pub is_loopback: bool,
+    pub peer_has_tcp: bool,
+    pub pto: Duration,
+    pub srtt: Option<Duration>,
+    pub min_rtt: Option<Duration>,
+    pub packets_in_flight: usize,
+    pub next_number: PacketNumber,
+    /// Stream data, a FIN or a datagram has yet to be acknowledged.
+    pub has_data: bool,
+    /// All written data and any FIN are acknowledged.
+    pub is_all_acked: bool,
+    /// Sent stream data is unacknowledged, although the peer has memory for it.
+    pub awaits_stream_ack: bool,
+    /// The application has dropped the stream.
+    pub is_released: bool,
+    pub inbound: Inbound,
+    /// The configured interval of idle probes.
+    pub idle_probe: Option<Duration>,
+    pub unreachable_timeout: Duration,
+    /// The application has set `unreachable_timeout`.
+    pub is_timeout_chosen: bool,
+}
+
+impl Situation {
+    pub(super) fn is_open(&self) -> bool {
+        matches!(self.stage, Stage::Confirming | Stage::Confirmed)
+    }
+}
+
+/// What the connection must do after an event.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Action {
+    /// Only a port has changed. Retransmit the flight, and keep the estimates of the path.
+    Rebound,
+    /// The path has changed. Retransmit the flight, and start new estimates from this RTT.
+    Moved(Option<Duration>),
+    /// The handshake continues over TCP.
+    HandshakeMoved,
+    /// Send the TLS flight, if there is one, on the link that is on trial.
+    RepeatHandshake,
+    /// Retransmit one packet now, as at a probe timeout.
+    Retransmit,
+    /// Drop the packets in flight from loss detection, and queue their data again.
+    ForgetFlight,
+    /// Return to the initial congestion window.
+    RestartCongestion,
+    Fail(CloseReason),
+    /// Fail, and send a RST in case the peer is still there.
+    TimeOut(CloseReason),
+}
+
+/// The inputs and outputs of one event.
+#[derive(Debug)]
+pub(crate) struct Context<'a> {
+    pub is: Situation,
+    pub timers: &'a mut Timers,
+    pub random: &'a mut Random,
+    pub actions: Vec<Action>,
+}

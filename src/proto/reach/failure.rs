@@ -1,0 +1,332 @@
+//! Decides when evidence proves that the peer is gone.
+//!
+//! | Evidence | Other possible cause | Must persist for |
+//! |---|---|---|
+//! | UNKNOWN | In secure mode, a forgery | No time, but in secure mode four probes |
+//! | ICMP port unreachable | A firewall's reload | The unreachable timeout |
+//! | A FIN on the link, and no new link | A restart | The unreachable timeout |
+//! | Only resets of links | A firewall | 30 s, or a chosen unreachable timeout |
+//! | Silence | Anything | The user, idle or keep-alive timeout |
+//!
+//! Any valid packet from the peer clears all evidence. Invariant: what happens on a candidate counts
+//! only once the carrier in use has ended.
+
+mod absence;
+mod suspicion;
+mod timeouts;
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::absence::{Absence, PeerId};
+pub(super) use self::suspicion::Source;
+use self::suspicion::Suspicion;
+use self::timeouts::{Timeouts, TimerAction};
+use super::carrier::LinkError;
+use super::context::{Action, Context, Situation, Stage};
+use super::progress::Progress;
+use crate::config::Config;
+use crate::error::{CloseReason, Unreachable};
+use crate::time::{Time, Timer};
+use crate::timers::Timers;
+
+/// How long a peer gets to use the other transport or a new link. It covers one lost SYN.
+const SWITCH_MIN: Duration = Duration::from_secs(2);
+/// How long resets alone are tolerated. A busy process that is killed has unread data, so its
+/// kernel sends no FIN, and this is also the time to notice that.
+const RESETS_DEFAULT: Duration = Duration::from_secs(30);
+/// How long a server waits for a client that can fall back. An idle client notices a block only at
+/// its next idle probe.
+const IDLE_CLIENT_DEFAULT: Duration = Duration::from_secs(20);
+/// The same on loopback, and the minimum if the application has chosen a time.
+const IDLE_CLIENT_MIN: Duration = Duration::from_secs(3);
+/// How long a connect still waits for a SYNACK after another connect to the same address has
+/// failed. The server may have started in between.
+const SHARED_REFUSAL_DELAY: Duration = Duration::from_secs(1);
+/// How many links may fail for lack of descriptors before TCP counts as failed.
+const BUSY_TRIES: u8 = 8;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Evidence {
+    Unknown,
+    Icmp,
+    Fin,
+    Resets,
+}
+
+/// Why a closed UDP port may not mean that the peer is gone.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Excuses {
+    /// This client can fall back to TCP.
+    pub may_fall_back: bool,
+    /// The client of this server can.
+    pub peer_may_fall_back: bool,
+    /// The peer has recently appeared at a new address, and may have closed an earlier socket.
+    pub has_moved: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Failure {
+    pub(super) timeouts: Timeouts,
+    /// A closed port needs no time, unless the application has chosen one.
+    pub(super) fails_fast: bool,
+    /// The latest report about this connection, until the driver passes it to the others.
+    pub(super) unshared: Option<Absence>,
+    record: Option<Box<Record>>,
+}
+
+/// The evidence since the last valid packet from the peer.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Record {
+    suspicion: Option<Suspicion>,
+    /// The latest routing error, which replaces `TimedOut` if the user timeout expires.
+    soft_error: Option<Unreachable>,
+    /// The error of another connect to the same address.
+    shared_refusal: Option<Absence>,
+    /// The error of this connect over UDP, and when to stop waiting for TCP.
+    refusal: Option<(Absence, Time)>,
+    /// Since when a client's new links have been refused.
+    refused_since: Option<Time>,
+    /// Since when a server has had no link.
+    missing_since: Option<Time>,
+    /// The peer has closed the link in use with a FIN, which a firewall does not send.
+    has_fin: bool,
+    has_tcp_failed: bool,
+    busy_links: u8,
+}
+
+impl Failure {
+    pub(super) fn new(config: &Config) -> Self {
+        Failure {
+            timeouts: Timeouts::new(config.user_timeout(), config.keepalive()),
+            fails_fast: false,
+            unshared: None,
+            record: None,
+        }
+    }
+
+    /// Returns how long evidence must persist.
+    fn limit(&self, evidence: Evidence, is: &Situation) -> Duration {
+        match evidence {
+            Evidence::Unknown => Duration::ZERO,
+            _ if is.is_timeout_chosen => is.unreachable_timeout,
+            // No firewall reload is expected on loopback, where a killed peer is the usual cause.
+            _ if self.fails_fast || is.is_loopback => Duration::ZERO,
+            Evidence::Icmp | Evidence::Fin => is.unreachable_timeout,
+            Evidence::Resets => RESETS_DEFAULT,
+        }
+    }
+
+    fn record(&mut self) -> &mut Record {
+        self.record.get_or_insert_default()
+    }
+
+    #[inline(always)]
+    pub(super) fn on_heard(&mut self, timers: &mut Timers) {
+        self.timeouts.on_heard();
+        if self.record.is_some() {
+            self.record = None;
+            timers.stop(Timer::Liveness);
+        }
+    }
+
+    // --- silence ---
+
+    pub(super) fn on_soft_error(&mut self, error: Unreachable) {
+        self.record().soft_error = Some(error);
+    }
+
+    /// Handles the keep-alive, idle or user timer. Returns true if a probe is due.
+    ///
+    /// While the application holds the stream, it may wait indefinitely for a closed window. A
+    /// dropped stream times out unless its data keeps being acknowledged.
+    pub(super) fn on_silence(
+        &mut self,
+        timer: Timer,
+        progress: &Progress,
+        cx: &mut Context<'_>,
+    ) -> bool {
+        let (is, timeouts) = (&cx.is, &mut self.timeouts);
+        let waiting = match is.is_released {
+            true => (!is.is_all_acked).then_some(progress.advanced_at),
+            false => (is.has_data && is.packets_in_flight > 0).then_some(progress.waiting_since),
+        };
+        let action = match timer {
+            Timer::KeepAlive => {
+                timeouts.on_keepalive_timer(is.now, progress.heard_at, !is.is_all_acked)
+            }
+            Timer::Idle => timeouts.on_idle_timer(is.now, progress.heard_at),
+            _ => timeouts.on_user_timer(is.now, waiting),
+        };
+        let wants_probe = matches!(action, TimerAction::Probe(_));
+        let soft_error = self.record.as_ref().and_then(|it| it.soft_error);
+        match action {
+            TimerAction::Rearm(at) | TimerAction::Probe(at) => cx.timers.set(timer, at),
+            TimerAction::Stop => {}
+            TimerAction::Fail(reason) => cx.actions.push(match (timer, soft_error) {
+                // The peer applies the idle timeout too, and needs no RST.
+                (Timer::Idle, _) => Action::Fail(reason),
+                (Timer::User, Some(error)) => Action::TimeOut(CloseReason::Unreachable(error)),
+                _ => Action::TimeOut(reason),
+            }),
+        }
+        wants_probe
+    }
+
+    // --- reports ---
+
+    /// Handles an ICMP error or an UNKNOWN packet that needs confirmation. Returns whether it counts.
+    pub(super) fn on_report(
+        &mut self,
+        absence: Absence,
+        source: Source,
+        excuses: Excuses,
+        cx: &mut Context<'_>,
+    ) -> bool {
+        let known = self.record.as_ref().and_then(|it| it.suspicion.as_ref());
+        if !source.counts(known, &cx.is) {
+            return false;
+        }
+        let limit = match absence {
+            Absence::PortClosed => self.icmp_limit(excuses, &cx.is),
+            _ => Some(self.limit(Evidence::Unknown, &cx.is)),
+        };
+        let suspicion = self
+            .record()
+            .suspicion
+            .get_or_insert(Suspicion::new(cx.is.now));
+        if suspicion.count(source, limit, cx) {
+            absence.fail(cx);
+        }
+        true
+    }
+
+    /// Returns how long ICMP errors must persist, or `None` if they prove nothing yet.
+    fn icmp_limit(&self, excuses: Excuses, is: &Situation) -> Option<Duration> {
+        let limit = self.limit(Evidence::Icmp, is);
+        if (excuses.may_fall_back && !self.has_tcp_failed())
+            || (excuses.has_moved && !limit.is_zero())
+        {
+            return None;
+        }
+        Some(match excuses.peer_may_fall_back {
+            true if is.is_loopback || is.is_timeout_chosen => limit.max(IDLE_CLIENT_MIN),
+            true => limit.max(IDLE_CLIENT_DEFAULT),
+            false => limit,
+        })
+    }
+
+    /// Handles the timer of a suspicion. Returns true if a probe is due.
+    pub(super) fn on_suspicion_timer(&mut self, cx: &mut Context<'_>) -> bool {
+        let suspicion = &mut self.record().suspicion;
+        suspicion.take_if(|it| !it.on_timer(cx));
+        suspicion.is_some()
+    }
+
+    // --- connects ---
+
+    pub(super) fn on_shared_refusal(&mut self, absence: Absence, cx: &mut Context<'_>) {
+        self.record().shared_refusal.get_or_insert(absence);
+        (cx.timers).set_if_stopped(Timer::Liveness, cx.is.now + SHARED_REFUSAL_DELAY);
+    }
+
+    pub(super) fn take_shared_refusal(&mut self) -> Option<Absence> {
+        self.record.as_mut()?.shared_refusal.take()
+    }
+
+    /// Keeps the error of a connect over UDP while TCP is tried. Returns false if there is one.
+    pub(super) fn defer_refusal(&mut self, absence: Absence, now: Time) -> bool {
+        let refusal = &mut self.record().refusal;
+        let is_first = refusal.is_none();
+        refusal.get_or_insert((absence, now + SWITCH_MIN));
+        is_first
+    }
+
+    // --- links ---
+
+    pub(super) fn has_tcp_failed(&self) -> bool {
+        (self.record.as_ref()).is_some_and(|it| it.has_tcp_failed || it.busy_links > BUSY_TRIES)
+    }
+
+    /// Handles the end of the link in use.
+    pub(super) fn on_link_lost(&mut self, error: LinkError) {
+        self.record().has_fin = error == LinkError::Closed;
+    }
+
+    pub(super) fn on_link_busy(&mut self) {
+        let record = self.record();
+        record.busy_links = record.busy_links.saturating_add(1);
+    }
+
+    /// Handles a new link that got no answer. Silence is no evidence of a closed port.
+    pub(super) fn on_link_unanswered(&mut self) {
+        let record = self.record();
+        (record.has_tcp_failed, record.refused_since) = (true, None);
+    }
+
+    /// Handles a new link that has failed while the carrier in use may still work.
+    pub(super) fn on_link_failed(&mut self, cx: &mut Context<'_>) {
+        self.record().has_tcp_failed = true;
+        if let Some((absence, _)) = self.record().refusal {
+            absence.fail(cx);
+        }
+    }
+
+    /// Handles a new link that has failed after the link in use. Returns whether that proves the
+    /// peer absent.
+    pub(super) fn on_last_link_failed(
+        &mut self,
+        absence: Absence,
+        is_only: bool,
+        is: &Situation,
+    ) -> bool {
+        let limit = match absence {
+            _ if is.stage == Stage::SynSent => return true,
+            Absence::Unreachable(error) => {
+                self.on_soft_error(error);
+                return false;
+            }
+            Absence::Forgotten => self.limit(Evidence::Unknown, is),
+            Absence::PortClosed | Absence::Refused => self.limit(self.lost_link_evidence(), is),
+        };
+        let least = SWITCH_MIN * u32::from(is.is_secure || !is_only);
+        is.now >= *self.record().refused_since.get_or_insert(is.now) + limit.max(least)
+    }
+
+    fn lost_link_evidence(&self) -> Evidence {
+        match self.record.as_ref().is_some_and(|it| it.has_fin) {
+            true => Evidence::Fin,
+            false => Evidence::Resets,
+        }
+    }
+
+    /// Records whether a server lacks the link that it needs.
+    pub(super) fn set_link_missing(&mut self, is_missing: bool, now: Time) {
+        if is_missing {
+            self.record().missing_since.get_or_insert(now);
+        } else if let Some(record) = &mut self.record {
+            record.missing_since = None;
+        }
+    }
+
+    /// Returns the verdict that follows unless a link helps, and its time.
+    pub(super) fn pending_verdict(&self, is: &Situation) -> Option<(Absence, Time)> {
+        let record = self.record.as_ref()?;
+        let Some(since) = record.missing_since.filter(|_| needs_peer(is)) else {
+            return record.refusal;
+        };
+        let evidence = self.lost_link_evidence();
+        let mut limit = self.limit(evidence, is);
+        if evidence == Evidence::Resets && !limit.is_zero() && !is.is_loopback {
+            // The client may have seen no reset, and needs time to come back after a block.
+            limit = limit.saturating_add(IDLE_CLIENT_DEFAULT);
+        }
+        Some((Absence::PortClosed, since + limit.max(SWITCH_MIN)))
+    }
+}
+
+/// Returns false if the peer's end would go unnoticed over UDP too, until the next write.
+pub(super) fn needs_peer(is: &Situation) -> bool {
+    is.has_data || !is.inbound.is_complete
+}

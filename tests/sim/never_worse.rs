@@ -1,0 +1,289 @@
+//! Failover and the TCP fallback never do worse than waiting for the original route.
+//!
+//! Each scenario has one fault, after which that route works again. It runs twice: as shipped, and
+//! with a client that can only probe that route. A stream has *resumed* when it has delivered a set amount
+//! beyond what it had delivered when the fault began.
+
+use std::time::Duration;
+
+use aqueduct::sim::apps::{Echo, Ending, Requests, Responder, Transfer};
+use aqueduct::sim::{ConnectionKey, Fate, HostId, Link, Loss, Rejecter, Rng, Sim, TcpFault, seeds};
+use aqueduct::{Config, TcpMode};
+use aqueduct_secure::{PrivateKey, Security};
+
+use crate::random::scenario_count;
+use crate::{Pair, ms, secs};
+
+const ENDLESS: u64 = 1 << 40;
+/// Longer than any backoff.
+const RESUME_MAX: Duration = secs(200);
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Traffic {
+    /// One request at a time.
+    Requests,
+    /// Small writes at a steady rate, which the server echoes.
+    Typing,
+    /// Small writes by the server.
+    Feed,
+    Upload,
+    Download,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Fault {
+    /// The link holds its packets, and then delivers them.
+    Hold,
+    /// The link drops its packets.
+    Cut,
+    /// The process that sends on the link is paused.
+    Pause,
+    /// A firewall rejects the datagrams on the link.
+    Reject(Rejecter),
+}
+
+#[derive(Clone, Debug)]
+struct Scenario {
+    seed: u64,
+    rtt: Duration,
+    rate_bits: u64,
+    queue_bytes: u64,
+    loss: f64,
+    traffic: Traffic,
+    fault: Fault,
+    /// Whether the fault affects the uplink, and the downlink.
+    directions: [bool; 2],
+    begins: Duration,
+    lasts: Duration,
+    tcp: TcpMode,
+    /// UDP never works, so the original route is a TCP connection.
+    is_udp_blocked: bool,
+    /// Every other new flow reaches a second server.
+    has_balancer: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Client {
+    Shipped,
+    Waiting,
+}
+
+impl Scenario {
+    fn random(seed: u64) -> Self {
+        use {Fault::*, Traffic::*};
+        let mut rng = Rng::new(seed, "never worse");
+        let rejecter = rng.pick(&[Rejecter::Host, Rejecter::Router]);
+        let fault = rng.pick(&[Hold, Hold, Hold, Cut, Cut, Pause, Reject(rejecter)]);
+        let longest = match fault {
+            // A longer rejection by the host rightly ends the connection.
+            Reject(Rejecter::Host) => ms(4_900),
+            _ => rng.pick(&[secs(3), secs(10), secs(40)]),
+        };
+        let tcp = rng.pick(&[TcpMode::Off, TcpMode::Fallback]);
+        Scenario {
+            seed,
+            rtt: ms(rng.pick(&[4, 20, 40, 80, 200, 600])),
+            rate_bits: rng.pick(&[500_000, 2_000_000]),
+            queue_bytes: rng.pick(&[30_000, 750_000]),
+            loss: 0.0,
+            traffic: rng.pick(&[Requests, Typing, Feed, Upload, Download]),
+            fault,
+            directions: rng.pick(&[[true, false], [false, true], [true, true]]),
+            begins: ms(200) + rng.duration(secs(2)),
+            lasts: rng.duration(longest),
+            tcp,
+            is_udp_blocked: tcp == TcpMode::Fallback && rng.chance(0.3),
+            has_balancer: rng.chance(0.25),
+        }
+    }
+
+    /// Returns how much later than a waiting client the shipped one may resume.
+    fn allowance(&self) -> Duration {
+        self.rtt * 3 + ms(300)
+    }
+
+    /// Returns the time from the end of the fault until the stream has resumed.
+    fn run(&self, config: &Config, client: Client) -> Duration {
+        let (mut pair, key) = self.connect(config, client);
+        pair.sim.run_for(self.begins);
+        // The amount exceeds what can be in flight, so the sender must be making progress again.
+        let wanted = match self.traffic {
+            Traffic::Requests => 5 * 400,
+            Traffic::Typing | Traffic::Feed => {
+                let ends = 1 + u64::from(self.traffic == Traffic::Typing);
+                (self.lasts + self.rtt * 2 + ms(300)).as_millis() as u64 * ends
+            }
+            Traffic::Upload | Traffic::Download => {
+                let flight = |it| pair.sim.info(it).map_or(0, |it| it.bytes_in_flight);
+                flight(key) + flight(pair.peer(key)) + 10_000
+            }
+        };
+        let goal = pair.sim.bytes_delivered() + wanted;
+        self.disturb(&mut pair);
+        let (ended, sim) = (pair.sim.now(), &mut pair.sim);
+        sim.run_until(RESUME_MAX, |sim| {
+            sim.bytes_delivered() >= goal || sim.is_closed(key)
+        });
+        let took = sim.now() - ended;
+        if sim.bytes_delivered() < goal || sim.is_closed(key) {
+            sim.fail(&format!("{client:?} did not resume: {self:?}"));
+        }
+        took
+    }
+
+    fn connect(&self, config: &Config, client: Client) -> (Pair, ConnectionKey) {
+        let link = Link::new()
+            .delay(self.rtt / 2)
+            .loss(Loss::random(self.loss));
+        let link = link.rate_bits(self.rate_bits).queue_bytes(self.queue_bytes);
+        let mut pair = Pair::new(self.seed, link.clone());
+        let (sim, host) = (&mut pair.sim, pair.client);
+        let other = sim.add_host("other server");
+        sim.link(host, other, link);
+        let config = config.clone().with_tcp(match client {
+            Client::Waiting if !self.is_udp_blocked => TcpMode::Off,
+            _ => self.tcp,
+        });
+        let mut servers = [pair.server, other];
+        for server in servers {
+            self.listen(sim, server, config.clone());
+            if self.is_udp_blocked {
+                sim.filter(host, server, |_| Fate::Drop);
+            }
+        }
+        // If UDP is blocked, the second flow is the one that connects.
+        servers.rotate_left(usize::from(self.is_udp_blocked));
+        let to = match self.has_balancer {
+            true => sim.add_balancer(&servers),
+            false => sim.address(pair.server),
+        };
+        let key = match self.traffic {
+            Traffic::Requests => {
+                sim.connect_to(host, to, config, Requests::new(u32::MAX, 200, 200))
+            }
+            Traffic::Typing => sim.connect_to(host, to, config, trickle()),
+            Traffic::Upload => sim.connect_to(host, to, config, Transfer::send(ENDLESS)),
+            Traffic::Feed | Traffic::Download => sim.connect_to(host, to, config, sink()),
+        };
+        let key = key.expect("a valid address");
+        assert!(sim.run_until(secs(30), |sim| {
+            sim.connection(key).is_some_and(|it| it.is_confirmed())
+        }));
+        if client == Client::Waiting {
+            sim.enable_outage_probes(key);
+            sim.set_tcp_fault(host, TcpFault::StallNew);
+        }
+        (pair, key)
+    }
+
+    fn listen(&self, sim: &mut Sim, host: HostId, config: Config) {
+        match self.traffic {
+            Traffic::Requests => sim.listen(host, config, || Responder::new(200, 200)),
+            Traffic::Typing => sim.listen(host, config, Echo::default),
+            Traffic::Feed => sim.listen(host, config, trickle),
+            Traffic::Upload => sim.listen(host, config, sink),
+            Traffic::Download => sim.listen(host, config, || Transfer::send(ENDLESS)),
+        }
+    }
+
+    fn disturb(
+        &self,
+        Pair {
+            sim,
+            client,
+            server,
+        }: &mut Pair,
+    ) {
+        let links = [(*client, *server), (*server, *client)];
+        for ((from, to), _) in links.into_iter().zip(self.directions).filter(|it| it.1) {
+            match self.fault {
+                Fault::Hold => sim.hold(from, to, self.lasts),
+                Fault::Cut => sim.partition_one_way(from, to),
+                Fault::Pause => sim.pause(from, self.lasts),
+                Fault::Reject(by) => sim.reject(to, by, self.lasts),
+            }
+        }
+        sim.run_for(self.lasts);
+        sim.heal(*client, *server);
+    }
+}
+
+/// Writes one byte per millisecond.
+fn trickle() -> Transfer {
+    Transfer::send(ENDLESS).writes_of(100).writes_every(ms(100))
+}
+
+fn sink() -> Transfer {
+    Transfer::sink().ending(Ending::Stay)
+}
+
+fn secure() -> Config {
+    let key = PrivateKey::generate().expect("randomness");
+    Config::new().with_security(Security::new(&key, [key.public_key()]))
+}
+
+fn compare_pairs(config: &Config) {
+    let mut worse = 0;
+    for seed in seeds(1, scenario_count()) {
+        let scenario = Scenario::random(seed);
+        let [shipped, waiting] =
+            [Client::Shipped, Client::Waiting].map(|it| scenario.run(config, it));
+        if shipped > waiting + scenario.allowance() {
+            println!("{shipped:.2?} instead of {waiting:.2?}: {scenario:?}");
+            worse += 1;
+        }
+    }
+    assert_eq!(worse, 0, "replay one with AQUEDUCT_SEED");
+}
+
+#[test]
+fn plaintext_stream_resumes_no_later_than_by_waiting() {
+    compare_pairs(&Config::new());
+}
+
+#[test]
+fn secure_stream_resumes_no_later_than_by_waiting() {
+    compare_pairs(&secure());
+}
+
+/// The two runs of a scenario lose different packets, so only their distributions are comparable.
+#[test]
+fn lossy_streams_resume_no_later_than_by_waiting() {
+    let configs = [Config::new(), secure()];
+    let (mut shipped, mut waiting) = (Vec::new(), Vec::new());
+    for seed in seeds(1, scenario_count()) {
+        let scenario = Scenario {
+            loss: Rng::new(seed, "loss").pick(&[0.01, 0.05]),
+            ..Scenario::random(seed)
+        };
+        let config = &configs[usize::from(seed % 2 == 0)];
+        shipped.push(scenario.run(config, Client::Shipped));
+        waiting.push(scenario.run(config, Client::Waiting) + scenario.allowance());
+    }
+    shipped.sort();
+    waiting.sort();
+    for percent in [10, 25, 50, 75, 90, 99] {
+        let [shipped, limit] = [&shipped, &waiting].map(|it| it[it.len() * percent / 100]);
+        println!("percentile {percent}: {shipped:.2?}, limit {limit:.2?}");
+        assert!(shipped <= limit);
+    }
+}
+
+/// The replacement link reaches the other server, which answers with UNKNOWN.
+#[test]
+fn paused_server_behind_a_balancer_keeps_its_tcp_streams() {
+    for seed in seeds(1, 10) {
+        let scenario = Scenario {
+            traffic: Traffic::Requests,
+            fault: Fault::Pause,
+            directions: [false, true],
+            lasts: secs(15) * (1 + seed as u32 % 3),
+            tcp: TcpMode::Fallback,
+            is_udp_blocked: true,
+            has_balancer: true,
+            ..Scenario::random(seed)
+        };
+        let took = scenario.run(&Config::new(), Client::Shipped);
+        assert!(took < scenario.rtt * 5 + ms(300), "{took:?}: {scenario:?}");
+    }
+}
