@@ -4,12 +4,14 @@
 step_tests() {
     need_apt ip iproute2
     need_apt nft nftables
+    need_apt mkfs.ext4 e2fsprogs
     timeout 1500 cargo test
 }
 
 step_sweeps() {
     need_apt ip iproute2
     need_apt nft nftables
+    need_apt mkfs.ext4 e2fsprogs
     AQUEDUCT_FULL=1 timeout 3600 cargo test --no-fail-fast
 }
 
