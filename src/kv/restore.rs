@@ -251,12 +251,13 @@ async fn check_needed(
     for (id, address) in others {
         let report = match client.probe(address).await {
             Probe::Closed => continue,
+            // A member that answers is not lost, even if it refuses this client.
+            Probe::Unreachable(_) if options.lost.contains(&id) => continue,
             Probe::Running(_) => client.report(address).await.map_err(|it| it.to_string()),
             Probe::Unreachable(why) | Probe::Refused(why) => Err(why),
         };
         let report = match report {
             Ok(report) => report,
-            Err(_) if options.lost.contains(&id) => continue,
             Err(why) => {
                 let address = address.to_owned();
                 unchecked.get_or_insert(RestoreError::Unchecked { id, address, why });

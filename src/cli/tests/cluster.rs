@@ -107,6 +107,7 @@ fn recovery_is_refused_while_a_member_cannot_be_asked() {
     let recover = |flags| sandbox.run(format!("kv recover --id 2 --data n2 {flags}").trim());
     for flags in [
         "",
+        "--lost 1",
         "--key unknown --peer server.pub",
         "--key client --peer client.pub",
     ] {
@@ -114,7 +115,6 @@ fn recovery_is_refused_while_a_member_cannot_be_asked() {
     }
     first.signal("STOP");
     recover(keys).expect(1, "add --lost 1");
-    first.signal("CONT");
     let recovered = recover("--lost 1").expect(0, "node 1 did not answer");
     assert!(recovered.contains("the 1 record "), "{recovered}");
 }
