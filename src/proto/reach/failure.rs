@@ -235,7 +235,7 @@ impl Failure {
         self.record.as_mut()?.shared_refusal.take()
     }
 
-    /// Keeps the error of a connect over UDP while TCP is tried. Returns false if there is one.
+    /// Keeps the error of a connect over UDP while TCP is tried. Returns false if it had one.
     pub(super) fn defer_refusal(&mut self, absence: Absence, now: Time) -> bool {
         let refusal = &mut self.record().refusal;
         let is_first = refusal.is_none();
