@@ -319,9 +319,9 @@ impl Reach {
         self.failure.on_heard(timers);
     }
 
-    /// Handles a PROBE without an ACK block, while this side has data in flight. The peer is missing
-    /// that data or its ACKs are lost, so the answer asks for an ACK in turn.
-    pub(crate) fn on_bare_probe(&mut self, cx: &mut Context<'_>) {
+    /// Handles a PROBE that leaves overdue data unacknowledged, or has no ACK block. The peer is
+    /// missing that data or its ACKs are lost, so the answer asks for an ACK in turn.
+    pub(crate) fn on_probe_without_ack(&mut self, cx: &mut Context<'_>) {
         self.probes.prompt(cx);
     }
 
@@ -544,7 +544,7 @@ impl Reach {
     ) -> Option<SocketAddr> {
         let to = self.routing.routes.as_mut()?.poll_spare(carriers, &cx.is);
         self.routing.routes.take_if(|it| it.is_at_rest());
-        to.inspect(|_| self.probes.track(1, cx))
+        to
     }
 
     pub(crate) fn on_new_route(&mut self, is: &Situation) {
@@ -699,7 +699,7 @@ impl Reach {
         {
             cx.actions.push(Action::RepeatHandshake);
         }
-        for _ in routes.due_probes().filter(|_| is.is_open()) {
+        if is.is_open() && routes.due_probes().any(|it| it == routes.in_use()) {
             self.probes.track(1, cx);
         }
     }

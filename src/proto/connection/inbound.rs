@@ -158,8 +158,8 @@ impl Connection {
         }
         // A trial says nothing about the route in use. It gets no ACK either, because its
         // sender would take that ACK as proof of that route.
-        let is_bare =
-            matches!(packet.body, Body::Probe(ProbeKind::Liveness)) && packet.ack.is_none();
+        let is_probe = matches!(packet.body, Body::Probe(ProbeKind::Liveness));
+        let is_bare = is_probe && packet.ack.is_none();
         let is_probing = is_bare && !self.reach.routing.is_current(self.arrival, meta);
         if is_probing {
             self.acks.on_trial(number);
@@ -173,8 +173,9 @@ impl Connection {
             }
             self.on_peer_packet(now);
             let is_waiting = || self.is_in_flight() && self.has_data_outstanding();
-            if is_bare && is_waiting() && !self.reach.wants_probe() {
-                self.with_reach(now, Reach::on_bare_probe);
+            let lacks_ack = is_bare || (is_probe && self.recovery.pto_count() > 0);
+            if lacks_ack && is_waiting() && !self.reach.wants_probe() {
+                self.with_reach(now, Reach::on_probe_without_ack);
             }
         }
         self.check_path(

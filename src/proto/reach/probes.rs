@@ -81,12 +81,16 @@ impl Probes {
 
     /// Counts probes that are about to be sent. A flight without data is dropped sooner, because
     /// that costs nothing.
+    ///
+    /// Dropping the flight shifts the timers of the route in use, which trials must not do. So they
+    /// are not counted. Their schedule allows only a few for each probe that is.
     pub(super) fn track(&mut self, count: u8, cx: &mut Context<'_>) {
+        let quarters = self.tracked / (TRACKED_MAX / 4);
         self.tracked = self.tracked.saturating_add(count);
         if self.tracked >= TRACKED_MAX {
             self.tracked = 0;
             (cx.actions).extend([Action::ForgetFlight, Action::RestartCongestion]);
-        } else if !cx.is.has_data && cx.is.packets_in_flight >= usize::from(TRACKED_MAX / 4) {
+        } else if !cx.is.has_data && self.tracked / (TRACKED_MAX / 4) > quarters {
             cx.actions.push(Action::ForgetFlight);
         }
     }
