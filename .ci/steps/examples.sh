@@ -40,6 +40,12 @@ step_examples() {
     done
 }
 
+step_demos() {
+    cargo build --example={kv,chain}
+    timeout 120 target/debug/examples/kv demo --rounds 3
+    timeout 120 target/debug/examples/chain demo --rounds 3
+}
+
 # Installs the command as a user would, and runs real programs through it.
 step_cli_programs() {
     local need

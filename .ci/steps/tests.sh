@@ -22,6 +22,7 @@ step_non_root() {
     [ "$(id -u)" -eq 0 ] || fail "this step needs root, to run the tests as the user nobody"
     variable=CARGO_TARGET_$(rustc --print host-tuple | tr a-z- A-Z_)_RUNNER
     cargo build --examples
+    cargo build --features secure --example secure_tokio
     ulimit -Sn 1024
     # Without $CARGO the tests use the examples as built, and write nothing to target/.
     export "$variable=setpriv --reuid 65534 --regid 65534 --clear-groups env -u CARGO"

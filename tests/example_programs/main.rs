@@ -4,5 +4,6 @@
 
 mod echo;
 mod file_transfer;
+mod introductory;
 mod plot;
 mod process;

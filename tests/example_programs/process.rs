@@ -220,7 +220,16 @@ fn build(cargo: &Path, example: &str, directory: &Path) {
         Some("debug") | None => "dev",
         Some(profile) => profile,
     };
-    let status = Command::new(cargo)
+    let mut command = Command::new(cargo);
+    // These variables describe the test's package. The build script of ring watches them, so cargo
+    // would compile it again.
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            command.env_remove(&name);
+        }
+    }
+    let status = command
         .args([
             "build",
             "--quiet",
@@ -229,6 +238,7 @@ fn build(cargo: &Path, example: &str, directory: &Path) {
             "--profile",
             profile,
         ])
+        .args((example == "secure_tokio").then_some("--features=secure"))
         .arg("--manifest-path")
         .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../Cargo.toml"))
         .arg("--target-dir")

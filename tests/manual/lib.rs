@@ -19,3 +19,7 @@ struct Raft;
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/SECURITY.md")]
 struct Security;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/TUTORIAL.md")]
+struct Tutorial;
