@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use aqueduct::{Listener, Stream};
 use aqueduct_testkit::relay::{Impairments, Relay};
+use aqueduct_testkit::tier;
 use digest::{Digest, Hasher};
 use protocol::{Frame, PREFACE, Problem};
 
@@ -442,8 +443,8 @@ fn sender_fails_when_the_receiver_is_killed() {
     );
 }
 
-/// This test takes 60 s, until the example's own timeouts expire. The library's default timeout
-/// would not end the processes before `Running::finish` stops waiting for them.
+/// The example's timeouts are fixed, so only the full tier waits the sender's 60 s. The command's
+/// `transfer_fails_after_its_outage_time` tests the same sender with a short timeout.
 #[test]
 fn black_hole_times_out_sender_and_receiver() {
     let dirs = TestDirs::new();
@@ -453,9 +454,11 @@ fn black_hole_times_out_sender_and_receiver() {
     let sender = send(&[&dirs.huge_source()], &[], &address);
     process::wait_for_bytes(&dirs.inbox().join(TestDirs::partial("endless")));
     relay.cut(true);
-    sender
-        .finish()
-        .expect_error(8, "the peer acknowledged nothing for 60s");
+    if tier(false, true) {
+        sender
+            .finish()
+            .expect_error(8, "the peer acknowledged nothing for 60s");
+    }
     receiver
         .process
         .finish()

@@ -12,6 +12,7 @@ use aqueduct::msg::{Event, Ext, Hello, Role, Session};
 use aqueduct::sim::{App, Io, Link, Sim, seeds};
 use aqueduct::time::Time;
 use aqueduct_testkit::statistics::percentile;
+use aqueduct_testkit::tier;
 use bytes::Bytes;
 
 const GIB: u64 = 1 << 30;
@@ -223,6 +224,8 @@ impl Net {
 
 #[test]
 fn bulk_call_does_not_delay_small_calls() {
+    // The quick tier stops after an eighth of the call.
+    let divisor: u16 = tier(8, 1);
     for seed in seeds(0, 1) {
         let mut net = Net::new(seed);
         let took = Rc::new(RefCell::new(Vec::new()));
@@ -236,10 +239,10 @@ fn bulk_call_does_not_delay_small_calls() {
         net.sim.run_for(Duration::from_secs(3));
         let busy_from = net.sim.now();
         net.start_bulk_call(Time::MAX);
-        while net.seen.borrow().bytes < GIB {
+        while net.seen.borrow().bytes < GIB / u64::from(divisor) {
             net.sim.run_for(Duration::from_secs(1));
             assert!(
-                net.sim.now() - busy_from < 2 * GIB_TRANSFER_TIME,
+                net.sim.now() - busy_from < 2 * GIB_TRANSFER_TIME / u32::from(divisor),
                 "the bulk call makes progress"
             );
         }
@@ -257,7 +260,11 @@ fn bulk_call_does_not_delay_small_calls() {
         let idle = percentile(&before, 50);
         let busy = [50, 95, 100].map(|at| percentile(&during, at));
         println!("seed {seed}: idle {idle:?}, during the bulk call: median, p95, max {busy:?}");
-        assert!(during.len() > 3_000, "{} calls", during.len());
+        assert!(
+            during.len() > 3_000 / usize::from(divisor),
+            "{} calls",
+            during.len()
+        );
         assert!(busy[2] <= idle * 5, "{busy:?} compared with {idle:?}");
     }
 }

@@ -112,7 +112,7 @@ fn orders(len: u32) -> impl Iterator<Item = u32> {
 
 #[test]
 fn connection_closes_in_interleavings_of_up_to_three_calls() {
-    let (mut races, step) = (0, tier(23, 1));
+    let (mut races, step) = (0, tier(97, 1));
     for len in [1, 2, 3] {
         for ours in sequences(len) {
             for theirs in sequences(len) {
@@ -148,7 +148,7 @@ fn connection_closes_in_interleavings_of_four_calls_per_side() {
     let step = if wants_all {
         1
     } else {
-        tier(101, FULL_TIER_STRIDE)
+        tier(401, FULL_TIER_STRIDE)
     };
     let seed = seed(4);
     let mut rng = Rng::new(seed, "races");

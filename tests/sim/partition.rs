@@ -5,6 +5,7 @@ use std::time::Duration;
 use aqueduct::config::Config;
 use aqueduct::sim::apps::{Requests, Responder, Transfer};
 use aqueduct::sim::{ConnectionKey, Link, Sim};
+use aqueduct_testkit::tier;
 
 use crate::{Pair, ms, secs};
 
@@ -123,7 +124,7 @@ fn request_response_pair() -> (Pair, ConnectionKey) {
 fn partition_does_not_inflate_rtt_estimate() {
     for start in [busy_pair as fn() -> _, request_response_pair] {
         for seconds in [5, 60] {
-            for offset in (0..50).map(|step| ms(step * 7)) {
+            for offset in (0..50).step_by(tier(7, 1)).map(|step| ms(step * 7)) {
                 for directions in [(true, true), (true, false), (false, true)] {
                     let (pair, key) = start();
                     check_rtt_after_partition(pair, key, (directions, offset, secs(seconds)));

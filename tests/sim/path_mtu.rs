@@ -1,6 +1,7 @@
 //! Path MTU discovery and black hole detection.
 
 use aqueduct::sim::{Io, Link, Loss, apps};
+use aqueduct_testkit::tier;
 
 use crate::{Pair, ms, secs};
 
@@ -108,7 +109,7 @@ fn random_loss_does_not_trigger_black_hole_detection() {
 /// An outage drops datagrams of all sizes, so it must not lower the path MTU.
 #[test]
 fn outage_does_not_trigger_black_hole_detection() {
-    for seed in 0..20 {
+    for seed in (0..20).step_by(tier(7, 1)) {
         let mut pair = Pair::new(seed, link(1_472));
         let (client, server) = (pair.client, pair.server);
         pair.listen(apps::Transfer::sink);

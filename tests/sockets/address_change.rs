@@ -8,6 +8,7 @@ use std::time::Duration;
 use aqueduct::config::Config;
 use aqueduct::congestion::Congestion;
 use aqueduct::{Listener, Stream};
+use aqueduct_testkit::cases;
 use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip};
 
@@ -88,18 +89,18 @@ fn server_replies_to_each_new_client_port() {
 }
 
 /// The client only reads. When the download stalls, the client sends a probe, from which the server
-/// learns the new port. Every congestion controller is tested, because each handles the stall
-/// differently.
+/// learns the new port. Each congestion controller handles the stall differently, so the simulator
+/// and the full tier test them all.
 #[test]
 fn download_survives_rebinding_of_a_silent_client() {
     let _serial = serialize_tests();
     each_ip(|addr| {
-        for congestion in [
+        for congestion in cases([
+            Congestion::Auto,
             Congestion::NewReno,
             Congestion::Cubic,
             Congestion::Bbr,
-            Congestion::Auto,
-        ] {
+        ]) {
             // The relay stands for a NAT on another host, so use the timeout for other hosts. On
             // loopback, the closed port would be believed within 30 ms, before some probes are due.
             let config = Config::default()

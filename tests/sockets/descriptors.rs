@@ -9,13 +9,13 @@ use aqueduct::{Config, Endpoint, Listener, Stream};
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::wait::{assert_bytes, bytes, eventually};
 
-use crate::in_own_process;
+use crate::{in_own_process_under, overlap_tests};
 
 const LIMIT: usize = 128;
 
 /// Runs `case`, which is the test `name`, in a child process with few descriptors.
 fn with_few_descriptors(name: &str, case: fn()) {
-    in_own_process(&format!("descriptors::{name}"), LIMIT, case);
+    in_own_process_under(overlap_tests, &format!("descriptors::{name}"), LIMIT, case);
 }
 
 /// Returns true if the process can still open three quarters of its descriptor limit.

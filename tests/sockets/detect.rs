@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use aqueduct::detect::{HeartbeatsConfig, Monitor, PeerEvent, Verdict};
 use aqueduct::{Listener, Stream};
-use aqueduct_testkit::wait::each_ip;
+use aqueduct_testkit::wait::{loopbacks, with_watchdog};
 
 use crate::serialize_tests;
 
@@ -139,10 +139,19 @@ fn now() -> Instant {
     Instant::now()
 }
 
+/// Runs a case that mostly waits with IPv4 and IPv6 at the same time.
+fn each_ip_at_once(case: fn(SocketAddr)) {
+    std::thread::scope(|scope| {
+        for ip in loopbacks() {
+            scope.spawn(move || with_watchdog(move || case(SocketAddr::new(ip, 0))));
+        }
+    });
+}
+
 #[test]
 fn killed_process_is_detected_within_a_second() {
     let _serial = serialize_tests();
-    each_ip(|addr| {
+    each_ip_at_once(|addr| {
         let mut watched = MonitoredChild::start(addr);
         let killed_at = now();
         watched.child.kill().expect("SIGKILL");
@@ -160,7 +169,7 @@ fn killed_process_is_detected_within_a_second() {
 #[test]
 fn process_is_reported_down_on_sigstop_and_up_on_sigcont() {
     let _serial = serialize_tests();
-    each_ip(|addr| {
+    each_ip_at_once(|addr| {
         let watched = MonitoredChild::start(addr);
         watched.signal("-STOP");
         let event = watched.next_alarm(10 * SECOND);

@@ -1,12 +1,13 @@
 //! Tests with real sockets, threads and processes, for behavior that the simulator cannot cover.
 //!
 //! All traffic stays on loopback or in the tests' own network namespaces. Some tests measure the
-//! memory and descriptors of the whole process, so all tests run one at a time.
+//! memory and descriptors of the whole process, and others have deadlines, so most run one at a
+//! time.
 
 use std::env;
 use std::io::{self, Write};
 use std::process::Command;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 mod address_change;
 mod calls;
@@ -33,19 +34,31 @@ mod tcp;
 mod trace;
 mod unreachable;
 
+static LOCK: RwLock<()> = RwLock::new(());
+
 /// Takes the lock that makes the tests run one at a time.
-fn serialize_tests() -> MutexGuard<'static, ()> {
-    static LOCK: Mutex<()> = Mutex::new(());
-    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
+fn serialize_tests() -> RwLockWriteGuard<'static, ()> {
+    LOCK.write().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Takes the lock for a test that works only in child processes and asserts no deadline. Such tests
+/// may run at the same time as each other.
+fn overlap_tests() -> RwLockReadGuard<'static, ()> {
+    LOCK.read().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Runs `case` in a child process that executes only `test`, with this descriptor limit.
 fn in_own_process(test: &str, descriptors: usize, case: fn()) {
+    in_own_process_under(serialize_tests, test, descriptors, case);
+}
+
+/// Like [`in_own_process`], but the parent holds the guard that `lock` returns.
+fn in_own_process_under<G>(lock: fn() -> G, test: &str, descriptors: usize, case: fn()) {
     const IS_CHILD: &str = "AQUEDUCT_TEST_IS_CHILD";
     if env::var_os(IS_CHILD).is_some() {
         return case();
     }
-    let _serial = serialize_tests();
+    let _guard = lock();
     let output = Command::new("timeout")
         .args(["50", "sh", "-c"])
         .arg(format!(

@@ -7,13 +7,14 @@ use std::env;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::SocketAddr;
 use std::process::{Child, Command, Output, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use aqueduct::{Listener, Stream};
-use aqueduct_testkit::skip;
 use aqueduct_testkit::wait::{assert_bytes, byte_at, bytes, each_ip, eventually};
+use aqueduct_testkit::{skip, tier};
 
-use crate::serialize_tests;
+use crate::{overlap_tests, serialize_tests};
 
 /// The environment variables that give the child its role and the server's address.
 const ROLE: &str = "AQUEDUCT_TEST_PATH_ROLE";
@@ -21,12 +22,14 @@ const PEER: &str = "AQUEDUCT_TEST_PATH_PEER";
 /// The environment variable with the discovery results that the writer waits for, in the format of
 /// [`Path::to_text`]. It is empty if the test expects none.
 const EXPECTED: &str = "AQUEDUCT_TEST_PATH_FINDS";
-/// The size of a transfer, in bytes. Path MTU discovery finishes during such a transfer unless the
-/// machine is busy.
-const BYTES: usize = 24 << 20;
 /// Until discovery finishes, the writer sends up to `CHUNKS_MAX` extra chunks of this size.
 const CHUNK: usize = 256 << 10;
 const CHUNKS_MAX: usize = 1_024;
+
+/// Returns the size of a transfer in bytes, without extra chunks.
+fn transfer_len() -> usize {
+    tier(6 << 20, 24 << 20)
+}
 
 /// The expected result of discovery: the largest UDP payload that the path carries, and the number
 /// of black holes detected so far.
@@ -98,7 +101,7 @@ fn write(to: SocketAddr) {
     let mut stream = Stream::connect(to).expect("a listener");
     let mut written = 0;
     for half in 0..2 {
-        write_chunk(&mut stream, &mut written, BYTES / 2);
+        write_chunk(&mut stream, &mut written, transfer_len() / 2);
         if let Some(path) = expected.get(half) {
             let found = (0..CHUNKS_MAX).any(|_| {
                 let info = stream.info();
@@ -133,7 +136,7 @@ fn serve_download(at: SocketAddr) {
     let listener = Listener::bind(at).expect("a free port");
     println!("listening");
     let (mut stream, _) = listener.accept().expect("a connection");
-    stream.write_all(&bytes(9, BYTES)).expect("open");
+    stream.write_all(&bytes(9, transfer_len())).expect("open");
     let delivered = stream.close(Duration::from_secs(30));
     println!("delivered {}", delivered.is_ok());
 }
@@ -142,11 +145,11 @@ fn serve_download(at: SocketAddr) {
 /// the end.
 fn take(from: SocketAddr) {
     let mut stream = Stream::connect(from).expect("a listener");
-    let mut got = vec![0; BYTES / 4];
+    let mut got = vec![0; transfer_len() / 4];
     stream.read_exact(&mut got).expect("open");
     println!("a quarter");
     stream.read_to_end(&mut got).expect("a clean EOF");
-    assert_eq!(got.len(), BYTES);
+    assert_eq!(got.len(), transfer_len());
     assert_bytes(9, &got);
     println!("complete");
 }
@@ -167,7 +170,9 @@ impl Link {
     /// Creates a link with the given interface MTU. Returns `None`, and reports the test as
     /// skipped, if the system does not allow it.
     pub(crate) fn new(mtu: u32) -> Option<Link> {
-        let names = [1, 2].map(|host| format!("aq{}h{host}", std::process::id()));
+        static LINKS: AtomicUsize = AtomicUsize::new(0);
+        let number = LINKS.fetch_add(1, Ordering::Relaxed);
+        let names = [1, 2].map(|host| format!("aq{}n{number}h{host}", std::process::id()));
         let link = Link { names };
         let [a, b] = link.names.clone();
         for name in [&a, &b] {
@@ -276,9 +281,15 @@ fn read_line_after(stdout: &mut impl BufRead, word: &str) -> String {
 }
 
 /// Uploads from host 0 to the address `to` on host 1, and calls `between` after the first half.
+/// That half lasts until discovery has found the link's MTU, which must be 1,500 bytes.
 /// Returns the path MTU after each half, and the total number of black holes detected.
 pub(crate) fn transfer(link: &Link, to: &str, between: impl FnOnce(&Link)) -> ([u32; 2], u32) {
-    search(link, to, &[], between)
+    let is_v4 = to.parse::<SocketAddr>().expect("an address").is_ipv4();
+    let path = Path {
+        payload_max: if is_v4 { 1_472 } else { 1_452 },
+        holes: 0,
+    };
+    search(link, to, &[path], between)
 }
 
 /// Uploads in two halves and calls `between` after the first, as [`transfer`] does. Each half
@@ -344,8 +355,9 @@ fn assert_found(found: u32, payload_max: u32) {
 
 #[test]
 fn discovery_finds_the_interface_mtu() {
-    let _serial = serialize_tests();
-    for mtu in [1_280, 1_500, 9_000] {
+    let _shared = overlap_tests();
+    // Other tests cover 1,500 bytes in the quick tier.
+    for mtu in tier(vec![1_280, 9_000], vec![1_280, 1_500, 9_000]) {
         let Some(link) = Link::new(mtu) else { return };
         for (to, headers) in [("10.77.0.2:700", 28), ("[fd77::2]:700", 48)] {
             let path = Path {
@@ -365,7 +377,7 @@ fn discovery_finds_the_interface_mtu() {
 /// as a black hole nor as a fatal error.
 #[test]
 fn transfer_adapts_to_a_smaller_local_mtu() {
-    let _serial = serialize_tests();
+    let _shared = overlap_tests();
     let Some(link) = Link::new(9_000) else { return };
     let expected = [(8_972, 0), (1_372, 0)].map(|(payload_max, holes)| Path { payload_max, holes });
     let (sizes, holes) = search(&link, "10.77.0.2:700", &expected, |link| {
@@ -380,7 +392,7 @@ fn transfer_adapts_to_a_smaller_local_mtu() {
 /// The peer's interface drops oversized packets without sending an ICMP error.
 #[test]
 fn mtu_black_hole_falls_back_to_small_datagrams() {
-    let _serial = serialize_tests();
+    let _shared = overlap_tests();
     let Some(link) = Link::new(1_500) else { return };
     let expected = [(1_472, 0), (1_200, 1)].map(|(payload_max, holes)| Path { payload_max, holes });
     let (sizes, holes) = search(&link, "10.77.0.2:700", &expected, |link| {

@@ -1,5 +1,6 @@
 //! Reads the files of the repository.
 
+use std::cell::LazyCell;
 use std::path::PathBuf;
 use std::{env, fs};
 
@@ -28,10 +29,14 @@ impl Source {
 
     /// Reports each occurrence of one of `patterns` outside comments and literals.
     pub(crate) fn find_code(&self, patterns: &[&str]) -> Vec<String> {
-        let code = tokens(self.text.parse().expect(&self.name));
+        // Tokenizing is slow, and most files lack one of the words of each pattern.
+        let code = LazyCell::new(|| tokens(self.text.parse().expect(&self.name)));
         let mut found = Vec::new();
         for pattern in patterns {
             let wanted = tokens(pattern.parse().unwrap());
+            if !wanted.iter().all(|token| self.text.contains(&token.text)) {
+                continue;
+            }
             for window in code.windows(wanted.len()) {
                 if window.iter().zip(&wanted).all(|(a, b)| a.text == b.text) {
                     found.push(format!("{}:{}: {pattern}", self.name, window[0].line));

@@ -91,9 +91,7 @@ impl Pair {
 
 /// Takes all pending output of a session.
 fn output(session: &mut Session) -> Vec<u8> {
-    std::iter::from_fn(|| session.poll_output())
-        .flatten()
-        .collect()
+    Vec::from_iter(std::iter::from_fn(|| session.poll_output())).concat()
 }
 
 fn request(event: &Event) -> &Request {

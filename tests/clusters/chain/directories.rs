@@ -241,7 +241,8 @@ fn a_wrong_cluster_id_stops_a_new_replica() {
     run(async {
         let mut cluster = Cluster::<Store>::new(1).await;
         let mut config = cluster.config(1);
-        config.cluster = 0xA9;
+        // The replica checks the cluster ID after it has tried to register for one lease period.
+        (config.cluster, config.lease) = (0xA9, std::time::Duration::from_secs(2));
         let error = cluster.launch(config).await.serving().await.unwrap_err();
         assert!(
             error.to_string().ends_with("cluster c4, expected a9"),

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use aqueduct_kv::{ClientConfig, Cmd, Consistency, Expect, KvClient, KvError};
+use aqueduct_testkit::tier;
 
 use crate::cluster::{CLUSTER, Cluster, run};
 use crate::members::silent_socket;
@@ -11,7 +12,7 @@ use crate::members::silent_socket;
 #[test]
 fn cancelled_writes_do_not_fill_session_response_cache() {
     run(async {
-        let cluster = Cluster::start().await;
+        let cluster = Cluster::of(tier(1, 3)).await;
         let client = cluster.client().await;
         client.put("a", "0").await.unwrap();
         let leader = cluster.leader().await;
@@ -105,7 +106,7 @@ fn lock_waiters_append_no_log_entries() {
 fn simultaneous_lease_expiries_share_log_entries() {
     const LEASES: u64 = 300;
     run(async {
-        let cluster = Cluster::start().await;
+        let cluster = Cluster::of(tier(1, 3)).await;
         let client = cluster.client().await;
         let ttl_ms = 5_000;
         for _ in 0..LEASES {

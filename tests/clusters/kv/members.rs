@@ -4,6 +4,7 @@ use std::net::UdpSocket;
 use std::time::Duration;
 
 use aqueduct_kv::{ClientConfig, Consistency, KvClient, KvError, Limits};
+use aqueduct_testkit::tier;
 use openraft::{BasicNode, RaftMetrics};
 
 use crate::cluster::{CLUSTER, Cluster, STEP_TIMEOUT, run};
@@ -23,10 +24,10 @@ async fn members(cluster: &Cluster) -> Vec<(u64, String)> {
 }
 
 /// Creates a read-only client that tries these addresses in order.
-fn reader(seeds: Vec<String>) -> KvClient {
+fn reader(seeds: Vec<String>, timeout: Duration) -> KvClient {
     let mut config = ClientConfig::new(CLUSTER);
     config.transport = mode::client();
-    config.timeout = Duration::from_secs(10);
+    config.timeout = timeout;
     KvClient::without_session(seeds, config).unwrap()
 }
 
@@ -109,7 +110,7 @@ fn watch_fails_over_from_a_removed_node() {
         let leaves = cluster.leader().await % 3 + 1;
         let stay: Vec<u64> = (1..=3).filter(|id| *id != leaves).collect();
         let seeds = [leaves, stay[0], stay[1]].map(|id| cluster.addresses[&id].to_string());
-        let watcher = reader(seeds.into());
+        let watcher = reader(seeds.into(), Duration::from_secs(10));
         client.change_membership(stay).await.unwrap();
         let rev = client.put("w", "1").await.unwrap();
         for _ in 0..5 {
@@ -137,10 +138,11 @@ fn node_with_stopped_raft_serves_no_reads() {
         let status = stopped.status();
         assert_eq!(status.state, "Shutdown");
         assert_eq!((status.leader, status.has_quorum), (None, false));
-        let alone = reader(vec![cluster.addresses[&leader].to_string()]);
-        let read = alone.get("a", Consistency::Eventual).await;
+        let timeout = Duration::from_secs(tier(3, 10));
+        let alone = reader(vec![cluster.addresses[&leader].to_string()], timeout);
+        let (read, watched) =
+            tokio::join!(alone.get("a", Consistency::Eventual), alone.watch("a", rev));
         assert!(matches!(read, Err(KvError::Unavailable { .. })), "{read:?}");
-        let watched = alone.watch("a", rev).await;
         assert!(
             matches!(watched, Err(KvError::Unavailable { .. })),
             "{watched:?}"

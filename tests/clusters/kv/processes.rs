@@ -16,7 +16,7 @@ use std::time::Duration;
 use aqueduct_kv::{ClientConfig, Consistency, Expect, KvClient};
 use aqueduct_testkit::memory::resident_kib;
 use aqueduct_testkit::relay::Cuts;
-use aqueduct_testkit::tier;
+use aqueduct_testkit::{cases, tier};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -28,8 +28,6 @@ use crate::linearizability::is_linearizable;
 
 const ROUNDS: &str = "KV_ROUNDS";
 const SOAK: &str = "KV_SOAK";
-/// The number of acknowledged writes between two leader kills.
-const WRITES_BETWEEN: usize = 200;
 /// The number of writes that show that the cluster works.
 const FEW_WRITES: usize = 20;
 
@@ -48,7 +46,7 @@ fn r4_k1_killing_leaders_loses_no_acknowledged_write() {
         let mut load = Load::begin(&processes).await;
         let mut gaps = Vec::new();
         for _ in 0..rounds {
-            load.wait_for_writes(WRITES_BETWEEN).await;
+            load.wait_for_writes(tier(FEW_WRITES, 200)).await;
             let leads = processes.leader(&load.client).await;
             let killed = Instant::now();
             processes.kill(leads);
@@ -65,7 +63,7 @@ fn r4_k1_killing_leaders_loses_no_acknowledged_write() {
 
 #[test]
 fn r5_r6_cluster_survives_full_and_rolling_restarts() {
-    for count in [3, 5] {
+    for count in cases([3, 5]) {
         run(async {
             let mut processes = Processes::start(count);
             let mut load = Load::begin(&processes).await;
@@ -136,7 +134,7 @@ fn k2_exactly_one_cas_succeeds_across_failover() {
     run(async {
         let mut processes = Processes::start(3);
         let mut clients = Vec::new();
-        for _ in 0..100 {
+        for _ in 0..tier(20, 100) {
             clients.push(processes.client().await);
         }
         let observer = clients[0].clone();
@@ -195,7 +193,7 @@ fn r7_partitioned_leader_is_replaced_without_data_loss() {
         let (recorder, stop) = (Recorder::default(), Arc::new(AtomicBool::new(false)));
         let working = work(processes.client().await, recorder.clone(), stop.clone(), 7);
         let working = tokio::spawn(working);
-        for round in 0..3 {
+        for round in 0..tier(1, 3) {
             client.put("round", round.to_string()).await.unwrap();
             let leads = processes.leader(&client).await;
             let mut others = processes.listen.clone();

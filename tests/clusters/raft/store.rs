@@ -67,8 +67,12 @@ fn r1_openraft_storage_suite_passes_on_file() {
 
 #[test]
 fn r1_openraft_storage_suite_passes_on_custom_backend() {
-    Suite::test_all(InMemory(LogConfig { thread: true })).unwrap();
-    Suite::test_all(InMemory(LogConfig { thread: false })).unwrap();
+    // The suite mostly sleeps, so both configurations run at once.
+    std::thread::scope(|scope| {
+        for thread in [true, false] {
+            scope.spawn(move || Suite::test_all(InMemory(LogConfig { thread })).unwrap());
+        }
+    });
 }
 
 /// If a snapshot's last entry conflicts with the log, all later log entries are invalid too.

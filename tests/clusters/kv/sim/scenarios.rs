@@ -524,7 +524,9 @@ fn r20_r21_cluster_recovers_from_long_total_partition() {
         for id in all(&world) {
             world.partition(&[id]);
         }
-        world.run_for(profile().election_max * 200).await?;
+        world
+            .run_for(profile().election_max * tier(50, 200))
+            .await?;
         heal_and_verify(&world, &mut client, 1).await
     });
 }
