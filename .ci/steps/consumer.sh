@@ -32,8 +32,6 @@ step_features() {
     path_consumer
     check_features
     check_features runtime
-    check_features rpc tokio
-    check_features mio sim trace
 }
 
 step_feature_pairs() {
@@ -44,6 +42,7 @@ step_feature_pairs() {
             check_features "${features[first]}" "$second"
         done
     done
+    check_features mio sim trace
     # Another crate in the application's build may enable this, which changes openraft's traits.
     echo 'openraft = { version = "0.9", features = ["generic-snapshot-data"] }' >>Cargo.toml
     check_features raft

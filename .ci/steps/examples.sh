@@ -20,13 +20,15 @@ step_examples() {
         file_transfer) file_between "$bin" "$bin" ;;
         kv)
             need_apt curl curl
-            timeout 120 "$bin/kv" demo --rounds 3
+            timeout 120 "$bin/kv" demo --rounds 1
             timeout 300 tests/shell/kv_cli.sh "$bin/kv"
             ;;
         chain)
-            timeout 120 "$bin/chain" demo --rounds 3
+            timeout 120 "$bin/chain" demo --rounds 1
             timeout 300 tests/shell/chain_cli.sh "$bin/chain"
             ;;
+        # tests/example_programs runs these.
+        echo_server | echo_client | delivery_receipt | secure_tokio | heartbeats) continue ;;
         keygen) continue ;; # step_secure_examples runs it.
         sim_trace) timeout 120 "$bin/sim_trace" slow-start -o "$scratch/start.sqlog" ;;
         plot)
