@@ -1,15 +1,23 @@
 //! The sans-I/O model of one direction of a link. The caller passes in the time, in nanoseconds.
 //!
 //! A packet passes these stages in order: blackout, bottleneck (a drop-tail queue, then
-//! serialization at `rate`), loss, corruption, delay and order-preserving jitter, reordering and
-//! duplication. A lost packet still consumes link time, like one corrupted on a real wire.
+//! serialization at `rate` or `capacity`), loss, corruption, delay and order-preserving jitter,
+//! reordering and duplication. A lost packet still consumes link time, like one corrupted on a real
+//! wire.
 
+use crate::recording::{Capacity, Delays, Queue};
 use std::collections::BinaryHeap;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
     /// The bottleneck rate in bits per second. Zero means unlimited, with no queue.
     pub rate: u64,
+    /// A recorded capacity, which replaces `rate`.
+    pub capacity: Option<Capacity>,
+    /// A recorded delay, which is added to `delay_ns`.
+    pub delays: Option<Delays>,
+    /// How far into the recordings the link starts.
+    pub skip_ns: u64,
     /// One-way delay after the bottleneck.
     pub delay_ns: u64,
     /// The upper bound of a uniformly random extra delay, which preserves order.
@@ -36,6 +44,9 @@ impl Default for Config {
     fn default() -> Self {
         Config {
             rate: 0,
+            capacity: None,
+            delays: None,
+            skip_ns: 0,
             delay_ns: 0,
             jitter_ns: 0,
             loss: 0.0,
@@ -167,6 +178,7 @@ pub struct Link {
     rng: Rng,
     start: u64,
     busy_until: u64,
+    recorded_queue: Queue,
     last_at: u64,
     seq: u64,
     bad: bool,
@@ -182,6 +194,7 @@ impl Link {
             rng: Rng::new(seed),
             start,
             busy_until: 0,
+            recorded_queue: Queue::default(),
             last_at: 0,
             seq: 0,
             bad: false,
@@ -244,7 +257,16 @@ impl Link {
             return;
         }
         let mut at = now;
-        if self.cfg.rate > 0 {
+        let position = t + self.cfg.skip_ns;
+        if let Some(capacity) = &self.cfg.capacity {
+            let queue = &mut self.recorded_queue;
+            let Some(departure) = queue.admit(capacity, position, len, self.cfg.queue) else {
+                self.stats.drop_queue += 1;
+                return;
+            };
+            self.stats.queue_delay.add(departure - position);
+            at += departure - position;
+        } else if self.cfg.rate > 0 {
             if self.backlog(now) + len > self.cfg.queue {
                 self.stats.drop_queue += 1;
                 return;
@@ -263,6 +285,9 @@ impl Link {
         data.extend_from_slice(pkt);
         if cor < self.cfg.corrupt && swap_words(&mut data, w) {
             self.stats.corrupted += 1;
+        }
+        if let Some(delays) = &self.cfg.delays {
+            at += delays.at(position + (at - now));
         }
         at += self.cfg.delay_ns + (jit * self.cfg.jitter_ns as f64) as u64;
         if ro < self.cfg.reorder {
@@ -402,6 +427,25 @@ mod tests {
         );
         let want: Vec<u64> = (1..=10).map(|i| i * MS + 20 * MS).collect();
         assert_eq!(out.iter().map(|x| x.0).collect::<Vec<_>>(), want);
+    }
+
+    #[test]
+    fn recordings_start_at_skip_repeat_and_keep_order() {
+        let cfg = Config {
+            capacity: "4\n12\n20\n".parse().ok(),
+            delays: "1\n10\n".parse().ok(),
+            skip_ns: 5 * MS,
+            delay_ns: 100 * MS,
+            queue: 6_000,
+            ..Default::default()
+        };
+        let (l, out) = run(cfg, 1, 5, 0);
+        // Packets leave at 12, 20, 24 and 32 ms of the recording. The second waits for the first.
+        assert_eq!(
+            out,
+            [(117 * MS, 0), (117 * MS, 1), (120 * MS, 2), (137 * MS, 3)]
+        );
+        assert_eq!((l.stats.drop_queue, l.stats.queue_delay.max), (1, 27 * MS));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 mod link;
 mod ns;
+mod recording;
 mod tool;
 
 use link::{Config, Link};
@@ -12,6 +13,7 @@ use std::io::{self, IsTerminal, Write};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::str::FromStr;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering::SeqCst};
 use std::sync::{mpsc, Arc};
 use std::time::{Duration, Instant};
@@ -25,6 +27,8 @@ The server command runs in namespace A (10.88.0.1, fd88::1), the client command 
 
 link, both directions (or one: --down-X for A to B, --up-X for B to A):
   --rate R            bit rate: 100mbit, 1gbit, 500kbit, or bits per second; without it, unlimited
+  --capacity FILE     recorded capacity instead of --rate: each line is a time in ms at which 1500 bytes may leave
+  --delays FILE       recorded one-way delay, added to --delay: each line is the delay in ms for 10 ms
   --delay T           one-way delay: 20ms, 500us, 1s
   --jitter T          uniform extra delay 0..T, order kept
   --loss P            loss: 0.01 or 1%
@@ -35,6 +39,7 @@ link, both directions (or one: --down-X for A to B, --up-X for B to A):
   --corrupt P         fraction with payload words exchanged (passes the UDP and TCP checksums!)
   --blackout AT+LEN   drop all from AT for LEN after the start (repeatable: 5s+2s)
 run:
+  --skip T            start this far into the recordings, which repeat (at most a day)
   --seed N            random seed (default 1); same seed, same fate for packet number n of a direction
   --mtu N             default 1500
   --wait T            pause between server and client (default 0.3s)
@@ -92,6 +97,8 @@ fn parse_args() -> Opts {
     const FLAGS: &[&str] = &["json", "quiet", "no-rt", "no-hot"];
     const LINK: &[&str] = &[
         "rate",
+        "capacity",
+        "delays",
         "delay",
         "jitter",
         "loss",
@@ -102,7 +109,7 @@ fn parse_args() -> Opts {
         "duplicate",
         "corrupt",
     ];
-    const RUN: &[&str] = &["seed", "mtu", "wait", "limit", "drain", "pcap"];
+    const RUN: &[&str] = &["skip", "seed", "mtu", "wait", "limit", "drain", "pcap"];
     let mut o = Opts {
         one: HashMap::new(),
         many: vec![],
@@ -177,6 +184,30 @@ impl Opts {
         }
         None
     }
+    /// Loads the recording that option `k` names for a direction.
+    fn recording<T: FromStr<Err = String>>(&self, dir: &str, k: &str) -> Option<T> {
+        let (key, file) = self.dir(dir, k)?;
+        let text = std::fs::read_to_string(&file).map_err(|e| e.to_string());
+        let parsed = text.and_then(|text| text.parse());
+        Some(parsed.unwrap_or_else(|e| usage(&format!("--{key} {file:?}: {e}"))))
+    }
+    /// Rejects options that have no meaning together with a recording.
+    fn check_recordings(&self, dir: &str) {
+        let has = |k| self.dir(dir, k).is_some();
+        if has("capacity") && has("rate") {
+            usage(&format!(
+                "the {dir} direction has both --rate and --capacity"
+            ));
+        }
+        let rtt_varies = self.one.keys().any(|k| k.ends_with("delays"));
+        let bytes = self.dir(dir, "queue").and_then(|q| parse_unit(&q.1, SIZE));
+        if (has("capacity") || has("rate") && rtt_varies) && bytes.is_none() {
+            usage("a recorded link has no fixed bandwidth-delay product: give --queue in bytes");
+        }
+        if self.val("skip", TIME, 0.0) > recording::MAX_MS * 1e6 {
+            usage("--skip must be at most a day");
+        }
+    }
     fn config(&self, dir: &str) -> Config {
         let get = |k: &str, units: &[(&str, f64)], d: f64| match self.dir(dir, k) {
             None => d,
@@ -190,7 +221,9 @@ impl Opts {
             }
             f
         };
+        self.check_recordings(dir);
         let rate = get("rate", RATE, 0.0);
+        let capacity = self.recording(dir, "capacity");
         // The RTT is the sum of both propagation delays. It is needed to convert a queue size from
         // bandwidth-delay products to bytes.
         let both: f64 = ["up", "down"]
@@ -214,7 +247,7 @@ impl Opts {
                     .unwrap_or_else(|| usage(&format!("bad value for --{k}: {v:?}"))),
             },
         };
-        if rate > 0.0 && queue < self.val("mtu", SIZE, 1500.0) {
+        if (rate > 0.0 || capacity.is_some()) && queue < self.val("mtu", SIZE, 1500.0) {
             usage("the queue must hold one packet at least");
         }
         let mut blackouts = vec![];
@@ -231,6 +264,9 @@ impl Opts {
         }
         Config {
             rate: rate as u64,
+            capacity,
+            delays: self.recording(dir, "delays"),
+            skip_ns: self.val("skip", TIME, 0.0) as u64,
             delay_ns: get("delay", TIME, 0.0) as u64,
             jitter_ns: get("jitter", TIME, 0.0) as u64,
             loss: frac("loss"),
