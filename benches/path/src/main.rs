@@ -3,7 +3,8 @@
 //!
 //! `path run PLAN --out RESULTS.jsonl` measures, and resumes an interrupted run. It needs root, and
 //! uses `benches/linkem` unless `LINKEM` names another program. `path report RESULTS.jsonl DIR`
-//! writes tables and plots. `path flows` and `path sized` are the clients of one measurement.
+//! writes tables and plots. `path replay LIST` measures recorded links. `path flows` and
+//! `path sized` are the clients of one measurement.
 
 mod client;
 mod connection;
@@ -16,6 +17,7 @@ mod path;
 mod plan;
 mod plot;
 mod published;
+mod replay;
 mod report;
 mod results;
 mod run;
@@ -65,6 +67,8 @@ enum Command {
         #[arg(long)]
         except: Vec<String>,
     },
+    /// Compare aqueduct with kernel BBR on a list of paths, which may replay recordings
+    Replay(replay::Replay),
     /// Write tables and plots of the stored results
     Report {
         results: PathBuf,
@@ -156,6 +160,7 @@ fn execute(command: Command) -> io::Result<()> {
             };
             run::run(&wanted, out, jobs)
         }
+        Command::Replay(replay) => replay.run(),
         Command::Report { results, directory } => report::write(results, &directory),
         Command::Serve {
             at,

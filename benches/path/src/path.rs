@@ -120,42 +120,34 @@ pub(crate) struct Ends<'a> {
     pub(crate) limit: u64,
 }
 
-impl Path {
-    /// Runs both ends on this path. Returns the lines of JSON that they printed, and the link's
-    /// statistics.
-    pub(crate) fn run(&self, ends: &Ends<'_>) -> io::Result<(Vec<String>, Link)> {
-        let priority: &[&str] = if ends.is_real_time { &REAL_TIME } else { &[] };
+impl Ends<'_> {
+    /// Runs both ends on a link with the emulator's `options`. Returns the lines of JSON that they
+    /// printed, and the link's statistics.
+    pub(crate) fn run(&self, options: &[String]) -> io::Result<(Vec<String>, Link)> {
+        let priority: &[&str] = if self.is_real_time { &REAL_TIME } else { &[] };
         let program = env::current_exe()?;
         let output = emulator()
-            .args(self.options())
-            .args(["--json", "--limit", &ends.limit.to_string()])
+            .args(options)
+            .args(["--json", "--limit", &self.limit.to_string()])
             .args(KERNEL.iter().flat_map(|setting| ["--sysctl", setting]))
             .arg("--")
             .args(priority)
             .arg(&program)
             .args(["serve", SERVER])
-            .args(&ends.server)
+            .args(&self.server)
             .arg("::")
             .args(priority)
             .arg(&program)
-            .args(&ends.client)
+            .args(&self.client)
             .args(["--to", SERVER])
-            .env(CERTIFICATE, ends.certificate)
+            .env(CERTIFICATE, self.certificate)
             .stdin(Stdio::null())
             .stderr(Stdio::inherit())
             .output()
-            .map_err(|error| {
-                io::Error::other(format!(
-                    "{:?} does not start ({error}): set LINKEM to the link emulator",
-                    emulator().get_program()
-                ))
-            })?;
+            .map_err(not_started)?;
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         if !matches!(output.status.code(), Some(0 | LIMIT_REACHED)) {
-            return Err(io::Error::other(format!(
-                "{self}: {}: {text}",
-                output.status
-            )));
+            return Err(io::Error::other(format!("{}: {text}", output.status)));
         }
         let lines = text.lines().filter(|line| line.starts_with(['{', '[']));
         let mut lines: Vec<_> = lines.map(str::to_owned).collect();
@@ -163,8 +155,11 @@ impl Path {
         let up = links.link.into_iter().find(|one| one.dir == "up");
         Ok((lines, up.map(|one| one.link).unwrap_or_default()))
     }
+}
 
-    fn options(&self) -> Vec<String> {
+impl Path {
+    /// Returns the emulator's options for this path.
+    pub(crate) fn options(&self) -> Vec<String> {
         let mut options = vec![
             "--rate".to_owned(),
             format!("{}", (self.rate * 1e6) as u64),
@@ -187,6 +182,30 @@ impl Path {
         }
         options
     }
+}
+
+/// Fails with the emulator's own message unless it can set up a link with `options`.
+pub(crate) fn check(options: &[String]) -> io::Result<()> {
+    let idle = ["--no-hot", "--wait=0", "--", "true", "::", "true"];
+    let output = emulator()
+        .args(options)
+        .args(idle)
+        .output()
+        .map_err(not_started)?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let text = String::from_utf8_lossy(&output.stderr);
+    Err(io::Error::other(
+        text.lines().next().unwrap_or("the emulator failed"),
+    ))
+}
+
+fn not_started(error: io::Error) -> io::Error {
+    io::Error::other(format!(
+        "{:?} does not start ({error}): set LINKEM to the link emulator",
+        emulator().get_program()
+    ))
 }
 
 /// Returns the command that `LINKEM` names, or else one that builds and runs `benches/linkem`.

@@ -143,10 +143,10 @@ pub(crate) fn run(wanted: &Wanted, out: PathBuf, jobs: usize) -> io::Result<()> 
     }
 }
 
-fn in_parallel(
-    tasks: &[Task],
+pub(crate) fn in_parallel<T: Sync>(
+    tasks: &[T],
     jobs: usize,
-    work: impl Fn(&Task) -> io::Result<()> + Sync,
+    work: impl Fn(&T) -> io::Result<()> + Sync,
 ) -> io::Result<()> {
     let next = AtomicUsize::new(0);
     thread::scope(|scope| {
@@ -169,13 +169,14 @@ fn in_parallel(
 
 fn measure(task: &Task, certificate: &Path) -> io::Result<Result> {
     let (client, limit) = client_arguments(&task.work);
-    let (lines, link) = task.path.run(&Ends {
+    let ends = Ends {
         server: server_arguments(&task.work),
         client,
         certificate,
         is_real_time: REAL_TIME.contains(&task.kind),
         limit,
-    })?;
+    };
+    let (lines, link) = ends.run(&task.path.options())?;
     let mut result = Result {
         kind: task.kind.to_owned(),
         path: task.path,
@@ -196,7 +197,7 @@ fn measure(task: &Task, certificate: &Path) -> io::Result<Result> {
 }
 
 /// Returns the goodput in Mbit/s between two seconds, from the server's lines of [`Progress`].
-fn goodput(lines: &[String], from: u64, until: u64) -> io::Result<f64> {
+pub(crate) fn goodput(lines: &[String], from: u64, until: u64) -> io::Result<f64> {
     let received = |second| {
         let mut all = lines
             .iter()
@@ -204,13 +205,14 @@ fn goodput(lines: &[String], from: u64, until: u64) -> io::Result<f64> {
         match all.find(|progress| progress.second == second) {
             Some(progress) if !progress.altered => Ok(progress.received),
             Some(_) => Err(io::Error::other("the content arrived altered")),
+            None if second == 0 => Ok(0),
             None => Err(io::Error::other(format!("no count for second {second}"))),
         }
     };
     Ok((received(until)? - received(from)?) as f64 * 8e-6 / (until - from) as f64)
 }
 
-fn server_arguments(work: &Work) -> Vec<String> {
+pub(crate) fn server_arguments(work: &Work) -> Vec<String> {
     let (stacks, mut arguments) = match work {
         Work::Latency { interval: None, .. } => return vec!["--raft".to_owned()],
         Work::Flows { stacks, .. } => (&stacks[..], Vec::new()),
@@ -229,7 +231,7 @@ fn server_arguments(work: &Work) -> Vec<String> {
 }
 
 /// Returns the client's arguments, and its time limit in seconds.
-fn client_arguments(work: &Work) -> (Vec<String>, u64) {
+pub(crate) fn client_arguments(work: &Work) -> (Vec<String>, u64) {
     match work {
         Work::Flows {
             stacks,
