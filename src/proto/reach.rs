@@ -288,8 +288,12 @@ impl Reach {
     ) -> bool {
         let is_report =
             is_stall_report(packet) && via == Carrier::Socket && !self.routing.is_over_tcp();
+        // An outage tries TCP anyway, and answering the report would shift its timers.
+        if is_report && self.routing.is_in_outage() {
+            return false;
+        }
         if let Some(tcp) = self.routing.tcp.as_mut().filter(|_| is_report) {
-            self.probes.is_due |= tcp.stall.on_report(&cx.is) || self.routing.is_in_outage();
+            self.probes.is_due |= tcp.stall.on_report(&cx.is);
         }
         let (health, is) = (self.health(&cx.is), &cx.is);
         let Some(routes) = &mut self.routing.routes else {
