@@ -20,6 +20,7 @@ use aqueduct_proto::wire::Ecn;
 
 use super::Sim;
 use super::datagram::Datagram;
+use super::recording::{Capacity, SlotQueue};
 
 pub use meter::QueueMeter;
 
@@ -55,6 +56,7 @@ pub struct BottleneckId(pub(super) usize);
 #[derive(Clone, Debug, Default)]
 pub struct Bottleneck {
     rate_bits: Option<u64>,
+    capacity: Option<Capacity>,
     queue_bytes: Option<u64>,
     mark_above: Option<u64>,
     policer: Option<Policer>,
@@ -77,7 +79,20 @@ impl Bottleneck {
     /// Sets the rate in bits per second.
     #[must_use]
     pub fn rate_bits(mut self, bits_per_second: u64) -> Self {
-        self.rate_bits = Some(bits_per_second.max(1));
+        (self.rate_bits, self.capacity) = (Some(bits_per_second.max(1)), None);
+        self
+    }
+
+    /// Replaces the rate by a recording, as
+    /// [`Link::recorded_capacity`](super::Link::recorded_capacity) does. The time at which a
+    /// datagram leaves is fixed when it enters the queue.
+    ///
+    /// # Panics
+    /// Panics unless the times ascend and end after zero.
+    #[must_use]
+    pub fn recorded_capacity(mut self, times: impl IntoIterator<Item = Duration>) -> Self {
+        self.capacity = Some(Capacity::new(times.into_iter().collect()));
+        self.rate_bits = None;
         self
     }
 
@@ -185,6 +200,7 @@ pub(super) struct BottleneckState {
     /// The queued datagrams. The first is being transmitted.
     waiting: VecDeque<Waiting>,
     waiting_bytes: u64,
+    slots: SlotQueue,
     /// When the transmission of the first queued datagram ends.
     done_at: Time,
     /// When the policer's bucket will be full again.
@@ -196,6 +212,8 @@ struct Waiting {
     link: usize,
     datagram: Datagram,
     since: Time,
+    /// When a recorded capacity lets the datagram leave.
+    slot: Option<Time>,
 }
 
 impl BottleneckState {
@@ -206,6 +224,7 @@ impl BottleneckState {
             meter: QueueMeter::new(now),
             waiting: VecDeque::new(),
             waiting_bytes: 0,
+            slots: SlotQueue::default(),
             done_at: now,
             full_at: Time::ZERO,
         }
@@ -229,7 +248,8 @@ impl BottleneckState {
             self.stats.marked += u64::from(datagram.ecn != Some(Ecn::Ce));
             datagram.ecn = Some(Ecn::Ce);
         }
-        if self.config.rate_bits.is_none() && is_idle {
+        let slot = (self.config.capacity.as_ref()).map(|it| self.slots.enqueue(now, it, bytes));
+        if self.config.rate_bits.is_none() && slot.is_none() && is_idle {
             self.count(now, Duration::ZERO, bytes);
             return Admission::Forwarded(datagram);
         }
@@ -238,6 +258,7 @@ impl BottleneckState {
             link,
             datagram,
             since: now,
+            slot,
         });
         if is_idle {
             Admission::Started(self.begin(now))
@@ -267,7 +288,8 @@ impl BottleneckState {
             .front()
             .map_or(0, |first| first.datagram.bytes.len());
         let takes = self.config.serialization(bytes);
-        self.done_at = now + takes;
+        let slot = self.waiting.front().and_then(|first| first.slot);
+        self.done_at = slot.map_or(now + takes, |at| at.max(now));
         self.meter.on_busy(now, self.done_at);
         self.done_at
     }
@@ -312,7 +334,7 @@ impl BottleneckState {
     fn change(&mut self, now: Time, config: Bottleneck) -> Option<Time> {
         let (before, after) = (self.config.rate_bits, config.rate_bits);
         self.config = config;
-        if self.waiting.is_empty() {
+        if self.waiting.front()?.slot.is_some() {
             return None;
         }
         let left = (self.done_at - now).as_nanos();

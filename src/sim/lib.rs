@@ -60,6 +60,7 @@ mod network;
 mod pacer_lock;
 mod queue;
 mod random;
+mod recording;
 pub mod script;
 mod sockets;
 mod tcp;

@@ -5,7 +5,6 @@
 //! refer to the UDP payload and exclude the UDP and IP headers.
 
 mod backlog;
-mod recording;
 mod stats;
 
 use std::time::Duration;
@@ -14,10 +13,10 @@ use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::Ecn;
 
 use self::backlog::Backlog;
-use self::recording::{Capacity, Delays, SlotQueue};
 use super::datagram::Datagram;
 use super::fault::{Corruption, EcnFault, Loss, LossState};
 use super::{BottleneckId, Rng};
+use crate::recording::{Capacity, Delays, SlotQueue};
 
 pub use stats::LinkStats;
 

@@ -1,0 +1,15 @@
+//! Scores a congestion controller on randomly drawn paths in the simulator.
+//!
+//! A [`Kind`] and a seed determine a [`Scenario`], and running it gives a [`Score`]. Connections
+//! have the default configuration, apart from their controller.
+
+mod apps;
+mod capacity;
+mod draw;
+mod scenario;
+mod summary;
+
+pub use capacity::Capacity;
+pub use draw::Kind;
+pub use scenario::{Flow, Load, Scenario, Score};
+pub use summary::Summary;

@@ -1,0 +1,92 @@
+//! Prints the scores of a congestion controller for each kind of path.
+
+use std::num::NonZeroU32;
+use std::sync::Mutex;
+use std::thread;
+
+use aqueduct_judge::{Kind, Score, Summary};
+use aqueduct_proto::congestion::Congestion;
+use clap::{Parser, ValueEnum};
+
+/// Score a congestion controller on randomly drawn paths in the simulator
+#[derive(Parser)]
+struct Arguments {
+    /// The kinds of path [default: all]
+    kinds: Vec<Kind>,
+    /// The controller to score
+    #[arg(long, default_value = "auto")]
+    controller: Controller,
+    /// The number of paths of each kind
+    #[arg(long, default_value = "80")]
+    paths: NonZeroU32,
+    /// The first seed; tune on seeds below the default, and report on the default
+    #[arg(long, default_value_t = 1_000_000)]
+    seed: u32,
+    /// Print each path too
+    #[arg(long)]
+    each: bool,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Controller {
+    Auto,
+    Bbr,
+    Cubic,
+    NewReno,
+}
+
+fn main() {
+    let arguments = Arguments::parse();
+    let kinds = match arguments.kinds.as_slice() {
+        [] => Kind::value_variants(),
+        kinds => kinds,
+    };
+    println!("Each cell has the mean, the worst tenth's limit, and the worst path.");
+    println!("| Kind | Goodput | Fairness | p95 queuing delay, ms | Wasted bytes, % |");
+    println!("|---|--:|--:|--:|--:|");
+    for kind in kinds {
+        let scores = score_all(*kind, &arguments);
+        let values = |measure: fn(&Score) -> f64| scores.iter().map(measure);
+        let cells = [
+            (3, Summary::of_gain(values(|it| it.goodput))),
+            (2, Summary::of_gain(values(|it| it.fairness))),
+            (
+                0,
+                Summary::of_cost(values(|it| it.delay.as_secs_f64() * 1e3)),
+            ),
+            (1, Summary::of_cost(values(|it| it.waste * 100.0))),
+        ];
+        let cells = cells.map(|(digits, Summary { mean, tenth, worst })| {
+            format!("{mean:.digits$}, {tenth:.digits$}, {worst:.digits$}")
+        });
+        println!("| {kind:?} | {} |", cells.join(" | "));
+    }
+}
+
+/// Runs the paths of one kind on all cores.
+fn score_all(kind: Kind, arguments: &Arguments) -> Vec<Score> {
+    let controller = match arguments.controller {
+        Controller::Auto => Congestion::Auto,
+        Controller::Bbr => Congestion::Bbr,
+        Controller::Cubic => Congestion::Cubic,
+        Controller::NewReno => Congestion::NewReno,
+    };
+    let first = u64::from(arguments.seed);
+    let seeds = Mutex::new(first..first + u64::from(arguments.paths.get()));
+    let next = || seeds.lock().expect("no panic under the lock").next();
+    let score = |seed| {
+        let scenario = kind.draw(seed);
+        let score = scenario.run(&controller);
+        if arguments.each {
+            println!("{kind:?} {seed}: {score:.3?} on {}", scenario.label);
+        }
+        score
+    };
+    let work = || std::iter::from_fn(next).map(score).collect::<Vec<_>>();
+    let cores = thread::available_parallelism().map_or(1, usize::from);
+    thread::scope(|scope| {
+        let workers: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
+        let results = workers.into_iter().map(|it| it.join());
+        results.flat_map(|it| it.expect("a valid run")).collect()
+    })
+}

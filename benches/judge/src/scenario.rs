@@ -1,0 +1,175 @@
+//! Runs flows over one bottleneck, and measures them.
+
+use std::time::Duration;
+
+use aqueduct_proto::config::Config;
+use aqueduct_proto::congestion::Congestion;
+use aqueduct_proto::time::Time;
+use aqueduct_sim::{Bottleneck, BottleneckId, ConnectionKey, HostId, Link, Sim};
+
+use crate::apps::{Sink, Source};
+use crate::capacity::Capacity;
+
+/// The fraction of a full datagram that is stream data.
+const PAYLOAD: f64 = 0.978;
+/// Transfers that are incomplete after this time are scored on what has arrived.
+const TRANSFER_MAX: Duration = Duration::from_secs(300);
+
+/// A path and its traffic.
+#[derive(Clone, Debug)]
+pub struct Scenario {
+    /// The seed of the simulation.
+    pub seed: u64,
+    /// The parameters, for people to read.
+    pub label: String,
+    /// The queue that all data passes.
+    pub bottleneck: Bottleneck,
+    /// What the bottleneck can carry.
+    pub capacity: Capacity,
+    /// The fraction of the data that is lost at random after the bottleneck.
+    pub loss: f64,
+    /// The links for data and for ACKs.
+    pub links: [Link; 2],
+    /// The flows, each between its own two hosts.
+    pub flows: Vec<Flow>,
+    /// What each scored flow sends. A competitor sends one endless stream.
+    pub load: Load,
+}
+
+/// The traffic between two hosts.
+#[derive(Clone, Debug, Default)]
+pub struct Flow {
+    /// The controller of a competitor, or `None` for the one that is scored.
+    pub rival: Option<Congestion>,
+    /// The time since the start of the previous flow.
+    pub after: Duration,
+}
+
+/// What a flow sends.
+#[derive(Clone, Copy, Debug)]
+pub enum Load {
+    /// One endless stream.
+    Bulk {
+        /// The time from the last flow's first data until the measurement.
+        warm_up: Duration,
+        /// The length of the measurement.
+        measured: Duration,
+    },
+    /// Streams that start at once, and are measured until the last is complete.
+    Transfers {
+        /// The number of streams.
+        count: u64,
+        /// The size of each.
+        bytes: u64,
+    },
+}
+
+/// The result of a scenario.
+#[derive(Clone, Copy, Debug)]
+pub struct Score {
+    /// The goodput of the scored flows, as a fraction of their equal share of the capacity. The
+    /// capacity excludes headers and random loss.
+    pub goodput: f64,
+    /// The goodput of the slowest flow, as a fraction of the mean of all flows.
+    pub fairness: f64,
+    /// The 95th percentile of a packet's time in the queue.
+    pub delay: Duration,
+    /// The fraction of the scored flows' bytes that neither the data nor random loss required.
+    pub waste: f64,
+    /// The number of packets that overflowed the queue.
+    pub overflowed: u64,
+}
+
+/// A flow that has started.
+struct Running {
+    is_scored: bool,
+    hosts: [HostId; 2],
+    keys: Vec<ConnectionKey>,
+    read_in_warm_up: u64,
+}
+
+impl Running {
+    fn read(&self, sim: &Sim) -> u64 {
+        let peers = self.keys.iter().filter_map(|key| sim.peer(*key));
+        peers.map(|peer| sim.report(peer).read).sum()
+    }
+}
+
+impl Scenario {
+    /// Scores `controller`.
+    pub fn run(&self, controller: &Congestion) -> Score {
+        let mut sim = Sim::new(self.seed);
+        sim.trace_mut().keep(0);
+        let queue = sim.add_bottleneck(self.bottleneck.clone());
+        let start = |flow| self.start(&mut sim, queue, flow, controller);
+        let mut flows: Vec<_> = self.flows.iter().map(start).collect();
+        if let Load::Bulk { warm_up, .. } = self.load {
+            sim.run_until(TRANSFER_MAX, |sim| flows.iter().all(|it| it.read(sim) > 0));
+            sim.run_for(warm_up);
+        }
+        sim.reset_queue_meter(queue);
+        for flow in &mut flows {
+            flow.read_in_warm_up = flow.read(&sim);
+        }
+        let began = sim.now();
+        match self.load {
+            Load::Bulk { measured, .. } => sim.run_for(measured),
+            Load::Transfers { count, bytes } => {
+                let is_done = |sim: &Sim| {
+                    (flows.iter().filter(|it| it.is_scored)).all(|it| it.read(sim) == count * bytes)
+                };
+                while !is_done(&sim) && sim.now() - began < TRANSFER_MAX {
+                    sim.run_for(Duration::from_millis(1));
+                }
+            }
+        }
+        self.score(&sim, queue, &flows, began)
+    }
+
+    fn start(&self, sim: &mut Sim, queue: BottleneckId, flow: &Flow, ours: &Congestion) -> Running {
+        sim.run_for(flow.after);
+        let [from, to] = ["sender", "receiver"].map(|name| sim.add_host(name));
+        sim.link_one_way(from, to, self.links[0].clone().through(queue));
+        sim.link_one_way(to, from, self.links[1].clone());
+        sim.listen(to, Config::new(), || Sink);
+        let config = Config::new().with_congestion(flow.rival.as_ref().unwrap_or(ours).clone());
+        let (count, bytes) = match self.load {
+            Load::Transfers { count, bytes } if flow.rival.is_none() => (count, bytes),
+            _ => (1, u64::MAX),
+        };
+        let connect = |_| sim.connect(from, to, config.clone(), Source(bytes));
+        Running {
+            is_scored: flow.rival.is_none(),
+            hosts: [from, to],
+            keys: (0..count).map(connect).collect(),
+            read_in_warm_up: 0,
+        }
+    }
+
+    fn score(&self, sim: &Sim, queue: BottleneckId, flows: &[Running], began: Time) -> Score {
+        let useful = PAYLOAD * (1.0 - self.loss);
+        let until = |at: Time| self.capacity.bits_until(at - Time::ZERO) / 8.0 * useful;
+        let streams: usize = flows.iter().map(|it| it.keys.len()).sum();
+        let share = (until(sim.now()) - until(began)) / streams as f64;
+        let measured =
+            |it: &Running| (it.read(sim) - it.read_in_warm_up) as f64 / it.keys.len() as f64;
+        let scored = || flows.iter().filter(|it| it.is_scored);
+        let mean = flows.iter().map(measured).sum::<f64>() / flows.len() as f64;
+        let sent = |it: &Running| {
+            let infos = it.keys.iter().filter_map(|key| sim.info(*key));
+            let in_flight = match self.load {
+                Load::Bulk { .. } => infos.map(|it| it.bytes_in_flight).sum(),
+                Load::Transfers { .. } => 0,
+            };
+            sim.link_stats(it.hosts[0], it.hosts[1]).entered_bytes - in_flight
+        };
+        let needed = scored().map(|it| it.read(sim)).sum::<u64>() as f64 / useful;
+        Score {
+            goodput: scored().map(measured).sum::<f64>() / scored().count() as f64 / share,
+            fairness: flows.iter().map(measured).fold(mean, f64::min) / mean.max(1.0),
+            delay: sim.queue_meter(queue).delay_percentile(0.95),
+            waste: (1.0 - needed / scored().map(sent).sum::<u64>() as f64).max(0.0),
+            overflowed: sim.bottleneck_stats(queue).overflowed,
+        }
+    }
+}
