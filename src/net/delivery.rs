@@ -42,6 +42,10 @@ pub(super) fn delivery(
         return Some(Ok(()));
     }
     // After a normal close, the peer can no longer report what its application reads.
-    let ended = state.connection().is_over().then_some(CloseReason::Ended);
-    state.failure().or(ended).map(Err)
+    // The reason for a failure becomes known only in the next flush, which wakes this waiter.
+    let has_ended = state.connection().is_over() && !state.has_failed();
+    state
+        .failure()
+        .or(has_ended.then_some(CloseReason::Ended))
+        .map(Err)
 }

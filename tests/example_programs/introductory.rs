@@ -63,7 +63,7 @@ fn unread_file_gets_no_receipt() {
     });
     drop(stream);
     let output = sender.finish();
-    output.expect_error(1, &address);
+    output.expect_error(1, "ConnectionReset");
     assert_eq!(output.stdout, "");
 }
 
