@@ -17,6 +17,8 @@ use crate::{Pair, ms, secs};
 const ENDLESS: u64 = 1 << 40;
 /// Longer than any backoff.
 const RESUME_MAX: Duration = secs(200);
+/// Rare scenarios that fail if trials or stall reports shift the timers of the route in use.
+const TIMER_SEEDS: [u64; 6] = [3_652, 5_898, 11_708, 25_631, 40_213, 46_757];
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Traffic {
@@ -224,7 +226,7 @@ fn secure() -> Config {
 
 fn compare_pairs(config: &Config) {
     let mut worse = 0;
-    for seed in seeds(1, scenario_count()) {
+    for seed in seeds(1, scenario_count()).chain(TIMER_SEEDS) {
         let scenario = Scenario::random(seed);
         let [shipped, waiting] =
             [Client::Shipped, Client::Waiting].map(|it| scenario.run(config, it));

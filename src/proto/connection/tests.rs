@@ -18,6 +18,8 @@ mod receive_limit;
 mod repair;
 mod scatter_gather;
 mod shutdown;
+#[expect(deprecated, reason = "the deprecated API must keep working")]
+mod single_link;
 mod transfer;
 
 const CLIENT: &str = "192.0.2.1:1000";

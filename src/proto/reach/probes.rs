@@ -85,12 +85,12 @@ impl Probes {
     /// Dropping the flight shifts the timers of the route in use, which trials must not do. So they
     /// are not counted. Their schedule allows only a few for each probe that is.
     pub(super) fn track(&mut self, count: u8, cx: &mut Context<'_>) {
-        let quarters = self.tracked / (TRACKED_MAX / 4);
+        let eighths = self.tracked / (TRACKED_MAX / 8);
         self.tracked = self.tracked.saturating_add(count);
         if self.tracked >= TRACKED_MAX {
             self.tracked = 0;
             (cx.actions).extend([Action::ForgetFlight, Action::RestartCongestion]);
-        } else if !cx.is.has_data && self.tracked / (TRACKED_MAX / 4) > quarters {
+        } else if !cx.is.has_data && self.tracked / (TRACKED_MAX / 8) > eighths {
             cx.actions.push(Action::ForgetFlight);
         }
     }
