@@ -24,12 +24,11 @@ mod window;
 use std::fmt;
 use std::time::Duration;
 
-use crate::time::Time;
+use crate::time::{Nanos, Time};
 use crate::wire::PacketNumber;
 
 pub use algorithm::Algorithm;
 pub use auto::Auto;
-pub(crate) use auto::BBR_RTT_MIN;
 pub use bbr::Bbr;
 pub(crate) use bbr::arithmetic::{float, whole};
 pub use choice::{Congestion, Custom, Setup};
@@ -42,6 +41,15 @@ pub use new_reno::NewReno;
 const INITIAL_BYTES: u64 = 16_000;
 /// The minimum window in datagrams (RFC 9002 s7.2).
 const MIN_DATAGRAMS: u64 = 2;
+/// Below this RTT, a path lies within a data center.
+pub(crate) const DATA_CENTER_RTT: Duration = Duration::from_millis(2);
+/// Below this RTT, a path counts as local. Data reaches the receiver's socket as soon as it is
+/// sent, a pacing timer costs more than it gains, and even a small window gives a high rate.
+pub(crate) const LOCAL_RTT: Nanos = Nanos::of(Duration::from_micros(250));
+/// A shorter delay may come from the scheduling of the hosts, and says nothing about the path.
+pub(crate) const HOST_DELAY: Duration = Duration::from_millis(1);
+/// Nanoseconds in a second.
+const SECOND: u128 = 1_000_000_000;
 
 /// A packet that was just sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]

@@ -107,9 +107,6 @@ pub use stats::info::Info;
 #[doc(hidden)]
 pub use stats::info::Load;
 
-/// Bytes of the base header: a packet's size without its payload, ACK block and options.
-const HEADER_BYTES: usize = 32;
-
 /// The kernel's initial congestion window in bytes (RFC 6928).
 const TCP_CWND_MIN: u64 = 14_600;
 

@@ -56,6 +56,7 @@ pub use builder::PacketBuilder;
 pub use decode::{Glance, decode, glance, quoted};
 pub(crate) use decode::{decode_data, payload};
 pub use handshake::{Opening, Options};
+pub(crate) use layout::BASE_LEN;
 pub use layout::Kind;
 pub use packet::{Body, Data, Flags, Packet, PathMessage, ProbeKind, VERSION};
 pub use packet_run::{PlainData, Succession};

@@ -14,6 +14,7 @@ mod harness;
 mod harness_checks;
 mod interruption;
 mod new_reno;
+mod queue_bound;
 mod random_loss;
 mod reference;
 mod reference_windows;

@@ -226,3 +226,16 @@ fn fec_packets_do_not_overload_a_saturated_path() {
         );
     }
 }
+
+/// The link pauses for 300 ms in every 3 s, so its pauses set the tail latency.
+#[test]
+fn fec_rests_while_more_packets_are_late_than_lost() {
+    let mut run = Run::new(200, 20, 0.01);
+    let steady = run.run();
+    run.bottleneck = run.bottleneck.recorded_capacity((300..3_000).map(ms));
+    let pausing = run.run();
+    assert!(
+        pausing.overhead() < steady.overhead() / 2.0,
+        "{pausing:?}, {steady:?}"
+    );
+}

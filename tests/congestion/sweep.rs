@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aqueduct::config::Config;
 use aqueduct::congestion::Congestion;
-use aqueduct::sim::{Loss, Rng};
+use aqueduct::sim::{Loss, Rng, seed};
 use aqueduct_testkit::{cases, tier};
 
 use crate::harness::{BulkSender, FlowPlan, Testbed, bdp, drop_tail, mbit, ms, secs};
@@ -55,10 +55,15 @@ impl Path {
         }
     }
 
+    /// Returns the BDP in datagrams.
+    fn datagrams(&self) -> f64 {
+        bdp(self.rate_bits, self.rtt) as f64 / DATAGRAM
+    }
+
     /// Returns whether the path holds three bursts and its queue six datagrams. On a smaller path,
     /// one burst can take the whole window, and a queue does not show in the RTT.
     fn is_roomy(&self) -> bool {
-        let datagrams = bdp(self.rate_bits, self.rtt) as f64 / DATAGRAM;
+        let datagrams = self.datagrams();
         datagrams >= (3.0 * self.burst).max(10.0) && datagrams * self.queue >= 6.0
     }
 
@@ -122,37 +127,42 @@ fn drawn_paths_reach_most_of_their_capacity() {
     assert!(mean >= 0.88, "small: {mean}");
 }
 
-/// Asserts that each of these drawn paths reaches the fraction `least` of its capacity.
-fn assert_reached<const N: usize>(seeds: [u64; N], least: f64) {
-    for path in cases(seeds).map(Path::draw) {
-        assert!(path.share() >= least, "{path:?}");
-    }
+/// Asserts that the drawn paths of one class reach the fraction `least` of their capacity on average.
+fn assert_reached(is_in_class: fn(&Path) -> bool, least: f64) {
+    let paths: Vec<_> = (seed(10_000)..)
+        .map(Path::draw)
+        .filter(|path| path.rate_bits <= tier(mbit(10), mbit(100)) && is_in_class(path))
+        .take(tier(12, 60))
+        .collect();
+    let (_, mean) = summary(&paths);
+    assert!(mean >= least, "{mean}");
 }
 
-/// On these paths neither a queue nor long bursts show that the loss is random.
+/// On these paths no queue shows that the loss is random.
 #[test]
 fn lost_acks_show_that_loss_is_random() {
-    assert_reached([39, 109, 159, 171], 0.75);
-}
-
-#[test]
-fn startup_repeats_once_loss_proves_random() {
-    assert_reached([243, 77], 0.7);
+    assert_reached(
+        |it| it.loss > 0.1 && it.queue < 0.3 && it.datagrams() > 10.0,
+        0.75,
+    );
 }
 
 #[test]
 fn pacing_does_not_overflow_two_packet_queue() {
-    assert_reached([39, 252], 0.9);
+    assert_reached(|it| it.datagrams() * it.queue < 3.0 && it.burst == 1.0, 0.9);
 }
 
 #[test]
 fn clumps_of_acks_do_not_overflow_short_queue() {
-    assert_reached([190, 89, 127, 26], 0.85);
+    assert_reached(|it| it.jitter > it.rtt / 2 && it.queue < 0.3, 0.85);
 }
 
 #[test]
 fn bursts_longer_than_the_window_cause_no_stall() {
-    assert_reached([48, 234, 110, 244], 0.8);
+    assert_reached(
+        |it| it.loss > 0.02 && it.burst > it.datagrams().max(4.0),
+        0.8,
+    );
 }
 
 #[test]

@@ -6,8 +6,9 @@ use std::time::Duration;
 use aqueduct::Config;
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::apps::{Ending, Transfer};
-use aqueduct::sim::{Bottleneck, ConnectionKey, Fate, Link, Loss, Sim, seed};
-use aqueduct_testkit::cases;
+use aqueduct::sim::{Bottleneck, ConnectionKey, Fate, Link, Loss, Sim, seed, seeds};
+use aqueduct_judge::Summary;
+use aqueduct_testkit::{cases, tier};
 
 use crate::keys::Keys;
 use crate::path::{LIMIT, Path, RTT};
@@ -55,6 +56,12 @@ fn upload(path: &mut Path, configs: [Config; 2], count: u64, bytes: u64) -> (f64
     (sent, seconds)
 }
 
+/// Returns the mean result of `run` over `count` seeds.
+fn mean(count: u64, run: impl Fn(u64) -> f64) -> f64 {
+    let seeds = seeds(1, count).inspect(|seed| println!("seed {seed}"));
+    Summary::of_cost(seeds.map(run)).mean
+}
+
 /// The limits are what kernel CUBIC sent on the same emulated paths, rounded down. Without the shared
 /// pacer, each case exceeds its limit by more than a fifth.
 #[test]
@@ -65,10 +72,13 @@ fn many_connections_send_less_than_tcp() {
         ([10_000_000, 30_000, 100, 50_000], 1.65),
     ]) {
         for (configs, overhead) in [(plaintext(), 1.2), (Keys::new().configs(), 1.35)] {
-            let mut path = Path::over(seed(1), throttled(rate, queue));
-            let (sent, seconds) = upload(&mut path, configs, count, bytes);
-            assert!(sent < tcp);
-            assert!(seconds < overhead * (count * bytes * 8) as f64 / rate as f64);
+            let sent = mean(tier(3, 40), |seed| {
+                let mut path = Path::over(seed, throttled(rate, queue));
+                let (sent, seconds) = upload(&mut path, configs.clone(), count, bytes);
+                assert!(seconds < overhead * (count * bytes * 8) as f64 / rate as f64);
+                sent
+            });
+            assert!(sent < tcp, "{sent}");
         }
     }
 }
@@ -87,15 +97,28 @@ fn deep_queue_causes_few_needless_retransmissions() {
 #[test]
 fn random_loss_does_not_slow_many_connections() {
     let link = throttled(100_000_000, 1_000_000).loss(Loss::random(0.05));
-    let (_, seconds) = upload(&mut Path::over(seed(1), link), plaintext(), 100, 50_000);
-    assert!(seconds < 1.0);
+    let run = |seed| {
+        upload(
+            &mut Path::over(seed, link.clone()),
+            plaintext(),
+            100,
+            50_000,
+        )
+        .1
+    };
+    assert!(mean(tier(5, 40), run) < 1.0);
 }
 
 /// Fifty CUBIC flows of other hosts keep the queue full, so the loss stays however little the
 /// uploads send. An equal share per flow would take 8 s.
 #[test]
 fn other_traffic_cannot_starve_many_connections() {
-    let mut path = Path::new(seed(1));
+    let seconds = mean(tier(12, 40), time_beside_other_traffic);
+    assert!(seconds < 16.0, "{seconds}");
+}
+
+fn time_beside_other_traffic(seed: u64) -> f64 {
+    let mut path = Path::new(seed);
     let sim = &mut path.sim;
     let shared = sim.add_bottleneck(Bottleneck::new().rate_bits(5_000_000).queue_bytes(30_000));
     sim.change_link(path.client, path.server, |link| link.through(shared));
@@ -109,8 +132,7 @@ fn other_traffic_cannot_starve_many_connections() {
         sim.connect(other, sink, config, Transfer::send(1 << 40));
     }
     sim.run_for(Duration::from_secs(3));
-    let (_, seconds) = upload(&mut path, plaintext(), 100, 30_000);
-    assert!(seconds < 16.0);
+    upload(&mut path, plaintext(), 100, 30_000).1
 }
 
 /// One ticket for each upload takes 2 s to serve.

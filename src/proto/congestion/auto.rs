@@ -6,14 +6,9 @@
 //!
 //! `recovery/lossy_path.rs` switches to BBR later if a low-RTT path proves lossy.
 
-use std::time::Duration;
-
 use serde::{Deserialize, Serialize};
 
-use super::{AckSample, Cubic, Setup};
-
-/// BBR is chosen if the path's RTT is at least this, and CUBIC if it is lower.
-pub(crate) const BBR_RTT_MIN: Duration = Duration::from_millis(2);
+use super::{AckSample, Cubic, DATA_CENTER_RTT, Setup};
 
 /// A controller that runs CUBIC until the choice between CUBIC and BBR is made.
 ///
@@ -35,7 +30,7 @@ impl Auto {
 
     /// Returns whether the path calls for BBR, or `None` if `sample` has no RTT.
     pub(super) fn prefers_bbr(sample: &AckSample) -> Option<bool> {
-        Some(sample.rtt?.min(sample.min_rtt) >= BBR_RTT_MIN)
+        Some(sample.rtt?.min(sample.min_rtt) >= DATA_CENTER_RTT)
     }
 }
 

@@ -48,7 +48,8 @@
 //! `Congestion::Auto` also measures the path's jitter (`delay`) and random loss (`random_loss`).
 //! The BDP then includes the jitter, the bandwidth includes the packets lost at random, and the
 //! window outlasts a burst of loss. It paces single packets on a slow path that has lost some, and
-//! leaves more headroom while other flows fill the queue (`control`).
+//! leaves more headroom while other flows fill the queue (`control`). It bounds the queue that it
+//! builds by itself (`queue_bound`).
 
 mod ack_loss;
 pub(super) mod arithmetic;
@@ -63,6 +64,7 @@ mod max_bw;
 mod min_rtt;
 mod probe_bw;
 mod probe_rtt;
+mod queue_bound;
 mod random_loss;
 mod rounds;
 mod short_term;
@@ -91,7 +93,8 @@ use max_bw::MaxBwFilter;
 use min_rtt::MinRtt;
 use probe_bw::Cycle;
 use probe_rtt::ProbeRtt;
-use random_loss::{DATA_CENTER_RTT, RandomLoss, RoundEnd};
+use queue_bound::{Model, QueueBound};
+use random_loss::{RandomLoss, RoundEnd};
 use rounds::Rounds;
 use short_term::ShortTerm;
 use undo::Undo;
@@ -103,11 +106,9 @@ const NOISE: u64 = 10;
 /// The highest loss rate that can be treated as random, in thousandths. If the configured or
 /// measured rate of random loss is higher, that rate is the limit instead.
 const NOISE_MAX: u64 = 100;
-/// The most by which the tolerated loss exceeds the measured random loss, in thousandths.
+/// The most by which the tolerated loss exceeds the measured random loss, in thousandths. A
+/// bandwidth probe may add as much again.
 const NOISE_MARGIN_MAX: u64 = 30;
-/// The most that a bandwidth probe may add to the loss that is tolerated by measurement, in
-/// thousandths.
-const PROBE_MARGIN_MAX: u64 = 50;
 /// A queue is deep if the RTT exceeds this percentage of the connection's minimum RTT.
 const DEEP_RTT: u32 = 250;
 
@@ -133,6 +134,8 @@ pub struct Bbr {
     random_loss: Option<Box<RandomLoss>>,
     /// Measures the path's jitter. It is `None` if all delay above the minimum RTT is a queue.
     delay: Option<Box<Delay>>,
+    /// It is `None` if only the window bounds the queue.
+    queue_bound: Option<Box<QueueBound>>,
     /// Bytes that may be in flight in addition to `cwnd`, to outlast a burst of random loss.
     burst_allowance: u64,
     by_the_draft: bool,
@@ -154,7 +157,6 @@ pub struct Bbr {
     /// losses prove spurious.
     before_event: Option<Undo>,
     drain_start_round: u64,
-    has_repeated_startup: bool,
     /// Whether the queue is so long that the window's gain alone leaves other flows their share.
     is_queue_deep: bool,
     /// Whether the last round trip of loss counting ended in ProbeBW's Down phase. If so, the
@@ -280,6 +282,7 @@ impl Bbr {
             noise,
             random_loss: None,
             delay: None,
+            queue_bound: None,
             burst_allowance: 0,
             by_the_draft: false,
             random: Random::new(setup.seed),
@@ -298,7 +301,6 @@ impl Bbr {
             undo: Undo::default(),
             before_event: None,
             drain_start_round: 0,
-            has_repeated_startup: false,
             is_queue_deep: false,
             was_draining: false,
             bw: 0,
@@ -313,11 +315,13 @@ impl Bbr {
         }
     }
 
-    /// Creates a controller that also tolerates the random loss and the jitter that it measures.
+    /// Creates a controller that also tolerates the random loss and the jitter that it measures,
+    /// and bounds its own queue.
     pub(crate) fn adaptive(setup: Setup) -> Self {
         Bbr {
             random_loss: Some(Box::default()),
             delay: Some(Box::default()),
+            queue_bound: Some(Box::default()),
             ..Bbr::new(setup)
         }
     }
@@ -352,8 +356,52 @@ impl Bbr {
             rs.rate = random_loss.gross_rate(&rs);
         }
         self.is_queue_deep = sample.srtt > sample.min_rtt.saturating_mul(DEEP_RTT) / 100;
+        self.renew_min_rtt(sample);
         self.update_model_and_state(&rs);
+        self.bound_queue(&rs);
         self.update_control_parameters(&rs);
+    }
+
+    /// Uses the connection's minimum RTT, which includes the handshake. Flows that start together
+    /// would otherwise take each other's first flights for the path's delay. A drain that comes
+    /// close to that minimum has done the work of ProbeRTT.
+    fn renew_min_rtt(&mut self, sample: &AckSample) {
+        let (Some(bound), Some(rtt)) = (&self.queue_bound, sample.rtt) else {
+            return;
+        };
+        match self.min_rtt.min_rtt() {
+            None => self.min_rtt.set(sample.now, sample.min_rtt),
+            Some(min) if bound.has_room() && rtt - rtt / 5 <= sample.min_rtt => {
+                self.min_rtt.set(sample.now, min.min(rtt));
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// Updates the queue bound. Startup is exempt, because it would take the limit for a full pipe.
+    fn bound_queue(&mut self, rs: &Rs) {
+        let min_cwnd = self.min_pipe_cwnd();
+        let min_rtt = self
+            .min_rtt
+            .min_rtt()
+            .filter(|_| self.full_pipe.full_bw_reached);
+        let (Some(bound), Some(delay), Some(min_rtt)) =
+            (&mut self.queue_bound, &self.delay, min_rtt)
+        else {
+            return;
+        };
+        if self.rounds.round_start {
+            bound.on_round();
+        }
+        let model = Model {
+            min_rtt,
+            base_rtt: delay.base_rtt(min_rtt),
+            mtu: self.mtu,
+            min_cwnd,
+        };
+        if let Some(longer) = bound.on_ack(rs, model) {
+            self.min_rtt.set(rs.now, longer);
+        }
     }
 
     /// Updates the path model and the state machine (`UpdateModelAndState`).
@@ -420,10 +468,8 @@ impl Bbr {
     /// path, what looks like jitter may be a standing queue, and is left out.
     fn base_rtt(&self) -> Option<Duration> {
         let min_rtt = self.min_rtt.min_rtt()?;
-        // Without random loss, a bound on the data in flight shows that a queue has overflowed.
-        let has_overflowed = |loss: &RandomLoss| !loss.is_lossy() && self.long_term.is_bounded();
         let random_loss = self.random_loss.as_deref();
-        let is_congested = random_loss.is_some_and(|it| it.is_congested() || has_overflowed(it));
+        let is_congested = random_loss.is_some_and(RandomLoss::is_congested);
         let delay = self
             .delay
             .as_ref()
@@ -527,7 +573,7 @@ impl Bbr {
         }
         let background = self.losses.background_per_mille().min(NOISE_MAX);
         let fixed = self.noise.max(background);
-        let measured = self.noise() + self.noise().min(PROBE_MARGIN_MAX);
+        let measured = self.noise() + self.noise().min(NOISE_MARGIN_MAX);
         (LOSS_THRESH + background).max(2 * fixed).max(measured)
     }
 
@@ -607,7 +653,8 @@ impl Controller for Bbr {
     }
 
     fn cwnd(&self) -> u64 {
-        self.cwnd.saturating_add(self.burst_allowance)
+        let cwnd = self.cwnd.saturating_add(self.burst_allowance);
+        (self.queue_bound.as_ref()).map_or(cwnd, |it| cwnd.min(it.limit()))
     }
 
     fn pacing_rate(&self, srtt: Duration) -> u64 {

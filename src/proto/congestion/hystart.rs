@@ -18,6 +18,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::AckSample;
+use crate::congestion::HOST_DELAY;
 use run::Run;
 
 /// The lower bound on the RTT increase that is needed to start conservative slow start
@@ -40,8 +41,6 @@ const SAMPLES_MIN: u32 = 8;
 const CONSERVATIVE_DIVISOR: u64 = 4;
 /// The round trips spent in conservative slow start, including the partial first one (CSS_ROUNDS).
 const CONSERVATIVE_ROUNDS: u32 = 5;
-/// HyStart++ is off below this RTT, where host scheduling noise is as large as [`GROWTH_MIN`].
-const SRTT_MIN: Duration = Duration::from_millis(1);
 
 /// Monitors the RTT during the first slow start.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -99,7 +98,7 @@ impl HyStart {
 
     /// Returns whether the RTT is long enough to distinguish a queue from host scheduling noise.
     pub(super) fn is_applicable(sample: &AckSample) -> bool {
-        sample.srtt >= SRTT_MIN
+        sample.srtt >= HOST_DELAY
     }
 
     /// Processes an ACK in slow start, for which [`HyStart::is_applicable`] must be true.

@@ -13,11 +13,11 @@ pub(crate) use self::fast::HELLO_BYTES_MAX;
 use self::fast::Hello;
 use self::handshake::Handshaking;
 use self::protection::{Protection, Refusal};
-use super::{Connection, HEADER_BYTES, Phase};
+use super::{Connection, Phase};
 use crate::crypto::{PeerKey, TAG_BYTES};
 use crate::error::{CloseReason, SecureError};
 use crate::time::{Time, Timer};
-use crate::wire::{self, Batch, Body, Meta, Packet, Succession};
+use crate::wire::{self, BASE_LEN, Batch, Body, Meta, Packet, Succession};
 
 #[derive(Debug, Default)]
 pub(super) struct Secure {
@@ -201,7 +201,7 @@ impl Connection {
 
     /// Returns the bytes of a packet besides its payload, ACK block and options.
     pub(super) fn overhead(&self) -> usize {
-        HEADER_BYTES + if self.is_secure() { TAG_BYTES } else { 0 }
+        BASE_LEN + if self.is_secure() { TAG_BYTES } else { 0 }
     }
 }
 

@@ -1,14 +1,10 @@
 //! Decides whether the congestion window and the pacer allow a packet, and sets the pacing rate.
 
-use std::time::Duration;
-
 use super::{Admission, Recovery, SendClass};
-use crate::congestion::Controller;
+use crate::congestion::{Controller, LOCAL_RTT};
 use crate::limits::BURST_SEGMENTS;
-use crate::time::{Nanos, Time};
+use crate::time::Time;
 
-/// Pacing is off below this RTT, where a timer would cost more than it gains.
-const PACED_RTT_MIN: Nanos = Nanos::of(Duration::from_micros(250));
 /// A path's first flights last until it has delivered this many bytes. They are paced faster than
 /// the controller asks, because no rate is known yet and a short transfer consists only of these
 /// flights. Spreading each flight over half an RTT would delay it by that much.
@@ -80,7 +76,7 @@ impl Recovery {
 
     #[inline(always)]
     pub(super) fn update_pacing(&mut self, now: Time) {
-        let is_paced = self.rtt.smoothed_nanos() >= Some(PACED_RTT_MIN);
+        let is_paced = self.rtt.smoothed_nanos() >= Some(LOCAL_RTT);
         let is_exempt = self.is_low_rtt && self.setup.max_burst_segments >= BURST_SEGMENTS;
         let spreading = self.rtt.spreading().filter(|_| is_paced && !is_exempt);
         let rate = spreading.map_or(0, |rtt| match self.controller.pacing_rate(rtt) {
@@ -89,7 +85,5 @@ impl Recovery {
         });
         self.pacer.set_rate(now, rate);
         self.pacer.set_quantum(self.controller.send_quantum());
-        self.pacer
-            .set_avoids_bursts(self.controller.avoids_bursts());
     }
 }

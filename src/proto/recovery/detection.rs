@@ -6,7 +6,7 @@ use super::period::RecoveryPeriod;
 use super::sent_packets::{Oldest, Resolved};
 use super::types::Contents;
 use super::types::Outcome;
-use crate::congestion::{BBR_RTT_MIN, Cause, Congested, Congestion, Controller, LostPacket};
+use crate::congestion::{Cause, Congested, Congestion, Controller, DATA_CENTER_RTT, LostPacket};
 use crate::limits::{DATAGRAM_FLOOR, DATAGRAM_MIN};
 use crate::time::{Deadline, Time, Timer};
 use crate::trace::Event;
@@ -103,7 +103,7 @@ impl Recovery {
     /// probe timeout in a row. Without evidence of such loss, the first timeouts are left to show
     /// congestion.
     fn may_be_in_burst(&self, count: u32) -> bool {
-        let is_far = self.rtt.min_rtt() >= Some(BBR_RTT_MIN);
+        let is_far = self.rtt.min_rtt() >= Some(DATA_CENTER_RTT);
         let is_auto = matches!(self.choice, Congestion::Auto) && is_far;
         let is_likely = self.controller.is_path_lossy() || is_auto && count >= STALLED_TIMEOUTS;
         is_likely && self.is_window_full() && !self.is_path_full()

@@ -29,6 +29,8 @@ pub(super) struct LossRate {
     /// Packets without data, which on a lossy path are nearly all FEC repair packets.
     repairs: Counts,
     since_loss: u16,
+    /// The RTT samples that took longer than a retransmission would on a steady path.
+    late: u16,
     /// The packets that the path cache has not been told about.
     unshared: Counts,
     shares_at: Time,
@@ -120,6 +122,12 @@ impl LossRate {
         self.unshared.lost /= 2;
     }
 
+    /// Counts an RTT sample above twice the minimum. The limit lets the losses outweigh a queue
+    /// soon after it is gone.
+    pub(super) fn on_late(&mut self) {
+        self.late = (self.late + 1).min(self.all.lost * 2);
+    }
+
     /// Removes a loss that has proved spurious.
     pub(super) fn on_spurious(&mut self) {
         self.all.lost = self.all.lost.saturating_sub(1);
@@ -135,6 +143,7 @@ impl LossRate {
                 (self.repairs.lost + lost, self.repairs.packets + 1);
         }
         if self.all.packets >= MEMORY {
+            self.late /= 2;
             for counts in [&mut self.all, &mut self.repairs] {
                 (counts.lost, counts.packets) = (counts.lost / 2, counts.packets / 2);
             }
@@ -144,7 +153,8 @@ impl LossRate {
     /// Returns the estimated loss rate, or `None` if there is no recent loss that FEC could
     /// recover.
     pub(super) fn get(&self) -> Option<f64> {
-        if self.all.lost == 0 {
+        // If more packets are late than lost, repairing the losses hardly shortens the tail.
+        if self.all.lost <= self.late {
             return None;
         }
         let rate = self.all.rate();

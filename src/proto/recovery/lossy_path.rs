@@ -1,14 +1,9 @@
 //! Switches `Congestion::Auto` from CUBIC to BBR when a low-RTT path keeps losing packets without a
 //! queue.
 
-use std::time::Duration;
-
 use super::Recovery;
-use crate::congestion::{Algorithm, Bbr, Congestion};
+use crate::congestion::{Algorithm, Bbr, Congestion, LOCAL_RTT};
 
-/// `Congestion::Auto` does not switch to BBR below this RTT, where CUBIC reaches a high rate even
-/// with the small window that random loss allows.
-const RTT_MIN: Duration = Duration::from_micros(250);
 /// The random-loss score at which BBR replaces CUBIC. Each recovery period that starts without
 /// queueing delay adds one to the score.
 const SCORE_MAX: u8 = 16;
@@ -31,10 +26,11 @@ impl Recovery {
         // When many senders overload one link (incast), even the minimum RTT includes a full queue.
         // The RTT then cannot reveal the queue, so use the loss rate.
         let is_overloaded = self.counts.lost > self.counts.sent / 12;
-        self.lossy_score = match min_rtt >= RTT_MIN && srtt < min_rtt * 6 / 5 && !is_overloaded {
-            true => self.lossy_score + 1,
-            false => self.lossy_score.saturating_sub(QUEUE_PENALTY),
-        };
+        self.lossy_score =
+            match min_rtt >= LOCAL_RTT.duration() && srtt < min_rtt * 6 / 5 && !is_overloaded {
+                true => self.lossy_score + 1,
+                false => self.lossy_score.saturating_sub(QUEUE_PENALTY),
+            };
         if self.lossy_score == SCORE_MAX {
             self.controller = Algorithm::Bbr(Box::new(Bbr::adaptive(self.setup)));
             (self.lossy_score, self.reduction) = (0, None);

@@ -4,6 +4,7 @@
 //! | prefix, 8 bytes | length, 16 bits | packet | length, 16 bits | packet | ...
 //! ```
 
+use super::layout::BASE_LEN;
 use super::steering_byte;
 use crate::limits::TCP_PACKET_MAX;
 
@@ -13,8 +14,6 @@ pub const PREFIX: [u8; 8] = *b"\x89AQDCT\n\x01";
 pub const STEERING_BYTES: usize = PREFIX.len() + LENGTH_BYTES + 48;
 
 const LENGTH_BYTES: usize = 2;
-/// The size of the base header.
-const PACKET_MIN: usize = 32;
 
 /// Why a byte stream is not a sequence of packets. Nothing after the error can be used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -111,7 +110,7 @@ fn match_prefix(prefix: &[u8], bytes: &[u8]) -> Result<usize, FramingError> {
 fn frame_len(start: &[u8]) -> Result<Option<usize>, FramingError> {
     match start.first_chunk().copied().map(u16::from_be_bytes) {
         None => Ok(None),
-        Some(len) if (PACKET_MIN..=TCP_PACKET_MAX).contains(&len.into()) => {
+        Some(len) if (BASE_LEN..=TCP_PACKET_MAX).contains(&len.into()) => {
             Ok(Some(LENGTH_BYTES + usize::from(len)))
         }
         Some(len) => Err(FramingError::Length(len)),
@@ -133,7 +132,7 @@ mod tests {
 
     #[test]
     fn packets_survive_any_segmentation() {
-        let sizes = [PACKET_MIN, 1_200, TCP_PACKET_MAX, 33];
+        let sizes = [BASE_LEN, 1_200, TCP_PACKET_MAX, 33];
         let packets = sizes.map(|len| Vec::from_iter((0..=250).cycle().skip(len).take(len)));
         let mut stream = PREFIX.to_vec();
         packets.iter().for_each(|it| encode(it, &mut stream));

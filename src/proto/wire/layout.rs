@@ -1,7 +1,7 @@
 //! The field offsets and constants shared by decoder and builder (docs/WIRE.md, "Base header").
 
 /// The size of the base header in bytes.
-pub(super) const BASE_LEN: usize = 32;
+pub(crate) const BASE_LEN: usize = 32;
 /// Length of the base header in the units of `header_words`.
 pub(super) const BASE_WORDS: u8 = 8;
 /// The unit of `header_words`, in bytes.

@@ -9,10 +9,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::arithmetic::float;
-use super::tally::Tally;
+use super::tally::{MEMORY_PACKETS, Tally};
 
-/// The estimate remembers this many ACKs.
-const MEMORY: f64 = 1_024.0;
 /// A longer gap is an outage or an overflowing socket buffer, and counts as this many ACKs.
 const GAP_MAX: u64 = 32;
 /// Fewer gaps than this are no evidence.
@@ -40,7 +38,7 @@ impl AckLoss {
             return;
         };
         if missing == 0 && self.tally.lost == 0.0 {
-            self.tally.all = (self.tally.all + 1.0).min(MEMORY);
+            self.tally.all = (self.tally.all + 1.0).min(MEMORY_PACKETS);
             return;
         }
         let lost = float(missing.min(GAP_MAX));
@@ -51,7 +49,7 @@ impl AckLoss {
             bursts: lost.min(1.0),
             ..Tally::default()
         };
-        self.tally.add(gap, MEMORY);
+        self.tally.add(gap, MEMORY_PACKETS);
     }
 
     /// Returns the fraction of ACKs that were lost, or 0 if too few were lost to tell.

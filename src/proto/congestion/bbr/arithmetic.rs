@@ -1,11 +1,9 @@
 //! Saturating integer arithmetic on rates, durations and fractions, and a small RNG.
 
+use crate::congestion::SECOND;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-
-/// Nanoseconds in a second.
-const SECOND: u128 = 1_000_000_000;
 
 /// The value of a bound that is not set.
 pub(super) const UNBOUNDED: u64 = u64::MAX;

@@ -2,7 +2,6 @@
 
 use super::arithmetic::{UNBOUNDED, bytes_in, percent, rate_of};
 use super::probe_rtt::PROBE_RTT_CWND_GAIN;
-use super::random_loss::DATA_CENTER_RTT;
 use super::{Bbr, Rs, State};
 
 use std::time::Duration;
@@ -14,10 +13,6 @@ const PACING_MARGIN: u64 = 99;
 const NOMINAL_RTT: Duration = Duration::from_millis(1);
 /// A send quantum is the bytes sent in this time at the pacing rate.
 const QUANTUM_TIME: Duration = Duration::from_millis(1);
-/// Behind a short queue, that time is this fraction of the minimum RTT, but at least the minimum
-/// below. A quantum then takes a third of a queue of 0.1 BDP.
-const SHORT_QUEUE_QUANTA: u32 = 32;
-const QUANTUM_TIME_MIN: Duration = Duration::from_micros(250);
 /// The largest send quantum in bytes.
 const QUANTUM_MAX: u64 = 64 << 10;
 const QUANTUM_DATAGRAMS_MIN: u64 = 2;
@@ -28,9 +23,6 @@ const OFFLOAD_QUANTA: u64 = 3;
 const MIN_PIPE_DATAGRAMS: u64 = 4;
 /// The pacing gain of Startup in percent. It sends a window of twice the BDP in half an RTT.
 const STARTUP_PACING_GAIN: u64 = 400;
-/// The pacing gain of Up in percent on a lossy path that has shown no queue. Bursts of loss would
-/// hide the growth from the usual gain.
-const LOSSY_PROBE_GAIN: u64 = 150;
 /// Extra datagrams in flight during ProbeBW's Up phase, without which a path with a small BDP could
 /// not be probed.
 const PROBE_DATAGRAMS: u64 = 2;
@@ -81,9 +73,10 @@ impl Bbr {
     /// would not reduce the bytes in flight, which the window bounds. It would only delay each
     /// round's last packets by a quarter of an RTT.
     fn pacing_gain(&self) -> u64 {
-        let may_be_underused = (self.random_loss.as_ref()).is_some_and(|it| it.may_be_underused());
+        let has_room = self.queue_bound.as_ref().is_some_and(|it| it.has_room());
         match self.state {
-            State::ProbeBwUp if may_be_underused => LOSSY_PROBE_GAIN,
+            // The whole window may be sent in one RTT, without waiting for the next probe.
+            state if has_room && state.is_probe_bw() => state.cwnd_gain(),
             State::Startup if !self.by_the_draft => STARTUP_PACING_GAIN,
             State::ProbeBwCruise if self.cycle.is_draining_queue() => {
                 State::ProbeBwDown.pacing_gain()
@@ -117,22 +110,9 @@ impl Bbr {
     /// Sets the send quantum from the pacing rate (`SetSendQuantum`).
     fn set_send_quantum(&mut self, rs: &Rs) {
         let rate = self.pacing_rate.unwrap_or(0);
-        let time = match self.min_rtt.min_rtt().filter(|_| self.avoids_bursts()) {
-            Some(rtt) => (rtt / SHORT_QUEUE_QUANTA).clamp(QUANTUM_TIME_MIN, QUANTUM_TIME),
-            None => QUANTUM_TIME,
-        };
-        self.send_quantum = bytes_in(rate, time)
+        self.send_quantum = bytes_in(rate, QUANTUM_TIME)
             .min(QUANTUM_MAX)
             .max(self.quantum_datagrams_min(rs) * self.mtu);
-    }
-
-    /// Returns whether a probe has overflowed a queue that is not deep. Jitter releases ACKs in
-    /// clumps, and the bursts that follow them would overflow it far below the path's rate.
-    pub(in crate::congestion) fn avoids_bursts(&self) -> bool {
-        self.long_term.is_bounded()
-            && !self.is_queue_deep
-            && self.random_loss.is_some()
-            && self.min_rtt.min_rtt() >= Some(DATA_CENTER_RTT)
     }
 
     /// Returns the fewest datagrams in a send quantum. Once the path has lost packets, a bulk
@@ -214,12 +194,14 @@ impl Bbr {
     /// Returns whether a short queue has overflowed before and is filling again, as it does beside
     /// a loss-based flow. The link is then busy without an allowance for ACK aggregation.
     fn shares_full_queue(&self) -> bool {
-        let has_queue = self.cycle.has_competitor() || self.has_lasting_queue();
-        has_queue && !self.is_queue_deep && self.long_term.is_bounded() && !self.is_path_lossy()
+        self.has_lasting_queue()
+            && !self.is_queue_deep
+            && self.long_term.is_bounded()
+            && !self.is_path_lossy()
     }
 
     /// Returns whether the mean RTT of the last round trip shows a queue, beyond the jitter.
-    pub(super) fn has_lasting_queue(&self) -> bool {
+    fn has_lasting_queue(&self) -> bool {
         let measured = self.delay.as_ref().zip(self.min_rtt.min_rtt());
         measured.is_some_and(|(delay, min_rtt)| delay.has_queue(min_rtt))
     }

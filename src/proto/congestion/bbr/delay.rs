@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::Rs;
 use super::arithmetic::bytes_in;
 use super::probe_bw::is_queued;
+use crate::congestion::HOST_DELAY;
 use crate::time::Time;
 
 /// A mean covers whole round trips, and at least this many RTT samples.
@@ -23,14 +24,10 @@ const SAMPLES_MIN: u32 = 6;
 /// probe and a ProbeRTT.
 const PERIOD: Duration = Duration::from_secs(6);
 const PERIOD_MEANS: u32 = 24;
-/// Less jitter than this is ignored, because it may be the queue of a shallow buffer.
-const JITTER_MIN: Duration = Duration::from_millis(1);
 /// The largest jitter, as a multiple of the minimum RTT.
 const JITTER_MAX: u32 = 2;
 /// Jitter explains a delay of up to this many times the difference between consecutive samples.
 const JITTER_STEPS: u32 = 20;
-/// A smaller RTT range than this may come from the hosts' scheduling.
-const RANGE_MIN: Duration = Duration::from_millis(1);
 /// A shallow buffer counts only if it holds this many of the flow's own datagrams. Less than that
 /// can fill and overflow between two RTT samples, as when many flows share it.
 const BUFFER_DATAGRAMS_MIN: u64 = 3;
@@ -138,7 +135,7 @@ impl Delay {
         };
         // The lowest mean comes from a low sending rate, at which fewer packets wait for each other.
         let least = lowest.saturating_sub(min_rtt);
-        if least < JITTER_MIN {
+        if least < HOST_DELAY {
             return min_rtt;
         }
         let jitter = least.saturating_add(least / 4);
@@ -161,7 +158,7 @@ impl Delay {
         let Extremes { floor, ceiling, .. } = self.extremes()?;
         let range = ceiling.saturating_sub(floor);
         let jitter = self.base_rtt(min_rtt) - min_rtt;
-        let is_visible = range > (min_rtt / 16).max(RANGE_MIN) + jitter / 10;
+        let is_visible = range > (min_rtt / 16).max(HOST_DELAY) + jitter / 10;
         let is_deep = range >= min_rtt / 2 || bytes_in(bw, range) >= BUFFER_DATAGRAMS_MIN * mtu;
         let standing = floor.saturating_sub(self.step.saturating_mul(JITTER_STEPS));
         (is_visible && is_deep).then_some(Buffer {

@@ -11,15 +11,12 @@ use serde::{Deserialize, Serialize};
 
 use super::Rs;
 use super::arithmetic::part;
-use crate::congestion::LostPacket;
+use crate::congestion::{HOST_DELAY, LostPacket};
 use crate::wire::PacketNumber;
 
 /// The fraction of the loss history that is kept after each round trip. With a small window, it
 /// takes several round trips to distinguish 1% loss from 10%.
 const MEMORY: (u64, u64) = (7, 8);
-/// A round trip counts as having a queue if its lowest RTT sample exceeds the path's minimum by
-/// more than this time and by more than 5%.
-const QUEUE_MIN: Duration = Duration::from_millis(1);
 
 /// The losses of the current round trip (the loss round), and the history of earlier losses.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -208,7 +205,7 @@ impl LossRound {
         let (Some(least), Some(min_rtt)) = (self.min_rtt, min_rtt) else {
             return true;
         };
-        least > min_rtt + (min_rtt / 20).max(QUEUE_MIN)
+        least > min_rtt + (min_rtt / 20).max(HOST_DELAY)
     }
 }
 

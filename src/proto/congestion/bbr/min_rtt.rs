@@ -76,12 +76,14 @@ impl MinRtt {
         });
         let is_due = (self.recent).is_some_and(|recent| now > recent.at + interval);
         if let Some(least) = self.min_rtt().filter(|&min| is_due && is_empty(min)) {
-            let confirmed = Some(Stamped {
-                rtt: least.min(rtt),
-                at: now,
-            });
-            (self.min, self.recent) = (confirmed, confirmed);
+            self.set(now, least.min(rtt));
         }
+    }
+
+    /// Replaces the minimum, and postpones ProbeRTT by a whole interval.
+    pub(super) fn set(&mut self, at: Time, rtt: Duration) {
+        self.min = Some(Stamped { rtt, at });
+        self.recent = self.min;
     }
 
     /// Keeps the minimum RTT from expiring while ProbeRTT is still draining the queue, because

@@ -21,21 +21,18 @@ use super::Rs;
 use super::ack_loss::AckLoss;
 use super::arithmetic::{float, whole};
 use super::delay::Buffer;
-use super::tally::Tally;
-use crate::congestion::LostPacket;
+use super::tally::{MEMORY_PACKETS, Tally};
+use crate::congestion::{DATA_CENTER_RTT, LostPacket};
 use crate::time::Time;
 use crate::wire::PacketNumber;
 
 /// The estimate from a short queue needs at least this many packets.
 const PACKETS_MIN: f64 = 32.0;
-/// The estimate remembers this many packets or this many round trips, whichever is more.
-const MEMORY_PACKETS: f64 = 1_024.0;
+/// The estimate remembers at least this many round trips.
 const MEMORY_ROUNDS: f64 = 4.0;
 /// Startup remembers only this many packets besides its latest round trip, because its first
 /// flights can overflow a shallow buffer.
 const STARTUP_MEMORY_PACKETS: f64 = 64.0;
-/// A round trip of Startup is ignored if it clearly lost more than this.
-const STARTUP_LOSS_MAX: f64 = 0.2;
 /// A round trip of Startup is evidence by itself if it has this many packets. Flows that share a
 /// congested link do not reach such windows.
 const STARTUP_PACKETS_MIN: f64 = 48.0;
@@ -48,9 +45,6 @@ const QUEUED_MAX: f64 = 0.03;
 /// for a random loss rate of `RATE_PER_BATCH`.
 const CONGESTION_BATCHES: f64 = 1.5;
 const RATE_PER_BATCH: f64 = 0.1;
-/// Below this RTT, only a queue is evidence. A batch is as long as a round trip there, so incast
-/// causes long bursts and large windows too.
-pub(super) const DATA_CENTER_RTT: Duration = Duration::from_millis(2);
 /// Packets that were sent less than this time apart belong to one batch.
 const BATCH_TIME: Duration = Duration::from_micros(100);
 /// A path counts as lossy from this rate of random loss.
@@ -104,8 +98,6 @@ pub(super) struct RandomLoss {
     probed_rounds: u8,
     /// Whether the queue was too short to overflow in the last round trip.
     was_low: bool,
-    /// Whether the RTT has recently shown a queue that fills and drains.
-    has_buffer: bool,
     rate: f64,
 }
 
@@ -158,7 +150,6 @@ impl RandomLoss {
         let (time, mtu) = ((end.now - start).as_secs_f64(), float(end.mtu));
         let peak = std::mem::take(&mut self.peak);
         let is_low = |it: Buffer| peak <= it.floor + (it.ceiling - it.floor) / 2;
-        self.has_buffer = end.buffer.is_some();
         self.was_low = end.buffer.is_some_and(is_low);
         if end.is_startup && end.has_grown {
             // The previous round trip cannot have filled the path if this one delivered more.
@@ -174,7 +165,7 @@ impl RandomLoss {
     }
 
     fn add_startup_round(&mut self, round: Tally, mtu: f64) {
-        if !round.is_within(STARTUP_LOSS_MAX.max(self.acks.rate())) {
+        if !round.is_within(RANDOM_MAX.max(self.acks.rate())) {
             return;
         }
         self.slow.add(round, STARTUP_MEMORY_PACKETS * mtu);
@@ -206,6 +197,7 @@ impl RandomLoss {
         let by_bursts = RATE_PER_BATCH * (self.steady.batches_per_burst() - CONGESTION_BATCHES);
         let by_startup = self.startup_rate.unwrap_or(0.0);
         let evidence = by_bursts.max(by_startup).max(self.acks.evidence());
+        // In a data center, a batch is as long as a round trip, so incast causes long bursts too.
         let without_queue = match end.min_rtt < DATA_CENTER_RTT {
             true => 0.0,
             false => self.steady.rate().min(evidence),
@@ -237,12 +229,6 @@ impl RandomLoss {
     /// Returns whether lost ACKs suggest that the path is lossy.
     pub(super) fn loses_acks(&self) -> bool {
         self.acks.evidence() >= LOSSY
-    }
-
-    /// Returns whether the path is lossy and has shown no queue, so that loss may have ended Startup
-    /// far below its bandwidth.
-    pub(super) fn may_be_underused(&self) -> bool {
-        self.is_lossy() && !self.has_buffer
     }
 
     /// Returns whether the path clearly loses packets for another reason than random loss.

@@ -3,16 +3,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Rs;
 use super::arithmetic::{UNBOUNDED, percent};
+use super::{Rs, State};
 
 /// One round trip with loss lowers a short-term bound to no less than this percentage of its value
 /// (`Beta`).
 pub(super) const BETA: u64 = 70;
-
-/// The sending rate at which a flow drains its own queue, as a percentage of `max_bw`. It equals
-/// the pacing gain of ProbeBW's Down phase.
-const DRAINING: u64 = 90;
 
 /// The short-term bounds, and the latest delivery samples on which they are based.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -94,10 +90,11 @@ impl ShortTerm {
         }
     }
 
-    /// Returns whether the rate bound is between [`BETA`] and [`DRAINING`] percent of `max_bw`.
+    /// Returns whether the rate bound is between [`BETA`] and the gain of Down, times `max_bw`.
     /// That is at most one full reduction, but enough to drain the flow's own queue.
     pub(super) fn is_cut_once(&self, max_bw: u64) -> bool {
-        (percent(max_bw, BETA)..=percent(max_bw, DRAINING)).contains(&self.bw_shortterm)
+        (percent(max_bw, BETA)..=percent(max_bw, State::ProbeBwDown.pacing_gain()))
+            .contains(&self.bw_shortterm)
     }
 
     /// Returns the highest delivery rate in the current round trip of loss counting, or 0 before

@@ -2,7 +2,8 @@
 //! then removes the resulting queue (sections 5.3.1 and 5.3.2).
 
 use super::undo::Interrupted;
-use super::{Bbr, DATA_CENTER_RTT, FullPipe, LongTerm, RandomLoss, Rs, State};
+use super::{Bbr, Rs, State};
+use crate::congestion::DATA_CENTER_RTT;
 
 /// Loss can end Startup only if one round trip has at least this many separate runs of consecutive
 /// lost packets (`StartupFullLossCnt`).
@@ -17,27 +18,10 @@ impl Bbr {
         self.state = State::Startup;
     }
 
-    /// Returns whether random loss may have ended Startup before it was known to be random. Probes
-    /// would then take many cycles to reach the bandwidth.
-    pub(super) fn was_startup_cut_short(&self, rs: &Rs) -> bool {
-        let may_be_underused = |it: &RandomLoss| it.may_be_underused() && it.loses_acks();
-        !self.has_repeated_startup
-            && !rs.is_idle
-            && self.random_loss.as_deref().is_some_and(may_be_underused)
-    }
-
-    /// Enters Startup for the second and last time.
-    pub(super) fn repeat_startup(&mut self) {
-        self.has_repeated_startup = true;
-        self.full_pipe = FullPipe::default();
-        self.long_term = LongTerm::new();
-        self.enter_startup();
-    }
-
     /// Updates the full pipe detector once per round trip, unless the rate sample was
     /// application-limited (`CheckFullBWReached`).
     pub(super) fn check_full_bw_reached(&mut self, rs: &Rs) {
-        if self.rounds.round_start && !rs.app_limited && !self.is_startup_blocked(rs) {
+        if self.rounds.round_start && !rs.app_limited {
             if let Some(rate) = rs.rate {
                 // A burst of loss can spoil the one sample that starts a round trip.
                 let best = self.is_tolerant_startup().then(|| self.max_bw.max_bw());
@@ -52,15 +36,6 @@ impl Bbr {
         self.state == State::Startup
             && self.random_loss.is_some()
             && self.min_rtt.min_rtt() >= Some(DATA_CENTER_RTT)
-    }
-
-    /// Returns whether something other than the path limits Startup on a lossy path. Gaps in the
-    /// stream hold back the peer's receive window, which then grows more slowly than the rate.
-    fn is_startup_blocked(&self, rs: &Rs) -> bool {
-        self.is_tolerant_startup()
-            && self.is_path_lossy()
-            && !rs.cwnd_limited
-            && !self.has_queue(rs)
     }
 
     /// Moves from Startup to Drain once the pipe is full (`CheckStartupDone`).

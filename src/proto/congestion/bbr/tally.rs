@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 
 /// A difference of up to this many standard deviations is attributed to chance.
 const DEVIATIONS: f64 = 2.5;
+/// An estimate of loss remembers this many packets.
+pub(super) const MEMORY_PACKETS: f64 = 1_024.0;
 
 /// The losses among some packets. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]

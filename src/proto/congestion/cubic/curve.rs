@@ -5,13 +5,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::super::cube_root::cube_root;
+use crate::congestion::SECOND;
 
 /// The constant C is 0.4 datagrams per second cubed (RFC 9438 s5).
 const C_NUMERATOR: u128 = 4;
 /// The denominator of CUBIC's constant C, which is 0.4. See [`C_NUMERATOR`].
 const C_DENOMINATOR: u128 = 10;
-/// Nanoseconds in a second.
-const SECOND: u128 = 1_000_000_000;
 /// The cap on `|t - K|` in nanoseconds, so that its cube fits in 128 bits. The cap is more than an
 /// hour, over which the curve rises by 40 TB.
 const DISTANCE_MAX: u128 = 1 << 42;

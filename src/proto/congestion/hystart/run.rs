@@ -4,12 +4,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::SAMPLES_MIN;
 use crate::congestion::AckSample;
 use crate::time::Time;
 
-/// The number of consecutive high RTT samples that indicate a queue. RFC 9406 needs as many samples
-/// to evaluate a round trip (s4.2, N_RTT_SAMPLE).
-const SAMPLES_MIN: u32 = 8;
 /// Consecutive high RTT samples indicate a queue only if they span at least `min_rtt /
 /// SPAN_DIVISOR`, because a single stall can delay a whole burst of ACKs.
 const SPAN_DIVISOR: u32 = 8;

@@ -22,6 +22,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::config::Config;
+use crate::congestion::{HOST_DELAY, LOCAL_RTT};
 use crate::connection::Connection;
 use crate::time::{Nanos, Time};
 use crate::wire::Offset;
@@ -34,11 +35,6 @@ const ROUNDS: u64 = 3;
 /// The number of packets added to the tuned receive window, because little is read in the first
 /// round trips of slow start. It is somewhat more than the initial window of RFC 6928 s2.
 const EXTRA_PACKETS: u64 = 16;
-/// Below this RTT, all data in flight is in the receiver's socket buffer.
-const SHORT_RTT: Nanos = Nanos::of(Duration::from_millis(1));
-/// Below this RTT a path counts as local, as loopback always does. On a local path, data reaches
-/// the receiver's socket buffer as soon as it is sent.
-const LOCAL_RTT: Nanos = Nanos::of(Duration::from_micros(250));
 /// The largest receive window on a local path. With a smaller window, the two sides keep blocking
 /// each other, because a wakeup takes as long as sending 100 KiB. Measured on loopback: 1.1 GB/s
 /// with 256 KiB, 1.6 GB/s with 512 KiB, 2.0 GB/s with 1 MiB, and no gain with 2 MiB.
@@ -247,7 +243,7 @@ impl WindowTuner {
         match round.min_rtt {
             _ if round.is_local() && self.large_rounds < LARGE_ROUNDS => self.initial,
             _ if round.is_local() => short.min(LOCAL_WINDOW_MAX.max(self.initial)),
-            Some(rtt) if rtt < SHORT_RTT => short,
+            Some(rtt) if rtt < Nanos::of(HOST_DELAY) => short,
             _ => self.max,
         }
     }

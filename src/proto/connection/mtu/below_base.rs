@@ -3,7 +3,7 @@
 //! Such a path is suspected when small packets arrive while larger ones keep getting lost. Data
 //! then uses [`FLOOR`], and probes test the base size as they would any suspected black hole.
 
-use super::{BASE, FLOOR, Mtu, Suspicion};
+use super::{BASE, FLOOR, LOST_LARGE_MAX, Mtu, Suspicion};
 
 /// After this many probe timeouts in a row, the last probe of each timeout has only [`FLOOR`]
 /// bytes.
@@ -12,9 +12,6 @@ const FLOOR_PROBES_FROM: u32 = 3;
 /// bytes. This threshold applies to an ACK that arrives after [`FLOOR_PROBES_FROM`] or more probe
 /// timeouts.
 const LOST_AFTER_TIMEOUTS: u8 = 3;
-/// This many lost packets suggest that the path does not carry the base size, even without repeated
-/// probe timeouts. ACKs of small packets can keep those timeouts from expiring.
-const LOST_MAX: u8 = 16;
 
 impl Mtu {
     /// Returns the reduced size, [`FLOOR`], for the last probe after `timeouts` probe timeouts in a
@@ -57,7 +54,8 @@ impl Mtu {
         }
         let enough = match timeouts {
             FLOOR_PROBES_FROM.. => LOST_AFTER_TIMEOUTS,
-            _ => LOST_MAX,
+            // ACKs of small packets can keep the probe timeout from expiring.
+            _ => LOST_LARGE_MAX,
         };
         if self.size != BASE || self.lost_above_floor < enough {
             return false;

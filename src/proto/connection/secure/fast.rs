@@ -17,15 +17,13 @@ use crate::connection::Connection;
 use crate::crypto::{Side, TAG_BYTES};
 use crate::limits::SYN_BYTES;
 use crate::time::Time;
-use crate::wire::{Batch, Kind, Options, PacketBuilder, PacketNumber, TruncatedNumber};
+use crate::wire::{BASE_LEN, Batch, Kind, Options, PacketBuilder, PacketNumber, TruncatedNumber};
 
 /// The longest ClientHello in a SYN. Post-quantum key shares exceed it.
 pub(crate) const HELLO_BYTES_MAX: usize = 2 * FRAGMENT_BYTES;
 /// The most fragments that a client keeps before the SYNACK. A flight that fits the server's
 /// amplification limit has at most four.
 const FRAGMENTS_MAX: usize = 4;
-/// The bytes that a packet adds to a fragment.
-const FRAGMENT_OVERHEAD: usize = 32;
 /// If all SYNs arrived within this time, they are copies rather than retransmissions, and the
 /// client's response still gives an RTT sample.
 const COPIES_SPAN_MAX: Duration = Duration::from_millis(50);
@@ -60,7 +58,7 @@ impl Unvalidated {
 
     /// Takes the credit for a fragment of `len` bytes, or returns false.
     pub(super) fn spend(&mut self, len: usize) -> bool {
-        let rest = self.credit.checked_sub(len + FRAGMENT_OVERHEAD);
+        let rest = self.credit.checked_sub(len + BASE_LEN);
         self.credit = rest.unwrap_or(self.credit);
         rest.is_some()
     }
@@ -161,7 +159,7 @@ impl Connection {
         unvalidated.syn_ack_due = Some(clock);
         unvalidated.credit = len.saturating_sub(SYN_BYTES);
         // Part of a flight is of no use: the client would repeat its ClientHello anyway.
-        match exchange.flight_bytes(FRAGMENT_OVERHEAD) <= unvalidated.credit {
+        match exchange.flight_bytes(BASE_LEN) <= unvalidated.credit {
             true => exchange.retransmit(),
             false => unvalidated.credit = 0,
         }

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::search::{Sample, Search};
-use crate::congestion::{float, whole};
+use crate::congestion::{HOST_DELAY, float, whole};
 use crate::recovery::RttEstimator;
 use crate::time::Time;
 
@@ -15,8 +15,6 @@ use crate::time::Time;
 pub(super) const SENDERS_MIN: u16 = 8;
 /// The period over which senders are counted.
 const CENSUS_PERIOD: Duration = Duration::from_secs(2);
-/// Below this RTT, the delivery rate shows scheduling delays rather than the link.
-const RTT_MIN: Duration = Duration::from_millis(1);
 /// The pacer forgets the path after a silence of this length plus four RTTs.
 const SILENCE: Duration = Duration::from_secs(1);
 /// The least bytes that a round must deliver, while the pacer is off and while it is on.
@@ -88,7 +86,7 @@ impl SharedPacer {
     }
 
     fn is_crowded(&self) -> bool {
-        self.census.1.iter().any(|it| *it >= SENDERS_MIN) && self.min_rtt >= Some(RTT_MIN)
+        self.census.1.iter().any(|it| *it >= SENDERS_MIN) && self.min_rtt >= Some(HOST_DELAY)
     }
 
     /// Counts a connection as a sender, unless `counted_in` is the current census period.
@@ -131,7 +129,7 @@ impl SharedPacer {
         };
         let min_rtt = lower(&mut self.min_rtt, own_min);
         lower(&mut self.sampled_min, own_min);
-        if min_rtt < RTT_MIN {
+        if min_rtt < HOST_DELAY {
             // A burst of handshakes on a busy host had made the path seem longer.
             self.queue = None;
         }
@@ -276,7 +274,7 @@ mod tests {
     #[test]
     fn short_rtt_turns_the_pacer_off_at_once() {
         let ((mut pacer, now), mut rtt) = (after_burst(100), RttEstimator::default());
-        rtt.sample(RTT_MIN / 2, Duration::ZERO);
+        rtt.sample(HOST_DELAY / 2, Duration::ZERO);
         pacer.on_acked(now, 1_000, &rtt);
         assert!(!pacer.is_on());
     }

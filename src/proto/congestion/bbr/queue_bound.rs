@@ -1,0 +1,186 @@
+//! Bounds the queue that the flow builds by itself.
+//!
+//! BBR keeps twice the BDP of its best recent rate in flight. When the rate of a radio link falls,
+//! that is seconds of data. So an RTT above a target limits the bytes in flight to what the path
+//! delivers now.
+//!
+//! ```text
+//!           RTT above the target               queue is short
+//!   Free -------------------------> Draining <----------------> Regaining ----> Free
+//!     ^                                |      RTT above the target
+//!     '------------ Shared <-----------'
+//!      queue is short      queue remains
+//! ```
+//!
+//! A queue that remains although the flow has drained its own part belongs to other flows. The
+//! bound is then lifted, because it would only give them the link. Copa detects competitors by the
+//! same sign (Arun and Balakrishnan, NSDI 2018).
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::Rs;
+use super::arithmetic::{UNBOUNDED, float, percent, whole};
+use super::probe_bw::is_queued;
+use super::short_term::BETA;
+use crate::time::Time;
+
+/// The queuing delay that is tolerated on any path. Less would leave a radio link idle.
+const TARGET_MIN: Duration = Duration::from_millis(50);
+/// A queue that outlasts this many round trips of draining is not the flow's own.
+const DRAIN_ROUNDS: usize = 5;
+/// The capacity counts as varying for this many round trips after a drain.
+const REGAIN_ROUNDS: usize = 24;
+/// Beside other flows, the minimum RTT comes to include their queue. For this time, a queue is
+/// therefore still judged by the earlier minimum.
+const SHARED_TIME: Duration = Duration::from_secs(10);
+
+/// What BBR's model knows about the path.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Model {
+    pub(super) min_rtt: Duration,
+    /// The minimum RTT plus the jitter.
+    pub(super) base_rtt: Duration,
+    pub(super) mtu: u64,
+    pub(super) min_cwnd: u64,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct QueueBound {
+    phase: Phase,
+    /// The round trips that have begun in this phase.
+    rounds: usize,
+    /// The longest time between two RTT samples, in this round trip and in the ones before.
+    gaps: [Duration; DRAIN_ROUNDS],
+    sampled_at: Option<Time>,
+}
+
+/// Each `limit` is on the bytes in flight.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+enum Phase {
+    #[default]
+    Free,
+    Draining {
+        limit: u64,
+        /// The range of the RTT since the limit took effect.
+        lowest: Duration,
+        highest: Duration,
+    },
+    Regaining {
+        limit: u64,
+        /// Whether the queue is nearly empty.
+        has_room: bool,
+    },
+    Shared {
+        since: Time,
+        /// An RTT below this shows that the other flows' queue is gone.
+        short_rtt: Duration,
+    },
+}
+
+impl QueueBound {
+    /// Returns the most bytes that may be in flight.
+    pub(super) fn limit(&self) -> u64 {
+        match self.phase {
+            Phase::Draining { limit, .. } | Phase::Regaining { limit, .. } => limit,
+            Phase::Free | Phase::Shared { .. } => UNBOUNDED,
+        }
+    }
+
+    /// Returns whether the capacity has recently fallen, and the queue is nearly empty now. The
+    /// capacity has then probably risen again.
+    pub(super) fn has_room(&self) -> bool {
+        matches!(self.phase, Phase::Regaining { has_room: true, .. })
+    }
+
+    pub(super) fn on_round(&mut self) {
+        self.rounds = self.rounds.saturating_add(1);
+        self.gaps.rotate_right(1);
+        self.gaps[0] = Duration::ZERO;
+    }
+
+    /// Handles an ACK. Returns the new minimum RTT if the route has proved to be longer, because
+    /// draining has not moved the RTT at all.
+    pub(super) fn on_ack(&mut self, rs: &Rs, model: Model) -> Option<Duration> {
+        let rtt = rs.rtt?;
+        let gap = rs.now - self.sampled_at.replace(rs.now).unwrap_or(rs.now);
+        self.gaps[0] = self.gaps[0].max(gap);
+        let (queue, target) = (rtt.saturating_sub(model.min_rtt), self.target(model));
+        let short = model.min_rtt.saturating_add(target - target / 4);
+        match self.phase {
+            Phase::Shared { since, short_rtt } => {
+                if rtt < short_rtt || rtt < short && rs.now > since + SHARED_TIME {
+                    self.enter(Phase::Free);
+                }
+            }
+            Phase::Draining { limit, .. } if rtt < short => {
+                self.enter(Phase::regaining(limit, rs, queue, target));
+            }
+            Phase::Draining {
+                lowest, highest, ..
+            } if self.rounds >= DRAIN_ROUNDS => {
+                self.enter(Phase::Shared {
+                    since: rs.now,
+                    short_rtt: short,
+                });
+                return (!is_queued(highest, lowest)).then_some(lowest);
+            }
+            // The packets of the first two round trips may have been sent before the limit.
+            Phase::Draining {
+                lowest, highest, ..
+            } if self.rounds > 1 => {
+                self.phase = self.draining(rs, rtt, model, [lowest, highest]);
+            }
+            Phase::Draining { .. } => self.phase = self.draining(rs, rtt, model, [rtt; 2]),
+            _ if queue > target && !rs.is_idle => {
+                self.enter(self.draining(rs, rtt, model, [rtt; 2]));
+            }
+            Phase::Regaining { limit, .. } if self.rounds < REGAIN_ROUNDS => {
+                self.phase = Phase::regaining(limit, rs, queue, target);
+            }
+            Phase::Regaining { .. } | Phase::Free => self.phase = Phase::Free,
+        }
+        None
+    }
+
+    fn enter(&mut self, phase: Phase) {
+        (self.phase, self.rounds) = (phase, 0);
+    }
+
+    /// Returns the tolerated queuing delay. It covers the queue of BBR's own probes, the jitter,
+    /// and a gap between ACKs that recurs in every round trip.
+    fn target(&self, model: Model) -> Duration {
+        let gap = self.gaps[1..].iter().min().copied().unwrap_or_default();
+        let least = TARGET_MIN
+            .max(model.min_rtt)
+            .max(gap.saturating_add(gap / 2));
+        least.saturating_add(model.base_rtt.saturating_sub(model.min_rtt))
+    }
+
+    /// Limits the flight to the part that was not queued. A pause of the link also gives a long
+    /// RTT, so one round trip lowers the limit only to `BETA`.
+    fn draining(&self, rs: &Rs, rtt: Duration, model: Model, seen: [Duration; 2]) -> Phase {
+        let unqueued = whole(float(rs.tx_in_flight) * model.base_rtt.div_duration_f64(rtt));
+        let wanted = unqueued.max(percent(rs.tx_in_flight, BETA));
+        Phase::Draining {
+            limit: match rs.is_idle {
+                true => self.limit(),
+                false => wanted.saturating_add(model.mtu).max(model.min_cwnd),
+            },
+            lowest: seen[0].min(rtt),
+            highest: seen[1].max(rtt),
+        }
+    }
+}
+
+impl Phase {
+    /// Raises the limit. It doubles in a round trip without a queue, and stays at the target.
+    fn regaining(limit: u64, rs: &Rs, queue: Duration, target: Duration) -> Phase {
+        let room = target.saturating_sub(queue).div_duration_f64(target);
+        Phase::Regaining {
+            limit: limit.saturating_add(whole(float(rs.newly_acked) * room)),
+            has_room: queue < target / 4,
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! The default controller bounds its own queue, and does not yield to the queue of others. Named
+//! BBR has no such bound, so it is the control.
+
+use aqueduct::congestion::Congestion;
+use aqueduct::sim::{Bottleneck, Link, seeds};
+use aqueduct_judge::{Capacity, Flow, Kind, Load, Scenario, Score, Summary};
+use aqueduct_testkit::tier;
+
+use crate::harness::{mbit, ms, secs};
+
+/// Runs the scenarios of a range of seeds with the default controller, and with named BBR.
+fn compare(count: u64, draw: impl Fn(u64) -> Scenario) -> [Vec<Score>; 2] {
+    [Congestion::Auto, Congestion::Bbr].map(|controller| {
+        let run = |seed| {
+            let score = draw(seed).run(&controller);
+            println!("seed {seed}, {controller:?}: {score:.3?}");
+            score
+        };
+        seeds(10_000, tier(count, count * 8)).map(run).collect()
+    })
+}
+
+/// Returns the geometric mean of the default controller's measure over that of named BBR.
+fn ratio([ours, bbr]: &[Vec<Score>; 2], measure: fn(&Score) -> f64) -> f64 {
+    let logs = ours
+        .iter()
+        .zip(bbr)
+        .map(|(a, b)| (measure(a) / measure(b)).ln());
+    let ratio = Summary::of_gain(logs).mean.exp();
+    println!("ratio {ratio:.3}");
+    ratio
+}
+
+/// Returns a constant link of 4 Mbit/s and 30 ms, whose queue holds a second.
+fn deep_queue(seed: u64) -> Scenario {
+    Scenario {
+        seed,
+        label: String::new(),
+        bottleneck: Bottleneck::new().rate_bits(mbit(4)).queue_bytes(500_000),
+        capacity: Capacity::Rate(4e6),
+        loss: 0.0,
+        links: [(); 2].map(|()| Link::new().delay(ms(15))),
+        flows: vec![Flow::default()],
+        load: Load::Bulk {
+            warm_up: secs(5),
+            measured: secs(20),
+        },
+    }
+}
+
+#[test]
+fn radio_links_have_less_delay_at_the_same_goodput() {
+    let scores = compare(8, |seed| Kind::Radio.draw(seed));
+    assert!(ratio(&scores, |it| it.delay.as_secs_f64()) < 0.7);
+    assert!(ratio(&scores, |it| it.goodput) > 0.92);
+}
+
+#[test]
+fn bound_is_lifted_while_cubic_holds_the_queue() {
+    let scores = compare(4, |seed| {
+        let mut scenario = deep_queue(seed);
+        scenario.bottleneck = scenario.bottleneck.queue_bytes(100_000);
+        let flow = |rival| Flow {
+            rival,
+            after: secs(2) + ms(seed % 32 * 100),
+        };
+        scenario.flows = vec![flow(None), flow(Some(Congestion::Cubic))];
+        scenario.flows.rotate_left(seed as usize % 2);
+        scenario
+    });
+    let share = Summary::of_gain(scores[0].iter().map(|it| it.goodput / 2.0));
+    assert!((0.35..0.65).contains(&share.mean), "{share:?}");
+}
+
+#[test]
+fn longer_route_is_not_taken_for_a_queue() {
+    let scores = compare(3, |seed| {
+        let mut scenario = deep_queue(seed);
+        let every = secs(7) + ms(seed % 8 * 700);
+        scenario.links[0] = Link::new().recorded_delays(every, [15, 150, 150, 150].map(ms));
+        scenario
+    });
+    assert!(scores[0].iter().all(|it| it.goodput > 0.85));
+    assert!(ratio(&scores, |it| it.goodput) > 1.1);
+}
+
+#[test]
+fn batches_of_acks_are_not_taken_for_a_queue() {
+    let scores = compare(3, |seed| {
+        let mut scenario = deep_queue(seed);
+        let slots = [ms(120 + seed % 8 * 20); 20];
+        scenario.links[1] = Link::new().delay(ms(15)).recorded_capacity(slots);
+        scenario
+    });
+    assert!(ratio(&scores, |it| it.goodput) > 0.9);
+}
+
+#[test]
+fn recorded_bottleneck_carries_its_capacity_and_no_more() {
+    let slots = [1, 2, 2, 12].map(ms);
+    let mut scenario = deep_queue(aqueduct::sim::seed(1));
+    scenario.bottleneck = Bottleneck::new()
+        .queue_bytes(50_000)
+        .recorded_capacity(slots);
+    let score = scenario.run(&Congestion::Cubic);
+    assert!((0.97..1.01).contains(&score.goodput), "{score:?}");
+    assert!((ms(80)..ms(115)).contains(&score.delay), "{score:?}");
+}
