@@ -499,9 +499,6 @@ impl Recovery {
 
     fn sample_rtt(&mut self, rtt: Nanos, ack_delay: Nanos) {
         self.rtt.sample_nanos(rtt, ack_delay);
-        if self.has_recent_loss() && Some((rtt - ack_delay) / 2) > self.rtt.min_nanos() {
-            self.loss_rate.on_late();
-        }
         if self.sampled_from.is_none() {
             self.sampled_from = Some(self.next_number());
         }

@@ -100,6 +100,10 @@ impl Recovery {
         let delay = Nanos::of(delay);
         let allowed_delay = delay.min(self.ack_delay_limit());
         self.probe_timer.on_newly_acked(now, allowed_delay);
+        let is_late = |at| Some((now.since(at) - delay) / 2) > self.rtt.min_nanos();
+        if self.has_recent_loss() && sent_at.is_some_and(is_late) {
+            self.loss_rate.on_late();
+        }
         // The block's ACK delay applies only to its largest packet number (RFC 9002 s5.1).
         let rtt = sent_at
             .filter(|_| largest_in_block == Some(largest) && largest >= self.path_from)

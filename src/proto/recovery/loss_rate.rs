@@ -18,6 +18,8 @@ const MISSED_MAX: u32 = 32;
 /// FEC is considered useless if its repair packets are lost at more than twice the overall rate.
 /// This many extra losses are allowed for chance.
 const REPAIRS_MARGIN: u32 = 4;
+/// The most by which the count of late ACKs exceeds that of lost packets.
+const LATE_LEAD_MAX: u16 = 8;
 /// The most packets that cached counts stand for, so that a connection's own soon outweigh them.
 const SEED_PACKETS_MAX: u16 = 64;
 /// The minimum time between two updates of the path cache by an open connection.
@@ -29,7 +31,7 @@ pub(super) struct LossRate {
     /// Packets without data, which on a lossy path are nearly all FEC repair packets.
     repairs: Counts,
     since_loss: u16,
-    /// The RTT samples that took longer than a retransmission would on a steady path.
+    /// The ACKs that took longer than a retransmission would on a steady path.
     late: u16,
     /// The packets that the path cache has not been told about.
     unshared: Counts,
@@ -122,10 +124,10 @@ impl LossRate {
         self.unshared.lost /= 2;
     }
 
-    /// Counts an RTT sample above twice the minimum. The limit lets the losses outweigh a queue
-    /// soon after it is gone.
+    /// Counts an ACK after more than twice the minimum RTT. The limit lets the losses outweigh a
+    /// queue soon after it is gone.
     pub(super) fn on_late(&mut self) {
-        self.late = (self.late + 1).min(self.all.lost * 2);
+        self.late = (self.late + 1).min(self.all.lost + LATE_LEAD_MAX);
     }
 
     /// Removes a loss that has proved spurious.
