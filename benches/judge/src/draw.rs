@@ -15,6 +15,8 @@ pub enum Kind {
     Steady,
     /// A constant rate, with jitter or with packets that arrive in bursts
     Jitter,
+    /// A fast link with jitter and a very short queue
+    Shallow,
     /// A rate that wanders and pauses, in both directions, behind a deep queue
     Radio,
     /// A rate that jumps every few seconds
@@ -51,6 +53,7 @@ impl Kind {
             Kind::Steady => {}
             Kind::Jitter if draft.rng.chance(0.5) => draft.add_jitter(),
             Kind::Jitter => draft.add_bursts(),
+            Kind::Shallow => draft.add_jitter(),
             Kind::Radio => draft.add_radio(),
             Kind::Steps => {
                 let slots = capacity::steps(&mut draft.rng, draft.rate);
@@ -103,6 +106,7 @@ impl Draft {
         let ranges = match kind {
             Radio | Steps => [[0.5, 20.0], [20.0, 120.0], [3.0, 40.0]],
             Cubic | Bbr | Peers | Reroute => [[2.0, 30.0], [10.0, 150.0], [0.5, 10.0]],
+            Shallow => [[20.0, 100.0], [10.0, 40.0], [0.05, 0.3]],
             Short => [[2.0, 300.0], [10.0, 300.0], [0.3, 10.0]],
             Many => [[0.064, 5.0], [20.0, 200.0], [1.0, 30.0]],
             ManyLoss | ManyCubic => [[1.0, 10.0], [20.0, 100.0], [1.0, 10.0]],

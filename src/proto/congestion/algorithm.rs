@@ -72,6 +72,12 @@ impl Algorithm {
         }
     }
 
+    /// Returns whether the path's queue may be too short for the pacer's usual bursts.
+    #[inline]
+    pub(crate) fn avoids_bursts(&self) -> bool {
+        matches!(self, Algorithm::Bbr(bbr) if bbr.avoids_bursts())
+    }
+
     /// Returns whether the controller has evidence that the path loses packets at random.
     pub(crate) fn is_path_lossy(&self) -> bool {
         matches!(self, Algorithm::Bbr(bbr) if bbr.is_path_lossy())

@@ -106,9 +106,11 @@ const NOISE: u64 = 10;
 /// The highest loss rate that can be treated as random, in thousandths. If the configured or
 /// measured rate of random loss is higher, that rate is the limit instead.
 const NOISE_MAX: u64 = 100;
-/// The most by which the tolerated loss exceeds the measured random loss, in thousandths. A
-/// bandwidth probe may add as much again.
+/// The most by which the tolerated loss exceeds the measured random loss, in thousandths.
 const NOISE_MARGIN_MAX: u64 = 30;
+/// The most that a bandwidth probe may add to the loss that is tolerated by measurement, in
+/// thousandths.
+const PROBE_MARGIN_MAX: u64 = 50;
 /// A queue is deep if the RTT exceeds this percentage of the connection's minimum RTT.
 const DEEP_RTT: u32 = 250;
 
@@ -468,8 +470,10 @@ impl Bbr {
     /// path, what looks like jitter may be a standing queue, and is left out.
     fn base_rtt(&self) -> Option<Duration> {
         let min_rtt = self.min_rtt.min_rtt()?;
+        // Without random loss, a bound on the data in flight shows that a queue has overflowed.
+        let has_overflowed = |loss: &RandomLoss| !loss.is_lossy() && self.long_term.is_bounded();
         let random_loss = self.random_loss.as_deref();
-        let is_congested = random_loss.is_some_and(RandomLoss::is_congested);
+        let is_congested = random_loss.is_some_and(|it| it.is_congested() || has_overflowed(it));
         let delay = self
             .delay
             .as_ref()
@@ -573,7 +577,7 @@ impl Bbr {
         }
         let background = self.losses.background_per_mille().min(NOISE_MAX);
         let fixed = self.noise.max(background);
-        let measured = self.noise() + self.noise().min(NOISE_MARGIN_MAX);
+        let measured = self.noise() + self.noise().min(PROBE_MARGIN_MAX);
         (LOSS_THRESH + background).max(2 * fixed).max(measured)
     }
 

@@ -85,5 +85,7 @@ impl Recovery {
         });
         self.pacer.set_rate(now, rate);
         self.pacer.set_quantum(self.controller.send_quantum());
+        self.pacer
+            .set_avoids_bursts(self.controller.avoids_bursts());
     }
 }

@@ -81,6 +81,8 @@ pub struct Pacer {
     quantum: u64,
     /// How many bytes the congestion controller wants released at a time, if it has a preference.
     wanted: Option<u64>,
+    /// Whether the bucket holds only one quantum and a datagram.
+    avoids_bursts: bool,
     /// The sending credit in billionths of a byte. Packets that bypass the pacer can make it
     /// negative.
     credit: i64,
@@ -106,6 +108,7 @@ impl Pacer {
             capacity: 0,
             quantum: 0,
             wanted: None,
+            avoids_bursts: false,
             burst: UNPACED_BURST,
             credit: 0,
             updated: Time::ZERO,
@@ -152,6 +155,15 @@ impl Pacer {
     pub fn set_quantum(&mut self, bytes: Option<u64>) {
         if bytes != self.wanted {
             self.wanted = bytes;
+            self.resize();
+        }
+    }
+
+    /// Sets whether a pause earns only one quantum of credit. A late wakeup still earns more.
+    #[inline]
+    pub(super) fn set_avoids_bursts(&mut self, avoids_bursts: bool) {
+        if avoids_bursts != self.avoids_bursts {
+            self.avoids_bursts = avoids_bursts;
             self.resize();
         }
     }
@@ -320,7 +332,9 @@ impl Pacer {
         };
         let least = self.mtu.saturating_mul(least).min(most);
         self.quantum = (wanted.min(most).min(batch) / self.mtu * self.mtu).max(least);
-        let most = if is_short {
+        let most = if self.avoids_bursts {
+            0
+        } else if is_short {
             self.mtu.saturating_mul(burst_max)
         } else {
             BURST_BYTES_MAX

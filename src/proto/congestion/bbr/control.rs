@@ -3,6 +3,7 @@
 use super::arithmetic::{UNBOUNDED, bytes_in, percent, rate_of};
 use super::probe_rtt::PROBE_RTT_CWND_GAIN;
 use super::{Bbr, Rs, State};
+use crate::congestion::DATA_CENTER_RTT;
 
 use std::time::Duration;
 
@@ -13,6 +14,10 @@ const PACING_MARGIN: u64 = 99;
 const NOMINAL_RTT: Duration = Duration::from_millis(1);
 /// A send quantum is the bytes sent in this time at the pacing rate.
 const QUANTUM_TIME: Duration = Duration::from_millis(1);
+/// Behind a short queue, that time is this fraction of the minimum RTT, but at least the minimum
+/// below. A quantum then takes a third of a queue of 0.1 BDP.
+const SHORT_QUEUE_QUANTA: u32 = 32;
+const QUANTUM_TIME_MIN: Duration = Duration::from_micros(250);
 /// The largest send quantum in bytes.
 const QUANTUM_MAX: u64 = 64 << 10;
 const QUANTUM_DATAGRAMS_MIN: u64 = 2;
@@ -110,9 +115,22 @@ impl Bbr {
     /// Sets the send quantum from the pacing rate (`SetSendQuantum`).
     fn set_send_quantum(&mut self, rs: &Rs) {
         let rate = self.pacing_rate.unwrap_or(0);
-        self.send_quantum = bytes_in(rate, QUANTUM_TIME)
+        let time = match self.min_rtt.min_rtt().filter(|_| self.avoids_bursts()) {
+            Some(rtt) => (rtt / SHORT_QUEUE_QUANTA).clamp(QUANTUM_TIME_MIN, QUANTUM_TIME),
+            None => QUANTUM_TIME,
+        };
+        self.send_quantum = bytes_in(rate, time)
             .min(QUANTUM_MAX)
             .max(self.quantum_datagrams_min(rs) * self.mtu);
+    }
+
+    /// Returns whether a probe has overflowed a queue that is not deep. Jitter releases ACKs in
+    /// clumps, and the bursts that follow them would overflow it far below the path's rate.
+    pub(in crate::congestion) fn avoids_bursts(&self) -> bool {
+        self.long_term.is_bounded()
+            && !self.is_queue_deep
+            && self.random_loss.is_some()
+            && self.min_rtt.min_rtt() >= Some(DATA_CENTER_RTT)
     }
 
     /// Returns the fewest datagrams in a send quantum. Once the path has lost packets, a bulk

@@ -33,6 +33,8 @@ const MEMORY_ROUNDS: f64 = 4.0;
 /// Startup remembers only this many packets besides its latest round trip, because its first
 /// flights can overflow a shallow buffer.
 const STARTUP_MEMORY_PACKETS: f64 = 64.0;
+/// A round trip of Startup is ignored if it clearly lost more than this.
+const STARTUP_LOSS_MAX: f64 = 0.2;
 /// A round trip of Startup is evidence by itself if it has this many packets. Flows that share a
 /// congested link do not reach such windows.
 const STARTUP_PACKETS_MIN: f64 = 48.0;
@@ -165,7 +167,7 @@ impl RandomLoss {
     }
 
     fn add_startup_round(&mut self, round: Tally, mtu: f64) {
-        if !round.is_within(RANDOM_MAX.max(self.acks.rate())) {
+        if !round.is_within(STARTUP_LOSS_MAX.max(self.acks.rate())) {
             return;
         }
         self.slow.add(round, STARTUP_MEMORY_PACKETS * mtu);

@@ -21,7 +21,7 @@ impl Bbr {
     /// Updates the full pipe detector once per round trip, unless the rate sample was
     /// application-limited (`CheckFullBWReached`).
     pub(super) fn check_full_bw_reached(&mut self, rs: &Rs) {
-        if self.rounds.round_start && !rs.app_limited {
+        if self.rounds.round_start && !rs.app_limited && !self.is_startup_blocked(rs) {
             if let Some(rate) = rs.rate {
                 // A burst of loss can spoil the one sample that starts a round trip.
                 let best = self.is_tolerant_startup().then(|| self.max_bw.max_bw());
@@ -36,6 +36,15 @@ impl Bbr {
         self.state == State::Startup
             && self.random_loss.is_some()
             && self.min_rtt.min_rtt() >= Some(DATA_CENTER_RTT)
+    }
+
+    /// Returns whether something other than the path limits Startup on a lossy path. Gaps in the
+    /// stream hold back the peer's receive window, which then grows more slowly than the rate.
+    fn is_startup_blocked(&self, rs: &Rs) -> bool {
+        self.is_tolerant_startup()
+            && self.is_path_lossy()
+            && !rs.cwnd_limited
+            && !self.has_queue(rs)
     }
 
     /// Moves from Startup to Drain once the pipe is full (`CheckStartupDone`).
