@@ -36,6 +36,8 @@ impl Auto {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::congestion::Algorithm;
     use crate::congestion::{Congestion, Controller, RateSample, initial_window};
