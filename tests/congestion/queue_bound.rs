@@ -55,9 +55,10 @@ fn radio_links_have_less_delay_at_the_same_goodput() {
     assert!(ratio(&scores, |it| it.goodput) > 0.92);
 }
 
+/// Single runs vary widely, so it takes many seeds to tell a lifted bound from a permanent one.
 #[test]
 fn bound_is_lifted_while_cubic_holds_the_queue() {
-    let scores = compare(4, |seed| {
+    let scores = compare(32, |seed| {
         let mut scenario = deep_queue(seed);
         scenario.bottleneck = scenario.bottleneck.queue_bytes(100_000);
         let flow = |rival| Flow {
@@ -68,8 +69,8 @@ fn bound_is_lifted_while_cubic_holds_the_queue() {
         scenario.flows.rotate_left(seed as usize % 2);
         scenario
     });
-    let share = Summary::of_gain(scores[0].iter().map(|it| it.goodput / 2.0));
-    assert!((0.35..0.65).contains(&share.mean), "{share:?}");
+    let [ours, bbr] = scores.map(|all| Summary::of_gain(all.iter().map(|it| it.goodput / 2.0)));
+    assert!((bbr.mean..0.65).contains(&ours.mean), "{ours:?}, {bbr:?}");
 }
 
 #[test]
