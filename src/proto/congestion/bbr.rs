@@ -136,7 +136,7 @@ pub struct Bbr {
     random_loss: Option<Box<RandomLoss>>,
     /// Measures the path's jitter. It is `None` if all delay above the minimum RTT is a queue.
     delay: Option<Box<Delay>>,
-    /// It is `None` if only the window bounds the queue.
+    /// Limits the flow's own queue. It is `None` if only the window does that.
     queue_bound: Option<Box<QueueBound>>,
     /// Bytes that may be in flight in addition to `cwnd`, to outlast a burst of random loss.
     burst_allowance: u64,

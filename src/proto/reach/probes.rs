@@ -79,8 +79,8 @@ impl Probes {
         }
     }
 
-    /// Counts probes that are about to be sent. A flight without data is dropped sooner, because
-    /// that costs nothing.
+    /// Counts probes that are about to be sent. A flight without data is dropped after each eighth
+    /// of the limit, because that costs nothing.
     ///
     /// Dropping the flight shifts the timers of the route in use, which trials must not do. So they
     /// are not counted. Their schedule allows only a few for each probe that is.

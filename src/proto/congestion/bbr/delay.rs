@@ -135,6 +135,7 @@ impl Delay {
         };
         // The lowest mean comes from a low sending rate, at which fewer packets wait for each other.
         let least = lowest.saturating_sub(min_rtt);
+        // So little delay may also be the queue of a shallow buffer.
         if least < HOST_DELAY {
             return min_rtt;
         }

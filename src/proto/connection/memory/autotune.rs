@@ -243,6 +243,7 @@ impl WindowTuner {
         match round.min_rtt {
             _ if round.is_local() && self.large_rounds < LARGE_ROUNDS => self.initial,
             _ if round.is_local() => short.min(LOCAL_WINDOW_MAX.max(self.initial)),
+            // All data in flight is then in the receiver's socket buffer.
             Some(rtt) if rtt < Nanos::of(HOST_DELAY) => short,
             _ => self.max,
         }
