@@ -42,6 +42,7 @@ fn deep_queue(seed: u64) -> Scenario {
         links: [(); 2].map(|()| Link::new().delay(ms(15))),
         flows: vec![Flow::default()],
         load: Load::Bulk {
+            count: 1,
             warm_up: secs(5),
             measured: secs(20),
         },
@@ -94,6 +95,35 @@ fn batches_of_acks_are_not_taken_for_a_queue() {
         scenario
     });
     assert!(ratio(&scores, |it| it.goodput) > 0.9);
+}
+
+/// Returns the mean of a measure for eight streams to one peer, which can share a pacer.
+fn mean_of_eight(draw: fn(u64) -> Scenario, measure: fn(&Score) -> f64) -> f64 {
+    let run = |seed| {
+        let score = draw(seed).with_streams(8).run(&Congestion::Auto);
+        println!("seed {seed}: {score:.3?}");
+        measure(&score)
+    };
+    Summary::of_gain(seeds(10_000, tier(4, 32)).map(run)).mean
+}
+
+/// The queue holds a second.
+#[test]
+fn parallel_streams_do_not_fill_a_deep_queue() {
+    assert!(mean_of_eight(deep_queue, |it| it.delay.as_secs_f64()) < 0.7);
+}
+
+#[test]
+fn batches_of_acks_are_not_taken_for_an_overload() {
+    let draw = |seed| {
+        let mut scenario = deep_queue(seed);
+        scenario.bottleneck = Bottleneck::new().rate_bits(mbit(12)).queue_bytes(3_000_000);
+        scenario.capacity = Capacity::Rate(12e6);
+        let slots = [ms(160 + seed % 8 * 10); 10];
+        scenario.links[1] = Link::new().delay(ms(15)).recorded_capacity(slots);
+        scenario
+    };
+    assert!(mean_of_eight(draw, |it| it.goodput) > 0.9);
 }
 
 #[test]

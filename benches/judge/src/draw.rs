@@ -129,6 +129,7 @@ impl Draft {
             links: [(); 2].map(|()| Link::new().delay(rtt / 2)),
             flows: vec![Flow::default()],
             load: Load::Bulk {
+                count: 1,
                 warm_up: Duration::from_secs_f64(warm_up).max(rtt * 20),
                 measured: Duration::from_secs_f64(measured).max(rtt * 40),
             },

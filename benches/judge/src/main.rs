@@ -22,6 +22,9 @@ struct Arguments {
     /// The first seed; tune on seeds below the default, and report on the default
     #[arg(long, default_value_t = 1_000_000)]
     seed: u32,
+    /// The number of parallel streams in a bulk transfer
+    #[arg(long, default_value = "1")]
+    streams: NonZeroU32,
     /// Print each path too
     #[arg(long)]
     each: bool,
@@ -41,7 +44,7 @@ fn main() {
         [] => Kind::value_variants(),
         kinds => kinds,
     };
-    println!("Each cell has the mean, the worst tenth's limit, and the worst path.");
+    println!("Each cell has the mean, the value that nine paths in ten reach, and the worst.");
     println!("| Kind | Goodput | Fairness | p95 queuing delay, ms | Wasted bytes, % |");
     println!("|---|--:|--:|--:|--:|");
     for kind in kinds {
@@ -75,7 +78,7 @@ fn score_all(kind: Kind, arguments: &Arguments) -> Vec<Score> {
     let seeds = Mutex::new(first..first + u64::from(arguments.paths.get()));
     let next = || seeds.lock().expect("no panic under the lock").next();
     let score = |seed| {
-        let scenario = kind.draw(seed);
+        let scenario = kind.draw(seed).with_streams(arguments.streams.get().into());
         let score = scenario.run(&controller);
         if arguments.each {
             println!("{kind:?} {seed}: {score:.3?} on {}", scenario.label);

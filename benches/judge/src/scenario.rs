@@ -48,8 +48,10 @@ pub struct Flow {
 /// What a flow sends.
 #[derive(Clone, Copy, Debug)]
 pub enum Load {
-    /// One endless stream.
+    /// Endless streams. A competitor has one.
     Bulk {
+        /// The number of streams.
+        count: u64,
         /// The time from the last flow's first data until the measurement.
         warm_up: Duration,
         /// The length of the measurement.
@@ -96,6 +98,14 @@ impl Running {
 }
 
 impl Scenario {
+    /// Sets the number of endless streams that each scored flow has.
+    pub fn with_streams(mut self, streams: u64) -> Self {
+        if let Load::Bulk { count, .. } = &mut self.load {
+            *count = streams;
+        }
+        self
+    }
+
     /// Scores `controller`.
     pub fn run(&self, controller: &Congestion) -> Score {
         let mut sim = Sim::new(self.seed);
@@ -135,6 +145,7 @@ impl Scenario {
         let config = Config::new().with_congestion(flow.rival.as_ref().unwrap_or(ours).clone());
         let (count, bytes) = match self.load {
             Load::Transfers { count, bytes } if flow.rival.is_none() => (count, bytes),
+            Load::Bulk { count, .. } if flow.rival.is_none() => (count, u64::MAX),
             _ => (1, u64::MAX),
         };
         let connect = |_| sim.connect(from, to, config.clone(), Source(bytes));

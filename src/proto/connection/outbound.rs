@@ -162,9 +162,6 @@ impl Connection {
             self.limits.record(now, limit);
         }
         if let Some(limit) = limit {
-            // The rate of the shared pacer is no measure of what this connection alone can send.
-            let is_held = self.recovery.shared_pacer_wait().is_some();
-            let limit = if is_held { Limit::Application } else { limit };
             self.recovery.on_drained(now, limit);
         }
     }

@@ -101,7 +101,7 @@ impl Recovery {
 }
 
 impl LossRate {
-    #[inline]
+    #[inline(always)]
     pub(super) fn on_acked(&mut self, contents: &Contents) {
         self.since_loss = self.since_loss.saturating_add(1);
         let predicted = u32::from(self.since_loss) * u32::from(self.all.lost);

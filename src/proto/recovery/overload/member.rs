@@ -1,6 +1,7 @@
 //! One connection's use of the shared pacer.
 
 use super::pacer::{SharedPacer, Ticket};
+use crate::congestion::initial_window;
 use crate::recovery::Recovery;
 use crate::time::Time;
 
@@ -10,8 +11,9 @@ const SPARSE_PACKETS: u64 = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct Member {
-    /// The delivered bytes that the pacer has been told about.
+    /// The delivered bytes and the lost packets that the pacer has been told about.
     delivered: u64,
+    lost: u64,
     /// The last census period in which this connection was counted.
     counted_in: u64,
     ticket: Option<Ticket>,
@@ -71,9 +73,15 @@ impl Recovery {
         let member = self.overload.member.get_or_insert_default();
         let before = std::mem::replace(&mut member.delivered, delivered);
         let acked = delivered.saturating_sub(if is_new { delivered } else { before });
+        let has_lost = std::mem::replace(&mut member.lost, self.counts.lost) < self.counts.lost;
+        // The loss of a whole first flight takes a timeout to show.
+        let may_be_losing = has_lost && !is_new || delivered < initial_window(mtu);
         (member.flight, member.limit) = (flight, None);
         peer.with(|pacer| {
             pacer.expire(now);
+            if may_be_losing && waiting > 0 {
+                pacer.on_loss();
+            }
             if is_new || acked > 0 {
                 pacer.on_acked(now, acked, &self.rtt);
             }

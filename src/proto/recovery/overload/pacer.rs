@@ -1,6 +1,6 @@
 //! One pacer for all connections to a peer.
 //!
-//! It is off until a round trip delivers much less than many connections have sent. It then hands
+//! It is off until a round trip loses much of what many connections have sent. It then hands
 //! out tickets, which are positions in the sum of all streams, and serves them in order at the rate
 //! that [`Search`] chooses. A ticket that is never used costs only its own bytes.
 
@@ -64,6 +64,7 @@ struct Round {
     began: Time,
     sent: u64,
     acked: u64,
+    has_loss: bool,
     min_rtt: Option<Duration>,
 }
 
@@ -122,6 +123,11 @@ impl SharedPacer {
         }
     }
 
+    /// Records a sign of loss. Without one, overdue bytes may only be held by a link that pauses.
+    pub(super) fn on_loss(&mut self) {
+        self.round.has_loss = true;
+    }
+
     /// Records acknowledged bytes, and the RTT of their connection.
     pub(super) fn on_acked(&mut self, now: Time, bytes: u64, rtt: &RttEstimator) {
         let (Some(own_min), Some(rtt)) = (rtt.min_rtt(), rtt.latest()) else {
@@ -158,7 +164,8 @@ impl SharedPacer {
         };
         let overdue = self.due.saturating_sub(round.acked);
         // Random loss leaves the RTT alone. So does a policer, but it drops more.
-        let is_overloaded = overdue >= OVERDUE_MIN
+        let is_overloaded = round.has_loss
+            && overdue >= OVERDUE_MIN
             && overdue > round.acked / 3 * if sample.has_queue { 1 } else { 9 };
         self.due = round
             .sent
