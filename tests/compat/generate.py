@@ -96,6 +96,9 @@ class Api:
         if self.resolve(key) in self.names:
             return self.names[self.resolve(key)]
         crate, *modules, name = self.crate["paths"][str(key)]["path"]
+        if crate == "aqueduct_proto":
+            # A public item has a type from a hidden module.
+            return f"aqueduct::{modules[0]}::{name}"
         crate = CRATES.get(crate, crate)
         defined = "::".join([crate, *modules, ""])
         default = f"std::{modules[0]}" if crate == "std" else crate
