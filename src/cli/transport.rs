@@ -74,6 +74,7 @@ pub(crate) fn explain_connect(config: &Config, error: io::Error) -> io::Error {
     };
     let check = "check the address, and that the server has --tcp";
     let text = match (config.tcp(), reason) {
+        (_, CloseReason::OtherServer) => format!("{reason}; {check}"),
         (TcpMode::Only, CloseReason::Refused) => {
             format!("the peer refused the TCP connection; {check}")
         }

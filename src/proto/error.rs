@@ -241,6 +241,9 @@ pub enum CloseReason {
     /// The stream was closed locally before all of its data was read, as at process exit.
     #[error("the stream was closed locally, and its unread data was discarded")]
     Discarded,
+    /// A TCP server has accepted the connection of the fallback, but does not speak its protocol.
+    #[error("the TCP server on that port does not speak aqueduct's TCP fallback")]
+    OtherServer,
 }
 
 impl CloseReason {
@@ -248,7 +251,7 @@ impl CloseReason {
     pub fn kind(&self) -> io::ErrorKind {
         use io::ErrorKind::*;
         match self {
-            Self::Refused | Self::Unsupported(_) => ConnectionRefused,
+            Self::Refused | Self::Unsupported(_) | Self::OtherServer => ConnectionRefused,
             Self::Version => Unsupported,
             Self::ConnectTimedOut { .. }
             | Self::TimedOut { .. }

@@ -51,7 +51,7 @@ use self::routing::{Routing, is_stall_report};
 pub(crate) use self::validation::{PATH_BYTES_MAX, PacketInfo};
 use self::validation::{Path, PathAction};
 use crate::config::{Config, Keepalive};
-use crate::error::Unreachable;
+use crate::error::{CloseReason, Unreachable};
 use crate::time::{Deadline, Time, Timer};
 use crate::timers::Timers;
 use crate::wire::{Body, Meta, Offset, Packet, PacketNumber, PathMessage, Transport};
@@ -445,8 +445,14 @@ impl Reach {
 
     /// Fails the connection on a report that needs no confirmation.
     pub(crate) fn on_certain_absence(&mut self, absence: Absence, cx: &mut Context<'_>) {
+        self.failure.on_heard(cx.timers);
         self.failure.unshared = Some(absence);
         absence.fail(cx);
+    }
+
+    /// Returns the reason to report for a failure.
+    pub(crate) fn explain(&self, reason: CloseReason) -> CloseReason {
+        self.failure.explain(reason)
     }
 
     /// Handles an ICMP error for a SYN.
@@ -573,6 +579,9 @@ impl Reach {
         event: Result<SocketAddr, LinkError>,
         cx: &mut Context<'_>,
     ) {
+        if cx.is.stage == Stage::SynSent {
+            self.failure.on_first_link(event.map(drop));
+        }
         if let Some(error) = event.err().filter(|_| link == self.routing.carrier()) {
             self.failure.on_link_lost(error);
         }

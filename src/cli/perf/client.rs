@@ -114,6 +114,7 @@ fn is_udp_blocked(error: &io::Error, addresses: &[SocketAddr]) -> bool {
         Some(
             CloseReason::ConnectTimedOut { .. }
                 | CloseReason::Refused
+                | CloseReason::OtherServer
                 | CloseReason::Unreachable(_)
         )
     ) && addresses

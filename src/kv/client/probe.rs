@@ -62,9 +62,12 @@ impl KvClient {
         };
         match reason {
             Some(CloseReason::Refused) => Probe::Closed,
-            Some(CloseReason::ConnectTimedOut { .. } | CloseReason::Unreachable(_)) | None => {
-                Probe::Unreachable(error.to_string())
-            }
+            Some(
+                CloseReason::ConnectTimedOut { .. }
+                | CloseReason::Unreachable(_)
+                | CloseReason::OtherServer,
+            )
+            | None => Probe::Unreachable(error.to_string()),
             Some(_) => Probe::Refused(error.to_string()),
         }
     }

@@ -15,6 +15,8 @@ const HOUSEKEEPING_DELAY: Duration = Duration::from_secs(1);
 /// The minimum wait before a window probe to a peer that is short of buffer space. Such a peer
 /// serves many senders round-robin, and their probes would add to its load.
 const OVERLOADED_PROBE_MIN: Duration = Duration::from_millis(200);
+/// The send buffer while both sides write and neither reads. It is Linux's largest (`tcp_wmem`).
+const BLOCKED_SEND_MAX: usize = 4 << 20;
 
 impl Connection {
     /// Handles the timers that have expired. Call it at the deadline from
@@ -132,13 +134,21 @@ impl Connection {
             }
             Handshake::Done => return,
         };
-        self.fail(CloseReason::ConnectTimedOut { attempts, after });
+        let reason = CloseReason::ConnectTimedOut { attempts, after };
+        self.fail(self.reach.explain(reason));
     }
 
     /// Handles the zero-window timer: sends a small segment if the window allows one, or else a
     /// PROBE.
     fn fire_zero_window(&mut self) {
         self.window_probes = self.window_probes.saturating_add(1);
+        // Neither program reads, so each may be waiting for its write to complete. Kernel TCP would
+        // have taken more of it.
+        if self.writer_waits && self.unread() > 0 && self.account.is_half_free() {
+            let capacity = self.config.send_buffer_max().min(BLOCKED_SEND_MAX);
+            self.send.set_capacity(capacity.max(self.send.capacity()));
+            self.pending.writable |= self.is_writable();
+        }
         if self.send_credit.limit() > self.send.snd_nxt() {
             self.wants.small_segment = true;
         } else {

@@ -93,6 +93,9 @@ impl Connection {
 
     #[cold]
     pub(super) fn apply(&mut self, now: Time, action: Action) {
+        if matches!(action, Action::Rebound | Action::Moved(_)) {
+            self.counters.failovers = self.counters.failovers.saturating_add(1);
+        }
         match action {
             Action::Rebound => {
                 self.mtu.on_rebound();
@@ -125,7 +128,7 @@ impl Connection {
                 self.apply_recovery_outcome();
             }
             Action::RestartCongestion => self.recovery.restart_after_outage(self.mtu.size()),
-            Action::Fail(reason) => self.fail(reason),
+            Action::Fail(reason) => self.fail(self.reach.explain(reason)),
             Action::TimeOut(reason) => {
                 if self.phase == Phase::Open {
                     self.wants.reset = Some(ResetCode::TIMED_OUT);

@@ -180,6 +180,9 @@ impl Connection {
             window: self.send_credit.limit().since(self.send.snd_una()),
             since_heard: now - self.reach.progress().heard_at,
             oldest_unacked: self.recovery.oldest_in_flight().map(|sent| now - sent),
+            unanswered: (self.has_data_outstanding() && self.is_in_flight())
+                .then(|| now - self.reach.progress().waiting_since),
+            failovers: self.counters.failovers,
             peer_incarnation: self.peer.and_then(|peer| peer.incarnation),
             reset_code: self.reset_code.map(ResetCode::get),
             socket_drops: 0,

@@ -93,7 +93,18 @@ struct Record {
     /// The peer has closed the link in use with a FIN, which a firewall does not send.
     has_fin: bool,
     has_tcp_failed: bool,
+    tcp_port: TcpPort,
     busy_links: u8,
+}
+
+/// What a connect has learned about the TCP port, without a valid packet from it.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+enum TcpPort {
+    #[default]
+    Unknown,
+    Accepts,
+    /// It has accepted a link, and then closed it or sent something else.
+    Rejects,
 }
 
 impl Failure {
@@ -241,6 +252,28 @@ impl Failure {
         let is_first = refusal.is_none();
         refusal.get_or_insert((absence, now + SWITCH_MIN));
         is_first
+    }
+
+    /// Records what has happened to a link during a connect.
+    pub(super) fn on_first_link(&mut self, event: Result<(), LinkError>) {
+        let port = &mut self.record().tcp_port;
+        *port = match (*port, event) {
+            (TcpPort::Unknown, Ok(())) => TcpPort::Accepts,
+            (TcpPort::Accepts, Err(LinkError::Refused | LinkError::Closed)) => TcpPort::Rejects,
+            (known, _) => known,
+        };
+    }
+
+    /// Replaces the error of a connect that has met another kind of TCP server. Silence on both
+    /// transports stays a timeout, because the kernel of a paused server accepts links too.
+    pub(super) fn explain(&self, reason: CloseReason) -> CloseReason {
+        match (self.record.as_ref().map(|it| it.tcp_port), reason) {
+            (Some(TcpPort::Accepts | TcpPort::Rejects), CloseReason::Refused)
+            | (Some(TcpPort::Rejects), CloseReason::ConnectTimedOut { .. }) => {
+                CloseReason::OtherServer
+            }
+            (_, reason) => reason,
+        }
     }
 
     // --- links ---

@@ -246,6 +246,7 @@ fn is_gone(reason: &CloseReason) -> bool {
     matches!(
         reason,
         CloseReason::Refused
+            | CloseReason::OtherServer
             | CloseReason::Reset(_)
             | CloseReason::ReadSideGone
             | CloseReason::Ended

@@ -65,6 +65,7 @@ fn other_kind_of_server_refuses_the_connect() {
                     stream.write_all(b"HTTP/1.1 400 Bad Request\r\n").unwrap();
                     let error = client.join().unwrap().unwrap_err();
                     assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
+                    assert!(error.to_string().contains("does not speak"), "{error}");
                 });
             }
         },

@@ -86,6 +86,8 @@ pub struct Info {
     pub path_mtu: u16,
     /// The number of confirmed MTU black holes (RFC 8899 s4.3).
     pub black_holes: u64,
+    /// How often the open connection has moved to another port, address or transport.
+    pub failovers: u32,
     /// Bytes accepted by `write`.
     pub bytes_written: u64,
     /// Bytes sent at least once.
@@ -149,6 +151,9 @@ pub struct Info {
     pub since_heard: Duration,
     /// The age of the oldest packet in flight.
     pub oldest_unacked: Option<Duration>,
+    /// How long data has been waiting for any acknowledgement, as the user timeout counts it. A
+    /// peer that answers the probes of its closed window does not keep data waiting.
+    pub unanswered: Option<Duration>,
     /// The peer's random startup number, if it sent one. It changes when the peer restarts.
     pub peer_incarnation: Option<u64>,
     /// The code of the RST that ended the connection, sent or received.
@@ -174,4 +179,5 @@ pub(in crate::connection) struct Counters {
     pub packets_retransmitted: u64,
     pub packets_duplicate: u64,
     pub packets_rejected: u64,
+    pub failovers: u32,
 }
