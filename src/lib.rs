@@ -68,7 +68,7 @@
 //! * The stream is **not encrypted or authenticated** unless you call [`Config::with_security`].
 //! * Written data is still delivered if the process exits normally, but not if it crashes. On
 //!   Windows, delivery at exit needs an [`ExitGuard`].
-//! * `docs/GUIDE.md` covers deployment, and `docs/SEMANTICS.md` lists the differences from TCP.
+//! * `docs/PRODUCTION.md` covers deployment, and `docs/SEMANTICS.md` the differences from TCP.
 //!
 //! # Application API
 //!
@@ -76,8 +76,9 @@
 //!
 //! | Feature | Adds |
 //! |---|---|
-//! | `runtime` (default) | [`Stream`], [`Listener`] and [`Endpoint`] |
-//! | `tokio` | `aqueduct::tokio`, which follows `tokio::net` |
+//! | `runtime` (default) | [`Stream`], [`Listener`], [`Endpoint`] and [`monitor`] |
+//! | `dual` | `aqueduct::dual`, whose streams and listeners also speak plain TCP |
+//! | `tokio` | `aqueduct::tokio`, which follows `tokio::net`, and `dual` |
 //! | `futures` | The `futures-io` traits for those streams |
 //! | `axum`, `hyper`, `tonic` | Adapters for these libraries, in `aqueduct::tokio` |
 //! | `mio` | `aqueduct::mio`, which follows `mio::net` (Linux) |
@@ -103,6 +104,9 @@ pub use aqueduct_chain as chain;
 #[cfg(feature = "kv")]
 #[doc(inline)]
 pub use aqueduct_kv as kv;
+#[cfg(feature = "dual")]
+#[doc(inline)]
+pub use aqueduct_net::dual;
 #[cfg(all(feature = "mio", target_os = "linux"))]
 #[doc(inline)]
 pub use aqueduct_net::mio;
@@ -113,7 +117,7 @@ pub use aqueduct_net::tokio;
 #[doc(inline)]
 pub use aqueduct_net::{
     CloseError, Closed, Delivered, Endpoint, EndpointBuilder, ExitGuard, Incoming, Listener,
-    Report, Stream, StreamError, drain, set_exit_drain,
+    Report, Stream, StreamError, drain, monitor, set_exit_drain,
 };
 #[cfg(feature = "trace")]
 #[doc(inline)]
@@ -151,6 +155,10 @@ struct Readme;
 #[cfg(all(doctest, feature = "sim", feature = "tokio"))]
 #[doc = include_str!("../docs/GUIDE.md")]
 struct Guide;
+
+#[cfg(all(doctest, feature = "dual"))]
+#[doc = include_str!("../docs/PRODUCTION.md")]
+struct Production;
 
 #[cfg(all(doctest, feature = "rpc"))]
 #[doc = include_str!("../docs/RPC.md")]

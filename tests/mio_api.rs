@@ -4,9 +4,11 @@
 use std::collections::HashMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, UdpSocket};
+use std::time::Duration;
 
 use aqueduct::mio::{Listener, Stream};
 use aqueduct_testkit::wait::{assert_bytes, bytes, with_watchdog};
+use mio::event::Event;
 use mio::{Events, Interest, Poll, Token};
 
 const LISTENER: Token = Token(0);
@@ -171,11 +173,67 @@ fn reregister_and_deregister_change_the_events() {
         poll.registry().deregister(&mut client).unwrap();
         server.write_all(b"more").unwrap();
         client.wait_for_bytes(4);
-        poll.poll(&mut events, Some(std::time::Duration::ZERO))
-            .unwrap();
+        poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
         assert!(events.is_empty());
     });
 }
+
+/// Waits for an event that is `wanted`.
+fn expect(poll: &mut Poll, wanted: fn(&Event) -> bool) {
+    let mut events = Events::with_capacity(4);
+    while !events.iter().any(wanted) {
+        poll.poll(&mut events, None).expect("a valid poll");
+    }
+}
+
+#[track_caller]
+fn expect_none(poll: &mut Poll) {
+    let (mut events, time) = (Events::with_capacity(4), Duration::from_millis(50));
+    poll.poll(&mut events, Some(time)).expect("a valid poll");
+    assert!(events.is_empty(), "{events:?}");
+}
+
+/// Defines a test of events, for aqueduct or for the kernel's TCP as the control.
+macro_rules! events_follow_epoll {
+    ($name:ident, $listener:ty, $peer:ty) => {
+        #[test]
+        fn $name() {
+            with_watchdog(|| {
+                let poll = &mut Poll::new().unwrap();
+                let (registry, read) = (poll.registry().try_clone().unwrap(), Interest::READABLE);
+                let mut listener = <$listener>::bind("127.0.0.1:0".parse().unwrap()).unwrap();
+                registry.register(&mut listener, LISTENER, read).unwrap();
+                expect_none(poll);
+                let [mut peer, resetter] = [(); 2].map(|()| {
+                    let peer = <$peer>::connect(listener.local_addr().unwrap());
+                    expect(poll, Event::is_readable);
+                    peer.unwrap()
+                });
+                let [mut stream, mut reset] = [(); 2].map(|()| listener.accept().unwrap().0);
+                registry.register(&mut stream, Token(1), read).unwrap();
+                registry.register(&mut reset, Token(2), read).unwrap();
+                // Each arrival raises one event, whatever was read of the one before.
+                for len in [64, 0, 1, 64] {
+                    expect_none(poll);
+                    peer.write_all(b"ping").unwrap();
+                    expect(poll, |it| it.is_readable() && !it.is_read_closed());
+                    assert_eq!(stream.read(&mut vec![0; len]).unwrap() > 0, len > 0);
+                }
+                peer.shutdown(Shutdown::Write).unwrap();
+                expect(poll, |it| it.is_read_closed() && !it.is_write_closed());
+                stream.shutdown(Shutdown::Write).unwrap();
+                expect(poll, |it| it.is_write_closed() && !it.is_error());
+                reset.write_all(b"unread").unwrap();
+                resetter.peek(&mut [0]).unwrap();
+                drop(resetter);
+                expect(poll, |it| it.is_error() && it.token() == Token(2));
+            });
+        }
+    };
+}
+
+events_follow_epoll!(events_follow_epoll, Listener, aqueduct::Stream);
+events_follow_epoll!(events_of_tcp, mio::net::TcpListener, std::net::TcpStream);
 
 trait WaitForBytes {
     /// Waits until `len` bytes are available to read.

@@ -17,7 +17,7 @@ use crate::runtime::sys::{Mutex, lock};
 use crate::runtime::{self, Backlog, Handover, Namespace, Shard, Socket, SocketOptions, Udp};
 
 /// How many more ports are tried if the system chooses one whose TCP port is taken.
-const PORT_TRIES: usize = 32;
+pub(super) const PORT_TRIES: usize = 32;
 
 /// Starts a shard with a background thread or a tokio task.
 pub(super) type Start = fn(endpoint::Endpoint) -> io::Result<Arc<Shard>>;
@@ -426,7 +426,7 @@ impl Drop for BoundShard {
 }
 
 /// Calls `act` with each address until it succeeds. If none does, returns the last error.
-fn try_each<A: ToSocketAddrs, T>(
+pub(super) fn try_each<A: ToSocketAddrs, T>(
     addr: A,
     mut act: impl FnMut(SocketAddr) -> io::Result<T>,
 ) -> io::Result<T> {

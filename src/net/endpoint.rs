@@ -15,6 +15,7 @@ use super::binding::{Binding, BoundShard, Start};
 use super::connect::{connect_first, no_address};
 use super::stream::{connect_error, loopback_if_unspecified, normalize_addr};
 use super::{Listener, Stream};
+use crate::monitor::{Direction, Monitor};
 use crate::runtime::{self, ConnectionRef, OwnedConnection};
 
 /// A UDP socket that carries any number of incoming and outgoing connections.
@@ -166,6 +167,11 @@ impl Endpoint {
     /// `AddrInUse` if the endpoint already has a listener, or another has taken over its address.
     pub fn listen(&self) -> io::Result<Listener> {
         Listener::new(self.binding.clone(), self.config.clone())
+    }
+
+    /// Returns a monitor of this endpoint's incoming and outgoing connections.
+    pub fn monitor(&self) -> Monitor {
+        Monitor::new(self.binding.shards(), Direction::BOTH)
     }
 
     /// Returns the local address.

@@ -3,6 +3,8 @@
 mod flush;
 #[cfg(all(unix, not(model)))]
 mod hook;
+#[cfg(all(unix, not(model)))]
+mod signals;
 mod watchdog;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -66,6 +68,9 @@ pub fn set_exit_drain(timeout: Duration) {
 /// or reads data. After 75 s without progress (3 s in a panic hook), or at the limit of
 /// [`set_exit_drain`], the remaining connections are reset and a line on stderr reports the
 /// undelivered bytes.
+///
+/// A peer that had left data unanswered for about a second before the exit gets only 4 s to answer,
+/// unless [`set_exit_drain`] was called. On Unix, SIGINT or SIGTERM ends the wait.
 ///
 /// Threads that still hold a stream can no longer write to it. Their reads fail if any received
 /// data was discarded.

@@ -10,12 +10,15 @@ mod connect;
 mod copy;
 mod datagrams;
 mod delivery;
+#[cfg(feature = "_tasks")]
+pub mod dual;
 mod endpoint;
 mod error;
 mod exit;
 mod listener;
 #[cfg(all(feature = "mio", target_os = "linux"))]
 pub mod mio;
+pub mod monitor;
 mod options;
 mod race;
 mod runtime;

@@ -14,6 +14,7 @@ use aqueduct_proto::config::{Config, EndpointConfig};
 use super::Stream;
 use super::binding::{Binding, Start};
 use super::error::blocked_error;
+use crate::monitor::{Direction, Monitor};
 #[cfg(feature = "tokio")]
 use crate::runtime::Shard;
 #[cfg(feature = "_tasks")]
@@ -166,10 +167,12 @@ impl Listener {
         Poll::Ready(Ok(self.accepted(owner)))
     }
 
-    /// Registers the waker in `slot`, to be woken by the next incoming connection.
+    /// Returns the accept queue, for a caller that registers its own waker.
     #[cfg(all(feature = "mio", target_os = "linux"))]
-    pub(super) fn watch(&self, slot: &WakerSlot, cx: &Context<'_>) {
-        self.listening.backlog.watch(slot, cx);
+    pub(super) fn backlog_for_task(&self) -> Arc<Backlog> {
+        let shards = self.listening.binding.shards();
+        shards.for_each(|shard| shard.expect_tasks());
+        self.listening.backlog.clone()
     }
 
     /// Releases a task's waker slot.
@@ -186,6 +189,11 @@ impl Listener {
     /// Returns an endless iterator over incoming connections.
     pub fn incoming(&self) -> Incoming<'_> {
         Incoming { listener: self }
+    }
+
+    /// Returns a monitor of the connections that have come in at this address.
+    pub fn monitor(&self) -> Monitor {
+        Monitor::new(self.listening.binding.shards(), &[Direction::Incoming])
     }
 
     /// Returns the local address.

@@ -1,8 +1,8 @@
 //! Non-blocking streams and listeners that follow `mio::net`, on Linux.
 //!
-//! A stream registers two descriptors, which a background thread signals when the stream may be
-//! readable or writable. Events are edge-triggered: repeat an operation until `WouldBlock` before
-//! waiting again.
+//! Events are edge-triggered, as those of a TCP socket in epoll. Each arrival of data or of a
+//! connection raises one, and so do free space after a full buffer, a closed half and an error. A
+//! stream or listener needs two file descriptors for this.
 //!
 //! ```
 //! # use aqueduct_net as aqueduct;
@@ -40,6 +40,7 @@
 //! ```
 
 mod listener;
+mod mirror;
 mod notifier;
 mod stream;
 

@@ -27,20 +27,21 @@ const RUNNING_MAX: usize = 16;
 
 /// Decides which address is tried next, and when.
 #[derive(Debug)]
-pub(super) struct Race {
+pub(super) struct Race<T = SocketAddr> {
     /// All addresses, in the order in which they are tried.
-    addresses: Vec<SocketAddr>,
+    addresses: Vec<T>,
     begun: usize,
     running: usize,
     /// The earliest time at which the next connection attempt may start while others are running.
     next_at: Time,
+    delay: Duration,
 }
 
 /// What the caller must do next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Step {
+pub(super) enum Step<T = SocketAddr> {
     /// Start connecting to this address.
-    Begin(SocketAddr),
+    Begin(T),
     /// Wait for a running attempt to finish, at most until this time.
     Wait(Option<Time>),
     /// All attempts have failed.
@@ -61,27 +62,35 @@ impl Race {
         let (first, second): (VecDeque<_>, VecDeque<_>) = known
             .into_iter()
             .partition(|addr| addr.is_ipv6() == begins_with_v6);
+        Race::in_order(interleave(first, second), ATTEMPT_DELAY)
+    }
+}
+
+impl<T: Copy> Race<T> {
+    /// Creates a race that tries `addresses` in the given order, `delay` apart.
+    pub(super) fn in_order(addresses: Vec<T>, delay: Duration) -> Self {
         Race {
-            addresses: interleave(first, second),
+            addresses,
             begun: 0,
             running: 0,
             next_at: Time::ZERO,
+            delay,
         }
     }
 
     /// Returns all addresses, whether or not they have been tried.
-    pub(super) fn addresses(&self) -> &[SocketAddr] {
+    pub(super) fn addresses(&self) -> &[T] {
         &self.addresses
     }
 
     /// Returns the next action. Call it again after each [`Step::Begin`].
-    pub(super) fn step(&mut self, now: Time) -> Step {
+    pub(super) fn step(&mut self, now: Time) -> Step<T> {
         let may_begin = self.running < RUNNING_MAX && (self.running == 0 || now >= self.next_at);
         let next = self.addresses.get(self.begun).copied();
         if let Some(addr) = next.filter(|_| may_begin) {
             self.begun += 1;
             self.running += 1;
-            self.next_at = now + ATTEMPT_DELAY;
+            self.next_at = now + self.delay;
             return Step::Begin(addr);
         }
         if self.running == 0 {

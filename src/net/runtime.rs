@@ -13,7 +13,8 @@
 //!
 //! Each module imports only those before it in this order, which `tests/tidy` enforces: [`sys`],
 //! [`timers`], [`busy_poll`], [`waiters`], [`driver_lock`], [`udp`], [`tcp`], [`context`],
-//! [`accept_queue`], [`connection`], [`shard`], [`event_loop`], [`thread`], [`tokio`], [`wait`].
+//! [`accept_queue`], [`totals`], [`connection`], [`shard`], [`event_loop`], [`thread`], [`tokio`],
+//! [`wait`].
 
 mod accept_queue;
 mod busy_poll;
@@ -27,6 +28,7 @@ mod tcp;
 mod thread;
 mod timers;
 pub(crate) mod tokio;
+pub(crate) mod totals;
 mod udp;
 mod wait;
 mod waiters;
@@ -35,6 +37,7 @@ pub(crate) use connection::{ConnectionState, Side, Udp};
 pub(crate) use shard::connection_ref::{ConnectionRef, OwnedConnection};
 pub(crate) use shard::handover::Handover;
 pub(crate) use shard::lingering::lingering_max;
+pub(crate) use shard::watched::Watched;
 pub(crate) use shard::{Backlog, Shard};
 pub(crate) use sys::Namespace;
 pub(crate) use sys::clock::now;
@@ -43,7 +46,7 @@ pub use sys::socket::sharing::message::check_handover_message;
 pub(crate) use sys::socket::{Socket, SocketOptions};
 #[cfg(model)]
 pub(crate) use thread::shards::disown_common;
-pub(crate) use thread::shards::{common, endpoints, shards, start};
+pub(crate) use thread::shards::{common, endpoints, shards, start, watched};
 pub(crate) use thread::spawn;
 #[cfg(feature = "_tasks")]
 pub(crate) use waiters::tasks::WakerSlot;

@@ -234,12 +234,7 @@ impl Stream {
 
     /// Returns the connection's statistics, like `TCP_INFO`.
     pub fn info(&self) -> Info {
-        let mut info = self.conn().inspect(|state| {
-            let now = state.now(runtime::now());
-            state.connection().info(now)
-        });
-        info.socket_drops = self.conn().udp().drops();
-        info
+        self.conn().info()
     }
 
     fn read_with<T>(

@@ -27,6 +27,8 @@ pub(crate) const WRITES_MUCH: &str = "writes more than the peer buffers";
 pub(crate) const KEEPS_READING: &str = "keeps reading in a thread";
 pub(crate) const TIMES_OUT: &str = "has a user timeout of two seconds";
 pub(crate) const LIMITS_TO_A_SECOND: &str = "limits the drain to a second";
+pub(crate) const GIVES_UP: &str = "gives up on a request after a second";
+pub(crate) const HANDLES_SIGNALS: &str = "handles signals";
 pub(crate) const DISABLES_THE_DRAIN: &str = "disables the drain";
 
 /// The main function of a child. Its argument is the parent's address.
@@ -122,6 +124,8 @@ pub(crate) fn run_role(role: &str, peer: String) {
         LIMITS_TO_A_SECOND => set_exit_drain(Duration::from_secs(1)),
         DISABLES_THE_DRAIN => set_exit_drain(Duration::ZERO),
         WRITES_MUCH => {}
+        GIVES_UP => return give_up(peer),
+        HANDLES_SIGNALS => ctrlc::set_handler(|| {}).expect("the only handler"),
         KEEPS_READING => keep_reading(),
         TIMES_OUT => config = config.with_user_timeout(Some(Duration::from_secs(2))),
         _ => {
@@ -148,6 +152,19 @@ fn run_under_lock(peer: String, callback: fn()) {
     let endpoint = Endpoint::bind("127.0.0.1:0").expect("a free port");
     let _open = endpoint.connect(listener.local_addr().expect("bound"));
     hang();
+}
+
+/// Sends a request once standard input is closed, and waits a second for the response.
+fn give_up(peer: String) {
+    let mut stream = connect(peer);
+    stream.read_exact(&mut [0]).expect("a greeting");
+    eprintln!("connected");
+    io::stdin().read_to_end(&mut Vec::new()).expect("a pipe");
+    stream.write_all(&bytes(1, 100)).expect("buffer space");
+    let timeout = Some(Duration::from_secs(1));
+    stream.set_read_timeout(timeout).expect("not zero");
+    stream.read(&mut [0]).expect_err("the path is cut");
+    eprintln!("timed out");
 }
 
 fn hang() {

@@ -6,15 +6,17 @@
 mod children;
 
 use std::env;
-use std::io::{BufRead, BufReader, ErrorKind, Read};
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
 use aqueduct::{Config, Listener, Stream};
+use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct_testkit::tier;
-use aqueduct_testkit::wait::{assert_bytes, with_watchdog};
+use aqueduct_testkit::wait::{assert_bytes, eventually, with_watchdog};
 
 use crate::children::{BLOCKED, BYTES, MANY_BYTES, ROLES};
 
@@ -24,7 +26,16 @@ const PEER: &str = "AQUEDUCT_TEST_PEER";
 const WINDOW: u32 = 50_000;
 
 /// Tests of the timeouts that apply at exit. They mostly wait, so they run in parallel.
-const LIMITS: [(&str, fn()); 7] = [
+const LIMITS: [(&str, fn()); 10] = [
+    (
+        "a_silent_peer_is_soon_reported",
+        a_silent_peer_is_soon_reported,
+    ),
+    (
+        "a_silent_peer_may_still_answer",
+        a_silent_peer_may_still_answer,
+    ),
+    ("a_signal_ends_the_wait", a_signal_ends_the_wait),
     (
         "slow_reader_receives_all_data",
         slow_reader_receives_all_data,
@@ -95,13 +106,18 @@ fn main() {
 fn start(role: &str) -> (Child, Stream) {
     let config = Config::new().with_receive_window(WINDOW);
     let listener = Listener::bind_with("127.0.0.1:0", &config).expect("a free port");
-    let child = Command::new(env::current_exe().expect("this binary"))
+    let child = spawn(role, listener.local_addr().expect("bound"));
+    (child, listener.accept().expect("the child connects").0)
+}
+
+fn spawn(role: &str, peer: SocketAddr) -> Child {
+    Command::new(env::current_exe().expect("this binary"))
         .env(ROLE, role)
-        .env(PEER, listener.local_addr().expect("bound").to_string())
+        .env(PEER, peer.to_string())
+        .stdin(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .expect("this binary runs");
-    (child, listener.accept().expect("the child connects").0)
+        .expect("this binary runs")
 }
 
 fn sleep_for(time: Duration) {
@@ -226,4 +242,58 @@ fn exit_fails_reads_on_other_threads() {
     assert_eq!(next_line(&mut child), "Err(ConnectionAborted)\n");
     assert_rest_arrives(stream, Vec::new(), MANY_BYTES);
     assert_eq!(finish(child), "");
+}
+
+/// Returns a child that is exiting after a request has timed out, and the relay that drops it.
+fn start_giving_up() -> (Child, Stream, Relay) {
+    let listener = Listener::bind("127.0.0.1:0").expect("a free port");
+    let relay = Relay::start(
+        listener.local_addr().expect("bound"),
+        Impairments::default(),
+    );
+    let mut child = spawn(children::GIVES_UP, relay.local_addr());
+    let mut stream = listener.accept().expect("the child connects").0;
+    stream.write_all(&[0]).expect("buffer space");
+    assert_eq!(next_line(&mut child), "connected\n");
+    relay.cut(true);
+    drop(child.stdin.take());
+    assert_eq!(next_line(&mut child), "timed out\n");
+    (child, stream, relay)
+}
+
+/// A wait of ten seconds would add a notice.
+fn a_silent_peer_is_soon_reported() {
+    let (child, _stream, relay) = start_giving_up();
+    let to = relay.local_addr();
+    assert_eq!(
+        finish(child),
+        format!("aqueduct: exiting with 100 bytes undelivered to {to}\n")
+    );
+}
+
+fn a_silent_peer_may_still_answer() {
+    let (child, stream, relay) = start_giving_up();
+    sleep_for(Duration::from_millis(500));
+    relay.cut(false);
+    assert_eq!(finish(child), "");
+    assert_rest_arrives(stream, Vec::new(), 100);
+}
+
+/// The signal keeps its effect on the exit status.
+fn a_signal_ends_the_wait() {
+    for (role, signal, code) in [
+        (children::HANDLES_SIGNALS, "-INT", Some(0)),
+        (children::HANDLES_SIGNALS, "-TERM", Some(0)),
+        (children::WRITES_MUCH, "-TERM", None),
+    ] {
+        let (mut child, stream) = start(role);
+        eventually("the exit waits", || stream.info().bytes_received > 4 << 20);
+        let sent = Command::new("kill")
+            .args([signal, &child.id().to_string()])
+            .status();
+        assert!(sent.expect("kill runs").success());
+        let line = next_line(&mut child);
+        assert!(line.starts_with("aqueduct: exiting with "), "{line}");
+        assert_eq!(child.wait().expect("the process exits").code(), code);
+    }
 }

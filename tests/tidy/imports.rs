@@ -18,6 +18,7 @@ const RUNTIME: &[&str] = &[
     "tcp",
     "context",
     "accept_queue",
+    "totals",
     "connection",
     "shard",
     "event_loop",

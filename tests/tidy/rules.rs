@@ -41,6 +41,7 @@ const HASH_MAPS: &[&str] = &[
 const UNSAFE: &[&str] = &[
     "benches/linkem/",
     "src/net/exit/hook.rs",
+    "src/net/exit/signals.rs",
     "src/net/runtime/sys/socket/linux/mmsg.rs",
 ];
 

@@ -6,10 +6,13 @@
 
 mod cancel;
 mod datagrams;
+mod dual;
 mod endpoint;
 mod fallback;
 mod mixed;
+mod monitor;
 mod names;
+mod pipeline;
 mod readiness;
 mod runtimes;
 mod socket;

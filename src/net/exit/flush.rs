@@ -14,6 +14,11 @@ use crate::runtime::{self, ConnectionRef, Shard};
 
 /// How long the exit waits without progress if only FINs or RSTs are undelivered.
 const FIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// A peer is *silent* if it has left data unanswered for this long, and for four RTTs. The program
+/// has probably given up on it. This is just under the common timeout of one second.
+const SILENT_AFTER: Duration = Duration::from_millis(900);
+/// How long the exit waits for an answer from a peer that was silent when it began.
+const SILENT_TIMEOUT: Duration = Duration::from_secs(4);
 /// After this long without progress, the exit prints what it is waiting for.
 const NOTICE_AFTER: Duration = Duration::from_secs(10);
 /// How often the exit checks for progress, and asks the peers how much they have read.
@@ -48,8 +53,16 @@ pub(super) fn close_and_deliver(timeouts: Timeouts) {
         watchdog::heartbeat();
     }
     let limit = timeouts.total.map(|total| runtime::now() + total);
-    let mut undelivered = deliver(pending, timeouts);
-    if blocked == 0 {
+    #[cfg(all(unix, not(model)))]
+    let is_interrupted = {
+        let signals = (!pending.is_empty()).then(super::signals::Signals::catch);
+        move || signals.as_ref().is_some_and(|it| it.has_arrived())
+    };
+    // Elsewhere, Ctrl-C has the effect that the program has given it.
+    #[cfg(not(all(unix, not(model))))]
+    let is_interrupted = || false;
+    let mut undelivered = deliver(pending, timeouts, &is_interrupted);
+    if blocked == 0 && !is_interrupted() {
         let deadline = runtime::now() + FIN_TIMEOUT;
         deliver_resets(limit.map_or(deadline, |it| it.min(deadline)));
     }
@@ -104,6 +117,7 @@ struct Pending {
     /// Changes whenever the peer acknowledges or reads data, or a datagram is sent.
     progress: (u64, u32, u64),
     failure: Option<CloseReason>,
+    is_silent: bool,
 }
 
 impl Pending {
@@ -113,7 +127,9 @@ impl Pending {
             let is_done = state.connection().is_all_acked();
             (!is_done).then(|| (state.connection().info(now), state.failure()))
         })?;
+        let silent_after = SILENT_AFTER.max(info.srtt.unwrap_or_default() * 4);
         Some(Pending {
+            is_silent: info.unanswered >= Some(silent_after),
             conn,
             unacked: info.bytes_written - info.bytes_acked,
             progress: (info.bytes_acked, info.unread_at_peer, info.datagrams_sent),
@@ -131,10 +147,15 @@ fn is_declined(reason: &CloseReason) -> bool {
 }
 
 /// Waits until everything is delivered or a timeout expires. Returns what was not delivered.
-fn deliver(mut pending: Vec<Pending>, timeouts: Timeouts) -> Vec<Pending> {
+fn deliver(
+    mut pending: Vec<Pending>,
+    timeouts: Timeouts,
+    is_interrupted: &dyn Fn() -> bool,
+) -> Vec<Pending> {
     let mut progress_at = runtime::now();
     let limit = timeouts.total.map(|total| progress_at + total);
-    let (mut failed, mut has_noticed) = (Vec::new(), false);
+    let silent_limit = limit.unwrap_or(progress_at + SILENT_TIMEOUT);
+    let (mut failed, mut has_noticed, mut must_end) = (Vec::new(), false, false);
     loop {
         let has_data = pending.iter().any(|pending| pending.unacked > 0);
         let timeout = if has_data {
@@ -143,7 +164,7 @@ fn deliver(mut pending: Vec<Pending>, timeouts: Timeouts) -> Vec<Pending> {
             FIN_TIMEOUT
         };
         let (now, deadline) = (runtime::now(), limit.unwrap_or(progress_at + timeout));
-        if pending.is_empty() || now >= deadline {
+        if pending.is_empty() || now >= deadline || must_end {
             pending.append(&mut failed);
             return pending;
         }
@@ -158,13 +179,15 @@ fn deliver(mut pending: Vec<Pending>, timeouts: Timeouts) -> Vec<Pending> {
         let check_at = deadline.min(now + CHECK_INTERVAL);
         for before in std::mem::take(&mut pending) {
             let last = before.progress;
-            let Some(after) = wait_and_check(before.conn, check_at) else {
+            let Some(mut after) = wait_and_check(before.conn, check_at) else {
                 progress_at = runtime::now();
                 continue;
             };
+            after.is_silent &= before.is_silent && after.progress == last;
             match &after.failure {
                 Some(reason) if is_declined(reason) => {}
                 Some(_) => failed.push(after),
+                None if after.is_silent && check_at >= silent_limit => failed.push(after),
                 None if after.progress == last => {
                     // A slow reader reports its progress only when asked.
                     after.conn.with(|state, _| state.connection().probe());
@@ -176,6 +199,7 @@ fn deliver(mut pending: Vec<Pending>, timeouts: Timeouts) -> Vec<Pending> {
                 }
             }
         }
+        must_end = is_interrupted();
     }
 }
 

@@ -1,172 +1,133 @@
-//! Reports readiness to mio through an `eventfd`.
+//! Shows readiness to epoll through a pair of Unix sockets.
+//!
+//! epoll watches one of them, and the other puts it into the state that a TCP socket would have:
+//!
+//! | State | The watched socket |
+//! |---|---|
+//! | Readable | Has one byte to read |
+//! | Not writable | Has a full send buffer |
+//! | Closed | Is shut down, for reading or in both directions |
+//! | Failed | Has lost its peer, which had not read everything |
 
-use std::io;
-use std::os::fd::{AsFd, AsRawFd};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Wake, Waker};
+use std::io::{self, Read, Write};
+use std::net::Shutdown;
+use std::os::fd::AsRawFd;
 
+use mio::net::UnixStream;
 use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
-use nix::sys::eventfd::{EfdFlags, EventFd};
+use socket2::SockRef;
 
-use crate::runtime::WakerSlot;
+/// The size of the writes that fill the smallest send buffer.
+const FILLER_BYTES: usize = 4_096;
 
-/// The maximum value of an `eventfd` counter. At this value the descriptor is not writable.
-const FULL: u64 = u64::MAX - 1;
-
-/// The kind of mio event that a notifier produces.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum EventKind {
-    /// The descriptor is readable while the notifier is set.
-    Readable,
-    /// The descriptor is writable while the notifier is set.
-    Writable,
+/// How much of a stream has ended.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum End {
+    None,
+    Read,
+    Both,
+    Failed,
 }
 
-/// A readiness flag that a wakeup sets, and that an operation clears when it would block.
 #[derive(Debug)]
-struct Notifier {
-    fd: EventFd,
-    kind: EventKind,
-    /// The lock is held across the system call, so that the flag and the descriptor always agree.
-    is_set: Mutex<bool>,
-}
-
-impl Notifier {
-    fn set(&self, on: bool) {
-        let mut is_set = self.is_set.lock().unwrap_or_else(PoisonError::into_inner);
-        if *is_set == on {
-            return;
-        }
-        let is_nonzero = on == (self.kind == EventKind::Readable);
-        let done = match (is_nonzero, self.kind) {
-            (false, _) => self.fd.read().map(drop),
-            (true, EventKind::Readable) => self.fd.write(1).map(drop),
-            (true, EventKind::Writable) => self.fd.write(FULL).map(drop),
-        };
-        match done {
-            Ok(()) => *is_set = on,
-            Err(error) => tracing::warn!(%error, "cannot signal readiness to mio"),
-        }
-    }
-}
-
-impl Wake for Notifier {
-    fn wake(self: Arc<Self>) {
-        self.set(true);
-    }
-}
-
-/// A notifier with its waker, its waker slot and its registration with mio.
-#[derive(Debug)]
-pub(super) struct Readiness {
-    pub(super) slot: WakerSlot,
-    pub(super) waker: Waker,
-    notifier: Arc<Notifier>,
+pub(super) struct Notifier {
+    watched: UnixStream,
+    /// It is `None` after a failure.
+    other: Option<UnixStream>,
+    is_readable: bool,
+    is_writable: bool,
+    end: End,
     is_registered: bool,
 }
 
-impl Readiness {
-    /// Creates a notifier that is initially set.
-    pub(super) fn new(kind: EventKind) -> io::Result<Self> {
-        let fd = EventFd::from_flags(EfdFlags::EFD_NONBLOCK | EfdFlags::EFD_CLOEXEC)?;
-        let notifier = Arc::new(Notifier {
-            fd,
-            kind,
-            is_set: Mutex::new(kind == EventKind::Writable),
-        });
-        notifier.set(true);
-        Ok(Readiness {
-            slot: WakerSlot::default(),
-            waker: notifier.clone().into(),
-            notifier,
+impl Notifier {
+    /// Creates a notifier that is only writable.
+    pub(super) fn new() -> io::Result<Self> {
+        let (watched, other) = UnixStream::pair()?;
+        SockRef::from(&watched).set_send_buffer_size(0)?;
+        Ok(Notifier {
+            watched,
+            other: Some(other),
+            is_readable: false,
+            is_writable: true,
+            end: End::None,
             is_registered: false,
         })
     }
 
-    /// Signals that an operation may succeed.
-    pub(super) fn set(&self) {
-        self.notifier.set(true);
+    /// Shows whether there is something to read. If it `is_new`, that raises another event.
+    pub(super) fn set_readable(&mut self, is_readable: bool, is_new: bool) {
+        let (End::None, Some(other)) = (self.end, &mut self.other) else {
+            return;
+        };
+        if self.is_readable && (is_new || !is_readable) {
+            self.is_readable = !check(self.watched.read_exact(&mut [0]));
+        }
+        if is_readable && !self.is_readable {
+            self.is_readable = check(other.write_all(&[0]));
+        }
     }
 
-    /// Clears the readiness after an operation would have blocked. The next wakeup sets it again.
-    pub(super) fn clear(&self) {
-        self.notifier.set(false);
+    pub(super) fn is_writable(&self) -> bool {
+        self.is_writable
     }
 
-    /// Registers the descriptor with mio if `wanted` is true, and deregisters it otherwise.
-    pub(super) fn set_registered(
+    pub(super) fn set_writable(&mut self, is_writable: bool) {
+        let (End::None | End::Read, Some(other)) = (self.end, &mut self.other) else {
+            return;
+        };
+        if std::mem::replace(&mut self.is_writable, is_writable) == is_writable {
+            return;
+        }
+        let mut filler = [0; FILLER_BYTES];
+        let mut step = || match is_writable {
+            true => other.read_exact(&mut filler),
+            false => self.watched.write_all(&filler),
+        };
+        while check(step()) {}
+    }
+
+    pub(super) fn set_end(&mut self, end: End) {
+        if end <= self.end {
+            return;
+        }
+        if end == End::Failed {
+            self.set_writable(false);
+            self.other = None;
+        } else if end == End::Both {
+            self.set_writable(true);
+        }
+        self.end = end;
+        check(self.watched.shutdown(match end {
+            End::Read => Shutdown::Read,
+            _ => Shutdown::Both,
+        }));
+    }
+
+    /// Sets the token and the interests, or ends the registration with `None`.
+    pub(super) fn register(
         &mut self,
         registry: &Registry,
-        token: Token,
-        wanted: bool,
+        wanted: Option<(Token, Interest)>,
     ) -> io::Result<()> {
-        let fd = self.notifier.fd.as_fd().as_raw_fd();
-        let interest = match self.notifier.kind {
-            EventKind::Readable => Interest::READABLE,
-            EventKind::Writable => Interest::WRITABLE,
-        };
+        let source = &mut SourceFd(&self.watched.as_raw_fd());
         match (self.is_registered, wanted) {
-            (false, true) => registry.register(&mut SourceFd(&fd), token, interest)?,
-            (true, true) => registry.reregister(&mut SourceFd(&fd), token, interest)?,
-            (true, false) => registry.deregister(&mut SourceFd(&fd))?,
-            (false, false) => {}
+            (false, Some((token, interests))) => registry.register(source, token, interests)?,
+            (true, Some((token, interests))) => registry.reregister(source, token, interests)?,
+            (true, None) => registry.deregister(source)?,
+            (false, None) => {}
         }
-        self.is_registered = wanted;
+        self.is_registered = wanted.is_some();
         Ok(())
     }
 }
 
-/// The read and write notifiers of a stream.
-#[derive(Debug)]
-pub(super) struct StreamReadiness {
-    pub(super) read: Readiness,
-    pub(super) write: Readiness,
-}
-
-impl StreamReadiness {
-    /// Creates both notifiers, initially set.
-    pub(super) fn new() -> io::Result<Self> {
-        Ok(StreamReadiness {
-            read: Readiness::new(EventKind::Readable)?,
-            write: Readiness::new(EventKind::Writable)?,
-        })
+/// Returns whether a call has succeeded. A waker has no caller to report an error to.
+fn check(result: io::Result<()>) -> bool {
+    if let Some(error) = (result.as_ref().err()).filter(|it| it.kind() != io::ErrorKind::WouldBlock)
+    {
+        tracing::warn!(%error, "cannot signal readiness to mio");
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use mio::{Events, Poll};
-
-    use super::*;
-
-    #[test]
-    fn mio_reports_readiness_only_while_notifier_is_set() {
-        for kind in [EventKind::Readable, EventKind::Writable] {
-            let mut poll = Poll::new().unwrap();
-            let mut events = Events::with_capacity(4);
-            let mut readiness = Readiness::new(kind).unwrap();
-            readiness
-                .set_registered(poll.registry(), Token(3), true)
-                .unwrap();
-            for _ in 0..3 {
-                poll.poll(&mut events, None).unwrap();
-                let event = events.iter().next().expect("the notifier is set");
-                assert_eq!(event.is_readable(), kind == EventKind::Readable);
-                assert_eq!(event.is_writable(), kind == EventKind::Writable);
-                readiness.clear();
-                poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
-                assert!(events.is_empty());
-                readiness.waker.wake_by_ref();
-                readiness.set();
-            }
-            readiness
-                .set_registered(poll.registry(), Token(3), false)
-                .unwrap();
-            poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
-            assert!(events.is_empty());
-        }
-    }
+    result.is_ok()
 }

@@ -4,7 +4,8 @@ use std::fmt;
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
 use std::net::{Shutdown, SocketAddr};
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::Waker;
+use std::time::Duration;
 
 use aqueduct_proto::config::Config;
 use aqueduct_proto::connection::{Connection, Info, ReadError, WriteError};
@@ -12,21 +13,20 @@ use aqueduct_proto::crypto::PeerKey;
 use mio::event::Source;
 use mio::{Interest, Registry, Token};
 
-use super::notifier::{Readiness, StreamReadiness};
+use super::mirror::{Mirror, Subject};
+use super::notifier::{End, Notifier};
 use crate::Stream as Blocking;
-use crate::connect::handshake_result;
 use crate::copy::{WriteStep, read_rest, read_step, write_rest};
 use crate::error::{StreamError, blocked_error, read_error, write_error};
-use crate::runtime::{self, Blocked, ConnectionRef, ConnectionState, Side};
+use crate::runtime::{self, ConnectionRef, Side, WakerSlot};
 use crate::stream::begin;
 
 /// A non-blocking stream, like `mio::net::TcpStream`.
 ///
 /// Register it, and read or write until `WouldBlock` after each event. See the [module](super).
 pub struct Stream {
+    mirror: Mirror<Watch>,
     inner: Blocking,
-    read: Readiness,
-    write: Readiness,
 }
 
 impl Stream {
@@ -48,21 +48,7 @@ impl Stream {
     pub fn connect_with(addr: SocketAddr, config: &Config) -> io::Result<Stream> {
         let config = Arc::new(config.clone());
         let owner = begin(&runtime::common()?, addr, &config)?;
-        let stream = Stream::from_std(Blocking::from_owner(owner, &config))?;
-        stream.read.clear();
-        stream.write.clear();
-        let waits = [(Side::Read, &stream.read), (Side::Write, &stream.write)];
-        for (side, readiness) in waits {
-            let mut cx = Context::from_waker(&readiness.waker);
-            let opened =
-                stream
-                    .conn()
-                    .poll_on(&[(side, &readiness.slot)], &mut cx, handshake_result);
-            if opened.is_ready() {
-                readiness.set();
-            }
-        }
-        Ok(stream)
+        Stream::from_std(Blocking::from_owner(owner, &config))
     }
 
     /// Converts a blocking stream. Other handles to that stream are unaffected.
@@ -70,14 +56,20 @@ impl Stream {
     /// # Errors
     /// If the process is out of file descriptors.
     pub fn from_std(stream: Blocking) -> io::Result<Stream> {
-        Ok(Stream::with_readiness(stream, StreamReadiness::new()?))
+        Ok(Stream::new(stream, Notifier::new()?))
     }
 
-    pub(super) fn with_readiness(
-        inner: Blocking,
-        StreamReadiness { read, write }: StreamReadiness,
-    ) -> Stream {
-        Stream { inner, read, write }
+    pub(super) fn new(inner: Blocking, mut notifier: Notifier) -> Stream {
+        let conn = inner.conn().clone();
+        conn.shard.expect_tasks();
+        notifier.set_writable(conn.inspect(|state| state.connection().is_writable()));
+        let watch = Watch {
+            conn,
+            slots: [Side::Read, Side::Write].map(|side| (side, WakerSlot::default())),
+            arrived: 0,
+        };
+        let mirror = Mirror::new(watch, notifier);
+        Stream { mirror, inner }
     }
 
     fn conn(&self) -> &ConnectionRef {
@@ -144,6 +136,28 @@ impl Stream {
         self.inner.ttl()
     }
 
+    /// Limits how long delivery continues after the stream is dropped. See
+    /// [`crate::Stream::set_linger`].
+    ///
+    /// # Errors
+    /// Never fails.
+    pub fn set_linger(&self, linger: Option<Duration>) -> io::Result<()> {
+        self.inner.set_linger(linger)
+    }
+
+    /// Returns the value set by [`Stream::set_linger`].
+    ///
+    /// # Errors
+    /// Never fails.
+    pub fn linger(&self) -> io::Result<Option<Duration>> {
+        self.inner.linger()
+    }
+
+    /// Resets the connection and discards undelivered data. See [`crate::Stream::abort`].
+    pub fn abort(&self, code: u16) {
+        self.inner.abort(code);
+    }
+
     /// Returns and clears the pending error, like `SO_ERROR`.
     ///
     /// # Errors
@@ -174,7 +188,7 @@ impl Stream {
         &self,
         mut read: impl FnMut(&mut Connection) -> Result<usize, ReadError>,
     ) -> io::Result<usize> {
-        let outcome = self.attempt(Side::Read, &self.read, |state| {
+        let outcome = self.conn().try_on(|state| {
             let outcome = read(state.connection());
             (outcome != Err(ReadError::Blocked)).then_some(outcome)
         });
@@ -189,7 +203,7 @@ impl Stream {
         &self,
         mut write: impl FnMut(&mut Connection) -> Result<usize, WriteError>,
     ) -> io::Result<usize> {
-        let outcome = self.attempt(Side::Write, &self.write, |state| {
+        let outcome = self.conn().try_on(|state| {
             let outcome = state.write(&mut write);
             (outcome != Err(WriteError::Blocked)).then_some(outcome)
         });
@@ -197,29 +211,6 @@ impl Stream {
         match outcome {
             Ok(outcome) => outcome.map_err(|error| write_error(peer, error)),
             Err(blocked) => Err(blocked_error(peer, blocked)),
-        }
-    }
-
-    /// Calls `attempt`. If it would block, clears the readiness until the connection's next wakeup.
-    fn attempt<T>(
-        &self,
-        side: Side,
-        readiness: &Readiness,
-        mut attempt: impl FnMut(&mut ConnectionState) -> Option<T>,
-    ) -> Result<T, Blocked> {
-        let conn = self.conn();
-        match conn.try_on(&mut attempt) {
-            Err(Blocked::Nonblocking) => {}
-            outcome => return outcome,
-        }
-        readiness.clear();
-        let mut cx = Context::from_waker(&readiness.waker);
-        match conn.poll_on(&[(side, &readiness.slot)], &mut cx, attempt) {
-            Poll::Pending => Err(Blocked::Nonblocking),
-            Poll::Ready(outcome) => {
-                readiness.set();
-                outcome
-            }
         }
     }
 }
@@ -241,7 +232,9 @@ impl Read for &Stream {
 
     fn read_vectored(&mut self, bufs: &mut [IoSliceMut<'_>]) -> io::Result<usize> {
         let first = self.reading(|connection| read_step(connection, bufs, 0))?;
-        Ok(read_rest(self.conn(), bufs, first))
+        let read = read_rest(self.conn(), bufs, first);
+        self.mirror.update();
+        Ok(read)
     }
 }
 
@@ -266,8 +259,16 @@ impl Write for &Stream {
 
     fn write_vectored(&mut self, bufs: &[IoSlice<'_>]) -> io::Result<usize> {
         let step = WriteStep::new(self.conn(), bufs, 0);
-        let first = self.writing(|connection| step.write(connection))?;
-        Ok(write_rest(self.conn(), bufs, first))
+        let first = self.writing(|connection| step.write(connection));
+        let written = first.map(|first| write_rest(self.conn(), bufs, first));
+        let is_full = match &written {
+            Ok(written) => *written < bufs.iter().map(|it| it.len()).sum(),
+            Err(error) => error.kind() == io::ErrorKind::WouldBlock,
+        };
+        if is_full {
+            self.mirror.on_full();
+        }
+        written
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -282,10 +283,7 @@ impl Source for Stream {
         token: Token,
         interests: Interest,
     ) -> io::Result<()> {
-        self.read
-            .set_registered(registry, token, interests.is_readable())?;
-        self.write
-            .set_registered(registry, token, interests.is_writable())
+        self.mirror.register(registry, Some((token, interests)))
     }
 
     fn reregister(
@@ -298,21 +296,54 @@ impl Source for Stream {
     }
 
     fn deregister(&mut self, registry: &Registry) -> io::Result<()> {
-        self.read.set_registered(registry, Token(0), false)?;
-        self.write.set_registered(registry, Token(0), false)
-    }
-}
-
-impl Drop for Stream {
-    fn drop(&mut self) {
-        let conn = self.conn();
-        conn.leave(Side::Read, &self.read.slot);
-        conn.leave(Side::Write, &self.write.slot);
+        self.mirror.register(registry, None)
     }
 }
 
 impl fmt::Debug for Stream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.inner.fmt(f)
+    }
+}
+
+/// The readiness of a connection.
+struct Watch {
+    conn: ConnectionRef,
+    slots: [(Side, WakerSlot); 2],
+    /// The bytes that had arrived at the last update.
+    arrived: u64,
+}
+
+impl Subject for Watch {
+    fn show(&mut self, notifier: &mut Notifier, waker: &Waker) {
+        let seen = self.conn.watch(&self.slots, waker, |state| {
+            let has_failed = state.has_failed();
+            let connection = state.connection();
+            let is_writable = notifier.is_writable() || connection.is_writable();
+            if !is_writable {
+                connection.wait_for_room();
+            }
+            let end = match (connection.is_ended(), connection.is_read_ended()) {
+                _ if has_failed => End::Failed,
+                (true, _) => End::Both,
+                (_, true) => End::Read,
+                _ => End::None,
+            };
+            (end, connection.unread(), connection.arrived(), is_writable)
+        });
+        if let Some((end, unread, arrived, is_writable)) = seen {
+            notifier.set_end(end);
+            notifier.set_readable(unread > 0, arrived > self.arrived);
+            notifier.set_writable(is_writable);
+            self.arrived = arrived;
+        }
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        for (side, slot) in &self.slots {
+            self.conn.leave(*side, slot);
+        }
     }
 }

@@ -26,6 +26,8 @@ pub(crate) struct AcceptQueue<T> {
 #[derive(Debug)]
 pub(super) struct QueueState<T> {
     waiting: VecDeque<T>,
+    /// How many connections have ever been queued.
+    arrived: u64,
     pub(super) nonblocking: bool,
     /// The event loop has ended, so no more connections will arrive.
     ended: bool,
@@ -36,6 +38,7 @@ impl<T> AcceptQueue<T> {
         AcceptQueue {
             state: Mutex::new(QueueState {
                 waiting: VecDeque::new(),
+                arrived: 0,
                 nonblocking: false,
                 ended: false,
             }),
@@ -48,7 +51,9 @@ impl<T> AcceptQueue<T> {
     /// Adds a connection without waking a waiter. It is never called after `close`, because a shard
     /// refers to the queue only while the listener exists.
     pub(crate) fn push(&self, owner: T) {
-        lock(&self.state).waiting.push_back(owner);
+        let mut state = lock(&self.state);
+        state.waiting.push_back(owner);
+        state.arrived += 1;
     }
 
     /// Wakes one waiter for each of `count` new connections.
@@ -56,9 +61,13 @@ impl<T> AcceptQueue<T> {
         (0..count).for_each(|_| self.acceptors.wake_one());
     }
 
+    pub(crate) fn len(&self) -> usize {
+        lock(&self.state).waiting.len()
+    }
+
     /// Whether another connection can be queued.
     pub(crate) fn has_room(&self) -> bool {
-        lock(&self.state).waiting.len() <= self.limit
+        self.len() <= self.limit
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, QueueState<T>> {
@@ -93,13 +102,16 @@ impl<T> AcceptQueue<T> {
         Poll::Pending
     }
 
-    /// Registers the waker in `slot`, to be woken by the next incoming connection.
+    /// Registers the waker in `slot`, to be woken by the next incoming connection. Returns how many
+    /// have ever arrived, or `None` if `accept` would wait.
     #[cfg(all(feature = "mio", target_os = "linux"))]
-    pub(crate) fn watch(&self, slot: &WakerSlot, cx: &Context<'_>) {
+    pub(crate) fn watch(&self, slot: &WakerSlot, waker: &std::task::Waker) -> Option<u64> {
         let state = lock(&self.state);
-        let replaced = self.acceptors.tasks.enter(slot, cx.waker());
+        let replaced = self.acceptors.tasks.enter(slot, waker);
+        let arrived = (state.ended || !state.waiting.is_empty()).then_some(state.arrived);
         drop(state);
         drop(replaced);
+        arrived
     }
 
     /// Releases a task's waker slot.

@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aqueduct_proto::config::TcpMode;
-use aqueduct_proto::connection::{Connection, PathClass, TcpState, WriteError};
+use aqueduct_proto::connection::{Connection, Info, PathClass, TcpState, WriteError};
 use aqueduct_proto::endpoint::Handle;
 use aqueduct_proto::error::CloseReason;
 use aqueduct_proto::time::Time;
@@ -26,6 +26,7 @@ use self::coalesce::Coalescer;
 use self::slot::ConnectionSlot;
 use super::context::ShardContext;
 use super::sys::{Mutex, MutexGuard, ThreadId, clock, current_id, lock};
+use super::totals::{CloseKind, Direction, History};
 use super::udp::UdpIo;
 use super::udp::credit::{Grant, Share};
 use super::waiters::{Limit, Waiters};
@@ -48,6 +49,7 @@ pub(crate) struct SharedConnection {
     pub(crate) peer: SocketAddr,
     /// The local address. Its IP is unspecified if the actual one is not known.
     pub(crate) local: SocketAddr,
+    pub(crate) direction: Direction,
     udp: Arc<Udp>,
     /// The shared socket that the connection migrated to after its stream was dropped. It replaces
     /// `udp`.
@@ -129,7 +131,11 @@ impl SharedConnection {
         local: SocketAddr,
     ) -> Self {
         let tracer = connection.open_trace(local, clock::wall);
-        if connection.state() == TcpState::SynSent {
+        let direction = match connection.state() {
+            TcpState::SynSent => Direction::Outgoing,
+            _ => Direction::Incoming,
+        };
+        if direction == Direction::Outgoing {
             connection.enable_failover();
             if udp.can_fail_over() && !PathClass::of(udp.local).is_loopback() {
                 context.watch_routes();
@@ -141,6 +147,7 @@ impl SharedConnection {
             has_tcp: connection.config().tcp() != TcpMode::Off,
             peer: connection.remote(),
             local,
+            direction,
             udp,
             moved_to: OnceLock::new(),
             is_released: AtomicBool::new(false),
@@ -221,6 +228,27 @@ impl SharedConnection {
         let result = query(&mut state);
         state.compact();
         result
+    }
+
+    pub(crate) fn info(&self) -> Info {
+        let mut info = self.inspect(|state| {
+            let now = state.now(clock::now());
+            state.connection().info(now)
+        });
+        info.socket_drops = self.udp().drops();
+        info
+    }
+
+    /// Adds a connection that leaves its shard to the shard's totals.
+    pub(super) fn record_close(&self, history: &History) {
+        let mut state = self.lock();
+        let kind = match state.closed {
+            true => CloseKind::of(state.failure()),
+            false => CloseKind::Other,
+        };
+        let now = state.latest;
+        let info = state.connection().info(now);
+        history.with(self.direction, |totals| totals.add_closed(&info, kind));
     }
 
     /// Returns the connection's busy-poll mode if it is readable and a task is waiting to read it.

@@ -20,6 +20,7 @@ mod orphans;
 mod pacer_lock;
 #[cfg(all(feature = "tokio", target_os = "linux"))]
 pub(super) mod task_state;
+pub(super) mod watched;
 
 use std::io;
 use std::net::SocketAddr;
@@ -48,6 +49,7 @@ use super::driver_lock::DriverLock;
 use super::sys::socket::{Socket, SocketOptions};
 use super::sys::{Mutex, MutexGuard, Poll, Process, Token, clock, lock};
 use super::timers::slot_index;
+use super::totals::History;
 use super::udp::pool::SocketPool;
 use super::waiters::Waiters;
 
@@ -88,6 +90,7 @@ pub(crate) struct ShardState {
     latest: Time,
     connections: Vec<Option<Arc<SharedConnection>>>,
     live: usize,
+    pub(super) history: History,
     sockets: SocketPool<SharedConnection>,
     orphans: Orphans,
     absent_peers: AbsentPeers,
@@ -118,6 +121,7 @@ impl Shard {
                 latest: Time::ZERO,
                 connections: Vec::new(),
                 live: 0,
+                history: History::default(),
                 sockets: SocketPool::default(),
                 orphans: Orphans::default(),
                 absent_peers: AbsentPeers::default(),
@@ -425,6 +429,9 @@ impl Shard {
         let connections: Vec<Arc<SharedConnection>> =
             state.connections.drain(..).flatten().collect();
         state.live = 0;
+        for conn in &connections {
+            conn.record_close(&state.history);
+        }
         state.sockets.close_all(&self.context.registry);
         self.close_unused_port(&state);
         self.context.links.clear();
@@ -568,6 +575,7 @@ impl ShardState {
         }
         self.connections[slot_index(conn.handle)] = None;
         self.live -= 1;
+        conn.record_close(&self.history);
         self.handshakes.remove(conn.handle);
         self.endpoint.remove(now, conn.handle, farewell);
         let time_wait_end = match farewell {

@@ -6,15 +6,15 @@ mod driver;
 mod fallback;
 #[cfg(all(feature = "tokio", target_os = "linux"))]
 mod reactor;
-#[cfg(all(feature = "tokio", target_os = "linux"))]
+#[cfg(feature = "tokio")]
+#[cfg_attr(not(target_os = "linux"), path = "tokio/portable_sleep.rs")]
 mod sleep;
 #[cfg(all(feature = "_tasks", not(all(feature = "tokio", target_os = "linux"))))]
 mod unsupported;
 
+#[cfg(all(feature = "tokio", target_os = "linux"))]
+pub(crate) use driver::{common, is_poll_due, on_poll, poll_now, start};
+#[cfg(feature = "tokio")]
+pub(crate) use sleep::Sleep;
 #[cfg(all(feature = "_tasks", not(all(feature = "tokio", target_os = "linux"))))]
 pub(crate) use unsupported::*;
-#[cfg(all(feature = "tokio", target_os = "linux"))]
-pub(crate) use {
-    driver::{common, is_poll_due, on_poll, poll_now, start},
-    sleep::Sleep,
-};

@@ -13,6 +13,7 @@ use super::lookup::lookup_host;
 use super::{Listener, Stream};
 use crate::connect::handshake_result;
 use crate::error::{blocked_error, failed};
+use crate::monitor::Monitor;
 use crate::runtime::{self, Side};
 use crate::{Endpoint as Blocking, EndpointBuilder, Report};
 
@@ -192,6 +193,11 @@ impl Endpoint {
     /// Returns the configuration of the endpoint's connections.
     pub fn config(&self) -> &aqueduct_proto::Config {
         self.inner.config()
+    }
+
+    /// Returns a monitor of this endpoint's incoming and outgoing connections.
+    pub fn monitor(&self) -> Monitor {
+        self.inner.monitor()
     }
 
     /// Returns the local address.

@@ -50,6 +50,12 @@ impl Connector {
         self
     }
 
+    /// Returns where to connect for `uri`, and with which configuration.
+    pub(crate) fn target<'u>(&self, uri: &'u Uri) -> io::Result<((&'u str, u16), Arc<Config>)> {
+        self.check_scheme(uri)?;
+        Ok((destination(uri)?, self.config.clone()))
+    }
+
     /// Rejects an `https` URI if its traffic would be sent unencrypted.
     fn check_scheme(&self, uri: &Uri) -> io::Result<()> {
         if uri.scheme_str() != Some("https") || self.is_within_tls {
@@ -73,11 +79,10 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let (config, checked) = (self.config.clone(), self.check_scheme(&uri));
+        let connector = self.clone();
         Box::pin(async move {
-            checked?;
-            let stream = Stream::connect_shared(destination(&uri)?, config).await?;
-            Ok(TokioIo::new(stream))
+            let (to, config) = connector.target(&uri)?;
+            Stream::connect_shared(to, config).await.map(TokioIo::new)
         })
     }
 }

@@ -13,6 +13,7 @@ use tokio::task::coop;
 use super::Stream;
 use super::lookup::lookup_host;
 use crate::Listener as Blocking;
+use crate::monitor::Monitor;
 use crate::runtime::{self, WakerSlot};
 
 /// A server socket, like `tokio::net::TcpListener`. All its streams share one UDP socket.
@@ -143,6 +144,11 @@ impl Listener {
         let accepted = ready!(self.inner.poll_accept(slot, cx));
         budget.made_progress();
         Poll::Ready(accepted.map(|(stream, peer)| (Stream::new(stream, true), peer)))
+    }
+
+    /// Returns a monitor of the connections that have come in at this address.
+    pub fn monitor(&self) -> Monitor {
+        self.inner.monitor()
     }
 
     /// Returns the local address.

@@ -20,6 +20,7 @@ use crate::runtime::shard::handshakes::Admission;
 use crate::runtime::shard::{Backlog, Shard, ShardState};
 use crate::runtime::sys::socket::{Receiver, RecvBatch};
 use crate::runtime::tcp::Link;
+use crate::runtime::totals::Direction;
 use crate::runtime::udp::Sent;
 
 /// The state of routing one batch.
@@ -278,6 +279,7 @@ impl<'a, 'd> Routes<'a, 'd> {
         if let Some(backlog) = self.state.backlog.clone() {
             backlog.push(OwnedConnection(ConnectionRef::new(self.shard, conn)));
             self.admitted += 1;
+            (self.state.history).with(Direction::Incoming, |totals| totals.accepted += 1);
             if !backlog.has_room() {
                 self.stop_admitting(&backlog);
             }

@@ -1,24 +1,50 @@
 //! Starts shards and keeps the list of those in this process.
 
 use std::io;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use aqueduct_proto::config::EndpointConfig;
 use aqueduct_proto::endpoint::Endpoint;
 
 use crate::runtime::shard::Shard;
+use crate::runtime::shard::watched::Watched;
 use crate::runtime::sys::{Mutex, lock, seed};
+use crate::runtime::totals::{Direction, Totals};
 
 /// All shards of the process, for [`shards`].
 #[cfg(not(model))]
-static SHARDS: Mutex<Vec<Weak<Shard>>> = Mutex::new(Vec::new());
+static SHARDS: Mutex<Registry> = Mutex::new(Registry::EMPTY);
 /// The shard of the streams that own their socket.
 #[cfg(not(model))]
 static COMMON: Mutex<Option<Arc<Shard>>> = Mutex::new(None);
 #[cfg(model)]
 shuttle::lazy_static! {
-    static ref SHARDS: Mutex<Vec<Weak<Shard>>> = Mutex::new(Vec::new());
+    static ref SHARDS: Mutex<Registry> = Mutex::new(Registry::EMPTY);
     static ref COMMON: Mutex<Option<Arc<Shard>>> = Mutex::new(None);
+}
+
+struct Registry {
+    shards: Vec<Watched>,
+    /// The counts of the shards that have been removed.
+    removed: Option<Totals>,
+}
+
+impl Registry {
+    const EMPTY: Registry = Registry {
+        shards: Vec::new(),
+        removed: None,
+    };
+
+    fn insert(&mut self, shard: Watched) {
+        self.shards.retain(|old| {
+            let is_gone = old.is_gone();
+            if is_gone {
+                old.add_to(self.removed.get_or_insert_default(), Direction::BOTH);
+            }
+            !is_gone
+        });
+        self.shards.push(shard);
+    }
 }
 
 /// Creates the protocol endpoints for one address, one per shard.
@@ -39,9 +65,8 @@ pub(crate) fn start(endpoint: Endpoint) -> io::Result<Arc<Shard>> {
 /// Creates and registers a shard that has no driver yet.
 pub(crate) fn prepare(endpoint: Endpoint) -> io::Result<Arc<Shard>> {
     let shard = Arc::new(Shard::new(endpoint)?);
-    let mut shards = lock(&SHARDS);
-    shards.retain(|shard| shard.strong_count() > 0);
-    shards.push(Arc::downgrade(&shard));
+    let watched = Watched::new(&shard);
+    lock(&SHARDS).insert(watched);
     Ok(shard)
 }
 
@@ -68,7 +93,15 @@ pub(crate) fn common() -> io::Result<Arc<Shard>> {
 
 /// Returns the shards of this process, excluding those inherited through `fork`.
 pub(crate) fn shards() -> Vec<Arc<Shard>> {
-    let shards = lock(&SHARDS);
-    let live = shards.iter().filter_map(Weak::upgrade);
-    live.filter(|shard| !shard.is_inherited()).collect()
+    let registry = lock(&SHARDS);
+    registry.shards.iter().filter_map(Watched::shard).collect()
+}
+
+/// Returns the shards of this process, and the counts of all earlier ones.
+pub(crate) fn watched() -> (Vec<Watched>, Totals) {
+    let registry = lock(&SHARDS);
+    (
+        registry.shards.clone(),
+        registry.removed.clone().unwrap_or_default(),
+    )
 }

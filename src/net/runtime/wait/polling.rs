@@ -2,7 +2,6 @@
 //!
 //! The attempt and the registration happen under the same lock, so no wakeup can be lost.
 
-#[cfg(feature = "tokio")]
 use std::future::poll_fn;
 use std::task::{Context, Poll};
 
@@ -51,6 +50,7 @@ impl ConnectionRef {
     }
 
     /// Calls `attempt`. If it returns `None`, polls the sockets and calls it once more.
+    #[cfg(any(feature = "tokio", all(feature = "mio", target_os = "linux")))]
     pub(crate) fn try_on<T>(
         &self,
         mut attempt: impl FnMut(&mut ConnectionState) -> Option<T>,
@@ -100,7 +100,6 @@ impl ConnectionRef {
     }
 
     /// Waits until `attempt` returns `Some`. Cancelling the future has no effect on the connection.
-    #[cfg(feature = "tokio")]
     pub(crate) async fn wait_on<T, const N: usize>(
         &self,
         sides: [Side; N],
@@ -120,6 +119,24 @@ impl ConnectionRef {
         .await
     }
 
+    /// Calls `query`, and registers the waker in each of `slots`, which must never hold another.
+    /// Returns `None` in a forked child.
+    #[cfg(all(feature = "mio", target_os = "linux"))]
+    pub(crate) fn watch<T>(
+        &self,
+        slots: &[(Side, WakerSlot)],
+        waker: &std::task::Waker,
+        query: impl FnOnce(&mut ConnectionState) -> T,
+    ) -> Option<T> {
+        let watch = |state: &mut ConnectionState| {
+            for (side, slot) in slots {
+                drop(self.waiters(*side).tasks.enter(slot, waker));
+            }
+            query(state)
+        };
+        (!self.shard.is_inherited()).then(|| self.inspect(watch))
+    }
+
     /// Releases a task's waker slot.
     pub(crate) fn leave(&self, side: Side, slot: &WakerSlot) {
         self.waiters(side).tasks.leave(slot);
@@ -127,13 +144,11 @@ impl ConnectionRef {
 }
 
 /// The waker slots of one future, which are released on drop.
-#[cfg(feature = "tokio")]
 struct Registration<'c, const N: usize> {
     conn: &'c ConnectionRef,
     slots: [(Side, WakerSlot); N],
 }
 
-#[cfg(feature = "tokio")]
 impl<const N: usize> Drop for Registration<'_, N> {
     fn drop(&mut self) {
         for (side, slot) in &self.slots {

@@ -1,0 +1,29 @@
+//! The async forms of the [`dual`](super) types, which follow `tokio::net`.
+//!
+//! ```
+//! # use aqueduct_net as aqueduct;
+//! use aqueduct::dual::tokio::Listener as TcpListener;
+//!
+//! # #[tokio::main]
+//! # async fn main() -> std::io::Result<()> {
+//! let listener = TcpListener::bind("127.0.0.1:0").await?;
+//! let _old_client = tokio::net::TcpStream::connect(listener.local_addr()?).await?;
+//! assert!(!listener.accept().await?.0.is_aqueduct());
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! With the `axum` feature, `axum::serve` takes the listener. With `hyper`, `Connector` replaces
+//! `HttpConnector`.
+
+#[cfg(feature = "axum")]
+mod axum;
+#[cfg(feature = "hyper")]
+mod hyper;
+mod listener;
+mod stream;
+
+#[cfg(feature = "hyper")]
+pub use hyper::Connector;
+pub use listener::Listener;
+pub use stream::{OwnedReadHalf, OwnedWriteHalf, ReadHalf, Stream, WriteHalf};

@@ -1,0 +1,125 @@
+//! Listeners and streams that also speak plain TCP.
+
+use std::io::{ErrorKind, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream, UdpSocket};
+use std::thread;
+use std::time::Duration;
+
+use aqueduct::dual::{self, Listener, Stream};
+use aqueduct::{Config, TcpMode};
+use aqueduct_secure::{PrivateKey, Security};
+use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, with_watchdog};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::in_each_flavor;
+
+fn read_all(mut stream: impl Read) -> String {
+    let mut text = String::new();
+    stream.read_to_string(&mut text).unwrap();
+    text
+}
+
+/// Returns a plain server, and a socket that makes its UDP port silent.
+fn plain_server() -> (TcpListener, UdpSocket) {
+    loop {
+        let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
+        if let Ok(udp) = UdpSocket::bind(tcp.local_addr().unwrap()) {
+            return (tcp, udp);
+        }
+    }
+}
+
+#[test]
+fn four_threads_greet_a_hundred_clients_of_both_kinds() {
+    each_ip(|any| {
+        let listener = Listener::bind(any).unwrap();
+        let to = listener.local_addr().unwrap();
+        thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| {
+                    for stream in listener.incoming().take(25).map(Result::unwrap) {
+                        write!(&stream, "{}", stream.is_aqueduct()).unwrap();
+                    }
+                });
+            }
+            let connect = |_| (TcpStream::connect(to), aqueduct::Stream::connect(to));
+            for (plain, ours) in Vec::from_iter((0..50).map(connect)) {
+                assert_eq!(read_all(plain.unwrap()), "false");
+                assert_eq!(read_all(ours.unwrap()), "true");
+            }
+        });
+        listener.set_nonblocking(true).unwrap();
+        assert_eq!(listener.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
+    });
+}
+
+#[test]
+fn a_plain_server_gets_only_the_data_whether_udp_is_refused_or_silent() {
+    with_watchdog(|| {
+        for is_silent in [false, true] {
+            let (server, udp) = plain_server();
+            let _udp = is_silent.then_some(udp);
+            let mut client = Stream::connect(server.local_addr().unwrap()).unwrap();
+            client.write_all(b"request").unwrap();
+            client.shutdown(Shutdown::Write).unwrap();
+            assert_eq!(read_all(server.accept().unwrap().0), "request");
+            assert_eq!(read_all(client), "");
+            server.set_nonblocking(true).unwrap();
+            assert_eq!(server.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
+        }
+    });
+}
+
+#[test]
+fn async_streams_carry_data_over_either_protocol() {
+    in_each_flavor(|| async {
+        let ours = aqueduct::tokio::Listener::bind("127.0.0.1:0")
+            .await
+            .unwrap();
+        let (plain, _udp) = plain_server();
+        plain.set_nonblocking(true).unwrap();
+        let plain = tokio::net::TcpListener::from_std(plain).unwrap();
+        for to in [ours.local_addr(), plain.local_addr()].map(Result::unwrap) {
+            let client = dual::tokio::Stream::connect(to).await.unwrap();
+            let mut server = match client.is_aqueduct() {
+                true => dual::tokio::Stream::Aqueduct(ours.accept().await.unwrap().0),
+                false => dual::tokio::Stream::Tcp(plain.accept().await.unwrap().0),
+            };
+            let ((_reader, mut writer), mut got) = (client.into_split(), Vec::new());
+            tokio::spawn(async move { writer.write_all(&bytes(1, 300_000)).await });
+            assert_eq!(server.read_to_end(&mut got).await.unwrap(), 300_000);
+            assert_bytes(1, &got);
+        }
+    });
+}
+
+#[test]
+fn an_async_listener_accepts_both_and_frees_both_ports() {
+    in_each_flavor(|| async {
+        let listener = dual::tokio::Listener::bind("127.0.0.1:0").await.unwrap();
+        let to = listener.local_addr().unwrap();
+        let (ours, _client) = tokio::join!(listener.accept(), aqueduct::tokio::Stream::connect(to));
+        let (plain, _other) = tokio::join!(listener.accept(), tokio::net::TcpStream::connect(to));
+        let streams = [ours, plain].map(|it| it.unwrap().0);
+        assert_eq!(streams.each_ref().map(|it| it.is_aqueduct()), [true, false]);
+        drop(listener);
+        let error = dual::tokio::Stream::connect(to).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
+    });
+}
+
+#[test]
+fn secure_mode_and_the_fallback_are_errors() {
+    let key = PrivateKey::generate().unwrap();
+    let secure = Config::new().with_security(Security::new(&key, [key.public_key()]));
+    for config in [&secure, &Config::new().with_tcp(TcpMode::Fallback)] {
+        let bound = Listener::bind_with("127.0.0.1:0", config).map(drop);
+        for result in [bound, Stream::connect_with("127.0.0.1:1", config).map(drop)] {
+            assert_eq!(result.unwrap_err().kind(), ErrorKind::InvalidInput);
+        }
+    }
+    let server = aqueduct::Listener::bind_with("127.0.0.1:0", &secure).unwrap();
+    let connected = Stream::connect_timeout(&server.local_addr().unwrap(), Duration::from_secs(9));
+    let error = connected.unwrap_err().to_string();
+    assert!(error.contains("secure mode required"), "{error}");
+}
