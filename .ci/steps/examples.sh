@@ -53,7 +53,7 @@ step_cli_programs() {
     local need
     export DEBIAN_FRONTEND=noninteractive
     for need in curl:curl dumpcap:tshark iperf3:iperf3 jq:jq nft:nftables nginx:nginx-light \
-        redis-server:redis-server rsync:rsync ss:iproute2 sshd:openssh-server; do
+        promtool:prometheus redis-server:redis-server rsync:rsync ss:iproute2 sshd:openssh-server; do
         need_apt "${need%:*}" "${need#*:}"
     done
     use_scratch
@@ -100,12 +100,13 @@ file_between() {
 }
 
 step_ecosystem() {
+    need_apt curl curl
     cd examples/ecosystem
     cargo test --locked --all-targets --no-run
     for example in http grpc rpc tls tls_blocking websocket; do
         timeout 120 cargo run --locked --example "$example" | sed 's/^/= /'
     done
-    timeout 300 cargo test --locked --test impaired
+    timeout 300 cargo test --locked --test impaired --test rollout
 }
 
 step_benchmarks() {

@@ -10,6 +10,7 @@ use crate::address::{ListenAddress, host_and_port};
 use crate::error::{Code, Error, log};
 use crate::interrupt::Interrupt;
 use crate::keys::{ClientKeys, ServerKeys};
+use crate::metrics::Metrics;
 use crate::outage::Outage;
 use crate::tcp::{ClientTcp, ServerTcp};
 use crate::transfer::failure::Failure;
@@ -88,6 +89,8 @@ pub(crate) struct ReceiveOptions {
     outage: Outage,
     #[command(flatten)]
     tcp: ServerTcp,
+    #[command(flatten)]
+    metrics: Metrics,
     #[command(flatten)]
     keys: ServerKeys,
 }
@@ -208,6 +211,7 @@ pub(crate) fn receive(options: ReceiveOptions) -> Result<(), Error> {
         interrupt: interrupt()?,
         terminal,
     };
+    options.metrics.start()?;
     let bind = |address| Listener::bind_with(address, &config);
     let bound = options.address.bind_blocking(bind, Listener::local_addr)?;
     bound.iter().for_each(|it| options.keys.announce(it.1));

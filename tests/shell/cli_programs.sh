@@ -74,6 +74,15 @@ firewalled() {
 }
 over "$path" firewalled diagnosed udp_blocked '' ''
 
+monitored() { "$aqueduct" receive "$server:9000" --into inbox --http "$server:9100" $server_keys & wait; }
+scraped() {
+    "$aqueduct" send www/tree "$server:9000" $client_keys
+    curl -fsS --noproxy '*' "http://$server:9100/metrics" | tee metrics | promtool check metrics
+    grep -qx 'aqueduct_connections_accepted_total 1' metrics
+    echo "promtool accepts the metrics"
+}
+over "$path" monitored scraped
+
 "$aqueduct" dissector >aqueduct.lua
 receiver() { "$aqueduct" receive "$server:9000" --into "$1" ${2:---insecure} & wait; }
 captured() {

@@ -1,93 +1,36 @@
 //! Serves `/health` and Prometheus `/metrics`.
 
-use std::convert::Infallible;
-use std::fmt::Display;
-use std::net::SocketAddr;
 use std::sync::Weak;
 use std::sync::atomic::AtomicU64;
-use std::time::Duration;
 
 use aqueduct_kv::{KvNode, NodeReport};
-use hyper::header::{CONTENT_TYPE, HeaderValue};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
 use hyper::{Response, StatusCode};
-use hyper_util::rt::TokioIo;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use tokio::net::TcpListener;
-use tokio::task::JoinSet;
 
 use super::status::report_json;
-use crate::address::ListenAddress;
+use crate::http::{response, text};
 
-const CONNECTIONS_MAX: usize = 64;
-/// The timeout for a whole connection, which carries one request.
-const TIMEOUT: Duration = Duration::from_secs(5);
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-pub(crate) fn bind(address: &str) -> Result<Vec<(TcpListener, SocketAddr)>, String> {
-    let failed = |why: &dyn Display| format!("cannot serve HTTP on {address}: {why}");
-    let addresses = ListenAddress::parse(address).map_err(|why| failed(&why))?;
-    addresses.bind_tcp().map_err(|error| failed(&error))
-}
-
-pub(crate) async fn serve(listener: TcpListener, node: Weak<KvNode>) {
-    let mut connections = JoinSet::new();
-    loop {
-        if connections.len() >= CONNECTIONS_MAX {
-            connections.join_next().await;
-        }
-        let Ok((stream, _)) = listener.accept().await else {
-            // Pause after a failed accept, because the process may be out of file descriptors.
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            continue;
-        };
-        let node = node.clone();
-        let service = service_fn(move |request| {
-            let report = node.upgrade().map(|node| node.report());
-            std::future::ready(Ok::<_, Infallible>(respond(request.uri().path(), report)))
-        });
-        let connection = http1::Builder::new()
-            .keep_alive(false)
-            .serve_connection(TokioIo::new(stream), service);
-        connections.spawn(tokio::time::timeout(TIMEOUT, connection));
-    }
-}
-
-fn respond(path: &str, report: Option<NodeReport>) -> Response<String> {
-    let (status, content_type, body) = match (path, report) {
-        (_, None) => (
-            StatusCode::SERVICE_UNAVAILABLE,
-            "text/plain",
-            "stopping\n".into(),
-        ),
+pub(crate) fn respond(path: &str, node: &Weak<KvNode>) -> Response<String> {
+    match (path, node.upgrade().map(|node| node.report())) {
+        (_, None) => text(StatusCode::SERVICE_UNAVAILABLE, "stopping"),
         ("/health", Some(report)) => {
-            let status = if report.is_serving {
-                StatusCode::OK
-            } else {
-                StatusCode::SERVICE_UNAVAILABLE
+            let status = match report.is_serving {
+                true => StatusCode::OK,
+                false => StatusCode::SERVICE_UNAVAILABLE,
             };
-            (
+            response(
                 status,
                 "application/json",
                 format!("{}\n", report_json(&report)),
             )
         }
-        ("/metrics", Some(report)) => (StatusCode::OK, OPENMETRICS, metrics(&report)),
-        _ => (
-            StatusCode::NOT_FOUND,
-            "text/plain",
-            "try /health or /metrics\n".into(),
-        ),
-    };
-    let mut response = Response::new(body);
-    *response.status_mut() = status;
-    response
-        .headers_mut()
-        .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-    response
+        ("/metrics", Some(report)) => response(StatusCode::OK, OPENMETRICS, metrics(&report)),
+        _ => text(StatusCode::NOT_FOUND, "try /health or /metrics"),
+    }
 }
 
 fn metrics(report: &NodeReport) -> String {

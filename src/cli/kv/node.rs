@@ -12,11 +12,12 @@ use tokio::task::JoinSet;
 
 use super::advice::explain;
 use super::cli::{CLUSTER, NodeArguments, format_members, parse_members};
-use super::http;
+use super::http::respond;
 use crate::allow::{AllowList, Role};
 use crate::cluster::output::{Done, Output};
 use crate::cluster::signal::interrupted;
 use crate::cluster::timing::warn_of_long_paths;
+use crate::http;
 
 /// How often the node looks for problems to report.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -78,7 +79,8 @@ pub(crate) async fn run(arguments: NodeArguments, out: Output) -> Done {
     tasks.spawn(print_roles(node.clone(), out));
     tasks.spawn(print_warnings(node.clone(), join, arguments.readdress, out));
     for (listener, _) in listeners {
-        tasks.spawn(http::serve(listener, Arc::downgrade(&node)));
+        let node = Arc::downgrade(&node);
+        tasks.spawn(http::serve(listener, move |path| respond(path, &node)));
     }
     tokio::select! {
         () = interrupted => {}

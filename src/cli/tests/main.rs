@@ -12,6 +12,7 @@ mod control_plane;
 mod disk;
 mod files;
 mod lines;
+mod metrics;
 mod names;
 mod namespace;
 mod outage;

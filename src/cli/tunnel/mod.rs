@@ -24,6 +24,7 @@ use self::protocol::ServiceName;
 use crate::address::{ListenAddress, host_and_port};
 use crate::error::{Code, Error};
 use crate::keys::{ClientKeys, ServerKeys};
+use crate::metrics::Metrics;
 use crate::tcp::{ClientTcp, ServerTcp};
 
 #[derive(clap::Subcommand)]
@@ -61,6 +62,8 @@ pub(crate) struct ServeOptions {
     #[command(flatten)]
     options: service::Options,
     #[command(flatten)]
+    metrics: Metrics,
+    #[command(flatten)]
     tcp: ServerTcp,
     #[command(flatten)]
     keys: ServerKeys,
@@ -85,12 +88,18 @@ pub(crate) struct ConnectOptions {
     #[command(flatten)]
     options: service::Options,
     #[command(flatten)]
+    metrics: Metrics,
+    #[command(flatten)]
     tcp: ClientTcp,
     #[command(flatten)]
     keys: ClientKeys,
 }
 
 pub(crate) fn run(command: Command) -> Result<(), Error> {
+    match &command {
+        Command::Serve(flags) => flags.metrics.start()?,
+        Command::Connect(flags) => flags.metrics.start()?,
+    }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
