@@ -67,10 +67,12 @@ fn a_listener_counts_only_the_incoming_connections_of_its_endpoint() {
 fn refused_keys_and_failovers_are_counted() {
     with_watchdog(|| {
         let keys = [(); 2].map(|()| PrivateKey::generate().unwrap());
-        let config = |key| Config::new().with_security(Security::new(key, [keys[0].public_key()]));
+        let config = |peer: &PrivateKey| {
+            Config::new().with_security(Security::new(&keys[0], [peer.public_key()]))
+        };
         let listener = Listener::bind_with("127.0.0.1:0", &config(&keys[0])).unwrap();
         let (monitor, to) = (listener.monitor(), listener.local_addr().unwrap());
-        let _refused = Stream::connect_with(to, &config(&keys[1]));
+        Stream::connect_with(to, &config(&keys[1])).unwrap_err();
         eventually("a refusal", || {
             monitor.totals().closed(CloseKind::Security) == 1
         });

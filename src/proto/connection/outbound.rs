@@ -162,6 +162,8 @@ impl Connection {
             self.limits.record(now, limit);
         }
         if let Some(limit) = limit {
+            let is_held = self.recovery.is_held_below_capacity();
+            let limit = if is_held { Limit::Application } else { limit };
             self.recovery.on_drained(now, limit);
         }
     }

@@ -121,6 +121,15 @@ impl Recovery {
         member.is_some_and(|it| it.is_paced || it.is_queuing)
     }
 
+    /// Returns whether the shared pacer holds this connection back although the queue is short. Its
+    /// rate is then no measure of the path. Behind a long queue, the controller must see a full pipe,
+    /// or it would stay in Startup.
+    #[inline]
+    pub(crate) fn is_held_below_capacity(&self) -> bool {
+        let member = self.overload.member.as_ref();
+        member.is_some_and(|it| !it.is_queuing) && self.shared_pacer_wait().is_some()
+    }
+
     /// Returns when to try again, if the shared pacer allows no further packet now.
     #[inline]
     pub(crate) fn shared_pacer_wait(&self) -> Option<Time> {
