@@ -6,6 +6,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fs::Metadata;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, SystemTime};
@@ -89,17 +90,18 @@ impl AllowList {
     }
 
     /// Reports the skipped lines, and follows the files on a thread, until the process ends.
-    pub(crate) fn watch(mut self, report: impl Fn(Event) + Send + 'static) {
+    pub(crate) fn watch(mut self, report: impl Fn(Event) + Send + 'static) -> io::Result<()> {
         self.files.iter_mut().for_each(|it| it.warn(&report));
         if !self.files.iter().any(|it| it.is_watched) {
-            return;
+            return Ok(());
         }
-        thread::spawn(move || {
+        let follow = move || {
             loop {
                 thread::sleep(POLL_INTERVAL);
                 self.poll(&report);
             }
-        });
+        };
+        crate::threads::spawn(follow).map(drop)
     }
 
     fn poll(&mut self, report: &impl Fn(Event)) {

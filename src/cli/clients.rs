@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -17,8 +17,8 @@ pub(crate) const KEY_REMOVED_TEXT: &str = "the server no longer allows this key"
 pub(crate) struct Clients {
     is_allowed: Box<dyn Fn(&PeerKey) -> bool + Send + Sync>,
     log: Box<dyn Fn(&str) + Send + Sync>,
-    next_id: AtomicU64,
-    open: Mutex<BTreeMap<u64, Client>>,
+    next_id: AtomicUsize,
+    open: Mutex<BTreeMap<usize, Client>>,
 }
 
 struct Client {
@@ -31,7 +31,7 @@ struct Client {
 /// Keeps a connection in its [`Clients`] until it is dropped.
 pub(crate) struct Admitted {
     clients: Arc<Clients>,
-    id: u64,
+    id: usize,
 }
 
 impl Clients {
@@ -42,7 +42,7 @@ impl Clients {
         Arc::new(Clients {
             is_allowed: Box::new(is_allowed),
             log: Box::new(log),
-            next_id: AtomicU64::new(0),
+            next_id: AtomicUsize::new(0),
             open: Mutex::default(),
         })
     }
@@ -112,7 +112,7 @@ impl Clients {
         true
     }
 
-    fn open(&self) -> MutexGuard<'_, BTreeMap<u64, Client>> {
+    fn open(&self) -> MutexGuard<'_, BTreeMap<usize, Client>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -6,7 +6,9 @@ use std::process::ExitCode;
 use clap::{Arg, ArgAction, ArgGroup, CommandFactory, FromArgMatches, Parser};
 
 use crate::error::{EXIT_CODES, Error, log};
-use crate::{chain, files, kv, perf, plot, trace, tunnel};
+#[cfg(feature = "stores")]
+use crate::{chain, kv};
+use crate::{files, perf, plot, trace, tunnel};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -41,11 +43,13 @@ pub(crate) enum Command {
     #[command(
         after_help = "Examples:\n  aqueduct kv demo\n  aqueduct kv put color red --nodes 127.0.0.1:7001 --insecure"
     )]
+    #[cfg(feature = "stores")]
     Kv(kv::Arguments),
     /// Run or use a key-value store on chain replication
     #[command(
         after_help = "Examples:\n  aqueduct chain demo\n  aqueduct chain get color --control 127.0.0.1:7001 --insecure"
     )]
+    #[cfg(feature = "stores")]
     Chain(chain::Arguments),
     /// Plot a connection's qlog trace as an SVG
     #[command(after_help = "Example:\n  aqueduct plot trace.sqlog -o trace.svg")]

@@ -37,7 +37,9 @@ impl Name {
     pub(crate) fn new(text: String) -> Arc<Self> {
         let state = watch::Sender::default();
         let name = Arc::new(Name { text, state });
-        name.look_up();
+        if name.text.parse::<SocketAddr>().is_err() {
+            name.look_up();
+        }
         name
     }
 
@@ -75,10 +77,14 @@ impl Name {
         }
         let (name, began) = (self.clone(), Instant::now());
         self.state.send_modify(|it| it.running_since = Some(began));
-        tokio::task::spawn_blocking(move || {
+        let started = crate::threads::spawn(move || {
             let found = name.text.to_socket_addrs().map(Vec::from_iter);
             name.state.send_modify(|it| it.finish(&name.text, found));
         });
+        if let Err(error) = started {
+            self.state
+                .send_modify(|it| it.finish(&self.text, Err(error)));
+        }
         began
     }
 }

@@ -53,6 +53,10 @@ impl Error {
         Error { code, text }
     }
 
+    pub(crate) fn other(text: impl Display) -> Self {
+        Error::new(Code::Other, text)
+    }
+
     /// Describes the failure of an open connection.
     pub(crate) fn lost(error: io::Error) -> Self {
         let why = describe(&error);

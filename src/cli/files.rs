@@ -1,7 +1,7 @@
 //! The `send` and `receive` commands.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{self, Path, PathBuf};
 use std::time::Duration;
 
 use glob::{MatchOptions, Pattern};
@@ -106,6 +106,7 @@ impl Exclude {
     /// As in rsync, a pattern matches the end of a path unless it begins with `/`, and only a
     /// directory if it ends with `/`.
     fn parse(text: &str) -> Result<Exclude, &'static str> {
+        let text = text.replace(path::MAIN_SEPARATOR, "/");
         let trimmed = text.trim_end_matches('/');
         let pattern = match trimmed.strip_prefix('/').or(trimmed.strip_prefix("./")) {
             Some(anchored) => Pattern::new(anchored),
@@ -151,8 +152,12 @@ pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
         return Err(Error::new(Code::Usage, "--name applies only to the path -"));
     }
     let patterns = options.exclude.clone();
+    let paths = match cfg!(windows) {
+        true => paths.iter().flat_map(|it| expand(it)).collect(),
+        false => paths.to_vec(),
+    };
     let sources = Sources::trees(
-        paths,
+        &paths,
         options.name.as_deref().unwrap_or("stdin".as_ref()),
         Options {
             resume: options.resume,
@@ -191,6 +196,21 @@ pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
     Ok(result?)
 }
 
+/// Expands `*` and `?`, which the shells of Windows leave to the program. A pattern that matches
+/// nothing and a directory that cannot be read are kept, so that they are reported.
+fn expand(argument: &Path) -> Vec<PathBuf> {
+    let options = MatchOptions {
+        case_sensitive: false,
+        ..MatchOptions::new()
+    };
+    let pattern = argument.to_str().filter(|it| it.contains(['*', '?']));
+    let found = pattern.and_then(|it| glob::glob_with(&it.replace('[', "[[]"), options).ok());
+    let found = found.into_iter().flatten();
+    let mut paths = Vec::from_iter(found.map(|it| it.unwrap_or_else(|it| it.path().into())));
+    paths.extend(paths.is_empty().then(|| argument.into()));
+    paths
+}
+
 pub(crate) fn receive(options: ReceiveOptions) -> Result<(), Error> {
     let terminal = Terminal::default();
     let logger = terminal.clone();
@@ -199,13 +219,9 @@ pub(crate) fn receive(options: ReceiveOptions) -> Result<(), Error> {
         .outage
         .server(options.tcp.apply(config), PROBE, PROBE);
     transport::configure(config.clone());
-    if let Some(path) = options.into.clone().filter(|it| !it.exists()) {
-        aqueduct_raft::create_directory(&path)
-            .map_err(|source| Failure::Directory { path, source })?;
-    }
     let receiver = Receiver {
         destination: match options.into {
-            Some(path) => Destination::Inbox(Inbox::open(path, options.force)?),
+            Some(path) => Destination::Inbox(Inbox::create(path, options.force)?),
             None => Destination::stdout(),
         },
         interrupt: interrupt()?,

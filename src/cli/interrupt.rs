@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::net::Shutdown;
 use std::process;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::transport::Stream;
@@ -22,8 +22,8 @@ pub(crate) struct Interrupt(Arc<Shared>);
 #[derive(Default)]
 struct Shared {
     requested: AtomicBool,
-    next_key: AtomicU64,
-    streams: Mutex<BTreeMap<u64, Stream>>,
+    next_key: AtomicUsize,
+    streams: Mutex<BTreeMap<usize, Stream>>,
     subscribers: Mutex<Vec<Box<dyn Fn() + Send>>>,
 }
 
@@ -86,7 +86,7 @@ impl Interrupt {
 /// A guard that keeps a stream registered with the handler until it is dropped.
 pub(crate) struct Watched {
     interrupt: Interrupt,
-    key: u64,
+    key: usize,
 }
 
 impl Drop for Watched {

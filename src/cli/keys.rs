@@ -1,15 +1,14 @@
 //! Creates keys, and reads the key flags of servers and clients.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use aqueduct::Config;
-use aqueduct_secure::{KeyError, PrivateKey, read_server_keys};
+use aqueduct_secure::{KeyError, PeerKey, PrivateKey, Security, TrustList, read_server_keys};
 
 use crate::allow::{AllowList, Event, Role, describe_change};
 use crate::clients::Clients;
-use crate::cluster::keys::{config, security};
 use crate::error::{Code, Error, log};
 
 #[derive(clap::Args)]
@@ -48,13 +47,14 @@ impl ServerKeys {
         }
         let clients = Clients::new(move |key| trusted.contains(key), log.clone());
         let watched = clients.clone();
-        allowed.watch(move |event| match event {
+        let watching = allowed.watch(move |event| match event {
             Event::Changed(count) => {
                 watched.end_removed();
                 log(&describe_change(count));
             }
             Event::Warning(text) => log(&format!("warning: {text}")),
         });
+        watching.map_err(Error::other)?;
         Ok((config, clients))
     }
 
@@ -100,4 +100,35 @@ pub(crate) fn generate(files: &[PathBuf]) -> Result<(), Error> {
         .iter()
         .try_for_each(create)
         .map_err(|error| Error::new(Code::Other, error))
+}
+
+pub(crate) fn config(key: Option<&PathBuf>, trusted: Vec<PeerKey>) -> Result<Config, KeyError> {
+    let Some(file) = key else {
+        return Ok(crate::trace::config());
+    };
+    Ok(crate::trace::config().with_security(security(file, &TrustList::new(trusted))?))
+}
+
+pub(crate) fn security(file: &Path, trusted: &TrustList) -> Result<Security, KeyError> {
+    let key = PrivateKey::load(file)?;
+    #[cfg(unix)]
+    warn_if_world_readable(file);
+    Ok(Security::with_trust_list(&key, trusted))
+}
+
+#[cfg(unix)]
+fn warn_if_world_readable(file: &Path) {
+    use std::os::unix::fs::PermissionsExt;
+    static WARNED: std::sync::Once = std::sync::Once::new();
+    if file
+        .metadata()
+        .is_ok_and(|it| it.permissions().mode() & 0o004 != 0)
+    {
+        WARNED.call_once(|| {
+            log(format_args!(
+                "warning: every user can read the private key {0}; run `chmod 600 {0}`",
+                file.display()
+            ));
+        });
+    }
 }

@@ -4,9 +4,15 @@
 #![expect(clippy::disallowed_methods, reason = "a program measures real time")]
 
 mod address;
+#[cfg_attr(
+    not(feature = "stores"),
+    expect(dead_code, reason = "only the stores have roles")
+)]
 mod allow;
+#[cfg(feature = "stores")]
 mod chain;
 mod clients;
+#[cfg(feature = "stores")]
 mod cluster;
 mod command;
 mod dial;
@@ -15,6 +21,7 @@ mod files;
 mod http;
 mod interrupt;
 mod keys;
+#[cfg(feature = "stores")]
 mod kv;
 mod metrics;
 mod outage;
@@ -23,6 +30,7 @@ mod plot;
 mod refusals;
 mod stderr;
 mod tcp;
+mod threads;
 mod trace;
 mod transfer;
 mod transport;
@@ -32,8 +40,10 @@ mod units;
 use std::io::Write;
 use std::process::ExitCode;
 
+#[cfg(feature = "stores")]
 use clap::Parser;
 
+#[cfg(feature = "stores")]
 use crate::cluster::program;
 use crate::command::Command;
 use crate::error::{Error, print};
@@ -55,10 +65,12 @@ pub fn main() -> ExitCode {
         Command::Send(options) => files::send(&options),
         Command::Receive(options) => files::receive(options),
         Command::Perf(command) => perf::run(command),
+        #[cfg(feature = "stores")]
         Command::Kv(arguments) => {
             program::set("kv", true);
             return kv::run(arguments);
         }
+        #[cfg(feature = "stores")]
         Command::Chain(arguments) => {
             program::set("chain", true);
             return chain::run(arguments);
@@ -104,6 +116,7 @@ fn is_sighup_ignored() -> bool {
 }
 
 /// Runs the `kv` example.
+#[cfg(feature = "stores")]
 pub fn kv_example() -> ExitCode {
     #[cfg(unix)]
     respect_nohup();
@@ -112,6 +125,7 @@ pub fn kv_example() -> ExitCode {
 }
 
 /// Runs the `chain` example.
+#[cfg(feature = "stores")]
 pub fn chain_example() -> ExitCode {
     #[cfg(unix)]
     respect_nohup();

@@ -1,7 +1,5 @@
 //! Serves the transport's totals to Prometheus. No label comes from a peer.
 
-use std::thread;
-
 use aqueduct::monitor::{CloseKind, Monitor, Totals};
 use hyper::StatusCode;
 use prometheus_client::encoding::prometheus_text::encode;
@@ -11,7 +9,7 @@ use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 
 use crate::error::{Code, Error, log};
-use crate::http;
+use crate::{http, threads};
 
 const FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -44,10 +42,7 @@ impl Metrics {
         }
         drop(entered);
         let serve = move || runtime.block_on(std::future::pending::<()>());
-        thread::Builder::new()
-            .spawn(serve)
-            .map(drop)
-            .map_err(failed)
+        threads::spawn(serve).map(drop).map_err(failed)
     }
 }
 

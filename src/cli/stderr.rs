@@ -2,8 +2,8 @@
 
 use std::io::{self, Write};
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::mpsc::{self, Receiver, SyncSender};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::mpsc::{self, Receiver, SyncSender, TrySendError};
 use std::thread;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ const LINES_MAX: usize = 8_192;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 static QUEUE: OnceLock<SyncSender<Message>> = OnceLock::new();
-static DROPPED: AtomicU64 = AtomicU64::new(0);
+static DROPPED: AtomicUsize = AtomicUsize::new(0);
 
 enum Message {
     Line(Vec<u8>),
@@ -37,8 +37,9 @@ impl Write for Stderr {
     fn flush(&mut self) -> io::Result<()> {
         if let Some(queue) = QUEUE.get().cloned() {
             let (sender, flushed) = mpsc::channel();
-            // A full queue would block the send.
-            thread::Builder::new().spawn(move || _ = queue.send(Message::Flush(sender)))?;
+            if let Err(TrySendError::Full(flush)) = queue.try_send(Message::Flush(sender)) {
+                thread::Builder::new().spawn(move || _ = queue.send(flush))?;
+            }
             let _ = flushed.recv_timeout(FLUSH_TIMEOUT);
         }
         Ok(())

@@ -8,13 +8,14 @@ mod probe;
 mod router;
 mod sequence;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use aqueduct_raft::wire_version;
 use aqueduct_rpc::msg::RpcError;
 use bytes::Bytes;
+use portable_atomic::AtomicU64;
 use tokio::task::JoinHandle;
 
 use super::answer::{Answer, Refusal, Versioned};

@@ -3,10 +3,11 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use aqueduct_raft::{DiskFailure, sync_name};
+use portable_atomic::AtomicU64;
 
 pub(super) const CURRENT: &str = "current.snap";
 const UNFINISHED: &str = "unfinished-";

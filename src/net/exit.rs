@@ -7,8 +7,10 @@ mod hook;
 mod signals;
 mod watchdog;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
+
+use portable_atomic::AtomicU64;
 
 use self::flush::Timeouts;
 use crate::delivery::{Delivered, wait};

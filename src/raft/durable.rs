@@ -108,6 +108,9 @@ pub fn sync_name(path: &Path) -> io::Result<()> {
     if cfg!(unix) {
         let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
         fs::File::open(parent.unwrap_or(Path::new(".")))?.sync_all()?;
+    } else if path.is_file() {
+        // Windows documents no flush of a directory. That of a file includes its metadata.
+        fs::File::options().write(true).open(path)?.sync_all()?;
     }
     Ok(())
 }

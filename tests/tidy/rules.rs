@@ -40,6 +40,7 @@ const HASH_MAPS: &[&str] = &[
 /// The only places where `unsafe` is allowed.
 const UNSAFE: &[&str] = &[
     "benches/linkem/",
+    "src/cli/tunnel/stdio.rs",
     "src/net/exit/hook.rs",
     "src/net/exit/signals.rs",
     "src/net/runtime/sys/socket/linux/mmsg.rs",

@@ -4,9 +4,10 @@ use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use aqueduct_raft::{create_directory, sync_name};
+use portable_atomic::AtomicU64;
 
 pub(super) const LOG: &str = "log.redb";
 pub(super) const SNAPSHOT: &str = "snapshot";

@@ -16,12 +16,15 @@ use clap::error::ErrorKind;
 pub(crate) use self::cli::Arguments;
 use self::cli::Command;
 use crate::cluster::output::{Escaped, Output};
-use crate::cluster::program;
+use crate::cluster::{program, runtime};
 
-#[tokio::main]
-pub(crate) async fn run(Arguments { json, command }: Arguments) -> ExitCode {
+pub(crate) fn run(Arguments { json, command }: Arguments) -> ExitCode {
     program::limit_exit_drain();
     let out = Output { json };
+    runtime::run(out, main(command, out))
+}
+
+async fn main(command: Command, out: Output) -> ExitCode {
     if let Command::Control(control) = &command {
         let nodes = control.plane.control.len() as u64;
         if !(1..=nodes).contains(&control.id) {

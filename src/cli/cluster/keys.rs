@@ -1,12 +1,12 @@
 //! The flags that turn on secure mode.
 
 use std::error::Error;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use aqueduct::Config;
 use aqueduct::tokio::Endpoint;
 use aqueduct_secure::{
-    KeyError, PeerKey, PrivateKey, Security, TrustList, read_public_keys, read_server_keys,
+    KeyError, PeerKey, PrivateKey, TrustList, read_public_keys, read_server_keys,
 };
 use clap::Args;
 
@@ -14,6 +14,7 @@ use super::accepted::LogAccepted;
 use super::output::Output;
 use crate::allow::{AllowList, Event, describe_change};
 use crate::clients::KEY_REMOVED;
+use crate::keys::{config, security};
 
 #[derive(Args, Clone, Default)]
 pub(crate) struct ClientKeys {
@@ -121,12 +122,12 @@ impl NodeKeys {
                 "without --key, anyone who can reach {listen} can read and change all data"
             ));
         }
-        follow(clients, endpoint.clone(), out);
+        follow(clients, endpoint.clone(), out)?;
         Ok((endpoint, nodes))
     }
 }
 
-fn follow(clients: AllowList, endpoint: Endpoint, out: Output) {
+fn follow(clients: AllowList, endpoint: Endpoint, out: Output) -> std::io::Result<()> {
     let trusted = clients.trusted().clone();
     clients.watch(move |event| match event {
         Event::Changed(count) => {
@@ -134,38 +135,7 @@ fn follow(clients: AllowList, endpoint: Endpoint, out: Output) {
             out.inform(&describe_change(count));
         }
         Event::Warning(text) => out.warn(&text),
-    });
-}
-
-pub(crate) fn config(key: Option<&PathBuf>, trusted: Vec<PeerKey>) -> Result<Config, KeyError> {
-    let Some(file) = key else {
-        return Ok(crate::trace::config());
-    };
-    Ok(crate::trace::config().with_security(security(file, &TrustList::new(trusted))?))
-}
-
-pub(crate) fn security(file: &Path, trusted: &TrustList) -> Result<Security, KeyError> {
-    let key = PrivateKey::load(file)?;
-    #[cfg(unix)]
-    warn_if_world_readable(file);
-    Ok(Security::with_trust_list(&key, trusted))
-}
-
-#[cfg(unix)]
-fn warn_if_world_readable(file: &Path) {
-    use std::os::unix::fs::PermissionsExt;
-    static WARNED: std::sync::Once = std::sync::Once::new();
-    if file
-        .metadata()
-        .is_ok_and(|it| it.permissions().mode() & 0o004 != 0)
-    {
-        WARNED.call_once(|| {
-            crate::error::log(format_args!(
-                "warning: every user can read the private key {0}; run `chmod 600 {0}`",
-                file.display()
-            ));
-        });
-    }
+    })
 }
 
 pub(crate) fn read_all(files: &[PathBuf]) -> Result<Vec<PeerKey>, KeyError> {

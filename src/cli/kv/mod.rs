@@ -20,12 +20,15 @@ use std::process::ExitCode;
 pub(crate) use self::cli::Arguments;
 use self::cli::Command;
 use crate::cluster::output::{Done, Output};
-use crate::cluster::program;
+use crate::cluster::{program, runtime};
 
-#[tokio::main]
-pub(crate) async fn run(Arguments { json, command }: Arguments) -> ExitCode {
+pub(crate) fn run(Arguments { json, command }: Arguments) -> ExitCode {
     program::limit_exit_drain();
     let out = Output { json };
+    runtime::run(out, main(command, out))
+}
+
+async fn main(command: Command, out: Output) -> ExitCode {
     match execute(command, out).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

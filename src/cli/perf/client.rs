@@ -15,6 +15,7 @@ use super::protocol::{
 use super::report::{Ping, Report, Test, Transport};
 use crate::dial::{race, wildcard};
 use crate::error::{Code, Error, log, reason};
+use crate::threads;
 use crate::transfer::report::escaped;
 use crate::transfer::send::resolve;
 
@@ -95,15 +96,12 @@ fn connect(addresses: &[SocketAddr], builder: &EndpointBuilder) -> io::Result<(C
             };
             Ok((client, stream))
         };
-        async { tokio::task::spawn_blocking(connect).await? }
+        async { threads::background(connect)?.await }
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .build()?;
-    let connected = runtime.block_on(race(addresses, attempt));
-    // Do not wait for the other attempts to time out.
-    runtime.shutdown_background();
-    connected
+    runtime.block_on(race(addresses, attempt))
 }
 
 /// Returns whether a handshake went unanswered although the host accepts TCP on that port.
@@ -162,12 +160,12 @@ impl Client {
             };
             let connection = self.open(transport, Some(load))?;
             let (loaded, carried) = thread::scope(|scope| {
-                let flow = scope.spawn(move || carry(&connection, load));
+                let flow = threads::scoped(scope, move || carry(&connection, load))?;
                 let loaded = pings(echo, PING_PAUSE.max(plan.time / PINGS_MAX), |_| {
                     flow.is_finished()
                 });
-                (loaded, flow.join().expect("a flow does not panic"))
-            });
+                io::Result::Ok((loaded, flow.join().expect("a flow does not panic")))
+            })?;
             let ((received, sent), loaded) = (carried?, loaded?);
             report.tests.push(Test {
                 tcp_algorithm: match direction {
@@ -208,7 +206,7 @@ fn carry(connection: &Connection, load: Load) -> io::Result<(Received, Option<Se
     if load.direction == Direction::Up {
         connection.set_timeouts(load.time + flow::TIMEOUT, flow::TIMEOUT)?;
         let received = thread::scope(|scope| {
-            let result = scope.spawn(|| protocol::read(&mut { connection }));
+            let result = threads::scoped(scope, || protocol::read(&mut { connection }))?;
             flow::send(
                 connection,
                 load,

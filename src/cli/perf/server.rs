@@ -15,6 +15,7 @@ use crate::address::ListenAddress;
 use crate::clients::Clients;
 use crate::error::{Error, log};
 use crate::keys::ServerKeys;
+use crate::threads;
 
 /// The connection limit. It applies to each transport separately, so that unauthenticated TCP
 /// connections cannot lock out aqueduct clients.
@@ -43,31 +44,40 @@ pub(super) fn run(
     let bind = |address| builder.clone().bind(address)?.listen();
     let listeners = address.bind_blocking(bind, Listener::local_addr)?;
     let tcp = Vec::from_iter(listeners.iter().map(|it| TcpListener::bind(it.1)));
-    let (open, open_tcp) = (&Arc::new(()), &Arc::new(()));
-    thread::scope(|scope| {
-        for ((listener, address), tcp) in listeners.into_iter().zip(tcp) {
-            keys.announce(address);
-            let next = move || {
-                listener
-                    .accept()
-                    .map(|it| (Connection::Aqueduct(it.0), it.1))
-            };
-            scope.spawn(move || accept(next, open, clients));
-            match tcp {
-                Ok(tcp) => {
-                    let next = move || tcp.accept().map(|it| (Connection::Tcp(it.0), it.1));
-                    scope.spawn(move || accept(next, open_tcp, clients));
-                }
-                Err(error) => log(format_args!(
-                    "warning: no TCP comparison: cannot listen on TCP {address}: {error}"
-                )),
+    let (open, open_tcp, mut acceptors) = (Arc::new(()), Arc::new(()), Vec::new());
+    for ((listener, address), tcp) in listeners.into_iter().zip(tcp) {
+        keys.announce(address);
+        let next = move || {
+            listener
+                .accept()
+                .map(|it| (Connection::Aqueduct(it.0), it.1))
+        };
+        acceptors.push(start(next, open.clone(), clients.clone())?);
+        match tcp {
+            Ok(tcp) => {
+                let next = move || tcp.accept().map(|it| (Connection::Tcp(it.0), it.1));
+                acceptors.push(start(next, open_tcp.clone(), clients.clone())?);
             }
+            Err(error) => log(format_args!(
+                "warning: no TCP comparison: cannot listen on TCP {address}: {error}"
+            )),
         }
-    });
+    }
+    for acceptor in acceptors {
+        acceptor.join().expect("accepting does not panic");
+    }
     Ok(())
 }
 
-/// Serves connections forever. Each holds a clone of `open`, which thus counts them.
+fn start(
+    next: impl Fn() -> io::Result<(Connection, SocketAddr)> + Send + 'static,
+    open: Arc<()>,
+    clients: Arc<Clients>,
+) -> Result<thread::JoinHandle<()>, Error> {
+    threads::spawn(move || accept(next, &open, &clients)).map_err(Error::other)
+}
+
+/// Serves connections forever. Each holds a weak reference to `open`, which thus counts them.
 fn accept(
     next: impl Fn() -> io::Result<(Connection, SocketAddr)>,
     open: &Arc<()>,
@@ -75,13 +85,13 @@ fn accept(
 ) {
     loop {
         match next() {
-            Ok((connection, peer)) if Arc::strong_count(open) <= CONNECTIONS_MAX => {
+            Ok((connection, peer)) if Arc::weak_count(open) < CONNECTIONS_MAX => {
                 let admitted = connection.aqueduct().map(|it| clients.admit(it, peer));
                 if matches!(admitted, Some(None)) {
                     continue;
                 }
-                let counted = (open.clone(), admitted);
-                thread::spawn(move || {
+                let counted = (Arc::downgrade(open), admitted);
+                let started = threads::spawn(move || {
                     // A client ends each connection with a reset, so log only protocol and
                     // permission errors.
                     match connection.configured().and_then(|it| serve(&it, peer)) {
@@ -97,6 +107,9 @@ fn accept(
                     }
                     drop(counted);
                 });
+                if let Err(error) = started {
+                    log(format_args!("{peer}: {error}"));
+                }
             }
             Ok((_, peer)) => log(format_args!(
                 "{peer}: refused at the limit of {CONNECTIONS_MAX} connections"

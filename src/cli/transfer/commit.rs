@@ -2,19 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::thread;
 
 use super::failure::Failure;
 use super::inbox::Claim;
 use super::part::Closed;
 use super::place::Place;
+use super::pool::in_parallel;
 use super::report::Arrival;
 
 /// The maximum number of received files and new directories that are synced in one batch.
 pub(super) const BATCH_MAX: usize = 1_024;
-/// The maximum number of threads that sync at once. A journaling file system combines concurrent
-/// syncs into one commit.
-const THREADS_MAX: usize = 16;
 
 /// An entry that is stored, but not yet durable.
 #[derive(Default)]
@@ -44,7 +41,7 @@ pub(super) fn commit(batch: &[Change]) -> Vec<Result<(), Failure>> {
     }));
     let directories = BTreeSet::from_iter(batch.iter().filter_map(|it| it.directory.as_ref()));
     let directories = Vec::from_iter(directories);
-    let synced = in_parallel(&directories, |place| sync_directory(place));
+    let synced = in_parallel(&directories, |place| place.sync_directory());
     let synced = BTreeMap::from_iter(directories.into_iter().zip(synced));
     let result = |(change, placed): (&Change, Result<(), Failure>)| {
         placed?;
@@ -65,28 +62,6 @@ pub(super) fn commit(batch: &[Change]) -> Vec<Result<(), Failure>> {
 
 /// Syncs `directories`, and returns whether all are durable.
 pub(super) fn sync_directories(directories: BTreeSet<Place>) -> bool {
-    let synced = in_parallel(&Vec::from_iter(directories), sync_directory);
+    let synced = in_parallel(&Vec::from_iter(directories), Place::sync_directory);
     synced.iter().all(Result::is_ok)
-}
-
-fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
-    thread::scope(|scope| {
-        let shares = items.chunks(items.len().div_ceil(THREADS_MAX).max(1));
-        let threads = Vec::from_iter(
-            shares.map(|share| scope.spawn(|| Vec::from_iter(share.iter().map(&work)))),
-        );
-        threads
-            .into_iter()
-            .flat_map(|it| it.join().expect("syncing does not panic"))
-            .collect()
-    })
-}
-
-/// Syncs `directory`, so that new names in it survive a power failure.
-fn sync_directory(directory: &Place) -> io::Result<()> {
-    if cfg!(unix) {
-        directory.open_directory()?.sync_all()
-    } else {
-        Ok(())
-    }
 }

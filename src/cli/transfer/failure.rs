@@ -164,6 +164,11 @@ impl Failure {
         }
     }
 
+    pub(super) fn no_thread(source: io::Error) -> Failure {
+        let doing = "cannot start a thread";
+        Failure::Other { doing, source }
+    }
+
     /// Converts an error from reading or writing the stream. `doing` names the interrupted step.
     pub(crate) fn stream(doing: &str, error: &io::Error) -> Failure {
         if error.kind() == io::ErrorKind::PermissionDenied {

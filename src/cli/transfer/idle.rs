@@ -22,7 +22,8 @@ impl<F: Fn() -> bool> Read for IdleReader<'_, F> {
         let mut idle = Duration::ZERO;
         let result = loop {
             let error = match self.stream.read(buffer) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => error,
+                // Only the timeout has no details. Its kind differs between systems.
+                Err(error) if error.get_ref().is_none() => error,
                 result => break result,
             };
             let info = self.stream.info();

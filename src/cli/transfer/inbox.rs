@@ -25,6 +25,7 @@ use super::part::{self, Candidate, Closed, Part};
 use super::place::{Access, Place};
 use super::protocol::{Entry, Problem, Properties};
 use super::report::escaped;
+use super::spelling::Spellings;
 use super::status::Status;
 use crate::transport::Stream;
 
@@ -61,6 +62,24 @@ impl Inbox {
         }
     }
 
+    /// Like [`Inbox::open`], but creates missing directories, and makes their names durable.
+    #[allow(dead_code, reason = "the `file_transfer` example does not use it")]
+    pub(crate) fn create(path: PathBuf, overwrite: bool) -> Result<Arc<Inbox>, Failure> {
+        let create = || {
+            let path = std::path::absolute(&path)?;
+            let missing = path.ancestors().take_while(|it| !it.exists()).count();
+            if missing > 0 {
+                std::fs::create_dir_all(&path)?;
+            }
+            let mut parents = path.ancestors().skip(1).take(missing);
+            parents.try_for_each(|it| Place::inbox(it.into()).sync_directory())
+        };
+        match create() {
+            Ok(()) => Inbox::open(path, overwrite),
+            Err(source) => Err(Failure::Directory { path, source }),
+        }
+    }
+
     pub(super) fn directory(&self) -> &Place {
         &self.directory
     }
@@ -90,7 +109,12 @@ impl Inbox {
     /// # Errors
     ///
     /// Returns `Refused` if the name is invalid, the file exists, or another sender is sending it.
-    pub(crate) fn claim(self: &Arc<Self>, within: &Place, entry: &Entry) -> Result<Claim, Failure> {
+    pub(super) fn claim(
+        self: &Arc<Self>,
+        within: &Place,
+        entry: &Entry,
+        spellings: &mut Spellings,
+    ) -> Result<Claim, Failure> {
         let name = &entry.name;
         let name = FileName::parse(name).map_err(|problem| bad_name(name, problem))?;
         let target = within.child(name.as_os_str());
@@ -103,6 +127,7 @@ impl Inbox {
             });
         }
         let claim = Claim {
+            is_new: target.status().is_err(),
             target,
             part: within.child(name.partial()),
             legacy: within.child(name.legacy_partial()),
@@ -112,6 +137,9 @@ impl Inbox {
             may_exist: entry.may_exist,
             inbox: Arc::clone(self),
         };
+        if !claim.is_new {
+            spellings.check(&claim.target)?;
+        }
         if !entry.may_exist {
             claim.check_free()?;
         }
@@ -160,6 +188,8 @@ pub(crate) struct Claim {
     shown: String,
     properties: Properties,
     may_exist: bool,
+    /// Whether the name led to no entry when it was claimed.
+    is_new: bool,
     target: Place,
     part: Place,
     legacy: Place,
@@ -193,6 +223,7 @@ impl Claim {
     /// Accepts the identical file `existing` as the copy, and updates its mode and time.
     pub(crate) fn keep(&self, existing: &Candidate) -> Result<(), Failure> {
         let failed = |source| Failure::updating(&self.target.path(), source);
+        self.check_appeared()?;
         let found = self.target.status().map_err(failed)?;
         if !existing.is_current(&found) {
             return Err(failed(io::Error::other("another process changed it")));
@@ -202,10 +233,10 @@ impl Claim {
         }
         self.inbox
             .check_mode(&self.shown, &found, self.properties)?;
-        let file = existing.open().map_err(failed)?;
+        let open = |access| existing.open(access).map_err(failed);
         match found.has_other_links {
-            true => self.separate(existing, file).map_err(failed),
-            false => mode::apply(&file, self.properties).map_err(failed),
+            true => self.separate(existing, open(Access::Read)?).map_err(failed),
+            false => mode::apply(&open(Access::Attributes)?, self.properties).map_err(failed),
         }
     }
 
@@ -255,6 +286,14 @@ impl Claim {
         })
     }
 
+    /// Fails if an entry that has appeared since the claim has another name.
+    pub(super) fn check_appeared(&self) -> Result<(), Failure> {
+        match self.is_new {
+            true => Spellings::default().check(&self.target),
+            false => Ok(()),
+        }
+    }
+
     /// Fails if the file exists and may not be replaced.
     pub(crate) fn check_free(&self) -> Result<(), Failure> {
         let failed = |source| Failure::updating(&self.target.path(), source);
@@ -300,7 +339,7 @@ impl Claim {
             return Ok(part);
         }
         // Open the prefix first, because the new partial file may take its name.
-        let prefix = prefix.map(|it| it.open().map(|file| (file, it.length())));
+        let prefix = prefix.map(|it| it.open(Access::Read).map(|file| (file, it.length())));
         let prefix = prefix.transpose().map_err(failed)?;
         let mut part = Part::create(&self.part, self.properties.mode).map_err(failed)?;
         if let Some((file, length)) = prefix {
@@ -334,14 +373,25 @@ impl Claim {
     /// Returns `Refused` if a file of that name has appeared during the transfer, and `Target` or
     /// `DiskFull` for other errors.
     pub(crate) fn place(&self, part: &Closed) -> Result<(), Failure> {
-        let rename = || {
+        let rename = |overwrite| {
             part.check(&self.part.status()?)?;
-            match self.inbox.overwrite {
-                true => self.part.rename(&self.target),
-                false => self.part.rename_without_overwriting(&self.target),
+            match overwrite {
+                true => self.part.rename(&self.target)?,
+                false => self.part.rename_without_overwriting(&self.target)?,
             }
+            if cfg!(windows) {
+                self.target.open(Access::Write)?.sync_all()?;
+            }
+            io::Result::Ok(())
         };
-        rename().map_err(|source| match source.kind() {
+        let renamed = match rename(self.inbox.overwrite && !self.is_new) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                self.check_appeared()?;
+                rename(self.inbox.overwrite)
+            }
+            renamed => renamed,
+        };
+        renamed.map_err(|source| match source.kind() {
             io::ErrorKind::AlreadyExists => Failure::Refused {
                 problem: Problem::Exists,
                 text: format!("{} appeared while it was received", self.shown),
@@ -382,6 +432,7 @@ mod tests {
                     name: name.into(),
                     ..Entry::default()
                 },
+                &mut Spellings::default(),
             )
         }
     }

@@ -25,6 +25,7 @@ use super::protocol::{
     Verdict,
 };
 use super::report::{Arrival, Stopwatch, Terminal, escaped};
+use super::spelling::Spellings;
 use super::tree;
 use crate::transport::Stream;
 
@@ -101,7 +102,9 @@ impl<'s> Incoming<'s> {
     pub(super) fn receive(&self, arrived: &mut dyn FnMut(&Arrival)) -> Result<(), Failure> {
         let (changes, queue) = mpsc::sync_channel(BATCH_MAX);
         let result = thread::scope(|scope| {
-            let reader = scope.spawn(move || Reader::new(self, changes).read_all());
+            let read = move || Reader::new(self, changes).read_all();
+            let reader = thread::Builder::new().spawn_scoped(scope, read);
+            let reader = reader.map_err(Failure::no_thread)?;
             let committed = self.commit_all(queue, arrived);
             if let Err(failure) = &committed {
                 // Unblock the sender, which may be waiting for a confirmation, and the reader
@@ -230,6 +233,7 @@ struct Reader<'s> {
     open: VecDeque<Open>,
     next_index: u64,
     comparer: Comparer,
+    spellings: Spellings,
 }
 
 impl<'s> Reader<'s> {
@@ -245,6 +249,7 @@ impl<'s> Reader<'s> {
             open,
             next_index,
             comparer: Comparer::default(),
+            spellings: Spellings::default(),
         }
     }
 
@@ -294,7 +299,7 @@ impl<'s> Reader<'s> {
             Frame::Directory { path } => {
                 self.shared.is_end_awaited.store(true, Relaxed);
                 let (inbox, mut parents) = (self.shared.destination.inbox(&path)?, Vec::new());
-                let found = tree::create_all(inbox, &path, &mut parents)?;
+                let found = tree::create_all(inbox, &path, &mut parents, &mut self.spellings)?;
                 self.directory = (path, Some(found));
                 for directory in parents.into_iter().map(Some) {
                     self.commit(Change {
@@ -399,17 +404,22 @@ impl<'s> Reader<'s> {
         let (inbox, within) = (self.shared.destination.inbox(path)?, self.within(path)?);
         let mut change = Change::default();
         match &entry.kind {
-            Kind::Directory => tree::begin_directory(&within, entry)?,
+            Kind::Directory => tree::begin_directory(&within, entry, &mut self.spellings)?,
             Kind::Symlink { target } => {
                 tree::symlink(
-                    &inbox.claim(&within, entry)?,
+                    &inbox.claim(&within, entry, &mut self.spellings)?,
                     target,
                     entry.properties.modified,
                 )?;
             }
             Kind::HardLink { digest, target } => {
                 let (size, digest) = (entry.size, *digest);
-                tree::hard_link(inbox, &inbox.claim(&within, entry)?, target, (size, digest))?;
+                tree::hard_link(
+                    inbox,
+                    &inbox.claim(&within, entry, &mut self.spellings)?,
+                    target,
+                    (size, digest),
+                )?;
                 let (path, elapsed) = (path.to_vec(), Duration::ZERO);
                 change.arrival = Some(Arrival {
                     path,
@@ -469,7 +479,7 @@ impl<'s> Reader<'s> {
             }
             destination => destination.inbox(path)?,
         };
-        let claim = Box::new(inbox.claim(&self.within(path)?, entry)?);
+        let claim = Box::new(inbox.claim(&self.within(path)?, entry, &mut self.spellings)?);
         claim.hold_for(self.shared.stream);
         let mut candidate = size.and_then(|size| claim.existing(size));
         if candidate.is_none() {

@@ -54,8 +54,8 @@ impl Candidate {
     }
 
     /// Opens the file for reading, unless another has taken its place.
-    pub(crate) fn open(&self) -> io::Result<File> {
-        open_same(&self.place, &self.status, Access::Read)
+    pub(crate) fn open(&self, access: Access) -> io::Result<File> {
+        open_same(&self.place, &self.status, access)
     }
 
     /// Returns whether `found` describes this file with the content that was hashed.

@@ -31,6 +31,8 @@ pub(crate) struct Place {
 #[derive(Clone, Copy)]
 pub(crate) enum Access {
     Read,
+    /// For setting the mode and the time, also of a read-only file.
+    Attributes,
     /// On Unix this appends, so a file that another process truncates stays too short, instead of
     /// being filled with zeros. Windows cannot resize such a file.
     Write,
@@ -88,6 +90,15 @@ impl Place {
             .child(format!(".{random:016x}{PARTIAL_SUFFIX}"));
         let replaced = make(&new).and_then(|()| new.rename(self));
         replaced.inspect_err(|_| _ = new.remove_file())
+    }
+
+    /// Makes new names in this directory survive a power failure. Windows documents no flush of a
+    /// directory, so there each file is flushed under its new name.
+    pub(super) fn sync_directory(&self) -> io::Result<()> {
+        match cfg!(unix) {
+            true => self.open_directory()?.sync_all(),
+            false => Ok(()),
+        }
     }
 
     pub(super) fn exists(&self) -> io::Result<bool> {

@@ -77,7 +77,8 @@ impl Receiver {
             .subscribe(move || drop(interrupted.send(Event::Interrupted)));
         for listener in listeners {
             let accepted = events.clone();
-            thread::spawn(move || accept(&listener, &accepted));
+            let started = thread::Builder::new().spawn(move || accept(&listener, &accepted));
+            started.map_err(Failure::no_thread)?;
         }
         let start = |stream: Stream, peer| {
             let admitted = clients.admit(&stream, peer);
@@ -195,8 +196,8 @@ impl Receiver {
         report: Report,
         once: bool,
     ) {
-        let receiver = self.clone();
-        thread::spawn(move || {
+        let (receiver, finished, handle) = (self.clone(), events.clone(), stream.try_clone());
+        let started = thread::Builder::new().spawn(move || {
             let mut total = Total::start();
             let result = receiver.session(stream, Some(admitted), &mut |arrival| {
                 total.add(arrival);
@@ -208,8 +209,15 @@ impl Receiver {
                 receiver.terminal.problem(&format!("{peer}: {failure}"));
             }
             // The main thread may have ended already.
-            let _ = events.send(Event::Finished(result));
+            let _ = finished.send(Event::Finished(result));
         });
+        if let Err(failure) = started.map_err(Failure::no_thread) {
+            handle.iter().for_each(|it| it.abort(NO_PLACE));
+            if !once {
+                self.terminal.problem(&format!("{peer}: {failure}"));
+            }
+            let _ = events.send(Event::Finished(Err(failure)));
+        }
     }
 
     /// Receives all files of one sender, and calls `arrived` for each.

@@ -85,7 +85,8 @@ impl Sender {
         let watched = self.interrupt.watch(&stream).map_err(broken)?;
         let result = thread::scope(|scope| {
             let (replies, heard) = mpsc::sync_channel(REPLIES_MAX);
-            scope.spawn(|| listen(&stream, replies));
+            let listener = thread::Builder::new().spawn_scoped(scope, || listen(&stream, replies));
+            listener.map_err(Failure::no_thread)?;
             let result = Outgoing::new(Wire::new(&stream, heard), queue, arrived).run();
             // Unblock the thread that reads responses. No further response is needed.
             let _ = stream.shutdown(Shutdown::Both);
@@ -95,7 +96,7 @@ impl Sender {
         let refusal = match stream.info().reset_code {
             Some(KEY_REMOVED) => Some(Failure::Revoked(KEY_REMOVED_TEXT)),
             Some(NO_PLACE) => Some(Failure::NotAllowed(
-                "the receiver is busy with other senders".into(),
+                "the receiver is busy with other senders, or at its limit of threads".into(),
             )),
             _ => None,
         };

@@ -11,6 +11,7 @@ use super::name::{self, FileName};
 use super::part::Candidate;
 use super::place::Place;
 use super::protocol::{Entry, Problem, Properties};
+use super::spelling::Spellings;
 use super::status::Status;
 
 fn parse(path: &[u8]) -> Result<Vec<FileName>, Failure> {
@@ -56,10 +57,12 @@ pub(super) fn create_all(
     inbox: &Inbox,
     path: &[u8],
     parents: &mut Vec<Place>,
+    spellings: &mut Spellings,
 ) -> Result<Place, Failure> {
     let mut place = inbox.directory().clone();
     for name in parse(path)? {
         place = place.child(name.as_os_str());
+        spellings.check(&place)?;
         create(&place, 0o777)?;
         parents.push(place.parent());
     }
@@ -76,8 +79,13 @@ fn create(place: &Place, mode: u16) -> Result<bool, Failure> {
 }
 
 /// Makes `entry` a directory that is no more readable than its source.
-pub(super) fn begin_directory(within: &Place, entry: &Entry) -> Result<(), Failure> {
+pub(super) fn begin_directory(
+    within: &Place,
+    entry: &Entry,
+    spellings: &mut Spellings,
+) -> Result<(), Failure> {
     let (place, Properties { mode, modified }) = (child(within, &entry.name)?, entry.properties);
+    spellings.check(&place)?;
     let is_new = create(&place, mode)?;
     let found = require_directory(&place)?;
     // An archived directory stays writable for its owner until its end.
@@ -105,7 +113,7 @@ fn set_mode(place: &Place, found: &Status, mode: u16) -> Result<(), Failure> {
 pub(super) fn end_directory(inbox: &Inbox, within: &Place, entry: &Entry) -> Result<(), Failure> {
     let place = child(within, &entry.name)?;
     let found = require_directory(&place)?;
-    if !cfg!(unix) || mode::is_applied(&found, entry.properties) {
+    if mode::is_applied(&found, entry.properties) {
         return Ok(());
     }
     inbox.check_mode(&shown(place.relative()), &found, entry.properties)?;
@@ -159,7 +167,10 @@ pub(super) fn hard_link(
 /// Creates the claimed name with `make`. Replaces an existing entry atomically.
 fn create_link(claim: &Claim, make: impl Fn(&Place) -> io::Result<()>) -> Result<(), Failure> {
     let made = match make(claim.target()) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => claim.target().replace(make),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            claim.check_appeared()?;
+            claim.target().replace(make)
+        }
         made => made,
     };
     made.map_err(failed(claim.target()))
@@ -175,7 +186,12 @@ mod tests {
         std::os::unix::fs::symlink(outside.path(), directory.path().join("link")).unwrap();
         let inbox = Inbox::open(directory.path().into(), true).unwrap();
         for path in ["..", "a/../..", "/a", "a//b", "a/", "link", "link/a"] {
-            let created = create_all(&inbox, path.as_bytes(), &mut Vec::new());
+            let created = create_all(
+                &inbox,
+                path.as_bytes(),
+                &mut Vec::new(),
+                &mut Spellings::default(),
+            );
             assert!(matches!(created, Err(Failure::Refused { .. })), "{path}");
             let located = locate(&inbox, path.as_bytes());
             assert!(matches!(located, Err(Failure::Refused { .. })), "{path}");

@@ -1,14 +1,13 @@
 //! The `tunnel connect` command.
 
 use std::collections::BTreeSet;
-use std::io::{self, IsTerminal};
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct::Delivered;
-use aqueduct::tokio::Stream;
-use tokio::io::{AsyncWriteExt, BufReader, copy_buf};
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -22,7 +21,6 @@ use super::service::{self, Service};
 use super::{ConnectOptions, pipe, request};
 use crate::error::{Code, Error, log};
 
-const STDIO_BUFFER_BYTES: usize = 256 << 10;
 /// How long the first connections wait for the startup check, which takes a place at the server.
 const CHECK_WAIT: Duration = Duration::from_millis(250);
 
@@ -141,8 +139,8 @@ impl Service for Client {
 async fn stdio(dialer: &Dialer, name: &ServiceName) -> Result<(), Error> {
     let mut signals = service::signals()?;
     let session = async {
-        let (mut remote, _permit) = dialer.open(Action::Connect, name).await?;
-        let result = exchange(&mut remote).await;
+        let (remote, _permit) = dialer.open(Action::Connect, name).await?;
+        let result = super::stdio::carry(&remote).await;
         result.map_err(|error| Error::lost(pipe::explain(Some(&remote), error)))
     };
     tokio::select! {
@@ -151,40 +149,4 @@ async fn stdio(dialer: &Dialer, name: &ServiceName) -> Result<(), Error> {
         // any message to the user.
         _ = signals.recv() => Err(Error::new(Code::Interrupted, "")),
     }
-}
-
-async fn exchange(remote: &mut Stream) -> io::Result<()> {
-    let (from_remote, mut to_remote) = remote.split();
-    let up = async {
-        let mut stdin = BufReader::with_capacity(STDIO_BUFFER_BYTES, tokio::io::stdin());
-        copy_buf(&mut stdin, &mut to_remote).await?;
-        to_remote.shutdown().await
-    };
-    let down = async {
-        let mut from_remote = BufReader::with_capacity(STDIO_BUFFER_BYTES, from_remote);
-        copy_buf(&mut from_remote, &mut tokio::io::stdout()).await?;
-        close_stdout()
-    };
-    let (mut up, mut down) = (Box::pin(up), Box::pin(down));
-    tokio::select! {
-        // Finish reading even if sending failed, because the server may already have responded.
-        sent = &mut up => sent.and(down.as_mut().await)?,
-        received = &mut down => {
-            received?;
-            if !io::stdin().is_terminal() {
-                up.as_mut().await?;
-            }
-        }
-    }
-    drop((up, down));
-    remote.shutdown().await?;
-    remote.wait_delivered(Delivered::Acked).await?;
-    remote.set_linger(None)
-}
-
-/// Closes standard output, so that its reader sees end of file while this process still runs.
-fn close_stdout() -> io::Result<()> {
-    #[cfg(unix)]
-    rustix::stdio::dup2_stdout(std::fs::File::options().write(true).open("/dev/null")?)?;
-    Ok(())
 }

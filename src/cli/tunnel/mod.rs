@@ -16,6 +16,7 @@ mod retry;
 mod reverse;
 mod server;
 mod service;
+mod stdio;
 
 use std::path::PathBuf;
 
@@ -104,13 +105,10 @@ pub(crate) fn run(command: Command) -> Result<(), Error> {
         .enable_all()
         .build();
     let runtime = runtime.map_err(|error| Error::new(Code::Other, error))?;
-    let result = runtime.block_on(async {
+    runtime.block_on(async {
         match command {
             Command::Serve(flags) => server::run(flags).await,
             Command::Connect(flags) => client::run(flags).await,
         }
-    });
-    // Do not wait for blocking tasks, because a read of standard input cannot be cancelled.
-    runtime.shutdown_background();
-    result
+    })
 }

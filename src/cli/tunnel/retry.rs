@@ -1,14 +1,14 @@
 //! Lets a burst of connects outlast the connect timeout, as long as it makes progress.
 
 use std::io::{self, ErrorKind};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// The most attempts of one connect.
 const ATTEMPTS_MAX: usize = 6;
 
 /// Counts the connects to one server that have succeeded.
 #[derive(Default)]
-pub(super) struct Progress(AtomicU64);
+pub(super) struct Progress(AtomicUsize);
 
 impl Progress {
     /// Runs `connect`, and repeats it if it timed out while others succeeded. On a busy host, it

@@ -4,13 +4,13 @@
 //! panic hook, or a thread that will never run again. Work that takes locks therefore runs on other
 //! threads and sends heartbeats. The exit abandons the work when the heartbeats stop.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-static HEARTBEATS: AtomicU64 = AtomicU64::new(0);
+static HEARTBEATS: AtomicUsize = AtomicUsize::new(0);
 
 /// Tells the exiting thread that the work it is waiting for is not blocked.
 pub(super) fn heartbeat() {

@@ -1,8 +1,9 @@
 //! The waker slot and cached readiness of one direction of a stream.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use aqueduct_proto::connection::Connection;
+use portable_atomic::AtomicU64;
 
 use crate::runtime::WakerSlot;
 

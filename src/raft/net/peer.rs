@@ -1,6 +1,6 @@
 //! [`Peer`]: the connections to one node, and the calls on them.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use aqueduct_rpc::msg::CallOptions;
 use aqueduct_rpc::msg::tokio::RpcClient;
 use aqueduct_rpc::task_clock::TaskClock;
 use bytes::Bytes;
+use portable_atomic::AtomicU64;
 use serde::de::DeserializeOwned;
 
 use super::budget::Budget;

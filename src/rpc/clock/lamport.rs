@@ -1,8 +1,9 @@
 //! Lamport clocks, which give each event a number greater than that of every causally earlier event
 //! (Lamport 1978).
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
+use portable_atomic::AtomicU64;
 use serde::{Deserialize, Serialize};
 
 /// The largest accepted timestamp. A billion events per second would reach it in 292 years.

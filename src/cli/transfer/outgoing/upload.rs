@@ -172,7 +172,7 @@ impl Outgoing<'_, '_> {
             return Ok(None);
         }
         self.write(&Frame::Start { offset: 0 })?;
-        let (input, mut size, mut hasher) = (read_stdin(), 0, Hasher::default());
+        let (input, mut size, mut hasher) = (read_stdin()?, 0, Hasher::default());
         while self.unconfirmed.contains_key(&index) {
             self.flush()?;
             match input.recv_timeout(INPUT_CHECK) {
@@ -224,9 +224,9 @@ fn runs(mut bytes: &[u8], has_holes: bool) -> impl Iterator<Item = (Frame, &[u8]
 
 /// Reads standard input on a thread of its own, because that read cannot be interrupted. The
 /// channel closes at the end of the input.
-fn read_stdin() -> mpsc::Receiver<io::Result<Vec<u8>>> {
+fn read_stdin() -> Result<mpsc::Receiver<io::Result<Vec<u8>>>, Failure> {
     let (chunks, input) = mpsc::sync_channel(2);
-    thread::spawn(move || {
+    let started = thread::Builder::new().spawn(move || {
         let mut buffer = vec![0; DATA_MAX];
         loop {
             let chunk = match io::stdin().read(&mut buffer) {
@@ -239,5 +239,5 @@ fn read_stdin() -> mpsc::Receiver<io::Result<Vec<u8>>> {
             }
         }
     });
-    input
+    started.map(|_| input).map_err(Failure::no_thread)
 }

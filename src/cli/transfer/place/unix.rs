@@ -43,7 +43,7 @@ impl Place {
     pub(crate) fn open(&self, access: Access) -> io::Result<File> {
         let write = OFlags::WRONLY | OFlags::APPEND;
         match access {
-            Access::Read => self.open_with(OFlags::RDONLY, 0),
+            Access::Read | Access::Attributes => self.open_with(OFlags::RDONLY, 0),
             Access::Write => self.open_with(write, 0),
             Access::Create { mode } => self.open_with(write | OFlags::CREATE | OFlags::EXCL, mode),
         }

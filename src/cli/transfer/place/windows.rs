@@ -11,6 +11,7 @@ use std::time::SystemTime;
 use super::{Access, Place};
 use crate::transfer::status::Status;
 
+const FILE_READ_WRITE_ATTRIBUTES: u32 = 0x80 | 0x100;
 const FILE_SHARE_READ_WRITE: u32 = 0x1 | 0x2;
 const FILE_FLAG_OPEN_REPARSE_POINT: u32 = 0x0020_0000;
 const FILE_FLAG_BACKUP_SEMANTICS: u32 = 0x0200_0000;
@@ -30,18 +31,20 @@ impl Place {
         let mut options = File::options();
         match access {
             Access::Read => options.read(true),
+            Access::Attributes => options.access_mode(FILE_READ_WRITE_ATTRIBUTES),
             Access::Write => options.write(true),
             Access::Create { .. } => options.write(true).create_new(true),
         };
         self.at(|path| {
             options
-                .custom_flags(FILE_FLAG_OPEN_REPARSE_POINT)
+                .custom_flags(FILE_FLAG_BACKUP_SEMANTICS | FILE_FLAG_OPEN_REPARSE_POINT)
                 .open(path)
         })
     }
 
     pub(crate) fn open_directory(&self) -> io::Result<File> {
-        self.at(hold)
+        let _held = self.at(hold)?;
+        self.open(Access::Attributes)
     }
 
     pub(crate) fn status(&self) -> io::Result<Status> {
@@ -79,7 +82,8 @@ impl Place {
     }
 
     pub(crate) fn create_symlink(&self, _: &OsStr) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
+        let why = "a receiver on Windows does not create symbolic links";
+        Err(io::Error::new(io::ErrorKind::Unsupported, why))
     }
 
     pub(crate) fn read_link(&self) -> io::Result<OsString> {

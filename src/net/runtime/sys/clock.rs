@@ -56,7 +56,7 @@ pub fn boot() -> Time {
     Time::ZERO + Duration::try_from(since_boot).unwrap_or_default()
 }
 
-/// Returns the monotonic time, because no clock that counts system sleep is used on this platform.
+/// Returns the monotonic time. On Windows, that is the performance counter, which includes sleep.
 #[cfg(not(any(
     target_os = "linux",
     target_os = "android",

@@ -12,10 +12,10 @@ impl Namespace {
     /// Returns the namespace of the calling thread.
     #[cfg(all(target_os = "linux", not(model)))]
     pub(crate) fn current() -> Self {
-        use std::os::unix::fs::MetadataExt;
-
-        let file = std::fs::metadata("/proc/thread-self/ns/net");
-        Namespace(file.ok().map(|file| file.ino()))
+        // The link reads `net:[INODE]` (namespaces(7)).
+        let link = std::fs::read_link("/proc/thread-self/ns/net").unwrap_or_default();
+        let inode = link.to_str().and_then(|it| it.split(['[', ']']).nth(1));
+        Namespace(inode.and_then(|it| it.parse().ok()))
     }
 
     #[cfg(not(all(target_os = "linux", not(model))))]

@@ -6,7 +6,9 @@ use super::Builder;
 
 /// Starts a detached thread of the library.
 pub(crate) fn spawn(name: String, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    // The system's error has the kind `WouldBlock`, after which a caller would wait for an event.
     without_signals(|| Builder::new().name(name).spawn(run).map(drop))
+        .map_err(|error| io::Error::other(format!("cannot start a thread: {error}")))
 }
 
 /// Calls `spawn` with all signals blocked except faults and `SIGPROF`, so that the new thread

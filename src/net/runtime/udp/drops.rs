@@ -3,8 +3,10 @@
 //! The kernel counts a dropped GRO batch once, so its count is scaled by the size of the batches
 //! that arrive.
 
+use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU32, AtomicU64};
+
+use portable_atomic::AtomicU64;
 
 use crate::runtime::sys::socket::RecvBatch;
 

@@ -262,7 +262,9 @@ fn icmp_error(cmsg: &ControlMessageOwned, to: IpAddr) -> Option<Icmp> {
         }
         _ => return None,
     };
-    let is_from_path = sender.is_some_and(|it| it.to_canonical() != to.to_canonical());
+    // Only a known router or firewall is on the path. gVisor does not report the sender.
+    let sender = sender.map(|it| it.to_canonical());
+    let is_from_path = sender.is_some_and(|it| !it.is_unspecified() && it != to.to_canonical());
     if ![libc::SO_EE_ORIGIN_ICMP, libc::SO_EE_ORIGIN_ICMP6].contains(&error.ee_origin) {
         return None;
     }
