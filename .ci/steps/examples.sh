@@ -60,6 +60,7 @@ step_cli_programs() {
     cargo install --locked --path src/cli --root "$scratch"
     cargo install --locked --path benches/linkem --root "$scratch"
     timeout 900 tests/shell/cli_programs.sh "$scratch"/bin/{aqueduct,linkem} | sed 's/^/= /'
+    timeout 900 tests/shell/cli_ssh.sh "$scratch"/bin/{aqueduct,linkem} | sed 's/^/= /'
     timeout 120 "$scratch/bin/aqueduct" kv demo --rounds 1
     timeout 120 "$scratch/bin/aqueduct" chain demo --rounds 1
 }

@@ -20,8 +20,8 @@ mod server;
 mod interrupt;
 #[path = "../support/keys.rs"]
 mod keys;
-#[path = "../../src/cli/refusals.rs"]
-mod refusals;
+#[path = "../../src/cli/logging.rs"]
+mod logging;
 #[path = "../../src/cli/transport.rs"]
 #[allow(
     dead_code,

@@ -34,8 +34,8 @@ mod clients;
 mod interrupt;
 #[path = "../support/keys.rs"]
 mod keys;
-#[path = "../../src/cli/refusals.rs"]
-mod refusals;
+#[path = "../../src/cli/logging.rs"]
+mod logging;
 #[path = "../../src/cli/transfer/mod.rs"]
 #[allow(dead_code, reason = "the example sends no directories")]
 mod transfer;
@@ -185,7 +185,7 @@ fn receive(
     }
     .serve(
         vec![listener],
-        &Clients::new(|_| true, |_| {}),
+        &Clients::new(|key| Some(key.to_string()), |_| {}),
         once,
         report,
     )

@@ -1,8 +1,13 @@
-//! Parses the frames of `aqueduct send`, the messages of `perf` and the requests of `tunnel`.
+//! Parses the frames of `aqueduct send`, the messages of `perf`, the requests of `tunnel`, and the
+//! arguments and offers of `ssh`.
 
 #![no_main]
 #![allow(dead_code, reason = "only the parsers of these modules are used")]
 
+#[path = "../../src/cli/ssh/arguments.rs"]
+mod arguments;
+#[path = "../../src/cli/ssh/offer.rs"]
+mod offer;
 #[path = "../../src/cli/transfer/digest.rs"]
 mod digest;
 #[path = "../../src/cli/perf/protocol.rs"]
@@ -35,6 +40,16 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     if let Some(request) = tunnel::Request::decode(body) {
         assert_eq!(&request.encode()[tunnel::HEADER..], body);
         assert!(!request.name.prefix().contains(char::is_control));
+    }
+    let text = String::from_utf8_lossy(bytes);
+    if let Some(offer) = offer::Offer::parse(&text) {
+        assert_eq!(offer::Offer::parse(&offer.to_string()), Some(offer));
+    }
+    let words = Vec::from_iter(text.split(' ').map(Into::into));
+    if let Some(parsed) = arguments::Arguments::parse(&words) {
+        let host = vec!["--".into(), parsed.destination.clone()];
+        let words = [parsed.options(|_| true), host, parsed.command.clone()].concat();
+        assert_eq!(arguments::Arguments::parse(&words), Some(parsed));
     }
     let message = [&(bytes.len() as u16).to_be_bytes(), bytes].concat();
     if let Ok(request) = perf::Request::read(&mut &[&perf::PREFACE, &message[..]].concat()[..]) {

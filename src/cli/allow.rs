@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fs::Metadata;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
@@ -89,6 +90,15 @@ impl AllowList {
         keys.map(|(key, _)| key.clone()).collect()
     }
 
+    pub(crate) fn origins(&self) -> Origins {
+        Origins(
+            self.files
+                .iter()
+                .map(|it| (it.path.clone(), it.lines.clone()))
+                .collect(),
+        )
+    }
+
     /// Reports the skipped lines, and follows the files on a thread, until the process ends.
     pub(crate) fn watch(mut self, report: impl Fn(Event) + Send + 'static) -> io::Result<()> {
         self.files.iter_mut().for_each(|it| it.warn(&report));
@@ -143,6 +153,31 @@ impl AllowList {
     }
 }
 
+/// The line of each key in one file.
+type Lines = BTreeMap<PeerKey, usize>;
+
+fn lines(list: &KeyList) -> Lines {
+    list.keys.iter().cloned().zip(list.lines.clone()).collect()
+}
+
+/// Finds keys in the files, where they may have another form than in the log.
+#[derive(Clone, Debug)]
+pub(crate) struct Origins(Arc<[(PathBuf, Arc<Mutex<Lines>>)]>);
+
+impl Origins {
+    /// Returns the key, followed by its file and line.
+    pub(crate) fn describe(&self, key: &PeerKey) -> String {
+        let found = self.0.iter().find_map(|(path, lines)| {
+            let line = *lines
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .get(key)?;
+            Some(format!("{key} ({}, line {line})", path.display()))
+        });
+        found.unwrap_or_else(|| key.to_string())
+    }
+}
+
 /// Describes [`Event::Changed`].
 pub(crate) fn describe_change(count: usize) -> String {
     format!("reloaded the allowed keys ({count})")
@@ -165,6 +200,7 @@ struct AllowFile {
     is_watched: bool,
     /// The allowed keys, each with the number of polls since it was last found.
     keys: BTreeMap<PeerKey, u32>,
+    lines: Arc<Mutex<Lines>>,
     /// The bad lines that are not reported yet.
     skipped: Vec<KeyError>,
     version: Option<Version>,
@@ -176,13 +212,14 @@ struct AllowFile {
 impl AllowFile {
     fn load(path: &Path, role: Role) -> Result<Self, KeyError> {
         let version = Version::of(path);
-        let KeyList { keys, skipped, .. } = KeyList::read(path)?;
+        let list = KeyList::read(path)?;
         Ok(AllowFile {
             path: path.to_owned(),
             role,
             is_watched: version.is_some(),
-            keys: keys.into_iter().map(|key| (key, 0)).collect(),
-            skipped,
+            lines: Arc::new(Mutex::new(lines(&list))),
+            keys: list.keys.into_iter().map(|key| (key, 0)).collect(),
+            skipped: list.skipped,
             version,
             unchanged_polls: 0,
             is_applied: true,
@@ -234,6 +271,7 @@ impl AllowFile {
     }
 
     fn replace(&mut self, list: KeyList, report: &impl Fn(Event)) -> bool {
+        *self.lines.lock().unwrap_or_else(PoisonError::into_inner) = lines(&list);
         let keys = BTreeMap::from_iter(list.keys.into_iter().map(|key| (key, 0)));
         let has_changed = keys.keys().ne(self.keys.keys());
         if has_changed || !self.is_applied {

@@ -14,8 +14,11 @@ pub(crate) const KEY_REMOVED: u16 = 259;
 /// What a client reports for [`KEY_REMOVED`].
 pub(crate) const KEY_REMOVED_TEXT: &str = "the server no longer allows this key";
 
+/// Returns how to name a key in the log, or `None` if it is not allowed.
+type Find = dyn Fn(&PeerKey) -> Option<String> + Send + Sync;
+
 pub(crate) struct Clients {
-    is_allowed: Box<dyn Fn(&PeerKey) -> bool + Send + Sync>,
+    find: Box<Find>,
     log: Box<dyn Fn(&str) + Send + Sync>,
     next_id: AtomicUsize,
     open: Mutex<BTreeMap<usize, Client>>,
@@ -36,11 +39,11 @@ pub(crate) struct Admitted {
 
 impl Clients {
     pub(crate) fn new(
-        is_allowed: impl Fn(&PeerKey) -> bool + Send + Sync + 'static,
+        find: impl Fn(&PeerKey) -> Option<String> + Send + Sync + 'static,
         log: impl Fn(&str) + Send + Sync + 'static,
     ) -> Arc<Self> {
         Arc::new(Clients {
-            is_allowed: Box::new(is_allowed),
+            find: Box::new(find),
             log: Box::new(log),
             next_id: AtomicUsize::new(0),
             open: Mutex::default(),
@@ -63,7 +66,7 @@ impl Clients {
         if self.end_if_removed(stream, peer) {
             return None;
         }
-        if let Some(key) = stream.peer_key() {
+        if let Some(key) = stream.peer_key().and_then(|it| (self.find)(&it)) {
             (self.log)(&format!("{peer}: accepted key {key}"));
         }
         Some(admitted)
@@ -76,7 +79,7 @@ impl Clients {
     }
 
     fn end_if_removed(&self, stream: &Stream, peer: SocketAddr) -> bool {
-        let Some(key) = stream.peer_key().filter(|key| !(self.is_allowed)(key)) else {
+        let Some(key) = stream.peer_key().filter(|key| (self.find)(key).is_none()) else {
             return false;
         };
         stream.abort(KEY_REMOVED);

@@ -1,6 +1,6 @@
 //! The command line.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgGroup, CommandFactory, FromArgMatches, Parser};
@@ -8,10 +8,11 @@ use clap::{Arg, ArgAction, ArgGroup, CommandFactory, FromArgMatches, Parser};
 use crate::error::{EXIT_CODES, Error, log};
 #[cfg(feature = "stores")]
 use crate::{chain, kv};
-use crate::{files, perf, plot, trace, tunnel};
+use crate::{files, perf, plot, ssh, trace, tunnel};
 
 const EXAMPLES: &str = "\
 Examples:
+  aqueduct ssh user@example.org
   aqueduct keygen server.key client.key
   aqueduct tunnel serve 0.0.0.0:4000 --to 127.0.0.1:22 --key server.key --allow client.key.pub
   aqueduct tunnel connect example.org:4000 --listen 127.0.0.1:2222 --key client.key --peer server.key.pub
@@ -22,6 +23,8 @@ Examples:
 #[derive(Parser)]
 #[command(name = "aqueduct", version, after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
 pub(crate) enum Command {
+    /// Run ssh over aqueduct, with no setup but this command on both hosts
+    Ssh(ssh::Options),
     /// Write a new private key to FILE, and its public key to FILE.pub
     #[command(after_help = "Example:\n  aqueduct keygen server.key")]
     Keygen {
@@ -57,6 +60,13 @@ pub(crate) enum Command {
     /// Print a shell completion script
     #[command(after_help = "Example:\n  source <(aqueduct completions bash)")]
     Completions { shell: clap_complete::Shell },
+    /// Write the man pages to a directory
+    #[command(after_help = "Example:\n  aqueduct man ~/.local/share/man/man1")]
+    Man {
+        /// The directory, which is created if it is missing
+        #[arg(value_name = "DIR")]
+        directory: PathBuf,
+    },
     /// Print the Wireshark dissector
     #[command(
         after_help = "Example:\n  aqueduct dissector > aqueduct.lua && tshark -X lua_script:aqueduct.lua -r capture.pcap"
@@ -66,6 +76,12 @@ pub(crate) enum Command {
 
 pub(crate) fn definition() -> clap::Command {
     add_network_flags(Command::command())
+}
+
+pub(crate) fn write_manual(directory: &Path) -> Result<(), Error> {
+    std::fs::create_dir_all(directory)
+        .and_then(|()| clap_mangen::generate_to(definition(), directory))
+        .map_err(|error| Error::other(format!("cannot write to {}: {error}", directory.display())))
 }
 
 /// Makes every command that has `--key` require either it or `--insecure`, and adds `--trace`.

@@ -8,9 +8,9 @@ use aqueduct::error::ResetCode;
 use aqueduct::{CloseReason, StreamError};
 
 use crate::clients::{KEY_REMOVED, KEY_REMOVED_TEXT};
+use crate::logging::{self, escaped};
 use crate::stderr::Stderr;
 use crate::transfer::failure::Failure;
-use crate::transfer::report::escaped;
 
 pub(crate) const EXIT_CODES: &str = "\
 Exit codes:
@@ -26,7 +26,8 @@ Exit codes:
   9    a digest does not match
   10   the receiver refused a file
   11   the peer uses another protocol
-  130  interrupted";
+  130  interrupted
+`aqueduct ssh` has the exit code of ssh.";
 
 /// The exit codes that do not come from a [`Failure`].
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +39,7 @@ pub(crate) enum Code {
     Lost = 8,
     Protocol = 11,
     Interrupted = 130,
+    Ssh = 255,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -90,7 +92,7 @@ impl Error {
 
     pub(crate) fn report(self) -> ExitCode {
         if !self.text.is_empty() {
-            log(format_args!("error: {self}"));
+            announce(format_args!("error: {self}"));
         }
         ExitCode::from(self.code)
     }
@@ -127,6 +129,11 @@ pub(crate) fn reason(error: &io::Error) -> Option<&CloseReason> {
 
 /// Prints a line to stderr, with control characters escaped. Ignores write errors.
 pub(crate) fn log(line: impl Display) {
+    let _ = Stderr.write_all(logging::line(escaped(line.to_string())).as_bytes());
+}
+
+/// Like [`log`], but never with the time, because scripts read these lines.
+pub(crate) fn announce(line: impl Display) {
     let _ = Stderr.write_all(format!("{}\n", escaped(line.to_string())).as_bytes());
 }
 

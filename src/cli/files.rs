@@ -19,7 +19,7 @@ use crate::transfer::receive::{Destination, Receiver, Report};
 use crate::transfer::report::{Terminal, Total};
 use crate::transfer::send::{Sender, resolve};
 use crate::transfer::source::{Options, STDIN, Sources};
-use crate::transport::{self, Listener};
+use crate::transport::{self, Listener, Server};
 
 /// How long the last frames may take to reach the peer when the process ends.
 const DRAIN: Duration = Duration::from_secs(2);
@@ -173,6 +173,7 @@ pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
         interrupt: interrupt()?,
         terminal: Terminal::default(),
     };
+    crate::slow::watch(sender.terminal.clone()).map_err(Error::other)?;
     let mut total = Total::start();
     let result = sender.send(&sources, (&to, &addresses), &mut |arrival, _| {
         total.add(arrival);
@@ -218,6 +219,7 @@ pub(crate) fn receive(options: ReceiveOptions) -> Result<(), Error> {
     let config = options
         .outage
         .server(options.tcp.apply(config), PROBE, PROBE);
+    let config = Server::Receive.announce(config);
     transport::configure(config.clone());
     let receiver = Receiver {
         destination: match options.into {
@@ -249,6 +251,10 @@ pub(crate) fn receive(options: ReceiveOptions) -> Result<(), Error> {
 }
 
 fn interrupt() -> Result<Interrupt, Error> {
-    Interrupt::install()
-        .map_err(|error| Error::new(Code::Other, format!("cannot handle Ctrl-C: {error}")))
+    Interrupt::install().map_err(|error| {
+        Error::new(
+            Code::Other,
+            format!("cannot start a thread for Ctrl-C: {error}"),
+        )
+    })
 }

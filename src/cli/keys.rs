@@ -9,7 +9,7 @@ use aqueduct_secure::{KeyError, PeerKey, PrivateKey, Security, TrustList, read_s
 
 use crate::allow::{AllowList, Event, Role, describe_change};
 use crate::clients::Clients;
-use crate::error::{Code, Error, log};
+use crate::error::{Code, Error, announce, log};
 
 #[derive(clap::Args)]
 pub(crate) struct ServerKeys {
@@ -38,14 +38,17 @@ impl ServerKeys {
         &self,
         log: impl Fn(&str) + Clone + Send + Sync + 'static,
     ) -> Result<(Config, Arc<Clients>), Error> {
-        crate::refusals::log();
+        crate::logging::add_time();
+        crate::logging::show_events();
         let invalid = |error| Error::new(Code::Usage, error);
         let allowed = AllowList::load(&[(Role::Client, &self.allow)]).map_err(invalid)?;
         let (mut config, trusted) = (crate::trace::config(), allowed.trusted().clone());
         if let Some(file) = &self.key {
             config = config.with_security(security(file, &trusted).map_err(invalid)?);
         }
-        let clients = Clients::new(move |key| trusted.contains(key), log.clone());
+        let origins = allowed.origins();
+        let find = move |key: &PeerKey| trusted.contains(key).then(|| origins.describe(key));
+        let clients = Clients::new(find, log.clone());
         let watched = clients.clone();
         let watching = allowed.watch(move |event| match event {
             Event::Changed(count) => {
@@ -60,7 +63,7 @@ impl ServerKeys {
 
     /// Prints the address that the server listens on, with a warning if that is unsafe.
     pub(crate) fn announce(&self, address: SocketAddr) {
-        log(format_args!("listening on {address}"));
+        announce(format_args!("listening on {address}"));
         if self.key.is_none() && !address.ip().to_canonical().is_loopback() {
             log(format_args!(
                 "warning: anyone who can reach {address} can connect, and nothing is encrypted"

@@ -9,6 +9,7 @@ mod address;
     expect(dead_code, reason = "only the stores have roles")
 )]
 mod allow;
+mod backoff;
 #[cfg(feature = "stores")]
 mod chain;
 mod clients;
@@ -23,11 +24,15 @@ mod interrupt;
 mod keys;
 #[cfg(feature = "stores")]
 mod kv;
+mod logging;
 mod metrics;
+#[cfg(unix)]
+mod nohup;
 mod outage;
 mod perf;
 mod plot;
-mod refusals;
+mod slow;
+mod ssh;
 mod stderr;
 mod tcp;
 mod threads;
@@ -57,10 +62,11 @@ pub fn main() -> ExitCode {
     // A tunnel needs up to four descriptors per connection, and the usual soft limit is 1,024.
     let _ = rlimit::increase_nofile_limit(1 << 20);
     #[cfg(unix)]
-    respect_nohup();
+    nohup::respect(nohup::Signal::SIGHUP);
     let _guard = aqueduct::ExitGuard::new();
     let result = match command {
         Command::Keygen { files } => keys::generate(&files),
+        Command::Ssh(options) => ssh::run(options),
         Command::Tunnel(command) => tunnel::run(command),
         Command::Send(options) => files::send(&options),
         Command::Receive(options) => files::receive(options),
@@ -81,6 +87,7 @@ pub fn main() -> ExitCode {
             clap_complete::generate(shell, &mut command::definition(), "aqueduct", &mut script);
             print(&script)
         }
+        Command::Man { directory } => command::write_manual(&directory),
         Command::Dissector => print(include_bytes!("aqueduct.lua")),
     };
     let code = result.map_or_else(Error::report, |()| ExitCode::SUCCESS);
@@ -88,38 +95,11 @@ pub fn main() -> ExitCode {
     code
 }
 
-/// Blocks SIGHUP if the process was started with it ignored, as under `nohup`. Otherwise the
-/// `ctrlc` crate would install a SIGHUP handler, and the signal would stop the program.
-#[cfg(unix)]
-fn respect_nohup() {
-    use nix::sys::signal::{SigSet, Signal};
-    if is_sighup_ignored() {
-        // Threads that start later inherit this thread's signal mask.
-        let _ = SigSet::from(Signal::SIGHUP).thread_block();
-    }
-}
-
-/// Safe Rust cannot query a signal's action. Without Linux's `/proc`, this tests a shell instead,
-/// which inherits an ignored signal (POSIX `exec`).
-#[cfg(unix)]
-fn is_sighup_ignored() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status
-        .lines()
-        .find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    let shell_survives = || {
-        let mut shell = std::process::Command::new("/bin/sh");
-        let output = shell.args(["-c", "kill -s HUP $$"]).output();
-        output.is_ok_and(|it| it.status.success())
-    };
-    ignored.map_or_else(shell_survives, |signals| signals & 1 == 1)
-}
-
 /// Runs the `kv` example.
 #[cfg(feature = "stores")]
 pub fn kv_example() -> ExitCode {
     #[cfg(unix)]
-    respect_nohup();
+    nohup::respect(nohup::Signal::SIGHUP);
     program::set("kv", false);
     kv::run(kv::Arguments::parse())
 }
@@ -128,7 +108,7 @@ pub fn kv_example() -> ExitCode {
 #[cfg(feature = "stores")]
 pub fn chain_example() -> ExitCode {
     #[cfg(unix)]
-    respect_nohup();
+    nohup::respect(nohup::Signal::SIGHUP);
     program::set("chain", false);
     chain::run(chain::Arguments::parse())
 }

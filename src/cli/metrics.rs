@@ -8,7 +8,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 
-use crate::error::{Code, Error, log};
+use crate::error::{Code, Error, announce};
 use crate::{http, threads};
 
 const FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -32,7 +32,7 @@ impl Metrics {
         let runtime = builder.enable_all().build().map_err(failed)?;
         let entered = runtime.enter();
         for (listener, local) in http::bind(address).map_err(|it| Error::new(Code::Other, it))? {
-            log(format_args!("serving metrics at http://{local}/metrics"));
+            announce(format_args!("serving metrics at http://{local}/metrics"));
             runtime.spawn(http::serve(listener, |path| match path {
                 "/metrics" => {
                     http::response(StatusCode::OK, FORMAT, render(&Monitor::process().totals()))

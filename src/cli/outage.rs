@@ -6,7 +6,7 @@ use aqueduct::{Config, Keepalive};
 
 use crate::units::parse_duration;
 
-#[derive(clap::Args, Clone, Copy)]
+#[derive(clap::Args, Clone, Copy, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Outage {
     /// How long a connection survives while its peer is asleep or unreachable, such as 90s, 10m or
     /// 24h. Give it to both sides. The connection fails up to twice as late, but at most 40s later
@@ -15,6 +15,11 @@ pub(crate) struct Outage {
 }
 
 impl Outage {
+    /// Returns the flag that gives another process the same time.
+    pub(crate) fn flag(self) -> String {
+        format!("--outage={}s", self.outage_time.as_secs())
+    }
+
     /// Returns the settings of a client that probes after at most `idle`, and then at most
     /// `interval` apart. The probes also detect that a path has recovered.
     pub(crate) fn client(self, config: Config, idle: Duration, interval: Duration) -> Config {

@@ -32,12 +32,44 @@ pub(crate) struct Repairs {
     pub(crate) bytes: u64,
 }
 
+/// The kinds of server. None receives datagrams, so each announces its kind in the handshake, as the
+/// largest datagram that it accepts (`docs/TUNNEL.md`).
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Server {
+    Tunnel = 2,
+    Receive = 64,
+    Perf = 65,
+}
+
+impl Server {
+    #[allow(dead_code, reason = "the examples do not use it")]
+    pub(crate) fn announce(self, config: Config) -> Config {
+        config.with_datagram_max(self as u16)
+    }
+
+    /// Fails if the peer has announced another kind. An earlier release may announce none.
+    pub(crate) fn check(self, stream: &Stream) -> io::Result<()> {
+        let (found, name) = match stream.datagram_len_max() {
+            Some(2..=63) => (Server::Tunnel, "tunnel serve"),
+            Some(64) => (Server::Receive, "receive"),
+            Some(65) => (Server::Perf, "perf serve"),
+            _ => return Ok(()),
+        };
+        if found == self {
+            return Ok(());
+        }
+        stream.set_linger(Some(Duration::ZERO))?;
+        let text = format!("the server at that port is `aqueduct {name}`; check the port");
+        Err(io::Error::new(io::ErrorKind::InvalidData, text))
+    }
+}
+
 static CONFIG: OnceLock<Config> = OnceLock::new();
 
 /// Sets the configuration of all connections. Has no effect after the first `listen` or `connect`.
 pub(crate) fn configure(config: Config) {
     if CONFIG.get_or_init(|| config).tcp() != TcpMode::Off {
-        crate::refusals::log();
+        crate::logging::show_events();
     }
 }
 
@@ -47,7 +79,7 @@ pub(crate) fn listen(address: SocketAddr) -> io::Result<Listener> {
     let config = CONFIG.get_or_init(Config::new);
     let listener = Listener::bind_with(address, config)?;
     if config.is_secure() {
-        crate::refusals::log();
+        crate::logging::show_events();
     } else if !address.ip().to_canonical().is_loopback() {
         eprintln!(
             "warning: without --key, anyone who can reach {address} can connect, and nothing is encrypted"

@@ -26,6 +26,8 @@ const SKIPPED_MAX: usize = 1_000;
 pub struct KeyList {
     /// The keys, in the order of the file. There may be none.
     pub keys: Vec<PeerKey>,
+    /// The line on which each of the keys starts, counted from 1.
+    pub lines: Vec<usize>,
     /// An error for each of the first 1,000 unsupported or malformed entries.
     pub skipped: Vec<KeyError>,
 }
@@ -49,6 +51,7 @@ impl KeyList {
     fn add(&mut self, entry: &str, origin: &Path, line: usize) {
         if let Some(key) = decode(entry).or_else(|| openssh::public_key(entry)) {
             self.keys.push(key);
+            self.lines.push(line);
         } else if self.skipped.len() < SKIPPED_MAX {
             let error = KeyError::invalid(origin, Some(line), diagnose(entry));
             self.skipped.push(error);

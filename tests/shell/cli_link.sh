@@ -47,7 +47,7 @@ END
 start_sshd() {
     mkdir -p /run/sshd
     /usr/sbin/sshd -D -e -f /dev/null -h "$PWD/ssh_host" -o "AuthorizedKeysFile $PWD/ssh_user.pub" \
-        -o 'StrictModes no' -o 'PidFile none' -o 'UsePAM yes' &
+        -o 'StrictModes no' -o 'PidFile none' -o 'UsePAM yes' "$@" &
 }
 
 # Prints the Mbit/s that iperf3 delivers to an address from second 3 to 12.

@@ -6,12 +6,14 @@ use aqueduct::error::SecureError;
 use aqueduct_secure::{Security, TrustList};
 
 use super::output::Output;
+use crate::allow::Origins;
 
 #[derive(Debug)]
 pub(super) struct LogAccepted {
     pub(super) security: Security,
     /// The keys of the other nodes, which are not logged.
     pub(super) nodes: TrustList,
+    pub(super) origins: Origins,
     pub(super) out: Output,
 }
 
@@ -23,6 +25,7 @@ impl Provider for LogAccepted {
             Side::Server => Box::new(Logged {
                 session,
                 nodes: self.nodes.clone(),
+                origins: self.origins.clone(),
                 out: self.out,
             }),
         })
@@ -36,6 +39,7 @@ impl Provider for LogAccepted {
 struct Logged {
     session: Box<dyn Session>,
     nodes: TrustList,
+    origins: Origins,
     out: Output,
 }
 
@@ -44,6 +48,7 @@ impl Session for Logged {
         self.session.read(bytes, were_encrypted)?;
         let key = self.peer_key().filter(|_| self.is_complete());
         if let Some(key) = key.filter(|key| !self.nodes.contains(key)) {
+            let key = self.origins.describe(&key);
             self.out.inform(&format!("accepted key {key}"));
         }
         Ok(())

@@ -86,6 +86,7 @@ impl NodeKeys {
         clients: AllowList,
         out: Output,
     ) -> Result<(Endpoint, Vec<(u64, PeerKey)>), Box<dyn Error>> {
+        crate::logging::add_time();
         let mut nodes = Vec::new();
         for (id, file) in &self.node_key {
             nodes.extend(read_public_keys(file)?.into_iter().map(|key| (*id, key)));
@@ -109,6 +110,7 @@ impl NodeKeys {
             config = config.with_security(LogAccepted {
                 security: security(file, clients.trusted())?,
                 nodes: TrustList::new(node_keys),
+                origins: clients.origins(),
                 out,
             });
         }
@@ -116,7 +118,7 @@ impl NodeKeys {
         let endpoint = Endpoint::bind_with(listen, builder).await;
         let endpoint = endpoint.map_err(|error| format!("cannot listen on {listen}: {error}"))?;
         if self.key.is_some() {
-            crate::refusals::log();
+            crate::logging::show_events();
         } else if !endpoint.local_addr()?.ip().to_canonical().is_loopback() {
             out.warn(&format!(
                 "without --key, anyone who can reach {listen} can read and change all data"

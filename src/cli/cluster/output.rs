@@ -81,11 +81,11 @@ impl Output {
     fn note_escaped(self, kind: &str, text: &str) {
         let name = program::name();
         let line = match kind {
-            _ if self.json => escape_json(&json!({ kind: text })),
-            "error" => format!("{name}: {text}"),
-            _ => format!("{name}: {kind}: {text}"),
+            _ if self.json => escape_json(&json!({ kind: text })) + "\n",
+            "error" => format!("{name}: {text}\n"),
+            _ => crate::logging::line(format_args!("{name}: {kind}: {text}")),
         };
-        let _ = writeln!(io::stderr(), "{line}");
+        let _ = io::stderr().write_all(line.as_bytes());
     }
 }
 

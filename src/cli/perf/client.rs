@@ -18,6 +18,7 @@ use crate::error::{Code, Error, log, reason};
 use crate::threads;
 use crate::transfer::report::escaped;
 use crate::transfer::send::resolve;
+use crate::transport::Server;
 
 const IDLE_PINGS: usize = 10;
 const PING_PAUSE: Duration = Duration::from_millis(20);
@@ -57,6 +58,7 @@ pub(super) fn measure(
         }
         Err(error) => return Err(Error::connect(plan.server, &error)),
     };
+    Server::Perf.check(&stream).map_err(Error::lost)?;
     let first = client
         .request(Connection::Aqueduct(stream), None)
         .map_err(Error::lost)?;

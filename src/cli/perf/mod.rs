@@ -138,6 +138,7 @@ pub(crate) fn run(command: Command) -> Result<(), Error> {
             keys,
         } => {
             let (config, clients) = keys.load(|line| log(line))?;
+            let config = crate::transport::Server::Perf.announce(config);
             server::run(&address, &buffers.builder(config), &keys, &clients)
         }
         Command::Connect(options) => connect(&options),

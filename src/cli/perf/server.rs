@@ -12,6 +12,7 @@ use aqueduct::{EndpointBuilder, Keepalive, Listener};
 use super::flow::{self, Connection, TIMEOUT};
 use super::protocol::{self, CONNECT_TIMEOUT, Direction, Greeting, Load, Request, Token};
 use crate::address::ListenAddress;
+use crate::backoff::Backoff;
 use crate::clients::Clients;
 use crate::error::{Error, log};
 use crate::keys::ServerKeys;
@@ -20,7 +21,6 @@ use crate::threads;
 /// The connection limit. It applies to each transport separately, so that unauthenticated TCP
 /// connections cannot lock out aqueduct clients.
 const CONNECTIONS_MAX: usize = 64;
-const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 const KEEPALIVE: Keepalive = Keepalive {
     idle: TIMEOUT,
     interval: Duration::from_secs(5),
@@ -83,8 +83,9 @@ fn accept(
     open: &Arc<()>,
     clients: &Arc<Clients>,
 ) {
+    let mut backoff = Backoff::default();
     loop {
-        match next() {
+        match next().inspect(|_| backoff.reset()) {
             Ok((connection, peer)) if Arc::weak_count(open) < CONNECTIONS_MAX => {
                 let admitted = connection.aqueduct().map(|it| clients.admit(it, peer));
                 if matches!(admitted, Some(None)) {
@@ -116,7 +117,7 @@ fn accept(
             )),
             Err(error) => {
                 log(format_args!("cannot accept a connection: {error}"));
-                thread::sleep(ACCEPT_PAUSE);
+                thread::sleep(backoff.next_local());
             }
         }
     }

@@ -1,8 +1,11 @@
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs::{self, Permissions};
 use std::io::{self, Write};
-use std::net::{Shutdown, TcpListener};
+use std::net::Shutdown;
+#[cfg(unix)]
 use std::os::unix::fs::{PermissionsExt, symlink};
-use std::process::Command;
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -42,24 +45,36 @@ pub(crate) fn transfer(sandbox: &Sandbox, send: &str, receive: &str) -> Output {
 
 #[track_caller]
 pub(crate) fn assert_arrived(sandbox: &Sandbox) {
-    let mut diff = Command::new("diff");
-    assert!(
-        diff.arg("-r")
-            .args([sandbox.path("tree"), sandbox.path("inbox/tree")])
-            .status()
-            .unwrap()
-            .success()
-    );
+    assert!(read_tree(&sandbox.path("tree")) == read_tree(&sandbox.path("inbox/tree")));
 }
 
+#[derive(PartialEq)]
+enum Tree {
+    File(Vec<u8>),
+    Directory(BTreeMap<OsString, Tree>),
+}
+
+fn read_tree(path: &Path) -> Tree {
+    let Ok(entries) = path.read_dir() else {
+        return Tree::File(fs::read(path).unwrap());
+    };
+    let entries = entries.map(Result::unwrap);
+    Tree::Directory(
+        entries
+            .map(|it| (it.file_name(), read_tree(&it.path())))
+            .collect(),
+    )
+}
+
+/// A tunnel of an earlier release does not announce its kind.
+#[cfg(unix)]
 #[test]
-fn sender_warns_if_the_peer_is_a_tunnel_whose_target_stays_silent() {
-    let (sandbox, target) = (place_with_tree(), TcpListener::bind("127.0.0.1:0").unwrap());
-    let to = target.local_addr().unwrap();
-    let (_tunnel, address) = sandbox.serve(&format!("tunnel serve 127.0.0.1:0 --to {to} {SERVER}"));
+fn sender_warns_if_the_peer_stays_silent() {
+    let (sandbox, peer) = (place_with_tree(), Listener::bind("127.0.0.1:0").unwrap());
+    let address = peer.local_addr().unwrap();
     // `--archive` greets with a `Hello` frame instead of an offer.
     let senders =
-        ["", " --archive"].map(|it| sandbox.start(&format!("send tree {address} {CLIENT}{it}")));
+        ["", " --archive"].map(|it| sandbox.start(&format!("send tree {address} --insecure{it}")));
     for sender in senders {
         sender.wait_for("warning: the peer has not responded yet");
         sender.signal("INT");
@@ -67,6 +82,7 @@ fn sender_warns_if_the_peer_is_a_tunnel_whose_target_stays_silent() {
     }
 }
 
+#[cfg(unix)]
 #[test]
 fn a_directory_arrives_with_its_structure_and_modes() {
     let sandbox = place_with_tree();
@@ -115,14 +131,18 @@ fn resume_accepts_identical_files_but_needs_force_to_overwrite() {
     for (name, len) in [("small", 10), ("small", 11), ("a/large", 2_000_000)] {
         let changed = sandbox.path("inbox/tree").join(name);
         fs::write(&changed, vec![1; len]).unwrap();
-        transfer(&sandbox, "tree --resume", "")
-            .expect(10, &format!("tree/{name} exists already and differs"));
+        transfer(&sandbox, "tree --resume", "").expect(
+            10,
+            &format!("tree/{name} exists already and differs")
+                .replace('/', std::path::MAIN_SEPARATOR_STR),
+        );
         assert!(fs::read(&changed).unwrap() == vec![1; len]);
         transfer(&sandbox, "tree --resume", " --force").expect(0, "");
         assert_arrived(&sandbox);
     }
 }
 
+#[cfg(unix)]
 #[test]
 fn symbolic_links_are_neither_sent_nor_followed() {
     let sandbox = place_with_tree();
@@ -211,4 +231,28 @@ fn receiver_exits_without_the_last_ack() {
     receiver.finish().expect_without(0, "did not acknowledge");
     assert!(start.elapsed() < Duration::from_secs(4));
     stream.abort(256);
+}
+
+#[test]
+fn a_growing_log_arrives_as_one_of_its_versions() {
+    let sandbox = Sandbox::new();
+    let mut log = fs::File::create(sandbox.path("log")).unwrap();
+    log.write_all(&content(1_000_000)).unwrap();
+    let (_receiver, to) = sandbox.serve(&format!("receive 127.0.0.1:0 --into inbox {SERVER}"));
+    let delay = Duration::from_millis(30);
+    let relay = Relay::start(
+        to,
+        Impairments {
+            delay,
+            ..Impairments::default()
+        },
+    );
+    let mut sender = sandbox.start(&format!("send log {} {CLIENT}", relay.local_addr()));
+    while sender.child.try_wait().unwrap().is_none() {
+        log.write_all(b"a line\n").unwrap();
+        thread::park_timeout(delay / 10);
+    }
+    sender.finish().expect(0, "log grew meanwhile");
+    let [log, copy] = ["log", "inbox/log"].map(|it| fs::read(sandbox.path(it)).unwrap());
+    assert!(copy.len() >= 1_000_000 && log.starts_with(&copy));
 }

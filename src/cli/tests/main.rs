@@ -1,28 +1,47 @@
 //! The `aqueduct` command as its users run it. `tests/shell/cli_programs.sh` adds real programs and
 //! paths.
 
-#![cfg(unix)]
+#![cfg_attr(
+    not(target_os = "linux"),
+    allow(dead_code, unused_imports, reason = "some tests need Linux")
+)]
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![expect(clippy::disallowed_methods, reason = "processes run in real time")]
 
+// The modules and tests for Unix need its signals, modes, links or shell.
+#[cfg(unix)]
 mod allow;
+#[cfg(unix)]
 mod cluster;
+#[cfg(unix)]
 mod control_plane;
 #[cfg(target_os = "linux")]
 mod disk;
 mod files;
+#[cfg(unix)]
 mod lines;
+mod logs;
 mod metrics;
+mod mismatch;
 mod names;
 mod namespace;
 mod outage;
 mod perf;
+mod platforms;
 mod process;
 #[cfg(target_os = "linux")]
 mod restart;
+#[cfg(unix)]
 mod services;
+#[cfg(unix)]
+mod ssh;
+#[cfg(unix)]
 mod store;
+#[cfg(unix)]
 mod tcp;
+#[cfg(target_os = "linux")]
+mod threads;
+#[cfg(unix)]
 mod trees;
 mod tunnel;
 
@@ -53,6 +72,7 @@ fn every_network_command_needs_keys_or_insecure() {
     sandbox.run("keygen server").expect(1, "exists");
 }
 
+#[cfg(unix)]
 #[test]
 fn world_readable_private_key_causes_a_warning() {
     use std::os::unix::fs::PermissionsExt;

@@ -289,3 +289,21 @@ fn unreachable_reverse_target_resets_at_once() {
     client.wait_for("web: cannot connect to");
     reverse.server.wait_for("the client refused");
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn both_tcp_connections_of_a_tunnel_have_keep_alive() {
+    let (sandbox, (target, to)) = (Sandbox::new(), target());
+    let (_server, udp) = sandbox.serve(&format!("tunnel serve 127.0.0.1:0 --to {to} {SERVER}"));
+    let connect = format!("tunnel connect {udp} --listen 127.0.0.1:0 {CLIENT}");
+    let (_client, entrance) = sandbox.serve(&connect);
+    for end in &open_through(entrance, &target) {
+        let [near, far] = [end.peer_addr(), end.local_addr()].map(|it| it.unwrap().port());
+        let ports = format!(":{near:04X} 0100007F:{far:04X} ");
+        // Timer 2 is that of keep-alive.
+        aqueduct_testkit::wait::eventually("the timer runs", || {
+            let sockets = fs::read_to_string("/proc/net/tcp").unwrap();
+            (sockets.lines()).any(|it| it.contains(&ports) && it.contains(" 02:"))
+        });
+    }
+}

@@ -191,6 +191,7 @@ fn either_side_can_half_close_over_a_lossy_path() {
     }
 }
 
+#[cfg(unix)]
 #[test]
 fn data_is_delivered_before_reset_in_both_directions() {
     let tunnel = Tunnel::plain();
@@ -268,6 +269,7 @@ fn client_reports_why_the_server_refused() {
     stdio("--insecure").expect(7, "secure mode required");
 }
 
+#[cfg(unix)]
 #[test]
 fn sigterm_refuses_new_connections_and_lets_open_ones_finish() {
     let tunnel = Tunnel::plain();
@@ -309,6 +311,7 @@ fn stdio_carries_a_request_and_its_response() {
     assert_eq!(proxy.finish().expect(0, ""), "response");
 }
 
+#[cfg(unix)]
 #[test]
 fn tunnel_works_within_a_low_descriptor_limit() {
     let tunnel = Tunnel::plain();

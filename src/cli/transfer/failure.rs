@@ -86,6 +86,9 @@ pub(crate) enum Failure {
     /// The peer violated the transfer protocol.
     #[error("protocol violation by the peer: {0}")]
     Protocol(&'static str),
+    /// The peer is another kind of server.
+    #[error(transparent)]
+    OtherServer(io::Error),
     /// The user pressed Ctrl-C.
     #[error("interrupted")]
     Interrupted,
@@ -121,7 +124,7 @@ impl Failure {
                 _ => 10,
             },
             Failure::StillBusy { .. } => 10,
-            Failure::Protocol(_) | Failure::OldReceiver(_) => 11,
+            Failure::Protocol(_) | Failure::OldReceiver(_) | Failure::OtherServer(_) => 11,
             Failure::Interrupted => interrupt::EXIT_CODE,
         }
     }

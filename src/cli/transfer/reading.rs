@@ -47,13 +47,22 @@ impl Version {
     }
 }
 
+/// What has become of a file whose bytes, as read, are one version of it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Outcome {
+    Unchanged,
+    /// The bytes are now a prefix of the file.
+    Grown,
+}
+
 /// An open file.
 pub(super) struct Reading {
     path: PathBuf,
     file: File,
     pub(super) metadata: Metadata,
-    /// The checksum of the bytes read, if the file is to be read twice.
-    checksum: Option<crc32fast::Hasher>,
+    /// The checksum of the bytes read, for a comparison with a second read.
+    checksum: crc32fast::Hasher,
+    is_recent: bool,
 }
 
 impl Reading {
@@ -63,9 +72,8 @@ impl Reading {
         let age = metadata.modified().ok().and_then(|it| it.elapsed().ok());
         Ok(Reading {
             file: file.ok_or_else(|| Failure::Changed(path.clone()))?,
-            checksum: age
-                .is_none_or(|it| it < RECENT)
-                .then(crc32fast::Hasher::new),
+            checksum: crc32fast::Hasher::new(),
+            is_recent: age.is_none_or(|it| it < RECENT),
             path,
             metadata,
         })
@@ -92,7 +100,7 @@ impl Reading {
     }
 
     fn rewind(&mut self) -> Result<(), Failure> {
-        self.checksum.iter_mut().for_each(crc32fast::Hasher::reset);
+        self.checksum.reset();
         self.file.rewind().map_err(|error| self.failure(error))
     }
 
@@ -112,30 +120,36 @@ impl Reading {
         Ok((0, Hasher::default()))
     }
 
-    /// Returns `Changed` unless the file has been the same since it was opened. Call it after the
-    /// last byte.
-    pub(super) fn finish(mut self, buffer: &mut [u8]) -> Result<(), Failure> {
-        // Files in `/proc` are longer than their size.
-        let mut is_same = self
-            .file
-            .read(&mut [0])
-            .map_err(|error| self.failure(error))?
-            == 0;
-        let checksum = |it: &Self| it.checksum.clone().map(crc32fast::Hasher::finalize);
-        if let (Some(first), true) = (checksum(&self), is_same) {
-            self.rewind()?;
-            let mut left = self.metadata.len();
-            while left > 0 {
-                let length = left.min(buffer.len() as u64);
-                self.fill(&mut buffer[..length as usize])?;
-                left -= length;
-            }
-            is_same = checksum(&self) == Some(first);
+    /// Returns `Changed` unless the file has stayed the same, or has only grown, since it was opened.
+    /// Call it after the last byte.
+    pub(super) fn finish(mut self, buffer: &mut [u8]) -> Result<Outcome, Failure> {
+        let outcome = self.compare_metadata()?;
+        if outcome == Outcome::Unchanged && !self.is_recent {
+            return Ok(outcome);
         }
-        let now = self.file.metadata().map_err(|error| self.failure(error))?;
-        match is_same && Version::of(&now) == Version::of(&self.metadata) {
-            true => Ok(()),
+        let (first, mut left) = (self.checksum.clone().finalize(), self.metadata.len());
+        self.rewind()?;
+        while left > 0 {
+            let length = left.min(buffer.len() as u64);
+            self.fill(&mut buffer[..length as usize])?;
+            left -= length;
+        }
+        match self.checksum.clone().finalize() == first {
+            true => self.compare_metadata(),
             false => Err(Failure::Changed(self.path)),
+        }
+    }
+
+    fn compare_metadata(&mut self) -> Result<Outcome, Failure> {
+        // Files in `/proc` are longer than their size.
+        let beyond = self.file.read(&mut [0]).map_err(|it| self.failure(it))?;
+        let now = self.file.metadata().map_err(|it| self.failure(it))?;
+        if now.len() > self.metadata.len() {
+            Ok(Outcome::Grown)
+        } else if beyond == 0 && Version::of(&now) == Version::of(&self.metadata) {
+            Ok(Outcome::Unchanged)
+        } else {
+            Err(Failure::Changed(self.path.clone()))
         }
     }
 }
@@ -143,9 +157,7 @@ impl Reading {
 impl Read for Reading {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.file.read(buffer)?;
-        if let Some(checksum) = &mut self.checksum {
-            checksum.update(&buffer[..length]);
-        }
+        self.checksum.update(&buffer[..length]);
         Ok(length)
     }
 }
@@ -167,6 +179,24 @@ fn open_regular(path: &Path, expected: &Metadata) -> io::Result<Option<File>> {
 mod tests {
     use super::super::source::Sources;
     use super::*;
+
+    #[test]
+    fn a_longer_file_counts_as_grown_only_if_its_start_is_unchanged() {
+        for (later, outcome) in [
+            ("old", None),
+            ("old+", Some(Outcome::Grown)),
+            ("new+", None),
+        ] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(&file, "old").unwrap();
+            file.as_file().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+            let sources = Sources::files(&[file.path().into()], false).unwrap();
+            let mut reading = Reading::open(&sources.walk().next().unwrap().unwrap()).unwrap();
+            reading.fill(&mut [0; 3]).unwrap();
+            std::fs::write(&file, later).unwrap();
+            assert_eq!(reading.finish(&mut [0; 2]).ok(), outcome, "{later}");
+        }
+    }
 
     #[test]
     fn change_without_a_new_timestamp_is_detected() {

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
 use super::digest::Digest;
+use crate::logging;
+pub(crate) use crate::logging::escaped;
 use crate::transport::Repairs;
 use crate::units;
 
@@ -13,25 +15,6 @@ const BAR: &str =
     "{prefix:20!} {wide_bar} {bytes:>10}/{total_bytes} {binary_bytes_per_sec:>13} {eta:>4} left";
 /// A transfer of up to this size gets no progress bar, because it ends too soon to read one.
 const BAR_BYTES_MIN: u64 = 256 << 10;
-
-/// Returns `text` with escapes in place of invalid UTF-8 and of characters that could control a
-/// terminal, start a new line or change the text direction.
-pub(crate) fn escaped(text: impl AsRef<[u8]>) -> String {
-    let mut shown = String::new();
-    for chunk in text.as_ref().utf8_chunks() {
-        for char in chunk.valid().chars() {
-            if char.is_control()
-                || matches!(char, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-            {
-                shown.extend(char.escape_default());
-            } else {
-                shown.push(char);
-            }
-        }
-        shown.extend(chunk.invalid().escape_ascii().map(char::from));
-    }
-    shown
-}
 
 /// The terminal, shared by all transfers of the process.
 #[derive(Clone, Default)]
@@ -98,7 +81,7 @@ impl Terminal {
     pub(crate) fn problem(&self, line: &str) {
         let _ = self
             .bars
-            .suspend(|| writeln!(io::stderr(), "{}", escaped(line)));
+            .suspend(|| io::stderr().write_all(logging::line(escaped(line)).as_bytes()));
     }
 }
 

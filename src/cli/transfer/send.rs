@@ -15,7 +15,7 @@ use super::wire::{REPLIES_MAX, Wire, listen};
 use super::{ABANDONED, NO_PLACE};
 use crate::clients::{KEY_REMOVED, KEY_REMOVED_TEXT};
 use crate::interrupt::Interrupt;
-use crate::transport::{self, Repairs};
+use crate::transport::{self, Repairs, Server};
 
 /// The timeout for closing the stream after the transfer.
 const CLOSE: Duration = Duration::from_secs(5);
@@ -81,6 +81,9 @@ impl Sender {
             name: name.to_owned(),
             source,
         })?;
+        Server::Receive
+            .check(&stream)
+            .map_err(Failure::OtherServer)?;
         let broken = |error: io::Error| Failure::stream("a greeting", &error);
         let watched = self.interrupt.watch(&stream).map_err(broken)?;
         let result = thread::scope(|scope| {

@@ -16,12 +16,14 @@ mod retry;
 mod reverse;
 mod server;
 mod service;
-mod stdio;
+pub(crate) mod single;
+pub(crate) mod stdio;
 
 use std::path::PathBuf;
 
 use self::named::Named;
 use self::protocol::ServiceName;
+pub(crate) use self::service::signals;
 use crate::address::{ListenAddress, host_and_port};
 use crate::error::{Code, Error};
 use crate::keys::{ClientKeys, ServerKeys};

@@ -15,7 +15,7 @@ use super::loopback;
 use super::protocol::ServiceName;
 use crate::address::{ListenAddress, accept_any, host_and_port};
 use crate::dial::{Name, race};
-use crate::error::{Code, Error, log};
+use crate::error::{Code, Error, announce, log};
 
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -111,7 +111,7 @@ impl Listeners {
     pub(super) fn announce(&self) {
         for (listener, address) in &self.0 {
             let prefix = listener.name.prefix();
-            log(format_args!("{prefix}listening on {address}"));
+            announce(format_args!("{prefix}listening on {address}"));
             if !address.ip().to_canonical().is_loopback() {
                 log(format_args!(
                     "warning: anyone who can reach {address} can use the tunnel"

@@ -59,6 +59,8 @@ pub(super) fn unless_routine(error: io::Error) -> io::Result<()> {
 async fn carry(local: TcpStream, remote: Stream) -> io::Result<()> {
     local.set_zero_linger()?;
     local.set_nodelay(true)?;
+    // The other program's keep-alive reaches only the tunnel, so a vanished host would keep its place.
+    SockRef::from(&local).set_keepalive(true)?;
     remote.set_zero_linger()?;
     let (state, throttle) = (State::default(), Throttle::new(&local, &remote)?);
     let result = tokio::select! {

@@ -116,7 +116,7 @@ impl Port {
     /// Announces the port's TCP connections on `control`, until it fails or another replaces it.
     /// The newest always wins, because a killed client cannot be told from a silent one.
     pub(super) async fn serve(&self, mut control: Stream) -> io::Result<()> {
-        service::watch_control(&control)?;
+        service::watch_control(&control, service::SERVER_LAG)?;
         let mut own = None;
         self.state.send_modify(|state| {
             state.last_id += 1;

@@ -7,6 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::pipe;
 use super::protocol::{Action, HEADER, Request, ServiceName, VERSIONS};
+use crate::transport::Server;
 
 /// Returns whether the peer has announced version 2 or later in the handshake.
 pub(super) fn is_supported(stream: &Stream) -> io::Result<bool> {
@@ -23,13 +24,14 @@ pub(super) fn is_supported(stream: &Stream) -> io::Result<bool> {
 /// Sends `request`. A server of version 1 would pass it on to its target, and so gets nothing.
 pub(super) async fn send(stream: &mut Stream, request: &Request) -> io::Result<()> {
     stream.set_zero_linger()?;
+    Server::Tunnel.check(stream.blocking())?;
     if is_supported(stream)? {
         return stream.write_all(&request.encode()).await;
     }
     if request.name.is_empty() {
         return Ok(());
     }
-    let why = "the tunnel server is too old for named services; upgrade it";
+    let why = "the server is no tunnel, or is too old for named services";
     Err(io::Error::new(ErrorKind::InvalidData, why))
 }
 

@@ -14,11 +14,9 @@ use super::dialer::Dialer;
 use super::named::Target;
 use super::protocol::{Action, ServiceName};
 use super::{pipe, request, service};
+use crate::backoff::Backoff;
 use crate::error::{Error, log};
 
-/// The pause before the next control connection. It doubles while they fail early.
-const PAUSE_MIN: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(4);
 /// The pause after another client has taken the port, so that two do not alternate quickly.
 const PAUSE_REPLACED: Duration = Duration::from_secs(30);
 /// The most refusals that wait to be sent. The server times out the connections of further ones.
@@ -44,8 +42,9 @@ pub(super) type Announcements = mpsc::Sender<(Announced, SocketAddr)>;
 impl Reverse {
     /// Keeps a control connection open. Logs a failure unless it repeats the last one.
     pub(super) async fn run(self: Arc<Self>, announcements: Announcements) {
-        let (mut pause, mut reported) = (PAUSE_MIN, String::new());
+        let (mut backoff, mut reported) = (Backoff::default(), String::new());
         loop {
+            let mut pause = Duration::ZERO;
             let error = match self.dialer.open(Action::Listen, &self.name).await {
                 Ok((mut control, _permit)) => {
                     let start = Instant::now();
@@ -53,8 +52,8 @@ impl Reverse {
                     let Err(error) = served.await else { return };
                     if control.info().reset_code == Some(pipe::REPLACED) {
                         pause = PAUSE_REPLACED;
-                    } else if reported.is_empty() && start.elapsed() > PAUSE_MIN {
-                        pause = PAUSE_MIN;
+                    } else if reported.is_empty() && start.elapsed() > Backoff::FIRST {
+                        backoff.reset();
                     }
                     Error::lost(pipe::explain(None, error))
                 }
@@ -65,8 +64,7 @@ impl Reverse {
                 log(&text);
                 reported = text;
             }
-            sleep(pause).await;
-            pause = PAUSE_MAX.min(pause * 2);
+            sleep(backoff.next().max(pause)).await;
         }
     }
 
@@ -77,7 +75,7 @@ impl Reverse {
         announcements: &Announcements,
         reported: &mut String,
     ) -> io::Result<()> {
-        service::watch_control(control)?;
+        service::watch_control(control, Duration::ZERO)?;
         request::confirmation(control).await?;
         let server = control.peer_addr()?;
         log(format_args!(

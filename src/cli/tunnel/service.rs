@@ -11,17 +11,16 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::protocol::VERSION;
+use crate::backoff::Backoff;
 use crate::error::{Code, Error, log};
 use crate::outage::Outage;
 use crate::stderr::{self, Stderr};
 use crate::units::parse_duration;
 
-/// The backoff after a failed `accept`. The usual cause is a lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The server's first probe waits this much longer, so that the client's makes it unnecessary.
-const SERVER_LAG: Duration = Duration::from_secs(1);
+pub(super) const SERVER_LAG: Duration = Duration::from_secs(1);
 /// The descriptors that are left for listeners, event loops, lookups and key files.
 const DESCRIPTORS_RESERVED: usize = 48;
 
@@ -42,21 +41,23 @@ pub(crate) struct Options {
     outage: Outage,
 }
 
+pub(super) fn client_config(config: Config, outage: Outage) -> Config {
+    let config = config.with_nodelay(true).with_datagram_max(VERSION);
+    outage.client(config, KEEPALIVE_IDLE, KEEPALIVE_INTERVAL)
+}
+
+pub(super) fn server_config(config: Config, outage: Outage) -> Config {
+    let (idle, interval) = (KEEPALIVE_IDLE + SERVER_LAG, KEEPALIVE_INTERVAL - SERVER_LAG);
+    outage.server(client_config(config, outage), idle, interval)
+}
+
 impl Options {
     pub(super) fn client_config(self, config: Config) -> Config {
-        let config = config.with_fec(!self.no_fec).with_nodelay(true);
-        let config = config.with_datagram_max(VERSION);
-        self.outage
-            .client(config, KEEPALIVE_IDLE, KEEPALIVE_INTERVAL)
+        client_config(config.with_fec(!self.no_fec), self.outage)
     }
 
     pub(super) fn server_config(self, config: Config) -> Config {
-        let config = self.client_config(config);
-        self.outage.server(
-            config,
-            KEEPALIVE_IDLE + SERVER_LAG,
-            KEEPALIVE_INTERVAL - SERVER_LAG,
-        )
+        server_config(config.with_fec(!self.no_fec), self.outage)
     }
 
     pub(super) fn max_connections(self) -> usize {
@@ -64,12 +65,12 @@ impl Options {
     }
 }
 
-/// Makes a control connection fail after about 15 s of silence, whatever `--outage` says. A new one
-/// loses nothing, and reaches a server that has restarted or moved.
-pub(super) fn watch_control(control: &Stream) -> io::Result<()> {
+/// Makes a control connection fail after about 25 s of silence, whatever `--outage` says. A new one
+/// loses nothing, and reaches a server that has restarted or moved. Its probes start `lag` late.
+pub(super) fn watch_control(control: &Stream, lag: Duration) -> io::Result<()> {
     control.set_user_timeout(Some(Duration::from_secs(15)))?;
     control.set_keepalive(Some(Keepalive {
-        idle: Duration::from_secs(5),
+        idle: KEEPALIVE_IDLE + lag,
         interval: Duration::from_secs(2),
         count: 5,
     }))
@@ -105,17 +106,22 @@ pub(super) trait Service {
 
 /// Logs the library's events too, and keeps a blocked stderr from stalling the connections.
 pub(super) fn start_log() -> Result<(), Error> {
-    crate::refusals::log_to(|| Stderr);
+    crate::logging::add_time();
+    crate::logging::show_events_on(|| Stderr);
     let started = stderr::write_in_background();
     started.map_err(|error| Error::new(Code::Other, format!("cannot start a thread: {error}")))
 }
 
 /// Returns a channel with a message for each SIGINT, SIGTERM or SIGHUP.
-pub(super) fn signals() -> Result<mpsc::Receiver<()>, Error> {
+pub(crate) fn signals() -> Result<mpsc::Receiver<()>, Error> {
     let (sender, receiver) = mpsc::channel(2);
     let installed = ctrlc::set_handler(move || _ = sender.try_send(()));
-    installed
-        .map_err(|error| Error::new(Code::Other, format!("cannot handle signals: {error}")))?;
+    installed.map_err(|error| {
+        Error::new(
+            Code::Other,
+            format!("cannot start a thread for signals: {error}"),
+        )
+    })?;
     Ok(receiver)
 }
 
@@ -126,7 +132,7 @@ pub(super) async fn run(
     limit: usize,
     options: Options,
 ) {
-    let mut tasks = JoinSet::new();
+    let (mut tasks, mut backoff) = (JoinSet::new(), Backoff::default());
     loop {
         let accepted = tokio::select! {
             biased;
@@ -134,7 +140,7 @@ pub(super) async fn run(
             Some(_) = tasks.join_next() => continue,
             accepted = service.accept() => accepted,
         };
-        match accepted {
+        match accepted.inspect(|_| backoff.reset()) {
             Ok((stream, peer)) if tasks.len() < limit || service.make_room(&stream) => {
                 let serving = service.serve(stream, peer);
                 tasks.spawn(async move {
@@ -151,7 +157,11 @@ pub(super) async fn run(
             }
             Err(error) => {
                 log(format_args!("cannot accept a connection: {error}"));
-                sleep(ACCEPT_PAUSE).await;
+                // The usual cause is a lack of descriptors, which the end of a connection cures.
+                tokio::select! {
+                    () = sleep(backoff.next_local()) => {}
+                    Some(_) = tasks.join_next() => {}
+                }
             }
         }
     }

@@ -12,7 +12,7 @@ use crate::threads::background;
 const BUFFER_BYTES: usize = 256 << 10;
 
 /// Copies until both directions have ended, and the peer has acknowledged all input.
-pub(super) async fn carry(remote: &Stream) -> io::Result<()> {
+pub(crate) async fn carry(remote: &Stream) -> io::Result<()> {
     let (to, from) = (
         remote.blocking().try_clone()?,
         remote.blocking().try_clone()?,
@@ -24,7 +24,7 @@ pub(super) async fn carry(remote: &Stream) -> io::Result<()> {
 }
 
 /// Copies on two threads, which cannot be cancelled. Calls `finish` at the end of the input.
-pub(super) async fn exchange<S: Read + Write + Send + 'static>(
+pub(crate) async fn exchange<S: Read + Write + Send + 'static>(
     from: S,
     mut to: S,
     finish: fn(&S) -> io::Result<()>,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::super::digest::Hasher;
 use super::super::failure::Failure;
 use super::super::protocol::{DATA_MAX, Frame, Problem};
-use super::super::reading::{Reading, Version};
+use super::super::reading::{Outcome, Reading, Version};
 use super::super::report::{Arrival, Stopwatch, escaped};
 use super::super::source::{Source, Type, unreadable};
 use super::Outgoing;
@@ -156,7 +156,11 @@ impl Outgoing<'_, '_> {
                 self.flush()?;
             }
         }
-        reading.finish(&mut self.buffer)?;
+        if reading.finish(&mut self.buffer)? == Outcome::Grown {
+            let path = source.path.display();
+            let line = format!("warning: {path} grew meanwhile; its first {size} bytes were sent");
+            self.queue.terminal.problem(&line);
+        }
         Ok(Some(Sent {
             begin,
             size,

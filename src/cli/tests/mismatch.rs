@@ -1,0 +1,24 @@
+//! A client that is given the port of another kind of server.
+
+use crate::process::{CLIENT, SERVER, Sandbox};
+
+#[test]
+fn each_client_names_each_wrong_server() {
+    let sandbox = Sandbox::new();
+    let kinds = [
+        (
+            "tunnel serve",
+            " --to 127.0.0.1:1",
+            "tunnel connect --stdio",
+        ),
+        ("receive", " --into inbox", "send client.pub"),
+        ("perf serve", "", "perf connect"),
+    ];
+    for (name, flags, _) in kinds {
+        let (_server, to) = sandbox.serve(&format!("{name} 127.0.0.1:0{flags} {SERVER}"));
+        for (.., client) in kinds.iter().filter(|it| it.0 != name) {
+            let output = sandbox.run(&format!("{client} {to} {CLIENT}"));
+            output.expect(11, &format!("is `aqueduct {name}`"));
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! `aqueduct ssh --stdio`, with a script in place of ssh. `tests/shell/cli_ssh.sh` uses real ones.
+
+use std::fs;
+use std::io::{self, Write};
+use std::net::{TcpListener, UdpSocket};
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::process::Command;
+use std::thread;
+
+use crate::process::{Output, PROGRAM, Sandbox};
+
+/// Reports its settings, or runs its last argument after a banner.
+const SSH: &str = r#"#!/bin/sh
+[ "$1" != -TG ] || exec printf 'hostname 127.0.0.1\nport %s\n' "$DIRECT"
+for command; do :; done
+echo banner >&2; printf 'noise\377'
+SSH_CONNECTION="127.0.0.1 1 127.0.0.1 $LOCAL" exec sh -c "$command"
+"#;
+const REMOTE: &str = "it's;$(remote)";
+
+/// Starts a server that greets with `name` and then echoes. Returns its port.
+fn sshd(name: &'static str) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    thread::spawn(move || {
+        let mut stream = listener.accept()?.0;
+        stream.write_all(name.as_bytes())?;
+        io::copy(&mut &stream, &mut &stream)
+    });
+    port.to_string()
+}
+
+fn run(flags: &str) -> Output {
+    let (sandbox, mut command) = (Sandbox::new(), Command::new(PROGRAM));
+    fs::write(sandbox.path("ssh"), SSH).unwrap();
+    fs::set_permissions(sandbox.path("ssh"), PermissionsExt::from_mode(0o755)).unwrap();
+    symlink(PROGRAM, sandbox.path(REMOTE)).unwrap();
+    command.env(
+        "PATH",
+        format!("{}:/bin:/usr/bin", sandbox.path("").display()),
+    );
+    command.envs([("DIRECT", sshd("direct")), ("LOCAL", sshd("tunnel"))]);
+    let mut process = sandbox.start_as(command, &format!("ssh --stdio {flags} host"));
+    // A process that fails may have ended already.
+    let _ = process.child.stdin.take().unwrap().write_all(b" echo");
+    process.finish()
+}
+
+#[test]
+fn the_tunnel_opens_despite_a_banner_and_an_odd_path() {
+    let output = run(&format!("--no-fallback --remote-path {REMOTE}"));
+    assert_eq!(output.expect(0, ""), "tunnel echo");
+}
+
+#[test]
+fn a_failure_names_its_remedy_and_continues_unless_forbidden() {
+    let taken = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let port = taken.local_addr().unwrap().port();
+    for (flags, remedy) in [
+        ("--remote-path missing".into(), "install it"),
+        ("--remote-path true".into(), "banner"),
+        (format!("--remote-path {REMOTE} --ports {port}"), "widen"),
+    ] {
+        assert_eq!(run(&flags).expect(0, remedy), "direct echo");
+        assert_eq!(run(&format!("{flags} --no-fallback")).expect(7, remedy), "");
+    }
+}

@@ -1,0 +1,66 @@
+//! A tunnel for one connection, to a TCP server that speaks first.
+
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use aqueduct::Config;
+use aqueduct::tokio::{Listener, Stream};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::protocol::{Action, Request, ServiceName};
+use super::{loopback, pipe, request, service};
+use crate::outage::Outage;
+
+/// A client that races several addresses may open more than one connection.
+const CANDIDATES_MAX: usize = 16;
+
+/// Connects, and waits for the target's first byte, which shows that the whole tunnel works.
+pub(crate) async fn connect(
+    to: &[SocketAddr],
+    config: Config,
+    outage: Outage,
+) -> io::Result<Stream> {
+    let mut stream = Stream::connect_with(to, &service::client_config(config, outage)).await?;
+    let (action, name) = (Action::Connect, ServiceName::default());
+    request::send(&mut stream, &Request { action, name }).await?;
+    match stream.peek(&mut [0]).await? {
+        0 => Err(ErrorKind::ConnectionReset.into()),
+        _ => Ok(stream),
+    }
+}
+
+pub(crate) async fn bind(at: SocketAddr, config: Config, outage: Outage) -> io::Result<Listener> {
+    Listener::bind_with(at, &service::server_config(config, outage)).await
+}
+
+/// Joins the first connection that sends a request within `wait` to `target`. The listener stays
+/// open, so that no other process takes over its port.
+pub(crate) async fn serve(
+    listener: Listener,
+    target: SocketAddr,
+    wait: Duration,
+) -> io::Result<()> {
+    let remote = timeout(wait, first_request(&listener)).await??;
+    let connected = timeout(wait, loopback::connect(target)).await?;
+    pipe::join(connected?, remote).await
+}
+
+async fn first_request(listener: &Listener) -> io::Result<Stream> {
+    let mut candidates = JoinSet::new();
+    loop {
+        tokio::select! {
+            accepted = listener.accept(), if candidates.len() < CANDIDATES_MAX => {
+                let mut stream = accepted?.0;
+                stream.set_zero_linger()?;
+                candidates.spawn(async { request::read(&mut stream).await.map(|_| stream) });
+            }
+            Some(read) = candidates.join_next() => {
+                if let Ok(stream) = read? {
+                    return Ok(stream);
+                }
+            }
+        }
+    }
+}
