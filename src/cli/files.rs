@@ -1,7 +1,7 @@
 //! The `send` and `receive` commands.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{self, Path, PathBuf};
 use std::time::Duration;
 
 use glob::{MatchOptions, Pattern};
@@ -19,7 +19,7 @@ use crate::transfer::receive::{Destination, Receiver, Report};
 use crate::transfer::report::{Terminal, Total};
 use crate::transfer::send::{Sender, resolve};
 use crate::transfer::source::{Options, STDIN, Sources};
-use crate::transport::{self, Listener};
+use crate::transport::{self, Listener, Server};
 
 /// How long the last frames may take to reach the peer when the process ends.
 const DRAIN: Duration = Duration::from_secs(2);
@@ -106,6 +106,7 @@ impl Exclude {
     /// As in rsync, a pattern matches the end of a path unless it begins with `/`, and only a
     /// directory if it ends with `/`.
     fn parse(text: &str) -> Result<Exclude, &'static str> {
+        let text = text.replace(path::MAIN_SEPARATOR, "/");
         let trimmed = text.trim_end_matches('/');
         let pattern = match trimmed.strip_prefix('/').or(trimmed.strip_prefix("./")) {
             Some(anchored) => Pattern::new(anchored),
@@ -151,8 +152,12 @@ pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
         return Err(Error::new(Code::Usage, "--name applies only to the path -"));
     }
     let patterns = options.exclude.clone();
+    let paths = match cfg!(windows) {
+        true => paths.iter().flat_map(|it| expand(it)).collect(),
+        false => paths.to_vec(),
+    };
     let sources = Sources::trees(
-        paths,
+        &paths,
         options.name.as_deref().unwrap_or("stdin".as_ref()),
         Options {
             resume: options.resume,
@@ -168,6 +173,7 @@ pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
         interrupt: interrupt()?,
         terminal: Terminal::default(),
     };
+    crate::slow::watch(sender.terminal.clone()).map_err(Error::other)?;
     let mut total = Total::start();
     let result = sender.send(&sources, (&to, &addresses), &mut |arrival, _| {
         total.add(arrival);
@@ -191,6 +197,21 @@ pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
     Ok(result?)
 }
 
+/// Expands `*` and `?`, which the shells of Windows leave to the program. A pattern that matches
+/// nothing and a directory that cannot be read are kept, so that they are reported.
+fn expand(argument: &Path) -> Vec<PathBuf> {
+    let options = MatchOptions {
+        case_sensitive: false,
+        ..MatchOptions::new()
+    };
+    let pattern = argument.to_str().filter(|it| it.contains(['*', '?']));
+    let found = pattern.and_then(|it| glob::glob_with(&it.replace('[', "[[]"), options).ok());
+    let found = found.into_iter().flatten();
+    let mut paths = Vec::from_iter(found.map(|it| it.unwrap_or_else(|it| it.path().into())));
+    paths.extend(paths.is_empty().then(|| argument.into()));
+    paths
+}
+
 pub(crate) fn receive(options: ReceiveOptions) -> Result<(), Error> {
     let terminal = Terminal::default();
     let logger = terminal.clone();
@@ -198,14 +219,11 @@ pub(crate) fn receive(options: ReceiveOptions) -> Result<(), Error> {
     let config = options
         .outage
         .server(options.tcp.apply(config), PROBE, PROBE);
+    let config = Server::Receive.announce(config);
     transport::configure(config.clone());
-    if let Some(path) = options.into.clone().filter(|it| !it.exists()) {
-        aqueduct_raft::create_directory(&path)
-            .map_err(|source| Failure::Directory { path, source })?;
-    }
     let receiver = Receiver {
         destination: match options.into {
-            Some(path) => Destination::Inbox(Inbox::open(path, options.force)?),
+            Some(path) => Destination::Inbox(Inbox::create(path, options.force)?),
             None => Destination::stdout(),
         },
         interrupt: interrupt()?,
@@ -233,6 +251,10 @@ pub(crate) fn receive(options: ReceiveOptions) -> Result<(), Error> {
 }
 
 fn interrupt() -> Result<Interrupt, Error> {
-    Interrupt::install()
-        .map_err(|error| Error::new(Code::Other, format!("cannot handle Ctrl-C: {error}")))
+    Interrupt::install().map_err(|error| {
+        Error::new(
+            Code::Other,
+            format!("cannot start a thread for Ctrl-C: {error}"),
+        )
+    })
 }

@@ -1,16 +1,15 @@
 //! Creates keys, and reads the key flags of servers and clients.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use aqueduct::Config;
-use aqueduct_secure::{KeyError, PrivateKey, read_server_keys};
+use aqueduct_secure::{KeyError, PeerKey, PrivateKey, Security, TrustList, read_server_keys};
 
 use crate::allow::{AllowList, Event, Role, describe_change};
 use crate::clients::Clients;
-use crate::cluster::keys::{config, security};
-use crate::error::{Code, Error, log};
+use crate::error::{Code, Error, announce, log};
 
 #[derive(clap::Args)]
 pub(crate) struct ServerKeys {
@@ -39,28 +38,32 @@ impl ServerKeys {
         &self,
         log: impl Fn(&str) + Clone + Send + Sync + 'static,
     ) -> Result<(Config, Arc<Clients>), Error> {
-        crate::refusals::log();
+        crate::logging::add_time();
+        crate::logging::show_events();
         let invalid = |error| Error::new(Code::Usage, error);
         let allowed = AllowList::load(&[(Role::Client, &self.allow)]).map_err(invalid)?;
         let (mut config, trusted) = (crate::trace::config(), allowed.trusted().clone());
         if let Some(file) = &self.key {
             config = config.with_security(security(file, &trusted).map_err(invalid)?);
         }
-        let clients = Clients::new(move |key| trusted.contains(key), log.clone());
+        let origins = allowed.origins();
+        let find = move |key: &PeerKey| trusted.contains(key).then(|| origins.describe(key));
+        let clients = Clients::new(find, log.clone());
         let watched = clients.clone();
-        allowed.watch(move |event| match event {
+        let watching = allowed.watch(move |event| match event {
             Event::Changed(count) => {
                 watched.end_removed();
                 log(&describe_change(count));
             }
             Event::Warning(text) => log(&format!("warning: {text}")),
         });
+        watching.map_err(Error::other)?;
         Ok((config, clients))
     }
 
     /// Prints the address that the server listens on, with a warning if that is unsafe.
     pub(crate) fn announce(&self, address: SocketAddr) {
-        log(format_args!("listening on {address}"));
+        announce(format_args!("listening on {address}"));
         if self.key.is_none() && !address.ip().to_canonical().is_loopback() {
             log(format_args!(
                 "warning: anyone who can reach {address} can connect, and nothing is encrypted"
@@ -100,4 +103,35 @@ pub(crate) fn generate(files: &[PathBuf]) -> Result<(), Error> {
         .iter()
         .try_for_each(create)
         .map_err(|error| Error::new(Code::Other, error))
+}
+
+pub(crate) fn config(key: Option<&PathBuf>, trusted: Vec<PeerKey>) -> Result<Config, KeyError> {
+    let Some(file) = key else {
+        return Ok(crate::trace::config());
+    };
+    Ok(crate::trace::config().with_security(security(file, &TrustList::new(trusted))?))
+}
+
+pub(crate) fn security(file: &Path, trusted: &TrustList) -> Result<Security, KeyError> {
+    let key = PrivateKey::load(file)?;
+    #[cfg(unix)]
+    warn_if_world_readable(file);
+    Ok(Security::with_trust_list(&key, trusted))
+}
+
+#[cfg(unix)]
+fn warn_if_world_readable(file: &Path) {
+    use std::os::unix::fs::PermissionsExt;
+    static WARNED: std::sync::Once = std::sync::Once::new();
+    if file
+        .metadata()
+        .is_ok_and(|it| it.permissions().mode() & 0o004 != 0)
+    {
+        WARNED.call_once(|| {
+            log(format_args!(
+                "warning: every user can read the private key {0}; run `chmod 600 {0}`",
+                file.display()
+            ));
+        });
+    }
 }

@@ -12,14 +12,15 @@ use aqueduct::{EndpointBuilder, Keepalive, Listener};
 use super::flow::{self, Connection, TIMEOUT};
 use super::protocol::{self, CONNECT_TIMEOUT, Direction, Greeting, Load, Request, Token};
 use crate::address::ListenAddress;
+use crate::backoff::Backoff;
 use crate::clients::Clients;
 use crate::error::{Error, log};
 use crate::keys::ServerKeys;
+use crate::threads;
 
 /// The connection limit. It applies to each transport separately, so that unauthenticated TCP
 /// connections cannot lock out aqueduct clients.
 const CONNECTIONS_MAX: usize = 64;
-const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 const KEEPALIVE: Keepalive = Keepalive {
     idle: TIMEOUT,
     interval: Duration::from_secs(5),
@@ -43,45 +44,55 @@ pub(super) fn run(
     let bind = |address| builder.clone().bind(address)?.listen();
     let listeners = address.bind_blocking(bind, Listener::local_addr)?;
     let tcp = Vec::from_iter(listeners.iter().map(|it| TcpListener::bind(it.1)));
-    let (open, open_tcp) = (&Arc::new(()), &Arc::new(()));
-    thread::scope(|scope| {
-        for ((listener, address), tcp) in listeners.into_iter().zip(tcp) {
-            keys.announce(address);
-            let next = move || {
-                listener
-                    .accept()
-                    .map(|it| (Connection::Aqueduct(it.0), it.1))
-            };
-            scope.spawn(move || accept(next, open, clients));
-            match tcp {
-                Ok(tcp) => {
-                    let next = move || tcp.accept().map(|it| (Connection::Tcp(it.0), it.1));
-                    scope.spawn(move || accept(next, open_tcp, clients));
-                }
-                Err(error) => log(format_args!(
-                    "warning: no TCP comparison: cannot listen on TCP {address}: {error}"
-                )),
+    let (open, open_tcp, mut acceptors) = (Arc::new(()), Arc::new(()), Vec::new());
+    for ((listener, address), tcp) in listeners.into_iter().zip(tcp) {
+        keys.announce(address);
+        let next = move || {
+            listener
+                .accept()
+                .map(|it| (Connection::Aqueduct(it.0), it.1))
+        };
+        acceptors.push(start(next, open.clone(), clients.clone())?);
+        match tcp {
+            Ok(tcp) => {
+                let next = move || tcp.accept().map(|it| (Connection::Tcp(it.0), it.1));
+                acceptors.push(start(next, open_tcp.clone(), clients.clone())?);
             }
+            Err(error) => log(format_args!(
+                "warning: no TCP comparison: cannot listen on TCP {address}: {error}"
+            )),
         }
-    });
+    }
+    for acceptor in acceptors {
+        acceptor.join().expect("accepting does not panic");
+    }
     Ok(())
 }
 
-/// Serves connections forever. Each holds a clone of `open`, which thus counts them.
+fn start(
+    next: impl Fn() -> io::Result<(Connection, SocketAddr)> + Send + 'static,
+    open: Arc<()>,
+    clients: Arc<Clients>,
+) -> Result<thread::JoinHandle<()>, Error> {
+    threads::spawn(move || accept(next, &open, &clients)).map_err(Error::other)
+}
+
+/// Serves connections forever. Each holds a weak reference to `open`, which thus counts them.
 fn accept(
     next: impl Fn() -> io::Result<(Connection, SocketAddr)>,
     open: &Arc<()>,
     clients: &Arc<Clients>,
 ) {
+    let mut backoff = Backoff::default();
     loop {
-        match next() {
-            Ok((connection, peer)) if Arc::strong_count(open) <= CONNECTIONS_MAX => {
+        match next().inspect(|_| backoff.reset()) {
+            Ok((connection, peer)) if Arc::weak_count(open) < CONNECTIONS_MAX => {
                 let admitted = connection.aqueduct().map(|it| clients.admit(it, peer));
                 if matches!(admitted, Some(None)) {
                     continue;
                 }
-                let counted = (open.clone(), admitted);
-                thread::spawn(move || {
+                let counted = (Arc::downgrade(open), admitted);
+                let started = threads::spawn(move || {
                     // A client ends each connection with a reset, so log only protocol and
                     // permission errors.
                     match connection.configured().and_then(|it| serve(&it, peer)) {
@@ -97,13 +108,16 @@ fn accept(
                     }
                     drop(counted);
                 });
+                if let Err(error) = started {
+                    log(format_args!("{peer}: {error}"));
+                }
             }
             Ok((_, peer)) => log(format_args!(
                 "{peer}: refused at the limit of {CONNECTIONS_MAX} connections"
             )),
             Err(error) => {
                 log(format_args!("cannot accept a connection: {error}"));
-                thread::sleep(ACCEPT_PAUSE);
+                thread::sleep(backoff.next_local());
             }
         }
     }

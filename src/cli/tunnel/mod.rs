@@ -16,11 +16,14 @@ mod retry;
 mod reverse;
 mod server;
 mod service;
+pub(crate) mod single;
+pub(crate) mod stdio;
 
 use std::path::PathBuf;
 
 use self::named::Named;
 use self::protocol::ServiceName;
+pub(crate) use self::service::signals;
 use crate::address::{ListenAddress, host_and_port};
 use crate::error::{Code, Error};
 use crate::keys::{ClientKeys, ServerKeys};
@@ -104,13 +107,10 @@ pub(crate) fn run(command: Command) -> Result<(), Error> {
         .enable_all()
         .build();
     let runtime = runtime.map_err(|error| Error::new(Code::Other, error))?;
-    let result = runtime.block_on(async {
+    runtime.block_on(async {
         match command {
             Command::Serve(flags) => server::run(flags).await,
             Command::Connect(flags) => client::run(flags).await,
         }
-    });
-    // Do not wait for blocking tasks, because a read of standard input cannot be cancelled.
-    runtime.shutdown_background();
-    result
+    })
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::super::digest::Hasher;
 use super::super::failure::Failure;
 use super::super::protocol::{DATA_MAX, Frame, Problem};
-use super::super::reading::{Reading, Version};
+use super::super::reading::{Outcome, Reading, Version};
 use super::super::report::{Arrival, Stopwatch, escaped};
 use super::super::source::{Source, Type, unreadable};
 use super::Outgoing;
@@ -156,7 +156,11 @@ impl Outgoing<'_, '_> {
                 self.flush()?;
             }
         }
-        reading.finish(&mut self.buffer)?;
+        if reading.finish(&mut self.buffer)? == Outcome::Grown {
+            let path = source.path.display();
+            let line = format!("warning: {path} grew meanwhile; its first {size} bytes were sent");
+            self.queue.terminal.problem(&line);
+        }
         Ok(Some(Sent {
             begin,
             size,
@@ -172,7 +176,7 @@ impl Outgoing<'_, '_> {
             return Ok(None);
         }
         self.write(&Frame::Start { offset: 0 })?;
-        let (input, mut size, mut hasher) = (read_stdin(), 0, Hasher::default());
+        let (input, mut size, mut hasher) = (read_stdin()?, 0, Hasher::default());
         while self.unconfirmed.contains_key(&index) {
             self.flush()?;
             match input.recv_timeout(INPUT_CHECK) {
@@ -224,9 +228,9 @@ fn runs(mut bytes: &[u8], has_holes: bool) -> impl Iterator<Item = (Frame, &[u8]
 
 /// Reads standard input on a thread of its own, because that read cannot be interrupted. The
 /// channel closes at the end of the input.
-fn read_stdin() -> mpsc::Receiver<io::Result<Vec<u8>>> {
+fn read_stdin() -> Result<mpsc::Receiver<io::Result<Vec<u8>>>, Failure> {
     let (chunks, input) = mpsc::sync_channel(2);
-    thread::spawn(move || {
+    let started = thread::Builder::new().spawn(move || {
         let mut buffer = vec![0; DATA_MAX];
         loop {
             let chunk = match io::stdin().read(&mut buffer) {
@@ -239,5 +243,5 @@ fn read_stdin() -> mpsc::Receiver<io::Result<Vec<u8>>> {
             }
         }
     });
-    input
+    started.map(|_| input).map_err(Failure::no_thread)
 }
