@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::cli::{CLUSTER, ControlArguments, NodeArguments};
 use crate::allow::{AllowList, Role};
-use crate::cluster::keys::{self, read_all};
+use crate::cluster::keys::read_all;
 use crate::cluster::output::{Done, Output, with_causes};
 use crate::cluster::signal::interrupted;
 use crate::cluster::timing::warn_of_long_paths;
@@ -104,7 +104,7 @@ pub(crate) async fn replica(arguments: NodeArguments, out: Output) -> Done {
     let mut config = NodeConfig::new(CLUSTER, chain.plane.control, chain.name, id, data);
     config.replica_keys = replica_keys;
     config.control_transport =
-        keys::config(arguments.keys.key.as_ref(), read_all(&arguments.peer)?)?;
+        crate::keys::config(arguments.keys.key.as_ref(), read_all(&arguments.peer)?)?;
     config.lease = arguments
         .lease_ms
         .map_or(arguments.timing.lease(), Duration::from_millis);

@@ -32,7 +32,7 @@ pub(super) async fn run(flags: &Flags, settings: &Settings) -> Result<(), Error>
     let mut session = pin!(session(flags, settings));
     tokio::select! {
         result = &mut session => return result,
-        _ = signals.recv() => _ = timeout(CLOSE_TIMEOUT, session).await,
+        _ = signals.recv() => drop(timeout(CLOSE_TIMEOUT, session).await),
     }
     Err(Error::new(Code::Interrupted, ""))
 }
