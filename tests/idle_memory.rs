@@ -82,6 +82,10 @@ fn idle_connections_stay_within_their_memory_limit() {
         "{busy} bytes a side after the last byte, {} at rest",
         live_bytes(&region) / (2 * connections)
     );
+    // A list leaves them packed. Unpacked, each would take more than twice as much.
+    assert_eq!(server.monitor().connections().len(), connections);
+    assert_eq!(client.monitor().totals().open(), connections);
+    assert!(live_bytes(&region) / (2 * connections) < BYTES_MAX * 5 / 4);
     // Check that a sample of the idle connections still works.
     let sample = || (0..connections).step_by(997);
     thread::scope(|scope| {

@@ -63,7 +63,11 @@ fn render(totals: &Totals) -> String {
     registry.register("connections_closed", "Connections that have ended", closed);
     let mut gauge =
         |name, help, value: usize| registry.register(name, help, ConstGauge::new(value as f64));
-    gauge("accept_queue", "Connections that wait", totals.accept_queue);
+    gauge(
+        "accept_queue",
+        "Connections that wait to be accepted",
+        totals.accept_queue,
+    );
     gauge("memory_bytes", "Memory in stream buffers", totals.memory);
     gauge(
         "memory_budget_bytes",

@@ -76,7 +76,7 @@ over '--delay 20ms' sshd fallbacks
 roams() {
     local device old
     read -r device old < <(ip -4 -o address show scope global | awk '{ print $2, $4 }')
-    coproc $ssh host cat
+    coproc { $ssh host cat; }
     answers() { echo "$1" >&"${COPROC[1]}" && read -rt 20 line <&"${COPROC[0]}" && [ "$line" = "$1" ]; }
     answers before
     ip address del "$old" dev "$device"

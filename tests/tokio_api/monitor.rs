@@ -72,11 +72,9 @@ fn refused_keys_and_failovers_are_counted() {
         };
         let listener = Listener::bind_with("127.0.0.1:0", &config(&keys[0])).unwrap();
         let (monitor, to) = (listener.monitor(), listener.local_addr().unwrap());
-        let wary = Endpoint::builder().config(config(&keys[1]));
-        let wary = wary.bind("127.0.0.1:0").unwrap();
-        wary.connect(to).unwrap_err();
+        Stream::connect_with(to, &config(&keys[1])).unwrap_err();
         eventually("a refusal", || {
-            wary.monitor().totals().closed(CloseKind::Security) == 1
+            monitor.totals().closed(CloseKind::Security) == 1
         });
 
         let relay = Relay::start(to, Impairments::default());

@@ -194,7 +194,8 @@ fn receiver_with_once_flag_prints_its_error_only_once() {
     sandbox
         .run(&format!("send client.pub {address} {CLIENT}"))
         .expect(10, "exists already");
-    assert!(receiver.wait_for("exists already").starts_with("error: "));
+    let line = receiver.wait_for("exists already");
+    assert!(line.split_once("Z ").unwrap().1.starts_with("error: "));
     receiver.finish().expect_without(10, "exists already");
 }
 

@@ -27,8 +27,9 @@ fn receive_and_tunnel_count_connections_without_naming_peers() {
         let http = lines[0].split('/').nth(2).unwrap();
         let to = lines[1].rsplit(' ').next().unwrap();
         sandbox.run(&format!("{client} {to} {CLIENT}"));
-        let none = "\naqueduct_connections_open{transport=\"udp\"} 0\n";
-        eventually("it closes", || get(http, "/metrics").contains(none));
+        sandbox.run(&format!("{client} {to} --key client --peer unknown.pub"));
+        let refusal = "\naqueduct_connections_closed_total{reason=\"security\"} 1\n";
+        eventually("a refusal", || get(http, "/metrics").contains(refusal));
         let text = get(http, "/metrics");
         assert!(
             text.contains("\naqueduct_connections_accepted_total 1\n"),

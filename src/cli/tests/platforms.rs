@@ -1,7 +1,7 @@
-//! Behavior that needs different code on Windows or macOS.
+//! Behavior that needs different code on Windows, macOS or gVisor.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::net::TcpListener;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -90,4 +90,25 @@ fn wildcards_and_backslashes_work_on_the_command_line() {
     transfer(&sandbox, r"tree\S*L tree\? --exclude a\b", "").expect(0, "3 files");
     transfer(&sandbox, "*.none client.pub", "").expect(3, "*.none");
     transfer(&sandbox, "- --name nul.txt", "").expect(10, "device");
+}
+
+#[test]
+fn a_killed_server_is_noticed_over_either_transport() {
+    for flag in ["", " --tcp-only"] {
+        let (sandbox, target) = (Sandbox::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+        let flags = format!("--tcp --to {} {SERVER}", target.local_addr().unwrap());
+        let (server, to) = sandbox.serve(&format!("tunnel serve 127.0.0.1:0 {flags}"));
+        let mut client = sandbox.start(&format!("tunnel connect {to} --stdio {CLIENT}{flag}"));
+        let mut accepted = target.accept().unwrap().0;
+        accepted.write_all(b"!").unwrap();
+        client
+            .child
+            .stdout
+            .as_mut()
+            .unwrap()
+            .read_exact(&mut [0])
+            .unwrap();
+        drop(server);
+        client.finish().expect(8, "connection lost");
+    }
 }

@@ -39,8 +39,8 @@ fn a_limit_gives_a_result_or_a_clear_error() {
                 "check the port",
             ),
             (
-                "kv status --nodes 127.0.0.1:1 --timeout 100ms".into(),
-                "aqueduct kv: ",
+                "kv status --nodes 127.0.0.1:1 --timeout 1".into(),
+                "no node answers",
             ),
         ] {
             let output = start(&sandbox, limit, &format!("{command} --insecure")).finish();

@@ -11,11 +11,12 @@
 
 use std::io::{self, Read, Write};
 use std::net::Shutdown;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 
 use mio::net::UnixStream;
 use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use socket2::SockRef;
 
 /// The size of the writes that fill the smallest send buffer.
@@ -92,13 +93,18 @@ impl Notifier {
         if end <= self.end {
             return;
         }
-        if end == End::Failed {
-            self.set_writable(false);
-            self.other = None;
-        } else if end == End::Both {
-            self.set_writable(true);
+        if end >= End::Both {
+            self.set_writable(end == End::Both);
         }
         self.end = end;
+        if end == End::Failed {
+            self.other = None;
+            // That has raised the event, unless a forked child holds a copy of the socket.
+            let watched = PollFd::new(self.watched.as_fd(), PollFlags::empty());
+            if poll(&mut [watched], PollTimeout::ZERO) == Ok(1) {
+                return;
+            }
+        }
         check(self.watched.shutdown(match end {
             End::Read => Shutdown::Read,
             _ => Shutdown::Both,

@@ -129,13 +129,10 @@ impl SharedConnection {
         handle: Handle,
         mut connection: Connection,
         local: SocketAddr,
+        direction: Direction,
     ) -> Self {
         let tracer = connection.open_trace(local, clock::wall);
-        let direction = match connection.state() {
-            TcpState::SynSent => Direction::Outgoing,
-            _ => Direction::Incoming,
-        };
-        if direction == Direction::Outgoing {
+        if connection.state() == TcpState::SynSent {
             connection.enable_failover();
             if udp.can_fail_over() && !PathClass::of(udp.local).is_loopback() {
                 context.watch_routes();

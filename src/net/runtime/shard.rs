@@ -49,7 +49,7 @@ use super::driver_lock::DriverLock;
 use super::sys::socket::{Socket, SocketOptions};
 use super::sys::{Mutex, MutexGuard, Poll, Process, Token, clock, lock};
 use super::timers::slot_index;
-use super::totals::History;
+use super::totals::{Direction, History};
 use super::udp::pool::SocketPool;
 use super::waiters::Waiters;
 
@@ -213,7 +213,7 @@ impl Shard {
             }
         };
         udp.set_owner(begun.0);
-        let conn = state.insert(self, udp, begun, udp.local);
+        let conn = state.insert(self, udp, begun, udp.local, Direction::Outgoing);
         state.sharing.on_connect(&conn);
         let conn = ConnectionRef::new(self, conn);
         let orphan = self.context.has_ended();
@@ -549,6 +549,7 @@ impl ShardState {
         udp: &Arc<Udp>,
         (handle, mut connection): (Handle, Connection),
         local: SocketAddr,
+        direction: Direction,
     ) -> Arc<SharedConnection> {
         connection.set_socket_buffer(udp.receive_buffer);
         connection.check_cached_path(local.ip());
@@ -558,6 +559,7 @@ impl ShardState {
             handle,
             connection,
             local,
+            direction,
         );
         let conn = Arc::new(conn);
         let index = slot_index(handle);

@@ -1,5 +1,6 @@
 //! Sums over connections.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use aqueduct_proto::connection::Info;
@@ -7,7 +8,7 @@ use aqueduct_proto::error::CloseReason;
 use aqueduct_proto::wire::Transport;
 
 /// How a connection has ended.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[non_exhaustive]
 pub enum CloseKind {
     /// Both sides have closed it.
@@ -111,7 +112,7 @@ pub struct Totals {
     pub packets_lost: u64,
     /// Moves to another port, address or transport.
     pub failovers: u64,
-    closed: [u64; CloseKind::ALL.len()],
+    closed: BTreeMap<CloseKind, u64>,
 }
 
 impl Totals {
@@ -122,7 +123,7 @@ impl Totals {
 
     /// Returns how many connections have ended in this way.
     pub fn closed(&self, kind: CloseKind) -> u64 {
-        self.closed[kind as usize]
+        self.closed.get(&kind).copied().unwrap_or(0)
     }
 
     pub(crate) fn add_open(&mut self, info: &Info) {
@@ -134,7 +135,7 @@ impl Totals {
     }
 
     pub(crate) fn add_closed(&mut self, info: &Info, kind: CloseKind) {
-        self.closed[kind as usize] += 1;
+        *self.closed.entry(kind).or_default() += 1;
         self.add_traffic(info);
     }
 
@@ -156,8 +157,8 @@ impl Totals {
         self.packets_sent += past.packets_sent;
         self.packets_lost += past.packets_lost;
         self.failovers += past.failovers;
-        for (sum, count) in self.closed.iter_mut().zip(past.closed) {
-            *sum += count;
+        for (kind, count) in &past.closed {
+            *self.closed.entry(*kind).or_default() += count;
         }
     }
 }

@@ -240,7 +240,9 @@ impl<'a, 'd> Routes<'a, 'd> {
             .1
             .enable_tcp(link.map_or(Transport::Udp, |_| Transport::Tcp));
         let local = destination_addr(self.udp.local, self.meta);
-        let conn = self.state.insert(self.shard, self.udp, accepted, local);
+        let conn = self
+            .state
+            .insert(self.shard, self.udp, accepted, local, Direction::Incoming);
         let mut held = conn.lock();
         let now = held.now(self.now);
         let deliver = |it: &mut Connection| it.handle_packet(now, self.meta, packet, len);

@@ -21,6 +21,11 @@ use super::{
 use crate::runtime::sys::slabs::Slabs;
 use crate::runtime::sys::{Mutex, lock};
 
+#[cfg(unix)]
+const EISCONN: i32 = libc::EISCONN;
+#[cfg(not(unix))]
+const EISCONN: i32 = 10_056;
+
 /// A UDP socket.
 #[derive(Debug)]
 pub(crate) struct Socket {
@@ -216,7 +221,9 @@ impl Socket {
         };
         match sent {
             Ok(()) => Ok(()),
-            Err(error) if state.is_some() && is_to_peer && is_already_connected(&error) => {
+            Err(error)
+                if state.is_some() && is_to_peer && error.raw_os_error() == Some(EISCONN) =>
+            {
                 self.omits_address.store(true, Ordering::Relaxed);
                 self.send(to, bytes, segment)
             }
@@ -269,14 +276,6 @@ impl Source for Socket {
     fn deregister(&mut self, registry: &Registry) -> io::Result<()> {
         self.io.deregister(registry)
     }
-}
-
-fn is_already_connected(error: &io::Error) -> bool {
-    #[cfg(unix)]
-    let code = libc::EISCONN;
-    #[cfg(not(unix))]
-    let code = 10_056;
-    error.raw_os_error() == Some(code)
 }
 
 fn ecn(mark: EcnCodepoint) -> Ecn {

@@ -35,7 +35,7 @@ impl Emulation {
     /// Fails if the system would reject a send with a destination address.
     pub(super) fn send_to(&self, is_connected: bool) -> io::Result<()> {
         match self {
-            Emulation::MacOs if is_connected => Err(io::Error::from_raw_os_error(libc::EISCONN)),
+            Emulation::MacOs if is_connected => Err(io::Error::from_raw_os_error(super::EISCONN)),
             _ => Ok(()),
         }
     }

@@ -1,0 +1,126 @@
+# Runs the tests on other platforms. A test is left out only with its reason.
+
+# cross TARGET [C_COMPILER [RUNNER]]: makes cargo build and run for a target.
+cross() {
+    local name=${1//-/_}
+    rustup target add "$1"
+    export CARGO_BUILD_TARGET=$1 CARGO_INCREMENTAL=0
+    [ -z "${2-}" ] || export "CC_$name=$2" "CARGO_TARGET_${name^^}_LINKER=$2"
+    [ -z "${3-}" ] || export "CARGO_TARGET_${name^^}_RUNNER=$3"
+}
+
+# with_native COMMAND...: runs the command of another platform against that of this one.
+with_native() {
+    need_apt ip iproute2
+    need_apt nft nftables
+    need_apt socat socat
+    env -u CARGO_BUILD_TARGET -u CARGO_INCREMENTAL cargo build --bin aqueduct
+    timeout 600 tests/shell/cli_platform.sh target/debug/aqueduct "$@" | sed 's/^/= /'
+}
+
+# platform_tests [ARGUMENT...]: the blocking and tokio streams, the tunnel and file transfers.
+platform_tests() {
+    cargo test --no-run --test={conformance,cli}
+    timeout 600 cargo test --test conformance -- "$@"
+    timeout 900 cargo test --test cli -- {files,logs,metrics,mismatch,platforms,trees,tunnel}:: "$@"
+}
+
+need_wine() {
+    local library
+    need_apt x86_64-w64-mingw32-gcc gcc-mingw-w64-x86-64-win32
+    need_apt wine wine
+    export WINEPREFIX=$tools/wine WINEDEBUG=-all WINEDLLOVERRIDES=mscoree,mshtml= LC_ALL=C.UTF-8
+    mkdir -p "$WINEPREFIX"
+    wineserver -p60 || true # It may be running already.
+    timeout 300 wine wineboot
+    # Rust takes random numbers from a library that Wine 8 lacks.
+    library=$WINEPREFIX/drive_c/windows/system32/bcryptprimitives.dll
+    [ -e "$library" ] || x86_64-w64-mingw32-gcc -shared -o "$library" -xc - -lbcrypt <<'END'
+#include <windows.h>
+#include <bcrypt.h>
+__declspec(dllexport) BOOL ProcessPrng(PBYTE data, SIZE_T len) {
+    return BCryptGenRandom(NULL, data, len, BCRYPT_USE_SYSTEM_PREFERRED_RNG) == 0;
+}
+END
+}
+
+step_windows() {
+    need_wine
+    cross x86_64-pc-windows-gnu x86_64-w64-mingw32-gcc wine
+    cargo check --tests --examples
+    platform_tests
+    # Its server opens the sockets, so it must start again in the namespace of the test.
+    wineserver -k && wineserver -w
+    with_native wine "$root/target/$CARGO_BUILD_TARGET/debug/aqueduct.exe"
+}
+
+# Only compiles. Without Apple's SDK, ring's C code gets clang's own headers.
+step_macos() {
+    need_apt clang clang
+    cross aarch64-apple-darwin clang
+    mkdir -p "$tools/macos"
+    [ -e "$tools/macos/TargetConditionals.h" ] ||
+        echo '#define TARGET_OS_OSX 1' >"$tools/macos/TargetConditionals.h"
+    CFLAGS_aarch64_apple_darwin="-nostdlibinc -DRING_CORE_NOSTDLIBINC -I$tools/macos" \
+        cargo check --tests --examples
+}
+
+cross_musl() {
+    cross i686-unknown-linux-musl gcc
+    export CFLAGS_i686_unknown_linux_musl='-ffreestanding -fno-stack-protector -DRING_CORE_NOSTDLIBINC'
+}
+
+step_musl() {
+    cross_musl
+    platform_tests
+    with_native "$root/target/$CARGO_BUILD_TARGET/debug/aqueduct"
+}
+
+# s390x is big-endian.
+step_qemu() {
+    local machine qemu
+    need_apt qemu-s390x qemu-user
+    for machine in aarch64 s390x; do
+        need_apt "$machine-linux-gnu-gcc" "crossbuild-essential-${machine/aarch64/arm64}"
+        qemu="qemu-$machine -L /usr/$machine-linux-gnu"
+        cross "$machine-unknown-linux-gnu" "$machine-linux-gnu-gcc" "$qemu"
+        timeout 1200 cargo test "${unoptimized[@]}" -p aqueduct-proto --lib -- wire:: fec::
+        cargo build "${unoptimized[@]}" -p aqueduct-cli --no-default-features
+        with_native $qemu "$root/target/$CARGO_BUILD_TARGET/debug/aqueduct"
+    done
+}
+
+# These tests are short, so optimizing the core would take longer than it saves.
+unoptimized=(--config profile.dev.package.aqueduct-proto.opt-level=0)
+
+step_gvisor() {
+    local tests
+    need_apt runsc runsc
+    need_apt jq jq
+    use_scratch
+    tests=$(cargo test --no-run --test cli --message-format json |
+        jq -r 'select(.profile.test).executable')
+    timeout 300 unshare -nm runsc --root "$scratch" --network=none --ignore-cgroups \
+        do "$tests" platforms:: | cat
+}
+
+# The command without the stores: compiled for MIPS, which has no 64-bit atomics and no target in
+# rustup, and built as a small static program.
+step_routers() {
+    local start program=$root/target/i686-unknown-linux-musl/small/aqueduct
+    need_apt clang clang
+    rustup component add rust-src
+    CC_mipsel_unknown_linux_musl='clang -nostdlibinc -DRING_CORE_NOSTDLIBINC' RUSTC_BOOTSTRAP=1 \
+        cargo check -Zbuild-std=std,panic_unwind --target mipsel-unknown-linux-musl \
+        --target-dir target/mips -p aqueduct-cli --no-default-features --features aqueduct/rpc,aqueduct/mio
+    cross_musl
+    start=$SECONDS
+    cargo build --profile small -p aqueduct-cli --no-default-features
+    echo "= $(wc -c <"$program") bytes, built in $((SECONDS - start)) s"
+    with_native "$program"
+}
+
+step_workflow() {
+    need_conda actionlint actionlint
+    actionlint .github/workflows/ci.yml
+}
