@@ -14,6 +14,7 @@ use aqueduct_testkit::relay::{Counts, Cuts, Impairments, Relay};
 use clap::Args;
 
 use crate::interrupt::Interrupt;
+use crate::transfer::digest::Hasher;
 use crate::transfer::failure::Failure;
 use crate::transfer::inbox::Inbox;
 use crate::transfer::receive::{Destination, Receiver};
@@ -113,7 +114,9 @@ pub(crate) fn run(options: &Options, interrupt: &Interrupt) -> Result<(), Failur
         Some(_) => format!("sending it to {address} through a relay on {way}"),
         None => format!("sending it to {address}"),
     });
+    let watch = Stopwatch::start();
     let (arrival, repairs) = transfer(receiver, listener, &file, way)?;
+    let elapsed = watch.elapsed();
     terminal.line(&arrival.sentence("sent and received", "over the loopback interface"));
     terminal.line(&format!(
         "retransmitted: {} packets, {}",
@@ -123,8 +126,24 @@ pub(crate) fn run(options: &Options, interrupt: &Interrupt) -> Result<(), Failur
     if let Some(relay) = relay {
         terminal.line(&describe(&relay.stop()));
     }
+    if let Some(note) = hashing_note(options.size, elapsed) {
+        terminal.line(&note);
+    }
     terminal.line(&arrival.verified(Some(repairs)));
     Ok(())
+}
+
+/// Returns a note if hashing `size` bytes takes over half of the time that their transfer took.
+fn hashing_note(size: u64, elapsed: Duration) -> Option<String> {
+    const SAMPLE: u64 = 4 << 20;
+    let (mut hasher, watch) = (Hasher::default(), Stopwatch::start());
+    hasher.update_from(&mut io::repeat(1), SAMPLE).ok()?;
+    std::hint::black_box(hasher);
+    let sample = watch.elapsed();
+    (sample.mul_f64(size as f64 / SAMPLE as f64) > elapsed / 2).then(|| {
+        let rate = units::rate(SAMPLE, sample);
+        format!("note: hashing was the main cost; this CPU computes SHA-256 at {rate}")
+    })
 }
 
 /// Runs the sender and the receiver until both have confirmed the transfer.

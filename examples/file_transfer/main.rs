@@ -36,6 +36,8 @@ mod interrupt;
 mod keys;
 #[path = "../../src/cli/logging.rs"]
 mod logging;
+#[path = "../support/sha256.rs"]
+mod sha256;
 #[path = "../../src/cli/transfer/mod.rs"]
 #[allow(dead_code, reason = "the example sends no directories")]
 mod transfer;

@@ -6,12 +6,14 @@
 
 #[path = "../../src/cli/ssh/arguments.rs"]
 mod arguments;
-#[path = "../../src/cli/ssh/offer.rs"]
-mod offer;
 #[path = "../../src/cli/transfer/digest.rs"]
 mod digest;
+#[path = "../../src/cli/ssh/offer.rs"]
+mod offer;
 #[path = "../../src/cli/perf/protocol.rs"]
 mod perf;
+#[path = "../../examples/support/sha256.rs"]
+mod sha256;
 #[path = "../../src/cli/transfer/protocol.rs"]
 mod transfer;
 #[path = "../../src/cli/tunnel/protocol.rs"]

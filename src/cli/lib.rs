@@ -31,6 +31,7 @@ mod nohup;
 mod outage;
 mod perf;
 mod plot;
+mod sha256;
 mod slow;
 mod ssh;
 mod stderr;

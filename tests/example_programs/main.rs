@@ -7,3 +7,5 @@ mod file_transfer;
 mod introductory;
 mod plot;
 mod process;
+#[path = "../../examples/support/sha256.rs"]
+mod sha256;
