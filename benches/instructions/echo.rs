@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use aqueduct::Config;
-use aqueduct::tokio::{Listener, Stream};
+use aqueduct::tokio::{Endpoint, Listener, Stream};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Builder;
@@ -13,22 +13,23 @@ use tokio::task::JoinSet;
 
 use crate::MESSAGE;
 
-const CONNECTIONS: u32 = 4;
+/// The most requests that are outstanding.
+const GROUP: usize = 100;
 const ADDRESS: &str = "127.0.0.1:0";
 
 /// Prints the server's address, and serves its connections until they have all ended.
-pub(crate) fn serve(config: Option<&Config>) -> io::Result<()> {
+pub(crate) fn serve(config: Option<&Config>, connections: u32) -> io::Result<()> {
     run(async |tasks| {
         if let Some(config) = config {
             let listener = Listener::bind_with(ADDRESS, config).await?;
             println!("{}", listener.local_addr()?);
-            for _ in 0..CONNECTIONS {
+            for _ in 0..connections {
                 tasks.spawn(respond(listener.accept().await?.0));
             }
         } else {
             let listener = TcpListener::bind(ADDRESS).await?;
             println!("{}", listener.local_addr()?);
-            for _ in 0..CONNECTIONS {
+            for _ in 0..connections {
                 tasks.spawn(respond(listener.accept().await?.0));
             }
         }
@@ -37,10 +38,28 @@ pub(crate) fn serve(config: Option<&Config>) -> io::Result<()> {
 }
 
 /// Sends `requests` in all, and checks the responses.
-pub(crate) fn request(to: SocketAddr, config: Option<&Config>, requests: u32) -> io::Result<()> {
+pub(crate) fn request(
+    to: SocketAddr,
+    config: Option<&Config>,
+    connections: u32,
+    requests: u32,
+) -> io::Result<()> {
     run(async |_| match config {
-        Some(config) => ask(async || Stream::connect_with(to, config).await, requests).await,
-        None => ask(async || TcpStream::connect(to).await, requests).await,
+        Some(config) if connections as usize > GROUP => {
+            // A socket for each would exceed the usual limit on descriptors.
+            let endpoint =
+                Endpoint::bind_with(ADDRESS, Endpoint::builder().config(config.clone())).await?;
+            ask(async || endpoint.connect(to).await, connections, requests).await
+        }
+        Some(config) => {
+            ask(
+                async || Stream::connect_with(to, config).await,
+                connections,
+                requests,
+            )
+            .await
+        }
+        None => ask(async || TcpStream::connect(to).await, connections, requests).await,
     })
 }
 
@@ -64,25 +83,28 @@ async fn respond(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<
     }
 }
 
-/// Sends one request on each connection, and then reads all responses. Independent clients would
-/// reach the server in batches whose size depends on the machine's load.
+/// Sends one request on each connection of a group, and then reads the responses. Independent
+/// clients would reach the server in batches whose size depends on the machine's load.
 async fn ask<S: AsyncRead + AsyncWrite + Unpin>(
     connect: impl AsyncFn() -> io::Result<S>,
+    connections: u32,
     requests: u32,
 ) -> io::Result<()> {
     let (mut streams, mut response) = (Vec::new(), [0; MESSAGE]);
-    for _ in 0..CONNECTIONS {
+    for _ in 0..connections {
         streams.push(connect().await?);
     }
-    for round in 0..requests / CONNECTIONS {
+    for round in 0..requests / connections {
         let request = [round.to_le_bytes()[0]; MESSAGE];
-        for stream in &mut streams {
-            stream.write_all(&request).await?;
-        }
-        for stream in &mut streams {
-            stream.read_exact(&mut response).await?;
-            if response != request {
-                return Err(io::Error::other("the response differs from the request"));
+        for group in streams.chunks_mut(GROUP) {
+            for stream in &mut *group {
+                stream.write_all(&request).await?;
+            }
+            for stream in group {
+                stream.read_exact(&mut response).await?;
+                if response != request {
+                    return Err(io::Error::other("the response differs from the request"));
+                }
             }
         }
     }

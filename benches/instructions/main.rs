@@ -7,6 +7,7 @@
 //! profiles for `callgrind_annotate`.
 
 mod callgrind;
+mod connect;
 mod echo;
 
 use std::path::{Path, PathBuf};
@@ -59,6 +60,10 @@ enum Case {
     SecureEcho,
     /// The same with tokio's `TcpStream`, for comparison
     TcpEcho,
+    /// The plaintext server with 10,000 connections, which are compacted between their requests
+    ManyEchoes,
+    /// Both ends of a blocking connect, an echo of one byte and a close
+    Connect,
     /// Both ends of such an echo, without sockets
     CoreEcho,
     SecureCoreEcho,
@@ -73,7 +78,7 @@ impl Case {
         let (instructions, system_calls) = match self {
             Case::Echo => (8_800.0, 4.8),
             Case::SecureEcho => (12_600.0, 4.9),
-            Case::TcpEcho => return None,
+            Case::TcpEcho | Case::ManyEchoes | Case::Connect => return None,
             Case::CoreEcho => (10_050.0, 0.0),
             Case::SecureCoreEcho => (17_270.0, 0.0),
             Case::CoreBatch => (264_200.0, 0.0),
@@ -89,8 +94,14 @@ impl Case {
     fn operations(self) -> [u32; 2] {
         match self {
             Case::CoreBatch | Case::SecureCoreBatch => [200, 600],
+            Case::Connect => [200, 1_200],
+            Case::ManyEchoes => [10_000, 30_000],
             _ => [2_000, 22_000],
         }
+    }
+
+    fn connections(self) -> u32 {
+        if self == Case::ManyEchoes { 10_000 } else { 4 }
     }
 
     fn name(self) -> String {
@@ -116,8 +127,11 @@ impl Case {
     fn work(self, operations: u32, key: &Path) -> Outcome<()> {
         let config = self.config(key)?;
         match self {
-            Case::Echo | Case::SecureEcho => echo::serve(Some(&config))?,
-            Case::TcpEcho => echo::serve(None)?,
+            Case::Echo | Case::SecureEcho | Case::ManyEchoes => {
+                echo::serve(Some(&config), self.connections())?
+            }
+            Case::TcpEcho => echo::serve(None, self.connections())?,
+            Case::Connect => connect::repeat(&config, operations)?,
             Case::CoreEcho | Case::SecureCoreEcho => {
                 let mut pair = CorePair::new(config);
                 (0..operations).for_each(|_| pair.echo(MESSAGE));
@@ -137,10 +151,20 @@ impl Case {
             let mut run = Run::start(profile, &[&self.name(), "--measured", &measured, &key_flag])?;
             let config = self.config(key)?;
             match self {
-                Case::Echo | Case::SecureEcho => {
-                    echo::request(run.read_line()?.parse()?, Some(&config), operations)?;
+                Case::Echo | Case::SecureEcho | Case::ManyEchoes => {
+                    echo::request(
+                        run.read_line()?.parse()?,
+                        Some(&config),
+                        self.connections(),
+                        operations,
+                    )?;
                 }
-                Case::TcpEcho => echo::request(run.read_line()?.parse()?, None, operations)?,
+                Case::TcpEcho => echo::request(
+                    run.read_line()?.parse()?,
+                    None,
+                    self.connections(),
+                    operations,
+                )?,
                 _ => {}
             }
             run.finish()

@@ -107,8 +107,8 @@ fn accept_returns_only_peers_that_completed_authentication() {
     relay
         .set_read_timeout(Some(Duration::from_secs(30)))
         .unwrap();
-    let _stalled =
-        aqueduct::mio::Stream::connect_with(relay.local_addr().unwrap(), &client).unwrap();
+    let (to, config) = (relay.local_addr().unwrap(), client.clone());
+    thread::spawn(move || Stream::connect_with(to, &config));
     let (mut buffer, mut origin) = ([0; 2_000], None);
     loop {
         let (len, from) = relay.recv_from(&mut buffer).unwrap();
@@ -156,6 +156,7 @@ async fn secure_tokio_streams_echo_data() {
     assert!(received == sent);
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn a_mio_listener_accepts_an_authenticated_connection() {
     let keys = Keys::new();

@@ -575,7 +575,10 @@ fn run(o: &Opts) -> io::Result<i32> {
             break;
         }
         if begin.elapsed() > limit {
-            eprintln!("linkem: stopping both commands at the time limit of {:.1} s", limit.as_secs_f64());
+            eprintln!(
+                "linkem: stopping both commands at the time limit of {:.1} s",
+                limit.as_secs_f64()
+            );
             rc = 124;
             break;
         }

@@ -42,11 +42,15 @@ const NO_SPIN: Pair = ["aqueduct, no spin", "kernel TCP, cubic"];
 const TOKIO: Pair = ["aqueduct, tokio", "tokio TCP"];
 
 #[rustfmt::skip]
-const PLAINTEXT: [(Workload, Pair); 14] = [
+const PLAINTEXT: [(Workload, Pair); 18] = [
     (BULK, BLOCKING),
     (BULK_CPU, BLOCKING),
     (RTT, BLOCKING),
     (Workload("The same without busy polling", "ping-pong", "p50 us", Lower), NO_SPIN),
+    (Workload("Round trip with one CPU busy, µs", "busy-ping-pong", "p50 us", Lower), BLOCKING),
+    (Workload("Its p99", "busy-ping-pong", "p99 us", Lower), BLOCKING),
+    (Workload("The same on tokio, µs", "busy-ping-pong", "p50 us", Lower), TOKIO),
+    (Workload("Its p99", "busy-ping-pong", "p99 us", Lower), TOKIO),
     (ECHO, TOKIO),
     (Workload("The same, 1,000", "echo-1000", "a second", Higher), TOKIO),
     (Workload("The same, 10,000", "echo-10000", "a second", Higher), TOKIO),

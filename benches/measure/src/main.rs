@@ -77,7 +77,10 @@ fn publish(results: &Path) -> Outcome<()> {
             "instructions",
             printed::instructions(&read(run::INSTRUCTIONS)?)?,
         ),
-        ("command", printed::command(&read(run::COMMAND)?)?),
+        (
+            "command",
+            printed::command(&(read(run::COMMAND)? + &read(run::SSH)?))?,
+        ),
         ("etcd", printed::etcd(&read(run::ETCD)?)?),
         ("chain", printed::chain(&read(run::CHAIN)?)?),
         ("failover", printed::failover(&failover)?),

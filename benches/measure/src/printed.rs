@@ -48,6 +48,16 @@ pub(crate) fn instructions(text: &str) -> Outcome<String> {
             [calls("echo")?, calls("secure-echo")?, calls("tcp-echo")?],
         ),
         row(
+            "The same server with 10,000 connections",
+            [&count("many-echoes")?, "", ""],
+        ),
+        row("Its system calls", [calls("many-echoes")?, "", ""]),
+        row(
+            "Both ends of a connect, one byte and a close",
+            [&count("connect")?, "", ""],
+        ),
+        row("Their system calls", [calls("connect")?, "", ""]),
+        row(
             "Both ends of an echo, core only",
             [&count("core-echo")?, &count("secure-core-echo")?, ""],
         ),
@@ -68,6 +78,16 @@ pub(crate) fn command(text: &str) -> Outcome<String> {
         rows.push(row(
             format!("Tunnel at {loss}, Mbit/s"),
             [rate("tunnel")?.to_string(), others],
+        ));
+    }
+    for direction in ["up", "down"] {
+        let rate = |shell| figure(&format!("rsync {direction}, {shell}"));
+        rows.push(row(
+            format!("rsync {direction}load over `aqueduct ssh` at 1% loss, Mbit/s"),
+            [
+                rate("aqueduct")?.to_string(),
+                format!("ssh with CUBIC {}", rate("ssh")?),
+            ],
         ));
     }
     let rsync = format!("rsync over ssh {}", figure("files, over_ssh")?);

@@ -12,6 +12,7 @@ pub(crate) const PEERS: &str = "peers.jsonl";
 pub(crate) const PATHS: &str = "paths.jsonl";
 pub(crate) const INSTRUCTIONS: &str = "instructions.txt";
 pub(crate) const COMMAND: &str = "command.txt";
+pub(crate) const SSH: &str = "ssh.txt";
 pub(crate) const ETCD: &str = "etcd.txt";
 pub(crate) const CHAIN: &str = "chain.txt";
 pub(crate) const KV_KILLS: &str = "kv-kills.txt";
@@ -99,6 +100,7 @@ pub(crate) fn all(programs: &Programs, commit: &str, results: &Path) -> Outcome<
         COMMAND,
         Command::new("benches/cli.sh").args([aqueduct, linkem]),
     )?;
+    save(SSH, Command::new("benches/ssh.sh").args([aqueduct, linkem]))?;
     save(INSTRUCTIONS, &mut programs.command("instructions")?)
 }
 

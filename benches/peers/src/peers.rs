@@ -87,6 +87,7 @@ const SHARED: &[Scenario] = &[
 ];
 
 const THREAD_LOADS: &[Scenario] = &[
+    Scenario::BusyPingPong,
     Scenario::ThreadPerConnection,
     Scenario::Incast,
     Scenario::SmallWrites,
@@ -94,6 +95,7 @@ const THREAD_LOADS: &[Scenario] = &[
     Scenario::Paced10000,
 ];
 const TASK_LOADS: &[Scenario] = &[
+    Scenario::BusyPingPong,
     Scenario::Echo64,
     Scenario::Echo1000,
     Scenario::Echo10000,
@@ -104,7 +106,7 @@ const TASK_LOADS: &[Scenario] = &[
 #[rustfmt::skip]
 pub(crate) const VARIANTS: &[Variant] = &[
     variant("kernel TCP, cubic", ALL, |_| streams(kernel::Kernel::new("cubic"))).under(THREAD_LOADS),
-    variant("tokio TCP", &[Scenario::Veth], |_| streams(on_tokio::Tcp::new()?)).under(TASK_LOADS),
+    variant("tokio TCP", &[Scenario::Veth, Scenario::PingPong], |_| streams(on_tokio::Tcp::new()?)).under(TASK_LOADS),
     variant("kernel TCP, bbr", SINGLE, |_| streams(kernel::Kernel::new("bbr"))),
     variant("bare UDP", SINGLE, |_| boxed(BareUdp::default())),
     variant("bare UDP, CRC", BULK, |_| boxed(BareUdp { crc: true, ..BareUdp::default() })),
@@ -114,7 +116,7 @@ pub(crate) const VARIANTS: &[Variant] = &[
     variant("bare UDP, spinning", SINGLE, |_| boxed(BareUdp { spin: true, ..BareUdp::default() })),
     variant("aqueduct", ALL, |_| streams(aqueduct::copying(Config::new()))).under(THREAD_LOADS),
     variant("aqueduct, stock", &[], |_| streams(aqueduct::on_stock_machine(Config::new()))).under(&[Scenario::Incast]),
-    variant("aqueduct, tokio", &[Scenario::Veth], |_| streams(on_tokio::Aqueduct::new(aqueduct::endpoint())?)).under(TASK_LOADS),
+    variant("aqueduct, tokio", &[Scenario::Veth, Scenario::PingPong], |_| streams(on_tokio::Aqueduct::new(aqueduct::endpoint())?)).under(TASK_LOADS),
     variant("aqueduct, tokio, stock", &[], |_| streams(on_tokio::Aqueduct::new(aqueduct::stock_endpoint())?)).under(&[Scenario::Echo1000]),
     variant("aqueduct, no spin", IN_TURN, |_| streams(aqueduct::copying(Config::new().with_busy_poll(BusyPoll::Off)))),
     variant("aqueduct, Bytes", BULK, |_| streams(aqueduct::sharing(Config::new()))),

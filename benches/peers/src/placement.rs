@@ -5,6 +5,8 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::thread;
 
 /// Which CPUs the two processes run on.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, clap::ValueEnum)]
@@ -33,6 +35,20 @@ impl Placement {
             _ => "0",
         };
         ["taskset", "-c", processor].map(str::to_owned).into()
+    }
+}
+
+/// Threads that keep all CPUs but one busy, until this is dropped.
+pub(crate) struct Load(Arc<()>);
+
+impl Load {
+    pub(crate) fn start() -> io::Result<Load> {
+        let load = Load(Arc::default());
+        for _ in 1..thread::available_parallelism()?.get() {
+            let owner = Arc::downgrade(&load.0);
+            thread::Builder::new().spawn(move || while owner.strong_count() > 0 {})?;
+        }
+        Ok(load)
     }
 }
 

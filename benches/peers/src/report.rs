@@ -47,6 +47,7 @@ pub(crate) const TABLES: &[Table] = &[
     table(Scenario::Bulk, "Bulk, loopback, writes of 64 KiB", &["MB/s", "CPU s/GiB"], 2, false),
     table(Scenario::Veth, "Bulk, veth with MTU 1500, writes of 64 KiB", &["MB/s", "CPU s/GiB"], 2, false),
     table(Scenario::PingPong, "Ping-pong of 64 B, loopback", &["p50 us", "p99 us"], 1, true),
+    table(Scenario::BusyPingPong, "The same with one free CPU", &["p50 us", "p99 us"], 1, true),
     table(Scenario::Connects, "Connect, one byte each way, close; one after the other", &["a second"], 0, false),
     table(Scenario::Connects64, "The same, 64 at once", &["a second"], 0, false),
     table(Scenario::Many, "Connections that send at once (1,000, or `--many`)", &["MB/s", "Jain"], 3, false),

@@ -10,7 +10,7 @@ use aqueduct_benchkit::peer::Running;
 
 use crate::Options;
 use crate::peers::{VARIANTS, Variant};
-use crate::placement::{self, Side, Veth};
+use crate::placement::{self, Load, Side, Veth};
 use crate::results::{Outcome, Results};
 use crate::scenarios::{Figures, Scenario};
 use crate::system;
@@ -97,6 +97,9 @@ impl Bench<'_> {
 
     /// Starts a server and a client, and parses the results that the client prints.
     fn measure(&self, variant: &Variant) -> io::Result<Figures> {
+        let _load = (self.scenario == Scenario::BusyPingPong)
+            .then(Load::start)
+            .transpose()?;
         let mut server = Running(self.command(Side::Server, variant)?.spawn()?);
         let address = server.first_line(TIMEOUT)?;
         let mut command = self.command(Side::Client, variant)?;

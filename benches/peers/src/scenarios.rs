@@ -39,6 +39,8 @@ pub(crate) enum Scenario {
     Veth,
     /// Round trips of 64-byte messages
     PingPong,
+    /// The same while another process keeps all CPUs but one busy
+    BusyPingPong,
     /// Connect, exchange one byte and close, one connection at a time
     Connects,
     /// Connect, exchange one byte and close, 64 connections at a time
@@ -229,7 +231,9 @@ impl<P: Peer> Workloads for Streams<P> {
         let time = amount.time();
         match scenario {
             Scenario::Bulk | Scenario::Veth => tasks.run(bulk::send(peer, server, time)),
-            Scenario::PingPong => tasks.run(ping_pong::play(peer, server, time)),
+            Scenario::PingPong | Scenario::BusyPingPong => {
+                tasks.run(ping_pong::play(peer, server, time))
+            }
             Scenario::Connects => connects::make(&peer, server, 1, time),
             Scenario::Connects64 => connects::make(&peer, server, connects::AT_ONCE, time),
             Scenario::Idle => tasks.run(idle::rest(peer, server, amount.idle)),
