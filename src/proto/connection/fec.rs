@@ -2,6 +2,11 @@
 //!
 //! Repair packets are numbered and congestion-controlled like any others. A packet whose data was
 //! recovered stays unacknowledged, so its loss still reaches the congestion controller (RFC 9265).
+//!
+//! They follow a burst after an eighth of the RTT, at most 10 ms, so that small writes share them.
+//! They stop while a queue stands, above 15% loss, and if they are lost twice as often as packets
+//! on average, which is the sign of a policer. They also stop while more packets are late by a
+//! whole RTT than are lost, because the link's pauses then set the tail latency.
 
 use std::time::Duration;
 

@@ -14,6 +14,10 @@
 //! sent at a time, and only if it is small relative to the queued data and the congestion window,
 //! so short exchanges never probe. Probes carry no data, and their loss is no sign of congestion.
 //!
+//! The search tries the size of Ethernet or loopback, then that of jumbo frames, then the largest
+//! that both sides accept. After a loss it bisects the common sizes, and then the remaining
+//! interval.
+//!
 //! Only an ACK raises the size. The size falls only if the local host refuses a datagram, or if
 //! small packets arrive while large ones do not. Loss alone never lowers it, and neither does ICMP.
 //!

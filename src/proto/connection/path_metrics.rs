@@ -3,6 +3,9 @@
 //!
 //! The metrics only decide whether the first packets are protected by redundancy. They never reach
 //! the congestion controller.
+//!
+//! Both sides start with the cached loss rate, weighted as at most 64 packets. They ignore it if the
+//! handshake's RTT differs by more than a factor of two, or if the local address has changed.
 
 use std::net::IpAddr;
 use std::time::Duration;

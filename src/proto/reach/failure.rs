@@ -8,6 +8,11 @@
 //! | Only resets of links | A firewall | 30 s, or a chosen unreachable timeout |
 //! | Silence | Anything | The user, idle or keep-alive timeout |
 //!
+//! If both sides allow TCP, ICMP errors count at a client only once a link has failed too. A server
+//! waits longer for them and for resets, because an idle client notices a block late. After the end
+//! of a link, UNKNOWN on a new one or a FIN needs at least 2 s, except at a plaintext client that
+//! never uses UDP. Where the unreachable timeout defaults to zero, resets need no time either.
+//!
 //! Any valid packet from the peer clears all evidence. Invariant: what happens on a candidate counts
 //! only once the carrier in use has ended.
 

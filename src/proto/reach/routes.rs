@@ -4,6 +4,17 @@
 //! client keeps probing there, and puts *candidates* on trial: a new port, each other address of
 //! the peer, and the other transport.
 //!
+//! The `schedule` module has the usual times. These events change them:
+//!
+//! | Event | Trial |
+//! |---|---|
+//! | The host's route changes | A round at once |
+//! | An ICMP error, a stall, or the end of a link | A link at once |
+//! | An outage within 30 s of a move to a new port | A link after half a step |
+//! | The first SYN is unanswered | A link after 250 ms |
+//! | A SYN gets an ICMP error | A link at once, for at most 2 s |
+//! | An open link is silent | A second link after 8 s |
+//!
 //! Invariant: a candidate carries only probes, and the carrier in use stays open and is read, until
 //! the peer has answered on the candidate.
 

@@ -1,5 +1,13 @@
 //! The packet and time thresholds for loss, and the detection of persistent congestion (RFC 8985
 //! s6.2, RFC 9002 s6.1, s7.6). These rules depend only on packet numbers and times.
+//!
+//! A packet is lost when a later one is acknowledged, and either
+//!
+//! * that packet is at least three numbers ahead, on a path that has not reordered packets; or
+//! * the packet is older than max(`srtt`, latest RTT) plus the reordering window.
+//!
+//! The window is a quarter of `min_rtt`, and at least 1 ms. It grows by a quarter with each round
+//! of spurious losses, up to `min_rtt`, and is reset after 16 recoveries without one.
 
 use std::time::Duration;
 

@@ -8,6 +8,11 @@
 //! for an application that does not read. The right edge never moves back (RFC 9293 s3.8.6): see
 //! [`RecvCredit`]. A gap that lasts for several round trips needs more room: see `gap_window.rs`.
 //!
+//! **Local paths.** The window grows to 1 MiB while large packets arrive. With less, each side
+//! keeps putting the other to sleep. Small writes get no large window, because each would become its
+//! own packet. For the same reason, only full batches are sent above 256 KiB in flight. The
+//! handshake's RTT does not size the window, because it says nothing about busy endpoints.
+//!
 //! **RTT at a receiver.** A side that only receives gets no ACKs, and so no RTT samples after the
 //! handshake. While much data arrives, it occasionally sends a PROBE to get one.
 //!
