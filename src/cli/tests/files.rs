@@ -218,6 +218,7 @@ fn sender_acknowledges_a_late_fin() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs a network namespace")]
 fn receiver_exits_without_the_last_ack() {
     if !enter() {
         return;

@@ -5,6 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use aqueduct_testkit::relay::{Impairments, Relay};
+use tokio::io::Interest;
 
 use crate::process::{CLIENT, PROGRAM, Process, SERVER, Sandbox, TIMEOUT, content};
 
@@ -109,8 +110,21 @@ fn wait_for_error(stream: &TcpStream) {
     stream.set_nonblocking(true).unwrap();
     runtime.block_on(async {
         let stream = tokio::net::TcpStream::from_std(stream.try_clone().unwrap()).unwrap();
-        let failed = tokio::time::timeout(TIMEOUT, stream.ready(tokio::io::Interest::ERROR));
-        assert!(failed.await.unwrap().unwrap().is_error());
+        let failed = async {
+            if cfg!(windows) {
+                while !stream
+                    .ready(Interest::WRITABLE)
+                    .await
+                    .unwrap()
+                    .is_write_closed()
+                {
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                }
+            } else {
+                assert!(stream.ready(Interest::ERROR).await.unwrap().is_error());
+            }
+        };
+        tokio::time::timeout(TIMEOUT, failed).await.unwrap();
     });
 }
 
@@ -370,4 +384,28 @@ fn blocked_stderr_stalls_no_connection() {
     pass(&near, &far, 10);
     let lines = stderr.lines().take(1_500).map(Result::unwrap);
     assert_eq!(lines.filter(|it| it.contains("refused")).count(), 1_500);
+}
+
+// Some tests above rely on these two properties of TCP. An emulator may lack them.
+
+#[test]
+#[ignore = "a control for emulators"]
+fn control_tcp_reports_a_reset_right_after_the_handshake() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    thread::spawn(move || listener.incoming().flatten().for_each(reset));
+    for stream in (0..1_500).flat_map(|_| TcpStream::connect(address)) {
+        until_reset(&stream);
+    }
+}
+
+#[test]
+#[ignore = "a control for emulators"]
+fn control_tcp_reports_a_reset_behind_unread_data() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let [near, far] = open_through(listener.local_addr().unwrap(), &listener);
+    fill(&near);
+    reset(near);
+    wait_for_error(&far);
+    until_reset(&far);
 }

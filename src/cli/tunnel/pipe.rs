@@ -154,7 +154,7 @@ impl State {
         if self.one_has_ended.swap(true, Relaxed) {
             return written;
         }
-        from.ready(Interest::ERROR).await?;
+        from.failed().await?;
         Err(ErrorKind::ConnectionReset.into())
     }
 }
@@ -175,7 +175,7 @@ async fn write_all(
             Ok(len) => data = &data[len..],
             Err(error) if error.kind() == ErrorKind::WouldBlock => tokio::select! {
                 ready = to.ready(Interest::WRITABLE) => ready.map(drop)?,
-                () = async { _ = from.ready(Interest::ERROR).await; sleep(STALL).await } => {
+                () = async { _ = from.failed().await; sleep(STALL).await } => {
                     return Err(ErrorKind::ConnectionReset.into());
                 }
             },
@@ -191,6 +191,11 @@ trait Socket: Sync {
     fn try_read(&self, buffer: &mut Vec<u8>) -> io::Result<usize>;
     fn try_write(&self, data: &[u8]) -> io::Result<usize>;
     fn shutdown_write(&self) -> io::Result<()>;
+
+    /// Waits for an error, such as a reset, without reading.
+    fn failed(&self) -> impl Future<Output = io::Result<()>> + Send {
+        async { self.ready(Interest::ERROR).await.map(drop) }
+    }
 }
 
 impl Socket for TcpStream {
@@ -208,6 +213,16 @@ impl Socket for TcpStream {
 
     fn shutdown_write(&self) -> io::Result<()> {
         SockRef::from(self).shutdown(Shutdown::Write)
+    }
+
+    /// On Windows, mio reports a reset only as a closed write side. tokio cannot wait for that
+    /// while the socket is writable.
+    #[cfg(windows)]
+    async fn failed(&self) -> io::Result<()> {
+        while !self.ready(Interest::WRITABLE).await?.is_write_closed() {
+            sleep(STALL).await;
+        }
+        Ok(())
     }
 }
 
