@@ -5,7 +5,7 @@
 //! ever changed:
 //!
 //! * `NAME` is replaced if the receiver runs with `--force`.
-//! * `NAME.part` is the name that release 0.1.0 used for a partial file. It is renamed to the
+//! * `NAME.part` is the name that the first release used for a partial file. It is renamed to the
 //!   reserved name if the sender asks to resume, and confirms by SHA-256 that the content is a
 //!   non-empty prefix of the offered file.
 

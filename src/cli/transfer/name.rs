@@ -52,7 +52,7 @@ impl FileName {
         format!("{stem}.{}{PARTIAL_SUFFIX}", &hash[..HASH_DIGITS])
     }
 
-    /// Returns `NAME.part`, the partial file of release 0.1.0. Other programs use that name too.
+    /// Returns `NAME.part`, the partial file of the first release. Other programs use that name too.
     pub(crate) fn legacy_partial(&self) -> OsString {
         let mut name = self.name.clone();
         name.push(".part");

@@ -115,7 +115,7 @@ impl<'s, 'q> Outgoing<'s, 'q> {
                     .put_back(self.unconfirmed.into_values().map(|it| it.source));
                 Err(Stop::Reconnect)
             }
-            // A receiver of release 0.1.0 reports such a name as a protocol violation.
+            // A receiver of the first release reports such a name as a protocol violation.
             (Problem::Protocol, Some(source))
                 if !self.is_version_2 && !protocol::is_legacy_name(&source.name) =>
             {

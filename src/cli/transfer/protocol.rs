@@ -21,11 +21,11 @@
 //! | 8 | `Directory` | sender | the directory to create for the next files: names joined by `/` |
 //!
 //! The flag bits are 1 to resume, 2 for an executable file, 4 for a private file, 8 if an identical
-//! existing file counts as received, and 16 if the sender supports version 2. Release 0.1.0 treats
-//! any nonzero flags as a request to resume, and does not support `Directory`.
+//! existing file counts as received, and 16 if the sender supports version 2. The first release
+//! treats any nonzero flags as a request to resume, and does not support `Directory`.
 //!
 //! A name has 1 to [`NAME_MAX`] bytes and is UTF-8, unless a Unix sender's file name is not.
-//! Release 0.1.0 reports a protocol violation for some names: see [`is_legacy_name`].
+//! The first release reports a protocol violation for some names: see [`is_legacy_name`].
 //!
 //! Numbers are in network byte order. The exchange for each file is:
 //!
@@ -87,7 +87,7 @@ pub(crate) const PREFACE: [u8; 8] = *b"aqfile\x00\x01";
 pub(crate) const DATA_MAX: usize = 256 << 10;
 /// The longest file name in bytes, as on common file systems.
 pub(crate) const NAME_MAX: usize = 255;
-/// The longest file name in bytes that release 0.1.0 can decode.
+/// The longest file name in bytes that the first release can decode.
 const LEGACY_NAME_MAX: usize = 250;
 /// The longest message in a `Failed` frame, in bytes.
 pub(crate) const TEXT_MAX: usize = 512;
@@ -582,7 +582,7 @@ impl Frame {
     }
 }
 
-/// Returns whether a receiver of release 0.1.0 can decode an offer of `name`.
+/// Returns whether a receiver of the first release can decode an offer of `name`.
 pub(crate) fn is_legacy_name(name: &[u8]) -> bool {
     name.len() <= LEGACY_NAME_MAX && std::str::from_utf8(name).is_ok()
 }
