@@ -27,6 +27,7 @@ Exit codes:
   10   the receiver refused a file
   11   the peer uses another protocol
   130  interrupted
+
 `aqueduct ssh` has the exit code of ssh.";
 
 /// The exit codes that do not come from a [`Failure`].

@@ -41,7 +41,11 @@ programs() {
     $ssh host cat <file | cmp - file
     $ssh -f -o ExitOnForwardFailure=yes -L 2222:127.0.0.1:22 host sleep 5
     ssh -F ssh_config -p 2222 inner true
-    ! $ssh -o HostKeyAlias=unknown host true || fail "an unknown host key was accepted"
+    ! aqueduct ssh -F ssh_config -o HostKeyAlias=unknown host true 2>message ||
+        fail "an unknown host key was accepted"
+    [ "$(grep -c 'verification failed' message)" = 1 ] || fail "$(<message)"
+    $ssh -o{LogLevel=info,StrictHostKeyChecking=accept-new,UserKnownHostsFile=new} host true 2>message
+    grep -q 'Permanently added' message
     ! $ssh -- '-oProxyCommand=touch wrong' || fail "an option was taken for a host"
     [ ! -e wrong ]
     rsync -e "$ssh" file "host:$PWD/pushed" && rsync -e "$ssh" "host:$PWD/pushed" pulled
@@ -67,7 +71,8 @@ fallbacks() {
     falls_back 'jump host' -J host inner
     falls_back 'jump host' -o 'ProxyCommand ssh -F ssh_config -W %h:%p host' inner
     nft 'add table ip t; add chain ip t in { type filter hook input priority 0; }; add rule ip t in udp sport 4000 drop'
-    falls_back firewall --ports 4000 host
+    falls_back firewall --ports 4000 -o ConnectTimeout=2 host
+    falls_back BindAddress -b 0.0.0.0 host
     ! $ssh -J host inner true || fail "--no-fallback has no effect"
     servers_end 60
 }

@@ -29,17 +29,23 @@ use crate::error::{Code, Error, log};
 /// The variables that pass this program's path and its arguments to the proxy. No shell parses them.
 const PROGRAM: &str = "AQUEDUCT_SSH_PROGRAM";
 const INHERITED: &str = "AQUEDUCT_SSH_ARGUMENTS";
+/// The settings of ssh that choose a route which the tunnel would not take.
+const UNSUPPORTED: [&str; 3] = ["BindAddress", "BindInterface", "ProxyUseFdpass"];
 
 #[derive(clap::Args)]
 #[command(override_usage = "aqueduct ssh [OPTIONS] [SSH OPTIONS] [USER@]HOST [COMMAND]...")]
-#[command(after_help = "Examples:
+#[command(
+    after_help = "The host must allow the UDP ports. ssh logs in twice, so it asks for a password twice.
+
+Examples:
   aqueduct ssh user@example.org
   aqueduct ssh --ports 4000-4010 -p 2222 example.org uptime
   rsync -a -e 'aqueduct ssh' photos example.org:
   GIT_SSH_COMMAND='aqueduct ssh' git clone example.org:project
 
 For scp, sftp and editors, add this line to a host in ~/.ssh/config:
-  ProxyCommand aqueduct ssh --stdio -p %p %r@%n")]
+  ProxyCommand aqueduct ssh --stdio -p %p %r@%n"
+)]
 pub(crate) struct Options {
     #[command(flatten)]
     flags: Flags,
@@ -52,7 +58,7 @@ pub(crate) struct Options {
     /// Be the server for the client with this public key
     #[arg(long, hide = true)]
     serve: Option<String>,
-    /// The arguments of ssh, after all of the options below
+    /// ssh's options, the host and the command. They follow this command's own options
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     #[arg(value_name = "ARGUMENT", required_unless_present_any = ["inherit", "serve"])]
     words: Vec<OsString>,
@@ -97,8 +103,15 @@ fn ssh(Options { flags, words, .. }: &Options) -> Result<Command, Error> {
         return Ok(ssh);
     };
     let settings = Settings::query(&arguments)?;
-    if settings.get("proxyusefdpass") == Some("yes") {
-        log(flags.fall_back("aqueduct cannot replace a proxy with ProxyUseFdpass")?);
+    let is_set = |name: &&str| {
+        settings
+            .get(&name.to_lowercase())
+            .is_some_and(|it| it != "no")
+    };
+    if let Some(name) = UNSUPPORTED.into_iter().find(is_set) {
+        log(flags.fall_back(format!(
+            "the tunnel cannot follow {name}; remove that setting"
+        ))?);
         ssh.args(words);
         return Ok(ssh);
     }
@@ -111,6 +124,8 @@ fn ssh(Options { flags, words, .. }: &Options) -> Result<Command, Error> {
     let inherited = serde_json::to_string(&(flags, settings)).map_err(Error::other)?;
     ssh.env(PROGRAM, program).env(INHERITED, inherited);
     ssh.args(["-o", &format!("ProxyCommand=\"{path}\" ssh --inherit")]);
+    // The timeout applies to the first login. Here it would include that login and its prompts.
+    ssh.arg("-oConnectTimeout=0");
     // ssh rejects a jump host beside a ProxyCommand. The proxy uses it instead.
     ssh.args(arguments.options(|letter| letter != b'J'));
     ssh.arg("--")

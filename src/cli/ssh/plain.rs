@@ -3,8 +3,10 @@
 use std::io;
 use std::net::{Shutdown, TcpStream};
 use std::process::Command;
+use std::time::Duration;
 
 use socket2::SockRef;
+use tokio::time::timeout;
 
 use super::settings::Settings;
 use crate::dial::race;
@@ -39,7 +41,15 @@ pub(super) async fn connect(settings: &Settings) -> Result<TcpStream, Error> {
             .await?
             .into_std()
     };
-    let connected = connect.await;
+    let seconds = settings
+        .get("connecttimeout")
+        .and_then(|it| it.parse().ok());
+    let limit = seconds
+        .filter(|it| *it > 0)
+        .map_or(Duration::MAX, Duration::from_secs);
+    let connected = timeout(limit, connect)
+        .await
+        .unwrap_or_else(|late| Err(late.into()));
     connected.map_err(|error| Error::connect(&format!("{host}:{port}"), &error))
 }
 

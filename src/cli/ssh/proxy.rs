@@ -11,7 +11,7 @@ use tokio::process::Child;
 use tokio::time::timeout;
 
 use super::flags::Flags;
-use super::launch::launch;
+use super::launch::{Failure, launch};
 use super::plain;
 use super::settings::Settings;
 use crate::error::{Code, Error, log};
@@ -40,7 +40,8 @@ pub(super) async fn run(flags: &Flags, settings: &Settings) -> Result<(), Error>
 async fn session(flags: &Flags, settings: &Settings) -> Result<(), Error> {
     let carried = match open(flags, settings).await {
         Ok((stream, _login)) => stdio::carry(&stream).await,
-        Err(why) => {
+        Err(Failure::Login) => return Err(Error::new(Code::Ssh, "")),
+        Err(Failure::Tunnel(why)) => {
             log(flags.fall_back(why)?);
             plain::carry(plain::connect(settings).await?).await
         }
@@ -54,8 +55,8 @@ async fn session(flags: &Flags, settings: &Settings) -> Result<(), Error> {
     })
 }
 
-/// Starts the server, and connects to it. An error names the cause and the remedy.
-async fn open(flags: &Flags, settings: &Settings) -> io::Result<(Stream, Child)> {
+/// Starts the server, and connects to it.
+async fn open(flags: &Flags, settings: &Settings) -> Result<(Stream, Child), Failure> {
     let key = PrivateKey::generate().map_err(io::Error::other)?;
     let (offer, login) = launch(flags, settings, &key.public_key()).await?;
     let peer = parse_public_keys(&offer.key, "the server's key").map_err(io::Error::other)?;
@@ -68,7 +69,7 @@ async fn open(flags: &Flags, settings: &Settings) -> io::Result<(Stream, Child)>
         OPEN_TIMEOUT
     };
     let (host, port) = (settings.host(), offer.port);
-    Err(io::Error::other(match timeout(limit, connect).await {
+    let why = match timeout(limit, connect).await {
         Ok(Ok(stream)) => return Ok((stream, login)),
         Ok(Err(error)) if error.kind() == ErrorKind::ConnectionReset => {
             format!("{host} cannot connect to its own sshd; allow connections from that host")
@@ -81,5 +82,6 @@ async fn open(flags: &Flags, settings: &Settings) -> io::Result<(Stream, Child)>
         _ => format!(
             "cannot reach UDP port {port} of {host}; open it in the firewall, or set --ports"
         ),
-    }))
+    };
+    Err(io::Error::other(why).into())
 }

@@ -15,11 +15,10 @@ use crate::threads;
 /// The options that decide where and how ssh logs in. The others concern the user's session.
 const FOR_LOGIN: &[u8] = b"46BbcFIiJKklmoPp";
 /// The settings that a login for one command must override, if this version of ssh has them.
-const OVERRIDES: [(&str, &str); 8] = [
+const OVERRIDES: [(&str, &str); 7] = [
     ("clearallforwardings", "yes"),
     ("controlpath", "none"),
     ("forkafterauthentication", "no"),
-    ("permitlocalcommand", "no"),
     ("remotecommand", "none"),
     ("serveraliveinterval", "0"),
     ("sessiontype", "default"),
@@ -90,11 +89,13 @@ impl Settings {
         self.get("proxyjump").or(self.get("proxycommand")).is_some()
     }
 
-    /// Returns an ssh that logs in, and lacks only the remote command.
+    /// Returns an ssh that logs in, and lacks only the remote command. It has output only if the
+    /// login succeeds.
     pub(super) fn login(&self) -> Command {
         let mut ssh = Command::new("ssh");
         let known = OVERRIDES.iter().filter(|it| self.values.contains_key(it.0));
         ssh.args(known.map(|(key, value)| format!("-o{key}={value}")));
+        ssh.args(["-oPermitLocalCommand=yes", "-oLocalCommand=echo"]);
         ssh.arg("-Tax").args(&self.login);
         ssh
     }
