@@ -503,6 +503,7 @@ impl Bbr {
         }
         let class = self.classify_losses();
         let max_bw = self.max_bw.max_bw();
+        let is_first = self.short_term.bw_shortterm == arithmetic::UNBOUNDED;
         match class {
             _ if !is_loss => {}
             LossClass::Noise => {}
@@ -511,6 +512,11 @@ impl Bbr {
                 self.short_term.adapt_once(max_bw, self.cwnd, bdp);
             }
             LossClass::Congestion => self.short_term.adapt(max_bw, self.cwnd),
+        }
+        // A stall of a host or a link causes one round trip with both loss and a low rate. That rate
+        // would last until the next probe, so the first round trip lowers only the bytes in flight.
+        if is_first && !self.by_the_draft {
+            self.short_term.bw_shortterm = self.short_term.bw_shortterm.max(max_bw);
         }
     }
 

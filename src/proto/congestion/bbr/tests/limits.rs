@@ -277,3 +277,26 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn one_burst_of_loss_does_not_lower_the_rate_until_the_next_probe() {
+    let share_after_burst = |by_the_draft| {
+        let mut flow = flow_in(State::ProbeBwCruise, default_path());
+        flow.bbr.by_the_draft = by_the_draft;
+        flow.run(200 * MS);
+        let usual = std::mem::replace(&mut flow.path.rate, default_path().rate / 2);
+        flow.run(60 * MS);
+        flow.path.loss_ppm = 500_000;
+        flow.run(10 * MS);
+        flow.path.loss_ppm = 0;
+        flow.run_while(flow.now + secs(1), |it| {
+            it.bbr.short_term.inflight_shortterm == UNBOUNDED
+        });
+        flow.path.rate = usual;
+        flow.run(200 * MS);
+        let delivered = flow.run(500 * MS);
+        share(&flow, delivered, 500 * MS)
+    };
+    let (ours, draft) = (share_after_burst(false), share_after_burst(true));
+    assert!(ours >= 95 && draft <= 80, "{ours} {draft}");
+}
