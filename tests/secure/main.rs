@@ -1,6 +1,8 @@
 //! Secure mode: against an attacker on the path in the simulator, and through each socket API.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+#[cfg(target_os = "linux")]
+mod batches;
 mod bursts;
 mod fast_handshake;
 mod handshake;

@@ -81,7 +81,7 @@ pub(crate) struct ConnectionState {
     /// The latest time that was passed to the connection.
     latest: Time,
     /// The deadline that is registered in the shard's timers.
-    deadline: Option<Time>,
+    pub(super) deadline: Option<Time>,
     /// Bytes that the last flush sent beyond its send quantum (the limit for one flush). The next
     /// flush sends that much less (deficit round robin).
     deficit: usize,

@@ -30,7 +30,7 @@ use super::context::WAKER;
 use super::context::mailbox::Command;
 use super::context::route_watch::ROUTE_WATCH;
 use super::driver_lock::WaitTarget;
-use super::shard::loop_state::LoopState;
+use super::shard::loop_state::{LoopState, Overdue};
 use super::shard::{Shard, ShardState};
 use super::sys::clock;
 use super::sys::socket::{Remaining, is_icmp_error};
@@ -115,7 +115,7 @@ impl<'a> EventLoop<'a> {
         {
             self.state.skipped_polls += 1;
             let now = clock::now();
-            if self.receive(now, DATAGRAMS_PER_ITERATION, WaitTarget::Nothing) > 0 {
+            if self.receive(now, WaitTarget::Nothing) > 0 {
                 return Ok(self.finish(now));
             }
         }
@@ -139,7 +139,7 @@ impl<'a> EventLoop<'a> {
         };
         self.mark_ready(&hot);
         let now = clock::now();
-        let received = self.receive(now, DATAGRAMS_PER_ITERATION, WaitTarget::Data);
+        let received = self.receive(now, WaitTarget::Data);
         if received == 0 {
             return (Flow::Continue, HotPoll::Nothing);
         }
@@ -167,18 +167,19 @@ impl<'a> EventLoop<'a> {
     pub(crate) fn finish_pending(&mut self) -> bool {
         if self.state.has_consumed_event {
             let now = clock::now();
-            if self.receive(now, DATAGRAMS_PER_ITERATION, WaitTarget::Nothing) > 0 {
+            if self.receive(now, WaitTarget::Nothing) > 0 {
                 self.wake_acceptors();
                 self.flush_remaining();
             }
         }
-        !self.state.has_consumed_event && self.state.with_errors.is_empty() && self.arm_timer()
+        let is_done = self.state.with_errors.is_empty() && self.state.overdue.is_empty();
+        !self.state.has_consumed_event && is_done && self.arm_timer()
     }
 
     /// Runs the steps of an iteration that follow the wait.
     fn serve(&mut self, now: Time, target: WaitTarget) -> Flow {
         self.dispatch_events();
-        self.receive(now, DATAGRAMS_PER_ITERATION, target);
+        self.receive(now, target);
         self.finish(now)
     }
 
@@ -255,10 +256,10 @@ impl<'a> EventLoop<'a> {
 
     // --- step 2: receive ---
 
-    /// Receives from the ready sockets round-robin, until all are empty, the datagram limit `most`
+    /// Receives from the ready sockets round-robin, until all are empty, an iteration's limit
     /// is reached, or what the driver waits for (`target`) may have arrived. Returns the number of
     /// datagrams.
-    fn receive(&mut self, now: Time, most: usize, target: WaitTarget) -> usize {
+    fn receive(&mut self, now: Time, target: WaitTarget) -> usize {
         if !self.state.with_errors.is_empty() {
             for udp in std::mem::take(&mut self.state.with_errors) {
                 if self.receive_errors(&udp, now) {
@@ -267,11 +268,11 @@ impl<'a> EventLoop<'a> {
             }
         }
         let (mut datagrams, touched) = (0, self.state.touched.len());
-        while datagrams < most {
+        while datagrams < DATAGRAMS_PER_ITERATION {
             let Some(udp) = self.state.ready.pop_front() else {
                 break;
             };
-            let left = most - datagrams;
+            let left = DATAGRAMS_PER_ITERATION - datagrams;
             match udp.receive(&mut self.state.receiver, left, &mut self.state.received) {
                 Ok(remaining) => {
                     // Read the clock again. If the thread was preempted, the batch may have arrived
@@ -279,6 +280,7 @@ impl<'a> EventLoop<'a> {
                     let now = clock::now().max(now);
                     let count = self.deliver(&udp, now);
                     datagrams += count;
+                    udp.add_received(count);
                     if self
                         .state
                         .hot
@@ -291,19 +293,20 @@ impl<'a> EventLoop<'a> {
                         Remaining::Nothing => udp.is_ready.store(false, Ordering::Relaxed),
                         Remaining::Unknown => self.state.ready.push_back(udp),
                     }
-                    let is_enough = most == DATAGRAMS_PER_ITERATION
-                        && self.state.touched.len() >= touched + CONNECTIONS_PER_ITERATION;
+                    let is_enough = self.state.touched.len() >= touched + CONNECTIONS_PER_ITERATION;
                     if is_enough || (count < SHORT_BATCH && self.may_have_received(target)) {
                         break;
                     }
                 }
                 Err(error) if is_transient(&error) => {
                     datagrams += 1;
+                    udp.add_received(1);
                     self.receive_errors(&udp, now);
                     self.state.ready.push_back(udp);
                 }
                 Err(_) if self.receive_on_spare(&udp, now) => {
                     datagrams += 1;
+                    udp.add_received(1);
                     self.state.ready.push_back(udp);
                 }
                 Err(error) => {
@@ -353,17 +356,17 @@ impl<'a> EventLoop<'a> {
                 continue;
             }
             receiver.select(index);
-            let (meta, stride) = (&batch.meta, batch.stride.max(1));
+            let stride = batch.stride.max(1);
             let (bytes, is_single) = (receiver.bytes(batch.len), batch.len <= stride);
             let has_sealed = is_sealed(bytes) || !is_single && bytes.chunks(stride).any(is_sealed);
             *admitted += if has_sealed {
-                let (bytes, group) = (receiver.bytes_mut(batch.len), shard.group());
                 SealedBatch {
                     udp,
-                    meta,
-                    bytes,
+                    meta: &batch.meta,
+                    buffer: receiver,
+                    len: batch.len,
                     stride,
-                    group,
+                    group: shard.group(),
                 }
                 .deliver((shard, &mut state), now, touched)
             } else {
@@ -401,6 +404,9 @@ impl<'a> EventLoop<'a> {
 
     /// Fires the expired deadlines of connections, then runs the shard's housekeeping if it is due.
     fn fire(&mut self, now: Time) -> Flow {
+        if !self.state.overdue.is_empty() {
+            self.fire_overdue(now);
+        }
         if !self.shard.context.timers().is_any_due(now) {
             return Flow::Continue;
         }
@@ -411,12 +417,11 @@ impl<'a> EventLoop<'a> {
             };
             let conn = self.shard.lock().conn(handle).cloned();
             match conn {
-                Some(conn) if conn.is_overdue(now) => self.state.overdue.push(conn),
+                Some(conn) if conn.is_overdue(now) => self.postpone(conn, now),
                 Some(conn) => self.fire_one(conn, now),
                 None => {}
             }
         }
-        self.fire_overdue(now, DATAGRAMS_BEFORE_TIMEOUT);
         if !self.shard.context.timers().is_housekeeping_due(now) {
             return Flow::Continue;
         }
@@ -432,28 +437,45 @@ impl<'a> EventLoop<'a> {
         }
     }
 
-    /// Fires the expired timers that a packet from the peer could cancel. It first reads their
-    /// connections' sockets, until those are empty or the datagram limit `most` is reached. The
-    /// reason is that the missing ACK may have arrived after the poll, or may be queued behind more
-    /// datagrams than one iteration reads.
-    fn fire_overdue(&mut self, now: Time, most: usize) {
-        if self.state.overdue.is_empty() {
-            return;
-        }
-        let now = clock::now().max(now);
-        // The list is put back below, to keep its allocation.
-        let mut overdue = std::mem::take(&mut self.state.overdue);
-        for conn in &overdue {
-            self.mark_ready(conn.udp());
+    /// Holds back an expired timer until the connection's socket has been read, because the missing
+    /// ACK may be queued there. Later iterations read it at their usual pace. Reading it all now
+    /// would wake more applications than can respond before their ACKs are due.
+    fn postpone(&mut self, conn: Arc<SharedConnection>, since: Time) {
+        self.mark_ready(conn.udp());
+        let received = conn.udp().received();
+        self.state.overdue.push_back(Overdue {
+            conn,
+            since,
+            received,
+        });
+    }
+
+    /// Fires the postponed timers whose sockets have been read. A loop that is behind with reading
+    /// fires only one, because probes would add to its load.
+    fn fire_overdue(&mut self, now: Time) {
+        let is_read = |it: &Overdue| {
+            let udp = it.conn.udp();
+            !udp.is_ready.load(Ordering::Relaxed)
+                || udp.received().wrapping_sub(it.received) >= DATAGRAMS_BEFORE_TIMEOUT
+        };
+        let mut left = if self.state.has_unread() {
+            1
+        } else {
+            DEADLINES_PER_ITERATION
+        };
+        while left > 0 && self.state.overdue.front().is_some_and(is_read) {
+            let Some(Overdue { conn, since, .. }) = self.state.overdue.pop_front() else {
+                break;
+            };
             if conn.has_tcp {
-                self.read_links_of(conn);
+                self.read_links_of(&conn);
+            }
+            // If a packet has moved the deadline, the shard's timers have the new one.
+            if conn.lock().deadline.is_some_and(|at| at <= since) {
+                self.fire_one(conn, clock::now().max(now));
+                left -= 1;
             }
         }
-        self.receive(now, most, WaitTarget::Nothing);
-        for conn in overdue.drain(..) {
-            self.fire_one(conn, now);
-        }
-        self.state.overdue = overdue;
     }
 
     fn fire_one(&mut self, conn: Arc<SharedConnection>, now: Time) {

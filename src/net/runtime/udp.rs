@@ -19,6 +19,7 @@ pub(super) mod spare;
 use std::collections::VecDeque;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
@@ -72,6 +73,7 @@ pub(crate) struct UdpIo<W> {
     drops: Drops,
     /// Whether the socket is on the event loop's ready list. Only the loop uses this.
     pub(crate) is_ready: AtomicBool,
+    received: AtomicUsize,
     /// Injected failures, which the next sends return without sending.
     #[cfg(test)]
     faults: Mutex<VecDeque<SendFailure>>,
@@ -178,6 +180,7 @@ impl<W> UdpIo<W> {
             without_offload: Mutex::default(),
             drops: Drops::default(),
             is_ready: AtomicBool::new(false),
+            received: AtomicUsize::new(0),
             #[cfg(test)]
             faults: Mutex::default(),
         })
@@ -261,6 +264,17 @@ impl<W> UdpIo<W> {
             .from_ip
             .filter(|_| self.local.ip().to_canonical().is_unspecified());
         Transmit { from_ip, ..*to }
+    }
+
+    /// Returns the number of datagrams that the event loop has read. It wraps around.
+    pub(super) fn received(&self) -> usize {
+        self.received.load(Ordering::Relaxed)
+    }
+
+    /// Only the holder of the driver lock may call this.
+    pub(super) fn add_received(&self, count: usize) {
+        self.received
+            .store(self.received().wrapping_add(count), Ordering::Relaxed);
     }
 
     /// Whether the send buffer is full. Callers must not build packets while it is full.

@@ -65,9 +65,9 @@ impl<'s> Waiting<'s> {
         let Some(loop_state) = self.ticket.held() else {
             return self.shard.driver_lock.obtain(&mut self.ticket);
         };
-        let driving = self.driving.get_or_insert_with(|| {
-            Driving::begin(self.target, loop_state.spin.budget(self.busy_poll))
-        });
+        let driving = self
+            .driving
+            .get_or_insert_with(|| Driving::begin(self.target, loop_state, self.busy_poll));
         driving.options.limit = until;
         let mut event_loop = EventLoop::new(self.shard, loop_state);
         match catch_unwind(AssertUnwindSafe(|| {
@@ -96,9 +96,11 @@ impl<'s> Waiting<'s> {
         };
         let mut is_hot = false;
         if let Some(driving) = &self.driving {
-            let (waited, slept) = (clock::now() - driving.began, driving.options.slept);
+            let now = clock::now();
+            let period = now - std::mem::replace(&mut loop_state.wait_ended_at, now);
+            let (waited, slept) = (now - driving.began, driving.options.slept);
             loop_state.spin.on_wait(driving.budget, waited, slept);
-            let is_brief = !slept || (self.is_streaming && waited < TICK);
+            let is_brief = period < TICK / 2 || (self.is_streaming && waited < TICK);
             loop_state.brief_waits = match is_brief {
                 true => loop_state.brief_waits.saturating_add(1),
                 false => 0,
@@ -143,8 +145,9 @@ struct Driving {
 }
 
 impl Driving {
-    fn begin(target: WaitTarget, budget: Duration) -> Self {
+    fn begin(target: WaitTarget, state: &LoopState, mode: BusyPoll) -> Self {
         let began = clock::now();
+        let budget = state.spin.budget(state.contention.restrict(mode, began));
         let options = WaitOptions {
             target,
             spin_until: began + budget,

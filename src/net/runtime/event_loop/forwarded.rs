@@ -18,12 +18,12 @@ impl EventLoop<'_> {
             ForwardedPacket::Datagram { meta, bytes } => {
                 let mut state = shard.lock();
                 let now = state.now(now);
-                let (bytes, stride) = (&mut bytes.to_vec(), bytes.len());
                 let batch = SealedBatch {
                     udp,
                     meta,
-                    bytes,
-                    stride,
+                    buffer: &mut bytes.to_vec(),
+                    len: bytes.len(),
+                    stride: bytes.len(),
                     group: None,
                 };
                 self.state.admitted +=

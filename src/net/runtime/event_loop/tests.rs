@@ -67,6 +67,14 @@ impl Host {
         EventLoop::new(&self.shard, &mut self.loop_state)
     }
 
+    /// Runs iterations at the time `now` without polling, until no timeout is postponed.
+    fn settle(&mut self, now: Time) {
+        self.event_loop().serve(now, WaitTarget::Nothing);
+        while !self.loop_state.overdue.is_empty() {
+            self.event_loop().serve(now, WaitTarget::Nothing);
+        }
+    }
+
     /// Runs one iteration without blocking.
     fn iterate(&mut self) {
         self.event_loop().iterate(&mut nonblocking()).unwrap();
@@ -193,9 +201,7 @@ fn probe_timeout_fires_when_no_ack_is_queued() {
     let sent = state.connection().info(clock::now()).packets_sent;
     drop(state);
     assert_eq!(due.why, Timer::Probe);
-    rig.client
-        .event_loop()
-        .serve(due.at.next_millisecond(), WaitTarget::Nothing);
+    rig.client.settle(due.at.next_millisecond());
     let info = rig.conn.lock().connection().info(clock::now());
     assert_eq!(info.pto_count, 1);
     assert!(info.packets_sent > sent, "a probe was sent");
@@ -206,7 +212,7 @@ fn probe_timeout_fires_when_no_ack_is_queued() {
 fn unread_ack_in_socket_prevents_probe_timeout() {
     let mut rig = Rig::new();
     let (sent, due) = rig.queue_ack_behind(0);
-    rig.client.event_loop().serve(due, WaitTarget::Nothing);
+    rig.client.settle(due);
     rig.assert_acked_without_probe(sent);
 }
 
@@ -215,7 +221,7 @@ fn ack_queued_behind_many_datagrams_prevents_timeout() {
     let mut rig = Rig::new();
     let (sent, due) = rig.queue_ack_behind(3 * DATAGRAMS_PER_ITERATION);
     rig.client.event_loop().wait(&mut nonblocking()).unwrap();
-    rig.client.event_loop().serve(due, WaitTarget::Nothing);
+    rig.client.settle(due);
     rig.assert_acked_without_probe(sent);
 }
 
@@ -255,31 +261,38 @@ fn flush_by_writer_does_not_fire_probe_timeout() {
         rig.conn.lock().connection().info(clock::now()).packets_sent,
         sent
     );
-    rig.client.event_loop().serve(due, WaitTarget::Nothing);
+    rig.client.settle(due);
     rig.assert_acked_without_probe(sent);
 }
 
 /// A timeout is delayed by only a bounded number of queued datagrams.
 #[test]
-fn datagram_flood_does_not_block_timeouts() {
+fn datagram_flood_slows_timeouts_but_does_not_block_them() {
     let mut rig = Rig::new();
-    rig.conn
-        .with(|state, _| state.connection().write(&[7; 2_200]).unwrap());
-    let due = rig.conn.lock().connection().poll_timeout().unwrap();
-    let junk_sender = UdpSocket::bind("127.0.0.1:0").unwrap();
-    for _ in 0..300 {
-        junk_sender.send_to(&[0; 1], rig.client.udp.local).unwrap();
+    let conns = [rig.conn.clone(), rig.add_connection()];
+    rig.client.iterate();
+    for conn in &conns {
+        conn.with(|state, _| state.connection().write(&[7; 2_200]).unwrap());
     }
-    rig.client.loop_state.overdue.push(rig.conn.shared.clone());
-    let due = due.at.next_millisecond();
-    rig.client.event_loop().fire_overdue(due, 200);
-    let info = rig.conn.lock().connection().info(clock::now());
-    assert_eq!(info.pto_count, 1);
-    let left = rig
-        .client
-        .udp
-        .receive(&mut Receiver::new(), 1, &mut Vec::new());
-    assert!(left.is_ok(), "no more was read than was allowed");
+    let deadlines = conns.iter().map(|it| it.lock().deadline.unwrap());
+    let due = deadlines.max().unwrap() + std::time::Duration::from_secs(1);
+    let junk_sender = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let (before, mut fired) = (rig.client.udp.received(), Vec::new());
+    let iterations = DATAGRAMS_BEFORE_TIMEOUT / DATAGRAMS_PER_ITERATION;
+    for iteration in 1..=iterations + 2 {
+        for _ in 0..DATAGRAMS_PER_ITERATION {
+            junk_sender.send_to(&[0; 1], rig.client.udp.local).unwrap();
+        }
+        rig.client.event_loop().serve(due, WaitTarget::Nothing);
+        assert!(rig.client.udp.received() - before <= iteration * DATAGRAMS_PER_ITERATION);
+        fired.push(
+            conns
+                .iter()
+                .filter(|it| it.lock().connection().pto_count() > 0)
+                .count(),
+        );
+    }
+    assert_eq!(fired[iterations - 1..], [0, 1, 2]);
 }
 
 /// Other connections hold all the memory, and the blocked writer has nothing in flight whose ACK

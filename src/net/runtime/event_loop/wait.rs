@@ -6,13 +6,16 @@ use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 
-use super::{DATAGRAMS_PER_ITERATION, EventLoop, WaitOptions};
+use super::{EventLoop, WaitOptions};
 use crate::runtime::driver_lock::WaitTarget;
 use crate::runtime::sys::clock;
 use crate::runtime::sys::yield_now;
 
 /// While busy-polling, one poll in this many calls epoll. The others read the last active socket.
 const SPINS_PER_EPOLL: u32 = 8;
+/// The thread yields its CPU before the first poll, and then before one in this many. The scheduler
+/// tends to run a woken peer on the same CPU, where it could not respond otherwise.
+const SPINS_PER_YIELD: u32 = 4;
 
 impl EventLoop<'_> {
     /// Waits for a socket event, a deadline or a wakeup, unless work is pending. Returns the number
@@ -20,6 +23,7 @@ impl EventLoop<'_> {
     pub(super) fn wait(&mut self, options: &mut WaitOptions) -> io::Result<usize> {
         let is_idle = self.state.ready.is_empty()
             && self.state.with_errors.is_empty()
+            && self.state.overdue.is_empty()
             && self.state.touched.is_empty();
         let polled = if is_idle && options.limit == Some(Time::ZERO) {
             self.shard.context.timers().awake();
@@ -56,14 +60,15 @@ impl EventLoop<'_> {
             if now >= spin_until {
                 break;
             }
-            if self.state.yield_policy.is_due(now, attempt) {
-                now = self.yield_cpu(now);
+            if attempt % SPINS_PER_YIELD == 1 && self.state.contention.is_over(now) {
+                yield_now();
             }
+            let before = std::mem::replace(&mut now, clock::now());
+            self.state.contention.on_polls(before, now);
             let received = self.spin(now, attempt, options.target)?;
             if received > 0 || !self.state.events.is_empty() {
                 return Ok(received);
             }
-            now = clock::now();
         }
         if now < options.spin_until && options.limit.is_none_or(|limit| now < limit) {
             // A deadline ended busy polling before its time was used up. Polling resumes in the
@@ -93,18 +98,10 @@ impl EventLoop<'_> {
         let hot = self.state.hot.clone();
         if let Some(hot) = hot.filter(|_| attempt % SPINS_PER_EPOLL != 0) {
             self.mark_ready(&hot);
-            return Ok(self.receive(now, DATAGRAMS_PER_ITERATION, target));
+            return Ok(self.receive(now, target));
         }
         self.poll_events()?;
         Ok(0)
-    }
-
-    /// Yields the CPU to other threads, and returns the time afterwards.
-    fn yield_cpu(&mut self, now: Time) -> Time {
-        yield_now();
-        let back = clock::now();
-        self.state.yield_policy.on_yield(now, back);
-        back
     }
 
     /// Collects pending events without blocking.

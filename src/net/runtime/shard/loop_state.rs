@@ -3,14 +3,25 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use aqueduct_proto::time::Time;
+
 use crate::runtime::busy_poll::Spin;
-use crate::runtime::busy_poll::yield_policy::YieldPolicy;
+use crate::runtime::busy_poll::contention::Contention;
 use crate::runtime::connection::{SharedConnection, Udp};
 use crate::runtime::sys::socket::{Receiver, RecvBatch};
 use crate::runtime::sys::{Events, Poll};
 
 /// The most events that one poll returns.
 const EVENTS_MAX: usize = 256;
+
+/// A connection with an expired timer that a packet from the peer could cancel.
+#[derive(Debug)]
+pub(crate) struct Overdue {
+    pub(crate) conn: Arc<SharedConnection>,
+    pub(crate) since: Time,
+    /// Its socket's count of datagrams at that time.
+    pub(crate) received: usize,
+}
 
 /// The state that only the holder of the driver lock may use.
 #[derive(Debug)]
@@ -41,15 +52,15 @@ pub(crate) struct LoopState {
     pub(crate) touched: VecDeque<Arc<SharedConnection>>,
     /// The number of connections added to the accept queue since its waiters were last woken.
     pub(crate) admitted: usize,
-    /// Connections with an expired timer that a packet from the peer could cancel. Their sockets
-    /// are read before the timers fire.
-    pub(crate) overdue: Vec<Arc<SharedConnection>>,
+    /// The timers that wait for their sockets to be read, oldest first.
+    pub(crate) overdue: VecDeque<Overdue>,
     /// The busy-polling history.
     pub(crate) spin: Spin,
-    pub(crate) yield_policy: YieldPolicy,
+    pub(crate) contention: Contention,
     /// How many consecutive waits of application threads were brief. A wait is brief if it ends
-    /// without sleeping or, during a bulk transfer, within the driver lock's `TICK`.
+    /// soon after the previous one. In a bulk transfer, only its own duration counts.
     pub(crate) brief_waits: u8,
+    pub(crate) wait_ended_at: Time,
     /// Connections flushed since a tokio task last reset this count.
     pub(crate) served: usize,
 }
@@ -71,10 +82,12 @@ impl LoopState {
             skipped_polls: 0,
             touched: VecDeque::new(),
             admitted: 0,
-            overdue: Vec::new(),
+            overdue: VecDeque::new(),
+
             spin: Spin::new(),
-            yield_policy: YieldPolicy::default(),
+            contention: Contention::default(),
             brief_waits: 0,
+            wait_ended_at: Time::ZERO,
             served: 0,
         }
     }
@@ -82,9 +95,13 @@ impl LoopState {
     /// Whether another iteration must run without waiting for an event, because the last one left
     /// work undone or did not collect all events.
     pub(crate) fn has_more(&self) -> bool {
-        let is_full = self.events.iter().nth(EVENTS_MAX - 1).is_some();
-        let is_left =
-            !self.ready.is_empty() || !self.with_errors.is_empty() || !self.touched.is_empty();
-        is_full || is_left || self.skipped_polls > 0
+        let is_done =
+            self.with_errors.is_empty() && self.touched.is_empty() && self.overdue.is_empty();
+        !is_done || self.has_unread() || self.skipped_polls > 0
+    }
+
+    /// Whether sockets are known to be readable, or the last poll did not collect all events.
+    pub(crate) fn has_unread(&self) -> bool {
+        !self.ready.is_empty() || self.events.iter().nth(EVENTS_MAX - 1).is_some()
     }
 }
