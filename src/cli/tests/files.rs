@@ -220,8 +220,9 @@ fn sender_acknowledges_a_late_fin() {
     sender.finish().expect(0, "1 file");
 }
 
+/// Only Linux has network namespaces.
+#[cfg(target_os = "linux")]
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs a network namespace")]
 fn receiver_exits_without_the_last_ack() {
     if !enter() {
         return;

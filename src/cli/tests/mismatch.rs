@@ -5,12 +5,11 @@ use crate::process::{CLIENT, SERVER, Sandbox};
 #[test]
 fn each_client_names_each_wrong_server() {
     let sandbox = Sandbox::new();
+    // A tunnel without a target may reset the stream before its client has examined it.
+    let target = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let to = format!(" --to {}", target.local_addr().unwrap());
     let kinds = [
-        (
-            "tunnel serve",
-            " --to 127.0.0.1:1",
-            "tunnel connect --stdio",
-        ),
+        ("tunnel serve", to.as_str(), "tunnel connect --stdio"),
         ("receive", " --into inbox", "send client.pub"),
         ("perf serve", "", "perf connect"),
     ];

@@ -389,7 +389,6 @@ fn blocked_stderr_stalls_no_connection() {
 // Some tests above rely on these two properties of TCP. An emulator may lack them.
 
 #[test]
-#[ignore = "a control for emulators"]
 fn control_tcp_reports_a_reset_right_after_the_handshake() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -400,7 +399,6 @@ fn control_tcp_reports_a_reset_right_after_the_handshake() {
 }
 
 #[test]
-#[ignore = "a control for emulators"]
 fn control_tcp_reports_a_reset_behind_unread_data() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let [near, far] = open_through(listener.local_addr().unwrap(), &listener);

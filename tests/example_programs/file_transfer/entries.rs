@@ -109,7 +109,13 @@ fn old_receiver_never_verifies_a_changed_file() {
     let (mut stream, _) = listener.accept().unwrap();
     stream.read_exact(&mut [0; PREFACE.len()]).unwrap();
     Frame::read(&mut stream).unwrap();
-    dirs.source("a", b"longer");
+    let changed = std::fs::File::options()
+        .write(true)
+        .open(dirs.source("a", b"new"));
+    changed
+        .unwrap()
+        .set_modified(std::time::UNIX_EPOCH)
+        .unwrap();
     let digest = sha256(b"");
     Frame::Part { length: 0, digest }
         .write(&mut stream)

@@ -258,6 +258,7 @@ mod tests {
         pacer.on_sent(Time::ZERO, 1_000_000, 1_000_000);
         for millis in (20..=500).step_by(10) {
             rtt.sample(Duration::from_millis(millis), Duration::ZERO);
+            pacer.on_loss();
             pacer.on_acked(Time::from_millis(millis), 1_000, &rtt);
         }
         (pacer, Time::from_millis(500))
