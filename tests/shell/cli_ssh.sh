@@ -56,7 +56,7 @@ programs() {
     GIT_SSH_COMMAND=$ssh git clone -q "ssh://host:22$PWD/origin" clone
     cmp file clone/fetched
     [ "$(seq 20 | xargs -P 20 -I {} $ssh -n host echo {} | sort -n)" = "$(seq 20)" ]
-    servers_end 10
+    servers_end 45
     echo "ssh, rsync, scp, sftp and git work, and their servers end"
 }
 over '--rate 100mbit --delay 20ms --loss 1%' sshd programs
@@ -74,6 +74,9 @@ fallbacks() {
     falls_back firewall --ports 4000 -o ConnectTimeout=2 host
     falls_back BindAddress -b 0.0.0.0 host
     ! $ssh -J host inner true || fail "--no-fallback has no effect"
+    # sshd ends a session whose client acknowledges nothing more.
+    { timeout 8 aqueduct ssh --ports 4001 -F ssh_config host 'echo; sleep 2; kill $PPID' || true; } |
+        { read -r && nft 'add chain ip t out { type filter hook output priority 0; }; add rule ip t out udp dport 4001 drop; add rule ip t in udp sport 4001 drop'; }
     servers_end 60
 }
 over '--delay 20ms' sshd fallbacks

@@ -4,10 +4,10 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use aqueduct::Config;
 use aqueduct::tokio::{Listener, Stream};
+use aqueduct::{Config, TcpState};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::protocol::{Action, Request, ServiceName};
 use super::{loopback, pipe, request, service};
@@ -15,6 +15,8 @@ use crate::outage::Outage;
 
 /// A client that races several addresses may open more than one connection.
 const CANDIDATES_MAX: usize = 16;
+/// How often the server checks whether either side has closed.
+const CLOSE_CHECK: Duration = Duration::from_secs(5);
 
 /// Connects, and waits for the target's first byte, which shows that the whole tunnel works.
 pub(crate) async fn connect(
@@ -37,6 +39,9 @@ pub(crate) async fn bind(at: SocketAddr, config: Config, outage: Outage) -> io::
 
 /// Joins the first connection that sends a request within `wait` to `target`. The listener stays
 /// open, so that no other process takes over its port.
+///
+/// `wait` also limits the close. A client that has exited cannot repeat its last packet, and the
+/// server would wait for it for the whole outage.
 pub(crate) async fn serve(
     listener: Listener,
     target: SocketAddr,
@@ -44,7 +49,17 @@ pub(crate) async fn serve(
 ) -> io::Result<()> {
     let remote = timeout(wait, first_request(&listener)).await??;
     let connected = timeout(wait, loopback::connect(target)).await?;
-    pipe::join(connected?, remote).await
+    let watched = remote.blocking().try_clone()?;
+    let abandoned = async {
+        while watched.info().state == TcpState::Established {
+            sleep(CLOSE_CHECK).await;
+        }
+        sleep(wait).await;
+    };
+    tokio::select! {
+        joined = pipe::join(connected?, remote) => joined,
+        () = abandoned => Err(io::Error::new(ErrorKind::TimedOut, "the client did not finish closing")),
+    }
 }
 
 async fn first_request(listener: &Listener) -> io::Result<Stream> {
