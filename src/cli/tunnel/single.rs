@@ -51,7 +51,7 @@ pub(crate) async fn serve(
     let connected = timeout(wait, loopback::connect(target)).await?;
     let watched = remote.blocking().try_clone()?;
     let abandoned = async {
-        while watched.info().state == TcpState::Established {
+        while let TcpState::SynReceived | TcpState::Established = watched.info().state {
             sleep(CLOSE_CHECK).await;
         }
         sleep(wait).await;
