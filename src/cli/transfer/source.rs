@@ -225,10 +225,10 @@ impl Walk<'_> {
     /// Returns whether a directory has appeared during the walk under the name of a root. If the
     /// receiver's directory is inside a sent one, the walk would otherwise follow its own copies.
     fn is_own_copy(&self, source: &Source, metadata: &Metadata) -> bool {
-        let age = metadata.created().ok().and_then(|it| it.elapsed().ok());
+        let age = || created(&source.path, metadata)?.elapsed().ok();
         !source.directory.is_empty()
-            && age.is_some_and(|it| it < self.watch.elapsed())
             && self.sources.roots.iter().any(|it| it.name == source.name)
+            && age().is_some_and(|it| it < self.watch.elapsed())
     }
 
     fn list(&mut self, source: &Source) -> Result<(), Failure> {
@@ -311,6 +311,22 @@ impl Iterator for Walk<'_> {
 
 fn duplicate(path: &Path) -> Failure {
     bad_name(path, "another file of the same name is sent too")
+}
+
+#[cfg(not(target_env = "musl"))]
+fn created(_: &Path, metadata: &Metadata) -> Option<std::time::SystemTime> {
+    metadata.created().ok()
+}
+
+/// With musl, `std` does not ask the kernel for this time.
+#[cfg(target_env = "musl")]
+fn created(path: &Path, _: &Metadata) -> Option<std::time::SystemTime> {
+    use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+
+    let found = statx(CWD, path, AtFlags::empty(), StatxFlags::BTIME).ok()?;
+    let time = (found.stx_mask & StatxFlags::BTIME.bits() != 0).then_some(found.stx_btime)?;
+    let since = std::time::Duration::new(time.tv_sec.try_into().ok()?, time.tv_nsec);
+    std::time::UNIX_EPOCH.checked_add(since)
 }
 
 pub(super) fn bad_name(path: &Path, problem: &'static str) -> Failure {
