@@ -5,7 +5,6 @@ step_tests() {
     need_apt ip iproute2
     need_apt nft nftables
     need_apt mkfs.ext4 e2fsprogs
-    timeout 1500 cargo test --no-run
     timeout 1500 cargo test
 }
 

@@ -56,7 +56,7 @@ programs() {
     GIT_SSH_COMMAND=$ssh git clone -q "ssh://host:22$PWD/origin" clone
     cmp file clone/fetched
     [ "$(seq 20 | xargs -P 20 -I {} $ssh -n host echo {} | sort -n)" = "$(seq 20)" ]
-    servers_end 45
+    servers_end 10
     echo "ssh, rsync, scp, sftp and git work, and their servers end"
 }
 over '--rate 100mbit --delay 20ms --loss 1%' sshd programs

@@ -16,7 +16,10 @@ use crate::outage::Outage;
 /// A client that races several addresses may open more than one connection.
 const CANDIDATES_MAX: usize = 16;
 /// How often the server checks whether either side has closed.
-const CLOSE_CHECK: Duration = Duration::from_secs(5);
+const CLOSE_CHECK: Duration = Duration::from_secs(1);
+/// How long the close may then take. A client that has exited cannot repeat its last packet, and the
+/// server would wait for it for the whole outage.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Connects, and waits for the target's first byte, which shows that the whole tunnel works.
 pub(crate) async fn connect(
@@ -39,9 +42,6 @@ pub(crate) async fn bind(at: SocketAddr, config: Config, outage: Outage) -> io::
 
 /// Joins the first connection that sends a request within `wait` to `target`. The listener stays
 /// open, so that no other process takes over its port.
-///
-/// `wait` also limits the close. A client that has exited cannot repeat its last packet, and the
-/// server would wait for it for the whole outage.
 pub(crate) async fn serve(
     listener: Listener,
     target: SocketAddr,
@@ -54,7 +54,7 @@ pub(crate) async fn serve(
         while let TcpState::SynReceived | TcpState::Established = watched.info().state {
             sleep(CLOSE_CHECK).await;
         }
-        sleep(wait).await;
+        sleep(CLOSE_TIMEOUT).await;
     };
     tokio::select! {
         joined = pipe::join(connected?, remote) => joined,

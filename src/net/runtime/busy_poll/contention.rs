@@ -49,6 +49,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn time_lost_to_cpu_bound_threads_is_bounded() {
+        let (wait, slice) = (Duration::from_micros(50), Duration::from_millis(3));
+        let (mut contention, mut now, mut lost) =
+            (Contention::default(), Time::ZERO, Duration::ZERO);
+        for _ in 0..1_000_000 {
+            if contention.is_over(now) {
+                contention.on_polls(now, now + slice);
+                (now, lost) = (now + slice, lost + slice);
+            }
+            now += wait;
+        }
+        assert!(
+            lost > slice && lost * BACKOFF_FACTOR <= now - Time::ZERO,
+            "{lost:?} of {now:?}"
+        );
+    }
+
+    #[test]
     fn a_lost_time_slice_stops_polling_for_a_bounded_time() {
         let mut contention = Contention::default();
         contention.on_polls(Time::ZERO, Time::ZERO + RESPONSE_MAX);
