@@ -4,7 +4,7 @@
 //! Any thread may drive a connection, so a thread must check that it is in the connection's
 //! namespace before it opens a socket for that connection.
 
-/// A network namespace. It is unknown on other systems, and without `/proc`.
+/// A network namespace. It is unknown on other systems, and without `/proc` or nsfs.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Namespace(Option<u64>);
 
@@ -12,8 +12,22 @@ impl Namespace {
     /// Returns the namespace of the calling thread.
     #[cfg(all(target_os = "linux", not(model)))]
     pub(crate) fn current() -> Self {
+        use std::fs;
+        use std::os::unix::fs::MetadataExt;
+        use std::sync::LazyLock;
+
+        const LINK: &str = "/proc/thread-self/ns/net";
+        // Only an inode of nsfs identifies a namespace. In earlier releases of gVisor, the link
+        // stays within procfs, and has another inode for each thread.
+        static LACKS_NSFS: LazyLock<bool> = LazyLock::new(|| {
+            let both = fs::metadata(LINK).ok().zip(fs::symlink_metadata(LINK).ok());
+            both.is_some_and(|(target, link)| target.dev() == link.dev())
+        });
+        if *LACKS_NSFS {
+            return Namespace(None);
+        }
         // The link reads `net:[INODE]` (namespaces(7)).
-        let link = std::fs::read_link("/proc/thread-self/ns/net").unwrap_or_default();
+        let link = fs::read_link(LINK).unwrap_or_default();
         let inode = link.to_str().and_then(|it| it.split(['[', ']']).nth(1));
         Namespace(inode.and_then(|it| it.parse().ok()))
     }
