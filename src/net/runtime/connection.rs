@@ -87,6 +87,8 @@ pub(crate) struct ConnectionState {
     deficit: usize,
     /// The connection is on the event loop's list of connections to flush.
     pub(super) touched: bool,
+    /// The connection is in the event loop's queue of postponed timeouts.
+    pub(super) postponed: bool,
     /// The connection waits for space in the socket's send buffer.
     parked: bool,
     /// The connection waits for space in a device queue.
@@ -157,6 +159,7 @@ impl SharedConnection {
                 deadline: None,
                 deficit: 0,
                 touched: false,
+                postponed: false,
                 parked: false,
                 congested: false,
                 share: None,

@@ -441,6 +441,9 @@ impl<'a> EventLoop<'a> {
     /// ACK may be queued there. Later iterations read it at their usual pace. Reading it all now
     /// would wake more applications than can respond before their ACKs are due.
     fn postpone(&mut self, conn: Arc<SharedConnection>, since: Time) {
+        if std::mem::replace(&mut conn.lock().postponed, true) {
+            return;
+        }
         self.mark_ready(conn.udp());
         let received = conn.udp().received();
         self.state.overdue.push_back(Overdue {
@@ -470,10 +473,18 @@ impl<'a> EventLoop<'a> {
             if conn.has_tcp {
                 self.read_links_of(&conn);
             }
-            // If a packet has moved the deadline, the shard's timers have the new one.
-            if conn.lock().deadline.is_some_and(|at| at <= since) {
-                self.fire_one(conn, clock::now().max(now));
-                left -= 1;
+            let mut held = conn.lock();
+            held.postponed = false;
+            let deadline = held.deadline;
+            drop(held);
+            match deadline {
+                Some(at) if at <= since => {
+                    self.fire_one(conn, clock::now().max(now));
+                    left -= 1;
+                }
+                // A packet has moved the deadline, and that one has expired too.
+                Some(at) if at <= now => self.postpone(conn, now),
+                _ => {}
             }
         }
     }

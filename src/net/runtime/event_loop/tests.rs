@@ -295,6 +295,24 @@ fn datagram_flood_slows_timeouts_but_does_not_block_them() {
     assert_eq!(fired[iterations - 1..], [0, 1, 2]);
 }
 
+/// The socket is never read, while the deadline moves and expires again and again.
+#[test]
+fn postponed_timeout_is_queued_once_and_still_fires() {
+    let mut rig = Rig::new();
+    rig.conn
+        .with(|state, _| state.connection().write(&[7; 2_200]).unwrap());
+    let mut due = rig.conn.lock().deadline.unwrap();
+    for _ in 0..3 {
+        due += Duration::from_secs(1);
+        rig.conn.lock().deadline = Some(due);
+        (rig.client.shard.context.timers()).set(rig.conn.handle, Some(due));
+        rig.client.event_loop().fire(due);
+        assert_eq!(rig.client.loop_state.overdue.len(), 1);
+    }
+    rig.client.settle(due);
+    assert_eq!(rig.conn.lock().connection().pto_count(), 1);
+}
+
 /// Other connections hold all the memory, and the blocked writer has nothing in flight whose ACK
 /// could wake it.
 #[test]

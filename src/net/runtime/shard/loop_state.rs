@@ -52,7 +52,7 @@ pub(crate) struct LoopState {
     pub(crate) touched: VecDeque<Arc<SharedConnection>>,
     /// The number of connections added to the accept queue since its waiters were last woken.
     pub(crate) admitted: usize,
-    /// The timers that wait for their sockets to be read, oldest first.
+    /// The timers that wait for their sockets to be read, oldest first. A connection has at most one.
     pub(crate) overdue: VecDeque<Overdue>,
     /// The busy-polling history.
     pub(crate) spin: Spin,
@@ -83,7 +83,6 @@ impl LoopState {
             touched: VecDeque::new(),
             admitted: 0,
             overdue: VecDeque::new(),
-
             spin: Spin::new(),
             contention: Contention::default(),
             brief_waits: 0,
