@@ -15,7 +15,7 @@ with_native() {
     need_apt nft nftables
     need_apt socat socat
     env -u CARGO_BUILD_TARGET -u CARGO_INCREMENTAL cargo build --bin aqueduct
-    timeout 600 tests/shell/cli_platform.sh target/debug/aqueduct "$@" | sed 's/^/= /'
+    timeout -k 5 600 tests/shell/cli_platform.sh target/debug/aqueduct "$@" | sed 's/^/= /'
 }
 
 # platform_tests [ARGUMENT...]: the blocking and tokio streams, the tunnel and file transfers.
@@ -81,7 +81,7 @@ step_musl() {
 
 # s390x is big-endian.
 step_qemu() {
-    local machine qemu
+    local machine qemu offload
     need_apt qemu-s390x qemu-user
     for machine in aarch64 s390x; do
         need_apt "$machine-linux-gnu-gcc" "crossbuild-essential-${machine/aarch64/arm64}"
@@ -89,8 +89,32 @@ step_qemu() {
         cross "$machine-unknown-linux-gnu" "$machine-linux-gnu-gcc" "$qemu"
         timeout 1200 cargo test "${unoptimized[@]}" -p aqueduct-proto --lib -- wire:: fec::
         cargo build "${unoptimized[@]}" -p aqueduct-cli --no-default-features
-        with_native $qemu "$root/target/$CARGO_BUILD_TARGET/debug/aqueduct"
+        offload=$(offload_under "$machine" $qemu)
+        echo "= $machine: offload is $offload"
+        with_native env "AQUEDUCT_OFFLOAD=$offload" $qemu "$root/target/$CARGO_BUILD_TARGET/debug/aqueduct"
     done
+}
+
+# offload_under MACHINE EMULATOR...: prints whether a plain socket's GSO batch arrives as datagrams.
+# qemu-user does not swap the bytes of the segment size for a big-endian program.
+offload_under() {
+    "$1-linux-gnu-gcc" -o target/ci/offload -xc - <<'END'
+#include <netinet/in.h>
+#include <netinet/udp.h>
+#include <stdio.h>
+int main(void) {
+    struct sockaddr_in at = {AF_INET, 0, {htonl(INADDR_LOOPBACK)}};
+    socklen_t len = sizeof at;
+    struct { struct cmsghdr head; uint16_t size; } gso = {{CMSG_LEN(2), SOL_UDP, UDP_SEGMENT}, 548};
+    char data[2 * 548] = {0};
+    struct iovec slice = {data, sizeof data};
+    struct msghdr batch = {&at, len, &slice, 1, &gso, sizeof gso};
+    int fd = socket(AF_INET, SOCK_DGRAM, 0);
+    if (bind(fd, (void *)&at, len) || getsockname(fd, (void *)&at, &len)) return 1;
+    puts(sendmsg(fd, &batch, 0) > 0 && recv(fd, data, sizeof data, 0) == 548 ? "on" : "off");
+}
+END
+    timeout 20 "${@:2}" target/ci/offload
 }
 
 # These tests are short, so optimizing the core would take longer than it saves.
