@@ -119,6 +119,8 @@ impl Case {
                 let key = PrivateKey::load(key)?;
                 config.with_security(Security::new(&key, [key.public_key()]))
             }
+            // A round takes seconds under valgrind, so the idle probes would outnumber the requests.
+            Case::ManyEchoes => config.with_idle_probe(None),
             _ => config,
         })
     }

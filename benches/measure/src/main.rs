@@ -2,7 +2,7 @@
 //!
 //! It builds and runs the other benchmarks, and stores their output in `target/measure/COMMIT`. An
 //! interrupted run of the same commit resumes from there. It then replaces the marked regions of
-//! both pages, and the two plots. A figure that is missing is an error, and changes no page.
+//! both pages, and the plots. A figure that is missing is an error, and changes no page.
 
 mod figure;
 mod local;
@@ -11,6 +11,7 @@ mod paths;
 mod plot;
 mod printed;
 mod programs;
+mod recorded;
 mod run;
 
 use std::fs;
@@ -22,6 +23,7 @@ use clap::Parser;
 use local::Local;
 use paths::Paths;
 use programs::Programs;
+use recorded::Recorded;
 
 type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
 
@@ -34,6 +36,9 @@ struct Arguments {
     /// Measure nothing, and write the pages from the results of an earlier run
     #[arg(long, value_name = "DIR")]
     report: Option<PathBuf>,
+    /// Also replay the recorded links in this directory; docs/BENCHMARKS.md names their sources
+    #[arg(long, value_name = "DIR", conflicts_with = "report")]
+    recordings: Option<PathBuf>,
 }
 
 fn main() -> ExitCode {
@@ -46,13 +51,19 @@ fn main() -> ExitCode {
 
 fn execute(arguments: Arguments) -> Outcome<()> {
     let report = arguments.report.map(std::path::absolute).transpose()?;
+    let recordings = arguments.recordings.map(std::path::absolute).transpose()?;
     std::env::set_current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))?;
     if let Some(results) = report {
         return publish(&results);
     }
     let commit = run::clean_commit()?;
     let results = std::path::absolute("target/measure")?.join(&commit);
-    run::all(&Programs::build()?, &commit, &results)?;
+    let programs = Programs::build()?;
+    fs::create_dir_all(&results)?;
+    if let Some(recordings) = recordings {
+        run::recorded(&programs, &recordings, &results)?;
+    }
+    run::all(&programs, &commit, &results)?;
     publish(&results)
 }
 
@@ -65,7 +76,7 @@ fn publish(results: &Path) -> Outcome<()> {
     let local = Local::parse(&read(run::PEERS)?)?;
     let paths = Paths::parse(&read(run::PATHS)?)?;
     let failover = [read(run::KV_KILLS)?, read(run::CHAIN_KILLS)?];
-    let benchmarks = [
+    let mut benchmarks = vec![
         machine.clone(),
         ("loss", paths.loss_table()?),
         ("messages", paths.message_table()?),
@@ -88,12 +99,21 @@ fn publish(results: &Path) -> Outcome<()> {
     let head = ["Workload", "aqueduct", "Linux TCP", "quinn", "kcptun"];
     let headlines = page::table(&head, [paths.headlines()?, local.headlines()?].concat());
     let readme = [machine, ("headlines", headlines)];
-    let files = [
-        (page::BENCHMARKS, page::fill(page::BENCHMARKS, &benchmarks)?),
+    let mut files = vec![
         (page::README, page::fill(page::README, &readme)?),
         (plot::GOODPUT, plot::goodput(&paths)?),
         (plot::LATENCY, plot::latency(&paths)?),
     ];
+    if results.join(run::RECORDED).exists() {
+        let recorded = Recorded::parse(&read(run::RECORDED)?)?;
+        // This table can be older than the others, so it names its own commit.
+        let table = format!("{}\n{}", recorded.table(), read(run::MACHINE)?);
+        benchmarks.push(("recorded", table));
+        files.push((plot::RECORDED, plot::recorded(&recorded)?));
+    } else {
+        println!("without --recordings, the figures of recorded links stay as they are");
+    }
+    files.push((page::BENCHMARKS, page::fill(page::BENCHMARKS, &benchmarks)?));
     for (file, text) in files {
         fs::write(file, text)?;
         println!("wrote {file}");

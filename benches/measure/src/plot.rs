@@ -1,4 +1,4 @@
-//! The plots of goodput against loss and of message latency, as SVG.
+//! The plots of goodput against loss and against delay, and of message latency, as SVG.
 
 use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
@@ -6,9 +6,11 @@ use plotters::style::text_anchor::{HPos, Pos, VPos};
 use crate::Outcome;
 use crate::figure::number;
 use crate::paths::{ENCRYPTED, LOSSES, MESSAGES, Paths, work_label};
+use crate::recorded::{Ratios, Recorded};
 
 pub(crate) const GOODPUT: &str = "docs/pictures/goodput.svg";
 pub(crate) const LATENCY: &str = "docs/pictures/latency.svg";
+pub(crate) const RECORDED: &str = "docs/pictures/recorded.svg";
 
 const SIZE: (u32, u32) = (760, 420);
 /// The color of each of [`ENCRYPTED`], from a palette for color-blind readers (Okabe and Ito).
@@ -69,6 +71,52 @@ pub(crate) fn goodput(paths: &Paths) -> Outcome<String> {
         for ((x, y), label, color) in labels {
             previous = y.min(previous - LINE);
             area.draw_text(label, &font(&color, HPos::Left), (x + 10, previous))?;
+        }
+        area.present()?;
+    }
+    Ok(svg)
+}
+
+/// Draws a small dot for each recording and transport, and a large one for each transport's mean.
+pub(crate) fn recorded(recorded: &Recorded) -> Outcome<String> {
+    let point = |it: &Ratios| (it.delay.log2(), it.goodput);
+    let points = || recorded.paths.iter().flatten().map(point);
+    let left = points().map(|it| it.0).fold(-1.0, f64::min).floor();
+    let right = points().map(|it| it.0).fold(1.0, f64::max).ceil();
+    let top = points().map(|it| it.1).fold(1.0, f64::max) + 0.1;
+    let mut svg = String::new();
+    {
+        let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
+        area.fill(&WHITE)?;
+        let title = "Recorded links, relative to kernel BBR (up and left is better)";
+        let mut chart = ChartBuilder::on(&area)
+            .caption(title, ("sans-serif", 22))
+            .margin(12)
+            .x_label_area_size(44)
+            .y_label_area_size(52)
+            .build_cartesian_2d(left..right, 0.0..top)?;
+        chart
+            .configure_mesh()
+            .max_light_lines(0)
+            .bold_line_style(BLACK.mix(0.08))
+            .label_style(("sans-serif", 16))
+            .x_labels((right - left) as usize + 1)
+            .x_label_formatter(&|log| log.exp2().to_string())
+            .x_desc("p95 queuing delay. A small dot is one recording, and a large dot the mean.")
+            .y_desc("Goodput")
+            .draw()?;
+        for (index, color) in [COLORS[0], COLORS[5]].into_iter().enumerate() {
+            let dot = |it: &[Ratios; 2]| Circle::new(point(&it[index]), 4, color.mix(0.6).filled());
+            chart.draw_series(recorded.paths.iter().map(dot))?;
+        }
+        for (label, mean, color) in [
+            ("aqueduct", point(&recorded.mean[0]), COLORS[0]),
+            ("TCP, BBR", (0.0, 1.0), COLORS[1]),
+            ("TCP, CUBIC", point(&recorded.mean[1]), COLORS[5]),
+        ] {
+            let (x, y) = chart.backend_coord(&mean);
+            area.draw(&Circle::new((x, y), 9, color.filled()))?;
+            area.draw_text(label, &font(&color, HPos::Center), (x, y + 2 * LINE))?;
         }
         area.present()?;
     }

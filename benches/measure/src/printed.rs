@@ -23,7 +23,7 @@ fn numbers_after(text: &str, marker: &str, count: usize) -> Outcome<Figure> {
 }
 
 /// Returns the `N` cells after the first, in the first Markdown row that starts with `label`.
-fn cells<'t, const N: usize>(text: &'t str, label: &str) -> Outcome<[&'t str; N]> {
+pub(crate) fn cells<'t, const N: usize>(text: &'t str, label: &str) -> Outcome<[&'t str; N]> {
     let start = format!("| {label} | ");
     let rest = text.lines().find_map(|line| line.strip_prefix(&start));
     let cells = rest.map(|rest| rest.trim_end_matches(" |").split(" | ").collect::<Vec<_>>());

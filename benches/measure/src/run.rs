@@ -5,11 +5,12 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::programs::Programs;
-use crate::{Outcome, local, page, paths, plot, printed};
+use crate::{Outcome, local, page, paths, plot, printed, recorded};
 
 pub(crate) const MACHINE: &str = "machine.txt";
 pub(crate) const PEERS: &str = "peers.jsonl";
 pub(crate) const PATHS: &str = "paths.jsonl";
+pub(crate) const RECORDED: &str = "recorded.txt";
 pub(crate) const INSTRUCTIONS: &str = "instructions.txt";
 pub(crate) const COMMAND: &str = "command.txt";
 pub(crate) const SSH: &str = "ssh.txt";
@@ -29,7 +30,13 @@ const PLAN_ATTEMPTS: u32 = 4;
 
 /// Returns the current commit. Fails if anything but the results has changed since.
 pub(crate) fn clean_commit() -> Outcome<String> {
-    let written = [page::BENCHMARKS, page::README, plot::GOODPUT, plot::LATENCY];
+    let written = [
+        page::BENCHMARKS,
+        page::README,
+        plot::GOODPUT,
+        plot::LATENCY,
+        plot::RECORDED,
+    ];
     let mut status = Command::new("git");
     status.args(["status", "--porcelain", "--untracked-files=no", "--", "."]);
     let changes = output(status.args(written.map(|file| format!(":!{file}"))))?;
@@ -42,7 +49,6 @@ pub(crate) fn clean_commit() -> Outcome<String> {
 
 /// Makes the measurements that the directory `results` does not hold yet.
 pub(crate) fn all(programs: &Programs, commit: &str, results: &Path) -> Outcome<()> {
-    fs::create_dir_all(results)?;
     fs::write(results.join(MACHINE), machine(commit)?)?;
     let (aqueduct, linkem) = (programs.path("aqueduct")?, programs.path("linkem")?);
     for (plan, seconds, jobs) in PLANS {
@@ -68,14 +74,7 @@ pub(crate) fn all(programs: &Programs, commit: &str, results: &Path) -> Outcome<
         println!("{scenario}");
         output(command.arg("--results").arg(results.join(PEERS)))?;
     }
-    let save = |name: &str, command: &mut Command| -> Outcome<()> {
-        let file = results.join(name);
-        if !file.exists() {
-            println!("{name}");
-            fs::write(file, output(command)?)?;
-        }
-        Ok(())
-    };
+    let save = |name: &str, command: &mut Command| save(&results.join(name), command);
     let kills = format!("--rounds={}", printed::KILLS);
     save(
         ETCD,
@@ -102,6 +101,33 @@ pub(crate) fn all(programs: &Programs, commit: &str, results: &Path) -> Outcome<
     )?;
     save(SSH, Command::new("benches/ssh.sh").args([aqueduct, linkem]))?;
     save(INSTRUCTIONS, &mut programs.command("instructions")?)
+}
+
+/// Replays the recorded links, unless `results` already holds their figures.
+pub(crate) fn recorded(programs: &Programs, recordings: &Path, results: &Path) -> Outcome<()> {
+    let scratch = tempfile::tempdir()?;
+    let list = scratch.path().join("paths.txt");
+    fs::write(&list, recorded::list())?;
+    std::os::unix::fs::symlink(recordings, scratch.path().join(recorded::DIRECTORY))?;
+    let mut command = programs.command("aqueduct-path")?;
+    command.env("LINKEM", programs.path("linkem")?);
+    command.arg("replay").arg(list);
+    command.args([
+        "--starts=0,40,80",
+        "--jobs=9",
+        "--also",
+        recorded::STACKS[1],
+    ]);
+    save(&results.join(RECORDED), &mut command)
+}
+
+/// Stores what a command prints in `file`, unless that exists.
+fn save(file: &Path, command: &mut Command) -> Outcome<()> {
+    if !file.exists() {
+        println!("{}", file.display());
+        fs::write(file, output(command)?)?;
+    }
+    Ok(())
 }
 
 fn machine(commit: &str) -> Outcome<String> {
