@@ -22,8 +22,8 @@ use aqueduct_testkit::{skip, tier};
 use nix::sched::{CloneFlags, setns};
 use tokio::runtime::Runtime;
 
-use crate::in_own_process;
 use crate::path_mtu::Link;
+use crate::{in_own_process, in_own_process_under, overlap_tests};
 
 const CLIENT: usize = 0;
 const SERVER: usize = 1;
@@ -214,12 +214,18 @@ fn open_descriptors() -> usize {
 }
 
 fn in_namespaces(name: &str, case: fn()) {
-    in_own_process(&format!("failover::{name}"), DESCRIPTORS, case);
+    in_own_process_under(
+        overlap_tests,
+        &format!("failover::{name}"),
+        DESCRIPTORS,
+        case,
+    );
 }
 
 #[test]
 fn hundred_streams_survive_blocked_flows() {
-    in_namespaces("hundred_streams_survive_blocked_flows", || {
+    let name = "failover::hundred_streams_survive_blocked_flows";
+    in_own_process(name, DESCRIPTORS, || {
         let Some(mut network) = Network::new() else {
             return;
         };

@@ -19,7 +19,7 @@ use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::wait::{assert_bytes, bytes, eventually, loopbacks};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::{in_own_process, serialize_tests};
+use crate::{in_own_process_under, overlap_tests, serialize_tests};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -36,7 +36,7 @@ fn configs(mode: TcpMode) -> [Config; 2] {
 /// Runs a test whose event loop must open sockets. In this process, another test may have started
 /// that loop in its own network namespace.
 fn isolated(name: &str, case: fn()) {
-    in_own_process(&format!("tcp::{name}"), 1_024, case);
+    in_own_process_under(overlap_tests, &format!("tcp::{name}"), 1_024, case);
 }
 
 fn open_descriptors() -> usize {
