@@ -32,6 +32,9 @@ pub(crate) struct Repairs {
     pub(crate) bytes: u64,
 }
 
+/// The code with which a client resets a stream to another kind of server.
+pub(crate) const WRONG_SERVER: u16 = 264;
+
 /// The kinds of server. None receives datagrams, so each announces its kind in the handshake, as the
 /// largest datagram that it accepts (`docs/TUNNEL.md`).
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -58,7 +61,7 @@ impl Server {
         if found == self {
             return Ok(());
         }
-        stream.set_linger(Some(Duration::ZERO))?;
+        stream.abort(WRONG_SERVER);
         let text = format!("the server at that port is `aqueduct {name}`; check the port");
         Err(io::Error::new(io::ErrorKind::InvalidData, text))
     }

@@ -21,3 +21,15 @@ fn each_client_names_each_wrong_server() {
         }
     }
 }
+
+#[test]
+fn a_single_receive_names_a_wrong_client() {
+    let sandbox = Sandbox::new();
+    for client in ["tunnel connect --stdio", "perf connect"] {
+        let (server, to) =
+            sandbox.serve(&format!("receive 127.0.0.1:0 --into inbox --once {SERVER}"));
+        let output = sandbox.run(&format!("{client} {to} {CLIENT}"));
+        output.expect(11, "is `aqueduct receive`");
+        server.finish().expect(11, "another kind of client");
+    }
+}

@@ -259,7 +259,10 @@ impl Receiver {
     }
 
     fn files(&self, stream: &Stream, arrived: &mut dyn FnMut(&Arrival)) -> Result<(), Failure> {
-        let broken = |error: io::Error| Failure::stream("a greeting", &error);
+        let broken = |error: io::Error| match stream.info().reset_code {
+            Some(transport::WRONG_SERVER) => Failure::Protocol("it is another kind of client"),
+            _ => Failure::stream("a greeting", &error),
+        };
         let _watched = self.interrupt.watch(stream).map_err(broken)?;
         transport::watch(stream).map_err(broken)?;
         let (mut preface, is_excused) = ([0; PREFACE.len()], || false);
