@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 use super::loopback::Throttle;
 use crate::clients::{KEY_REMOVED, KEY_REMOVED_TEXT};
 use crate::error::reason;
+use crate::transport::WRONG_SERVER;
 
 /// The code with which a tunnel server resets a stream when it has too many connections.
 pub(super) const AT_LIMIT: u16 = 257;
@@ -106,6 +107,7 @@ pub(super) fn explain(remote: Option<&Stream>, error: io::Error) -> io::Error {
         Some(REPLACED) => "another client has taken over the server's port",
         Some(BAD_REQUEST) => "the tunnel server does not understand the request",
         Some(KEY_REMOVED) => KEY_REMOVED_TEXT,
+        Some(WRONG_SERVER) => return error,
         _ => return remote.and_then(|it| it.take_error().ok()?).unwrap_or(error),
     };
     io::Error::new(ErrorKind::ConnectionRefused, why)
