@@ -63,7 +63,12 @@ impl Server {
         }
         stream.abort(WRONG_SERVER);
         let text = format!("the server at that port is `aqueduct {name}`; check the port");
-        Err(io::Error::new(io::ErrorKind::InvalidData, text))
+        // This keeps the released exit codes: `perf serve` drops a client that it does not understand.
+        let kind = match found {
+            Server::Perf => io::ErrorKind::ConnectionAborted,
+            Server::Tunnel | Server::Receive => io::ErrorKind::InvalidData,
+        };
+        Err(io::Error::new(kind, text))
     }
 }
 

@@ -17,7 +17,8 @@ fn each_client_names_each_wrong_server() {
         let (_server, to) = sandbox.serve(&format!("{name} 127.0.0.1:0{flags} {SERVER}"));
         for (.., client) in kinds.iter().filter(|it| it.0 != name) {
             let output = sandbox.run(&format!("{client} {to} {CLIENT}"));
-            output.expect(11, &format!("is `aqueduct {name}`"));
+            let code = if name == "perf serve" { 8 } else { 11 };
+            output.expect(code, &format!("is `aqueduct {name}`"));
         }
     }
 }

@@ -115,6 +115,7 @@ impl Failure {
             Failure::NotResolved { .. } => 6,
             Failure::NobodyListens { .. } | Failure::NotAllowed(_) | Failure::Revoked(_) => 7,
             Failure::PeerGone { .. } => 8,
+            Failure::OtherServer(error) if error.kind() == io::ErrorKind::ConnectionAborted => 8,
             Failure::DigestMismatch { .. } => 9,
             Failure::Refused { problem, .. } | Failure::AtPeer { problem, .. } => match problem {
                 Problem::NotWritable => 4,
