@@ -145,7 +145,7 @@ pub(crate) fn read_rest(conn: &ConnectionRef, bufs: &mut [IoSliceMut<'_>], first
 
 /// Continues a write until the send buffer is full. `first` is the number of bytes that its first
 /// step accepted.
-#[cfg(feature = "_tasks")]
+#[cfg(any(feature = "tokio", all(feature = "mio", target_os = "linux")))]
 #[inline]
 pub(crate) fn write_rest(conn: &ConnectionRef, bufs: &[IoSlice<'_>], first: usize) -> usize {
     let (mut total, mut last) = (first, first);
