@@ -48,11 +48,6 @@ pub(crate) fn instructions(text: &str) -> Outcome<String> {
             [calls("echo")?, calls("secure-echo")?, calls("tcp-echo")?],
         ),
         row(
-            "The same server with 10,000 connections",
-            [&count("many-echoes")?, "", ""],
-        ),
-        row("Its system calls", [calls("many-echoes")?, "", ""]),
-        row(
             "Both ends of a connect, one byte and a close",
             [&count("connect")?, "", ""],
         ),

@@ -107,6 +107,7 @@ pub(super) fn explain(remote: Option<&Stream>, error: io::Error) -> io::Error {
         Some(REPLACED) => "another client has taken over the server's port",
         Some(BAD_REQUEST) => "the tunnel server does not understand the request",
         Some(KEY_REMOVED) => KEY_REMOVED_TEXT,
+        // This client has reset the stream, and `error` names the kind of server.
         Some(WRONG_SERVER) => return error,
         _ => return remote.and_then(|it| it.take_error().ok()?).unwrap_or(error),
     };

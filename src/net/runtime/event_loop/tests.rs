@@ -295,7 +295,7 @@ fn datagram_flood_slows_timeouts_but_does_not_block_them() {
     assert_eq!(fired[iterations - 1..], [0, 1, 2]);
 }
 
-/// The socket is never read, while the deadline moves and expires again and again.
+/// The socket is never read, while the deadline moves and expires repeatedly.
 #[test]
 fn postponed_timeout_is_queued_once_and_still_fires() {
     let mut rig = Rig::new();
