@@ -50,8 +50,7 @@ step_windows() {
     cargo check --tests --examples
     # Wine reports some TCP resets as a clean end. The two controls show that with plain sockets.
     { timeout 900 cargo test --test cli control_tcp || true; } | grep -o '0 passed; 2 failed'
-    # The last of these stores 1,500 files within a minute, for which Wine is too slow.
-    platform_tests --skip={control_tcp,blocked_stderr_stalls,stalled_connection_blocks,small_files_are}
+    platform_tests --skip={control_tcp,blocked_stderr_stalls,stalled_connection_blocks}
     # Its server opens the sockets, so it must start again in the namespace of the test.
     wineserver -k && wineserver -w
     with_native wine "$root/target/$CARGO_BUILD_TARGET/debug/aqueduct.exe"

@@ -131,11 +131,10 @@ pub struct Recovery {
     /// The first packet sent on the current path. Older packets give no information about this
     /// path.
     path_from: PacketNumber,
-    /// The first packet sent since the last pause of this process, the path or the peer. Earlier
-    /// ones give no RTT sample.
+    /// The first packet sent since this process was last suspended. Earlier ones give no RTT sample.
     resumed_from: PacketNumber,
-    /// The last RTT sample was far beyond the probe timeout.
-    was_sample_late: bool,
+    /// Set while the RTT samples show a pause of the path or the peer.
+    pto_before_pause: Option<Nanos>,
     /// The first packet sent after the first RTT sample. Older packets do not count toward
     /// persistent congestion.
     sampled_from: Option<PacketNumber>,
@@ -199,7 +198,7 @@ impl Recovery {
             largest_acked: None,
             path_from: first,
             resumed_from: first,
-            was_sample_late: false,
+            pto_before_pause: None,
             sampled_from: None,
             idle_since: None,
             pending: None,

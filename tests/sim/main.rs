@@ -15,6 +15,7 @@ mod failover;
 mod fast_paths;
 mod fault_subsets;
 mod handshake;
+mod held_link;
 mod icmp;
 mod idle;
 mod liveness;

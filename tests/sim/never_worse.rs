@@ -219,7 +219,7 @@ fn sink() -> Transfer {
     Transfer::sink().ending(Ending::Stay)
 }
 
-fn secure() -> Config {
+pub(crate) fn secure() -> Config {
     let key = PrivateKey::generate().expect("randomness");
     Config::new().with_security(Security::new(&key, [key.public_key()]))
 }

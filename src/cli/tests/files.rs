@@ -170,7 +170,9 @@ fn symbolic_links_are_neither_sent_nor_followed() {
 fn small_files_are_pipelined() {
     let sandbox = place_with_tree();
     for number in 0..1_500 {
-        fs::write(sandbox.path(&format!("tree/a/{number}")), content(number)).unwrap();
+        let directory = sandbox.path(&format!("tree/a/{}", number / 40));
+        fs::create_dir_all(&directory).unwrap();
+        fs::write(directory.join(number.to_string()), content(number)).unwrap();
     }
     let (_receiver, address) = sandbox.serve(&format!("receive 127.0.0.1:0 --into inbox {SERVER}"));
     let relay = Relay::start(

@@ -289,6 +289,10 @@ impl Connection {
         if packets > 0 {
             self.tuner.on_sample(now, self.assembler.rcv_nxt());
             self.tune_send();
+            if timeouts > 0 && self.recovery.has_measured_pause() {
+                // Only a new RTT sample can show that the pause is over.
+                self.reach.request_probe();
+            }
         }
         let snd_una = self.send.snd_una();
         let largest_size = self.outcome.largest_size;

@@ -108,9 +108,9 @@ impl Recovery {
         let rtt = sent_at
             .filter(|_| largest_in_block == Some(largest) && largest >= self.path_from)
             .filter(|_| largest >= self.resumed_from && !is_repeated_ack(delay, pto))
-            .map(|sent_at| now.since(sent_at))
-            .filter(|rtt| !self.skips_pause(*rtt, pto));
+            .map(|sent_at| now.since(sent_at));
         if let Some(rtt) = rtt {
+            self.track_pause(rtt, pto);
             self.rtt.advance(now);
             self.sample_rtt(rtt, allowed_delay);
         }
@@ -148,17 +148,22 @@ impl Recovery {
             .is_some_and(|due| due.at < now && now.since(due.at) > pto)
     }
 
-    /// Returns whether `rtt` has measured a pause, which is over now and must not inflate the timers.
-    /// The rest of the flight then gives no sample either. If the next flight is as slow, the RTT
-    /// has really grown, and its samples count.
+    /// Restarts the RTT estimate at the first timely sample after a pause.
+    ///
+    /// Until then, the late samples must lengthen the timers. The pause has left a queue, and
+    /// connections that kept timing out would refill it with their probes.
     #[inline(always)]
-    fn skips_pause(&mut self, rtt: Nanos, pto: Nanos) -> bool {
-        let is_late = rtt > pto + PAUSE_MIN && self.sampled_from.is_some();
-        let was_late = std::mem::replace(&mut self.was_sample_late, is_late);
-        if is_late && !was_late {
-            self.resumed_from = self.next_number();
+    fn track_pause(&mut self, rtt: Nanos, pto: Nanos) {
+        if self.pto_before_pause.take_if(|it| rtt <= *it).is_some() {
+            self.rtt.restart();
+        } else if rtt > pto + PAUSE_MIN {
+            self.pto_before_pause.get_or_insert(pto);
         }
-        is_late && !was_late
+    }
+
+    /// Returns whether the timers are still lengthened by a pause.
+    pub(crate) fn has_measured_pause(&self) -> bool {
+        self.pto_before_pause.is_some()
     }
 
     /// Removes the packets in `ranges` from flight and returns their totals.

@@ -111,7 +111,7 @@ impl RttEstimator {
     pub(super) fn sample_nanos(&mut self, rtt: Nanos, ack_delay: Nanos) {
         let rtt = rtt.max(RTT_MIN);
         if self.min_nanos() > Some(rtt + rtt.max(RESTART_GAP_MIN)) {
-            self.estimate = None;
+            self.restart();
         }
         let min_rtt = self.min_filter.take(rtt);
         let adjusted = (rtt - ack_delay).max(min_rtt);
@@ -123,6 +123,11 @@ impl RttEstimator {
             },
             Some(old) => old.updated(rtt, adjusted),
         });
+    }
+
+    /// Makes the next sample replace the smoothed RTT and its variation.
+    pub(super) fn restart(&mut self) {
+        self.estimate = None;
     }
 
     /// Returns the smoothed RTT, or `None` before the first sample.
