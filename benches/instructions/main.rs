@@ -34,7 +34,7 @@ const TOLERANCE: f64 = 1.05;
 
 #[derive(Parser)]
 struct Arguments {
-    /// The cases to run; by default all
+    /// The cases to run; by default all but `many-echoes`
     #[arg(value_enum)]
     cases: Vec<Case>,
     /// Fail if a count has risen by 5%
@@ -60,7 +60,8 @@ enum Case {
     SecureEcho,
     /// The same with tokio's `TcpStream`, for comparison
     TcpEcho,
-    /// The plaintext server with 10,000 connections, which are compacted between their requests
+    /// The plaintext server with 10,000 connections, which are compacted between their requests.
+    /// It takes minutes, and its counts vary widely with the timers that expire meanwhile
     ManyEchoes,
     /// Both ends of a blocking connect, an echo of one byte and a close
     Connect,
@@ -193,10 +194,11 @@ fn main() -> Outcome<ExitCode> {
     PrivateKey::generate()?.save(&key)?;
     let directory = arguments.keep.as_deref().unwrap_or(scratch.path());
     std::fs::create_dir_all(directory)?;
-    let cases = match &arguments.cases[..] {
-        [] => Case::value_variants(),
-        chosen => chosen,
-    };
+    let mut cases = arguments.cases;
+    if cases.is_empty() {
+        cases.extend(Case::value_variants());
+        cases.retain(|it| *it != Case::ManyEchoes);
+    }
     println!("| Case | Instructions | System calls |\n|---|---:|---:|");
     let mut code = ExitCode::SUCCESS;
     for case in cases {
