@@ -28,6 +28,7 @@ mod types;
 mod unsend;
 mod window_usage;
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -133,8 +134,8 @@ pub struct Recovery {
     path_from: PacketNumber,
     /// The first packet sent since this process was last suspended. Earlier ones give no RTT sample.
     resumed_from: PacketNumber,
-    /// Set while the RTT samples show a pause of the path or the peer.
-    pto_before_pause: Option<Nanos>,
+    /// In nanoseconds. It is set while the RTT samples show a pause of the path or the peer.
+    pto_before_pause: Option<NonZeroU32>,
     /// The first packet sent after the first RTT sample. Older packets do not count toward
     /// persistent congestion.
     sampled_from: Option<PacketNumber>,

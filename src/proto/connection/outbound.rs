@@ -20,7 +20,7 @@ use super::lifecycle::SendHalf;
 use super::{Connection, Phase, SendGrant};
 use plan::Plan;
 
-use crate::limits::DATAGRAM_MIN;
+use crate::limits::{DATAGRAM_FLOOR, DATAGRAM_MIN};
 use crate::reach::{Action, ProbeReason, late_data};
 use crate::recovery::{Admission, Contents, Limit, SentPacket};
 use crate::time::{Time, Timer};
@@ -376,6 +376,12 @@ impl Connection {
     #[inline(never)]
     fn build_timeout_probe(&mut self, now: Time, batch: &mut Batch) -> bool {
         let timeouts = self.recovery.pto_count();
+        let is_short = self.send.end().since(self.send.snd_una())
+            <= len_u64(DATAGRAM_FLOOR - SEALED_ACK_BYTES);
+        if is_short && timeouts > 1 && !self.recovery.has_recent_loss() {
+            // A second probe would be a mere copy, and a link that holds packets delivers both.
+            self.wants.probes = 1;
+        }
         let floor = self.mtu.floor_probe_size(timeouts);
         let size = floor
             .filter(|_| self.wants.probes == 1)

@@ -5,6 +5,7 @@
 //! 3. Detect losses. The controller is notified of each, and then of one congestion event.
 //! 4. Pass a summary of all this to `Controller::on_ack`.
 
+use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -154,10 +155,15 @@ impl Recovery {
     /// connections that kept timing out would refill it with their probes.
     #[inline(always)]
     fn track_pause(&mut self, rtt: Nanos, pto: Nanos) {
-        if self.pto_before_pause.take_if(|it| rtt <= *it).is_some() {
-            self.rtt.restart();
-        } else if rtt > pto + PAUSE_MIN {
-            self.pto_before_pause.get_or_insert(pto);
+        match self.pto_before_pause {
+            Some(before) if rtt <= Nanos(before.get().into()) => {
+                self.pto_before_pause = None;
+                self.rtt.restart();
+            }
+            None if rtt > pto + PAUSE_MIN => {
+                self.pto_before_pause = NonZeroU32::new(pto.0.try_into().unwrap_or(u32::MAX));
+            }
+            _ => {}
         }
     }
 

@@ -93,11 +93,7 @@ impl Recovery {
             if self.may_be_in_burst(self.probe_timer.count()) {
                 self.probe_timer.divide();
             }
-            // A second probe only guards against loss. A link that holds packets would deliver all.
-            let probes = match self.probe_timer.count() == 1 || self.has_recent_loss() {
-                true => self.sent.in_flight().min(PROBES_MAX),
-                false => 1,
-            };
+            let probes = self.sent.in_flight().min(PROBES_MAX);
             out.probes = u8::try_from(probes).unwrap_or(u8::MAX);
         }
         self.after_event(now);

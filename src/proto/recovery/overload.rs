@@ -1,7 +1,7 @@
 //! Paces the connections to one peer together, while they overload their path.
 //!
-//! BBR keeps four packets in flight, and each probe timeout sends up to two more. A slow link cannot
-//! hold that for a hundred connections, so most packets would be dropped. No connection can tell this
+//! BBR keeps four packets in flight, and each probe timeout sends two more. A slow link cannot hold
+//! that for a hundred connections, so most packets would be dropped. No connection can tell this
 //! from random loss by itself, but their sum shows what the path delivers (RFC 3124, RFC 9040 s7).
 //!
 //! While the path is full, a timeout sends a small probe instead of data, and repair packets and
