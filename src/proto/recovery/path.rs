@@ -18,6 +18,7 @@ impl Recovery {
     pub fn on_new_path(&mut self, mtu: u16) {
         self.rtt = RttEstimator::default();
         self.sampled_from = None;
+        self.pto_before_pause = None;
         self.loss_rate = super::LossRate::default();
         self.overload.on_new_path();
         self.leave_path();
