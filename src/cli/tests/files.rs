@@ -168,23 +168,27 @@ fn symbolic_links_are_neither_sent_nor_followed() {
 /// If the sender waited one round trip per file, this transfer would take minutes.
 #[test]
 fn small_files_are_pipelined() {
+    // Wine is slow to store a file, so Windows gets fewer of them and a longer RTT.
+    let (count, delay) = if cfg!(windows) {
+        (250, 300)
+    } else {
+        (1_500, 50)
+    };
     let sandbox = place_with_tree();
-    for number in 0..1_500 {
-        let directory = sandbox.path(&format!("tree/a/{}", number / 40));
-        fs::create_dir_all(&directory).unwrap();
-        fs::write(directory.join(number.to_string()), content(number)).unwrap();
+    for number in 0..count {
+        fs::write(sandbox.path(&format!("tree/a/{number}")), content(number)).unwrap();
     }
     let (_receiver, address) = sandbox.serve(&format!("receive 127.0.0.1:0 --into inbox {SERVER}"));
     let relay = Relay::start(
         address,
         Impairments {
-            delay: Duration::from_millis(50),
+            delay: Duration::from_millis(delay),
             ..Impairments::default()
         },
     );
     sandbox
         .run(&format!("send tree {} {CLIENT}", relay.local_addr()))
-        .expect(0, "1505 files");
+        .expect(0, &format!("{} files", count + 5));
     assert_arrived(&sandbox);
 }
 
