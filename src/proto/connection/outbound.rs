@@ -20,7 +20,7 @@ use super::lifecycle::SendHalf;
 use super::{Connection, Phase, SendGrant};
 use plan::Plan;
 
-use crate::limits::{DATAGRAM_FLOOR, DATAGRAM_MIN};
+use crate::limits::DATAGRAM_MIN;
 use crate::reach::{Action, ProbeReason, late_data};
 use crate::recovery::{Admission, Contents, Limit, SentPacket};
 use crate::time::{Time, Timer};
@@ -372,16 +372,10 @@ impl Connection {
     ///
     /// The last probe of a timeout prefers the oldest data. If that data was lost, the reader then
     /// gets it one RTT sooner. Over TCP, the kernel retransmits, so the packet is always a PROBE.
-    /// On a full path it is a single PROBE too, because the data is probably still in a queue.
+    /// It is a single PROBE too if the data is probably still in a queue.
     #[inline(never)]
     fn build_timeout_probe(&mut self, now: Time, batch: &mut Batch) -> bool {
         let timeouts = self.recovery.pto_count();
-        let is_short = self.send.end().since(self.send.snd_una())
-            <= len_u64(DATAGRAM_FLOOR - SEALED_ACK_BYTES);
-        if is_short && timeouts > 1 && !self.recovery.has_recent_loss() {
-            // A second probe would be a mere copy, and a link that holds packets delivers both.
-            self.wants.probes = 1;
-        }
         let floor = self.mtu.floor_probe_size(timeouts);
         let size = floor
             .filter(|_| self.wants.probes == 1)
@@ -396,7 +390,7 @@ impl Connection {
         let unsent = self.send.end().min(self.send_credit.limit()) > self.send.snd_nxt();
         let built = if self.reach.routing.is_over_tcp() {
             self.build_liveness(now, size, batch)
-        } else if self.recovery.is_path_full() {
+        } else if self.recovery.is_flight_queued() {
             self.wants.probes = 1;
             self.build_liveness(now, size, batch)
         } else if unsent && !(in_flight && self.wants.probes == 1) {

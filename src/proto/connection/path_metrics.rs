@@ -69,9 +69,14 @@ impl Connection {
         *self.recovery.peer_load() = Some(load);
     }
 
-    /// Returns how many extra copies of each handshake packet to send.
+    /// Returns how many extra copies of each handshake packet to send. No congestion control limits
+    /// them, so one of many connections to a peer sends none.
     pub(super) fn handshake_copies(&self) -> u16 {
-        let loss = self.cached_path.as_ref().map_or(0.0, |it| it.loss.rate());
+        let cached = self
+            .cached_path
+            .as_ref()
+            .filter(|_| !self.recovery.may_share_pacer());
+        let loss = cached.map_or(0.0, |it| it.loss.rate());
         // A copy is of use only if the response arrives too, which doubles the risk.
         repair_packets(1, loss).max(repair_packets(1, loss * 2.0))
     }

@@ -8,6 +8,9 @@ use crate::time::Time;
 /// A connection with at most this many packets queued and in flight needs no ticket, so that a
 /// request or a keystroke does not wait behind bulk transfers.
 const SPARSE_PACKETS: u64 = 2;
+/// How many probe timeouts in a row repeat data. Their three copies tell a peer that only reads that
+/// its ACKs are lost.
+const DATA_TIMEOUTS: u32 = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct Member {
@@ -119,6 +122,12 @@ impl Recovery {
     pub(crate) fn is_path_full(&self) -> bool {
         let member = self.overload.member.as_ref();
         member.is_some_and(|it| it.is_paced || it.is_queuing)
+    }
+
+    /// Returns whether a probe timeout should assume that the data is waiting in a queue. A link that
+    /// holds packets would otherwise have to deliver a dozen copies for each of many connections.
+    pub(crate) fn is_flight_queued(&self) -> bool {
+        self.is_path_full() || (self.overload.member.is_some() && self.pto_count() > DATA_TIMEOUTS)
     }
 
     /// Returns whether the shared pacer holds this connection back although the queue is short. Its

@@ -1,0 +1,146 @@
+//! Many connections share a slow link with a deep queue. Every probe or copy that they send is in the
+//! way of their data.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use aqueduct::sim::apps::Echo;
+use aqueduct::sim::{App, Io, Link, Loss, Rng, seeds};
+use aqueduct::time::Time;
+use aqueduct::{Config, TcpMode};
+
+use crate::never_worse::secure;
+use crate::{Pair, ms, secs};
+
+const CONNECTIONS: usize = 100;
+
+#[derive(Clone, Copy, Debug)]
+struct Load {
+    rate_bits: u64,
+    loss: f64,
+    message_bytes: usize,
+    /// The time from an echo to the next message.
+    pause: Duration,
+}
+
+type EchoTimes = Rc<RefCell<Vec<Duration>>>;
+
+/// Sends one message at a time, and records how long its echo took.
+struct Caller {
+    load: Load,
+    echo_times: EchoTimes,
+    sends_at: Time,
+    missing: usize,
+}
+
+impl App for Caller {
+    fn on_wake(&mut self, io: &mut Io<'_>) {
+        while let Ok(read @ 1..) = io.read(&mut [0; 1_000]) {
+            self.missing -= read;
+            if self.missing == 0 {
+                self.echo_times.borrow_mut().push(io.now() - self.sends_at);
+                self.sends_at = io.now() + self.load.pause;
+            }
+        }
+        if io.now() < self.sends_at {
+            io.wake_at(self.sends_at);
+        } else if self.missing == 0 && io.is_open() {
+            let message = vec![7; self.load.message_bytes];
+            self.missing = io.write(&message).expect("an empty send buffer");
+        }
+    }
+}
+
+/// Opens the connections within about 8 s, and runs them for as long again.
+fn start(seed: u64, config: &Config, load: Load) -> (Pair, EchoTimes) {
+    let link = Link::new().delay(ms(20)).loss(Loss::random(load.loss));
+    let mut pair = Pair::new(seed, link.rate_bits(load.rate_bits).queue_bytes(2_000_000));
+    let (sim, mut rng) = (&mut pair.sim, Rng::new(seed, "connects"));
+    sim.listen(pair.server, config.clone(), Echo::default);
+    let echo_times = EchoTimes::default();
+    for _ in 0..CONNECTIONS {
+        let caller = Caller {
+            load,
+            echo_times: Rc::clone(&echo_times),
+            sends_at: sim.now(),
+            missing: 0,
+        };
+        sim.connect(pair.client, pair.server, config.clone(), caller);
+        sim.run_for(ms(60) + rng.duration(ms(40)));
+    }
+    sim.run_for(secs(8));
+    (pair, echo_times)
+}
+
+/// Makes one direction hold its packets for up to 8 s, and checks the echoes from `limit` after that.
+fn assert_drains_within(limit: Duration, load: Load) {
+    for seed in seeds(1, 6) {
+        let mut rng = Rng::new(seed, "held link");
+        let config = match rng.chance(0.5) {
+            true => secure().with_tcp(TcpMode::Fallback),
+            false => Config::new(),
+        };
+        let (
+            Pair {
+                mut sim,
+                client,
+                server,
+            },
+            echo_times,
+        ) = start(seed, &config, load);
+        let (from, to) = rng.pick(&[(client, server), (server, client)]);
+        let hold = secs(1) + rng.duration(secs(7));
+        sim.hold(from, to, hold);
+        sim.run_for(hold + limit);
+        echo_times.take();
+        sim.run_for(load.pause * 4);
+
+        let times = echo_times.take();
+        assert!(times.len() >= 2 * CONNECTIONS, "{hold:?}: {times:?}");
+        assert!(times.iter().all(|it| *it < ms(400)), "{hold:?}: {times:?}");
+        for key in sim.connections() {
+            assert_eq!(sim.info(key).map(|it| it.failovers), Some(0));
+        }
+    }
+}
+
+/// The messages and their ACKs take over half of the link's rate.
+#[test]
+fn queue_drains_after_a_hold_and_no_connection_moves() {
+    let load = Load {
+        rate_bits: 1_000_000,
+        loss: 0.0,
+        message_bytes: 200,
+        pause: ms(500),
+    };
+    assert_drains_within(secs(5), load);
+}
+
+/// One copy of every message occupies the link for 0.9 s.
+#[test]
+fn hold_collects_few_copies_of_large_messages() {
+    let load = Load {
+        rate_bits: 1_000_000,
+        loss: 0.0,
+        message_bytes: 1_000,
+        pause: secs(3),
+    };
+    assert_drains_within(secs(8), load);
+}
+
+#[test]
+fn handshakes_on_a_lossy_link_do_not_fill_its_queue() {
+    let load = Load {
+        rate_bits: 400_000,
+        loss: 0.01,
+        message_bytes: 32,
+        pause: secs(1),
+    };
+    for seed in seeds(1, 6) {
+        let (_pair, echo_times) = start(seed, &secure(), load);
+        let times = echo_times.take();
+        assert!(times.len() >= 8 * CONNECTIONS, "{times:?}");
+        assert!(times.iter().all(|it| *it < secs(2)), "{times:?}");
+    }
+}
