@@ -265,3 +265,13 @@ fn a_growing_log_arrives_as_one_of_its_versions() {
     let [log, copy] = ["log", "inbox/log"].map(|it| fs::read(sandbox.path(it)).unwrap());
     assert!(copy.len() >= 1_000_000 && log.starts_with(&copy));
 }
+
+#[test]
+fn refused_name_is_reported_with_its_directory() {
+    let (sandbox, name) = (
+        place_with_tree(),
+        "tree/a/x.0123456789abcdef.file_transfer-v1.part",
+    );
+    fs::write(sandbox.path(name), "reserved").unwrap();
+    transfer(&sandbox, "tree", "").expect(10, &format!("{name}\" is refused"));
+}

@@ -115,8 +115,7 @@ impl Inbox {
         entry: &Entry,
         spellings: &mut Spellings,
     ) -> Result<Claim, Failure> {
-        let name = &entry.name;
-        let name = FileName::parse(name).map_err(|problem| bad_name(name, problem))?;
+        let name = parse_name(within, &entry.name)?;
         let target = within.child(name.as_os_str());
         let shown = shown(target.relative());
         if !self.reserve(&target) {
@@ -173,6 +172,17 @@ impl Inbox {
 
 pub(super) fn shown(path: &Path) -> String {
     escaped(path.as_os_str().as_encoded_bytes())
+}
+
+/// Checks the name of an entry of the directory `within`. The error includes that directory.
+pub(super) fn parse_name(within: &Place, name: &[u8]) -> Result<FileName, Failure> {
+    FileName::parse(name).map_err(|problem| {
+        let directory = within.relative().iter().map(|it| it.as_encoded_bytes());
+        bad_name(
+            &Vec::from_iter(directory.chain([name])).join(&b'/'),
+            problem,
+        )
+    })
 }
 
 pub(super) fn bad_name(name: &[u8], problem: &str) -> Failure {

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use super::digest::Digest;
 use super::failure::Failure;
-use super::inbox::{Claim, Inbox, bad_name, shown};
+use super::inbox::{Claim, Inbox, bad_name, parse_name, shown};
 use super::mode;
 use super::name::{self, FileName};
 use super::part::Candidate;
@@ -21,8 +21,7 @@ fn parse(path: &[u8]) -> Result<Vec<FileName>, Failure> {
 }
 
 fn child(within: &Place, name: &[u8]) -> Result<Place, Failure> {
-    let parsed = FileName::parse(name).map_err(|problem| bad_name(name, problem))?;
-    Ok(within.child(parsed.as_os_str()))
+    Ok(within.child(parse_name(within, name)?.as_os_str()))
 }
 
 fn failed(place: &Place) -> impl Fn(io::Error) -> Failure {
