@@ -134,7 +134,8 @@ pub struct Recovery {
     path_from: PacketNumber,
     /// The first packet sent since this process was last suspended. Earlier ones give no RTT sample.
     resumed_from: PacketNumber,
-    /// In nanoseconds. It is set while the RTT samples show a pause of the path or the peer.
+    /// The probe timeout before a pause of the path or the peer, in nanoseconds. It is set until an
+    /// RTT sample is that short again.
     pto_before_pause: Option<NonZeroU32>,
     /// The first packet sent after the first RTT sample. Older packets do not count toward
     /// persistent congestion.

@@ -8,8 +8,9 @@ use crate::time::Time;
 /// A connection with at most this many packets queued and in flight needs no ticket, so that a
 /// request or a keystroke does not wait behind bulk transfers.
 const SPARSE_PACKETS: u64 = 2;
-/// How many probe timeouts in a row repeat data. Their three copies tell a peer that only reads that
-/// its ACKs are lost.
+/// With many connections to a peer, only this many probe timeouts in a row repeat data. They send at
+/// least three copies, which a client that only reads needs to notice that its ACKs are lost
+/// (`DUPLICATES_MAX` in `reach/probes.rs`).
 const DATA_TIMEOUTS: u32 = 2;
 
 #[derive(Debug, Default)]
