@@ -147,7 +147,9 @@ impl Checker {
         let grown = load
             .bytes_in_flight
             .saturating_sub(self.load.bytes_in_flight);
-        let over = load.bytes_in_flight.saturating_sub(self.cwnd);
+        // Sending after an idle period can end BBR's ProbeRTT, which restores the window.
+        let cwnd = self.cwnd + load.cwnd.saturating_sub(self.load.cwnd);
+        let over = load.bytes_in_flight.saturating_sub(cwnd);
         if grown == 0 || over == 0 || connection.transport() == wire::Transport::Tcp {
             return Ok(());
         }
@@ -156,8 +158,8 @@ impl Checker {
             return Ok(());
         }
         Err(format!(
-            "congestion window exceeded: {} bytes in flight, window {}",
-            load.bytes_in_flight, self.cwnd
+            "congestion window exceeded: {} bytes in flight, window {cwnd}",
+            load.bytes_in_flight
         ))
     }
 

@@ -19,6 +19,7 @@ const CONNECTIONS: usize = 100;
 struct Load {
     rate_bits: u64,
     loss: f64,
+    mtu: usize,
     message_bytes: usize,
     /// The time from an echo to the next message.
     pause: Duration,
@@ -55,7 +56,8 @@ impl App for Caller {
 /// Opens the connections within about 8 s, and runs them for as long again.
 fn start(seed: u64, config: &Config, load: Load) -> (Pair, EchoTimes) {
     let link = Link::new().delay(ms(20)).loss(Loss::random(load.loss));
-    let mut pair = Pair::new(seed, link.rate_bits(load.rate_bits).queue_bytes(2_000_000));
+    let link = link.rate_bits(load.rate_bits).queue_bytes(2_000_000);
+    let mut pair = Pair::new(seed, link.mtu(load.mtu));
     let (sim, mut rng) = (&mut pair.sim, Rng::new(seed, "connects"));
     sim.listen(pair.server, config.clone(), Echo::default);
     let echo_times = EchoTimes::default();
@@ -111,6 +113,7 @@ fn queue_drains_after_a_hold_and_no_connection_moves() {
     let load = Load {
         rate_bits: 1_000_000,
         loss: 0.0,
+        mtu: 1_472,
         message_bytes: 200,
         pause: ms(500),
     };
@@ -123,6 +126,7 @@ fn hold_collects_few_copies_of_large_messages() {
     let load = Load {
         rate_bits: 1_000_000,
         loss: 0.0,
+        mtu: 1_472,
         message_bytes: 1_000,
         pause: secs(3),
     };
@@ -134,6 +138,7 @@ fn handshakes_on_a_lossy_link_do_not_fill_its_queue() {
     let load = Load {
         rate_bits: 400_000,
         loss: 0.01,
+        mtu: 1_472,
         message_bytes: 32,
         pause: secs(1),
     };
@@ -142,5 +147,28 @@ fn handshakes_on_a_lossy_link_do_not_fill_its_queue() {
         let times = echo_times.take();
         assert!(times.len() >= 8 * CONNECTIONS, "{times:?}");
         assert!(times.iter().all(|it| *it < secs(2)), "{times:?}");
+    }
+}
+
+/// Their timeouts send small probes, which pass. So only the loss of data reveals the MTU.
+#[test]
+fn all_connections_find_a_small_mtu() {
+    let load = Load {
+        rate_bits: 20_000_000,
+        loss: 0.0,
+        mtu: 548,
+        message_bytes: 20_000,
+        pause: secs(3),
+    };
+    for seed in seeds(1, 2) {
+        let (mut pair, echo_times) = start(seed, &Config::new(), load);
+        pair.sim.run_for(secs(20));
+        echo_times.take();
+        pair.sim.run_for(load.pause * 3);
+        let times = echo_times.take();
+        assert!(times.len() >= 2 * CONNECTIONS, "{times:?}");
+        for key in pair.sim.connections() {
+            assert_eq!(pair.sim.info(key).map(|it| it.path_mtu), Some(548));
+        }
     }
 }

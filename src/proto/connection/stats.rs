@@ -109,6 +109,7 @@ impl Connection {
     pub fn load(&self) -> Load {
         Load {
             bytes_in_flight: self.recovery.bytes_in_flight(),
+            cwnd: self.recovery.cwnd(),
             packets_sent: self.recovery.packets_sent(),
             path_mtu: self.mtu.size(),
         }

@@ -168,6 +168,7 @@ pub struct Info {
 #[doc(hidden)]
 pub struct Load {
     pub bytes_in_flight: u64,
+    pub cwnd: u64,
     pub packets_sent: u64,
     pub path_mtu: u16,
 }
