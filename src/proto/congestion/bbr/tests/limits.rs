@@ -300,3 +300,28 @@ fn one_burst_of_loss_does_not_lower_the_rate_until_the_next_probe() {
     let (ours, draft) = (share_after_burst(false), share_after_burst(true));
     assert!(ours >= 95 && draft <= 80, "{ours} {draft}");
 }
+
+/// CUBIC empties a short queue whenever it backs off. That must not invite this flow to fill it.
+#[test]
+fn headroom_for_a_competitor_outlasts_its_queue() {
+    let inflight_after = |queue: Duration| {
+        let mut flow = Flow::new(default_path());
+        flow.bbr = Bbr::adaptive(Setup::new(1_200));
+        flow.run_until(State::ProbeBwCruise, secs(60));
+        flow.bbr.long_term.inflight_longterm = flow.path.bdp() * 2;
+        for rtt in [[40 * MS + queue; 100], [40 * MS; 100]].concat() {
+            let (now, total) = (flow.now + 4 * MS, flow.delivered + MTU);
+            (flow.now, flow.delivered) = (now, total);
+            flow.bbr.on_ack(&AckSample {
+                rtt: Some(rtt),
+                srtt: rtt,
+                ..ack(now, total - 10 * MTU, total, flow.path.rate)
+            });
+        }
+        assert_eq!(flow.bbr.state, State::ProbeBwCruise);
+        flow.bbr.is_queue_deep = false;
+        flow.bbr.inflight_with_headroom() * 100 / flow.path.bdp()
+    };
+    let (shared, alone) = (inflight_after(10 * MS), inflight_after(Duration::ZERO));
+    assert!(shared <= 105 && alone >= 150, "{shared}% and {alone}%");
+}
