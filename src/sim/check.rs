@@ -41,7 +41,7 @@ pub(super) struct Checker {
     state: Option<TcpState>,
     addresses: Vec<Address>,
     spinning: (Time, u32),
-    cwnd: u64,
+    flight_limit: u64,
     /// The connection's counters before its latest transmit. Only MTU probes may exceed the path
     /// MTU recorded here.
     load: Load,
@@ -136,7 +136,7 @@ impl Checker {
 
     /// Records the congestion controller's limit and the counters before a transmit.
     pub(super) fn before_sending(&mut self, connection: &Connection) {
-        self.cwnd = connection.flight_limit();
+        self.flight_limit = connection.flight_limit();
         self.load = connection.load();
     }
 
@@ -148,7 +148,8 @@ impl Checker {
             .bytes_in_flight
             .saturating_sub(self.load.bytes_in_flight);
         // Sending after an idle period can end BBR's ProbeRTT, which restores the window.
-        let cwnd = self.cwnd + load.cwnd.saturating_sub(self.load.cwnd);
+        let restored = load.cwnd.saturating_sub(self.load.cwnd);
+        let cwnd = self.flight_limit.saturating_add(restored);
         let over = load.bytes_in_flight.saturating_sub(cwnd);
         if grown == 0 || over == 0 || connection.transport() == wire::Transport::Tcp {
             return Ok(());

@@ -150,7 +150,8 @@ fn handshakes_on_a_lossy_link_do_not_fill_its_queue() {
     }
 }
 
-/// Their timeouts send small probes, which pass. So only the loss of data reveals the MTU.
+/// With many connections, timeouts send small probes, which pass. So only the loss of data reveals
+/// the MTU. The pauses also make connections leave ProbeRTT while they send.
 #[test]
 fn all_connections_find_a_small_mtu() {
     let load = Load {
