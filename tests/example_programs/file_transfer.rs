@@ -452,7 +452,11 @@ fn black_hole_times_out_sender_and_receiver() {
     let relay = Relay::start(receiver.address.parse().unwrap(), Impairments::default());
     let address = relay.local_addr().to_string();
     let sender = send(&[&dirs.huge_source()], &[], &address);
-    process::wait_for_bytes(&dirs.inbox().join(TestDirs::partial("endless")));
+    // As in TCP, keep-alive starts only once the receiver's own bytes are acknowledged.
+    let partial = dirs.inbox().join(TestDirs::partial("endless"));
+    aqueduct_testkit::wait::eventually("many windows have arrived", || {
+        partial.metadata().is_ok_and(|it| it.len() > 16 << 20)
+    });
     relay.cut(true);
     if tier(false, true) {
         sender
