@@ -81,7 +81,7 @@ fn plot(options: &Options) -> Result<String, Failure> {
         what: error.to_string(),
     })?;
     Ok(format!(
-        "{}: {} packets sent, {} repeated, {} lost, {from:.3} s to {to:.3} s",
+        "{}: {} packets sent, {} retransmitted, {} lost, {from:.3} s to {to:.3} s",
         options.output.display(),
         history.packets_sent,
         history.packets_repeated,
