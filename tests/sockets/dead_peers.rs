@@ -15,7 +15,7 @@ use aqueduct_testkit::tier;
 use nix::sched::{CloneFlags, setns};
 
 use crate::path_mtu::Link;
-use crate::serialize_tests;
+use crate::{overlap_tests, serialize_tests};
 
 /// Names the scene or peer that a child process runs, and its mode.
 const ROLE: &str = "AQUEDUCT_TEST_DEAD_PEER_ROLE";
@@ -45,7 +45,12 @@ fn streams_outlast_firewalls_but_not_their_peers() {
         let role = SCENES.iter().chain(&PEERS).find(|it| it.0 == name);
         return role.expect("a known role").1(&Mode(mode.to_owned()));
     }
-    let _serial = serialize_tests();
+    // The full tier's thousand connections per scene need the whole machine.
+    let is_full = tier(false, true);
+    let _guard = (
+        is_full.then(serialize_tests),
+        (!is_full).then(overlap_tests),
+    );
     if Link::new(1_500).is_none() {
         return;
     }

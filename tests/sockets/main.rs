@@ -41,8 +41,8 @@ fn serialize_tests() -> RwLockWriteGuard<'static, ()> {
     LOCK.write().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Takes the lock for a test that works only in child processes and whose deadlines need little CPU
-/// time. Such tests may run at the same time as each other.
+/// Takes the lock for a test that measures nothing in this process and whose deadlines need little
+/// CPU time. Such tests may run at the same time as each other.
 fn overlap_tests() -> RwLockReadGuard<'static, ()> {
     LOCK.read().unwrap_or_else(PoisonError::into_inner)
 }

@@ -81,6 +81,8 @@ fn child() {
         "takes" => take(peer),
         other => panic!("no such role: {other}"),
     }
+    // The writer stays to acknowledge the reader's FIN. `Child::wait` closes its stdin.
+    std::io::stdin().lines().for_each(drop);
 }
 
 /// Accepts one stream, reads it to EOF, and checks every byte.
@@ -303,7 +305,7 @@ fn search(
     let (mut reader, mut reader_stdout) = link.spawn(1, "reads", to, &[]);
     read_line_after(&mut reader_stdout, "listening");
     let (mut writer, mut stdout) = link.spawn(0, "writes", to, expected);
-    let mut stdin = writer.stdin.take().expect("piped");
+    let stdin = writer.stdin.as_mut().expect("piped");
     let mut sizes = [0; 2];
     let (mut holes, mut between) = (0, Some(between));
     for size in &mut sizes {
@@ -321,8 +323,8 @@ fn search(
     let delivered = read_line_after(&mut stdout, "delivered ");
     let complete = read_line_after(&mut reader_stdout, "complete ");
     assert_eq!(delivered, format!("true of {complete}"));
-    assert!(writer.wait().expect("the process exits").success());
     assert!(reader.wait().expect("the process exits").success());
+    assert!(writer.wait().expect("the process exits").success());
     (sizes, holes)
 }
 
@@ -340,8 +342,8 @@ pub(crate) fn download(link: &Link, from: &str, between: impl FnOnce(&Link)) -> 
     between(link);
     read_line_after(&mut reader_stdout, "complete");
     assert_eq!(read_line_after(&mut writer_stdout, "delivered "), "true");
-    assert!(writer.wait().expect("the process exits").success());
     assert!(reader.wait().expect("the process exits").success());
+    assert!(writer.wait().expect("the process exits").success());
     true
 }
 
