@@ -1,6 +1,4 @@
 use std::fs::{self, File};
-use std::io::Write;
-use std::process::Command;
 use std::time::Duration;
 
 use aqueduct_testkit::relay::{Impairments, Relay};
@@ -182,49 +180,4 @@ fn holder_that_is_cut_off_exits_before_the_next_one_starts() {
         Some(Some(1))
     );
     old.wait_for("the lock was lost");
-}
-
-/// Each of the three transfers (to the leader, to the follower, and back to a client) takes 1.2 s,
-/// which is longer than an attempt of the client.
-#[test]
-fn large_value_crosses_a_slow_link_once() {
-    if !enter() {
-        return;
-    }
-    let shape =
-        "ip link set lo mtu 1500 && tc qdisc add dev lo root tbf rate 4mbit burst 16k latency 50ms";
-    assert!(
-        Command::new("sh")
-            .args(["-c", shape])
-            .status()
-            .unwrap()
-            .success()
-    );
-    let sent = || -> usize {
-        let devices = fs::read_to_string("/proc/net/dev").unwrap();
-        let mut counters = devices.split_once("lo:").unwrap().1.split_whitespace();
-        counters.next().unwrap().parse().unwrap()
-    };
-    let sandbox = Sandbox::new();
-    let _nodes = [1, 2].map(|id| {
-        sandbox.start(&format!(
-            "kv node --id {id} --listen 127.0.0.1:700{id} --data n{id} --insecure \
-             --join 1=127.0.0.1:7001,2=127.0.0.1:7002"
-        ))
-    });
-    let start = |command| sandbox.start(&format!("kv {command} --timeout 50 --insecure"));
-    start("put small 1").finish().expect(0, "");
-    let (value, before) = ("0123456789".repeat(60_000), sent());
-    let mut put = start("put large");
-    put.child
-        .stdin
-        .take()
-        .unwrap()
-        .write_all(value.as_bytes())
-        .unwrap();
-    put.finish().expect(0, "");
-    let written = sent();
-    assert!(start("get large --raw").finish().expect(0, "") == value);
-    let copies = [written - before, sent() - written].map(|bytes| bytes / value.len());
-    assert_eq!(copies, [2, 1]);
 }

@@ -1,7 +1,8 @@
 //! Runs at least four tests at once, because most tests with sockets wait for timers.
 //!
 //! Cargo also passes the variable to the test programs. A value in `.cargo/config.toml` could not
-//! depend on the number of cores.
+//! depend on the number of cores. The packages in `tests/` share this script. It is here because a
+//! published package must contain its own.
 
 const THREADS_MIN: usize = 4;
 
