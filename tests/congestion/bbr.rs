@@ -5,8 +5,8 @@ use std::time::Duration;
 use aqueduct::config::Config;
 use aqueduct::congestion::{Bbr, Congestion};
 use aqueduct::sim::{Bottleneck, Loss};
-use aqueduct_testkit::cases;
 use aqueduct_testkit::statistics::jain;
+use aqueduct_testkit::{cases, tier};
 
 use crate::harness::{BulkSender, FlowPlan, Testbed, config, drop_tail, mbit, ms, secs};
 use crate::reference::reference_cubic;
@@ -71,10 +71,10 @@ fn with_loss(congestion: Congestion, (rate, rtt): (u64, u64), loss: f64) -> Outc
 
 /// Paths for a single flow: the rate in Mbit/s, the RTT in ms, and the queue size in BDPs.
 const STEADY: [(u64, u64, f64); 6] = [
+    (10, 10, 4.0),
     (100, 40, 1.0),
     (100, 40, 5.0),
     (20, 200, 1.0),
-    (10, 10, 4.0),
     (2, 100, 2.0),
     (500, 10, 1.0),
 ];
@@ -113,7 +113,7 @@ fn bbr_saturates_bottleneck_while_keeping_queueing_delay_low() {
 fn one_percent_loss_barely_reduces_goodput() {
     for path in cases([(20, 200), (100, 30), (100, 40), (100, 100)]) {
         let lossless = with_loss(Congestion::Bbr, path, 0.0).goodput;
-        for loss in cases([0.001_f64, 0.005, 0.01]) {
+        for loss in cases([0.01_f64, 0.005, 0.001]) {
             let share = with_loss(Congestion::Bbr, path, loss).goodput / lossless;
             assert!(share >= 0.97 * (1.0 - loss), "{path:?} {loss}: {share}");
         }
@@ -129,11 +129,12 @@ fn one_percent_loss_barely_reduces_goodput() {
 /// so the upper bound is not checked there.
 #[test]
 fn ietf_draft_bbr_goodput_under_loss_matches_formula() {
+    let rate = tier(25, 100);
     for (rtt, rounds) in cases([(30, 62.0_f64), (100, 25.0), (200, 12.0)]) {
-        let lossless = with_loss(by_the_draft(), (100, rtt), 0.0).goodput;
+        let lossless = with_loss(by_the_draft(), (rate, rtt), 0.0).goodput;
         for loss in cases([0.001_f64, 0.005, 0.01]) {
             let model = (1.0 - (1.0 - loss).powf(rounds)) / (rounds * loss);
-            let share = with_loss(by_the_draft(), (100, rtt), loss).goodput / lossless;
+            let share = with_loss(by_the_draft(), (rate, rtt), loss).goodput / lossless;
             println!("share {share:.3}, model {model:.3}");
             let ratio = share / model;
             let skips_upper_bound = rounds * loss > 0.5;
@@ -148,10 +149,10 @@ fn ietf_draft_bbr_goodput_under_loss_matches_formula() {
 #[test]
 fn bbr_keeps_at_least_half_of_link_rate_under_loss() {
     for (path, loss, least) in cases([
+        ((20, 200), 0.01, 16.0),
         ((100, 40), 0.001, 90.0),
         ((100, 40), 0.01, 88.0),
         ((100, 40), 0.05, 50.0),
-        ((20, 200), 0.01, 16.0),
     ]) {
         let got = with_loss(Congestion::Bbr, path, loss);
         assert!(got.goodput >= least, "{path:?} {loss}: {got:?}");
@@ -212,7 +213,7 @@ fn bbr_keeps_delay_low_in_deep_queue() {
 
 #[test]
 fn flows_with_equal_rtts_share_fairly() {
-    for (n, per_flow) in cases([(2, 10), (4, 5), (16, 4)]) {
+    for (n, per_flow) in cases([(2, 4), (2, 10), (4, 5), (16, 4)]) {
         let mut testbed = Testbed::new(35, drop_tail(mbit(n * per_flow), ms(40), 1.0));
         for _ in 0..n {
             testbed.start(FlowPlan::new(Congestion::Bbr, ms(40)));
@@ -232,7 +233,7 @@ fn flows_with_equal_rtts_share_fairly() {
 #[test]
 fn flows_with_unequal_rtts_do_not_starve() {
     for seed in cases([36, 37]) {
-        let mut testbed = Testbed::new(seed, drop_tail(mbit(40), ms(40), 1.0));
+        let mut testbed = Testbed::new(seed, drop_tail(mbit(tier(10, 40)), ms(40), 1.0));
         testbed.start(FlowPlan::new(Congestion::Bbr, ms(20)));
         testbed.start(FlowPlan::new(Congestion::Bbr, ms(80)));
         testbed.run_for(secs(60));
@@ -248,7 +249,7 @@ fn flows_with_unequal_rtts_do_not_starve() {
 fn bbr_and_cubic_share_bottleneck() {
     for bdps in cases([0.5, 1.0, 2.0, 4.0]) {
         for (seed, is_first) in cases([(38, true), (39, false), (40, true), (41, false)]) {
-            let mut testbed = Testbed::new(seed, drop_tail(mbit(50), ms(40), bdps));
+            let mut testbed = Testbed::new(seed, drop_tail(mbit(tier(20, 50)), ms(40), bdps));
             let mut flows = [Congestion::Bbr, reference_cubic()];
             if !is_first {
                 flows.reverse();
@@ -277,7 +278,8 @@ fn bbr_and_cubic_share_bottleneck() {
 
 #[test]
 fn bbr_adapts_to_tenfold_rate_change() {
-    for (from, to) in [(10, 100), (100, 10)] {
+    let slow = tier(4, 10);
+    for (from, to) in [(slow, 10 * slow), (10 * slow, slow)] {
         let mut testbed = Testbed::new(40, drop_tail(mbit(from), ms(40), 1.0));
         testbed.start(FlowPlan::new(Congestion::Bbr, ms(40)));
         testbed.run_for(secs(15));

@@ -35,7 +35,7 @@ type Path = (u64, Duration, f64);
 
 #[test]
 fn new_reno_shares_bandwidth_equally_with_reference_implementation() {
-    for (n, path) in cases([(1, (20, ms(40), 1.0)), (4, (40, ms(40), 1.0))]) {
+    for (n, path) in cases([(1, (tier(10, 20), ms(40), 1.0)), (4, (40, ms(40), 1.0))]) {
         let share = share(&Congestion::NewReno, &reference_reno(), n, path);
         assert!((0.8..=1.25).contains(&share), "{share}");
     }
@@ -43,7 +43,7 @@ fn new_reno_shares_bandwidth_equally_with_reference_implementation() {
 
 #[test]
 fn cubic_shares_bandwidth_equally_with_reference_implementation() {
-    for (n, path) in cases([(1, (20, ms(40), 1.0)), (4, (40, ms(40), 1.0))]) {
+    for (n, path) in cases([(1, (tier(10, 20), ms(40), 1.0)), (4, (40, ms(40), 1.0))]) {
         let share = share(&Congestion::Cubic, &reference_cubic(), n, path);
         assert!((0.8..=1.25).contains(&share), "{share}");
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::{Bottleneck, Loss};
-use aqueduct_testkit::cases;
+use aqueduct_testkit::{cases, tier};
 
 use crate::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
 
@@ -97,7 +97,8 @@ fn default_controller_fills_50_microsecond_rtt_path() {
 
 #[test]
 fn default_controller_adapts_to_tenfold_rate_change() {
-    for (from, to) in [(10, 100), (100, 10)] {
+    let slow = tier(4, 10);
+    for (from, to) in [(slow, 10 * slow), (10 * slow, slow)] {
         for seed in cases(80..84) {
             let mut testbed = Testbed::new(seed, drop_tail(mbit(from), ms(40), 1.0));
             testbed.start(FlowPlan::new(Congestion::Auto, ms(40)));
@@ -154,7 +155,7 @@ fn goodput_under_heavy_loss_reaches_rate_predicted_for_bbr() {
                 testbed.start(FlowPlan::new(Congestion::Auto, ms(rtt)).loss(Loss::random(loss)));
             testbed.run_for(secs(10));
             let mark = testbed.mark();
-            testbed.run_for(secs(30));
+            testbed.run_for(secs(tier(10, 30)));
             let model = (1.0 - (1.0 - loss).powf(rounds)) / (rounds * loss);
             // After headers, the 100 Mbit/s link carries 96 Mbit/s of payload.
             let share = testbed.goodput(flow, &mark) / 96e6;

@@ -1,8 +1,8 @@
 //! Equal flows get equal shares of a bottleneck.
 
 use aqueduct::congestion::Congestion;
-use aqueduct_testkit::cases;
 use aqueduct_testkit::statistics::jain;
+use aqueduct_testkit::{cases, tier};
 
 use crate::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
 
@@ -29,7 +29,7 @@ fn index(seed: u64, congestion: &Congestion, n: u64, per_flow: u64) -> f64 {
 
 #[test]
 fn cubic_flows_are_fair() {
-    for (n, per_flow) in cases([(2, 10), (4, 5), (16, 4)]) {
+    for (n, per_flow) in cases([(2, 4), (2, 10), (4, 5), (16, 4)]) {
         let index = index(12, &Congestion::Cubic, n, per_flow);
         assert!(index >= 0.95, "{n} flows: {index}");
     }
@@ -39,8 +39,8 @@ fn cubic_flows_are_fair() {
 #[test]
 fn flow_with_fourfold_rtt_is_not_starved() {
     for congestion in [Congestion::NewReno, Congestion::Cubic] {
-        let mut testbed = Testbed::new(13, drop_tail(mbit(20), ms(80), 1.0));
-        for rtt in cases([ms(20), ms(80)]) {
+        let mut testbed = Testbed::new(13, drop_tail(mbit(tier(8, 20)), ms(80), 1.0));
+        for rtt in [ms(20), ms(80)] {
             testbed.start(FlowPlan::new(congestion.clone(), rtt));
         }
         testbed.run_for(secs(60));
@@ -55,7 +55,7 @@ fn flow_with_fourfold_rtt_is_not_starved() {
 
 #[test]
 fn new_reno_flows_are_fair() {
-    for (n, per_flow) in cases([(2, 10), (4, 5), (16, 4)]) {
+    for (n, per_flow) in cases([(2, 4), (2, 10), (4, 5), (16, 4)]) {
         let index = index(11, &Congestion::NewReno, n, per_flow);
         assert!(index >= 0.95, "{n} flows: {index}");
     }

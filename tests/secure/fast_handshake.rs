@@ -179,7 +179,7 @@ fn successive_connections(loss: f64, fec: bool, count: usize) -> (Vec<Duration>,
 
 #[test]
 fn earlier_connections_protect_a_new_one_against_loss() {
-    let count = tier(1_000, 5_000);
+    let count = tier(600, 5_000);
     let p99 = |fec, count| successive_connections(0.05, fec, count).0[count * 99 / 100];
     let (protected, cold) = (p99(true, count), p99(false, count / 4));
     println!("seed 7: p99 {protected:?} with the cache, {cold:?} without");

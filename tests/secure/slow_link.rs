@@ -113,7 +113,7 @@ fn random_loss_does_not_slow_many_connections() {
 /// uploads send. An equal share per flow would take 8 s.
 #[test]
 fn other_traffic_cannot_starve_many_connections() {
-    let seconds = mean(tier(12, 40), time_beside_other_traffic);
+    let seconds = mean(tier(6, 40), time_beside_other_traffic);
     assert!(seconds < 16.0, "{seconds}");
 }
 

@@ -9,6 +9,7 @@ use aqueduct::sim::apps::Echo;
 use aqueduct::sim::{App, Io, Link, Loss, Rng, seeds};
 use aqueduct::time::Time;
 use aqueduct::{Config, TcpMode};
+use aqueduct_testkit::tier;
 
 use crate::never_worse::secure;
 use crate::{Pair, ms, secs};
@@ -77,7 +78,7 @@ fn start(seed: u64, config: &Config, load: Load) -> (Pair, EchoTimes) {
 
 /// Makes one direction hold its packets for up to 8 s, and checks the echoes from `limit` after that.
 fn assert_drains_within(limit: Duration, load: Load) {
-    for seed in seeds(1, 6) {
+    for seed in seeds(1, tier(2, 6)) {
         let mut rng = Rng::new(seed, "held link");
         let config = match rng.chance(0.5) {
             true => secure().with_tcp(TcpMode::Fallback),
@@ -142,7 +143,7 @@ fn handshakes_on_a_lossy_link_do_not_fill_its_queue() {
         message_bytes: 32,
         pause: secs(1),
     };
-    for seed in seeds(1, 6) {
+    for seed in seeds(1, tier(2, 6)) {
         let (_pair, echo_times) = start(seed, &secure(), load);
         let times = echo_times.take();
         assert!(times.len() >= 8 * CONNECTIONS, "{times:?}");

@@ -19,6 +19,8 @@ use aqueduct_testkit::tier;
 use crate::memory_pressure::{BUDGET, Uploads};
 use crate::{ms, secs};
 
+/// The default number of scenarios, which is enough to reach an eviction and a failover.
+const QUICK_SCENARIOS: u64 = 120;
 /// The number of scenarios with `AQUEDUCT_FULL=1`. `AQUEDUCT_SCENARIOS` overrides it.
 const SCENARIOS: u64 = 5_000;
 /// The maximum number of threads that run scenarios.
@@ -711,7 +713,7 @@ fn random_scenarios_pass_in_secure_mode() {
 pub(crate) fn scenario_count() -> u64 {
     let wanted = std::env::var("AQUEDUCT_SCENARIOS").ok();
     let wanted = wanted.and_then(|count| count.parse().ok());
-    wanted.unwrap_or(tier(250, SCENARIOS))
+    wanted.unwrap_or(tier(QUICK_SCENARIOS, SCENARIOS))
 }
 
 /// Scenarios in which a failover ended a live stream, never validated its path behind a long queue,
@@ -764,6 +766,7 @@ fn run_all(security: Option<&Security>) {
         "{} scenarios, {total:?}: 0 bytes lost, duplicated, reordered or corrupted, 0 stalls",
         all.len()
     );
-    assert!(all.len() < 250 || total.evicted > 0, "no memory pressure");
-    assert!(all.len() < 250 || total.trials > 0, "no failover");
+    let is_replay = (all.len() as u64) < QUICK_SCENARIOS;
+    assert!(is_replay || total.evicted > 0, "no memory pressure");
+    assert!(is_replay || total.trials > 0, "no failover");
 }

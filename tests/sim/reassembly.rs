@@ -4,6 +4,7 @@
 use std::fmt::Write;
 
 use aqueduct::sim::script;
+use aqueduct_testkit::tier;
 
 /// Returns all permutations of `0..count`.
 fn orders(count: usize) -> Vec<Vec<usize>> {
@@ -86,7 +87,7 @@ fn every_segment_and_fin_order_yields_same_stream() {
 #[test]
 fn duplicate_at_any_position_yields_same_stream() {
     let mut cases = 0;
-    for order in orders(6) {
+    for order in orders(6).into_iter().step_by(tier(7, 1)) {
         for position in 1..=6 {
             for copied in [order[0], order[position - 1]] {
                 let mut longer = order.clone();
@@ -99,7 +100,8 @@ fn duplicate_at_any_position_yields_same_stream() {
     println!("{cases} orders with a copy");
 }
 
-/// Delivers every sequence of three ranges of an 80-byte stream, and verifies the bytes read.
+/// Delivers sequences of three ranges of an 80-byte stream, and verifies the bytes read. The full
+/// tier delivers every such sequence.
 #[test]
 fn overlapping_segments_yield_consistent_stream() {
     let ranges: Vec<(usize, usize)> = (0..8)
@@ -107,7 +109,7 @@ fn overlapping_segments_yield_consistent_stream() {
         .collect();
     assert_eq!(ranges.len(), 36);
     let mut cases = 0;
-    for first in &ranges {
+    for first in ranges.iter().step_by(tier(5, 1)) {
         for second in &ranges {
             for third in &ranges {
                 overlap(&[*first, *second, *third]);
@@ -115,7 +117,7 @@ fn overlapping_segments_yield_consistent_stream() {
             }
         }
     }
-    assert_eq!(cases, 46_656);
+    assert_eq!(cases, tier(10_368, 46_656));
     println!("{cases} overlaps");
 }
 

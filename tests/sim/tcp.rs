@@ -143,7 +143,7 @@ fn handshake_survives_a_block_at_any_time() {
             // UDP may return while the handshake is moving, or be the only way.
             let ends = [1_400, 1_560, 1_640, 1_720, 5_000]
                 .map(|end| [(end, TcpFault::None), (end, TcpFault::Stall)]);
-            for (end, tcp) in ends.into_iter().flatten() {
+            for (end, tcp) in ends.into_iter().flatten().step_by(tier(3, 1)) {
                 for start in (40..=240).step_by(tier(80, 20)) {
                     let mut pair = Pair::new(config.clone());
                     (pair.rates, pair.tcp) = ([100; 2], tcp);

@@ -160,7 +160,7 @@ fn overwrites_and_deletes_free_disk_space() {
             .unwrap();
         let client = cluster.client().await;
         let size = || bytes_in(&cluster.path(1));
-        for _ in 0..tier(80, 1_000) {
+        for _ in 0..tier(60, 1_000) {
             client.put("key", vec![1; 1_000_000]).await.unwrap();
         }
         until(|| size() < 40 * MIB).await;

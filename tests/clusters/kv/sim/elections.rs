@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use aqueduct_testkit::tier;
 use openraft::ServerState;
 use tokio::time::{Instant, sleep};
 
@@ -31,7 +32,7 @@ fn r4_new_leader_is_elected_soon_after_lease_expires() {
         run_scenario(nodes.into(), async |world, mut client| {
             let turns = profile().heartbeat / 2 * (nodes - 1);
             let most = profile().election_max + turns + Duration::from_millis(25);
-            for round in 0..10 {
+            for round in 0..tier(4, 10) {
                 put(&mut client, round).await?;
                 let leads = leader(&world).await?.id;
                 // Requests to a crashed leader fail at once, and those to a partitioned one time

@@ -1,4 +1,4 @@
-//! The Raft scenarios that CONTRIBUTING.md lists, each run with several seeds.
+//! The Raft scenarios that CONTRIBUTING.md lists. The full tier runs each with several seeds.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ pub(super) fn run_scenario<F: Future<Output = Done>>(
     scenario: impl Fn(World, Client) -> F,
 ) {
     let wanted = from_environment("CLUSTER_SEED");
-    for seed in wanted.map_or(0..3, |seed| seed..seed + 1) {
+    for seed in wanted.map_or(0..tier(1, 3), |seed| seed..seed + 1) {
         // The test harness shows this output on any kind of failure.
         println!("CLUSTER_SEED={seed}");
         let run = async {
