@@ -122,9 +122,10 @@ fn describe(error: &io::Error) -> String {
 
 /// Returns why an aqueduct connection has failed.
 pub(crate) fn reason(error: &io::Error) -> Option<&CloseReason> {
-    match error.get_ref()?.downcast_ref()? {
-        StreamError::Failed { reason, .. } => Some(reason),
-        _ => None,
+    let inner = error.get_ref()?;
+    match inner.downcast_ref() {
+        Some(StreamError::Failed { reason, .. }) => Some(reason),
+        _ => inner.downcast_ref(),
     }
 }
 

@@ -109,7 +109,15 @@ pub(super) fn explain(remote: Option<&Stream>, error: io::Error) -> io::Error {
         Some(KEY_REMOVED) => KEY_REMOVED_TEXT,
         // This client has reset the stream, and `error` names the kind of server.
         Some(WRONG_SERVER) => return error,
-        _ => return remote.and_then(|it| it.take_error().ok()?).unwrap_or(error),
+        // A stream reports its failure only once, and the other direction may have received it.
+        _ => {
+            return match remote.and_then(Stream::failure) {
+                Some(why) if reason(&error).is_none() => {
+                    explain(remote, io::Error::new(why.kind(), why))
+                }
+                _ => error,
+            };
+        }
     };
     io::Error::new(ErrorKind::ConnectionRefused, why)
 }
@@ -244,5 +252,39 @@ impl Socket for Stream {
 
     fn shutdown_write(&self) -> io::Result<()> {
         self.blocking().shutdown(Shutdown::Write)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aqueduct::Config;
+    use aqueduct_secure::{PrivateKey, Security};
+    use aqueduct_testkit::relay::{Impairments, Relay};
+    use tokio::io::AsyncReadExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn refusal_is_explained_after_a_read_has_taken_the_error() {
+        let [server, client] = [(); 2].map(|()| PrivateKey::generate().unwrap());
+        let config = |key| Config::new().with_security(Security::new(key, [server.public_key()]));
+        let listener = aqueduct::Listener::bind_with("127.0.0.1:0", &config(&server)).unwrap();
+        let address = listener.local_addr().unwrap();
+        // The delay lets the connect return before the refusal arrives.
+        let relay = Relay::start(
+            address,
+            Impairments {
+                delay: Duration::from_millis(200),
+                ..Impairments::default()
+            },
+        );
+        let mut remote = Stream::connect_with(relay.local_addr(), &config(&client))
+            .await
+            .unwrap();
+        remote.read_u8().await.unwrap_err();
+
+        let error = explain(Some(&remote), remote.shutdown_write().unwrap_err());
+        assert_eq!(error.kind(), ErrorKind::PermissionDenied);
+        assert!(error.to_string().contains("does not allow"), "{error}");
     }
 }
