@@ -1,7 +1,7 @@
 //! Tests with real sockets, threads and processes, for behavior that the simulator cannot cover.
 //!
 //! All traffic stays on loopback or in the tests' own network namespaces. Some tests measure the
-//! memory and descriptors of the whole process, and others have deadlines, so most run one at a
+//! memory and descriptors of the whole process, and others have deadlines, so many run one at a
 //! time.
 
 use std::env;
@@ -15,8 +15,10 @@ mod calls_close;
 mod cycles;
 #[cfg(target_os = "linux")]
 mod dead_peers;
+mod dead_routes;
 mod descriptors;
 mod detect;
+mod eviction;
 #[cfg(target_os = "linux")]
 mod failover;
 mod fairness;
@@ -32,7 +34,6 @@ mod shards;
 #[cfg(target_os = "linux")]
 mod tcp;
 mod trace;
-mod unreachable;
 
 static LOCK: RwLock<()> = RwLock::new(());
 

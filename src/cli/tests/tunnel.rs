@@ -222,7 +222,7 @@ fn data_is_delivered_before_reset_in_both_directions() {
 }
 
 #[test]
-fn stalled_connection_blocks_no_others_and_forwards_reset() {
+fn a_stalled_connection_blocks_no_others_and_forwards_reset() {
     let tunnel = Tunnel::plain();
     let ([near, mut far], [other_near, other_far]) = (tunnel.open(), tunnel.open());
     let written = fill(&near);

@@ -10,6 +10,7 @@
 
 mod clients;
 mod cluster;
+mod conformance;
 #[path = "../raft/faulty_disk.rs"]
 #[allow(dead_code, reason = "the tests of the log use all of it")]
 mod faulty_disk;

@@ -1,37 +1,19 @@
-//! Tests the persistent state machine: openraft's storage suite, snapshots, crashes and corruption.
+//! Tests the persistent state machine: snapshots, crashes and corruption.
 
 use std::fs;
 use std::path::Path;
 
 use aqueduct_kv::{Answer, Cmd, KvStore, KvTypes, Limits, Request, StoreError};
-use aqueduct_raft::RedbLog;
 use aqueduct_testkit::random::Random;
 use openraft::storage::RaftStateMachine;
-use openraft::testing::{StoreBuilder, Suite, log_id};
-use openraft::{BasicNode, Entry, EntryPayload, Membership, RaftSnapshotBuilder, StorageError};
-use tempfile::TempDir;
+use openraft::testing::log_id;
+use openraft::{BasicNode, Entry, EntryPayload, Membership, RaftSnapshotBuilder};
 use tokio::io::AsyncWriteExt;
 
 use crate::{block_on, identity};
 
-struct TempStoreBuilder;
-
-impl StoreBuilder<KvTypes, RedbLog<KvTypes>, KvStore, TempDir> for TempStoreBuilder {
-    async fn build(&self) -> Result<(TempDir, RedbLog<KvTypes>, KvStore), StorageError<u64>> {
-        let directory = tempfile::tempdir().unwrap();
-        let log = RedbLog::open(directory.path().join("log.redb"), &identity(1)).unwrap();
-        let store = open(directory.path()).unwrap();
-        Ok((directory, log, store))
-    }
-}
-
-fn open(directory: &Path) -> Result<KvStore, StoreError> {
+pub(crate) fn open(directory: &Path) -> Result<KvStore, StoreError> {
     KvStore::open(directory.join("state"), &identity(1), Limits::default())
-}
-
-#[test]
-fn r1_openrafts_storage_suite_passes() {
-    Suite::test_all(TempStoreBuilder).unwrap();
 }
 
 fn entry(index: u64, payload: EntryPayload<KvTypes>) -> Entry<KvTypes> {

@@ -8,6 +8,7 @@
 )]
 
 mod cluster;
+mod conformance;
 mod disk;
 #[allow(
     dead_code,

@@ -4,12 +4,10 @@ use std::path::Path;
 
 use aqueduct_raft::{LogConfig, OpenError, PeerIdentity, RedbLog};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
-use openraft::testing::{StoreBuilder, Suite, blank_ent, log_id};
-use openraft::{Entry, EntryPayload, RaftLogReader, StorageError, Vote};
-use tempfile::TempDir;
+use openraft::testing::{blank_ent, log_id};
+use openraft::{Entry, EntryPayload, RaftLogReader, Vote};
 
 use crate::faulty_disk::FaultyDisk;
-use crate::machine::Machine;
 use crate::{Types, block_on, identity};
 
 /// Returns an entry whose content includes its index.
@@ -37,42 +35,8 @@ pub(crate) fn assert_entries(found: &[Entry<Types>], from: u64, to: u64) {
     }
 }
 
-struct OnDisk;
-
-impl StoreBuilder<Types, RedbLog<Types>, Machine, TempDir> for OnDisk {
-    async fn build(&self) -> Result<(TempDir, RedbLog<Types>, Machine), StorageError<u64>> {
-        let directory = tempfile::tempdir().unwrap();
-        let log = open(&directory.path().join("log.redb")).unwrap();
-        Ok((directory, log, Machine::default()))
-    }
-}
-
-struct InMemory(LogConfig);
-
-impl StoreBuilder<Types, RedbLog<Types>, Machine> for InMemory {
-    async fn build(&self) -> Result<((), RedbLog<Types>, Machine), StorageError<u64>> {
-        let log = RedbLog::open_backend(FaultyDisk::default(), None, &identity(1), &self.0);
-        Ok(((), log.unwrap(), Machine::default()))
-    }
-}
-
-fn open(path: &Path) -> Result<RedbLog<Types>, OpenError> {
+pub(crate) fn open(path: &Path) -> Result<RedbLog<Types>, OpenError> {
     RedbLog::open(path, &identity(1))
-}
-
-#[test]
-fn r1_openraft_storage_suite_passes_on_file() {
-    Suite::test_all(OnDisk).unwrap();
-}
-
-#[test]
-fn r1_openraft_storage_suite_passes_on_custom_backend() {
-    // The suite mostly sleeps, so both configurations run at once.
-    std::thread::scope(|scope| {
-        for thread in [true, false] {
-            scope.spawn(move || Suite::test_all(InMemory(LogConfig { thread })).unwrap());
-        }
-    });
 }
 
 /// If a snapshot's last entry conflicts with the log, all later log entries are invalid too.

@@ -11,7 +11,7 @@ use crate::overlap_tests;
 use crate::path_mtu::Link;
 
 const IS_CHILD: &str = "AQUEDUCT_TEST_UNREACHABLE";
-const NAME: &str = "unreachable::a_connect_fails_with_the_routing_error";
+const NAME: &str = "dead_routes::a_connect_fails_with_the_routing_error";
 
 /// Destinations that cannot be reached from the test's own network namespaces, each with the error
 /// that `connect` must return.

@@ -1,0 +1,45 @@
+//! Runs openraft's storage suite on the log store.
+
+use aqueduct_raft::{LogConfig, RedbLog};
+use openraft::StorageError;
+use openraft::testing::{StoreBuilder, Suite};
+use tempfile::TempDir;
+
+use crate::faulty_disk::FaultyDisk;
+use crate::machine::Machine;
+use crate::store::open;
+use crate::{Types, identity};
+
+struct OnDisk;
+
+impl StoreBuilder<Types, RedbLog<Types>, Machine, TempDir> for OnDisk {
+    async fn build(&self) -> Result<(TempDir, RedbLog<Types>, Machine), StorageError<u64>> {
+        let directory = tempfile::tempdir().unwrap();
+        let log = open(&directory.path().join("log.redb")).unwrap();
+        Ok((directory, log, Machine::default()))
+    }
+}
+
+struct InMemory(LogConfig);
+
+impl StoreBuilder<Types, RedbLog<Types>, Machine> for InMemory {
+    async fn build(&self) -> Result<((), RedbLog<Types>, Machine), StorageError<u64>> {
+        let log = RedbLog::open_backend(FaultyDisk::default(), None, &identity(1), &self.0);
+        Ok(((), log.unwrap(), Machine::default()))
+    }
+}
+
+#[test]
+fn r1_openraft_storage_suite_passes_on_file() {
+    Suite::test_all(OnDisk).unwrap();
+}
+
+#[test]
+fn r1_openraft_storage_suite_passes_on_custom_backend() {
+    // The suite mostly sleeps, so both configurations run at once.
+    std::thread::scope(|scope| {
+        for thread in [true, false] {
+            scope.spawn(move || Suite::test_all(InMemory(LogConfig { thread })).unwrap());
+        }
+    });
+}
