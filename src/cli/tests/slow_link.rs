@@ -5,7 +5,6 @@
 
 #![cfg(unix)]
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-#![expect(clippy::disallowed_methods, reason = "processes run in real time")]
 #![expect(dead_code, reason = "this test uses only some helpers")]
 
 mod namespace;
