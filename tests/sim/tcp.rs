@@ -434,3 +434,24 @@ fn server_leaves_a_closed_link_despite_earlier_stall() {
     pair.run_for(RTT);
     pair.assert_all_delivered();
 }
+
+/// After a move, the server has no RTT sample, so each UDP trial occupies it for a second.
+#[test]
+fn one_way_udp_trials_do_not_delay_a_link() {
+    let times = [0, 10, 50, 100, 200, 500].map(|millis| {
+        [[Filter::Pass, Filter::Drop], [Filter::Drop, Filter::Pass]].map(|one_way| {
+            let mut pair = flowing(fallback(), [10, 0]);
+            pair.udp = DROP;
+            pair.run_until(|it| it.transports() == [Transport::Tcp; 2]);
+            (pair.udp, pair.tcp) = (PASS, TcpFault::Stall);
+            pair.run_until(|it| it.transports() == [Transport::Udp; 2]);
+            pair.run_for(Duration::from_millis(millis));
+            (pair.udp, pair.tcp) = (one_way, TcpFault::None);
+            let took = pair.run_until(|it| it.transports() == [Transport::Tcp; 2]);
+            pair.assert_all_delivered();
+            took
+        })
+    });
+    println!("{times:?}");
+    assert!(times.as_flattened().iter().all(|it| *it < seconds(4)));
+}

@@ -284,10 +284,12 @@ impl Routing {
             return PathAction::Keep;
         }
         let is_over_tcp = self.is_over_tcp();
+        // A new link has worked in both directions, so it does not wait for earlier candidates.
+        // UDP trials that work in only one direction would keep taking its turn.
+        if via == Carrier::Accepted && info.is_newest && !self.path.has_tcp_route(meta.from) {
+            self.path.end_pause(now);
+        }
         if let Some(tcp) = self.tcp.as_mut().filter(|_| is_over_tcp) {
-            if via == Carrier::Accepted && tcp.link == LinkState::Missing {
-                self.path.end_pause(now);
-            }
             // Newer packets over TCP may have overtaken a check of UDP.
             let may_check = via == Carrier::Socket && tcp.next_check <= now;
             if may_check && !info.is_newest && !self.path.is_changing() {
