@@ -1,7 +1,7 @@
 //! The store on a slow link, with its default timeouts.
 //!
-//! The link's queue uses up much of the election timeout. Other tests would use up the rest, and a
-//! new leader sends its entries again. So this binary has only one test.
+//! The link's queue uses up much of the election timeout, and an election causes another copy of
+//! the value. This binary has only one test, so that no other adds to the delay.
 
 #![cfg(unix)]
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
