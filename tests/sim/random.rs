@@ -766,7 +766,7 @@ fn run_all(security: Option<&Security>) {
         "{} scenarios, {total:?}: 0 bytes lost, duplicated, reordered or corrupted, 0 stalls",
         all.len()
     );
-    let is_replay = (all.len() as u64) < QUICK_SCENARIOS;
-    assert!(is_replay || total.evicted > 0, "no memory pressure");
-    assert!(is_replay || total.trials > 0, "no failover");
+    let is_too_few = (all.len() as u64) < QUICK_SCENARIOS;
+    assert!(is_too_few || total.evicted > 0, "no memory pressure");
+    assert!(is_too_few || total.trials > 0, "no failover");
 }

@@ -42,8 +42,8 @@ fn serialize_tests() -> RwLockWriteGuard<'static, ()> {
     LOCK.write().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Takes the lock for a test that measures nothing in this process and whose deadlines need little
-/// CPU time. Such tests may run at the same time as each other.
+/// Takes the lock for a test that may run beside others. It must not measure this process, or move
+/// one of its threads to a network namespace. Its deadlines must need little CPU time.
 fn overlap_tests() -> RwLockReadGuard<'static, ()> {
     LOCK.read().unwrap_or_else(PoisonError::into_inner)
 }
