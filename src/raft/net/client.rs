@@ -63,13 +63,14 @@ type InstallFailure<C> = RaftError<<C as RaftTypeConfig>::NodeId, InstallSnapsho
 
 impl<C: RaftTypeConfig> RaftPeer<C> {
     pub(super) fn new(shared: Arc<Shared<C>>, target: C::NodeId, peer: Arc<Peer>) -> Self {
+        let heartbeats = Heartbeats::new(shared.settings.election_max);
         RaftPeer {
             shared,
             target,
             peer,
             progress: Mutex::new(Progress {
                 in_flight: None,
-                heartbeats: Heartbeats::new(),
+                heartbeats,
                 confirmed: None,
                 matched: None,
             }),

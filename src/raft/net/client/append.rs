@@ -229,7 +229,7 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         if is_open && self.is_overdue(&in_flight) && is_silent {
             // Heartbeats get responses, but nothing arrives on the separate connection that carries
             // log entries. Treat the append as lost.
-            return Err(self.close_silent(Class::Log, timeout));
+            return Err(self.close_silent(timeout));
         }
         self.shrink_budget(&in_flight);
         let prev = in_flight.prev.clone();
@@ -252,8 +252,7 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
     ) -> Outcome<C, AppendEntriesResponse<C::NodeId>, RaftFailure<C>> {
         let is_silent = |class| self.peer.is_silent(class, in_flight.silence(timeout));
         if self.is_overdue(&in_flight) && is_silent(Class::Log) && is_silent(Class::Control) {
-            self.close_silent(Class::Control, timeout);
-            return Err(self.close_silent(Class::Log, timeout));
+            return Err(self.close_silent(timeout));
         }
         self.shrink_budget(&in_flight);
         self.progress().in_flight = Some(in_flight);
@@ -268,16 +267,13 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         self.peer.clock.now() - in_flight.begun > limit(Class::Log).max(limit(Class::Control))
     }
 
-    /// Closes a connection on which the peer has stopped responding, and returns the error to
+    /// Closes the log connection, on which the peer has stopped responding. Returns the error to
     /// report to openraft.
-    fn close_silent(
-        &self,
-        class: Class,
-        timeout: Duration,
-    ) -> RPCError<C::NodeId, C::Node, RaftFailure<C>> {
+    fn close_silent(&self, timeout: Duration) -> RPCError<C::NodeId, C::Node, RaftFailure<C>> {
         let failure = Failure::TimedOut { heard: false };
-        let number = self.peer.connection(class).open_number();
-        self.failed((class, RPCTypes::AppendEntries), (failure, number), timeout)
+        let number = self.peer.connection(Class::Log).open_number();
+        let kind = (Class::Log, RPCTypes::AppendEntries);
+        self.failed(kind, (failure, number), timeout)
     }
 
     /// Lowers the byte limit for later appends if this append has several entries and is overdue.

@@ -30,14 +30,18 @@ pub(super) struct Heartbeats<C: RaftTypeConfig> {
     subject: Option<Subject<C::NodeId>>,
     calls: JoinSet<(u64, HeartbeatResult<C>)>,
     sent: u64,
+    /// A shorter silence does not close the connection. A queue that fills also causes a silence,
+    /// and no heartbeat would arrive during the round trips that reconnecting takes.
+    election_timeout: Duration,
 }
 
 impl<C: RaftTypeConfig> Heartbeats<C> {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(election_timeout: Duration) -> Self {
         Heartbeats {
             subject: None,
             calls: JoinSet::new(),
             sent: 0,
+            election_timeout,
         }
     }
 
@@ -53,13 +57,14 @@ impl<C: RaftTypeConfig> Heartbeats<C> {
         !self.calls.is_empty()
     }
 
-    /// Sends a heartbeat, which fails if no packet arrives from the peer for the duration
-    /// `silence`.
+    /// Sends a heartbeat, which fails if no packet arrives from the peer for `silence` or the
+    /// election timeout, whichever is longer.
     pub(super) fn send(&mut self, peer: &Arc<Peer>, body: Bytes, silence: Duration) {
         if self.calls.len() >= IN_FLIGHT_MAX {
             return;
         }
         self.sent += 1;
+        let silence = silence.max(self.election_timeout);
         let (peer, number) = (peer.clone(), self.sent);
         self.calls.spawn(async move {
             let result = peer.call_while_alive(APPEND, body, silence).await;

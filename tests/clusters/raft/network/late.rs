@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use aqueduct::tokio::Endpoint;
+use aqueduct_raft::{RaftNet, RaftProfile};
 use aqueduct_testkit::relay::{Impairments, Relay};
 use openraft::EntryPayload;
 use openraft::error::RPCError;
@@ -144,6 +146,55 @@ fn connections_to_peer_with_stalled_disk_stay_open() {
         // Packets that were in flight may still arrive during this call.
         let _ = append(&mut peer, large(), TTL / 4).await;
         unreachable(append(&mut peer, large(), TTL / 4).await);
+    });
+}
+
+/// A queue that fills causes such a pause. Reconnecting through that queue would take long enough
+/// to cause an election.
+#[test]
+fn control_connection_outlasts_a_pause_shorter_than_the_election_timeout() {
+    block_on(async {
+        let endpoint = Endpoint::bind("127.0.0.1:0").await.unwrap();
+        let profile = RaftProfile::wan(Duration::from_secs(1));
+        let builder = RaftNet::builder(endpoint, identity(1)).profile(&profile);
+        let net = builder.build().unwrap();
+        let addr = fake(hello_of(2).await, |_, _| async { Ok(success()) });
+        let relay = Relay::start(addr.await, Impairments::default());
+        let mut peer = peer_at(&net, relay.local_addr()).await;
+        append(&mut peer, Vec::new(), TTL * 10).await.unwrap();
+        let mut small = large();
+        small[0].payload = EntryPayload::Blank;
+        for entries in [Vec::new(), small] {
+            relay.cut(true);
+            for _ in 0..4 {
+                append(&mut peer, entries.clone(), TTL / 10)
+                    .await
+                    .unwrap_err();
+            }
+            relay.cut(false);
+            append(&mut peer, Vec::new(), TTL * 10).await.unwrap();
+            assert_eq!(net.peer_health(&2).unwrap().control.opened, 1);
+        }
+    });
+}
+
+#[test]
+fn heartbeats_close_a_connection_that_stays_silent() {
+    block_on(async {
+        let net = net(identity(1)).await;
+        let addr = fake(hello_of(2).await, |_, _| async { Ok(success()) });
+        let relay = Relay::start(addr.await, Impairments::default());
+        let mut peer = peer_at(&net, relay.local_addr()).await;
+        append(&mut peer, Vec::new(), TTL * 10).await.unwrap();
+        relay.cut(true);
+        let closed = async {
+            while net.peer_health(&2).unwrap().control.is_open {
+                append(&mut peer, Vec::new(), TTL / 10).await.unwrap_err();
+            }
+        };
+        tokio::time::timeout(TTL * 5, closed)
+            .await
+            .expect("the connection is closed");
     });
 }
 
