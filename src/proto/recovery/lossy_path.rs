@@ -19,7 +19,8 @@ impl Recovery {
             (&self.choice, &self.controller),
             (Congestion::Auto, Algorithm::Cubic(_))
         );
-        let (true, Some(min_rtt), Some(srtt)) = (is_chosen, self.rtt.min_rtt(), self.rtt.srtt())
+        // A short queue is full only around a loss, so the smoothed RTT would hide it.
+        let (true, Some(min_rtt), Some(rtt)) = (is_chosen, self.rtt.min_rtt(), self.rtt.latest())
         else {
             return;
         };
@@ -27,7 +28,7 @@ impl Recovery {
         // The RTT then cannot reveal the queue, so use the loss rate.
         let is_overloaded = self.counts.lost > self.counts.sent / 12;
         self.lossy_score =
-            match min_rtt >= LOCAL_RTT.duration() && srtt < min_rtt * 6 / 5 && !is_overloaded {
+            match min_rtt >= LOCAL_RTT.duration() && rtt < min_rtt * 6 / 5 && !is_overloaded {
                 true => self.lossy_score + 1,
                 false => self.lossy_score.saturating_sub(QUEUE_PENALTY),
             };
