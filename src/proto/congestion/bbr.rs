@@ -83,7 +83,7 @@ use super::{
 use crate::time::Time;
 
 use arithmetic::Random;
-use delay::Delay;
+use delay::{Delay, QueueDepth};
 use extra_acked::ExtraAcked;
 use full_pipe::FullPipe;
 use head_start::HeadStart;
@@ -111,8 +111,6 @@ const NOISE_MARGIN_MAX: u64 = 30;
 /// The most that a bandwidth probe may add to the loss that is tolerated by measurement, in
 /// thousandths.
 const PROBE_MARGIN_MAX: u64 = 50;
-/// A queue is deep if the RTT exceeds this percentage of the connection's minimum RTT.
-const DEEP_RTT: u32 = 250;
 
 /// The BBR version 3 congestion controller. Sizes are in bytes, and rates in bytes per second.
 ///
@@ -159,8 +157,7 @@ pub struct Bbr {
     /// losses prove spurious.
     before_event: Option<Undo>,
     drain_start_round: u64,
-    /// Whether the queue is so long that the window's gain alone leaves other flows their share.
-    is_queue_deep: bool,
+    queue_depth: QueueDepth,
     /// Whether the last round trip of loss counting ended in ProbeBW's Down phase. If so, the
     /// following round trip may still see the queue that the last bandwidth probe built.
     was_draining: bool,
@@ -303,7 +300,7 @@ impl Bbr {
             undo: Undo::default(),
             before_event: None,
             drain_start_round: 0,
-            is_queue_deep: false,
+            queue_depth: QueueDepth::Short,
             was_draining: false,
             bw: 0,
             cwnd: initial_window(setup.mtu),
@@ -357,7 +354,7 @@ impl Bbr {
         if let Some(random_loss) = &self.random_loss {
             rs.rate = random_loss.gross_rate(&rs);
         }
-        self.is_queue_deep = sample.srtt > sample.min_rtt.saturating_mul(DEEP_RTT) / 100;
+        self.queue_depth = QueueDepth::of(sample.srtt, sample.min_rtt);
         self.renew_min_rtt(sample);
         self.update_model_and_state(&rs);
         self.bound_queue(&rs);

@@ -1,6 +1,7 @@
 //! Derives the pacing rate, the send quantum and the window from the model (section 5.6).
 
 use super::arithmetic::{UNBOUNDED, bytes_in, percent, rate_of};
+use super::delay::QueueDepth;
 use super::probe_rtt::PROBE_RTT_CWND_GAIN;
 use super::{Bbr, Rs, State};
 use crate::congestion::DATA_CENTER_RTT;
@@ -128,7 +129,7 @@ impl Bbr {
     /// clumps, and the bursts that follow them would overflow it far below the path's rate.
     pub(in crate::congestion) fn avoids_bursts(&self) -> bool {
         self.long_term.is_bounded()
-            && !self.is_queue_deep
+            && self.queue_depth != QueueDepth::Deep
             && self.random_loss.is_some()
             && self.min_rtt.min_rtt() >= Some(DATA_CENTER_RTT)
     }
@@ -213,7 +214,10 @@ impl Bbr {
     /// a loss-based flow. The link is then busy without an allowance for ACK aggregation.
     fn shares_full_queue(&self) -> bool {
         let has_queue = self.cycle.has_competitor() || self.has_lasting_queue();
-        has_queue && !self.is_queue_deep && self.long_term.is_bounded() && !self.is_path_lossy()
+        has_queue
+            && self.queue_depth == QueueDepth::Short
+            && self.long_term.is_bounded()
+            && !self.is_path_lossy()
     }
 
     /// Returns whether the mean RTT of the last round trip shows a queue, beyond the jitter.

@@ -68,6 +68,27 @@ pub(super) struct Buffer {
     pub(super) drains: bool,
 }
 
+/// How much the smoothed RTT exceeds the connection's minimum RTT.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum QueueDepth {
+    /// Up to half of the minimum. A flow that keeps only its BDP in flight loses at most a third
+    /// of its rate.
+    Short,
+    /// Up to 1.5 times the minimum, which may still be jitter around a short queue.
+    Medium,
+    Deep,
+}
+
+impl QueueDepth {
+    pub(super) fn of(srtt: Duration, min_rtt: Duration) -> QueueDepth {
+        match srtt.saturating_sub(min_rtt).saturating_sub(min_rtt / 2) {
+            Duration::ZERO => QueueDepth::Short,
+            excess if excess <= min_rtt => QueueDepth::Medium,
+            _ => QueueDepth::Deep,
+        }
+    }
+}
+
 impl Delay {
     /// Records an ACK, which may be the first of a round trip.
     pub(super) fn on_ack(&mut self, rs: &Rs, round_start: bool) {

@@ -319,7 +319,7 @@ fn headroom_for_a_competitor_outlasts_its_queue() {
             });
         }
         assert_eq!(flow.bbr.state, State::ProbeBwCruise);
-        flow.bbr.is_queue_deep = false;
+        flow.bbr.queue_depth = QueueDepth::Short;
         flow.bbr.inflight_with_headroom() * 100 / flow.path.bdp()
     };
     let (shared, alone) = (inflight_after(10 * MS), inflight_after(Duration::ZERO));
