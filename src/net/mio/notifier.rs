@@ -117,7 +117,8 @@ impl Notifier {
         registry: &Registry,
         wanted: Option<(Token, Interest)>,
     ) -> io::Result<()> {
-        let source = &mut SourceFd(&self.watched.as_raw_fd());
+        let descriptor = self.watched.as_raw_fd();
+        let source = &mut SourceFd(&descriptor);
         match (self.is_registered, wanted) {
             (false, Some((token, interests))) => registry.register(source, token, interests)?,
             (true, Some((token, interests))) => registry.reregister(source, token, interests)?,
