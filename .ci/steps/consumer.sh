@@ -32,6 +32,7 @@ step_features() {
     path_consumer
     check_features
     check_features runtime
+    check_features tokio
 }
 
 step_feature_pairs() {
