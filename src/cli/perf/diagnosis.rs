@@ -10,7 +10,7 @@ use super::report::{Diagnosis, Limit, Test, Transport, bit_rate};
 const WINDOW_SHARE: f64 = 0.2;
 /// The sending application is the limit if it has no data for more than this fraction of the time.
 const APPLICATION_SHARE: f64 = 0.5;
-/// The highest loss rate that is expected from the sender's own bandwidth probing on a full link.
+/// The highest mean loss rate that is expected from the sender's own bandwidth probing on a full link.
 const LOSS: f64 = 0.03;
 /// Every IPv6 path carries datagrams of this size. In smaller ones, header overhead is significant.
 const DATAGRAM_BYTES: u16 = 1_200;
@@ -78,6 +78,13 @@ fn diagnose(test: &Test, sent: &Sent, tcp_mbps: Option<f64>) -> (Limit, String) 
             let tcp = bit_rate(tcp);
             let text = format!(
                 "the limit is unknown, but the link carries {tcp} over TCP. A CPU may be busy, or other traffic may have changed."
+            );
+            (Limit::Unknown, text)
+        }
+        (None, None) if limit == Limit::Loss && !evidence::loss_exceeds(sent, LOSS) => {
+            let (lost, packets) = (sent.packets_lost, sent.packets_sent);
+            let text = format!(
+                "the limit is unknown: {lost} of {packets} packets were lost, which a full link can cause too. Measure with a longer --time."
             );
             (Limit::Unknown, text)
         }
@@ -202,5 +209,19 @@ mod tests {
         let sent = starting.sender.as_mut().unwrap();
         (sent.limited_by_window, sent.window_bytes) = (0.3, 4 << 20);
         assert_eq!(of(&[starting])[0].limit, Limit::Unknown);
+    }
+
+    #[test]
+    fn loss_is_blamed_only_beyond_the_sampling_error() {
+        let limit = |packets_lost, packets_sent| {
+            let mut udp = upload(Transport::Aqueduct, 40.0, |_| 2.0);
+            let sent = udp.sender.as_mut().unwrap();
+            (sent.packets_lost, sent.packets_sent) = (packets_lost, packets_sent);
+            of(&[udp])[0].limit
+        };
+        assert_eq!(limit(29, 1_000), Limit::Link);
+        assert_eq!(limit(34, 1_000), Limit::Unknown);
+        assert_eq!(limit(50, 1_000), Limit::Loss);
+        assert_eq!(limit(340, 10_000), Limit::Loss);
     }
 }

@@ -1,6 +1,6 @@
 //! Finds the reasons why a flow's goodput may not be what its path carries.
 
-use super::protocol::WARM_UP_INTERVALS;
+use super::protocol::{Sent, WARM_UP_INTERVALS};
 use super::report::{Test, bit_rate};
 
 /// The shortest pause that counts as an outage, in seconds and in loaded round trips.
@@ -55,4 +55,10 @@ pub(super) fn doubt(test: &Test) -> Option<String> {
         let rtts = time / sent.min_rtt_s;
         (rtts < RAMP_RTTS).then(|| format!("only {rtts:.0} round trips were counted"))
     }
+}
+
+/// Returns whether the count of lost packets is two standard deviations above what `rate` explains.
+pub(super) fn loss_exceeds(sent: &Sent, rate: f64) -> bool {
+    let expected = rate * sent.packets_sent as f64;
+    sent.packets_lost as f64 >= expected + 2.0 * expected.sqrt()
 }
