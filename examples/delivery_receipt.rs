@@ -1,5 +1,7 @@
 //! Sends a file, and waits until the receiving application has read all of it.
 //!
+//! Run these in two terminals. The receiver fails if its file already exists.
+//!
 //!     cargo run --example delivery_receipt -- receive 127.0.0.1:7000 copy.md
 //!     cargo run --example delivery_receipt -- send 127.0.0.1:7000 README.md
 //!
