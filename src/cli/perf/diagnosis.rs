@@ -10,7 +10,7 @@ use super::report::{Diagnosis, Limit, Test, Transport, bit_rate};
 const WINDOW_SHARE: f64 = 0.2;
 /// The sending application is the limit if it has no data for more than this fraction of the time.
 const APPLICATION_SHARE: f64 = 0.5;
-/// The highest mean loss rate that is expected from the sender's own bandwidth probing on a full link.
+/// The highest mean loss rate that the sender's own bandwidth probing should cause on a full link.
 const LOSS: f64 = 0.03;
 /// Every IPv6 path carries datagrams of this size. In smaller ones, header overhead is significant.
 const DATAGRAM_BYTES: u16 = 1_200;
