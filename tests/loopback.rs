@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use aqueduct::config::EndpointConfig;
 use aqueduct::{CloseError, Delivered, Endpoint, Listener, Stream, StreamError};
+use aqueduct_testkit::wait::bytes_from;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -22,10 +23,7 @@ fn pair() -> (Stream, Stream) {
 
 /// Returns `len` bytes of a non-repeating pattern from offset `from`, which reveals misplaced data.
 fn pattern(from: u64, len: usize) -> Vec<u8> {
-    (from..)
-        .take(len)
-        .map(|at| (at.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8)
-        .collect()
+    bytes_from(0, from, len)
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
 use aqueduct::Stream;
-use aqueduct_testkit::wait::byte_at;
+use aqueduct_testkit::wait::bytes_from;
 
 use crate::Log;
 use crate::differences::Difference;
@@ -224,8 +224,8 @@ impl Connection {
     ) -> Result<(), String> {
         let offset = self.ends[1 - side].received;
         let stream = self.pattern * 2 + side as u64;
-        let range = offset..BYTES_MAX.min(offset + length);
-        let data: Vec<u8> = range.map(|at| byte_at(stream, at)).collect();
+        let length = length.min(BYTES_MAX.saturating_sub(offset));
+        let data = bytes_from(stream, offset as u64, length);
         let write = |socket: &mut dyn Socket| Outcome::of(socket.write(&data), Outcome::Written);
         let Outcome::Written(count @ 1..) = self.ends[side].handles[index].compare(log, write)?
         else {

@@ -12,8 +12,6 @@ use aqueduct_testkit::cases;
 use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip};
 
-use crate::serialize_tests;
-
 /// The size of a transfer, in bytes. The client's port changes `CHANGES` times during it.
 const BYTES: usize = 32 << 20;
 const CHANGES: usize = 8;
@@ -21,7 +19,6 @@ const CHANGES: usize = 8;
 /// The client uploads, and the relay moves it to a new source port after each chunk.
 #[test]
 fn upload_survives_nat_rebinding() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
         let relay = Relay::start(
@@ -56,7 +53,6 @@ fn upload_survives_nat_rebinding() {
 /// The client requests each chunk from a new source port, and the server must reply to that port.
 #[test]
 fn server_replies_to_each_new_client_port() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         // The relay stands for a NAT on another host, so use the timeout for other hosts.
         let config = Config::default();
@@ -93,7 +89,6 @@ fn server_replies_to_each_new_client_port() {
 /// and the full tier test them all.
 #[test]
 fn download_survives_rebinding_of_a_silent_client() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         for congestion in cases([
             Congestion::Auto,

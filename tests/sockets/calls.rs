@@ -19,15 +19,12 @@ use aqueduct::{Endpoint, Listener, Stream};
 use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually};
 use bytes::Bytes;
 
-use crate::serialize_tests;
-
 use service::{ECHO, PANIC, STREAM, SUM, TestServer, WAIT, connect, serve};
 
 const LONG: Duration = Duration::from_secs(30);
 
 #[test]
 fn rpc_calls_round_trip_raw_bytes_and_serialized_values() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let fixture = TestServer::start(addr);
         let client = fixture.client();
@@ -66,7 +63,6 @@ fn rpc_calls_round_trip_raw_bytes_and_serialized_values() {
 
 #[test]
 fn concurrent_calls_each_invoke_their_callback() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let fixture = TestServer::start(addr);
         let client = fixture.client();
@@ -94,7 +90,6 @@ fn concurrent_calls_each_invoke_their_callback() {
 
 #[test]
 fn large_bodies_stream_in_both_directions() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let fixture = TestServer::start(addr);
         let client = fixture.client();
@@ -118,7 +113,6 @@ fn large_bodies_stream_in_both_directions() {
 
 #[test]
 fn stalled_bulk_call_does_not_block_small_calls() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let fixture = TestServer::start(addr);
         let endpoint = Endpoint::bind(addr).expect("a free port");
@@ -158,7 +152,6 @@ fn stalled_bulk_call_does_not_block_small_calls() {
 
 #[test]
 fn abandoned_call_cancels_its_handler() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let fixture = TestServer::start(addr);
         let client = fixture.client();
@@ -219,7 +212,6 @@ fn abandoned_call_cancels_its_handler() {
 
 #[test]
 fn server_keeps_serving_after_a_handler_panics() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let fixture = TestServer::start(addr);
         let client = fixture.client();
@@ -232,7 +224,6 @@ fn server_keeps_serving_after_a_handler_panics() {
 
 #[test]
 fn wrong_node_cluster_or_version_is_rejected() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let hello = Hello {
             cluster: 7,
@@ -282,7 +273,6 @@ fn wrong_node_cluster_or_version_is_rejected() {
 
 #[test]
 fn client_that_sends_no_hello_is_disconnected() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let config = ServerConfig {
             hello_timeout: Duration::from_millis(50),
@@ -305,7 +295,6 @@ fn client_that_sends_no_hello_is_disconnected() {
 
 #[test]
 fn go_away_finishes_running_calls_and_rejects_new_ones() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let fixture = TestServer::start(addr);
         let client = fixture.client();
@@ -339,7 +328,6 @@ fn go_away_finishes_running_calls_and_rejects_new_ones() {
 /// Neither a stalled request body nor an unread response may hold the server's only thread.
 #[test]
 fn stalled_body_releases_the_handler_thread() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let config = ServerConfig {
             threads: 1,
@@ -389,7 +377,6 @@ impl Service for StreamingService {
 
 #[test]
 fn connection_over_the_limit_is_closed() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let config = ServerConfig {
             connections: 1,
@@ -410,7 +397,6 @@ fn connection_over_the_limit_is_closed() {
 
 #[test]
 fn oversized_requests_and_responses_are_rejected() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let config = ServerConfig {
             request_max: 100_000,
@@ -446,7 +432,6 @@ fn oversized_requests_and_responses_are_rejected() {
 /// deadline by itself.
 #[test]
 fn server_cancels_handler_at_deadline_even_if_client_is_silent() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let fixture = TestServer::start(addr);
         let mut stream = Stream::connect(fixture.addr).expect("a listener");

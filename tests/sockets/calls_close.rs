@@ -14,8 +14,6 @@ use aqueduct::{Listener, Stream};
 use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually};
 use bytes::Bytes;
 
-use crate::serialize_tests;
-
 const ECHO: u16 = 1;
 const MIRROR: u16 = 2;
 const PANIC_IN_BODY: u16 = 3;
@@ -93,7 +91,6 @@ fn one_thread() -> ServerConfig {
 
 #[test]
 fn panics_kill_neither_worker_nor_connection() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let host = Host::new(addr, one_thread());
         let client = host.client().expect("open");
@@ -118,7 +115,6 @@ fn panics_kill_neither_worker_nor_connection() {
 
 #[test]
 fn one_client_cannot_occupy_all_threads() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let config = ServerConfig {
             threads: 4,
@@ -138,7 +134,6 @@ fn one_client_cannot_occupy_all_threads() {
 /// buffers forever.
 #[test]
 fn client_that_never_reads_is_disconnected() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let config = ServerConfig {
             body_timeout: Duration::from_millis(50),
@@ -173,7 +168,6 @@ fn flush_session(session: &mut Session, stream: &mut Stream) {
 
 #[test]
 fn streaming_body_keeps_connection_open_after_client_drop() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let host = Host::new(addr, one_thread());
         let client = host.client().expect("open");
@@ -199,7 +193,6 @@ fn streaming_body_keeps_connection_open_after_client_drop() {
 
 #[test]
 fn draining_server_rejects_new_clients_with_its_reason() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let host = Host::new(addr, one_thread());
         let before = host.client().expect("open");
@@ -216,7 +209,6 @@ fn draining_server_rejects_new_clients_with_its_reason() {
 
 #[test]
 fn draining_server_becomes_idle_only_after_sending_all_responses() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let host = Host::new(addr, one_thread());
         let client = host.client().expect("open");
@@ -252,7 +244,6 @@ fn draining_server_becomes_idle_only_after_sending_all_responses() {
 /// the response. The caller must still receive that response.
 #[test]
 fn client_still_reads_response_after_its_writes_fail() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
         let stream = Stream::connect(listener.local_addr().expect("bound")).expect("it listens");

@@ -9,24 +9,14 @@ use aqueduct::config::EndpointConfig;
 use aqueduct::{Endpoint, Listener, Stream};
 use aqueduct_testkit::memory::{growth_kib, resource_usage};
 use aqueduct_testkit::tier;
-use aqueduct_testkit::wait::with_watchdog;
 
-use crate::serialize_tests;
+use crate::isolated;
 
-/// The number of connect-transfer-close cycles with `AQUEDUCT_FULL=1`. The environment variable
-/// `AQUEDUCT_CYCLES` overrides it.
-const CYCLES: usize = 100_000;
 /// A generous bound on the bytes that one closed connection leaves behind: a TIME_WAIT record and a
 /// record of its former connection ID, including map overhead.
 const BYTES_PER_CYCLE: u64 = 300;
 /// Additional growth allowed for the allocator, stacks and buffers, in KiB.
 const SLACK_KIB: u64 = 16 << 10;
-
-fn cycles() -> usize {
-    env::var("AQUEDUCT_CYCLES").map_or(tier(10_000, CYCLES), |text| {
-        text.parse().expect("a number of cycles")
-    })
-}
 
 /// Echoes one byte on each incoming connection. Returns after a client has sent the byte 255.
 fn serve(listener: &Listener) {
@@ -53,7 +43,14 @@ fn cycle(connect: impl Fn() -> Stream, byte: u8) {
 
 #[test]
 fn connection_churn_leaks_no_memory_or_descriptors() {
-    let _serial = serialize_tests();
+    match env::var("AQUEDUCT_CYCLES") {
+        // A long run exceeds the time limit of a child process, and must be the only test.
+        Ok(count) => churn(count.parse().expect("a number of cycles")),
+        Err(_) => isolated(|| churn(tier(10_000, 100_000))),
+    }
+}
+
+fn churn(total: usize) {
     let here = Endpoint::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     let to = listener.local_addr().expect("bound");
@@ -66,7 +63,7 @@ fn connection_churn_leaks_no_memory_or_descriptors() {
     for _ in 0..500 {
         cycle(connect, 1);
     }
-    let (before, total) = (resource_usage(), cycles());
+    let before = resource_usage();
     for _ in 0..total {
         cycle(connect, 1);
     }
@@ -93,8 +90,7 @@ fn connection_churn_leaks_no_memory_or_descriptors() {
 
 #[test]
 fn closed_streams_release_their_sockets() {
-    let _serial = serialize_tests();
-    with_watchdog(|| {
+    isolated(|| {
         let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let to: SocketAddr = listener.local_addr().expect("bound");
         let server = thread::spawn(move || serve(&listener));
@@ -116,8 +112,7 @@ fn closed_streams_release_their_sockets() {
 
 #[test]
 fn endpoints_hold_no_connections_after_time_wait_expires() {
-    let _serial = serialize_tests();
-    with_watchdog(|| {
+    isolated(|| {
         let config = EndpointConfig::default().with_time_wait(std::time::Duration::from_millis(20));
         let bind = || {
             Endpoint::builder()

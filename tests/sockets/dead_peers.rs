@@ -15,7 +15,7 @@ use aqueduct_testkit::tier;
 use nix::sched::{CloneFlags, setns};
 
 use crate::path_mtu::Link;
-use crate::{overlap_tests, serialize_tests};
+use crate::{reserve_machine, share_machine};
 
 /// Names the scene or peer that a child process runs, and its mode.
 const ROLE: &str = "AQUEDUCT_TEST_DEAD_PEER_ROLE";
@@ -48,8 +48,8 @@ fn streams_outlast_firewalls_but_not_their_peers() {
     // The full tier's thousand connections per scene need the whole machine.
     let is_full = tier(false, true);
     let _guard = (
-        is_full.then(serialize_tests),
-        (!is_full).then(overlap_tests),
+        is_full.then(reserve_machine),
+        (!is_full).then(share_machine),
     );
     if Link::new(1_500).is_none() {
         return;

@@ -7,8 +7,8 @@ use std::process::Command;
 
 use aqueduct::{Endpoint, Stream};
 
-use crate::overlap_tests;
 use crate::path_mtu::Link;
+use crate::share_machine;
 
 const IS_CHILD: &str = "AQUEDUCT_TEST_UNREACHABLE";
 const NAME: &str = "dead_routes::a_connect_fails_with_the_routing_error";
@@ -33,7 +33,7 @@ fn a_connect_fails_with_the_routing_error() {
     if env::var_os(IS_CHILD).is_some() {
         return connect_to_each();
     }
-    let _shared = overlap_tests();
+    let _shared = share_machine();
     let Some(link) = Link::new(1_500) else { return };
     let in_host = |host: usize| {
         let mut command = Command::new("timeout");

@@ -9,14 +9,9 @@ use aqueduct::{Config, Endpoint, Listener, Stream};
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::wait::{assert_bytes, bytes, eventually};
 
-use crate::{in_own_process_under, overlap_tests};
+use crate::isolated_with_limit;
 
 const LIMIT: usize = 128;
-
-/// Runs `case`, which is the test `name`, in a child process with few descriptors.
-fn with_few_descriptors(name: &str, case: fn()) {
-    in_own_process_under(overlap_tests, &format!("descriptors::{name}"), LIMIT, case);
-}
 
 /// Returns true if the process can still open three quarters of its descriptor limit.
 fn has_descriptors() -> bool {
@@ -52,15 +47,12 @@ fn drop_unfinished(count: usize, config: &Config) {
 
 #[test]
 fn dropped_streams_deliver_without_holding_descriptors() {
-    with_few_descriptors(
-        "dropped_streams_deliver_without_holding_descriptors",
-        || drop_unfinished(4 * LIMIT, &Config::new()),
-    );
+    isolated_with_limit(LIMIT, || drop_unfinished(4 * LIMIT, &Config::new()));
 }
 
 #[test]
 fn dropped_secure_streams_release_their_descriptors() {
-    with_few_descriptors("dropped_secure_streams_release_their_descriptors", || {
+    isolated_with_limit(LIMIT, || {
         let key = PrivateKey::generate().expect("randomness");
         let security = Security::new(&key, [key.public_key()]);
         drop_unfinished(LIMIT / 2, &Config::new().with_security(security));
@@ -69,7 +61,7 @@ fn dropped_secure_streams_release_their_descriptors() {
 
 #[test]
 fn finished_streams_keep_few_descriptors() {
-    with_few_descriptors("finished_streams_keep_few_descriptors", || {
+    isolated_with_limit(LIMIT, || {
         let listener = Listener::bind("127.0.0.1:0").expect("a free port");
         for _ in 0..4 * LIMIT {
             let address = listener.local_addr().expect("bound");
@@ -84,7 +76,7 @@ fn finished_streams_keep_few_descriptors() {
 
 #[test]
 fn dropped_listeners_do_not_accumulate() {
-    with_few_descriptors("dropped_listeners_do_not_accumulate", || {
+    isolated_with_limit(LIMIT, || {
         let endpoint = Endpoint::bind("127.0.0.1:0").expect("a free port");
         let mut pooled = Vec::new();
         for _ in 0..LIMIT {
@@ -105,7 +97,7 @@ fn dropped_listeners_do_not_accumulate() {
 
 #[test]
 fn dropped_listener_closes_with_its_last_stream() {
-    with_few_descriptors("dropped_listener_closes_with_its_last_stream", || {
+    isolated_with_limit(LIMIT, || {
         let (mut clients, mut servers) = (Vec::new(), Vec::new());
         for seed in 0..LIMIT as u64 / 10 {
             let listener = Listener::bind("127.0.0.1:0").expect("descriptors");

@@ -12,7 +12,7 @@ use aqueduct::detect::{HeartbeatsConfig, Monitor, PeerEvent, Verdict};
 use aqueduct::{Listener, Stream};
 use aqueduct_testkit::wait::{loopbacks, with_watchdog};
 
-use crate::overlap_tests;
+use crate::share_machine;
 
 /// The environment variable that gives the child its listening address.
 const LISTEN: &str = "AQUEDUCT_TEST_BEATS_AT";
@@ -150,7 +150,7 @@ fn each_ip_at_once(case: fn(SocketAddr)) {
 
 #[test]
 fn killed_process_is_detected_within_a_second() {
-    let _shared = overlap_tests();
+    let _shared = share_machine();
     each_ip_at_once(|addr| {
         let mut watched = MonitoredChild::start(addr);
         let killed_at = now();
@@ -168,7 +168,7 @@ fn killed_process_is_detected_within_a_second() {
 #[cfg(unix)]
 #[test]
 fn process_is_reported_down_on_sigstop_and_up_on_sigcont() {
-    let _shared = overlap_tests();
+    let _shared = share_machine();
     each_ip_at_once(|addr| {
         let watched = MonitoredChild::start(addr);
         watched.signal("-STOP");

@@ -7,13 +7,13 @@ use std::thread;
 use aqueduct::{Endpoint, EndpointConfig, Stream};
 use aqueduct_testkit::wait::{assert_bytes, bytes, eventually, with_watchdog};
 
-use crate::overlap_tests;
+use crate::share_machine;
 
 /// Unread connections exhaust the endpoint's memory. Stalled ones are evicted, both of their ends
 /// see an error, and an honest client is served.
 #[test]
 fn attack_16_stalled_connections_are_evicted_to_serve_new_client() {
-    let _shared = overlap_tests();
+    let _shared = share_machine();
     with_watchdog(|| {
         const UNREAD_CONNECTIONS: usize = 100;
         const BUDGET: usize = 4 << 20;

@@ -23,11 +23,10 @@ use nix::sched::{CloneFlags, setns};
 use tokio::runtime::Runtime;
 
 use crate::path_mtu::Link;
-use crate::{in_own_process, in_own_process_under, overlap_tests};
+use crate::{DESCRIPTORS, isolated};
 
 const CLIENT: usize = 0;
 const SERVER: usize = 1;
-const DESCRIPTORS: usize = 1_024;
 const MESSAGE: usize = 100;
 /// The ports of the plaintext and the secure listener.
 const PORTS: [u16; 2] = [700, 701];
@@ -213,19 +212,9 @@ fn open_descriptors() -> usize {
     fs::read_dir("/proc/self/fd").expect("a descriptor").count()
 }
 
-fn in_namespaces(name: &str, case: fn()) {
-    in_own_process_under(
-        overlap_tests,
-        &format!("failover::{name}"),
-        DESCRIPTORS,
-        case,
-    );
-}
-
 #[test]
 fn hundred_streams_survive_blocked_flows() {
-    let name = "failover::hundred_streams_survive_blocked_flows";
-    in_own_process(name, DESCRIPTORS, || {
+    isolated(|| {
         let Some(mut network) = Network::new() else {
             return;
         };
@@ -246,7 +235,7 @@ fn hundred_streams_survive_blocked_flows() {
 /// The client keeps its old address, but the server can no longer reach it.
 #[test]
 fn streams_follow_a_new_default_route() {
-    in_namespaces("streams_follow_a_new_default_route", || {
+    isolated(|| {
         let Some(mut network) = Network::new() else {
             return;
         };
@@ -273,7 +262,7 @@ fn streams_follow_a_new_default_route() {
 /// server over IPv6, in that order.
 #[test]
 fn stream_fails_over_to_another_address_family() {
-    in_namespaces("stream_fails_over_to_another_address_family", || {
+    isolated(|| {
         let Some(mut network) = Network::new() else {
             return;
         };
@@ -293,7 +282,7 @@ fn stream_fails_over_to_another_address_family() {
 
 #[test]
 fn data_written_during_an_outage_arrives_promptly() {
-    in_namespaces("data_written_during_an_outage_arrives_promptly", || {
+    isolated(|| {
         let Some(mut network) = Network::new() else {
             return;
         };
@@ -310,7 +299,7 @@ fn data_written_during_an_outage_arrives_promptly() {
 /// The client has nothing to send, and its next idle probe is 15 s away.
 #[test]
 fn idle_client_notices_its_new_address() {
-    in_namespaces("idle_client_notices_its_new_address", || {
+    isolated(|| {
         let Some(mut network) = Network::new() else {
             return;
         };
@@ -361,14 +350,14 @@ fn reroute_silently(change: &str) {
 
 #[test]
 fn idle_client_notices_a_link_that_goes_down() {
-    in_namespaces("idle_client_notices_a_link_that_goes_down", || {
+    isolated(|| {
         reroute_silently("link set w down");
     });
 }
 
 #[test]
 fn idle_client_notices_a_new_routing_rule() {
-    in_namespaces("idle_client_notices_a_new_routing_rule", || {
+    isolated(|| {
         reroute_silently("rule add to 192.0.2.1 table 7");
     });
 }
@@ -400,7 +389,7 @@ fn stall(network: &mut Network, runtime: &Runtime, count: usize) -> usize {
 
 #[test]
 fn trial_sockets_leave_descriptors_free() {
-    in_namespaces("trial_sockets_leave_descriptors_free", || {
+    isolated(|| {
         let Some(mut network) = Network::new() else {
             return;
         };
@@ -417,7 +406,7 @@ fn trial_sockets_leave_descriptors_free() {
 
 #[test]
 fn thousand_stalled_streams_keep_their_descriptors() {
-    in_namespaces("thousand_stalled_streams_keep_their_descriptors", || {
+    isolated(|| {
         let Some(mut network) = Network::new() else {
             return;
         };

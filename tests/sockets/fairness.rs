@@ -5,8 +5,7 @@ use std::thread;
 
 use aqueduct::{Endpoint, Listener, Stream};
 
-use super::serialize_tests;
-use aqueduct_testkit::wait::{byte_at, with_watchdog};
+use aqueduct_testkit::wait::{bytes, with_watchdog};
 
 /// The number of streams whose peer never reads.
 const SLOW: usize = 4;
@@ -14,10 +13,6 @@ const SLOW: usize = 4;
 const SENDERS: u64 = 64;
 /// The number of bytes that each sender writes.
 const LENGTH: usize = 200_000;
-
-fn pattern(seed: u64, len: usize) -> Vec<u8> {
-    (0..len).map(|at| byte_at(seed, at)).collect()
-}
 
 /// Returns a client endpoint, whose streams share one socket, and a listener.
 fn endpoint_and_listener() -> (Endpoint, Listener) {
@@ -34,7 +29,6 @@ fn open(client: &Endpoint, listener: &Listener) -> (Stream, Stream) {
 
 #[test]
 fn unread_stream_does_not_stall_others() {
-    let _serial = serialize_tests();
     with_watchdog(|| {
         let (client, listener) = endpoint_and_listener();
         let (slow, unread): (Vec<_>, Vec<_>) = (0..SLOW).map(|_| open(&client, &listener)).unzip();
@@ -58,7 +52,7 @@ fn unread_stream_does_not_stall_others() {
             remote.read_exact(&mut buffer).unwrap();
             remote.write_all(&buffer).unwrap();
         });
-        let sent = pattern(1, LENGTH);
+        let sent = bytes(1, LENGTH);
         local.write_all(&sent).unwrap();
         let mut back = vec![0; LENGTH];
         local.read_exact(&mut back).unwrap();
@@ -76,23 +70,19 @@ fn unread_stream_does_not_stall_others() {
 
 #[test]
 fn all_concurrent_senders_finish() {
-    let _serial = serialize_tests();
     with_watchdog(|| {
         let (client, listener) = endpoint_and_listener();
         let pairs: Vec<_> = (0..SENDERS).map(|_| open(&client, &listener)).collect();
         let mut threads = Vec::new();
         for (seed, (mut local, mut remote)) in (0..).zip(pairs) {
             threads.push(thread::spawn(move || {
-                local.write_all(&pattern(seed, LENGTH)).unwrap();
+                local.write_all(&bytes(seed, LENGTH)).unwrap();
                 local.read_exact(&mut [0]).unwrap();
             }));
             threads.push(thread::spawn(move || {
                 let mut got = vec![0; LENGTH];
                 remote.read_exact(&mut got).unwrap();
-                assert!(
-                    got == pattern(seed, LENGTH),
-                    "stream {seed} has wrong bytes"
-                );
+                assert!(got == bytes(seed, LENGTH), "stream {seed} has wrong bytes");
                 remote.write_all(&[1]).unwrap();
             }));
         }

@@ -3,13 +3,13 @@
 //!
 //! The tests need root and `ip` to create network namespaces, and otherwise print SKIPPED.
 
-use crate::overlap_tests;
 use crate::path_mtu::{Link, download, transfer};
+use crate::share_machine;
 
 /// The client's address is replaced. Sends fail until the new address is configured.
 #[test]
 fn upload_survives_a_local_address_change() {
-    let _shared = overlap_tests();
+    let _shared = share_machine();
     let Some(link) = Link::new(1_500) else { return };
     assert_upload_survives(&link, "10.77.0.2:700", |link| {
         link.change(0, "addr del 10.77.0.1/24 dev v");
@@ -33,7 +33,7 @@ fn assert_upload_survives(link: &Link, to: &str, change: impl FnOnce(&Link)) {
 /// which tells the client that its address is gone.
 #[test]
 fn download_survives_a_local_address_change() {
-    let _shared = overlap_tests();
+    let _shared = share_machine();
     for (from, old, new) in [
         ("10.77.0.2:700", "10.77.0.1/24", "10.77.0.3/24"),
         ("[fd77::2]:700", "fd77::1/64", "fd77::3/64"),
@@ -53,7 +53,7 @@ fn download_survives_a_local_address_change() {
 /// The interface goes down, which removes its routes, and comes back with the same address.
 #[test]
 fn upload_survives_an_interface_flap() {
-    let _shared = overlap_tests();
+    let _shared = share_machine();
     for host in [0, 1] {
         let Some(link) = Link::new(1_500) else { return };
         assert_upload_survives(&link, "10.77.0.2:700", |link| {
@@ -67,7 +67,7 @@ fn upload_survives_an_interface_flap() {
 /// survive the outage.
 #[test]
 fn upload_survives_temporary_loss_of_peer_address() {
-    let _shared = overlap_tests();
+    let _shared = share_machine();
     let Some(link) = Link::new(1_500) else { return };
     assert_upload_survives(&link, "10.77.0.2:700", |link| {
         link.change(1, "addr del 10.77.0.2/24 dev v");

@@ -1,13 +1,12 @@
 //! Tests with real sockets, threads and processes, for behavior that the simulator cannot cover.
 //!
-//! All traffic stays on loopback or in the tests' own network namespaces. Some tests measure the
-//! memory and descriptors of the whole process, and others have deadlines, so many run one at a
-//! time.
+//! All traffic stays on loopback or in the tests' own network namespaces. The tests run at the
+//! same time, so one that depends on the state of its process uses [`isolated`].
 
-use std::env;
 use std::io::{self, Write};
 use std::process::Command;
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{PoisonError, RwLock, RwLockReadGuard};
+use std::{env, thread};
 
 mod address_change;
 mod calls;
@@ -35,33 +34,41 @@ mod shards;
 mod tcp;
 mod trace;
 
-static LOCK: RwLock<()> = RwLock::new(());
+/// The usual descriptor limit of a process.
+const DESCRIPTORS: usize = 1_024;
 
-/// Takes the lock that makes the tests run one at a time.
-fn serialize_tests() -> RwLockWriteGuard<'static, ()> {
-    LOCK.write().unwrap_or_else(PoisonError::into_inner)
+static MACHINE: RwLock<()> = RwLock::new(());
+
+/// Waits until no test holds the guard of [`share_machine`], and keeps further ones from starting.
+#[cfg(target_os = "linux")]
+fn reserve_machine() -> std::sync::RwLockWriteGuard<'static, ()> {
+    MACHINE.write().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Takes the lock for a test that may run beside others. It must not measure this process, or move
-/// one of its threads to a network namespace. Its deadlines must need little CPU time.
-fn overlap_tests() -> RwLockReadGuard<'static, ()> {
-    LOCK.read().unwrap_or_else(PoisonError::into_inner)
+/// Takes the guard that keeps a slow test from running beside one that needs the whole machine.
+fn share_machine() -> RwLockReadGuard<'static, ()> {
+    MACHINE.read().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Runs `case` in a child process that executes only `test`, with this descriptor limit.
-fn in_own_process(test: &str, descriptors: usize, case: fn()) {
-    in_own_process_under(serialize_tests, test, descriptors, case);
+/// Runs `case`, the body of the calling test, in a child process that executes only this test.
+///
+/// A test needs this if it measures its process or relies on a port being closed. It also needs
+/// this to enter a network namespace, because the shared event loop stays where it was started.
+fn isolated(case: impl FnOnce()) {
+    isolated_with_limit(DESCRIPTORS, case);
 }
 
-/// Like [`in_own_process`], but the parent holds the guard that `lock` returns.
-fn in_own_process_under<G>(lock: fn() -> G, test: &str, descriptors: usize, case: fn()) {
+/// Like [`isolated`], with another descriptor limit.
+fn isolated_with_limit(descriptors: usize, case: impl FnOnce()) {
     const IS_CHILD: &str = "AQUEDUCT_TEST_IS_CHILD";
     if env::var_os(IS_CHILD).is_some() {
         return case();
     }
-    let _guard = lock();
+    let _shared = share_machine();
+    let current = thread::current();
+    let test = current.name().expect("the test's thread has its name");
     let output = Command::new("timeout")
-        .args(["50", "sh", "-c"])
+        .args(["300", "sh", "-c"])
         .arg(format!(
             "ulimit -n {descriptors} && exec \"$0\" --exact {test}"
         ))

@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use aqueduct::{Listener, Stream};
-use aqueduct_testkit::wait::{assert_bytes, byte_at, bytes, each_ip, eventually};
+use aqueduct_testkit::wait::{assert_bytes, bytes, bytes_from, each_ip, eventually};
 use aqueduct_testkit::{skip, tier};
 
-use crate::{overlap_tests, serialize_tests};
+use crate::share_machine;
 
 /// The environment variables that give the child its role and the server's address.
 const ROLE: &str = "AQUEDUCT_TEST_PATH_ROLE";
@@ -126,9 +126,7 @@ fn write(to: SocketAddr) {
 
 /// Writes the next `len` bytes of the test pattern.
 fn write_chunk(stream: &mut Stream, written: &mut usize, len: usize) {
-    let chunk: Vec<u8> = (*written..*written + len)
-        .map(|at| byte_at(9, at))
-        .collect();
+    let chunk = bytes_from(9, *written as u64, len);
     stream.write_all(&chunk).expect("open");
     *written += len;
 }
@@ -357,7 +355,7 @@ fn assert_found(found: u32, payload_max: u32) {
 
 #[test]
 fn discovery_finds_the_interface_mtu() {
-    let _shared = overlap_tests();
+    let _shared = share_machine();
     // Other tests cover 1,500 bytes in the quick tier.
     for mtu in tier(vec![1_280, 9_000], vec![1_280, 1_500, 9_000]) {
         let Some(link) = Link::new(mtu) else { return };
@@ -379,7 +377,7 @@ fn discovery_finds_the_interface_mtu() {
 /// as a black hole nor as a fatal error.
 #[test]
 fn transfer_adapts_to_a_smaller_local_mtu() {
-    let _shared = overlap_tests();
+    let _shared = share_machine();
     let Some(link) = Link::new(9_000) else { return };
     let expected = [(8_972, 0), (1_372, 0)].map(|(payload_max, holes)| Path { payload_max, holes });
     let (sizes, holes) = search(&link, "10.77.0.2:700", &expected, |link| {
@@ -394,7 +392,7 @@ fn transfer_adapts_to_a_smaller_local_mtu() {
 /// The peer's interface drops oversized packets without sending an ICMP error.
 #[test]
 fn mtu_black_hole_falls_back_to_small_datagrams() {
-    let _shared = overlap_tests();
+    let _shared = share_machine();
     let Some(link) = Link::new(1_500) else { return };
     let expected = [(1_472, 0), (1_200, 1)].map(|(payload_max, holes)| Path { payload_max, holes });
     let (sizes, holes) = search(&link, "10.77.0.2:700", &expected, |link| {
@@ -407,7 +405,6 @@ fn mtu_black_hole_falls_back_to_small_datagrams() {
 
 #[test]
 fn discovery_finds_the_loopback_mtu() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
         let client = Stream::connect(listener.local_addr().expect("bound")).expect("open");

@@ -14,8 +14,6 @@ use aqueduct::{Config, Listener};
 use aqueduct_testkit::wait::{each_ip, eventually};
 use bytes::Bytes;
 
-use crate::serialize_tests;
-
 const A: Class = Class::NORMAL;
 
 /// A resolver whose addresses the test can change, like a service registry.
@@ -64,7 +62,6 @@ fn call(pool: &Pool) -> Result<Bytes, RpcError> {
 
 #[test]
 fn pool_connects_when_server_starts_late_or_changes_address() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let registry = Registry::default();
         let pool = Pool::to(
@@ -100,7 +97,6 @@ fn pool_connects_when_server_starts_late_or_changes_address() {
 
 #[test]
 fn pool_enforces_timeouts_and_peer_identity() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let config = PoolConfig {
             wait: Duration::from_millis(50),

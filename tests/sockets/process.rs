@@ -12,8 +12,6 @@ use std::time::Duration;
 use aqueduct::{Listener, Stream, drain};
 use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually};
 
-use crate::serialize_tests;
-
 #[cfg(target_os = "linux")]
 mod restart;
 
@@ -84,7 +82,6 @@ pub(crate) fn spawn_reader(addr: SocketAddr) -> (Child, SocketAddr) {
 
 #[test]
 fn row_25_sender_detects_killed_peer_within_a_second() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let (mut child, to) = spawn_reader(addr);
         let mut stream = Stream::connect(to).expect("the child listens");
@@ -119,7 +116,6 @@ fn row_25_sender_detects_killed_peer_within_a_second() {
 
 #[test]
 fn row_25_idle_stream_detects_killed_peer_on_write() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let (mut child, to) = spawn_reader(addr);
         let mut stream = Stream::connect(to).expect("the child listens");
@@ -146,7 +142,6 @@ fn row_25_idle_stream_detects_killed_peer_on_write() {
 
 #[test]
 fn row_25_aborted_client_does_not_affect_other_connections() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         // The child is the server. Aborting the first connection must not affect the second.
         let (mut child, to) = spawn_reader(addr);
@@ -165,7 +160,6 @@ fn row_25_aborted_client_does_not_affect_other_connections() {
 
 #[test]
 fn row_21_drain_before_exit_delivers_all_data() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
         let to = listener.local_addr().expect("bound");

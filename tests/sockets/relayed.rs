@@ -11,14 +11,11 @@ use aqueduct::{Endpoint, Listener, Stream};
 use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually, with_watchdog};
 
-use crate::serialize_tests;
-
 const LOOPBACK: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
 #[test]
 fn concurrent_connections_survive_a_lossy_relay() {
-    let _serial = serialize_tests();
     with_watchdog(|| {
         const CONNECTIONS: u64 = 200;
         const BYTES: usize = 20_000;
@@ -88,7 +85,6 @@ fn echo_back(to: SocketAddr, seed: u64, len: usize) {
 
 #[test]
 fn transfer_survives_impairments_over_ipv4_and_ipv6() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
         let impairment = Impairments {
@@ -115,7 +111,6 @@ fn transfer_survives_impairments_over_ipv4_and_ipv6() {
 
 #[test]
 fn dropped_stream_delivers_buffered_data_despite_loss() {
-    let _serial = serialize_tests();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
         // With loss, delivery takes many round trips, which continue after the stream is dropped.
@@ -144,7 +139,6 @@ fn dropped_stream_delivers_buffered_data_despite_loss() {
 
 #[test]
 fn backlog_bounds_unaccepted_connections() {
-    let _serial = serialize_tests();
     with_watchdog(|| {
         const BACKLOG: usize = 64;
         let config = EndpointConfig::default().with_backlog(BACKLOG);

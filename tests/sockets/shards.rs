@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use aqueduct::config::EndpointConfig;
 use aqueduct::{Endpoint, Stream};
-use aqueduct_testkit::wait::{assert_bytes, bytes, eventually, with_watchdog};
+use aqueduct_testkit::wait::{assert_bytes, bytes, eventually};
 
+use crate::isolated;
 use crate::process::spawn_reader;
-use crate::serialize_tests;
 
 const LEN: usize = 300_000;
 
@@ -69,8 +69,7 @@ fn connect_and_await_ack(clients: &Endpoint, to: SocketAddr) -> Stream {
 
 #[test]
 fn sharded_endpoints_keep_streams_separate() {
-    let _serial = serialize_tests();
-    with_watchdog(|| {
+    isolated(|| {
         let one = Endpoint::bind("127.0.0.1:0").unwrap();
         exchange_on_many_streams(&one, &sharded());
         exchange_on_many_streams(&sharded(), &one);
@@ -82,8 +81,7 @@ fn sharded_endpoints_keep_streams_separate() {
 
 #[test]
 fn simultaneous_open_connects_two_sharded_endpoints() {
-    let _serial = serialize_tests();
-    with_watchdog(|| {
+    isolated(|| {
         let (one, other) = (sharded(), sharded());
         let at = [&one, &other].map(|endpoint| endpoint.local_addr().unwrap());
         for token in 1..=9_u64 {
@@ -102,8 +100,7 @@ fn simultaneous_open_connects_two_sharded_endpoints() {
 /// any shard.
 #[test]
 fn icmp_errors_and_resets_reach_the_owning_shard() {
-    let _serial = serialize_tests();
-    with_watchdog(|| {
+    isolated(|| {
         let clients = sharded();
         let closed = Endpoint::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         for _ in 0..8 {
@@ -136,8 +133,7 @@ fn icmp_errors_and_resets_reach_the_owning_shard() {
 /// last stream has closed.
 #[test]
 fn streams_that_outlive_their_endpoint_keep_their_sockets() {
-    let _serial = serialize_tests();
-    with_watchdog(|| {
+    isolated(|| {
         let (one, server) = (Endpoint::bind("127.0.0.1:0").unwrap(), sharded());
         let listener = server.listen().unwrap();
         let to = listener.local_addr().unwrap();
@@ -160,8 +156,7 @@ fn streams_that_outlive_their_endpoint_keep_their_sockets() {
 
 #[test]
 fn backlog_limit_is_shared_by_all_shards() {
-    let _serial = serialize_tests();
-    with_watchdog(|| {
+    isolated(|| {
         let builder = Endpoint::builder().shards(4);
         let limits = EndpointConfig::new().with_shards(4).with_backlog(1);
         let server = builder.endpoint_config(limits).bind("127.0.0.1:0").unwrap();
@@ -185,16 +180,17 @@ fn backlog_limit_is_shared_by_all_shards() {
 
 #[test]
 fn sharded_address_cannot_be_bound_twice() {
-    let _serial = serialize_tests();
-    let endpoint = sharded();
-    let at = endpoint.local_addr().unwrap();
-    let plain = Endpoint::bind(at).unwrap_err();
-    let joining = Endpoint::builder().shards(4).bind(at).unwrap_err();
-    assert_eq!(plain.kind(), ErrorKind::AddrInUse);
-    assert_eq!(joining.kind(), ErrorKind::AddrInUse);
-    for count in [0, 65] {
-        let invalid = Endpoint::builder().shards(count).bind("127.0.0.1:0");
-        assert_eq!(invalid.unwrap_err().kind(), ErrorKind::InvalidInput);
-    }
-    drop(endpoint);
+    isolated(|| {
+        let endpoint = sharded();
+        let at = endpoint.local_addr().unwrap();
+        let plain = Endpoint::bind(at).unwrap_err();
+        let joining = Endpoint::builder().shards(4).bind(at).unwrap_err();
+        assert_eq!(plain.kind(), ErrorKind::AddrInUse);
+        assert_eq!(joining.kind(), ErrorKind::AddrInUse);
+        for count in [0, 65] {
+            let invalid = Endpoint::builder().shards(count).bind("127.0.0.1:0");
+            assert_eq!(invalid.unwrap_err().kind(), ErrorKind::InvalidInput);
+        }
+        drop(endpoint);
+    });
 }

@@ -19,7 +19,7 @@ use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::wait::{assert_bytes, bytes, eventually, loopbacks};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::{in_own_process_under, overlap_tests, serialize_tests};
+use crate::isolated;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -31,12 +31,6 @@ fn configs(mode: TcpMode) -> [Config; 2] {
     );
     let secure = (plain.clone()).with_security(Security::new(&key, [key.public_key()]));
     [plain, secure]
-}
-
-/// Runs a test whose event loop must open sockets. In this process, another test may have started
-/// that loop in its own network namespace.
-fn isolated(name: &str, case: fn()) {
-    in_own_process_under(overlap_tests, &format!("tcp::{name}"), 1_024, case);
 }
 
 fn open_descriptors() -> usize {
@@ -90,68 +84,71 @@ fn relay(to: SocketAddr, connections: usize, life: u64) -> SocketAddr {
 
 #[test]
 fn streams_and_datagrams_cross_tcp() {
-    let _serial = serialize_tests();
-    for (config, ip) in configs(TcpMode::Only)
-        .iter()
-        .zip(loopbacks().into_iter().cycle())
-    {
-        let listener = Listener::bind_with((ip, 0), config).unwrap();
-        let streams = pair(&listener, listener.local_addr().unwrap(), config);
-        exchange(&streams, 2 << 20);
-        let (client, mut server) = streams;
-        assert_eq!(client.local_addr().unwrap(), server.peer_addr().unwrap());
-        for info in [client.info(), server.info()] {
-            assert_eq!(
-                (info.transport, info.congestion),
-                (Transport::Tcp, "kernel")
-            );
-            assert_eq!((info.bytes_retransmitted, info.pacing_rate), (0, 0));
+    isolated(|| {
+        for (config, ip) in configs(TcpMode::Only)
+            .iter()
+            .zip(loopbacks().into_iter().cycle())
+        {
+            let listener = Listener::bind_with((ip, 0), config).unwrap();
+            let streams = pair(&listener, listener.local_addr().unwrap(), config);
+            exchange(&streams, 2 << 20);
+            let (client, mut server) = streams;
+            assert_eq!(client.local_addr().unwrap(), server.peer_addr().unwrap());
+            for info in [client.info(), server.info()] {
+                assert_eq!(
+                    (info.transport, info.congestion),
+                    (Transport::Tcp, "kernel")
+                );
+                assert_eq!((info.bytes_retransmitted, info.pacing_rate), (0, 0));
+            }
+            let mut datagram = vec![0; client.datagram_len_max().unwrap()];
+            client.send_datagram(&bytes(3, datagram.len())).unwrap();
+            assert_eq!(server.recv_datagram(&mut datagram).unwrap(), datagram.len());
+            assert_bytes(3, &datagram);
+            client.wait_delivered(Delivered::Read, TIMEOUT).unwrap();
+            assert_eq!(client.close(TIMEOUT).unwrap().acked, 2 << 20);
+            assert_eq!(server.read(&mut [0]).unwrap(), 0);
+            assert_eq!(server.failure(), None);
         }
-        let mut datagram = vec![0; client.datagram_len_max().unwrap()];
-        client.send_datagram(&bytes(3, datagram.len())).unwrap();
-        assert_eq!(server.recv_datagram(&mut datagram).unwrap(), datagram.len());
-        assert_bytes(3, &datagram);
-        client.wait_delivered(Delivered::Read, TIMEOUT).unwrap();
-        assert_eq!(client.close(TIMEOUT).unwrap().acked, 2 << 20);
-        assert_eq!(server.read(&mut [0]).unwrap(), 0);
-        assert_eq!(server.failure(), None);
-    }
+    });
 }
 
 #[test]
 fn hundred_tasks_reach_four_shards() {
-    let _serial = serialize_tests();
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    for config in configs(TcpMode::Only) {
-        runtime.block_on(async {
-            let builder = Endpoint::builder().shards(4).config(config.clone());
-            let endpoint = aqueduct::tokio::Endpoint::bind_with("127.0.0.1:0", builder).await;
-            let listener = endpoint.unwrap().listen().unwrap();
-            let (to, mut tasks) = (listener.local_addr().unwrap(), tokio::task::JoinSet::new());
-            for seed in 0..100 {
-                let config = config.clone();
-                tasks.spawn(async move {
-                    let stream = aqueduct::tokio::Stream::connect_with(to, &config).await;
-                    let (mut stream, mut got) = (stream.unwrap(), vec![0; 5_000]);
-                    stream.write_all(&bytes(seed, 5_000)).await.unwrap();
+    isolated(|| {
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        for config in configs(TcpMode::Only) {
+            runtime.block_on(async {
+                let builder = Endpoint::builder().shards(4).config(config.clone());
+                let endpoint = aqueduct::tokio::Endpoint::bind_with("127.0.0.1:0", builder).await;
+                let listener = endpoint.unwrap().listen().unwrap();
+                let (to, mut tasks) = (listener.local_addr().unwrap(), tokio::task::JoinSet::new());
+                for seed in 0..100 {
+                    let config = config.clone();
+                    tasks.spawn(async move {
+                        let stream = aqueduct::tokio::Stream::connect_with(to, &config).await;
+                        let (mut stream, mut got) = (stream.unwrap(), vec![0; 5_000]);
+                        stream.write_all(&bytes(seed, 5_000)).await.unwrap();
+                        stream.read_exact(&mut got).await.unwrap();
+                        assert_bytes(seed, &got);
+                        assert_eq!(stream.info().transport, Transport::Tcp);
+                    });
+                }
+                for _ in 0..100 {
+                    let (mut stream, mut got) =
+                        (listener.accept().await.unwrap().0, vec![0; 5_000]);
                     stream.read_exact(&mut got).await.unwrap();
-                    assert_bytes(seed, &got);
-                    assert_eq!(stream.info().transport, Transport::Tcp);
-                });
-            }
-            for _ in 0..100 {
-                let (mut stream, mut got) = (listener.accept().await.unwrap().0, vec![0; 5_000]);
-                stream.read_exact(&mut got).await.unwrap();
-                stream.write_all(&got).await.unwrap();
-            }
-            tasks.join_all().await;
-        });
-    }
+                    stream.write_all(&got).await.unwrap();
+                }
+                tasks.join_all().await;
+            });
+        }
+    });
 }
 
 #[test]
 fn tcp_resets_do_not_end_the_stream() {
-    isolated("tcp_resets_do_not_end_the_stream", || {
+    isolated(|| {
         for config in configs(TcpMode::Only) {
             let listener = Listener::bind_with("127.0.0.1:0", &config).unwrap();
             // The cuts fall in the middle of packets.
@@ -165,7 +162,7 @@ fn tcp_resets_do_not_end_the_stream() {
 
 #[test]
 fn refused_udp_leads_to_tcp() {
-    isolated("refused_udp_leads_to_tcp", || {
+    isolated(|| {
         for config in configs(TcpMode::Fallback) {
             let listener = Listener::bind_with("127.0.0.1:0", &config).unwrap();
             let to = listener.local_addr().unwrap();
@@ -178,21 +175,22 @@ fn refused_udp_leads_to_tcp() {
 
 #[test]
 fn one_side_without_tcp_uses_udp() {
-    let _serial = serialize_tests();
-    let [on, off] = [TcpMode::Fallback, TcpMode::Off].map(|it| Config::new().with_tcp(it));
-    for (client, server) in [(&on, &off), (&off, &on)] {
-        let listener = Listener::bind_with("127.0.0.1:0", server).unwrap();
-        let to = listener.local_addr().unwrap();
-        let streams = pair(&listener, to, client);
-        exchange(&streams, 10_000);
-        assert_eq!(streams.1.info().transport, Transport::Udp);
-        assert_eq!(TcpStream::connect(to).is_ok(), server.tcp() != TcpMode::Off);
-    }
+    isolated(|| {
+        let [on, off] = [TcpMode::Fallback, TcpMode::Off].map(|it| Config::new().with_tcp(it));
+        for (client, server) in [(&on, &off), (&off, &on)] {
+            let listener = Listener::bind_with("127.0.0.1:0", server).unwrap();
+            let to = listener.local_addr().unwrap();
+            let streams = pair(&listener, to, client);
+            exchange(&streams, 10_000);
+            assert_eq!(streams.1.info().transport, Transport::Udp);
+            assert_eq!(TcpStream::connect(to).is_ok(), server.tcp() != TcpMode::Off);
+        }
+    });
 }
 
 #[test]
 fn closed_ports_refuse_at_once() {
-    isolated("closed_ports_refuse_at_once", || {
+    isolated(|| {
         let to = Listener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         for mode in [TcpMode::Fallback, TcpMode::Only] {
             let began = Instant::now();
@@ -205,37 +203,39 @@ fn closed_ports_refuse_at_once() {
 
 #[test]
 fn taken_tcp_port_fails_the_bind() {
-    let _serial = serialize_tests();
-    let (taken, config) = (TcpListener::bind("127.0.0.1:0").unwrap(), Config::new());
-    let (at, config) = (
-        taken.local_addr().unwrap(),
-        config.with_tcp(TcpMode::Fallback),
-    );
-    let error = Listener::bind_with(at, &config).unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::AddrInUse);
-    assert!(
-        error.to_string().contains(&format!("TCP port at {at}")),
-        "{error}"
-    );
-    drop(taken);
-    drop(Listener::bind_with(at, &config).unwrap());
-    TcpListener::bind(at).expect("a dropped listener frees the port");
+    isolated(|| {
+        let (taken, config) = (TcpListener::bind("127.0.0.1:0").unwrap(), Config::new());
+        let (at, config) = (
+            taken.local_addr().unwrap(),
+            config.with_tcp(TcpMode::Fallback),
+        );
+        let error = Listener::bind_with(at, &config).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::AddrInUse);
+        assert!(
+            error.to_string().contains(&format!("TCP port at {at}")),
+            "{error}"
+        );
+        drop(taken);
+        drop(Listener::bind_with(at, &config).unwrap());
+        TcpListener::bind(at).expect("a dropped listener frees the port");
+    });
 }
 
 #[test]
 fn abort_code_arrives_behind_queued_data() {
-    let _serial = serialize_tests();
-    let config = Config::new().with_tcp(TcpMode::Only);
-    let listener = Listener::bind_with("127.0.0.1:0", &config).unwrap();
-    let (mut client, server) = pair(&listener, listener.local_addr().unwrap(), &config);
-    client.write_all(&bytes(1, 900_000)).unwrap();
-    client.abort(4_242);
-    eventually("the reset", || server.info().reset_code == Some(4_242));
+    isolated(|| {
+        let config = Config::new().with_tcp(TcpMode::Only);
+        let listener = Listener::bind_with("127.0.0.1:0", &config).unwrap();
+        let (mut client, server) = pair(&listener, listener.local_addr().unwrap(), &config);
+        client.write_all(&bytes(1, 900_000)).unwrap();
+        client.abort(4_242);
+        eventually("the reset", || server.info().reset_code == Some(4_242));
+    });
 }
 
 #[test]
 fn streams_outlive_a_rebound_listener() {
-    isolated("streams_outlive_a_rebound_listener", || {
+    isolated(|| {
         let config = Config::new().with_tcp(TcpMode::Only);
         let listener = Listener::bind_with("127.0.0.1:0", &config).unwrap();
         let at = listener.local_addr().unwrap();
@@ -255,7 +255,7 @@ fn streams_outlive_a_rebound_listener() {
 
 #[test]
 fn tcp_port_accepts_only_while_the_endpoint_listens() {
-    isolated("tcp_port_accepts_only_while_the_endpoint_listens", || {
+    isolated(|| {
         for (config, shards) in configs(TcpMode::Only).into_iter().zip([1, 4]) {
             let builder = Endpoint::builder().shards(shards).config(config.clone());
             let endpoint = builder.bind("127.0.0.1:0").unwrap();
@@ -274,16 +274,17 @@ fn tcp_port_accepts_only_while_the_endpoint_listens() {
 
 #[test]
 fn client_endpoint_opens_no_tcp_port() {
-    let _serial = serialize_tests();
-    let config = Config::new().with_tcp(TcpMode::Only);
-    let listener = Listener::bind_with("127.0.0.1:0", &config).unwrap();
-    let endpoint = Endpoint::builder()
-        .config(config)
-        .bind("127.0.0.1:0")
-        .unwrap();
-    let client = endpoint.connect(listener.local_addr().unwrap()).unwrap();
-    exchange(&(client, listener.accept().unwrap().0), 1_000);
-    assert!(TcpStream::connect(endpoint.local_addr().unwrap()).is_err());
-    let error = endpoint.connect_rendezvous("127.0.0.1:9", 1).unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::InvalidInput);
+    isolated(|| {
+        let config = Config::new().with_tcp(TcpMode::Only);
+        let listener = Listener::bind_with("127.0.0.1:0", &config).unwrap();
+        let endpoint = Endpoint::builder()
+            .config(config)
+            .bind("127.0.0.1:0")
+            .unwrap();
+        let client = endpoint.connect(listener.local_addr().unwrap()).unwrap();
+        exchange(&(client, listener.accept().unwrap().0), 1_000);
+        assert!(TcpStream::connect(endpoint.local_addr().unwrap()).is_err());
+        let error = endpoint.connect_rendezvous("127.0.0.1:9", 1).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::InvalidInput);
+    });
 }

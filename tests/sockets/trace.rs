@@ -10,8 +10,6 @@ use std::time::Duration;
 use aqueduct::{Config, Endpoint};
 use serde_json::Value;
 
-use crate::serialize_tests;
-
 const BYTES: usize = 3_000_000;
 
 fn pattern() -> Vec<u8> {
@@ -47,7 +45,6 @@ fn last(records: &[Value], field: &str) -> Option<u64> {
 
 #[test]
 fn both_ends_write_a_complete_trace() {
-    let _serial = serialize_tests();
     let dir = tempfile::tempdir().unwrap();
     let traces = dir.path().join("traces");
     let bind = || {

@@ -57,29 +57,62 @@ pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     panic!("did not happen within ten seconds: {what}");
 }
 
-/// Returns the byte at offset `at` of the pseudorandom test data for `seed`. Bytes vary with the
-/// offset, so misplaced data is detected.
-pub fn byte_at(seed: u64, at: usize) -> u8 {
-    let mixed = (at as u64 / 8 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ seed;
-    mixed.wrapping_mul(0xd6e8_feb8_6659_fd93).to_be_bytes()[at % 8]
+/// Returns eight bytes of the pseudorandom test data for `seed`. They vary with `index`, so
+/// misplaced data is detected.
+fn word(seed: u64, index: u64) -> [u8; 8] {
+    let mixed = (index + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ seed;
+    mixed.wrapping_mul(0xd6e8_feb8_6659_fd93).to_be_bytes()
+}
+
+/// Returns `len` bytes of the pseudorandom test data for `seed`, from the offset `from`.
+pub fn bytes_from(seed: u64, from: u64, len: usize) -> Vec<u8> {
+    let skipped = (from % 8) as usize;
+    let mut data = vec![0; (skipped + len).next_multiple_of(8)];
+    for (chunk, index) in data.chunks_exact_mut(8).zip(from / 8..) {
+        chunk.copy_from_slice(&word(seed, index));
+    }
+    data.drain(..skipped);
+    data.truncate(len);
+    data
 }
 
 /// Returns the first `len` bytes of the pseudorandom test data for `seed`.
 pub fn bytes(seed: u64, len: usize) -> Vec<u8> {
-    (0..len).map(|at| byte_at(seed, at)).collect()
+    bytes_from(seed, 0, len)
 }
 
 /// Asserts that `got` is a prefix of the pseudorandom test data for `seed`.
 #[track_caller]
 pub fn assert_bytes(seed: u64, got: &[u8]) {
-    let wrong = got
-        .iter()
-        .enumerate()
-        .find(|(at, byte)| **byte != byte_at(seed, *at));
-    assert!(
-        wrong.is_none(),
-        "wrong byte at {:?} of {}",
-        wrong.map(|(at, _)| at),
-        got.len()
-    );
+    // Small blocks keep this check from adding to the memory that some tests measure.
+    const BLOCK: usize = 4_096;
+    for (block, from) in got.chunks(BLOCK).zip((0..).step_by(BLOCK)) {
+        let expected = bytes_from(seed, from as u64, block.len());
+        if block != expected {
+            let same = block.iter().zip(&expected).take_while(|(a, b)| a == b);
+            panic!("wrong byte at {} of {}", from + same.count(), got.len());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_from_any_offset_is_part_of_the_whole() {
+        let whole = bytes(3, 40);
+        for (from, len) in (0..20).flat_map(|from| (0..20).map(move |len| (from, len))) {
+            assert_eq!(bytes_from(3, from as u64, len), whole[from..from + len]);
+        }
+    }
+
+    #[test]
+    #[should_panic(expected = "wrong byte at 10000 of 10001")]
+    fn a_wrong_last_byte_is_found() {
+        let mut data = bytes(3, 10_001);
+        assert_bytes(3, &data);
+        data[10_000] ^= 1;
+        assert_bytes(3, &data);
+    }
 }

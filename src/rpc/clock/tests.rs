@@ -69,8 +69,8 @@ impl Stamped {
     fn check_lamport(&self) {
         let mut total = BTreeSet::new();
         for (b, _) in self.execution.events.iter().enumerate() {
-            for a in 0..b {
-                if self.execution.happened_before(a, b) {
+            for (a, is_before) in self.execution.happened_before(b).into_iter().enumerate() {
+                if is_before {
                     assert!(self.lamport[a] < self.lamport[b], "{:?}", self.execution);
                 }
             }
@@ -83,13 +83,11 @@ impl Stamped {
     }
 
     fn check_vectors(&self) {
-        for a in 0..self.vectors.len() {
-            for b in 0..self.vectors.len() {
-                let truth = match (
-                    a == b,
-                    self.execution.happened_before(a, b),
-                    self.execution.happened_before(b, a),
-                ) {
+        let events = 0..self.vectors.len();
+        let before = Vec::from_iter(events.clone().map(|it| self.execution.happened_before(it)));
+        for a in events.clone() {
+            for b in events.clone() {
+                let truth = match (a == b, before[b][a], before[a][b]) {
                     (true, _, _) => Some(Ordering::Equal),
                     (_, true, _) => Some(Ordering::Less),
                     (_, _, true) => Some(Ordering::Greater),

@@ -18,8 +18,8 @@ use aqueduct_testkit::wait::{assert_bytes, bytes, eventually};
 use nix::sched::{CloneFlags, setns};
 
 use self::server::{Key, LAST_RESPONSE, Server};
+use crate::isolated;
 use crate::path_mtu::Link;
-use crate::serialize_tests;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const V4: &str = "10.77.0.2:700";
@@ -27,10 +27,11 @@ const V6: &str = "[fd77::2]:700";
 
 /// Runs `case` on a thread in the clients' namespace.
 fn with_hosts(case: impl FnOnce(&Hosts) + Send) {
-    let _serial = serialize_tests();
-    let Some(link) = Link::new(1_500) else { return };
-    let hosts = Hosts(link);
-    hosts.inside(0, || case(&hosts));
+    isolated(|| {
+        let Some(link) = Link::new(1_500) else { return };
+        let hosts = Hosts(link);
+        hosts.inside(0, || case(&hosts));
+    });
 }
 
 struct Hosts(Link);

@@ -11,8 +11,8 @@ use aqueduct::{Config, Listener, Stream, TcpMode};
 use aqueduct_testkit::tier;
 use aqueduct_testkit::wait::eventually;
 
-use super::{TIMEOUT, configs, exchange, isolated, open_descriptors, pair};
-use crate::{in_own_process, serialize_tests};
+use super::{TIMEOUT, configs, exchange, open_descriptors, pair};
+use crate::{isolated, isolated_with_limit};
 
 /// Returns whether the server closes the connection within `limit`, without sending a byte.
 fn is_closed(mut stream: &TcpStream, limit: Duration) -> bool {
@@ -25,59 +25,56 @@ fn is_closed(mut stream: &TcpStream, limit: Duration) -> bool {
 
 #[test]
 fn wrong_prefix_or_length_closes_at_once() {
-    let _serial = serialize_tests();
-    let config = Config::new().with_tcp(TcpMode::Only);
-    let framed = |len: u16| [&PREFIX[..], &len.to_be_bytes()].concat();
-    let http = b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n".to_vec();
-    for shards in [1, 2] {
-        let builder = aqueduct::Endpoint::builder()
-            .shards(shards)
-            .config(config.clone());
-        let listener = builder.bind("127.0.0.1:0").unwrap().listen().unwrap();
-        let to = listener.local_addr().unwrap();
-        for input in [
-            http.clone(),
-            vec![0x16],
-            framed(0),
-            framed(31),
-            framed(16_385),
-        ] {
-            let mut stream = TcpStream::connect(to).unwrap();
-            stream.write_all(&input).unwrap();
-            assert!(is_closed(&stream, Duration::from_secs(2)), "{input:?}");
+    isolated(|| {
+        let config = Config::new().with_tcp(TcpMode::Only);
+        let framed = |len: u16| [&PREFIX[..], &len.to_be_bytes()].concat();
+        let http = b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n".to_vec();
+        for shards in [1, 2] {
+            let builder = aqueduct::Endpoint::builder()
+                .shards(shards)
+                .config(config.clone());
+            let listener = builder.bind("127.0.0.1:0").unwrap().listen().unwrap();
+            let to = listener.local_addr().unwrap();
+            for input in [
+                http.clone(),
+                vec![0x16],
+                framed(0),
+                framed(31),
+                framed(16_385),
+            ] {
+                let mut stream = TcpStream::connect(to).unwrap();
+                stream.write_all(&input).unwrap();
+                assert!(is_closed(&stream, Duration::from_secs(2)), "{input:?}");
+            }
+            exchange(&pair(&listener, to, &config), 1_000);
         }
-        exchange(&pair(&listener, to, &config), 1_000);
-    }
+    });
 }
 
 #[test]
 fn other_kind_of_server_refuses_the_connect() {
-    isolated(
-        "bad_input::other_kind_of_server_refuses_the_connect",
-        || {
-            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-            let to = listener.local_addr().unwrap();
-            for mode in [TcpMode::Fallback, TcpMode::Only] {
-                thread::scope(|scope| {
-                    let client =
-                        scope.spawn(|| Stream::connect_with(to, &Config::new().with_tcp(mode)));
-                    let (mut stream, _) = listener.accept().unwrap();
-                    stream.write_all(b"HTTP/1.1 400 Bad Request\r\n").unwrap();
-                    let error = client.join().unwrap().unwrap_err();
-                    assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
-                    assert!(error.to_string().contains("does not speak"), "{error}");
-                });
-            }
-        },
-    );
+    isolated(|| {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let to = listener.local_addr().unwrap();
+        for mode in [TcpMode::Fallback, TcpMode::Only] {
+            thread::scope(|scope| {
+                let client =
+                    scope.spawn(|| Stream::connect_with(to, &Config::new().with_tcp(mode)));
+                let (mut stream, _) = listener.accept().unwrap();
+                stream.write_all(b"HTTP/1.1 400 Bad Request\r\n").unwrap();
+                let error = client.join().unwrap().unwrap_err();
+                assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
+                assert!(error.to_string().contains("does not speak"), "{error}");
+            });
+        }
+    });
 }
 
 #[test]
 fn silent_and_slow_clients_are_bounded() {
     const DESCRIPTORS: usize = 256;
     const PENDING: usize = DESCRIPTORS / 4;
-    let name = "tcp::bad_input::silent_and_slow_clients_are_bounded";
-    in_own_process(name, DESCRIPTORS, || {
+    isolated_with_limit(DESCRIPTORS, || {
         let config = Config::new().with_tcp(TcpMode::Only);
         let listener = Listener::bind_with("127.0.0.1:0", &config).unwrap();
         let to = listener.local_addr().unwrap();
@@ -127,8 +124,7 @@ fn stalled_handshake(to: SocketAddr, config: &Config) -> TcpStream {
 #[test]
 fn stalled_handshakes_of_all_shards_share_one_bound() {
     const DESCRIPTORS: usize = 320;
-    let name = "tcp::bad_input::stalled_handshakes_of_all_shards_share_one_bound";
-    in_own_process(name, DESCRIPTORS, || {
+    isolated_with_limit(DESCRIPTORS, || {
         let [_, config] = configs(TcpMode::Only).map(|it| it.with_fast_handshake(false));
         let builder = aqueduct::Endpoint::builder()
             .shards(4)

@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 
 use aqueduct::{Config, Endpoint, Listener, Stream, TcpMode, Transport};
 use aqueduct_testkit::random::Random;
-use aqueduct_testkit::wait::{assert_bytes, byte_at, bytes, eventually};
+use aqueduct_testkit::wait::{assert_bytes, bytes, bytes_from, eventually};
 use aqueduct_testkit::{skip, tier};
 
-use super::{TIMEOUT, configs, exchange, isolated, open_descriptors, pair};
+use super::{TIMEOUT, configs, exchange, open_descriptors, pair};
 use crate::failover::{enter, listen};
-use crate::in_own_process;
 use crate::path_mtu::Link;
+use crate::{isolated, isolated_with_limit};
 
 const CLIENT: usize = 0;
 const SERVER: usize = 1;
@@ -106,97 +106,85 @@ fn assert_use(pairs: &[(Stream, Stream)], transport: Transport, limit: Duration)
 
 #[test]
 fn hundred_streams_switch_both_ways() {
-    in_own_process(
-        "tcp::blocked::hundred_streams_switch_both_ways",
-        2_048,
-        || {
-            let Some(network) = Network::new(|it| it) else {
-                return;
-            };
-            let (pairs, limit) = (network.connect(100), Duration::from_secs(4));
+    isolated_with_limit(2_048, || {
+        let Some(network) = Network::new(|it| it) else {
+            return;
+        };
+        let (pairs, limit) = (network.connect(100), Duration::from_secs(4));
+        assert_use(&pairs, Transport::Udp, limit);
+        let blocks = [
+            (
+                ["", "meta l4proto udp drop;"],
+                "meta l4proto tcp reject with tcp reset;",
+            ),
+            (["meta l4proto udp drop;", ""], "meta l4proto tcp drop;"),
+            (["", "meta l4proto udp reject;"], "meta l4proto tcp drop;"),
+            (
+                ["meta l4proto udp reject;", ""],
+                "meta l4proto tcp reject with tcp reset;",
+            ),
+        ];
+        for (udp, tcp) in aqueduct_testkit::cases(blocks) {
+            network.filter(udp);
+            assert_use(&pairs, Transport::Tcp, limit);
+            network.filter(["", tcp]);
             assert_use(&pairs, Transport::Udp, limit);
-            let blocks = [
-                (
-                    ["", "meta l4proto udp drop;"],
-                    "meta l4proto tcp reject with tcp reset;",
-                ),
-                (["meta l4proto udp drop;", ""], "meta l4proto tcp drop;"),
-                (["", "meta l4proto udp reject;"], "meta l4proto tcp drop;"),
-                (
-                    ["meta l4proto udp reject;", ""],
-                    "meta l4proto tcp reject with tcp reset;",
-                ),
-            ];
-            for (udp, tcp) in aqueduct_testkit::cases(blocks) {
-                network.filter(udp);
-                assert_use(&pairs, Transport::Tcp, limit);
-                network.filter(["", tcp]);
-                assert_use(&pairs, Transport::Udp, limit);
-            }
-        },
-    );
+        }
+    });
 }
 
 /// Each new UDP socket passes its trial, and fails soon afterwards.
 #[test]
 fn flows_that_only_start_are_left() {
-    in_own_process(
-        "tcp::blocked::flows_that_only_start_are_left",
-        1_024,
-        || {
-            let Some(network) = Network::new(|it| it) else {
-                return;
-            };
-            let rule = "meta l4proto udp ct original packets > 6 drop;";
-            network.filter(["", &format!("ct state new counter; {rule}")]);
-            let (pairs, began) = (network.connect(2), Instant::now());
-            for number in 0..100 {
-                for (client, _) in &pairs {
-                    { client }.write_all(&[number]).unwrap();
-                }
-                for (_, server) in &pairs {
-                    let mut got = [0];
-                    server.set_read_timeout(Some(TIMEOUT)).unwrap();
-                    { server }.read_exact(&mut got).unwrap();
-                    assert_eq!(got, [number]);
-                }
-                assert!(began.elapsed() < Duration::from_secs(8), "at byte {number}");
+    isolated(|| {
+        let Some(network) = Network::new(|it| it) else {
+            return;
+        };
+        let rule = "meta l4proto udp ct original packets > 6 drop;";
+        network.filter(["", &format!("ct state new counter; {rule}")]);
+        let (pairs, began) = (network.connect(2), Instant::now());
+        for number in 0..100 {
+            for (client, _) in &pairs {
+                { client }.write_all(&[number]).unwrap();
             }
-            assert_use(&pairs, Transport::Tcp, Duration::from_secs(4));
-        },
-    );
+            for (_, server) in &pairs {
+                let mut got = [0];
+                server.set_read_timeout(Some(TIMEOUT)).unwrap();
+                { server }.read_exact(&mut got).unwrap();
+                assert_eq!(got, [number]);
+            }
+            assert!(began.elapsed() < Duration::from_secs(8), "at byte {number}");
+        }
+        assert_use(&pairs, Transport::Tcp, Duration::from_secs(4));
+    });
 }
 
 #[test]
 fn connect_without_udp_then_return() {
-    in_own_process(
-        "tcp::blocked::connect_without_udp_then_return",
-        1_024,
-        || {
-            let Some(network) = Network::new(|it| it) else {
-                return;
-            };
-            network.filter(["meta l4proto udp drop;", ""]);
-            let began = Instant::now();
-            let pairs = network.connect(4);
-            assert!(began.elapsed() < 4 * Duration::from_millis(600));
-            assert_use(&pairs, Transport::Tcp, Duration::from_secs(1));
-            network.filter(["", ""]);
-            while tier(false, true)
-                && pairs
-                    .iter()
-                    .any(|it| it.1.info().transport != Transport::Udp)
-            {
-                assert!(began.elapsed() < Duration::from_secs(16));
-                pairs.iter().for_each(|it| exchange(it, 100_000));
-            }
-        },
-    );
+    isolated(|| {
+        let Some(network) = Network::new(|it| it) else {
+            return;
+        };
+        network.filter(["meta l4proto udp drop;", ""]);
+        let began = Instant::now();
+        let pairs = network.connect(4);
+        assert!(began.elapsed() < 4 * Duration::from_millis(600));
+        assert_use(&pairs, Transport::Tcp, Duration::from_secs(1));
+        network.filter(["", ""]);
+        while tier(false, true)
+            && pairs
+                .iter()
+                .any(|it| it.1.info().transport != Transport::Udp)
+        {
+            assert!(began.elapsed() < Duration::from_secs(16));
+            pairs.iter().for_each(|it| exchange(it, 100_000));
+        }
+    });
 }
 
 #[test]
 fn secure_connect_avoids_narrow_udp() {
-    isolated("blocked::secure_connect_avoids_narrow_udp", || {
+    isolated(|| {
         let Some(network) = Network::new(|it| it) else {
             return;
         };
@@ -215,8 +203,7 @@ fn secure_connect_avoids_narrow_udp() {
 
 #[test]
 fn hundred_stalled_streams_fall_back_and_return() {
-    let name = "tcp::blocked::hundred_stalled_streams_fall_back_and_return";
-    in_own_process(name, 2_048, || {
+    isolated_with_limit(2_048, || {
         let Some(network) = Network::new(|it| it) else {
             return;
         };
@@ -251,7 +238,7 @@ fn hundred_stalled_streams_fall_back_and_return() {
 
 #[test]
 fn one_way_block_keeps_the_server() {
-    isolated("blocked::one_way_block_keeps_the_server", || {
+    isolated(|| {
         let wait = Duration::from_secs(2);
         let only = |it: Config| it.with_tcp(TcpMode::Only).with_unreachable_timeout(wait);
         let Some(network) = Network::new(only) else {
@@ -277,7 +264,7 @@ fn one_way_block_keeps_the_server() {
 
 #[test]
 fn streams_outlast_a_resetting_firewall() {
-    isolated("blocked::streams_outlast_a_resetting_firewall", || {
+    isolated(|| {
         let Some(network) = Network::new(|it| it.with_tcp(TcpMode::Only)) else {
             return;
         };
@@ -312,7 +299,7 @@ fn pump(
     let write = move || {
         let mut sent = 0;
         while !stop.load(Relaxed) {
-            let chunk = Vec::from_iter((sent..sent + 10_000).map(|at| byte_at(9, at)));
+            let chunk = bytes_from(9, sent as u64, 10_000);
             from.write_all(&chunk).unwrap();
             sent += chunk.len();
             thread::park_timeout(Duration::from_millis(10));
@@ -325,11 +312,7 @@ fn pump(
         let mut buffer = vec![0; 1 << 16];
         while let len @ 1.. = to.read(&mut buffer).unwrap() {
             let start = arrived.fetch_add(len, Relaxed);
-            assert!(
-                (start..)
-                    .zip(&buffer[..len])
-                    .all(|(at, it)| *it == byte_at(9, at))
-            );
+            assert!(buffer[..len] == bytes_from(9, start as u64, len));
         }
         arrived.load(Relaxed)
     };
@@ -355,9 +338,7 @@ fn random_switches_lose_nothing() {
     match std::env::var("AQUEDUCT_SWITCHES") {
         // A long run exceeds the time limit of a child process, and must be the only test.
         Ok(count) => switch_at_random(count.parse().unwrap()),
-        Err(_) => isolated("blocked::random_switches_lose_nothing", || {
-            switch_at_random(1)
-        }),
+        Err(_) => isolated(|| switch_at_random(1)),
     }
 }
 

@@ -72,8 +72,9 @@ impl Execution {
         self.events.push(event);
     }
 
-    /// Returns whether a path leads from event `a` to event `b`, along processes and messages.
-    pub(super) fn happened_before(&self, a: usize, b: usize) -> bool {
+    /// Returns for each event whether a path leads from it to event `b`, along processes and
+    /// messages.
+    pub(super) fn happened_before(&self, b: usize) -> Vec<bool> {
         let mut todo = vec![b];
         let mut seen = vec![false; self.events.len()];
         while let Some(at) = todo.pop() {
@@ -82,15 +83,12 @@ impl Execution {
                 .rev()
                 .find(|e| self.events[*e].process == event.process);
             for from in earlier.into_iter().chain(event.receives) {
-                if from == a {
-                    return true;
-                }
                 if !std::mem::replace(&mut seen[from], true) {
                     todo.push(from);
                 }
             }
         }
-        false
+        seen
     }
 
     /// Counts the messages that overtook an earlier one between the same two processes.
