@@ -6,6 +6,10 @@ step_tests() {
     need_apt nft nftables
     need_apt mkfs.ext4 e2fsprogs
     timeout 1500 cargo test
+    # Some tests call cargo. With another environment, they would invalidate this build.
+    local again
+    again=$(cargo test --no-run 2>&1)
+    if grep Compiling <<<"$again"; then fail "the tests made cargo compile again"; fi
 }
 
 step_sweeps() {

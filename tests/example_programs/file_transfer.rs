@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use aqueduct::{Listener, Stream};
 use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct_testkit::tier;
+use aqueduct_testkit::wait::{bytes, eventually};
 use digest::{Digest, Hasher};
 use protocol::{Frame, PREFACE, Problem};
 
@@ -129,12 +130,7 @@ fn send(files: &[&Path], options: &[&str], address: &str) -> Running {
 
 /// Returns pseudo-random bytes, which reveal misplaced data.
 fn content(length: usize) -> Vec<u8> {
-    let mut state = 1_u32;
-    let mut next = || {
-        state = state.wrapping_mul(747_796_405).wrapping_add(2_891_336_453);
-        state.to_be_bytes()[0]
-    };
-    (0..length).map(|_| next()).collect()
+    bytes(1, length)
 }
 
 fn sha256(bytes: &[u8]) -> Digest {
@@ -454,7 +450,7 @@ fn black_hole_times_out_sender_and_receiver() {
     let sender = send(&[&dirs.huge_source()], &[], &address);
     // As in TCP, keep-alive starts only once the receiver's own bytes are acknowledged.
     let partial = dirs.inbox().join(TestDirs::partial("endless"));
-    aqueduct_testkit::wait::eventually("many windows have arrived", || {
+    eventually("many windows have arrived", || {
         partial.metadata().is_ok_and(|it| it.len() > 16 << 20)
     });
     relay.cut(true);

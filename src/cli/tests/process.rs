@@ -198,5 +198,5 @@ impl Output {
 }
 
 pub(crate) fn content(len: usize) -> Vec<u8> {
-    (0..len).map(|at| (at + at / 251 + len) as u8).collect()
+    aqueduct_testkit::wait::bytes(len as u64, len)
 }
