@@ -1,10 +1,10 @@
-//! Runs at least four tests at once, because most tests with sockets wait for timers.
+//! Runs at least six tests at once, because most tests with sockets wait for timers.
 //!
 //! Cargo also passes the variable to the test programs. A value in `.cargo/config.toml` could not
 //! depend on the number of cores. The packages in `tests/` share this script. It is here because a
 //! published package must contain its own.
 
-const THREADS_MIN: usize = 4;
+const THREADS_MIN: usize = 6;
 
 fn main() {
     println!("cargo::rerun-if-env-changed=RUST_TEST_THREADS");
