@@ -12,8 +12,8 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::process::Command;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{iter, thread};
 
 use aqueduct::{Config, Endpoint, Listener, Stream};
 use aqueduct_secure::{PrivateKey, Security};
@@ -23,7 +23,7 @@ use nix::sched::{CloneFlags, setns};
 use tokio::runtime::Runtime;
 
 use crate::path_mtu::Link;
-use crate::{DESCRIPTORS, isolated};
+use crate::{DESCRIPTORS, isolated, isolated_with_limit};
 
 const CLIENT: usize = 0;
 const SERVER: usize = 1;
@@ -370,15 +370,18 @@ fn open_until(network: &mut Network, runtime: &Runtime, count: usize) {
     network.exchange_within(Duration::from_secs(10));
 }
 
-/// Stalls `count` streams past their first trial. Returns the most descriptors that trials held.
-fn stall(network: &mut Network, runtime: &Runtime, count: usize) -> usize {
-    open_until(network, runtime, count);
-    let (before, mut most) = (open_descriptors(), 0);
+/// Stalls all streams past their first trial, while the application leaves at most `free`
+/// descriptors free. Returns the most descriptors that trials held.
+fn stall(network: &mut Network, free: usize) -> usize {
     network.filter(SERVER, "udp dport 700 drop;");
+    let mut taken = Vec::from_iter(iter::from_fn(|| File::open("/dev/null").ok()));
+    taken.truncate(taken.len().saturating_sub(free));
+    let (before, mut most) = (open_descriptors(), 0);
     network.send_requests();
     for _ in 0..tier(16, 100) {
         network.assert_silent_for(Duration::from_millis(100));
         most = most.max(open_descriptors().saturating_sub(before));
+        // Each event loop may also take one descriptor for a moment, to look up a route.
         let files = Vec::from_iter((0..4).map(|_| File::open("/dev/null")));
         assert!(files.iter().all(Result::is_ok), "{files:?}");
     }
@@ -396,8 +399,9 @@ fn trial_sockets_leave_descriptors_free() {
         let runtime = tokio::runtime::Builder::new_current_thread().build();
         let runtime = runtime.expect("no descriptor is needed");
         network.listeners.truncate(1);
+        open_until(&mut network, &runtime, 400);
         // A route lookup takes one more descriptor for a moment.
-        let held = stall(&mut network, &runtime, 400);
+        let held = stall(&mut network, DESCRIPTORS);
         assert!((100..=DESCRIPTORS / 8 + 1).contains(&held), "{held}");
         // The spare sockets that are still open give way to new streams.
         open_until(&mut network, &runtime, 1_000);
@@ -406,16 +410,16 @@ fn trial_sockets_leave_descriptors_free() {
 
 #[test]
 fn thousand_stalled_streams_keep_their_descriptors() {
-    isolated(|| {
+    /// The last descriptors, which no trial socket may take.
+    const RESERVED: usize = 8;
+    isolated_with_limit(1_100, || {
         let Some(mut network) = Network::new() else {
             return;
         };
         let runtime = tokio::runtime::Builder::new_current_thread().build();
+        let runtime = runtime.expect("no descriptor is needed");
         network.listeners.truncate(1);
-        stall(
-            &mut network,
-            &runtime.expect("no descriptor is needed"),
-            1_000,
-        );
+        open_until(&mut network, &runtime, 1_000);
+        stall(&mut network, RESERVED);
     });
 }
