@@ -76,7 +76,11 @@ impl Read for &Connection {
 impl Write for &Connection {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         match self {
-            Connection::Aqueduct(stream) => (&*stream).write(data),
+            // A stream reports its failure only once, and another thread may have read it.
+            Connection::Aqueduct(stream) => (&*stream).write(data).map_err(|error| {
+                let failure = stream.failure();
+                failure.map_or(error, |reason| io::Error::new(reason.kind(), reason))
+            }),
             Connection::Tcp(stream) => (&*stream).write(data),
         }
     }
@@ -186,4 +190,27 @@ pub(super) fn receive(mut from: &Connection, load: Load) -> io::Result<Received>
     received.socket_drops = drops().saturating_sub(baseline.unwrap_or(0));
     from.set_timeouts(TIMEOUT, TIMEOUT)?;
     Ok(received)
+}
+
+#[cfg(test)]
+mod tests {
+    use aqueduct::{CloseReason, Listener};
+
+    use super::*;
+    use crate::error::reason;
+
+    #[test]
+    fn write_reports_a_reset_that_a_read_has_already_reported() {
+        let listener = Listener::bind("127.0.0.1:0").unwrap();
+        let stream = Stream::connect(listener.local_addr().unwrap()).unwrap();
+        let connection = Connection::Aqueduct(stream).configured().unwrap();
+        listener.accept().unwrap().0.abort(300);
+        let read = (&connection).read(&mut [0]).unwrap_err();
+        let written = (&connection).write(&[0]).unwrap_err();
+        for error in [read, written] {
+            let is_reset =
+                matches!(reason(&error), Some(CloseReason::Reset(it)) if it.get() == 300);
+            assert!(is_reset, "{error}");
+        }
+    }
 }
