@@ -46,6 +46,7 @@ fn reserve_machine() -> std::sync::RwLockWriteGuard<'static, ()> {
 }
 
 /// Takes the guard that keeps a slow test from running beside one that needs the whole machine.
+/// [`isolated`] takes it too.
 fn share_machine() -> RwLockReadGuard<'static, ()> {
     MACHINE.read().unwrap_or_else(PoisonError::into_inner)
 }
@@ -54,6 +55,7 @@ fn share_machine() -> RwLockReadGuard<'static, ()> {
 ///
 /// A test needs this if it measures its process or relies on a port being closed. It also needs
 /// this to enter a network namespace, because the shared event loop stays where it was started.
+/// The child may open [`DESCRIPTORS`] descriptors, and is stopped after five minutes.
 fn isolated(case: impl FnOnce()) {
     isolated_with_limit(DESCRIPTORS, case);
 }
@@ -70,16 +72,18 @@ fn isolated_with_limit(descriptors: usize, case: impl FnOnce()) {
     let output = Command::new("timeout")
         .args(["300", "sh", "-c"])
         .arg(format!(
-            "ulimit -n {descriptors} && exec \"$0\" --exact {test}"
+            "ulimit -n {descriptors} && exec \"$0\" --exact {test} --show-output"
         ))
         .arg(env::current_exe().expect("this binary"))
         .env(IS_CHILD, "1")
         .output()
         .expect("a shell");
     let stdout = String::from_utf8_lossy(&output.stdout);
+    println!("{stdout}");
     // Pass on the child's SKIPPED lines, which the test harness must not capture.
     io::stderr()
         .write_all(&output.stderr)
         .expect("stderr is open");
-    assert!(stdout.contains("ok. 1 passed"), "{stdout}");
+    let status = output.status;
+    assert!(stdout.contains("ok. 1 passed"), "{status}");
 }
