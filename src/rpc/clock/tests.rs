@@ -69,7 +69,7 @@ impl Stamped {
     fn check_lamport(&self) {
         let mut total = BTreeSet::new();
         for (b, _) in self.execution.events.iter().enumerate() {
-            for (a, is_before) in self.execution.happened_before(b).into_iter().enumerate() {
+            for (a, is_before) in self.execution.causal_past(b).into_iter().enumerate() {
                 if is_before {
                     assert!(self.lamport[a] < self.lamport[b], "{:?}", self.execution);
                 }
@@ -84,7 +84,7 @@ impl Stamped {
 
     fn check_vectors(&self) {
         let events = 0..self.vectors.len();
-        let before = Vec::from_iter(events.clone().map(|it| self.execution.happened_before(it)));
+        let before = Vec::from_iter(events.clone().map(|it| self.execution.causal_past(it)));
         for a in events.clone() {
             for b in events.clone() {
                 let truth = match (a == b, before[b][a], before[a][b]) {

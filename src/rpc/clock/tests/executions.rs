@@ -74,7 +74,7 @@ impl Execution {
 
     /// Returns for each event whether a path leads from it to event `b`, along processes and
     /// messages.
-    pub(super) fn happened_before(&self, b: usize) -> Vec<bool> {
+    pub(super) fn causal_past(&self, b: usize) -> Vec<bool> {
         let mut todo = vec![b];
         let mut seen = vec![false; self.events.len()];
         while let Some(at) = todo.pop() {
