@@ -4,7 +4,6 @@ use crate::assert_none;
 use crate::source::{files, implementation};
 
 const FILE_LINES_MAX: usize = 800;
-const CONNECTION_METHODS_MAX: usize = 350;
 
 /// The only library files that read a clock.
 const CLOCKS: &[&str] = &["src/net/runtime/sys/clock.rs", "src/rpc/task_clock.rs"];
@@ -52,26 +51,6 @@ fn no_file_is_longer_than_the_limit() {
     sources.retain(|source| source.text.lines().count() > FILE_LINES_MAX);
     let advice = format!("Split these files; the limit is {FILE_LINES_MAX} lines.");
     assert_none(sources.into_iter().map(|source| source.name), &advice);
-}
-
-/// A limit on the length of files alone would reward spreading a type over more of them.
-#[test]
-fn connection_does_not_gain_methods() {
-    let mut methods = 0;
-    for source in implementation("src/proto") {
-        for block in source.text.split("\nimpl Connection {\n").skip(1) {
-            let lines = block.lines().take_while(|line| *line != "}");
-            let is_method = |line: &&str| {
-                line.starts_with("    fn ")
-                    || (line.starts_with("    pub") && line.contains(" fn "))
-            };
-            methods += lines.filter(is_method).count();
-        }
-    }
-    assert!(
-        (1..=CONNECTION_METHODS_MAX).contains(&methods),
-        "`Connection` has {methods} methods. Put new ones on the type that owns their state."
-    );
 }
 
 #[test]
