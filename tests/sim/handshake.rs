@@ -4,7 +4,9 @@ use aqueduct::config::Config;
 use aqueduct::endpoint::Listening;
 use aqueduct::error::CloseReason;
 use aqueduct::sim::{Fate, Io, Link, Loss, Sim, apps, seeds};
+use aqueduct_testkit::tier;
 
+use crate::never_worse::secure;
 use crate::{Pair, ms, secs};
 
 #[test]
@@ -188,4 +190,39 @@ fn stream_dropped_while_connecting_is_never_accepted() {
     let stats = pair.sim.link_stats(pair.client, pair.server);
     assert_eq!(stats.entered, 1, "one SYN, and no answer to the SYNACK");
     assert!(pair.sim.accepted(pair.server).is_empty());
+}
+
+/// Later connections inherit a loss rate, so repair packets follow their first request. One of those
+/// may be the first packet that reaches the server.
+#[test]
+fn loss_resets_no_connection_of_a_series() {
+    for seed in seeds(1, 2) {
+        let link = Link::new().delay(ms(40)).loss(Loss::bursts(0.1, 4.0));
+        for (config, bytes) in [
+            (Config::new(), 200),
+            (Config::new(), 3_000),
+            (secure(), 200),
+        ] {
+            let Pair {
+                mut sim,
+                client,
+                server,
+            } = Pair::new(seed, link.clone());
+            sim.listen(server, config.clone(), apps::Echo::default);
+            let connect = |_| {
+                sim.run_for(ms(100));
+                sim.connect(
+                    client,
+                    server,
+                    config.clone(),
+                    apps::Requests::new(1, bytes, bytes),
+                )
+            };
+            let keys: Vec<_> = (0..tier(150, 1_000)).map(connect).collect();
+            sim.run_for(secs(60));
+            for report in keys.into_iter().map(|key| sim.report(key)) {
+                assert_eq!((&report.failure, report.read), (&None, bytes as u64));
+            }
+        }
+    }
 }

@@ -67,6 +67,8 @@ struct Scenario {
     up: Link,
     down: Link,
     connections: u64,
+    /// The pauses before further connections, which inherit what the earlier ones have measured.
+    series: Vec<Duration>,
     client: Transfer,
     server: Transfer,
     endings: (Ending, Ending),
@@ -129,6 +131,7 @@ impl Scenario {
             up: faulty(&mut rng, clean.clone()),
             down: faulty(&mut rng, clean),
             connections,
+            series: series(&mut Rng::new(seed, "series")),
             client: client.label(1).expecting(2).ending(endings.0),
             server: server.label(2).expecting(1).ending(endings.1),
             endings,
@@ -150,6 +153,11 @@ impl Scenario {
         let mut disturbances = self.disturbances.iter();
         disturbances.any(|(_, it)| matches!(it, Disturbance::RestartServer))
     }
+}
+
+fn series(rng: &mut Rng) -> Vec<Duration> {
+    let count = rng.pick(&[0, 0, 4, 16]);
+    (0..count).map(|_| rng.duration(FAULTY / count)).collect()
 }
 
 /// Shortens the rejections by each host to under 5 s in all. Rejections that overlap could otherwise
@@ -493,15 +501,17 @@ fn run(scenario: &Scenario) -> Stats {
     let pressure = scenario.pressure.as_ref();
     let uploader = pressure.map(|it| (it, it.start(&mut sim, server, &at_client)));
     listen(&mut sim, server, at_server, scenario, uploader);
-    let keys: Vec<ConnectionKey> = (0..scenario.connections)
-        .map(|_| sim.connect(client, server, at_client.clone(), scenario.client.clone()))
-        .collect();
-    for &key in &keys {
+    let connect = |sim: &mut Sim, app: Transfer| {
+        let key = sim.connect(client, server, at_client.clone(), app);
         match scenario.owns_sockets {
             true => sim.enable_failover(key, &[]),
             false => sim.enable_outage_probes(key),
         }
-    }
+        key
+    };
+    let mut keys: Vec<_> = (0..scenario.connections)
+        .map(|_| connect(&mut sim, scenario.client.clone()))
+        .collect();
     for (at, what) in scenario.disturbances.clone() {
         sim.after(at, move |sim| disturb(sim, client, server, what));
     }
@@ -512,6 +522,11 @@ fn run(scenario: &Scenario) -> Stats {
             sim.change_bottleneck(id, Bottleneck::without_policer);
         }
     });
+    for pause in &scenario.series {
+        sim.run_for(*pause);
+        let request = Transfer::send(200).label(1).expecting(2);
+        keys.push(connect(&mut sim, request.ending(scenario.endings.0)));
+    }
     if let Some(uploads) = pressure {
         sim.run_for(uploads.last_start());
     }
@@ -627,23 +642,15 @@ fn check(scenario: &Scenario, sim: &Sim, keys: &[ConnectionKey]) {
         if was_evicted && scenario.pressure.is_some() {
             continue;
         }
-        if report.failure.is_some() {
-            // In a scenario without restart, abort, linger or drop, a connection must not fail
-            // unless its handshake timed out, because the path heals.
-            let explained = !scenario.is_orderly() || report.written + report.read == 0;
-            // A handshake can also time out after the SYNACK, because the client waits only 30 s
-            // for the server's next packet. A TLS server that times out sends alert 90
-            // (`user_canceled`).
-            let timed_out = matches!(
-                report.failure,
-                Some(CloseReason::TimedOut { .. } | CloseReason::Secure(SecureError::Alert(90)))
-            );
-            let handshake_failed = sim.peer(key).is_none() || timed_out && report.read == 0;
-            if !explained && !handshake_failed {
+        for end in sim.peer(key).into_iter().chain([key]) {
+            if !is_explained(scenario, sim, key, end) {
+                let report = sim.report(end);
                 sim.fail(&format!(
                     "an error without a reason: {report:?}\n{scenario:#?}"
                 ));
             }
+        }
+        if report.failure.is_some() {
             continue;
         }
         if scenario.is_orderly() && !sim.is_delivered(key) {
@@ -658,6 +665,31 @@ fn check(scenario: &Scenario, sim: &Sim, keys: &[ConnectionKey]) {
                 sim.report(peer)
             ));
         }
+    }
+}
+
+/// Returns false if `end` has an error that nothing in the scenario can cause. It is one of the
+/// ends of the connection that `client` has opened.
+fn is_explained(scenario: &Scenario, sim: &Sim, client: ConnectionKey, end: ConnectionKey) -> bool {
+    let report = sim.report(end);
+    let Some(failure) = &report.failure else {
+        return true;
+    };
+    let is_accepted = sim.peer(client).is_some();
+    let follows_client = end != client && sim.report(client).failure.is_some();
+    if scenario.restarts() || follows_client || (is_accepted && !scenario.is_orderly()) {
+        return true;
+    }
+    let mut faults = scenario.disturbances.iter().map(|(_, it)| it);
+    match failure {
+        CloseReason::Refused | CloseReason::Unreachable(_) if report.opened_at.is_none() => {
+            faults.any(|it| matches!(it, Disturbance::Reject(1, ..)))
+        }
+        // A handshake has only 30 s after the SYNACK, and does not survive a change of address. A
+        // TLS server that times out sends alert 90 (`user_canceled`).
+        CloseReason::TimedOut { .. }
+        | CloseReason::Secure(SecureError::TimedOut | SecureError::Alert(90)) => report.read == 0,
+        _ => false,
     }
 }
 
@@ -732,6 +764,7 @@ fn rare_failover_scenarios_pass() {
     ] {
         run(&Scenario {
             security,
+            series: Vec::new(),
             ..Scenario::random(seed)
         });
     }

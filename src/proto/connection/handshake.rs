@@ -42,6 +42,17 @@ pub(super) enum Handshake {
     Done,
 }
 
+impl Handshake {
+    /// Returns the cookie, while the server may still need it to create the connection.
+    #[inline(always)]
+    pub(super) fn cookie(&self) -> Option<&[u8]> {
+        match self {
+            Handshake::Confirming { cookie } if !cookie.is_empty() => Some(cookie),
+            _ => None,
+        }
+    }
+}
+
 /// The state of a connect that is waiting for a SYNACK.
 #[derive(Debug)]
 pub(super) struct SynSent {

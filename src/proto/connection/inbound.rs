@@ -163,6 +163,8 @@ impl Connection {
         let is_probing = is_bare && !self.reach.routing.is_current(self.arrival, meta);
         if is_probing {
             self.acks.on_trial(number);
+            // The challenge that follows has no room for a cookie.
+            self.confirm_handshake();
         } else {
             if self
                 .process_numbered(now, meta, packet, number, len)

@@ -10,24 +10,22 @@
 mod coalesce;
 mod data;
 mod drained;
+mod header;
 mod packet_run;
 mod plan;
 mod repair;
 mod unbatched;
 
-use super::handshake::Handshake;
 use super::lifecycle::SendHalf;
 use super::{Connection, Phase, SendGrant};
+use header::WithAck;
 use plan::Plan;
 
 use crate::limits::DATAGRAM_MIN;
 use crate::reach::{Action, ProbeReason, late_data};
 use crate::recovery::{Admission, Contents, Limit, SentPacket};
 use crate::time::{Time, Timer};
-use crate::wire::{
-    AckFields, Batch, Ecn, Flags, Kind, Options, PacketBuilder, PacketNumber, Transmit, Window,
-    len_u64,
-};
+use crate::wire::{Batch, Ecn, Flags, Kind, Transmit, len_u64};
 
 /// The size of an encrypted ACK: the base header, an ACK block with ECN counts, and a tag.
 const SEALED_ACK_BYTES: usize = 32 + 28 + 12 + 16;
@@ -220,26 +218,6 @@ impl Connection {
         self.reach.path().may_send(len, len_u64(self.overhead()))
     }
 
-    fn builder<'b>(&self, room: &'b mut [u8], kind: Kind) -> PacketBuilder<'b> {
-        self.numbered_builder(self.recovery.next_number(), room, kind)
-    }
-
-    fn numbered_builder<'b>(
-        &self,
-        number: PacketNumber,
-        room: &'b mut [u8],
-        kind: Kind,
-    ) -> PacketBuilder<'b> {
-        let dcid = self.peer.map(|peer| peer.cid);
-        let mut packet = PacketBuilder::new(room, kind, dcid, number);
-        if self.is_secure() {
-            packet.reserve_tag();
-        }
-        // Vary the reserved bit, so that receivers keep ignoring it. It need not be unpredictable.
-        packet.reserved_bit(number.get().wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 63 == 1);
-        packet
-    }
-
     /// Builds the packets that share a batch. Returns false if there are none.
     #[inline(always)]
     fn poll_stream(&mut self, now: Time, batch: &mut Batch, is_usual: bool) -> bool {
@@ -415,10 +393,14 @@ impl Connection {
         let Some(room) = packet_space(size, batch) else {
             return false;
         };
+        let reason = self.reach.probe_reason();
+        let with_ack =
+            matches!(reason, ProbeReason::Request | ProbeReason::LateData) || self.owes_ack();
+        let ack = with_ack.then(|| ack_within(now, size));
         let mut packet = match self.remainder_end() {
-            None => self.builder(room, Kind::Probe),
+            None => self.start_packet(room, Kind::Probe, ack),
             Some(end) => {
-                let mut packet = self.builder(room, Kind::Data);
+                let mut packet = self.start_packet(room, Kind::Data, ack);
                 packet.offset(end.get());
                 packet.aux(u16::MAX);
                 packet
@@ -428,10 +410,6 @@ impl Connection {
             imm: true,
             ..Flags::default()
         });
-        let reason = self.reach.probe_reason();
-        let repeats_ack = matches!(reason, ProbeReason::Request | ProbeReason::LateData);
-        let with_ack = self.put_ack(now, &mut packet, ack_reserve(size), repeats_ack);
-        self.put_cookie(&mut packet);
         if reason == ProbeReason::LateData {
             packet.pad_to(late_data::PADDED_PROBE_BYTES);
         }
@@ -456,9 +434,8 @@ impl Connection {
             return false;
         };
         let number = self.acks.take_ack_number();
-        let mut packet = self.builder(room, Kind::Ack);
+        let mut packet = self.start_packet(room, Kind::Ack, Some(ack_within(now, size)));
         packet.offset(number);
-        self.put_ack(now, &mut packet, ack_reserve(size), true);
         let len = packet.finish();
         batch.push(len);
         self.reach.routing.on_bytes_sent(len_u64(len));
@@ -469,79 +446,16 @@ impl Connection {
     /// Encrypts an ACK in advance, because the TIME_WAIT entry keeps no keys.
     pub(super) fn prepare_sealed_ack(&mut self) {
         let (mut room, number) = ([0; SEALED_ACK_BYTES], self.acks.take_ack_number());
-        let mut packet = self.builder(&mut room, Kind::Ack);
+        let ack = WithAck {
+            now: self.latest,
+            reserve: 0,
+        };
+        let mut packet = self.start_packet(&mut room, Kind::Ack, Some(ack));
         packet.offset(number);
-        self.put_ack(self.latest, &mut packet, 0, true);
         let len = packet.finish();
         let is_sealed = self.seal_datagram(&mut room[..len]);
         if let Some(secure) = self.secure.as_mut().filter(|_| is_sealed) {
             secure.last_ack = Some(room[..len].into());
-        }
-    }
-
-    /// Writes an ACK block if one is pending or `always` is set, and returns whether it did. If
-    /// possible, the block leaves `reserve` bytes of the packet free.
-    #[inline(always)]
-    fn put_ack(
-        &mut self,
-        now: Time,
-        packet: &mut PacketBuilder<'_>,
-        reserve: usize,
-        always: bool,
-    ) -> bool {
-        if !always && !self.acks.is_pending() && !self.is_confirming() {
-            return false;
-        }
-        let ack_offset = self.ack_offset();
-        let was_blocked = self.inbound().is_blocked;
-        let edge = self.recv_credit.advertise(self.window_start(), self.mss());
-        let offered = self.receive_limit.offer(edge);
-        if was_blocked && !self.inbound().is_blocked {
-            self.expect_data(now);
-        }
-        // The ACK's `dropped` flag also tells the peer that this side advertises a smaller window
-        // than it could (a receive limit). The flag is not set for that reason when the real window
-        // blocks the peer because the application does not read.
-        let has_window = || edge.since(ack_offset) >= self.recv_credit.window() / 2;
-        let is_limited = offered < edge || (self.receive_limit.is_set() && has_window());
-        let unread = u32::try_from(self.assembler.never_read()).unwrap_or(u32::MAX);
-        let fields = AckFields {
-            delay: self.acks.age_of_largest(now),
-            dropped: self.acks.has_dropped() || is_limited,
-            ack_offset,
-            window: Window::saturating(offered.since(ack_offset)),
-            unread,
-            ecn: self.acks.ecn_counts().filter(|_| self.counts_marks),
-        };
-        self.reported_unread = unread;
-        match self.acks.only_range() {
-            Some(range) => packet.ack(&fields, std::iter::once(range), reserve),
-            None => {
-                // TCP loses no ACK, so the older ranges need no repetition.
-                let count = match self.reach.routing.is_over_tcp() {
-                    true => self.acks.recent_ranges(),
-                    false => usize::MAX,
-                };
-                packet.ack(&fields, self.acks.ranges().take(count), reserve)
-            }
-        }
-        true
-    }
-
-    fn is_confirming(&self) -> bool {
-        matches!(self.handshake, Handshake::Confirming { .. })
-    }
-
-    /// Adds the cookie, which every packet carries until the handshake is confirmed.
-    #[inline(always)]
-    fn put_cookie(&self, packet: &mut PacketBuilder<'_>) {
-        if let Handshake::Confirming { cookie } = &self.handshake {
-            if !cookie.is_empty() {
-                packet.options(&Options {
-                    cookie: Some(cookie),
-                    ..Options::default()
-                });
-            }
         }
     }
 
@@ -608,8 +522,8 @@ fn packet_space(size: usize, batch: &mut Batch) -> Option<&mut [u8]> {
     batch.room(size).filter(|room| room.len() >= least)
 }
 
-/// Returns how many bytes of a `size`-byte datagram the ACK block should leave free for other
-/// contents.
-fn ack_reserve(size: usize) -> usize {
-    size.min(DATAGRAM_MIN) / 2
+/// Requests an ACK block that leaves room for other contents in a datagram of `size` bytes.
+fn ack_within(now: Time, size: usize) -> WithAck {
+    let reserve = size.min(DATAGRAM_MIN) / 2;
+    WithAck { now, reserve }
 }

@@ -371,6 +371,13 @@ fn encode_ranges(
     count
 }
 
+impl Options<'_> {
+    /// Returns the encoded length of options that hold only this cookie.
+    pub(crate) fn cookie_len(cookie: &[u8]) -> usize {
+        (2 + cookie.len()).next_multiple_of(WORD)
+    }
+}
+
 /// Writes the options, padded to whole words, and returns their length.
 #[inline(never)]
 fn encode_options(buffer: &mut [u8], options: &Options<'_>) -> usize {

@@ -244,11 +244,17 @@ impl Connection {
     /// Records a valid packet other than a SYNACK. It confirms the handshake, so the cookie is no
     /// longer needed.
     #[inline(always)]
-    pub(in crate::connection) fn on_peer_packet(&mut self, now: Time) {
+    pub(in crate::connection) fn confirm_handshake(&mut self) {
         if matches!(self.handshake, Handshake::Confirming { .. }) {
             self.handshake = Handshake::Done;
             self.timers.stop(Timer::Connect);
         }
+    }
+
+    /// Records a valid packet that is neither a SYNACK nor a trial.
+    #[inline(always)]
+    pub(in crate::connection) fn on_peer_packet(&mut self, now: Time) {
+        self.confirm_handshake();
         if self.recovery.pto_count() >= OUTAGE_PTO_COUNT && self.is_in_flight() {
             self.with_reach(now, Reach::on_heard_in_backoff);
         }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::plan::Plan;
-use super::{ack_reserve, packet_space};
+use super::{ack_within, packet_space};
 use crate::connection::lifecycle::SendHalf;
 use crate::connection::{Connection, SendGrant};
 use crate::recovery::Contents;
@@ -36,19 +36,13 @@ impl Connection {
         };
         let number = self.recovery.next_number();
         let tracked = number.since(self.recovery.oldest_tracked());
-        let mut packet = self.builder(room, Kind::Data);
-        packet.aux(u16::try_from(tracked).unwrap_or(u16::MAX));
         // The peer may close the connection on receiving the FIN, so always include an ACK block,
         // in case earlier ones were lost.
         let ending = matches!(self.send_half, SendHalf::FinQueued | SendHalf::FinSent);
-        // The ACK block must leave at least half of the datagram for data.
-        let with_ack = self.put_ack(
-            now,
-            &mut packet,
-            ack_reserve(size),
-            ending || self.is_probing_timeout(),
-        );
-        self.put_cookie(&mut packet);
+        let with_ack = ending || self.is_probing_timeout() || self.owes_ack();
+        let mut packet =
+            self.start_packet(room, Kind::Data, with_ack.then(|| ack_within(now, size)));
+        packet.aux(u16::try_from(tracked).unwrap_or(u16::MAX));
         let Some(range) = self.take_range(plan, packet.room()) else {
             return false;
         };

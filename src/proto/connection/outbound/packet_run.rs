@@ -35,7 +35,7 @@ impl Connection {
             else {
                 unreachable!("the run was checked to have space and data");
             };
-            let mut packet = self.numbered_builder(number, room, Kind::Data);
+            let mut packet = self.start_numbered(number, room, Kind::Data, None);
             packet.aux(plain.tracked);
             packet.offset(plain.offset.get());
             self.send.copy(range, packet.extend_payload(payload));

@@ -50,7 +50,7 @@ impl Connection {
             self.start_block(loss, now + rtt);
         }
         let len = self.next_repair_len().or(self.has_repair().then_some(0))?;
-        match self.admission(now, u16::try_from(self.overhead() + len).ok()?) {
+        match self.admission(now, u16::try_from(self.header_len() + len).ok()?) {
             Admission::Send if len > 0 => return Some(Plan::Repair),
             Admission::Send => return Some(Plan::FinCopy),
             Admission::At(at) => self.timers.set(Timer::Pacing, at),
@@ -68,7 +68,7 @@ impl Connection {
             .map_or(Offset::ZERO, |it| it.protected);
         let unprotected = self.sent_end().since(protected);
         let next = self.next_repair_len().map_or(unprotected, len_u64);
-        let next = (next + len_u64(self.overhead())).min(self.mss());
+        let next = (next + len_u64(self.header_len())).min(self.mss());
         !self.recovery.rtt().has_standing_queue()
             && self.recovery.cwnd_room() >= next + self.mss()
             && self.recovery.pto_count() == 0
@@ -90,7 +90,7 @@ impl Connection {
     }
 
     fn repair_room(&self) -> usize {
-        usize::from(self.datagram_size()) - self.overhead()
+        usize::from(self.datagram_size()) - self.header_len()
     }
 
     fn next_repair_len(&self) -> Option<usize> {
@@ -112,11 +112,11 @@ impl Connection {
         let Some(payload) = self.next_repair_len() else {
             return false;
         };
-        let size = self.overhead() + payload;
+        let size = self.header_len() + payload;
         let Some(room) = batch.room(size).filter(|room| room.len() >= size) else {
             return false;
         };
-        let mut packet = self.builder(room, Kind::Dgram);
+        let mut packet = self.start_packet(room, Kind::Dgram, None);
         let Some(encoder) = &mut self.fec.activate().encoder else {
             return false;
         };

@@ -1,7 +1,8 @@
 //! Builds the packets whose size or destination differs from those of the stream: RST, SYN, SYNACK,
 //! PATH, MTU probes and DGRAM. All but DGRAM are sent in a batch of their own.
 
-use super::ack_reserve;
+use super::ack_within;
+use super::header::WithAck;
 use crate::connection::handshake::Handshake;
 use crate::connection::{Connection, Phase};
 use crate::limits::{DATAGRAM_MIN, SYN_BYTES};
@@ -20,7 +21,7 @@ impl Connection {
     pub(super) fn poll_reset(&mut self, _now: Time, batch: &mut Batch) -> Option<Transmit> {
         let code = self.wants.reset.take()?;
         let highest = self.send.snd_nxt();
-        let mut packet = self.builder(batch.room(DATAGRAM_MIN)?, Kind::Rst);
+        let mut packet = self.start_packet(batch.room(DATAGRAM_MIN)?, Kind::Rst, None);
         packet.aux(code.get());
         packet.offset(highest.get());
         let len = packet.finish();
@@ -119,7 +120,8 @@ impl Connection {
         } else {
             room
         };
-        let mut packet = self.builder(room, Kind::Path);
+        let ack = has_ack.then_some(WithAck { now, reserve: 0 });
+        let mut packet = self.start_packet(room, Kind::Path, ack);
         let (aux, nonce) = match message {
             PathMessage::Challenge(nonce) => (0, nonce),
             PathMessage::Response(nonce) => (1, nonce),
@@ -132,9 +134,7 @@ impl Connection {
             imm: is_challenge && !self.reach.path().is_unvalidated(),
             ..Flags::default()
         });
-        if has_ack {
-            self.put_ack(now, &mut packet, 0, true);
-        } else if is_challenge && self.reach.path().is_answering_udp_check() {
+        if !has_ack && is_challenge && self.reach.path().is_answering_udp_check() {
             packet.pad_to(DATAGRAM_MIN);
         }
         let len = packet.finish();
@@ -171,13 +171,12 @@ impl Connection {
     /// make the packets that it overtakes look lost.
     fn build_test_ack(&mut self, now: Time, test: RouteTest, batch: &mut Batch) -> Option<()> {
         let (room, number) = (batch.room(DATAGRAM_MIN)?, self.acks.take_ack_number());
-        let mut packet = self.builder(room, Kind::Ack);
+        let mut packet = self.start_packet(room, Kind::Ack, Some(ack_within(now, DATAGRAM_MIN)));
         packet.offset(number);
         packet.flags(Flags {
             retransmitted: test == RouteTest::StallReport,
             ..Flags::default()
         });
-        self.put_ack(now, &mut packet, ack_reserve(DATAGRAM_MIN), true);
         if test == RouteTest::UdpCheck {
             packet.pad_to(DATAGRAM_MIN);
             // The block may have announced a larger window, and may not arrive.
@@ -197,12 +196,11 @@ impl Connection {
         batch: &mut Batch,
     ) -> Option<()> {
         self.mark = None;
-        let mut packet = self.builder(batch.room(DATAGRAM_MIN)?, Kind::Probe);
+        let mut packet = self.start_packet(batch.room(DATAGRAM_MIN)?, Kind::Probe, None);
         packet.flags(Flags {
             imm: true,
             ..Flags::default()
         });
-        self.put_cookie(&mut packet);
         let len = packet.finish();
         batch.push(len);
         let contents = Contents {
@@ -217,13 +215,13 @@ impl Connection {
     pub(super) fn build_datagram(&mut self, now: Time, batch: &mut Batch) -> bool {
         let len = self.datagrams.next_len();
         let room = batch.room(usize::from(self.datagram_packet_max()));
-        let Some(room) = room.filter(|room| room.len() >= self.overhead() + len) else {
+        let Some(room) = room.filter(|room| room.len() >= self.header_len() + len) else {
             return false;
         };
-        let mut packet = self.builder(room, Kind::Dgram);
         // The datagram has priority over the ACK block, which can be sent separately.
-        let has_room = packet.room() >= len + ACK_BLOCK_BYTES;
-        let with_ack = has_room && self.put_ack(now, &mut packet, len, false);
+        let with_ack = room.len() >= self.header_len() + len + ACK_BLOCK_BYTES && self.owes_ack();
+        let ack = with_ack.then_some(WithAck { now, reserve: len });
+        let mut packet = self.start_packet(room, Kind::Dgram, ack);
         let Some((count, data)) = self.datagrams.take() else {
             return false;
         };
@@ -249,7 +247,7 @@ impl Connection {
         let size = self.wanted_mtu_probe(now).filter(|_| opened)?;
         let room = batch.room(usize::from(size))?;
         self.mark = self.recovery.mark();
-        let mut packet = self.builder(room, Kind::Probe);
+        let mut packet = self.start_packet(room, Kind::Probe, None);
         packet.aux(1);
         packet.flags(Flags {
             imm: true,

@@ -1,0 +1,105 @@
+//! Starts every packet that follows the handshake. Its callers choose only the kind and the ACK
+//! block, so none can leave out the cookie or the room for the authentication tag.
+
+use crate::connection::Connection;
+use crate::connection::handshake::Handshake;
+use crate::time::Time;
+use crate::wire::{AckFields, Kind, Options, PacketBuilder, PacketNumber, Window};
+
+/// A request for an ACK block.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WithAck {
+    pub(super) now: Time,
+    /// The bytes of the packet that the block leaves free, if it can.
+    pub(super) reserve: usize,
+}
+
+impl Connection {
+    /// Writes the header of the next packet.
+    #[inline(always)]
+    pub(super) fn start_packet<'b>(
+        &mut self,
+        room: &'b mut [u8],
+        kind: Kind,
+        ack: Option<WithAck>,
+    ) -> PacketBuilder<'b> {
+        self.start_numbered(self.recovery.next_number(), room, kind, ack)
+    }
+
+    /// Like [`Connection::start_packet`], for a run of packets that is recorded only at its end.
+    #[inline(always)]
+    pub(super) fn start_numbered<'b>(
+        &mut self,
+        number: PacketNumber,
+        room: &'b mut [u8],
+        kind: Kind,
+        ack: Option<WithAck>,
+    ) -> PacketBuilder<'b> {
+        let dcid = self.peer.map(|peer| peer.cid);
+        let mut packet = PacketBuilder::new(room, kind, dcid, number);
+        if self.is_secure() {
+            packet.reserve_tag();
+        }
+        // Vary the reserved bit, so that receivers keep ignoring it. It need not be unpredictable.
+        packet.reserved_bit(number.get().wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 63 == 1);
+        if let Some(ack) = ack {
+            self.put_ack(&mut packet, ack);
+        }
+        // Any numbered packet may be the first to reach the server, which has no state yet.
+        if let cookie @ Some(_) = self.handshake.cookie().filter(|_| kind.is_numbered()) {
+            packet.options(&Options {
+                cookie,
+                ..Options::default()
+            });
+        }
+        packet
+    }
+
+    /// Returns the bytes of a numbered packet that has neither an ACK block nor a payload.
+    pub(super) fn header_len(&self) -> usize {
+        self.overhead() + self.handshake.cookie().map_or(0, Options::cookie_len)
+    }
+
+    /// Returns whether the next packet with room for an ACK block should carry one.
+    #[inline(always)]
+    pub(super) fn owes_ack(&self) -> bool {
+        self.acks.is_pending() || matches!(self.handshake, Handshake::Confirming { .. })
+    }
+
+    #[inline(always)]
+    fn put_ack(&mut self, packet: &mut PacketBuilder<'_>, WithAck { now, reserve }: WithAck) {
+        let ack_offset = self.ack_offset();
+        let was_blocked = self.inbound().is_blocked;
+        let edge = self.recv_credit.advertise(self.window_start(), self.mss());
+        let offered = self.receive_limit.offer(edge);
+        if was_blocked && !self.inbound().is_blocked {
+            self.expect_data(now);
+        }
+        // The ACK's `dropped` flag also tells the peer that this side advertises a smaller window
+        // than it could (a receive limit). The flag is not set for that reason when the real window
+        // blocks the peer because the application does not read.
+        let has_window = || edge.since(ack_offset) >= self.recv_credit.window() / 2;
+        let is_limited = offered < edge || (self.receive_limit.is_set() && has_window());
+        let unread = u32::try_from(self.assembler.never_read()).unwrap_or(u32::MAX);
+        let fields = AckFields {
+            delay: self.acks.age_of_largest(now),
+            dropped: self.acks.has_dropped() || is_limited,
+            ack_offset,
+            window: Window::saturating(offered.since(ack_offset)),
+            unread,
+            ecn: self.acks.ecn_counts().filter(|_| self.counts_marks),
+        };
+        self.reported_unread = unread;
+        match self.acks.only_range() {
+            Some(range) => packet.ack(&fields, std::iter::once(range), reserve),
+            None => {
+                // TCP loses no ACK, so the older ranges need no repetition.
+                let count = match self.reach.routing.is_over_tcp() {
+                    true => self.acks.recent_ranges(),
+                    false => usize::MAX,
+                };
+                packet.ack(&fields, self.acks.ranges().take(count), reserve)
+            }
+        }
+    }
+}
