@@ -54,6 +54,8 @@ pub(super) struct Checker {
     remainder_max: usize,
     /// The highest offset that the peer has acknowledged.
     acked_by_peer: u64,
+    /// The host has set a receive limit, which may move the window's edge back.
+    pub(super) is_inflow_limited: bool,
 }
 
 /// The bytes exchanged with one remote address, and whether that address is validated.
@@ -250,7 +252,8 @@ impl Checker {
     ) -> Result<(), String> {
         let acknowledged = ack.fields.ack_offset.get();
         let window_edge = acknowledged + u64::from(ack.fields.window.get());
-        if acknowledged < self.acknowledged || window_edge + 1 < self.window_edge {
+        let may_shrink = self.is_inflow_limited && ack.fields.dropped;
+        if acknowledged < self.acknowledged || (window_edge + 1 < self.window_edge && !may_shrink) {
             let before = (self.acknowledged, self.window_edge);
             return Err(format!(
                 "ACK or window edge moved back: ({acknowledged}, {window_edge}) after {before:?}"

@@ -1,6 +1,7 @@
 //! Drives hosts as a runtime would: delivers datagrams, fires timers, and flushes the affected
 //! connection after each input.
 
+mod busy;
 mod drain;
 mod links;
 
@@ -22,9 +23,6 @@ use super::sockets::Role;
 use super::tcp::End;
 use super::trace::Step;
 use super::{HostId, Rejecter, Sim};
-
-/// The most datagrams that a host reads from its socket before it flushes its connections.
-const RECEIVE_BATCH: usize = 64;
 
 /// Where a packet has arrived.
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +48,7 @@ impl Sim {
             SimEvent::Segment(end, segment) => self.on_segment(end, segment),
             SimEvent::Retransmission(end) => self.send_segments(end),
             SimEvent::Resume { host } => self.on_resume(host),
+            SimEvent::Iteration { host } => self.on_iteration(host),
             SimEvent::Action(action) => action(self),
         }
     }
@@ -74,12 +73,15 @@ impl Sim {
             .trace
             .record(now, Step::Delivered, sender, receiver, &datagram.bytes);
         match host.process {
-            Process::Running => {
+            Process::Running if host.cpu.is_none() => {
                 let ends = (datagram.from, datagram.to);
                 self.arrive(receiver, ends, datagram.ecn, &datagram.bytes);
                 self.network.recycle(datagram.bytes);
             }
-            Process::Paused(_) => host.store(datagram),
+            Process::Running | Process::Paused(_) => {
+                host.inbox.push(now, datagram);
+                self.schedule_iteration(receiver);
+            }
             Process::Dead => self.send_icmp(link, Rejecter::Host, datagram),
         }
     }
@@ -238,10 +240,13 @@ impl Sim {
         }
         slot.timer = None;
         let host = slot.app_state.report.host;
-        if self.is_stopped(host) {
-            return;
+        if !self.is_stopped(host) && !self.postpone_timer(host, key) {
+            self.fire_timer(host, key);
         }
-        let clock = self.clock(host);
+    }
+
+    fn fire_timer(&mut self, host: HostId, key: usize) {
+        let (now, clock) = (self.now, self.clock(host));
         let slot = &mut self.connections[key];
         // The real runtime compacts idle connections. Do the same here, so that every scenario
         // checks that compaction loses no state.
@@ -303,9 +308,10 @@ impl Sim {
             Process::Dead => return,
             _ => self.hosts[host.0].process = Process::Running,
         }
-        while !self.hosts[host.0].inbox.is_empty() {
-            self.receive_batch(host);
+        while self.hosts[host.0].cpu.is_none() && !self.hosts[host.0].inbox.is_empty() {
+            self.read_inbox(host);
         }
+        self.schedule_iteration(host);
         self.read_links(host);
         for key in 0..self.connections.len() {
             if self.connections[key].app_state.report.host == host
@@ -317,25 +323,6 @@ impl Sim {
         }
         self.hosts[host.0].timer = Some(now);
         self.on_endpoint_timer(host);
-    }
-
-    fn receive_batch(&mut self, host: HostId) {
-        let mut touched = std::mem::take(&mut self.touched);
-        for _ in 0..RECEIVE_BATCH {
-            let Some(datagram) = self.hosts[host.0].inbox.pop_front() else {
-                break;
-            };
-            self.hosts[host.0].inbox_bytes -= datagram.bytes.len();
-            let ends = (datagram.from, Via::Udp(datagram.to));
-            touched.extend(self.receive(host, ends, datagram.ecn, &datagram.bytes));
-        }
-        touched.sort_unstable();
-        touched.dedup();
-        for key in touched.drain(..) {
-            self.drain(key);
-        }
-        self.touched = touched;
-        self.arm_endpoint(host);
     }
 
     fn is_stopped(&self, host: HostId) -> bool {

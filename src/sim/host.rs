@@ -13,8 +13,8 @@ use aqueduct_proto::trace::Tracer;
 
 use super::app_state::AppState;
 use super::check::Checker;
-use super::datagram::Datagram;
 use super::icmp::Icmp;
+use super::inbox::Inbox;
 use super::random::{fnv1a, mix};
 use super::sockets::Sockets;
 use super::tcp::{End, TcpFault};
@@ -28,6 +28,24 @@ pub(super) enum Process {
     Paused(Time),
     /// The process has exited, and its port is closed.
     Dead,
+}
+
+/// The event loop of a process for which packets take time.
+#[derive(Debug, Default)]
+pub(super) struct Cpu {
+    pub(super) packet_cost: Duration,
+    pub(super) busy_until: Time,
+    /// Whether the event for the next iteration is queued.
+    pub(super) is_scheduled: bool,
+    /// The connections whose timers wait until the inbox has been read up to a position.
+    pub(super) overdue: VecDeque<(usize, usize)>,
+}
+
+impl Cpu {
+    pub(super) fn charge(&mut self, now: Time, packets: usize) {
+        let packets = u32::try_from(packets).unwrap_or(u32::MAX);
+        self.busy_until = self.busy_until.max(now) + self.packet_cost * packets;
+    }
 }
 
 /// A listener's configuration, and the factory for its applications.
@@ -106,11 +124,9 @@ pub(super) struct Host {
     pub(super) sends_refused_until: Time,
     /// The largest datagram that the interface accepts. Larger ones fail as with `EMSGSIZE`.
     pub(super) interface_mtu: usize,
-    /// The datagrams queued in the socket buffer while the process is paused.
-    pub(super) inbox: VecDeque<Datagram>,
-    pub(super) inbox_bytes: usize,
-    pub(super) inbox_bytes_max: usize,
-    pub(super) inbox_drops: u64,
+    pub(super) inbox: Inbox,
+    /// Set if packets take CPU time.
+    pub(super) cpu: Option<Cpu>,
     /// Maps each of the endpoint's slots to an index into the simulation's connections.
     pub(super) by_slot: Vec<Option<usize>>,
     pub(super) timer: Option<Time>,
@@ -121,6 +137,8 @@ pub(super) struct Host {
     pub(super) mappings: u16,
     /// The number of route changes.
     pub(super) route: u32,
+    /// The host has lost the addresses of the routes before this one.
+    pub(super) oldest_route: u32,
     pub(super) icmp: Icmp,
     pub(super) tcp_fault: TcpFault,
     /// Whether new outgoing connections probe and fail over.
@@ -156,10 +174,8 @@ impl Host {
             clock,
             sends_refused_until: Time::ZERO,
             interface_mtu: INTERFACE_MTU,
-            inbox: VecDeque::new(),
-            inbox_bytes: 0,
-            inbox_bytes_max: 8 << 20,
-            inbox_drops: 0,
+            inbox: Inbox::new(),
+            cpu: None,
             by_slot: Vec::new(),
             timer: None,
             rng,
@@ -167,6 +183,7 @@ impl Host {
             ports: BTreeMap::new(),
             mappings: 0,
             route: 0,
+            oldest_route: 0,
             icmp: Icmp::default(),
             tcp_fault: TcpFault::None,
             has_failover: true,
@@ -178,8 +195,10 @@ impl Host {
     pub(super) fn restart(&mut self) {
         self.endpoint = new_endpoint(&self.config, self.rng.seed());
         self.process = Process::Running;
-        self.inbox.clear();
-        self.inbox_bytes = 0;
+        self.inbox = self.inbox.reopened();
+        if let Some(cpu) = &mut self.cpu {
+            cpu.overdue.clear();
+        }
         self.by_slot.clear();
         self.timer = None;
         if let Some(listener) = &self.listener {
@@ -200,16 +219,6 @@ impl Host {
             self.by_slot.resize(index + 1, None);
         }
         self.by_slot[index] = connection;
-    }
-
-    /// Queues a datagram for a paused process, or drops it if the socket buffer is full.
-    pub(super) fn store(&mut self, datagram: Datagram) {
-        if self.inbox_bytes + datagram.bytes.len() > self.inbox_bytes_max {
-            self.inbox_drops += 1;
-            return;
-        }
-        self.inbox_bytes += datagram.bytes.len();
-        self.inbox.push_back(datagram);
     }
 }
 

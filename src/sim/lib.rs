@@ -54,6 +54,7 @@ mod drive;
 mod fault;
 mod host;
 mod icmp;
+mod inbox;
 mod ledger;
 mod link;
 mod network;
@@ -316,9 +317,9 @@ impl Sim {
         self.network.queue.push(until, SimEvent::Resume { host });
     }
 
-    /// Sets how many bytes the socket of a paused host can queue. The default is 8 MiB.
+    /// Sets how many bytes the socket of a paused or busy host can queue. The default is 8 MiB.
     pub fn set_socket_buffer(&mut self, host: HostId, bytes: usize) {
-        self.hosts[host.0].inbox_bytes_max = bytes;
+        self.hosts[host.0].inbox.bytes_max = bytes;
     }
 
     /// Sets the largest UDP payload that a host can send. The default is 1,472 bytes.

@@ -48,6 +48,8 @@ pub(super) enum SimEvent {
     Application { connection: usize },
     /// A paused host resumes, or a full socket becomes writable again.
     Resume { host: HostId },
+    /// A busy host is ready for the next iteration of its event loop.
+    Iteration { host: HostId },
     /// A closure that the test scheduled is due.
     Action(Box<dyn FnOnce(&mut Sim)>),
 }
@@ -67,6 +69,7 @@ impl fmt::Debug for SimEvent {
             SimEvent::Segment(..) => "TCP segment",
             SimEvent::Retransmission(_) => "TCP retransmission",
             SimEvent::Resume { .. } => "resume",
+            SimEvent::Iteration { .. } => "iteration",
             SimEvent::Action(_) => "action",
         })
     }

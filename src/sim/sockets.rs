@@ -4,6 +4,7 @@
 //! as from a NAT, and a new one after the host has been rebound.
 
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 
 use aqueduct_proto::connection::{Carriers, Trial, TrialError};
 use aqueduct_proto::wire::Transmit;
@@ -87,6 +88,18 @@ impl Carriers for SimCarriers<'_> {
 }
 
 impl Sockets {
+    /// Replaces the socket in use if its address belongs to none of `routes`. Returns whether it did.
+    pub(super) fn reopen(&mut self, routes: RangeInclusive<u32>) -> bool {
+        let is_lost = !self.addresses.is_empty() && !routes.contains(&self.in_use.route);
+        if is_lost {
+            self.in_use = Socket {
+                port: Port::Unmapped,
+                route: *routes.end(),
+            };
+        }
+        is_lost
+    }
+
     /// Exchanges the trial socket with the socket in use.
     pub(super) fn finish_trial(&mut self) {
         if let (Some(spare), Some(index)) = (&mut self.spare, self.trial.take()) {
@@ -137,6 +150,22 @@ impl Sim {
         self.hosts[host.0].route += 1;
     }
 
+    /// Like [`Sim::change_route`], but the host loses its old address and tells its programs. Their
+    /// next send fails, so they replace their sockets at once.
+    pub fn replace_address(&mut self, host: HostId, address: SocketAddr) {
+        self.change_route(host, address);
+        let (clock, state) = (self.clock(host), &mut self.hosts[host.0]);
+        state.oldest_route = state.route;
+        for key in state.by_slot.clone().into_iter().flatten() {
+            let slot = &mut self.connections[key];
+            if let (Some(connection), [_, ..]) = (&mut slot.connection, &slot.sockets.addresses[..])
+            {
+                connection.handle_new_route(clock);
+                self.drain(key);
+            }
+        }
+    }
+
     /// Opens or closes a trial socket if that is due, and builds the trial's probe.
     pub(super) fn try_carrier(&mut self, key: usize) -> Option<Transmit> {
         let host = self.connections[key].app_state.report.host;
@@ -163,8 +192,14 @@ impl Sim {
             Port::Host => Some(host.address),
             Port::Mapped(address) if host.ports.get(&address) == Some(&key) => Some(address),
             Port::Mapped(_) | Port::Unmapped => {
-                host.mappings = (host.mappings + 1) % (PORTS.end - PORTS.start);
-                let address = SocketAddr::new(host.address.ip(), PORTS.start + host.mappings);
+                let candidates = PORTS.map(|_| {
+                    host.mappings = (host.mappings + 1) % (PORTS.end - PORTS.start);
+                    SocketAddr::new(host.address.ip(), PORTS.start + host.mappings)
+                });
+                // Several hosts may be behind one NAT.
+                let is_free =
+                    |it: &SocketAddr| self.network.host_at(*it).is_none_or(|owner| owner == id);
+                let address = candidates.into_iter().find(is_free)?;
                 socket.port = Port::Mapped(address);
                 host.ports.insert(address, key);
                 self.network.bind(address, id);

@@ -80,6 +80,10 @@ struct Scenario {
     security: Option<Security>,
     /// Other traffic that exhausts the server's memory.
     pressure: Option<Uploads>,
+    /// The CPU time of a packet at both hosts, which then have small socket buffers.
+    packet_cost: Option<Duration>,
+    /// Whether a new route takes the client's old address away.
+    loses_addresses: bool,
 }
 
 /// The congestion control, bottleneck and clock settings of a scenario.
@@ -126,6 +130,7 @@ impl Scenario {
         limit_host_rejections(&mut disturbances);
         let conditions = conditions(&mut Rng::new(seed, "conditions"), &clean);
         let mut memory = Rng::new(seed, "memory");
+        let mut hosts = Rng::new(seed, "hosts");
         Scenario {
             seed,
             up: faulty(&mut rng, clean.clone()),
@@ -141,6 +146,8 @@ impl Scenario {
             conditions,
             security: None,
             pressure: memory.chance(0.1).then(|| Uploads::random(&mut memory)),
+            packet_cost: hosts.chance(0.3).then(|| hosts.duration(ms(1))),
+            loses_addresses: hosts.chance(0.5),
         }
     }
 
@@ -409,7 +416,13 @@ pub(crate) fn block_flow(sim: &mut Sim, client: HostId, link: (HostId, HostId), 
     });
 }
 
-fn disturb(sim: &mut Sim, client: HostId, server: HostId, what: Disturbance) {
+fn disturb(
+    sim: &mut Sim,
+    client: HostId,
+    server: HostId,
+    what: Disturbance,
+    loses_addresses: bool,
+) {
     let links = [(client, server), (server, client)];
     match what {
         Disturbance::Partition(time) => {
@@ -450,11 +463,12 @@ fn disturb(sim: &mut Sim, client: HostId, server: HostId, what: Disturbance) {
             sim.change_link(from, to, |link| link.loss(Loss::random(share)));
         }
         Disturbance::Move(time, network, is_new_route) => {
-            disturb(sim, client, server, Disturbance::Partition(time));
+            disturb(sim, client, server, Disturbance::Partition(time), false);
             let address = SocketAddr::from(([172, 16, network, 1], 4_000));
             // As in TCP, a handshake does not survive the loss of its socket's route.
             sim.after(time / 2, move |sim| {
                 match is_new_route && !has_handshake(sim, client) {
+                    true if loses_addresses => sim.replace_address(client, address),
                     true => sim.change_route(client, address),
                     false => sim.rebind_to(client, address),
                 }
@@ -513,7 +527,10 @@ fn run(scenario: &Scenario) -> Stats {
         .map(|_| connect(&mut sim, scenario.client.clone()))
         .collect();
     for (at, what) in scenario.disturbances.clone() {
-        sim.after(at, move |sim| disturb(sim, client, server, what));
+        let loses_addresses = scenario.loses_addresses;
+        sim.after(at, move |sim| {
+            disturb(sim, client, server, what, loses_addresses)
+        });
     }
     sim.after(FAULTY, move |sim| {
         sim.heal(client, server);
@@ -591,6 +608,10 @@ fn connect_hosts(
     for host in [client, server] {
         sim.set_clock_step(host, conditions.clock_step);
         sim.set_timer_lateness(host, conditions.timer_lateness);
+        if let Some(cost) = scenario.packet_cost {
+            sim.set_packet_cost(host, cost);
+            sim.set_socket_buffer(host, 100_000);
+        }
     }
     let (mut up, mut down) = (scenario.up.clone(), scenario.down.clone());
     let bottleneck = conditions.bottleneck.clone();
@@ -765,6 +786,8 @@ fn rare_failover_scenarios_pass() {
         run(&Scenario {
             security,
             series: Vec::new(),
+            packet_cost: None,
+            loses_addresses: false,
             ..Scenario::random(seed)
         });
     }

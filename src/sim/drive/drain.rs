@@ -82,10 +82,14 @@ impl Sim {
             if self.batch.is_empty() {
                 return self.violate("a transmit contained no datagram".to_owned());
             }
-            let interface = self.hosts[slot.app_state.report.host.0].interface_mtu;
+            let host = &self.hosts[slot.app_state.report.host.0];
             let carrier = connection.carriers().batch;
             let is_udp = carrier.transport() == Transport::Udp;
-            let is_refused = is_udp && self.batch.segment_size() > interface;
+            if is_udp && slot.sockets.reopen(host.oldest_route..=host.route) {
+                connection.handle_moved(clock, 0);
+                continue;
+            }
+            let is_refused = is_udp && self.batch.segment_size() > host.interface_mtu;
             if is_refused {
                 connection.handle_refused(clock, &self.batch, 0);
                 // The connection cannot shrink its datagrams below `DATAGRAM_FLOOR`. A refused
@@ -152,6 +156,9 @@ impl Sim {
         }
         for datagram in self.batch.datagrams() {
             self.network.send(self.now, host, from, transmit, datagram);
+        }
+        if let Some(cpu) = &mut self.hosts[host.0].cpu {
+            cpu.charge(self.now, self.batch.datagrams().count());
         }
     }
 

@@ -1,0 +1,165 @@
+//! The event loop of a host that cannot handle each datagram as it arrives. Like the runtime's, it
+//! reads in batches, and reads the socket before it blames the peer for a timeout.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aqueduct_proto::connection::Inflow;
+use aqueduct_proto::wire::{self, Meta, Slab, Succession};
+
+use super::Via;
+use crate::datagram::Datagram;
+use crate::network::SimEvent;
+use crate::{HostId, Sim};
+
+/// The most datagrams that a host reads from its socket before it flushes its connections.
+const RECEIVE_BATCH: usize = 64;
+/// About what Linux charges to a socket buffer for each datagram, beyond its length.
+const KERNEL_OVERHEAD: usize = 832;
+/// After an overflow, each nearby peer may send this many bytes ahead, for this long. The runtime
+/// also makes bulk senders take turns, which is not modeled.
+const INFLOW_BYTES: u64 = 32 << 10;
+const INFLOW_LIMIT_LIFE: Duration = Duration::from_secs(4);
+
+impl Sim {
+    /// Makes each datagram that a host receives or sends take this much of its CPU time.
+    ///
+    /// Datagrams that arrive meanwhile wait in its [socket buffer](Sim::set_socket_buffer). As on
+    /// Linux, each takes 832 bytes of it beyond its length.
+    pub fn set_packet_cost(&mut self, host: HostId, cost: Duration) {
+        let state = &mut self.hosts[host.0];
+        state.cpu.get_or_insert_default().packet_cost = cost;
+        state.inbox.overhead = KERNEL_OVERHEAD;
+    }
+
+    pub(super) fn schedule_iteration(&mut self, host: HostId) {
+        let has_work = !self.is_stopped(host) && !self.hosts[host.0].inbox.is_empty();
+        let cpu = self.hosts[host.0].cpu.as_mut();
+        if let Some(cpu) = cpu.filter(|it| has_work && !it.is_scheduled) {
+            cpu.is_scheduled = true;
+            self.network
+                .queue
+                .push(cpu.busy_until.max(self.now), SimEvent::Iteration { host });
+        }
+    }
+
+    pub(super) fn on_iteration(&mut self, host: HostId) {
+        if let Some(cpu) = &mut self.hosts[host.0].cpu {
+            cpu.is_scheduled = false;
+        }
+        if self.is_stopped(host) {
+            return;
+        }
+        self.read_inbox(host);
+        self.evict_stalled(host);
+        while let Some(key) = self.take_overdue(host) {
+            self.fire_timer(host, key);
+        }
+        self.schedule_iteration(host);
+    }
+
+    /// Returns true if the connection's timer must wait, because its ACK may be in the inbox.
+    pub(super) fn postpone_timer(&mut self, host: HostId, key: usize) -> bool {
+        let (clock, state) = (self.clock(host), &mut self.hosts[host.0]);
+        let Some(cpu) = state.cpu.as_mut().filter(|_| !state.inbox.is_empty()) else {
+            return false;
+        };
+        let connection = self.connections[key].connection.as_ref();
+        let is_overdue = connection.is_some_and(|it| it.is_overdue(clock));
+        if is_overdue && cpu.overdue.iter().all(|(other, _)| *other != key) {
+            cpu.overdue.push_back((key, state.inbox.end()));
+        }
+        is_overdue
+    }
+
+    fn take_overdue(&mut self, host: HostId) -> Option<usize> {
+        let state = &mut self.hosts[host.0];
+        let overdue = &mut state.cpu.as_mut()?.overdue;
+        overdue
+            .front()
+            .filter(|(_, end)| *end <= state.inbox.taken())?;
+        overdue.pop_front().map(|(key, _)| key)
+    }
+
+    /// Reads the datagrams of one iteration, and then flushes their connections.
+    pub(super) fn read_inbox(&mut self, host: HostId) {
+        let (mut touched, mut count) = (std::mem::take(&mut self.touched), 0);
+        while let batch @ [_, ..] = &self.hosts[host.0].inbox.take_batch(RECEIVE_BATCH - count)[..]
+        {
+            count += batch.len();
+            self.receive_batch(host, batch, &mut touched);
+        }
+        if let Some(cpu) = &mut self.hosts[host.0].cpu {
+            cpu.charge(self.now, count);
+        }
+        touched.sort_unstable();
+        touched.dedup();
+        for key in touched.drain(..) {
+            self.prepare_flush(host, key);
+            self.drain(key);
+        }
+        self.touched = touched;
+        self.arm_endpoint(host);
+    }
+
+    /// Delivers a GRO batch. Runs of consecutive packets take the connection's fast path.
+    fn receive_batch(&mut self, host: HostId, mut batch: &[Datagram], touched: &mut Vec<usize>) {
+        while let [first, rest @ ..] = batch {
+            let key = self.receive(
+                host,
+                (first.from, Via::Udp(first.to)),
+                first.ecn,
+                &first.bytes,
+            );
+            let run = key.and_then(|key| self.receive_run(key, first, rest));
+            batch = &rest[run.unwrap_or(0)..];
+            touched.extend(key);
+        }
+    }
+
+    /// Delivers the packets of `rest` that continue `first`, and returns their number.
+    fn receive_run(&mut self, key: usize, first: &Datagram, rest: &[Datagram]) -> Option<usize> {
+        Succession::after(&first.bytes, &rest.first()?.bytes)?;
+        let (mut slab, stride) = (Slab::new(), first.bytes.len());
+        for (space, datagram) in slab.space().chunks_mut(stride).zip(rest) {
+            space.copy_from_slice(&datagram.bytes);
+        }
+        let (slab, len) = (Arc::new(slab), stride * rest.len());
+        let run = Succession::after(&first.bytes, &Slab::as_ref(&slab)[..len])?;
+        let now = self.clock(self.connections[key].app_state.report.host);
+        let meta = Meta {
+            from: first.from,
+            to_ip: None,
+            ecn: first.ecn,
+        };
+        self.receive_via(key, Via::Udp(first.to), |connection, checker| {
+            for packet in run.datagrams().flat_map(wire::decode) {
+                checker.on_received(meta.from, &packet, stride);
+            }
+            connection.begin_train(&slab, len);
+            connection.handle_succession(now, &meta, &run);
+            connection.end_train();
+        });
+        Some(run.datagrams().len())
+    }
+
+    /// Lets an ACK wait for the application's response, and limits the window after an overflow.
+    fn prepare_flush(&mut self, host: HostId, key: usize) {
+        let (clock, state) = (self.clock(host), &self.hosts[host.0]);
+        let (Some(_), Some(connection)) = (&state.cpu, &mut self.connections[key].connection)
+        else {
+            return;
+        };
+        if connection.is_readable() {
+            connection.await_answer(clock);
+        }
+        let is_short = state
+            .inbox
+            .overflowed_at()
+            .is_some_and(|at| self.now < at + INFLOW_LIMIT_LIFE);
+        let is_limited = |it: &Inflow| is_short && it.min_rtt < Some(Inflow::NEAR_RTT);
+        let inflow = connection.inflow().filter(is_limited);
+        connection.limit_inflow(inflow.map(|it| it.received + INFLOW_BYTES));
+        self.connections[key].checker.is_inflow_limited = inflow.is_some();
+    }
+}
