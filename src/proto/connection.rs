@@ -52,7 +52,7 @@ use crate::congestion::Setup;
 use crate::error::{CloseReason, ResetCode};
 use crate::random::Random;
 use crate::reach::Reach;
-use crate::recovery::{Outcome, Recovery};
+use crate::recovery::{Outcome, Recovery, SharedPeer};
 use crate::stream::{Assembler, RecvCredit, SendBuffer, SendCredit};
 use crate::time::{Deadline, Time, Timer};
 use crate::timers::Timers;
@@ -72,6 +72,7 @@ use memory::autotune::WindowTuner;
 use memory::budget::Account;
 use memory::stall::StallState;
 use mtu::Mtu;
+use path_metrics::CachedPath;
 use receive_limit::ReceiveLimit;
 use remainder::RemainderRequests;
 use secure::Secure;
@@ -263,7 +264,7 @@ pub struct Connection {
     unsent_acks: u32,
     /// What earlier connections have measured, until the handshake completes.
     #[serde(skip)]
-    cached_path: Option<Box<PathMetrics>>,
+    cached_path: Option<Box<CachedPath>>,
     /// The backoff exponent of the zero-window probe.
     window_probes: u32,
     imm: Imm,
@@ -349,7 +350,7 @@ impl Connection {
         open: PassiveOpen,
         config: Arc<Config>,
         seed: u64,
-        cached: Option<PathMetrics>,
+        cached: Option<(PathMetrics, Option<&SharedPeer>)>,
     ) -> Self {
         let (remote, first) = (open.remote, open.local_first);
         let mut connection = Self::new(
@@ -477,6 +478,7 @@ impl Connection {
         self.pending.has_rare_event()
             || self.reach.has_absence()
             || self.recovery.has_unshared_loss()
+            || self.lacks_shared_peer()
             || self.recovery.is_traced()
             || self.phase == Phase::Closed
     }

@@ -32,7 +32,7 @@ mod cookie;
 mod drop_reason;
 mod memory;
 mod offer;
-mod paths;
+pub(crate) mod peers;
 mod random;
 mod route;
 mod shard;
@@ -52,7 +52,7 @@ pub use self::drop_reason::DropReason;
 use self::drop_reason::Drops;
 use self::memory::Stalled;
 use self::offer::Offer;
-use self::paths::PathCache;
+use self::peers::Peers;
 use self::random::{Random, connection_id, first_number};
 use self::route::Incoming;
 use self::shard::Shard;
@@ -200,7 +200,7 @@ pub struct Endpoint {
     drops: Drops,
     budget: Arc<Budget>,
     stalled: Stalled,
-    paths: PathCache,
+    peers: Peers,
 }
 
 impl Endpoint {
@@ -215,7 +215,7 @@ impl Endpoint {
         Endpoint {
             incarnation,
             listening: Listening::No,
-            paths: PathCache::default(),
+            peers: Peers::default(),
             offer: Offer::new(&Config::default(), incarnation),
             has_connected_securely: false,
             cookies: Cookies::new(&mut random),
@@ -297,11 +297,10 @@ impl Endpoint {
         config.validate()?;
         let (handle, mut open, seed) = self.open(to, 0)?;
         self.has_connected_securely |= config.is_secure();
-        let cached = self.paths.get(now, to.ip());
-        open.cached_rtt = cached.map(|it| it.min_rtt);
+        let cached = self.peers.hint(now, to.ip(), None);
+        open.cached_rtt = cached.map(|(metrics, _)| metrics.min_rtt);
         let mut connection = Connection::connect(now, open, config, seed);
         connection.set_cached_path(cached);
-        self.paths.share_load(&mut connection);
         Ok((handle, self.shared(connection)))
     }
 
@@ -390,15 +389,14 @@ impl Endpoint {
         arrival: Arrival,
         config: Arc<Config>,
     ) -> (Handle, Connection) {
-        let cached = self.paths.get(now, arrival.remote().ip());
         let fast = arrival.fast.clone();
         let (handle, open, seed) = self.admit(arrival);
+        let cached = self.peers.hint(now, open.remote.ip(), open.incarnation);
         let mut connection = Connection::accept_cached(now, open, config, seed, cached);
         connection.set_incarnation(self.incarnation);
         if let Some(fast) = fast {
             connection.accept_hello(now, &fast.hello, fast.cookie);
         }
-        self.paths.share_load(&mut connection);
         (handle, self.shared(connection))
     }
 

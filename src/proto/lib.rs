@@ -17,6 +17,8 @@ pub mod endpoint;
 pub mod error;
 #[doc(hidden)]
 pub mod fec;
+#[doc(hidden)]
+pub mod internal;
 pub mod limits;
 mod random;
 pub mod range_set;

@@ -43,7 +43,7 @@ use loss::LostRun;
 pub(crate) use loss_rate::Counts as LossCounts;
 use loss_rate::LossRate;
 use overload::Overload;
-pub(crate) use overload::PeerLoad;
+pub(crate) use overload::SharedPeer;
 use period::RecoveryPeriod;
 use prr::Reduction;
 use pto::ProbeTimer;
@@ -447,8 +447,13 @@ impl Recovery {
         self.sent.in_flight()
     }
 
-    /// Returns the load that this connection shares with the others to its peer.
-    pub(crate) fn peer_load(&mut self) -> &mut Option<PeerLoad> {
+    #[inline]
+    pub(crate) fn has_shared_peer(&self) -> bool {
+        self.overload.peer.is_some()
+    }
+
+    /// Returns the state that this connection shares with the others to its peer.
+    pub(crate) fn shared_peer(&mut self) -> &mut Option<SharedPeer> {
         &mut self.overload.peer
     }
 

@@ -128,6 +128,7 @@ impl Sim {
         let flow = self.ledger.open(connection.local_cid());
         self.connections.push(ConnectionSlot {
             handle,
+            first_remote: connection.remote(),
             peer_host: self.network.host_at(connection.remote()),
             checker: Checker::new(connection.remote(), config),
             tracer,

@@ -279,6 +279,7 @@ impl Sim {
             if state.endpoint.poll_timeout().is_some_and(|at| at <= clock) {
                 state.endpoint.handle_timeout(clock);
             }
+            self.share_absences(host);
             self.arm_endpoint(host);
         }
     }

@@ -236,6 +236,8 @@ pub(super) struct ConnectionSlot {
     pub(super) links_opened: u64,
     pub(super) checker: Checker,
     pub(super) tracer: Tracer,
+    /// The peer's address when the connection began.
+    pub(super) first_remote: SocketAddr,
     /// The host that had the peer's address when the connection began.
     pub(super) peer_host: Option<HostId>,
     /// When the armed timer fires. Queued timer events for any other time are stale.

@@ -64,6 +64,7 @@ const PROTO: &[(&str, &[&str])] = &[
         "endpoint",
         &["wire", "stream", "recovery", "reach", "connection"],
     ),
+    ("internal", &["endpoint"]),
 ];
 
 #[test]

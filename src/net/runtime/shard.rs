@@ -3,7 +3,6 @@
 //! The lock order is the shard, then one connection, then the timers, a socket's send queue or the
 //! batch pool.
 
-mod absent_peers;
 pub(super) mod connection_ref;
 pub(super) mod group;
 #[cfg_attr(
@@ -18,6 +17,7 @@ mod links;
 pub(super) mod loop_state;
 mod orphans;
 mod pacer_lock;
+mod peers;
 #[cfg(all(feature = "tokio", target_os = "linux"))]
 pub(super) mod task_state;
 pub(super) mod watched;
@@ -30,10 +30,10 @@ use std::time::Duration;
 use aqueduct_proto::connection::{Connection, Farewell};
 use aqueduct_proto::endpoint::{self, ConnectError, Handle, Listening};
 use aqueduct_proto::error::ResetCode;
+use aqueduct_proto::internal::Peers;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::Batch;
 
-use self::absent_peers::AbsentPeers;
 use self::connection_ref::{ConnectionRef, OwnedConnection};
 use self::group::ShardGroup;
 use self::handover::Sharing;
@@ -93,7 +93,6 @@ pub(crate) struct ShardState {
     pub(super) history: History,
     sockets: SocketPool<SharedConnection>,
     orphans: Orphans,
-    absent_peers: AbsentPeers,
     sharing: Sharing,
     /// The earliest deadline of a task that waits in `idle`.
     wake_idle_at: Option<Time>,
@@ -124,7 +123,6 @@ impl Shard {
                 history: History::default(),
                 sockets: SocketPool::default(),
                 orphans: Orphans::default(),
-                absent_peers: AbsentPeers::default(),
                 sharing: Sharing::default(),
                 wake_idle_at: None,
                 check_expendable_at: None,
@@ -284,12 +282,8 @@ impl Shard {
         if let Some(since) = news.stalled {
             state.endpoint.on_stalled(conn.handle, since);
         }
-        if let Some(mut metrics) = news.path_metrics {
-            metrics.local = Some(conn.local.ip());
-            state.endpoint.add_path_metrics(now, metrics);
-        }
-        if let Some(report) = news.absence {
-            state.absent_peers.insert(now, conn, report);
+        if news.concerns_peer {
+            state.update_peer(now, conn);
         }
         if let Some(farewell) = news.closed {
             self.context.timers().remove(conn.handle);
@@ -329,7 +323,7 @@ impl Shard {
             state.endpoint.poll_timeout(),
             state.sockets.deadline(),
             state.orphans.deadline(),
-            state.absent_peers.deadline(),
+            Peers::scan_deadline(&state.endpoint),
             self.context.links.deadline(),
             self.context.acceptor.deadline(),
             self.context.route_deadline(),

@@ -105,7 +105,21 @@ impl Connection {
     /// Returns whether the connection is open, and an authentic packet has arrived after `time`.
     #[doc(hidden)]
     pub fn has_heard_since(&self, time: Time) -> bool {
-        self.phase == Phase::Open && self.reach.progress().heard_at > time
+        self.heard_at() > Some(time)
+    }
+
+    /// Returns when the last authentic packet arrived, if the connection is open.
+    pub(crate) fn heard_at(&self) -> Option<Time> {
+        (self.phase == Phase::Open).then_some(self.reach.progress().heard_at)
+    }
+
+    pub(crate) fn peer_incarnation(&self) -> Option<u64> {
+        self.peer?.incarnation
+    }
+
+    /// Returns the peer's address at `connect` or `accept`.
+    pub(crate) fn first_remote(&self) -> SocketAddr {
+        self.remote
     }
 
     /// Handles a report about another connection with the same [`Connection::peer_id`]. An idle

@@ -17,7 +17,7 @@ use super::memory::budget::Account;
 use super::secure::Secure;
 use super::{Connection, Phase};
 use crate::config::Config;
-use crate::recovery::PeerLoad;
+use crate::recovery::SharedPeer;
 use crate::time::Time;
 
 /// The size of the stack buffer that a connection is serialized into. It is large enough for a
@@ -48,7 +48,7 @@ pub struct Packed {
     serialized: Box<[u8]>,
     config: Arc<Config>,
     account: Account,
-    peer_load: Option<PeerLoad>,
+    shared_peer: Option<SharedPeer>,
     rendezvous: Option<Box<Rendezvous>>,
     secure: Option<AssertUnwindSafe<Box<Secure>>>,
 }
@@ -104,7 +104,7 @@ impl Connection {
             serialized,
             config: self.config.clone(),
             account: std::mem::take(&mut self.account),
-            peer_load: self.recovery.peer_load().take(),
+            shared_peer: self.recovery.shared_peer().take(),
             rendezvous: self.rendezvous.take(),
             secure: self.secure.take(),
         }
@@ -121,7 +121,7 @@ impl Packed {
         connection.recovery.on_unpacked(choice);
         connection.config = self.config;
         connection.account = self.account;
-        *connection.recovery.peer_load() = self.peer_load;
+        *connection.recovery.shared_peer() = self.shared_peer;
         connection.rendezvous = self.rendezvous;
         connection.secure = self.secure;
         connection

@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::fec::RTT_MIN;
 use super::{Connection, Phase};
 use crate::fec::repair_packets;
-use crate::recovery::{LossCounts, PeerLoad};
+use crate::recovery::{LossCounts, SharedPeer};
 use crate::time::Time;
 
 /// The measurements of the path to one IP address.
@@ -34,7 +34,34 @@ impl PathMetrics {
     }
 }
 
+/// What a connection knows about its path during the handshake.
+#[derive(Debug)]
+pub(super) struct CachedPath {
+    metrics: PathMetrics,
+    /// Whether the handshake's packets get copies, which no congestion control limits.
+    has_copies: bool,
+}
+
 impl Connection {
+    /// Returns whether the endpoint's table of peers has anything to take or to give.
+    pub(crate) fn has_peer_news(&self, now: Time) -> bool {
+        self.lacks_shared_peer()
+            || self.reach.has_absence()
+            || self
+                .recovery
+                .has_loss_counts(now, self.phase == Phase::Closed)
+    }
+
+    /// Returns whether the connection has opened or moved since it last joined a peer.
+    #[inline]
+    pub(crate) fn lacks_shared_peer(&self) -> bool {
+        !self.recovery.has_shared_peer() && self.phase == Phase::Open
+    }
+
+    pub(crate) fn join(&mut self, peer: SharedPeer) {
+        *self.recovery.shared_peer() = Some(peer);
+    }
+
     /// Takes the measurements since the last call, for the endpoint's path cache. There are some
     /// when the connection has closed, and at most once per second after a loss.
     #[doc(hidden)]
@@ -55,41 +82,39 @@ impl Connection {
     #[doc(hidden)]
     pub fn check_cached_path(&mut self, local: IpAddr) {
         self.cached_path
-            .take_if(|it| it.local.is_some_and(|measured| measured != local));
+            .take_if(|it| it.metrics.local.is_some_and(|measured| measured != local));
     }
 
     /// Gives a new connection the cached metrics of its path.
-    pub(crate) fn set_cached_path(&mut self, metrics: Option<PathMetrics>) {
+    pub(crate) fn set_cached_path(&mut self, cached: Option<(PathMetrics, Option<&SharedPeer>)>) {
         let is_useful = |it: &PathMetrics| it.loss.rate() > 0.0 && it.min_rtt >= RTT_MIN;
-        let metrics = metrics.filter(|it| self.config.fec() && is_useful(it));
-        self.cached_path = metrics.map(Box::new);
+        let cached = cached.filter(|(metrics, _)| self.config.fec() && is_useful(metrics));
+        self.cached_path = cached.map(|(metrics, peer)| {
+            let has_copies = peer.is_none_or(|it| !it.is_crowded());
+            Box::new(CachedPath {
+                metrics,
+                has_copies,
+            })
+        });
     }
 
-    pub(crate) fn set_peer_load(&mut self, load: PeerLoad) {
-        *self.recovery.peer_load() = Some(load);
-    }
-
-    /// Returns how many extra copies of each handshake packet to send. No congestion control limits
-    /// them, so one of many connections to a peer sends none.
+    /// Returns how many extra copies of each handshake packet to send.
     pub(super) fn handshake_copies(&self) -> u16 {
-        let cached = self
-            .cached_path
-            .as_ref()
-            .filter(|_| !self.recovery.may_share_pacer());
-        let loss = cached.map_or(0.0, |it| it.loss.rate());
+        let cached = self.cached_path.as_ref().filter(|it| it.has_copies);
+        let loss = cached.map_or(0.0, |it| it.metrics.loss.rate());
         // A copy is of use only if the response arrives too, which doubles the risk.
         repair_packets(1, loss).max(repair_packets(1, loss * 2.0))
     }
 
     /// Returns the time between copies of a SYN, so that a short burst of loss spares one.
     pub(super) fn copy_spacing(&self) -> Duration {
-        let rtt = self.cached_path.as_ref().map(|it| it.min_rtt);
+        let rtt = self.cached_path.as_ref().map(|it| it.metrics.min_rtt);
         (rtt.unwrap_or_default() / 8).min(Duration::from_millis(10))
     }
 
     /// Starts the loss estimate from the cached one, unless the handshake's RTT shows another path.
     pub(super) fn apply_cached_path(&mut self, rtt: Option<Duration>) {
-        let cached = self.cached_path.take();
+        let cached = self.cached_path.take().map(|it| it.metrics);
         if let Some(cached) = cached.filter(|it| rtt.is_none_or(|rtt| it.matches_rtt(rtt))) {
             self.recovery.seed_loss_rate(cached.loss);
         }

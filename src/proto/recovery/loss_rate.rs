@@ -85,13 +85,18 @@ impl Recovery {
         self.loss_rate.unshared.lost > 0
     }
 
-    /// Takes the counts since the last call, if `is_final` or if an update about a loss is due.
+    /// Returns whether an update about a loss is due, or with `is_final` whether there are any counts.
+    pub(crate) fn has_loss_counts(&self, now: Time, is_final: bool) -> bool {
+        let rate = &self.loss_rate;
+        (rate.unshared.lost > 0 && now >= rate.shares_at) || (is_final && rate.unshared.packets > 0)
+    }
+
+    /// Takes the counts since the last call, if [`Recovery::has_loss_counts`].
     pub(crate) fn take_loss_counts(&mut self, now: Time, is_final: bool) -> Option<Counts> {
-        let rate = &mut self.loss_rate;
-        let is_due = rate.unshared.lost > 0 && now >= rate.shares_at;
-        if !(is_due || (is_final && rate.unshared.packets > 0)) {
+        if !self.has_loss_counts(now, is_final) {
             return None;
         }
+        let rate = &mut self.loss_rate;
         rate.shares_at = now + SHARE_INTERVAL;
         let mut counts = std::mem::take(&mut rate.unshared);
         // Loss that FEC cannot recover is no reason for redundancy in later connections either.

@@ -40,37 +40,45 @@ pub trait PacerLock: Debug + Send + Sync + UnwindSafe + RefUnwindSafe {
     fn with(&self, act: &mut dyn FnMut(&mut PeerPacer));
 }
 
-/// A handle to a [`PeerPacer`]. The box keeps it to the size of one pointer.
+/// The state that the connections to one peer process share.
 #[derive(Clone, Debug)]
-pub(crate) struct PeerLoad(Arc<Box<dyn PacerLock>>);
+pub(crate) struct SharedPeer(Arc<Shared>);
 
-impl PeerLoad {
-    pub(crate) fn new(lock: Box<dyn PacerLock>) -> Self {
-        PeerLoad(Arc::new(lock))
+#[derive(Debug)]
+struct Shared {
+    pacer: Option<Box<dyn PacerLock>>,
+}
+
+impl SharedPeer {
+    pub(crate) fn new(pacer: Option<Box<dyn PacerLock>>) -> Self {
+        SharedPeer(Arc::new(Shared { pacer }))
     }
 
-    /// Returns whether enough connections exist to need the pacer. The path cache is one owner.
-    fn is_shared(&self) -> bool {
+    /// Returns false if too few connections exist to need the pacer, which spares them its lock.
+    /// The endpoint's table is an owner too.
+    pub(crate) fn is_crowded(&self) -> bool {
         Arc::strong_count(&self.0) > SENDERS_MIN.into()
     }
 
     fn with(&self, mut act: impl FnMut(&mut SharedPacer)) {
-        self.0.with(&mut |it| act(it.0.get_or_insert_default()));
+        if let Some(pacer) = &self.0.pacer {
+            pacer.with(&mut |it| act(it.0.get_or_insert_default()));
+        }
     }
 }
 
-/// One connection's link to the [`PeerLoad`].
+/// One connection's link to the [`SharedPeer`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Overload {
     #[serde(skip)]
-    pub(super) peer: Option<PeerLoad>,
+    pub(super) peer: Option<SharedPeer>,
     #[serde(skip)]
     member: Option<Box<Member>>,
 }
 
 impl Overload {
     fn is_shared(&self) -> bool {
-        self.peer.as_ref().is_some_and(PeerLoad::is_shared)
+        self.peer.as_ref().is_some_and(SharedPeer::is_crowded)
     }
 
     /// Leaves the other connections, which may not have moved to the same path.

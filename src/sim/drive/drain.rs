@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 
 use aqueduct_proto::connection::Event;
+use aqueduct_proto::internal::{Origin, Peers, Sighting};
 use aqueduct_proto::limits::DATAGRAM_FLOOR;
 use aqueduct_proto::trace::Tracer;
 use aqueduct_proto::wire::{self, Batch, Body, Kind, Transmit, Transport};
@@ -37,7 +38,43 @@ impl Sim {
                 return self.violate(format!("endless output: {ROUNDS_MAX} rounds of events"));
             }
         }
+        self.update_peer(host, key);
         self.check_and_rearm(key, may_send);
+    }
+
+    fn update_peer(&mut self, host: HostId, key: usize) {
+        let clock = self.clock(host);
+        let connection = self.connections[key].connection.as_mut();
+        if let Some(connection) = connection.filter(|it| Peers::is_update_due(clock, it)) {
+            Peers::of(&mut self.hosts[host.0].endpoint).update(
+                clock,
+                connection,
+                Origin::default(),
+            );
+            self.arm_endpoint(host);
+        }
+    }
+
+    /// Passes the reports about absent peers on to their other connections, if that is due.
+    pub(super) fn share_absences(&mut self, host: HostId) {
+        let (clock, state) = (self.clock(host), &mut self.hosts[host.0]);
+        let keys = state
+            .by_slot
+            .iter()
+            .flatten()
+            .map(|key| (self.connections[*key].first_remote.ip(), *key));
+        let inspect = |key: &usize| {
+            Sighting::of(
+                self.connections[*key].connection.as_ref()?,
+                Origin::default(),
+            )
+        };
+        for (key, report) in Peers::of(&mut state.endpoint).scan(clock, keys, inspect) {
+            if let Some(connection) = &mut self.connections[key].connection {
+                report.deliver(clock, connection);
+            }
+            self.drain(key);
+        }
     }
 
     fn drain_trial(&mut self, key: usize) {
@@ -214,10 +251,6 @@ impl Sim {
             return;
         };
         connection.write_trace(&mut slot.tracer);
-        if let Some(metrics) = connection.take_path_metrics(clock) {
-            let host = &mut self.hosts[slot.app_state.report.host.0];
-            host.endpoint.add_path_metrics(clock, metrics);
-        }
         if may_send {
             let (host, peer) = (slot.app_state.report.host, slot.peer_host);
             let floor = peer.map(|peer| self.network.round_trip_min(host, peer));
@@ -261,7 +294,8 @@ impl Sim {
 
     pub(crate) fn arm_endpoint(&mut self, host: HostId) {
         let state = &mut self.hosts[host.0];
-        let due = state.endpoint.poll_timeout();
+        let scan = Peers::scan_deadline(&state.endpoint);
+        let due = state.endpoint.poll_timeout().into_iter().chain(scan).min();
         let due = due.map(|at| state.clock.due(self.now, at));
         if let Some(at) = due.filter(|at| state.timer.is_none_or(|armed| *at < armed)) {
             state.timer = Some(at);

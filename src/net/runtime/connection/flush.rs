@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use aqueduct_proto::connection::{
-    Absence, Connection, Event, Farewell, PathMetrics, PeerId, Readiness, TcpState,
-};
+use aqueduct_proto::connection::{Connection, Event, Farewell, Readiness, TcpState};
+use aqueduct_proto::internal::Peers;
 use aqueduct_proto::time::{Deadline, Time, Timer};
 use aqueduct_proto::wire::{Batch, ConnectionId, Transmit, Transport};
 
@@ -49,9 +48,8 @@ pub(crate) struct News {
     pub(crate) is_held: bool,
     /// The time since which the connection's buffered data has made no progress.
     pub(crate) stalled: Option<Time>,
-    /// A report that the peer is absent, which also concerns other connections.
-    pub(crate) absence: Option<(PeerId, Absence)>,
-    pub(crate) path_metrics: Option<PathMetrics>,
+    /// The endpoint's table of peers needs an update.
+    pub(crate) concerns_peer: bool,
 }
 
 impl SharedConnection {
@@ -154,12 +152,8 @@ impl SharedConnection {
             self.prepare_and_transmit(state, now, quantum, outcome);
         };
         let connection = state.connection();
-        if let Some(absence) = connection.take_absence() {
-            outcome.news().absence = Some(absence);
-        }
-        if let Some(metrics) = connection.take_path_metrics(now) {
-            let is_udp = connection.transport() == Transport::Udp;
-            outcome.news().path_metrics = is_udp.then_some(metrics);
+        if Peers::is_update_due(now, connection) {
+            outcome.news().concerns_peer = true;
         }
         if self.has_tcp && !outcome.more && self.release_links(connection, now) {
             // Any news makes the shard schedule the deadline of the link that is now pending.

@@ -37,6 +37,11 @@ impl Namespace {
         Namespace(None)
     }
 
+    /// Returns a number that identifies the namespace, if it is known.
+    pub(crate) fn id(self) -> Option<u64> {
+        self.0
+    }
+
     /// Whether the calling thread is in this namespace. Also true if this namespace or the thread's
     /// is unknown.
     pub(crate) fn is_current(self) -> bool {

@@ -1,0 +1,3 @@
+//! What only aqueduct's own drivers use. It may change in any release.
+
+pub use crate::endpoint::peers::{Origin, Peers, Report, Sighting};
