@@ -7,10 +7,15 @@ use aqueduct_proto::time::Time;
 
 use super::datagram::Datagram;
 
-/// A host's socket buffer.
+/// The most datagrams that a process reads ahead.
+const READ_AHEAD_MAX: usize = 10_000;
+
+/// A host's socket buffer, and what its process has read from there but not yet handled.
 #[derive(Debug)]
 pub(super) struct Inbox {
     datagrams: VecDeque<Datagram>,
+    /// How many of the first datagrams have left the socket, and the bytes of the others.
+    read_ahead: usize,
     bytes: usize,
     pub(super) bytes_max: usize,
     /// The bytes of the buffer that each datagram takes beyond its length.
@@ -23,6 +28,7 @@ impl Inbox {
     pub(super) fn new() -> Self {
         Inbox {
             datagrams: VecDeque::new(),
+            read_ahead: 0,
             bytes: 0,
             bytes_max: 8 << 20,
             overhead: 0,
@@ -33,13 +39,20 @@ impl Inbox {
 
     /// Queues a datagram, or drops it if the buffer is full.
     pub(super) fn push(&mut self, now: Time, datagram: Datagram) {
-        let overhead = self.overhead * (self.datagrams.len() + 1);
+        let overhead = self.overhead * (self.datagrams.len() - self.read_ahead + 1);
         if self.bytes + datagram.bytes.len() + overhead > self.bytes_max {
             self.overflowed_at = Some(now);
             return;
         }
         self.bytes += datagram.bytes.len();
         self.datagrams.push_back(datagram);
+    }
+
+    /// Empties a socket that has ever overflowed, as the runtime does.
+    pub(super) fn read_ahead(&mut self) {
+        if self.overflowed_at.is_some() && self.datagrams.len() <= READ_AHEAD_MAX {
+            (self.read_ahead, self.bytes) = (self.datagrams.len(), 0);
+        }
     }
 
     /// Takes the next datagram with those that GRO would join to it, up to `most` in all.
@@ -55,7 +68,8 @@ impl Inbox {
             .take(most)
             .take_while(|it| shape(it) == shape(first));
         let count = same.count();
-        self.bytes -= count * first.bytes.len();
+        self.bytes -= count.saturating_sub(self.read_ahead) * first.bytes.len();
+        self.read_ahead = self.read_ahead.saturating_sub(count);
         self.taken += count;
         self.datagrams.drain(..count).collect()
     }

@@ -4,6 +4,7 @@
 //! receiving after [`DATAGRAMS_PER_ITERATION`] datagrams, so that timers and senders are not
 //! starved. The loop does not sleep until it has received the rest.
 
+mod behind;
 mod errors;
 mod failover;
 mod flush;
@@ -33,7 +34,7 @@ use super::driver_lock::WaitTarget;
 use super::shard::loop_state::{LoopState, Overdue};
 use super::shard::{Shard, ShardState};
 use super::sys::clock;
-use super::sys::socket::{Remaining, is_icmp_error};
+use super::sys::socket::{RecvBatch, Remaining, is_icmp_error};
 
 /// The most datagrams that one iteration receives, including empty and malformed ones. The GRO
 /// batches of the call that reaches the limit are still processed whole.
@@ -272,6 +273,14 @@ impl<'a> EventLoop<'a> {
             let Some(udp) = self.state.ready.pop_front() else {
                 break;
             };
+            if let Some(queue) = self
+                .state
+                .read_ahead
+                .take_if(|it| Arc::ptr_eq(&it.udp, &udp))
+            {
+                self.state.ready.push_back(udp);
+                return datagrams + self.receive_ahead(queue, now);
+            }
             let left = DATAGRAMS_PER_ITERATION - datagrams;
             match udp.receive(&mut self.state.receiver, left, &mut self.state.received) {
                 Ok(remaining) => {
@@ -318,6 +327,9 @@ impl<'a> EventLoop<'a> {
                     }
                 }
             }
+        }
+        if self.state.touched.len() >= touched + behind::CONNECTIONS_MIN {
+            self.start_reading_ahead();
         }
         self.state.has_consumed_event &= !self.state.ready.is_empty();
         datagrams
@@ -372,10 +384,7 @@ impl<'a> EventLoop<'a> {
             } else {
                 Routes::new(shard, &mut state, udp, now, batch, receiver).deliver(touched)
             };
-            count += match stride.min(DATAGRAM_BYTES) {
-                unit if batch.len <= unit => 1,
-                unit => batch.len.div_ceil(unit),
-            };
+            count += datagram_count(batch);
         }
         self.evict_stalled(&mut state, now);
         count
@@ -493,6 +502,15 @@ impl<'a> EventLoop<'a> {
         if SharedConnection::touch(&mut conn.fire(now)) {
             self.state.touched.push_back(conn);
         }
+    }
+}
+
+/// Returns how much a batch counts toward [`DATAGRAMS_PER_ITERATION`].
+#[inline(always)]
+fn datagram_count(batch: &RecvBatch) -> usize {
+    match batch.stride.clamp(1, DATAGRAM_BYTES) {
+        unit if batch.len <= unit => 1,
+        unit => batch.len.div_ceil(unit),
     }
 }
 

@@ -50,6 +50,7 @@ impl Sim {
         if self.is_stopped(host) {
             return;
         }
+        self.hosts[host.0].inbox.read_ahead();
         self.read_inbox(host);
         self.evict_stalled(host);
         while let Some(key) = self.take_overdue(host) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use aqueduct_proto::time::Time;
 
+use super::read_ahead::ReadAhead;
 use crate::runtime::busy_poll::Spin;
 use crate::runtime::busy_poll::contention::Contention;
 use crate::runtime::connection::{SharedConnection, Udp};
@@ -38,6 +39,8 @@ pub(crate) struct LoopState {
     /// Whether a socket was added to `ready` because of an event. Polling will not report that
     /// socket's datagrams again.
     pub(crate) has_consumed_event: bool,
+    /// Set while the loop is behind with a socket, which stays in `ready` meanwhile.
+    pub(crate) read_ahead: Option<ReadAhead>,
     /// Sockets whose error queue may have entries.
     pub(crate) with_errors: Vec<Arc<Udp>>,
     /// Sockets that have reported space in their send buffer.
@@ -75,6 +78,7 @@ impl LoopState {
             link_buffer: Vec::new(),
             ready: VecDeque::new(),
             has_consumed_event: false,
+            read_ahead: None,
             with_errors: Vec::new(),
             writable: Vec::new(),
             retries: Vec::new(),

@@ -1,0 +1,87 @@
+//! Receives through a [`ReadAhead`] queue, while the loop is behind with a socket.
+
+use std::sync::Arc;
+
+use aqueduct_proto::time::Time;
+
+use super::sealed::SealedBatch;
+use super::{CONNECTIONS_PER_ITERATION, DATAGRAMS_PER_ITERATION, EventLoop, datagram_count};
+use crate::runtime::connection::Udp;
+use crate::runtime::shard::loop_state::LoopState;
+use crate::runtime::shard::read_ahead::ReadAhead;
+use crate::runtime::sys::clock;
+use crate::runtime::sys::socket::Remaining;
+
+/// Reading ahead starts after an iteration that has left datagrams unread, and has served at least
+/// this many connections. A few bulk senders get receive credit instead, which needs no copy.
+pub(super) const CONNECTIONS_MIN: usize = CONNECTIONS_PER_ITERATION / 2;
+
+impl EventLoop<'_> {
+    /// Starts reading ahead, if the last active socket is still readable and has ever overflowed.
+    pub(super) fn start_reading_ahead(&mut self) {
+        let is_too_small = |udp: &&Arc<Udp>| !udp.single && udp.drops() > 0;
+        if let Some(udp) = self.state.ready.back().filter(is_too_small) {
+            self.state
+                .read_ahead
+                .get_or_insert_with(|| ReadAhead::new(udp.clone()));
+        }
+    }
+
+    /// Empties the socket into `queue`, and delivers one iteration's datagrams from there. Returns
+    /// their number.
+    #[inline(never)]
+    pub(super) fn receive_ahead(&mut self, mut queue: ReadAhead, now: Time) -> usize {
+        self.fill(&mut queue);
+        let (shard, udp) = (self.shard, queue.udp.clone());
+        let mut state = shard.lock();
+        let now = state.now(clock::now().max(now));
+        let (mut count, enough) = (0, self.state.touched.len() + CONNECTIONS_PER_ITERATION);
+        while count < DATAGRAMS_PER_ITERATION && self.state.touched.len() < enough {
+            let Some((batch, mut bytes)) = queue.pop() else {
+                break;
+            };
+            count += datagram_count(&batch);
+            if batch.truncated {
+                state.endpoint.on_truncated();
+                continue;
+            }
+            let batch = SealedBatch {
+                udp: &udp,
+                meta: &batch.meta,
+                len: bytes.len(),
+                buffer: &mut bytes,
+                stride: batch.stride.max(1),
+                group: shard.group(),
+            };
+            self.state.admitted += batch.deliver((shard, &mut state), now, &mut self.state.touched);
+        }
+        self.evict_stalled(&mut state, now);
+        udp.add_received(count);
+        // No event will report what is in the queue.
+        self.state.has_consumed_event = true;
+        self.state.read_ahead = Some(queue).filter(|it| !it.is_empty());
+        count
+    }
+
+    /// Any error ends the reading. The socket stays ready, and an ICMP error has its own event.
+    fn fill(&mut self, queue: &mut ReadAhead) {
+        let LoopState {
+            receiver, received, ..
+        } = &mut *self.state;
+        while !queue.is_full() {
+            let Ok(remaining) = queue
+                .udp
+                .receive(receiver, DATAGRAMS_PER_ITERATION, received)
+            else {
+                return;
+            };
+            for (index, batch) in received.iter().enumerate() {
+                receiver.select(index);
+                queue.push(*batch, receiver.bytes(batch.len));
+            }
+            if remaining == Remaining::Nothing {
+                return;
+            }
+        }
+    }
+}
