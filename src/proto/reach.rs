@@ -142,6 +142,12 @@ impl Reach {
             && !self.failure.has_tcp_failed()
     }
 
+    /// Returns false if only this connection can find out what has happened. That is so on a TCP
+    /// connection of its own, and while it checks a report that the peer is gone.
+    pub(crate) fn may_leave_probing_to_others(&self) -> bool {
+        !self.routing.is_over_tcp() && !self.failure.is_suspicious()
+    }
+
     /// Returns whether the peer had more data queued after `highest`.
     pub(crate) fn peer_has_more(&self, highest: Offset) -> bool {
         self.probes.late_data.peer_has_more(highest)

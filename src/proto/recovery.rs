@@ -17,6 +17,7 @@ mod overload;
 mod pacer;
 mod packet_run;
 mod path;
+mod peer;
 mod period;
 mod prr;
 mod pto;
@@ -42,8 +43,8 @@ use delivery::Delivery;
 use loss::LostRun;
 pub(crate) use loss_rate::Counts as LossCounts;
 use loss_rate::LossRate;
-use overload::Overload;
-pub(crate) use overload::SharedPeer;
+pub(crate) use peer::SharedPeer;
+use peer::Sharing;
 use period::RecoveryPeriod;
 use prr::Reduction;
 use pto::ProbeTimer;
@@ -112,7 +113,8 @@ pub struct Recovery {
     is_counting_marks: bool,
     lost_run: LostRun,
     loss_rate: LossRate,
-    overload: Overload,
+    #[serde(skip)]
+    sharing: Sharing,
     reordering: Reordering,
     period: RecoveryPeriod,
     /// The proportional rate reduction in progress, if any.
@@ -187,7 +189,7 @@ impl Recovery {
             is_counting_marks: false,
             lost_run: LostRun::default(),
             loss_rate: LossRate::default(),
-            overload: Overload::default(),
+            sharing: Sharing::default(),
             reordering: Reordering::new(first),
             period: RecoveryPeriod::none(first),
             reduction: None,
@@ -449,12 +451,12 @@ impl Recovery {
 
     #[inline]
     pub(crate) fn has_shared_peer(&self) -> bool {
-        self.overload.peer.is_some()
+        self.sharing.peer.is_some()
     }
 
     /// Returns the state that this connection shares with the others to its peer.
     pub(crate) fn shared_peer(&mut self) -> &mut Option<SharedPeer> {
-        &mut self.overload.peer
+        &mut self.sharing.peer
     }
 
     /// Returns the RTT estimator.

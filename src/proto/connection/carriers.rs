@@ -80,6 +80,7 @@ impl Connection {
     /// again. A PROBE checks the carrier in use, and an outage continues with a trial at once.
     #[doc(hidden)]
     pub fn handle_new_route(&mut self, now: Time) {
+        self.recovery.share_move(now);
         self.with_reach(now, |reach, cx| reach.on_new_route(&cx.is));
     }
 

@@ -23,6 +23,9 @@ impl Connection {
     /// [`Connection::poll_timeout`].
     pub fn handle_timeout(&mut self, now: Time) {
         self.advance(now);
+        if self.is_probe_due(now) && self.reach.may_leave_probing_to_others() {
+            self.recovery.ask_to_probe(now);
+        }
         self.trace_timer(now, self.recovery.deadline());
         self.fire_recovery(now);
         if self.acks.deadline().is_some_and(|at| at <= now) {
@@ -68,6 +71,15 @@ impl Connection {
     pub(super) fn route_deadline(&self) -> Option<Deadline> {
         let has_any = self.reach.routing.has_alternatives();
         has_any.then(|| self.reach.route_deadline(&self.situation()))?
+    }
+
+    /// Returns whether the probe timeout has expired, or an outage calls for a probe or a trial.
+    fn is_probe_due(&self, now: Time) -> bool {
+        let timeout = self.recovery.deadline().filter(|it| it.why == Timer::Probe);
+        let outage = self
+            .route_deadline()
+            .filter(|_| self.recovery.pto_count() > 0);
+        timeout.into_iter().chain(outage).any(|it| it.at <= now)
     }
 
     fn fire(&mut self, now: Time, timer: Timer) {

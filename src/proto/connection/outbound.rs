@@ -368,7 +368,7 @@ impl Connection {
         let unsent = self.send.end().min(self.send_credit.limit()) > self.send.snd_nxt();
         let built = if self.reach.routing.is_over_tcp() {
             self.build_liveness(now, size, batch)
-        } else if self.recovery.is_flight_queued() {
+        } else if self.recovery.is_path_full() {
             self.wants.probes = 1;
             self.build_liveness(now, size, batch)
         } else if unsent && !(in_flight && self.wants.probes == 1) {

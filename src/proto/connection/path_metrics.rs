@@ -90,7 +90,7 @@ impl Connection {
         let is_useful = |it: &PathMetrics| it.loss.rate() > 0.0 && it.min_rtt >= RTT_MIN;
         let cached = cached.filter(|(metrics, _)| self.config.fec() && is_useful(metrics));
         self.cached_path = cached.map(|(metrics, peer)| {
-            let has_copies = peer.is_none_or(|it| !it.is_crowded());
+            let has_copies = peer.is_none_or(|it| it.grant_copies(self.latest));
             Box::new(CachedPath {
                 metrics,
                 has_copies,

@@ -47,6 +47,7 @@ impl Connection {
                 None => self.secure.as_ref().is_some_and(|it| it.peer_has_tcp()),
             },
             pto: self.recovery.pto(),
+            waits_until: self.recovery.waits_until(),
             srtt: self.recovery.rtt().srtt(),
             min_rtt: self.recovery.rtt().min_rtt(),
             packets_in_flight: self.recovery.packets_in_flight(),
@@ -95,6 +96,7 @@ impl Connection {
     pub(super) fn apply(&mut self, now: Time, action: Action) {
         if matches!(action, Action::Rebound | Action::Moved(_)) {
             self.counters.failovers = self.counters.failovers.saturating_add(1);
+            self.recovery.share_move(now);
         }
         match action {
             Action::Rebound => {

@@ -192,6 +192,12 @@ impl Failure {
 
     // --- reports ---
 
+    pub(super) fn is_suspicious(&self) -> bool {
+        self.record
+            .as_ref()
+            .is_some_and(|it| it.suspicion.is_some())
+    }
+
     /// Handles an ICMP error or an UNKNOWN packet that needs confirmation. Returns whether it counts.
     pub(super) fn on_report(
         &mut self,

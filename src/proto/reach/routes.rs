@@ -265,7 +265,12 @@ impl Routes {
             may_try.then(|| outage.trial_at()),
             self.may_fall_back(is).then(|| outage.fallback_at()),
         ];
-        slots.chain(times).flatten().min()
+        let next = times
+            .into_iter()
+            .flatten()
+            .min()
+            .map(|at| at.max(is.waits_until));
+        slots.chain([next]).flatten().min()
     }
 
     fn check_at(&self, activity: Activity, is: &Situation) -> Option<Time> {
@@ -292,7 +297,7 @@ impl Routes {
     pub(super) fn on_timeout(&mut self, health: Health, is: &Situation) {
         let (may_probe, may_fall_back) = (self.may_probe(is), self.may_fall_back(is));
         self.is_spare_due |= may_probe && self.is_in_outage() && !self.is_tcp_only();
-        if let Some(outage) = &mut self.outage {
+        if let Some(outage) = self.outage.as_mut().filter(|_| is.now >= is.waits_until) {
             self.slots[self.in_use].wants_probe |=
                 may_probe && outage.take_due_probe(is.now, is.has_data);
             if may_fall_back && outage.take_due_fallback(is.now) {
@@ -367,7 +372,8 @@ impl Routes {
             carriers.close_spare();
         }
         let outage = self.outage.as_mut().filter(|_| is.is_open())?;
-        if let Some(trial) = outage.open_due_trial(is.now, carriers) {
+        let trial = (is.now >= is.waits_until).then(|| outage.open_due_trial(is.now, carriers));
+        if let Some(trial) = trial.flatten() {
             self.spare = Some(SpareRoute {
                 remote: trial.remote,
                 is_new_path: trial.is_new_path,

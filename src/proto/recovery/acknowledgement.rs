@@ -29,6 +29,8 @@ struct NewlyAcked {
     largest: Option<(PacketNumber, Option<Time>)>,
     /// The newest packet that was still in flight on the current path, and its delivery state.
     newest: Option<(PacketNumber, Snapshot)>,
+    /// The latest send time of the packets that were still in flight.
+    sent_at: Time,
     /// The size in bytes of the largest newly acknowledged datagram sent on the current path.
     largest_size: u16,
     /// Bytes acknowledged on the current path.
@@ -98,6 +100,7 @@ impl Recovery {
         self.ecn.on_window(is_minimum);
         self.largest_acked = self.largest_acked.max(Some(largest));
         self.has_ack_clock = self.probe_timer.count() == 0;
+        self.sharing.on_acked(newly.sent_at);
         let delay = Nanos::of(delay);
         let allowed_delay = delay.min(self.ack_delay_limit());
         self.probe_timer.on_newly_acked(now, allowed_delay);
@@ -199,6 +202,7 @@ impl Recovery {
                     }
                     if in_flight {
                         self.counts.acked += 1;
+                        newly.sent_at = newly.sent_at.max(packet.sent.sent_at);
                     } else {
                         self.counts.spurious += 1;
                         self.counts.bytes_spurious += size;

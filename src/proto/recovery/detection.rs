@@ -138,11 +138,10 @@ impl Recovery {
                     why: Timer::Loss,
                 },
                 None => Deadline {
-                    at: self.probe_timer.deadline(
-                        &self.rtt,
-                        self.ack_delay_limit(),
-                        oldest.sent_at,
-                    ),
+                    at: self
+                        .probe_timer
+                        .deadline(&self.rtt, self.ack_delay_limit(), oldest.sent_at)
+                        .max(self.waits_until()),
                     why: Timer::Probe,
                 },
             },

@@ -20,7 +20,7 @@ impl Recovery {
         self.sampled_from = None;
         self.pto_before_pause = None;
         self.loss_rate = super::LossRate::default();
-        self.overload.on_new_path();
+        self.sharing.on_new_path();
         self.leave_path();
         self.idle_since = None;
         self.restart_congestion(mtu);
@@ -71,6 +71,7 @@ impl Recovery {
     /// Resets the exponential backoff of the probe timeout.
     pub(crate) fn reset_backoff(&mut self) {
         self.probe_timer.reset_backoff();
+        self.sharing.end_silence();
     }
 
     /// Starts a new path at the next packet number.

@@ -24,6 +24,7 @@ impl Sim {
         if self.is_stopped(host) {
             return;
         }
+        self.update_peer(host, key);
         let may_send = self.hosts[host.0].sends_refused_until <= self.now;
         for round in 0.. {
             if may_send {

@@ -12,7 +12,7 @@ use crate::recovery::RttEstimator;
 use crate::time::Time;
 
 /// With fewer senders, congestion control has room to back off, and the pacer stays off.
-pub(super) const SENDERS_MIN: u16 = 8;
+pub(crate) const SENDERS_MIN: u16 = 8;
 /// The period over which senders are counted.
 const CENSUS_PERIOD: Duration = Duration::from_secs(2);
 /// The pacer forgets the path after a silence of this length plus four RTTs.
@@ -34,7 +34,7 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 const RECHECK_MAX: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
-pub(super) struct SharedPacer {
+pub(crate) struct SharedPacer {
     queue: Option<Queue>,
     round: Round,
     /// The bytes of the previous round that it did not deliver itself.
@@ -70,19 +70,19 @@ struct Round {
 
 /// A connection's place in the queue.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Ticket {
+pub(crate) struct Ticket {
     position: f64,
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
 }
 
 impl SharedPacer {
-    pub(super) fn is_on(&self) -> bool {
+    pub(crate) fn is_on(&self) -> bool {
         self.queue.is_some()
     }
 
     /// Returns whether many connections send, and the RTT has doubled. This shows as early as in
     /// their handshakes.
-    pub(super) fn is_queuing(&self) -> bool {
+    pub(crate) fn is_queuing(&self) -> bool {
         self.is_crowded() && self.min_rtt.is_some_and(|min| self.latest_rtt > min * 2)
     }
 
@@ -91,7 +91,7 @@ impl SharedPacer {
     }
 
     /// Counts a connection as a sender, unless `counted_in` is the current census period.
-    pub(super) fn count_sender(&mut self, now: Time, counted_in: &mut u64) {
+    pub(crate) fn count_sender(&mut self, now: Time, counted_in: &mut u64) {
         let period = (now - Time::ZERO).as_secs() / CENSUS_PERIOD.as_secs() + 1;
         let (current, senders) = &mut self.census;
         if period > *current {
@@ -106,7 +106,7 @@ impl SharedPacer {
     }
 
     /// Starts afresh after an outage or an idle period, which no round may include.
-    pub(super) fn expire(&mut self, now: Time) {
+    pub(crate) fn expire(&mut self, now: Time) {
         if now - self.heard_at > SILENCE + self.min_rtt.unwrap_or_default() * 4 {
             (self.queue, self.due, self.heard_at) = (None, 0, now);
             self.round = Round::starting(now);
@@ -114,7 +114,7 @@ impl SharedPacer {
     }
 
     /// Records sent bytes, of which no ticket has covered `unpaid`.
-    pub(super) fn on_sent(&mut self, now: Time, bytes: u64, unpaid: u64) {
+    pub(crate) fn on_sent(&mut self, now: Time, bytes: u64, unpaid: u64) {
         if now >= self.round.began {
             self.round.sent += bytes;
         }
@@ -124,12 +124,12 @@ impl SharedPacer {
     }
 
     /// Records a sign of loss. Without one, overdue bytes may only be held by a link that pauses.
-    pub(super) fn on_loss(&mut self) {
+    pub(crate) fn on_loss(&mut self) {
         self.round.has_loss = true;
     }
 
     /// Records acknowledged bytes, and the RTT of their connection.
-    pub(super) fn on_acked(&mut self, now: Time, bytes: u64, rtt: &RttEstimator) {
+    pub(crate) fn on_acked(&mut self, now: Time, bytes: u64, rtt: &RttEstimator) {
         let (Some(own_min), Some(rtt)) = (rtt.min_rtt(), rtt.latest()) else {
             return;
         };
@@ -185,7 +185,7 @@ impl SharedPacer {
     }
 
     /// Returns the next ticket, or `None` if the pacer is off.
-    pub(super) fn take_ticket(&mut self, now: Time, mtu: u16) -> Option<Ticket> {
+    pub(crate) fn take_ticket(&mut self, now: Time, mtu: u16) -> Option<Ticket> {
         let queue = self.queue.as_mut()?;
         let bytes = whole(queue.search.rate() * QUANTUM_TIME.as_secs_f64());
         let bytes = (bytes / u64::from(mtu)).max(2) * u64::from(mtu);
@@ -194,7 +194,7 @@ impl SharedPacer {
     }
 
     /// Returns when to check the ticket again, or `None` if it may be used now.
-    pub(super) fn recheck_at(&mut self, now: Time, ticket: Ticket) -> Option<Time> {
+    pub(crate) fn recheck_at(&mut self, now: Time, ticket: Ticket) -> Option<Time> {
         let queue = self.queue.as_mut()?;
         queue.advance(now);
         // A position beyond `issued` is from an earlier queue.

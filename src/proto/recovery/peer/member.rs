@@ -1,17 +1,13 @@
 //! One connection's use of the shared pacer.
 
-use super::pacer::{SharedPacer, Ticket};
 use crate::congestion::initial_window;
 use crate::recovery::Recovery;
+use crate::recovery::overload::{SharedPacer, Ticket};
 use crate::time::Time;
 
 /// A connection with at most this many packets queued and in flight needs no ticket, so that a
 /// request or a keystroke does not wait behind bulk transfers.
 const SPARSE_PACKETS: u64 = 2;
-/// With many connections to a peer, only this many probe timeouts in a row repeat data. They send at
-/// least three copies, which a client that only reads needs to notice that its ACKs are lost
-/// (`DUPLICATES_MAX` in `reach/probes.rs`).
-const DATA_TIMEOUTS: u32 = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct Member {
@@ -52,16 +48,16 @@ impl Recovery {
     /// Returns false if [`Recovery::begin_shared_batch`] has nothing to do.
     #[inline]
     pub(crate) fn may_share_pacer(&self) -> bool {
-        self.overload.member.is_some() || self.overload.is_shared()
+        self.sharing.member.is_some() || self.sharing.may_need_pacer()
     }
 
     /// Reports new ACKs to the shared pacer, and finds out how much the next batch may hold.
     /// `waiting` is the bytes that are ready to be sent, or `None` to do without the pacer.
     pub(crate) fn begin_shared_batch(&mut self, now: Time, waiting: Option<u64>) {
-        match waiting.filter(|_| self.overload.is_shared()) {
-            Some(0) if self.overload.member.is_none() => {}
+        match waiting.filter(|_| self.sharing.may_need_pacer()) {
+            Some(0) if self.sharing.member.is_none() => {}
             Some(waiting) => self.consult_pacer(now, waiting),
-            None => self.overload.member = None,
+            None => self.sharing.member = None,
         }
     }
 
@@ -70,18 +66,18 @@ impl Recovery {
         let is_sparse = waiting.saturating_add(flight) <= SPARSE_PACKETS * u64::from(mtu);
         // Tickets that wait for congestion windows to open would all be used at once.
         let has_room = flight == 0 || !self.is_window_full();
-        let Some(peer) = &self.overload.peer else {
+        let Some(peer) = &self.sharing.peer else {
             return;
         };
-        let is_new = self.overload.member.is_none();
-        let member = self.overload.member.get_or_insert_default();
+        let is_new = self.sharing.member.is_none();
+        let member = self.sharing.member.get_or_insert_default();
         let before = std::mem::replace(&mut member.delivered, delivered);
         let acked = delivered.saturating_sub(if is_new { delivered } else { before });
         let has_lost = std::mem::replace(&mut member.lost, self.counts.lost) < self.counts.lost;
         // The loss of a whole first flight takes a timeout to show.
         let may_be_losing = has_lost && !is_new || delivered < initial_window(mtu);
         (member.flight, member.limit) = (flight, None);
-        peer.with(|pacer| {
+        peer.with_pacer(|pacer| {
             pacer.expire(now);
             if may_be_losing && waiting > 0 {
                 pacer.on_loss();
@@ -102,33 +98,27 @@ impl Recovery {
     /// Reports the packets since [`Recovery::begin_shared_batch`] to the shared pacer.
     #[inline]
     pub(crate) fn end_shared_batch(&mut self, now: Time) {
-        let (Some(member), Some(peer)) = (&mut self.overload.member, &self.overload.peer) else {
+        let (Some(member), Some(peer)) = (&mut self.sharing.member, &self.sharing.peer) else {
             return;
         };
         let sent = self.bytes_in_flight.saturating_sub(member.flight);
         if sent > 0 {
             let unpaid = sent.saturating_sub(member.credit);
             member.credit -= sent - unpaid;
-            peer.with(|pacer| pacer.on_sent(now, sent, unpaid));
+            peer.with_pacer(|pacer| pacer.on_sent(now, sent, unpaid));
         }
     }
 
     /// Returns whether the shared pacer is on.
     pub(crate) fn is_sharing_pacer(&self) -> bool {
-        self.overload.member.as_ref().is_some_and(|it| it.is_paced)
+        self.sharing.member.as_ref().is_some_and(|it| it.is_paced)
     }
 
     /// Returns whether many connections to this peer fill the path. Every packet that is not needed
     /// then takes the place of one that is.
     pub(crate) fn is_path_full(&self) -> bool {
-        let member = self.overload.member.as_ref();
+        let member = self.sharing.member.as_ref();
         member.is_some_and(|it| it.is_paced || it.is_queuing)
-    }
-
-    /// Returns whether a probe timeout should assume that the data is waiting in a queue. A link that
-    /// holds packets would otherwise have to deliver a dozen copies for each of many connections.
-    pub(crate) fn is_flight_queued(&self) -> bool {
-        self.is_path_full() || (self.overload.member.is_some() && self.pto_count() > DATA_TIMEOUTS)
     }
 
     /// Returns whether the shared pacer holds this connection back although the queue is short. Its
@@ -136,14 +126,14 @@ impl Recovery {
     /// or it would stay in Startup.
     #[inline]
     pub(crate) fn is_held_below_capacity(&self) -> bool {
-        let member = self.overload.member.as_ref();
+        let member = self.sharing.member.as_ref();
         member.is_some_and(|it| !it.is_queuing) && self.shared_pacer_wait().is_some()
     }
 
     /// Returns when to try again, if the shared pacer allows no further packet now.
     #[inline]
     pub(crate) fn shared_pacer_wait(&self) -> Option<Time> {
-        let (flight_max, at) = self.overload.member.as_ref()?.limit?;
+        let (flight_max, at) = self.sharing.member.as_ref()?.limit?;
         (self.bytes_in_flight >= flight_max).then_some(at)
     }
 }

@@ -1,0 +1,86 @@
+//! What a peer process has answered, and the budget for optional packets while it answers nothing.
+//!
+//! The budget has a few slots. Each holds the time of its owner's last probe, and is free
+//! again once the peer has acknowledged a later packet on any connection.
+
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
+use portable_atomic::AtomicU64;
+
+use crate::time::Time;
+
+/// So many connections probe a silent peer at a time. With several, neither random loss nor one
+/// blocked flow hides the peer's return.
+const SLOTS: usize = 4;
+
+/// The times are in nanoseconds. A race between threads costs at most one probe or one wait.
+#[derive(Debug, Default)]
+pub(super) struct ProbeBudget {
+    /// The send time of the newest packet that the peer has acknowledged.
+    answered: AtomicU64,
+    /// When a connection last moved to another route, unless one has since recovered without that.
+    moved_at: AtomicU64,
+    slots: [AtomicU64; SLOTS],
+    /// When the latest handshake began, and how many have since the peer was last ahead of them.
+    handshake_at: AtomicU64,
+    handshakes: AtomicUsize,
+}
+
+/// A slot of the budget, which another connection may take over once it is free or has expired.
+#[derive(Debug)]
+pub(super) struct Slot {
+    index: usize,
+    taken_at: u64,
+}
+
+impl ProbeBudget {
+    #[inline(always)]
+    pub(super) fn on_acked(&self, sent_at: Time) {
+        if sent_at > self.answered() {
+            self.answered.store(sent_at.as_nanos(), Relaxed);
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn answered(&self) -> Time {
+        Time::from_nanos(self.answered.load(Relaxed))
+    }
+
+    pub(super) fn on_moved(&self, now: Time) {
+        self.moved_at.fetch_max(now.as_nanos(), Relaxed);
+    }
+
+    pub(super) fn on_recovered(&self) {
+        self.moved_at.store(0, Relaxed);
+    }
+
+    pub(super) fn moved_at(&self) -> Time {
+        Time::from_nanos(self.moved_at.load(Relaxed))
+    }
+
+    /// Returns whether a new handshake may send copies. Once handshakes begin faster than the peer
+    /// answers, only the first few may.
+    pub(super) fn on_handshake(&self, now: Time) -> bool {
+        if self.handshake_at.swap(now.as_nanos(), Relaxed) < self.answered().as_nanos() {
+            self.handshakes.store(0, Relaxed);
+        }
+        self.handshakes.fetch_add(1, Relaxed) < SLOTS
+    }
+
+    /// Takes a slot that is free, or that has not been used after the time `expired`.
+    pub(super) fn take(&self, now: Time, expired: Time) -> Option<Slot> {
+        let (free, taken_at) = (expired.max(self.answered()).as_nanos(), now.as_nanos());
+        let take = |at| (at <= free).then_some(taken_at);
+        let index = self
+            .slots
+            .iter()
+            .position(|it| it.fetch_update(Relaxed, Relaxed, take).is_ok())?;
+        Some(Slot { index, taken_at })
+    }
+
+    /// Frees a slot, unless another connection has taken it over.
+    pub(super) fn release(&self, slot: Slot) {
+        _ = self.slots[slot.index].compare_exchange(slot.taken_at, 0, Relaxed, Relaxed);
+    }
+}

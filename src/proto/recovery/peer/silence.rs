@@ -1,0 +1,118 @@
+//! Decides whether a connection acts on a timeout, or leaves the probing to others.
+//!
+//! If the peer has acknowledged a later packet on any connection, this connection's packet is lost
+//! or its flow is blocked, so it acts. That is the reasoning of RACK (RFC 8985), across connections.
+//! Otherwise the packet may be in a queue, or the peer may be paused, and a copy from each of many
+//! connections would add to the backlog. Only those with a slot of the budget then act. The others
+//! wait without backing off, until an answer to one of those is such a later packet.
+//! None waits once another has had to change its route, because each must find its own.
+//!
+//! Invariant: another connection's answer only lets this one probe. It never vouches for its route.
+
+use std::time::Duration;
+
+use super::Sharing;
+use super::budget::Slot;
+use crate::recovery::Recovery;
+use crate::time::Time;
+
+/// A slot expires if its owner sends nothing for this long, and for two probe timeouts. A client
+/// sends more often than that until its first trial.
+const SLOT_LIFE_MIN: Duration = Duration::from_millis(500);
+/// A waiting connection checks again after an eighth of its wait so far, within these limits. Waking
+/// all at once would overflow the socket of a peer that has just returned.
+const RECHECK_MIN: Duration = Duration::from_millis(25);
+const RECHECK_MAX: Duration = Duration::from_millis(500);
+/// After this long, a connection probes whatever the others do.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// The state of a connection from a timeout until its next ACK.
+#[derive(Debug)]
+pub(super) struct Silence {
+    /// When it sent the packet that timed out.
+    began: Time,
+    /// The same, or when it last acted on a timeout.
+    probed_at: Time,
+    /// It acts on no timeout before this time.
+    waits_until: Time,
+    slot: Option<Slot>,
+}
+
+impl Sharing {
+    /// Handles an ACK. `sent_at` is the send time of its newest packet, if that is known.
+    #[inline(always)]
+    pub(in crate::recovery) fn on_acked(&mut self, sent_at: Time) {
+        if let Some(peer) = &self.peer {
+            peer.0.budget.on_acked(sent_at);
+            if self.silence.is_some() {
+                peer.0.budget.on_recovered();
+                self.end_silence();
+            }
+        }
+    }
+
+    #[cold]
+    pub(in crate::recovery) fn end_silence(&mut self) {
+        if let (Some(slot), Some(peer)) = (self.silence.take().and_then(|it| it.slot), &self.peer) {
+            peer.0.budget.release(slot);
+        }
+    }
+}
+
+impl Recovery {
+    /// Handles an expired timer that would send a probe or start a trial. If the connection must
+    /// wait instead, [`Recovery::waits_until`] moves past `now`.
+    pub(crate) fn ask_to_probe(&mut self, now: Time) {
+        let (sent_at, pto) = (self.oldest_in_flight().unwrap_or(now), self.pto());
+        let Some(budget) = self.sharing.peer.as_ref().map(|it| &it.0.budget) else {
+            return;
+        };
+        let silence = self.sharing.silence.get_or_insert_with(|| {
+            Box::new(Silence {
+                began: sent_at,
+                probed_at: sent_at,
+                waits_until: Time::ZERO,
+                slot: None,
+            })
+        });
+        if let Some(slot) = silence.slot.take() {
+            budget.release(slot);
+        }
+        silence.slot = budget.take(now, now - SLOT_LIFE_MIN.max(pto * 2));
+        let may_have_to_move = budget.moved_at() >= silence.began;
+        let (is_overtaken, waited) = (
+            budget.answered() > silence.probed_at,
+            now - silence.probed_at,
+        );
+        if is_overtaken || silence.slot.is_some() || may_have_to_move || waited >= WAIT_MAX {
+            (silence.probed_at, silence.waits_until) = (now, Time::ZERO);
+        } else {
+            silence.waits_until = now + (waited / 8).clamp(RECHECK_MIN, RECHECK_MAX);
+        }
+    }
+
+    /// Returns the time before which this connection leaves the probing to others.
+    #[inline(always)]
+    pub(crate) fn waits_until(&self) -> Time {
+        self.sharing
+            .silence
+            .as_ref()
+            .map_or(Time::ZERO, |it| it.waits_until)
+    }
+
+    /// Returns whether a timeout has expired since the last ACK, even if the connection has waited.
+    #[inline(always)]
+    pub(crate) fn has_timed_out(&self) -> bool {
+        self.pto_count() > 0 || self.sharing.silence.is_some()
+    }
+
+    /// Tells all connections to the peer that a route has changed.
+    pub(crate) fn share_move(&mut self, now: Time) {
+        if let Some(peer) = &self.sharing.peer {
+            peer.0.budget.on_moved(now);
+        }
+        if let Some(silence) = &mut self.sharing.silence {
+            silence.waits_until = Time::ZERO;
+        }
+    }
+}
