@@ -116,7 +116,7 @@ impl Connection {
         let probes = self.outcome.probes;
         self.apply_recovery_outcome();
         if probes > 0 {
-            self.on_probe_timeout();
+            self.mtu.on_timeout(self.recovery.next_number());
             if !self.has_data_outstanding() && self.reach.probe_reason() == ProbeReason::Idle {
                 // The idle probe has its own, slower backoff.
                 self.wants.probes = 0;

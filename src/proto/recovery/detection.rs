@@ -106,7 +106,7 @@ impl Recovery {
         let is_far = self.rtt.min_rtt() >= Some(DATA_CENTER_RTT);
         let is_auto = matches!(self.choice, Congestion::Auto) && is_far;
         let is_likely = self.controller.is_path_lossy() || is_auto && count >= STALLED_TIMEOUTS;
-        is_likely && self.is_window_full() && !self.is_path_full()
+        is_likely && self.is_window_full()
     }
 
     /// Returns whether the next `on_timeout` calls for a PROBE, between two probe timeouts.

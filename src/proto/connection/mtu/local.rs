@@ -104,12 +104,4 @@ impl Connection {
             self.recovery.set_mtu(self.mtu.size());
         }
     }
-
-    /// Reports a probe timeout to black hole detection.
-    pub(in crate::connection) fn on_probe_timeout(&mut self) {
-        // The small probes of an overloaded path test no size. Repeated loss still does.
-        if !self.recovery.is_path_full() {
-            self.mtu.on_timeout(self.recovery.next_number());
-        }
-    }
 }
