@@ -118,8 +118,13 @@ impl Draft {
         }
         let mut path = destination.as_os_str().to_owned();
         path.push(format!(".{:08x}.part", getrandom::u32().unwrap_or(0)));
+        let mut options = File::options();
+        // A backup holds every value of the store, unencrypted.
+        #[cfg(unix)]
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+        options.read(true).write(true).create_new(true);
         Ok(Draft {
-            file: File::create_new(&path)?,
+            file: options.open(&path)?,
             path: path.into(),
             destination: destination.to_owned(),
         })

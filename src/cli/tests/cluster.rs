@@ -1,10 +1,12 @@
 use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
+use std::process::Command;
 use std::time::Duration;
 
 use aqueduct_testkit::relay::{Impairments, Relay};
 
 use crate::namespace::{add_address, enter, set_firewall};
-use crate::process::{CLIENT, Process, Sandbox};
+use crate::process::{CLIENT, PROGRAM, Process, Sandbox};
 use crate::store::{Store, free_addresses};
 
 /// Starts two nodes with an RTT of 80 ms between them. Returns their processes, the relays that add
@@ -180,4 +182,19 @@ fn holder_that_is_cut_off_exits_before_the_next_one_starts() {
         Some(Some(1))
     );
     old.wait_for("the lock was lost");
+}
+
+#[test]
+fn backup_is_private_under_any_umask() {
+    let sandbox = Sandbox::new();
+    let store = Store::start(&sandbox, 29_000);
+    store.kv(&["put", "color", "red"]).expect(0, "");
+    for which in ["a new file", "a replaced file"] {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", r#"umask 0; exec "$0" "$@""#, PROGRAM]);
+        let backup = format!("kv backup saved --nodes {} --insecure", store.address);
+        sandbox.start_as(shell, &backup).finish().expect(0, "");
+        let mode = sandbox.path("saved").metadata().unwrap().mode();
+        assert_eq!(mode & 0o777, 0o600, "{which}");
+    }
 }

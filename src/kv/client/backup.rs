@@ -19,7 +19,7 @@ impl KvClient {
     ///
     /// The file is verified and synced before it appears at `path`. It replaces an earlier backup
     /// of the same cluster, but no other file ([`io::ErrorKind::AlreadyExists`]). A restored cluster
-    /// counts as another one.
+    /// counts as another one. On Unix, the file has mode 0600.
     ///
     /// [`Consistency::Eventual`] works without a majority. The client's timeout
     /// limits the search for a node, not the transfer. See [`restore`](crate::restore).
