@@ -44,6 +44,8 @@ mod threads;
 #[cfg(unix)]
 mod trees;
 mod tunnel;
+#[cfg(target_os = "linux")]
+mod watched;
 
 use process::Sandbox;
 

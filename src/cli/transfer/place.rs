@@ -71,9 +71,20 @@ impl Place {
         self.inbox.join(&self.relative)
     }
 
-    /// Renames the file, and fails if `to` exists. Uses a hard link to make the check atomic. On a
-    /// file system without hard links, the check and the rename are separate steps.
+    /// Renames the file, and fails if `to` exists.
     pub(super) fn rename_without_overwriting(&self, to: &Place) -> io::Result<()> {
+        #[cfg(any(target_os = "linux", target_vendor = "apple"))]
+        match self.rename_exclusively(to) {
+            // Kernels, file systems and sandboxes that lack the call refuse it in different ways.
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {}
+            renamed => return renamed,
+        }
+        self.rename_by_link(to)
+    }
+
+    /// Uses a hard link to check atomically that `to` does not exist. On a file system without hard
+    /// links, the check and the rename are separate steps.
+    fn rename_by_link(&self, to: &Place) -> io::Result<()> {
         match self.hard_link(to) {
             Ok(()) => self.remove_file(),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(error),
@@ -82,14 +93,23 @@ impl Place {
         }
     }
 
+    /// Like [`Place::replace`], but fails if the entry exists.
+    pub(super) fn create(&self, make: impl FnOnce(&Place) -> io::Result<()>) -> io::Result<()> {
+        self.with_temporary(|new| make(new).and_then(|()| new.rename_without_overwriting(self)))
+    }
+
     /// Replaces the entry atomically with one that `make` creates under a temporary name.
     pub(super) fn replace(&self, make: impl FnOnce(&Place) -> io::Result<()>) -> io::Result<()> {
+        self.with_temporary(|new| make(new).and_then(|()| new.rename(self)))
+    }
+
+    /// Calls `act` with an unused name in the same directory, and removes that name if it fails.
+    fn with_temporary(&self, act: impl FnOnce(&Place) -> io::Result<()>) -> io::Result<()> {
         let random = RandomState::new().hash_one(());
         let new = self
             .parent()
             .child(format!(".{random:016x}{PARTIAL_SUFFIX}"));
-        let replaced = make(&new).and_then(|()| new.rename(self));
-        replaced.inspect_err(|_| _ = new.remove_file())
+        act(&new).inspect_err(|_| _ = new.remove_file())
     }
 
     /// Makes new names in this directory survive a power failure. Windows documents no flush of a

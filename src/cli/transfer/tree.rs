@@ -158,7 +158,8 @@ pub(super) fn hard_link(
         (Ok(one), Ok(other)) if cfg!(unix) && one.is_same_file(&other) => Ok(()),
         _ => {
             claim.check_free_for(size, digest)?;
-            create_link(claim, |new| original.hard_link(new))
+            // The link gets its name by a rename, which a job that watches the inbox notices.
+            create_link(claim, |name| name.create(|new| original.hard_link(new)))
         }
     }
 }

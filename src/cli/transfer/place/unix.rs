@@ -107,6 +107,14 @@ impl Place {
         Ok(self.at(|at, old| to.at(|to, new| fs::renameat(at, old, to, new)))?)
     }
 
+    /// Fails if `to` exists. Unlike a link and an unlink, this raises the `IN_MOVED_TO` of
+    /// inotify(7), for which a job that watches the inbox waits.
+    #[cfg(any(target_os = "linux", target_vendor = "apple"))]
+    pub(super) fn rename_exclusively(&self, to: &Place) -> io::Result<()> {
+        let flags = fs::RenameFlags::NOREPLACE;
+        Ok(self.at(|at, old| to.at(|to, new| fs::renameat_with(at, old, to, new, flags)))?)
+    }
+
     /// Gives the file the further name `to`.
     pub(crate) fn hard_link(&self, to: &Place) -> io::Result<()> {
         Ok(self.at(|at, old| to.at(|to, new| fs::linkat(at, old, to, new, AtFlags::empty())))?)
@@ -189,6 +197,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn neither_way_to_rename_overwrites() {
+        for rename in [Place::rename_without_overwriting, Place::rename_by_link] {
+            let directory = tempfile::tempdir().unwrap();
+            let inbox = Place::inbox(directory.path().into());
+            let [part, taken, free] = ["part", "taken", "free"].map(|it| inbox.child(it));
+            fs::write(part.path(), "new").unwrap();
+            fs::write(taken.path(), "old").unwrap();
+            let refusal = rename(&part, &taken).unwrap_err();
+            assert_eq!(refusal.kind(), io::ErrorKind::AlreadyExists);
+            rename(&part, &free).unwrap();
+            assert!(!part.exists().unwrap());
+            assert_eq!(
+                [taken, free].map(|it| fs::read(it.path()).unwrap()),
+                [b"old", b"new"]
+            );
+        }
+    }
+
+    #[test]
     fn no_operation_follows_a_link() {
         let [inside, outside] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let (inbox, create) = (
@@ -216,6 +243,7 @@ mod tests {
                 new.create_symlink("x".as_ref()),
                 own.hard_link(&new),
                 own.rename(&new),
+                own.rename_without_overwriting(&new),
             ];
             assert!(results.iter().all(Result::is_err), "{results:?}");
         }
