@@ -18,7 +18,7 @@ use crate::transfer::inbox::Inbox;
 use crate::transfer::receive::{Destination, Receiver, Report};
 use crate::transfer::report::{Terminal, Total};
 use crate::transfer::send::{Sender, resolve};
-use crate::transfer::source::{Options, STDIN, Sources};
+use crate::transfer::source::{Filter, Options, STDIN, Sources};
 use crate::transport::{self, Listener, Server};
 
 /// How long the last frames may take to reach the peer when the process ends.
@@ -47,8 +47,11 @@ pub(crate) struct SendOptions {
     #[arg(short, long)]
     archive: bool,
     /// Leave out entries that match, such as '*.tmp', 'target/' or 'photos/raw/**'; repeatable
-    #[arg(long, value_name = "GLOB", value_parser = Exclude::parse)]
-    exclude: Vec<Exclude>,
+    #[arg(long, value_name = "GLOB", value_parser = Glob::parse)]
+    exclude: Vec<Glob>,
+    /// Send a prefix of matching files that grow meanwhile, such as '*.log' or 'logs/'; repeatable
+    #[arg(long, value_name = "GLOB", value_parser = Glob::parse)]
+    growing: Vec<Glob>,
     /// The file name for standard input [default: stdin]
     #[arg(long)]
     name: Option<OsString>,
@@ -95,17 +98,17 @@ pub(crate) struct ReceiveOptions {
     keys: ServerKeys,
 }
 
-/// A pattern of `--exclude`.
+/// A pattern of `--exclude` or `--growing`.
 #[derive(Clone)]
-struct Exclude {
+struct Glob {
     pattern: Pattern,
     is_for_directories: bool,
 }
 
-impl Exclude {
+impl Glob {
     /// As in rsync, a pattern matches the end of a path unless it begins with `/`, and only a
     /// directory if it ends with `/`.
-    fn parse(text: &str) -> Result<Exclude, &'static str> {
+    fn parse(text: &str) -> Result<Glob, &'static str> {
         let text = text.replace(path::MAIN_SEPARATOR, "/");
         let trimmed = text.trim_end_matches('/');
         let pattern = match trimmed.strip_prefix('/').or(trimmed.strip_prefix("./")) {
@@ -113,7 +116,7 @@ impl Exclude {
             None if trimmed.is_empty() => return Err("the pattern is empty"),
             None => Pattern::new(&format!("**/{trimmed}")),
         };
-        Ok(Exclude {
+        Ok(Glob {
             pattern: pattern.map_err(|error| error.msg)?,
             is_for_directories: trimmed != text,
         })
@@ -129,6 +132,10 @@ impl Exclude {
                 .pattern
                 .matches_with(&String::from_utf8_lossy(path), options)
     }
+}
+
+fn any_of(globs: Vec<Glob>) -> Filter {
+    Box::new(move |path, is_directory| globs.iter().any(|it| it.matches(path, is_directory)))
 }
 
 pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
@@ -151,7 +158,6 @@ pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
     if options.name.is_some() && !has_stdin {
         return Err(Error::new(Code::Usage, "--name applies only to the path -"));
     }
-    let patterns = options.exclude.clone();
     let paths = match cfg!(windows) {
         true => paths.iter().flat_map(|it| expand(it)).collect(),
         false => paths.to_vec(),
@@ -164,10 +170,9 @@ pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
             may_exist: options.resume,
             archive: options.archive,
         },
-        Box::new(move |path, is_directory| {
-            patterns.iter().any(|it| it.matches(path, is_directory))
-        }),
-    );
+        any_of(options.exclude.clone()),
+    )
+    .with_growing(any_of(options.growing.clone()));
     let addresses = resolve(&to)?;
     let sender = Sender {
         interrupt: interrupt()?,

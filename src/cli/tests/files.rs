@@ -256,7 +256,10 @@ fn a_growing_log_arrives_as_one_of_its_versions() {
             ..Impairments::default()
         },
     );
-    let mut sender = sandbox.start(&format!("send log {} {CLIENT}", relay.local_addr()));
+    let mut sender = sandbox.start(&format!(
+        "send log --growing log {} {CLIENT}",
+        relay.local_addr()
+    ));
     while sender.child.try_wait().unwrap().is_none() {
         log.write_all(b"a line\n").unwrap();
         thread::park_timeout(delay / 10);
@@ -264,6 +267,47 @@ fn a_growing_log_arrives_as_one_of_its_versions() {
     sender.finish().expect(0, "log grew meanwhile");
     let [log, copy] = ["log", "inbox/log"].map(|it| fs::read(sandbox.path(it)).unwrap());
     assert!(copy.len() >= 1_000_000 && log.starts_with(&copy));
+}
+
+#[test]
+fn only_files_named_as_growing_arrive_as_a_prefix() {
+    let sandbox = place_with_tree();
+    let files = ["a/b/deep", "a/z", "small"].map(|name| {
+        let path = sandbox.path("tree").join(name);
+        fs::File::options().append(true).open(path).unwrap()
+    });
+    let (_receiver, to) = sandbox.serve(&format!("receive 127.0.0.1:0 --into inbox {SERVER}"));
+    let delay = Duration::from_millis(100);
+    let relay = Relay::start(
+        to,
+        Impairments {
+            delay,
+            ..Impairments::default()
+        },
+    );
+    // With `--resume` and an existing directory, each attempt spans a round trip.
+    fs::create_dir(sandbox.path("inbox/tree")).unwrap();
+    let flags = "--resume --exclude large --growing /tree/a/ --growing small/";
+    let mut sender = sandbox.start(&format!(
+        "send tree {flags} {} {CLIENT}",
+        relay.local_addr()
+    ));
+    while sender.child.try_wait().unwrap().is_none() {
+        files
+            .iter()
+            .for_each(|mut it| it.write_all(b"a line\n").unwrap());
+        thread::park_timeout(delay / 20);
+    }
+    sender.finish().expect(3, "--growing");
+    assert!(!sandbox.path("inbox/tree/small").exists());
+    for name in ["a/b/deep", "a/z"] {
+        let [log, copy] =
+            ["tree", "inbox/tree"].map(|it| fs::read(sandbox.path(it).join(name)).unwrap());
+        assert!(!copy.is_empty() && log.starts_with(&copy));
+    }
+    sandbox
+        .run(&format!("send tree --resume --exclude a {to} {CLIENT}"))
+        .expect(0, "2 files");
 }
 
 #[test]

@@ -64,6 +64,20 @@ fn files_changed_in_flight_arrive_whole() {
     assert_arrived(&sandbox);
 }
 
+#[test]
+fn file_that_grows_over_its_unread_end_arrives_whole() {
+    const SIZE: u64 = 48 << 20;
+    let sandbox = place_with_tree();
+    let archive = File::create(sandbox.path("tree/archive")).unwrap();
+    archive.write_all_at(b"index", SIZE).unwrap();
+    let (sent, _) = proxied(&sandbox, "tree", |near, mut far| {
+        io::copy(&mut near.take(100_000), &mut far).unwrap();
+        archive.write_all_at(b"member, index", SIZE).unwrap();
+    });
+    sent.expect_without(0, "warning");
+    assert_arrived(&sandbox);
+}
+
 #[cfg(target_os = "linux")]
 #[test]
 fn file_that_never_settles_is_reported() {

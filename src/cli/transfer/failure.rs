@@ -24,6 +24,13 @@ pub(crate) enum Failure {
     /// A file did not stay the same for as long as it took to read it.
     #[error("cannot send {}: it changed while it was read", .0.display())]
     Changed(PathBuf),
+    /// Like `Changed`, for a file that became longer.
+    #[error(
+        "cannot send {}: it changed while it was read, and is now longer; if a prefix is useful, \
+         as of a log, use `aqueduct send --growing GLOB`",
+        .0.display()
+    )]
+    Grown(PathBuf),
     /// A directory entry is of a type that is not sent.
     #[error("skipping {}, {what}", .path.display())]
     Skipped { path: PathBuf, what: &'static str },
@@ -108,6 +115,7 @@ impl Failure {
             Failure::Source { .. }
             | Failure::SourceName { .. }
             | Failure::Changed(_)
+            | Failure::Grown(_)
             | Failure::Skipped { .. } => 3,
             Failure::Incomplete { cause, .. } => cause.exit_code(),
             Failure::Directory { .. } | Failure::Target { .. } | Failure::Update { .. } => 4,

@@ -251,7 +251,7 @@ impl<'s> Queue<'s> {
     /// Schedules another attempt if one may succeed, and otherwise reports the failure.
     pub(super) fn retry_or_fail(&mut self, mut source: Source, failure: Failure) {
         match failure {
-            Failure::Changed(_) if source.changes < CHANGE_RETRIES => {
+            Failure::Changed(_) | Failure::Grown(_) if source.changes < CHANGE_RETRIES => {
                 source.changes += 1;
                 self.changed.push(source);
             }

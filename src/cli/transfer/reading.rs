@@ -1,4 +1,4 @@
-//! Reads a file, and checks that the bytes are one version of it.
+//! Reads a file, and checks that the bytes are one version of it, or a prefix if that is wanted.
 
 use std::fs::{File, Metadata};
 use std::io::{self, Read, Seek};
@@ -47,7 +47,7 @@ impl Version {
     }
 }
 
-/// What has become of a file whose bytes, as read, are one version of it.
+/// What has become of a file whose bytes, as read, may be stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Outcome {
     Unchanged,
@@ -120,10 +120,10 @@ impl Reading {
         Ok((0, Hasher::default()))
     }
 
-    /// Returns `Changed` unless the file has stayed the same, or has only grown, since it was opened.
-    /// Call it after the last byte.
-    pub(super) fn finish(mut self, buffer: &mut [u8]) -> Result<Outcome, Failure> {
-        let outcome = self.compare_metadata()?;
+    /// Fails unless the file has stayed the same since it was opened, or `may_grow` and still starts
+    /// with the bytes read. Call it after the last byte.
+    pub(super) fn finish(mut self, buffer: &mut [u8], may_grow: bool) -> Result<Outcome, Failure> {
+        let outcome = self.compare_metadata(may_grow)?;
         if outcome == Outcome::Unchanged && !self.is_recent {
             return Ok(outcome);
         }
@@ -135,17 +135,20 @@ impl Reading {
             left -= length;
         }
         match self.checksum.clone().finalize() == first {
-            true => self.compare_metadata(),
+            true => self.compare_metadata(may_grow),
             false => Err(Failure::Changed(self.path)),
         }
     }
 
-    fn compare_metadata(&mut self) -> Result<Outcome, Failure> {
+    fn compare_metadata(&mut self, may_grow: bool) -> Result<Outcome, Failure> {
         // Files in `/proc` are longer than their size.
         let beyond = self.file.read(&mut [0]).map_err(|it| self.failure(it))?;
         let now = self.file.metadata().map_err(|it| self.failure(it))?;
         if now.len() > self.metadata.len() {
-            Ok(Outcome::Grown)
+            match may_grow {
+                true => Ok(Outcome::Grown),
+                false => Err(Failure::Grown(self.path.clone())),
+            }
         } else if beyond == 0 && Version::of(&now) == Version::of(&self.metadata) {
             Ok(Outcome::Unchanged)
         } else {
@@ -181,11 +184,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_longer_file_counts_as_grown_only_if_its_start_is_unchanged() {
-        for (later, outcome) in [
-            ("old", None),
-            ("old+", Some(Outcome::Grown)),
-            ("new+", None),
+    fn a_longer_file_counts_as_grown_only_if_it_may_grow_and_its_start_is_unchanged() {
+        for (later, may_grow, outcome) in [
+            ("old", true, None),
+            ("old+", true, Some(Outcome::Grown)),
+            ("old+", false, None),
+            ("new+", true, None),
         ] {
             let file = tempfile::NamedTempFile::new().unwrap();
             std::fs::write(&file, "old").unwrap();
@@ -194,7 +198,11 @@ mod tests {
             let mut reading = Reading::open(&sources.walk().next().unwrap().unwrap()).unwrap();
             reading.fill(&mut [0; 3]).unwrap();
             std::fs::write(&file, later).unwrap();
-            assert_eq!(reading.finish(&mut [0; 2]).ok(), outcome, "{later}");
+            assert_eq!(
+                reading.finish(&mut [0; 2], may_grow).ok(),
+                outcome,
+                "{later}"
+            );
         }
     }
 
@@ -208,7 +216,7 @@ mod tests {
         std::fs::write(&file, "new").unwrap();
         reading.metadata = file.path().metadata().unwrap();
         assert!(matches!(
-            reading.finish(&mut [0; 2]),
+            reading.finish(&mut [0; 2], true),
             Err(Failure::Changed(_))
         ));
     }

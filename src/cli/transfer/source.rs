@@ -27,8 +27,7 @@ pub(crate) struct Options {
     pub(crate) archive: bool,
 }
 
-/// Decides whether to leave an entry out, from its path at the receiver and whether it is a
-/// directory.
+/// Selects an entry by its path at the receiver, and by whether it is a directory.
 pub(crate) type Filter = Box<dyn Fn(&[u8], bool) -> bool>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -95,6 +94,7 @@ pub(crate) struct Sources {
     /// The paths whose name an earlier one has.
     duplicates: Vec<PathBuf>,
     is_excluded: Filter,
+    is_growing: Filter,
     pub(super) options: Options,
 }
 
@@ -151,8 +151,22 @@ impl Sources {
             roots,
             duplicates: others.into_iter().map(|it| it.path).collect(),
             is_excluded,
+            is_growing: Box::new(|_, _| false),
             options,
         }
+    }
+
+    /// Selects the files, and the directories of files, of which a prefix is wanted if they grow.
+    pub(crate) fn with_growing(self, is_growing: Filter) -> Self {
+        Sources { is_growing, ..self }
+    }
+
+    /// Returns whether a prefix of `file` is wanted. Only the user can know that, because many
+    /// formats overwrite an index as they grow, or are useless until they are complete.
+    pub(super) fn may_grow(&self, file: &Source) -> bool {
+        let path = file.destination();
+        let mut slashes = (0..path.len()).filter(|at| path[*at] == b'/');
+        (self.is_growing)(&path, false) || slashes.any(|at| (self.is_growing)(&path[..at], true))
     }
 
     /// Returns what the transfer needs version 2 of the protocol for, if anything.

@@ -7,7 +7,7 @@ use super::super::digest::Hasher;
 use super::super::failure::Failure;
 use super::super::protocol::{BATCH_MAX, Batch, OPEN_MAX, Verdict};
 use super::super::queue::Queue;
-use super::super::reading::{Outcome, Reading};
+use super::super::reading::Reading;
 use super::super::report::Arrival;
 use super::super::source::{Source, Type};
 use super::super::status::Status;
@@ -154,10 +154,7 @@ fn add(summary: &mut Summary, source: &Source, buffer: &mut [u8]) -> Option<Summ
     let content = &mut buffer[..metadata.len() as usize];
     reading.fill(content).ok()?;
     hasher.update(content);
-    reading
-        .finish(buffer)
-        .ok()
-        .filter(|it| *it == Outcome::Unchanged)?;
+    reading.finish(buffer, false).ok()?;
     let digest = hasher.digest();
     summary.add(&path, &Status::from(&metadata), digest);
     Some(Summarized::File(Arrival {

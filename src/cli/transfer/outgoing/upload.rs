@@ -62,9 +62,10 @@ impl Outgoing<'_, '_> {
                 self.write(&Frame::End { digest })
             }
             (Ok(_), _) => self.write(&Frame::Cancel),
-            (Err(failure @ (Failure::Source { .. } | Failure::Changed(_))), _) => {
-                self.cancel(index, failure)
-            }
+            (
+                Err(failure @ (Failure::Source { .. } | Failure::Changed(_) | Failure::Grown(_))),
+                _,
+            ) => self.cancel(index, failure),
             (Err(failure), _) => Err(failure),
         }
     }
@@ -156,7 +157,8 @@ impl Outgoing<'_, '_> {
                 self.flush()?;
             }
         }
-        if reading.finish(&mut self.buffer)? == Outcome::Grown {
+        let may_grow = self.queue.sources.may_grow(source);
+        if reading.finish(&mut self.buffer, may_grow)? == Outcome::Grown {
             let path = source.path.display();
             let line = format!("warning: {path} grew meanwhile; its first {size} bytes were sent");
             self.queue.terminal.problem(&line);
