@@ -8,8 +8,11 @@ use base64::prelude::BASE64_STANDARD;
 use rustls::pki_types::SubjectPublicKeyInfoDer;
 use webpki::RawPublicKeyEntity;
 
+use self::entries::{Entry, entries};
 use crate::file::{KeyError, read_text};
 use crate::openssh;
+
+mod entries;
 
 pub(crate) const BEGIN: &str = "-----BEGIN PUBLIC KEY-----";
 pub(crate) const END: &str = "-----END PUBLIC KEY-----";
@@ -20,7 +23,8 @@ const SKIPPED_MAX: usize = 1_000;
 /// The usable keys of a file, and the reasons why its other entries grant nothing.
 ///
 /// Unlike [`read_public_keys`], this lets the removal of a key apply beside a bad entry, as sshd
-/// does. The formats are the same.
+/// does. The formats are the same. Skipping is safe only in a file that grants rights. Read one
+/// that restricts them with [`read_public_keys`].
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct KeyList {
@@ -44,16 +48,27 @@ impl KeyList {
     /// Like [`KeyList::read`], but parses a string. `origin` is the file name to show in errors.
     pub fn parse(text: &str, origin: impl AsRef<Path>) -> KeyList {
         let mut list = KeyList::default();
-        entries(text).for_each(|(line, entry)| list.add(&entry, origin.as_ref(), line));
+        entries(text).for_each(|entry| list.add(&entry, origin.as_ref()));
         list
     }
 
-    fn add(&mut self, entry: &str, origin: &Path, line: usize) {
-        if let Some(key) = decode(entry).or_else(|| openssh::public_key(entry)) {
-            self.keys.push(key);
-            self.lines.push(line);
-        } else if self.skipped.len() < SKIPPED_MAX {
-            let error = KeyError::invalid(origin, Some(line), diagnose(entry));
+    fn add(&mut self, entry: &Entry, origin: &Path) {
+        let problem = match (decode(&entry.text), openssh::public_key(&entry.text)) {
+            (None, None) => diagnose(&entry.text),
+            (Some(_), _) if entry.is_beside_lone_marker => {
+                "this key is in a PEM block that is damaged or partly commented out"
+            }
+            (Some(key), _) | (_, Some(key)) => {
+                self.keys.push(key);
+                self.lines.push(entry.line);
+                if !has_key_in_comment(&entry.text) {
+                    return;
+                }
+                "a second key follows without a line break"
+            }
+        };
+        if self.skipped.len() < SKIPPED_MAX {
+            let error = KeyError::invalid(origin, Some(entry.line), problem);
             self.skipped.push(error);
         }
     }
@@ -102,32 +117,14 @@ pub fn read_server_keys(path: impl AsRef<Path>) -> Result<Vec<PeerKey>, KeyError
 /// If the text has no usable key, or a bad entry.
 pub fn parse_server_keys(text: &str, origin: impl AsRef<Path>) -> Result<Vec<PeerKey>, KeyError> {
     let (mut list, mut if_empty) = (KeyList::default(), NO_KEY);
-    for (line, entry) in entries(text) {
-        match openssh::strip_host(&entry) {
-            Some(key) if !key.starts_with("ssh-ed25519") => if_empty = "no host key is Ed25519",
-            key => list.add(key.unwrap_or(&entry), origin.as_ref(), line),
+    for entry in entries(text) {
+        match openssh::strip_host(&entry.text).map(str::to_owned) {
+            Some(text) if !text.starts_with("ssh-ed25519") => if_empty = "no host key is Ed25519",
+            Some(text) => list.add(&Entry { text, ..entry }, origin.as_ref()),
+            None => list.add(&entry, origin.as_ref()),
         }
     }
     list.require_all(origin.as_ref(), if_empty)
-}
-
-/// Yields the base64 of each complete PEM block and every other line, with their line numbers.
-fn entries(text: &str) -> impl Iterator<Item = (usize, String)> {
-    let lines = text.lines().flat_map(|line| line.split('\r')).map(|line| {
-        let line = line.split('#').next().unwrap_or_default();
-        // Concatenated files can each have a byte order mark.
-        line.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}')
-    });
-    let mut lines = (1..).zip(lines).filter(|(_, line)| !line.is_empty());
-    std::iter::from_fn(move || {
-        let (number, line) = lines.next()?;
-        let mut ahead = lines.clone().map(|it| it.1);
-        if line != BEGIN || ahead.find(|it| it.starts_with("-----")) != Some(END) {
-            return Some((number, line.to_owned()));
-        }
-        let block = lines.by_ref().map(|it| it.1).take_while(|it| *it != END);
-        Some((number, block.collect()))
-    })
 }
 
 fn decode(base64: &str) -> Option<PeerKey> {
@@ -141,10 +138,21 @@ fn decode(base64: &str) -> Option<PeerKey> {
     (der.get(header_len) == Some(&0x30)).then(|| PeerKey::from_der(&der))
 }
 
+/// Returns whether the comment of an OpenSSH line holds an Ed25519 key. `cat` produces such a line
+/// from a file that lacks its last line break.
+fn has_key_in_comment(entry: &str) -> bool {
+    /// How the base64 of every such key starts, in OpenSSH's form and in DER.
+    const STARTS: [&str; 2] = ["AAAAC3NzaC1lZDI1NTE5", "MCowBQYDK2VwAyEA"];
+    let mut comment = entry.split_whitespace().skip(2);
+    comment.any(|word| STARTS.iter().any(|it| word.contains(it)))
+}
+
 /// Describes a bad entry without quoting it, because it may be a secret.
 fn diagnose(entry: &str) -> &'static str {
     if entry == BEGIN {
         "this PEM block has no END line of its own"
+    } else if entry == END {
+        "this PEM block has no BEGIN line of its own"
     } else if entry.contains("PRIVATE KEY") {
         "this is a private key; use its .pub file, or `openssl pkey -pubout`"
     } else if entry.contains("CERTIFICATE") {
