@@ -135,6 +135,10 @@ impl Reach {
         &self.routing.path
     }
 
+    pub(crate) fn silent_since(&self) -> Option<Time> {
+        self.probes.silent_since(self.progress.heard_at)
+    }
+
     /// Returns whether this client is on UDP, and TCP may still work instead.
     pub(crate) fn may_fall_back(&self) -> bool {
         self.routing.candidate_link().is_some()
@@ -724,6 +728,8 @@ impl Reach {
     }
 
     pub(crate) fn on_probe_timeout(&mut self, is_first: bool, cx: &mut Context<'_>) {
+        // New data restarts the backoff, but not the silence.
+        let is_first = is_first && self.silent_since().is_none();
         self.probes.on_probe_timeout(is_first, cx);
         self.routing.on_unanswered(&cx.is);
     }

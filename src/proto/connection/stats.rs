@@ -129,6 +129,9 @@ impl Connection {
     /// Returns the connection's statistics, like `TCP_INFO`.
     pub fn info(&self, now: Time) -> Info {
         let (recovery, spent) = (self.recovery_snapshot(), self.limits.spent(now));
+        let unanswered = (self.has_data_outstanding() && self.is_in_flight())
+            .then(|| now - self.reach.progress().waiting_since);
+        let probing = self.reach.silent_since().map(|since| now - since);
         Info {
             state: self.state(),
             transport: self.transport(),
@@ -181,8 +184,8 @@ impl Connection {
             window: self.send_credit.limit().since(self.send.snd_una()),
             since_heard: now - self.reach.progress().heard_at,
             oldest_unacked: self.recovery.oldest_in_flight().map(|sent| now - sent),
-            unanswered: (self.has_data_outstanding() && self.is_in_flight())
-                .then(|| now - self.reach.progress().waiting_since),
+            unanswered,
+            silence: unanswered.max(probing).unwrap_or_default(),
             failovers: self.counters.failovers,
             peer_incarnation: self.peer.and_then(|peer| peer.incarnation),
             reset_code: self.reset_code.map(ResetCode::get),

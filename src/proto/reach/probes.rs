@@ -106,6 +106,11 @@ impl Probes {
         self.duplicates = 0;
     }
 
+    /// Returns the first probe timeout since the peer was last heard.
+    pub(super) fn silent_since(&self, heard_at: Time) -> Option<Time> {
+        (heard_at < self.prompted_at).then_some(self.prompted_at)
+    }
+
     pub(super) fn on_probe_timeout(&mut self, is_first: bool, cx: &mut Context<'_>) {
         if is_first {
             self.prompted_at = cx.is.now;

@@ -154,6 +154,8 @@ pub struct Info {
     /// How long data has been waiting for any acknowledgement, as the user timeout counts it. A
     /// peer that answers the probes of its closed window does not keep data waiting.
     pub unanswered: Option<Duration>,
+    /// How long the peer has left data or probes unanswered. A probe counts from its timeout.
+    pub silence: Duration,
     /// The peer's random startup number, if it sent one. It changes when the peer restarts.
     pub peer_incarnation: Option<u64>,
     /// The code of the RST that ended the connection, sent or received.
