@@ -71,8 +71,9 @@ pub fn set_exit_drain(timeout: Duration) {
 /// [`set_exit_drain`], the remaining connections are reset and a line on stderr reports the
 /// undelivered bytes.
 ///
-/// A peer that had left data unanswered for about a second before the exit gets only 4 s to answer,
-/// unless [`set_exit_drain`] was called. On Unix, SIGINT or SIGTERM ends the wait.
+/// A peer that had left data or probes unanswered for about a second before the exit gets only 20 s
+/// to answer, unless [`set_exit_drain`] was called. The exit does not wait for a stream after
+/// [`Stream::abort`](crate::Stream::abort). On Unix, SIGINT or SIGTERM ends the wait.
 ///
 /// Threads that still hold a stream can no longer write to it. Their reads fail if any received
 /// data was discarded.

@@ -28,6 +28,7 @@ pub(crate) const KEEPS_READING: &str = "keeps reading in a thread";
 pub(crate) const TIMES_OUT: &str = "has a user timeout of two seconds";
 pub(crate) const LIMITS_TO_A_SECOND: &str = "limits the drain to a second";
 pub(crate) const GIVES_UP: &str = "gives up on a request after a second";
+pub(crate) const SAYS_GOODBYE: &str = "writes to an idle stream and returns";
 pub(crate) const HANDLES_SIGNALS: &str = "handles signals";
 pub(crate) const DISABLES_THE_DRAIN: &str = "disables the drain";
 
@@ -125,6 +126,10 @@ pub(crate) fn run_role(role: &str, peer: String) {
         DISABLES_THE_DRAIN => set_exit_drain(Duration::ZERO),
         WRITES_MUCH => {}
         GIVES_UP => return give_up(peer),
+        SAYS_GOODBYE => {
+            let config = config.with_idle_probe(Some(Duration::from_secs(1)));
+            return drop(write_when_told(peer, &config));
+        }
         HANDLES_SIGNALS => ctrlc::set_handler(|| {}).expect("the only handler"),
         KEEPS_READING => keep_reading(),
         TIMES_OUT => config = config.with_user_timeout(Some(Duration::from_secs(2))),
@@ -154,13 +159,19 @@ fn run_under_lock(peer: String, callback: fn()) {
     hang();
 }
 
-/// Sends a request once standard input is closed, and waits a second for the response.
-fn give_up(peer: String) {
-    let mut stream = connect(peer);
+/// Writes 100 bytes once standard input is closed.
+fn write_when_told(peer: String, config: &Config) -> Stream {
+    let mut stream = Stream::connect_with(peer, config).expect("the parent listens");
     stream.read_exact(&mut [0]).expect("a greeting");
     eprintln!("connected");
     io::stdin().read_to_end(&mut Vec::new()).expect("a pipe");
     stream.write_all(&bytes(1, 100)).expect("buffer space");
+    stream
+}
+
+/// Sends a request, and waits a second for the response.
+fn give_up(peer: String) {
+    let mut stream = write_when_told(peer, &Config::new());
     let timeout = Some(Duration::from_secs(1));
     stream.set_read_timeout(timeout).expect("not zero");
     stream.read(&mut [0]).expect_err("the path is cut");

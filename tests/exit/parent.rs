@@ -8,7 +8,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use aqueduct::{Config, Listener, Stream};
+use aqueduct::{Config, Delivered, Listener, Stream};
 use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct_testkit::tier;
 use aqueduct_testkit::wait::{assert_bytes, eventually, with_watchdog};
@@ -21,7 +21,11 @@ const PEER: &str = "AQUEDUCT_TEST_PEER";
 const WINDOW: u32 = 50_000;
 
 /// Tests of the timeouts that apply at exit. They mostly wait, so they run in parallel.
-const LIMITS: [(&str, fn()); 10] = [
+const LIMITS: [(&str, fn()); 11] = [
+    (
+        "unanswered_probes_count_as_silence",
+        unanswered_probes_count_as_silence,
+    ),
     (
         "a_silent_peer_is_soon_reported",
         a_silent_peer_is_soon_reported,
@@ -239,36 +243,57 @@ fn exit_fails_reads_on_other_threads() {
     assert_eq!(finish(child), "");
 }
 
-/// Returns a child that is exiting after a request has timed out, and the relay that drops it.
-fn start_giving_up() -> (Child, Stream, Relay) {
+/// Returns a child that has connected, and the relay that has dropped its packets since.
+fn start_cut_off(role: &str) -> (Child, Stream, Relay) {
     let listener = Listener::bind("127.0.0.1:0").expect("a free port");
     let relay = Relay::start(
         listener.local_addr().expect("bound"),
         Impairments::default(),
     );
-    let mut child = spawn(children::GIVES_UP, relay.local_addr());
+    let mut child = spawn(role, relay.local_addr());
     let mut stream = listener.accept().expect("the child connects").0;
     stream.write_all(&[0]).expect("buffer space");
     assert_eq!(next_line(&mut child), "connected\n");
+    let greeted = stream.wait_delivered(Delivered::Acked, Duration::from_secs(30));
+    greeted.expect("the path works");
     relay.cut(true);
+    (child, stream, relay)
+}
+
+/// Returns a child that is exiting after a request has timed out, and the relay that drops it.
+fn start_giving_up() -> (Child, Stream, Relay) {
+    let (mut child, stream, relay) = start_cut_off(children::GIVES_UP);
     drop(child.stdin.take());
     assert_eq!(next_line(&mut child), "timed out\n");
     (child, stream, relay)
 }
 
-/// A wait of ten seconds would add a notice.
 fn a_silent_peer_is_soon_reported() {
-    let (child, _stream, relay) = start_giving_up();
-    let to = relay.local_addr();
-    assert_eq!(
-        finish(child),
-        format!("aqueduct: exiting with 100 bytes undelivered to {to}\n")
-    );
+    let (child, stream, relay) = start_giving_up();
+    assert_reported_as_silent(child, &stream, &relay);
+}
+
+fn unanswered_probes_count_as_silence() {
+    let (mut child, stream, relay) = start_cut_off(children::SAYS_GOODBYE);
+    sleep_for(Duration::from_secs(4));
+    drop(child.stdin.take());
+    assert_reported_as_silent(child, &stream, &relay);
+}
+
+fn assert_reported_as_silent(mut child: Child, stream: &Stream, relay: &Relay) {
+    let before = stream.info().since_heard;
+    let loss = format!("with 100 bytes undelivered to {}\n", relay.local_addr());
+    let notice = next_line(&mut child);
+    let announces = |left| notice == format!("aqueduct: waiting up to {left} s to exit, {loss}");
+    assert!((5..=10).any(announces), "{notice}");
+    assert_eq!(finish(child), format!("aqueduct: exiting {loss}"));
+    let waited = stream.info().since_heard - before;
+    assert!((18..28).contains(&waited.as_secs()), "{waited:?}");
 }
 
 fn a_silent_peer_may_still_answer() {
     let (child, stream, relay) = start_giving_up();
-    sleep_for(Duration::from_millis(500));
+    sleep_for(Duration::from_secs(7));
     relay.cut(false);
     assert_eq!(finish(child), "");
     assert_rest_arrives(stream, Vec::new(), 100);

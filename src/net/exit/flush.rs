@@ -14,11 +14,12 @@ use crate::runtime::{self, ConnectionRef, Shard};
 
 /// How long the exit waits without progress if only FINs or RSTs are undelivered.
 const FIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// A peer is *silent* if it has left data unanswered for this long, and for four RTTs. The program
-/// has probably given up on it. This is just under the common timeout of one second.
+/// A peer is *silent* if it has left data or probes unanswered for this long, and for four RTTs.
+/// This is just under the common timeout of one second.
 const SILENT_AFTER: Duration = Duration::from_millis(900);
-/// How long the exit waits for an answer from a peer that was silent when it began.
-const SILENT_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long the exit waits for an answer from a peer that was silent when it began. It outlasts
+/// the pause of a radio link, and fits a container's usual grace period of 30 s.
+const SILENT_TIMEOUT: Duration = Duration::from_secs(20);
 /// After this long without progress, the exit prints what it is waiting for.
 const NOTICE_AFTER: Duration = Duration::from_secs(10);
 /// How often the exit checks for progress, and asks the peers how much they have read.
@@ -129,7 +130,7 @@ impl Pending {
         })?;
         let silent_after = SILENT_AFTER.max(info.srtt.unwrap_or_default() * 4);
         Some(Pending {
-            is_silent: info.unanswered >= Some(silent_after),
+            is_silent: info.silence >= silent_after,
             conn,
             unacked: info.bytes_written - info.bytes_acked,
             progress: (info.bytes_acked, info.unread_at_peer, info.datagrams_sent),
@@ -170,7 +171,11 @@ fn deliver(
         }
         if limit.is_none() && !has_noticed && now - progress_at >= NOTICE_AFTER {
             has_noticed = true;
-            let (left, summary) = ((deadline - now).as_secs_f32(), summarize(&pending));
+            let end = match pending.iter().all(|it| it.is_silent || it.unacked == 0) {
+                true => deadline.min(silent_limit),
+                false => deadline,
+            };
+            let (left, summary) = ((end - now).as_secs_f32(), summarize(&pending));
             let summary = summary.unwrap_or_default();
             report(&format!(
                 "waiting up to {left:.0} s to exit, with {summary}"
