@@ -20,7 +20,11 @@
 //!
 //! A connect tries aqueduct first. It adds TCP as soon as UDP is refused, or after 250 ms of
 //! silence, and keeps the connection that opens first. If both open, the server sees the other one
-//! close without data. An address at which TCP has won gets TCP first for the next 30 s.
+//! close without data.
+//!
+//! The process remembers where aqueduct has failed, and gives TCP the head start there: for up to
+//! 30 s after repeated lost races, and for 2 s to 10 minutes or more after streams that the path has
+//! stopped carrying. `docs/SEMANTICS.md` has the rules.
 //!
 //! A stream never changes its protocol, and no byte is inspected or added. So TLS works above both,
 //! and so do protocols in which the server speaks first.
@@ -58,7 +62,9 @@ macro_rules! forward {
 }
 
 mod dial;
+mod failures;
 mod listener;
+mod outcome;
 mod selector;
 mod setup;
 mod stream;

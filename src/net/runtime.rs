@@ -33,6 +33,8 @@ mod udp;
 mod wait;
 mod waiters;
 
+#[cfg(feature = "_tasks")]
+pub(crate) use connection::observer::{Observer, Occasion};
 pub(crate) use connection::{ConnectionState, Side, Udp};
 pub(crate) use shard::connection_ref::{ConnectionRef, OwnedConnection};
 pub(crate) use shard::handover::Handover;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use aqueduct::dual::{self, Listener, Stream};
 use aqueduct::{Config, TcpMode};
 use aqueduct_secure::{PrivateKey, Security};
+use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, with_watchdog};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -122,4 +123,75 @@ fn secure_mode_and_the_fallback_are_errors() {
     let connected = Stream::connect_timeout(&server.local_addr().unwrap(), Duration::from_secs(9));
     let error = connected.unwrap_err().to_string();
     assert!(error.contains("secure mode required"), "{error}");
+}
+
+/// Returns a server of both protocols at the relay's address. Only UDP passes through the relay.
+fn server_behind_relay() -> (Relay, aqueduct::Listener, TcpListener) {
+    let ours = aqueduct::Listener::bind("127.0.0.1:0").unwrap();
+    loop {
+        let relay = Relay::start(ours.local_addr().unwrap(), Impairments::default());
+        if let Ok(tcp) = TcpListener::bind(relay.local_addr()) {
+            return (relay, ours, tcp);
+        }
+    }
+}
+
+#[test]
+fn one_lost_race_does_not_affect_the_next_connect() {
+    with_watchdog(|| {
+        let (relay, _ours, _tcp) = server_behind_relay();
+        for is_cut in [true, false] {
+            relay.cut(is_cut);
+            let stream = Stream::connect(relay.local_addr()).unwrap();
+            assert_eq!(stream.is_aqueduct(), !is_cut);
+        }
+    });
+}
+
+/// Lets a request time out and ends its stream. Returns whether the next connect uses aqueduct.
+fn keeps_aqueduct_after_timeout(is_cut: bool, end: fn(aqueduct::Stream)) -> bool {
+    let (relay, ours, _tcp) = server_behind_relay();
+    let Stream::Aqueduct(mut stream) = Stream::connect(relay.local_addr()).unwrap() else {
+        panic!("TCP has won on a working path");
+    };
+    let _server = ours.accept().unwrap();
+    relay.cut(is_cut);
+    stream.write_all(b"request").unwrap();
+    stream
+        .set_read_timeout(Some(Duration::from_secs(2)))
+        .unwrap();
+    stream.read(&mut [0]).unwrap_err();
+    end(stream);
+    relay.cut(false);
+    Stream::connect(relay.local_addr()).unwrap().is_aqueduct()
+}
+
+#[test]
+fn a_stream_that_is_given_up_in_silence_sends_the_next_to_tcp() {
+    assert!(!keeps_aqueduct_after_timeout(true, drop));
+    assert!(!keeps_aqueduct_after_timeout(true, |it| it.abort(0)));
+}
+
+#[test]
+fn a_slow_application_is_no_failure_of_aqueduct() {
+    assert!(keeps_aqueduct_after_timeout(false, drop));
+}
+
+#[test]
+fn an_async_stream_that_times_out_sends_the_next_to_tcp() {
+    in_each_flavor(|| async {
+        let (relay, _ours, _tcp) = server_behind_relay();
+        let config = Config::new().with_user_timeout(Some(Duration::from_secs(2)));
+        let connect = || dual::tokio::Stream::connect_with(relay.local_addr(), &config);
+        let mut stream = connect().await.unwrap();
+        assert!(stream.is_aqueduct());
+        relay.cut(true);
+        stream.write_all(b"request").await.unwrap();
+        assert_eq!(
+            stream.read_u8().await.unwrap_err().kind(),
+            ErrorKind::TimedOut
+        );
+        relay.cut(false);
+        assert!(!connect().await.unwrap().is_aqueduct());
+    });
 }

@@ -1,50 +1,23 @@
-//! Races aqueduct against plain TCP, and remembers where TCP has won.
+//! Races aqueduct against plain TCP.
 
-use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::pin::Pin;
-use std::sync::Mutex;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use aqueduct_proto::error::{CloseReason, ResetCode};
 use aqueduct_proto::time::Time;
 
+use super::failures::FAILURES;
 use crate::StreamError;
 use crate::connect::no_address;
 use crate::race::{ATTEMPT_DELAY, Race, Step};
 use crate::runtime::sys::lock;
 
-/// How long an address gets TCP first. After that, a client finds a server that has upgraded.
-const MEMORY: Duration = Duration::from_secs(30);
-const REMEMBERED_MAX: usize = 1_024;
 /// How long aqueduct may still take once TCP has failed at every address. It covers two lost SYNs.
 const GRACE: Duration = Duration::from_secs(1);
-
-static TCP_SERVERS: Mutex<TcpServers> = Mutex::new(TcpServers(VecDeque::new()));
-
-/// The addresses at which TCP has won, each with its expiry, oldest first.
-struct TcpServers(VecDeque<(SocketAddr, Time)>);
-
-impl TcpServers {
-    fn contains(&self, addr: SocketAddr, now: Time) -> bool {
-        self.0.iter().any(|it| it.0 == addr && now < it.1)
-    }
-
-    /// A win of TCP does not renew an entry, because TCP then had the head start.
-    fn record(&mut self, (protocol, addr): Candidate, now: Time) {
-        let is_tcp = protocol == Protocol::Tcp;
-        self.0.retain(|it| now < it.1 && (is_tcp || it.0 != addr));
-        if is_tcp && !self.contains(addr, now) {
-            if self.0.len() == REMEMBERED_MAX {
-                self.0.pop_front();
-            }
-            self.0.push_back((addr, now + MEMORY));
-        }
-    }
-}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Protocol {
@@ -58,6 +31,7 @@ pub(super) type Candidate = (Protocol, SocketAddr);
 pub(super) struct Dial<F> {
     race: Race<Candidate>,
     attempts: Vec<(Candidate, Pin<Box<F>>)>,
+    began: Time,
     deadline: Time,
     /// The addresses at which TCP has not failed.
     tcp_left: usize,
@@ -74,7 +48,7 @@ impl<S, F: Future<Output = io::Result<S>>> Dial<F> {
         let addrs = Race::new(addrs);
         let both = |&addr| {
             let mut both = [(Protocol::Aqueduct, addr), (Protocol::Tcp, addr)];
-            if lock(&TCP_SERVERS).contains(addr, now) {
+            if lock(&FAILURES).on_connect(addr, now) {
                 both.reverse();
             }
             both
@@ -84,6 +58,7 @@ impl<S, F: Future<Output = io::Result<S>>> Dial<F> {
         Dial {
             race: Race::in_order(addrs.addresses().iter().flat_map(both).collect(), delay),
             attempts: Vec::new(),
+            began: now,
             deadline: now + timeout,
             tcp_left: addrs.addresses().len(),
             error: None,
@@ -100,7 +75,7 @@ impl<S, F: Future<Output = io::Result<S>>> Dial<F> {
         let error = loop {
             match self.take_finished(cx) {
                 Some((winner, Ok(stream))) => {
-                    lock(&TCP_SERVERS).record(winner, now);
+                    self.record(winner, now);
                     return ControlFlow::Break(Ok(stream));
                 }
                 Some((_, Err(error))) if requires_secure_mode(&error) => break error,
@@ -119,6 +94,16 @@ impl<S, F: Future<Output = io::Result<S>>> Dial<F> {
             }
         };
         ControlFlow::Break(Err(error))
+    }
+
+    /// A win of TCP says nothing about aqueduct if TCP had the head start.
+    fn record(&self, winner: Candidate, now: Time) {
+        let (protocol, addr) = winner;
+        if protocol == Protocol::Aqueduct {
+            lock(&FAILURES).on_race_won(addr);
+        } else if self.race.addresses().iter().find(|it| it.1 == addr) != Some(&winner) {
+            lock(&FAILURES).on_race_lost(addr, self.began, now);
+        }
     }
 
     fn take_finished(&mut self, cx: &mut Context<'_>) -> Option<(Candidate, io::Result<S>)> {
@@ -175,7 +160,8 @@ mod tests {
 
     /// Returns the result of a connect in virtual time, and its duration in milliseconds.
     fn dial(port: u16, aqueduct: Response, tcp: Response) -> (Result<Protocol, ErrorKind>, u64) {
-        let now = &Cell::new(0);
+        thread_local!(static CLOCK: Cell<u64> = const { Cell::new(0) });
+        let (now, start) = (&CLOCK, CLOCK.get());
         let begin = |(protocol, _)| {
             let (delay, opens) = if protocol == Tcp { tcp } else { aqueduct };
             let at = now.get() + delay;
@@ -184,11 +170,15 @@ mod tests {
                 false => Poll::Pending,
             })
         };
-        let mut dial = Dial::new([addr(port)].into_iter(), Time::ZERO, GRACE * 20);
+        let mut dial = Dial::new(
+            [addr(port)].into_iter(),
+            Time::from_millis(start),
+            GRACE * 20,
+        );
         let cx = &mut Context::from_waker(Waker::noop());
         loop {
             if let ControlFlow::Break(end) = dial.poll(Time::from_millis(now.get()), cx, begin) {
-                return (end.map_err(|it| it.kind()), now.get());
+                return (end.map_err(|it| it.kind()), now.get() - start);
             }
             now.set(now.get() + 10);
         }
@@ -203,6 +193,7 @@ mod tests {
 
     #[test]
     fn a_remembered_server_gets_tcp_first_until_that_fails() {
+        assert_eq!(dial(4, SILENT, (20, true)), (Ok(Tcp), 270));
         assert_eq!(dial(4, SILENT, (20, true)), (Ok(Tcp), 270));
         assert_eq!(dial(4, SILENT, (20, true)), (Ok(Tcp), 20));
         assert_eq!(dial(4, (20, true), (20, false)), (Ok(Aqueduct), 40));
@@ -220,15 +211,5 @@ mod tests {
             (Err(ConnectionRefused), 1_270)
         );
         assert_eq!(dial(5, (20, false), SILENT), (Err(TimedOut), 20_000));
-    }
-
-    #[test]
-    fn remembered_servers_are_bounded_in_number_and_time() {
-        let (mut servers, now) = (TcpServers(VecDeque::new()), Time::ZERO);
-        (0..=1_100).for_each(|port| servers.record((Tcp, addr(port)), now));
-        assert_eq!(servers.0.len(), REMEMBERED_MAX);
-        servers.record((Tcp, addr(1_100)), now + MEMORY / 2);
-        assert!(servers.contains(addr(1_100), now + MEMORY / 2));
-        assert!(!servers.contains(addr(1_100), now + MEMORY));
     }
 }

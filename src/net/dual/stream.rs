@@ -13,7 +13,7 @@ use mio::Interest;
 
 use super::dial::{Dial, Protocol};
 use super::selector::Selector;
-use super::setup;
+use super::{outcome, setup};
 use crate::connect::handshake_result;
 use crate::runtime::{self, Side};
 use crate::stream::{begin, zero_timeout};
@@ -118,7 +118,9 @@ async fn connect_aqueduct(addr: SocketAddr, config: &Config) -> io::Result<Strea
     let owner = begin(&runtime::common()?, addr, &Arc::new(config.clone()))?;
     // `opened` finds the same result, without blocking.
     let _ = owner.0.wait_on([Side::Write], handshake_result).await;
-    crate::Stream::opened(owner, config).map(Stream::Aqueduct)
+    let stream = crate::Stream::opened(owner, config)?;
+    outcome::watch(stream.conn());
+    Ok(Stream::Aqueduct(stream))
 }
 
 async fn connect_tcp(addr: SocketAddr, config: &Config, selector: &Selector) -> io::Result<Stream> {

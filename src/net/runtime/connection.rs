@@ -7,6 +7,7 @@
 mod coalesce;
 pub(super) mod flush;
 pub(super) mod links;
+pub(super) mod observer;
 mod slot;
 
 use std::net::SocketAddr;
@@ -23,6 +24,7 @@ use aqueduct_proto::trace::Tracer;
 use aqueduct_proto::wire::Transport;
 
 use self::coalesce::Coalescer;
+use self::observer::{Observer, Occasion};
 use self::slot::ConnectionSlot;
 use super::context::ShardContext;
 use super::sys::{Mutex, MutexGuard, ThreadId, clock, current_id, lock};
@@ -104,6 +106,7 @@ pub(crate) struct ConnectionState {
     /// The event loop ended while the connection was still open.
     pub(super) orphaned: bool,
     tracer: Tracer,
+    pub(crate) observer: Option<Box<dyn Observer>>,
 }
 
 /// The options that the application has set. Clones of a stream share them.
@@ -168,6 +171,7 @@ impl SharedConnection {
                 closed: false,
                 orphaned: false,
                 tracer,
+                observer: None,
             }),
             turnstile: Mutex::default(),
             readers: Waiters::default(),
@@ -246,6 +250,7 @@ impl SharedConnection {
             true => CloseKind::of(state.failure()),
             false => CloseKind::Other,
         };
+        state.observe(Occasion::Close);
         let now = state.latest;
         let info = state.connection().info(now);
         history.with(self.direction, |totals| totals.add_closed(&info, kind));
@@ -284,6 +289,7 @@ impl SharedConnection {
         state.deadline = None;
         if state.is_due(now) {
             state.connection().handle_timeout(now);
+            state.observe(Occasion::Timer);
             self.check_local_address(&mut state, now);
         }
         state
@@ -373,6 +379,12 @@ impl ConnectionState {
     /// Returns the connection, unpacking it if it was compacted.
     pub(crate) fn connection(&mut self) -> &mut Connection {
         self.slot.unpacked()
+    }
+
+    pub(super) fn observe(&mut self, occasion: Occasion) {
+        if let Some(observer) = &mut self.observer {
+            observer.observe(occasion, self.slot.unpacked(), self.latest);
+        }
     }
 
     /// Runs an application write, and marks its data as eligible for coalescing.

@@ -142,7 +142,7 @@ impl Stream {
         &self.inner
     }
 
-    pub(super) fn conn(&self) -> &ConnectionRef {
+    pub(crate) fn conn(&self) -> &ConnectionRef {
         self.inner.conn()
     }
 

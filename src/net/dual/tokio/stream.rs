@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
 use tokio::net::{TcpStream, ToSocketAddrs, tcp};
 
 use crate::dual::dial::{Dial, Protocol};
-use crate::dual::setup;
+use crate::dual::{outcome, setup};
 use crate::runtime::{self, tokio::Sleep};
 use crate::tokio::lookup_host;
 
@@ -51,6 +51,7 @@ impl Stream {
             match protocol {
                 Protocol::Aqueduct => crate::tokio::Stream::connect_with(addr, config)
                     .await
+                    .inspect(|stream| outcome::watch(stream.conn()))
                     .map(Stream::Aqueduct),
                 Protocol::Tcp => {
                     Stream::from_tcp(TcpStream::connect(addr).await?, config.nodelay())

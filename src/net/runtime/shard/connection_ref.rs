@@ -8,6 +8,7 @@ use aqueduct_proto::error::ResetCode;
 use aqueduct_proto::time::Time;
 
 use super::Shard;
+use crate::runtime::connection::observer::Occasion;
 use crate::runtime::connection::{ConnectionState, SharedConnection};
 use crate::runtime::sys::{MutexGuard, clock};
 
@@ -53,6 +54,7 @@ impl ConnectionRef {
             // Mark the connection as released under its lock, so that no thread sees the mark
             // before the FIN is queued.
             if self.mark_released() {
+                state.observe(Occasion::Release);
                 let linger = state.options.linger.map_or(Linger::Background, Linger::For);
                 state.connection().release(now, linger);
             }
