@@ -1,7 +1,7 @@
 //! Listeners and streams that also speak plain TCP.
 
 use std::io::{ErrorKind, Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream, UdpSocket};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::thread;
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use aqueduct::{Config, TcpMode};
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, with_watchdog};
+use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::in_each_flavor;
@@ -193,5 +194,48 @@ fn an_async_stream_that_times_out_sends_the_next_to_tcp() {
         );
         relay.cut(false);
         assert!(!connect().await.unwrap().is_aqueduct());
+    });
+}
+
+#[test]
+fn from_std_keeps_waiting_clients_and_adds_aqueduct() {
+    in_each_flavor(|| async {
+        let (tcp, udp) = plain_server();
+        let to = tcp.local_addr().unwrap();
+        let _early = [(); 2].map(|()| TcpStream::connect(to).unwrap());
+        let taken = Listener::from_std(tcp.try_clone().unwrap());
+        assert_eq!(taken.unwrap_err().kind(), ErrorKind::AddrInUse);
+        drop(udp);
+
+        let blocking = Listener::from_std(tcp.try_clone().unwrap()).unwrap();
+        assert!(!blocking.accept().unwrap().0.is_aqueduct());
+        let _client = aqueduct::Stream::connect(to).unwrap();
+        let both = [(); 2].map(|()| blocking.accept().unwrap().0.is_aqueduct());
+        assert_ne!(both[0], both[1]);
+        drop(blocking);
+
+        let listener = dual::tokio::Listener::from_std(tcp).unwrap();
+        let (ours, _client) = tokio::join!(listener.accept(), aqueduct::tokio::Stream::connect(to));
+        let (plain, _other) = tokio::join!(listener.accept(), tokio::net::TcpStream::connect(to));
+        assert!(ours.unwrap().0.is_aqueduct() && !plain.unwrap().0.is_aqueduct());
+    });
+}
+
+#[test]
+fn from_std_does_not_open_an_ipv6_only_port_to_ipv4() {
+    each_ip(|any| {
+        if any.is_ipv6() {
+            // A UDP socket for both families would conflict with this one.
+            let (_tcp, udp) = plain_server();
+            let port = udp.local_addr().unwrap().port();
+            let tcp = Socket::new(Domain::IPV6, Type::STREAM, None).unwrap();
+            tcp.set_only_v6(true).unwrap();
+            tcp.bind(&SocketAddr::from(([0u16; 8], port)).into())
+                .unwrap();
+            tcp.listen(1).unwrap();
+            let listener = Listener::from_std(tcp.into()).unwrap();
+            let _client = aqueduct::Stream::connect((any.ip(), port)).unwrap();
+            assert!(listener.accept().unwrap().0.is_aqueduct());
+        }
     });
 }

@@ -48,6 +48,34 @@ impl Listener {
     /// As [`Listener::bind`], or `InvalidInput` for a configuration that is not allowed.
     pub fn bind_with<A: ToSocketAddrs>(addr: A, config: &Config) -> io::Result<Listener> {
         let (aqueduct, tcp) = setup::bind(addr, config, runtime::start)?;
+        Listener::new(aqueduct, tcp, config)
+    }
+
+    /// Takes a TCP listener, such as one from socket activation, and binds its address for UDP too.
+    ///
+    /// The UDP socket gets its `IPV6_V6ONLY` and `SO_BINDTODEVICE`, but no other option. The new
+    /// listener starts in blocking mode.
+    ///
+    /// # Errors
+    /// `AddrInUse` if the UDP port is taken, even by a listener that shares the TCP port.
+    pub fn from_std(listener: std::net::TcpListener) -> io::Result<Listener> {
+        Listener::from_std_with(listener, &Config::default())
+    }
+
+    /// Like [`Listener::from_std`], with a [configuration](crate::dual#configuration).
+    ///
+    /// # Errors
+    /// As [`Listener::from_std`], or `InvalidInput` for a configuration that is not allowed.
+    pub fn from_std_with(listener: std::net::TcpListener, config: &Config) -> io::Result<Listener> {
+        let aqueduct = setup::bind_beside(&listener, config, runtime::start)?;
+        Listener::new(aqueduct, listener, config)
+    }
+
+    fn new(
+        aqueduct: crate::Listener,
+        tcp: std::net::TcpListener,
+        config: &Config,
+    ) -> io::Result<Listener> {
         let (mut tcp, selector) = (TcpListener::from_std(tcp), Selector::new()?);
         selector.register(&mut tcp, Interest::READABLE)?;
         Ok(Listener(Arc::new(Shared {

@@ -50,6 +50,39 @@ impl Listener {
     pub async fn bind_with<A: ToSocketAddrs>(addr: A, config: &Config) -> io::Result<Listener> {
         let addrs = Vec::from_iter(lookup_host(addr).await?);
         let (aqueduct, tcp) = setup::bind(&addrs[..], config, runtime::tokio::start)?;
+        Listener::new(aqueduct, tcp, config)
+    }
+
+    /// Takes a TCP listener, such as one from socket activation, and binds its address for UDP too.
+    ///
+    /// The UDP socket gets its `IPV6_V6ONLY` and `SO_BINDTODEVICE`, but no other option.
+    ///
+    /// # Errors
+    /// `AddrInUse` if the UDP port is taken, even by a listener that shares the TCP port.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime with I/O enabled.
+    pub fn from_std(listener: std::net::TcpListener) -> io::Result<Listener> {
+        Listener::from_std_with(listener, &Config::default())
+    }
+
+    /// Like [`Listener::from_std`], with a [configuration](crate::dual#configuration).
+    ///
+    /// # Errors
+    /// As [`Listener::from_std`], or `InvalidInput` for a configuration that is not allowed.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime with I/O enabled.
+    pub fn from_std_with(listener: std::net::TcpListener, config: &Config) -> io::Result<Listener> {
+        let aqueduct = setup::bind_beside(&listener, config, runtime::tokio::start)?;
+        Listener::new(aqueduct, listener, config)
+    }
+
+    fn new(
+        aqueduct: crate::Listener,
+        tcp: std::net::TcpListener,
+        config: &Config,
+    ) -> io::Result<Listener> {
         Ok(Listener {
             aqueduct: aqueduct.try_into()?,
             tcp: tcp.try_into()?,
