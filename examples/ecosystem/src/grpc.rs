@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use aqueduct::dual;
 use aqueduct::tokio::{Connector, Incoming, Listener};
 use bytes::{Buf, BufMut};
 use futures_util::{Stream, StreamExt, stream};
@@ -17,7 +18,7 @@ use tonic::body::Body;
 use tonic::client::GrpcService;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::server::{NamedService, ServerStreamingService, UnaryService};
-use tonic::transport::{Endpoint, Server};
+use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Request, Response, Status};
 use tower_service::Service;
 
@@ -135,12 +136,26 @@ pub async fn serve(listener: Listener) -> Result<(), Error> {
     Ok(())
 }
 
-/// Makes one unary call and one server-streaming call, and checks the responses.
+/// Runs a tonic server for clients of both aqueduct and plain TCP.
+pub async fn serve_dual(listener: dual::tokio::Listener) -> Result<(), Error> {
+    Server::builder()
+        .add_service(Waterworks)
+        .serve_with_incoming(dual::tokio::Incoming::new(listener))
+        .await?;
+    Ok(())
+}
+
+/// Connects over aqueduct, and makes the calls of [`call_over`].
 pub async fn call(addr: SocketAddr) -> Result<(), Error> {
     let endpoint = Endpoint::from_shared(format!("http://{addr}"))?;
     let channel = endpoint
         .connect_with_connector(Connector::default())
         .await?;
+    call_over(channel, addr).await
+}
+
+/// Makes one unary call and one server-streaming call to `addr`, and checks the responses.
+pub async fn call_over(channel: Channel, addr: SocketAddr) -> Result<(), Error> {
     let mut grpc = tonic::client::Grpc::new(channel);
 
     is_ready(&mut grpc).await?;

@@ -1,4 +1,4 @@
-//! Three axum servers upgrade from TCP and roll back, while clients of both kinds send requests.
+//! Servers upgrade from TCP and roll back, while clients of both kinds send requests.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use aqueduct::dual::tokio::{Connector, Listener};
 use aqueduct::monitor::Monitor;
+use aqueduct_ecosystem::grpc;
 use axum::Router;
 use axum::routing::{get, post};
 use http::Request;
@@ -156,4 +157,19 @@ async fn a_rolling_upgrade_and_rollback_repeat_no_request() {
         handled.iter().eq(answered.iter()),
         "a request was repeated, or its answer lost"
     );
+}
+
+#[tokio::test]
+async fn a_tonic_server_answers_clients_of_every_kind() {
+    let listener = Listener::bind("127.0.0.1:0").await.unwrap();
+    let (address, monitor) = (listener.local_addr().unwrap(), listener.monitor());
+    tokio::spawn(grpc::serve_dual(listener));
+    let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{address}")).unwrap();
+    let plain = endpoint.connect().await;
+    grpc::call_over(plain.unwrap(), address).await.unwrap();
+    assert_eq!(monitor.totals().accepted, 0);
+    grpc::call(address).await.unwrap();
+    assert_eq!(monitor.totals().accepted, 1);
+    let dual = endpoint.connect_with_connector(Connector::default()).await;
+    grpc::call_over(dual.unwrap(), address).await.unwrap();
 }

@@ -14,16 +14,22 @@
 //! ```
 //!
 //! With the `axum` feature, `axum::serve` takes the listener. With `hyper`, `Connector` replaces
-//! `HttpConnector`.
+//! `HttpConnector`. With `tonic`, `serve_with_incoming` takes `Incoming::new(listener)`.
 
 #[cfg(feature = "axum")]
 mod axum;
 #[cfg(feature = "hyper")]
 mod hyper;
 mod listener;
+#[cfg(any(feature = "axum", feature = "tonic"))]
+mod retry;
 mod stream;
+#[cfg(feature = "tonic")]
+mod tonic;
 
 #[cfg(feature = "hyper")]
 pub use hyper::Connector;
 pub use listener::Listener;
 pub use stream::{OwnedReadHalf, OwnedWriteHalf, ReadHalf, Stream, WriteHalf};
+#[cfg(feature = "tonic")]
+pub use tonic::Incoming;

@@ -1,17 +1,14 @@
 //! Lets axum serve connections from a [`Listener`].
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use axum::extract::connect_info::Connected;
 use axum::serve::IncomingStream;
 
+use super::retry::pause_after;
 use super::{Listener, Stream};
 use crate::tokio::PeerAddr;
-
-/// The pause after a failed `accept`. The usual cause is a lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves HTTP over both protocols: `axum::serve(listener, router)`.
 impl axum::serve::Listener for Listener {
@@ -22,15 +19,10 @@ impl axum::serve::Listener for Listener {
         loop {
             match Listener::accept(self).await {
                 Ok(accepted) => return accepted,
-                // A client has left the queue, which must not delay the others.
-                Err(error)
-                    if matches!(
-                        error.kind(),
-                        ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset
-                    ) => {}
                 Err(error) => {
-                    tracing::error!(%error, "cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    if let Some(pause) = pause_after(&error) {
+                        pause.await;
+                    }
                 }
             }
         }
