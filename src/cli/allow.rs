@@ -2,9 +2,12 @@
 //!
 //! The files are polled by path. That notices a write, a rename and a replaced symbolic link alike,
 //! on any file system.
+//!
+//! A bad entry is skipped only where that takes rights away. A file *restricts* if it overrides one
+//! with a higher role, and such a file fails closed: see [`Knowledge`].
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -32,12 +35,26 @@ pub(crate) enum Role {
     Admin,
 }
 
+/// How well the content of a file is known, and what follows if that file restricts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Knowledge {
+    /// It is unreadable or has a bad entry, which may stand for any key. Every client is refused.
+    Damaged,
+    /// It is empty, missing or still changing. No further key becomes a client.
+    Outdated,
+    Complete,
+}
+
 pub(crate) struct AllowList {
     files: Vec<AllowFile>,
     /// The keys that are trusted whatever the files contain.
     permanent: Vec<PeerKey>,
     initial: BTreeMap<PeerKey, Role>,
     trusted: TrustList,
+    /// What was known of the restrictions when `trusted` was last set.
+    applied: Knowledge,
+    /// The keys that have been more than readers ever since all restrictions were last known.
+    unrestricted: BTreeSet<PeerKey>,
     /// For how many polls a change has waited for other files, if there is one.
     deferred_polls: Option<u32>,
 }
@@ -51,11 +68,17 @@ pub(crate) enum Event {
 
 impl AllowList {
     /// Reads the files. A key has the role of the first group that lists it.
-    /// Fails if a group has files, but no usable key.
+    /// Fails if a group has files, but no usable key, or if a file that restricts is empty or has a
+    /// bad entry.
     pub(crate) fn load(groups: &[(Role, &[PathBuf])]) -> Result<Self, KeyError> {
         let mut files = Vec::new();
-        for (role, paths) in groups {
-            let group = paths.iter().map(|path| AllowFile::load(path, *role));
+        for (at, (role, paths)) in groups.iter().enumerate() {
+            let restricts = groups[at..]
+                .iter()
+                .any(|it| it.0 > *role && !it.1.is_empty());
+            let group = paths
+                .iter()
+                .map(|path| AllowFile::load(path, *role, restricts));
             let mut group = group.collect::<Result<Vec<_>, _>>()?;
             if !group.is_empty() && group.iter().all(|it| it.keys.is_empty()) {
                 return Err(group.remove(0).into_error());
@@ -67,6 +90,8 @@ impl AllowList {
             files,
             permanent: Vec::new(),
             trusted: TrustList::new(initial.keys().cloned()),
+            applied: Knowledge::Complete,
+            unrestricted: above_readers(&initial),
             initial,
             deferred_polls: None,
         })
@@ -122,6 +147,12 @@ impl AllowList {
             }
             is_settling |= file.unchanged_polls < SETTLED_POLLS;
         }
+        // Every save makes a file outdated for a moment, which alone changes no key's rights.
+        match (self.applied, self.restrictions().0) {
+            (Knowledge::Complete, Knowledge::Outdated) => {}
+            (before, now) if before == now => {}
+            _ => _ = self.deferred_polls.get_or_insert(0),
+        }
         // Apply changes to several files together, so that a key can move between them.
         match self.deferred_polls.take() {
             Some(polls) if is_settling && polls < SETTLED_POLLS => {
@@ -132,10 +163,51 @@ impl AllowList {
         }
     }
 
-    fn apply(&self, report: &impl Fn(Event)) {
-        let mut allowed = roles(&self.files);
+    /// Returns the state and the path of the least known file that restricts.
+    fn restrictions(&self) -> (Knowledge, &Path) {
+        let files = self.files.iter().filter(|it| it.restricts);
+        let least = files.map(|it| (it.knowledge(), &*it.path)).min();
+        least.unwrap_or((Knowledge::Complete, Path::new("")))
+    }
+
+    /// Returns the role that the store gives `key` if it is trusted.
+    fn actual_role(&self, key: &PeerKey) -> Role {
+        self.initial.get(key).copied().unwrap_or(Role::Client)
+    }
+
+    /// Removes the clients to which an unknown restriction may apply.
+    fn withhold(&self, allowed: &mut BTreeMap<PeerKey, Role>, report: &impl Fn(Event)) {
+        let ((knowledge, path), before) = (self.restrictions(), allowed.len());
         allowed.retain(|key, role| {
-            let actual = self.initial.get(key).copied().unwrap_or(Role::Client);
+            *role != Role::Client
+                || self.actual_role(key) == Role::Reader
+                || self.permanent.contains(key)
+                || (knowledge != Knowledge::Damaged && self.unrestricted.contains(key))
+        });
+        let (count, path) = (before - allowed.len(), path.display());
+        let (which, remedy) = match knowledge {
+            Knowledge::Damaged => ("all", "is corrected"),
+            _ => ("new", "is saved with a key or a comment"),
+        };
+        if count > 0 {
+            report(Event::Warning(format!(
+                "{which} writers ({count}) are refused until {path} {remedy}, because it may \
+                 restrict them"
+            )));
+        }
+    }
+
+    fn apply(&mut self, report: &impl Fn(Event)) {
+        let mut allowed = roles(&self.files);
+        self.applied = self.restrictions().0;
+        if self.applied == Knowledge::Complete {
+            self.unrestricted = above_readers(&allowed);
+        } else {
+            self.unrestricted = &self.unrestricted & &above_readers(&allowed);
+            self.withhold(&mut allowed, report);
+        }
+        allowed.retain(|key, role| {
+            let actual = self.actual_role(key);
             let until_then = match actual.cmp(role) {
                 _ if self.permanent.contains(key) => return true,
                 Ordering::Equal => return true,
@@ -193,9 +265,17 @@ fn roles(files: &[AllowFile]) -> BTreeMap<PeerKey, Role> {
     roles
 }
 
+fn above_readers(roles: &BTreeMap<PeerKey, Role>) -> BTreeSet<PeerKey> {
+    let keys = roles.iter().filter(|(_, role)| **role > Role::Reader);
+    keys.map(|(key, _)| key.clone()).collect()
+}
+
 struct AllowFile {
     path: PathBuf,
     role: Role,
+    restricts: bool,
+    /// Whether its last settled version was unreadable or had a bad entry.
+    is_damaged: bool,
     /// False for a pipe, which can be read only once.
     is_watched: bool,
     /// The allowed keys, each with the number of polls since it was last found.
@@ -210,12 +290,15 @@ struct AllowFile {
 }
 
 impl AllowFile {
-    fn load(path: &Path, role: Role) -> Result<Self, KeyError> {
+    fn load(path: &Path, role: Role, restricts: bool) -> Result<Self, KeyError> {
         let version = Version::of(path);
         let list = KeyList::read(path)?;
-        Ok(AllowFile {
+        let is_empty = list.keys.is_empty() && version.is_none_or(|it| it.len == 0);
+        let file = AllowFile {
             path: path.to_owned(),
             role,
+            restricts,
+            is_damaged: !list.skipped.is_empty(),
             is_watched: version.is_some(),
             lines: Arc::new(Mutex::new(lines(&list))),
             keys: list.keys.into_iter().map(|key| (key, 0)).collect(),
@@ -223,10 +306,22 @@ impl AllowFile {
             version,
             unchanged_polls: 0,
             is_applied: true,
-        })
+        };
+        match restricts && (file.is_damaged || is_empty) {
+            true => Err(file.into_error()),
+            false => Ok(file),
+        }
     }
 
-    /// Explains why the file has no usable key.
+    fn knowledge(&self) -> Knowledge {
+        match (self.is_damaged, self.is_applied) {
+            (true, _) => Knowledge::Damaged,
+            (false, false) => Knowledge::Outdated,
+            (false, true) => Knowledge::Complete,
+        }
+    }
+
+    /// Returns the first bad entry, or else says that the file has no key.
     fn into_error(self) -> KeyError {
         self.skipped
             .into_iter()
@@ -263,6 +358,7 @@ impl AllowFile {
             Ok(list) => self.remove_absent(&list.keys),
             Err(why) => {
                 if polls == ABSENT_POLLS - 1 {
+                    self.is_damaged = version.is_some_and(|it| it.len > 0);
                     report(Event::Warning(format!("{why}; its keys are revoked")));
                 }
                 self.remove_absent(&[])
@@ -274,7 +370,8 @@ impl AllowFile {
         *self.lines.lock().unwrap_or_else(PoisonError::into_inner) = lines(&list);
         let keys = BTreeMap::from_iter(list.keys.into_iter().map(|key| (key, 0)));
         let has_changed = keys.keys().ne(self.keys.keys());
-        if has_changed || !self.is_applied {
+        let was_damaged = std::mem::replace(&mut self.is_damaged, !list.skipped.is_empty());
+        if has_changed || !self.is_applied || self.is_damaged != was_damaged {
             self.skipped = list.skipped;
             self.warn(report);
         }

@@ -6,6 +6,8 @@ use tempfile::TempDir;
 
 use super::*;
 
+mod mistakes;
+
 fn keys() -> [PeerKey; 3] {
     [(); 3].map(|()| PrivateKey::generate().unwrap().public_key())
 }
