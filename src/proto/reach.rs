@@ -540,14 +540,16 @@ impl Reach {
     }
 
     fn on_report(&mut self, absence: Absence, source: Source, cx: &mut Context<'_>) {
-        if let Source::Own(_) = source {
-            self.failure.unshared = Some(absence);
-        }
         let excuses = Excuses {
             may_fall_back: cx.is.peer_has_tcp && self.routing.candidate_link().is_some(),
             peer_may_fall_back: cx.is.peer_has_tcp && self.routing.has_carrier(Carrier::Accepted),
             has_moved: self.routing.path.has_just_changed(cx.is.now),
         };
+        // The closed port of a trial says nothing about the peer's other connections.
+        let may_be_trial = excuses.has_moved && absence == Absence::PortClosed;
+        if matches!(source, Source::Own(_)) && !may_be_trial {
+            self.failure.unshared = Some(absence);
+        }
         let counts = self.failure.on_report(absence, source, excuses, cx);
         let tries_tcp = counts && excuses.may_fall_back && absence == Absence::PortClosed;
         if let Some(routes) = self.routing.routes.as_mut().filter(|_| tries_tcp) {

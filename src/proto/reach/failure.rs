@@ -226,12 +226,12 @@ impl Failure {
 
     /// Returns how long ICMP errors must persist, or `None` if they prove nothing yet.
     fn icmp_limit(&self, excuses: Excuses, is: &Situation) -> Option<Duration> {
-        let limit = self.limit(Evidence::Icmp, is);
-        if (excuses.may_fall_back && !self.has_tcp_failed())
-            || (excuses.has_moved && !limit.is_zero())
-        {
-            return None;
-        }
+        let limit = match self.limit(Evidence::Icmp, is) {
+            _ if excuses.may_fall_back && !self.has_tcp_failed() => return None,
+            limit if !excuses.has_moved => limit,
+            Duration::ZERO => is.unreachable_timeout,
+            _ => return None,
+        };
         Some(match excuses.peer_may_fall_back {
             true if is.is_loopback || is.is_timeout_chosen => limit.max(IDLE_CLIENT_MIN),
             true => limit.max(IDLE_CLIENT_DEFAULT),
