@@ -184,7 +184,12 @@ impl Routes {
 
     /// Returns whether there is a reason to leave the carrier in use for `candidate`.
     fn needs(&self, candidate: Carrier, health: Health) -> bool {
-        self.is_in_outage() || (health.is_stalled && candidate.transport() == Transport::Tcp)
+        match (candidate.transport(), &self.outage) {
+            // The route in use has worked since an earlier outage, whose trial a slow server may answer late.
+            (Transport::Udp, Some(outage)) => self.slots[candidate].since >= outage.began(),
+            (Transport::Udp, None) => false,
+            (Transport::Tcp, outage) => outage.is_some() || health.is_stalled,
+        }
     }
 
     fn may_probe(&self, is: &Situation) -> bool {

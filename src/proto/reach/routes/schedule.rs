@@ -74,6 +74,10 @@ impl Schedule {
         }
     }
 
+    pub(super) fn began(&self) -> Time {
+        self.began
+    }
+
     pub(super) fn probe_at(&self) -> Time {
         self.probe_at
     }
