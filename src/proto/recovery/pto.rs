@@ -10,6 +10,10 @@ use crate::time::{Nanos, Time};
 
 /// The timeout before the first RTT sample (RFC 6298 s2.1).
 const INITIAL_PTO: Duration = Duration::from_secs(1);
+/// The first probe is at most this much later than the largest recent RTT, or four minimum RTTs if
+/// that is more. It is the least margin of Linux's retransmission timeout.
+const MARGIN: Nanos = Nanos::of(Duration::from_millis(200));
+
 /// On a lossy path, small probes divide a backed-off timeout into this many steps.
 ///
 /// A burst of loss that takes the whole window is noticed only once a probe and its ACK get
@@ -26,6 +30,21 @@ const DIVIDED_MAX: u32 = 6;
 pub(super) fn timeout(rtt: &RttEstimator, delay: Nanos) -> Nanos {
     rtt.upper_bound()
         .map_or(Nanos::of(INITIAL_PTO), |it| it + delay)
+}
+
+/// Returns the wait for the first probe, which is the timeout unless a pause has inflated that.
+///
+/// A few samples from a pause raise `srtt + 4 * rttvar` to over twice its length. A loss is most
+/// likely just then, and would stall the stream for longer than the pause did.
+#[inline]
+fn first_wait(rtt: &RttEstimator, delay: Nanos) -> Nanos {
+    let timeout = timeout(rtt, delay);
+    if timeout <= MARGIN {
+        return timeout;
+    }
+    let margin = MARGIN.max(rtt.min_nanos().unwrap_or(timeout) * 4);
+    rtt.peak()
+        .map_or(timeout, |peak| timeout.min(peak + margin + delay))
 }
 
 /// The probe timer. It restarts when a packet is sent, newly acknowledged or lost, but not on a
@@ -116,11 +135,11 @@ impl ProbeTimer {
     #[inline]
     pub(super) fn deadline(&self, rtt: &RttEstimator, max_ack_delay: Nanos, oldest: Time) -> Time {
         if self.steps > 0 {
-            return self.end_of_step(rtt);
+            return self.end_of_step(rtt, max_ack_delay);
         }
         let wait = |delay| match self.count {
-            0 => timeout(rtt, delay),
-            count => Nanos::of(backed_off(timeout(rtt, delay).duration(), count)),
+            0 => first_wait(rtt, delay),
+            _ => Nanos::of(self.later_wait(first_wait(rtt, delay), max_ack_delay)),
         };
         let with_ack_delay = wait(max_ack_delay);
         let latest = self.progress_at.max(oldest).plus(with_ack_delay);
@@ -131,10 +150,16 @@ impl ProbeTimer {
         latest.min(self.armed_at.plus(from_newest))
     }
 
+    /// Returns the backed-off wait. On a short path it grows from the peer's ACK delay, or a busy
+    /// peer would get several probes within the time for which it may hold one ACK.
+    fn later_wait(&self, first: Nanos, max_ack_delay: Nanos) -> Duration {
+        backed_off(first.max(max_ack_delay).duration(), self.count)
+    }
+
     /// Returns when the current step of a divided timeout ends.
     #[cold]
-    fn end_of_step(&self, rtt: &RttEstimator) -> Time {
-        let whole = backed_off(timeout(rtt, Nanos::ZERO).duration(), self.count);
+    fn end_of_step(&self, rtt: &RttEstimator, max_ack_delay: Nanos) -> Time {
+        let whole = self.later_wait(first_wait(rtt, Nanos::ZERO), max_ack_delay);
         // Subtracting the rounded remainders makes the steps add up exactly.
         let left = |steps: u8| whole.saturating_mul(steps.into()) / u32::from(STEPS);
         self.progress_at + (left(self.steps) - left(self.steps - 1))

@@ -81,6 +81,8 @@ struct Estimate {
     latest: Rtt,
     srtt: Rtt,
     rttvar: Nanos,
+    /// The largest recent sample. It decays much more slowly than `rttvar`.
+    peak: Nanos,
 }
 
 impl RttEstimator {
@@ -120,6 +122,7 @@ impl RttEstimator {
                 latest: Rtt::new(rtt),
                 srtt: Rtt::new(rtt),
                 rttvar: rtt / 2,
+                peak: rtt,
             },
             Some(old) => old.updated(rtt, adjusted),
         });
@@ -146,6 +149,11 @@ impl RttEstimator {
     pub(super) fn upper_bound(&self) -> Option<Nanos> {
         let Estimate { srtt, rttvar, .. } = self.estimate?;
         Some(srtt.nanos() + (rttvar * 4).max(Nanos::of(GRANULARITY)))
+    }
+
+    /// Returns the largest recent sample.
+    pub(super) fn peak(&self) -> Option<Nanos> {
+        self.estimate.map(|estimate| estimate.peak)
     }
 
     pub(crate) fn smoothed_nanos(&self) -> Option<Nanos> {
@@ -241,6 +249,7 @@ impl Estimate {
             latest: Rtt::new(latest),
             srtt: Rtt::new((srtt * 7 + adjusted) / 8),
             rttvar: (self.rttvar * 3 + deviation) / 4,
+            peak: latest.max(self.peak - self.peak / 32),
         }
     }
 }
