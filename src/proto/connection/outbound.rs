@@ -21,7 +21,7 @@ use super::{Connection, Phase, SendGrant};
 use header::WithAck;
 use plan::Plan;
 
-use crate::limits::DATAGRAM_MIN;
+use crate::limits::{DATAGRAM_FLOOR, DATAGRAM_MIN};
 use crate::reach::{Action, ProbeReason, late_data};
 use crate::recovery::{Admission, Contents, Limit, SentPacket};
 use crate::time::{Time, Timer};
@@ -381,7 +381,11 @@ impl Connection {
             self.build_liveness(now, size, batch)
         };
         if built {
-            self.wants.probes -= 1;
+            // A second small probe would be a copy of the first, which pays only under random loss.
+            // A handshake cannot know yet whether there is any.
+            let is_small = batch.last().is_some_and(|it| it.len() <= DATAGRAM_FLOOR);
+            let is_enough = is_small && !unsent && self.is_confirmed() && !self.may_need_repair();
+            self.wants.probes = if is_enough { 0 } else { self.wants.probes - 1 };
         }
         built
     }
