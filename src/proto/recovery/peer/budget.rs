@@ -3,7 +3,6 @@
 //! The budget has a few slots. Each holds the time of its owner's last probe, and is free
 //! again once the peer has acknowledged a later packet on any connection.
 
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use portable_atomic::AtomicU64;
@@ -13,6 +12,8 @@ use crate::time::Time;
 /// So many connections probe a silent peer at a time. With several, neither random loss nor one
 /// blocked flow hides the peer's return.
 const SLOTS: usize = 4;
+/// So many overlapping handshakes get copies. In a series, each overlaps the end of the one before.
+const HANDSHAKES: usize = 2;
 
 /// The times are in nanoseconds. A race between threads costs at most one probe or one wait.
 #[derive(Debug, Default)]
@@ -22,9 +23,8 @@ pub(super) struct ProbeBudget {
     /// When a connection last moved to another route, unless one has since recovered without that.
     moved_at: AtomicU64,
     slots: [AtomicU64; SLOTS],
-    /// When the latest handshake began, and how many have since the peer was last ahead of them.
-    handshake_at: AtomicU64,
-    handshakes: AtomicUsize,
+    /// When the latest handshakes began.
+    handshakes: [AtomicU64; HANDSHAKES],
 }
 
 /// A slot of the budget, which another connection may take over once it is free or has expired.
@@ -59,13 +59,11 @@ impl ProbeBudget {
         Time::from_nanos(self.moved_at.load(Relaxed))
     }
 
-    /// Returns whether a new handshake may send copies. Once handshakes begin faster than the peer
-    /// answers, only the first few may.
+    /// Returns whether a new handshake may send copies. It may not while the peer has answered
+    /// nothing since the last few began, because their packets are probably in a queue.
     pub(super) fn on_handshake(&self, now: Time) -> bool {
-        if self.handshake_at.swap(now.as_nanos(), Relaxed) < self.answered().as_nanos() {
-            self.handshakes.store(0, Relaxed);
-        }
-        self.handshakes.fetch_add(1, Relaxed) < SLOTS
+        let oldest = self.handshakes.iter().min_by_key(|it| it.load(Relaxed));
+        oldest.is_some_and(|it| it.swap(now.as_nanos(), Relaxed) <= self.answered().as_nanos())
     }
 
     /// Takes a slot that is free, or that has not been used after the time `expired`.
