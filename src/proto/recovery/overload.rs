@@ -4,8 +4,8 @@
 //! that for a hundred connections, so most packets would be dropped. No connection can tell this
 //! from random loss by itself, but their sum shows what the path delivers (RFC 3124, RFC 9040 s7).
 //!
-//! While the path is full, a timeout sends a small probe instead of data, and early MTU probes are
-//! left out.
+//! While the path is full, a timeout sends a small probe instead of data, and repair packets and
+//! early MTU probes are left out.
 //!
 //! A plain cap near the summed delivery rate would be simpler than the `search`, but CUBIC flows
 //! starve it. The pacer ignores a queue without loss, because draining that by rate costs a tenth

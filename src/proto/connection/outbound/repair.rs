@@ -72,6 +72,7 @@ impl Connection {
         !self.recovery.rtt().has_standing_queue()
             && self.recovery.cwnd_room() >= next + self.mss()
             && self.recovery.pto_count() == 0
+            && !self.recovery.is_path_full()
             && !self.reach.path().is_changing()
             && !self.account.is_tight()
     }
