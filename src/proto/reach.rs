@@ -148,8 +148,12 @@ impl Reach {
 
     /// Returns false if only this connection can find out what has happened. That is so on a TCP
     /// connection of its own, and while it checks a report that the peer is gone.
-    pub(crate) fn may_leave_probing_to_others(&self) -> bool {
-        !self.routing.is_over_tcp() && !self.failure.is_suspicious()
+    /// It is also false if the user timeout leaves little time to fail over.
+    pub(crate) fn may_leave_probing_to_others(&self, is: &Situation) -> bool {
+        let has_time = self
+            .user_timeout()
+            .is_none_or(|it| it > routes::step(is) * 4);
+        has_time && !self.routing.is_over_tcp() && !self.failure.is_suspicious()
     }
 
     /// Returns whether the peer had more data queued after `highest`.

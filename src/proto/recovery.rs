@@ -29,7 +29,7 @@ mod types;
 mod unsend;
 mod window_usage;
 
-use std::num::NonZeroU32;
+use std::num::{NonZeroU32, NonZeroU64};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -141,7 +141,7 @@ pub struct Recovery {
     pto_before_pause: Option<NonZeroU32>,
     /// The first packet sent after the first RTT sample. Older packets do not count toward
     /// persistent congestion.
-    sampled_from: Option<PacketNumber>,
+    sampled_from: Option<NonZeroU64>,
     /// When the last packet in flight was acknowledged or declared lost. It is `None` while packets
     /// are in flight, and before any packet has been sent.
     idle_since: Option<Time>,
@@ -508,7 +508,7 @@ impl Recovery {
     fn sample_rtt(&mut self, rtt: Nanos, ack_delay: Nanos) {
         self.rtt.sample_nanos(rtt, ack_delay);
         if self.sampled_from.is_none() {
-            self.sampled_from = Some(self.next_number());
+            self.sampled_from = NonZeroU64::new(self.next_number().get().max(1));
         }
     }
 

@@ -65,6 +65,7 @@ impl Connection {
             return;
         }
         self.unsend_batch(sent);
+        self.recovery.share_move(now);
         self.reset_path_state();
         self.reach.request_probe();
         self.close_if_finished(now);

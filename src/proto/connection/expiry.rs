@@ -23,11 +23,16 @@ impl Connection {
     /// [`Connection::poll_timeout`].
     pub fn handle_timeout(&mut self, now: Time) {
         self.advance(now);
-        if self.is_probe_due(now) && self.reach.may_leave_probing_to_others() {
-            self.recovery.ask_to_probe(now);
-        }
+        let must_ask =
+            self.is_probe_due(now) && self.reach.may_leave_probing_to_others(&self.situation());
+        let waits_until = must_ask.then(|| self.recovery.ask_to_probe(now)).flatten();
         self.trace_timer(now, self.recovery.deadline());
         self.fire_recovery(now);
+        if let Some(until) = waits_until {
+            self.reach
+                .routing
+                .postpone_outage(until, self.recovery.pto());
+        }
         if self.acks.deadline().is_some_and(|at| at <= now) {
             self.acks.schedule_now();
         }

@@ -278,7 +278,7 @@ impl Connection {
             return self.on_ack_of_unsent();
         }
         let AckFields { delay, ecn, .. } = block.fields;
-        let (timeouts, has_timed_out) = (self.recovery.pto_count(), self.recovery.has_timed_out());
+        let timeouts = self.recovery.pto_count();
         let (recovery, out) = (&mut self.recovery, &mut self.outcome);
         let result = match ranges.single().filter(|_| self.config.fast_paths) {
             Some(range) => recovery.on_ack(now, std::iter::once(range), delay, ecn, out),
@@ -291,7 +291,7 @@ impl Connection {
         if packets > 0 {
             self.tuner.on_sample(now, self.assembler.rcv_nxt());
             self.tune_send();
-            if has_timed_out && self.recovery.has_measured_pause() {
+            if timeouts > 0 && self.recovery.has_measured_pause() {
                 // Only a new RTT sample can show that the pause is over.
                 self.reach.request_probe();
             }

@@ -47,7 +47,6 @@ impl Connection {
                 None => self.secure.as_ref().is_some_and(|it| it.peer_has_tcp()),
             },
             pto: self.recovery.pto(),
-            waits_until: self.recovery.waits_until(),
             srtt: self.recovery.rtt().srtt(),
             min_rtt: self.recovery.rtt().min_rtt(),
             packets_in_flight: self.recovery.packets_in_flight(),

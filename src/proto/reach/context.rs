@@ -40,8 +40,6 @@ pub(crate) struct Situation {
     pub is_loopback: bool,
     pub peer_has_tcp: bool,
     pub pto: Duration,
-    /// Until then, other connections probe the peer in place of this one.
-    pub waits_until: Time,
     pub srtt: Option<Duration>,
     pub min_rtt: Option<Duration>,
     pub packets_in_flight: usize,

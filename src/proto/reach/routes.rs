@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::schedule::step;
 use self::schedule::{HEAD_START, Schedule};
 use self::slots::{CARRIERS, Slots, State};
 pub(super) use self::udp_check::Activity;
@@ -246,6 +247,12 @@ impl Routes {
         }
     }
 
+    pub(super) fn postpone_outage(&mut self, until: Time, pto: Duration) {
+        if let Some(outage) = &mut self.outage {
+            outage.postpone(until, pto);
+        }
+    }
+
     /// Handles a new local address or route. An outage continues with a trial at once.
     pub(super) fn on_new_route(&mut self, now: Time) {
         if let Some(outage) = &mut self.outage {
@@ -270,12 +277,7 @@ impl Routes {
             may_try.then(|| outage.trial_at()),
             self.may_fall_back(is).then(|| outage.fallback_at()),
         ];
-        let next = times
-            .into_iter()
-            .flatten()
-            .min()
-            .map(|at| at.max(is.waits_until));
-        slots.chain([next]).flatten().min()
+        slots.chain(times).flatten().min()
     }
 
     fn check_at(&self, activity: Activity, is: &Situation) -> Option<Time> {
@@ -302,7 +304,7 @@ impl Routes {
     pub(super) fn on_timeout(&mut self, health: Health, is: &Situation) {
         let (may_probe, may_fall_back) = (self.may_probe(is), self.may_fall_back(is));
         self.is_spare_due |= may_probe && self.is_in_outage() && !self.is_tcp_only();
-        if let Some(outage) = self.outage.as_mut().filter(|_| is.now >= is.waits_until) {
+        if let Some(outage) = &mut self.outage {
             self.slots[self.in_use].wants_probe |=
                 may_probe && outage.take_due_probe(is.now, is.has_data);
             if may_fall_back && outage.take_due_fallback(is.now) {
@@ -377,8 +379,7 @@ impl Routes {
             carriers.close_spare();
         }
         let outage = self.outage.as_mut().filter(|_| is.is_open())?;
-        let trial = (is.now >= is.waits_until).then(|| outage.open_due_trial(is.now, carriers));
-        if let Some(trial) = trial.flatten() {
+        if let Some(trial) = outage.open_due_trial(is.now, carriers) {
             self.spare = Some(SpareRoute {
                 remote: trial.remote,
                 is_new_path: trial.is_new_path,

@@ -237,6 +237,13 @@ impl Routing {
         }
     }
 
+    /// Suspends the probes and trials of an outage, because other connections probe the peer.
+    pub(crate) fn postpone_outage(&mut self, until: Time, pto: Duration) {
+        if let Some(routes) = &mut self.routes {
+            routes.postpone_outage(until, pto);
+        }
+    }
+
     /// Continues the handshake on a link that has delivered a part of it. The TCP handshake has
     /// validated that address.
     pub(super) fn continue_handshake(

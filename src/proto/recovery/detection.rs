@@ -138,10 +138,11 @@ impl Recovery {
                     why: Timer::Loss,
                 },
                 None => Deadline {
-                    at: self
-                        .probe_timer
-                        .deadline(&self.rtt, self.ack_delay_limit(), oldest.sent_at)
-                        .max(self.waits_until()),
+                    at: self.after_wait(self.probe_timer.deadline(
+                        &self.rtt,
+                        self.ack_delay_limit(),
+                        oldest.sent_at,
+                    )),
                     why: Timer::Probe,
                 },
             },
@@ -308,7 +309,9 @@ impl Recovery {
     /// Adds a packet to the run of consecutive lost packets, and returns whether that run now lasts
     /// long enough to be persistent congestion (RFC 9002 s7.6.2).
     fn is_persistent(&mut self, packet: Oldest) -> bool {
-        let counts_from = self.sampled_from.map(|from| from.max(self.path_from));
+        let counts_from = self
+            .sampled_from
+            .map(|from| PacketNumber::new(from.get()).max(self.path_from));
         if counts_from.is_none_or(|from| packet.number < from) {
             return false;
         }

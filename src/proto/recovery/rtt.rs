@@ -51,9 +51,8 @@ pub struct RttEstimator {
 /// the minima of the current and the previous half are kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct WindowedMin {
-    /// When the current half of the time window began, or `None` before the first call to
-    /// `advance`.
-    began: Option<Time>,
+    /// When the current half of the time window ends, or zero before the first call to `advance`.
+    ends: Time,
     current: Option<Rtt>,
     previous: Option<Rtt>,
 }
@@ -227,10 +226,11 @@ impl WindowedMin {
 
     fn advance(&mut self, now: Time) {
         let half = Nanos::of(MIN_RTT_WINDOW) / 2;
-        let passed = now.since(*self.began.get_or_insert(now));
-        if passed >= half {
-            self.previous = self.current.take().filter(|_| passed < half * 2);
-            self.began = Some(now);
+        if now >= self.ends {
+            if self.ends > Time::ZERO {
+                self.previous = self.current.take().filter(|_| now.since(self.ends) < half);
+            }
+            self.ends = now.plus(half);
         }
     }
 

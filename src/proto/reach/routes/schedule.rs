@@ -36,7 +36,7 @@ pub(super) const HEAD_START: Duration = Duration::from_millis(250);
 
 /// Returns the time from the first probe timeout to the first trial. That is three probe timeouts,
 /// unless an earlier queue or stall has inflated them far beyond the minimum RTT.
-pub(super) fn step(is: &Situation) -> Duration {
+pub(in crate::reach) fn step(is: &Situation) -> Duration {
     // Without an RTT sample, the probe timeout has already waited a second.
     let pto = is.srtt.map_or(Duration::ZERO, |_| is.pto);
     let min_rtt = is.min_rtt.unwrap_or_default();
@@ -139,6 +139,13 @@ impl Schedule {
     /// Tries the other transport at `at`, and resets the backoff.
     pub(in crate::reach) fn restart_fallback(&mut self, at: Time) {
         self.fallback = (at, 0);
+    }
+
+    /// Continues at `until` with a probe. That gets one `pto` to be answered before any trial.
+    pub(super) fn postpone(&mut self, until: Time, pto: Duration) {
+        self.probe_at = until;
+        self.trial_at = self.trial_at.max(until + pto);
+        self.fallback.0 = self.fallback.0.max(until + pto * 2);
     }
 
     /// Repeats an attempt for which the driver had no descriptor.

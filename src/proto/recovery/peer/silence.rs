@@ -4,7 +4,8 @@
 //! or its flow is blocked, so it acts. That is the reasoning of RACK (RFC 8985), across connections.
 //! Otherwise the packet may be in a queue, or the peer may be paused, and a copy from each of many
 //! connections would add to the backlog. Only those with a slot of the budget then act. The others
-//! wait without backing off, until an answer to one of those is such a later packet.
+//! wait until an answer to one of those is such a later packet. Meanwhile they retransmit as rarely
+//! as TCP would, because the flows of all slots may be blocked.
 //! None waits once another has had to change its route, because each must find its own.
 //!
 //! Invariant: another connection's answer only lets this one probe. It never vouches for its route.
@@ -23,8 +24,9 @@ const SLOT_LIFE_MIN: Duration = Duration::from_millis(500);
 /// all at once would overflow the socket of a peer that has just returned.
 const RECHECK_MIN: Duration = Duration::from_millis(25);
 const RECHECK_MAX: Duration = Duration::from_millis(500);
-/// After this long, a connection probes whatever the others do.
-const WAIT_MAX: Duration = Duration::from_secs(10);
+/// A wait delays the first probe timeout by at most this, which is the least retransmission timeout
+/// of Linux. It doubles with each timeout.
+const DELAY_MAX: Duration = Duration::from_millis(200);
 
 /// The state of a connection from a timeout until its next ACK.
 #[derive(Debug)]
@@ -33,7 +35,7 @@ pub(super) struct Silence {
     began: Time,
     /// The same, or when it last acted on a timeout.
     probed_at: Time,
-    /// It acts on no timeout before this time.
+    /// When it asks again, or zero if it is not waiting.
     waits_until: Time,
     slot: Option<Slot>,
 }
@@ -61,12 +63,10 @@ impl Sharing {
 
 impl Recovery {
     /// Handles an expired timer that would send a probe or start a trial. If the connection must
-    /// wait instead, [`Recovery::waits_until`] moves past `now`.
-    pub(crate) fn ask_to_probe(&mut self, now: Time) {
+    /// wait instead, returns when to ask again.
+    pub(crate) fn ask_to_probe(&mut self, now: Time) -> Option<Time> {
         let (sent_at, pto) = (self.oldest_in_flight().unwrap_or(now), self.pto());
-        let Some(budget) = self.sharing.peer.as_ref().map(|it| &it.0.budget) else {
-            return;
-        };
+        let budget = &self.sharing.peer.as_ref()?.0.budget;
         let silence = self.sharing.silence.get_or_insert_with(|| {
             Box::new(Silence {
                 began: sent_at,
@@ -78,32 +78,31 @@ impl Recovery {
         if let Some(slot) = silence.slot.take() {
             budget.release(slot);
         }
-        silence.slot = budget.take(now, now - SLOT_LIFE_MIN.max(pto * 2));
         let may_have_to_move = budget.moved_at() >= silence.began;
         let (is_overtaken, waited) = (
             budget.answered() > silence.probed_at,
             now - silence.probed_at,
         );
-        if is_overtaken || silence.slot.is_some() || may_have_to_move || waited >= WAIT_MAX {
-            (silence.probed_at, silence.waits_until) = (now, Time::ZERO);
-        } else {
-            silence.waits_until = now + (waited / 8).clamp(RECHECK_MIN, RECHECK_MAX);
+        if !is_overtaken {
+            silence.slot = budget.take(now, now - SLOT_LIFE_MIN.max(pto * 2));
         }
+        if is_overtaken || silence.slot.is_some() || may_have_to_move {
+            (silence.probed_at, silence.waits_until) = (now, Time::ZERO);
+            return None;
+        }
+        silence.waits_until = now + (waited / 8).clamp(RECHECK_MIN, RECHECK_MAX);
+        Some(silence.waits_until)
     }
 
-    /// Returns the time before which this connection leaves the probing to others.
+    /// Returns when to handle a probe timeout that expires `at`.
     #[inline(always)]
-    pub(crate) fn waits_until(&self) -> Time {
-        self.sharing
-            .silence
-            .as_ref()
-            .map_or(Time::ZERO, |it| it.waits_until)
-    }
-
-    /// Returns whether a timeout has expired since the last ACK, even if the connection has waited.
-    #[inline(always)]
-    pub(crate) fn has_timed_out(&self) -> bool {
-        self.pto_count() > 0 || self.sharing.silence.is_some()
+    pub(in crate::recovery) fn after_wait(&self, at: Time) -> Time {
+        let Some(silence) = &self.sharing.silence else {
+            return at;
+        };
+        silence
+            .waits_until
+            .clamp(at, at + DELAY_MAX * (1 << self.pto_count().min(8)))
     }
 
     /// Tells all connections to the peer that a route has changed.
