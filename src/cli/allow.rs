@@ -187,7 +187,10 @@ impl AllowList {
         let (count, path) = (before - allowed.len(), path.display());
         let (which, remedy) = match knowledge {
             Knowledge::Damaged => ("all", "is corrected"),
-            _ => ("new", "is saved with a key or a comment"),
+            _ => (
+                "new",
+                "is saved with a key, or the node restarts without it",
+            ),
         };
         if count > 0 {
             report(Event::Warning(format!(

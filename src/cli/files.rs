@@ -49,7 +49,8 @@ pub(crate) struct SendOptions {
     /// Leave out entries that match, such as '*.tmp', 'target/' or 'photos/raw/**'; repeatable
     #[arg(long, value_name = "GLOB", value_parser = Glob::parse)]
     exclude: Vec<Glob>,
-    /// Send a prefix of matching files that grow meanwhile, such as '*.log' or 'logs/'; repeatable
+    /// Send a prefix of matching files that grow meanwhile, such as '*.log'; it matches the path
+    /// at the receiver, as --exclude does; repeatable
     #[arg(long, value_name = "GLOB", value_parser = Glob::parse)]
     growing: Vec<Glob>,
     /// The file name for standard input [default: stdin]

@@ -27,8 +27,7 @@ pub(crate) enum Failure {
     /// Like `Changed`, for a file that became longer.
     #[error(
         "cannot send {}: it changed while it was read, and is now longer; if a prefix is useful, \
-         as of a log, use `aqueduct send --growing GLOB`",
-        .0.display()
+         as of a log, use `aqueduct send --growing GLOB` with a pattern for its file name", .0.display()
     )]
     Grown(PathBuf),
     /// A directory entry is of a type that is not sent.
