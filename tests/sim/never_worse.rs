@@ -11,6 +11,7 @@ use aqueduct::sim::{ConnectionKey, Fate, HostId, Link, Loss, Rejecter, Rng, Sim,
 use aqueduct::{Config, TcpMode};
 use aqueduct_secure::{PrivateKey, Security};
 
+use crate::crowd::{Clients, Crowd, Shape};
 use crate::random::scenario_count;
 use crate::{Pair, ms, secs};
 
@@ -42,6 +43,18 @@ enum Fault {
     Pause,
     /// A firewall rejects the datagrams on the link.
     Reject(Rejecter),
+}
+
+impl Fault {
+    /// Starts the fault on one link. A cut lasts until the caller heals it.
+    fn begin(self, sim: &mut Sim, (from, to): (HostId, HostId), time: Duration) {
+        match self {
+            Fault::Hold => sim.hold(from, to, time),
+            Fault::Cut => sim.partition_one_way(from, to),
+            Fault::Pause => sim.pause(from, time),
+            Fault::Reject(by) => sim.reject(to, by, time),
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -198,12 +211,7 @@ impl Scenario {
     ) {
         let links = [(*client, *server), (*server, *client)];
         for ((from, to), _) in links.into_iter().zip(self.directions).filter(|it| it.1) {
-            match self.fault {
-                Fault::Hold => sim.hold(from, to, self.lasts),
-                Fault::Cut => sim.partition_one_way(from, to),
-                Fault::Pause => sim.pause(from, self.lasts),
-                Fault::Reject(by) => sim.reject(to, by, self.lasts),
-            }
+            self.fault.begin(sim, (from, to), self.lasts);
         }
         sim.run_for(self.lasts);
         sim.heal(*client, *server);
@@ -288,4 +296,67 @@ fn paused_server_behind_a_balancer_keeps_its_tcp_streams() {
         let took = scenario.run(&Config::new(), Client::Shipped);
         assert!(took < scenario.rtt * 5 + ms(300), "{took:?}: {scenario:?}");
     }
+}
+
+/// The control sends neither outage probes nor trials, so this also shows harm from those.
+#[test]
+fn crowd_resumes_no_later_than_without_outage_probes() {
+    let mut worse = 0;
+    for seed in seeds(1, scenario_count() / 10) {
+        let mut rng = Rng::new(seed, "crowd");
+        let (clients, count) = (rng.pick(&Clients::ALL), rng.pick(&[100, 300]));
+        let (rtt, rate_bits) = (
+            ms(rng.pick(&[4, 40, 200])),
+            u64::from(count) * rng.pick(&[10_000, 1_000_000]),
+        );
+        let config = if rng.chance(0.2) {
+            secure()
+        } else {
+            Config::new()
+        };
+        let (fault, lasts) = (
+            rng.pick(&[Fault::Hold, Fault::Cut, Fault::Pause]),
+            rng.duration(secs(8)),
+        );
+        let is_uplink = rng.chance(0.5);
+        let [shipped, control] = [true, false].map(|has_failover| {
+            let mut crowd = Crowd::connect(
+                seed,
+                &config,
+                Shape {
+                    clients,
+                    count,
+                    rtt,
+                    rate_bits,
+                    has_failover,
+                },
+            );
+            crowd.start(secs(1), secs(1), lasts + secs(5));
+            let (sim, server) = (&mut crowd.sim, crowd.server);
+            sim.run_for(secs(1));
+            for host in crowd.hosts.iter().copied() {
+                let (from, to) = if is_uplink {
+                    (host, server)
+                } else {
+                    (server, host)
+                };
+                fault.begin(sim, (from, to), lasts);
+                sim.after(lasts, move |sim| sim.heal(from, to));
+            }
+            crowd.finish()
+        });
+        println!(
+            "seed {seed}: {count} of {clients:?}, {rtt:?}, {rate_bits} bit/s, {fault:?} {is_uplink} for {lasts:.1?}: {shipped:.1?}, control {control:.1?}"
+        );
+        let is_late = shipped.slowest > control.slowest + rtt * 3 + ms(300);
+        // Separate processes cannot leave their outage probes to each other.
+        let factor = if clients == Clients::Separate {
+            2.5
+        } else {
+            1.25
+        };
+        let is_wasteful = shipped.packets_per_request > control.packets_per_request * factor;
+        worse += u32::from(is_late || is_wasteful);
+    }
+    assert_eq!(worse, 0, "replay one with AQUEDUCT_SEED");
 }

@@ -362,9 +362,17 @@ fn idle_client_notices_a_new_routing_rule() {
     });
 }
 
+/// Spreads the streams over many addresses, because only a few streams to each peer open trials.
 fn open_until(network: &mut Network, runtime: &Runtime, count: usize) {
+    network
+        .link
+        .change(SERVER, "route replace local 198.18.0.0/24 dev v");
+    network
+        .link
+        .change(CLIENT, "route replace 198.18.0.0/24 via 10.77.0.2");
     while network.connections.len() < count {
-        let to = ([10, 77, 0, 2], PORTS[0]).into();
+        let host = 1 + (network.connections.len() % 250) as u8;
+        let to = ([198, 18, 0, host], PORTS[0]).into();
         network.connect(runtime, Api::Blocking, 0, &[to]);
     }
     network.exchange_within(Duration::from_secs(10));

@@ -1,6 +1,8 @@
 //! Steps the event loop manually over loopback sockets, at times that each test chooses.
 
 mod backpressure;
+#[cfg(all(target_os = "linux", not(feature = "_portable")))]
+mod behind;
 mod coalesce;
 mod idle;
 #[cfg(all(target_os = "linux", not(feature = "_portable")))]

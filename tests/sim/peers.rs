@@ -1,0 +1,246 @@
+//! What the connections to one peer process share, and what they must not share.
+
+use std::net::SocketAddr;
+
+use aqueduct::sim::apps::{Echo, Requests, Responder};
+use aqueduct::sim::{Fate, Link, Sim, seed};
+use aqueduct::{Config, TcpMode};
+
+use crate::crowd::{Clients, Crowd, Shape};
+use crate::never_worse::secure;
+use crate::random::block_flow;
+use crate::{Pair, ms, secs};
+
+fn crowd(count: u32, config: &Config) -> Crowd {
+    let shape = Shape {
+        clients: Clients::OneProcess,
+        count,
+        rtt: ms(40),
+        rate_bits: 100_000_000,
+        has_failover: true,
+    };
+    Crowd::connect(seed(1), config, shape)
+}
+
+#[test]
+fn slow_host_behind_the_same_nat_does_not_delay_its_neighbor() {
+    for config in [Config::new(), secure()] {
+        let mut sim = Sim::new(seed(1));
+        let server = sim.add_host("server");
+        sim.listen(server, config.clone(), || Responder::new(100, 100_000));
+        let [slow, fast] =
+            [(4_000, 500_000, 20_000), (4_001, 8_000_000, 100_000)].map(|(port, rate, queue)| {
+                let host = sim.add_host("client");
+                sim.rebind_to(host, SocketAddr::from(([192, 0, 2, 1], port)));
+                sim.link(
+                    host,
+                    server,
+                    Link::new().delay(ms(20)).rate_bits(rate).queue_bytes(queue),
+                );
+                host
+            });
+        for _ in 0..20 {
+            sim.connect(
+                slow,
+                server,
+                config.clone(),
+                Requests::new(u32::MAX, 100, 100_000),
+            );
+        }
+        for _ in 0..5 {
+            sim.run_for(secs(4));
+            let key = sim.connect(fast, server, config.clone(), Requests::new(1, 100, 100_000));
+            assert!(sim.run_until(ms(600), |sim| sim.report(key).read == 100_000));
+        }
+    }
+}
+
+#[test]
+fn one_blocked_flow_fails_over_as_fast_in_a_crowd_as_alone() {
+    let [alone, crowded] = [1, 200].map(|count| {
+        let mut crowd = crowd(count, &Config::new());
+        let (host, sim) = (crowd.hosts[0], &mut crowd.sim);
+        let (port, cid) = (
+            sim.address(host),
+            sim.connection(crowd.keys[0]).and_then(|it| it.peer_cid()),
+        );
+        sim.filter(host, crowd.server, move |it| {
+            let is_blocked =
+                it.from == port && aqueduct::wire::glance(it.bytes).is_ok_and(|it| it.dcid == cid);
+            if is_blocked { Fate::Drop } else { Fate::Pass }
+        });
+        crowd.start(secs(1), secs(1), secs(3));
+        crowd.finish()
+    });
+    assert_eq!((alone.failovers, crowded.failovers), (1, 1));
+    assert!(
+        crowded.slowest <= alone.slowest + ms(10),
+        "{crowded:?}, {alone:?}"
+    );
+}
+
+#[test]
+fn crowd_follows_the_first_connections_that_fail_over() {
+    for tcp in [TcpMode::Off, TcpMode::Fallback] {
+        let [alone, crowded] = [1, 300].map(|count| {
+            let mut crowd = crowd(count, &Config::new().with_tcp(tcp));
+            let (host, server) = (crowd.hosts[0], crowd.server);
+            match tcp {
+                TcpMode::Off => block_flow(&mut crowd.sim, host, (host, server), secs(200)),
+                _ => crowd.sim.filter(host, server, |_| Fate::Drop),
+            }
+            crowd.start(ms(10), secs(1), secs(1));
+            crowd.finish()
+        });
+        println!("{tcp:?}: {crowded:.2?}, alone {alone:.2?}");
+        assert_eq!(crowded.failovers, 300);
+        assert!(crowded.slowest <= alone.slowest + ms(600));
+    }
+}
+
+#[test]
+fn few_icmp_errors_end_all_connections_to_a_killed_server() {
+    let Crowd {
+        mut sim,
+        server,
+        keys,
+        ..
+    } = crowd(200, &Config::new());
+    sim.limit_icmp(server, secs(1));
+    sim.kill(server);
+    for key in &keys {
+        assert_eq!(sim.with(*key, |io| io.write(b"request")), Some(Ok(7)));
+    }
+    sim.run_for(Config::new().unreachable_timeout() + secs(3));
+    assert!(keys.iter().all(|key| sim.is_closed(*key)));
+}
+
+#[test]
+fn restart_behind_a_balancer_spares_the_streams_of_a_paused_server() {
+    let mut sim = Sim::new(seed(1));
+    let [client, restarted, paused] = ["client", "restarted", "paused"].map(|it| sim.add_host(it));
+    for server in [restarted, paused] {
+        sim.link(client, server, Link::new().delay(ms(100)));
+        sim.listen(server, Config::new(), Echo::default);
+    }
+    // Both servers have one IP address, as behind a balancer.
+    sim.rebind_to(paused, SocketAddr::new(sim.address(restarted).ip(), 4_001));
+    let [ended, kept] = [restarted, paused].map(|server| {
+        [(); 20].map(|()| sim.connect(client, server, Config::new(), Requests::new(20, 100, 100)))
+    });
+    sim.run_for(secs(1));
+    sim.restart(restarted);
+    sim.pause(paused, secs(15));
+    sim.run_for(secs(25));
+    assert!(ended.iter().all(|key| sim.report(*key).failure.is_some()));
+    assert_eq!(kept.map(|key| sim.report(key).read), [2_000; 20]);
+}
+
+/// On loopback, ICMP errors need no time to end a stream.
+#[test]
+fn closed_ports_of_old_trials_end_no_stream() {
+    let Pair {
+        mut sim,
+        client,
+        server,
+    } = Pair::new(seed(1), Link::new().delay(ms(1)));
+    let port = SocketAddr::from(([127, 0, 0, 1], 4_000));
+    sim.rebind_to(client, port);
+    sim.listen(server, Config::new(), Echo::default);
+    let keys =
+        [(); 30].map(|()| sim.connect(client, server, Config::new(), Requests::new(100, 100, 100)));
+    sim.run_for(ms(50));
+    let end = sim.now() + secs(12);
+    sim.filter(client, server, move |it| match it.from == port {
+        true if it.now < end => Fate::Drop,
+        true => Fate::Pass,
+        false => Fate::Delay(secs(7)),
+    });
+    sim.run_for(secs(20));
+    assert_eq!(keys.map(|key| sim.report(key).read), [10_000; 30]);
+}
+
+#[test]
+fn late_answer_to_a_trial_does_not_move_a_client_in_its_next_outage() {
+    let mut pair = Pair::new(seed(1), Link::new().delay(ms(10)));
+    pair.listen(Echo::default);
+    let key = pair.connect(Requests::new(1_000, 100, 100));
+    let Pair {
+        mut sim,
+        client,
+        server,
+    } = pair;
+    sim.run_for(secs(1));
+    let (port, start) = (sim.address(client), sim.now());
+    sim.filter(server, client, move |it| {
+        match (it.now - start).as_millis() {
+            _ if it.to != port => Fate::Delay(secs(1)),
+            0..1_200 | 1_900..2_300 => Fate::Drop,
+            _ => Fate::Pass,
+        }
+    });
+    sim.run_for(secs(5));
+    assert_eq!(
+        (sim.trials(key), sim.info(key).map(|it| it.failovers)),
+        (1, Some(0))
+    );
+}
+
+#[test]
+fn few_connections_probe_a_silent_peer() {
+    let mut crowd = crowd(500, &Config::new());
+    crowd.sim.partition(crowd.hosts[0], crowd.server);
+    crowd.start(ms(10), secs(1), secs(1));
+    let mut trying_after = |time| {
+        crowd.sim.run_for(time);
+        crowd
+            .keys
+            .iter()
+            .filter(|key| crowd.sim.trials(**key) > 0)
+            .count()
+    };
+    assert_eq!(trying_after(ms(1_500)), 4);
+    assert!((5..100).contains(&trying_after(ms(9_500))));
+    crowd.sim.heal(crowd.hosts[0], crowd.server);
+    assert!(crowd.finish().slowest < ms(12_500));
+}
+
+/// A full firewall table lets only one flow through, and no new one.
+#[test]
+fn blocked_flows_do_not_hold_back_a_healthy_one() {
+    let Crowd {
+        mut sim,
+        server,
+        hosts,
+        keys,
+        ..
+    } = crowd(100, &Config::new());
+    let cid = sim.connection(keys[0]).and_then(|it| it.peer_cid());
+    let heals_at = sim.now() + ms(700);
+    sim.filter(hosts[0], server, move |it| {
+        let is_healthy = aqueduct::wire::glance(it.bytes).is_ok_and(|it| it.dcid == cid);
+        if is_healthy && it.now >= heals_at {
+            Fate::Pass
+        } else {
+            Fate::Drop
+        }
+    });
+    for key in keys.iter().rev() {
+        sim.run_for(ms(5));
+        assert_eq!(sim.with(*key, |io| io.write(b"request")), Some(Ok(7)));
+    }
+    assert!(sim.run_until(ms(300), |sim| sim.is_delivered(keys[0])));
+}
+
+#[test]
+fn crowd_falls_back_within_a_short_user_timeout() {
+    let config = Config::new()
+        .with_tcp(TcpMode::Fallback)
+        .with_user_timeout(Some(ms(1_600)));
+    let mut crowd = crowd(30, &config);
+    crowd
+        .sim
+        .filter(crowd.hosts[0], crowd.server, |_| Fate::Drop);
+    crowd.start(ms(10), secs(1), secs(1));
+    assert_eq!(crowd.finish().failovers, 30);
+}
