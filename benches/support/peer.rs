@@ -11,7 +11,7 @@ use super::placement::Placement;
 
 /// A server process, which is killed on drop.
 pub struct Peer {
-    _child: Running,
+    child: Running,
     address: SocketAddr,
 }
 
@@ -35,16 +35,37 @@ impl Peer {
                 "the server {role} did not say where it listens: {line:?}"
             ))
         })?;
-        Ok(Peer {
-            _child: child,
-            address,
-        })
+        Ok(Peer { child, address })
+    }
+
+    /// Stops the server's process while `wait` runs.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the process is gone, and on systems other than Linux.
+    pub fn suspend_during(&self, wait: impl FnOnce()) -> io::Result<()> {
+        suspend_during(&self.child.0, wait)
     }
 
     /// Returns the address that the server listens on.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
+}
+
+#[cfg(target_os = "linux")]
+fn suspend_during(child: &Child, wait: impl FnOnce()) -> io::Result<()> {
+    use nix::sys::signal::{Signal, kill};
+
+    let pid = nix::unistd::Pid::from_raw(child.id().try_into().map_err(io::Error::other)?);
+    kill(pid, Signal::SIGSTOP)?;
+    wait();
+    Ok(kill(pid, Signal::SIGCONT)?)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn suspend_during(_: &Child, _: impl FnOnce()) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
 }
 
 /// A child process, which is killed on drop.

@@ -92,6 +92,7 @@ fn publish(results: &Path) -> Outcome<()> {
             "command",
             printed::command(&(read(run::COMMAND)? + &read(run::SSH)?))?,
         ),
+        ("overload", format!("{}\n", read(run::OVERLOAD)?.trim())),
         ("etcd", printed::etcd(&read(run::ETCD)?)?),
         ("chain", printed::chain(&read(run::CHAIN)?)?),
         ("failover", printed::failover(&failover)?),

@@ -25,7 +25,7 @@ const BUILDS: [&str; 4] = [
     "build --release --workspace --manifest-path benches/measure/Cargo.toml",
     "build --release --manifest-path benches/linkem/Cargo.toml",
     "build --release --bin aqueduct",
-    "bench --no-run --bench instructions --bench chain_versus_raft",
+    "bench --no-run --bench instructions --bench overload --bench chain_versus_raft",
 ];
 
 /// A line of cargo's output that reports a built program.
