@@ -74,7 +74,7 @@ fn clients_resume_soon_after_the_server_does() {
     };
     check_crowds(scene, |shape, outcome| {
         let is_cheap = match shape.shares_probes() {
-            true => outcome.packets_per_request < 5.0 && outcome.failovers < 20,
+            true => outcome.packets_per_request < 6.0 && outcome.failovers < 20,
             // Where the socket has dropped all else, a trial may be the first packet to be answered.
             false => outcome.packets_per_request < 10.0,
         };

@@ -172,10 +172,12 @@ fn late_answer_to_a_trial_does_not_move_a_client_in_its_next_outage() {
     } = pair;
     sim.run_for(secs(1));
     let (port, start) = (sim.address(client), sim.now());
-    sim.filter(server, client, move |it| {
+    // The server reads the first outage probe late, and the trial later still.
+    sim.filter(client, server, move |it| {
         match (it.now - start).as_millis() {
-            _ if it.to != port => Fate::Delay(secs(1)),
-            0..1_200 | 1_900..2_300 => Fate::Drop,
+            _ if it.from != port => Fate::Delay(ms(600)),
+            300..450 if it.packet().is_some_and(|it| it.ack.is_none()) => Fate::Delay(ms(900)),
+            0..1_900 => Fate::Drop,
             _ => Fate::Pass,
         }
     });
@@ -229,7 +231,7 @@ fn blocked_flows_do_not_hold_back_a_healthy_one() {
         sim.run_for(ms(5));
         assert_eq!(sim.with(*key, |io| io.write(b"request")), Some(Ok(7)));
     }
-    assert!(sim.run_until(ms(300), |sim| sim.is_delivered(keys[0])));
+    assert!(sim.run_until(ms(1_200), |sim| sim.is_delivered(keys[0])));
 }
 
 #[test]

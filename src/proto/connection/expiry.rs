@@ -6,8 +6,8 @@ use crate::connection::handshake::Handshake;
 use crate::connection::{Connection, Phase};
 use crate::error::CloseReason;
 use crate::limits::BACKOFF_MAX;
-use crate::reach::{ProbeReason, Reach};
-use crate::recovery::Outcome;
+use crate::reach::{Action, ProbeReason, Reach};
+use crate::recovery::{Outcome, Wait};
 use crate::time::{Deadline, Time, Timer};
 
 /// The idle time after which buffers are freed. It is long compared with any usual RTT.
@@ -25,13 +25,11 @@ impl Connection {
         self.advance(now);
         let must_ask =
             self.is_probe_due(now) && self.reach.may_leave_probing_to_others(&self.situation());
-        let waits_until = must_ask.then(|| self.recovery.ask_to_probe(now)).flatten();
+        let wait = must_ask.then(|| self.recovery.ask_to_probe(now)).flatten();
         self.trace_timer(now, self.recovery.deadline());
         self.fire_recovery(now);
-        if let Some(until) = waits_until {
-            self.reach
-                .routing
-                .postpone_outage(until, self.recovery.pto());
+        if let Some(wait) = wait {
+            self.apply_wait(now, wait);
         }
         if self.acks.deadline().is_some_and(|at| at <= now) {
             self.acks.schedule_now();
@@ -85,6 +83,17 @@ impl Connection {
             .route_deadline()
             .filter(|_| self.recovery.pto_count() > 0);
         timeout.into_iter().chain(outage).any(|it| it.at <= now)
+    }
+
+    /// Suspends an outage while other connections probe the peer, and resumes it with a retransmission.
+    fn apply_wait(&mut self, now: Time, wait: Wait) {
+        let trial_after = match wait {
+            Wait::Until(at) => return self.reach.routing.suspend_outage(at),
+            Wait::Over => None,
+            Wait::Moved => Some(self.recovery.pto()),
+        };
+        self.reach.routing.resume_outage(now, trial_after);
+        self.apply(now, Action::Retransmit);
     }
 
     fn fire(&mut self, now: Time, timer: Timer) {

@@ -247,10 +247,8 @@ impl Routes {
         }
     }
 
-    pub(super) fn postpone_outage(&mut self, until: Time, pto: Duration) {
-        if let Some(outage) = &mut self.outage {
-            outage.postpone(until, pto);
-        }
+    pub(super) fn outage(&mut self) -> Option<&mut Schedule> {
+        self.outage.as_mut()
     }
 
     /// Handles a new local address or route. An outage continues with a trial at once.

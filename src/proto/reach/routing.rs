@@ -238,9 +238,16 @@ impl Routing {
     }
 
     /// Suspends the probes and trials of an outage, because other connections probe the peer.
-    pub(crate) fn postpone_outage(&mut self, until: Time, pto: Duration) {
-        if let Some(routes) = &mut self.routes {
-            routes.postpone_outage(until, pto);
+    pub(crate) fn suspend_outage(&mut self, until: Time) {
+        if let Some(outage) = self.routes.as_mut().and_then(|it| it.outage()) {
+            outage.suspend(until);
+        }
+    }
+
+    /// Resumes an outage. The route in use first gets `trial_after` to answer, by default a whole step.
+    pub(crate) fn resume_outage(&mut self, now: Time, trial_after: Option<Duration>) {
+        if let Some(outage) = self.routes.as_mut().and_then(|it| it.outage()) {
+            outage.resume(now, trial_after);
         }
     }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use self::budget::ProbeBudget;
 use self::member::Member;
 use self::silence::Silence;
+pub(crate) use self::silence::Wait;
 use super::overload::{PacerLock, SENDERS_MIN, SharedPacer};
 use crate::time::Time;
 

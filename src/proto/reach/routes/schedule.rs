@@ -141,11 +141,17 @@ impl Schedule {
         self.fallback = (at, 0);
     }
 
-    /// Continues at `until` with a probe. That gets one `pto` to be answered before any trial.
-    pub(super) fn postpone(&mut self, until: Time, pto: Duration) {
+    /// Makes `until` the next deadline.
+    pub(in crate::reach) fn suspend(&mut self, until: Time) {
         self.probe_at = until;
-        self.trial_at = self.trial_at.max(until + pto);
-        self.fallback.0 = self.fallback.0.max(until + pto * 2);
+        self.trial_at = self.trial_at.max(until);
+        self.fallback.0 = self.fallback.0.max(until);
+    }
+
+    pub(in crate::reach) fn resume(&mut self, now: Time, trial_after: Option<Duration>) {
+        (self.probe_at, self.probes) = (now + self.step / 3, 0);
+        self.trial_at = now + trial_after.unwrap_or(self.step);
+        self.fallback.0 = self.trial_at + HEAD_START;
     }
 
     /// Repeats an attempt for which the driver had no descriptor.

@@ -4,8 +4,8 @@
 //! or its flow is blocked, so it acts. That is the reasoning of RACK (RFC 8985), across connections.
 //! Otherwise the packet may be in a queue, or the peer may be paused, and a copy from each of many
 //! connections would add to the backlog. Only those with a slot of the budget then act. The others
-//! wait until an answer to one of those is such a later packet. Meanwhile they retransmit as rarely
-//! as TCP would, because the flows of all slots may be blocked.
+//! wait until an answer to one of those is such a later packet. Meanwhile they only retransmit,
+//! and rarely, because the flows of all slots may be blocked.
 //! None waits once another has had to change its route, because each must find its own.
 //!
 //! Invariant: another connection's answer only lets this one probe. It never vouches for its route.
@@ -25,8 +25,8 @@ const SLOT_LIFE_MIN: Duration = Duration::from_millis(500);
 const RECHECK_MIN: Duration = Duration::from_millis(25);
 const RECHECK_MAX: Duration = Duration::from_millis(500);
 /// A wait delays the first probe timeout by at most this, which is the least retransmission timeout
-/// of Linux. It doubles with each timeout.
-const DELAY_MAX: Duration = Duration::from_millis(200);
+/// of RFC 6298. It doubles with each timeout.
+const DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// The state of a connection from a timeout until its next ACK.
 #[derive(Debug)]
@@ -35,9 +35,20 @@ pub(super) struct Silence {
     began: Time,
     /// The same, or when it last acted on a timeout.
     probed_at: Time,
-    /// When it asks again, or zero if it is not waiting.
-    waits_until: Time,
+    /// When it asks again, if it is waiting.
+    waits_until: Option<Time>,
     slot: Option<Slot>,
+}
+
+/// A change to a connection's usual timers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Wait {
+    /// Other connections probe the peer. Ask again at this time.
+    Until(Time),
+    /// The wait is over, because the peer answers or a slot is free.
+    Over,
+    /// The wait is over, because another connection has had to change its route.
+    Moved,
 }
 
 impl Sharing {
@@ -62,16 +73,16 @@ impl Sharing {
 }
 
 impl Recovery {
-    /// Handles an expired timer that would send a probe or start a trial. If the connection must
-    /// wait instead, returns when to ask again.
-    pub(crate) fn ask_to_probe(&mut self, now: Time) -> Option<Time> {
+    /// Handles an expired timer that would send a probe or start a trial. Returns `None` if the
+    /// connection has not waited, and need not.
+    pub(crate) fn ask_to_probe(&mut self, now: Time) -> Option<Wait> {
         let (sent_at, pto) = (self.oldest_in_flight().unwrap_or(now), self.pto());
         let budget = &self.sharing.peer.as_ref()?.0.budget;
         let silence = self.sharing.silence.get_or_insert_with(|| {
             Box::new(Silence {
                 began: sent_at,
                 probed_at: sent_at,
-                waits_until: Time::ZERO,
+                waits_until: None,
                 slot: None,
             })
         });
@@ -87,22 +98,25 @@ impl Recovery {
             silence.slot = budget.take(now, now - SLOT_LIFE_MIN.max(pto * 2));
         }
         if is_overtaken || silence.slot.is_some() || may_have_to_move {
-            (silence.probed_at, silence.waits_until) = (now, Time::ZERO);
-            return None;
+            silence.probed_at = now;
+            let end = if may_have_to_move {
+                Wait::Moved
+            } else {
+                Wait::Over
+            };
+            return silence.waits_until.take().map(|_| end);
         }
-        silence.waits_until = now + (waited / 8).clamp(RECHECK_MIN, RECHECK_MAX);
-        Some(silence.waits_until)
+        silence.waits_until = Some(now + (waited / 8).clamp(RECHECK_MIN, RECHECK_MAX));
+        silence.waits_until.map(Wait::Until)
     }
 
     /// Returns when to handle a probe timeout that expires `at`.
     #[inline(always)]
     pub(in crate::recovery) fn after_wait(&self, at: Time) -> Time {
-        let Some(silence) = &self.sharing.silence else {
+        let Some(until) = self.sharing.silence.as_ref().and_then(|it| it.waits_until) else {
             return at;
         };
-        silence
-            .waits_until
-            .clamp(at, at + DELAY_MAX * (1 << self.pto_count().min(8)))
+        until.clamp(at, at + DELAY_MAX * (1 << self.pto_count().min(8)))
     }
 
     /// Tells all connections to the peer that a route has changed.
@@ -111,7 +125,7 @@ impl Recovery {
             peer.0.budget.on_moved(now);
         }
         if let Some(silence) = &mut self.sharing.silence {
-            silence.waits_until = Time::ZERO;
+            silence.waits_until = None;
         }
     }
 }
