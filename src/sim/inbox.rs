@@ -48,9 +48,9 @@ impl Inbox {
         self.datagrams.push_back(datagram);
     }
 
-    /// Empties a socket that has ever overflowed, as the runtime does.
+    /// Empties the socket, as the runtime does when it is behind.
     pub(super) fn read_ahead(&mut self) {
-        if self.overflowed_at.is_some() && self.datagrams.len() <= READ_AHEAD_MAX {
+        if self.datagrams.len() <= READ_AHEAD_MAX {
             (self.read_ahead, self.bytes) = (self.datagrams.len(), 0);
         }
     }

@@ -1,12 +1,9 @@
 //! Receives through a [`ReadAhead`] queue, while the loop is behind with a socket.
 
-use std::sync::Arc;
-
 use aqueduct_proto::time::Time;
 
 use super::sealed::SealedBatch;
 use super::{CONNECTIONS_PER_ITERATION, DATAGRAMS_PER_ITERATION, EventLoop, datagram_count};
-use crate::runtime::connection::Udp;
 use crate::runtime::shard::loop_state::LoopState;
 use crate::runtime::shard::read_ahead::ReadAhead;
 use crate::runtime::sys::clock;
@@ -17,10 +14,9 @@ use crate::runtime::sys::socket::Remaining;
 pub(super) const CONNECTIONS_MIN: usize = CONNECTIONS_PER_ITERATION / 2;
 
 impl EventLoop<'_> {
-    /// Starts reading ahead, if the last active socket is still readable and has ever overflowed.
+    /// Starts reading ahead, if the last active socket is a shared one and still readable.
     pub(super) fn start_reading_ahead(&mut self) {
-        let is_too_small = |udp: &&Arc<Udp>| !udp.single && udp.drops() > 0;
-        if let Some(udp) = self.state.ready.back().filter(is_too_small) {
+        if let Some(udp) = self.state.ready.back().filter(|it| !it.single) {
             self.state
                 .read_ahead
                 .get_or_insert_with(|| ReadAhead::new(udp.clone()));
