@@ -1,6 +1,6 @@
 //! The command line.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgGroup, CommandFactory, FromArgMatches, Parser};
@@ -23,7 +23,11 @@ Examples:
 #[derive(Parser)]
 #[command(name = "aqueduct", version, after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
 pub(crate) enum Command {
-    /// Run ssh over aqueduct, with no setup but this command on both hosts
+    /// Run ssh so that it stays fast on a lossy link, and survives sleep and address changes
+    ///
+    /// Keystrokes echo sooner and copies run faster when packets are lost. Your keys, configuration
+    /// and forwardings work as with ssh. If the tunnel cannot be used, the command says why and
+    /// continues as plain ssh.
     Ssh(ssh::Options),
     /// Write a new private key to FILE, and its public key to FILE.pub
     #[command(after_help = "Example:\n  aqueduct keygen server.key")]
@@ -76,12 +80,6 @@ pub(crate) enum Command {
 
 pub(crate) fn definition() -> clap::Command {
     add_network_flags(Command::command())
-}
-
-pub(crate) fn write_manual(directory: &Path) -> Result<(), Error> {
-    std::fs::create_dir_all(directory)
-        .and_then(|()| clap_mangen::generate_to(definition(), directory))
-        .map_err(|error| Error::other(format!("cannot write to {}: {error}", directory.display())))
 }
 
 /// Makes every command that has `--key` require either it or `--insecure`, and adds `--trace`.

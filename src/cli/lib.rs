@@ -25,6 +25,7 @@ mod keys;
 #[cfg(feature = "stores")]
 mod kv;
 mod logging;
+mod manual;
 mod metrics;
 #[cfg(unix)]
 mod nohup;
@@ -88,7 +89,7 @@ pub fn main() -> ExitCode {
             clap_complete::generate(shell, &mut command::definition(), "aqueduct", &mut script);
             print(&script)
         }
-        Command::Man { directory } => command::write_manual(&directory),
+        Command::Man { directory } => manual::write(&directory),
         Command::Dissector => print(include_bytes!("aqueduct.lua")),
     };
     let code = result.map_or_else(Error::report, |()| ExitCode::SUCCESS);

@@ -27,6 +27,8 @@ fn each_command_has_a_man_page() {
     for (page, word) in [
         ("", "keygen"),
         ("-ssh", "ports"),
+        ("-ssh", "[USER@]HOST [COMMAND]"),
+        ("-ssh", ".SH EXAMPLES\n.nf\n  aqueduct ssh user"),
         ("-tunnel-serve", "insecure"),
     ] {
         let text = fs::read_to_string(sandbox.path(&format!("man/man1/aqueduct{page}.1")));
