@@ -1,8 +1,11 @@
 //! The sans-I/O protocol core of aqueduct.
 //!
-//! This crate performs no I/O, reads no clock and takes all randomness from a seed, so the same
+//! This crate opens no socket, reads no clock and takes all randomness from a seed, so the same
 //! code runs on sockets, in the simulator and under a fuzzer. [`connection`] is the state machine
 //! of one connection, and [`endpoint`] routes packets to connections.
+//!
+//! Its only I/O is for qlog traces: with the `trace` feature, it creates and writes their files if
+//! the configuration asks for them.
 //!
 //! Applications depend on the `aqueduct` crate, which re-exports these modules.
 
