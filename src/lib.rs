@@ -63,6 +63,22 @@
 //! # }
 //! ```
 //!
+//! # Which `Stream` to choose
+//!
+//! Choose by the TCP type that you would otherwise use. Each module also has a `Listener`, and the
+//! two ends of a connection may use different types.
+//!
+//! | In place of | If | Use | Feature |
+//! |---|---|---|---|
+//! | `std::net::TcpStream` | Every peer has aqueduct | [`aqueduct::Stream`](Stream) | Default |
+//! | | Some peers have only TCP | `aqueduct::dual::Stream` | `dual` |
+//! | `tokio::net::TcpStream` | Every peer has aqueduct | `aqueduct::tokio::Stream` | `tokio` |
+//! | | Some peers have only TCP | `aqueduct::dual::tokio::Stream` | `tokio` |
+//! | `mio::net::TcpStream` | Every peer has aqueduct | `aqueduct::mio::Stream` (Linux) | `mio` |
+//!
+//! The `dual` types have no secure mode, so use TLS above them. If every peer has aqueduct but some
+//! networks block UDP, use the other types with [`TcpMode::Fallback`] at both ends.
+//!
 //! # Before you deploy
 //!
 //! * The stream is **not encrypted or authenticated** unless you call [`Config::with_security`].
