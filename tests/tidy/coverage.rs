@@ -1,4 +1,4 @@
-//! `tests/COVERAGE.md` must name a test for each documented limit and situation.
+//! `tests/COVERAGE.md` must name a test for each documented limit, internal bound and situation.
 
 use std::collections::BTreeSet;
 
@@ -13,6 +13,9 @@ const PAGES: [(&str, &str); 2] = [
     ("docs/LIMITS.md", "Resource"),
     ("docs/SEMANTICS.md", "Situation"),
 ];
+
+/// The first heading of the tables of internal bounds. Their counterparts are in the source.
+const INTERNAL: &str = "Bound";
 
 fn page(name: &str) -> Source {
     files(name, "").remove(0)
@@ -67,13 +70,32 @@ fn documented_rows_match_the_coverage_table() {
 fn every_coverage_row_names_existing_tests() {
     let (coverage, tests) = (page(COVERAGE), test_names());
     let mut wrong = Vec::new();
-    for row in PAGES.iter().flat_map(|page| rows(&coverage, page.1)) {
+    let headings = PAGES.iter().map(|page| page.1).chain([INTERNAL]);
+    for row in headings.flat_map(|heading| rows(&coverage, heading)) {
         // An empty cell yields an empty name, which is no test either.
         let names = row[1].split(", ").map(|name| name.trim_matches('`'));
         let missing = names.filter(|name| !tests.contains(*name));
         wrong.extend(missing.map(|name| format!("{}: {name:?}", row[0])));
     }
     assert_none(wrong, "These tests do not exist.");
+}
+
+#[test]
+fn every_internal_bound_names_its_definition() {
+    let (coverage, sources) = (page(COVERAGE), files("src", ".rs"));
+    let mut wrong = Vec::new();
+    for row in rows(&coverage, INTERNAL) {
+        // The cell names any constants, and then their file.
+        let mut names = Vec::from_iter(row[2].split('`').skip(1).step_by(2));
+        let file = names.pop().unwrap_or_default();
+        let Some(source) = sources.iter().find(|source| source.name == file) else {
+            wrong.push(format!("{}: {file:?}", row[0]));
+            continue;
+        };
+        names.retain(|name| !source.text.contains(&format!("const {name}:")));
+        wrong.extend(names.iter().map(|name| format!("{file}: {name}")));
+    }
+    assert_none(wrong, "These files or constants do not exist.");
 }
 
 #[test]
