@@ -3,6 +3,9 @@
 //! Each side passes a [`Security`] to `Config::with_security`. The stream types stay the same.
 //! `docs/SECURITY.md` has the threat model.
 //!
+//! Applications use this API as `aqueduct::secure`, with the feature `secure`. It re-exports the
+//! version of [`rustls`] that [`Security::client`] and [`Security::server`] take.
+//!
 //! ```
 //! # mod aqueduct { pub use {aqueduct_net::*, aqueduct_proto::*, aqueduct_secure as secure}; }
 //! use aqueduct::secure::{PrivateKey, Security};
@@ -39,6 +42,7 @@ pub use key_list::{
 };
 pub use private_key::{PrivateKey, default_provider};
 /// The version of rustls that [`Security::client`] and [`Security::server`] take.
+#[doc(no_inline)]
 pub use rustls;
 pub use security::Security;
 pub use trust::TrustList;
