@@ -1,5 +1,5 @@
 //! Parses the frames of `aqueduct send`, the messages of `perf`, the requests of `tunnel`, and the
-//! arguments and offers of `ssh`.
+//! arguments, offers and key exchanges of `ssh`.
 
 #![no_main]
 #![allow(dead_code, reason = "only the parsers of these modules are used")]
@@ -8,6 +8,8 @@
 mod arguments;
 #[path = "../../src/cli/transfer/digest.rs"]
 mod digest;
+#[path = "../../src/cli/ssh/session/key_exchange.rs"]
+mod key_exchange;
 #[path = "../../src/cli/ssh/offer.rs"]
 mod offer;
 #[path = "../../src/cli/perf/protocol.rs"]
@@ -43,6 +45,9 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
         assert_eq!(&request.encode()[tunnel::HEADER..], body);
         assert!(!request.name.prefix().contains(char::is_control));
     }
+    let [mut whole, mut pieces] = [key_exchange::KeyExchange::default(); 2];
+    let ends = bytes.chunks(3).filter(|it| pieces.ends_in(it)).count();
+    assert_eq!(ends, usize::from(whole.ends_in(bytes)));
     let text = String::from_utf8_lossy(bytes);
     if let Some(offer) = offer::Offer::parse(&text) {
         assert_eq!(offer::Offer::parse(&offer.to_string()), Some(offer));

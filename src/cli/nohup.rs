@@ -1,7 +1,7 @@
 //! Keeps ignoring a signal that the parent process has chosen to ignore, as `nohup` does.
 
-use nix::sys::signal::SigSet;
 pub(crate) use nix::sys::signal::Signal;
+use nix::sys::signal::{SigSet, SigmaskHow};
 
 /// Blocks `signal` if the process was started with it ignored. Otherwise the `ctrlc` crate would
 /// install a handler, and the signal would stop the program.
@@ -10,6 +10,15 @@ pub(crate) fn respect(signal: Signal) {
         // Threads that start later inherit this thread's signal mask.
         let _ = SigSet::from(signal).thread_block();
     }
+}
+
+/// Blocks `signals` during `work`, and for good in the threads and processes that it starts.
+pub(crate) fn with_blocked<T>(signals: SigSet, work: impl FnOnce() -> T) -> T {
+    let mask = signals.thread_swap_mask(SigmaskHow::SIG_BLOCK);
+    let result = work();
+    // These calls fail only for invalid arguments.
+    let _ = mask.and_then(|it| it.thread_set_mask());
+    result
 }
 
 /// Safe Rust cannot query a signal's action. Without Linux's `/proc`, this tests a shell instead,

@@ -15,6 +15,17 @@ pub(crate) struct Outage {
 }
 
 impl Outage {
+    pub(crate) const HOUR: Outage = Outage {
+        outage_time: Duration::from_secs(3_600),
+    };
+    pub(crate) const DAY: Outage = Outage {
+        outage_time: Duration::from_secs(24 * 3_600),
+    };
+
+    pub(crate) fn parse(text: &str) -> Result<Outage, String> {
+        parse(text).map(|outage_time| Outage { outage_time })
+    }
+
     /// Returns the flag that gives another process the same time.
     pub(crate) fn flag(self) -> String {
         format!("--outage={}s", self.outage_time.as_secs())

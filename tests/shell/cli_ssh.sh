@@ -94,3 +94,31 @@ roams() {
     echo "a session survived 30 s without a network, and a new address"
 }
 over '--delay 20ms' sshd roams
+
+drop_udp() { nft 'add table ip t; add chain ip t in { type filter hook input priority 0; }; add rule ip t in ip protocol udp counter drop'; }
+
+waits() {
+    drop_udp
+    { until [[ $(nft list table ip t) =~ packets\ [1-9] ]]; do sleep 0.2; done && sleep 5 && nft delete table ip t; } &
+    [[ $(aqueduct ssh -F ssh_config host 'echo $SSH_CLIENT') = "$server "* ]] || fail "not through the tunnel"
+    echo "on a slow path, the tunnel opens after losing its first 5 s"
+}
+over '--delay 300ms' sshd waits
+
+expires() {
+    ! aqueduct ssh --outage 2s -F ssh_config host 'echo run | tee -a '"$PWD/runs"'; sleep 9' 2>message |
+        { read -r && drop_udp; } || fail "a lost session has succeeded"
+    [ "$(<runs)" = run ] && grep 'connection lost' message || fail "$(cat runs message)"
+}
+over '--delay 20ms' sshd expires
+
+abandons() {
+    { timeout 6 $ssh host 'echo; cat >/dev/null' </dev/zero || true; } | { read -r && drop_udp; }
+    local deadline=$((SECONDS + 30))
+    while ss -Hanu | grep -q .; do
+        ((SECONDS < deadline)) || fail "the tunnel has outlived ssh"
+        sleep 1
+    done
+    echo "a tunnel with unsent data ends after its ssh, even in an outage"
+}
+over '--rate 10mbit --delay 20ms' sshd abandons

@@ -44,6 +44,20 @@ impl Arguments {
         })
     }
 
+    pub(super) fn has_any(&self, letters: &[u8]) -> bool {
+        self.options.iter().any(|it| letters.contains(&it.0))
+    }
+
+    /// Adds a `-o` option, which takes precedence over the others.
+    pub(super) fn set(&mut self, setting: &str) {
+        self.options.insert(0, (b'o', Some(setting.into())));
+    }
+
+    pub(super) fn words(&self) -> Vec<OsString> {
+        let destination = vec!["--".into(), self.destination.clone()];
+        [self.options(|_| true), destination, self.command.clone()].concat()
+    }
+
     /// Returns the words of the options whose letters are `wanted`.
     pub(super) fn options(&self, wanted: impl Fn(u8) -> bool) -> Vec<OsString> {
         let mut words = Vec::new();

@@ -1,19 +1,17 @@
 //! Starts the server through ssh, and reads its offer.
 
-use std::future::pending;
 use std::io;
-use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use aqueduct_secure::PeerKey;
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader, Take};
-use tokio::process::{Child, Command};
+use tokio::process::ChildStderr;
 use tokio::time::timeout;
 
-use super::arguments::quoted;
-use super::flags::Flags;
+use super::login::{Login, METHOD_TAG};
 use super::offer::Offer;
-use super::settings::Settings;
+use super::plan::Plan;
 use crate::error::log;
 
 /// The most output of a banner or a shell's profile that is read, from each pipe.
@@ -23,98 +21,158 @@ const OUTPUT_MAX: u64 = 1 << 20;
 const QUIET_TIME: Duration = Duration::from_secs(3);
 /// How long ssh may take to exit after the end of its output.
 const EXIT_WAIT: Duration = Duration::from_secs(1);
+/// After the login, the server has this time to start, and [`START_LOGINS`] times the login's.
+const START_MIN: Duration = Duration::from_secs(10);
+const START_LOGINS: u32 = 4;
+const START_MAX: Duration = Duration::from_secs(60);
+/// The fewest round trips that a login takes, and the start of a command after it.
+const LOGIN_ROUND_TRIPS: u32 = 5;
+const START_ROUND_TRIPS: u32 = 2;
+/// How the lines begin that `-v` adds after a command's own.
+const TRACE: [&str; 3] = ["debug", "Transferred: ", "Bytes per second: "];
 
 /// Why there is no tunnel.
+#[derive(Serialize, Deserialize)]
 pub(super) enum Failure {
-    /// ssh could not log in, and has said why. Plain ssh would fail too.
-    Login,
-    /// The error names the cause and the remedy.
-    Tunnel(io::Error),
+    /// ssh could not log in. These of its messages have not been shown.
+    Login(String),
+    /// The text names the cause and the remedy.
+    Tunnel(String),
 }
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
-        Failure::Tunnel(error)
+        Failure::Tunnel(error.to_string())
     }
 }
 
-/// Returns the offer, and the ssh that is killed when it is dropped. It stays logged in, because some
-/// systems end a user's processes at logout.
-pub(super) async fn launch(
-    flags: &Flags,
-    settings: &Settings,
-    key: &PeerKey,
-) -> Result<(Offer, Child), Failure> {
-    let mut ssh = Command::from(settings.login());
-    ssh.arg(remote_command(flags, key)).kill_on_drop(true);
-    ssh.stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
-    let mut ssh = ssh.spawn()?;
-    let (mut output, mut errors) = (Lines::of(ssh.stdout.take()), Lines::of(ssh.stderr.take()));
-    let mut held = String::new();
-    let show_errors = async {
-        let _ = timeout(QUIET_TIME, async {
-            hold(&mut errors, &mut held).await;
-            pending::<()>().await;
-        })
-        .await;
-        std::mem::take(&mut held).lines().for_each(log);
-        while let Some(line) = errors.next().await {
-            log(line);
-        }
-        pending().await
+pub(super) struct Launched {
+    pub(super) offer: Offer,
+    /// An upper bound of the path's RTT.
+    pub(super) rtt_max: Duration,
+    /// Whether ssh has said that a key completed the login.
+    #[cfg_attr(windows, expect(dead_code, reason = "ssh has started already"))]
+    pub(super) used_key: bool,
+    /// It stays logged in, because some systems end a user's processes at logout.
+    _login: Login,
+}
+
+pub(super) async fn launch(plan: &Plan, key: &PeerKey) -> Result<Launched, Failure> {
+    let (mut login, began) = (Login::start(plan, key)?, Instant::now());
+    let mut output = Lines::of(login.0.stdout.take());
+    let mut messages = Messages::new(login.0.stderr.take(), plan.settings.is_verbose());
+    let has_logged_in = match messages
+        .during(Show::Later, timeout(QUIET_TIME, output.has_more()))
+        .await
+    {
+        Ok(has_more) => has_more,
+        Err(_) => messages.during(Show::Now, output.has_more()).await,
     };
-    let offer = tokio::select! {
-        biased;
-        never = show_errors => never,
-        offer = find_offer(&mut output) => offer,
+    let login_time = began.elapsed();
+    let limit = match plan.flags.no_fallback {
+        true => START_MAX,
+        false => (START_MIN + login_time * START_LOGINS).min(START_MAX),
+    };
+    let (host, path) = (plan.settings.host(), &plan.flags.remote_path);
+    let Ok(offer) = messages
+        .during(Show::Later, timeout(limit, find_offer(&mut output)))
+        .await
+    else {
+        return Err(Failure::Tunnel(format!(
+            "{host} did not start {path} within {limit:.0?}; check the shell's startup files"
+        )));
     };
     if let Some(offer) = offer {
-        return Ok((offer, ssh));
+        // A prompt lengthens only the login, and a slow shell only the start.
+        let start_time = began.elapsed() - login_time;
+        return Ok(Launched {
+            offer,
+            rtt_max: (login_time / LOGIN_ROUND_TRIPS).min(start_time / START_ROUND_TRIPS),
+            used_key: messages.used_key,
+            _login: login,
+        });
     }
     let ended = async {
-        hold(&mut errors, &mut held).await;
-        ssh.wait().await.ok()?.code()
+        messages.read(Show::Later).await;
+        login.0.wait().await.ok()?.code()
     };
-    let (host, path) = (settings.host(), &flags.remote_path);
-    let why = match (timeout(EXIT_WAIT, ended).await.unwrap_or(None), errors.last) {
-        (Some(255), _) if output.last.is_none() => {
-            held.lines().for_each(log);
-            return Err(Failure::Login);
-        }
+    let code = timeout(EXIT_WAIT, ended).await.unwrap_or(None);
+    let is_usage = code == Some(2) || messages.last.ends_with("try '--help'.");
+    Err(Failure::Tunnel(match (code, messages.last.as_str()) {
+        (Some(255) | None, _) if !has_logged_in => return Err(Failure::Login(messages.held)),
         (Some(126 | 127), _) => {
             format!("{host} has no command {path}; install it, or set --remote-path")
         }
-        (Some(2), _) => format!("{path} on {host} is too old; upgrade it"),
-        (_, None) => format!("{host} did not run {path}; the account needs a shell"),
-        (_, Some(line)) => format!("cannot start {path} on {host}: {line}"),
-    };
-    Err(io::Error::other(why).into())
+        _ if is_usage => format!("{path} on {host} is too old; upgrade it"),
+        (_, "") => format!("{host} did not run {path}; the account needs a shell"),
+        (_, line) => format!("cannot start {path} on {host}: {line}"),
+    }))
 }
 
-/// Collects ssh's messages. The one about a new host key is shown, because it will not be repeated.
-async fn hold(errors: &mut Lines<impl AsyncRead + Unpin>, held: &mut String) {
-    while let Some(line) = errors.next().await {
-        match line.starts_with("Warning: Permanently added") {
-            true => log(line),
-            false => held.extend([line, "\n"]),
+#[derive(Clone, Copy, PartialEq)]
+enum Show {
+    Now,
+    Later,
+}
+
+/// The standard error of the first login.
+struct Messages {
+    lines: Lines<ChildStderr>,
+    is_verbose: bool,
+    held: String,
+    /// The last line that may explain a failure.
+    last: String,
+    used_key: bool,
+}
+
+impl Messages {
+    fn new(pipe: Option<ChildStderr>, is_verbose: bool) -> Self {
+        Messages {
+            lines: Lines::of(pipe),
+            is_verbose,
+            held: String::new(),
+            last: String::new(),
+            used_key: false,
         }
     }
-}
 
-fn remote_command(flags: &Flags, key: &PeerKey) -> String {
-    let path = match flags.remote_path.strip_prefix("~/") {
-        Some(rest) => format!("~/{}", quoted(rest)),
-        None => quoted(&flags.remote_path),
-    };
-    let (first, last, outage) = (flags.ports.start(), flags.ports.end(), flags.outage.flag());
-    format!("{path} ssh --serve={key} --ports={first}-{last} {outage}")
+    async fn during<T>(&mut self, show: Show, work: impl Future<Output = T>) -> T {
+        let mut work = std::pin::pin!(work);
+        tokio::select! {
+            biased;
+            () = self.read(show) => work.await,
+            result = &mut work => result,
+        }
+    }
+
+    async fn read(&mut self, show: Show) {
+        if show == Show::Now {
+            std::mem::take(&mut self.held).lines().for_each(log);
+        }
+        while let Some(line) = self.lines.next().await {
+            let is_method = line.contains(METHOD_TAG);
+            if is_method {
+                self.used_key |= line.ends_with(r#"using "publickey"."#);
+                self.last.clear();
+            } else if !TRACE.iter().any(|it| line.starts_with(it)) {
+                self.last.clone_from(&line);
+            }
+            match show {
+                _ if self.is_verbose => log(line),
+                _ if is_method => {}
+                // The second login will not repeat that a host key is new.
+                Show::Later if !line.starts_with("Warning: Permanently added") => {
+                    self.held.extend([&line, "\n"]);
+                }
+                _ => log(line),
+            }
+        }
+    }
 }
 
 async fn find_offer(output: &mut Lines<impl AsyncRead + Unpin>) -> Option<Offer> {
     loop {
-        if let Some(offer) = Offer::parse(output.next().await?) {
+        if let Some(offer) = Offer::parse(&output.next().await?) {
             return Some(offer);
         }
     }
@@ -125,7 +183,6 @@ struct Lines<R> {
     reader: BufReader<Take<R>>,
     /// The start of a line, which a cancelled read has left.
     partial: Vec<u8>,
-    last: Option<String>,
 }
 
 impl<R: AsyncRead + Unpin> Lines<R> {
@@ -133,20 +190,20 @@ impl<R: AsyncRead + Unpin> Lines<R> {
         Lines {
             reader: BufReader::new(pipe.expect("it is piped").take(OUTPUT_MAX)),
             partial: Vec::new(),
-            last: None,
         }
     }
 
-    async fn next(&mut self) -> Option<&str> {
+    async fn has_more(&mut self) -> bool {
+        self.reader.fill_buf().await.is_ok_and(|it| !it.is_empty())
+    }
+
+    async fn next(&mut self) -> Option<String> {
         self.reader
             .read_until(b'\n', &mut self.partial)
             .await
             .ok()?;
         let line = Some(std::mem::take(&mut self.partial)).filter(|it| !it.is_empty())?;
-        Some(
-            self.last
-                .insert(String::from_utf8_lossy(&line).trim_end().to_owned()),
-        )
+        Some(String::from_utf8_lossy(&line).trim_end().to_owned())
     }
 }
 

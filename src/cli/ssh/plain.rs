@@ -1,4 +1,4 @@
-//! Reaches sshd as ssh would by itself, when the tunnel cannot be used.
+//! Reaches sshd as ssh would by itself, when a proxy cannot use the tunnel.
 
 use std::io;
 use std::net::{Shutdown, TcpStream};
@@ -8,13 +8,15 @@ use std::time::Duration;
 use socket2::SockRef;
 use tokio::time::timeout;
 
+use super::plan::Plan;
 use super::settings::Settings;
 use crate::dial::race;
 use crate::error::Error;
 use crate::tunnel::stdio;
 
-/// Connects over TCP. If the host has a jump host or a proxy, this process becomes that instead.
-pub(super) async fn connect(settings: &Settings) -> Result<TcpStream, Error> {
+/// Connects over TCP. If the host has a jump host, this process becomes an ssh to that instead.
+pub(super) async fn connect(plan: &Plan) -> Result<TcpStream, Error> {
+    let settings = &plan.settings;
     let (host, port) = (settings.host(), settings.get("port").unwrap_or_default());
     if let Some(jumps) = settings.get("proxyjump") {
         let mut ssh = Command::new("ssh");
@@ -22,16 +24,13 @@ pub(super) async fn connect(settings: &Settings) -> Result<TcpStream, Error> {
             ssh.args(["-J", earlier]);
             last
         });
-        ssh.args(&settings.config_file)
+        ssh.args(&plan.config_file)
             .args(["-W", &format!("[{host}]:{port}")]);
         ssh.arg(format!(
             "ssh://{}",
             expand(last.trim_start_matches("ssh://"), settings)
         ));
         return Err(become_program(ssh));
-    }
-    if let Some(line) = settings.get("proxycommand") {
-        return Err(become_program(shell(&expand(line, settings))));
     }
     let connect = async {
         let addresses = settings
@@ -81,29 +80,6 @@ fn expand(line: &str, settings: &Settings) -> String {
         }
     }
     expanded
-}
-
-/// Returns the command that runs the user's own `ProxyCommand`.
-#[cfg(unix)]
-fn shell(line: &str) -> Command {
-    let mut shell = Command::new(std::env::var_os("SHELL").unwrap_or("/bin/sh".into()));
-    shell.args(["-c", &format!("exec {line}")]);
-    shell
-}
-
-#[cfg(windows)]
-fn shell(line: &str) -> Command {
-    use std::os::windows::process::CommandExt;
-
-    // ssh for Windows passes the line to the program, without a shell.
-    let (program, rest) = match line.strip_prefix('"') {
-        Some(quoted) => quoted.split_once('"'),
-        None => line.split_once(' '),
-    }
-    .unwrap_or((line, ""));
-    let mut command = Command::new(program);
-    command.raw_arg(rest);
-    command
 }
 
 /// Runs a program in place of this process. Returns only if it cannot start.

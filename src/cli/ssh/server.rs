@@ -10,6 +10,7 @@ use aqueduct_secure::{PrivateKey, Security, parse_public_keys};
 use super::flags::Flags;
 use super::offer::Offer;
 use crate::error::{Error, print};
+use crate::outage::Outage;
 use crate::tunnel::single;
 
 /// How long the server waits for its client.
@@ -20,12 +21,13 @@ pub(super) async fn run(client_key: &str, flags: &Flags) -> Result<(), Error> {
     let client = parse_public_keys(client_key, "--serve").map_err(Error::other)?;
     let key = PrivateKey::generate().map_err(Error::other)?;
     let config = Config::new().with_security(Security::new(&key, client));
+    let outage = flags.outage.unwrap_or(Outage::HOUR);
     let any = match sshd {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
     for address in flags.ports.clone().map(|port| SocketAddr::new(any, port)) {
-        let listener = match single::bind(address, config.clone(), flags.outage).await {
+        let listener = match single::bind(address, config.clone(), outage).await {
             Err(error) if error.kind() == ErrorKind::AddrInUse => continue,
             bound => bound.map_err(Error::listen(address))?,
         };

@@ -2,109 +2,79 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::io;
+use std::io::{self, IsTerminal};
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::process::{Command, Stdio};
 
 use serde::{Deserialize, Serialize};
 
-use super::arguments::Arguments;
-use crate::error::{Code, Error};
 use crate::threads;
 
-/// The options that decide where and how ssh logs in. The others concern the user's session.
-const FOR_LOGIN: &[u8] = b"46BbcFIiJKklmoPp";
-/// The settings that a login for one command must override, if this version of ssh has them.
-const OVERRIDES: [(&str, &str); 7] = [
-    ("clearallforwardings", "yes"),
-    ("controlpath", "none"),
-    ("forkafterauthentication", "no"),
-    ("remotecommand", "none"),
-    ("serveraliveinterval", "0"),
-    ("sessiontype", "default"),
-    ("tunnel", "no"),
-];
-
-#[derive(Serialize, Deserialize)]
-pub(super) struct Settings {
-    values: BTreeMap<String, String>,
-    /// The options for the login, and the destination.
-    login: Vec<OsString>,
-    /// The `-F` option, which also applies to jump hosts.
-    pub(super) config_file: Vec<OsString>,
-}
+#[derive(PartialEq, Serialize, Deserialize)]
+pub(super) struct Settings(BTreeMap<String, Vec<String>>);
 
 impl Settings {
-    pub(super) fn query(arguments: &Arguments) -> Result<Settings, Error> {
-        let mut login = arguments.options(|it| FOR_LOGIN.contains(&it));
-        login.extend(["--".into(), arguments.destination.clone()]);
-        let output = Command::new("ssh")
-            .arg("-TG")
-            .args(&login)
-            .stdin(Stdio::null())
-            .output();
-        let output = output.map_err(|error| Error::other(format!("cannot run ssh: {error}")))?;
+    pub(super) fn query(words: &[OsString]) -> io::Result<Settings> {
+        Settings::query_with(Command::new("ssh"), words)
+    }
+
+    pub(super) fn query_with(mut ssh: Command, words: &[OsString]) -> io::Result<Settings> {
+        let output = ssh.arg("-G").args(words).stdin(Stdio::null()).output()?;
         if !output.status.success() {
             let text = String::from_utf8_lossy(&output.stderr);
             let why = text.lines().next().unwrap_or("ssh -G has failed");
-            return Err(Error::new(Code::Ssh, why));
+            return Err(io::Error::other(why));
         }
+        let mut values = BTreeMap::<_, Vec<_>>::new();
         let text = String::from_utf8_lossy(&output.stdout);
-        let values = text.lines().filter_map(|it| it.split_once(' '));
-        let settings = Settings {
-            values: values
-                .map(|(key, value)| (key.into(), value.into()))
-                .collect(),
-            login,
-            config_file: arguments.options(|it| it == b'F'),
-        };
-        let is_this_command = |it: &str| it.contains("aqueduct") && it.contains(" ssh --");
-        Ok(
-            match settings.get("proxycommand").is_some_and(is_this_command) {
-                true => settings.without_proxy_command(),
-                false => settings,
-            },
-        )
-    }
-
-    pub(super) fn without_proxy_command(mut self) -> Settings {
-        if self.values.remove("proxycommand").is_some() {
-            self.login.insert(0, "-oProxyCommand=none".into());
+        for (key, value) in text.lines().filter_map(|it| it.split_once(' ')) {
+            values.entry(key.into()).or_default().push(value.into());
         }
-        self
+        Ok(Settings(values))
     }
 
-    pub(super) fn get(&self, key: &str) -> Option<&str> {
-        self.values
-            .get(key)
-            .map(String::as_str)
-            .filter(|it| *it != "none")
+    /// Returns every value of a setting. There is none if this version of ssh lacks it.
+    pub(super) fn all(&self, name: &str) -> &[String] {
+        self.0.get(&name.to_lowercase()).map_or(&[], Vec::as_slice)
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        let value = self.all(name).first()?;
+        (value != "none").then_some(value)
+    }
+
+    pub(super) fn is_on(&self, name: &str) -> bool {
+        !matches!(self.get(name), None | Some("no" | "false"))
     }
 
     pub(super) fn host(&self) -> &str {
-        self.get("hostname").unwrap_or_default()
+        self.get("HostName").unwrap_or_default()
     }
 
-    pub(super) fn has_proxy(&self) -> bool {
-        self.get("proxyjump").or(self.get("proxycommand")).is_some()
+    pub(super) fn is_quiet(&self) -> bool {
+        matches!(self.get("LogLevel"), Some("QUIET" | "SILENT"))
     }
 
-    /// Returns an ssh that logs in, and lacks only the remote command. It has output only if the
-    /// login succeeds.
-    pub(super) fn login(&self) -> Command {
-        let mut ssh = Command::new("ssh");
-        let known = OVERRIDES.iter().filter(|it| self.values.contains_key(it.0));
-        ssh.args(known.map(|(key, value)| format!("-o{key}={value}")));
-        ssh.args(["-oPermitLocalCommand=yes", "-oLocalCommand=echo"]);
-        ssh.arg("-Tax").args(&self.login);
-        ssh
+    pub(super) fn is_verbose(&self) -> bool {
+        self.get("LogLevel")
+            .is_some_and(|it| it.starts_with("DEBUG"))
+    }
+
+    /// Returns whether ssh will request a terminal on the host.
+    pub(super) fn requests_terminal(&self, has_command: bool) -> bool {
+        match self.get("RequestTTY") {
+            Some("force") => true,
+            Some("no" | "false") => false,
+            Some("auto") if has_command || self.is_on("RemoteCommand") => false,
+            _ => io::stdin().is_terminal(),
+        }
     }
 
     /// Returns the host's addresses in the families that ssh may use.
     pub(super) async fn resolve(&self, port: u16) -> io::Result<Vec<SocketAddr>> {
         let name = (self.host().to_owned(), port);
         let found = threads::background(move || name.to_socket_addrs())?.await?;
-        let is_allowed = |address: &SocketAddr| match self.get("addressfamily") {
+        let is_allowed = |address: &SocketAddr| match self.get("AddressFamily") {
             Some("inet") => address.is_ipv4(),
             Some("inet6") => address.is_ipv6(),
             _ => true,

@@ -11,7 +11,8 @@ use crate::process::{Output, PROGRAM, Sandbox};
 
 /// Reports its settings, or runs its last argument after a banner.
 const SSH: &str = r#"#!/bin/sh
-[ "$1" != -TG ] || exec printf 'hostname 127.0.0.1\nport %s\n' "$DIRECT"
+[ "$1" != -G ] || exec printf 'hostname 127.0.0.1\nport %s\n' "$DIRECT"
+case "$*" in *"-l refused"*) echo denied >&2; exit 255; esac
 for command; do :; done
 echo banner >&2; printf 'noise\377'
 SSH_CONNECTION="127.0.0.1 1 127.0.0.1 $LOCAL" exec sh -c "$command"
@@ -31,15 +32,24 @@ fn sshd(name: &'static str) -> String {
 }
 
 fn run(flags: &str) -> Output {
+    run_with("SSH-tunnel", flags)
+}
+
+fn run_with(greeting: &'static str, flags: &str) -> Output {
     let (sandbox, mut command) = (Sandbox::new(), Command::new(PROGRAM));
     fs::write(sandbox.path("ssh"), SSH).unwrap();
     fs::set_permissions(sandbox.path("ssh"), PermissionsExt::from_mode(0o755)).unwrap();
     symlink(PROGRAM, sandbox.path(REMOTE)).unwrap();
+    fs::create_dir_all(sandbox.path(".cargo/bin")).unwrap();
+    symlink(PROGRAM, sandbox.path(".cargo/bin/aqueduct")).unwrap();
+    command
+        .env("HOME", sandbox.path(""))
+        .env_remove("CARGO_HOME");
     command.env(
         "PATH",
         format!("{}:/bin:/usr/bin", sandbox.path("").display()),
     );
-    command.envs([("DIRECT", sshd("direct")), ("LOCAL", sshd("tunnel"))]);
+    command.envs([("DIRECT", sshd("direct")), ("LOCAL", sshd(greeting))]);
     let mut process = sandbox.start_as(command, &format!("ssh --stdio {flags} host"));
     // A process that fails may have ended already.
     let _ = process.child.stdin.take().unwrap().write_all(b" echo");
@@ -49,7 +59,7 @@ fn run(flags: &str) -> Output {
 #[test]
 fn the_tunnel_opens_despite_a_banner_and_an_odd_path() {
     let output = run(&format!("--no-fallback --remote-path {REMOTE}"));
-    assert_eq!(output.expect(0, ""), "tunnel echo");
+    assert_eq!(output.expect(0, ""), "SSH-tunnel echo");
 }
 
 #[test]
@@ -64,4 +74,21 @@ fn a_failure_names_its_remedy_and_continues_unless_forbidden() {
         assert_eq!(run(&flags).expect(0, remedy), "direct echo");
         assert_eq!(run(&format!("{flags} --no-fallback")).expect(7, remedy), "");
     }
+}
+
+#[test]
+fn the_server_is_found_where_cargo_installs_it() {
+    assert_eq!(run("--no-fallback").expect(0, ""), "SSH-tunnel echo");
+}
+
+#[test]
+fn the_caller_gets_tcp_if_sshd_refuses_its_own_host() {
+    let output = run_with("Not allowed at this time\r\n", "-4");
+    assert_eq!(output.expect(0, "its own sshd"), "direct echo");
+}
+
+#[test]
+fn the_caller_may_log_in_where_its_proxy_cannot() {
+    assert_eq!(run("-l refused").expect(0, "denied"), "direct echo");
+    assert_eq!(run("--no-fallback -l refused").expect(255, "denied"), "");
 }

@@ -1,4 +1,4 @@
-//! A tunnel for one connection, to a TCP server that speaks first.
+//! A tunnel for one connection.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -21,7 +21,7 @@ const CLOSE_CHECK: Duration = Duration::from_secs(1);
 /// server would wait for it for the whole outage.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Connects, and waits for the target's first byte, which shows that the whole tunnel works.
+/// Connects, and asks for the target.
 pub(crate) async fn connect(
     to: &[SocketAddr],
     config: Config,
@@ -30,10 +30,7 @@ pub(crate) async fn connect(
     let mut stream = Stream::connect_with(to, &service::client_config(config, outage)).await?;
     let (action, name) = (Action::Connect, ServiceName::default());
     request::send(&mut stream, &Request { action, name }).await?;
-    match stream.peek(&mut [0]).await? {
-        0 => Err(ErrorKind::ConnectionReset.into()),
-        _ => Ok(stream),
-    }
+    Ok(stream)
 }
 
 pub(crate) async fn bind(at: SocketAddr, config: Config, outage: Outage) -> io::Result<Listener> {

@@ -45,7 +45,7 @@ pub(crate) async fn exchange<S: Read + Write + Send + 'static>(
     }
 }
 
-fn copy(mut from: impl Read, mut to: impl Write) -> io::Result<()> {
+pub(crate) fn copy(mut from: impl Read, mut to: impl Write) -> io::Result<()> {
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
         match from.read(&mut buffer) {
