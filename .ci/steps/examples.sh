@@ -65,6 +65,24 @@ step_cli_programs() {
     timeout 120 "$scratch/bin/aqueduct" chain demo --rounds 1
 }
 
+# Compares `aqueduct ssh` with Debian's OpenSSH and a current one, and pairs it with its first release.
+step_ssh_table() {
+    local need old new=target/debug/aqueduct simple='^(streams|rsync|password|proxy line|remote account noisy)$'
+    export DEBIAN_FRONTEND=noninteractive
+    for need in fish:fish openssl:openssl ps:procps rsync:rsync ss:iproute2 sshd:openssh-server tcsh:tcsh zsh:zsh; do
+        need_apt "${need%:*}" "${need#*:}"
+    done
+    table() { timeout 1800 python3 -B tests/shell/cli_ssh_table "$@" | sed 's/^/= /'; }
+    cargo_of 05ccb487 build --bin aqueduct
+    cargo build --bin aqueduct
+    old=$(target_of 05ccb487)/debug/aqueduct
+    table "$old" $new "$simple"
+    table $new "$old" "$simple"
+    table $new $new
+    need_conda openssh 'openssh>=10'
+    table $new $new
+}
+
 step_secure_examples() {
     need_apt openssl openssl
     cargo build --features secure --example={keygen,echo,file_transfer,kv,chain}
