@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
 # Compares rsync over `aqueduct ssh` and over ssh with CUBIC, on 100 Mbit/s, 40 ms and 1% loss. The
-# times include the logins. Usage: benches/ssh.sh AQUEDUCT LINKEM [SEEDS]
+# times include the logins. With `echo`, it instead compares logins and keystrokes with ssh and mosh,
+# on 10 Mbit/s, 100 ms and 5% loss. Usage: benches/ssh.sh AQUEDUCT LINKEM [SEEDS [echo]]
+export typist=$(realpath "$(dirname "$0")/ssh_echo.py")
 source "$(dirname "$0")/../tests/shell/cli_link.sh"
 
 use_cubic() { ip route change $(ip route show 10.88.0.0/24) congctl cubic; }
@@ -23,6 +25,22 @@ clients() {
     copy aqueduct "$aqueduct ssh --no-fallback --remote-path $aqueduct" large
     copy ssh ssh small
 }
+
+typists() {
+    use_cubic
+    LC_ALL=C.UTF-8 TERM=xterm python3 "$typist" measure \
+        "aqueduct=$aqueduct ssh --no-fallback --remote-path $aqueduct -tF ssh_config $server sh $PWD/prompt" \
+        "ssh=ssh -tF ssh_config $server sh $PWD/prompt" \
+        "mosh=mosh --predict=never --ssh='ssh -F ssh_config' $server sh $PWD/prompt"
+}
+
+if [ "${4:-}" = echo ]; then
+    echo 'echo ready; cat >/dev/null' >prompt
+    for seed in $(seq "$3"); do
+        over "--rate 10mbit --delay 50ms --loss 5% --no-hot --seed $seed" sshd typists
+    done | python3 "$typist" report
+    exit
+fi
 
 # Each takes about 15 s.
 head -c 150000000 /dev/urandom >large
