@@ -733,6 +733,15 @@ impl Reach {
         }
     }
 
+    /// Retransmits after a wait. That gets `trial_after` to be answered, by default a whole step.
+    pub(crate) fn resume_outage(&mut self, trial_after: Option<Duration>, cx: &mut Context<'_>) {
+        if let Some(outage) = self.routing.routes.as_mut().and_then(|it| it.outage()) {
+            outage.resume(cx.is.now, trial_after);
+        }
+        self.probes.track(1, cx);
+        cx.actions.push(Action::Retransmit);
+    }
+
     pub(crate) fn on_probe_timeout(&mut self, is_first: bool, cx: &mut Context<'_>) {
         // New data restarts the backoff, but not the silence.
         let is_first = is_first && self.silent_since().is_none();

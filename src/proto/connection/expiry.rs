@@ -6,7 +6,7 @@ use crate::connection::handshake::Handshake;
 use crate::connection::{Connection, Phase};
 use crate::error::CloseReason;
 use crate::limits::BACKOFF_MAX;
-use crate::reach::{Action, ProbeReason, Reach};
+use crate::reach::{ProbeReason, Reach};
 use crate::recovery::{Outcome, Wait};
 use crate::time::{Deadline, Time, Timer};
 
@@ -92,8 +92,7 @@ impl Connection {
             Wait::Over => None,
             Wait::Moved => Some(self.recovery.pto()),
         };
-        self.reach.routing.resume_outage(now, trial_after);
-        self.apply(now, Action::Retransmit);
+        self.with_reach(now, |reach, cx| reach.resume_outage(trial_after, cx));
     }
 
     fn fire(&mut self, now: Time, timer: Timer) {

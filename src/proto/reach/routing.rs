@@ -244,13 +244,6 @@ impl Routing {
         }
     }
 
-    /// Resumes an outage. The route in use first gets `trial_after` to answer, by default a whole step.
-    pub(crate) fn resume_outage(&mut self, now: Time, trial_after: Option<Duration>) {
-        if let Some(outage) = self.routes.as_mut().and_then(|it| it.outage()) {
-            outage.resume(now, trial_after);
-        }
-    }
-
     /// Continues the handshake on a link that has delivered a part of it. The TCP handshake has
     /// validated that address.
     pub(super) fn continue_handshake(
