@@ -63,6 +63,8 @@ pub(super) fn run_as_proxy(flags: Flags, mut words: Vec<OsString>) -> Result<(),
 /// Exits as ssh does. Returns only if the session has not begun, with the reason.
 fn through_tunnel(plan: &Plan, arguments: &Arguments) -> Result<String, Error> {
     #[cfg(unix)]
+    session::close_inherited();
+    #[cfg(unix)]
     if let Ok(directory) = session::Directory::create() {
         return session::run(plan, arguments, directory);
     }

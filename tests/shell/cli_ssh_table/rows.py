@@ -109,6 +109,7 @@ def sessions():
     yield Row("no temporary directory", "TMPDIR=/nowhere $ssh one site")
     yield Row("closed output", "$ssh one yes | head -1")
     yield Row("closed input", "$ssh one site <&-")
+    yield Row("inherited end of the input", "mkfifo in; exec 3<>in 4<in; echo text >&3; $ssh one cat <&4 & exec 3>&-; wait $!")
     yield Row("shell", "echo 'echo $SITE' | $ssh one")
     yield Row("words", "$ssh one -n -- echo --help --stdio \"'a  b'\" '' -v")
     yield Row("RemoteCommand", "$ssh one", "RemoteCommand site; echo %r")
@@ -124,6 +125,7 @@ def sessions():
 
 def masters():
     yield Row("ControlPersist", "$ssh one site && $ssh two site && $ssh one site && $ssh -O exit one && $ssh -O exit two", MASTER)
+    yield Row("master and the caller's lock", "flock lock $ssh one site && flock -n lock echo free; $ssh -O exit one", MASTER)
     yield Row("ControlPersist expires", config="ControlPersist 1\n" + MASTER)
     yield Row("master of plain ssh", "ssh one site && $ssh -oPubkeyAuthentication=no one site && $ssh -O exit one", MASTER, SILENT)
     yield Row("racing masters", "seq 8 | xargs -P 8 -I {} $ssh one site && $ssh -O exit one", MASTER, SILENT,

@@ -11,9 +11,10 @@ mod key_exchange;
 use std::convert::Infallible;
 use std::ffi::OsString;
 use std::net::TcpListener;
+use std::os::fd::RawFd;
 use std::os::unix::net::UnixStream;
 use std::process::Command;
-use std::{env, io};
+use std::{env, fs, io};
 
 use self::carrier::{Carrier, Report};
 use self::child::{End, Forwarder};
@@ -50,6 +51,17 @@ pub(super) fn has_master(settings: &Settings) -> bool {
     let is_listening = |path| UnixStream::connect(path).is_ok();
     !matches!(settings.get("ControlMaster"), Some("true" | "yes" | "ask"))
         && settings.get("ControlPath").is_some_and(is_listening)
+}
+
+/// Closes all descriptors but the standard three, as ssh does, so that the session holds none of the
+/// caller's locks and pipes. This process must have no open file or other thread of its own yet.
+pub(super) fn close_inherited() {
+    let entries = fs::read_dir("/dev/fd").into_iter().flatten();
+    let numbers = entries.filter_map(|it| it.ok()?.file_name().to_str()?.parse::<RawFd>().ok());
+    for descriptor in Vec::from_iter(numbers.filter(|it| *it > 2)) {
+        // One of them was the listing's own, and is closed already.
+        let _ = nix::unistd::close(descriptor);
+    }
 }
 
 /// Exits as ssh does. Returns only if the session has not begun, with the reason.
