@@ -108,6 +108,7 @@ def sessions():
     yield Row("temporary files vanish", "$ssh one 'site; sleep 1; exit 255' | { read; rm -rf tmp/*; }")
     yield Row("no temporary directory", "TMPDIR=/nowhere $ssh one site")
     yield Row("closed output", "$ssh one yes | head -1")
+    yield Row("output ends before the input", "mkfifo in; $ssh one 'site; exec >&- 2>&-; read' <in | { cat >&2; echo; } >in; exit $PIPESTATUS")
     yield Row("closed input", "$ssh one site <&-")
     yield Row("inherited end of the input", "mkfifo in; exec 3<>in 4<in; echo text >&3; $ssh one cat <&4 & exec 3>&-; wait $!")
     yield Row("shell", "echo 'echo $SITE' | $ssh one")

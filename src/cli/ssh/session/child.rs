@@ -81,11 +81,11 @@ impl Forwarder {
         result
     }
 
-    /// Runs `command` to its end. Fails only if it has not started.
-    pub(super) fn run(&self, mut command: Command) -> io::Result<End> {
-        let child = Pid::from_raw(command.spawn()?.id().cast_signed());
+    /// Waits for the end of `child`, and stops whenever it does.
+    pub(super) fn wait_for(&self, child: u32) -> End {
+        let child = Pid::from_raw(child.cast_signed());
         let signals = FORWARDED.into_iter().chain(STOPS).collect();
-        Ok(self.forward(signals, child, || wait(child)))
+        self.forward(signals, child, || wait(child))
     }
 
     fn forward<T>(&self, signals: SigSet, child: Pid, wait: impl FnOnce() -> T) -> T {

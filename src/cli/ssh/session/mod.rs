@@ -7,6 +7,7 @@ mod carrier;
 mod child;
 mod directory;
 mod key_exchange;
+mod output;
 
 use std::convert::Infallible;
 use std::ffi::OsString;
@@ -107,9 +108,11 @@ fn attempt(
         ]);
     }
     plan.add_proxy(&mut ssh, "--helper attach", arguments)?;
-    let end = forwarder.run(ssh)?;
+    let ssh = ssh.spawn()?.id();
+    let (end, has_output) = output::release_during(&directory, || forwarder.wait_for(ssh));
     let has_failed = end == End::Code(Code::Ssh as i32);
-    let may_repeat = has_failed && directory.is_unmarked() && !lacks_port(&plan.settings);
+    let may_repeat =
+        has_failed && has_output && directory.is_unmarked() && !lacks_port(&plan.settings);
     for report in carrier.reports() {
         match report {
             Report::HostKeyAccepted if may_repeat => {
