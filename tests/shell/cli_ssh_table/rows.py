@@ -169,6 +169,8 @@ def accounts():
     for shell in ("/usr/sbin/nologin", "/bin/false", "/nowhere", "", "/bin/rbash", "/bin/sh", "/bin/tcsh", "/bin/fish", "/bin/zsh"):
         yield Row(f"local shell {shell}", f"SHELL={shell} $ssh one 'site; exit 255'", code=255)
     yield Row("noisy local shell", "echo echo noise >rc; BASH_ENV=rc $ssh one site")
+    yield Row("local shell that reads", "echo read >rc; seq 3 | BASH_ENV=rc $ssh one cat")
+    yield Row("noisy local .bashrc", "echo echo noise >.bashrc; env -u SHLVL HOME=$PWD $ssh one site")
     yield Row("Match exec without a shell", "SHELL=/bin/false $ssh one site", "Match exec true\nHostName two", "SHELL")
 
 

@@ -1,8 +1,9 @@
 //! The private directory in which ssh finds the tunnel's socket, and marks that it has logged in.
 
 use std::ffi::OsStr;
-use std::io::{self, IoSlice};
-use std::os::fd::AsRawFd;
+use std::fs::File;
+use std::io::{self, IoSlice, Read, Write};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
@@ -49,17 +50,34 @@ impl Directory {
         command.env(VARIABLE, self.root.path());
     }
 
-    /// Tries [`MARK`]. The shell must print nothing, since that would be part of ssh's output.
+    /// Tries [`MARK`]. The shell must neither read nor print, since it gets ssh's input and output.
     pub(super) fn can_be_marked_by(&mut self, shell: &OsStr) -> bool {
-        let mut command = Command::new(shell);
-        self.pass_to(command.args(["-c", MARK]));
+        // bash chooses its startup files by whether its input is a socket, as that of a proxy is.
+        let inputs: [io::Result<(OwnedFd, OwnedFd)>; 2] = [
+            io::pipe().map(|(reader, writer)| (reader.into(), writer.into())),
+            UnixStream::pair().map(|(reader, writer)| (reader.into(), writer.into())),
+        ];
         // ssh does not search the PATH for the shell.
-        let is_silent =
-            fs::metadata(shell).is_ok() && command.output().is_ok_and(|it| it.stdout.is_empty());
-        let Ok(marks) = self.marks() else {
-            return false;
-        };
-        std::mem::replace(&mut self.unmarked, marks) != self.unmarked && is_silent
+        fs::metadata(shell).is_ok()
+            && inputs.into_iter().all(|input| {
+                input
+                    .and_then(|it| self.try_mark(shell, it))
+                    .unwrap_or(false)
+            })
+    }
+
+    fn try_mark(
+        &mut self,
+        shell: &OsStr,
+        (reader, writer): (OwnedFd, OwnedFd),
+    ) -> io::Result<bool> {
+        File::from(writer).write_all(b"\n")?;
+        let mut command = Command::new(shell);
+        self.pass_to(command.args(["-c", MARK]).stdin(reader.try_clone()?));
+        let is_silent = command.output()?.stdout.is_empty();
+        let marks = self.marks()?;
+        let has_marked = std::mem::replace(&mut self.unmarked, marks) != self.unmarked;
+        Ok(has_marked && is_silent && File::from(reader).read(&mut [0])? == 1)
     }
 
     /// Returns whether it is certain that ssh has not run [`MARK`].
