@@ -2,6 +2,9 @@
 
 use std::ffi::OsString;
 use std::io::{self, ErrorKind};
+#[cfg(unix)]
+use std::os::unix::fs::FileTypeExt;
+use std::path::Path;
 use std::process::Command;
 
 use super::arguments::Arguments;
@@ -31,6 +34,12 @@ pub(super) fn run(flags: Flags, mut words: Vec<OsString>) -> Result<(), Error> {
     if arguments.has_any(OFFLINE) {
         return plain(&words);
     }
+    // Even a query of the settings would use up such a file.
+    let config = arguments.options(|it| it == b'F').pop();
+    if let Some(why) = config.and_then(|it| single_use(it.as_ref())) {
+        flags.fall_back(arguments.has_any(b"q"), Code::Ssh, why)?;
+        return plain(&words);
+    }
     let settings = match query(&mut words, &mut arguments, is_manuals_line) {
         Ok(settings) => settings,
         Err(error) if flags.no_fallback => return Err(query_error(error)),
@@ -42,8 +51,8 @@ pub(super) fn run(flags: Flags, mut words: Vec<OsString>) -> Result<(), Error> {
         return plain(&words);
     }
     let plan = Plan::new(flags, &arguments, settings);
-    let (code, why) = match plan.own_route() {
-        Some(route) => route,
+    let (code, why) = match plan.own_route().or_else(|| single_use_key(&plan.settings)) {
+        Some(obstacle) => obstacle,
         None => (Code::Ssh, through_tunnel(&plan, &arguments)?),
     };
     plan.fall_back(code, why)?;
@@ -76,6 +85,22 @@ fn through_tunnel(plan: &Plan, arguments: &Arguments) -> Result<String, Error> {
     plan.add_proxy(&mut ssh, "--inherit", arguments)
         .map_err(Error::other)?;
     Err(become_program(ssh))
+}
+
+/// Describes a file of keys that the two logins cannot both read, if any.
+fn single_use_key(settings: &Settings) -> Option<(Code, String)> {
+    let names = ["IdentityFile", "CertificateFile", "UserKnownHostsFile"];
+    let mut paths = names.iter().flat_map(|it| settings.all(it));
+    Some((Code::Ssh, paths.find_map(|it| single_use(it.as_ref()))?))
+}
+
+/// Describes `path` if it is the standard input or a pipe.
+fn single_use(path: &Path) -> Option<String> {
+    let inputs = ["/dev/stdin", "/dev/fd/0", "/proc/self/fd/0"];
+    let is_stream = inputs.map(Path::new).contains(&path);
+    #[cfg(unix)]
+    let is_stream = is_stream || path.metadata().is_ok_and(|it| it.file_type().is_fifo());
+    is_stream.then(|| format!("{} can be read only once", path.display()))
 }
 
 /// Returns the settings, after turning off a `ProxyCommand` that would start this command again.

@@ -1,10 +1,12 @@
 //! The flags that `aqueduct ssh` adds to those of ssh, which has no long ones.
 
+use std::fmt::Display;
 use std::num::NonZeroU16;
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
+use crate::error::{Code, Error, log};
 use crate::outage::Outage;
 
 pub(super) const REMOTE_PATH: &str = "aqueduct";
@@ -27,6 +29,24 @@ pub(super) struct Flags {
     /// Carry standard input and output to the host's sshd, as ssh's ProxyCommand
     #[arg(long)]
     pub(super) stdio: bool,
+}
+
+impl Flags {
+    /// Announces plain ssh, or returns an error with `code` if that is not allowed.
+    pub(super) fn fall_back(
+        &self,
+        is_quiet: bool,
+        code: Code,
+        why: impl Display,
+    ) -> Result<(), Error> {
+        match (self.no_fallback, is_quiet) {
+            (true, true) => return Err(Error::new(code, "")),
+            (true, false) => return Err(Error::new(code, why)),
+            (false, true) => {}
+            (false, false) => log(format_args!("aqueduct: using plain ssh: {why}")),
+        }
+        Ok(())
+    }
 }
 
 fn ports(text: &str) -> Result<RangeInclusive<u16>, &'static str> {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::arguments::Arguments;
 use super::flags::Flags;
 use super::settings::Settings;
-use crate::error::{Code, Error, log};
+use crate::error::{Code, Error};
 use crate::outage::Outage;
 
 /// The variables that pass this program's path and the plan to a helper. No shell parses them.
@@ -83,13 +83,7 @@ impl Plan {
 
     /// Announces plain ssh, or returns an error with `code` if that is not allowed.
     pub(super) fn fall_back(&self, code: Code, why: impl Display) -> Result<(), Error> {
-        match (self.flags.no_fallback, self.settings.is_quiet()) {
-            (true, true) => return Err(Error::new(code, "")),
-            (true, false) => return Err(Error::new(code, why)),
-            (false, true) => {}
-            (false, false) => log(format_args!("aqueduct: using plain ssh: {why}")),
-        }
-        Ok(())
+        self.flags.fall_back(self.settings.is_quiet(), code, why)
     }
 
     /// Adds the user's arguments to `ssh`, with this command and `flag` as the `ProxyCommand`.

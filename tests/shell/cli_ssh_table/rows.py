@@ -55,6 +55,9 @@ def settings():
 def destinations():
     yield Row("HostName", config="Host one\nHostName two")
     yield Row("Include and -F", "echo HostName two >a; echo Include $PWD/a >b; $ssh -F b user@one site")
+    yield Row("-F from the input", "echo HostName two | $ssh -F /dev/stdin user@one site", route="only once")
+    yield Row("-F from a named pipe", "mkfifo f; echo HostName two >f & timeout 20 $ssh -F f user@one site", route="only once")
+    yield Row("-F /dev/null", "$ssh -F /dev/null user@one site </dev/null")
     yield Row("URI", "$ssh ssh://user@one:2200 site")
     yield Row("IPv6", "$ssh -6 fd89::1 site")
     yield Row("Match exec", config='Match exec "[[ %h = one ]]"\nHostName two')
@@ -90,6 +93,7 @@ def host_keys():
 
 def logins():
     yield Row("-i", "$ssh -i /run/other one site", "IdentityFile /dev/none")
+    yield Row("-i from the input", "$ssh -i /dev/stdin one site </run/other", "BatchMode yes", "only once")
     yield Row("CertificateFile", config="IdentityFile /run/certified\nCertificateFile /run/certified-cert.pub")
     yield Row("ForwardAgent", "eval $(ssh-agent -a $PWD/agent) >/dev/null; $ssh one ssh-add -l; kill $SSH_AGENT_PID",
               "AddKeysToAgent yes\nForwardAgent yes")
