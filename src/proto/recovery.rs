@@ -140,7 +140,7 @@ pub struct Recovery {
     /// RTT sample is that short again.
     pto_before_pause: Option<NonZeroU32>,
     /// The first packet sent after the first RTT sample. Older packets do not count toward
-    /// persistent congestion.
+    /// persistent congestion. The value is that number plus one, so that the option fits in a word.
     sampled_from: Option<NonZeroU64>,
     /// When the last packet in flight was acknowledged or declared lost. It is `None` while packets
     /// are in flight, and before any packet has been sent.
@@ -508,7 +508,7 @@ impl Recovery {
     fn sample_rtt(&mut self, rtt: Nanos, ack_delay: Nanos) {
         self.rtt.sample_nanos(rtt, ack_delay);
         if self.sampled_from.is_none() {
-            self.sampled_from = NonZeroU64::new(self.next_number().get().max(1));
+            self.sampled_from = NonZeroU64::new(self.next_number().next().get());
         }
     }
 

@@ -311,7 +311,7 @@ impl Recovery {
     fn is_persistent(&mut self, packet: Oldest) -> bool {
         let counts_from = self
             .sampled_from
-            .map(|from| PacketNumber::new(from.get()).max(self.path_from));
+            .map(|from| PacketNumber::new(from.get() - 1).max(self.path_from));
         if counts_from.is_none_or(|from| packet.number < from) {
             return false;
         }
