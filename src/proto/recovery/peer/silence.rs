@@ -52,7 +52,7 @@ pub(crate) enum Wait {
 }
 
 impl Sharing {
-    /// Handles an ACK. `sent_at` is the send time of its newest packet, if that is known.
+    /// Handles an ACK. `sent_at` is the send time of its newest packet in flight, or else zero.
     #[inline(always)]
     pub(in crate::recovery) fn on_acked(&mut self, sent_at: Time) {
         if let Some(peer) = &self.peer {
