@@ -37,8 +37,15 @@ pub(super) struct Cpu {
     pub(super) busy_until: Time,
     /// Whether the event for the next iteration is queued.
     pub(super) is_scheduled: bool,
-    /// The connections whose timers wait until the inbox has been read up to a position.
-    pub(super) overdue: VecDeque<(usize, usize)>,
+    pub(super) overdue: VecDeque<Overdue>,
+}
+
+/// A connection whose timer waits until the inbox has been read up to `inbox_end`.
+#[derive(Debug)]
+pub(super) struct Overdue {
+    pub(super) key: usize,
+    pub(super) since: Time,
+    pub(super) inbox_end: usize,
 }
 
 impl Cpu {

@@ -9,6 +9,7 @@ use aqueduct_proto::wire::{self, Meta, Slab, Succession};
 
 use super::Via;
 use crate::datagram::Datagram;
+use crate::host::Overdue;
 use crate::network::SimEvent;
 use crate::{HostId, Sim};
 
@@ -53,8 +54,13 @@ impl Sim {
         self.hosts[host.0].inbox.read_ahead();
         self.read_inbox(host);
         self.evict_stalled(host);
-        while let Some(key) = self.take_overdue(host) {
-            self.fire_timer(host, key);
+        while let Some(Overdue { key, since, .. }) = self.take_overdue(host) {
+            // A packet may have moved the deadline, and the ACK for that one may be unread too.
+            let connection = self.connections[key].connection.as_ref();
+            if connection.is_some_and(|it| it.is_overdue(since)) || !self.postpone_timer(host, key)
+            {
+                self.fire_timer(host, key);
+            }
         }
         self.schedule_iteration(host);
     }
@@ -67,19 +73,23 @@ impl Sim {
         };
         let connection = self.connections[key].connection.as_ref();
         let is_overdue = connection.is_some_and(|it| it.is_overdue(clock));
-        if is_overdue && cpu.overdue.iter().all(|(other, _)| *other != key) {
-            cpu.overdue.push_back((key, state.inbox.end()));
+        if is_overdue && cpu.overdue.iter().all(|it| it.key != key) {
+            cpu.overdue.push_back(Overdue {
+                key,
+                since: clock,
+                inbox_end: state.inbox.end(),
+            });
         }
         is_overdue
     }
 
-    fn take_overdue(&mut self, host: HostId) -> Option<usize> {
+    fn take_overdue(&mut self, host: HostId) -> Option<Overdue> {
         let state = &mut self.hosts[host.0];
         let overdue = &mut state.cpu.as_mut()?.overdue;
         overdue
             .front()
-            .filter(|(_, end)| *end <= state.inbox.taken())?;
-        overdue.pop_front().map(|(key, _)| key)
+            .filter(|it| it.inbox_end <= state.inbox.taken())?;
+        overdue.pop_front()
     }
 
     /// Reads the datagrams of one iteration, and then flushes their connections.
