@@ -10,6 +10,7 @@
 //!   link b: loss, corruption, rate --+                                  +-- delay, jitter of b
 //! ```
 
+mod codel;
 mod meter;
 
 use std::collections::VecDeque;
@@ -22,6 +23,7 @@ use super::Sim;
 use super::datagram::Datagram;
 use super::recording::{Capacity, SlotQueue};
 
+use codel::Codel;
 pub use meter::QueueMeter;
 
 /// The identifier of a bottleneck.
@@ -61,6 +63,7 @@ pub struct Bottleneck {
     mark_above: Option<u64>,
     policer: Option<Policer>,
     burst_every: Duration,
+    has_codel: bool,
 }
 
 /// A token bucket that drops traffic above its rate instead of delaying it.
@@ -119,6 +122,14 @@ impl Bottleneck {
             rate_bits: bits_per_second.max(1),
             bucket_bytes,
         });
+        self
+    }
+
+    /// Drops datagrams as CoDel does with its defaults (RFC 8289), and counts them as overflowed.
+    /// It applies only with a constant [rate](Bottleneck::rate_bits).
+    #[must_use]
+    pub fn codel(mut self) -> Self {
+        self.has_codel = true;
         self
     }
 
@@ -205,6 +216,7 @@ pub(super) struct BottleneckState {
     done_at: Time,
     /// When the policer's bucket will be full again.
     full_at: Time,
+    codel: Codel,
 }
 
 #[derive(Debug)]
@@ -227,6 +239,7 @@ impl BottleneckState {
             slots: SlotQueue::default(),
             done_at: now,
             full_at: Time::ZERO,
+            codel: Codel::default(),
         }
     }
 
@@ -240,7 +253,8 @@ impl BottleneckState {
         }
         let is_idle = self.waiting.is_empty();
         let queued = self.waiting_bytes + bytes;
-        if !is_idle && self.config.queue_bytes.is_some_and(|most| queued > most) {
+        let is_full = !is_idle && self.config.queue_bytes.is_some_and(|most| queued > most);
+        if is_full || self.is_dropped_by_codel(now) {
             self.stats.overflowed += 1;
             return Admission::Overflowed(datagram);
         }
@@ -265,6 +279,20 @@ impl BottleneckState {
         } else {
             Admission::Queued
         }
+    }
+
+    /// CoDel drops at the head of the queue. At a constant rate, the time at which a datagram will get
+    /// there is already known when it enters.
+    fn is_dropped_by_codel(&mut self, now: Time) -> bool {
+        let Some(rate) = self.config.rate_bits.filter(|_| self.config.has_codel) else {
+            return false;
+        };
+        let on_wire = self
+            .waiting
+            .front()
+            .map_or(0, |it| length(it.datagram.bytes.len()));
+        let delay = transmission_time(self.waiting_bytes - on_wire, rate);
+        self.codel.drops(self.done_at.max(now) + delay, delay)
     }
 
     /// Returns whether the policer admits `bytes` bytes, and consumes their tokens if so.
