@@ -40,6 +40,7 @@ fn deep_queue(seed: u64) -> Scenario {
         capacity: Capacity::Rate(4e6),
         loss: 0.0,
         links: [(); 2].map(|()| Link::new().delay(ms(15))),
+        uplink: None,
         flows: vec![Flow::default()],
         load: Load::Bulk {
             count: 1,

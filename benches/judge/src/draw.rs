@@ -6,7 +6,8 @@ use aqueduct_proto::congestion::Congestion;
 use aqueduct_sim::{Bottleneck, Link, Loss, Rng};
 
 use crate::capacity::{self, Capacity, SLOT_BITS};
-use crate::scenario::{Flow, Load, Scenario};
+use crate::linux_bbr::linux_bbr;
+use crate::scenario::{Flow, Load, Scenario, Uplink};
 
 /// A family of scenarios.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
@@ -43,6 +44,20 @@ pub enum Kind {
     ManyLoss,
     /// The same beside up to 50 CUBIC flows
     ManyCubic,
+    /// One to eight streams whose ACKs pass an uplink with a tenth to a hundredth of the rate
+    NarrowUplink,
+    /// An upload with the scored controller or CUBIC, which fills the uplink
+    BothWays,
+    /// One to eight streams beside one to eight CUBIC flows
+    Neighbors,
+    /// One flow of Linux's BBR, which starts earlier or later
+    LinuxBbr,
+    /// One to eight streams beside one to eight CUBIC flows, in a CoDel queue
+    Codel,
+    /// Two to eight streams through a token bucket
+    SharedPolicer,
+    /// A slow link with an RTT below 2 ms and a deep queue
+    Near,
 }
 
 impl Kind {
@@ -50,7 +65,7 @@ impl Kind {
     pub fn draw(self, seed: u64) -> Scenario {
         let mut draft = Draft::new(self, seed);
         match self {
-            Kind::Steady => {}
+            Kind::Steady | Kind::Near => {}
             Kind::Jitter if draft.rng.chance(0.5) => draft.add_jitter(),
             Kind::Jitter => draft.add_bursts(),
             Kind::Shallow => draft.add_jitter(),
@@ -81,6 +96,30 @@ impl Kind {
                 draft.scenario.flows.sort_by_key(|it| it.rival.is_none());
                 draft.set_many_transfers();
             }
+            Kind::NarrowUplink => {
+                draft.add_uplink([0.01, 0.1], None);
+                draft.set_streams(1);
+            }
+            Kind::BothWays => {
+                let rival = draft.rng.chance(0.5).then_some(Congestion::Cubic);
+                draft.add_uplink(
+                    [0.05, 1.0],
+                    Some(Flow {
+                        rival,
+                        ..Flow::default()
+                    }),
+                );
+            }
+            Kind::Neighbors => draft.add_neighbors(),
+            Kind::LinuxBbr => draft.add_flows(1, Some(linux_bbr())),
+            Kind::Codel => {
+                draft.add_neighbors();
+                draft.scenario.bottleneck = draft.scenario.bottleneck.codel();
+            }
+            Kind::SharedPolicer => {
+                draft.add_policer();
+                draft.set_streams(2);
+            }
         }
         draft.scenario
     }
@@ -106,6 +145,11 @@ impl Draft {
         let ranges = match kind {
             Radio | Steps => [[0.5, 20.0], [20.0, 120.0], [3.0, 40.0]],
             Cubic | Bbr | Peers | Reroute => [[2.0, 30.0], [10.0, 150.0], [0.5, 10.0]],
+            NarrowUplink | BothWays | Neighbors | LinuxBbr | Codel => {
+                [[2.0, 20.0], [10.0, 150.0], [0.5, 10.0]]
+            }
+            SharedPolicer => [[0.5, 10.0], [10.0, 150.0], [1.0, 1.0]],
+            Near => [[5.0, 50.0], [0.3, 1.5], [100.0, 1_000.0]],
             Shallow => [[20.0, 100.0], [10.0, 40.0], [0.05, 0.3]],
             Short => [[2.0, 300.0], [10.0, 300.0], [0.3, 10.0]],
             Many => [[0.064, 5.0], [20.0, 200.0], [1.0, 30.0]],
@@ -117,7 +161,8 @@ impl Draft {
         let queue = (rate / 8.0 * rtt.as_secs_f64() * bdps).max(3_000.0) as u64;
         let (warm_up, measured) = match kind {
             Radio | Steps | Reroute => (1.0, 30.0),
-            Cubic | Bbr | Peers => (5.0, 30.0),
+            Cubic | Bbr | Peers | Neighbors | LinuxBbr | Codel => (5.0, 30.0),
+            NarrowUplink | BothWays | SharedPolicer => (5.0, 15.0),
             _ => (2.0, (500.0 * SLOT_BITS / rate).max(6.0)),
         };
         let scenario = Scenario {
@@ -127,6 +172,7 @@ impl Draft {
             capacity: Capacity::Rate(rate),
             loss: 0.0,
             links: [(); 2].map(|()| Link::new().delay(rtt / 2)),
+            uplink: None,
             flows: vec![Flow::default()],
             load: Load::Bulk {
                 count: 1,
@@ -213,6 +259,29 @@ impl Draft {
         let position = self.rng.index(2);
         flows.swap(0, position);
         self.scenario.label += &format!(", flow {} of {}", position + 1, count + 1);
+    }
+
+    fn add_uplink(&mut self, shares: [f64; 2], upload: Option<Flow>) {
+        let rate = self.rate * log_uniform(&mut self.rng, shares);
+        let queue = Duration::from_secs_f64(log_uniform(&mut self.rng, [0.03, 1.0]));
+        self.scenario.label += &format!(", uplink of {:.2} Mbit/s and {queue:.0?}", rate / 1e6);
+        self.scenario.uplink = Some(Uplink {
+            rate,
+            queue,
+            upload,
+        });
+    }
+
+    fn add_neighbors(&mut self) {
+        let count = 1 + self.rng.index(8);
+        self.add_flows(count, Some(Congestion::Cubic));
+        self.set_streams(1);
+    }
+
+    fn set_streams(&mut self, least: u64) {
+        let count = self.rng.pick(&[1, 1, 2, 4, 6, 8]).max(least);
+        self.scenario = self.scenario.clone().with_streams(count);
+        self.scenario.label += &format!(", {count} streams");
     }
 
     fn set_many_transfers(&mut self) {

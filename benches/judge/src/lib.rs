@@ -6,10 +6,12 @@
 mod apps;
 mod capacity;
 mod draw;
+mod linux_bbr;
 mod scenario;
 mod summary;
 
 pub use capacity::Capacity;
 pub use draw::Kind;
-pub use scenario::{Flow, Load, Scenario, Score};
+pub use linux_bbr::linux_bbr;
+pub use scenario::{Flow, Load, Scenario, Score, Uplink};
 pub use summary::Summary;

@@ -22,9 +22,9 @@ struct Arguments {
     /// The first seed; tune on seeds below the default, and report on the default
     #[arg(long, default_value_t = 1_000_000)]
     seed: u32,
-    /// The number of parallel streams in a bulk transfer
-    #[arg(long, default_value = "1")]
-    streams: NonZeroU32,
+    /// The number of parallel streams in a bulk transfer [default: as drawn]
+    #[arg(long)]
+    streams: Option<NonZeroU32>,
     /// Print each path too
     #[arg(long)]
     each: bool,
@@ -45,19 +45,21 @@ fn main() {
         kinds => kinds,
     };
     println!("Each cell has the mean, the value that nine paths in ten reach, and the worst.");
-    println!("| Kind | Goodput | Fairness | p95 queuing delay, ms | Wasted bytes, % |");
-    println!("|---|--:|--:|--:|--:|");
+    println!("| Kind | Goodput | Fairness | Neighbors | p95 queue, ms | Waste, % | ACKs, % |");
+    println!("|---|--:|--:|--:|--:|--:|--:|");
     for kind in kinds {
         let scores = score_all(*kind, &arguments);
         let values = |measure: fn(&Score) -> f64| scores.iter().map(measure);
         let cells = [
             (3, Summary::of_gain(values(|it| it.goodput))),
             (2, Summary::of_gain(values(|it| it.fairness))),
+            (2, Summary::of_gain(values(|it| it.neighbors))),
             (
                 0,
                 Summary::of_cost(values(|it| it.delay.as_secs_f64() * 1e3)),
             ),
             (1, Summary::of_cost(values(|it| it.waste * 100.0))),
+            (1, Summary::of_cost(values(|it| it.acks * 100.0))),
         ];
         let cells = cells.map(|(digits, Summary { mean, tenth, worst })| {
             format!("{mean:.digits$}, {tenth:.digits$}, {worst:.digits$}")
@@ -78,7 +80,10 @@ fn score_all(kind: Kind, arguments: &Arguments) -> Vec<Score> {
     let seeds = Mutex::new(first..first + u64::from(arguments.paths.get()));
     let next = || seeds.lock().expect("no panic under the lock").next();
     let score = |seed| {
-        let scenario = kind.draw(seed).with_streams(arguments.streams.get().into());
+        let scenario = match arguments.streams {
+            Some(streams) => kind.draw(seed).with_streams(streams.get().into()),
+            None => kind.draw(seed),
+        };
         let score = scenario.run(&controller);
         if arguments.each {
             println!("{kind:?} {seed}: {score:.3?} on {}", scenario.label);

@@ -12,6 +12,8 @@ use crate::capacity::Capacity;
 
 /// The fraction of a full datagram that is stream data.
 const PAYLOAD: f64 = 0.978;
+/// The IPv4 and UDP headers, which are a large part of an ACK.
+const HEADER_BYTES: u64 = 28;
 /// Transfers that are incomplete after this time are scored on what has arrived.
 const TRANSFER_MAX: Duration = Duration::from_secs(300);
 
@@ -30,10 +32,23 @@ pub struct Scenario {
     pub loss: f64,
     /// The links for data and for ACKs.
     pub links: [Link; 2],
+    /// The bottleneck that the ACKs pass, if any.
+    pub uplink: Option<Uplink>,
     /// The flows, each between its own two hosts.
     pub flows: Vec<Flow>,
     /// What each scored flow sends. A competitor sends one endless stream.
     pub load: Load,
+}
+
+/// A bottleneck on the reverse path.
+#[derive(Clone, Debug)]
+pub struct Uplink {
+    /// The rate in bit/s.
+    pub rate: f64,
+    /// The time that a full queue takes to drain.
+    pub queue: Duration,
+    /// An upload, which starts first and counts as a competitor.
+    pub upload: Option<Flow>,
 }
 
 /// The traffic between two hosts.
@@ -74,6 +89,13 @@ pub struct Score {
     pub goodput: f64,
     /// The goodput of the slowest flow, as a fraction of the mean of all flows.
     pub fairness: f64,
+    /// The same measure as `goodput` for the competitors, or 1 without any. An upload's share is
+    /// the whole uplink.
+    pub neighbors: f64,
+    /// The bytes that the scored flows' receivers sent per byte of their senders, with IP headers.
+    pub acks: f64,
+    /// The smallest datagram size in use by a scored flow at the end.
+    pub mtu: u16,
     /// The 95th percentile of a packet's time in the queue.
     pub delay: Duration,
     /// The fraction of the scored flows' bytes that neither the data nor random loss required.
@@ -111,14 +133,16 @@ impl Scenario {
         let mut sim = Sim::new(self.seed);
         sim.trace_mut().keep(0);
         let queue = sim.add_bottleneck(self.bottleneck.clone());
-        let start = |flow| self.start(&mut sim, queue, flow, controller);
+        let mut links = [self.links[0].clone().through(queue), self.links[1].clone()];
+        let mut upload = self.add_uplink(&mut sim, &mut links, controller);
+        let start = |flow| self.start(&mut sim, &links, flow, controller);
         let mut flows: Vec<_> = self.flows.iter().map(start).collect();
         if let Load::Bulk { warm_up, .. } = self.load {
             sim.run_until(TRANSFER_MAX, |sim| flows.iter().all(|it| it.read(sim) > 0));
             sim.run_for(warm_up);
         }
         sim.reset_queue_meter(queue);
-        for flow in &mut flows {
+        for flow in flows.iter_mut().chain(&mut upload) {
             flow.read_in_warm_up = flow.read(&sim);
         }
         let began = sim.now();
@@ -133,14 +157,37 @@ impl Scenario {
                 }
             }
         }
-        self.score(&sim, queue, &flows, began)
+        let mut score = self.score(&sim, queue, &flows, began);
+        if let Some((upload, uplink)) = upload.zip(self.uplink.as_ref()) {
+            let capacity = uplink.rate / 8.0 * PAYLOAD * (sim.now() - began).as_secs_f64();
+            score.neighbors = (upload.read(&sim) - upload.read_in_warm_up) as f64 / capacity;
+        }
+        score
     }
 
-    fn start(&self, sim: &mut Sim, queue: BottleneckId, flow: &Flow, ours: &Congestion) -> Running {
+    /// Leads the ACKs through the uplink, and starts its upload.
+    fn add_uplink(
+        &self,
+        sim: &mut Sim,
+        links: &mut [Link; 2],
+        ours: &Congestion,
+    ) -> Option<Running> {
+        let uplink = self.uplink.as_ref()?;
+        let bytes = (uplink.rate / 8.0 * uplink.queue.as_secs_f64()) as u64;
+        let queue = Bottleneck::new()
+            .rate_bits(uplink.rate as u64)
+            .queue_bytes(bytes.max(6_000));
+        links[1] = links[1].clone().through(sim.add_bottleneck(queue));
+        let mut upload = uplink.upload.clone()?;
+        upload.rival.get_or_insert_with(|| ours.clone());
+        Some(self.start(sim, &[links[1].clone(), links[0].clone()], &upload, ours))
+    }
+
+    fn start(&self, sim: &mut Sim, links: &[Link; 2], flow: &Flow, ours: &Congestion) -> Running {
         sim.run_for(flow.after);
         let [from, to] = ["sender", "receiver"].map(|name| sim.add_host(name));
-        sim.link_one_way(from, to, self.links[0].clone().through(queue));
-        sim.link_one_way(to, from, self.links[1].clone());
+        sim.link_one_way(from, to, links[0].clone());
+        sim.link_one_way(to, from, links[1].clone());
         sim.listen(to, Config::new(), || Sink);
         let config = Config::new().with_congestion(flow.rival.as_ref().unwrap_or(ours).clone());
         let (count, bytes) = match self.load {
@@ -175,7 +222,23 @@ impl Scenario {
             sim.link_stats(it.hosts[0], it.hosts[1]).entered_bytes - in_flight
         };
         let needed = scored().map(|it| it.read(sim)).sum::<u64>() as f64 / useful;
+        let rivals = || flows.iter().filter(|it| !it.is_scored);
+        let [data, acks] = [0, 1].map(|from| {
+            let links = scored().map(|it| sim.link_stats(it.hosts[from], it.hosts[1 - from]));
+            links
+                .map(|it| it.entered_bytes + it.entered * HEADER_BYTES)
+                .sum::<u64>() as f64
+        });
+        let infos = scored()
+            .flat_map(|it| &it.keys)
+            .filter_map(|key| sim.info(*key));
         Score {
+            neighbors: match rivals().count() {
+                0 => 1.0,
+                count => rivals().map(measured).sum::<f64>() / count as f64 / share,
+            },
+            acks: acks / data,
+            mtu: infos.map(|it| it.path_mtu).min().unwrap_or(0),
             goodput: scored().map(measured).sum::<f64>() / scored().count() as f64 / share,
             fairness: flows.iter().map(measured).fold(mean, f64::min) / mean.max(1.0),
             delay: sim.queue_meter(queue).delay_percentile(0.95),
