@@ -432,6 +432,8 @@ impl Endpoint {
                     number: None,
                 })
             }
+            // A challenge tests an address that may not be in use, such as the port of an old trial.
+            (Kind::Path, ..) => None,
             (kind, Some(peer), number) if kind.is_numbered() => Some(Quoted {
                 handle: self.table.find_by_peer(peer)?,
                 number: Some(number),

@@ -518,7 +518,10 @@ fn icmp_quote_is_matched_by_connection_id() {
 
     let (live, _) = host.open(secs(0), to, 8);
     let number = Some(TruncatedNumber::new(9));
-    for packet in numbered(id(8)) {
+    let mut packets = numbered(id(8));
+    let challenge = packets.pop().expect("a PATH packet");
+    assert_eq!(host.endpoint.find_quoted(to, &challenge), None);
+    for packet in packets {
         let found = host.endpoint.find_quoted(to, &packet[..20]);
         assert_eq!(
             found,
