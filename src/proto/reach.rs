@@ -340,7 +340,7 @@ impl Reach {
     /// Handles a PROBE that leaves overdue data unacknowledged, or has no ACK block. The peer is
     /// missing that data or its ACKs are lost, so the answer asks for an ACK in turn.
     pub(crate) fn on_probe_without_ack(&mut self, cx: &mut Context<'_>) {
-        self.probes.prompt(cx);
+        self.probes.on_probe_without_ack(cx);
     }
 
     /// Precedes [`Reach::on_heard`] after repeated probe timeouts.

@@ -137,8 +137,16 @@ impl Probes {
         }
     }
 
+    /// Handles a PROBE that leaves data unacknowledged. Behind a queue, both sides get such probes, and
+    /// would keep answering each other's with a new one.
+    pub(super) fn on_probe_without_ack(&mut self, cx: &mut Context<'_>) {
+        if cx.is.now >= self.prompted_at + PROMPT_GAP {
+            self.prompt(cx);
+        }
+    }
+
     /// Answers a packet of the peer with a PROBE.
-    pub(super) fn prompt(&mut self, cx: &mut Context<'_>) {
+    fn prompt(&mut self, cx: &mut Context<'_>) {
         self.is_due = true;
         self.prompted_at = cx.is.now;
         self.track(1, cx);
