@@ -14,6 +14,12 @@ const INITIAL_PTO: Duration = Duration::from_secs(1);
 /// that is more. It is the least margin of Linux's retransmission timeout.
 const MARGIN: Nanos = Nanos::of(Duration::from_millis(200));
 
+/// The backoff doubles at least this. On a short path, an unanswered probe more often means a busy
+/// peer than a second loss, and each of its clients would send five more before TCP sends one.
+const BACKOFF_BASE_MIN: Nanos = Nanos::of(Duration::from_millis(32));
+/// The longest time for which a peer holds the ACK of a steady transfer.
+pub(crate) const STEADY_ACK_DELAY: Nanos = Nanos::of(Duration::from_millis(50));
+
 /// On a lossy path, small probes divide a backed-off timeout into this many steps.
 ///
 /// A burst of loss that takes the whole window is noticed only once a probe and its ACK get
@@ -135,11 +141,11 @@ impl ProbeTimer {
     #[inline]
     pub(super) fn deadline(&self, rtt: &RttEstimator, max_ack_delay: Nanos, oldest: Time) -> Time {
         if self.steps > 0 {
-            return self.end_of_step(rtt, max_ack_delay);
+            return self.end_of_step(rtt);
         }
         let wait = |delay| match self.count {
             0 => first_wait(rtt, delay),
-            _ => Nanos::of(self.later_wait(first_wait(rtt, delay), max_ack_delay)),
+            _ => Nanos::of(self.later_wait(first_wait(rtt, delay))),
         };
         let with_ack_delay = wait(max_ack_delay);
         let latest = self.progress_at.max(oldest).plus(with_ack_delay);
@@ -150,16 +156,15 @@ impl ProbeTimer {
         latest.min(self.armed_at.plus(from_newest))
     }
 
-    /// Returns the backed-off wait. On a short path it grows from the peer's ACK delay, or a busy
-    /// peer would get several probes within the time for which it may hold one ACK.
-    fn later_wait(&self, first: Nanos, max_ack_delay: Nanos) -> Duration {
-        backed_off(first.max(max_ack_delay).duration(), self.count)
+    /// Returns the backed-off wait.
+    fn later_wait(&self, first: Nanos) -> Duration {
+        backed_off(first.max(BACKOFF_BASE_MIN).duration(), self.count)
     }
 
     /// Returns when the current step of a divided timeout ends.
     #[cold]
-    fn end_of_step(&self, rtt: &RttEstimator, max_ack_delay: Nanos) -> Time {
-        let whole = self.later_wait(first_wait(rtt, Nanos::ZERO), max_ack_delay);
+    fn end_of_step(&self, rtt: &RttEstimator) -> Time {
+        let whole = self.later_wait(first_wait(rtt, Nanos::ZERO));
         // Subtracting the rounded remainders makes the steps add up exactly.
         let left = |steps: u8| whole.saturating_mul(steps.into()) / u32::from(STEPS);
         self.progress_at + (left(self.steps) - left(self.steps - 1))
