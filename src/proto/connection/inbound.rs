@@ -401,6 +401,8 @@ impl Connection {
     fn requeue_lost(&mut self) {
         let mut lost = std::mem::take(&mut self.outcome.lost);
         for contents in lost.drain(..) {
+            self.mtu
+                .on_data_lost(contents.data.end.since(contents.data.start));
             self.send.on_lost(contents.data);
             if contents.fin {
                 self.send_half.on_fin_lost();

@@ -8,7 +8,7 @@
 //! | Done | 600 s pass | Searching, from the smallest failed size |
 //! | Any | After a timeout, only the small probe arrives | Suspected: data uses the base size |
 //! | Suspected | A packet of the old size arrives | The old size is used again |
-//! | Suspected | 16 probes of the old size are lost | Black hole: the base size for 60 s |
+//! | Suspected | 16 probes of the old size are lost, or 128 if data is too | Black hole: the base size for 60 s |
 //!
 //! A path is assumed to carry [`BASE`] bytes, until [`below_base`] finds otherwise. One probe is
 //! sent at a time, and only if it is small relative to the queued data and the congestion window,
@@ -73,6 +73,9 @@ const RAISE_INTERVAL: Duration = Duration::from_secs(600);
 /// 200 million suspicions is confirmed wrongly. While the probes run, data is sent in datagrams of
 /// [`BASE`] bytes.
 const BLACK_HOLE_PROBES: u8 = 16;
+/// The same if small packets are lost too. A policer drops both, but its tokens seldom last for a
+/// large one.
+const LOSSY_BLACK_HOLE_PROBES: u8 = 128;
 /// After this many packets larger than `BASE` are lost with none acknowledged, a probe checks
 /// whether the path still carries the current MTU.
 const LOST_LARGE_MAX: u8 = 16;
@@ -106,6 +109,8 @@ pub(super) struct Mtu {
     newest_large: Option<PacketNumber>,
     /// The number of lost packets larger than [`BASE`]. The ACK of such a packet resets it.
     lost_large: u8,
+    /// Whether a packet of the base size has been lost during the test of a larger size.
+    loses_small: bool,
     black_holes: u64,
     /// The application has a datagram that exceeds the current size, so probes are sent regardless
     /// of their cost.
@@ -174,6 +179,7 @@ impl Mtu {
             suspicion: Suspicion::None,
             newest_large: None,
             lost_large: 0,
+            loses_small: false,
             black_holes: 0,
             is_wanted: false,
         }
@@ -323,7 +329,14 @@ impl Mtu {
                     size,
                     lost: lost + 1,
                 };
-                if lost + 1 >= BLACK_HOLE_PROBES {
+                // The first probe may share its fate with the packets of an outage.
+                self.loses_small &= lost > 1;
+                let enough = if self.loses_small {
+                    LOSSY_BLACK_HOLE_PROBES
+                } else {
+                    BLACK_HOLE_PROBES
+                };
+                if lost + 1 >= enough {
                     self.confirm_black_hole(now, size);
                 }
             }
@@ -452,6 +465,11 @@ impl Mtu {
     /// Returns whether a packet larger than the base size was lost since one was acknowledged.
     pub(super) fn has_lost_large(&self) -> bool {
         self.lost_large > 0
+    }
+
+    /// Records the loss of a packet with this many bytes of stream data.
+    pub(super) fn on_data_lost(&mut self, bytes: u64) {
+        self.loses_small |= (1..self.base.into()).contains(&bytes);
     }
 
     /// Counts lost packets larger than the base size. This detects a black hole even if ACKs of

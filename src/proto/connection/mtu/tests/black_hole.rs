@@ -336,3 +336,14 @@ fn real_black_hole_is_suspected_then_confirmed() {
         assert_eq!((flow.mtu.size(), flow.mtu.black_holes()), (BASE, 1));
     }
 }
+
+#[test]
+fn black_hole_needs_more_probes_while_small_packets_are_lost_too() {
+    let mut mtu = suspecting();
+    let confirms = |_: &u8| {
+        mtu.on_data_lost(1_100);
+        mtu.on_probe_lost(Time::ZERO, SIZE);
+        mtu.black_holes() > 0
+    };
+    assert_eq!((1..=u8::MAX).find(confirms), Some(LOSSY_BLACK_HOLE_PROBES));
+}
