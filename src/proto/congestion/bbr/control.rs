@@ -213,15 +213,14 @@ impl Bbr {
     /// Returns whether a short queue has overflowed before and is filling again, as it does beside
     /// a loss-based flow. The link is then busy without an allowance for ACK aggregation.
     fn shares_full_queue(&self) -> bool {
-        let has_queue = self.cycle.has_competitor() || self.has_lasting_queue();
-        has_queue
+        self.has_lasting_queue()
             && self.queue_depth == QueueDepth::Short
             && self.long_term.is_bounded()
             && !self.is_path_lossy()
     }
 
     /// Returns whether the mean RTT of the last round trip shows a queue, beyond the jitter.
-    pub(super) fn has_lasting_queue(&self) -> bool {
+    fn has_lasting_queue(&self) -> bool {
         let measured = self.delay.as_ref().zip(self.min_rtt.min_rtt());
         measured.is_some_and(|(delay, min_rtt)| delay.has_queue(min_rtt))
     }

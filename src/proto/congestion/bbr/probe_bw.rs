@@ -27,9 +27,6 @@ const PROBE_WAIT_RANDOM_NANOS: u64 = 1_000_000_000;
 /// 60% to 67% of a link shared with the kernel's CUBIC.
 const PROBE_HEADROOM: u64 = 40;
 
-/// The queue of a bandwidth probe shows in the mean RTT for up to this many round trips.
-const DRAINING_ROUNDS: u64 = 4;
-
 /// An RTT shows a queue if it exceeds the minimum by more than both `min_rtt / QUEUE_DIVISOR` and
 /// `HOST_DELAY`.
 const QUEUE_DIVISOR: u32 = 8;
@@ -69,8 +66,6 @@ pub(super) struct Cycle {
     is_draining_queue: bool,
     /// Whether ProbeRTT interrupted the last cycle.
     was_interrupted: bool,
-    /// Whether this cycle has seen a queue that the flow's own packets cannot explain.
-    has_competitor: bool,
 }
 
 impl Cycle {
@@ -86,7 +81,6 @@ impl Cycle {
             prev_probe_precautionary: false,
             is_draining_queue: false,
             was_interrupted: false,
-            has_competitor: false,
         }
     }
 
@@ -94,11 +88,6 @@ impl Cycle {
     /// does.
     pub(super) fn is_draining_queue(&self) -> bool {
         self.is_draining_queue
-    }
-
-    /// Returns whether another flow has built a queue since the last probe.
-    pub(super) fn has_competitor(&self) -> bool {
-        self.has_competitor
     }
 
     /// Counts a round trip.
@@ -163,22 +152,11 @@ impl Bbr {
             };
     }
 
-    /// Returns whether the ACK's packet met a queue although less than the BDP was in flight. The
-    /// first round trips of a cycle do not count, because they see the last probe's queue.
-    fn is_queue_of_others(&self, rs: &Rs) -> bool {
-        self.rounds.round_start
-            && self.cycle.rounds_since_probe_up > DRAINING_ROUNDS
-            && rs.tx_in_flight < self.bdp()
-            && self.has_lasting_queue()
-            && self.has_queue(rs)
-    }
-
     /// Enters Refill (`StartProbeBW_REFILL`).
     pub(super) fn start_probe_bw_refill(&mut self, delivered: u64) {
         self.short_term.reset();
         self.long_term.prepare_growth();
         self.cycle.prev_probe_precautionary = false;
-        self.cycle.has_competitor = false;
         self.cycle.ack_phase = AckPhase::Refilling;
         self.rounds.begin(delivered);
         self.state = State::ProbeBwRefill;
@@ -206,10 +184,7 @@ impl Bbr {
             State::ProbeBwCruise if self.is_time_to_probe_bw(rs.now) => {
                 self.start_probe_bw_refill(rs.total);
             }
-            State::ProbeBwCruise => {
-                self.cycle.has_competitor |= self.is_queue_of_others(rs);
-                self.keep_queue_short(rs);
-            }
+            State::ProbeBwCruise => self.keep_queue_short(rs),
             State::ProbeBwRefill if self.rounds.round_start => {
                 self.cycle.is_bw_probe_sample = true;
                 self.start_probe_bw_up(rs);

@@ -30,6 +30,9 @@ use crate::time::Time;
 const TARGET_MIN: Duration = Duration::from_millis(50);
 /// A queue that outlasts this many round trips of draining is not the flow's own.
 const DRAIN_ROUNDS: usize = 5;
+/// The other flows are gone once the queue has been short for this many round trips. ProbeRTT, in
+/// this flow or in theirs, empties it only briefly.
+const SHORT_ROUNDS: usize = 3;
 /// The capacity counts as varying for this many round trips after a drain.
 const REGAIN_ROUNDS: usize = 24;
 /// Beside other flows, the minimum RTT comes to include their queue. For this time, a queue is
@@ -49,7 +52,7 @@ pub(super) struct Model {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct QueueBound {
     phase: Phase,
-    /// The round trips that have begun in this phase.
+    /// The round trips that have begun in this phase, or in `Shared` since the queue was last long.
     rounds: usize,
     /// The longest time between two RTT samples, in this round trip and in the ones before.
     gaps: [Duration; DRAIN_ROUNDS],
@@ -110,7 +113,11 @@ impl QueueBound {
         let short = model.min_rtt.saturating_add(target - target / 4);
         match self.phase {
             Phase::Shared { since, short_rtt } => {
-                if rtt < short_rtt || rtt < short && rs.now > since + SHARED_TIME {
+                let is_short = rtt < short_rtt || rtt < short && rs.now > since + SHARED_TIME;
+                let is_probing_rtt = rs.app_limited && !rs.is_idle;
+                if !is_short || is_probing_rtt {
+                    self.rounds = 0;
+                } else if self.rounds >= SHORT_ROUNDS {
                     self.enter(Phase::Free);
                 }
             }
@@ -153,7 +160,7 @@ impl QueueBound {
     fn target(&self, model: Model) -> Duration {
         let gap = self.gaps[1..].iter().min().copied().unwrap_or_default();
         let least = TARGET_MIN
-            .max(model.min_rtt)
+            .max(model.min_rtt - model.min_rtt / 4)
             .max(gap.saturating_add(gap / 2));
         least.saturating_add(model.base_rtt.saturating_sub(model.min_rtt))
     }

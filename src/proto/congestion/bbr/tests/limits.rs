@@ -301,15 +301,14 @@ fn one_burst_of_loss_does_not_lower_the_rate_until_the_next_probe() {
     assert!(ours >= 95 && draft <= 80, "{ours} {draft}");
 }
 
-/// CUBIC empties a short queue whenever it backs off. That must not invite this flow to fill it.
 #[test]
-fn headroom_for_a_competitor_outlasts_its_queue() {
+fn flow_leaves_headroom_while_a_short_queue_refills() {
     let inflight_after = |queue: Duration| {
         let mut flow = Flow::new(default_path());
         flow.bbr = Bbr::adaptive(Setup::new(1_200));
         flow.run_until(State::ProbeBwCruise, secs(60));
         flow.bbr.long_term.inflight_longterm = flow.path.bdp() * 2;
-        for rtt in [[40 * MS + queue; 100], [40 * MS; 100]].concat() {
+        for rtt in [40 * MS + queue; 100] {
             let (now, total) = (flow.now + 4 * MS, flow.delivered + MTU);
             (flow.now, flow.delivered) = (now, total);
             flow.bbr.on_ack(&AckSample {
