@@ -238,6 +238,8 @@ struct Rs {
     app_limited: bool,
     /// Whether the sample was limited by the application itself, rather than by ProbeRTT.
     is_idle: bool,
+    /// The minimum RTT of the connection, which outlasts that of the model.
+    lowest_rtt: Duration,
 }
 
 impl Rs {
@@ -258,6 +260,7 @@ impl Rs {
             lost: rate.lost,
             app_limited: rate.app_limited,
             is_idle: rate.app_limited,
+            lowest_rtt: sample.min_rtt,
         }
     }
 
@@ -458,6 +461,7 @@ impl Bbr {
             buffer: delay.buffer(min_rtt, max_bw, self.mtu),
             min_rtt,
             mtu: self.mtu,
+            lowest_rtt: rs.lowest_rtt,
             is_startup,
             has_grown,
         });
@@ -578,7 +582,11 @@ impl Bbr {
         if self.by_the_draft {
             return LOSS_THRESH;
         }
-        let background = self.losses.background_per_mille().min(NOISE_MAX);
+        let background = match self.random_loss {
+            // The measured random loss takes its place.
+            Some(_) => 0,
+            None => self.losses.background_per_mille().min(NOISE_MAX),
+        };
         let fixed = self.noise.max(background);
         let measured = self.noise() + self.noise().min(PROBE_MARGIN_MAX);
         (LOSS_THRESH + background).max(2 * fixed).max(measured)
@@ -627,7 +635,7 @@ impl Controller for Bbr {
         self.save_state_upon_loss();
         self.losses.on_lost(lost);
         if let Some(random_loss) = &mut self.random_loss {
-            random_loss.on_lost(lost, self.send_quantum < 2 * self.mtu);
+            random_loss.on_lost(lost);
         }
         self.handle_lost_probe(lost);
     }

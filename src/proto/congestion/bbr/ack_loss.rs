@@ -47,7 +47,6 @@ impl AckLoss {
             all: lost + 1.0,
             squares: lost * lost,
             bursts: lost.min(1.0),
-            ..Tally::default()
         };
         self.tally.add(gap, MEMORY_PACKETS);
     }

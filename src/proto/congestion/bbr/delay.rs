@@ -26,8 +26,6 @@ const PERIOD: Duration = Duration::from_secs(6);
 const PERIOD_MEANS: u32 = 24;
 /// The largest jitter, as a multiple of the minimum RTT.
 const JITTER_MAX: u32 = 2;
-/// Jitter explains a delay of up to this many times the difference between consecutive samples.
-const JITTER_STEPS: u32 = 20;
 /// A shallow buffer counts only if it holds this many of the flow's own datagrams. Less than that
 /// can fill and overflow between two RTT samples, as when many flows share it.
 const BUFFER_DATAGRAMS_MIN: u64 = 3;
@@ -64,8 +62,6 @@ struct Extremes {
 pub(super) struct Buffer {
     pub(super) floor: Duration,
     pub(super) ceiling: Duration,
-    /// Whether the floor is an empty queue rather than a standing one.
-    pub(super) drains: bool,
 }
 
 /// How much the smoothed RTT exceeds the connection's minimum RTT.
@@ -182,12 +178,7 @@ impl Delay {
         let jitter = self.base_rtt(min_rtt) - min_rtt;
         let is_visible = range > (min_rtt / 16).max(HOST_DELAY) + jitter / 10;
         let is_deep = range >= min_rtt / 2 || bytes_in(bw, range) >= BUFFER_DATAGRAMS_MIN * mtu;
-        let standing = floor.saturating_sub(self.step.saturating_mul(JITTER_STEPS));
-        (is_visible && is_deep).then_some(Buffer {
-            floor,
-            ceiling,
-            drains: !is_queued(standing, min_rtt),
-        })
+        (is_visible && is_deep).then_some(Buffer { floor, ceiling })
     }
 }
 

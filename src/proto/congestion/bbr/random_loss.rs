@@ -2,11 +2,10 @@
 //!
 //! That loss persists when this flow slows down proves nothing, because congestion loss also
 //! persists when many flows share a policer, a very shallow buffer or a standing queue. Loss counts
-//! as random only on one of four kinds of evidence:
+//! as random only on evidence that the path was not full:
 //!
-//! * The RTT shows that the queue fills and drains, and the loss occurs while it is short.
-//! * The loss comes in bursts that outlast several batches. A full queue or a policer keeps passing
-//!   packets at its rate, so it seldom drops batch after batch.
+//! * The bottleneck has a buffer, and the loss occurs while that is empty. A short queue is not
+//!   enough, because CoDel drops from one, and several flows overflow one between two RTT samples.
 //! * Startup doubled a large window at that loss rate, and the delivery rate kept growing.
 //! * ACKs are lost at the same rate (`ack_loss`).
 //!
@@ -21,12 +20,13 @@ use super::Rs;
 use super::ack_loss::AckLoss;
 use super::arithmetic::{float, whole};
 use super::delay::Buffer;
+use super::probe_bw::is_queued;
 use super::tally::{MEMORY_PACKETS, Tally};
 use crate::congestion::{DATA_CENTER_RTT, LostPacket};
 use crate::time::Time;
 use crate::wire::PacketNumber;
 
-/// The estimate from a short queue needs at least this many packets.
+/// The estimate from an empty queue needs at least this many packets.
 const PACKETS_MIN: f64 = 32.0;
 /// The estimate remembers at least this many round trips.
 const MEMORY_ROUNDS: f64 = 4.0;
@@ -40,15 +40,6 @@ const STARTUP_LOSS_MAX: f64 = 0.2;
 const STARTUP_PACKETS_MIN: f64 = 48.0;
 /// The upper limit on the estimated rate of random loss.
 const RANDOM_MAX: f64 = 0.3;
-/// The upper limit on the estimate from a queue that never drains. It is lower than `RANDOM_MAX`
-/// because active queue management (AQM) may then be dropping the packets.
-const QUEUED_MAX: f64 = 0.03;
-/// Congestion causes bursts of up to this many batches on average. Each further batch is evidence
-/// for a random loss rate of `RATE_PER_BATCH`.
-const CONGESTION_BATCHES: f64 = 1.5;
-const RATE_PER_BATCH: f64 = 0.1;
-/// Packets that were sent less than this time apart belong to one batch.
-const BATCH_TIME: Duration = Duration::from_micros(100);
 /// A path counts as lossy from this rate of random loss.
 const LOSSY: f64 = 0.01;
 /// Random loss explains this multiple of its estimated rate, plus chance.
@@ -68,6 +59,8 @@ pub(super) struct RoundEnd {
     pub(super) now: Time,
     pub(super) buffer: Option<Buffer>,
     pub(super) min_rtt: Duration,
+    /// The connection's minimum RTT. The model's comes to include a standing queue.
+    pub(super) lowest_rtt: Duration,
     pub(super) mtu: u64,
     pub(super) is_startup: bool,
     /// Whether the delivery rate has grown by 25%.
@@ -86,7 +79,7 @@ pub(super) struct RandomLoss {
     recent_time: f64,
     /// The round trips that no bandwidth probe affected.
     steady: Tally,
-    /// The steady round trips with a short queue.
+    /// The steady round trips with an empty queue.
     quiet: Tally,
     /// The steady round trips in which the flow sent less than the path delivers.
     slow: Tally,
@@ -100,6 +93,8 @@ pub(super) struct RandomLoss {
     probed_rounds: u8,
     /// Whether the queue was too short to overflow in the last round trip.
     was_low: bool,
+    /// Whether there was no queue at all.
+    was_empty: bool,
     rate: f64,
 }
 
@@ -107,29 +102,19 @@ pub(super) struct RandomLoss {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Burst {
     last: PacketNumber,
-    last_sent_at: Time,
     bytes: f64,
 }
 
 impl RandomLoss {
-    /// Records a lost packet. If packets are `paced_singly`, two of them count as one batch.
-    pub(super) fn on_lost(&mut self, packet: &LostPacket, paced_singly: bool) {
+    /// Records a lost packet.
+    pub(super) fn on_lost(&mut self, packet: &LostPacket) {
         let size = float(packet.size);
         let burst = self.burst.filter(|it| it.last.next() == packet.number);
         let before = burst.map_or(0.0, |it| it.bytes);
-        let is_same_batch = burst.is_some_and(|it| packet.sent_at - it.last_sent_at < BATCH_TIME);
         self.burst = Some(Burst {
             last: packet.number,
-            last_sent_at: packet.sent_at,
             bytes: before + size,
         });
-        self.round.bursts += f64::from(burst.is_none());
-        let weight = if paced_singly && burst.is_some() {
-            0.5
-        } else {
-            1.0
-        };
-        self.round.batches += weight * f64::from(!is_same_batch);
         self.round.lost += size;
         self.round.all += size;
         self.round.squares += size * (2.0 * before + size);
@@ -152,6 +137,7 @@ impl RandomLoss {
         let (time, mtu) = ((end.now - start).as_secs_f64(), float(end.mtu));
         let peak = std::mem::take(&mut self.peak);
         let is_low = |it: Buffer| peak <= it.floor + (it.ceiling - it.floor) / 2;
+        self.was_empty = !is_queued(peak, end.lowest_rtt);
         self.was_low = end.buffer.is_some_and(is_low);
         if end.is_startup && end.has_grown {
             // The previous round trip cannot have filled the path if this one delivered more.
@@ -175,7 +161,10 @@ impl RandomLoss {
             it.rate() <= RANDOM_MAX || self.loses_acks() && it.is_within(self.acks.rate())
         };
         let seen = Some(self.slow).filter(could_be_random).unwrap_or_default();
-        (self.quiet, self.steady) = (seen, seen);
+        self.steady = seen;
+        if self.was_empty {
+            self.quiet = seen;
+        }
         if round.all >= STARTUP_PACKETS_MIN * mtu {
             let most = seen.rate_at_most(seen.burst().max(mtu));
             let rate = most.min(1.2 * seen.rate());
@@ -186,7 +175,7 @@ impl RandomLoss {
     fn add_steady_round(&mut self, round: Tally, time: f64, mtu: f64) {
         let memory = (MEMORY_PACKETS * mtu).max(MEMORY_ROUNDS * round.all);
         self.steady.add(round, memory);
-        if self.was_low {
+        if self.was_low && self.was_empty {
             self.quiet.add(round, memory);
         }
         let delivered = self.recent.all - self.recent.lost;
@@ -196,20 +185,17 @@ impl RandomLoss {
     }
 
     fn estimate(&self, end: &RoundEnd) -> f64 {
-        let by_bursts = RATE_PER_BATCH * (self.steady.batches_per_burst() - CONGESTION_BATCHES);
-        let by_startup = self.startup_rate.unwrap_or(0.0);
-        let evidence = by_bursts.max(by_startup).max(self.acks.evidence());
-        // In a data center, a batch is as long as a round trip, so incast causes long bursts too.
+        let evidence = self.startup_rate.unwrap_or(0.0).max(self.acks.evidence());
+        // In a data center, incast loses as much in Startup as a radio link does.
         let without_queue = match end.min_rtt < DATA_CENTER_RTT {
             true => 0.0,
             false => self.steady.rate().min(evidence),
         };
         let mtu = float(end.mtu);
         let is_usable = self.quiet.all >= PACKETS_MIN * mtu && self.quiet.is_within(RANDOM_MAX);
-        let rate = match end.buffer.filter(|_| is_usable) {
-            Some(buffer) if buffer.drains => self.quiet.rate(),
-            Some(_) => self.quiet.rate().min(QUEUED_MAX).max(without_queue),
-            None => without_queue,
+        let rate = match is_usable && end.buffer.is_some() {
+            true => self.quiet.rate().max(without_queue),
+            false => without_queue,
         };
         let burst = self.steady.burst().max(mtu);
         let limits = [self.slow, self.steady].map(|it| it.rate_at_most(burst));
@@ -222,10 +208,10 @@ impl RandomLoss {
         whole(self.rate * 1_000.0)
     }
 
-    /// Returns whether random loss is frequent, or comes in bursts, so that BBR's fixed thresholds
+    /// Returns whether random loss is so frequent that BBR's fixed thresholds
     /// would mistake it for congestion.
     pub(super) fn is_lossy(&self) -> bool {
-        self.rate >= LOSSY || self.rate > 0.0 && self.steady.batches_per_burst() >= 2.0
+        self.rate >= LOSSY
     }
 
     /// Returns whether lost ACKs suggest that the path is lossy.

@@ -21,8 +21,6 @@ pub(super) struct Tally {
     pub(super) squares: f64,
     /// The number of bursts.
     pub(super) bursts: f64,
-    /// The number of batches that the bursts hit. A batch is the packets sent at one instant.
-    pub(super) batches: f64,
 }
 
 impl Tally {
@@ -33,7 +31,6 @@ impl Tally {
             all: self.all * kept + other.all,
             squares: self.squares * kept + other.squares,
             bursts: self.bursts * kept + other.bursts,
-            batches: self.batches * kept + other.batches,
         }
     }
 
@@ -50,11 +47,6 @@ impl Tally {
     /// Returns the mean size of the burst to which a lost byte belongs.
     pub(super) fn burst(&self) -> f64 {
         self.squares / self.lost.max(1.0)
-    }
-
-    /// Returns the mean number of batches that a burst hit.
-    pub(super) fn batches_per_burst(&self) -> f64 {
-        self.batches / self.bursts.max(1.0)
     }
 
     /// Returns the highest loss rate that could have led to this tally, with bursts of `burst`.
