@@ -5,6 +5,7 @@
 
 mod acknowledgement;
 mod admission;
+mod auto_choice;
 mod congestion_response;
 mod delivery;
 mod detection;
@@ -12,7 +13,6 @@ mod ecn;
 mod idle;
 mod loss;
 mod loss_rate;
-mod lossy_path;
 mod overload;
 mod pacer;
 mod packet_run;
@@ -151,8 +151,8 @@ pub struct Recovery {
     /// Counts lost packets whose size suggests an unusually small path MTU. See
     /// [`Recovery::take_lost_above_floor`].
     lost_above_floor: u8,
-    /// A score that rises with evidence that the path loses packets at random. See `lossy_path.rs`.
-    lossy_score: u8,
+    /// A score that rises with evidence that CUBIC does not suit the path. See `auto_choice.rs`.
+    bbr_score: u8,
     /// The connection's trace log. Other modules also record their events here, so that all events
     /// stay in order.
     #[serde(skip)]
@@ -208,7 +208,7 @@ impl Recovery {
             pending: None,
             counts: Counts::default(),
             lost_above_floor: 0,
-            lossy_score: 0,
+            bbr_score: 0,
             log: Log::default(),
         }
     }
@@ -559,7 +559,7 @@ impl Recovery {
     fn restart_congestion(&mut self, mtu: u16) {
         self.mtu = mtu;
         self.setup.mtu = mtu;
-        (self.is_low_rtt, self.lossy_score) = (false, 0);
+        (self.is_low_rtt, self.bbr_score) = (false, 0);
         self.controller = Algorithm::new(&self.choice, self.setup);
         self.pacer = Pacer::new(mtu).with_burst_max(self.setup.max_burst_segments);
         self.delivery = Delivery::default();

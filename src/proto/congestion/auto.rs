@@ -4,8 +4,7 @@
 //! granularity are as large as the RTT itself, so a window-based controller works better than BBR's
 //! model.
 //!
-//! `recovery/lossy_path.rs` switches to BBR later if a low-RTT path proves lossy. That applies
-//! from an RTT of 0.25 ms, unless the path loses more than 8% of its packets.
+//! `recovery/auto_choice.rs` revises the choice later.
 
 use serde::{Deserialize, Serialize};
 

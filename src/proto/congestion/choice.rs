@@ -29,8 +29,8 @@ pub enum Congestion {
     /// BBR version 3 (draft-ietf-ccwg-bbr).
     Bbr,
     /// The default: CUBIC if a path's first RTT is below 2 ms, and otherwise BBR. It measures
-    /// random loss and tolerates it, and switches a lossy low-RTT path to BBR too. Only CUBIC uses
-    /// ECN.
+    /// random loss and tolerates it, and switches a low-RTT path to BBR too if that is lossy or
+    /// keeps a long queue. Only CUBIC uses ECN.
     #[default]
     Auto,
     /// A controller created by [`Congestion::custom`].

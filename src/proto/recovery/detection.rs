@@ -222,7 +222,7 @@ impl Recovery {
             self.begin_recovery_period(Cause::Loss, first);
             self.notify_congestion(now, Cause::Loss, inflight);
             self.begin_reduction(flight);
-            self.reconsider_cubic();
+            self.reconsider_on_loss();
         } else if tally.early.is_some() {
             self.period.forbid_undo();
         }

@@ -1,0 +1,99 @@
+//! Revises the choice that `Congestion::Auto` has made from the first RTT sample.
+//!
+//! CUBIC gives way to BBR if it keeps losing packets without a queue, or keeps a long queue. That
+//! change is final. Before it, BBR gives way to CUBIC if the first sample proves to have been slow.
+
+use std::time::Duration;
+
+use super::{Recovery, Snapshot};
+use crate::congestion::{
+    Algorithm, Bbr, Congestion, Controller, Cubic, DATA_CENTER_RTT, LOCAL_RTT,
+};
+use crate::time::{Nanos, Time};
+
+/// The score at which BBR replaces CUBIC. Each recovery period that starts without queueing delay
+/// adds one to the score.
+const SCORE_MAX: u8 = 16;
+/// Subtracted from the score for each recovery period that starts with queueing delay, which
+/// indicates real congestion.
+const QUEUE_PENALTY: u8 = 4;
+/// BBR tolerates a queue up to this length too.
+const LONG_QUEUE: Nanos = Nanos::of(Duration::from_millis(50));
+
+impl Recovery {
+    /// Updates the score when a recovery period starts.
+    pub(super) fn reconsider_on_loss(&mut self) {
+        // A short queue is full only around a loss, so the smoothed RTT would hide it.
+        let (true, Some(min_rtt), Some(rtt)) = (
+            self.has_chosen_cubic(),
+            self.rtt.min_rtt(),
+            self.rtt.latest(),
+        ) else {
+            return;
+        };
+        // When many senders overload one link (incast), even the minimum RTT includes a full queue.
+        // The RTT then cannot reveal the queue, so use the loss rate.
+        let is_overloaded = self.counts.lost > self.counts.sent / 12;
+        self.bbr_score =
+            match min_rtt >= LOCAL_RTT.duration() && rtt < min_rtt * 6 / 5 && !is_overloaded {
+                true => self.bbr_score + 1,
+                false => self.bbr_score.saturating_sub(QUEUE_PENALTY),
+            };
+        if self.bbr_score == SCORE_MAX {
+            self.switch_to_bbr();
+        }
+    }
+
+    /// Handles an ACK for a packet that was sent with a full window.
+    pub(super) fn reconsider_on_ack(&mut self, now: Time, sent: &Snapshot) {
+        let Some(srtt) = self.rtt.smoothed_nanos() else {
+            return;
+        };
+        if self.has_chosen_cubic() {
+            // A pause of a host lengthens one round trip, and a queue the previous one too.
+            let rounds = [
+                now.since(sent.sent_at),
+                sent.sent_at.since(sent.first_sent_at),
+            ];
+            if srtt > LONG_QUEUE && rounds.iter().all(|it| *it > LONG_QUEUE) && !self.is_low_rtt {
+                self.switch_to_bbr();
+            }
+        } else if self.has_guessed_bbr()
+            && self
+                .rtt
+                .min_rtt()
+                .is_some_and(|it| it < DATA_CENTER_RTT / 2)
+        {
+            self.switch_to(Algorithm::Cubic(Box::new(Cubic::new(self.setup))));
+        }
+    }
+
+    fn has_chosen_cubic(&self) -> bool {
+        matches!(
+            (&self.choice, &self.controller),
+            (Congestion::Auto, Algorithm::Cubic(_))
+        )
+    }
+
+    pub(super) fn has_chosen_bbr(&self) -> bool {
+        matches!(
+            (&self.choice, &self.controller),
+            (Congestion::Auto, Algorithm::Bbr(_))
+        )
+    }
+
+    fn has_guessed_bbr(&self) -> bool {
+        self.has_chosen_bbr() && self.bbr_score < SCORE_MAX && !self.controller.is_path_lossy()
+    }
+
+    fn switch_to_bbr(&mut self) {
+        self.switch_to(Algorithm::Bbr(Box::new(Bbr::adaptive(self.setup))));
+        self.bbr_score = SCORE_MAX;
+    }
+
+    fn switch_to(&mut self, controller: Algorithm) {
+        (self.controller, self.reduction) = (controller, None);
+        self.controller.on_mtu(self.mtu);
+        self.ecn.stop();
+    }
+}
