@@ -450,7 +450,8 @@ impl Config {
 
     /// Sets the longest delay of an acknowledgement, which is announced to the peer.
     ///
-    /// The default is 8 ms, and the range is 0 to 499 ms (RFC 9293 s3.8.6.3).
+    /// The default is 8 ms, and the range is 0 to 499 ms (RFC 9293 s3.8.6.3). With the default, the
+    /// middle of a transfer may wait up to 50 ms, unless its sender asks for an acknowledgement.
     #[must_use]
     pub fn with_max_ack_delay(mut self, delay: Duration) -> Self {
         self.max_ack_delay = delay;

@@ -37,7 +37,7 @@ use serde::{Deserialize, Serialize};
 use crate::congestion::{Algorithm, Congestion, Controller, Sent, Setup};
 use crate::time::{Nanos, Time};
 use crate::trace::Log;
-use crate::wire::{Ecn, PacketNumber, TruncatedNumber};
+use crate::wire::{Clock, Ecn, PacketNumber, TruncatedNumber};
 
 use delivery::Delivery;
 use loss::LostRun;
@@ -47,7 +47,8 @@ use peer::Sharing;
 pub(crate) use peer::{SharedPeer, Wait};
 use period::RecoveryPeriod;
 use prr::Reduction;
-use pto::ProbeTimer;
+pub(crate) use pto::STEADY_ACK_DELAY;
+use pto::{AckTiming, ProbeTimer};
 use reorder::Reordering;
 use skip::Skips;
 use unsend::PendingBatch;
@@ -235,6 +236,31 @@ impl Recovery {
         self.max_ack_delay_nanos = u32::try_from(delay.as_nanos()).unwrap_or(u32::MAX);
     }
 
+    /// Records that the peer may hold the ACKs of a steady transfer until one is requested.
+    pub(crate) fn allow_steady_acks(&mut self) {
+        self.probe_timer.peer_holds_acks = true;
+    }
+
+    /// Sets the peer's timestamp for the next [`Recovery::on_ack`].
+    #[inline]
+    pub(crate) fn set_arrival(&mut self, arrival: Option<Clock>) {
+        if let Algorithm::Bbr(bbr) = &mut self.controller {
+            bbr.set_arrival(arrival);
+        }
+    }
+
+    /// Returns whether ACKs wait in a queue. Their loss is then no sign of a lossy link, and asking for
+    /// more would make it worse.
+    pub(crate) fn are_acks_queued(&self) -> bool {
+        matches!(&self.controller, Algorithm::Bbr(bbr) if Some(bbr.reverse_delay() ) > self.rtt.min_rtt())
+    }
+
+    /// Returns whether to request ACKs twice as often. The named controllers were designed for the
+    /// ACKs of TCP, and any sender must learn of its losses soon.
+    pub(crate) fn needs_more_acks(&self) -> bool {
+        !self.has_chosen_bbr() || self.has_recent_loss() && !self.are_acks_queued()
+    }
+
     /// Enables ECN. Call this once the peer is known to report ECN counts. Packets are marked as
     /// ECN-capable only once a congestion controller that responds to CE marks is in use.
     pub fn start_ecn(&mut self) {
@@ -293,7 +319,12 @@ impl Recovery {
         self.bytes_in_flight += size;
         // The probes and trials of an outage must not delay its retransmissions.
         if !packet.contents.path_probe || self.pto_count() == 0 {
-            self.probe_timer.on_sent(now, packet.imm);
+            let timing = match (packet.imm, last) {
+                (true, _) => AckTiming::Immediate,
+                (false, true) => AckTiming::Delayed,
+                (false, false) => AckTiming::WithMore,
+            };
+            self.probe_timer.on_sent(now, timing);
         }
         let is_full = self.is_window_full();
         if is_full {
@@ -520,6 +551,7 @@ impl Recovery {
         self.end_reduction_without_flight();
         if self.sent.in_flight() == 0 && self.idle_since.is_none() {
             self.idle_since = Some(now);
+            self.probe_timer.on_flight_ended();
         }
         self.update_pacing(now);
         self.pacer.renew_burst(self.controller.cwnd());

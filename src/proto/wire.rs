@@ -51,6 +51,7 @@ mod steering;
 mod tests;
 mod transmit;
 
+pub(crate) use ack::Clock;
 pub use ack::{AckBlock, AckFields, AckRanges, EcnCounts, InvalidAck};
 pub use builder::PacketBuilder;
 pub use decode::{Glance, decode, glance, quoted};

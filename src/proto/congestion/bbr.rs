@@ -49,7 +49,7 @@
 //! The BDP then includes the jitter, the bandwidth includes the packets lost at random, and the
 //! window outlasts a burst of loss. It paces single packets on a slow path that has lost some, and
 //! leaves more headroom while other flows fill the queue (`control`). It bounds the queue that it
-//! builds by itself (`queue_bound`).
+//! builds by itself (`queue_bound`), and ignores a queue that only its ACKs meet (`reverse_queue`).
 
 mod ack_loss;
 pub(super) mod arithmetic;
@@ -66,6 +66,7 @@ mod probe_bw;
 mod probe_rtt;
 mod queue_bound;
 mod random_loss;
+mod reverse_queue;
 mod rounds;
 mod short_term;
 mod startup;
@@ -81,6 +82,7 @@ use super::{
     minimum_window,
 };
 use crate::time::Time;
+use crate::wire::Clock;
 
 use arithmetic::Random;
 use delay::{Delay, QueueDepth};
@@ -95,6 +97,7 @@ use probe_bw::Cycle;
 use probe_rtt::ProbeRtt;
 use queue_bound::{Model, QueueBound};
 use random_loss::{RandomLoss, RoundEnd};
+use reverse_queue::ReverseQueue;
 use rounds::Rounds;
 use short_term::ShortTerm;
 use undo::Undo;
@@ -136,6 +139,8 @@ pub struct Bbr {
     delay: Option<Box<Delay>>,
     /// Limits the flow's own queue. It is `None` if only the window does that.
     queue_bound: Option<Box<QueueBound>>,
+    /// Measures the delay of ACKs. It is `None` if all delay counts as that of the data.
+    reverse_queue: Option<Box<ReverseQueue>>,
     /// Bytes that may be in flight in addition to `cwnd`, to outlast a burst of random loss.
     burst_allowance: u64,
     by_the_draft: bool,
@@ -285,6 +290,7 @@ impl Bbr {
             random_loss: None,
             delay: None,
             queue_bound: None,
+            reverse_queue: None,
             burst_allowance: 0,
             by_the_draft: false,
             random: Random::new(setup.seed),
@@ -324,6 +330,7 @@ impl Bbr {
             random_loss: Some(Box::default()),
             delay: Some(Box::default()),
             queue_bound: Some(Box::default()),
+            reverse_queue: Some(Box::default()),
             ..Bbr::new(setup)
         }
     }
@@ -336,6 +343,20 @@ impl Bbr {
             head_start: HeadStart::OVER,
             ..Bbr::new(setup)
         }
+    }
+
+    /// Sets the peer's timestamp for the next ACK.
+    pub(crate) fn set_arrival(&mut self, arrival: Option<Clock>) {
+        if let Some(queue) = &mut self.reverse_queue {
+            queue.arrival = arrival;
+        }
+    }
+
+    /// Returns the time that ACKs spend in a queue.
+    pub(crate) fn reverse_delay(&self) -> Duration {
+        self.reverse_queue
+            .as_ref()
+            .map_or(Duration::ZERO, |it| it.delay())
     }
 
     /// Records an ACK-only packet.
@@ -357,8 +378,12 @@ impl Bbr {
         if let Some(random_loss) = &self.random_loss {
             rs.rate = random_loss.gross_rate(&rs);
         }
-        self.queue_depth = QueueDepth::of(sample.srtt, sample.min_rtt);
-        self.renew_min_rtt(sample);
+        if let Some(queue) = &mut self.reverse_queue {
+            rs.rtt = rs.rtt.map(|it| queue.correct(rs.now, it, rs.lowest_rtt));
+            rs.srtt -= queue.delay().min(rs.srtt.saturating_sub(rs.lowest_rtt));
+        }
+        self.queue_depth = QueueDepth::of(rs.srtt, sample.min_rtt);
+        self.renew_min_rtt(&rs);
         self.update_model_and_state(&rs);
         self.bound_queue(&rs);
         self.update_control_parameters(&rs);
@@ -367,14 +392,14 @@ impl Bbr {
     /// Uses the connection's minimum RTT, which includes the handshake. Flows that start together
     /// would otherwise take each other's first flights for the path's delay. A drain that comes
     /// close to that minimum has done the work of ProbeRTT.
-    fn renew_min_rtt(&mut self, sample: &AckSample) {
-        let (Some(bound), Some(rtt)) = (&self.queue_bound, sample.rtt) else {
+    fn renew_min_rtt(&mut self, rs: &Rs) {
+        let (Some(bound), Some(rtt)) = (&self.queue_bound, rs.rtt) else {
             return;
         };
         match self.min_rtt.min_rtt() {
-            None => self.min_rtt.set(sample.now, sample.min_rtt),
-            Some(min) if bound.has_room() && rtt - rtt / 5 <= sample.min_rtt => {
-                self.min_rtt.set(sample.now, min.min(rtt));
+            None => self.min_rtt.set(rs.now, rs.lowest_rtt),
+            Some(min) if bound.has_room() && rtt - rtt / 5 <= rs.lowest_rtt => {
+                self.min_rtt.set(rs.now, min.min(rtt));
             }
             Some(_) => {}
         }
@@ -382,7 +407,7 @@ impl Bbr {
 
     /// Updates the queue bound. Startup is exempt, because it would take the limit for a full pipe.
     fn bound_queue(&mut self, rs: &Rs) {
-        let min_cwnd = self.min_pipe_cwnd();
+        let (min_cwnd, reverse_delay) = (self.min_pipe_cwnd(), self.reverse_delay());
         let min_rtt = self
             .min_rtt
             .min_rtt()
@@ -398,6 +423,7 @@ impl Bbr {
         let model = Model {
             min_rtt,
             base_rtt: delay.base_rtt(min_rtt),
+            reverse_delay,
             mtu: self.mtu,
             min_cwnd,
         };

@@ -8,17 +8,20 @@
 pub(super) mod imm;
 mod ping_pong;
 pub(super) mod request;
+mod steady;
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::handshake::open::DEFAULT_ACK_DELAY;
 use crate::limits::RECEIVED_RANGES_MAX;
 use crate::range_set::RangeSet;
 use crate::time::{Nanos, Time};
-use crate::wire::{Ecn, EcnCounts, PacketNumber, TruncatedNumber, len_u64};
+use crate::wire::{Clock, Ecn, EcnCounts, PacketNumber, TruncatedNumber, len_u64};
 use ping_pong::PingPong;
+use steady::Steady;
 
 /// An ACK is sent immediately once more than this many packets are unacknowledged.
 const PACKETS_MAX: u32 = 64;
@@ -56,6 +59,8 @@ pub(super) struct ReceivedPackets {
     pub size: usize,
     /// Whether they are DATA packets.
     pub(crate) is_data: bool,
+    /// Whether the last has PSH, so that no more data is expected now.
+    pub is_pushed: bool,
     /// An immediate ACK is needed. That is the case for the IMM (immediate ACK) and FIN flags, for
     /// PROBE and PATH packets, and for data that opens or fills a gap in the stream.
     pub ack_immediately: bool,
@@ -80,6 +85,8 @@ pub(super) struct Acks {
     ecn: EcnCounts,
     pending: PendingAck,
     ping_pong: PingPong,
+    /// `None` if the peer does not request the ACKs of a steady transfer.
+    steady: Option<Steady>,
     max_delay: Nanos,
     next_ack_number: u64,
     dropped: bool,
@@ -90,8 +97,9 @@ pub(super) struct Acks {
 enum PendingAck {
     Nothing,
     By(Time),
-    /// The sender requested an immediate ACK, and no packet is missing. [`Acks::hold`] may delay
-    /// it.
+    /// Like `By`, but the next packet of a steady transfer may postpone it.
+    UnlessMore(Time),
+    /// The sender needs an immediate ACK, but [`Acks::hold`] may delay it.
     Requested,
     Now,
 }
@@ -114,10 +122,16 @@ impl Acks {
             ecn: EcnCounts::default(),
             pending: PendingAck::Nothing,
             ping_pong: PingPong::default(),
+            steady: None,
             max_delay: Nanos::of(max_delay),
             next_ack_number: 1,
             dropped: false,
         }
+    }
+
+    /// Records that the peer has negotiated the ACKs of steady transfers.
+    pub(super) fn allow_steady(&mut self) {
+        self.steady = Some(Steady::default());
     }
 
     /// Returns the largest packet number received. Before any packet has arrived, this is the
@@ -160,6 +174,16 @@ impl Acks {
     ) {
         let largest = self.largest();
         let in_order = received.number == largest.next();
+        if let Some(steady) = self.steady.as_mut().filter(|_| received.is_data) {
+            match received.is_pushed {
+                true => steady.is_flowing = false,
+                false => steady.on_packet(
+                    now,
+                    in_order.then(|| now.since(self.largest_at)),
+                    self.unacked_packets == 0,
+                ),
+            }
+        }
         if received.number > largest {
             self.largest_at = now;
         }
@@ -180,15 +204,61 @@ impl Acks {
             || self.unacked_bytes > BYTES_MAX.min(window / 4)
             || (self.packets <= EAGER_PACKETS && self.unacked_data >= 2);
         let expects_response = received.is_data && self.ping_pong.on_received(now);
-        if !in_order || first_ce || many {
+        if first_ce || many {
             self.schedule_now();
-        } else if received.ack_immediately {
+        } else if received.ack_immediately || !in_order {
             self.on_ack_requested();
         } else if expects_response && self.unacked_bytes <= HELD_BYTES_MAX {
             self.schedule_by(now.plus(self.longest_delay().max(self.delay(srtt))));
+        } else if let Some(steady) = self.holding().filter(|_| received.is_data) {
+            self.schedule_unless_more(steady.deadline(now, self.delay(srtt)));
         } else {
             self.schedule_by(now.plus(self.delay(srtt)));
         }
+    }
+
+    /// Returns the steady transfer for which ACKs wait. They never do if the application has chosen
+    /// a shorter or longer ACK delay.
+    fn holding(&self) -> Option<&Steady> {
+        self.steady
+            .as_ref()
+            .filter(|it| it.is_flowing && self.max_delay == Nanos::of(DEFAULT_ACK_DELAY))
+    }
+
+    fn schedule_unless_more(&mut self, at: Time) {
+        if let PendingAck::Nothing | PendingAck::UnlessMore(_) = self.pending {
+            self.pending = PendingAck::UnlessMore(at);
+        }
+    }
+
+    /// Schedules an ACK that tells the peer what the application has read.
+    pub(super) fn schedule_update(&mut self, now: Time) {
+        match self.holding() {
+            Some(_) if self.is_pending() => {}
+            Some(steady) => {
+                self.schedule_unless_more(now.plus(steady.pause_max().max(self.max_delay)))
+            }
+            None => self.schedule_by(now.plus(self.max_delay)),
+        }
+    }
+
+    /// Returns the longest pause that is normal for the incoming data.
+    pub(super) fn pause_max(&self) -> Duration {
+        self.steady
+            .as_ref()
+            .map_or(Duration::ZERO, |it| it.pause_max().duration())
+    }
+
+    /// Returns when the largest number arrived, if that is to be reported.
+    #[inline]
+    pub(super) fn arrival(&self) -> Option<Clock> {
+        self.is_steady().then(|| Clock::at(self.largest_at))
+    }
+
+    /// Returns whether the peer has announced more data, and requests the ACKs that it needs.
+    #[inline]
+    pub(super) fn is_steady(&self) -> bool {
+        self.steady.as_ref().is_some_and(|it| it.is_flowing)
     }
 
     /// Records that this side sent data, in order to detect request-response traffic.
@@ -246,11 +316,8 @@ impl Acks {
 
     /// Handles the sender's request for an immediate ACK.
     fn on_ack_requested(&mut self) {
-        // While there are gaps, the packet may be a retransmission, whose ACK must not be delayed.
-        if self.pending != PendingAck::Now && self.received.len() == 1 {
+        if self.pending != PendingAck::Now {
             self.pending = PendingAck::Requested;
-        } else {
-            self.schedule_now();
         }
     }
 
@@ -271,7 +338,9 @@ impl Acks {
     pub(super) fn schedule_by(&mut self, at: Time) {
         self.pending = match self.pending {
             PendingAck::Nothing => PendingAck::By(at),
-            PendingAck::By(earlier) => PendingAck::By(earlier.min(at)),
+            PendingAck::By(earlier) | PendingAck::UnlessMore(earlier) => {
+                PendingAck::By(earlier.min(at))
+            }
             PendingAck::Requested | PendingAck::Now => self.pending,
         };
     }
@@ -280,7 +349,7 @@ impl Acks {
     pub(super) fn is_due(&self, now: Time) -> bool {
         match self.pending {
             PendingAck::Nothing => false,
-            PendingAck::By(at) => at <= now,
+            PendingAck::By(at) | PendingAck::UnlessMore(at) => at <= now,
             PendingAck::Requested | PendingAck::Now => true,
         }
     }
@@ -293,7 +362,7 @@ impl Acks {
     /// Returns when the delayed ACK is due.
     pub(super) fn deadline(&self) -> Option<Time> {
         match self.pending {
-            PendingAck::By(at) => Some(at),
+            PendingAck::By(at) | PendingAck::UnlessMore(at) => Some(at),
             PendingAck::Nothing | PendingAck::Requested | PendingAck::Now => None,
         }
     }

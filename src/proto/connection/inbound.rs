@@ -207,6 +207,7 @@ impl Connection {
             count: 1,
             size: len,
             is_data: matches!(packet.body, Body::Data(_)),
+            is_pushed: packet.flags.push,
             ack_immediately: accepted.ack_immediately,
             ecn: meta.ecn,
         };
@@ -278,6 +279,7 @@ impl Connection {
             return self.on_ack_of_unsent();
         }
         let AckFields { delay, ecn, .. } = block.fields;
+        self.recovery.set_arrival(block.arrival);
         let timeouts = self.recovery.pto_count();
         let (recovery, out) = (&mut self.recovery, &mut self.outcome);
         let result = match ranges.single().filter(|_| self.config.fast_paths) {
@@ -493,8 +495,13 @@ impl Connection {
             self.reach.on_duplicate_data();
         }
         self.on_inserted(&inserted);
+        // A steady sender requests enough ACKs to follow the gaps in between.
+        let has_news = match self.acks.is_steady() {
+            true => inserted.filled_gap && self.assembler.gaps() == 0,
+            false => inserted.out_of_order || inserted.filled_gap,
+        };
         Ok(Accepted {
-            ack_immediately: is_first_fin || inserted.out_of_order || inserted.filled_gap,
+            ack_immediately: is_first_fin || has_news,
         })
     }
 

@@ -327,7 +327,7 @@ impl Connection {
         };
         if self.reported_unread > 0 && self.assembler.never_read() == 0 && !is_waiting() {
             self.reported_unread = 0;
-            self.acks.schedule_by(now + self.config.max_ack_delay());
+            self.acks.schedule_update(now);
         }
     }
 

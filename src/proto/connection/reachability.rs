@@ -56,6 +56,7 @@ impl Connection {
             awaits_stream_ack: has_unacked && !self.receive_limit.is_peer_short,
             is_released: self.released,
             inbound: self.inbound(),
+            data_pause_max: self.acks.pause_max(),
             idle_probe: self.config.idle_probe(),
             unreachable_timeout: self.config.unreachable_timeout(),
             is_timeout_chosen: self.config.unreachable_timeout.is_some(),

@@ -53,6 +53,8 @@ pub(crate) struct Situation {
     /// The application has dropped the stream.
     pub is_released: bool,
     pub inbound: Inbound,
+    /// The longest pause that is normal for the incoming data.
+    pub data_pause_max: Duration,
     /// The configured interval of idle probes.
     pub idle_probe: Option<Duration>,
     pub unreachable_timeout: Duration,

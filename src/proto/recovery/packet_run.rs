@@ -4,6 +4,7 @@
 use crate::congestion::Sent;
 use crate::time::Time;
 
+use super::pto::AckTiming;
 use super::{EcnState, Recovery, SentPacket};
 
 impl Recovery {
@@ -46,7 +47,7 @@ impl Recovery {
             packet = packet.next();
         }
         self.counts.sent += count;
-        self.probe_timer.on_sent(now, false);
+        self.probe_timer.on_sent(now, AckTiming::WithMore);
         // The packets belong to one batch, whose total size fits in a `u16`.
         let all = u16::try_from(size * count).unwrap_or(u16::MAX);
         self.pacer.on_sent(now, all, false);

@@ -53,6 +53,28 @@ fn first_wait(rtt: &RttEstimator, delay: Nanos) -> Nanos {
         .map_or(timeout, |peak| timeout.min(peak + margin + delay))
 }
 
+/// When a packet is acknowledged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum AckTiming {
+    Immediate,
+    /// Within the peer's maximum ACK delay.
+    #[default]
+    Delayed,
+    /// Together with the data that follows it.
+    WithMore,
+}
+
+/// Whether the peer may be holding the ACK of the packets in flight.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+enum Flight {
+    /// They are no part of a steady transfer.
+    #[default]
+    Plain,
+    /// None has requested an ACK since the last one arrived.
+    Unrequested,
+    Requested,
+}
+
 /// The probe timer. It restarts when a packet is sent, newly acknowledged or lost, but not on a
 /// duplicate ACK.
 ///
@@ -67,17 +89,44 @@ pub(super) struct ProbeTimer {
     progress_at: Time,
     /// Timeouts since a packet was last acknowledged.
     count: u32,
-    /// Whether the newest packet requested an immediate ACK.
-    wants_immediate_ack: bool,
+    /// When the peer acknowledges the newest packet.
+    newest: AckTiming,
+    /// Whether the peer holds the ACKs of a steady transfer.
+    pub(super) peer_holds_acks: bool,
+    flight: Flight,
     /// The steps that are left of the current timeout, or 0 if it is not divided.
     steps: u8,
 }
 
 impl ProbeTimer {
     /// Restarts the timer for a sent packet.
-    pub(super) fn on_sent(&mut self, now: Time, wants_immediate_ack: bool) {
-        self.armed_at = now;
-        self.wants_immediate_ack = wants_immediate_ack;
+    pub(super) fn on_sent(&mut self, now: Time, timing: AckTiming) {
+        (self.armed_at, self.newest) = (now, timing);
+        match (self.flight, timing) {
+            (Flight::Plain, AckTiming::WithMore) if self.peer_holds_acks => {
+                self.flight = Flight::Unrequested
+            }
+            (Flight::Unrequested, AckTiming::Immediate | AckTiming::Delayed) => {
+                (self.flight, self.progress_at) = (Flight::Requested, now)
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn on_flight_ended(&mut self) {
+        self.flight = Flight::Plain;
+    }
+
+    /// Returns how long the peer may hold an ACK of this flight. In a steady transfer it waits for the
+    /// next few packets, which are at most an RTT apart.
+    #[inline]
+    pub(super) fn ack_delay_max(&self, rtt: &RttEstimator, announced: Nanos) -> Nanos {
+        match self.flight != Flight::Plain {
+            true => (rtt.expected_nanos() * 4)
+                .min(STEADY_ACK_DELAY)
+                .max(announced),
+            false => announced,
+        }
     }
 
     /// Restarts the timer and resets the backoff for a newly acknowledged packet. The restart is
@@ -87,6 +136,9 @@ impl ProbeTimer {
         let acked_at = now.minus(ack_delay);
         self.armed_at = self.armed_at.max(acked_at);
         self.progress_at = self.progress_at.max(acked_at);
+        if self.flight == Flight::Requested {
+            self.flight = Flight::Unrequested;
+        }
         self.reset_backoff();
     }
 
@@ -147,11 +199,15 @@ impl ProbeTimer {
             0 => first_wait(rtt, delay),
             _ => Nanos::of(self.later_wait(first_wait(rtt, delay))),
         };
-        let with_ack_delay = wait(max_ack_delay);
+        let may_be_held = self.flight == Flight::Unrequested && self.newest == AckTiming::WithMore;
+        let with_ack_delay = match may_be_held {
+            true => wait(self.ack_delay_max(rtt, max_ack_delay)),
+            false => wait(max_ack_delay),
+        };
         let latest = self.progress_at.max(oldest).plus(with_ack_delay);
-        let from_newest = match self.wants_immediate_ack {
-            true => wait(Nanos::ZERO),
-            false => with_ack_delay,
+        let from_newest = match self.newest {
+            AckTiming::Immediate => wait(Nanos::ZERO),
+            AckTiming::Delayed | AckTiming::WithMore => with_ack_delay,
         };
         latest.min(self.armed_at.plus(from_newest))
     }
@@ -219,9 +275,9 @@ mod tests {
     fn immediate_ack_request_excludes_ack_delay_from_pto() {
         let rtt = rtt_of(40);
         let mut timer = ProbeTimer::default();
-        timer.on_sent(Time::from_millis(100), true);
+        timer.on_sent(Time::from_millis(100), AckTiming::Immediate);
         assert_eq!(timer.deadline(&rtt, DELAY, LATEST), Time::from_millis(141));
-        timer.on_sent(Time::from_millis(100), false);
+        timer.on_sent(Time::from_millis(100), AckTiming::Delayed);
         assert_eq!(timer.deadline(&rtt, DELAY, LATEST), Time::from_millis(149));
     }
 
@@ -232,7 +288,7 @@ mod tests {
         let mut timer = ProbeTimer::default();
         timer.on_newly_acked(Time::from_millis(100), Nanos::ZERO);
         for millis in (100..200).step_by(5) {
-            timer.on_sent(Time::from_millis(millis), false);
+            timer.on_sent(Time::from_millis(millis), AckTiming::Delayed);
             let oldest = Time::from_millis(90);
             let due = timer.deadline(&rtt, DELAY, oldest);
             assert_eq!(due, Time::from_millis(149), "from the last ACK");
@@ -265,7 +321,7 @@ mod tests {
     fn ack_resets_backoff_and_restarts_timer() {
         let rtt = rtt_of(40);
         let mut timer = ProbeTimer::default();
-        timer.on_sent(Time::from_millis(0), true);
+        timer.on_sent(Time::from_millis(0), AckTiming::Immediate);
         timer.on_fired(Time::from_millis(41));
         assert_eq!(
             timer.deadline(&rtt, DELAY, LATEST),
@@ -289,11 +345,11 @@ mod tests {
     fn pto_restart_is_backdated_by_ack_delay() {
         let rtt = rtt_of(40);
         let mut timer = ProbeTimer::default();
-        timer.on_sent(Time::from_millis(100), false);
+        timer.on_sent(Time::from_millis(100), AckTiming::Delayed);
         timer.on_newly_acked(Time::from_millis(148), DELAY);
         let due = timer.deadline(&rtt, DELAY, LATEST);
         assert_eq!(due, Time::from_millis(140 + 49));
-        timer.on_sent(Time::from_millis(149), false);
+        timer.on_sent(Time::from_millis(149), AckTiming::Delayed);
         timer.on_newly_acked(Time::from_millis(150), DELAY);
         let due = timer.deadline(&rtt, DELAY, LATEST);
         assert_eq!(due, Time::from_millis(149 + 49));
@@ -315,7 +371,7 @@ mod tests {
                     break;
                 }
                 timer.on_small_probe(now);
-                timer.on_sent(now, true);
+                timer.on_sent(now, AckTiming::Immediate);
                 sent += 1;
             }
             assert_eq!(now - began, Duration::from_millis(60 << count));

@@ -29,6 +29,7 @@ use super::layout::{ACK_LEN, DELAY_UNIT, RANGE_LEN, ack_flag};
 use super::reader::Reader;
 use super::{DecodeError, Ecn, Offset, PacketNumber, TruncatedNumber, Window};
 use crate::limits::ACK_RANGES_DECODE_MAX;
+use crate::time::Time;
 
 /// Cumulative counts of numbered packets by ECN mark, modulo 2^32.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -66,11 +67,28 @@ impl AckFields {
     pub const DELAY_MAX: Duration = Duration::from_micros(524_280);
 }
 
+/// A reading of one side's clock, in microseconds modulo 2^32.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Clock(pub(super) u32);
+
+impl Clock {
+    pub(crate) fn at(time: Time) -> Self {
+        let [.., a, b, c, d] = (time.as_nanos() / 1_000).to_be_bytes();
+        Clock(u32::from_be_bytes([a, b, c, d]))
+    }
+
+    pub(crate) fn micros_since(self, earlier: Clock) -> i32 {
+        i32::from_ne_bytes(self.0.wrapping_sub(earlier.0).to_ne_bytes())
+    }
+}
+
 /// A decoded ACK block; its packet numbers are still truncated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AckBlock<'d> {
     /// The fields other than the packet numbers.
     pub fields: AckFields,
+    /// When the largest acknowledged packet arrived.
+    pub(crate) arrival: Option<Clock>,
     ack_pn: TruncatedNumber,
     run: u32,
     ranges: &'d [u8],
@@ -106,11 +124,16 @@ impl<'d> AckBlock<'d> {
             true => Some(EcnCounts::read(header).ok_or(DecodeError::HeaderLength)?),
             false => None,
         };
+        let arrival = match fixed.flags & ack_flag::ARRIVAL != 0 {
+            true => Some(Clock(header.u32().ok_or(DecodeError::HeaderLength)?)),
+            false => None,
+        };
         if u64::from(fixed.unread) > fixed.ack_offset {
             return Err(DecodeError::AckUnread);
         }
         Ok(AckBlock {
             fields: fixed.fields(ecn),
+            arrival,
             ack_pn: fixed.ack_pn,
             run: fixed.run,
             ranges,

@@ -8,7 +8,7 @@ use super::layout::{
     option,
 };
 use super::{
-    AckFields, ConnectionId, EcnCounts, Flags, Kind, Opening, Options, PacketNumber,
+    AckFields, Clock, ConnectionId, EcnCounts, Flags, Kind, Opening, Options, PacketNumber,
     TruncatedNumber, VERSION, integrity,
 };
 use crate::crypto::TAG_BYTES;
@@ -194,6 +194,15 @@ impl<'b> PacketBuilder<'b> {
         }
         if let Some(counts) = fields.ecn {
             self.ecn_counts(counts);
+        }
+    }
+
+    /// Ends the ACK block with the arrival time of its largest packet, if `reserve` bytes stay free.
+    pub(crate) fn ack_arrival(&mut self, Clock(micros): Clock, reserve: usize) {
+        let bytes = micros.to_be_bytes();
+        if self.room() >= reserve + bytes.len() {
+            self.buffer[BASE_LEN + 7] |= ack_flag::ARRIVAL;
+            self.extend_header(bytes.len()).copy_from_slice(&bytes);
         }
     }
 

@@ -47,6 +47,7 @@ pub(super) mod flag {
 pub(super) mod ack_flag {
     pub(in crate::wire) const ECN: u8 = 0x01;
     pub(in crate::wire) const DROPPED: u8 = 0x02;
+    pub(in crate::wire) const ARRIVAL: u8 = 0x04;
 }
 
 /// Option IDs. Bit 7 marks a critical option, which a receiver must understand.

@@ -255,7 +255,10 @@ impl Bbr {
     /// Returns `gain` percent of the BDP at bandwidth `bw` (`BDPMultiple`).
     pub(super) fn bdp_multiple(&self, bw: u64, gain: u64) -> u64 {
         match self.base_rtt() {
-            Some(base_rtt) => percent(bytes_in(bw, base_rtt), gain),
+            Some(base_rtt) => percent(
+                bytes_in(bw, base_rtt.saturating_add(self.reverse_delay())),
+                gain,
+            ),
             None => self.initial_cwnd,
         }
     }
@@ -264,7 +267,9 @@ impl Bbr {
     /// also remove a queue that was mistaken for jitter.
     pub(super) fn least_bdp(&self, bw: u64) -> u64 {
         let min_rtt = self.min_rtt.min_rtt();
-        min_rtt.map_or(self.initial_cwnd, |min_rtt| bytes_in(bw, min_rtt))
+        min_rtt.map_or(self.initial_cwnd, |min_rtt| {
+            bytes_in(bw, min_rtt.saturating_add(self.reverse_delay()))
+        })
     }
 
     /// Raises `inflight` to allow for offload batches, the minimum window and probing

@@ -45,6 +45,8 @@ pub(super) struct Model {
     pub(super) min_rtt: Duration,
     /// The minimum RTT plus the jitter.
     pub(super) base_rtt: Duration,
+    /// The time that ACKs spend in a queue, which the RTTs exclude.
+    pub(super) reverse_delay: Duration,
     pub(super) mtu: u64,
     pub(super) min_cwnd: u64,
 }
@@ -168,7 +170,8 @@ impl QueueBound {
     /// Limits the flight to the part that was not queued. A pause of the link also gives a long
     /// RTT, so one round trip lowers the limit only to `BETA`.
     fn draining(&self, rs: &Rs, rtt: Duration, model: Model, seen: [Duration; 2]) -> Phase {
-        let unqueued = whole(float(rs.tx_in_flight) * model.base_rtt.div_duration_f64(rtt));
+        let [empty, full] = [model.base_rtt, rtt].map(|it| it.saturating_add(model.reverse_delay));
+        let unqueued = whole(float(rs.tx_in_flight) * empty.div_duration_f64(full));
         let wanted = unqueued.max(percent(rs.tx_in_flight, BETA));
         Phase::Draining {
             limit: match rs.is_idle {

@@ -1,44 +1,24 @@
 //! Decides which packets set the IMM flag, which requests an immediate ACK (docs/WIRE.md, IMM; RFC
 //! 9000 s13.2.2).
 //!
-//! Without the flag a receiver acknowledges rarely, which is cheap and sufficient while much data
-//! is in flight. The sender sets it when it is blocked until an ACK arrives, and when ACKs get
-//! lost. ACK-only packets have their own sequence numbers, so the sender can count their losses.
+//! There is one budget: a window of `w` packets asks for an ACK after every `sqrt(w)` of them. The
+//! share of ACKs in the traffic and the share of the window that waits for one then both fall as the
+//! window grows. ACK-only packets have their own sequence numbers, so the sender can count their
+//! losses, and asks for that many more.
 
 use serde::{Deserialize, Serialize};
 
-/// This many packets at the start of a connection set IMM to request an immediate ACK. They span
-/// two round trips of slow start.
+/// Each of this many first packets asks, because the window is small and the rate is unknown. They
+/// span two round trips of slow start.
 const EAGER_PACKETS: u64 = 40;
-/// The last packet of a flight sets IMM if the flight has at least this many packets. A lone
-/// request packet does not set IMM, so that the response can carry its ACK.
-const FLIGHT: u32 = 4;
-/// With a congestion window of at most this many packets, a blocked sender requests an immediate
-/// ACK (IMM) on every second packet, as in TCP (RFC 5681 s4.2). Requesting one on every fourth
-/// would leave the path idle.
-const SMALL_WINDOW: u64 = 64;
-const SMALL_FLIGHT: u32 = 2;
-/// The number of ACKs to request per congestion window when pacing.
-///
-/// A paced sender is rarely blocked by its window, so it would rarely set IMM, and ACKs would wait
-/// for the receiver's timer. That lengthens the RTT, which slows every window and each doubling in
-/// slow start. This many ACKs keep the added delay below a thirtieth of the RTT.
-///
-/// At most every second packet sets IMM (RFC 5681 s4.2). The exception is a window of up to
-/// [`TINY_WINDOW`] packets, where one packet is about a tenth of the flight.
-const PER_PACED_WINDOW: u64 = 32;
-const TINY_WINDOW: u64 = 16;
-/// The maximum number of ACKs per second to request in the middle of a flight, which bounds their
-/// cost on fast paths.
+/// A sender without more data asks after this many packets. A lone request does not set IMM, so that
+/// the response can carry its ACK.
+const FLIGHT: u64 = 4;
+/// A paced sender asks at least this often, because the peer's timer would otherwise send an ACK
+/// whose RTT sample includes a wait.
+const ACKS_PER_SECOND_MIN: u64 = 28;
+/// A sender that is not blocked asks at most this often, which bounds the CPU time on fast paths.
 const ACKS_PER_SECOND_MAX: u64 = 4_000;
-/// The number of ACKs per congestion window that gives good delivery rate samples if none is lost
-/// (draft-ietf-ccwg-bbr). A receiver delays an ACK by a quarter of the RTT, but by at least 1 ms.
-/// From an RTT of 4 ms on, it therefore sends this many without being asked for immediate ACKs.
-const PER_WINDOW: u64 = 4;
-/// The extra ACKs to request per congestion window are this number times the ratio of lost ACKs to
-/// received ACKs. At loss rate `p`, all of `n` ACKs are lost with probability `p^n`. Choosing `n` =
-/// 14 / (1 - p) keeps that probability below one in a million.
-const PER_LOST: u64 = 14;
 /// The approximate number of recent ACKs over which the ACK loss rate is estimated.
 const HISTORY_ACKS: u64 = 128;
 /// The most losses counted for one gap in the ACK numbers. With this many ACKs lost per ACK
@@ -59,8 +39,10 @@ pub(in crate::connection) struct OutgoingPacket {
     /// The next packet is blocked by the receive window, cwnd, the driver or write coalescing. A
     /// pacing delay does not count as blocked, because the sender needs no ACK to continue.
     pub is_blocked: bool,
-    /// The congestion window in bytes.
-    pub cwnd: u64,
+    /// The sender needs twice as many ACKs.
+    pub needs_more: bool,
+    /// The bytes that may be in flight, which for a blocked sender are those that are.
+    pub window: u64,
     /// The pacing rate in bytes per second, or 0 without pacing.
     pub rate: u64,
     /// The size of a full packet in bytes.
@@ -91,12 +73,7 @@ impl Imm {
             true => 1,
             false => self.since.saturating_add(1),
         };
-        let starting = packet.sent < EAGER_PACKETS && (packet.has_more || !packet.is_first);
-        let ends_flight = !packet.has_more || packet.is_blocked;
-        let imm = packet.is_forced
-            || starting
-            || (ends_flight && self.since >= packet.flight())
-            || (!packet.is_first && self.interval(&packet) <= u64::from(self.since));
+        let imm = packet.is_forced || self.interval(&packet) <= u64::from(self.since);
         if imm {
             self.since = 0;
         }
@@ -110,9 +87,6 @@ impl Imm {
 
     /// Returns how many more packets like this one can be sent in mid-flight before one needs IMM.
     pub(in crate::connection) fn packets_until_imm(&self, packet: &OutgoingPacket) -> u64 {
-        if packet.sent < EAGER_PACKETS {
-            return 0;
-        }
         let since = u64::from(self.since).saturating_add(1);
         self.interval(packet).saturating_sub(since)
     }
@@ -123,24 +97,33 @@ impl Imm {
         self.since = self.since.saturating_add(packets);
     }
 
-    /// Returns the interval, in packets, at which IMM is set in the middle of a flight.
+    /// Returns the number of packets per requested ACK.
     fn interval(&self, packet: &OutgoingPacket) -> u64 {
-        let paced = packet
-            .paced_interval()
-            .map(|interval| self.acks.scale_interval(interval));
-        let lossy = self.lossy_interval(packet);
-        let interval = paced.into_iter().chain(lossy).min();
-        // The limit on ACKs per second applies even under heavy ACK loss, because too many ACKs may
-        // be the cause of that loss.
-        interval.map_or(u64::MAX, |interval| interval.max(packet.min_interval()))
-    }
-
-    /// Returns the IMM interval, in packets, that compensates for lost ACKs. Returns `None` if few
-    /// ACKs are lost.
-    fn lossy_interval(&self, packet: &OutgoingPacket) -> Option<u64> {
-        let lost = self.acks.lost_per_received();
-        let wanted = PER_WINDOW + PER_LOST * lost;
-        (lost > 0).then(|| (packet.window() / wanted).max(1))
+        if packet.sent < EAGER_PACKETS && (packet.has_more || !packet.is_first) {
+            return 1;
+        }
+        if !packet.has_more {
+            return self.acks.scale_interval(FLIGHT).max(2);
+        }
+        // Without pacing, the window leaves in one burst, whose last packet asks.
+        if packet.rate == 0 && !packet.is_blocked && !self.acks.is_heavy() {
+            return u64::MAX;
+        }
+        let (window, pace) = (packet.window / packet.mtu, packet.rate / packet.mtu);
+        // With two ACKs per window, the loss of one does not stop the sender.
+        let mut interval = (window.saturating_sub(1).isqrt() + 1).min(window / 2);
+        if packet.needs_more {
+            interval /= 2;
+        }
+        if pace > 0 {
+            interval = interval.min(1 + pace / ACKS_PER_SECOND_MIN);
+        }
+        let interval = self.acks.scale_interval(interval);
+        // The upper limit holds under ACK loss too, because too many ACKs may be its cause.
+        match packet.is_blocked {
+            true => interval,
+            false => interval.max(pace.div_ceil(ACKS_PER_SECOND_MAX)),
+        }
     }
 
     /// Returns how many ACK packets are missing just before the one with this sequence number, or
@@ -149,46 +132,15 @@ impl Imm {
         number.checked_sub(self.acks.newest)?.checked_sub(1)
     }
 
+    /// Keeps the ACK packets that are missing before this one from counting as lost.
+    pub(super) fn excuse_gap_before(&mut self, number: u64) {
+        self.acks.newest = self.acks.newest.max(number.saturating_sub(1));
+    }
+
     /// Records the sequence number of a received ACK packet. Returns whether it is the highest so
     /// far.
     pub(in crate::connection) fn on_ack_number(&mut self, number: u64) -> bool {
         self.acks.on_arrived(number)
-    }
-}
-
-// These methods perform divisions, which are slow, so they are called only when needed. On a fast
-// network, most packets need none of them.
-impl OutgoingPacket {
-    /// Returns the congestion window in packets.
-    fn window(&self) -> u64 {
-        self.cwnd / self.mtu
-    }
-
-    /// Returns how many packets a flight must have for its last packet to set IMM.
-    fn flight(&self) -> u32 {
-        let is_small = self.has_more && self.window() <= SMALL_WINDOW;
-        if is_small { SMALL_FLIGHT } else { FLIGHT }
-    }
-
-    /// Returns the IMM interval, in packets, for a paced sender with more data queued. It does not
-    /// apply once the queue is empty: the last packet of a long enough flight sets IMM anyway.
-    fn paced_interval(&self) -> Option<u64> {
-        let pace = self.rate / self.mtu;
-        if pace == 0 || !self.has_more {
-            return None;
-        }
-        let window = self.window();
-        let least = if window <= TINY_WINDOW { 1 } else { 2 };
-        Some(
-            (window / PER_PACED_WINDOW)
-                .max(self.min_interval())
-                .max(least),
-        )
-    }
-
-    /// Returns how many packets the pacer sends during the minimum time between two requested ACKs.
-    fn min_interval(&self) -> u64 {
-        (self.rate / self.mtu).div_ceil(ACKS_PER_SECOND_MAX)
     }
 }
 
@@ -218,14 +170,9 @@ impl AckLoss {
         (interval * self.arrived.max(1) / sent).max(1)
     }
 
-    /// Returns the rounded number of ACKs lost per ACK received. It is 0 below a loss rate of 1/3.
-    fn lost_per_received(&self) -> u64 {
-        if self.lost == 0 {
-            return 0;
-        }
-        (self.lost + self.arrived / 2)
-            .checked_div(self.arrived)
-            .unwrap_or(0)
+    /// Returns whether over a third of the ACKs are lost.
+    fn is_heavy(&self) -> bool {
+        self.lost * 2 > self.arrived
     }
 }
 
@@ -237,12 +184,13 @@ mod tests {
     const MID_FLIGHT: OutgoingPacket = OutgoingPacket {
         is_forced: false,
         sent: 1_000,
+        needs_more: false,
         is_first: false,
         has_more: true,
         is_blocked: false,
-        cwnd: 100,
+        window: 100,
         rate: 0,
-        // With an MTU of 1, `cwnd` and `rate` count packets.
+        // With an MTU of 1, `window` and `rate` count packets.
         mtu: 1,
     };
 
@@ -257,29 +205,18 @@ mod tests {
     }
 
     #[test]
-    fn blocked_sender_requests_immediate_ack_every_fourth_packet() {
-        let mut imm = Imm::default();
-        let held = OutgoingPacket {
-            is_blocked: true,
-            ..MID_FLIGHT
-        };
-        let with_imm: Vec<bool> = (0..8).map(|_| imm.wants(held)).collect();
-        assert_eq!(
-            with_imm,
-            [false, false, false, true, false, false, false, true]
-        );
-    }
-
-    #[test]
-    fn sender_with_small_cwnd_requests_ack_every_second_packet() {
-        let mut imm = Imm::default();
-        let held = OutgoingPacket {
-            is_blocked: true,
-            cwnd: SMALL_WINDOW,
-            ..MID_FLIGHT
-        };
-        let with_imm: Vec<bool> = (0..4).map(|_| imm.wants(held)).collect();
-        assert_eq!(with_imm, [false, true, false, true]);
+    fn blocked_sender_asks_at_least_twice_per_flight() {
+        for (window, interval) in [(1, 1), (3, 1), (4, 2), (6, 3), (100, 10)] {
+            let held = OutgoingPacket {
+                is_blocked: true,
+                window,
+                ..MID_FLIGHT
+            };
+            assert_eq!(
+                imm_positions(&mut Imm::default(), held)[..2],
+                [interval, 2 * interval]
+            );
+        }
     }
 
     #[test]
@@ -318,16 +255,17 @@ mod tests {
     fn paced_ack_request_interval_depends_on_cwnd_and_rate() {
         // Columns: cwnd in packets, packets per second, expected IMM interval.
         let table = [
-            (12, 300, 1),
-            (17, 420, 2),
-            (64, 1_600, 2),
-            (333, 8_300, 10),
-            (333, 80_000, 20),
-            (6_400, 32_000, 200),
+            (12, 20, 1),
+            (12, 83, 3),
+            (12, 300, 4),
+            (64, 1_600, 8),
+            (333, 8_300, 19),
+            (333, 200_000, 50),
+            (6_400, 32_000, 80),
         ];
         for (window, pace, interval) in table {
             let paced = OutgoingPacket {
-                cwnd: window,
+                window,
                 rate: pace,
                 ..MID_FLIGHT
             };
@@ -342,7 +280,7 @@ mod tests {
     fn paced_sender_out_of_data_requests_ack_on_fourth_packet() {
         let short = OutgoingPacket {
             has_more: false,
-            cwnd: 12,
+            window: 12,
             rate: 300,
             ..MID_FLIGHT
         };
@@ -364,14 +302,10 @@ mod tests {
 
     #[test]
     fn ack_loss_makes_ack_requests_more_frequent() {
-        for (step, interval) in [(1, None), (2, Some(5)), (4, Some(2)), (10, Some(1))] {
+        for (step, interval) in [(1, u64::MAX), (2, 5), (4, 2), (10, 1)] {
             let mut imm = Imm::default();
             (1..=200_u64).for_each(|n| _ = imm.on_ack_number(n * step));
-            assert_eq!(
-                imm.lossy_interval(&MID_FLIGHT),
-                interval,
-                "one of {step} arrives"
-            );
+            assert_eq!(imm.interval(&MID_FLIGHT), interval, "one of {step} arrives");
         }
         let mut imm = Imm::default();
         (1..=200_u64).for_each(|n| _ = imm.on_ack_number(n * 2));
@@ -381,7 +315,7 @@ mod tests {
     #[test]
     fn paced_sender_requests_extra_acks_to_offset_ack_loss() {
         let paced = OutgoingPacket {
-            cwnd: 640,
+            window: 400,
             rate: 10_000,
             ..MID_FLIGHT
         };
@@ -400,7 +334,7 @@ mod tests {
         let mut imm = Imm::default();
         (1..=200_u64).for_each(|n| _ = imm.on_ack_number(n * 10));
         (2_001..2_400_u64).for_each(|n| _ = imm.on_ack_number(n));
-        assert_eq!(imm.lossy_interval(&MID_FLIGHT), None);
+        assert_eq!(imm.interval(&MID_FLIGHT), u64::MAX);
     }
 
     #[test]
@@ -409,7 +343,7 @@ mod tests {
         assert!(imm.on_ack_number(u64::MAX));
         assert!(!imm.on_ack_number(u64::MAX));
         assert!(!imm.on_ack_number(3));
-        assert_eq!(imm.lossy_interval(&MID_FLIGHT), Some(1));
+        assert_eq!(imm.interval(&MID_FLIGHT), 1);
         assert!(imm.acks.lost <= LOST_MAX);
     }
 }

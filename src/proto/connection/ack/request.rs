@@ -5,7 +5,7 @@ use crate::connection::{Connection, SendGrant};
 
 impl Connection {
     /// Returns whether the next packet sets IMM, the request for an immediate ACK. The `ends` flag
-    /// is set if that packet is the last of the stream or of a send quantum.
+    /// is set if that packet is the last of the stream, of a send quantum or of the lost data.
     pub(in crate::connection) fn wants_imm(&mut self, ends: bool, is_last_of_batch: bool) -> bool {
         let is_forced = ends || self.is_probing_timeout();
         let is_first = !self.is_in_flight();
@@ -15,7 +15,7 @@ impl Connection {
             return false;
         }
         let waits_for_batch = is_last_of_batch && self.is_coalescing();
-        let packet = OutgoingPacket {
+        let mut packet = OutgoingPacket {
             is_forced,
             is_first,
             has_more,
@@ -24,12 +24,18 @@ impl Connection {
                 || waits_for_batch,
             ..self.mid_flight_packet()
         };
+        if packet.is_blocked {
+            packet.window = self.recovery.bytes_in_flight() + packet.mtu;
+        }
         self.imm.wants(packet)
     }
 
     /// Records the sequence number of a received ACK packet. Returns whether it is the highest so
     /// far.
     pub(in crate::connection) fn on_ack_number(&mut self, number: u64) -> bool {
+        if self.recovery.are_acks_queued() {
+            self.imm.excuse_gap_before(number);
+        }
         self.recovery.on_ack_packet(self.imm.missing_before(number));
         self.imm.on_ack_number(number)
     }
@@ -42,9 +48,10 @@ impl Connection {
             is_first: false,
             has_more: true,
             is_blocked: false,
-            cwnd: self.recovery.cwnd(),
+            needs_more: self.recovery.needs_more_acks(),
+            window: self.recovery.cwnd(),
             rate: self.recovery.pacing_rate(),
-            mtu: self.mss(),
+            mtu: self.datagram_size().into(),
         }
     }
 

@@ -13,6 +13,7 @@ fn packet(number: u64) -> ReceivedPackets {
         count: 1,
         size: 1_200,
         is_data: true,
+        is_pushed: true,
         ack_immediately: false,
         ecn: None,
     }
@@ -83,10 +84,36 @@ fn only_small_packets_have_their_immediate_ack_briefly_delayed() {
     acks.hold(now);
     assert!(acks.is_due(now));
     acks.on_reported();
-    // The ACK is not delayed either if a packet is missing.
+    // A retransmitted request follows a gap. A busy server must not answer it with two packets.
     acks.on_received(now, with_imm(EAGER_PACKETS + 3, 100), None, WINDOW);
-    acks.hold(now);
     assert!(acks.is_due(now));
+    acks.hold(now);
+    assert_eq!(acks.deadline(), Some(now.plus(DELAY_MIN)));
+}
+
+#[test]
+fn steady_transfer_postpones_its_ack_until_it_ends_or_for_50_ms() {
+    let deadlines = |is_negotiated, pushed| {
+        let mut acks = warm();
+        if is_negotiated {
+            acks.allow_steady();
+        }
+        [0, 1, 2, 3, 4].map(|index| {
+            let packet = ReceivedPackets {
+                is_pushed: index == pushed,
+                ..packet(EAGER_PACKETS + index)
+            };
+            acks.on_received(Time::from_millis(100 + 12 * index), packet, None, WINDOW);
+            let at = acks.deadline().expect("a pending ACK") - Time::ZERO;
+            if index == 0 {
+                acks.on_reported();
+            }
+            at.as_millis()
+        })
+    };
+    assert_eq!(deadlines(true, 9), [108, 127, 139, 151, 162]);
+    assert_eq!(deadlines(true, 2), [108, 127, 127, 127, 127]);
+    assert_eq!(deadlines(false, 9), [108, 120, 120, 120, 120]);
 }
 
 #[test]

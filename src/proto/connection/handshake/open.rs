@@ -225,6 +225,10 @@ impl Connection {
                 .unwrap_or(DEFAULT_ACK_DELAY)
                 .min(ACK_DELAY_MAX),
         );
+        if params.features.unwrap_or(0) & Options::STEADY != 0 {
+            self.acks.allow_steady();
+            self.recovery.allow_steady_acks();
+        }
         if params.features.unwrap_or(0) & Options::ECN_FEEDBACK != 0 {
             self.counts_marks = true;
             self.recovery.start_ecn();

@@ -50,6 +50,7 @@ impl Connection {
             count,
             size: packets.bytes().len(),
             is_data: true,
+            is_pushed: false,
             ack_immediately: false,
             ecn: meta.ecn,
         };

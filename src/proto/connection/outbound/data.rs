@@ -52,7 +52,8 @@ impl Connection {
         let ends_quantum = self.send_grant == SendGrant::Last
             && plan == Plan::New
             && (is_last_of_batch || self.is_last_admitted());
-        let imm = self.wants_imm(fin || ends_quantum, is_last_of_batch);
+        let ends_repair = is_retransmission && !self.send.has_lost() && !self.may_send_new();
+        let imm = self.wants_imm(fin || ends_quantum || ends_repair, is_last_of_batch);
         let flags = Flags {
             fin,
             imm,

@@ -101,5 +101,8 @@ impl Connection {
                 packet.ack(&fields, self.acks.ranges().take(count), reserve)
             }
         }
+        if let Some(arrival) = self.acks.arrival() {
+            packet.ack_arrival(arrival, reserve);
+        }
     }
 }

@@ -118,7 +118,11 @@ impl LateData {
             return false;
         }
         let wait = match self.packets >= PACKETS_MIN {
-            true => is.srtt.unwrap_or(is.pto).max(SILENCE_MIN),
+            true => is
+                .srtt
+                .unwrap_or(is.pto)
+                .max(SILENCE_MIN)
+                .max(is.data_pause_max),
             false => SILENCE_LONG.max(is.pto * 3),
         };
         if is.now < self.since + wait {
