@@ -21,6 +21,7 @@ mod reference_windows;
 mod reordering;
 mod repair;
 mod response_function;
+mod shared_links;
 mod slow_start;
 mod sweep;
 mod utilization;
