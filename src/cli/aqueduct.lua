@@ -48,6 +48,7 @@ field("uint32", "clock", "Clock (microseconds)")
 field("uint64", "service", "Rendezvous token", base.HEX)
 field("uint32", "ack.pn", "Largest packet number")
 field("uint32", "ack.delay", "Delay (microseconds)")
+field("uint32", "ack.arrival", "Arrival time (microseconds)")
 field("uint8", "ack.flags", "Flags", base.HEX)
 field("uint64", "ack.offset", "Stream offset")
 field("uint32", "ack.unread", "Unread bytes")
@@ -101,6 +102,11 @@ local function ack_block(tvb, tree, at)
         for index, name in ipairs({ "ack.ect0", "ack.ect1", "ack.ce" }) do
             block:add(f[name], tvb(at + len - 16 + 4 * index, 4))
         end
+    end
+    if has(tvb(at + 7, 1):uint(), 4) then
+        block:add(f["ack.arrival"], tvb(at + len, 4))
+        len = len + 4
+        block:set_len(len)
     end
     return at + len
 end
