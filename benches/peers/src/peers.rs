@@ -117,7 +117,7 @@ pub(crate) const VARIANTS: &[Variant] = &[
     variant("aqueduct", ALL, |_| streams(aqueduct::copying(Config::new()))).under(THREAD_LOADS),
     variant("aqueduct, stock", &[], |_| streams(aqueduct::on_stock_machine(Config::new()))).under(&[Scenario::Incast]),
     variant("aqueduct, tokio", &[Scenario::Veth, Scenario::PingPong], |_| streams(on_tokio::Aqueduct::new(aqueduct::endpoint())?)).under(TASK_LOADS),
-    variant("aqueduct, tokio, stock", &[], |_| streams(on_tokio::Aqueduct::new(aqueduct::stock_endpoint())?)).under(&[Scenario::Echo1000]),
+    variant("aqueduct, tokio, stock", &[], |_| streams(on_tokio::Aqueduct::new(aqueduct::stock_endpoint())?)).under(TASK_LOADS),
     variant("aqueduct, no spin", IN_TURN, |_| streams(aqueduct::copying(Config::new().with_busy_poll(BusyPoll::Off)))),
     variant("aqueduct, Bytes", BULK, |_| streams(aqueduct::sharing(Config::new()))),
     variant("aqueduct, BBR", BULK, |_| streams(aqueduct::copying(Config::new().with_congestion(Congestion::Bbr)))),
