@@ -110,9 +110,16 @@ struct Running {
     hosts: [HostId; 2],
     keys: Vec<ConnectionKey>,
     read_in_warm_up: u64,
+    sent_in_warm_up: [u64; 2],
 }
 
 impl Running {
+    /// Returns the IP bytes that each host has sent.
+    fn sent(&self, sim: &Sim) -> [u64; 2] {
+        let links = [0, 1].map(|from| sim.link_stats(self.hosts[from], self.hosts[1 - from]));
+        links.map(|it| it.entered_bytes + it.entered * HEADER_BYTES)
+    }
+
     fn read(&self, sim: &Sim) -> u64 {
         let peers = self.keys.iter().filter_map(|key| sim.peer(*key));
         peers.map(|peer| sim.report(peer).read).sum()
@@ -144,6 +151,7 @@ impl Scenario {
         sim.reset_queue_meter(queue);
         for flow in flows.iter_mut().chain(&mut upload) {
             flow.read_in_warm_up = flow.read(&sim);
+            flow.sent_in_warm_up = flow.sent(&sim);
         }
         let began = sim.now();
         match self.load {
@@ -201,6 +209,7 @@ impl Scenario {
             hosts: [from, to],
             keys: (0..count).map(connect).collect(),
             read_in_warm_up: 0,
+            sent_in_warm_up: [0; 2],
         }
     }
 
@@ -224,9 +233,8 @@ impl Scenario {
         let needed = scored().map(|it| it.read(sim)).sum::<u64>() as f64 / useful;
         let rivals = || flows.iter().filter(|it| !it.is_scored);
         let [data, acks] = [0, 1].map(|from| {
-            let links = scored().map(|it| sim.link_stats(it.hosts[from], it.hosts[1 - from]));
-            links
-                .map(|it| it.entered_bytes + it.entered * HEADER_BYTES)
+            scored()
+                .map(|it| it.sent(sim)[from] - it.sent_in_warm_up[from])
                 .sum::<u64>() as f64
         });
         let infos = scored()
