@@ -53,7 +53,7 @@ impl Recovery {
             // A pause of a host lengthens one round trip, and a queue the previous one too.
             let rounds = [
                 now.since(sent.sent_at),
-                sent.sent_at.since(sent.first_sent_at),
+                sent.delivered_at.since(sent.first_sent_at),
             ];
             if srtt > LONG_QUEUE && rounds.iter().all(|it| *it > LONG_QUEUE) && !self.is_low_rtt {
                 self.switch_to_bbr();
