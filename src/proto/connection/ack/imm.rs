@@ -110,11 +110,11 @@ impl Imm {
             return u64::MAX;
         }
         let (window, pace) = (packet.window / packet.mtu, packet.rate / packet.mtu);
-        // With two ACKs per window, the loss of one does not stop the sender.
-        let mut interval = (window.saturating_sub(1).isqrt() + 1).min(window / 2);
-        if packet.needs_more {
-            interval /= 2;
-        }
+        let mut interval = match packet.needs_more {
+            true => window.isqrt() / 2,
+            // With two ACKs per window, the loss of one does not stop the sender.
+            false => (window.saturating_sub(1).isqrt() + 1).min(window / 2),
+        };
         if pace > 0 {
             interval = interval.min(1 + pace / ACKS_PER_SECOND_MIN);
         }
