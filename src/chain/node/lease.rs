@@ -15,7 +15,7 @@ use super::shared::{Job, Registration, Shared};
 use crate::control::{Control, View};
 use crate::error::NodeError;
 use crate::machine::StateMachine;
-use crate::membership::{Candidate, Chain, Role, Stamp, Step, Wait};
+use crate::membership::{Candidate, Chain, Stamp, Step, Wait};
 
 const RETRY: Duration = Duration::from_millis(50);
 /// The timeout of a call to the control plane. It is short, so that an unreachable control plane is
@@ -276,7 +276,8 @@ impl<S: StateMachine> Participant<'_, S> {
         }
         let role = chain.role(self.lease);
         tracing::info!(chain.epoch, %role, "the chain's membership has changed");
-        *self.recover &= role == Role::Waiting;
+        // A joiner still needs the flag, because the members may be dead with leases that still run.
+        *self.recover &= !role.is_member();
         shared.set_problem(None);
         shared.with(|core| {
             core.replica.configure(chain, self.lease);

@@ -279,7 +279,7 @@ impl World {
             }
         }
         let role = replica.role();
-        node.recovers &= role == Role::Waiting;
+        node.recovers &= !role.is_member();
         node.accepts_loss &= !role.is_member();
         let me = Candidate {
             id: u64::try_from(at).unwrap(),
