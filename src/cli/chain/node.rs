@@ -54,7 +54,7 @@ pub(crate) async fn control(arguments: ControlArguments, out: Output) -> Done {
         let advice = match error {
             aqueduct_kv::NodeError::Log(OpenError::Corrupt { .. }) => format!(
                 ". Move the directory away, run `kv replace-member {id}` on the control plane, \
-                 and meanwhile start this node again."
+                 and start this node again when that says it is added."
             ),
             _ => String::new(),
         };

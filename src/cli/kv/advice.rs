@@ -11,8 +11,8 @@ use crate::cluster::output::with_causes;
 pub(crate) fn explain(error: &NodeError, directory: &Directory) -> String {
     let (id, data) = (directory.id, directory.data.display());
     let replace = format!(
-        "move {data} away, run `kv replace-member {id}`, and meanwhile start this node again. \
-         If a majority has lost its data, see `kv recover --help`"
+        "move {data} away, run `kv replace-member {id}`, and start this node again when that \
+         says it is added. If a majority has lost its data, see `kv recover --help`"
     );
     let right_one_or_replace =
         format!("Start it with its current directory if that still exists. Otherwise {replace}");

@@ -224,7 +224,7 @@ impl Cluster {
         if was_voter {
             self.client.change_membership(voters).await?;
             self.out.progress(&format!(
-                "node {id} does not vote until it has caught up; start it with an empty directory"
+                "node {id} does not vote until it has caught up; once it has been added, start it with an empty directory"
             ));
         }
         self.client.remove_learner(id).await?;

@@ -29,6 +29,8 @@ mod outage;
 mod perf;
 mod platforms;
 mod process;
+#[cfg(unix)]
+mod remedies;
 #[cfg(target_os = "linux")]
 mod restart;
 #[cfg(unix)]
