@@ -10,7 +10,12 @@ use tonic::client::Grpc;
 use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
 
-use crate::{Client, Outcome, VALUE};
+use crate::Outcome;
+use crate::network::Network;
+use crate::workload::{Client, LEASE_SECONDS, Workload, all};
+
+const CLIENT_PORTS: u64 = 23_920;
+const PEER_PORTS: u64 = 23_930;
 
 #[derive(Message)]
 struct PutRequest {
@@ -18,6 +23,20 @@ struct PutRequest {
     key: String,
     #[prost(bytes, tag = "2")]
     value: Vec<u8>,
+    #[prost(uint64, optional, tag = "3")]
+    lease: Option<u64>,
+}
+
+#[derive(Message)]
+struct LeaseGrantRequest {
+    #[prost(uint64, tag = "1")]
+    ttl: u64,
+}
+
+#[derive(Message)]
+struct LeaseGrantResponse {
+    #[prost(uint64, tag = "2")]
+    id: u64,
 }
 
 #[derive(Message)]
@@ -37,8 +56,9 @@ struct StatusResponse {
 pub(crate) struct EtcdClient(Grpc<Channel>);
 
 impl EtcdClient {
-    async fn connect(id: u64) -> Outcome<Self> {
-        let channel = Channel::from_shared(client_url(id))?.connect().await?;
+    async fn connect(network: Network, id: u64) -> Outcome<Self> {
+        let [_, url] = urls(network, CLIENT_PORTS + id);
+        let channel = Channel::from_shared(url)?.connect().await?;
         Ok(EtcdClient(Grpc::new(channel)))
     }
 
@@ -55,54 +75,57 @@ impl EtcdClient {
 }
 
 impl Client for EtcdClient {
-    async fn put(&mut self, key: String) -> Outcome<()> {
-        let value = VALUE.to_vec();
-        self.call("/etcdserverpb.KV/Put", PutRequest { key, value })
+    async fn grant(&mut self) -> Outcome<u64> {
+        let request = LeaseGrantRequest { ttl: LEASE_SECONDS };
+        let lease: LeaseGrantResponse =
+            self.call("/etcdserverpb.Lease/LeaseGrant", request).await?;
+        Ok(lease.id)
+    }
+
+    async fn put(&mut self, key: String, value: Vec<u8>, lease: Option<u64>) -> Outcome<()> {
+        self.call("/etcdserverpb.KV/Put", PutRequest { key, value, lease })
             .await
     }
 }
 
-fn client_url(id: u64) -> String {
-    format!("http://127.0.0.1:2392{id}")
-}
-
-fn peer_url(id: u64) -> String {
-    format!("http://127.0.0.1:2393{id}")
+/// Returns the URL to listen on, and the URL to advertise.
+fn urls(network: Network, port: u64) -> [String; 2] {
+    network.addresses(port).map(|it| format!("http://{it}"))
 }
 
 pub(crate) async fn start(
     binary: &Path,
     directory: &Path,
-    count: usize,
+    workload: Workload,
 ) -> Outcome<(Vec<Child>, Vec<EtcdClient>)> {
+    let network = workload.network;
     let members = [1, 2, 3]
-        .map(|id| format!("n{id}={}", peer_url(id)))
+        .map(|id| format!("n{id}={}", urls(network, PEER_PORTS + id)[1]))
         .join(",");
-    let (mut nodes, mut clients) = (Vec::new(), Vec::new());
+    let mut nodes = Vec::new();
     for id in 1..=3 {
+        let [client, peer] = [CLIENT_PORTS, PEER_PORTS].map(|it| urls(network, it + id));
         let mut node = Command::new(binary);
         node.args(["--name", &format!("n{id}"), "--initial-cluster", &members])
-            .args(["--listen-client-urls", &client_url(id)])
-            .args(["--advertise-client-urls", &client_url(id)])
-            .args(["--listen-peer-urls", &peer_url(id)])
-            .args(["--initial-advertise-peer-urls", &peer_url(id)])
+            .args(["--listen-client-urls", &client[0]])
+            .args(["--advertise-client-urls", &client[1]])
+            .args(["--listen-peer-urls", &peer[0]])
+            .args(["--initial-advertise-peer-urls", &peer[1]])
             .arg("--data-dir")
             .arg(directory.join(format!("etcd{id}")));
         let spawned = node.stderr(Stdio::null()).kill_on_drop(true).spawn();
         nodes.push(spawned.map_err(|error| format!("cannot run {}: {error}", binary.display()))?);
     }
-    let leader = tokio::time::timeout(Duration::from_secs(30), leader()).await;
+    let leader = tokio::time::timeout(Duration::from_secs(30), leader(network)).await;
     let leader = leader.map_err(|_| "etcd elected no leader within 30 s")?;
-    for _ in 0..count {
-        clients.push(EtcdClient::connect(leader).await?);
-    }
-    Ok((nodes, clients))
+    let clients = (0..workload.clients).map(|_| EtcdClient::connect(network, leader));
+    Ok((nodes, all(clients).await?))
 }
 
-async fn leader() -> u64 {
+async fn leader(network: Network) -> u64 {
     loop {
         for id in 1..=3 {
-            if is_leader(id).await.unwrap_or(false) {
+            if is_leader(network, id).await.unwrap_or(false) {
                 return id;
             }
         }
@@ -110,8 +133,8 @@ async fn leader() -> u64 {
     }
 }
 
-async fn is_leader(id: u64) -> Outcome<bool> {
-    let mut client = EtcdClient::connect(id).await?;
+async fn is_leader(network: Network, id: u64) -> Outcome<bool> {
+    let mut client = EtcdClient::connect(network, id).await?;
     let status: StatusResponse = client.call("/etcdserverpb.Maintenance/Status", ()).await?;
     Ok(status
         .header

@@ -1,33 +1,40 @@
 //! Compares the write rate of the replicated store with etcd's.
 //!
-//! Each system runs as three processes on loopback with default settings, so `fsync` is on. Each
-//! client has its own connection to the leader, and writes 100-byte values one after the other.
-//! Rounds alternate between the systems, each with a new cluster.
+//! Each system runs as three processes with default settings, so `fsync` is on. Each client has its
+//! own connection to the leader, and writes one value after the other. Rounds alternate between the
+//! systems, each with a new cluster. The workloads with a delay need root, linkem and nft.
 
 mod etcd;
+mod network;
 mod store;
+mod workload;
 
 use std::error::Error;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::process::Stdio;
+use std::time::Duration;
 
-use clap::Parser;
-use tokio::task::JoinSet;
+use clap::{Parser, ValueEnum};
+
+use crate::workload::{WORKLOADS, Workload};
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
-
-const VALUE: [u8; 100] = [b'x'; 100];
-const WARM_UP: Duration = Duration::from_millis(500);
 
 #[derive(Parser)]
 struct Arguments {
     /// The etcd binary
     #[arg(long, default_value = "etcd")]
     etcd: PathBuf,
-    /// Numbers of concurrent clients
-    #[arg(long, value_delimiter = ',', default_values_t = [1, 64])]
+    /// The link emulator
+    #[arg(long, default_value = "linkem")]
+    linkem: PathBuf,
+    /// The workloads to run, instead of all
+    #[arg(long, value_delimiter = ',', value_parser = WORKLOADS.map(|it| it.name))]
+    only: Vec<String>,
+    /// Numbers of concurrent clients, instead of each workload's own
+    #[arg(long, value_delimiter = ',')]
     clients: Vec<usize>,
-    /// Rounds for each system and number of clients
+    /// Rounds for each system and workload
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// Duration of each round in seconds
@@ -36,33 +43,37 @@ struct Arguments {
     /// Directory for the nodes' files. It must be on a real disk
     #[arg(long, default_value = ".")]
     data: PathBuf,
+    /// Runs one round of one system, on the network that this process is in
+    #[arg(long, hide = true)]
+    system: Option<System>,
     /// Runs one node of the store
     #[arg(long, hide = true)]
     node: Option<u64>,
 }
 
-trait Client: Send + 'static {
-    fn put(&mut self, key: String) -> impl Future<Output = Outcome<()>> + Send;
+#[derive(Clone, Copy, ValueEnum)]
+enum System {
+    Aqueduct,
+    Etcd,
 }
 
 #[tokio::main]
 async fn main() -> Outcome<()> {
     let arguments = Arguments::parse();
+    let workloads = arguments.workloads();
     if let Some(id) = arguments.node {
-        return store::run_node(id, &arguments.data).await;
+        return store::run_node(id, &arguments.data, workloads[0].network).await;
     }
-    let duration = Duration::from_secs(arguments.seconds);
-    println!("clients  aqueduct writes/s  etcd writes/s  ratio (median, range)");
-    for &count in &arguments.clients {
+    if let Some(system) = arguments.system {
+        println!("{}", arguments.run_round(system, workloads[0]).await?);
+        return Ok(());
+    }
+    println!("workload        clients  aqueduct writes/s  etcd writes/s  ratio (median, range)");
+    for workload in workloads {
         let mut rounds = Vec::new();
-        for _ in 0..arguments.rounds {
-            let directory = tempfile::tempdir_in(&arguments.data)?;
-            let (nodes, clients) = store::start(directory.path(), count).await?;
-            let ours = writes_per_second(clients, duration).await?;
-            stop(nodes).await?;
-            let (nodes, clients) = etcd::start(&arguments.etcd, directory.path(), count).await?;
-            let theirs = writes_per_second(clients, duration).await?;
-            stop(nodes).await?;
+        for seed in 1..=arguments.rounds {
+            let ours = arguments.spawn_round("aqueduct", workload, seed).await?;
+            let theirs = arguments.spawn_round("etcd", workload, seed).await?;
             rounds.push([ours, theirs, ours / theirs]);
         }
         let [ours, theirs, ratios] = [0, 1, 2].map(|column| {
@@ -71,40 +82,66 @@ async fn main() -> Outcome<()> {
             values
         });
         let (middle, last) = (rounds.len() / 2, rounds.len() - 1);
+        let Workload { name, clients, .. } = workload;
         println!(
-            "{count:>7}  {:>17.0}  {:>13.0}  {:.2} ({:.2} to {:.2})",
+            "{name:<14}  {clients:>7}  {:>17.0}  {:>13.0}  {:.2} ({:.2} to {:.2})",
             ours[middle], theirs[middle], ratios[middle], ratios[0], ratios[last]
         );
     }
     Ok(())
 }
 
-async fn stop(nodes: Vec<tokio::process::Child>) -> Outcome<()> {
-    for mut node in nodes {
-        node.kill().await?;
-    }
-    Ok(())
-}
-
-async fn writes_per_second(clients: Vec<impl Client>, duration: Duration) -> Outcome<f64> {
-    let start = Instant::now() + WARM_UP;
-    let mut writers = JoinSet::new();
-    for (number, mut client) in clients.into_iter().enumerate() {
-        writers.spawn(async move {
-            let mut counted = 0_u32;
-            for sequence in 0_u64.. {
-                client
-                    .put(format!("bench/{number}/{}", sequence % 1_000))
-                    .await?;
-                match Instant::now().checked_duration_since(start) {
-                    Some(elapsed) if elapsed >= duration => break,
-                    Some(_) => counted += 1,
-                    None => {}
-                }
+impl Arguments {
+    fn workloads(&self) -> Vec<Workload> {
+        let mut chosen = Vec::new();
+        for mut workload in WORKLOADS {
+            if !self.only.is_empty() && !self.only.iter().any(|it| it == workload.name) {
+                continue;
             }
-            Outcome::Ok(counted)
-        });
+            chosen.extend(self.clients.is_empty().then_some(workload));
+            for &clients in &self.clients {
+                workload.clients = clients;
+                chosen.push(workload);
+            }
+        }
+        chosen
     }
-    let writes: Outcome<u32> = writers.join_all().await.into_iter().sum();
-    Ok(f64::from(writes?) / duration.as_secs_f64())
+
+    /// Runs a round in a process on the workload's network, and returns its writes per second.
+    async fn spawn_round(&self, system: &str, workload: Workload, seed: u32) -> Outcome<f64> {
+        let program = std::env::current_exe()?;
+        let mut command = workload.network.command(&self.linkem, seed, &program);
+        command
+            .args(["--system", system, "--only", workload.name])
+            .arg(format!("--clients={}", workload.clients))
+            .arg(format!("--seconds={}", self.seconds));
+        command.arg("--etcd").arg(&self.etcd);
+        command.arg("--data").arg(&self.data);
+        let child = command.stdout(Stdio::piped()).spawn();
+        let child = child.map_err(|error| format!("{:?}: {error}", command.as_std()))?;
+        let output = child.wait_with_output().await?;
+        if !output.status.success() {
+            return Err(format!("{system}, {}: {}", workload.name, output.status).into());
+        }
+        Ok(String::from_utf8(output.stdout)?.trim().parse()?)
+    }
+
+    async fn run_round(&self, system: System, workload: Workload) -> Outcome<f64> {
+        let directory = tempfile::tempdir_in(&self.data)?;
+        let duration = Duration::from_secs(self.seconds);
+        let (nodes, rate) = match system {
+            System::Aqueduct => {
+                let (nodes, clients) = store::start(directory.path(), workload).await?;
+                (nodes, workload.writes_per_second(clients, duration).await)
+            }
+            System::Etcd => {
+                let (nodes, clients) = etcd::start(&self.etcd, directory.path(), workload).await?;
+                (nodes, workload.writes_per_second(clients, duration).await)
+            }
+        };
+        for mut node in nodes {
+            node.kill().await?;
+        }
+        rate
+    }
 }

@@ -29,7 +29,7 @@ type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
 
 /// Measures every published figure on the current commit, and rewrites the tables and plots.
 ///
-/// Needs root, an idle machine, and Debian's etcd-server, iperf3, iproute2, jq, kcptun,
+/// Needs root, an idle machine, and Debian's etcd-server, iperf3, iproute2, jq, kcptun, nftables,
 /// openssh-server, redis-server, rsync and valgrind.
 #[derive(Parser)]
 struct Arguments {

@@ -9,12 +9,13 @@ use serde::Deserialize;
 use crate::Outcome;
 
 /// Each program of another project, and its Debian package.
-const TOOLS: [(&str, &str); 9] = [
+const TOOLS: [(&str, &str); 10] = [
     ("etcd", "etcd-server"),
     ("ip", "iproute2"),
     ("iperf3", "iperf3"),
     ("jq", "jq"),
     ("kcptun-server", "kcptun"),
+    ("nft", "nftables"),
     ("redis-server", "redis-server"),
     ("rsync", "rsync"),
     ("sshd", "openssh-server"),

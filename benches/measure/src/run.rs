@@ -81,6 +81,8 @@ pub(crate) fn all(programs: &Programs, commit: &str, results: &Path) -> Outcome<
         ETCD,
         programs
             .command("aqueduct-etcd")?
+            .arg("--linkem")
+            .arg(linkem)
             .arg("--data")
             .arg(results),
     )?;
