@@ -17,6 +17,7 @@ mod file;
 mod link;
 mod open;
 mod receipt;
+mod recent;
 mod seal;
 mod sizes;
 mod storage;
@@ -44,6 +45,7 @@ pub use self::error::{CorruptionLocation, OpenError};
 use self::file::{Db, LogFile};
 pub(crate) use self::link::{LogLink, Unflushed};
 use self::open::Contents;
+pub(crate) use self::recent::RecentEntries;
 use self::seal::unseal;
 use self::writer::{CommitTimes, Completion, Job, WriteObserver, Writer};
 use super::PeerIdentity;
@@ -119,6 +121,8 @@ struct State<C: RaftTypeConfig> {
     /// Tracks the appends that are not on disk yet. It is `Some` only if a leader's appends may
     /// complete before they are durable.
     unflushed: Option<Unflushed>,
+    /// Signals that entries have been added.
+    appended: watch::Sender<()>,
     /// What messages call the log: its path, if it has one.
     name: String,
     failed: DiskFailure,
@@ -180,6 +184,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
             backlog: 0,
             deferred: None,
             unflushed: None,
+            appended: watch::Sender::new(()),
             name,
             failed,
         };

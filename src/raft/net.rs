@@ -25,7 +25,6 @@ mod votes;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -45,8 +44,8 @@ use super::gate::{Gate, IDENTIFY_FEATURE};
 use super::identify::Identifier;
 use super::keys::NodeKeys;
 use super::latency::Latency;
-use super::log::{LogLink, RedbLog, Unflushed};
-use super::wire::{Header, wire_version};
+use super::log::{LogLink, RecentEntries, RedbLog, Unflushed};
+use super::wire::{AHEAD_FEATURE, Header, wire_version};
 use super::{PeerIdentity, QuorumGuard, RaftProfile, RaftServer, RaftService};
 use aqueduct_net::tokio::{Endpoint, Listener};
 use aqueduct_proto::crypto::PeerKey;
@@ -86,7 +85,7 @@ pub struct RaftNetBuilder<C: RaftTypeConfig> {
     me: PeerIdentity,
     settings: Settings,
     log: Option<Arc<dyn LogLink>>,
-    types: PhantomData<fn() -> C>,
+    recent: Option<RecentEntries<C>>,
 }
 
 impl<C: RaftTypeConfig> fmt::Debug for RaftNetBuilder<C> {
@@ -103,9 +102,11 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
     ///
     /// Nodes then remember each other's data directories, and refuse a node that returns with
     /// missing, older or foreign data; see [`RaftNet::refused`]. A leader also replicates entries
-    /// while its own disk writes them. Build only one network for each opened log.
+    /// while its own disk writes them, and keeps several appends in flight on a long path. Build
+    /// only one network for each opened log.
     pub fn log(mut self, log: &RedbLog<C>) -> Self {
         self.log = Some(log.link());
+        self.recent = Some(RecentEntries::of(log));
         self
     }
 
@@ -208,6 +209,7 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
         let shared = Shared {
             identifier: gate.map(|gate| Arc::new(Identifier::new(gate, header, clock, timeout))),
             unflushed,
+            recent: self.recent,
             log_failure: log_failure.unwrap_or_default(),
             latency,
             raft: Mutex::default(),
@@ -276,6 +278,8 @@ pub(super) struct Shared<C: RaftTypeConfig> {
     /// Tracks the appends that are not on disk yet. It is `Some` if the network was built with a
     /// log.
     unflushed: Option<Unflushed>,
+    /// The entries to send ahead. It is `Some` if the network was built with a log.
+    recent: Option<RecentEntries<C>>,
     log_failure: DiskFailure,
     latency: Arc<Latency>,
     /// Weak, because Raft owns the network.
@@ -329,7 +333,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
                 keys: NodeKeys::default(),
             },
             log: None,
-            types: PhantomData,
+            recent: None,
         }
     }
 
@@ -431,7 +435,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
 impl<C: RaftTypeConfig> Shared<C> {
     fn hello(&self) -> Hello {
         Hello {
-            features: self.gate().map_or(0, |_| IDENTIFY_FEATURE),
+            features: AHEAD_FEATURE | self.gate().map_or(0, |_| IDENTIFY_FEATURE),
             cluster: self.me.cluster,
             node: self.me.node.clone(),
             incarnation: self.settings.seed,

@@ -1,5 +1,6 @@
 //! [`RaftService`] and [`RaftServer`]: pass requests from other nodes to this node's Raft.
 
+mod ahead;
 mod group;
 mod receive;
 
@@ -30,8 +31,8 @@ use super::latency::{Latency, Source};
 use super::settings::Settings;
 use super::wire::has_inconsistent_entries;
 use super::wire::{
-    APPEND, CAMPAIGN, Fault, FaultKind, Header, IDENTIFY, INSTALL_CHUNK, PRE_VOTE, RESERVE,
-    SNAPSHOT, VOTE, encode_response, wire_version,
+    APPEND, APPEND_AHEAD, CAMPAIGN, Fault, FaultKind, Header, IDENTIFY, INSTALL_CHUNK, PRE_VOTE,
+    RESERVE, SNAPSHOT, VOTE, encode_response, wire_version,
 };
 
 /// The limit on concurrent requests larger than 64 KiB. Further large requests wait, and each
@@ -183,6 +184,7 @@ where
 {
     async fn append(
         &self,
+        method: u16,
         peer: &Hello,
         body: Bytes,
     ) -> Result<AppendEntriesResponse<C::NodeId>, Fault> {
@@ -202,7 +204,11 @@ where
         ];
         group.check_history(peer, &request.vote, ids).await?;
         let (begun, has_entries) = (self.latency.clock.now(), !request.entries.is_empty());
-        let response = group.raft.append_entries(request).await.map_err(fatal)?;
+        let response = match method {
+            APPEND_AHEAD => group.early.append(&group.raft, request).await,
+            _ => group.raft.append_entries(request).await,
+        };
+        let response = response.map_err(fatal)?;
         if has_entries && response.is_success() {
             self.latency.forget_peers();
             self.latency
@@ -330,7 +336,10 @@ where
         };
         let peer = &cx.peer;
         let response = match cx.method {
-            APPEND => encode_response(&self.append(peer, self.read_body(body).await?).await),
+            APPEND | APPEND_AHEAD => {
+                let body = self.read_body(body).await?;
+                encode_response(&self.append(cx.method, peer, body).await)
+            }
             VOTE => encode_response(&self.vote(peer, self.read_body(body).await?).await),
             PRE_VOTE => encode_response(&self.pre_vote(peer, self.read_body(body).await?).await),
             IDENTIFY => encode_response(&self.identify(peer, self.read_body(body).await?).await),

@@ -12,7 +12,7 @@ use bytes::{Buf, BufMut, Bytes};
 use openraft::RaftLogId;
 use openraft::RaftTypeConfig;
 use openraft::raft::AppendEntriesRequest;
-use openraft::{CommittedLeaderId, NodeId};
+use openraft::{CommittedLeaderId, LogId, NodeId, Vote};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -32,6 +32,10 @@ pub(crate) const IDENTIFY: u16 = 0x0108;
 pub(crate) const CAMPAIGN: u16 = 0x0109;
 /// The method that reserves a node without data for the cluster that the caller is creating.
 pub(crate) const RESERVE: u16 = 0x010a;
+/// The method for an `AppendEntries` whose predecessor may still be in flight.
+pub(crate) const APPEND_AHEAD: u16 = 0x010b;
+/// The bit of HELLO's `features` with which a node announces [`APPEND_AHEAD`].
+pub(crate) const AHEAD_FEATURE: u32 = 2;
 
 /// The message version for openraft 0.9.
 const WIRE_0_9: u16 = 0x0009;
@@ -245,9 +249,20 @@ pub(crate) fn has_inconsistent_entries<C: RaftTypeConfig>(rpc: &AppendEntriesReq
         before = Some(id);
     }
     // A leader cannot have entries from a later leader.
-    let leader = rpc.vote.leader_id();
-    let leader = CommittedLeaderId::new(leader.term, leader.voted_for().unwrap_or_default());
-    !rpc.entries.is_empty() && before.is_some_and(|last| last.leader_id > leader)
+    !rpc.entries.is_empty() && before.is_some_and(|last| last.leader_id > leader_of(&rpc.vote))
+}
+
+/// Returns the leader ID in the entries that the holder of this vote creates.
+pub(crate) fn leader_of<N: NodeId>(vote: &Vote<N>) -> CommittedLeaderId<N> {
+    let leader = vote.leader_id();
+    CommittedLeaderId::new(leader.term, leader.voted_for().unwrap_or_default())
+}
+
+/// Returns the ID of a request's last entry.
+pub(crate) fn last_of<C: RaftTypeConfig>(
+    rpc: &AppendEntriesRequest<C>,
+) -> Option<LogId<C::NodeId>> {
+    rpc.entries.last().map(|entry| entry.get_log_id().clone())
 }
 
 #[cfg(test)]

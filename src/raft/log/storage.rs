@@ -193,6 +193,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
                 entries.push((id.index, bytes));
                 contents.last = Some(id);
             }
+            state.appended.send_replace(());
             state.backlog += bytes_written;
             is_far_behind = state.backlog > BACKLOG_BYTES_MAX;
             let shared_state = self.shared.state.clone();

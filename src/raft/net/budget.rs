@@ -18,6 +18,10 @@ impl Budget {
         Budget { now: max, max }
     }
 
+    pub(super) fn bytes(self) -> usize {
+        self.now
+    }
+
     /// Returns how many of `entries`, which total `bytes`, fit the budget, or `None` if all do. A
     /// single entry always fits.
     pub(super) fn hint(self, entries: usize, bytes: usize) -> Option<u64> {

@@ -2,6 +2,8 @@
 
 mod append;
 mod heartbeats;
+mod pipeline;
+mod search;
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,19 +21,20 @@ use openraft::raft::{
     SnapshotResponse, VoteRequest, VoteResponse,
 };
 use openraft::{
-    AnyError, LogId, OptionalSend, RPCTypes, RaftLogId, RaftNetwork, RaftTypeConfig, Snapshot,
+    AnyError, LogId, OptionalSend, RPCTypes, RaftNetwork, RaftTypeConfig, Snapshot,
     SnapshotSegmentId, Vote,
 };
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
 
-use self::append::InFlightAppend;
 use self::heartbeats::Heartbeats;
+use self::pipeline::Pipeline;
+use self::search::Search;
 use super::commit::Confirmed;
 use super::failure::{Failure, FailureHandling, ReportedError};
 use super::peer::{Class, Peer};
 use super::snapshot::{self, SendError, SendOptions};
 use super::{BACKOFF_MIN, NodeAddr, Shared, lock};
-use crate::wire::{Fault, FaultKind, INSTALL_CHUNK};
+use crate::wire::{Fault, FaultKind, INSTALL_CHUNK, last_of};
 
 /// A client for one node, which implements openraft's `RaftNetwork`.
 ///
@@ -46,8 +49,8 @@ pub struct RaftPeer<C: RaftTypeConfig> {
 
 /// The state of one replication stream.
 struct Progress<C: RaftTypeConfig> {
-    /// The append that is in flight.
-    in_flight: Option<InFlightAppend<C>>,
+    pipeline: Pipeline<C>,
+    search: Option<Search<C>>,
     heartbeats: Heartbeats<C>,
     confirmed: Option<Confirmed<C>>,
     /// The last entry that the peer has acknowledged to this leader.
@@ -67,9 +70,10 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         RaftPeer {
             shared,
             target,
-            peer,
+            peer: peer.clone(),
             progress: Mutex::new(Progress {
-                in_flight: None,
+                pipeline: Pipeline::new(peer),
+                search: None,
                 heartbeats,
                 confirmed: None,
                 matched: None,
@@ -116,6 +120,12 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
             ReportedError::Network => RPCError::Network(network(failure)),
             ReportedError::Timeout => RPCError::Timeout(self.timeout(action, timeout)),
         }
+    }
+
+    /// Returns an error after which openraft decides again what to send, without a backoff.
+    fn ask_again(&self, why: &str) -> RPCError<C::NodeId, C::Node, RaftFailure<C>> {
+        tracing::debug!(target = %self.target, why, "an append is repeated");
+        RPCError::Network(network(&why))
     }
 
     fn progress(&mut self) -> &mut Progress<C> {
@@ -182,9 +192,19 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         }
         let body = body.map_err(|error| RPCError::Unreachable(unreachable(&error)))?;
         let (peer, action) = (self.peer.clone(), RPCTypes::AppendEntries);
-        let heartbeats = &mut self.progress().heartbeats;
+        let shared = self.shared.clone();
+        let Progress {
+            pipeline,
+            heartbeats,
+            ..
+        } = self.progress();
         heartbeats.send(&peer, body, timeout);
-        let response = match heartbeats.newest(timeout).await {
+        let result = tokio::select! {
+            biased;
+            result = heartbeats.newest(timeout) => result,
+            () = pipeline.confirm(&shared, &rpc) => Some(Ok(AppendEntriesResponse::Success)),
+        };
+        let response = match result {
             Some(Ok(response)) => Ok(response),
             Some(Err((failure, handling))) => {
                 Err(self.to_rpc_error(action, &failure, handling, timeout))
@@ -272,7 +292,7 @@ where
         option: RPCOption,
     ) -> Outcome<C, AppendEntriesResponse<C::NodeId>, RaftFailure<C>> {
         let prev = rpc.prev_log_id.clone();
-        let last = rpc.entries.last().map(|entry| entry.get_log_id().clone());
+        let last = last_of(&rpc);
         let matched = self.shared.matched(&self.target);
         let matched = matched.max(self.progress().matched.clone());
         let response = self.send_append(rpc, option).await?;

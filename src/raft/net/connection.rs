@@ -226,9 +226,7 @@ impl Connection {
         timeout: Duration,
     ) -> Result<(RpcClient, u64), Failure> {
         let mut changes = self.phase.subscribe();
-        if self.start_opening() {
-            tokio::spawn(self.clone().open());
-        }
+        self.connect();
         let is_decided = |phase: &Phase| !matches!(phase, Phase::Opening);
         let decided = tokio::time::timeout(timeout, changes.wait_for(is_decided)).await;
         let phase = decided.map(|decided| decided.map(|phase| phase.clone()));
@@ -238,6 +236,20 @@ impl Connection {
             _ => Err(Failure::NotConnected(
                 "the handshake is still in progress".to_owned(),
             )),
+        }
+    }
+
+    /// Starts to connect, if that is needed and the backoff allows it.
+    pub(super) fn connect(self: &Arc<Self>) {
+        if self.start_opening() {
+            tokio::spawn(self.clone().open());
+        }
+    }
+
+    pub(super) fn open_client(&self) -> Option<RpcClient> {
+        match &*self.phase.borrow() {
+            Phase::Open(client, _) => Some(client.clone()),
+            Phase::Closed { .. } | Phase::Opening => None,
         }
     }
 

@@ -8,6 +8,7 @@ use openraft::{LogId, NodeId, Raft, RaftTypeConfig, Vote};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::ahead::EarlyAppends;
 use crate::identify::Identifier;
 use crate::refusal::RefusalCause;
 use crate::wire::{Fault, FaultKind};
@@ -18,6 +19,7 @@ pub(crate) type Protection = (Arc<Identifier>, JoinSet<()>);
 
 pub(super) struct Group<C: RaftTypeConfig> {
     pub(super) raft: Arc<Raft<C>>,
+    pub(super) early: EarlyAppends<C>,
     data: watch::Receiver<RaftDataMetrics<C::NodeId>>,
     protection: Option<Protection>,
 }
@@ -27,6 +29,7 @@ impl<C: RaftTypeConfig> Group<C> {
         Arc::new(Group {
             data: raft.data_metrics(),
             raft,
+            early: EarlyAppends::new(),
             protection,
         })
     }

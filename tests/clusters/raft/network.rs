@@ -1,6 +1,8 @@
 //! Network error mapping (R2): tests the errors reported to openraft against misbehaving peers.
 
 mod late;
+mod pipeline;
+mod search;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -291,7 +293,14 @@ fn r2_oversized_append_is_split_unless_single_entry() {
 }
 
 fn success() -> Bytes {
-    let response = AppendEntriesResponse::<u64>::Success;
+    encode_response(AppendEntriesResponse::Success)
+}
+
+fn decode_append(body: &[u8]) -> AppendEntriesRequest<Types> {
+    Postcard.decode(&body[10..]).unwrap()
+}
+
+fn encode_response(response: AppendEntriesResponse<u64>) -> Bytes {
     let response = Postcard.encode(&response).unwrap();
     [&[0][..], &response].concat().into()
 }

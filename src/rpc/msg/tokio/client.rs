@@ -287,6 +287,12 @@ impl RpcClient {
         self.link().with(|core, now| core.session.ping(now));
     }
 
+    /// Returns whether part of a large request has yet to be written to the stream.
+    #[doc(hidden)]
+    pub fn has_queued_body(&self) -> bool {
+        self.link().lock().core.session.queued() > 0
+    }
+
     /// Returns the number of calls in progress.
     pub fn calls(&self) -> usize {
         self.link().lock().core.session.calls()
