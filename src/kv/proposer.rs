@@ -1,15 +1,18 @@
-//! [`Proposer`], which batches concurrent commands into one log entry.
+//! [`Proposer`], which batches concurrent commands into log entries.
 //!
-//! openraft 0.9 syncs entries to disk one at a time, so without batching the write rate would equal
-//! the disk's sync rate. No delay is added to fill a batch: an entry is proposed as soon as the
-//! previous one completes, with the commands that have queued up by then.
+//! All queued commands are proposed together, in their order of arrival. A command that cannot share
+//! a revision with those before it starts a new entry, but does not wait for their commit. An idle
+//! proposer adds no delay.
 
-use std::sync::Arc;
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use openraft::Raft;
 use openraft::error::{ClientWriteError, Fatal, RaftError};
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use openraft::raft::ClientWriteResult;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
 use super::command::{ConflictSet, Request};
 use super::machine::KvTypes;
@@ -17,18 +20,24 @@ use super::protocol::{Outcome, WriteOutcome, Written};
 use openraft::BasicNode;
 use openraft::error::ChangeMembershipError;
 
-/// How long to wait for an entry to complete before proposing the next entry anyway.
-///
-/// Entries are normally proposed one at a time. openraft alternates between disk writes and
-/// replication responses, so two concurrent entries would each take as long as both together. The
-/// limit keeps an entry that cannot commit without a majority from blocking the queue forever.
-const ENTRY_WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long further commands queue up while a batch is in flight. Each batch costs a disk sync, so
+/// it pays to wait for a fast commit, but not for a round trip on a long path.
+const BATCH_WAIT: Duration = Duration::from_millis(2);
+/// The bytes in flight at which the proposer waits for the oldest batch.
+const WINDOW_BYTES: usize = 8 << 20;
+/// A command counts as at least this many bytes, so the window holds 4,096 commands.
+const COMMAND_BYTES_MIN: usize = 2 << 10;
+/// The longest wait for room in the window. It keeps entries that cannot commit without a majority
+/// from blocking the queue forever.
+const WINDOW_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The capacity of the command queue. Further callers wait for space.
 const QUEUE_CAPACITY: usize = 1_024;
-/// The maximum number of commands in one entry.
+/// The maximum number of commands in one batch.
 const COMMANDS_MAX: usize = 1_024;
 /// The limit in bytes on the keys and values in one entry. A single command may exceed it.
-const BYTES_MAX: usize = 256 << 10;
+const ENTRY_BYTES_MAX: usize = 256 << 10;
+/// A batch ends with the command that brings it to this many bytes.
+const BATCH_BYTES: usize = 1 << 20;
 
 /// A handle to the proposal queue. Its task ends when the last clone is dropped.
 #[derive(Clone, Debug)]
@@ -69,51 +78,54 @@ impl Proposer {
 }
 
 async fn run(raft: Raft<KvTypes>, mut waiting: mpsc::Receiver<Proposal>) {
-    let in_flight = Arc::new(Semaphore::new(1));
-    let mut deferred = None;
-    loop {
-        let first = match deferred.take() {
-            Some(deferred) => deferred,
-            None => match waiting.recv().await {
-                Some(first) => first,
-                None => return,
-            },
-        };
-        let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else {
-            return;
-        };
-        let batch;
-        (batch, deferred) = next_batch(first, &mut waiting);
-        let (requests, done): (Vec<_>, Vec<_>) = batch
-            .into_iter()
-            .map(|proposal| (proposal.request, proposal.done))
-            .unzip();
-        let written = raft.client_write_ff(requests).await;
-        tokio::spawn(async move {
-            let written = match written {
-                Ok(mut written) => {
-                    let in_time = tokio::time::timeout(ENTRY_WAIT_MAX, &mut written).await;
-                    drop(permit);
-                    let written = match in_time {
-                        Ok(written) => written,
-                        Err(_) => written.await,
-                    };
-                    written.map_err(|_| Fatal::Stopped)
-                }
-                Err(fatal) => Err(fatal),
-            };
-            match written {
-                Ok(Ok(written)) => {
-                    let index = written.log_id.index;
-                    for (done, answer) in done.into_iter().zip(written.data) {
-                        // The caller may have stopped waiting.
-                        let _ = done.send(Outcome::Done(Written { index, answer }));
-                    }
-                }
-                Ok(Err(error)) => refuse(done, &RaftError::APIError(error)),
-                Err(fatal) => refuse(done, &RaftError::Fatal(fatal)),
+    // The size of each batch in flight, and the task that responds to its callers.
+    let mut window = VecDeque::<(usize, JoinHandle<()>)>::new();
+    while let Some(first) = waiting.recv().await {
+        let entries = next_batch(first, &mut waiting);
+        let size = |it: &Proposal| it.request.cmd.bytes().max(COMMAND_BYTES_MIN);
+        let bytes = entries.iter().flatten().map(size).sum();
+        let mut responding = propose(&raft, entries).await;
+        if timeout(BATCH_WAIT, &mut responding).await.is_err() {
+            window.push_back((bytes, responding));
+        }
+        window.retain(|(_, responding)| !responding.is_finished());
+        while window.iter().map(|(bytes, _)| bytes).sum::<usize>() >= WINDOW_BYTES
+            && let Some((_, oldest)) = window.pop_front()
+        {
+            let _ = timeout(WINDOW_WAIT_MAX, oldest).await;
+        }
+    }
+}
+
+/// Hands the entries to Raft, and returns the task that responds to their callers.
+async fn propose(raft: &Raft<KvTypes>, entries: Vec<Vec<Proposal>>) -> JoinHandle<()> {
+    let mut proposed = Vec::with_capacity(entries.len());
+    for entry in entries {
+        let (requests, done) = entry.into_iter().map(|it| (it.request, it.done)).unzip();
+        proposed.push((raft.client_write_ff(requests).await, done));
+    }
+    tokio::spawn(async move {
+        for (written, done) in proposed {
+            let written = async { written?.await.map_err(|_| Fatal::Stopped) };
+            respond(done, written.await);
+        }
+    })
+}
+
+fn respond(
+    waiting: Vec<oneshot::Sender<WriteOutcome>>,
+    written: Result<ClientWriteResult<KvTypes>, Fatal<u64>>,
+) {
+    match written {
+        Ok(Ok(written)) => {
+            let index = written.log_id.index;
+            for (done, answer) in waiting.into_iter().zip(written.data) {
+                // The caller may have stopped waiting.
+                let _ = done.send(Outcome::Done(Written { index, answer }));
             }
-        });
+        }
+        Ok(Err(error)) => refuse(waiting, &RaftError::APIError(error)),
+        Err(fatal) => refuse(waiting, &RaftError::Fatal(fatal)),
     }
 }
 
@@ -126,27 +138,27 @@ fn refuse(
     }
 }
 
-/// Builds a batch from `first` and the queued commands. Also returns the command that did not fit,
-/// if any, which starts the next batch.
-fn next_batch(
-    first: Proposal,
-    waiting: &mut mpsc::Receiver<Proposal>,
-) -> (Vec<Proposal>, Option<Proposal>) {
-    let mut conflicts = ConflictSet::default();
-    conflicts.add(&first.request.cmd);
-    let mut bytes = first.request.cmd.bytes();
-    let mut batch = vec![first];
-    while batch.len() < COMMANDS_MAX && bytes < BYTES_MAX {
-        let Ok(next) = waiting.try_recv() else {
-            break;
-        };
-        bytes += next.request.cmd.bytes();
-        if bytes > BYTES_MAX || !conflicts.add(&next.request.cmd) {
-            return (batch, Some(next));
+/// Divides `first` and the queued commands into entries.
+fn next_batch(first: Proposal, waiting: &mut mpsc::Receiver<Proposal>) -> Vec<Vec<Proposal>> {
+    let (mut entries, mut entry) = (Vec::new(), Vec::new());
+    let (mut conflicts, mut entry_bytes, mut bytes) = (ConflictSet::default(), 0, 0);
+    let queued = std::iter::from_fn(|| waiting.try_recv().ok());
+    for proposal in std::iter::once(first).chain(queued).take(COMMANDS_MAX) {
+        let (cmd, size) = (&proposal.request.cmd, proposal.request.cmd.bytes());
+        let fits = conflicts.add(cmd) && entry_bytes + size <= ENTRY_BYTES_MAX;
+        if !fits && !entry.is_empty() {
+            entries.push(std::mem::take(&mut entry));
+            (conflicts, entry_bytes) = (ConflictSet::default(), 0);
+            conflicts.add(cmd);
         }
-        batch.push(next);
+        entry.push(proposal);
+        (entry_bytes, bytes) = (entry_bytes + size, bytes + size);
+        if bytes >= BATCH_BYTES {
+            break;
+        }
     }
-    (batch, None)
+    entries.push(entry);
+    entries
 }
 
 /// Converts the error of a write that this node proposed as the leader. A write whose entry was

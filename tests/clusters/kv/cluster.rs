@@ -331,7 +331,7 @@ pub(crate) async fn work(
     done
 }
 
-fn number(value: &Bytes) -> u64 {
+pub(crate) fn number(value: &Bytes) -> u64 {
     std::str::from_utf8(value).unwrap().parse().unwrap()
 }
 

@@ -11,6 +11,7 @@
 mod clients;
 mod cluster;
 mod conformance;
+mod contention;
 #[path = "../raft/faulty_disk.rs"]
 #[allow(dead_code, reason = "the tests of the log use all of it")]
 mod faulty_disk;
