@@ -24,7 +24,8 @@ mod window;
 use std::fmt;
 use std::time::Duration;
 
-use crate::time::{Nanos, Time};
+use crate::time::Time;
+pub(crate) use crate::time::{HOST_DELAY, LOCAL_RTT};
 use crate::wire::PacketNumber;
 
 pub use algorithm::Algorithm;
@@ -43,11 +44,6 @@ const INITIAL_BYTES: u64 = 16_000;
 const MIN_DATAGRAMS: u64 = 2;
 /// Below this RTT, a path lies within a data center.
 pub(crate) const DATA_CENTER_RTT: Duration = Duration::from_millis(2);
-/// Below this RTT, a path counts as local. Data reaches the receiver's socket as soon as it is
-/// sent, a pacing timer costs more than it gains, and even a small window gives a high rate.
-pub(crate) const LOCAL_RTT: Nanos = Nanos::of(Duration::from_micros(250));
-/// A shorter delay may come from the scheduling of the hosts, and says nothing about the path.
-pub(crate) const HOST_DELAY: Duration = Duration::from_millis(1);
 /// Nanoseconds in a second.
 const SECOND: u128 = 1_000_000_000;
 

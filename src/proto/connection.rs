@@ -58,6 +58,8 @@ use crate::time::{Deadline, Time, Timer};
 use crate::timers::Timers;
 use crate::wire::{ConnectionId, Ecn, Offset, PacketNumber, Window};
 
+use crate::stream::budget::Account;
+use crate::stream::{RecvHalf, SendHalf};
 use ack::Acks;
 use ack::imm::Imm;
 use crowd::SendGrant;
@@ -67,9 +69,8 @@ use event::Pending;
 use fec::Fec;
 use handshake::open::Rendezvous;
 use handshake::{Handshake, SynSent};
-use lifecycle::{FinOrder, RecvHalf, SendHalf};
+use lifecycle::FinOrder;
 use memory::autotune::WindowTuner;
-use memory::budget::Account;
 use memory::stall::StallState;
 use mtu::Mtu;
 use path_metrics::CachedPath;
@@ -85,6 +86,7 @@ pub use crate::reach::{
     Absence, Carrier, Carriers, LinkAction, LinkError, LinkId, LinkState, PathClass, PeerId, Trial,
     TrialError,
 };
+pub use crate::stream::budget::Budget;
 pub use application::{ReadError, WriteError};
 #[doc(hidden)]
 pub use carriers::CarrierUse;
@@ -96,7 +98,6 @@ pub use datagrams::DatagramError;
 pub use event::Readiness;
 pub use event::{Event, Farewell, LastAck};
 pub(crate) use memory::autotune::SMALL_WINDOW;
-pub use memory::budget::Budget;
 pub use memory::stall::Eviction;
 pub use packed::Packed;
 #[doc(hidden)]

@@ -8,6 +8,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+/// Below this RTT, a path counts as local. Data reaches the receiver's socket as soon as it is
+/// sent, a pacing timer costs more than it gains, and even a small window gives a high rate.
+pub(crate) const LOCAL_RTT: Nanos = Nanos::of(Duration::from_micros(250));
+/// A shorter delay may come from the scheduling of the hosts, and says nothing about the path.
+pub(crate) const HOST_DELAY: Duration = Duration::from_millis(1);
+
 /// Nanoseconds in a millisecond.
 const MILLISECOND: u64 = 1_000_000;
 

@@ -6,8 +6,9 @@ use bytes::Bytes;
 
 use super::{Connection, Phase};
 use crate::config::Keepalive;
-use crate::connection::lifecycle::{FinOrder, RecvHalf};
+use crate::connection::lifecycle::FinOrder;
 use crate::error::CloseReason;
+use crate::stream::RecvHalf;
 use crate::stream::SendBuffer;
 use crate::time::Time;
 

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use super::discard::Truncation;
 use super::handshake::Handshake;
-use super::lifecycle::{FinOrder, RecvHalf, SendHalf};
+use super::lifecycle::FinOrder;
 use super::{Absence, Connection, Farewell, LastAck, Phase};
 use crate::error::{CloseReason, ResetCode};
 use crate::limits::{FIN_WAIT_2_LIFE, RST_AHEAD_MAX};
+use crate::stream::{RecvHalf, SendHalf};
 use crate::time::{Time, Timer};
 use crate::wire::TruncatedNumber;
 

@@ -16,8 +16,8 @@ mod plan;
 mod repair;
 mod unbatched;
 
-use super::lifecycle::SendHalf;
 use super::{Connection, Phase, SendGrant};
+use crate::stream::SendHalf;
 use header::WithAck;
 use plan::Plan;
 

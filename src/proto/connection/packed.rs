@@ -13,11 +13,11 @@ use std::sync::Arc;
 
 use super::handshake::Handshake;
 use super::handshake::open::Rendezvous;
-use super::memory::budget::Account;
 use super::secure::Secure;
 use super::{Connection, Phase};
 use crate::config::Config;
 use crate::recovery::SharedPeer;
+use crate::stream::budget::Account;
 use crate::time::Time;
 
 /// The size of the stack buffer that a connection is serialized into. It is large enough for a

@@ -6,8 +6,7 @@ pub(super) mod limits;
 use std::net::SocketAddr;
 
 use super::handshake::Handshake;
-use super::lifecycle::TcpState;
-use super::lifecycle::{self, SendHalf};
+use super::lifecycle::{self, TcpState};
 use super::stats::info::Info;
 use super::stats::info::Load;
 use super::{Connection, Phase};
@@ -15,6 +14,7 @@ use crate::config::Config;
 use crate::error::ResetCode;
 use crate::limits::heap_total;
 use crate::recovery::RecoverySnapshot;
+use crate::stream::SendHalf;
 use crate::time::Time;
 use crate::wire::ConnectionId;
 

@@ -17,7 +17,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::connection::memory::autotune::SMALL_WINDOW;
-use crate::connection::memory::budget::Account;
+use crate::stream::budget::Account;
 
 /// A connection that holds data is stalled if too little of it is read or acknowledged within this
 /// time. The time outlasts a brief pause of a reader or of the network, and covers several

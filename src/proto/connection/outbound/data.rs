@@ -4,9 +4,9 @@ use std::ops::Range;
 
 use super::plan::Plan;
 use super::{ack_within, packet_space};
-use crate::connection::lifecycle::SendHalf;
 use crate::connection::{Connection, SendGrant};
 use crate::recovery::Contents;
+use crate::stream::SendHalf;
 use crate::time::Time;
 use crate::wire::{Batch, Flags, Kind, Offset, len_u64, range_len};
 

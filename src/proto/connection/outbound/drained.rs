@@ -2,9 +2,9 @@
 //! or sent. It leaves the same state as the general path.
 
 use crate::connection::handshake::Handshake;
-use crate::connection::lifecycle::SendHalf;
 use crate::connection::{Connection, Phase};
 use crate::recovery::Limit;
+use crate::stream::SendHalf;
 use crate::time::{Time, Timer};
 use crate::wire::Batch;
 

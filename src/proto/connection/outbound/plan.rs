@@ -1,8 +1,8 @@
 //! Chooses what the next packet carries. Retransmissions go before new data.
 
-use crate::connection::lifecycle::SendHalf;
 use crate::connection::{Connection, SendGrant};
 use crate::recovery::{Admission, SendClass};
+use crate::stream::SendHalf;
 use crate::time::{Time, Timer};
 use crate::wire::{Batch, len_u64};
 

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::plan::Plan;
 use crate::connection::Connection;
-use crate::connection::lifecycle::SendHalf;
 use crate::fec::{Encoder, repair_packets};
 use crate::limits::REPAIR_BLOCK_BYTES_MAX;
 use crate::recovery::{Admission, Contents};
+use crate::stream::SendHalf;
 use crate::time::{Time, Timer};
 use crate::trace::Event;
 use crate::wire::{Batch, Kind, Offset, len_u64};

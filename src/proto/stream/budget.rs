@@ -96,7 +96,7 @@ impl Budget {
 /// One connection's reservation from the budget. After [`Account::settle`], it covers all of the
 /// connection's memory.
 #[derive(Debug, Default)]
-pub(in crate::connection) struct Account {
+pub(crate) struct Account {
     /// The endpoint's budget, or `None` for a connection without an endpoint, whose memory is
     /// unlimited.
     budget: Option<Arc<Budget>>,
@@ -105,7 +105,7 @@ pub(in crate::connection) struct Account {
 
 impl Account {
     /// Creates an empty account that reserves from `budget`.
-    pub(in crate::connection) fn with(budget: Arc<Budget>) -> Self {
+    pub(crate) fn with(budget: Arc<Budget>) -> Self {
         Account {
             budget: Some(budget),
             held: 0,
@@ -113,19 +113,19 @@ impl Account {
     }
 
     /// Returns whether the endpoint is under memory pressure, so that windows must stay small.
-    pub(in crate::connection) fn is_tight(&self) -> bool {
+    pub(crate) fn is_tight(&self) -> bool {
         self.budget.as_ref().is_some_and(|budget| budget.is_tight())
     }
 
     /// Returns whether at least half of the budget is free, which leaves a margin before memory
     /// pressure.
-    pub(in crate::connection) fn is_half_free(&self) -> bool {
+    pub(crate) fn is_half_free(&self) -> bool {
         let is_half_free = |budget: &Arc<Budget>| budget.held() <= budget.limit / 2;
         self.budget.as_ref().is_none_or(is_half_free)
     }
 
     /// Tries to extend the reservation to `memory` bytes, and returns whether it now covers them.
-    pub(in crate::connection) fn admits(&mut self, memory: usize) -> bool {
+    pub(crate) fn admits(&mut self, memory: usize) -> bool {
         let Some(budget) = &self.budget else {
             return true;
         };
@@ -143,20 +143,20 @@ impl Account {
     /// Adjusts the reservation to the `memory` bytes in use, even if that exceeds the budget's
     /// limit. A reservation that is only slightly too large is left unchanged.
     #[inline(always)]
-    pub(in crate::connection) fn settle(&mut self, memory: usize) {
+    pub(crate) fn settle(&mut self, memory: usize) {
         if memory > self.held || self.held - memory > SLACK_MAX {
             self.set(memory.next_multiple_of(STEP));
         }
     }
 
     /// Like [`Account::settle`], but keeps no excess. It is meant for idle connections.
-    pub(in crate::connection) fn trim(&mut self, memory: usize) {
+    pub(crate) fn trim(&mut self, memory: usize) {
         self.set(memory);
     }
 
     /// Wraps a receive buffer as `Bytes` for the application. The buffer counts against the budget
     /// until its last slice is dropped.
-    pub(in crate::connection) fn lend(&self, slab: Arc<Slab>) -> Bytes {
+    pub(crate) fn lend(&self, slab: Arc<Slab>) -> Bytes {
         if let Some(budget) = &self.budget {
             budget.reserve(SLAB_BYTES);
         }
