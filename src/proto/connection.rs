@@ -53,29 +53,25 @@ use crate::error::{CloseReason, ResetCode};
 use crate::random::Random;
 use crate::reach::Reach;
 use crate::recovery::{Outcome, Recovery, SharedPeer};
-use crate::stream::{Assembler, RecvCredit, SendBuffer, SendCredit};
+use crate::stream::budget::Account;
+use crate::stream::{Receiver, SendBuffer, SendCredit, SendHalf};
 use crate::time::{Deadline, Time, Timer};
 use crate::timers::Timers;
 use crate::wire::{ConnectionId, Ecn, Offset, PacketNumber, Window};
 
-use crate::stream::budget::Account;
-use crate::stream::{RecvHalf, SendHalf};
 use ack::Acks;
 use ack::imm::Imm;
 use crowd::SendGrant;
 use datagrams::Datagrams;
-use discard::{Truncation, Undelivered};
+use discard::Undelivered;
 use event::Pending;
 use fec::Fec;
 use handshake::open::Rendezvous;
 use handshake::{Handshake, SynSent};
 use lifecycle::FinOrder;
-use memory::autotune::WindowTuner;
 use memory::stall::StallState;
 use mtu::Mtu;
 use path_metrics::CachedPath;
-use receive_limit::ReceiveLimit;
-use remainder::RemainderRequests;
 use secure::Secure;
 use stats::info::Counters;
 use stats::limits::Limits;
@@ -97,7 +93,6 @@ pub use datagrams::DatagramError;
 #[doc(hidden)]
 pub use event::Readiness;
 pub use event::{Event, Farewell, LastAck};
-pub(crate) use memory::autotune::SMALL_WINDOW;
 pub use memory::stall::Eviction;
 pub use packed::Packed;
 #[doc(hidden)]
@@ -225,13 +220,9 @@ pub struct Connection {
     send: SendBuffer,
     send_half: SendHalf,
     send_credit: SendCredit,
-    assembler: Assembler,
-    recv_half: RecvHalf,
-    recv_credit: RecvCredit,
-    receive_limit: ReceiveLimit,
+    receiver: Receiver,
     datagrams: Datagrams,
     fec: Fec,
-    tuner: WindowTuner,
     #[serde(skip)]
     account: Account,
     /// Detects a stall: buffered data that is not being read or acknowledged.
@@ -240,14 +231,12 @@ pub struct Connection {
     lacks_memory: bool,
     fin_order: FinOrder,
     fin_ever_sent: bool,
-    /// The value of `rcv_nxt` at `shutdown(Read)`. Data beyond this offset is discarded.
-    read_shut_at: Option<Offset>,
-    truncation: Option<Truncation>,
     /// The written data that a failure discarded. It is not serialized, because only idle, open
     /// connections are compacted that way.
     #[serde(skip)]
     undelivered: Undelivered,
-    remainder: RemainderRequests,
+    hands_over_remainder: bool,
+    is_peer_short: bool,
 
     recovery: Recovery,
     /// A reusable buffer for the results of loss detection. It is empty between calls.
@@ -260,8 +249,6 @@ pub struct Connection {
     /// The stream offset up to which the peer's application has read.
     read_by_peer: Offset,
     unread_at_peer: u32,
-    /// The count of unread bytes in the last ACK block that this side sent.
-    reported_unread: u32,
     unsent_acks: u32,
     /// What earlier connections have measured, until the handshake completes.
     #[serde(skip)]
@@ -364,7 +351,9 @@ impl Connection {
             seed,
         );
         connection.set_cached_path(cached);
-        connection.recv_credit = RecvCredit::new(open.promised_window.get());
+        connection
+            .receiver
+            .set_first_window(open.promised_window.get());
         connection.complete_handshake(
             now,
             handshake::open::PeerParameters {
@@ -410,22 +399,17 @@ impl Connection {
             send: SendBuffer::new(config.send_buffer()),
             send_half: SendHalf::Open,
             send_credit: SendCredit::new(Window::new(0)),
-            assembler: Assembler::new(),
-            recv_half: RecvHalf::Open,
-            recv_credit: RecvCredit::new(config.receive_window()),
-            receive_limit: ReceiveLimit::default(),
+            receiver: Receiver::new(now, &config),
             datagrams: Datagrams::default(),
             fec: Fec::default(),
-            tuner: WindowTuner::new(now, &config),
             account: Account::default(),
             stall: StallState::Unwatched,
             lacks_memory: false,
             fin_order: FinOrder::None,
             fin_ever_sent: false,
-            read_shut_at: None,
-            truncation: None,
             undelivered: Undelivered::default(),
-            remainder: RemainderRequests::default(),
+            hands_over_remainder: false,
+            is_peer_short: false,
             recovery: new_recovery(local_first, &config, mtu.size(), seed),
             mtu,
             batch_from: local_first,
@@ -436,7 +420,6 @@ impl Connection {
             wants: Wants::default(),
             read_by_peer: Offset::ZERO,
             unread_at_peer: 0,
-            reported_unread: 0,
             unsent_acks: 0,
             cached_path: None,
             window_probes: 0,
@@ -512,14 +495,6 @@ impl Connection {
             self.latest
         );
         self.latest = self.latest.max(now);
-    }
-
-    /// Returns the cumulative offset for an ACK block. As in TCP, the FIN counts as one byte.
-    fn ack_offset(&self) -> Offset {
-        match self.recv_half {
-            RecvHalf::AllReceived(size) | RecvHalf::AllRead(size) => size.plus(1),
-            _ => self.assembler.rcv_nxt(),
-        }
     }
 
     /// Returns the current maximum datagram size, which the window calculations use as the MSS.

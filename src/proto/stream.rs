@@ -8,11 +8,15 @@ pub(crate) mod budget;
 mod chunks;
 mod credit;
 pub(crate) mod half;
+mod receiver;
 mod send_buffer;
 mod slab_refs;
 mod store;
+mod wake;
 
 pub use assembler::{Assembler, AssemblerError, Inserted};
 pub use credit::{RecvCredit, SendCredit};
 pub(crate) use half::{RecvHalf, SendHalf};
+pub(crate) use receiver::{NoData, ReceiveConditions, Receiver, Refusal, SMALL_WINDOW, Truncation};
 pub use send_buffer::SendBuffer;
+pub(crate) use wake::Wake;

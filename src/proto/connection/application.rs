@@ -8,8 +8,7 @@ use super::{Connection, Phase};
 use crate::config::Keepalive;
 use crate::connection::lifecycle::FinOrder;
 use crate::error::CloseReason;
-use crate::stream::RecvHalf;
-use crate::stream::SendBuffer;
+use crate::stream::{NoData, SendBuffer};
 use crate::time::Time;
 
 /// The reason why a write failed.
@@ -111,7 +110,7 @@ impl Connection {
         let grown = self
             .send
             .room_for(more)
-            .saturating_add(self.assembler.memory());
+            .saturating_add(self.receiver.memory());
         let admitted = self.account.admits(grown);
         if !admitted {
             self.lacks_memory = true;
@@ -143,13 +142,13 @@ impl Connection {
         if buf.is_empty() {
             return Ok(0);
         }
-        let read = self.assembler.read(buf);
-        if read == 0 {
-            return self.read_nothing();
+        match self.receiver.read(buf) {
+            Ok(read) => {
+                self.recheck_stall(self.latest);
+                Ok(read)
+            }
+            Err(why) => self.read_nothing(why),
         }
-        self.recheck_stall(self.latest);
-        self.discard_after_shutdown();
-        Ok(read)
     }
 
     /// Like [`Connection::read`], but returns up to `max` bytes as a `Bytes`.
@@ -163,18 +162,13 @@ impl Connection {
         if max == 0 {
             return Ok(Bytes::new());
         }
-        let account = &self.account;
-        let lent = match account.is_tight() {
-            true => None,
-            false => self.assembler.lend(max, |slab| account.lend(slab)),
-        };
-        let read = lent.unwrap_or_else(|| self.assembler.read_bytes(max));
-        if read.is_empty() {
-            return self.read_nothing().map(|_| read);
+        match self.receiver.read_bytes(max, &self.account) {
+            Ok(read) => {
+                self.recheck_stall(self.latest);
+                Ok(read)
+            }
+            Err(why) => self.read_nothing(why).map(|_| Bytes::new()),
         }
-        self.recheck_stall(self.latest);
-        self.discard_after_shutdown();
-        Ok(read)
     }
 
     /// Like [`Connection::read`], but does not consume the data.
@@ -185,40 +179,28 @@ impl Connection {
         if buf.is_empty() {
             return Ok(0);
         }
-        let read = self.assembler.peek(buf);
-        if read == 0 {
-            self.read_nothing()
-        } else {
-            Ok(read)
-        }
+        self.receiver
+            .peek(buf)
+            .or_else(|why| self.read_nothing(why))
     }
 
-    /// Returns the result of a read when no data is buffered. As in Linux TCP, a received FIN takes
-    /// precedence over a later failure.
-    fn read_nothing(&mut self) -> Result<usize, ReadError> {
-        if let Some(truncation) = self.truncation {
-            let reason = truncation.reason();
-            self.failure.take_if(|pending| *pending == reason);
-            return Err(ReadError::Failed(reason));
-        }
-        if self.recv_half.is_complete() {
-            self.recv_half.on_end_read();
-            return Ok(0);
-        }
-        if self.failed {
-            // In secure mode, every read repeats the failure. An attacker can cause a failure, so
-            // it must never look like the end of the stream.
-            let lasting = self.secure.as_ref().and_then(|it| it.failure.clone());
-            return self
-                .failure
-                .take()
-                .or(lasting)
-                .map_or(Ok(0), |reason| Err(ReadError::Failed(reason)));
-        }
-        if self.read_shut_at.is_some() {
-            Ok(0)
-        } else {
-            Err(ReadError::Blocked)
+    /// Returns the result of a read that has found no data.
+    fn read_nothing(&mut self, why: NoData) -> Result<usize, ReadError> {
+        match why {
+            NoData::Blocked => Err(ReadError::Blocked),
+            NoData::End => Ok(0),
+            NoData::Truncated(cause) => {
+                let reason = cause.reason();
+                self.failure.take_if(|pending| *pending == reason);
+                Err(ReadError::Failed(reason))
+            }
+            NoData::Reset => {
+                // In secure mode, every read repeats the failure. An attacker can cause a failure,
+                // so it must never look like the end of the stream.
+                let lasting = self.secure.as_ref().and_then(|it| it.failure.clone());
+                let failure = self.failure.take().or(lasting);
+                failure.map_or(Ok(0), |reason| Err(ReadError::Failed(reason)))
+            }
         }
     }
 
@@ -236,10 +218,7 @@ impl Connection {
     /// Shuts down reading. Reads return the data already buffered and then `Ok(0)`. Later data is
     /// acknowledged and discarded.
     pub fn shutdown_read(&mut self) {
-        if self.read_shut_at.is_none() {
-            self.read_shut_at = Some(self.assembler.rcv_nxt());
-            self.pending.readable = true;
-        }
+        self.pending.wake(self.receiver.shutdown());
     }
 
     /// Returns and clears the pending error, like `SO_ERROR`.
@@ -274,17 +253,17 @@ impl Connection {
     /// Returns whether `read` would return without blocking.
     #[inline]
     pub fn is_readable(&self) -> bool {
-        self.assembler.unread() > 0 || self.is_read_ended()
+        self.receiver.is_readable()
     }
 
     /// Returns the number of bytes received in order and not yet read.
     pub fn unread(&self) -> usize {
-        self.assembler.unread()
+        self.receiver.unread()
     }
 
     /// Returns the total number of bytes received in order, whether read or not.
     pub fn arrived(&self) -> u64 {
-        self.assembler.rcv_nxt().get()
+        self.receiver.rcv_nxt().get()
     }
 
     /// Returns the stream offset up to which writes fit into the send buffer. It changes when data
@@ -306,11 +285,7 @@ impl Connection {
     /// down, or the connection failed. Buffered data may still be unread.
     #[inline]
     pub fn is_read_ended(&self) -> bool {
-        self.recv_half.is_complete()
-            || self.recv_half == RecvHalf::Reset
-            || self.failed
-            || self.read_shut_at.is_some()
-            || self.truncation.is_some()
+        self.receiver.is_ended()
     }
 
     /// Returns whether both directions have ended, like `EPOLLHUP`.

@@ -4,13 +4,12 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::discard::Truncation;
 use super::handshake::Handshake;
 use super::lifecycle::FinOrder;
 use super::{Absence, Connection, Farewell, LastAck, Phase};
 use crate::error::{CloseReason, ResetCode};
 use crate::limits::{FIN_WAIT_2_LIFE, RST_AHEAD_MAX};
-use crate::stream::{RecvHalf, SendHalf};
+use crate::stream::{SendHalf, Truncation};
 use crate::time::{Time, Timer};
 use crate::wire::TruncatedNumber;
 
@@ -50,7 +49,7 @@ impl Connection {
         self.reset_code = Some(code);
         // After the peer's FIN, a reset only means that the peer has stopped reading, which Linux
         // reports as `EPIPE`.
-        self.fail(match self.recv_half.is_complete() {
+        self.fail(match self.receiver.is_complete() {
             true => CloseReason::ReadSideGone,
             false => CloseReason::Reset(code),
         });
@@ -81,14 +80,11 @@ impl Connection {
         self.phase = Phase::Closed;
         self.handshake = Handshake::Done;
         self.send_half = SendHalf::Reset;
-        if !self.recv_half.is_complete() {
-            self.recv_half = RecvHalf::Reset;
-        }
+        self.pending.wake(self.receiver.reset());
         self.discard_written();
         self.datagrams.stop();
         self.recovery.clear();
         self.timers.stop_all();
-        self.pending.readable = true;
         self.pending.writable = true;
         self.pending.delivered = true;
         self.pending.failed = Some(reason);
@@ -118,9 +114,10 @@ impl Connection {
         if std::mem::replace(&mut self.released, true) {
             return;
         }
-        let unread = self.assembler.unread() > 0;
+        let unread = self.receiver.unread() > 0;
         if unread {
-            self.truncate(Truncation::Released);
+            self.pending
+                .wake(self.receiver.truncate(Truncation::Released));
             self.pending.writable = true;
         }
         match (self.phase, linger) {
@@ -172,7 +169,7 @@ impl Connection {
         if self.send_half != SendHalf::FinAcked {
             return;
         }
-        if self.recv_half.is_complete() {
+        if self.receiver.is_complete() {
             self.finish();
         } else if self.released {
             self.timers
@@ -209,8 +206,8 @@ impl Connection {
             peer_cid,
             remote: self.reach.routing.route().remote,
             largest: self.acks.largest(),
-            ack_offset: self.ack_offset(),
-            all_read: self.assembler.never_read() == 0,
+            ack_offset: self.receiver.ack_offset(),
+            all_read: self.receiver.buffer().never_read() == 0,
             next_number: self.recovery.next_number(),
             ack_number: self.acks.take_ack_number(),
             three_pto: self.recovery.pto().saturating_mul(3),
@@ -219,9 +216,7 @@ impl Connection {
 
     /// Closes a dropped stream whose FIN_WAIT_2 timer has expired.
     pub(super) fn end_fin_wait_2(&mut self) {
-        if !self.has_read_up_to_shutdown() {
-            self.truncate(Truncation::Released);
-        }
+        self.pending.wake(self.receiver.abandon());
         self.phase = Phase::Closed;
         self.timers.stop_all();
         self.recovery.clear();

@@ -214,7 +214,7 @@ impl Connection {
     pub fn recv_datagram(&mut self) -> Result<Box<[u8]>, DatagramError> {
         match self.datagrams.arrived.pop() {
             Some(data) => Ok(data),
-            None if self.phase == Phase::Closed || self.recv_half.is_complete() => {
+            None if self.phase == Phase::Closed || self.receiver.is_complete() => {
                 Err(DatagramError::Closed)
             }
             None => Err(DatagramError::Blocked),

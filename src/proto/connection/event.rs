@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use crate::error::CloseReason;
+use crate::stream::Wake;
 use crate::time::Time;
 use crate::wire::{ConnectionId, Offset, PacketNumber};
 
@@ -87,6 +88,13 @@ pub struct Readiness {
 }
 
 impl Pending {
+    #[inline]
+    pub(super) fn wake(&mut self, wake: Wake) {
+        self.readable |= wake.reader;
+        self.writable |= wake.writer;
+        self.delivered |= wake.delivery;
+    }
+
     #[inline]
     pub(super) fn take_readiness(&mut self) -> Readiness {
         Readiness {

@@ -203,7 +203,7 @@ impl Connection {
     /// Frees unused buffer capacity.
     pub(in crate::connection) fn shrink(&mut self) {
         self.send.shrink();
-        self.assembler.shrink();
+        self.receiver.shrink();
         self.fec.active = None;
         self.recovery.rest();
         self.outcome = Outcome::default();
@@ -221,7 +221,7 @@ impl Connection {
     /// Starts the zero-window timer, unless it is running. It begins at one PTO, and doubles with
     /// each probe (RFC 9293 s3.8.6.1).
     pub(in crate::connection) fn arm_zero_window(&mut self, now: Time) {
-        let first = match self.receive_limit.is_peer_short {
+        let first = match self.is_peer_short {
             true => self.recovery.pto().max(OVERLOADED_PROBE_MIN),
             false => self.recovery.pto(),
         };

@@ -23,14 +23,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::ack::{PacketStatus, ReceivedPackets};
-use super::discard::Truncation;
 use super::{Connection, Phase};
 use crate::connection::lifecycle::FinOrder;
 use crate::error::{CloseReason, PeerFault, ResetCode};
 use crate::fec::Repair;
-use crate::limits::UNSENT_ACKS_MAX;
+use crate::limits::{UNSENT_ACKS_MAX, heap_total};
 use crate::reach::{Acked, PacketInfo, Reach};
-use crate::stream::Inserted;
+use crate::stream::{Receiver, Refusal};
 use crate::time::{Nanos, Time, Timer};
 use crate::wire::{
     AckBlock, AckFields, Body, Data, Meta, Offset, Packet, PacketNumber, ProbeKind, Slab, len_u64,
@@ -59,13 +58,13 @@ impl Connection {
     /// of copying their data.
     #[inline]
     pub fn begin_train(&mut self, slab: &Arc<Slab>, len: usize) {
-        self.assembler.begin_train(slab, len);
+        self.receiver.begin_batch(slab, len);
     }
 
     /// Ends the receive batch that [`Connection::begin_train`] started.
     #[inline]
     pub fn end_train(&mut self) {
-        self.assembler.end_train();
+        self.receiver.end_batch();
     }
 
     /// Handles an unencrypted datagram of `len` bytes whose checksum has been verified.
@@ -213,7 +212,7 @@ impl Connection {
         };
         let srtt = self.recovery.rtt().smoothed_nanos();
         self.acks
-            .on_received(now, received, srtt, self.recv_credit.window());
+            .on_received(now, received, srtt, self.receiver.window());
         if let Body::Data(data) = &packet.body {
             self.arm_housekeeping(now);
             let is_last = packet.flags.push || packet.flags.fin;
@@ -291,7 +290,7 @@ impl Connection {
         }
         let packets = self.outcome.acked.len();
         if packets > 0 {
-            self.tuner.on_sample(now, self.assembler.rcv_nxt());
+            self.receiver.on_rtt_sample(now);
             self.tune_send();
             if timeouts > 0 && self.recovery.has_measured_pause() {
                 // Only a new RTT sample can show that the pause is over.
@@ -476,67 +475,52 @@ impl Connection {
 
     #[inline(always)]
     fn process_data(&mut self, data: &Data<'_>, fin: bool) -> Result<Accepted, Rejected> {
-        let end = data.offset.plus_len(data.payload.len());
-        if let Err(fault) = self.recv_half.check(end, fin, self.assembler.highest()) {
-            self.reset_for(fault);
-            return Err(Rejected);
-        }
-        self.record_remainder_request(data, fin);
-        let is_first_fin = fin && self.recv_half.on_fin(end);
-        let limit = self.recv_credit.edge();
-        let Some(inserted) = self.insert(data, limit) else {
-            // The data is dropped and must be retransmitted. If the packet had a FIN, the stream's
-            // final size stays recorded.
-            self.acks.on_dropped();
-            return Err(Rejected);
-        };
-        let is_duplicate = inserted.new == 0 && !is_first_fin && (fin || !data.payload.is_empty());
-        if is_duplicate && !self.is_in_flight() {
+        let (receiver, reserve) = self.receiving();
+        let received = receiver.on_data(data, fin, reserve);
+        let received = received.map_err(|refusal| {
+            match refusal {
+                Refusal::NoRoom => self.acks.on_dropped(),
+                Refusal::Fault(fault) => self.reset_for(fault),
+            }
+            Rejected
+        })?;
+        self.pending.wake(received.wake);
+        if received.is_duplicate && !self.is_in_flight() {
             self.reach.on_duplicate_data();
         }
-        self.on_inserted(&inserted);
-        // A steady sender requests enough ACKs to follow the gaps in between.
-        let has_news = match self.acks.is_steady() {
-            true => inserted.filled_gap && self.assembler.gaps() == 0,
-            false => inserted.out_of_order || inserted.filled_gap,
-        };
+        if received.is_out_of_order {
+            // A gap suggests a loss, to which the peer may respond with FEC repair packets. Keep
+            // recent data, because decoding them needs it.
+            self.receiver
+                .keep_history(self.is_fec_useful() && !self.account.is_tight());
+        }
+        if self.receiver.is_complete() && self.fin_order == FinOrder::None {
+            self.fin_order = FinOrder::TheirsFirst;
+        }
+        if self.released && received.has_new_bytes {
+            self.reset_at_end = true;
+            self.pending.wake(self.receiver.abandon());
+        }
         Ok(Accepted {
-            ack_immediately: is_first_fin || has_news,
+            // A steady sender requests enough ACKs to follow the gaps in between.
+            ack_immediately: received.is_urgent
+                || (received.is_among_gaps && !self.acks.is_steady()),
         })
     }
 
-    /// Inserts the data into the reassembly buffer. Returns `None` if there is no space for it.
+    /// Returns the receiver, and the function with which it reserves memory.
     #[inline(always)]
-    fn insert(&mut self, data: &Data<'_>, limit: Offset) -> Option<Inserted> {
-        let room = self.assembler.room_for(data.offset, data.payload.len());
-        if room > 0 && !self.account.admits(self.memory().saturating_add(room)) {
-            return None;
-        }
-        self.assembler.insert(data.offset, data.payload, limit).ok()
-    }
-
-    #[inline(always)]
-    fn on_inserted(&mut self, inserted: &Inserted) {
-        if inserted.out_of_order {
-            // A gap suggests a loss, to which the peer may respond with FEC repair packets. Keep
-            // recent data, because decoding them needs it.
-            self.assembler
-                .keep_history(self.is_fec_useful() && !self.account.is_tight());
-        }
-        let complete = self.recv_half.on_received(self.assembler.rcv_nxt());
-        if complete && self.fin_order == FinOrder::None {
-            self.fin_order = FinOrder::TheirsFirst;
-        }
-        if inserted.advanced > 0 || complete {
-            self.pending.readable = true;
-        }
-        if self.released && inserted.new > 0 {
-            self.reset_at_end = true;
-            if !self.has_read_up_to_shutdown() {
-                self.truncate(Truncation::Released);
-            }
-        }
-        self.discard_after_shutdown();
+    fn receiving(&mut self) -> (&mut Receiver, impl FnOnce(usize) -> bool) {
+        let reserve = |memory: usize| {
+            let others = [
+                self.send.memory(),
+                self.datagrams.memory(),
+                self.fec.memory(),
+            ];
+            self.account
+                .admits(memory.saturating_add(heap_total(others)))
+        };
+        (&mut self.receiver, reserve)
     }
 
     // --- path changes ---

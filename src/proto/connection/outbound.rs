@@ -265,23 +265,6 @@ impl Connection {
         }
     }
 
-    #[inline(always)]
-    fn wants_window_update(&self) -> bool {
-        let (rcv_nxt, edge) = (self.assembler.rcv_nxt(), self.recv_credit.edge());
-        // Without a receive limit, no update is due while over half of the window is open.
-        let is_open = edge.since(rcv_nxt) > self.recv_credit.window() / 2;
-        if is_open && !self.receive_limit.is_applied() {
-            return false;
-        }
-        self.recv_half.final_size().is_none()
-            && (self
-                .recv_credit
-                .wants_update(rcv_nxt, self.window_start(), self.mss())
-                || self
-                    .receive_limit
-                    .wants_update(self.assembler.highest(), edge))
-    }
-
     /// Returns the number of stream bytes sent at least once.
     pub fn sent(&self) -> u64 {
         self.send.snd_nxt().get()
@@ -306,10 +289,9 @@ impl Connection {
             || self.send.has_lost()
             || self.fin_plan().is_some()
             || self.datagrams.is_waiting();
-        let has_read_report = || self.reported_unread > 0 && self.assembler.never_read() == 0;
         !is_sending
-            && !has_read_report()
-            && !self.wants_window_update()
+            && !self.receiver.has_read_report()
+            && !self.receiver.wants_update(self.mss(), &self.account)
             && !self.stall.is_reported()
     }
 
@@ -317,16 +299,11 @@ impl Connection {
     /// earlier ACK reported as unread. The peer may be waiting for either.
     #[inline(always)]
     fn schedule_updates(&mut self, now: Time) {
-        if self.wants_window_update() {
+        if self.receiver.wants_update(self.mss(), &self.account) {
             self.acks.schedule_now();
         }
-        // A peer that is blocked by the receive limit needs no extra ACK, because the next window
-        // update carries the unread count.
-        let is_waiting = || {
-            self.receive_limit.is_applied() && self.reach.peer_has_more(self.assembler.highest())
-        };
-        if self.reported_unread > 0 && self.assembler.never_read() == 0 && !is_waiting() {
-            self.reported_unread = 0;
+        let peer_has_more = |highest| self.reach.peer_has_more(highest);
+        if self.receiver.take_read_report(peer_has_more) {
             self.acks.schedule_update(now);
         }
     }

@@ -64,7 +64,7 @@ impl Connection {
     pub fn idle_since(&self) -> Option<Time> {
         let is_idle = self.send.snd_una() == self.send.end()
             && !self.acks.is_pending()
-            && self.assembler.read_offset() == self.assembler.highest()
+            && self.receiver.read_offset() == self.receiver.highest()
             && self.datagrams.is_empty()
             && !self.is_in_flight()
             && self.phase == Phase::Open

@@ -53,7 +53,7 @@ impl Connection {
             next_number: self.recovery.next_number(),
             has_data: self.has_data_outstanding(),
             is_all_acked: self.is_all_acked(),
-            awaits_stream_ack: has_unacked && !self.receive_limit.is_peer_short,
+            awaits_stream_ack: has_unacked && !self.is_peer_short,
             is_released: self.released,
             inbound: self.inbound(),
             data_pause_max: self.acks.pause_max(),
@@ -63,16 +63,14 @@ impl Connection {
         }
     }
 
-    /// Describes the incoming stream. The window counts as blocking if less than a quarter of it is
-    /// open, because a sender does not use a small one (RFC 9293 s3.8.6.2).
+    /// Describes the incoming stream.
     #[inline(always)]
     pub(super) fn inbound(&self) -> Inbound {
-        let edge = self.receive_limit.offered_or(self.recv_credit.edge());
         Inbound {
-            rcv_nxt: self.assembler.rcv_nxt(),
-            highest: self.assembler.highest(),
-            is_complete: self.recv_half.is_complete(),
-            is_blocked: edge.since(self.assembler.highest()) < self.recv_credit.window() / 4,
+            rcv_nxt: self.receiver.rcv_nxt(),
+            highest: self.receiver.highest(),
+            is_complete: self.receiver.is_complete(),
+            is_blocked: self.receiver.blocks_peer(),
         }
     }
 

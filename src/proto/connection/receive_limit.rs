@@ -5,8 +5,6 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use super::{Connection, Phase};
 use crate::wire::Offset;
 
@@ -28,50 +26,10 @@ impl Inflow {
     pub const NEAR_RTT: Duration = Duration::from_millis(2);
 }
 
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(super) struct ReceiveLimit {
-    limit: Option<Offset>,
-    /// The right edge in the last ACK block, if it was below the edge of the window.
-    offered: Option<Offset>,
-    /// The peer's last ACK block reported that it is short of buffer space.
-    pub(super) is_peer_short: bool,
-}
-
-impl ReceiveLimit {
-    /// Returns the right edge to advertise in place of `edge`, and remembers it.
-    pub(super) fn offer(&mut self, edge: Offset) -> Offset {
-        self.offered = self.limit.filter(|limit| *limit < edge);
-        self.offered_or(edge)
-    }
-
-    /// Returns the last advertised right edge of the receive window if the driver's limit had
-    /// lowered it, and otherwise `edge`.
-    pub(super) fn offered_or(&self, edge: Offset) -> Offset {
-        self.offered.unwrap_or(edge)
-    }
-
-    pub(super) fn is_set(&self) -> bool {
-        self.limit.is_some()
-    }
-
-    pub(super) fn is_applied(&self) -> bool {
-        self.offered.is_some()
-    }
-
-    /// Returns whether a window update is needed: the peer may still send less than half of the
-    /// bytes that could be offered to it now.
-    pub(super) fn wants_update(&self, received: Offset, edge: Offset) -> bool {
-        self.offered.is_some_and(|offered| {
-            let possible = self.limit.map_or(edge, |limit| limit.min(edge));
-            offered.since(received).saturating_mul(2) < possible.since(received)
-        })
-    }
-}
-
 impl Connection {
     /// Records whether the peer reports a shortage of buffer space, and adapts sending to that.
     pub(super) fn set_peer_short(&mut self, is_short: bool) {
-        if std::mem::replace(&mut self.receive_limit.is_peer_short, is_short) != is_short {
+        if std::mem::replace(&mut self.is_peer_short, is_short) != is_short {
             // A nearby peer that is short of buffer space needs no pacing. Its receive limit
             // already bounds bursts, and on a busy machine the RTT is mostly scheduling delay.
             let is_near = self
@@ -93,28 +51,27 @@ impl Connection {
     /// Returns whether the peer is short of buffer space, and so probably serves many senders.
     #[doc(hidden)]
     pub fn is_peer_overloaded(&self) -> bool {
-        self.receive_limit.is_peer_short
+        self.is_peer_short
     }
 
     /// Describes the incoming stream. Returns `None` if it has ended.
     #[doc(hidden)]
     pub fn inflow(&self) -> Option<Inflow> {
-        let is_open =
-            self.phase == Phase::Open && !self.failed && self.recv_half.final_size().is_none();
-        is_open.then(|| {
-            let window_end = self.window_start().plus(self.recv_credit.window());
-            Inflow {
-                received: self.assembler.highest().get(),
-                window_end: window_end.max(self.recv_credit.edge()).get(),
-                has_more: self.reach.peer_has_more(self.assembler.highest()),
-                min_rtt: self.min_rtt_or_loopback(),
-            }
+        let is_open = self.phase == Phase::Open
+            && !self.failed
+            && self.receiver.half().final_size().is_none();
+        is_open.then(|| Inflow {
+            received: self.receiver.highest().get(),
+            window_end: self.receiver.window_end(&self.account).get(),
+            has_more: self.reach.peer_has_more(self.receiver.highest()),
+            min_rtt: self.min_rtt_or_loopback(),
         })
     }
 
     /// Asks the peer to send no new data from stream offset `limit` on. `None` lifts the limit.
     #[doc(hidden)]
     pub fn limit_inflow(&mut self, limit: Option<u64>) {
-        self.receive_limit.limit = limit.map(|limit| Offset::ZERO.plus(limit));
+        self.receiver
+            .set_limit(limit.map(|limit| Offset::ZERO.plus(limit)));
     }
 }

@@ -88,7 +88,7 @@ impl Connection {
             (Phase::Open, Handshake::Confirming { .. }) if self.send_half == SendHalf::Open => {
                 TcpState::SynReceived
             }
-            _ => lifecycle::tcp_state(self.send_half, self.recv_half, self.fin_order),
+            _ => lifecycle::tcp_state(self.send_half, self.receiver.half(), self.fin_order),
         }
     }
 
@@ -98,7 +98,7 @@ impl Connection {
     pub fn memory(&self) -> usize {
         heap_total([
             self.send.memory(),
-            self.assembler.memory(),
+            self.receiver.memory(),
             self.datagrams.memory(),
             self.fec.memory(),
         ])
@@ -157,8 +157,8 @@ impl Connection {
             bytes_sent: self.send.snd_nxt().get() - self.undelivered.unsent,
             bytes_acked: self.send.snd_una().get() - self.undelivered.unacked,
             bytes_retransmitted: self.counters.bytes_retransmitted,
-            bytes_received: self.assembler.rcv_nxt().get(),
-            bytes_unread: crate::wire::len_u64(self.assembler.unread()),
+            bytes_received: self.receiver.rcv_nxt().get(),
+            bytes_unread: crate::wire::len_u64(self.receiver.unread()),
             packets_sent: recovery.packets_sent,
             packets_received: self.acks.packets(),
             packets_acked: recovery.packets_acked,

@@ -9,6 +9,7 @@ mod connect;
 #[expect(deprecated, reason = "the deprecated API must keep working")]
 mod crowd;
 mod datagrams;
+mod gap_window;
 mod hostile;
 mod late_data;
 mod packed;

@@ -165,7 +165,7 @@ impl Connection {
     fn params(&self) -> [Parameters; 2] {
         let own = Parameters {
             is_own: true,
-            window: self.recv_credit.window(),
+            window: self.receiver.window(),
             max_datagram: Some(self.config.udp_payload_max()),
             max_ack_delay: self.config.max_ack_delay(),
             idle_timeout: self.config.idle_timeout(),

@@ -1,7 +1,7 @@
 //! The transport parameters that a listener announces in its SYNACKs.
 
 use crate::config::{Config, TcpMode};
-use crate::connection::SMALL_WINDOW;
+use crate::stream::SMALL_WINDOW;
 use crate::wire::{Options, Window};
 
 /// The parameters of a SYNACK. Only the window varies, with memory pressure.

@@ -287,7 +287,7 @@ impl Connection {
         Opening {
             cid: self.local_cid,
             max_datagram: self.config.udp_payload_max(),
-            window: Window::saturating(self.recv_credit.window()),
+            window: Window::saturating(self.receiver.window()),
             clock,
             service,
         }

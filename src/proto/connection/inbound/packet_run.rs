@@ -37,13 +37,12 @@ impl Connection {
         let Some(number) = self.fast_path_number(meta, packets) else {
             return self.handle_each(now, meta, packets);
         };
+        let (receiver, reserve) = self.receiving();
+        let Some(wake) = receiver.on_run(packets, reserve) else {
+            return self.handle_each(now, meta, packets);
+        };
         self.advance(now);
-        let edge = self.recv_credit.edge();
-        for (at, payload) in packets.payloads() {
-            let inserted = self.assembler.insert(at, payload, edge);
-            debug_assert!(inserted.is_ok(), "the run was checked to fit");
-        }
-        self.pending.readable = true;
+        self.pending.wake(wake);
         let count = u32::try_from(packets.datagrams().len()).unwrap_or(u32::MAX);
         let received = ReceivedPackets {
             number,
@@ -56,7 +55,7 @@ impl Connection {
         };
         let srtt = self.recovery.rtt().smoothed_nanos();
         self.acks
-            .on_received(now, received, srtt, self.recv_credit.window());
+            .on_received(now, received, srtt, self.receiver.window());
         self.arm_housekeeping(now);
         self.reach.on_data(now, count, None, &mut self.timers);
         self.expect_data(now);
@@ -74,38 +73,17 @@ impl Connection {
     }
 
     /// Returns the first packet's number if these consecutive packets qualify for the fast path:
-    /// they are in order, fit the receive window and the memory budget, and need no per-packet
-    /// handling.
+    /// they are in order, and need no per-packet handling.
     fn fast_path_number(&mut self, meta: &Meta, packets: &Succession<'_>) -> Option<PacketNumber> {
-        let (first, last) = (packets.first(), packets.last());
-        let number = self.acks.expand(first.pn);
+        let number = self.acks.expand(packets.first().pn);
         let is_next = number == self.acks.largest().next()
-            && number.plus(len_u64(packets.datagrams().len())).get() < NUMBER_MAX
-            && first.offset == self.assembler.rcv_nxt()
-            && self.assembler.gaps() == 0;
+            && number.plus(len_u64(packets.datagrams().len())).get() < NUMBER_MAX;
         let is_flowing = self.phase == Phase::Open
-            && self.recv_half.final_size().is_none()
             && !self.acks.is_eager()
             && !self.released
-            && self.read_shut_at.is_none()
             && self.reach.routing.is_current(self.arrival, meta)
             && !self.reach.path().is_changing()
             && !self.recovery.log().is_on();
-        let end = last.offset.plus(last.payload_len.into());
-        let is_taken =
-            is_next && is_flowing && end <= self.recv_credit.edge() && self.has_memory_for(packets);
-        is_taken.then_some(number)
-    }
-
-    fn has_memory_for(&mut self, packets: &Succession<'_>) -> bool {
-        let first = packets.first();
-        let room = self
-            .assembler
-            .room_for(first.offset, first.payload_len.into());
-        let all = self.memory().saturating_add(room);
-        room == 0
-            || self
-                .account
-                .admits(all.saturating_add(packets.bytes().len()))
+        (is_next && is_flowing).then_some(number)
     }
 }

@@ -24,9 +24,9 @@ impl Connection {
         let repair = Repair::parse(id, payload).ok_or(Rejected)?;
         let block = repair.block();
         let range = block.start()..block.end();
-        self.assembler.keep_history(!self.account.is_tight());
+        self.receiver.keep_history(!self.account.is_tight());
         self.arm_housekeeping(now);
-        if self.assembler.has_received(range.clone()) || range.end > self.recv_credit.edge() {
+        if self.receiver.buffer().has_received(range.clone()) || range.end > self.receiver.edge() {
             return Ok(Accepted::default());
         }
         let decoded = repair
@@ -73,7 +73,7 @@ impl Connection {
             .decoder
             .get_or_insert_with(|| Decoder::new(repair.block()));
         decoder.add(repair);
-        if fec.decode_clock - now > DECODE_BURST || !decoder.is_ready(&self.assembler) {
+        if fec.decode_clock - now > DECODE_BURST || !decoder.is_ready(self.receiver.buffer()) {
             return None;
         }
         fec.decode_clock =
@@ -81,6 +81,6 @@ impl Connection {
         fec.decoder
             .take()
             .filter(|it| it.block() == repair.block())?
-            .decode(&self.assembler)
+            .decode(self.receiver.buffer())
     }
 }

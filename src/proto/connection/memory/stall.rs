@@ -4,10 +4,10 @@
 //! during one [`PERIOD`]. The check runs once a second, so it adds no cost per packet. See
 //! `docs/LIMITS.md`, "Memory pressure".
 
-use crate::connection::discard::Truncation;
 use crate::connection::{Budget, Connection, Phase};
 use crate::error::ResetCode;
-use crate::stream::RecvCredit;
+use crate::stream::budget::Account;
+use crate::stream::{SMALL_WINDOW, Truncation};
 use crate::time::Time;
 use crate::wire::len_u64;
 
@@ -15,9 +15,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-
-use crate::connection::memory::autotune::SMALL_WINDOW;
-use crate::stream::budget::Account;
 
 /// A connection that holds data is stalled if too little of it is read or acknowledged within this
 /// time. The time outlasts a brief pause of a reader or of the network, and covers several
@@ -149,7 +146,7 @@ impl Connection {
         self.account = Account::with(budget);
         if self.account.is_tight() && self.syn_sent().is_some() {
             let window = self.config.receive_window().min(SMALL_WINDOW);
-            self.recv_credit = RecvCredit::new(window);
+            self.receiver.set_first_window(window);
         }
     }
 
@@ -182,9 +179,9 @@ impl Connection {
         if !is_stalled || self.phase != Phase::Open {
             return false;
         }
-        let unread = len_u64(self.assembler.unread());
+        let unread = len_u64(self.receiver.unread());
         let keeps_received =
-            self.recv_half.is_complete() && (eviction == Eviction::Unconfirmed || unread == 0);
+            self.receiver.is_complete() && (eviction == Eviction::Unconfirmed || unread == 0);
         // Evict anyway if the unacknowledged data exceeds the unread data. Otherwise a peer could
         // keep a large response in memory by leaving one unread byte before its FIN.
         let unacked = self.send.end().since(self.send.snd_una());
@@ -194,15 +191,16 @@ impl Connection {
         self.wants.reset = Some(ResetCode::RESOURCES);
         self.fail(Truncation::Evicted.reason());
         if !keeps_received {
-            self.truncate(Truncation::Evicted);
+            self.pending
+                .wake(self.receiver.truncate(Truncation::Evicted));
         }
         self.account.trim(self.memory());
         true
     }
 
     fn progress(&self) -> Progress {
-        let (read, acked) = (self.assembler.read_offset(), self.send.snd_una());
-        let received = self.assembler.highest().since(read);
+        let (read, acked) = (self.receiver.read_offset(), self.send.snd_una());
+        let received = self.receiver.highest().since(read);
         Progress {
             held: received.saturating_add(self.send.end().since(acked)),
             done: read.get().saturating_add(acked.get()),

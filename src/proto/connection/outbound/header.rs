@@ -4,7 +4,7 @@
 use crate::connection::Connection;
 use crate::connection::handshake::Handshake;
 use crate::time::Time;
-use crate::wire::{AckFields, Kind, Options, PacketBuilder, PacketNumber, Window};
+use crate::wire::{AckFields, Kind, Options, PacketBuilder, PacketNumber};
 
 /// A request for an ACK block.
 #[derive(Clone, Copy, Debug)]
@@ -68,28 +68,19 @@ impl Connection {
 
     #[inline(always)]
     fn put_ack(&mut self, packet: &mut PacketBuilder<'_>, WithAck { now, reserve }: WithAck) {
-        let ack_offset = self.ack_offset();
-        let was_blocked = self.inbound().is_blocked;
-        let edge = self.recv_credit.advertise(self.window_start(), self.mss());
-        let offered = self.receive_limit.offer(edge);
-        if was_blocked && !self.inbound().is_blocked {
+        let was_blocked = self.receiver.blocks_peer();
+        let stream = self.receiver.advertise(self.mss(), &self.account);
+        if was_blocked && !self.receiver.blocks_peer() {
             self.expect_data(now);
         }
-        // The ACK's `dropped` flag also tells the peer that this side advertises a smaller window
-        // than it could (a receive limit). The flag is not set for that reason when the real window
-        // blocks the peer because the application does not read.
-        let has_window = || edge.since(ack_offset) >= self.recv_credit.window() / 2;
-        let is_limited = offered < edge || (self.receive_limit.is_set() && has_window());
-        let unread = u32::try_from(self.assembler.never_read()).unwrap_or(u32::MAX);
         let fields = AckFields {
             delay: self.acks.age_of_largest(now),
-            dropped: self.acks.has_dropped() || is_limited,
-            ack_offset,
-            window: Window::saturating(offered.since(ack_offset)),
-            unread,
+            dropped: self.acks.has_dropped() || stream.is_limited,
+            ack_offset: stream.ack_offset,
+            window: stream.window,
+            unread: stream.unread,
             ecn: self.acks.ecn_counts().filter(|_| self.counts_marks),
         };
-        self.reported_unread = unread;
         match self.acks.only_range() {
             Some(range) => packet.ack(&fields, std::iter::once(range), reserve),
             None => {

@@ -50,7 +50,7 @@ fn fec_packet_flood_costs_bounded_memory_and_cpu() {
     let mut number = pair.client.recovery.next_number();
     for _ in 0..2_000 {
         pair.now += Duration::from_micros(500);
-        let start = pair.server().assembler.rcv_nxt();
+        let start = pair.server().receiver.rcv_nxt();
         let mut encoder = Encoder::new(start, vec![1; 128], 128, 0.1).unwrap();
         let mut buffer = [0; 256];
         let mut packet = PacketBuilder::new(&mut buffer, Kind::Dgram, Some(cid(22)), number);
