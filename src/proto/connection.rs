@@ -4,7 +4,7 @@
 //!            handle_packet, handle_timeout, handle_icmp          write, read, shutdown, ...
 //!                        |                                               |
 //!                        v                                               v
-//!    inbound -> recovery (packets)  +  stream (bytes)  +  lifecycle (two halves)  <- application
+//!    inbound -> recovery (packets)  +  stream (bytes: a sender and a receiver)    <- application
 //!                        |
 //!                        v
 //!    outbound: poll_transmit          poll_event            poll_timeout
@@ -21,7 +21,6 @@ mod carriers;
 mod close;
 mod crowd;
 mod datagrams;
-mod discard;
 mod event;
 mod expiry;
 mod fec;
@@ -35,7 +34,6 @@ mod packed;
 mod path_metrics;
 mod reachability;
 mod receive_limit;
-mod remainder;
 mod secure;
 mod stats;
 mod trace;
@@ -54,16 +52,14 @@ use crate::random::Random;
 use crate::reach::Reach;
 use crate::recovery::{Outcome, Recovery, SharedPeer};
 use crate::stream::budget::Account;
-use crate::stream::{Receiver, SendBuffer, SendCredit, SendHalf};
+use crate::stream::{Receiver, Sender};
 use crate::time::{Deadline, Time, Timer};
 use crate::timers::Timers;
-use crate::wire::{ConnectionId, Ecn, Offset, PacketNumber, Window};
+use crate::wire::{ConnectionId, Ecn, PacketNumber, Window};
 
 use ack::Acks;
 use ack::imm::Imm;
-use crowd::SendGrant;
 use datagrams::Datagrams;
-use discard::Undelivered;
 use event::Pending;
 use fec::Fec;
 use handshake::open::Rendezvous;
@@ -103,9 +99,6 @@ pub(crate) use secure::HELLO_BYTES_MAX;
 pub use stats::info::Info;
 #[doc(hidden)]
 pub use stats::info::Load;
-
-/// The kernel's initial congestion window in bytes (RFC 6928).
-const TCP_CWND_MIN: u64 = 14_600;
 
 /// The parameters from which a server creates a connection, once the third packet of the handshake
 /// has returned a valid cookie.
@@ -217,9 +210,7 @@ pub struct Connection {
     /// batch if sending it fails.
     batch_from: PacketNumber,
 
-    send: SendBuffer,
-    send_half: SendHalf,
-    send_credit: SendCredit,
+    sender: Sender,
     receiver: Receiver,
     datagrams: Datagrams,
     fec: Fec,
@@ -227,16 +218,7 @@ pub struct Connection {
     account: Account,
     /// Detects a stall: buffered data that is not being read or acknowledged.
     stall: StallState,
-    /// A write was refused because the endpoint's memory budget is exhausted.
-    lacks_memory: bool,
     fin_order: FinOrder,
-    fin_ever_sent: bool,
-    /// The written data that a failure discarded. It is not serialized, because only idle, open
-    /// connections are compacted that way.
-    #[serde(skip)]
-    undelivered: Undelivered,
-    hands_over_remainder: bool,
-    is_peer_short: bool,
 
     recovery: Recovery,
     /// A reusable buffer for the results of loss detection. It is empty between calls.
@@ -246,15 +228,10 @@ pub struct Connection {
     timers: Timers,
     limits: Limits,
     wants: Wants,
-    /// The stream offset up to which the peer's application has read.
-    read_by_peer: Offset,
-    unread_at_peer: u32,
     unsent_acks: u32,
     /// What earlier connections have measured, until the handshake completes.
     #[serde(skip)]
     cached_path: Option<Box<CachedPath>>,
-    /// The backoff exponent of the zero-window probe.
-    window_probes: u32,
     imm: Imm,
     /// Both sides report ECN counts in their ACK blocks.
     counts_marks: bool,
@@ -271,15 +248,6 @@ pub struct Connection {
     /// The application dropped the stream with unread data, or more data arrived after the drop. A
     /// RST is sent once this side's written data is acknowledged.
     reset_at_end: bool,
-    /// A writer is waiting for space in the send buffer.
-    writer_waits: bool,
-    /// The last write was only partly accepted, so more data will follow and PSH is not set.
-    write_was_partial: bool,
-    /// Whether the driver allows new data to be sent. See [`Connection::set_crowd`].
-    send_grant: SendGrant,
-    /// The send buffer is kept small, because the driver schedules this connection round-robin with
-    /// other connections.
-    is_crowded: bool,
     #[serde(skip)]
     pending: Pending,
     counters: Counters,
@@ -298,8 +266,6 @@ struct Peer {
 struct Wants {
     /// The number of ack-eliciting packets still to send after a probe timeout.
     probes: u8,
-    /// The override timer of silly window avoidance has expired, so a small segment may be sent.
-    small_segment: bool,
     /// The code of a RST to send as the last packet.
     reset: Option<ResetCode>,
 }
@@ -396,20 +362,13 @@ impl Connection {
             reach: Reach::new(now, remote, local_ip, &config),
             arrival: Carrier::Socket,
             departure: Carrier::Socket,
-            send: SendBuffer::new(config.send_buffer()),
-            send_half: SendHalf::Open,
-            send_credit: SendCredit::new(Window::new(0)),
+            sender: Sender::new(&config),
             receiver: Receiver::new(now, &config),
             datagrams: Datagrams::default(),
             fec: Fec::default(),
             account: Account::default(),
             stall: StallState::Unwatched,
-            lacks_memory: false,
             fin_order: FinOrder::None,
-            fin_ever_sent: false,
-            undelivered: Undelivered::default(),
-            hands_over_remainder: false,
-            is_peer_short: false,
             recovery: new_recovery(local_first, &config, mtu.size(), seed),
             mtu,
             batch_from: local_first,
@@ -418,11 +377,8 @@ impl Connection {
             timers: Timers::default(),
             limits: Limits::default(),
             wants: Wants::default(),
-            read_by_peer: Offset::ZERO,
-            unread_at_peer: 0,
             unsent_acks: 0,
             cached_path: None,
-            window_probes: 0,
             imm: Imm::default(),
             counts_marks: false,
             mark: None,
@@ -431,10 +387,6 @@ impl Connection {
             reset_code: None,
             released: false,
             reset_at_end: false,
-            writer_waits: false,
-            write_was_partial: false,
-            send_grant: SendGrant::Any,
-            is_crowded: false,
             pending: Pending::default(),
             counters: Counters::default(),
             config,
@@ -505,14 +457,6 @@ impl Connection {
     /// Returns whether any packet is in flight.
     fn is_in_flight(&self) -> bool {
         self.recovery.has_packets_in_flight()
-    }
-
-    /// Returns the congestion window. Over TCP, the flight stands in for that of the kernel.
-    fn effective_cwnd(&self) -> u64 {
-        match self.reach.routing.is_over_tcp() {
-            true => self.recovery.bytes_in_flight().max(TCP_CWND_MIN),
-            false => self.recovery.cwnd(),
-        }
     }
 
     /// Returns how many bytes may be in flight now. This is normally the congestion window. While

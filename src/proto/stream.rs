@@ -2,6 +2,9 @@
 //!
 //! [`SendBuffer`] and [`Assembler`] hold the data, and [`SendCredit`] and [`RecvCredit`] track the
 //! windows. They work on byte ranges, and know nothing of packets, time or FIN.
+//!
+//! A connection changes them only through the private `Sender` and `Receiver`, each of which owns one
+//! direction of its stream.
 
 mod assembler;
 pub(crate) mod budget;
@@ -10,6 +13,7 @@ mod credit;
 pub(crate) mod half;
 mod receiver;
 mod send_buffer;
+mod sender;
 mod slab_refs;
 mod store;
 mod wake;
@@ -19,4 +23,5 @@ pub use credit::{RecvCredit, SendCredit};
 pub(crate) use half::{RecvHalf, SendHalf};
 pub(crate) use receiver::{NoData, ReceiveConditions, Receiver, Refusal, SMALL_WINDOW, Truncation};
 pub use send_buffer::SendBuffer;
+pub(crate) use sender::{Next, SendConditions, SendGrant, Sender, Source, Unwritten};
 pub(crate) use wake::Wake;

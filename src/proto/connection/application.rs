@@ -8,7 +8,7 @@ use super::{Connection, Phase};
 use crate::config::Keepalive;
 use crate::connection::lifecycle::FinOrder;
 use crate::error::CloseReason;
-use crate::stream::{NoData, SendBuffer};
+use crate::stream::{NoData, Source, Unwritten};
 use crate::time::Time;
 
 /// The reason why a write failed.
@@ -47,7 +47,7 @@ impl Connection {
     /// # Errors
     /// [`WriteError`] if the buffer is full, writing is shut down, or the connection has failed.
     pub fn write(&mut self, data: &[u8]) -> Result<usize, WriteError> {
-        self.write_with(data.len(), |send, len| send.write(&data[..len]))
+        self.write_from(Source::Copied(data))
     }
 
     /// Like [`Connection::write`], but keeps a reference to `data` until it is acknowledged,
@@ -56,73 +56,30 @@ impl Connection {
     /// # Errors
     /// As [`Connection::write`].
     pub fn write_bytes(&mut self, data: &Bytes) -> Result<usize, WriteError> {
-        self.write_with(data.len(), |send, len| match len < data.len() {
-            true => send.write_bytes(&data.slice(..len)),
-            false => send.write_bytes(data),
-        })
+        self.write_from(Source::Shared(data))
     }
 
-    /// Checks that the connection can accept data, then calls `write` with the most bytes to queue,
-    /// which is at most `len`.
-    fn write_with(
-        &mut self,
-        len: usize,
-        write: impl FnOnce(&mut SendBuffer, usize) -> usize,
-    ) -> Result<usize, WriteError> {
-        if self.is_write_closed() {
-            return Err(self.write_refusal());
-        }
-        if len == 0 {
-            return Ok(0);
-        }
-        if self.account.is_tight() {
-            self.reduce_send_capacity();
-        }
-        let room = self.unsent_room(len);
-        let taken = if self.phase == Phase::Open && room > 0 && self.may_hold(room) {
-            write(&mut self.send, room)
-        } else {
-            0
-        };
-        self.write_was_partial = taken < len;
-        self.writer_waits |= self.write_was_partial;
-        if taken == 0 {
-            Err(WriteError::Blocked)
-        } else {
-            Ok(taken)
-        }
-    }
-
-    /// Returns whether writes are refused. They are also refused after [`Connection::release`],
-    /// because at process exit the stream is released while other threads may still use it.
-    pub(super) fn is_write_closed(&self) -> bool {
-        self.failed || self.released || self.send_half.is_shut()
-    }
-
-    /// Reserves memory for as many additional bytes as `more` specifies, and returns whether that
-    /// succeeded. On failure it sets a timer to wake the writer, because there may be no later ACK
-    /// that would wake it.
     #[inline(always)]
-    fn may_hold(&mut self, more: usize) -> bool {
-        if self.send.has_space_for(more) {
-            return true;
-        }
-        let grown = self
-            .send
-            .room_for(more)
-            .saturating_add(self.receiver.memory());
-        let admitted = self.account.admits(grown);
-        if !admitted {
-            self.lacks_memory = true;
-            self.arm_housekeeping(self.latest);
-        }
-        admitted
+    fn write_from(&mut self, source: Source<'_>) -> Result<usize, WriteError> {
+        let written = {
+            let it = self.sending();
+            it.sender
+                .write(source, it.account, || it.receiver.memory(), it.path)
+        };
+        written.map_err(|why| match why {
+            Unwritten::Closed => self.write_refusal(),
+            Unwritten::Blocked => WriteError::Blocked,
+            Unwritten::NoMemory => {
+                self.arm_housekeeping(self.latest);
+                WriteError::Blocked
+            }
+        })
     }
 
     /// Returns whether a write was refused because the endpoint's memory budget is exhausted. A
     /// timer will signal when to retry.
     pub fn lacks_memory(&self) -> bool {
-        self.lacks_memory
+        self.sender.lacks_memory()
     }
 
     /// Returns the connection's failure if it is still unreported, and otherwise `Closed`.
@@ -206,13 +163,11 @@ impl Connection {
 
     /// Queues a FIN after all written data. Further calls have no effect.
     pub fn shutdown_write(&mut self) {
-        if !self.failed && self.send_half.shut() {
-            // RFC 9293 enters FIN_WAIT_1 at this call, even if the FIN cannot be sent yet.
-            if self.fin_order == FinOrder::None {
-                self.fin_order = FinOrder::OursFirst;
-            }
-            self.pending.writable = true;
+        // RFC 9293 enters FIN_WAIT_1 at this call, even if the FIN cannot be sent yet.
+        if !self.failed && self.fin_order == FinOrder::None {
+            self.fin_order = FinOrder::OursFirst;
         }
+        self.pending.wake(self.sender.shutdown());
     }
 
     /// Shuts down reading. Reads return the data already buffered and then `Ok(0)`. Later data is
@@ -269,7 +224,10 @@ impl Connection {
     /// Returns the stream offset up to which writes fit into the send buffer. It changes when data
     /// is acknowledged or the buffer is resized.
     pub fn write_limit(&self) -> u64 {
-        self.send.snd_una().plus_len(self.send.capacity()).get()
+        self.sender
+            .snd_una()
+            .plus_len(self.sender.buffer().capacity())
+            .get()
     }
 
     /// Signals that the application has been woken for new data, and will probably respond.
@@ -290,13 +248,13 @@ impl Connection {
 
     /// Returns whether both directions have ended, like `EPOLLHUP`.
     pub fn is_ended(&self) -> bool {
-        self.failed || (self.is_write_closed() && self.is_read_ended())
+        self.failed || (self.sender.is_closed() && self.is_read_ended())
     }
 
     /// Requests an event when the connection becomes writable, as if a write had been blocked.
     #[doc(hidden)]
     pub fn wait_for_room(&mut self) {
-        self.writer_waits = true;
+        self.sender.wait_for_room();
     }
 
     /// Returns true if a third of the send buffer is free, as in Linux TCP, or if a write would
@@ -305,12 +263,6 @@ impl Connection {
     /// While the driver schedules this connection with `set_crowd`, three quarters must be free, so
     /// that a writer is woken once per send quantum.
     pub fn is_writable(&self) -> bool {
-        let open = self.phase == Phase::Open && !self.lacks_memory;
-        let wanted = match self.is_crowded {
-            true => self.send.capacity() / 4 * 3,
-            false => self.send.capacity() / 3,
-        };
-        let room = open && self.send.free() >= wanted && self.has_unsent_room();
-        room || self.is_write_closed()
+        self.sender.is_writable(|| self.send_conditions())
     }
 }

@@ -79,14 +79,11 @@ impl Connection {
         self.failure = Some(reason.clone());
         self.phase = Phase::Closed;
         self.handshake = Handshake::Done;
-        self.send_half = SendHalf::Reset;
+        self.pending.wake(self.sender.reset());
         self.pending.wake(self.receiver.reset());
-        self.discard_written();
         self.datagrams.stop();
         self.recovery.clear();
         self.timers.stop_all();
-        self.pending.writable = true;
-        self.pending.delivered = true;
         self.pending.failed = Some(reason);
         self.pending.closed = Some(Box::new(Farewell::Spent));
     }
@@ -118,7 +115,7 @@ impl Connection {
         if unread {
             self.pending
                 .wake(self.receiver.truncate(Truncation::Released));
-            self.pending.writable = true;
+            self.pending.wake(self.sender.refuse_writes());
         }
         match (self.phase, linger) {
             (Phase::Closed, _) => return,
@@ -142,6 +139,19 @@ impl Connection {
         self.close_if_finished(now);
     }
 
+    /// Asks the peer to buffer the unsent data beyond its receive window, because this process is
+    /// exiting (`docs/WIRE.md`, section 6.1). The exit then need not wait for the peer's application.
+    ///
+    /// It has no effect before [`Connection::release`]. The peer may decline.
+    pub fn hand_over_remainder(&mut self) {
+        if self.released {
+            self.sender.hand_over_remainder();
+        }
+        if self.sender.remainder_end().is_some() {
+            self.probe();
+        }
+    }
+
     /// Resets the connection when the linger time expires.
     pub(super) fn end_linger(&mut self) {
         self.abort(if self.reset_at_end {
@@ -156,7 +166,8 @@ impl Connection {
     /// Closes the connection if it is finished, or starts the FIN_WAIT_2 timer of a dropped stream.
     #[inline]
     pub(super) fn close_if_finished(&mut self, now: Time) {
-        if self.phase == Phase::Open && (self.released || self.send_half == SendHalf::FinAcked) {
+        if self.phase == Phase::Open && (self.released || self.sender.half() == SendHalf::FinAcked)
+        {
             self.continue_close(now);
         }
     }
@@ -166,7 +177,7 @@ impl Connection {
             self.abort(ResetCode::UNREAD);
             return;
         }
-        if self.send_half != SendHalf::FinAcked {
+        if self.sender.half() != SendHalf::FinAcked {
             return;
         }
         if self.receiver.is_complete() {

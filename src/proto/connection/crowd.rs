@@ -11,6 +11,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Connection;
+use crate::stream::SendGrant;
 
 /// A driver's decision on whether a connection may send new data.
 #[deprecated(note = "the receiver now shares its socket buffer among senders")]
@@ -30,14 +31,6 @@ pub enum Crowd {
     Wait,
 }
 
-/// Whether a [`Crowd`] value allows new data: freely, for one last batch, or not at all.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) enum SendGrant {
-    Any,
-    Last,
-    Wait,
-}
-
 impl Crowd {
     fn is_scheduled(self) -> bool {
         matches!(self, Crowd::Turn | Crowd::Last | Crowd::Wait)
@@ -49,20 +42,22 @@ impl Connection {
     /// peer.
     #[deprecated(note = "the receiver now shares its socket buffer among senders")]
     pub fn set_crowd(&mut self, crowd: Crowd) {
-        self.send_grant = match crowd {
+        self.sender.set_grant(match crowd {
             Crowd::None | Crowd::Pass | Crowd::Turn => SendGrant::Any,
             Crowd::Last => SendGrant::Last,
             Crowd::Wait => SendGrant::Wait,
-        };
+        });
         // `Pass` keeps the current send buffer size, because a bulk sender may briefly run out of
         // data between two of its round-robin turns.
-        let is_contended = crowd.is_scheduled() || (crowd == Crowd::Pass && self.is_crowded);
+        let is_contended =
+            crowd.is_scheduled() || (crowd == Crowd::Pass && self.sender.is_crowded());
         let is_tuned = self.config.send_buffer() < self.config.send_buffer_max();
-        let is_crowded = is_contended && is_tuned && self.window_probes == 0;
-        if std::mem::replace(&mut self.is_crowded, is_crowded) != is_crowded {
+        let is_crowded = is_contended && is_tuned && self.sender.window_probes() == 0;
+        if self.sender.is_crowded() != is_crowded {
             self.recovery.set_low_rtt(self.latest, false);
-            self.tune_send();
-            self.pending.writable |= !is_crowded && self.writer_waits;
+            let path = self.send_conditions();
+            self.pending
+                .wake(self.sender.set_crowded(is_crowded, &self.account, path));
         }
     }
 
@@ -74,13 +69,14 @@ impl Connection {
     /// `set_crowd`, because that round-robin scheduling bounds the data in flight.
     #[deprecated(note = "the receiver now shares its socket buffer among senders")]
     pub fn set_near(&mut self) {
-        self.recovery.set_low_rtt(self.latest, self.is_crowded);
+        self.recovery
+            .set_low_rtt(self.latest, self.sender.is_crowded());
     }
 
     /// Returns whether a blocked writer is waiting for other connections to send, rather than for
     /// the peer. If so, the writer should not be woken when only a little buffer space is free.
     #[deprecated(note = "the receiver now shares its socket buffer among senders")]
     pub fn is_crowded(&self) -> bool {
-        self.is_crowded
+        self.sender.is_crowded()
     }
 }

@@ -183,7 +183,7 @@ impl Connection {
     /// [`DatagramError`] if the peer accepts no datagrams, this one is too large, or the connection
     /// is still opening or already closed.
     pub fn send_datagram(&mut self, data: &[u8]) -> Result<(), DatagramError> {
-        if self.phase == Phase::Closed || self.is_write_closed() {
+        if self.phase == Phase::Closed || self.sender.is_closed() {
             return Err(DatagramError::Closed);
         }
         if self.phase == Phase::Opening {

@@ -15,8 +15,6 @@ const HOUSEKEEPING_DELAY: Duration = Duration::from_secs(1);
 /// The minimum wait before a window probe to a peer that is short of buffer space. Such a peer
 /// serves many senders round-robin, and their probes would add to its load.
 const OVERLOADED_PROBE_MIN: Duration = Duration::from_millis(200);
-/// The send buffer while both sides write and neither reads. It is Linux's largest (`tcp_wmem`).
-const BLOCKED_SEND_MAX: usize = 4 << 20;
 
 impl Connection {
     /// Handles the timers that have expired. Call it at the deadline from
@@ -166,17 +164,12 @@ impl Connection {
     /// Handles the zero-window timer: sends a small segment if the window allows one, or else a
     /// PROBE.
     fn fire_zero_window(&mut self) {
-        self.window_probes = self.window_probes.saturating_add(1);
-        // Neither program reads, so each may be waiting for its write to complete. Kernel TCP would
-        // have taken more of it.
-        if self.writer_waits && self.unread() > 0 && self.account.is_half_free() {
-            let capacity = self.config.send_buffer_max().min(BLOCKED_SEND_MAX);
-            self.send.set_capacity(capacity.max(self.send.capacity()));
-            self.pending.writable |= self.is_writable();
+        if self.unread() > 0 {
+            let path = self.send_conditions();
+            self.pending
+                .wake(self.sender.on_stalemate(&self.account, path));
         }
-        if self.send_credit.limit() > self.send.snd_nxt() {
-            self.wants.small_segment = true;
-        } else {
+        if !self.sender.on_zero_window() {
             self.reach.request_probe();
         }
     }
@@ -185,16 +178,15 @@ impl Connection {
     /// and frees the buffers of an idle connection.
     fn fire_housekeeping(&mut self, now: Time) {
         self.check_stall(now);
-        if std::mem::take(&mut self.lacks_memory) {
-            self.pending.writable = true;
-        }
+        self.pending.wake(self.sender.retry_memory());
         let due = self.reach.progress().heard_at + HOUSEKEEPING_DELAY;
         if now < due {
             self.timers.set(Timer::Rest, due);
             return;
         }
         self.shrink();
-        self.reset_windows();
+        self.receiver.on_idle();
+        self.sender.on_idle(self.send_conditions());
         if self.stall.is_watched() {
             self.timers.set(Timer::Rest, now + HOUSEKEEPING_DELAY);
         }
@@ -202,7 +194,7 @@ impl Connection {
 
     /// Frees unused buffer capacity.
     pub(in crate::connection) fn shrink(&mut self) {
-        self.send.shrink();
+        self.sender.shrink();
         self.receiver.shrink();
         self.fec.active = None;
         self.recovery.rest();
@@ -221,11 +213,11 @@ impl Connection {
     /// Starts the zero-window timer, unless it is running. It begins at one PTO, and doubles with
     /// each probe (RFC 9293 s3.8.6.1).
     pub(in crate::connection) fn arm_zero_window(&mut self, now: Time) {
-        let first = match self.is_peer_short {
+        let first = match self.sender.is_peer_short() {
             true => self.recovery.pto().max(OVERLOADED_PROBE_MIN),
             false => self.recovery.pto(),
         };
-        let wait = first.saturating_mul(1 << self.window_probes.min(16));
+        let wait = first.saturating_mul(1 << self.sender.window_probes().min(16));
         self.timers
             .set_if_stopped(Timer::ZeroWindow, now + wait.min(BACKOFF_MAX));
     }

@@ -20,7 +20,6 @@ mod packet_run;
 mod repair;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::ack::{PacketStatus, ReceivedPackets};
 use super::{Connection, Phase};
@@ -30,17 +29,15 @@ use crate::fec::Repair;
 use crate::limits::{UNSENT_ACKS_MAX, heap_total};
 use crate::reach::{Acked, PacketInfo, Reach};
 use crate::stream::{Receiver, Refusal};
-use crate::time::{Nanos, Time, Timer};
+use crate::time::{Time, Timer};
 use crate::wire::{
-    AckBlock, AckFields, Body, Data, Meta, Offset, Packet, PacketNumber, ProbeKind, Slab, len_u64,
+    AckFields, Body, Data, Meta, Offset, Packet, PacketNumber, ProbeKind, Slab, len_u64,
 };
 
 /// How far a packet number may be ahead of the largest one received.
 const NUMBER_AHEAD_MAX: u64 = 1 << 24;
 /// The exclusive upper bound of packet numbers, as in QUIC (RFC 9000 s12.3).
 const NUMBER_MAX: u64 = 1 << 62;
-/// If bursts of writes are at most this far apart, the send buffer keeps its memory between them.
-const BURST_GAP_MAX: Nanos = Nanos::of(Duration::from_millis(20));
 
 /// The packet is invalid or cannot be buffered. It is dropped, and not acknowledged.
 struct Rejected;
@@ -274,7 +271,7 @@ impl Connection {
         let ranges = block
             .expand(next.prev(), self.local_first)
             .map_err(|_| Rejected)?;
-        if ranges.largest() >= next || block.fields.ack_offset > self.sent_end() {
+        if ranges.largest() >= next || block.fields.ack_offset > self.sender.sent_end() {
             return self.on_ack_of_unsent();
         }
         let AckFields { delay, ecn, .. } = block.fields;
@@ -291,34 +288,28 @@ impl Connection {
         let packets = self.outcome.acked.len();
         if packets > 0 {
             self.receiver.on_rtt_sample(now);
-            self.tune_send();
+            self.sender.tune(&self.account, self.send_conditions());
             if timeouts > 0 && self.recovery.has_measured_pause() {
                 // Only a new RTT sample can show that the pause is over.
                 self.reach.request_probe();
             }
         }
-        let snd_una = self.send.snd_una();
+        let snd_una = self.sender.snd_una();
         let largest_size = self.outcome.largest_size;
-        if self.send.is_between_bursts() {
-            let gap = now.since(
-                self.reach
-                    .progress()
-                    .advanced_at
-                    .plus(self.recovery.rtt().expected_nanos()),
-            );
-            self.send
-                .before_ack(gap < BURST_GAP_MAX && !self.account.is_tight());
-        }
+        self.sender.before_ack(&self.account, || {
+            let rtt = self.recovery.rtt().expected_nanos();
+            now.since(self.reach.progress().advanced_at.plus(rtt))
+        });
         self.apply_recovery_outcome();
         if self.mtu.check_base(largest_size, timeouts) {
             self.recovery.set_mtu(self.mtu.size());
         }
-        self.process_cumulative(block);
+        self.process_cumulative(&block.fields);
         let acked = Acked {
             packets,
-            has_advanced: self.send.snd_una() > snd_una,
+            has_advanced: self.sender.snd_una() > snd_una,
             is_peer_short: block.fields.dropped,
-            has_unacked_data: self.send.snd_una() < self.send.snd_nxt(),
+            has_unacked_data: self.sender.snd_una() < self.sender.snd_nxt(),
             has_flight: self.is_in_flight(),
         };
         self.reach.on_ack(now, self.arrival, acked);
@@ -326,12 +317,6 @@ impl Connection {
             self.recheck_stall(now);
         }
         Ok(())
-    }
-
-    /// Returns the end offset of all data sent so far, counting the FIN as one byte.
-    pub(super) fn sent_end(&self) -> Offset {
-        let fin = u64::from(self.fin_ever_sent);
-        self.send.snd_nxt().plus(fin)
     }
 
     /// Rejects an ACK of something that was never sent. Too many such ACKs reset the connection.
@@ -347,10 +332,9 @@ impl Connection {
     /// retransmission.
     #[inline]
     pub(super) fn apply_recovery_outcome(&mut self) {
-        let before = self.send.snd_una();
         match &self.outcome.acked[..] {
             [only] if only.mtu_probe.is_none() && self.config.fast_paths => {
-                _ = self.send.on_acked(only.data.clone())
+                self.pending.wake(self.sender.on_acked(only.data.clone()));
             }
             _ => self.free_acked(),
         }
@@ -373,7 +357,11 @@ impl Connection {
             .wants
             .probes
             .max(std::mem::take(&mut self.outcome.probes));
-        self.wake_writer(before);
+        let wake = {
+            let it = self.sending();
+            it.sender.poll_writer(it.path)
+        };
+        self.pending.wake(wake);
     }
 
     /// Frees the data of the acknowledged packets. Only the cumulative offset acknowledges the FIN,
@@ -390,11 +378,11 @@ impl Connection {
                 // once.
                 run.start = contents.data.start;
             } else {
-                self.send
-                    .on_acked(std::mem::replace(&mut run, contents.data.clone()));
+                let merged = std::mem::replace(&mut run, contents.data.clone());
+                self.pending.wake(self.sender.on_acked(merged));
             }
         }
-        self.send.on_acked(run);
+        self.pending.wake(self.sender.on_acked(run));
         self.outcome.acked = acked;
     }
 
@@ -404,10 +392,7 @@ impl Connection {
         for contents in lost.drain(..) {
             self.mtu
                 .on_data_lost(contents.data.end.since(contents.data.start));
-            self.send.on_lost(contents.data);
-            if contents.fin {
-                self.send_half.on_fin_lost();
-            }
+            self.sender.on_lost(contents.data, contents.fin);
             let datagrams = u64::from(contents.dgram);
             self.datagrams.counts.lost = self.datagrams.counts.lost.saturating_add(datagrams);
             if let Some(size) = contents.mtu_probe {
@@ -421,53 +406,19 @@ impl Connection {
             .on_lost_above_floor(self.recovery.take_lost_above_floor());
     }
 
-    fn on_fin_acked(&mut self) {
-        self.send_half.on_fin_acked();
-        self.pending.delivered = true;
-    }
-
-    /// Applies the cumulative fields of an ACK block: offset, window and unread count. They make up
-    /// for any earlier ACK that was lost.
+    /// Applies the cumulative fields of an ACK block: offset, window and unread count.
     #[inline(always)]
-    fn process_cumulative(&mut self, block: &AckBlock<'_>) {
-        let fields = &block.fields;
-        let before = self.send.snd_una();
-        if fields.ack_offset > before {
-            self.send.on_acked(before..fields.ack_offset);
+    fn process_cumulative(&mut self, fields: &AckFields) {
+        if fields.dropped != self.sender.is_peer_short() {
+            self.pace_for_short_peer(fields.dropped);
         }
-        if self.fin_ever_sent && fields.ack_offset == self.send.end().plus(1) {
-            self.on_fin_acked();
-        }
-        self.set_peer_short(fields.dropped);
-        if fields.dropped {
-            self.send_credit.withdraw(fields.ack_offset, fields.window);
-        }
-        if self.send_credit.update(fields.ack_offset, fields.window) {
-            self.window_probes = 0;
+        let effect = {
+            let it = self.sending();
+            it.sender.on_cumulative(fields, it.account, it.path)
+        };
+        self.pending.wake(effect.wake);
+        if effect.has_window_advanced {
             self.timers.stop(Timer::ZeroWindow);
-        }
-        let received = fields.ack_offset.min(self.send.end());
-        let read = Offset::new(received.get().saturating_sub(u64::from(fields.unread)));
-        if read >= self.read_by_peer {
-            self.pending.delivered |= read > self.read_by_peer;
-            self.read_by_peer = read;
-            self.unread_at_peer = fields.unread;
-        }
-        self.wake_writer(before);
-    }
-
-    /// Wakes a blocked writer once enough of the send buffer is free.
-    fn wake_writer(&mut self, snd_una_before: Offset) {
-        if self.send.snd_una() > snd_una_before {
-            self.pending.delivered = true;
-            // The acknowledged data freed memory. If memory is still short, the next write sets
-            // `lacks_memory` again.
-            self.lacks_memory = false;
-        }
-        // Unsent data also drains while a lost packet holds `snd_una` back.
-        if self.writer_waits && self.is_writable() {
-            self.writer_waits = false;
-            self.pending.writable = true;
         }
     }
 
@@ -513,7 +464,7 @@ impl Connection {
     fn receiving(&mut self) -> (&mut Receiver, impl FnOnce(usize) -> bool) {
         let reserve = |memory: usize| {
             let others = [
-                self.send.memory(),
+                self.sender.memory(),
                 self.datagrams.memory(),
                 self.fec.memory(),
             ];

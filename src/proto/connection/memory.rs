@@ -1,5 +1,4 @@
 //! Bounds on memory: buffer auto-tuning, and eviction of stalled data.
 
-pub(super) mod autotune;
+mod autotune;
 pub(super) mod stall;
-mod unsent;

@@ -16,8 +16,8 @@ mod plan;
 mod repair;
 mod unbatched;
 
-use super::{Connection, Phase, SendGrant};
-use crate::stream::SendHalf;
+use super::{Connection, Phase};
+use crate::stream::{Next, SendGrant, SendHalf};
 use header::WithAck;
 use plan::Plan;
 
@@ -133,8 +133,8 @@ impl Connection {
         if self.phase != Phase::Open || self.reach.routing.is_over_tcp() || self.is_local() {
             return None;
         }
-        Some(match self.send.has_lost() {
-            true => self.send.end().since(self.send.snd_una()),
+        Some(match self.sender.has_lost() {
+            true => self.sender.end().since(self.sender.snd_una()),
             false => self.unsent(),
         })
     }
@@ -144,7 +144,7 @@ impl Connection {
     /// packets.
     #[inline(always)]
     fn record_limit(&mut self, now: Time, is_busy: bool) {
-        let is_done = self.phase == Phase::Closed || self.send_half == SendHalf::FinAcked;
+        let is_done = self.phase == Phase::Closed || self.sender.half() == SendHalf::FinAcked;
         if is_done {
             self.limits.end(now);
             return;
@@ -174,18 +174,14 @@ impl Connection {
         if self.phase != Phase::Open {
             return None;
         }
-        // Like a retransmission, a queued datagram is limited only by cwnd and pacing.
-        let fin = self.fin_plan().is_some() || self.datagrams.is_waiting();
-        let unsent = self.send.end() > self.send.snd_nxt();
-        if !self.send.has_lost() && !fin && !unsent {
-            return Some(Limit::Application);
-        }
-        if !self.send.has_lost() && !fin && !self.may_send_new() {
-            return Some(Limit::Window);
-        }
-        let waits = self.send_grant == SendGrant::Wait || self.is_coalescing();
-        if !self.send.has_lost() && !fin && waits {
-            return Some(Limit::Application);
+        let is_held = || self.sender.grant() == SendGrant::Wait || self.is_coalescing();
+        match self.next_in_stream() {
+            // Like a retransmission, a queued datagram is limited only by cwnd and pacing.
+            _ if self.datagrams.is_waiting() => {}
+            Next::Nothing => return Some(Limit::Application),
+            Next::Blocked => return Some(Limit::Window),
+            Next::New if is_held() => return Some(Limit::Application),
+            Next::Lost | Next::New | Next::Fin => {}
         }
         match self.admission(now, self.datagram_size()) {
             Admission::Send => None,
@@ -267,12 +263,12 @@ impl Connection {
 
     /// Returns the number of stream bytes sent at least once.
     pub fn sent(&self) -> u64 {
-        self.send.snd_nxt().get()
+        self.sender.snd_nxt().get()
     }
 
     /// Returns the number of stream bytes written but not yet sent.
     pub fn unsent(&self) -> u64 {
-        self.send.end().since(self.send.snd_nxt())
+        self.sender.unsent()
     }
 
     /// Returns the bytes of all packets that are neither acknowledged nor declared lost.
@@ -285,8 +281,8 @@ impl Connection {
     /// flush it again afterwards.
     #[inline(always)]
     pub fn is_quiet(&self) -> bool {
-        let is_sending = self.send.snd_nxt() < self.send.end()
-            || self.send.has_lost()
+        let is_sending = self.sender.snd_nxt() < self.sender.end()
+            || self.sender.has_lost()
             || self.fin_plan().is_some()
             || self.datagrams.is_waiting();
         !is_sending
@@ -341,8 +337,8 @@ impl Connection {
         if !batch.is_empty() && size < batch.segment_size() {
             return false;
         }
-        let in_flight = self.send.snd_una() < self.send.snd_nxt();
-        let unsent = self.send.end().min(self.send_credit.limit()) > self.send.snd_nxt();
+        let in_flight = self.sender.snd_una() < self.sender.snd_nxt();
+        let unsent = self.sender.end().min(self.sender.limit()) > self.sender.snd_nxt();
         let built = if self.reach.routing.is_over_tcp() {
             self.build_liveness(now, size, batch)
         } else if self.recovery.is_path_full() {
@@ -352,7 +348,7 @@ impl Connection {
             self.build_data(now, Plan::New, size, batch)
         } else if in_flight {
             self.build_data(now, Plan::TimeoutProbe, size, batch)
-        } else if self.send_half == SendHalf::FinSent || self.fin_plan().is_some() {
+        } else if self.sender.half() == SendHalf::FinSent || self.fin_plan().is_some() {
             self.build_data(now, Plan::Fin, size, batch)
         } else {
             self.build_liveness(now, size, batch)
@@ -367,8 +363,8 @@ impl Connection {
         built
     }
 
-    /// Builds a PROBE. While this side asks the peer to buffer the rest of the stream
-    /// (`remainder.rs`), it builds an empty DATA packet instead, which carries that request.
+    /// Builds a PROBE. While this side asks the peer to buffer the rest of the stream,
+    /// it builds an empty DATA packet instead, which carries that request.
     #[inline(never)]
     fn build_liveness(&mut self, now: Time, size: usize, batch: &mut Batch) -> bool {
         let Some(room) = packet_space(size, batch) else {
@@ -378,7 +374,7 @@ impl Connection {
         let with_ack =
             matches!(reason, ProbeReason::Request | ProbeReason::LateData) || self.owes_ack();
         let ack = with_ack.then(|| ack_within(now, size));
-        let mut packet = match self.remainder_end() {
+        let mut packet = match self.sender.remainder_end() {
             None => self.start_packet(room, Kind::Probe, ack),
             Some(end) => {
                 let mut packet = self.start_packet(room, Kind::Data, ack);
@@ -461,7 +457,7 @@ impl Connection {
             true => 0,
             false => u16::try_from(len).unwrap_or(u16::MAX),
         };
-        let last = self.send.snd_nxt() == self.send.end() && !self.send.has_lost();
+        let last = self.sender.snd_nxt() == self.sender.end() && !self.sender.has_lost();
         if contents.mtu_probe.is_none() {
             self.mtu.on_sent(number, size);
         }
@@ -488,10 +484,10 @@ impl Connection {
     /// not.
     fn follows_unacknowledged(&self, contents: &Contents) -> bool {
         let before = match &contents.data {
-            data if data.is_empty() => self.send.snd_nxt(),
+            data if data.is_empty() => self.sender.snd_nxt(),
             data => data.start,
         };
-        contents.repair || self.send.snd_una() < before
+        contents.repair || self.sender.snd_una() < before
     }
 }
 

@@ -62,7 +62,7 @@ impl Connection {
     /// has a custom congestion controller can never be packed.
     #[inline(always)]
     pub fn idle_since(&self) -> Option<Time> {
-        let is_idle = self.send.snd_una() == self.send.end()
+        let is_idle = self.sender.snd_una() == self.sender.end()
             && !self.acks.is_pending()
             && self.receiver.read_offset() == self.receiver.highest()
             && self.datagrams.is_empty()

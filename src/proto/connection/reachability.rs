@@ -30,7 +30,7 @@ impl Connection {
 
     #[inline(never)]
     pub(super) fn situation(&self) -> Situation {
-        let has_unacked = self.send.snd_una() < self.send.snd_nxt();
+        let has_unacked = self.sender.snd_una() < self.sender.snd_nxt();
         Situation {
             now: self.latest,
             stage: match (self.phase, &self.handshake) {
@@ -53,7 +53,7 @@ impl Connection {
             next_number: self.recovery.next_number(),
             has_data: self.has_data_outstanding(),
             is_all_acked: self.is_all_acked(),
-            awaits_stream_ack: has_unacked && !self.is_peer_short,
+            awaits_stream_ack: has_unacked && !self.sender.is_peer_short(),
             is_released: self.released,
             inbound: self.inbound(),
             data_pause_max: self.acks.pause_max(),

@@ -27,18 +27,14 @@ impl Inflow {
 }
 
 impl Connection {
-    /// Records whether the peer reports a shortage of buffer space, and adapts sending to that.
-    pub(super) fn set_peer_short(&mut self, is_short: bool) {
-        if std::mem::replace(&mut self.is_peer_short, is_short) != is_short {
-            // A nearby peer that is short of buffer space needs no pacing. Its receive limit
-            // already bounds bursts, and on a busy machine the RTT is mostly scheduling delay.
-            let is_near = self
-                .min_rtt_or_loopback()
-                .is_some_and(|rtt| rtt < Inflow::NEAR_RTT);
-            self.recovery.set_low_rtt(self.latest, is_short && is_near);
-            self.tune_send();
-            self.pending.writable |= !is_short && self.writer_waits;
-        }
+    /// Adapts pacing when the peer begins or ceases to report a shortage of buffer space.
+    pub(super) fn pace_for_short_peer(&mut self, is_short: bool) {
+        // A nearby peer that is short of buffer space needs no pacing. Its receive limit already
+        // bounds bursts, and on a busy machine the RTT is mostly scheduling delay.
+        let is_near = self
+            .min_rtt_or_loopback()
+            .is_some_and(|rtt| rtt < Inflow::NEAR_RTT);
+        self.recovery.set_low_rtt(self.latest, is_short && is_near);
     }
 
     fn min_rtt_or_loopback(&self) -> Option<Duration> {
@@ -51,7 +47,7 @@ impl Connection {
     /// Returns whether the peer is short of buffer space, and so probably serves many senders.
     #[doc(hidden)]
     pub fn is_peer_overloaded(&self) -> bool {
-        self.is_peer_short
+        self.sender.is_peer_short()
     }
 
     /// Describes the incoming stream. Returns `None` if it has ended.

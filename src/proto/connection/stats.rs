@@ -39,14 +39,12 @@ impl Connection {
     /// Returns whether all written data, and the FIN if one is due, is acknowledged. After
     /// [`Connection::release`], the queued datagrams must have been sent as well.
     pub fn is_all_acked(&self) -> bool {
-        self.send.snd_una() == self.send.end()
-            && matches!(self.send_half, SendHalf::Open | SendHalf::FinAcked)
-            && !(self.released && self.datagrams.is_waiting())
+        self.sender.is_all_acked() && !(self.released && self.datagrams.is_waiting())
     }
 
     /// Returns whether the peer has reported that its application has read all written data.
     pub fn is_all_read_by_peer(&self) -> bool {
-        self.read_by_peer >= self.send.end()
+        self.sender.is_all_read_by_peer()
     }
 
     /// Returns whether the connection is closed, so that it processes no more packets from the
@@ -85,10 +83,10 @@ impl Connection {
         match (self.phase, &self.handshake) {
             (Phase::Opening, _) => TcpState::SynSent,
             (Phase::Closed, _) if self.failed => TcpState::Closed,
-            (Phase::Open, Handshake::Confirming { .. }) if self.send_half == SendHalf::Open => {
+            (Phase::Open, Handshake::Confirming { .. }) if self.sender.half() == SendHalf::Open => {
                 TcpState::SynReceived
             }
-            _ => lifecycle::tcp_state(self.send_half, self.receiver.half(), self.fin_order),
+            _ => lifecycle::tcp_state(self.sender.half(), self.receiver.half(), self.fin_order),
         }
     }
 
@@ -97,7 +95,7 @@ impl Connection {
     #[inline]
     pub fn memory(&self) -> usize {
         heap_total([
-            self.send.memory(),
+            self.sender.memory(),
             self.receiver.memory(),
             self.datagrams.memory(),
             self.fec.memory(),
@@ -121,7 +119,7 @@ impl Connection {
         if self.reach.routing.is_over_tcp() {
             (snapshot.algorithm, snapshot.state) = ("kernel", "");
             (snapshot.ssthresh, snapshot.pacing_rate) = (u64::MAX, 0);
-            snapshot.cwnd = self.effective_cwnd();
+            snapshot.cwnd = self.send_conditions().cwnd;
         }
         snapshot
     }
@@ -153,9 +151,9 @@ impl Connection {
             limited_by_pacing: spent.pacing,
             path_mtu: self.mtu.size(),
             black_holes: self.mtu.black_holes(),
-            bytes_written: self.send.end().get(),
-            bytes_sent: self.send.snd_nxt().get() - self.undelivered.unsent,
-            bytes_acked: self.send.snd_una().get() - self.undelivered.unacked,
+            bytes_written: self.sender.end().get(),
+            bytes_sent: self.sender.bytes_sent(),
+            bytes_acked: self.sender.bytes_acked(),
             bytes_retransmitted: self.counters.bytes_retransmitted,
             bytes_received: self.receiver.rcv_nxt().get(),
             bytes_unread: crate::wire::len_u64(self.receiver.unread()),
@@ -180,8 +178,8 @@ impl Connection {
             datagrams_received: self.datagrams.counts.received,
             datagrams_unread: self.datagrams.counts.unread,
             pto_count: recovery.pto_count,
-            unread_at_peer: self.unread_at_peer,
-            window: self.send_credit.limit().since(self.send.snd_una()),
+            unread_at_peer: self.sender.unread_at_peer(),
+            window: self.sender.limit().since(self.sender.snd_una()),
             since_heard: now - self.reach.progress().heard_at,
             oldest_unacked: self.recovery.oldest_in_flight().map(|sent| now - sent),
             unanswered,

@@ -1,6 +1,7 @@
 //! Tests with two connections joined by an in-memory link. Larger tests use the simulator.
 
 use super::*;
+use crate::wire::Offset;
 use crate::wire::{Batch, Body, ConnectionId, Ecn, Meta, Packet, decode};
 
 mod coalesce;

@@ -172,7 +172,7 @@ impl Connection {
         };
         let peer = Parameters {
             is_own: false,
-            window: self.send_credit.limit().get(),
+            window: self.sender.limit().get(),
             max_datagram: None,
             max_ack_delay: self.recovery.max_ack_delay(),
             idle_timeout: self.reach.idle_timeout(),

@@ -29,7 +29,7 @@ pub(crate) enum SendHalf {
 
 impl SendHalf {
     /// Shuts down writing. Returns false if writing was already shut down or reset.
-    pub(crate) fn shut(&mut self) -> bool {
+    pub(super) fn shut(&mut self) -> bool {
         let opens = *self == SendHalf::Open;
         if opens {
             *self = SendHalf::FinQueued;
@@ -38,21 +38,21 @@ impl SendHalf {
     }
 
     /// Records that a packet with the FIN was sent.
-    pub(crate) fn on_fin_sent(&mut self) {
+    pub(super) fn on_fin_sent(&mut self) {
         if *self == SendHalf::FinQueued {
             *self = SendHalf::FinSent;
         }
     }
 
     /// Queues the FIN again, because its packet was declared lost.
-    pub(crate) fn on_fin_lost(&mut self) {
+    pub(super) fn on_fin_lost(&mut self) {
         if *self == SendHalf::FinSent {
             *self = SendHalf::FinQueued;
         }
     }
 
     /// Records the ACK of the FIN. This can happen in `FinQueued`, if the FIN's loss was spurious.
-    pub(crate) fn on_fin_acked(&mut self) {
+    pub(super) fn on_fin_acked(&mut self) {
         if matches!(self, SendHalf::FinQueued | SendHalf::FinSent) {
             *self = SendHalf::FinAcked;
         }
@@ -108,7 +108,7 @@ impl RecvHalf {
     }
 
     /// Records a FIN at offset `size`. Returns true if it is the first.
-    pub(crate) fn on_fin(&mut self, size: Offset) -> bool {
+    pub(super) fn on_fin(&mut self, size: Offset) -> bool {
         let is_first_fin = *self == RecvHalf::Open;
         if is_first_fin {
             *self = RecvHalf::FinKnown(size);
@@ -118,7 +118,7 @@ impl RecvHalf {
 
     /// Records that all data below `rcv_nxt` has arrived. Returns true if that completes the
     /// stream.
-    pub(crate) fn on_received(&mut self, rcv_nxt: Offset) -> bool {
+    pub(super) fn on_received(&mut self, rcv_nxt: Offset) -> bool {
         match *self {
             RecvHalf::FinKnown(size) if rcv_nxt == size => {
                 *self = RecvHalf::AllReceived(size);
@@ -129,7 +129,7 @@ impl RecvHalf {
     }
 
     /// Records that a read has returned the end of the stream.
-    pub(crate) fn on_end_read(&mut self) {
+    pub(super) fn on_end_read(&mut self) {
         if let RecvHalf::AllReceived(size) = *self {
             *self = RecvHalf::AllRead(size);
         }

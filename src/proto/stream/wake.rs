@@ -11,6 +11,20 @@ pub(crate) struct Wake {
 }
 
 impl Wake {
+    pub(super) fn writer_if(writer: bool) -> Self {
+        Wake {
+            writer,
+            ..Wake::default()
+        }
+    }
+
+    pub(super) fn delivery_if(delivery: bool) -> Self {
+        Wake {
+            delivery,
+            ..Wake::default()
+        }
+    }
+
     pub(super) fn reader_if(reader: bool) -> Self {
         Wake {
             reader,

@@ -1,7 +1,8 @@
 //! Collects the connection state from which `imm.rs` decides whether a packet sets IMM.
 
+use crate::connection::Connection;
 use crate::connection::ack::imm::OutgoingPacket;
-use crate::connection::{Connection, SendGrant};
+use crate::stream::SendGrant;
 
 impl Connection {
     /// Returns whether the next packet sets IMM, the request for an immediate ACK. The `ends` flag
@@ -9,7 +10,7 @@ impl Connection {
     pub(in crate::connection) fn wants_imm(&mut self, ends: bool, is_last_of_batch: bool) -> bool {
         let is_forced = ends || self.is_probing_timeout();
         let is_first = !self.is_in_flight();
-        let has_more = self.send.snd_nxt() < self.send.end();
+        let has_more = self.sender.snd_nxt() < self.sender.end();
         if is_first && !has_more && !is_forced && self.config.fast_paths {
             self.imm.on_lone_packet();
             return false;
@@ -20,7 +21,7 @@ impl Connection {
             is_first,
             has_more,
             is_blocked: self.is_last_admitted()
-                || self.send_grant == SendGrant::Wait
+                || self.sender.grant() == SendGrant::Wait
                 || waits_for_batch,
             ..self.mid_flight_packet()
         };
@@ -58,7 +59,7 @@ impl Connection {
     /// Returns whether cwnd, the receive window or the anti-amplification limit will block the
     /// packet after this one.
     pub(in crate::connection) fn is_last_admitted(&self) -> bool {
-        let window = self.send_credit.limit().since(self.send.snd_nxt());
+        let window = self.sender.limit().since(self.sender.snd_nxt());
         let cwnd = self.recovery.burst_room();
         let mss = self.mss();
         let hits_amplification_limit = !self.path_allows(2 * u64::from(self.datagram_size()));

@@ -11,7 +11,6 @@ use crate::connection::{ActiveOpen, Connection, Peer, Phase};
 use crate::error::{CloseReason, ResetCode};
 use crate::limits::DATAGRAM_MIN;
 use crate::reach::Reach;
-use crate::stream::SendCredit;
 use crate::time::{Time, Timer};
 use crate::wire::{ConnectionId, Opening, Options, Packet, PacketNumber, VERSION, Window};
 
@@ -207,7 +206,7 @@ impl Connection {
             has_tcp: params.features.unwrap_or(0) & Options::TCP != 0,
         });
         self.acks = Acks::new(params.first, self.config.max_ack_delay());
-        self.send_credit = SendCredit::new(params.window);
+        self.pending.wake(self.sender.open(params.window));
         self.mtu = Mtu::new(
             self.remote,
             params.max_datagram,
@@ -242,7 +241,6 @@ impl Connection {
         let idle_timeout = shorter(self.config.idle_timeout(), peer_idle_timeout);
         self.with_reach(now, |reach, cx| reach.on_established(idle_timeout, cx));
         self.pending.opened = Some(params.cid);
-        self.pending.writable = true;
     }
 
     /// Records a valid packet other than a SYNACK. It confirms the handshake, so the cookie is no

@@ -1,32 +1,27 @@
 //! Tells the two directions of the stream what they need to know of the path to size their buffers.
 
+use crate::config::Config;
+use crate::connection::mtu::Mtu;
 use crate::connection::{Connection, Inflow};
-use crate::stream::ReceiveConditions;
+use crate::reach::Reach;
+use crate::recovery::Recovery;
+use crate::stream::budget::Account;
+use crate::stream::{ReceiveConditions, Receiver, SendConditions, Sender};
 use crate::time::{LOCAL_RTT, Nanos, Time};
 
-/// The largest send buffer on a local path. A bulk writer keeps the buffer full, so in a larger
-/// buffer the data would leave the CPU cache before it is sent. That costs more than blocking the
-/// writer. Measured on loopback, 1 GiB takes 1.69 CPU seconds without a limit, and 1.45 with a
-/// limit of 1 MiB.
-const LOCAL_SEND_MAX: usize = 1 << 20;
-/// The send buffer size while senders are scheduled round-robin: one send quantum (256 KiB), plus a
-/// margin larger than a short message. Without the margin, the buffer would empty and be
-/// reallocated after every quantum.
-const SCHEDULED_SEND_MAX: usize = (256 + 8) << 10;
-/// The send buffer size under memory pressure, in bytes.
-const SMALL_SEND_BUFFER: usize = 64 << 10;
+/// The kernel's initial congestion window in bytes (RFC 6928).
+const TCP_CWND_MIN: u64 = 14_600;
 
 impl Connection {
     /// Returns whether the peer is on loopback, or has a similarly low RTT.
     pub(in crate::connection) fn is_local(&self) -> bool {
-        self.reach.routing.is_loopback() || self.is_near()
+        is_local(&self.recovery, &self.reach)
     }
 
     /// Returns whether the peer's RTT is as low as on loopback: the minimum RTT is below 250 µs, or
     /// [`Connection::set_near`] has marked it so.
     pub fn is_near(&self) -> bool {
-        let min_rtt = self.recovery.rtt().min_nanos();
-        self.recovery.is_low_rtt() || min_rtt.is_some_and(|rtt| rtt < LOCAL_RTT)
+        is_near(&self.recovery)
     }
 
     /// Sets the size of the receive buffer of this connection's socket, as granted by the system.
@@ -62,52 +57,60 @@ impl Connection {
         }
     }
 
-    /// Resizes the send buffer after the congestion window may have changed.
+    /// Returns the sender, and a function that describes the path for it.
     #[inline(always)]
-    pub(in crate::connection) fn tune_send(&mut self) {
-        if self.account.is_tight() {
-            return self.reduce_send_capacity();
-        }
-        let is_tuned = || self.config.send_buffer() < self.config.send_buffer_max();
-        if self.is_crowded || (self.is_peer_short && is_tuned()) {
-            return self
-                .send
-                .set_capacity(self.config.send_buffer().min(SCHEDULED_SEND_MAX));
-        }
-        let cwnd = usize::try_from(self.effective_cwnd()).unwrap_or(usize::MAX);
-        // Data that was acknowledged behind a gap still occupies the buffer.
-        let sent = self.send.snd_nxt().since(self.send.snd_una());
-        let held = sent.saturating_sub(self.recovery.bytes_in_flight());
-        let held = usize::try_from(held).unwrap_or(usize::MAX);
-        let wanted = cwnd.saturating_mul(2).saturating_add(held);
-        let wanted = wanted.max(self.config.send_buffer());
-        if wanted > self.send.capacity() {
-            self.grow_send_buffer(wanted);
+    pub(in crate::connection) fn sending(&mut self) -> Sending<'_, impl Fn() -> SendConditions> {
+        Sending {
+            sender: &mut self.sender,
+            account: &mut self.account,
+            receiver: &self.receiver,
+            path: || send_conditions(&self.config, &self.recovery, &self.reach, &self.mtu),
         }
     }
 
-    #[inline(never)]
-    fn grow_send_buffer(&mut self, wanted: usize) {
-        let mut most = self.config.send_buffer_max();
-        if self.is_local() {
-            most = most.min(LOCAL_SEND_MAX).max(self.config.send_buffer());
-        }
-        let capacity = wanted.min(most).max(self.send.capacity());
-        self.send.set_capacity(capacity);
+    #[inline(always)]
+    pub(in crate::connection) fn send_conditions(&self) -> SendConditions {
+        send_conditions(&self.config, &self.recovery, &self.reach, &self.mtu)
     }
+}
 
-    /// Reduces the send buffer's capacity under memory pressure.
-    pub(in crate::connection) fn reduce_send_capacity(&mut self) {
-        let small = self.config.send_buffer().min(SMALL_SEND_BUFFER);
-        self.send.set_capacity(small);
-    }
+/// The sender, borrowed together with the arguments of its methods.
+pub(in crate::connection) struct Sending<'c, P> {
+    pub sender: &'c mut Sender,
+    pub account: &'c mut Account,
+    pub receiver: &'c Receiver,
+    pub path: P,
+}
 
-    /// Returns the window and the send buffer of an idle connection to their initial sizes. Credit
-    /// that was already advertised stays valid.
-    pub(in crate::connection) fn reset_windows(&mut self) {
-        self.receiver.on_idle();
-        if self.send.snd_una() == self.send.end() {
-            self.send.set_capacity(self.config.send_buffer());
-        }
+#[inline(always)]
+fn send_conditions(
+    config: &Config,
+    recovery: &Recovery,
+    reach: &Reach,
+    mtu: &Mtu,
+) -> SendConditions {
+    let (is_over_tcp, in_flight) = (reach.routing.is_over_tcp(), recovery.bytes_in_flight());
+    SendConditions {
+        capacity_min: config.send_buffer(),
+        capacity_max: config.send_buffer_max(),
+        mss: mtu.size().into(),
+        // Over TCP, the flight stands in for the kernel's window.
+        cwnd: match is_over_tcp {
+            true => in_flight.max(TCP_CWND_MIN),
+            false => recovery.cwnd(),
+        },
+        in_flight,
+        pacing_rate: recovery.pacing_rate(),
+        is_local: is_local(recovery, reach),
+        is_over_tcp,
     }
+}
+
+fn is_local(recovery: &Recovery, reach: &Reach) -> bool {
+    reach.routing.is_loopback() || is_near(recovery)
+}
+
+fn is_near(recovery: &Recovery) -> bool {
+    let min_rtt = recovery.rtt().min_nanos();
+    recovery.is_low_rtt() || min_rtt.is_some_and(|rtt| rtt < LOCAL_RTT)
 }

@@ -184,7 +184,7 @@ impl Connection {
             self.receiver.is_complete() && (eviction == Eviction::Unconfirmed || unread == 0);
         // Evict anyway if the unacknowledged data exceeds the unread data. Otherwise a peer could
         // keep a large response in memory by leaving one unread byte before its FIN.
-        let unacked = self.send.end().since(self.send.snd_una());
+        let unacked = self.sender.end().since(self.sender.snd_una());
         if keeps_received && unacked <= unread {
             return false;
         }
@@ -199,10 +199,10 @@ impl Connection {
     }
 
     fn progress(&self) -> Progress {
-        let (read, acked) = (self.receiver.read_offset(), self.send.snd_una());
+        let (read, acked) = (self.receiver.read_offset(), self.sender.snd_una());
         let received = self.receiver.highest().since(read);
         Progress {
-            held: received.saturating_add(self.send.end().since(acked)),
+            held: received.saturating_add(self.sender.end().since(acked)),
             done: read.get().saturating_add(acked.get()),
         }
     }

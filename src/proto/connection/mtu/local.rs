@@ -68,12 +68,12 @@ impl Connection {
         // cwnd alone would stop just short of what the next probe requires.
         let spare = if is_near { self.mtu.size() } else { 0 };
         let sender = SenderState {
-            waiting: self.send.end().since(self.send.snd_nxt()),
+            waiting: self.unsent(),
             cwnd: self.recovery.cwnd().saturating_add(spare.into()),
             is_near,
         };
         let size = self.mtu.next_probe(now, sender)?;
-        let in_recovery = self.send.has_lost() || self.recovery.is_repairing();
+        let in_recovery = self.sender.has_lost() || self.recovery.is_repairing();
         // A test for a black hole is needed for loss recovery, so it must not wait for the
         // recovery's end.
         // On a full path, a probe takes the place of data, and pays off only in a long transfer.

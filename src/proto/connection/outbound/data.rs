@@ -4,9 +4,9 @@ use std::ops::Range;
 
 use super::plan::Plan;
 use super::{ack_within, packet_space};
-use crate::connection::{Connection, SendGrant};
+use crate::connection::Connection;
 use crate::recovery::Contents;
-use crate::stream::SendHalf;
+use crate::stream::{Next, SendGrant};
 use crate::time::Time;
 use crate::wire::{Batch, Flags, Kind, Offset, len_u64, range_len};
 
@@ -17,7 +17,7 @@ impl Connection {
     /// # Panics
     /// If the range is no longer buffered. Call this before the next input to the connection.
     pub fn payload(&self, range: Range<Offset>) -> impl Iterator<Item = &[u8]> {
-        self.send.pieces(range)
+        self.sender.buffer().pieces(range)
     }
 
     /// Adds one DATA packet of at most `size` bytes to the batch. Returns false if the batch is
@@ -38,7 +38,7 @@ impl Connection {
         let tracked = number.since(self.recovery.oldest_tracked());
         // The peer may close the connection on receiving the FIN, so always include an ACK block,
         // in case earlier ones were lost.
-        let ending = matches!(self.send_half, SendHalf::FinQueued | SendHalf::FinSent);
+        let ending = self.sender.owes_fin();
         let with_ack = ending || self.is_probing_timeout() || self.owes_ack();
         let mut packet =
             self.start_packet(room, Kind::Data, with_ack.then(|| ack_within(now, size)));
@@ -49,25 +49,27 @@ impl Connection {
         packet.offset(range.start.get());
         let fin = self.carries_fin(&range);
         let is_retransmission = plan != Plan::New && range.start < range.end;
-        let ends_quantum = self.send_grant == SendGrant::Last
+        let ends_quantum = self.sender.grant() == SendGrant::Last
             && plan == Plan::New
             && (is_last_of_batch || self.is_last_admitted());
-        let ends_repair = is_retransmission && !self.send.has_lost() && !self.may_send_new();
+        let ends_repair =
+            is_retransmission && !matches!(self.next_in_stream(), Next::Lost | Next::New);
         let imm = self.wants_imm(fin || ends_quantum || ends_repair, is_last_of_batch);
         let flags = Flags {
             fin,
             imm,
-            push: ends_quantum || (range.end == self.send.end() && !self.write_was_partial),
+            push: ends_quantum || self.sender.is_pushed_at(range.end),
             retransmitted: is_retransmission,
         };
         packet.flags(flags);
         let payload = range_len(&range);
         let len = if hollow_above.is_some_and(|least| payload > least) {
-            let len = packet.finish_hollow(payload, self.send.pieces(range.clone()));
+            let len = packet.finish_hollow(payload, self.sender.buffer().pieces(range.clone()));
             batch.push_hollow(len, range.clone());
             len
         } else {
-            self.send
+            self.sender
+                .buffer()
                 .copy(range.clone(), packet.extend_payload(payload));
             let len = packet.finish();
             batch.push(len);
@@ -84,31 +86,26 @@ impl Connection {
     /// Takes the range of stream bytes for the packet. It is empty for a FIN without data.
     fn take_range(&mut self, plan: Plan, max: usize) -> Option<Range<Offset>> {
         match plan {
-            Plan::Lost => self.send.take_lost(max),
-            Plan::New => self.send.take_new(max, self.send_credit.limit()),
-            Plan::TimeoutProbe => self.send.take_oldest(max),
-            Plan::Fin => Some(self.send.end()..self.send.end()),
+            Plan::Lost => self.sender.take_lost(max),
+            Plan::New => self.sender.take_new(max),
+            Plan::TimeoutProbe => self.sender.take_oldest(max),
+            Plan::Fin => Some(self.sender.end()..self.sender.end()),
             Plan::Datagram | Plan::Repair | Plan::FinCopy | Plan::Liveness | Plan::Ack => None,
         }
     }
 
     /// Returns whether a FIN is due and `range` ends the stream.
     fn carries_fin(&self, range: &Range<Offset>) -> bool {
-        let due = matches!(self.send_half, SendHalf::FinQueued | SendHalf::FinSent);
-        due && range.end == self.send.end() && !self.datagrams.is_waiting()
+        let due = self.sender.owes_fin();
+        due && range.end == self.sender.end() && !self.datagrams.is_waiting()
     }
 
     fn on_data_sent(&mut self, now: Time, len: usize, data: Range<Offset>, flags: Flags) {
-        let is_repair = flags.retransmitted || (flags.fin && self.fin_ever_sent);
-        if flags.fin {
-            self.fin_ever_sent = true;
-            self.send_half.on_fin_sent();
-        }
+        let is_repair = self.sender.on_sent(flags.fin) || flags.retransmitted;
         if flags.retransmitted {
             self.counters.packets_retransmitted += 1;
             self.counters.bytes_retransmitted += len_u64(range_len(&data));
         }
-        self.wants.small_segment = false;
         self.datagrams.on_stream_sent();
         self.reach.on_data_sent(self.arrived() > 0);
         self.arm_housekeeping(now);

@@ -57,9 +57,9 @@ impl Connection {
     /// Returns whether data, a timeout probe, a repair packet or the close may need attention.
     #[inline]
     pub(super) fn has_queued(&self) -> bool {
-        self.send.snd_nxt() < self.send.end()
-            || self.send.has_lost()
-            || self.send_half != SendHalf::Open
+        self.sender.snd_nxt() < self.sender.end()
+            || self.sender.has_lost()
+            || self.sender.half() != SendHalf::Open
             || self.released
             || self.datagrams.is_waiting()
             || self.wants.probes > 0

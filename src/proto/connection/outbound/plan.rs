@@ -1,17 +1,13 @@
 //! Chooses what the next packet carries. Retransmissions go before new data.
 
-use crate::connection::{Connection, SendGrant};
+use crate::connection::Connection;
 use crate::recovery::{Admission, SendClass};
-use crate::stream::SendHalf;
+use crate::stream::{Next, SendGrant, SendHalf};
 use crate::time::{Time, Timer};
 use crate::wire::{Batch, len_u64};
 
 /// The size in bytes of the longest ACK block, which has 32 additional ranges and ECN counts.
 const ACK_BLOCK_MAX: u64 = 28 + 8 * 32 + 12;
-
-/// A packet with this much payload is worth sending even if it is not full. On loopback a full
-/// packet has 64 KiB, which is often the whole window.
-const WORTH_SENDING: u64 = 16 << 10;
 
 /// The purpose of the next packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,15 +41,12 @@ impl Connection {
         if self.wants.probes > 0 {
             return Some(Plan::TimeoutProbe);
         }
-        let data = self
-            .lost_plan()
-            .or_else(|| self.new_plan(now, batch))
-            .or_else(|| self.fin_plan());
+        let data = self.stream_plan(now, batch);
         let data = match self.datagrams.is_waiting() && self.is_datagram_next(data.is_some()) {
             true => Some(Plan::Datagram),
             false => data,
         };
-        let is_drained = data.is_none() && self.send.snd_nxt() == self.send.end();
+        let is_drained = data.is_none() && self.sender.snd_nxt() == self.sender.end();
         let has_loss = self.recovery.has_recent_loss();
         let repair = has_loss
             .then(|| self.repair_plan(now, is_drained))
@@ -71,54 +64,38 @@ impl Connection {
         (batch.is_empty() && self.acks.is_due(now)).then_some(Plan::Ack)
     }
 
-    pub(super) fn lost_plan(&self) -> Option<Plan> {
-        self.send.has_lost().then_some(Plan::Lost)
+    /// Plans a packet of the stream, or starts the timers of data that the peer's window blocks.
+    fn stream_plan(&mut self, now: Time, batch: &Batch) -> Option<Plan> {
+        let is_held =
+            || self.sender.grant() == SendGrant::Wait || (batch.is_empty() && self.is_coalescing());
+        match self.next_in_stream() {
+            Next::Lost => Some(Plan::Lost),
+            Next::Fin => self.fin_plan(),
+            Next::Nothing => None,
+            Next::New | Next::Blocked if is_held() => None,
+            Next::New => Some(Plan::New),
+            Next::Blocked => {
+                if !self.is_in_flight() {
+                    self.arm_zero_window(now);
+                }
+                // Nothing else detects a stall of the blocked data (`memory/stall.rs`).
+                self.arm_housekeeping(now);
+                None
+            }
+        }
     }
 
-    /// Plans new data, if the peer's window and silly window avoidance allow it (RFC 9293
-    /// s3.8.6.2.1).
-    pub(super) fn new_plan(&mut self, now: Time, batch: &Batch) -> Option<Plan> {
-        let has_none = self.send.snd_nxt() == self.send.end();
-        if has_none
-            || self.send_grant == SendGrant::Wait
-            || (batch.is_empty() && self.is_coalescing())
-        {
-            return None;
-        }
-        if self.may_send_new() {
-            return Some(Plan::New);
-        }
-        if !self.is_in_flight() {
-            self.arm_zero_window(now);
-        }
-        // Start the housekeeping timer, because nothing else detects a stall of the blocked data
-        // (`memory/stall.rs`).
-        self.arm_housekeeping(now);
-        None
-    }
-
-    /// Returns whether the peer's window allows new data to be sent.
-    pub(in crate::connection) fn may_send_new(&self) -> bool {
-        let snd_nxt = self.send.snd_nxt();
-        let unsent = self.send.end().since(snd_nxt);
-        let room = self.send_credit.limit().since(snd_nxt);
-        if unsent <= room {
-            return unsent > 0;
-        }
-        let small = self.wants.small_segment && room > 0;
-        // The window counts only payload, so exclude the header from the size of a full packet.
-        let payload = self
-            .mss()
-            .saturating_sub(len_u64(self.overhead()))
-            .min(WORTH_SENDING);
-        small || self.send_credit.is_worth_sending(snd_nxt, unsent, payload)
+    #[inline(always)]
+    pub(in crate::connection) fn next_in_stream(&self) -> Next {
+        self.sender
+            .next(|| self.mss().saturating_sub(len_u64(self.overhead())))
     }
 
     /// Plans the FIN, which needs no space in the peer's window. It is sent after all stream data
     /// and all queued datagrams, because a receiver stops waiting for datagrams at the FIN.
     pub(super) fn fin_plan(&self) -> Option<Plan> {
-        let sent_all = self.send.snd_nxt() == self.send.end() && !self.datagrams.is_waiting();
-        (self.send_half == SendHalf::FinQueued && sent_all).then_some(Plan::Fin)
+        let sent_all = self.sender.snd_nxt() == self.sender.end() && !self.datagrams.is_waiting();
+        (self.sender.half() == SendHalf::FinQueued && sent_all).then_some(Plan::Fin)
     }
 
     /// Returns when cwnd and the pacer allow a packet of `size` bytes, given how much data is
@@ -133,13 +110,10 @@ impl Connection {
                 false => Admission::AwaitAck,
             };
         }
-        let waiting = if self.send.has_lost() {
+        let waiting = if self.sender.has_lost() {
             u64::MAX
         } else {
-            self.send
-                .end()
-                .since(self.send.snd_nxt())
-                .saturating_add(len_u64(self.overhead()))
+            self.unsent().saturating_add(len_u64(self.overhead()))
         };
         let class = SendClass::Data { waiting };
         self.recovery.admission(now, size, class)
@@ -150,10 +124,10 @@ impl Connection {
     pub(super) fn is_admitted(&mut self, now: Time, plan: Plan) -> bool {
         let full = self.datagram_size();
         let size = match plan {
-            Plan::Lost => {
-                u16::try_from(len_u64(self.overhead()) + ACK_BLOCK_MAX + self.send.next_lost_len())
-                    .map_or(full, |size| size.min(full))
-            }
+            Plan::Lost => u16::try_from(
+                len_u64(self.overhead()) + ACK_BLOCK_MAX + self.sender.buffer().next_lost_len(),
+            )
+            .map_or(full, |size| size.min(full)),
             Plan::Datagram => u16::try_from(self.overhead() + self.datagrams.next_len())
                 .map_or(full, |size| size.min(full)),
             _ => full,

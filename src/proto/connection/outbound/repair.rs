@@ -23,11 +23,11 @@ impl Connection {
     /// which means that no other data is queued.
     pub(super) fn repair_plan(&mut self, now: Time, is_drained: bool) -> Option<Plan> {
         let loss = self.recovery.loss_rate().filter(|_| self.is_fec_useful())?;
-        let (rtt, sent_end) = (self.recovery.rtt().expected(), self.sent_end());
+        let (rtt, sent_end) = (self.recovery.rtt().expected(), self.sender.sent_end());
         let acked = match self.is_all_acked() {
             true if self.fec.active.is_none() => return None,
             true => sent_end,
-            false => self.send.snd_una(),
+            false => self.sender.snd_una(),
         };
         let fec = self.fec.activate();
         fec.protected = fec.protected.max(acked);
@@ -66,7 +66,7 @@ impl Connection {
             .active
             .as_ref()
             .map_or(Offset::ZERO, |it| it.protected);
-        let unprotected = self.sent_end().since(protected);
+        let unprotected = self.sender.sent_end().since(protected);
         let next = self.next_repair_len().map_or(unprotected, len_u64);
         let next = (next + len_u64(self.header_len())).min(self.mss());
         !self.recovery.rtt().has_standing_queue()
@@ -78,12 +78,21 @@ impl Connection {
     }
 
     fn start_block(&mut self, loss: f64, expires: Time) {
-        let (end, sent_end, room) = (self.send.snd_nxt(), self.sent_end(), self.repair_room());
+        let (end, sent_end, room) = (
+            self.sender.snd_nxt(),
+            self.sender.sent_end(),
+            self.repair_room(),
+        );
         let earliest = Offset::new(end.get().saturating_sub(len_u64(REPAIR_BLOCK_BYTES_MAX)));
         let fec = self.fec.activate();
         let start = fec.protected.clamp(earliest, end);
-        fec.encoder = Encoder::new(start, self.send.slices(start..end).concat(), room, loss);
-        if self.send_half == SendHalf::FinSent {
+        fec.encoder = Encoder::new(
+            start,
+            self.sender.buffer().slices(start..end).concat(),
+            room,
+            loss,
+        );
+        if self.sender.half() == SendHalf::FinSent {
             fec.fins = repair_packets(1, loss);
         }
         (fec.protected, fec.due, fec.expires) = (sent_end, None, expires);

@@ -20,7 +20,7 @@ const PADDED_SYNS: u32 = 3;
 impl Connection {
     pub(super) fn poll_reset(&mut self, _now: Time, batch: &mut Batch) -> Option<Transmit> {
         let code = self.wants.reset.take()?;
-        let highest = self.send.snd_nxt();
+        let highest = self.sender.snd_nxt();
         let mut packet = self.start_packet(batch.room(DATAGRAM_MIN)?, Kind::Rst, None);
         packet.aux(code.get());
         packet.offset(highest.get());

@@ -1,5 +1,7 @@
 //! Tests how path MTU discovery and local address changes affect a connection and its data.
 use super::*;
+use crate::stream::Next;
+use crate::wire::AckFields;
 
 /// Returns the length of the client's longest datagram, from index `from` of `pair.sent` on.
 fn longest_since(pair: &Pair, from: usize) -> usize {
@@ -49,11 +51,22 @@ fn window_smaller_than_mtu_does_not_block_sending() {
     pair.transmit();
     let sent = pair.client.sent();
     assert!((60_000..=64 << 10).contains(&sent), "{sent}");
-    assert!(!pair.client.may_send_new());
+    assert_eq!(pair.client.next_in_stream(), Next::Blocked);
     // The peer reads enough to open the window by a quarter of a full datagram.
-    let (una, window) = (Offset::ZERO.plus(sent), Window::new(17 << 10));
-    assert!(pair.client.send_credit.update(una, window));
-    assert!(pair.client.may_send_new());
+    let fields = AckFields {
+        delay: Duration::ZERO,
+        dropped: false,
+        ack_offset: Offset::ZERO.plus(sent),
+        window: Window::new(17 << 10),
+        unread: 0,
+        ecn: None,
+    };
+    let (path, client) = (pair.client.send_conditions(), &mut pair.client);
+    let effect = client
+        .sender
+        .on_cumulative(&fields, &client.account, || path);
+    assert!(effect.has_window_advanced);
+    assert_eq!(pair.client.next_in_stream(), Next::New);
 }
 
 /// The local interface's MTU shrinks during a transfer. That is neither loss nor congestion, and

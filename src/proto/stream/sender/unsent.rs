@@ -4,8 +4,8 @@
 //! waits for a response. The limit follows the path's rate, so it has no effect on a fast one. Data
 //! in flight does not count, because loss recovery needs that part of the buffer.
 
+use super::{SendConditions, Sender};
 use crate::config::DEFAULT_SEND_BUFFER;
-use crate::connection::Connection;
 
 /// The smallest limit, so that a message of usual size takes one write.
 const UNSENT_MIN: u64 = 64 << 10;
@@ -13,42 +13,41 @@ const UNSENT_MIN: u64 = 64 << 10;
 /// to be scheduled.
 const PARTS_OF_SECOND: u64 = 4;
 
-impl Connection {
+impl Sender {
     /// Returns how many of `len` bytes may be written now.
     #[inline]
-    pub(in crate::connection) fn unsent_room(&self, len: usize) -> usize {
+    pub(super) fn unsent_room(&self, len: usize, path: impl Fn() -> SendConditions) -> usize {
         let unsent = self.unsent();
         if unsent.saturating_add(crate::wire::len_u64(len)) <= UNSENT_MIN {
             return len;
         }
-        let room = self.unsent_max().saturating_sub(unsent);
+        let room = self.unsent_max(path()).saturating_sub(unsent);
         usize::try_from(room).map_or(len, |room| room.min(len))
     }
 
     /// Returns whether at least half of the limit is free.
-    pub(in crate::connection) fn has_unsent_room(&self) -> bool {
-        self.unsent() <= UNSENT_MIN / 2 || self.unsent() <= self.unsent_max() / 2
+    pub(super) fn has_unsent_room(&self, path: impl Fn() -> SendConditions) -> bool {
+        self.unsent() <= UNSENT_MIN / 2 || self.unsent() <= self.unsent_max(path()) / 2
     }
 
-    fn unsent_max(&self) -> u64 {
-        let (config, sent) = (&self.config, self.send.snd_nxt());
-        let is_default = config.send_buffer() == DEFAULT_SEND_BUFFER
-            && config.send_buffer_max() > DEFAULT_SEND_BUFFER;
+    fn unsent_max(&self, path: SendConditions) -> u64 {
+        let sent = self.snd_nxt();
+        let is_default =
+            path.capacity_min == DEFAULT_SEND_BUFFER && path.capacity_max > DEFAULT_SEND_BUFFER;
         // While the peer's window is closed, the whole buffer is available, because two programs may
         // both write before they read.
-        let is_closed =
-            self.send.snd_una() == sent && self.send_credit.limit().get() < sent.get() + self.mss();
-        let rate = self.recovery.pacing_rate();
-        if !is_default || is_closed || self.is_local() {
+        let is_closed = self.snd_una() == sent && self.limit().get() < sent.get() + path.mss;
+        let rate = path.pacing_rate;
+        if !is_default || is_closed || path.is_local {
             return u64::MAX;
         }
-        if self.reach.routing.is_over_tcp() {
-            return self.effective_cwnd().max(UNSENT_MIN);
+        if path.is_over_tcp {
+            return path.cwnd.max(UNSENT_MIN);
         }
         if rate == 0 {
             return u64::MAX;
         }
-        let twice_cwnd = self.recovery.cwnd().saturating_mul(2);
+        let twice_cwnd = path.cwnd.saturating_mul(2);
         (rate / PARTS_OF_SECOND).max(twice_cwnd).max(UNSENT_MIN)
     }
 }

@@ -1,0 +1,89 @@
+//! Sizes the send buffer.
+
+use super::{SendConditions, Sender};
+use crate::stream::Wake;
+use crate::stream::budget::Account;
+
+/// The largest send buffer on a local path. A bulk writer keeps the buffer full, so in a larger
+/// buffer the data would leave the CPU cache before it is sent. That costs more than blocking the
+/// writer. Measured on loopback, 1 GiB takes 1.69 CPU seconds without a limit, and 1.45 with a
+/// limit of 1 MiB.
+const LOCAL_SEND_MAX: usize = 1 << 20;
+/// The send buffer size while senders are scheduled round-robin: one send quantum (256 KiB), plus a
+/// margin larger than a short message. Without the margin, the buffer would empty and be
+/// reallocated after every quantum.
+const SCHEDULED_SEND_MAX: usize = (256 + 8) << 10;
+/// The send buffer size under memory pressure, in bytes.
+const SMALL_SEND_BUFFER: usize = 64 << 10;
+/// The send buffer while both sides write and neither reads. It is Linux's largest (`tcp_wmem`).
+const BLOCKED_SEND_MAX: usize = 4 << 20;
+
+impl Sender {
+    /// Resizes the buffer after the congestion window may have changed.
+    #[inline(always)]
+    pub(crate) fn tune(&mut self, account: &Account, path: SendConditions) {
+        if account.is_tight() {
+            return self.reduce_capacity(path);
+        }
+        let (min, max) = (path.capacity_min, path.capacity_max);
+        if self.is_crowded || (self.is_peer_short && min < max) {
+            return self.buffer.set_capacity(min.min(SCHEDULED_SEND_MAX));
+        }
+        let most = if path.is_local {
+            max.min(LOCAL_SEND_MAX).max(min)
+        } else {
+            max
+        };
+        let wanted = self.needed_for(path).max(min).min(most);
+        self.buffer.set_capacity(wanted.max(self.buffer.capacity()));
+    }
+
+    pub(super) fn reduce_capacity(&mut self, path: SendConditions) {
+        self.buffer
+            .set_capacity(path.capacity_min.min(SMALL_SEND_BUFFER));
+    }
+
+    /// Handles a closed window while this side has unread data too. Each program may be waiting for
+    /// its write to complete, and kernel TCP would have taken more of it.
+    pub(crate) fn on_stalemate(&mut self, account: &Account, path: SendConditions) -> Wake {
+        if !self.writer_waits || !account.is_half_free() {
+            return Wake::default();
+        }
+        let capacity = path.capacity_max.min(BLOCKED_SEND_MAX);
+        self.buffer
+            .set_capacity(capacity.max(self.buffer.capacity()));
+        Wake::writer_if(self.is_writable(|| path))
+    }
+
+    /// Returns an empty buffer to its initial size.
+    pub(crate) fn on_idle(&mut self, path: SendConditions) {
+        if self.snd_una() == self.end() {
+            self.buffer.set_capacity(path.capacity_min);
+        }
+    }
+
+    /// Starts or ends the driver's round-robin scheduling.
+    pub(crate) fn set_crowded(
+        &mut self,
+        is_crowded: bool,
+        account: &Account,
+        path: SendConditions,
+    ) -> Wake {
+        self.is_crowded = is_crowded;
+        self.tune(account, path);
+        Wake::writer_if(!is_crowded && self.writer_waits)
+    }
+
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.is_crowded
+    }
+
+    /// Returns twice the congestion window: half for the data in flight, and half for the writer to
+    /// fill. Data that was acknowledged behind a gap is added, because it still occupies the buffer.
+    #[inline]
+    fn needed_for(&self, path: SendConditions) -> usize {
+        let sent = self.snd_nxt().since(self.snd_una());
+        let held = sent.saturating_sub(path.in_flight);
+        usize::try_from(path.cwnd.saturating_mul(2).saturating_add(held)).unwrap_or(usize::MAX)
+    }
+}
