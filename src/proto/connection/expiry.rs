@@ -186,7 +186,7 @@ impl Connection {
         }
         self.shrink();
         self.receiver.on_idle();
-        self.sender.on_idle(self.send_conditions());
+        self.sender.on_idle(&self.account, self.send_conditions());
         if self.stall.is_watched() {
             self.timers.set(Timer::Rest, now + HOUSEKEEPING_DELAY);
         }

@@ -153,7 +153,7 @@ impl Sender {
             return Ok(0);
         }
         if account.is_tight() {
-            self.reduce_capacity(path());
+            self.tune(account, path());
         }
         let room = self.unsent_room(len, path);
         let mut refusal = Unwritten::Blocked;

@@ -18,29 +18,38 @@ const SMALL_SEND_BUFFER: usize = 64 << 10;
 /// The send buffer while both sides write and neither reads. It is Linux's largest (`tcp_wmem`).
 const BLOCKED_SEND_MAX: usize = 4 << 20;
 
+/// What the buffer must hold.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Demand {
+    Idle,
+    /// Enough to keep the congestion window full.
+    Flight,
+    /// A whole write, because neither program reads.
+    Stalemate,
+}
+
 impl Sender {
-    /// Resizes the buffer after the congestion window may have changed.
+    /// Sets the capacity by the first rule that applies. Nothing else changes it.
     #[inline(always)]
-    pub(crate) fn tune(&mut self, account: &Account, path: SendConditions) {
-        if account.is_tight() {
-            return self.reduce_capacity(path);
-        }
+    fn resize(&mut self, demand: Demand, account: &Account, path: SendConditions) {
         let (min, max) = (path.capacity_min, path.capacity_max);
-        if self.is_crowded || (self.is_peer_short && min < max) {
-            return self.buffer.set_capacity(min.min(SCHEDULED_SEND_MAX));
-        }
-        let most = if path.is_local {
-            max.min(LOCAL_SEND_MAX).max(min)
-        } else {
-            max
+        let grown_to = |wanted: usize| wanted.min(max).max(min).max(self.buffer.capacity());
+        let is_scheduled = self.is_crowded || (self.is_peer_short && min < max);
+        let capacity = match demand {
+            Demand::Idle => min,
+            _ if account.is_tight() => min.min(SMALL_SEND_BUFFER),
+            Demand::Stalemate => grown_to(BLOCKED_SEND_MAX),
+            Demand::Flight if is_scheduled => min.min(SCHEDULED_SEND_MAX),
+            Demand::Flight if path.is_local => grown_to(self.needed_for(path).min(LOCAL_SEND_MAX)),
+            Demand::Flight => grown_to(self.needed_for(path)),
         };
-        let wanted = self.needed_for(path).max(min).min(most);
-        self.buffer.set_capacity(wanted.max(self.buffer.capacity()));
+        self.buffer.set_capacity(capacity);
     }
 
-    pub(super) fn reduce_capacity(&mut self, path: SendConditions) {
-        self.buffer
-            .set_capacity(path.capacity_min.min(SMALL_SEND_BUFFER));
+    /// Resizes the buffer after the congestion window or the free memory may have changed.
+    #[inline(always)]
+    pub(crate) fn tune(&mut self, account: &Account, path: SendConditions) {
+        self.resize(Demand::Flight, account, path);
     }
 
     /// Handles a closed window while this side has unread data too. Each program may be waiting for
@@ -49,16 +58,14 @@ impl Sender {
         if !self.writer_waits || !account.is_half_free() {
             return Wake::default();
         }
-        let capacity = path.capacity_max.min(BLOCKED_SEND_MAX);
-        self.buffer
-            .set_capacity(capacity.max(self.buffer.capacity()));
+        self.resize(Demand::Stalemate, account, path);
         Wake::writer_if(self.is_writable(|| path))
     }
 
     /// Returns an empty buffer to its initial size.
-    pub(crate) fn on_idle(&mut self, path: SendConditions) {
+    pub(crate) fn on_idle(&mut self, account: &Account, path: SendConditions) {
         if self.snd_una() == self.end() {
-            self.buffer.set_capacity(path.capacity_min);
+            self.resize(Demand::Idle, account, path);
         }
     }
 
