@@ -242,3 +242,6 @@ impl Receiver {
         self.buffer.memory()
     }
 }
+
+#[cfg(test)]
+mod tests;

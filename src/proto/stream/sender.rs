@@ -281,3 +281,6 @@ impl Sender {
         self.buffer.memory()
     }
 }
+
+#[cfg(test)]
+mod tests;

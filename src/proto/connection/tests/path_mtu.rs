@@ -51,6 +51,8 @@ fn window_smaller_than_mtu_does_not_block_sending() {
     pair.transmit();
     let sent = pair.client.sent();
     assert!((60_000..=64 << 10).contains(&sent), "{sent}");
+    // Retransmissions would go first, and need no window.
+    while pair.client.sender.take_lost(1 << 16).is_some() {}
     assert_eq!(pair.client.next_in_stream(), Next::Blocked);
     // The peer reads enough to open the window by a quarter of a full datagram.
     let fields = AckFields {
