@@ -58,6 +58,7 @@ const NODE_METHODS: &[Method] = &[
     (0x0108, "IDENTIFY", NamedNode),
     (0x0109, "CAMPAIGN", NamedNode),
     (0x010a, "RESERVE", NamedNode),
+    (0x010b, "APPEND_AHEAD", NamedNode),
     (0x0200, "WRITE", Unlisted),
     (0x0201, "READ", Reader),
     (0x0202, "READ_INDEX", Reader),
