@@ -98,15 +98,26 @@ pub(crate) fn command(text: &str) -> Outcome<String> {
     Ok(table(&["", "aqueduct", "Others"], rows))
 }
 
+/// The name and the label of each workload of the comparison with etcd.
+const WORKLOADS: [(&str, &str); 7] = [
+    ("single", "One client"),
+    ("distinct", "Distinct keys"),
+    ("one-key", "One key"),
+    ("leased", "Keys with leases"),
+    ("leased-distant", "The same at 40 ms"),
+    ("lossy", "Distinct keys at 40 ms and 2% loss"),
+    ("lossy-large", "The same with values of 100 kB"),
+];
+
 pub(crate) fn etcd(text: &str) -> Outcome<String> {
     let mut rows = Vec::new();
-    for clients in ["1", "64"] {
+    for (name, label) in WORKLOADS {
         let line = text
             .lines()
-            .find(|line| line.split_whitespace().next() == Some(clients));
+            .find(|line| line.split_whitespace().next() == Some(name));
         let words: Vec<_> = line.unwrap_or_default().split_whitespace().collect();
-        let [_, ours, etcd, ratio, low, "to", high] = words[..] else {
-            return Err(format!("no result of etcd for {clients} clients").into());
+        let [_, _, ours, etcd, ratio, low, "to", high] = words[..] else {
+            return Err(format!("no result of etcd for {name}").into());
         };
         let mark = if ratio.parse::<f64>()? < 1.0 - TIE {
             "**"
@@ -115,12 +126,12 @@ pub(crate) fn etcd(text: &str) -> Outcome<String> {
         };
         let [ours, etcd] = [ours.parse()?, etcd.parse()?].map(|rate| number(rate, rate));
         rows.push(row(
-            clients,
+            label,
             [ours, etcd, format!("{mark}{ratio} {low}–{high}{mark}")],
         ));
     }
     Ok(table(
-        &["Clients", "aqueduct, writes/s", "etcd", "Ratio"],
+        &["Workload", "aqueduct, writes/s", "etcd", "Ratio"],
         rows,
     ))
 }
@@ -175,18 +186,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn etcd_table_marks_a_loss_and_needs_both_rows() {
-        let text =
-            "clients ...\n 1 655 667 0.90 (0.73 to 1.34)\n64 6309 3954 1.57 (1.39 to 1.92)\n";
-        let table = etcd(text).expect("both rows exist");
+    fn etcd_table_marks_a_loss_and_needs_every_row() {
+        let won = WORKLOADS.map(|(name, _)| format!("{name} 64 6309 3954 1.57 (1.39 to 1.92)\n"));
+        let text = "single 1 655 667 0.90 (0.73 to 1.34)\n".to_owned() + &won[1..].concat();
+        let table = etcd(&text).expect("all rows exist");
         assert!(
-            table.contains("| 1 | 655 | 667 | **0.90 (0.73–1.34)** |"),
+            table.contains("| One client | 655 | 667 | **0.90 (0.73–1.34)** |"),
             "{table}"
         );
         assert!(
-            table.contains("| 64 | 6,309 | 3,954 | 1.57 (1.39–1.92) |"),
+            table.contains("| One key | 6,309 | 3,954 | 1.57 (1.39–1.92) |"),
             "{table}"
         );
-        assert!(etcd(&text.replace("64 ", "32 ")).is_err());
+        assert!(etcd(&text.replace("lossy ", "other ")).is_err());
     }
 }
