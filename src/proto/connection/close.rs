@@ -84,8 +84,8 @@ impl Connection {
         self.datagrams.stop();
         self.recovery.clear();
         self.timers.stop_all();
-        self.pending.failed = Some(reason);
-        self.pending.closed = Some(Box::new(Farewell::Spent));
+        self.pending.rare().failed = Some(reason);
+        self.pending.rare().closed = Some(Farewell::Spent);
     }
 
     /// Resets the connection immediately. Codes below [`ResetCode::APPLICATION`] are reserved for
@@ -207,7 +207,7 @@ impl Connection {
         if self.is_secure() && farewell != Farewell::Spent {
             self.prepare_sealed_ack();
         }
-        self.pending.closed = Some(Box::new(farewell));
+        self.pending.rare().closed = Some(farewell);
     }
 
     /// Returns the ACK that the TIME_WAIT entry sends if the peer retransmits its FIN.
@@ -231,7 +231,7 @@ impl Connection {
         self.phase = Phase::Closed;
         self.timers.stop_all();
         self.recovery.clear();
-        self.pending.closed = Some(Box::new(Farewell::Spent));
+        self.pending.rare().closed = Some(Farewell::Spent);
     }
 }
 

@@ -53,11 +53,17 @@ pub enum DatagramError {
 pub(super) struct Datagrams {
     /// The largest datagram that the peer accepts, or 0 if it accepts none.
     pub(super) peer_max: u16,
+    /// Allocated for the first datagram, because most connections carry none.
+    queues: Option<Box<Queues>>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Queues {
     waiting: Queue,
     arrived: Queue,
     /// The last packet sent was a datagram, so queued stream data goes next.
     yields: bool,
-    pub(super) counts: Counts,
+    counts: Counts,
 }
 
 /// Datagram statistics.
@@ -114,38 +120,60 @@ impl Queue {
 }
 
 impl Datagrams {
+    fn queues(&mut self) -> &mut Queues {
+        self.queues.get_or_insert_default()
+    }
+
+    pub(super) fn counts(&self) -> Counts {
+        self.queues.as_ref().map(|it| it.counts).unwrap_or_default()
+    }
+
+    /// Records that a datagram was declared lost.
+    pub(super) fn on_lost(&mut self) {
+        self.queues().counts.lost += 1;
+    }
+
     /// Returns whether both queues are empty.
     pub(super) fn is_empty(&self) -> bool {
-        self.waiting.items.is_empty() && self.arrived.items.is_empty()
+        let is_empty = |it: &Queues| it.waiting.items.is_empty() && it.arrived.items.is_empty();
+        self.queues.as_deref().is_none_or(is_empty)
     }
 
     /// Returns the bytes held by both queues.
     pub(super) fn memory(&self) -> usize {
-        self.waiting.bytes + self.arrived.bytes
+        self.queues
+            .as_ref()
+            .map_or(0, |it| it.waiting.bytes + it.arrived.bytes)
     }
 
     /// Returns whether a datagram is queued for sending.
     pub(super) fn is_waiting(&self) -> bool {
-        !self.waiting.items.is_empty()
+        self.queues
+            .as_ref()
+            .is_some_and(|it| !it.waiting.items.is_empty())
     }
 
     /// Returns the length of the next datagram to send, or 0 if there is none.
     pub(super) fn next_len(&self) -> usize {
-        self.waiting.items.front().map_or(0, |data| data.len())
+        let next = self.queues.as_ref().and_then(|it| it.waiting.items.front());
+        next.map_or(0, |data| data.len())
     }
 
     /// Removes the next datagram to send. Returns its sequence number and payload.
     pub(super) fn take(&mut self) -> Option<(u64, Box<[u8]>)> {
-        let data = self.waiting.pop()?;
-        let count = self.counts.sent;
-        self.counts.sent += 1;
-        self.yields = true;
+        let queues = self.queues.as_mut()?;
+        let data = queues.waiting.pop()?;
+        let count = queues.counts.sent;
+        queues.counts.sent += 1;
+        queues.yields = true;
         Some((count, data))
     }
 
     /// Records that stream data was sent, so that a datagram may go next.
     pub(super) fn on_stream_sent(&mut self) {
-        self.yields = false;
+        if let Some(queues) = &mut self.queues {
+            queues.yields = false;
+        }
     }
 
     /// Returns whether the next packet should be a datagram. Datagrams at the head of the queue
@@ -153,15 +181,17 @@ impl Datagrams {
     #[inline]
     fn is_next(&mut self, max: usize, has_stream_data: bool) -> bool {
         while self.is_waiting() && self.next_len() > max {
-            self.waiting.pop();
-            self.counts.unsent += 1;
+            self.queues().waiting.pop();
+            self.queues().counts.unsent += 1;
         }
-        self.is_waiting() && !(self.yields && has_stream_data)
+        self.is_waiting() && !(self.queues().yields && has_stream_data)
     }
 
     /// Drops the datagrams that are queued for sending.
     pub(super) fn stop(&mut self) {
-        self.counts.unsent += self.waiting.clear();
+        if let Some(queues) = &mut self.queues {
+            queues.counts.unsent += queues.waiting.clear();
+        }
     }
 }
 
@@ -198,8 +228,8 @@ impl Connection {
             return Err(DatagramError::TooLarge { len, max });
         }
         let after = self.memory().saturating_add(data.len());
-        self.datagrams.counts.unsent += if self.account.admits(after) {
-            self.datagrams.waiting.push(data)
+        self.datagrams.queues().counts.unsent += if self.account.admits(after) {
+            self.datagrams.queues().waiting.push(data)
         } else {
             1
         };
@@ -212,7 +242,12 @@ impl Connection {
     /// [`DatagramError::Blocked`] if none is queued, or [`DatagramError::Closed`] if in addition
     /// the peer has sent its FIN or the connection is closed.
     pub fn recv_datagram(&mut self) -> Result<Box<[u8]>, DatagramError> {
-        match self.datagrams.arrived.pop() {
+        match self
+            .datagrams
+            .queues
+            .as_mut()
+            .and_then(|it| it.arrived.pop())
+        {
             Some(data) => Ok(data),
             None if self.phase == Phase::Closed || self.receiver.is_complete() => {
                 Err(DatagramError::Closed)
@@ -226,19 +261,19 @@ impl Connection {
         if data.len() > usize::from(self.config.datagram_max()) || self.config.datagram_max() == 0 {
             return false;
         }
-        self.datagrams.counts.received += 1;
+        self.datagrams.queues().counts.received += 1;
         self.reach.on_datagram(self.latest, false);
         let after = self.memory().saturating_add(data.len());
         // Datagrams are unreliable, so drop this one if the application has dropped the stream or
         // memory is short. A connection is never evicted for its unread datagrams, so they must not
         // fill the last quarter of the memory budget.
-        let is_first = self.datagrams.arrived.items.is_empty();
+        let is_first = self.datagrams.queues().arrived.items.is_empty();
         let has_room = (is_first || !self.account.is_tight()) && self.account.admits(after);
-        self.datagrams.counts.unread += if self.released || !has_room {
+        self.datagrams.queues().counts.unread += if self.released || !has_room {
             1
         } else {
             self.pending.readable = true;
-            self.datagrams.arrived.push(data)
+            self.datagrams.queues().arrived.push(data)
         };
         true
     }

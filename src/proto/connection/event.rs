@@ -67,15 +67,19 @@ pub struct LastAck {
 /// The events that have not been polled yet. Each kind is stored at most once, which bounds memory.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Pending {
-    pub opened: Option<ConnectionId>,
     pub readable: bool,
     pub writable: bool,
     pub delivered: bool,
+    /// Allocated only while it holds an event, so that each flush checks a single word.
+    rare: Option<Box<RareEvents>>,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct RareEvents {
+    pub opened: Option<ConnectionId>,
     pub failed: Option<CloseReason>,
     pub stalled: Option<Time>,
-    /// The pending `Closed` event. It is boxed to keep the connection small, since it is set only
-    /// once.
-    pub closed: Option<Box<Farewell>>,
+    pub closed: Option<Farewell>,
 }
 
 /// The events `Readable`, `Writable` and `Delivered`, which nearly every packet causes.
@@ -106,10 +110,7 @@ impl Pending {
 
     #[inline]
     pub(super) fn has_rare_event(&self) -> bool {
-        self.opened.is_some()
-            || self.failed.is_some()
-            || self.stalled.is_some()
-            || self.closed.is_some()
+        self.rare.is_some()
     }
 
     #[inline]
@@ -123,7 +124,7 @@ impl Pending {
         if self.is_empty() {
             return None;
         }
-        if let Some(peer_cid) = self.opened.take() {
+        if let Some(peer_cid) = self.take_rare(|it| it.opened.take()) {
             return Some(Event::Opened { peer_cid });
         }
         if std::mem::take(&mut self.readable) {
@@ -135,12 +136,23 @@ impl Pending {
         if std::mem::take(&mut self.delivered) {
             return Some(Event::Delivered);
         }
-        if let Some(reason) = self.failed.take() {
-            return Some(Event::Failed(reason));
-        }
-        if let Some(since) = self.stalled.take() {
-            return Some(Event::Stalled(since));
-        }
-        self.closed.take().map(|farewell| Event::Closed(*farewell))
+        self.take_rare(|it| {
+            let failed = it.failed.take().map(Event::Failed);
+            failed
+                .or_else(|| it.stalled.take().map(Event::Stalled))
+                .or_else(|| it.closed.take().map(Event::Closed))
+        })
+    }
+
+    /// Returns the rare events, for the caller to set one.
+    #[cold]
+    pub(super) fn rare(&mut self) -> &mut RareEvents {
+        self.rare.get_or_insert_default()
+    }
+
+    fn take_rare<T>(&mut self, take: impl FnOnce(&mut RareEvents) -> Option<T>) -> Option<T> {
+        let taken = take(self.rare.as_mut()?);
+        self.rare.take_if(|it| **it == RareEvents::default());
+        taken
     }
 }

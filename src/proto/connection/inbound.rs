@@ -393,8 +393,9 @@ impl Connection {
             self.mtu
                 .on_data_lost(contents.data.end.since(contents.data.start));
             self.sender.on_lost(contents.data, contents.fin);
-            let datagrams = u64::from(contents.dgram);
-            self.datagrams.counts.lost = self.datagrams.counts.lost.saturating_add(datagrams);
+            if contents.dgram {
+                self.datagrams.on_lost();
+            }
             if let Some(size) = contents.mtu_probe {
                 self.on_mtu_probe_lost(size);
             }

@@ -240,7 +240,7 @@ impl Connection {
         let peer_idle_timeout = params.idle_timeout.filter(|timeout| !timeout.is_zero());
         let idle_timeout = shorter(self.config.idle_timeout(), peer_idle_timeout);
         self.with_reach(now, |reach, cx| reach.on_established(idle_timeout, cx));
-        self.pending.opened = Some(params.cid);
+        self.pending.rare().opened = Some(params.cid);
     }
 
     /// Records a valid packet other than a SYNACK. It confirms the handshake, so the cookie is no

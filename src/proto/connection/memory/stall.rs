@@ -154,7 +154,7 @@ impl Connection {
     pub(in crate::connection) fn check_stall(&mut self, now: Time) {
         let progress = self.progress();
         if let Some(since) = self.stall.check(now, progress) {
-            self.pending.stalled = Some(since);
+            self.pending.rare().stalled = Some(since);
         }
     }
 
