@@ -179,37 +179,46 @@ enum Phase {
 /// The serde implementations exist only for [`Connection::pack`]. The serialized form omits
 /// buffers, and is not stable.
 #[derive(Debug, Serialize, Deserialize)]
+#[repr(C)] // Keeps the fields that every packet needs in adjacent cache lines.
 pub struct Connection {
-    #[serde(skip)]
-    config: Arc<Config>,
-    random: Random,
-    /// The latest `now` passed in, to check that time never decreases.
-    latest: Time,
     phase: Phase,
-    #[serde(skip)]
-    handshake: Handshake,
-    #[serde(skip)]
-    rendezvous: Option<Box<Rendezvous>>,
-    #[serde(skip)]
-    secure: Option<AssertUnwindSafe<Box<Secure>>>,
-    local_cid: ConnectionId,
-    local_first: PacketNumber,
-    peer: Option<Peer>,
-    /// The peer's address at `connect` or `accept`. `reach` has its current address.
-    #[serde(with = "crate::reach::address")]
-    remote: SocketAddr,
-    reach: Reach,
     /// The carrier that [`Connection::receive_on`] has named for the packets being handled.
     #[serde(skip)]
     arrival: Carrier,
     /// The carrier for the last batch.
     #[serde(skip)]
     departure: Carrier,
+    fin_order: FinOrder,
+    /// Both sides report ECN counts in their ACK blocks.
+    counts_marks: bool,
+    /// The ECN codepoint of the batch that is being built.
+    mark: Option<Ecn>,
+    failed: bool,
+    /// The application has dropped the stream.
+    released: bool,
+    /// The application dropped the stream with unread data, or more data arrived after the drop. A
+    /// RST is sent once this side's written data is acknowledged.
+    reset_at_end: bool,
+    wants: Wants,
+    #[serde(skip)]
+    pending: Pending,
+    #[serde(skip)]
+    config: Arc<Config>,
+    /// The latest `now` passed in, to check that time never decreases.
+    latest: Time,
+    #[serde(skip)]
+    handshake: Handshake,
+    #[serde(skip)]
+    rendezvous: Option<Box<Rendezvous>>,
+    #[serde(skip)]
+    secure: Option<AssertUnwindSafe<Box<Secure>>>,
+    local_first: PacketNumber,
+    peer: Option<Peer>,
+    reach: Reach,
     mtu: Mtu,
     /// The first packet number of the last batch of packets given to the driver, kept to undo that
     /// batch if sending it fails.
     batch_from: PacketNumber,
-
     sender: Sender,
     receiver: Receiver,
     datagrams: Datagrams,
@@ -218,8 +227,6 @@ pub struct Connection {
     account: Account,
     /// Detects a stall: buffered data that is not being read or acknowledged.
     stall: StallState,
-    fin_order: FinOrder,
-
     recovery: Recovery,
     /// A reusable buffer for the results of loss detection. It is empty between calls.
     #[serde(skip)]
@@ -227,30 +234,23 @@ pub struct Connection {
     acks: Acks,
     timers: Timers,
     limits: Limits,
-    wants: Wants,
-    unsent_acks: u32,
+    imm: Imm,
+
+    // A healthy, busy connection does not use the rest.
+    random: Random,
+    local_cid: ConnectionId,
+    /// The peer's address at `connect` or `accept`. `reach` has its current address.
+    #[serde(with = "crate::reach::address")]
+    remote: SocketAddr,
     /// What earlier connections have measured, until the handshake completes.
     #[serde(skip)]
     cached_path: Option<Box<CachedPath>>,
-    imm: Imm,
-    /// Both sides report ECN counts in their ACK blocks.
-    counts_marks: bool,
-    /// The ECN codepoint of the batch that is being built.
-    mark: Option<Ecn>,
-
     /// Why the connection failed. It is cleared when it is reported to the application.
     #[serde(skip)]
     failure: Option<CloseReason>,
-    failed: bool,
-    reset_code: Option<ResetCode>,
-    /// The application has dropped the stream.
-    released: bool,
-    /// The application dropped the stream with unread data, or more data arrived after the drop. A
-    /// RST is sent once this side's written data is acknowledged.
-    reset_at_end: bool,
-    #[serde(skip)]
-    pending: Pending,
     counters: Counters,
+    unsent_acks: u32,
+    reset_code: Option<ResetCode>,
 }
 
 /// What is known of the peer once the handshake is done.

@@ -46,31 +46,34 @@ pub(crate) type Udp = UdpIo<SharedConnection>;
 
 /// One connection and everything that threads need to share it.
 #[derive(Debug)]
+#[repr(C)] // Keeps the fields that every flush needs in adjacent cache lines.
 pub(crate) struct SharedConnection {
     pub(crate) handle: Handle,
-    pub(crate) peer: SocketAddr,
-    /// The local address. Its IP is unspecified if the actual one is not known.
-    pub(crate) local: SocketAddr,
-    pub(crate) direction: Direction,
     udp: Arc<Udp>,
     /// The shared socket that the connection migrated to after its stream was dropped. It replaces
     /// `udp`.
     moved_to: OnceLock<Arc<Udp>>,
-    /// Whether the application has dropped its last handle.
-    is_released: AtomicBool,
+    context: Arc<ShardContext>,
     /// Whether the configuration allows TCP.
     pub(super) has_tcp: bool,
-    context: Arc<ShardContext>,
-    state: Mutex<ConnectionState>,
-    /// Held by a thread while it waits to lock `state`. A long copy locks this between its steps,
-    /// so that the waiting thread gets `state` first.
-    turnstile: Mutex<()>,
+    pub(crate) direction: Direction,
+    /// Whether the application has dropped its last handle.
+    is_released: AtomicBool,
     readers: Waiters,
     /// Threads and tasks that wait to write, or for the handshake.
     writers: Waiters,
     /// Threads and tasks that wait for delivery. They are separate from `writers` because every ACK
     /// wakes them, whereas not every ACK needs to wake a writing task.
     delivery_waiters: Waiters,
+    state: Mutex<ConnectionState>,
+
+    // A healthy, busy connection does not use the rest.
+    /// Held by a thread while it waits to lock `state`. A long copy locks this between its steps,
+    /// so that the waiting thread gets `state` first.
+    turnstile: Mutex<()>,
+    pub(crate) peer: SocketAddr,
+    /// The local address. Its IP is unspecified if the actual one is not known.
+    pub(crate) local: SocketAddr,
 }
 
 /// The part of a connection that its mutex guards.
