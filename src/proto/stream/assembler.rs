@@ -383,7 +383,8 @@ impl Assembler {
             self.slab_refs.release_below(held_from);
         }
         self.chunks.release_below(held_from);
-        if held_from == self.rcv_nxt {
+        if held_from == self.rcv_nxt && self.out_of_order.is_empty() {
+            self.chunks.restart_at(held_from);
             self.out_of_order.shrink();
         }
     }

@@ -1,4 +1,4 @@
-//! Storage for received data, in fixed-size chunks aligned to stream offsets.
+//! Storage for received data, in fixed-size chunks.
 //!
 //! ```text
 //!   offset   0         2048      4096      6144      8192
@@ -7,7 +7,7 @@
 //!                       ^ base, front of `chunks`
 //! ```
 //!
-//! Byte `n` of the stream is always stored in chunk `n / CHUNK_BYTES`. Whatever the order, size and
+//! Byte `n` of the stream is stored in chunk `(n - base) / CHUNK_BYTES`. Whatever the order, size and
 //! overlap of segments, only chunks that overlap the window are allocated.
 
 use std::collections::VecDeque;
@@ -35,7 +35,7 @@ type Chunk = Box<[u8; CHUNK_BYTES]>;
 /// The chunks of one stream, from the first that holds unread bytes.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct ChunkStore {
-    /// The offset of the first chunk, which is a multiple of `CHUNK_BYTES`.
+    /// The offset of the first chunk.
     base: Offset,
     #[serde(skip)]
     chunks: VecDeque<Option<Chunk>>,
@@ -152,6 +152,14 @@ impl ChunkStore {
         }
     }
 
+    /// Lets the first chunk begin at `offset`, so that each short message reuses the cache lines of the
+    /// last. All stored data must lie below `offset`.
+    #[inline]
+    pub(super) fn restart_at(&mut self, offset: Offset) {
+        debug_assert!(self.chunks.len() <= 1, "a chunk above all that was written");
+        self.base = offset;
+    }
+
     /// Releases all chunks. All stored data must lie below `offset`.
     pub(super) fn release_all(&mut self, offset: Offset) {
         self.release_below(offset);
@@ -161,9 +169,8 @@ impl ChunkStore {
 
     /// Discards all data. Later writes must be at or above `offset`.
     pub(super) fn clear(&mut self, offset: Offset) {
-        let below = offset.len_since(Offset::ZERO) / CHUNK_BYTES * CHUNK_BYTES;
         *self = ChunkStore {
-            base: Offset::ZERO.plus_len(below),
+            base: offset,
             ..ChunkStore::default()
         };
     }
@@ -200,11 +207,6 @@ impl ChunkStore {
         assert!(
             read_offset.len_since(self.base) < CHUNK_BYTES,
             "a chunk was read and not released"
-        );
-        assert_eq!(
-            self.base.len_since(Offset::ZERO) % CHUNK_BYTES,
-            0,
-            "the base is not chunk-aligned"
         );
         assert_eq!(
             self.held,

@@ -542,3 +542,14 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn short_messages_reuse_one_chunk() {
+    let (mut assembler, mut buf) = (Assembler::new(), [0; 300]);
+    for number in 0..20 {
+        let (at, message) = (assembler.rcv_nxt(), [number; 300]);
+        assert_eq!(assembler.room_for(at, 300) == 0, number > 0);
+        assembler.insert(at, &message, Offset::MAX).unwrap();
+        assert_eq!((assembler.read(&mut buf), buf), (300, message));
+    }
+}
