@@ -1,5 +1,6 @@
-//! Counts instructions and system calls with callgrind. Unlike times, the counts change little on
-//! a busy machine: those of an echo rise by up to 3%, because more timers expire per request.
+//! Counts instructions, system calls and cache lines with callgrind. Unlike times, the counts change
+//! little on a busy machine: those of an echo rise by up to 3%, because more timers expire per
+//! request.
 //!
 //! `cargo bench --bench instructions` prints the cost of one operation of each case. It runs a case
 //! twice, with different numbers of operations, so that the cost of starting cancels out.
@@ -12,6 +13,7 @@ mod echo;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use aqueduct::Config;
 use aqueduct::config::BusyPoll;
@@ -60,6 +62,9 @@ enum Case {
     SecureEcho,
     /// The same with tokio's `TcpStream`, for comparison
     TcpEcho,
+    /// The plaintext server with 200 connections, whose state does not fit in the simulated cache
+    ColdEcho,
+    ColdTcpEcho,
     /// The plaintext server with 10,000 connections, which are compacted between their requests.
     /// It takes minutes, and its counts vary widely with the timers that expire meanwhile
     ManyEchoes,
@@ -79,7 +84,8 @@ impl Case {
         let (instructions, system_calls) = match self {
             Case::Echo => (8_800.0, 4.8),
             Case::SecureEcho => (12_600.0, 4.9),
-            Case::TcpEcho | Case::ManyEchoes | Case::Connect => return None,
+            Case::ColdEcho => (10_200.0, 3.2),
+            Case::TcpEcho | Case::ColdTcpEcho | Case::ManyEchoes | Case::Connect => return None,
             Case::CoreEcho => (10_050.0, 0.0),
             Case::SecureCoreEcho => (17_270.0, 0.0),
             Case::CoreBatch => (264_200.0, 0.0),
@@ -88,6 +94,7 @@ impl Case {
         Some(Counts {
             instructions,
             system_calls,
+            cache_lines: (self == Case::ColdEcho).then_some(234.0),
         })
     }
 
@@ -97,12 +104,22 @@ impl Case {
             Case::CoreBatch | Case::SecureCoreBatch => [200, 600],
             Case::Connect => [200, 1_200],
             Case::ManyEchoes => [10_000, 30_000],
+            // A connection recognizes request-response traffic after 16 rounds.
+            _ if self.is_cold() => [4_000, 14_000],
             _ => [2_000, 22_000],
         }
     }
 
     fn connections(self) -> u32 {
-        if self == Case::ManyEchoes { 10_000 } else { 4 }
+        match self {
+            Case::ManyEchoes => 10_000,
+            _ if self.is_cold() => 200,
+            _ => 4,
+        }
+    }
+
+    fn is_cold(self) -> bool {
+        matches!(self, Case::ColdEcho | Case::ColdTcpEcho)
     }
 
     fn name(self) -> String {
@@ -122,6 +139,8 @@ impl Case {
             }
             // A round takes seconds under valgrind, so the idle probes would outnumber the requests.
             Case::ManyEchoes => config.with_idle_probe(None),
+            // A round outlasts the usual ACK delay there, so the counts would depend on the machine.
+            Case::ColdEcho => config.with_max_ack_delay(Duration::from_millis(400)),
             _ => config,
         })
     }
@@ -130,10 +149,10 @@ impl Case {
     fn work(self, operations: u32, key: &Path) -> Outcome<()> {
         let config = self.config(key)?;
         match self {
-            Case::Echo | Case::SecureEcho | Case::ManyEchoes => {
+            Case::Echo | Case::SecureEcho | Case::ColdEcho | Case::ManyEchoes => {
                 echo::serve(Some(&config), self.connections())?
             }
-            Case::TcpEcho => echo::serve(None, self.connections())?,
+            Case::TcpEcho | Case::ColdTcpEcho => echo::serve(None, self.connections())?,
             Case::Connect => connect::repeat(&config, operations)?,
             Case::CoreEcho | Case::SecureCoreEcho => {
                 let mut pair = CorePair::new(config);
@@ -151,10 +170,11 @@ impl Case {
         let count = |operations: u32| {
             let profile = directory.join(format!("{}-{operations}.callgrind", self.name()));
             let (key_flag, measured) = (format!("--key={}", key.display()), operations.to_string());
-            let mut run = Run::start(profile, &[&self.name(), "--measured", &measured, &key_flag])?;
+            let arguments = [&self.name(), "--measured", &measured, &key_flag];
+            let mut run = Run::start(profile, self.is_cold(), &arguments)?;
             let config = self.config(key)?;
             match self {
-                Case::Echo | Case::SecureEcho | Case::ManyEchoes => {
+                Case::Echo | Case::SecureEcho | Case::ColdEcho | Case::ManyEchoes => {
                     echo::request(
                         run.read_line()?.parse()?,
                         Some(&config),
@@ -162,7 +182,7 @@ impl Case {
                         operations,
                     )?;
                 }
-                Case::TcpEcho => echo::request(
+                Case::TcpEcho | Case::ColdTcpEcho => echo::request(
                     run.read_line()?.parse()?,
                     None,
                     self.connections(),
@@ -177,6 +197,8 @@ impl Case {
         Ok(Counts {
             instructions: (long.instructions - short.instructions) / extra,
             system_calls: (long.system_calls - short.system_calls) / extra,
+            cache_lines: (long.cache_lines.zip(short.cache_lines))
+                .map(|(long, short)| (long - short) / extra),
         })
     }
 }
@@ -199,12 +221,15 @@ fn main() -> Outcome<ExitCode> {
         cases.extend(Case::value_variants());
         cases.retain(|it| *it != Case::ManyEchoes);
     }
-    println!("| Case | Instructions | System calls |\n|---|---:|---:|");
+    println!("| Case | Instructions | System calls | Cache lines |\n|---|---:|---:|---:|");
     let mut code = ExitCode::SUCCESS;
     for case in cases {
         let (name, counts) = (case.name(), case.measure(&key, directory)?);
         let (instructions, system_calls) = (counts.instructions, counts.system_calls);
-        println!("| {name} | {instructions:.0} | {system_calls:.2} |");
+        let lines = counts
+            .cache_lines
+            .map_or("-".into(), |it| format!("{it:.0}"));
+        println!("| {name} | {instructions:.0} | {system_calls:.2} | {lines} |");
         let recorded = case.recorded().filter(|_| arguments.check);
         if let Some(recorded) = recorded.filter(|it| counts.exceed(*it, TOLERANCE)) {
             eprintln!("error: {name} has risen from {recorded:?}");

@@ -33,11 +33,12 @@ pub(crate) fn cells<'t, const N: usize>(text: &'t str, label: &str) -> Outcome<[
 
 pub(crate) fn instructions(text: &str) -> Outcome<String> {
     let count = |case| {
-        let [instructions, _] = cells(text, case)?;
+        let [instructions, _, _] = cells(text, case)?;
         let count = instructions.parse()?;
         Outcome::Ok(number(count, count))
     };
-    let calls = |case| cells(text, case).map(|[_, calls]| calls);
+    let calls = |case| cells(text, case).map(|[_, calls, _]| calls);
+    let lines = |case| cells(text, case).map(|[_, _, lines]| lines);
     let rows = vec![
         row(
             "Server of a tokio echo",
@@ -46,6 +47,10 @@ pub(crate) fn instructions(text: &str) -> Outcome<String> {
         row(
             "Its system calls",
             [calls("echo")?, calls("secure-echo")?, calls("tcp-echo")?],
+        ),
+        row(
+            "Its cache lines, with 200 connections",
+            [lines("cold-echo")?, "", lines("cold-tcp-echo")?],
         ),
         row(
             "Both ends of a connect, one byte and a close",
