@@ -15,6 +15,7 @@ mod sealed;
 mod wait;
 
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -109,7 +110,26 @@ impl<'a> EventLoop<'a> {
     ///
     /// The clock is read after the wait, after each received batch, and before firing a timer that
     /// a packet from the peer could cancel.
-    pub(crate) fn iterate(&mut self, options: &mut WaitOptions) -> io::Result<Flow> {
+    pub(crate) fn iterate(&mut self, options: &mut WaitOptions) -> Flow {
+        self.guard(|it| it.try_iterate(options))
+            .unwrap_or(Flow::Stop)
+    }
+
+    /// Runs a step of the loop, and logs an error or a panic. After `None` the driver must end the shard,
+    /// which reports an error to every waiter.
+    pub(crate) fn guard<T>(&mut self, step: impl FnOnce(&mut Self) -> io::Result<T>) -> Option<T> {
+        let error = match catch_unwind(AssertUnwindSafe(|| step(self))) {
+            Ok(Ok(result)) => return Some(result),
+            Ok(Err(error)) => error,
+            // The concurrency model must see every panic.
+            Err(panic) if cfg!(model) => resume_unwind(panic),
+            Err(_) => io::Error::other("panicked"),
+        };
+        tracing::warn!(%error, "event loop failed; closing its connections");
+        None
+    }
+
+    fn try_iterate(&mut self, options: &mut WaitOptions) -> io::Result<Flow> {
         if !self.state.ready.is_empty()
             && self.state.with_errors.is_empty()
             && self.state.skipped_polls < SKIPPED_POLLS_MAX

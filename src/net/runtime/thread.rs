@@ -39,13 +39,8 @@ fn run(shard: Arc<Shard>) {
             if step == Step::Yield {
                 break shard.driver_lock.release(loop_state, Handover::Immediate);
             }
-            match EventLoop::new(&shard, &mut loop_state).iterate(&mut options) {
-                Ok(Flow::Continue) => {}
-                Ok(Flow::Stop) => return,
-                Err(error) => {
-                    tracing::warn!(%error, "event loop failed; closing its connections");
-                    return;
-                }
+            if EventLoop::new(&shard, &mut loop_state).iterate(&mut options) == Flow::Stop {
+                return;
             }
             let is_done = step == Step::Poll && !loop_state.has_more();
             if is_done && EventLoop::new(&shard, &mut loop_state).arm_timer() {

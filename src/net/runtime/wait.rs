@@ -4,7 +4,6 @@ mod blocking;
 #[cfg(feature = "_tasks")]
 mod polling;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -69,16 +68,9 @@ impl<'s> Waiting<'s> {
             .driving
             .get_or_insert_with(|| Driving::begin(self.target, loop_state, self.busy_poll));
         driving.options.limit = until;
-        let mut event_loop = EventLoop::new(self.shard, loop_state);
-        match catch_unwind(AssertUnwindSafe(|| {
-            event_loop.iterate(&mut driving.options)
-        })) {
-            Ok(Ok(Flow::Continue)) => self.shard.driver_lock.yield_if_requested(&mut self.ticket),
-            Ok(Ok(Flow::Stop)) | Err(_) => self.stop(),
-            Ok(Err(error)) => {
-                tracing::warn!(%error, "event loop failed; closing its connections");
-                self.stop();
-            }
+        match EventLoop::new(self.shard, loop_state).iterate(&mut driving.options) {
+            Flow::Continue => self.shard.driver_lock.yield_if_requested(&mut self.ticket),
+            Flow::Stop => self.stop(),
         }
     }
 
@@ -89,10 +81,11 @@ impl<'s> Waiting<'s> {
     }
 
     /// If this thread holds the driver lock, finishes pending work so that the loop can be left
-    /// without a driver. The result says how soon the background thread must take over.
-    fn wind_down(&mut self) -> Handover {
+    /// without a driver. The result says how soon the background thread must take over, and is
+    /// `None` if the loop has failed.
+    fn wind_down(&mut self) -> Option<Handover> {
         let Some(loop_state) = self.ticket.held() else {
-            return Handover::Immediate;
+            return Some(Handover::Immediate);
         };
         let mut is_hot = false;
         if let Some(driving) = &self.driving {
@@ -107,25 +100,24 @@ impl<'s> Waiting<'s> {
             };
             is_hot = loop_state.brief_waits >= HOT_STREAK;
         }
-        let mut event_loop = EventLoop::new(self.shard, loop_state);
-        event_loop.flush_remaining();
-        let may_defer = is_hot || !Standby::CAN_WATCH;
-        if may_defer && self.shard.driver_lock.is_sole_waiter() {
-            Handover::Deferred
-        } else if Standby::CAN_WATCH && event_loop.finish_pending() {
-            Handover::OnEvent
-        } else {
-            Handover::Immediate
-        }
+        EventLoop::new(self.shard, loop_state).guard(|event_loop| {
+            event_loop.flush_remaining();
+            let may_defer = is_hot || !Standby::CAN_WATCH;
+            Ok(if may_defer && self.shard.driver_lock.is_sole_waiter() {
+                Handover::Deferred
+            } else if Standby::CAN_WATCH && event_loop.finish_pending() {
+                Handover::OnEvent
+            } else {
+                Handover::Immediate
+            })
+        })
     }
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        // `wind_down` flushes other connections, so a panic in it must end the event loop, as a
-        // panic in `drive` does.
-        let handover = catch_unwind(AssertUnwindSafe(|| self.wind_down()));
-        if handover.is_err() {
+        let handover = self.wind_down();
+        if handover.is_none() {
             self.stop();
         }
         let (shard, handover) = (self.shard, handover.unwrap_or(Handover::Immediate));

@@ -4,6 +4,8 @@ mod backpressure;
 #[cfg(all(target_os = "linux", not(feature = "_portable")))]
 mod behind;
 mod coalesce;
+#[cfg(all(feature = "tokio", target_os = "linux"))]
+mod failure;
 mod idle;
 #[cfg(all(target_os = "linux", not(feature = "_portable")))]
 mod incast;
@@ -79,7 +81,7 @@ impl Host {
 
     /// Runs one iteration without blocking.
     fn iterate(&mut self) {
-        self.event_loop().iterate(&mut nonblocking()).unwrap();
+        self.event_loop().try_iterate(&mut nonblocking()).unwrap();
     }
 }
 

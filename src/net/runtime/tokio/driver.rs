@@ -16,7 +16,6 @@
 
 use std::future::Future;
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -368,10 +367,9 @@ fn advance(shard: &Arc<Shard>, scope: PollScope, yielding: Yielding) -> (Advance
     };
     let mut found = HotPoll::Nothing;
     if scope != PollScope::All {
-        let polled = catch_unwind(AssertUnwindSafe(|| {
-            EventLoop::new(shard, &mut loop_state).poll_hot(yielding == Yielding::Free)
-        }));
-        let Ok((Flow::Continue, poll_hot)) = polled else {
+        let polled = EventLoop::new(shard, &mut loop_state)
+            .guard(|it| Ok(it.poll_hot(yielding == Yielding::Free)));
+        let Some((Flow::Continue, poll_hot)) = polled else {
             return (stop(shard, loop_state), found);
         };
         found = poll_hot;
@@ -400,10 +398,7 @@ fn run_iterations(shard: &Arc<Shard>, mut loop_state: Box<LoopState>) -> Advance
             limit: Some(Time::ZERO),
             ..WaitOptions::default()
         };
-        let iterated = catch_unwind(AssertUnwindSafe(|| {
-            EventLoop::new(shard, &mut loop_state).iterate(&mut options)
-        }));
-        if !matches!(iterated, Ok(Ok(Flow::Continue))) {
+        if EventLoop::new(shard, &mut loop_state).iterate(&mut options) == Flow::Stop {
             return stop(shard, loop_state);
         }
         if !loop_state.has_more() || loop_state.served >= CONNECTIONS_PER_ITERATION {
