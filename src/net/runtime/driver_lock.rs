@@ -26,10 +26,6 @@ use super::sys::{AtomicBool, Condvar, Mutex, MutexGuard, Registry, Standby, lock
 /// The interval at which the background thread checks the driver lock after a deferred handover. It
 /// takes a lock that stays free within two such ticks.
 pub(crate) const TICK: Duration = Duration::from_millis(1);
-/// How many times the background thread releases the lock after handling events, counted from when
-/// an application thread last drove the loop. After that, the background thread keeps the lock,
-/// which saves two system calls per event.
-const STANDBY_ROUNDS: u8 = 8;
 /// While a thread in `accept` drives the loop, this many reads or writes may block without
 /// requesting the lock from it. A connection that carries a single request ends before a handover
 /// would pay off.
@@ -65,9 +61,6 @@ struct State<T> {
     waits_since_accept: u8,
     /// How many times application threads have released the lock.
     releases: u64,
-    /// How many more times the background thread releases the lock after handling events, before it
-    /// keeps the lock. See [`STANDBY_ROUNDS`].
-    standby_rounds: u8,
     /// The background thread sleeps without a timeout.
     asleep: bool,
     /// A tokio task replaces the background thread.
@@ -97,17 +90,6 @@ pub(crate) enum Handover {
     /// only waiting thread is expected to block again soon. The background thread would only slow
     /// it down.
     Deferred,
-}
-
-/// What the background thread does next while it holds the lock.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Step {
-    /// Release the lock, which a thread has requested.
-    Yield,
-    /// Handle the pending events, and return to standby.
-    Poll,
-    /// Wait for events with the lock held.
-    Block,
 }
 
 /// The priority of an application thread's claim to the lock.
@@ -140,7 +122,6 @@ impl<T> DriverLock<T> {
                 accepting: 0,
                 waits_since_accept: 0,
                 releases: 0,
-                standby_rounds: STANDBY_ROUNDS,
                 asleep: false,
                 is_task_driven: false,
                 #[cfg(all(feature = "tokio", target_os = "linux"))]
@@ -213,26 +194,19 @@ impl<T> DriverLock<T> {
         }
     }
 
-    pub(crate) fn next_step(&self) -> Step {
-        let state = self.lock();
-        if state.is_requested {
-            Step::Yield
-        } else if Standby::CAN_WATCH && state.standby_rounds > 0 && state.waiting < 2 {
-            Step::Poll
-        } else {
-            Step::Block
-        }
+    /// Whether an application thread waits for the holder to release the lock.
+    pub(crate) fn is_requested(&self) -> bool {
+        self.lock().is_requested
     }
 
-    /// Releases the lock. `handover` is ignored if an application thread has requested the lock.
-    pub(crate) fn release(&self, loop_state: Box<T>, handover: Handover) {
+    /// Releases the lock for the thread that has requested it, unless that thread has left meanwhile.
+    pub(crate) fn release(&self, loop_state: Box<T>) {
         let mut state = self.lock();
         state.put(loop_state);
         if state.is_requested {
             self.handed_over.notify_all();
         } else {
-            state.standby_rounds = state.standby_rounds.saturating_sub(1);
-            self.hand_over(&mut state, handover);
+            self.hand_over(&mut state, Handover::Immediate);
         }
     }
 
@@ -443,7 +417,6 @@ impl<T> DriverLock<T> {
         if let Some(loop_state) = ticket.loop_state.take() {
             state.put(loop_state);
             state.releases += 1;
-            state.standby_rounds = STANDBY_ROUNDS;
         } else if ticket.has_requested && state.holder == Holder::Free {
             // The lock was released for this thread, perhaps with work left.
             handover = Handover::Immediate;

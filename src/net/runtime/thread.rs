@@ -6,9 +6,6 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use aqueduct_proto::time::Time;
-
-use super::driver_lock::{Handover, Step};
 use super::event_loop::{EventLoop, Flow, WaitOptions};
 use super::shard::Shard;
 pub(crate) use super::sys::spawn;
@@ -30,23 +27,13 @@ fn run(shard: Arc<Shard>) {
     // Dropping this guard ends the shard and fails its streams, even during a panic.
     let _guard = EndOnDrop(shard.clone());
     while let Some(mut loop_state) = shard.driver_lock.take_for_background() {
-        loop {
-            let step = shard.driver_lock.next_step();
-            let mut options = WaitOptions {
-                limit: (step != Step::Block).then_some(Time::ZERO),
-                ..WaitOptions::default()
-            };
-            if step == Step::Yield {
-                break shard.driver_lock.release(loop_state, Handover::Immediate);
-            }
-            if EventLoop::new(&shard, &mut loop_state).iterate(&mut options) == Flow::Stop {
+        while !shard.driver_lock.is_requested() {
+            let flow = EventLoop::new(&shard, &mut loop_state).iterate(&mut WaitOptions::default());
+            if flow == Flow::Stop {
                 return;
             }
-            let is_done = step == Step::Poll && !loop_state.has_more();
-            if is_done && EventLoop::new(&shard, &mut loop_state).arm_timer() {
-                break shard.driver_lock.release(loop_state, Handover::OnEvent);
-            }
         }
+        shard.driver_lock.release(loop_state);
     }
 }
 
