@@ -9,12 +9,18 @@ mod reactor;
 #[cfg(feature = "tokio")]
 #[cfg_attr(not(target_os = "linux"), path = "tokio/portable_sleep.rs")]
 mod sleep;
-#[cfg(all(feature = "_tasks", not(all(feature = "tokio", target_os = "linux"))))]
+#[cfg(any(
+    all(feature = "tokio", not(target_os = "linux")),
+    all(feature = "mio", not(feature = "tokio"), target_os = "linux")
+))]
 mod unsupported;
 
 #[cfg(all(feature = "tokio", target_os = "linux"))]
-pub(crate) use driver::{common, is_poll_due, on_poll, poll_now, start};
+pub(crate) use driver::{common, poll_now, start};
 #[cfg(feature = "tokio")]
 pub(crate) use sleep::Sleep;
-#[cfg(all(feature = "_tasks", not(all(feature = "tokio", target_os = "linux"))))]
+#[cfg(any(
+    all(feature = "tokio", not(target_os = "linux")),
+    all(feature = "mio", not(feature = "tokio"), target_os = "linux")
+))]
 pub(crate) use unsupported::*;

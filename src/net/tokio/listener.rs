@@ -228,8 +228,7 @@ mod tests {
         )
     }
 
-    /// Checks that an event loop panic fails every waiting task. The panic occurs in the driver
-    /// task, or in an application task that polls the sockets itself.
+    /// Checks that an event loop panic fails every waiting task.
     async fn assert_panic_fails_all_tasks() {
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();

@@ -1,18 +1,13 @@
-//! The state that a driver task shares with application tasks and the fallback thread.
+//! The state that a driver task shares with its runtime and the fallback thread.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::task::{Wake, Waker};
 
 use crate::runtime::sys::{Mutex, lock};
 
 #[derive(Debug, Default)]
 pub(crate) struct TaskState {
-    /// The number of waits since an application task last found data by polling the sockets itself.
-    pub(crate) empty_polls: AtomicU32,
-    /// Whether the driver task's last poll woke several tasks.
-    pub(crate) is_loaded: AtomicBool,
     /// Tasks that the driver has yet to wake.
     held: Mutex<Vec<Waker>>,
 }

@@ -2,7 +2,7 @@
 //!
 //! The shard's sockets, mailbox and timer share one epoll descriptor. tokio's reactor watches that
 //! descriptor, and wakes the driver task on any event. Running the event loop requires the driver
-//! lock, which is free between polls of the driver task. An application task that needs data may
+//! lock, which is free between polls of the driver task. A call that cannot wait for data may
 //! then run the loop itself ([`poll_now`]), and so may a blocked thread.
 //!
 //! Invariant: any other task or thread that releases the driver lock wakes the driver task through
@@ -17,7 +17,6 @@
 use std::future::Future;
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Wake, Waker};
 
@@ -43,13 +42,6 @@ use crate::runtime::waiters::batch;
 
 /// The most event loop iterations that the driver task runs before it yields to other tasks.
 const ITERATIONS_PER_POLL: usize = 4;
-/// An application task normally polls the sockets itself before it waits for data. Once this many
-/// consecutive polls have found nothing, tasks skip most of these polls. In request-response
-/// traffic, such a poll costs a system call and never finds data.
-const EMPTY_POLLS_MAX: u32 = 2;
-/// After repeated polls of the sockets have found no data, application tasks poll only once per
-/// this many waits. The occasional poll detects when polling is useful again.
-const EMPTY_POLLS_PAUSE: u32 = 32;
 
 /// For each tokio runtime, the shard that is shared by all streams that have a socket of their own.
 static COMMON: Mutex<Vec<(runtime::Id, Weak<Shard>)>> = Mutex::new(Vec::new());
@@ -220,7 +212,6 @@ impl Driver {
                 |wakers| self.shared.hold(wakers),
             );
             let is_loaded = woken > 1 && advance != Advance::Ended;
-            self.shared.is_loaded.store(is_loaded, Ordering::Relaxed);
             if woken > 0 {
                 // Only a poll of the most recently active socket reports the busy-poll mode.
                 self.is_batching = woken > 1 && !self.has_other_workers && self.spin.knows_mode();
@@ -326,30 +317,6 @@ fn serve(shard: &Arc<Shard>) -> bool {
         shard.context.mailbox.force_wake();
     }
     true
-}
-
-/// Returns whether an application task should poll the sockets itself before it waits for data. If
-/// recent polls found nothing, this is true only once in [`EMPTY_POLLS_PAUSE`] waits.
-pub(crate) fn is_poll_due(shard: &Shard) -> bool {
-    shard.task.get().is_some_and(|task| {
-        let empty_polls = task.empty_polls.load(Ordering::Relaxed);
-        // Under load, receiving more would only lengthen the runtime's queue of runnable tasks.
-        !task.is_loaded.load(Ordering::Relaxed)
-            && (empty_polls < EMPTY_POLLS_MAX || empty_polls % EMPTY_POLLS_PAUSE == 0)
-    })
-}
-
-/// Records whether an application task found data by polling the sockets, or has to wait.
-pub(crate) fn on_poll(shard: &Shard, has_found: bool) {
-    if let Some(task) = shard.task.get() {
-        let empty_polls = task.empty_polls.load(Ordering::Relaxed);
-        let empty_polls = if has_found {
-            0
-        } else {
-            empty_polls.wrapping_add(1)
-        };
-        task.empty_polls.store(empty_polls, Ordering::Relaxed);
-    }
 }
 
 /// Runs the event loop without blocking, and returns what the driver task should do next. The

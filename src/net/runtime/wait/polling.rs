@@ -7,13 +7,11 @@ use std::task::{Context, Poll};
 
 use crate::runtime::connection::{ConnectionState, Side};
 use crate::runtime::shard::connection_ref::ConnectionRef;
-use crate::runtime::tokio;
 use crate::runtime::waiters::Blocked;
 use crate::runtime::waiters::tasks::WakerSlot;
 
 impl ConnectionRef {
-    /// Calls `attempt`, and may call it again after polling the sockets. If it still returns
-    /// `None`, registers the waker in each of `slots`.
+    /// Calls `attempt`. If it returns `None`, registers the waker in each of `slots`.
     ///
     /// As in [`ConnectionRef::block_on`], an attempt that returns `None` must not modify the
     /// connection.
@@ -27,12 +25,6 @@ impl ConnectionRef {
         self.shard.expect_tasks();
         // The replaced wakers are dropped on return, after the connection's lock has been released.
         let mut replaced = [const { None }; N];
-        let polls = tokio::is_poll_due(&self.shard);
-        if polls {
-            if let Some(outcome) = self.try_or_receive(&mut attempt) {
-                return Poll::Ready(outcome);
-            }
-        }
         let outcome = self.try_here(
             &mut attempt,
             #[inline(always)]
@@ -43,9 +35,6 @@ impl ConnectionRef {
                 }
             },
         );
-        if polls || outcome.is_none() {
-            tokio::on_poll(&self.shard, outcome.is_some());
-        }
         outcome.map_or(Poll::Pending, Poll::Ready)
     }
 
@@ -55,24 +44,12 @@ impl ConnectionRef {
         &self,
         mut attempt: impl FnMut(&mut ConnectionState) -> Option<T>,
     ) -> Result<T, Blocked> {
-        if let Some(outcome) = self.try_or_receive(&mut attempt) {
+        if let Some(outcome) = self.try_here(&mut attempt, |_| ()) {
             return outcome;
         }
+        crate::runtime::tokio::poll_now(&self.shard);
         let outcome = self.try_here(&mut attempt, |_| ());
         outcome.unwrap_or(Err(Blocked::Nonblocking))
-    }
-
-    /// Calls `attempt`. If it returns `None`, polls the sockets.
-    #[inline(never)]
-    fn try_or_receive<T>(
-        &self,
-        attempt: &mut impl FnMut(&mut ConnectionState) -> Option<T>,
-    ) -> Option<Result<T, Blocked>> {
-        let outcome = self.try_here(attempt, |_| ());
-        if outcome.is_none() {
-            tokio::poll_now(&self.shard);
-        }
-        outcome
     }
 
     /// Calls `attempt`. If it returns `None`, calls `or_else` before releasing the lock.
