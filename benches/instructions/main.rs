@@ -84,7 +84,7 @@ impl Case {
         let (instructions, system_calls) = match self {
             Case::Echo => (8_800.0, 4.8),
             Case::SecureEcho => (12_600.0, 4.9),
-            Case::ColdEcho => (10_200.0, 3.2),
+            Case::ColdEcho => (9_800.0, 3.1),
             Case::TcpEcho | Case::ColdTcpEcho | Case::ManyEchoes | Case::Connect => return None,
             Case::CoreEcho => (10_050.0, 0.0),
             Case::SecureCoreEcho => (17_270.0, 0.0),
@@ -94,7 +94,7 @@ impl Case {
         Some(Counts {
             instructions,
             system_calls,
-            cache_lines: (self == Case::ColdEcho).then_some(234.0),
+            cache_lines: (self == Case::ColdEcho).then_some(225.0),
         })
     }
 
