@@ -269,7 +269,7 @@ fn request_of(node: u64, method: &str) -> Option<Vec<u8>> {
         SnapshotMeta::<u64, BasicNode>::default(),
     );
     Some(match method {
-        "APPEND" => encode(&AppendEntriesRequest::<KvTypes> {
+        "APPEND" | "APPEND_AHEAD" => encode(&AppendEntriesRequest::<KvTypes> {
             vote,
             prev_log_id: None,
             entries: Vec::new(),
