@@ -111,7 +111,7 @@ impl Imm {
         }
         let (window, pace) = (packet.window / packet.mtu, packet.rate / packet.mtu);
         let mut interval = match packet.needs_more {
-            true => window.isqrt() / 2,
+            true => window.saturating_sub(1).isqrt() / 2,
             // With two ACKs per window, the loss of one does not stop the sender.
             false => (window.saturating_sub(1).isqrt() + 1).min(window / 2),
         };
