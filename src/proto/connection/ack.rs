@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::handshake::open::DEFAULT_ACK_DELAY;
 use crate::limits::RECEIVED_RANGES_MAX;
 use crate::range_set::RangeSet;
 use crate::time::{Nanos, Time};
@@ -36,6 +35,8 @@ const EAGER_PACKETS: u64 = 16;
 /// may wait briefly, so that the application's response can carry it. More data suggests a bulk
 /// sender that is blocked until the ACK arrives.
 const HELD_BYTES_MAX: u64 = 1_200;
+/// The peer's maximum ACK delay if its SYN or SYNACK has no MAX_ACK_DELAY option.
+pub(super) const DEFAULT_ACK_DELAY: Duration = Duration::from_millis(8);
 /// The minimum delay of a delayed ACK.
 const DELAY_MIN: Nanos = Nanos::of(Duration::from_millis(1));
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::config::TcpMode;
-use crate::connection::ack::Acks;
+use crate::connection::ack::{Acks, DEFAULT_ACK_DELAY};
 use crate::connection::handshake::{CONFIRM_TIMEOUT, Handshake, SynSent};
 use crate::connection::mtu::Mtu;
 use crate::connection::{ActiveOpen, Connection, Peer, Phase};
@@ -16,9 +16,6 @@ use crate::wire::{ConnectionId, Opening, Options, Packet, PacketNumber, VERSION,
 
 /// This many consecutive probe timeouts indicate an outage rather than random loss.
 const OUTAGE_PTO_COUNT: u32 = 2;
-/// The peer's maximum ACK delay if its SYN or SYNACK has no MAX_ACK_DELAY option.
-pub(in crate::connection) const DEFAULT_ACK_DELAY: Duration = Duration::from_millis(8);
-
 /// The cap on the peer's MAX_ACK_DELAY, so that a peer cannot stretch this side's timers.
 const ACK_DELAY_MAX: Duration = Duration::from_secs(1);
 
