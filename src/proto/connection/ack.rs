@@ -256,6 +256,14 @@ impl Acks {
         self.is_steady().then(|| Clock::at(self.largest_at))
     }
 
+    /// Returns whether the next packet is the third after a gap, which its sender needs in order to
+    /// declare a loss (RFC 9002 s6.1.1).
+    pub(super) fn next_proves_loss(&self) -> bool {
+        self.ranges()
+            .next()
+            .is_some_and(|it| it.end().since(*it.start()) == 1)
+    }
+
     /// Returns whether the peer has announced more data, and requests the ACKs that it needs.
     #[inline]
     pub(super) fn is_steady(&self) -> bool {

@@ -456,7 +456,8 @@ impl Connection {
         Ok(Accepted {
             // A steady sender requests enough ACKs to follow the gaps in between.
             ack_immediately: received.is_urgent
-                || (received.is_among_gaps && !self.acks.is_steady()),
+                || (received.is_among_gaps
+                    && (!self.acks.is_steady() || self.acks.next_proves_loss())),
         })
     }
 
