@@ -54,7 +54,7 @@ fn means(scenario: Scenario) -> impl Fn(fn(&Score) -> f64) -> f64 {
         println!("seed {seed}: {score:.3?}");
         score
     };
-    let scores: Vec<_> = seeds(10_000, tier(4, 32)).map(run).collect();
+    let scores: Vec<_> = seeds(10_000, tier(12, 32)).map(run).collect();
     move |measure| Summary::of_gain(scores.iter().map(measure)).mean
 }
 
