@@ -4,6 +4,7 @@ mod controller_events;
 mod loop_simulation;
 mod model;
 mod scale;
+mod shared_silence;
 mod unsend;
 mod window_reduction;
 

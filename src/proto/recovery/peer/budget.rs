@@ -51,8 +51,11 @@ impl ProbeBudget {
         self.moved_at.fetch_max(now.as_nanos(), Relaxed);
     }
 
-    pub(super) fn on_recovered(&self) {
-        self.moved_at.store(0, Relaxed);
+    /// Handles the end of a silence. One that `began` after the last move says nothing about its cause.
+    pub(super) fn on_recovered(&self, began: Time) {
+        if began < self.moved_at() {
+            self.moved_at.store(0, Relaxed);
+        }
     }
 
     pub(super) fn moved_at(&self) -> Time {

@@ -37,6 +37,8 @@ pub(super) struct Silence {
     probed_at: Time,
     /// When it asks again, if it is waiting.
     waits_until: Option<Time>,
+    /// A wait has postponed its first trial.
+    is_behind: bool,
     slot: Option<Slot>,
 }
 
@@ -47,7 +49,7 @@ pub(crate) enum Wait {
     Until(Time),
     /// The wait is over, because the peer answers or a slot is free.
     Over,
-    /// The wait is over, because another connection has had to change its route.
+    /// Another connection has had to change its route, so the trial that a wait has postponed is due.
     Moved,
 }
 
@@ -57,8 +59,8 @@ impl Sharing {
     pub(in crate::recovery) fn on_acked(&mut self, sent_at: Time) {
         if let Some(peer) = &self.peer {
             peer.0.budget.on_acked(sent_at);
-            if self.silence.is_some() {
-                peer.0.budget.on_recovered();
+            if let Some(silence) = &self.silence {
+                peer.0.budget.on_recovered(silence.began);
                 self.end_silence();
             }
         }
@@ -83,6 +85,7 @@ impl Recovery {
                 began: sent_at,
                 probed_at: sent_at,
                 waits_until: None,
+                is_behind: false,
                 slot: None,
             })
         });
@@ -99,13 +102,11 @@ impl Recovery {
         }
         if is_overtaken || silence.slot.is_some() || may_have_to_move {
             silence.probed_at = now;
-            let end = if may_have_to_move {
-                Wait::Moved
-            } else {
-                Wait::Over
-            };
-            return silence.waits_until.take().map(|_| end);
+            let end = silence.waits_until.take().map(|_| Wait::Over);
+            let catches_up = may_have_to_move && std::mem::take(&mut silence.is_behind);
+            return catches_up.then_some(Wait::Moved).or(end);
         }
+        silence.is_behind = true;
         silence.waits_until = Some(now + (waited / 8).clamp(RECHECK_MIN, RECHECK_MAX));
         silence.waits_until.map(Wait::Until)
     }
@@ -125,7 +126,7 @@ impl Recovery {
             peer.0.budget.on_moved(now);
         }
         if let Some(silence) = &mut self.sharing.silence {
-            silence.waits_until = None;
+            (silence.waits_until, silence.is_behind) = (None, false);
         }
     }
 }
