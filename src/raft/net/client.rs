@@ -57,6 +57,18 @@ struct Progress<C: RaftTypeConfig> {
     matched: Option<LogId<C::NodeId>>,
 }
 
+impl<C: RaftTypeConfig> Progress<C> {
+    /// Cancels the calls in flight after a conflict. openraft may send a snapshot through another
+    /// client, and then repeat its request. Their conflicts would by then look like lost entries.
+    fn cancel_calls(&mut self) {
+        self.pipeline.clear();
+        self.heartbeats.clear();
+        if let Some(search) = &mut self.search {
+            search.probes.clear();
+        }
+    }
+}
+
 type Outcome<C, T, E> =
     Result<T, RPCError<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig>::Node, E>>;
 
@@ -305,7 +317,11 @@ where
                 let why = "the peer has lost entries that it acknowledged";
                 return Err(RPCError::Unreachable(unreachable(&why)));
             }
-            AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => None,
+            AppendEntriesResponse::Conflict => {
+                self.progress().cancel_calls();
+                None
+            }
+            AppendEntriesResponse::HigherVote(_) => None,
         };
         self.progress().matched = matched.max(acknowledged);
         Ok(response)

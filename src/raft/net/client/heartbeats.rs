@@ -53,6 +53,10 @@ impl<C: RaftTypeConfig> Heartbeats<C> {
         }
     }
 
+    pub(super) fn clear(&mut self) {
+        self.calls = JoinSet::new();
+    }
+
     pub(super) fn is_waiting(&self) -> bool {
         !self.calls.is_empty()
     }
@@ -87,7 +91,7 @@ impl<C: RaftTypeConfig> Heartbeats<C> {
                     newest = Some((number, result));
                 }
                 if number == self.sent {
-                    self.calls = JoinSet::new();
+                    self.clear();
                 }
             }
         };

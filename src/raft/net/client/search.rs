@@ -30,7 +30,7 @@ pub(super) struct Search<C: RaftTypeConfig> {
     lacks: u64,
     /// When a probe last succeeded.
     heard: Time,
-    probes: Heartbeats<C>,
+    pub(super) probes: Heartbeats<C>,
 }
 
 impl<C: RaftTypeConfig> RaftPeer<C> {

@@ -18,6 +18,47 @@ use super::{
 };
 use crate::{block_on, identity};
 
+/// A heartbeat and its append both conflict. openraft then sends a snapshot through another client,
+/// and repeats the request. The old conflict would now mean that the peer has lost entries.
+#[test]
+fn conflict_from_before_a_snapshot_is_not_reported_after_it() {
+    block_on(async {
+        let (heartbeats, first_heartbeat) = (AtomicUsize::new(0), Arc::new(Semaphore::new(0)));
+        let (appends, installed) = (AtomicUsize::new(0), Arc::new(Semaphore::new(0)));
+        let gates = (first_heartbeat, installed.clone());
+        let addr = fake(hello_of(2).await, move |_, body| {
+            let (first_heartbeat, installed) = gates.clone();
+            let count = if is_heartbeat(&body) {
+                &heartbeats
+            } else {
+                &appends
+            };
+            let is_first = count.fetch_add(1, Ordering::SeqCst) == 0;
+            async move {
+                if !is_first {
+                    std::future::pending().await
+                } else if is_heartbeat(&body) {
+                    first_heartbeat.add_permits(1);
+                    drop(installed.acquire().await);
+                } else {
+                    drop(first_heartbeat.acquire().await);
+                }
+                Ok(super::encode_response(AppendEntriesResponse::Conflict))
+            }
+        });
+        let mut peer = peer_at(&net(identity(1)).await, addr.await).await;
+        let before = loop {
+            if let Ok(response) = append(&mut peer, large(), TTL).await {
+                break response;
+            }
+        };
+        assert!(before.is_conflict(), "{before:?}");
+        installed.add_permits(1);
+        let after = append(&mut peer, large(), TTL).await;
+        assert!(after.is_err(), "{after:?}");
+    });
+}
+
 /// An entry that misses openraft's deadline still arrives exactly once, while heartbeats continue.
 #[test]
 fn append_that_misses_its_deadline_completes_without_resend() {
