@@ -109,6 +109,12 @@ fn deep_queue_is_shared_with_linux_bbr() {
 }
 
 #[test]
+fn small_windows_back_off_from_a_full_queue() {
+    let mean = means(beside(path(2, 90, 56_000), 1, linux_bbr()).with_streams(8));
+    assert!(mean(|it| it.waste) < 0.24 && mean(|it| it.goodput) > 0.6);
+}
+
+#[test]
 fn drops_of_codel_are_not_taken_for_random_loss() {
     let mut scenario = beside(path(5, 40, 200_000), 4, Congestion::Cubic).with_streams(4);
     scenario.bottleneck = scenario.bottleneck.codel();

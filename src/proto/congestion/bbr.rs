@@ -50,6 +50,7 @@
 //! window outlasts a burst of loss. It paces single packets on a slow path that has lost some, and
 //! leaves more headroom while other flows fill the queue (`control`). It bounds the queue that it
 //! builds by itself (`queue_bound`), and ignores a queue that only its ACKs meet (`reverse_queue`).
+//! It backs off as Reno does while a queue drops many of its packets (`heavy_loss`).
 
 mod ack_loss;
 pub(super) mod arithmetic;
@@ -58,6 +59,7 @@ mod delay;
 mod extra_acked;
 mod full_pipe;
 mod head_start;
+mod heavy_loss;
 mod long_term;
 mod loss_round;
 mod max_bw;
@@ -89,6 +91,7 @@ use delay::{Delay, QueueDepth};
 use extra_acked::ExtraAcked;
 use full_pipe::FullPipe;
 use head_start::HeadStart;
+use heavy_loss::HeavyLoss;
 use long_term::LongTerm;
 use loss_round::{LossClass, LossContext, LossRound};
 use max_bw::MaxBwFilter;
@@ -155,6 +158,7 @@ pub struct Bbr {
     losses: LossRound,
     short_term: ShortTerm,
     long_term: LongTerm,
+    heavy_loss: HeavyLoss,
     cycle: Cycle,
     probe_rtt: ProbeRtt,
     undo: Undo,
@@ -304,6 +308,7 @@ impl Bbr {
             losses: LossRound::default(),
             short_term: ShortTerm::new(),
             long_term: LongTerm::new(),
+            heavy_loss: HeavyLoss::default(),
             cycle: Cycle::new(),
             probe_rtt: ProbeRtt::default(),
             undo: Undo::default(),
@@ -482,7 +487,7 @@ impl Bbr {
         if is_startup && has_grown {
             delay.on_growth();
         }
-        random_loss.end_round(RoundEnd {
+        let round = random_loss.end_round(RoundEnd {
             now: rs.now,
             buffer: delay.buffer(min_rtt, max_bw, self.mtu),
             min_rtt,
@@ -491,6 +496,7 @@ impl Bbr {
             is_startup,
             has_grown,
         });
+        self.heavy_loss.on_round(round);
     }
 
     /// Returns the RTT without a queue, which is the minimum RTT plus the jitter. On a congested
@@ -695,6 +701,7 @@ impl Controller for Bbr {
 
     fn cwnd(&self) -> u64 {
         let cwnd = self.cwnd.saturating_add(self.burst_allowance);
+        let cwnd = cwnd.min(self.heavy_loss.limit(self.mtu));
         (self.queue_bound.as_ref()).map_or(cwnd, |it| cwnd.min(it.limit()))
     }
 

@@ -20,6 +20,7 @@ use super::Rs;
 use super::ack_loss::AckLoss;
 use super::arithmetic::{float, whole};
 use super::delay::Buffer;
+use super::heavy_loss::Round;
 use super::probe_bw::is_queued;
 use super::tally::{MEMORY_PACKETS, Tally};
 use crate::congestion::{DATA_CENTER_RTT, LostPacket};
@@ -130,7 +131,7 @@ impl RandomLoss {
     }
 
     /// Adds the round trip that has just ended to the history, and updates the estimate.
-    pub(super) fn end_round(&mut self, end: RoundEnd) {
+    pub(super) fn end_round(&mut self, end: RoundEnd) -> Round {
         let round = std::mem::take(&mut self.round);
         let previous = std::mem::replace(&mut self.previous, round);
         let start = self.round_start.replace(end.now).unwrap_or(end.now);
@@ -150,6 +151,12 @@ impl RandomLoss {
         self.recent_time = self.recent_time * KEPT + time;
         self.acks.compare(&self.steady, round.all / mtu);
         self.rate = self.estimate(&end);
+        Round {
+            packets: whole((round.all / mtu).ceil()),
+            loss: round.rate(),
+            random_loss: self.rate.max(self.acks.evidence()),
+            has_queue: !self.was_empty,
+        }
     }
 
     fn add_startup_round(&mut self, round: Tally, mtu: f64) {
