@@ -26,6 +26,7 @@
 //! ```
 
 mod file;
+mod groups;
 mod key_list;
 mod openssh;
 mod pinning;

@@ -15,6 +15,7 @@ use rustls::sign::{CertifiedKey, SigningKey};
 use rustls::{ClientConfig, ServerConfig, quic};
 
 use crate::file::KeyError;
+use crate::groups::{X25519AndP384, only_x25519};
 use crate::key_list::read_public_keys;
 use crate::pinning::Pinned;
 use crate::private_key::{PrivateKey, default_provider};
@@ -31,6 +32,8 @@ const KEY_LIFE_LOG2: u8 = 22;
 pub struct Security {
     client: Option<(Arc<ClientConfig>, ServerName<'static>)>,
     server: Option<Arc<ServerConfig>>,
+    /// The same with X25519 alone, unless the application has chosen the groups.
+    preferred_server: Option<Arc<ServerConfig>>,
     /// The verifiers of the two configurations, unless the application has supplied its own.
     client_pinned: Option<Arc<Pinned>>,
     server_pinned: Option<Arc<Pinned>>,
@@ -47,8 +50,16 @@ impl Security {
 
     /// Like [`Security::new`], with a list whose keys can be replaced later.
     pub fn with_trust_list(key: &PrivateKey, trusted: &TrustList) -> Self {
-        let pinned = Security::pinned(key, key.signer.clone(), trusted, default_provider());
-        pinned.expect("ring supports TLS 1.3")
+        let [mut security, preferred] =
+            [default_provider(), only_x25519(&default_provider())].map(|provider| {
+                Security::pinned(key, key.signer.clone(), trusted, provider)
+                    .expect("ring supports TLS 1.3")
+            });
+        security.preferred_server = preferred.server;
+        if let Some((client, _)) = &mut security.client {
+            Arc::make_mut(client).kx_selector = &X25519AndP384;
+        }
+        security
     }
 
     /// Like [`Security::new`], with a [private key file](PrivateKey::load) and a
@@ -63,7 +74,8 @@ impl Security {
         ))
     }
 
-    /// Like [`Security::new`], with another crypto provider than ring.
+    /// Like [`Security::new`], with another crypto provider than ring. rustls then chooses among
+    /// its key exchange groups as usual.
     ///
     /// # Errors
     /// If the provider lacks TLS 1.3 or cannot use the key.
@@ -132,6 +144,7 @@ impl Security {
         Security {
             client: Some((Arc::new(config), name)),
             server: None,
+            preferred_server: None,
             client_pinned: None,
             server_pinned: None,
             key_life_log2: KEY_LIFE_LOG2,
@@ -145,6 +158,7 @@ impl Security {
         let none = Security {
             client: None,
             server: None,
+            preferred_server: None,
             client_pinned: None,
             server_pinned: None,
             key_life_log2: KEY_LIFE_LOG2,
@@ -163,6 +177,7 @@ impl Security {
         config.ticketer = Arc::new(NoTickets);
         config.session_storage = Arc::new(NoServerSessionStorage {});
         (self.server, self.server_pinned) = (Some(Arc::new(config)), None);
+        self.preferred_server = None;
         self
     }
 
@@ -183,6 +198,14 @@ impl Security {
 impl Provider for Security {
     fn start(&self, side: Side, parameters: Vec<u8>) -> Result<Box<dyn Session>, SecureError> {
         let version = quic::Version::V1;
+        let preferred = self
+            .preferred_server
+            .clone()
+            .filter(|_| side == Side::Server)
+            .and_then(|config| {
+                let server = quic::ServerConnection::new(config, version, parameters.clone());
+                Some(Box::new(server.ok()?.into()))
+            });
         let connection = match (side, self.client.clone(), self.server.clone()) {
             (Side::Client, Some((config, name)), _) => {
                 quic::ClientConnection::new(config, version, name, parameters).map(Into::into)
@@ -203,7 +226,11 @@ impl Provider for Security {
             Side::Client => self.client_pinned.clone(),
             Side::Server => self.server_pinned.clone(),
         };
-        Ok(Box::new(Tls { connection, pinned }))
+        Ok(Box::new(Tls {
+            connection,
+            preferred,
+            pinned,
+        }))
     }
 
     fn key_life_log2(&self) -> u8 {

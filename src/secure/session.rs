@@ -8,10 +8,13 @@ use aqueduct_proto::error::SecureError;
 use rustls::quic::{self, PacketKey, PacketKeySet, Secrets, Space};
 use rustls::{AlertDescription, CertificateError, Error};
 
+use crate::groups::accepts_at_once;
 use crate::pinning::Pinned;
 
 pub(crate) struct Tls {
     pub(crate) connection: quic::Connection,
+    /// A server that replaces `connection`, if it accepts the client's first bytes.
+    pub(crate) preferred: Option<Box<quic::Connection>>,
     pub(crate) pinned: Option<Arc<Pinned>>,
 }
 
@@ -32,6 +35,12 @@ impl Session for Tls {
         } else {
             Space::Initial
         };
+        if let Some(mut preferred) = self.preferred.take() {
+            if accepts_at_once(&mut preferred, bytes, space) {
+                self.connection = *preferred;
+                return Ok(());
+            }
+        }
         let read = self.connection.read_hs_in_space(bytes, space);
         let alert = match read {
             Ok(()) => AlertDescription::CertificateUnknown,

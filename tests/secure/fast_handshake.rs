@@ -5,12 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct::Config;
+use aqueduct::crypto::{Provider, Side};
 use aqueduct::endpoint::{Endpoint, Listening, Route};
 use aqueduct::limits::{FAST_HANDSHAKES_MAX, TLS_HANDSHAKE_LIFE};
 use aqueduct::sim::apps::Transfer;
 use aqueduct::sim::{ConnectionKey, Fate, Link, Loss, Sim};
 use aqueduct::time::Time;
 use aqueduct::wire::{self, Batch, Kind, Meta};
+use aqueduct_secure::rustls::NamedGroup::{X25519, secp256r1, secp384r1};
+use aqueduct_secure::{Security, default_provider};
 use aqueduct_testkit::tier;
 
 use crate::keys::Keys;
@@ -37,6 +40,51 @@ fn either_side_can_turn_the_fast_handshake_off() {
         ];
         let took = first_byte_after(&mut Path::new(1), configs);
         assert_eq!(took, RTT * round_trips + RTT / 2);
+    }
+}
+
+/// An empty list stands for the default. Earlier releases behave like a provider with all groups.
+#[test]
+fn x25519_is_preferred_and_costs_no_peer_a_round_trip() {
+    let (keys, all) = (Keys::new(), &[secp384r1, X25519, secp256r1][..]);
+    let trusted = [keys.client.public_key(), keys.server.public_key()];
+    for (client, server, group, len) in [
+        (&[][..], &[][..], X25519, 32),
+        (&[], all, secp384r1, 97),
+        (all, &[], secp384r1, 97),
+        (&[], &[secp384r1], secp384r1, 97),
+        (&[], &[X25519], X25519, 32),
+        (&[secp256r1], &[], secp256r1, 65),
+    ] {
+        let sides = [(&keys.client, client), (&keys.server, server)].map(|(key, groups)| {
+            let mut provider = Arc::unwrap_or_clone(default_provider());
+            provider.kx_groups.retain(|it| groups.contains(&it.name()));
+            match groups {
+                [] => Security::new(key, trusted.clone()),
+                _ => Security::with_provider(key, trusted.clone(), provider.into()).unwrap(),
+            }
+        });
+        let (mut hello, mut response) = (Vec::new(), Vec::new());
+        sides[0]
+            .start(Side::Client, vec![0])
+            .unwrap()
+            .write(&mut hello);
+        let mut session = sides[1].start(Side::Server, vec![0]).unwrap();
+        session.read(&hello, false).unwrap();
+        session.write(&mut response);
+        // The `key_share` extension of a ServerHello (RFC 8446 s4.2.8).
+        let share = [51, len + 4, group.into(), len]
+            .map(u16::to_be_bytes)
+            .concat();
+        assert!(
+            response.windows(share.len()).any(|it| it == share),
+            "{client:?} to {server:?}"
+        );
+        let took = first_byte_after(
+            &mut Path::new(1),
+            sides.map(|it| Config::new().with_security(it)),
+        );
+        assert_eq!(took, RTT + RTT / 2, "{client:?} to {server:?}");
     }
 }
 

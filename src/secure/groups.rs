@@ -1,0 +1,44 @@
+//! Prefers X25519 for the key exchange, without an extra round trip to any peer.
+//!
+//! A rustls server chooses P-384 whenever both sides list it, and that group takes most of the time
+//! of a handshake. A client cannot leave it out, because a server may support nothing else. So a
+//! client sends a key share for both groups, and a server first tries with X25519 alone.
+
+use std::sync::Arc;
+
+use rustls::client::{KeyShareSelection, KeyShareSelector};
+use rustls::crypto::{CryptoProvider, SupportedKxGroup};
+use rustls::quic::{self, Space};
+use rustls::{HandshakeKind, NamedGroup};
+
+/// Selects the key shares of a client.
+#[derive(Debug)]
+pub(crate) struct X25519AndP384;
+
+impl KeyShareSelector for X25519AndP384 {
+    fn select_key_shares(
+        &self,
+        _hint: Option<usize>,
+        supported: &[&'static dyn SupportedKxGroup],
+    ) -> KeyShareSelection {
+        [NamedGroup::X25519, NamedGroup::secp384r1]
+            .into_iter()
+            .filter_map(|name| supported.iter().position(|it| it.name() == name))
+            .fold(KeyShareSelection::new(), KeyShareSelection::with)
+    }
+}
+
+pub(crate) fn only_x25519(provider: &CryptoProvider) -> Arc<CryptoProvider> {
+    let mut provider = provider.clone();
+    provider
+        .kx_groups
+        .retain(|it| it.name() == NamedGroup::X25519);
+    Arc::new(provider)
+}
+
+/// Returns whether a new `server` accepts `hello` as a whole ClientHello, with a key share that it
+/// can use. Finding out that it does not takes no public-key operation.
+pub(crate) fn accepts_at_once(server: &mut quic::Connection, hello: &[u8], space: Space) -> bool {
+    server.read_hs_in_space(hello, space).is_ok()
+        && server.handshake_kind() == Some(HandshakeKind::Full)
+}
