@@ -1,11 +1,11 @@
-//! The sending side, which runs concurrent timed flows or consecutive fixed-size transfers.
+//! The sending side, which runs concurrent timed flows.
 #![allow(clippy::disallowed_methods, reason = "a measurement reads the clock")]
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -112,37 +112,4 @@ fn write_until(to: &mut dyn Connection, seed: u64, done: &AtomicBool) {
 
 fn counters(connection: &dyn Connection) -> io::Result<Counters> {
     connection.counters().map_or_else(kernel_counters, Ok)
-}
-
-/// Makes `times` transfers of `bytes` bytes. Returns the duration of each in seconds, from before
-/// `connect` until the server's response.
-pub(crate) fn sized(to: SocketAddr, stack: &Stack, bytes: u64, times: u64) -> io::Result<Vec<f64>> {
-    (1..=times)
-        .map(|seed| transfer(to, stack, bytes, seed))
-        .collect()
-}
-
-fn transfer(to: SocketAddr, stack: &Stack, bytes: u64, seed: u64) -> io::Result<f64> {
-    let begin = Instant::now();
-    let mut connection = stack.connect(to)?;
-    let mut writer = connection.try_clone_boxed()?;
-    let mut buffer = vec![0; WRITE];
-    let mut offset = 0;
-    while offset < bytes {
-        let len = usize::try_from(bytes - offset).unwrap_or(WRITE).min(WRITE);
-        fill(seed, offset, &mut buffer[..len]);
-        if offset == 0 {
-            Order::Sized { bytes }.write(seed, &buffer[..len], &mut writer)?;
-        } else {
-            writer.write_all(&buffer[..len])?;
-        }
-        offset += len as u64;
-    }
-    let answer = Answer::read(&mut connection)?;
-    let elapsed = begin.elapsed();
-    connection.finish_writing()?;
-    if !answer.right || answer.counted != bytes {
-        return Err(io::Error::other("the content arrived altered"));
-    }
-    Ok(elapsed.as_secs_f64())
 }

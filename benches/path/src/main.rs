@@ -2,9 +2,8 @@
 //! retransmissions and fairness.
 //!
 //! `path run PLAN --out RESULTS.jsonl` measures, and resumes an interrupted run. It needs root, and
-//! uses `benches/linkem` unless `LINKEM` names another program. `path report RESULTS.jsonl DIR`
-//! writes tables and plots. `path replay LIST` measures recorded links. `path flows` and
-//! `path sized` are the clients of one measurement.
+//! uses `benches/linkem` unless `LINKEM` names another program. `path replay LIST` measures recorded
+//! links. `path flows` and `path latency` are the clients of one measurement.
 
 mod client;
 mod connection;
@@ -15,10 +14,8 @@ mod latency;
 mod order;
 mod path;
 mod plan;
-mod plot;
 mod published;
 mod replay;
-mod report;
 mod results;
 mod run;
 mod serve;
@@ -69,11 +66,6 @@ enum Command {
     },
     /// Compare aqueduct with kernel BBR on a list of paths, which may replay recordings
     Replay(replay::Replay),
-    /// Write tables and plots of the stored results
-    Report {
-        results: PathBuf,
-        directory: PathBuf,
-    },
     /// Run the server for both aqueduct and TCP
     Serve {
         at: SocketAddr,
@@ -83,14 +75,8 @@ enum Command {
         /// Print the bytes received from all timed flows, once per second
         #[arg(long)]
         progress: bool,
-        /// Also run a kcptun server
-        #[arg(long)]
-        kcptun: bool,
-        /// Also run two Raft followers
-        #[arg(long)]
-        raft: bool,
     },
-    /// Time echoed messages, or Raft commits if there is no interval
+    /// Time echoed messages
     Latency {
         #[arg(long)]
         to: SocketAddr,
@@ -98,7 +84,7 @@ enum Command {
         bytes: usize,
         /// Milliseconds between messages
         #[arg(long)]
-        interval: Option<u64>,
+        interval: u64,
         #[arg(long)]
         times: u32,
         stack: Stack,
@@ -117,16 +103,6 @@ enum Command {
         #[arg(long)]
         until: u64,
         stacks: Vec<Stack>,
-    },
-    /// Run consecutive fixed-size transfers to a server
-    Sized {
-        #[arg(long)]
-        to: SocketAddr,
-        #[arg(long)]
-        bytes: u64,
-        #[arg(long)]
-        times: u64,
-        stack: Stack,
     },
 }
 
@@ -161,22 +137,18 @@ fn execute(command: Command) -> io::Result<()> {
             run::run(&wanted, out, jobs)
         }
         Command::Replay(replay) => replay.run(),
-        Command::Report { results, directory } => report::write(results, &directory),
         Command::Serve {
             at,
             stack,
             progress,
-            kcptun,
-            raft,
         } => {
             if progress {
                 std::thread::spawn(serve::print_progress);
             }
-            let _tunnel = kcptun.then(|| kcptun::serve(at)).transpose()?;
-            match raft {
-                true => latency::with_followers(at, move || serve::run(at, stack)),
-                false => serve::run(at, stack),
-            }
+            let _tunnel = (stack == Some(Stack::Kcptun))
+                .then(|| kcptun::serve(at))
+                .transpose()?;
+            serve::run(at, stack)
         }
         Command::Latency {
             to,
@@ -186,10 +158,13 @@ fn execute(command: Command) -> io::Result<()> {
             stack,
         } => {
             let _tunnel = tunnel(to, std::slice::from_ref(&stack))?;
-            print(&match interval.map(Duration::from_millis) {
-                Some(interval) => latency::echoes(to, &stack, bytes, interval, times)?,
-                None => latency::commits(to, &stack, bytes, times)?,
-            })
+            print(&latency::echoes(
+                to,
+                &stack,
+                bytes,
+                Duration::from_millis(interval),
+                times,
+            )?)
         }
         Command::Flows {
             to,
@@ -209,12 +184,6 @@ fn execute(command: Command) -> io::Result<()> {
                 seconds(until),
             )?)
         }
-        Command::Sized {
-            to,
-            bytes,
-            times,
-            stack,
-        } => print(&client::sized(to, &stack, bytes, times)?),
     }
 }
 

@@ -9,8 +9,6 @@ pub(crate) enum Order {
     /// The server counts the bytes that arrive between the times `skip` and `until`, both measured
     /// from the request, and then responds.
     Timed { skip: Duration, until: Duration },
-    /// The server responds after receiving this many bytes.
-    Sized { bytes: u64 },
     /// The server echoes all data.
     Echo,
 }
@@ -32,8 +30,7 @@ impl Order {
     pub(crate) fn write(self, seed: u64, content: &[u8], to: &mut dyn Write) -> io::Result<()> {
         let (kind, first, second) = match self {
             Order::Timed { skip, until } => (0, skip.as_nanos() as u64, until.as_nanos() as u64),
-            Order::Sized { bytes } => (1, bytes, 0),
-            Order::Echo => (2, 0, 0),
+            Order::Echo => (1, 0, 0),
         };
         let mut text = Vec::with_capacity(32 + content.len());
         for value in [kind, seed, first, second] {
@@ -51,8 +48,7 @@ impl Order {
                 skip: Duration::from_nanos(first),
                 until: Duration::from_nanos(second),
             },
-            1 => Order::Sized { bytes: first },
-            2 => Order::Echo,
+            1 => Order::Echo,
             _ => return Err(io::Error::other("the client speaks another protocol")),
         };
         Ok((order, seed))

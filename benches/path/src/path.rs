@@ -23,11 +23,6 @@ const KERNEL: [&str; 4] = [
     "net.ipv4.tcp_slow_start_after_idle=1",
 ];
 
-/// Runs both ends at real-time priority, for every stack. Kernel TCP does its work inside the
-/// emulator's system calls, and thus at the emulator's real-time priority. A normal thread that
-/// shares a CPU with the emulator would wait for milliseconds, which no real path causes.
-const REAL_TIME: [&str; 3] = ["chrt", "--fifo", "1"];
-
 /// The parameters of an emulated path.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Path {
@@ -115,7 +110,6 @@ pub(crate) struct Ends<'a> {
     pub(crate) server: Vec<String>,
     pub(crate) client: Vec<String>,
     pub(crate) certificate: &'a std::path::Path,
-    pub(crate) is_real_time: bool,
     /// The seconds after which both are stopped.
     pub(crate) limit: u64,
 }
@@ -124,19 +118,16 @@ impl Ends<'_> {
     /// Runs both ends on a link with the emulator's `options`. Returns the lines of JSON that they
     /// printed, and the link's statistics.
     pub(crate) fn run(&self, options: &[String]) -> io::Result<(Vec<String>, Link)> {
-        let priority: &[&str] = if self.is_real_time { &REAL_TIME } else { &[] };
         let program = env::current_exe()?;
         let output = emulator()
             .args(options)
             .args(["--json", "--limit", &self.limit.to_string()])
             .args(KERNEL.iter().flat_map(|setting| ["--sysctl", setting]))
             .arg("--")
-            .args(priority)
             .arg(&program)
             .args(["serve", SERVER])
             .args(&self.server)
             .arg("::")
-            .args(priority)
             .arg(&program)
             .args(&self.client)
             .args(["--to", SERVER])

@@ -1,4 +1,4 @@
-//! The plans behind docs/BENCHMARKS.md, and the plan of random paths. All run at normal priority.
+//! The plans behind docs/BENCHMARKS.md, and the plan of random paths.
 
 use crate::content::word;
 use crate::path::Path;
@@ -44,7 +44,7 @@ pub(crate) fn messages(seconds: u64) -> Vec<Task> {
             work: Work::Latency {
                 stack: stack(name),
                 bytes,
-                interval: Some(interval),
+                interval,
                 times: seconds * 1_000 / interval,
             },
         }));

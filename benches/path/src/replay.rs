@@ -131,7 +131,6 @@ impl Replay {
             server: server_arguments(&work),
             client,
             certificate,
-            is_real_time: false,
             limit,
         };
         let (lines, link) = ends.run(&one.entry.options_from(one.start))?;
@@ -166,7 +165,7 @@ impl Replay {
             true => Work::Latency {
                 stack,
                 bytes: MESSAGE_BYTES,
-                interval: Some(MESSAGE_INTERVAL_MS),
+                interval: MESSAGE_INTERVAL_MS,
                 times: self.seconds * 1_000 / MESSAGE_INTERVAL_MS,
             },
             false => Work::Goodput {

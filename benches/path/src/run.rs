@@ -9,7 +9,7 @@ use std::{io, slice, thread};
 use clap::ValueEnum;
 
 use crate::path::Ends;
-use crate::plan::{self, Task, Work};
+use crate::plan::{Task, Work};
 use crate::published;
 use crate::results::{Result, Results};
 use crate::serve::Progress;
@@ -24,23 +24,8 @@ const VERY_LIGHT_PER_JOB: usize = 4;
 /// The delay between starting concurrent measurements, because each is busiest in slow start.
 const STAGGER: Duration = Duration::from_millis(1_700);
 
-/// The kinds of task whose ends run at real-time priority.
-const REAL_TIME: [&str; 5] = ["matrix", "share", "jain", "sized", "figures"];
-
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum Plan {
-    /// Every algorithm on every path
-    Matrix,
-    /// Flows that share a path
-    Shares,
-    /// Completion times of fixed-size transfers
-    Sizes,
-    /// Single flows under random loss
-    Figures,
-    /// Heavy or bursty loss
-    Lossy,
-    /// Echoes and Raft commits under loss
-    Latency,
     /// Encrypted transports under increasing random loss
     Loss,
     /// Echoes on encrypted transports under loss
@@ -57,12 +42,6 @@ pub(crate) enum Plan {
 impl Plan {
     fn tasks(self, seed: u64, seconds: u64) -> Vec<Task> {
         match self {
-            Plan::Matrix => plan::matrix(seconds),
-            Plan::Shares => plan::shares(),
-            Plan::Sizes => plan::sizes(),
-            Plan::Figures => plan::figures(seconds),
-            Plan::Lossy => plan::lossy(seconds),
-            Plan::Latency => plan::latency(seconds),
             Plan::Loss => published::loss(seconds),
             Plan::Messages => published::messages(seconds),
             Plan::Difficult => published::difficult(seconds),
@@ -173,7 +152,6 @@ fn measure(task: &Task, certificate: &Path) -> io::Result<Result> {
         server: server_arguments(&task.work),
         client,
         certificate,
-        is_real_time: REAL_TIME.contains(&task.kind),
         limit,
     };
     let (lines, link) = ends.run(&task.path.options())?;
@@ -191,7 +169,7 @@ fn measure(task: &Task, certificate: &Path) -> io::Result<Result> {
     match task.work {
         Work::Flows { .. } => result.flows = serde_json::from_str(first)?,
         Work::Goodput { from, until, .. } => result.goodput = Some(goodput(&lines, from, until)?),
-        Work::Sized { .. } | Work::Latency { .. } => result.times = serde_json::from_str(first)?,
+        Work::Latency { .. } => result.times = serde_json::from_str(first)?,
     }
     Ok(result)
 }
@@ -214,18 +192,12 @@ pub(crate) fn goodput(lines: &[String], from: u64, until: u64) -> io::Result<f64
 
 pub(crate) fn server_arguments(work: &Work) -> Vec<String> {
     let (stacks, mut arguments) = match work {
-        Work::Latency { interval: None, .. } => return vec!["--raft".to_owned()],
         Work::Flows { stacks, .. } => (&stacks[..], Vec::new()),
         Work::Goodput { stack, .. } => (slice::from_ref(stack), vec!["--progress".to_owned()]),
-        Work::Sized { stack, .. } | Work::Latency { stack, .. } => {
-            (slice::from_ref(stack), Vec::new())
-        }
+        Work::Latency { stack, .. } => (slice::from_ref(stack), Vec::new()),
     };
     if let [stack] = stacks {
         arguments.push(format!("--stack={stack}"));
-    }
-    if stacks.contains(&Stack::Kcptun) {
-        arguments.push("--kcptun".to_owned());
     }
     arguments
 }
@@ -254,16 +226,6 @@ pub(crate) fn client_arguments(work: &Work) -> (Vec<String>, u64) {
                 until + 1,
             )
         }
-        Work::Sized {
-            stack,
-            bytes,
-            times,
-        } => {
-            let mut arguments = vec!["sized".to_owned(), stack.to_string()];
-            arguments.extend(["--bytes".to_owned(), bytes.to_string()]);
-            arguments.extend(["--times".to_owned(), times.to_string()]);
-            (arguments, 1_200)
-        }
         Work::Latency {
             stack,
             bytes,
@@ -272,7 +234,7 @@ pub(crate) fn client_arguments(work: &Work) -> (Vec<String>, u64) {
         } => {
             let mut arguments = vec!["latency".to_owned(), stack.to_string()];
             arguments.extend([format!("--bytes={bytes}"), format!("--times={times}")]);
-            arguments.extend(interval.map(|it| format!("--interval={it}")));
+            arguments.push(format!("--interval={interval}"));
             (arguments, 1_200)
         }
     }

@@ -91,16 +91,6 @@ fn serve(connection: &mut dyn Connection) -> io::Result<()> {
             }
             answer(&checker, before)
         }
-        Order::Sized { bytes } => {
-            let mut checker = Checker::new(seed);
-            while checker.total() < bytes {
-                let left = usize::try_from(bytes - checker.total()).unwrap_or(READ);
-                if take(connection, &mut checker, &mut buffer[..left.min(READ)])? == 0 {
-                    break;
-                }
-            }
-            answer(&checker, 0)
-        }
     };
     answer.write(connection)?;
     connection.finish_writing()?;

@@ -1,4 +1,4 @@
-//! Compares aqueduct with kernel TCP, bare UDP, quinn, s2n-quic and KCP in one run.
+//! Compares aqueduct with kernel TCP, TLS, bare UDP and quinn in one run.
 //!
 //! `cargo run --release --manifest-path benches/peers/Cargo.toml` runs these scenarios between two
 //! processes:
@@ -23,7 +23,6 @@
 
 mod peers;
 mod placement;
-mod plot;
 mod report;
 mod results;
 mod run;
@@ -75,10 +74,10 @@ struct Options {
     /// starts afresh
     #[arg(long)]
     results: Option<PathBuf>,
-    /// Directory for the tables and the plot
+    /// Directory for the tables
     #[arg(long, default_value = "target/peers")]
     out: PathBuf,
-    /// Only write the tables and the plot, from existing results
+    /// Only write the tables from existing results
     #[arg(long, requires = "results")]
     report: bool,
 }

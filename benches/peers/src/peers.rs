@@ -2,11 +2,9 @@
 
 mod aqueduct;
 mod bare_udp;
-mod kcp;
 mod kernel;
 mod on_tokio;
 mod quic;
-mod s2n;
 mod tls;
 
 use std::io;
@@ -126,9 +124,6 @@ pub(crate) const VARIANTS: &[Variant] = &[
     variant("rustls over TCP", SECURE, |at| streams(tls::Tls::new(at)?)),
     variant("quinn", ALL, |at| streams(quic::Quic::with_threads(at)?)).under(&[Scenario::Echo64, Scenario::Echo1000]),
     variant("quinn, one thread", IN_TURN, |at| streams(quic::Quic::on_one_thread(at)?)),
-    variant("s2n-quic", ALL, |at| streams(s2n::S2n::new(at)?)),
-    // KCP has no handshake and no close, so the connect and idle scenarios do not apply.
-    variant("KCP", SINGLE, |_| streams(kcp::Kcp::new()?)),
 ];
 
 const fn variant(name: &'static str, scenarios: &'static [Scenario], make: Make) -> Variant {

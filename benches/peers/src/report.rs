@@ -6,7 +6,6 @@ use std::io;
 use std::path::Path;
 
 use crate::peers::{VARIANTS, Variant};
-use crate::plot;
 use crate::results::{Results, median};
 use crate::scenarios::Scenario;
 
@@ -14,12 +13,10 @@ use crate::scenarios::Scenario;
 pub(crate) struct Table {
     pub(crate) scenario: Scenario,
     pub(crate) title: &'static str,
-    /// The names of the metrics. The first is plotted and compared with the baseline.
+    /// The names of the metrics. The first is compared with the baseline.
     pub(crate) figures: &'static [&'static str],
     /// The number of decimal places.
     digits: usize,
-    /// Whether lower values of the first metric are better.
-    pub(crate) lower_is_better: bool,
 }
 
 const ECHO: &[&str] = &["a second", "server CPU us", "client CPU us", "server KiB"];
@@ -35,23 +32,23 @@ const IDLE: &[&str] = &[
 
 #[rustfmt::skip]
 pub(crate) const TABLES: &[Table] = &[
-    table(Scenario::Echo64, "Echo of 256 B, 64 connections", ECHO, 1, false),
-    table(Scenario::Echo1000, "Echo of 256 B, 1,000 connections", ECHO, 1, false),
-    table(Scenario::Echo10000, "Echo of 256 B, 10,000 connections", ECHO, 1, false),
-    table(Scenario::Http, "axum, HTTP/1.1, 64 connections", &["a second"], 0, false),
-    table(Scenario::ThreadPerConnection, "A thread and a connection per request", &["us per request"], 0, true),
-    table(Scenario::Incast, "128 processes upload (or `--senders`)", &["CPU s/GiB", "MB/s", "retransmitted, %", "Jain"], 2, true),
-    table(Scenario::SmallWrites, "Unbuffered writes of 20 B, for each", &["CPU us"], 2, true),
-    table(Scenario::Paced1000, "1,000 requests per second, for each", &["CPU us"], 0, true),
-    table(Scenario::Paced10000, "10,000 requests per second, for each", &["CPU us"], 0, true),
-    table(Scenario::Bulk, "Bulk, loopback, writes of 64 KiB", &["MB/s", "CPU s/GiB"], 2, false),
-    table(Scenario::Veth, "Bulk, veth with MTU 1500, writes of 64 KiB", &["MB/s", "CPU s/GiB"], 2, false),
-    table(Scenario::PingPong, "Ping-pong of 64 B, loopback", &["p50 us", "p99 us"], 1, true),
-    table(Scenario::BusyPingPong, "The same with one free CPU", &["p50 us", "p99 us"], 1, true),
-    table(Scenario::Connects, "Connect, one byte each way, close; one after the other", &["a second"], 0, false),
-    table(Scenario::Connects64, "The same, 64 at once", &["a second"], 0, false),
-    table(Scenario::Many, "Connections that send at once (1,000, or `--many`)", &["MB/s", "Jain"], 3, false),
-    table(Scenario::Idle, "Idle connections (10,000, or `--idle`), for each", IDLE, 0, true),
+    table(Scenario::Echo64, "Echo of 256 B, 64 connections", ECHO, 1),
+    table(Scenario::Echo1000, "Echo of 256 B, 1,000 connections", ECHO, 1),
+    table(Scenario::Echo10000, "Echo of 256 B, 10,000 connections", ECHO, 1),
+    table(Scenario::Http, "axum, HTTP/1.1, 64 connections", &["a second"], 0),
+    table(Scenario::ThreadPerConnection, "A thread and a connection per request", &["us per request"], 0),
+    table(Scenario::Incast, "128 processes upload (or `--senders`)", &["CPU s/GiB", "MB/s", "retransmitted, %", "Jain"], 2),
+    table(Scenario::SmallWrites, "Unbuffered writes of 20 B, for each", &["CPU us"], 2),
+    table(Scenario::Paced1000, "1,000 requests per second, for each", &["CPU us"], 0),
+    table(Scenario::Paced10000, "10,000 requests per second, for each", &["CPU us"], 0),
+    table(Scenario::Bulk, "Bulk, loopback, writes of 64 KiB", &["MB/s", "CPU s/GiB"], 2),
+    table(Scenario::Veth, "Bulk, veth with MTU 1500, writes of 64 KiB", &["MB/s", "CPU s/GiB"], 2),
+    table(Scenario::PingPong, "Ping-pong of 64 B, loopback", &["p50 us", "p99 us"], 1),
+    table(Scenario::BusyPingPong, "The same with one free CPU", &["p50 us", "p99 us"], 1),
+    table(Scenario::Connects, "Connect, one byte each way, close; one after the other", &["a second"], 0),
+    table(Scenario::Connects64, "The same, 64 at once", &["a second"], 0),
+    table(Scenario::Many, "Connections that send at once (1,000, or `--many`)", &["MB/s", "Jain"], 3),
+    table(Scenario::Idle, "Idle connections (10,000, or `--idle`), for each", IDLE, 0),
 ];
 
 const fn table(
@@ -59,14 +56,12 @@ const fn table(
     title: &'static str,
     figures: &'static [&'static str],
     digits: usize,
-    lower_is_better: bool,
 ) -> Table {
     Table {
         scenario,
         title,
         figures,
         digits,
-        lower_is_better,
     }
 }
 
@@ -83,7 +78,6 @@ pub(crate) fn write(results: &Results, directory: &Path) -> io::Result<String> {
         let _ = write_table(results, table, &mut text);
     }
     fs::write(directory.join("peers.md"), &text)?;
-    plot::draw(results, &directory.join("peers.svg"))?;
     Ok(text)
 }
 

@@ -1,7 +1,7 @@
 //! A common interface to blocking and async stream transports.
 //!
 //! The scenarios are written once, as async functions. A blocking transport returns futures that
-//! are ready on the first poll, and runs each task on its own thread. quinn, s2n-quic and KCP run
+//! are ready on the first poll, and runs each task on its own thread. quinn runs
 //! on tokio. Each transport is thus measured in the way that it is meant to be used.
 
 use std::future::Future;
