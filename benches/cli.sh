@@ -3,7 +3,7 @@
 # Usage: benches/cli.sh AQUEDUCT LINKEM [SEEDS]
 source "$(dirname "$0")/../tests/shell/cli_link.sh"
 path='--rate 100mbit --delay 20ms'
-export kcptun='--mode fast3 --sndwnd 1024 --rcvwnd 1024 --nocomp --quiet'
+export kcptun='--mode fast --datashard 0 --parityshard 0 --mtu 1450 --sndwnd 1024 --rcvwnd 2048 --nocomp --quiet'
 
 servers() {
     iperf3 -s >&2 &

@@ -99,6 +99,10 @@ impl Paths {
         is_path: impl Fn(&Path) -> bool,
         value: impl Fn(&Record) -> Option<f64>,
     ) -> Outcome<Figure> {
+        let name = match (kind, name) {
+            ("loss", "kcptun:fast3") => "kcptun:bulk",
+            _ => name,
+        };
         let records = self.0.iter();
         let records = records.filter(|it| it.kind == kind && it.name == name && is_path(&it.path));
         Figure::new(

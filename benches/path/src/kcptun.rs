@@ -6,7 +6,22 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
-const OPTIONS: &str = "--mode fast3 --sndwnd 1024 --rcvwnd 1024 --nocomp --quiet";
+/// No settings of kcptun are the best for both workloads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Tuning {
+    /// Early retransmissions, and forward error correction.
+    Latency,
+    Bulk,
+}
+
+impl Tuning {
+    fn options(self) -> &'static str {
+        match self {
+            Tuning::Latency => "--mode fast3 --rcvwnd 1024",
+            Tuning::Bulk => "--mode fast --datashard 0 --parityshard 0 --mtu 1450 --rcvwnd 2048",
+        }
+    }
+}
 
 /// A kcptun process, which is killed on drop.
 pub(crate) struct Process(Child);
@@ -22,24 +37,27 @@ fn tunnel(server: SocketAddr) -> SocketAddr {
     SocketAddr::new(server.ip(), server.port() + 1)
 }
 
-fn start(program: &str, addresses: String) -> io::Result<Process> {
+fn start(program: &str, tuning: Tuning, addresses: String) -> io::Result<Process> {
     let mut command = Command::new(program);
-    command.args(OPTIONS.split(' ').chain(addresses.split(' ')));
+    command.args(tuning.options().split(' ').chain(addresses.split(' ')));
+    command.args(["--sndwnd", "1024", "--nocomp", "--quiet"]);
     let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
     let missing = |error| io::Error::other(format!("cannot start {program}: {error}"));
     child.map(Process).map_err(missing)
 }
 
-pub(crate) fn serve(server: SocketAddr) -> io::Result<Process> {
+pub(crate) fn serve(server: SocketAddr, tuning: Tuning) -> io::Result<Process> {
     start(
         "kcptun-server",
+        tuning,
         format!("--listen {} --target {server}", tunnel(server)),
     )
 }
 
-pub(crate) fn client(server: SocketAddr) -> io::Result<Process> {
+pub(crate) fn client(server: SocketAddr, tuning: Tuning) -> io::Result<Process> {
     start(
         "kcptun-client",
+        tuning,
         format!(
             "--localaddr {} --remoteaddr {}",
             entrance(server),

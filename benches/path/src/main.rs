@@ -145,9 +145,10 @@ fn execute(command: Command) -> io::Result<()> {
             if progress {
                 std::thread::spawn(serve::print_progress);
             }
-            let _tunnel = (stack == Some(Stack::Kcptun))
-                .then(|| kcptun::serve(at))
-                .transpose()?;
+            let _tunnel = match stack {
+                Some(Stack::Kcptun(tuning)) => Some(kcptun::serve(at, tuning)?),
+                _ => None,
+            };
             serve::run(at, stack)
         }
         Command::Latency {
@@ -188,10 +189,10 @@ fn execute(command: Command) -> io::Result<()> {
 }
 
 fn tunnel(to: SocketAddr, stacks: &[Stack]) -> io::Result<Option<kcptun::Process>> {
-    stacks
-        .contains(&Stack::Kcptun)
-        .then(|| kcptun::client(to))
-        .transpose()
+    match stacks {
+        [Stack::Kcptun(tuning)] => kcptun::client(to, *tuning).map(Some),
+        _ => Ok(None),
+    }
 }
 
 fn print(answer: &impl serde::Serialize) -> io::Result<()> {

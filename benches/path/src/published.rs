@@ -28,7 +28,14 @@ fn goodputs(kind: &'static str, path: Path, names: &[&str], from: u64, until: u6
 /// Returns the goodput of the encrypted transports under increasing random loss.
 pub(crate) fn loss(seconds: u64) -> Vec<Task> {
     let paths = [0.0, 1.0, 5.0, 10.0].map(|loss| Path::new(100.0, 40.0, loss, 1.0));
-    let tasks = |path| goodputs("loss", path, &ENCRYPTED, START, seconds);
+    let stacks = ENCRYPTED.map(|it| {
+        if it == "kcptun:fast3" {
+            "kcptun:bulk"
+        } else {
+            it
+        }
+    });
+    let tasks = |path| goodputs("loss", path, &stacks, START, seconds);
     paths.into_iter().flat_map(tasks).collect()
 }
 

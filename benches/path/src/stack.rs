@@ -9,6 +9,7 @@ use socket2::{Domain, Socket, Type};
 
 use crate::connection::{Connection, Handler};
 use crate::encrypted::{self, QuicControl};
+use crate::kcptun::Tuning;
 
 const BACKLOG: i32 = 128;
 
@@ -32,8 +33,8 @@ pub(crate) enum Stack {
     },
     /// `quinn:cubic` or `quinn:bbr`.
     Quic(QuicControl),
-    /// `kcptun:fast3`: TCP through a kcptun tunnel.
-    Kcptun,
+    /// `kcptun:fast3` or `kcptun:bulk`: TCP through a kcptun tunnel.
+    Kcptun(Tuning),
 }
 
 impl FromStr for Stack {
@@ -44,7 +45,8 @@ impl FromStr for Stack {
             .split_once(':')
             .ok_or("expected TRANSPORT:CONTROL, as aqueduct:cubic or tcp:bbr")?;
         match name {
-            "kcptun" if control == "fast3" => Ok(Stack::Kcptun),
+            "kcptun" if control == "fast3" => Ok(Stack::Kcptun(Tuning::Latency)),
+            "kcptun" if control == "bulk" => Ok(Stack::Kcptun(Tuning::Bulk)),
             "aqueduct" if control == "nofec" => Ok(Stack::WithoutFec),
             "aqueduct" if control == "secure" => Ok(Stack::Secure),
             "quinn" if control == "cubic" => Ok(Stack::Quic(QuicControl::Cubic)),
@@ -69,7 +71,7 @@ impl FromStr for Stack {
                 })
             }
             _ => Err(format!(
-                "unknown transport {text}: aqueduct, tcp, tls, quinn:cubic, quinn:bbr or kcptun:fast3"
+                "unknown transport {text}: aqueduct, tcp, tls, quinn:cubic, quinn:bbr, kcptun:fast3 or kcptun:bulk"
             )),
         }
     }
@@ -83,7 +85,8 @@ impl fmt::Display for Stack {
             Stack::Tls { control } => write!(f, "tls:{control}"),
             Stack::Quic(QuicControl::Cubic) => f.write_str("quinn:cubic"),
             Stack::Quic(QuicControl::Bbr) => f.write_str("quinn:bbr"),
-            Stack::Kcptun => f.write_str("kcptun:fast3"),
+            Stack::Kcptun(Tuning::Latency) => f.write_str("kcptun:fast3"),
+            Stack::Kcptun(Tuning::Bulk) => f.write_str("kcptun:bulk"),
             Stack::Tcp { control } => write!(f, "tcp:{control}"),
             Stack::Aqueduct { control, tolerance } if *tolerance == 0 => {
                 write!(f, "aqueduct:{control}")
@@ -117,7 +120,7 @@ impl Stack {
             Stack::Tcp { control } => Box::new(tcp(control)?),
             Stack::Tls { control } => Box::new(encrypted::connect_tls(tcp(control)?)?),
             Stack::Quic(control) => Box::new(encrypted::connect_quic(to, *control)?),
-            Stack::Kcptun => Box::new(crate::kcptun::connect(to)?),
+            Stack::Kcptun(_) => Box::new(crate::kcptun::connect(to)?),
             _ => Box::new(Stream::connect_with(to, &self.config()?)?),
         })
     }
@@ -133,7 +136,7 @@ impl Stack {
             Stack::Tcp { control } => serve_tcp(&listen(control)?, handler),
             Stack::Tls { control } => encrypted::serve_tls(&listen(control)?, handler),
             Stack::Quic(control) => encrypted::serve_quic(at, *control, handler),
-            Stack::Kcptun => serve_tcp(&TcpListener::bind(at)?, handler),
+            Stack::Kcptun(_) => serve_tcp(&TcpListener::bind(at)?, handler),
             _ => serve_aqueduct(&Listener::bind_with(at, &self.config()?)?, handler),
         }
     }
