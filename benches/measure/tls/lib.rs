@@ -1,7 +1,7 @@
 //! The certificate and TLS settings that all encrypted transports in a comparison share.
 //!
-//! aqueduct, rustls over TCP and quinn all use ring, TLS 1.3 and AES-256-GCM. The client verifies
-//! the server's certificate, and has none of its own.
+//! aqueduct, rustls over TCP and quinn all use ring, TLS 1.3, X25519 and AES-256-GCM. The client
+//! verifies the server's certificate, and has none of its own.
 
 use std::fs;
 use std::io;
@@ -12,6 +12,8 @@ use std::sync::Arc;
 use aqueduct::Config;
 use aqueduct::secure::{Security, default_provider};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::ring::kx_group::X25519;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
@@ -57,14 +59,18 @@ impl Settings {
         let certificate = CertificateDer::from(fs::read(directory.join(CERTIFICATE_DER))?);
         let key = PrivateKeyDer::try_from(fs::read(directory.join(KEY_DER))?);
         let key = key.map_err(io::Error::other)?;
+        let provider = Arc::new(CryptoProvider {
+            kx_groups: vec![X25519],
+            ..Arc::unwrap_or_clone(default_provider())
+        });
         let configs = || -> Result<_, rustls::Error> {
             let mut roots = RootCertStore::empty();
             roots.add(certificate.clone())?;
-            let client = ClientConfig::builder_with_provider(default_provider())
+            let client = ClientConfig::builder_with_provider(provider.clone())
                 .with_safe_default_protocol_versions()?
                 .with_root_certificates(roots)
                 .with_no_client_auth();
-            let server = ServerConfig::builder_with_provider(default_provider())
+            let server = ServerConfig::builder_with_provider(provider.clone())
                 .with_safe_default_protocol_versions()?
                 .with_no_client_auth()
                 .with_single_cert(vec![certificate], key)?;
