@@ -18,8 +18,16 @@ fail() {
 # network namespace. Background jobs end with their function.
 over() {
     local shell=(bash -euo pipefail -c "$(declare -f); trap 'jobs -pr | xargs -r kill 2>/dev/null || true' EXIT; \"\$@\"" -)
-    "$linkem" --limit 240 --wait 1s $1 -- "${shell[@]}" "$2" "${@:4}" :: "${shell[@]}" "$3" "${@:4}" 2>log ||
-        { cat log >&2 && fail "$3 ${*:4} over $1"; }
+    local attempt status
+    # The status is 125 if the emulator was later than LINKEM_OPTIONS allows.
+    for attempt in 1 2 3 4 5; do
+        status=0
+        "$linkem" --limit 240 --wait 1s $1 -- "${shell[@]}" "$2" "${@:4}" :: "${shell[@]}" "$3" "${@:4}" \
+            >link.out 2>log || status=$?
+        [ $status -eq 125 ] || break
+    done
+    cat link.out
+    [ $status -eq 0 ] || { cat log >&2 && fail "$3 ${*:4} over $1, attempt $attempt"; }
 }
 
 # Waits until this namespace has a listener on a TCP port.

@@ -51,6 +51,10 @@ struct Arguments {
     node: Option<u64>,
 }
 
+/// The emulator's exit code after a run in which it was late, and how often such a run is repeated.
+const WAS_LATE: i32 = 125;
+const REPEATS_MAX: u32 = 4;
+
 #[derive(Clone, Copy, ValueEnum)]
 enum System {
     Aqueduct,
@@ -117,9 +121,17 @@ impl Arguments {
             .arg(format!("--seconds={}", self.seconds));
         command.arg("--etcd").arg(&self.etcd);
         command.arg("--data").arg(&self.data);
-        let child = command.stdout(Stdio::piped()).spawn();
-        let child = child.map_err(|error| format!("{:?}: {error}", command.as_std()))?;
-        let output = child.wait_with_output().await?;
+        command.stdout(Stdio::piped());
+        let mut repeats = 0..REPEATS_MAX;
+        let output = loop {
+            let child = command
+                .spawn()
+                .map_err(|error| format!("{:?}: {error}", command.as_std()))?;
+            let output = child.wait_with_output().await?;
+            if output.status.code() != Some(WAS_LATE) || repeats.next().is_none() {
+                break output;
+            }
+        };
         if !output.status.success() {
             return Err(format!("{system}, {}: {}", workload.name, output.status).into());
         }

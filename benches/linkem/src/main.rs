@@ -23,7 +23,7 @@ usage: linkem [options] -- SERVER-CMD [args] :: CLIENT-CMD [args]
 
 The server command runs in namespace A (10.88.0.1, fd88::1), the client command in namespace B
 (10.88.0.2, fd88::2). When the client ends, the server is ended too. The exit code is the client's
-(124: over --limit; 130: interrupted; or the server's, when it failed by itself and the client did not).
+(124: over --limit; 125: over --late-max; 130: interrupted; or the server's, when it failed by itself and the client did not).
 
 link, both directions (or one: --down-X for A to B, --up-X for B to A):
   --rate R            bit rate: 100mbit, 1gbit, 500kbit, or bits per second; without it, unlimited
@@ -45,12 +45,14 @@ run:
   --wait T            pause between server and client (default 0.3s)
   --limit T           end both after this (default 120s)
   --drain T           after the client's end, let the server end by itself for so long (default 0)
+  --late-max T        fail if the emulator delivers a packet later than this, or drops one unread
   --sysctl K=V        set in both namespaces (repeatable: net.ipv4.tcp_congestion_control=bbr)
   --pcap FILE         packets as delivered, both directions
   --json              link statistics as one JSON line on stdout (else as text on stderr)
   --quiet             no statistics
   --no-rt             do not run the link thread with real-time priority
   --no-hot            do not keep the processors awake (see README, Precision)
+$LINKEM_OPTIONS holds further options, separated by spaces
 times without a unit are seconds, sizes are bytes, rates are bits per second";
 
 fn usage(msg: &str) -> ! {
@@ -109,14 +111,20 @@ fn parse_args() -> Opts {
         "duplicate",
         "corrupt",
     ];
-    const RUN: &[&str] = &["skip", "seed", "mtu", "wait", "limit", "drain", "pcap"];
+    const RUN: &[&str] = &[
+        "skip", "seed", "mtu", "wait", "limit", "drain", "pcap", "late-max",
+    ];
     let mut o = Opts {
         one: HashMap::new(),
         many: vec![],
         server: vec![],
         client: vec![],
     };
-    let mut it = std::env::args().skip(1);
+    let inherited = std::env::var("LINKEM_OPTIONS").unwrap_or_default();
+    let mut it = inherited
+        .split_whitespace()
+        .map(String::from)
+        .chain(std::env::args().skip(1));
     loop {
         let Some(a) = it.next() else {
             usage("no commands: use -- SERVER-CMD :: CLIENT-CMD")
@@ -484,6 +492,10 @@ fn run(o: &Opts) -> io::Result<i32> {
     let mtu = o.val("mtu", SIZE, 1500.0) as u32;
     let secs = |k: &str, d: f64| Duration::from_nanos(o.val(k, TIME, d * 1e9) as u64);
     let (wait, limit, drain) = (secs("wait", 0.3), secs("limit", 120.0), secs("drain", 0.0));
+    let late_max = o
+        .one
+        .contains_key("late-max")
+        .then(|| secs("late-max", 0.0));
     let seed: u64 = o.one.get("seed").map_or(1, |s| {
         s.parse().unwrap_or_else(|_| usage("bad value for --seed"))
     });
@@ -608,6 +620,12 @@ fn run(o: &Opts) -> io::Result<i32> {
             ran,
             o.one.contains_key("json"),
         );
+    }
+    let late = Duration::from_nanos(down.stats.late.max.max(up.stats.late.max));
+    let unread = over[0] + over[1];
+    if late_max.is_some_and(|max| late > max || unread > 0) && matches!(rc, 0 | 124) {
+        eprintln!("linkem: invalid run: a packet was {late:.1?} late, and {unread} were dropped unread. If the host throttles busy CPUs, try --no-hot");
+        return Ok(125);
     }
     Ok(rc)
 }

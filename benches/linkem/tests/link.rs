@@ -185,3 +185,20 @@ fn running(mark: &str) -> usize {
         })
         .count()
 }
+
+#[test]
+fn run_fails_if_the_emulator_was_late() {
+    let _g = ready();
+    // The client stops the emulator, which is its parent, while a packet is on the link.
+    let client = "echo >/dev/udp/10.88.0.1/9; sleep 0.1; kill -STOP $PPID; sleep 0.8; kill -CONT $PPID; sleep 0.1";
+    for (limit, code) in [("200ms", 125), ("10s", 0)] {
+        let output = Command::new(BIN)
+            .env("LINKEM_OPTIONS", format!("--late-max {limit}"))
+            .args([
+                "--delay", "400ms", "--", "sleep", "9", "::", "bash", "-c", client,
+            ])
+            .output()
+            .unwrap();
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+    }
+}

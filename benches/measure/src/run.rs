@@ -28,6 +28,8 @@ const PLANS: [(&str, u32, u32); 4] = [
     ("competition", 32, 3),
 ];
 const PLAN_ATTEMPTS: u32 = 4;
+/// A run is invalid if the link emulator stalls for the RTT of most paths, which empties their queue.
+const LATE_MAX: &str = "40ms";
 
 /// Returns the current commit. Fails if anything but the results has changed since.
 pub(crate) fn clean_commit() -> Outcome<String> {
@@ -163,7 +165,9 @@ fn run(command: &mut Command) -> Outcome<()> {
 
 /// Runs a command, and returns what it printed.
 fn output(command: &mut Command) -> Outcome<String> {
+    let options = std::env::var("LINKEM_OPTIONS").unwrap_or_default();
     let output = command
+        .env("LINKEM_OPTIONS", format!("{options} --late-max={LATE_MAX}"))
         .stdin(Stdio::null())
         .stderr(Stdio::inherit())
         .output();

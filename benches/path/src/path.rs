@@ -12,6 +12,9 @@ use crate::encrypted::CERTIFICATE;
 
 /// The emulator's exit code when it stops both ends at the time limit.
 const LIMIT_REACHED: i32 = 124;
+/// Its exit code after a run in which it was late, and how often such a run is repeated.
+const WAS_LATE: i32 = 125;
+const REPEATS_MAX: u32 = 4;
 /// The server's address inside the emulator.
 const SERVER: &str = "10.88.0.1:5000";
 /// Sysctls that give kernel TCP enough buffer for the longest path. Its throughput is then limited
@@ -119,7 +122,8 @@ impl Ends<'_> {
     /// printed, and the link's statistics.
     pub(crate) fn run(&self, options: &[String]) -> io::Result<(Vec<String>, Link)> {
         let program = env::current_exe()?;
-        let output = emulator()
+        let mut command = emulator();
+        command
             .args(options)
             .args(["--json", "--limit", &self.limit.to_string()])
             .args(KERNEL.iter().flat_map(|setting| ["--sysctl", setting]))
@@ -133,9 +137,13 @@ impl Ends<'_> {
             .args(["--to", SERVER])
             .env(CERTIFICATE, self.certificate)
             .stdin(Stdio::null())
-            .stderr(Stdio::inherit())
-            .output()
-            .map_err(not_started)?;
+            .stderr(Stdio::inherit());
+        let mut output = command.output().map_err(not_started)?;
+        for _ in 0..REPEATS_MAX {
+            if output.status.code() == Some(WAS_LATE) {
+                output = command.output()?;
+            }
+        }
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         if !matches!(output.status.code(), Some(0 | LIMIT_REACHED)) {
             return Err(io::Error::other(format!("{}: {text}", output.status)));
