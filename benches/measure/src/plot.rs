@@ -6,7 +6,7 @@ use plotters::style::text_anchor::{HPos, Pos, VPos};
 use crate::Outcome;
 use crate::figure::number;
 use crate::paths::{ENCRYPTED, LOSSES, MESSAGES, Paths, work_label};
-use crate::recorded::{Ratios, Recorded};
+use crate::recorded::{GROUPS, Ratios, Recorded};
 
 pub(crate) const GOODPUT: &str = "docs/pictures/goodput.svg";
 pub(crate) const LATENCY: &str = "docs/pictures/latency.svg";
@@ -77,46 +77,60 @@ pub(crate) fn goodput(paths: &Paths) -> Outcome<String> {
     Ok(svg)
 }
 
-/// Draws a small dot for each recording and transport, and a large one for each transport's mean.
+/// Draws a dot for each recording and transport, and a ring for each transport's mean.
 pub(crate) fn recorded(recorded: &Recorded) -> Outcome<String> {
     let point = |it: &Ratios| (it.delay.log2(), it.goodput);
-    let points = || recorded.paths.iter().flatten().map(point);
+    let points = || {
+        [false, true]
+            .into_iter()
+            .flat_map(|it| recorded.group(it))
+            .flatten()
+            .map(|it| point(&it))
+    };
     let left = points().map(|it| it.0).fold(-1.0, f64::min).floor();
     let right = points().map(|it| it.0).fold(1.0, f64::max).ceil();
-    let top = points().map(|it| it.1).fold(1.0, f64::max) + 0.1;
+    let top = points().map(|it| it.1).fold(1.0, f64::max) + 0.2;
     let mut svg = String::new();
     {
         let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
         area.fill(&WHITE)?;
         let title = "Recorded links, relative to kernel BBR (up and left is better)";
-        let mut chart = ChartBuilder::on(&area)
-            .caption(title, ("sans-serif", 22))
-            .margin(12)
-            .x_label_area_size(44)
-            .y_label_area_size(52)
-            .build_cartesian_2d(left..right, 0.0..top)?;
-        chart
-            .configure_mesh()
-            .max_light_lines(0)
-            .bold_line_style(BLACK.mix(0.08))
-            .label_style(("sans-serif", 16))
-            .x_labels((right - left) as usize + 1)
-            .x_label_formatter(&|log| log.exp2().to_string())
-            .x_desc("p95 queuing delay. A small dot is one recording, and a large dot the mean.")
-            .y_desc("Goodput")
-            .draw()?;
-        for (index, color) in [COLORS[0], COLORS[5]].into_iter().enumerate() {
-            let dot = |it: &[Ratios; 2]| Circle::new(point(&it[index]), 4, color.mix(0.6).filled());
-            chart.draw_series(recorded.paths.iter().map(dot))?;
-        }
-        for (label, mean, color) in [
-            ("aqueduct", point(&recorded.mean[0]), COLORS[0]),
-            ("TCP, BBR", (0.0, 1.0), COLORS[1]),
-            ("TCP, CUBIC", point(&recorded.mean[1]), COLORS[5]),
-        ] {
-            let (x, y) = chart.backend_coord(&mean);
-            area.draw(&Circle::new((x, y), 9, color.filled()))?;
-            area.draw_text(label, &font(&color, HPos::Center), (x, y + 2 * LINE))?;
+        let panels = area
+            .margin(12, 0, 0, 0)
+            .titled(title, ("sans-serif", 22))?
+            .split_evenly((1, 2));
+        for (panel, (heading, has_loss)) in panels.iter().zip(GROUPS) {
+            let mut chart = ChartBuilder::on(panel)
+                .caption(heading, ("sans-serif", 19))
+                .margin(12)
+                .x_label_area_size(44)
+                .y_label_area_size(52)
+                .build_cartesian_2d(left..right, 0.0..top)?;
+            chart
+                .configure_mesh()
+                .max_light_lines(0)
+                .bold_line_style(BLACK.mix(0.08))
+                .label_style(("sans-serif", 16))
+                .x_labels((right - left) as usize + 1)
+                .x_label_formatter(&|log| log.exp2().to_string())
+                .x_desc("p95 queuing delay")
+                .y_desc("Goodput")
+                .draw()?;
+            let [ours, cubic] = recorded.mean(has_loss).map(|it| point(&it));
+            for (label, mean, color, lines) in [
+                ("aqueduct", ours, COLORS[0], 2),
+                ("BBR", (0.0, 1.0), COLORS[1], -2),
+                ("CUBIC", cubic, COLORS[5], -2),
+            ] {
+                let (x, y) = chart.backend_coord(&mean);
+                area.draw(&Circle::new((x, y), 9, color.stroke_width(2)))?;
+                area.draw_text(label, &font(&color, HPos::Center), (x, y + lines * LINE))?;
+            }
+            for (index, color) in [COLORS[0], COLORS[5]].into_iter().enumerate() {
+                let dot =
+                    |it: &[Ratios; 2]| Circle::new(point(&it[index]), 4, color.mix(0.6).filled());
+                chart.draw_series(recorded.group(has_loss).iter().map(dot))?;
+            }
         }
         area.present()?;
     }

@@ -40,9 +40,11 @@ pub(crate) struct Ratios {
 
 /// The ratios of each of [`STACKS`].
 pub(crate) struct Recorded {
-    pub(crate) paths: Vec<[Ratios; 2]>,
-    pub(crate) mean: [Ratios; 2],
+    paths: Vec<[Ratios; 2]>,
 }
+
+/// Added loss slows CUBIC so much that one mean would hide its lead on the other paths.
+pub(crate) const GROUPS: [(&str, bool); 2] = [("As recorded", false), ("With added loss", true)];
 
 impl Recorded {
     pub(crate) fn parse(text: &str) -> Outcome<Recorded> {
@@ -59,7 +61,25 @@ impl Recorded {
         let paths = (0..PATHS.len()).map(|number| both(&number.to_string()));
         Ok(Recorded {
             paths: paths.collect::<Outcome<_>>()?,
-            mean: both("All paths")?,
+        })
+    }
+
+    /// Returns the ratios of the paths with or without added loss.
+    pub(crate) fn group(&self, has_loss: bool) -> Vec<[Ratios; 2]> {
+        let paths = PATHS.iter().zip(&self.paths);
+        paths
+            .filter(|((_, options), _)| options.contains("loss") == has_loss)
+            .map(|(_, ratios)| *ratios)
+            .collect()
+    }
+
+    /// Returns their geometric means.
+    pub(crate) fn mean(&self, has_loss: bool) -> [Ratios; 2] {
+        let group = self.group(has_loss);
+        let root = |product: f64| product.powf(1.0 / group.len() as f64);
+        [0, 1].map(|stack| Ratios {
+            goodput: root(group.iter().map(|it| it[stack].goodput).product()),
+            delay: root(group.iter().map(|it| it[stack].delay).product()),
         })
     }
 
@@ -68,14 +88,30 @@ impl Recorded {
             true => format!("**{ratio:.2}**"),
             false => format!("{ratio:.2}"),
         };
-        let paths = PATHS.iter().map(|(label, _)| *label).zip(&self.paths);
-        let rows = paths
-            .chain([("All", &self.mean)])
-            .map(|(label, [ours, _])| {
-                let goodput = cell(ours.goodput, ours.goodput < 1.0 - TIE);
-                row(label, [goodput, cell(ours.delay, ours.delay > 1.0 + TIE)])
-            });
-        let head = ["Recording; RTT and queue", "Goodput", "p95 queuing delay"];
+        let paths = PATHS
+            .iter()
+            .map(|(label, _)| label.to_string())
+            .zip(self.paths.clone());
+        let means =
+            GROUPS.map(|(label, has_loss)| (format!("*{label}, mean*"), self.mean(has_loss)));
+        let rows = paths.chain(means).map(|(label, [ours, cubic])| {
+            row(
+                label,
+                [
+                    cell(ours.goodput, ours.goodput < 1.0 - TIE),
+                    cell(ours.delay, ours.delay > 1.0 + TIE),
+                    cell(cubic.goodput, false),
+                    cell(cubic.delay, false),
+                ],
+            )
+        });
+        let head = [
+            "Recording; RTT and queue",
+            "Goodput",
+            "p95 queuing delay",
+            "CUBIC's goodput",
+            "Its delay",
+        ];
         table(&head, rows.collect())
     }
 }
@@ -87,13 +123,17 @@ mod tests {
     #[test]
     fn table_marks_a_loss_and_needs_every_path() {
         let section = |stack, cells| {
-            let names = "0,1,2,3,4,5,6,7,All paths".split(',');
+            let names = "0,1,2,3,4,5,6,7".split(',');
             let rows: String = names.map(|it| format!("| {it} | {cells} |\n")).collect();
             format!("| {stack} / tcp:bbr |\n{rows}\n")
         };
         let text = section(STACKS[0], "0.90 | 1 | 0.50 | 1") + &section(STACKS[1], "1 | 2 | 3 | 4");
-        let table = Recorded::parse(&text).unwrap().table();
-        assert!(table.ends_with("| All | **0.90** | 0.50 |\n"), "{table}");
+        let table = Recorded::parse(&text.replace("| 7 | 1 |", "| 7 | 0.25 |"))
+            .unwrap()
+            .table();
+        let means = "| *As recorded, mean* | **0.90** | 0.50 | 1.00 | 3.00 |\n\
+                     | *With added loss, mean* | **0.90** | 0.50 | 0.50 | 3.00 |\n";
+        assert!(table.ends_with(means), "{table}");
         assert!(Recorded::parse(&text.replacen("| 7 |", "| 8 |", 1)).is_err());
     }
 }
