@@ -13,6 +13,7 @@ mod printed;
 mod programs;
 mod recorded;
 mod run;
+mod traces;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -64,7 +65,8 @@ fn execute(arguments: Arguments) -> Outcome<()> {
         run::recorded(&programs, &recordings, &results)?;
     }
     run::all(&programs, &commit, &results)?;
-    publish(&results)
+    publish(&results)?;
+    traces::draw(&programs)
 }
 
 fn publish(results: &Path) -> Outcome<()> {

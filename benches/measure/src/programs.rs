@@ -25,7 +25,7 @@ const TOOLS: [(&str, &str); 10] = [
 const BUILDS: [&str; 4] = [
     "build --release --workspace --manifest-path benches/measure/Cargo.toml",
     "build --release --manifest-path benches/linkem/Cargo.toml",
-    "build --release --bin aqueduct",
+    "build --release --bin aqueduct --example sim_trace",
     "bench --no-run --bench instructions --bench overload --bench chain_versus_raft",
 ];
 

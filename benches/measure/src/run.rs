@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::programs::Programs;
-use crate::{Outcome, local, page, paths, plot, printed, recorded};
+use crate::{Outcome, local, page, paths, printed, recorded};
 
 pub(crate) const MACHINE: &str = "machine.txt";
 pub(crate) const PEERS: &str = "peers.jsonl";
@@ -33,13 +33,7 @@ const LATE_MAX: &str = "40ms";
 
 /// Returns the current commit. Fails if anything but the results has changed since.
 pub(crate) fn clean_commit() -> Outcome<String> {
-    let written = [
-        page::BENCHMARKS,
-        page::README,
-        plot::GOODPUT,
-        plot::LATENCY,
-        plot::RECORDED,
-    ];
+    let written = [page::BENCHMARKS, page::README, "docs/pictures"];
     let mut status = Command::new("git");
     status.args(["status", "--porcelain", "--untracked-files=no", "--", "."]);
     let changes = output(status.args(written.map(|file| format!(":!{file}"))))?;
@@ -164,7 +158,7 @@ fn run(command: &mut Command) -> Outcome<()> {
 }
 
 /// Runs a command, and returns what it printed.
-fn output(command: &mut Command) -> Outcome<String> {
+pub(crate) fn output(command: &mut Command) -> Outcome<String> {
     let options = std::env::var("LINKEM_OPTIONS").unwrap_or_default();
     let output = command
         .env("LINKEM_OPTIONS", format!("{options} --late-max={LATE_MAX}"))
