@@ -39,10 +39,11 @@ const IDLE: Workload = Workload(
 type Pair = [&'static str; 2];
 const BLOCKING: Pair = ["aqueduct", "kernel TCP, cubic"];
 const NO_SPIN: Pair = ["aqueduct, no spin", "kernel TCP, cubic"];
+const USUAL_BUFFER: Pair = ["aqueduct, tokio, stock", "tokio TCP"];
 const TOKIO: Pair = ["aqueduct, tokio", "tokio TCP"];
 
 #[rustfmt::skip]
-const PLAINTEXT: [(Workload, Pair); 18] = [
+const PLAINTEXT: [(Workload, Pair); 20] = [
     (BULK, BLOCKING),
     (BULK_CPU, BLOCKING),
     (RTT, BLOCKING),
@@ -54,6 +55,8 @@ const PLAINTEXT: [(Workload, Pair); 18] = [
     (ECHO, TOKIO),
     (Workload("The same, 1,000", "echo-1000", "a second", Higher), TOKIO),
     (Workload("The same, 10,000", "echo-10000", "a second", Higher), TOKIO),
+    (Workload("With the usual socket buffer, 1,000", "echo-1000", "a second", Higher), USUAL_BUFFER),
+    (Workload("With the usual socket buffer, 10,000", "echo-10000", "a second", Higher), USUAL_BUFFER),
     (Workload("axum requests/s, 64 connections", "http", "a second", Higher), TOKIO),
     (Workload("CPU µs per request at 1,000/s", "paced-1000", "CPU us", Lower), BLOCKING),
     (Workload("CPU µs per 20 B write", "small-writes", "CPU us", Lower), BLOCKING),
