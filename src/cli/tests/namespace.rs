@@ -3,10 +3,11 @@
 use std::process::Command;
 
 const HOSTS: &str = "AQUEDUCT_TEST_HOSTS";
+/// It also restores SIGHUP, in case the tests run under `nohup`.
 const SETUP: &str = r#"PATH=$PATH:/usr/sbin:/sbin; ip link set lo up; nft flush ruleset
     ip address show lo | grep -q ::1
     : >hosts; echo 'nameserver 127.0.0.1' >resolv.conf
-    mount --bind hosts /etc/hosts; mount --bind resolv.conf /etc/resolv.conf; exec "$@""#;
+    mount --bind hosts /etc/hosts; mount --bind resolv.conf /etc/resolv.conf; exec env --default-signal=HUP "$@""#;
 
 /// Returns true inside the namespaces. Outside, runs the current test in them and returns false.
 pub(crate) fn enter() -> bool {
