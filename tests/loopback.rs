@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use aqueduct::config::EndpointConfig;
 use aqueduct::{CloseError, Delivered, Endpoint, Listener, Stream, StreamError};
-use aqueduct_testkit::wait::bytes_from;
+use aqueduct_testkit::wait::{bytes_from, loopbacks};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -492,9 +492,10 @@ fn only_dual_stack_endpoint_connects_to_other_ip_version() {
     let ipv4 = Endpoint::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
     let error = ipv4.connect((Ipv6Addr::LOCALHOST, 7_000)).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::InvalidInput, "{error}");
-    let Ok(both) = Endpoint::bind((Ipv6Addr::UNSPECIFIED, 0)) else {
-        return aqueduct_testkit::skip("IPv6 is unavailable");
-    };
+    if !loopbacks().iter().any(IpAddr::is_ipv6) {
+        return;
+    }
+    let both = Endpoint::bind((Ipv6Addr::UNSPECIFIED, 0)).unwrap();
     let error = both.connect(closed_addr).unwrap_err();
     assert_eq!(error.kind(), closed_port_from_endpoint(), "{error}");
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
@@ -506,9 +507,10 @@ fn only_dual_stack_endpoint_connects_to_other_ip_version() {
 
 #[test]
 fn dual_stack_listener_serves_ipv4_and_ipv6() {
-    let Ok(listener) = Listener::bind((Ipv6Addr::UNSPECIFIED, 0)) else {
-        return aqueduct_testkit::skip("IPv6 is unavailable");
-    };
+    if !loopbacks().iter().any(IpAddr::is_ipv6) {
+        return;
+    }
+    let listener = Listener::bind((Ipv6Addr::UNSPECIFIED, 0)).unwrap();
     let port = listener.local_addr().unwrap().port();
     for address in [
         IpAddr::from(Ipv6Addr::LOCALHOST),

@@ -123,7 +123,7 @@ fn queue_drains_after_a_hold_and_no_connection_moves() {
 
 /// One copy of every message occupies the link for 0.9 s.
 #[test]
-fn hold_collects_few_copies_of_large_messages() {
+fn large_messages_are_rarely_retransmitted_into_a_paused_link() {
     let load = Load {
         rate_bits: 1_000_000,
         loss: 0.0,

@@ -160,7 +160,7 @@ fn flows_that_only_start_are_left() {
 }
 
 #[test]
-fn connect_without_udp_then_return() {
+fn connect_without_udp_uses_tcp() {
     isolated(|| {
         let Some(network) = Network::new(|it| it) else {
             return;
@@ -171,6 +171,7 @@ fn connect_without_udp_then_return() {
         assert!(began.elapsed() < 4 * Duration::from_millis(600));
         assert_use(&pairs, Transport::Tcp, Duration::from_secs(1));
         network.filter(["", ""]);
+        // Only the full tier waits for the return to UDP, which takes seconds.
         while tier(false, true)
             && pairs
                 .iter()
@@ -202,7 +203,7 @@ fn secure_connect_avoids_narrow_udp() {
 }
 
 #[test]
-fn hundred_stalled_streams_fall_back_and_return() {
+fn hundred_stalled_streams_fall_back() {
     isolated_with_limit(2_048, || {
         let Some(network) = Network::new(|it| it) else {
             return;
@@ -225,14 +226,13 @@ fn hundred_stalled_streams_fall_back_and_return() {
         println!("resumed after {:?}", began.elapsed());
         assert_use(&pairs, Transport::Tcp, limit);
         network.filter(["", ""]);
-        // The full tier waits for the checks of UDP.
+        // Only the full tier waits for the return to UDP.
         let began = Instant::now();
         let is_over_tcp = |it: &(Stream, Stream)| it.1.info().transport == Transport::Tcp;
         while tier(false, true) && pairs.iter().any(is_over_tcp) {
             assert!(began.elapsed() < Duration::from_secs(20));
             pairs.iter().for_each(|it| exchange(it, 2_000));
         }
-        println!("returned after {:?}", began.elapsed());
     });
 }
 
