@@ -51,6 +51,9 @@ fn streams_outlast_firewalls_but_not_their_peers() {
         is_full.then(reserve_machine),
         (!is_full).then(share_machine),
     );
+    if Command::new("nft").arg("--version").output().is_err() {
+        return aqueduct_testkit::skip("`nft` is not installed");
+    }
     if Link::new(1_500).is_none() {
         return;
     }
