@@ -405,10 +405,7 @@ fn oversized_requests_and_responses_are_rejected() {
         let echo = |_: &CallCx, body: Bytes| Ok([body.clone(), body].concat().into());
         let server = Arc::new(RpcServer::new(Hello::default(), config, echo));
         let addr = serve(addr, &server);
-        let config = ClientConfig {
-            answer_max: 150_000,
-            ..ClientConfig::default()
-        };
+        let config = ClientConfig::default().with_response_max(150_000);
         let stream = Stream::connect(addr).expect("a listener");
         let client = RpcClient::over(stream, Hello::default(), config).expect("open");
         let call = |len: usize| client.call(ECHO, bytes(5, len).into());

@@ -1,5 +1,6 @@
 //! Network error mapping (R2): tests the errors reported to openraft against misbehaving peers.
 
+mod groups;
 mod late;
 mod pipeline;
 mod search;
