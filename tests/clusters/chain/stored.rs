@@ -5,9 +5,6 @@
 //! command is the only one of its session.
 #![cfg(feature = "single-term-leader")]
 
-#[path = "../kv/stored/archive.rs"]
-mod archive;
-
 use std::time::Duration;
 
 use aqueduct::Config;
@@ -17,6 +14,7 @@ use aqueduct_chain::{
     ChainClient, ChainNode, ClientConfig, Command, NodeConfig, Outcome, ReadFrom, Rejection,
     Response, Store, Write,
 };
+use aqueduct_clusters::archive;
 use aqueduct_kv::{Cmd, KvClient, KvNode};
 use aqueduct_raft::PeerIdentity;
 

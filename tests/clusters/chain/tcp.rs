@@ -1,11 +1,9 @@
 //! A chain whose control plane, replicas and clients use only TCP.
 
-#[path = "../raft/tcp_only.rs"]
-mod tcp_only;
-
 use std::time::Duration;
 
 use aqueduct_chain::{ChainClient, ChainNode, Role, Store};
+use aqueduct_clusters::tcp_only;
 use aqueduct_kv::KvNode;
 use aqueduct_raft::RaftProfile;
 

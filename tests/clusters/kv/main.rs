@@ -12,18 +12,11 @@ mod clients;
 mod cluster;
 mod conformance;
 mod contention;
-#[path = "../raft/faulty_disk.rs"]
-#[allow(dead_code, reason = "the tests of the log use all of it")]
-mod faulty_disk;
 mod histories;
-mod history;
-mod linearizability;
 mod members;
-mod mode;
 mod operations;
 mod processes;
 mod recovery;
-mod register;
 mod scripted;
 mod sim;
 mod store;
@@ -31,6 +24,7 @@ mod stored;
 mod tcp;
 mod wrong_data;
 
+use aqueduct_clusters::{faulty_disk, history, linearizability, mode, register};
 use aqueduct_raft::PeerIdentity;
 
 fn identity(node: u64) -> PeerIdentity {

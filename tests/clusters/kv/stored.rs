@@ -6,12 +6,12 @@
 //! `fixtures/create.sh` describes the archives of the later releases.
 
 #[cfg(feature = "single-term-leader")]
-mod archive;
 #[cfg(feature = "single-term-leader")]
 mod archived;
 
 use std::path::Path;
 
+use aqueduct_clusters::archive;
 use aqueduct_kv::{NodeError, StoreError};
 
 use crate::cluster::{Cluster, copy_directory, run};

@@ -1,10 +1,8 @@
 //! A store whose nodes and clients use only TCP.
 
-#[path = "../raft/tcp_only.rs"]
-mod tcp_only;
-
 use std::collections::BTreeMap;
 
+use aqueduct_clusters::tcp_only;
 use aqueduct_kv::{ClientConfig, KvClient, KvNode};
 
 use crate::cluster::{CLUSTER, Cluster, STEP_TIMEOUT, run, value};

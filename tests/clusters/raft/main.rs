@@ -14,7 +14,6 @@ mod disk;
     dead_code,
     reason = "some items are used only by the simulated cluster in `kv/`"
 )]
-mod faulty_disk;
 mod machine;
 mod network;
 mod node;
@@ -26,6 +25,7 @@ mod tcp;
 
 use std::io::Cursor;
 
+use aqueduct_clusters::faulty_disk;
 use aqueduct_raft::PeerIdentity;
 
 openraft::declare_raft_types!(

@@ -1,12 +1,10 @@
 //! A cluster whose nodes use only TCP.
 
-#[path = "tcp_only.rs"]
-mod tcp_only;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_clusters::tcp_only;
 use aqueduct_raft::{LogConfig, RaftNet, RedbLog, elections};
 use openraft::{BasicNode, Raft};
 use tokio::time::{sleep, timeout};

@@ -2,7 +2,7 @@
 
 /// An operation that a client requests on a key.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) enum Call {
+pub enum Call {
     Get,
     Put(u64),
     Delete,
@@ -17,7 +17,7 @@ pub(crate) enum Call {
 
 /// The response to a call.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) enum Reply {
+pub enum Reply {
     /// The value that was read.
     Value(Option<u64>),
     Done,
@@ -27,21 +27,21 @@ pub(crate) enum Reply {
 
 /// A call with its reply, which is `None` if the outcome is unknown.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Operation {
-    pub(crate) call: Call,
-    pub(crate) reply: Option<Reply>,
+pub struct Operation {
+    pub call: Call,
+    pub reply: Option<Reply>,
 }
 
 /// The state of one key.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub(crate) struct Register {
+pub struct Register {
     value: Option<u64>,
     is_final: bool,
 }
 
 impl Register {
     /// Executes a call, and returns the new state and the reply.
-    pub(crate) fn execute(self, call: &Call) -> (Register, Reply) {
+    pub fn execute(self, call: &Call) -> (Register, Reply) {
         let with = |value| Register { value, ..self };
         match *call {
             Call::Get => (self, Reply::Value(self.value)),
@@ -60,7 +60,7 @@ impl Register {
     }
 
     /// Returns the state after an operation, or `None` if its reply is impossible in this state.
-    pub(crate) fn step(self, operation: &Operation) -> Option<Register> {
+    pub fn step(self, operation: &Operation) -> Option<Register> {
         let (after, reply) = self.execute(&operation.call);
         let fits = operation.reply.as_ref().is_none_or(|told| *told == reply);
         fits.then_some(after)

@@ -25,17 +25,17 @@ fn transport(holder: usize) -> Config {
     Config::new().with_security(Security::new(&keys[holder], trusted))
 }
 
-pub(crate) fn client() -> Config {
+pub fn client() -> Config {
     transport(CLIENT)
 }
 
 /// Binds a node's endpoint, by default to a free port.
-pub(crate) async fn bind(address: Option<SocketAddr>) -> io::Result<Endpoint> {
+pub async fn bind(address: Option<SocketAddr>) -> io::Result<Endpoint> {
     let address = address.unwrap_or(([127, 0, 0, 1], 0).into());
     Endpoint::bind_with(address, Endpoint::builder().config(transport(NODE))).await
 }
 
-pub(crate) fn access() -> Access {
+pub fn access() -> Access {
     let mut access = Access::default();
     if let Some(keys) = &*KEYS {
         access.nodes = (0..20).map(|id| (id, keys[NODE].public_key())).collect();

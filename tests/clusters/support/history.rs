@@ -7,20 +7,20 @@ use crate::register::{Call, Operation, Reply};
 
 /// An operation with logical timestamps from before it was sent and after its response arrived.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Timed {
-    pub(crate) operation: Operation,
-    pub(crate) called: u64,
+pub struct Timed {
+    pub operation: Operation,
+    pub called: u64,
     /// When the response arrived, or `None` if none did. Without a response, the operation may take
     /// effect at any later time, or never.
-    pub(crate) returned: Option<u64>,
+    pub returned: Option<u64>,
 }
 
 /// The operations of one key.
-pub(crate) type History = Vec<Timed>;
+pub type History = Vec<Timed>;
 
 /// Records operations from any thread. Clones share the same histories.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Recorder {
+pub struct Recorder {
     inner: Arc<Mutex<Inner>>,
 }
 
@@ -32,7 +32,7 @@ struct Inner {
 
 /// An operation in flight. If it is dropped, its outcome is recorded as unknown.
 #[derive(Debug)]
-pub(crate) struct Open {
+pub struct Open {
     recorder: Recorder,
     key: String,
     at: usize,
@@ -40,7 +40,7 @@ pub(crate) struct Open {
 
 impl Recorder {
     /// Records the start of a call. Call this before sending it.
-    pub(crate) fn call(&self, key: &str, call: Call) -> Open {
+    pub fn call(&self, key: &str, call: Call) -> Open {
         let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         inner.now += 1;
         let called = inner.now;
@@ -59,7 +59,7 @@ impl Recorder {
     }
 
     /// Returns the history of each key so far.
-    pub(crate) fn histories(&self) -> BTreeMap<String, History> {
+    pub fn histories(&self) -> BTreeMap<String, History> {
         let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         inner.keys.clone()
     }
@@ -67,7 +67,7 @@ impl Recorder {
 
 impl Open {
     /// Records the response. Call this after receiving it.
-    pub(crate) fn reply(self, reply: Reply) {
+    pub fn reply(self, reply: Reply) {
         let inner = &self.recorder.inner;
         let mut inner = inner.lock().unwrap_or_else(PoisonError::into_inner);
         inner.now += 1;

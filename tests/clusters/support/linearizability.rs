@@ -10,7 +10,7 @@ use crate::register::{Operation, Register};
 ///
 /// # Panics
 /// If the checkers disagree, which means that one has a bug.
-pub(crate) fn is_linearizable(history: &History) -> bool {
+pub fn is_linearizable(history: &History) -> bool {
     let ours = by_states(history);
     let theirs = by_porcupine(history);
     assert_eq!(theirs, ours, "the checkers disagree on {history:#?}");

@@ -7,13 +7,13 @@ use std::thread;
 use aqueduct::tokio::Endpoint;
 use aqueduct::{Config, TcpMode};
 
-pub(crate) fn transport() -> Config {
+pub fn transport() -> Config {
     Config::new().with_tcp(TcpMode::Only)
 }
 
 /// Returns an endpoint, and the address of a TCP proxy for it. That port has no UDP socket, so a
 /// connection that ignores the configuration fails.
-pub(crate) async fn endpoint() -> (Endpoint, String) {
+pub async fn endpoint() -> (Endpoint, String) {
     let builder = Endpoint::builder().config(transport());
     let endpoint = Endpoint::bind_with("127.0.0.1:0", builder).await.unwrap();
     let proxy = TcpListener::bind("127.0.0.1:0").unwrap();

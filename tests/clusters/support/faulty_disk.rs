@@ -13,7 +13,7 @@ const SECTOR: usize = 512;
 
 /// A handle to a disk. Clones share the same data.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct FaultyDisk(Arc<Mutex<Image>>);
+pub struct FaultyDisk(Arc<Mutex<Image>>);
 
 #[derive(Debug, Default)]
 struct Image {
@@ -37,16 +37,16 @@ struct Image {
 
 /// The faults to inject.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Faults {
+pub struct Faults {
     /// Syncs report success, but make nothing durable.
-    pub(crate) syncs_are_lost: bool,
+    pub syncs_are_lost: bool,
     /// Syncs fail.
-    pub(crate) syncs_fail: bool,
+    pub syncs_fail: bool,
     /// Each sync takes effect only this many syncs later, which simulates acknowledging data before
     /// it is durable.
-    pub(crate) syncs_late: usize,
+    pub syncs_late: usize,
     /// The size of the disk in bytes.
-    pub(crate) capacity: Option<usize>,
+    pub capacity: Option<usize>,
 }
 
 #[derive(Clone, Debug)]
@@ -83,30 +83,30 @@ impl Change {
 }
 
 impl FaultyDisk {
-    pub(crate) fn set_faults(&self, faults: Faults) {
+    pub fn set_faults(&self, faults: Faults) {
         self.0.lock().unwrap().faults = faults;
     }
 
     /// Makes each sync block for this long.
-    pub(crate) fn set_sync_time(&self, time: std::time::Duration) {
+    pub fn set_sync_time(&self, time: std::time::Duration) {
         self.0.lock().unwrap().sync_time = time;
     }
 
     /// Blocks the next sync until the returned sender is dropped.
-    pub(crate) fn stall(&self) -> mpsc::Sender<()> {
+    pub fn stall(&self) -> mpsc::Sender<()> {
         let (sender, receiver) = mpsc::channel();
         self.0.lock().unwrap().stall = Some(receiver);
         sender
     }
 
     /// Returns the number of sync calls.
-    pub(crate) fn syncs(&self) -> usize {
+    pub fn syncs(&self) -> usize {
         self.0.lock().unwrap().syncs
     }
 
     /// Returns a fault-free copy of the disk as it would be after a power loss. Synced data
     /// survives, and each unsynced write is randomly kept, torn or lost.
-    pub(crate) fn crashed(&self, random: &mut Random) -> FaultyDisk {
+    pub fn crashed(&self, random: &mut Random) -> FaultyDisk {
         let image = self.0.lock().unwrap();
         let mut bytes = image.durable.clone();
         if !image.late.is_empty() {
@@ -124,23 +124,23 @@ impl FaultyDisk {
 
     /// Cuts the power after this many more changes and syncs, possibly during a commit. Later
     /// writes appear to succeed, but never become durable.
-    pub(crate) fn lose_power(&self, after: usize) {
+    pub fn lose_power(&self, after: usize) {
         *self.power().lock().unwrap() = Some(after);
     }
 
     /// Cancels a scheduled power loss, unless it has already happened.
-    pub(crate) fn keep_power(&self) {
+    pub fn keep_power(&self) {
         let power = self.power();
         let mut power = power.lock().unwrap();
         *power = power.filter(|left| *left == 0);
     }
 
-    pub(crate) fn has_power(&self) -> bool {
+    pub fn has_power(&self) -> bool {
         *self.power().lock().unwrap() != Some(0)
     }
 
     /// Makes both disks lose power at the same moment. Operations on either one count down to it.
-    pub(crate) fn share_power_of(&self, other: &FaultyDisk) {
+    pub fn share_power_of(&self, other: &FaultyDisk) {
         self.0.lock().unwrap().power = other.power();
     }
 
@@ -149,11 +149,11 @@ impl FaultyDisk {
     }
 
     /// Returns a copy of the current contents.
-    pub(crate) fn bytes(&self) -> Vec<u8> {
+    pub fn bytes(&self) -> Vec<u8> {
         self.0.lock().unwrap().now.clone()
     }
 
-    pub(crate) fn holding(bytes: Vec<u8>) -> FaultyDisk {
+    pub fn holding(bytes: Vec<u8>) -> FaultyDisk {
         FaultyDisk(Arc::new(Mutex::new(Image {
             now: bytes.clone(),
             durable: bytes,

@@ -11,16 +11,16 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 /// The cluster ID that the `aqueduct` command uses.
-pub(super) const CLUSTER: u128 = 0x6b76_6578;
+pub const CLUSTER: u128 = 0x6b76_6578;
 
-pub(super) const RELEASES: [&str; 2] = ["caf9491", "09db6343"];
+pub const RELEASES: [&str; 2] = ["caf9491", "09db6343"];
 
-pub(super) type Records = BTreeMap<Bytes, Versioned>;
+pub type Records = BTreeMap<Bytes, Versioned>;
 
-pub(super) struct Archive(TempDir);
+pub struct Archive(TempDir);
 
 impl Archive {
-    pub(super) fn unpack(release: &str, name: &str) -> Self {
+    pub fn unpack(release: &str, name: &str) -> Self {
         println!("release {release}");
         let directory = tempfile::tempdir().unwrap();
         let fixtures = Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -33,16 +33,16 @@ impl Archive {
         Archive(directory)
     }
 
-    pub(super) fn path(&self, name: impl ToString) -> PathBuf {
+    pub fn path(&self, name: impl ToString) -> PathBuf {
         self.0.path().join(name.to_string())
     }
 
-    pub(super) fn objects(&self, name: &str) -> Vec<Value> {
+    pub fn objects(&self, name: &str) -> Vec<Value> {
         let text = std::fs::read_to_string(self.path(name)).unwrap();
         Vec::from_iter(text.lines().map(|it| serde_json::from_str(it).unwrap()))
     }
 
-    pub(super) fn records(&self, name: &str) -> Records {
+    pub fn records(&self, name: &str) -> Records {
         let record = |it: &Value| Versioned {
             value: bytes(it, "value"),
             create_rev: it["create_revision"].as_u64().unwrap(),
@@ -55,7 +55,7 @@ impl Archive {
     }
 }
 
-pub(super) fn records_of(state: &StateMachine) -> Records {
+pub fn records_of(state: &StateMachine) -> Records {
     let records = state.range(b"", None);
     Records::from_iter(records.map(|(key, record)| (key.clone(), record.clone())))
 }

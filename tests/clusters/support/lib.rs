@@ -1,0 +1,11 @@
+//! What the tests of Raft, the store and the chain share.
+
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+pub mod archive;
+pub mod faulty_disk;
+pub mod history;
+pub mod linearizability;
+pub mod mode;
+pub mod register;
+pub mod tcp_only;
