@@ -1,14 +1,9 @@
 //! Parses the recordings and the lists of paths that the benchmarks replay.
 
 #![no_main]
-#![allow(dead_code, reason = "only the parsers of these modules are used")]
 
-#[path = "../../benches/path/src/replay/list.rs"]
-mod list;
-#[path = "../../benches/linkem/src/recording.rs"]
-mod recording;
-
-use recording::{Capacity, Delays, MAX_MS, Queue};
+use linkem::list;
+use linkem::recording::{Capacity, Delays, MAX_MS, Queue};
 
 libfuzzer_sys::fuzz_target!(|input: (u32, &str)| {
     let (now, text) = (u64::from(input.0) * 1_000, input.1);

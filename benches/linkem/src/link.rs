@@ -5,7 +5,7 @@
 //! reordering and duplication. A lost packet still consumes link time, like one corrupted on a real
 //! wire.
 
-use crate::recording::{Capacity, Delays, Queue};
+use linkem::recording::{Capacity, Delays, Queue};
 use std::collections::BinaryHeap;
 
 #[derive(Clone, Debug, PartialEq)]

@@ -2,7 +2,6 @@
 
 mod link;
 mod ns;
-mod recording;
 mod tool;
 
 use link::{Config, Link};
@@ -212,7 +211,7 @@ impl Opts {
         if (has("capacity") || has("rate") && rtt_varies) && bytes.is_none() {
             usage("a recorded link has no fixed bandwidth-delay product: give --queue in bytes");
         }
-        if self.val("skip", TIME, 0.0) > recording::MAX_MS * 1e6 {
+        if self.val("skip", TIME, 0.0) > linkem::recording::MAX_MS * 1e6 {
             usage("--skip must be at most a day");
         }
     }

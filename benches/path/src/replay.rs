@@ -1,6 +1,5 @@
 //! Compares aqueduct with kernel BBR on a list of paths, which may replay recordings of real links.
 
-mod list;
 mod summary;
 
 use std::num::NonZeroUsize;
@@ -13,7 +12,7 @@ use crate::plan::{Work, stack};
 use crate::results::percentile;
 use crate::run::{client_arguments, goodput, in_parallel, server_arguments};
 use crate::stack::Stack;
-use list::Entry;
+use linkem::list::{self, Entry};
 use summary::{Figures, Rounds};
 
 const MESSAGE_BYTES: u64 = 200;

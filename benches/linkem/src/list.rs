@@ -7,15 +7,15 @@ const RESERVED: [&str; 4] = ["--skip", "--seed", "--limit", "--quiet"];
 
 /// One path of the list.
 #[derive(Debug)]
-pub(super) struct Entry {
-    pub(super) name: String,
-    pub(super) options: Vec<String>,
+pub struct Entry {
+    pub name: String,
+    pub options: Vec<String>,
 }
 
 impl Entry {
     /// Returns the options for a measurement from second `start` of the recordings. They exchange
     /// the directions, because data travels down in the list, while here the client sends.
-    pub(super) fn options_from(&self, start: u32) -> Vec<String> {
+    pub fn options_from(&self, start: u32) -> Vec<String> {
         let mirror =
             |word: &String| match (word.strip_prefix("--down-"), word.strip_prefix("--up-")) {
                 (Some(rest), _) => format!("--up-{rest}"),
@@ -31,7 +31,7 @@ impl Entry {
 }
 
 /// Returns the paths that `only` names, or all if it is empty. Recordings are in `directory`.
-pub(super) fn parse(text: &str, directory: &Path, only: &[String]) -> Result<Vec<Entry>, String> {
+pub fn parse(text: &str, directory: &Path, only: &[String]) -> Result<Vec<Entry>, String> {
     let mut entries: Vec<Entry> = Vec::new();
     for (line, number) in text.lines().zip(1..) {
         let mut words = line
