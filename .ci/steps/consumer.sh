@@ -107,7 +107,7 @@ command_transfers() {
 # Transfers data with the library and the command, from a git URL (the last commit) and from the
 # output of `cargo package`.
 step_packaging() {
-    local packages=(aqueduct "${crates[@]/#/aqueduct-}" aqueduct-cli) package commit
+    local packages=(aqueduct "${crates[@]/#/aqueduct-}" aqueduct-{tools,cli}) package commit
     commit=$(git rev-parse HEAD)
     use_scratch
     cargo package --no-verify --allow-dirty --target-dir "$scratch" "${packages[@]/#/--package=}"

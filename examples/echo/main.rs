@@ -8,6 +8,8 @@ use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use aqueduct::Config;
+use aqueduct_tools::{interrupt, keys, transport, units};
 use clap::{Parser, Subcommand};
 
 use crate::interrupt::Interrupt;
@@ -15,22 +17,6 @@ use crate::interrupt::Interrupt;
 mod client;
 mod round_trips;
 mod server;
-
-#[path = "../../src/cli/interrupt.rs"]
-mod interrupt;
-#[path = "../support/keys.rs"]
-mod keys;
-#[path = "../../src/cli/logging.rs"]
-mod logging;
-#[path = "../../src/cli/transport.rs"]
-#[allow(
-    dead_code,
-    reason = "each example uses its own part of what only aqueduct offers"
-)]
-mod transport;
-#[path = "../../src/cli/units.rs"]
-#[allow(dead_code, reason = "each example uses its own part")]
-mod units;
 
 /// How long the process waits at exit for buffered data to be delivered.
 const DRAIN: Duration = Duration::from_secs(2);
@@ -70,11 +56,27 @@ fn main() -> ExitCode {
 }
 
 fn run(arguments: Arguments) -> Result<(), String> {
-    transport::configure(arguments.keys.config()?);
+    transport::configure(config(&arguments.keys)?);
     let interrupt =
         Interrupt::install().map_err(|error| format!("cannot handle Ctrl-C: {error}"))?;
     match arguments.command {
         Command::Server { address } => server::run(address, &interrupt),
         Command::Client(options) => client::run(&options, &interrupt),
+    }
+}
+
+fn config(keys: &keys::Keys) -> Result<Config, String> {
+    match keys.files() {
+        None => Ok(Config::new()),
+        #[cfg(feature = "secure")]
+        Some((key, peers)) => {
+            use aqueduct::secure::{PrivateKey, Security, read_public_keys};
+            let key = PrivateKey::load(key).map_err(|error| error.to_string())?;
+            let lists: Result<Vec<_>, _> = peers.into_iter().map(read_public_keys).collect();
+            let trusted = lists.map_err(|error| error.to_string())?.concat();
+            Ok(Config::new().with_security(Security::new(&key, trusted)))
+        }
+        #[cfg(not(feature = "secure"))]
+        Some(_) => Err("--key needs a build with --features secure".to_owned()),
     }
 }

@@ -14,6 +14,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use aqueduct::Config;
+use aqueduct_tools::{clients, interrupt, keys, transfer, transport, units};
 use clap::{Parser, Subcommand};
 
 use crate::clients::Clients;
@@ -26,25 +28,6 @@ use crate::transfer::send::{Sender, resolve};
 use crate::transfer::source::Sources;
 
 mod demo;
-
-#[path = "../../src/cli/clients.rs"]
-#[allow(dead_code, reason = "the example reads its keys only once")]
-mod clients;
-#[path = "../../src/cli/interrupt.rs"]
-mod interrupt;
-#[path = "../support/keys.rs"]
-mod keys;
-#[path = "../../src/cli/logging.rs"]
-mod logging;
-#[path = "../support/sha256.rs"]
-mod sha256;
-#[path = "../../src/cli/transfer/mod.rs"]
-#[allow(dead_code, reason = "the example sends no directories")]
-mod transfer;
-#[path = "../../src/cli/transport.rs"]
-mod transport;
-#[path = "../../src/cli/units.rs"]
-mod units;
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -128,7 +111,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    match arguments.keys.config() {
+    match config(&arguments.keys) {
         Ok(config) => transport::configure(config),
         Err(error) => {
             eprintln!("error: {}", escaped(error));
@@ -212,4 +195,20 @@ fn send(files: &[PathBuf], to: &str, resume: bool, interrupt: &Interrupt) -> Res
         terminal.problem(&how);
     }
     result
+}
+
+fn config(keys: &keys::Keys) -> Result<Config, String> {
+    match keys.files() {
+        None => Ok(Config::new()),
+        #[cfg(feature = "secure")]
+        Some((key, peers)) => {
+            use aqueduct::secure::{PrivateKey, Security, read_public_keys};
+            let key = PrivateKey::load(key).map_err(|error| error.to_string())?;
+            let lists: Result<Vec<_>, _> = peers.into_iter().map(read_public_keys).collect();
+            let trusted = lists.map_err(|error| error.to_string())?.concat();
+            Ok(Config::new().with_security(Security::new(&key, trusted)))
+        }
+        #[cfg(not(feature = "secure"))]
+        Some(_) => Err("--key needs a build with --features secure".to_owned()),
+    }
 }

@@ -12,7 +12,6 @@ mod allow;
 mod backoff;
 #[cfg(feature = "stores")]
 mod chain;
-mod clients;
 #[cfg(feature = "stores")]
 mod cluster;
 mod command;
@@ -20,18 +19,15 @@ mod dial;
 mod error;
 mod files;
 mod http;
-mod interrupt;
 mod keys;
 #[cfg(feature = "stores")]
 mod kv;
-mod logging;
 mod manual;
 mod metrics;
 #[cfg(unix)]
 mod nohup;
 mod outage;
 mod perf;
-mod plot;
 mod sha256;
 mod slow;
 mod ssh;
@@ -39,14 +35,12 @@ mod stderr;
 mod tcp;
 mod threads;
 mod trace;
-mod transfer;
-mod transport;
 mod tunnel;
-mod units;
 
 use std::io::Write;
 use std::process::ExitCode;
 
+use aqueduct_tools::{clients, interrupt, logging, plot, transfer, transport, units};
 #[cfg(feature = "stores")]
 use clap::Parser;
 
@@ -66,6 +60,7 @@ pub fn main() -> ExitCode {
     #[cfg(unix)]
     nohup::respect(nohup::Signal::SIGHUP);
     let _guard = aqueduct::ExitGuard::new();
+    sha256::install();
     let result = match command {
         Command::Keygen { files } => keys::generate(&files),
         Command::Ssh(options) => ssh::run(options),
@@ -113,4 +108,12 @@ pub fn chain_example() -> ExitCode {
     nohup::respect(nohup::Signal::SIGHUP);
     program::set("chain", false);
     chain::run(chain::Arguments::parse())
+}
+
+/// Runs the command's parsers on the input of a fuzzer.
+#[cfg(fuzzing)]
+pub fn check_parsers(bytes: &[u8]) {
+    tunnel::check_parsers(bytes);
+    ssh::check_parsers(bytes);
+    perf::check_parsers(bytes);
 }

@@ -11,19 +11,15 @@ use aqueduct::{Listener, Stream};
 use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct_testkit::tier;
 use aqueduct_testkit::wait::{bytes, eventually};
-use digest::{Digest, Hasher};
-use protocol::{Frame, PREFACE, Problem};
+use aqueduct_tools::transfer::digest::{Digest, Hasher};
+use aqueduct_tools::transfer::protocol::{self, Frame, PREFACE, Problem};
 
 use crate::process::{self, Running};
 
-#[path = "../../src/cli/transfer/digest.rs"]
-mod digest;
 #[cfg(unix)]
 mod entries;
 #[cfg(unix)]
 mod files;
-#[path = "../../src/cli/transfer/protocol.rs"]
-mod protocol;
 
 const EXAMPLE: &str = "file_transfer";
 

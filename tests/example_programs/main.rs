@@ -7,5 +7,3 @@ mod file_transfer;
 mod introductory;
 mod plot;
 mod process;
-#[path = "../../examples/support/sha256.rs"]
-mod sha256;

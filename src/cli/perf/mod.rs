@@ -200,3 +200,20 @@ fn cannot_write(path: &Path, error: impl Display) -> Error {
         format!("cannot write {}: {error}", path.display()),
     )
 }
+
+#[cfg(fuzzing)]
+pub(super) fn check_parsers(bytes: &[u8]) {
+    let message = [&(bytes.len() as u16).to_be_bytes(), bytes].concat();
+    if let Ok(request) =
+        protocol::Request::read(&mut &[&protocol::PREFACE, &message[..]].concat()[..])
+    {
+        assert!(
+            request
+                .load
+                .is_none_or(|it| protocol::TIMES.contains(&it.time))
+        );
+    }
+    let _ = protocol::read::<protocol::Greeting>(&mut &message[..]);
+    let _ = protocol::read::<protocol::Received>(&mut &message[..]);
+    let _ = protocol::read::<protocol::Sent>(&mut &message[..]).map(|it| it.loss());
+}

@@ -94,3 +94,18 @@ fn block_on(work: impl Future<Output = Result<(), Error>>) -> Result<(), Error> 
         .map_err(Error::other)?
         .block_on(work)
 }
+
+#[cfg(fuzzing)]
+pub(super) fn check_parsers(bytes: &[u8]) {
+    session::check_parsers(bytes);
+    let text = String::from_utf8_lossy(bytes);
+    if let Some(offer) = offer::Offer::parse(&text) {
+        assert_eq!(offer::Offer::parse(&offer.to_string()), Some(offer));
+    }
+    let words = Vec::from_iter(text.split(' ').map(Into::into));
+    if let Some(parsed) = arguments::Arguments::parse(&words) {
+        let host = vec!["--".into(), parsed.destination.clone()];
+        let words = [parsed.options(|_| true), host, parsed.command.clone()].concat();
+        assert_eq!(arguments::Arguments::parse(&words), Some(parsed));
+    }
+}

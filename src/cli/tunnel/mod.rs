@@ -114,3 +114,15 @@ pub(crate) fn run(command: Command) -> Result<(), Error> {
         }
     })
 }
+
+#[cfg(fuzzing)]
+pub(super) fn check_parsers(bytes: &[u8]) {
+    let framed = bytes
+        .split_first_chunk()
+        .and_then(|(header, rest)| rest.get(..protocol::Request::body_len(*header)?));
+    let body = framed.unwrap_or(bytes);
+    if let Some(request) = protocol::Request::decode(body) {
+        assert_eq!(&request.encode()[protocol::HEADER..], body);
+        assert!(!request.name.prefix().contains(char::is_control));
+    }
+}

@@ -202,3 +202,10 @@ fn users_local_command(settings: &Settings) -> Option<&str> {
         .get("LocalCommand")
         .filter(|_| settings.is_on("PermitLocalCommand"))
 }
+
+#[cfg(fuzzing)]
+pub(super) fn check_parsers(bytes: &[u8]) {
+    let [mut whole, mut pieces] = [key_exchange::KeyExchange::default(); 2];
+    let ends = bytes.chunks(3).filter(|it| pieces.ends_in(it)).count();
+    assert_eq!(ends, usize::from(whole.ends_in(bytes)));
+}

@@ -10,14 +10,14 @@ use aqueduct::Stream;
 use aqueduct::crypto::PeerKey;
 
 /// The reset code for a client whose key is no longer allowed.
-pub(crate) const KEY_REMOVED: u16 = 259;
+pub const KEY_REMOVED: u16 = 259;
 /// What a client reports for [`KEY_REMOVED`].
-pub(crate) const KEY_REMOVED_TEXT: &str = "the server no longer allows this key";
+pub const KEY_REMOVED_TEXT: &str = "the server no longer allows this key";
 
 /// Returns how to name a key in the log, or `None` if it is not allowed.
 type Find = dyn Fn(&PeerKey) -> Option<String> + Send + Sync;
 
-pub(crate) struct Clients {
+pub struct Clients {
     find: Box<Find>,
     log: Box<dyn Fn(&str) + Send + Sync>,
     next_id: AtomicUsize,
@@ -32,13 +32,13 @@ struct Client {
 }
 
 /// Keeps a connection in its [`Clients`] until it is dropped.
-pub(crate) struct Admitted {
+pub struct Admitted {
     clients: Arc<Clients>,
     id: usize,
 }
 
 impl Clients {
-    pub(crate) fn new(
+    pub fn new(
         find: impl Fn(&PeerKey) -> Option<String> + Send + Sync + 'static,
         log: impl Fn(&str) + Send + Sync + 'static,
     ) -> Arc<Self> {
@@ -52,7 +52,7 @@ impl Clients {
 
     /// Registers an accepted connection, and logs its key. Resets it instead if the key was removed
     /// after the handshake.
-    pub(crate) fn admit(self: &Arc<Self>, stream: &Stream, peer: SocketAddr) -> Option<Admitted> {
+    pub fn admit(self: &Arc<Self>, stream: &Stream, peer: SocketAddr) -> Option<Admitted> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let client = Client {
             stream: stream.try_clone().ok()?,
@@ -73,7 +73,7 @@ impl Clients {
     }
 
     /// Resets the connections whose keys are no longer allowed.
-    pub(crate) fn end_removed(&self) {
+    pub fn end_removed(&self) {
         self.open()
             .retain(|_, it| !self.end_if_removed(&it.stream, it.peer));
     }
@@ -89,12 +89,12 @@ impl Clients {
 
     /// Resets the connection that has been silent longest, if that is at least `silence`. Returns
     /// whether there was one.
-    pub(crate) fn make_room(&self, silence: Duration) -> bool {
+    pub fn make_room(&self, silence: Duration) -> bool {
         self.evict(silence, |_| true)
     }
 
     /// Like [`Clients::make_room`], but resets only the connection of another visitor.
-    pub(crate) fn make_room_for_visitor(&self, silence: Duration) -> bool {
+    pub fn make_room_for_visitor(&self, silence: Duration) -> bool {
         self.evict(silence, |it| it.has_visitor)
     }
 
@@ -122,7 +122,7 @@ impl Clients {
 
 impl Admitted {
     /// Records that the connection carries an anonymous visitor.
-    pub(crate) fn mark_visitor(&self) {
+    pub fn mark_visitor(&self) {
         if let Some(client) = self.clients.open().get_mut(&self.id) {
             client.has_visitor = true;
         }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use aqueduct::config::{Config, Keepalive, TcpMode};
 use aqueduct::{CloseReason, StreamError};
 
-pub(crate) use aqueduct::{Listener, Stream};
+pub use aqueduct::{Listener, Stream};
 
 /// Detects an unreachable peer after `idle + count * interval`, which is 22 s.
 const KEEPALIVE: Keepalive = Keepalive {
@@ -25,20 +25,20 @@ const USER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The retransmission counters of a stream.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Repairs {
+pub struct Repairs {
     /// The number of packets that carried retransmitted data.
-    pub(crate) packets: u64,
+    pub packets: u64,
     /// The number of bytes retransmitted.
-    pub(crate) bytes: u64,
+    pub bytes: u64,
 }
 
 /// The code with which a client resets a stream to another kind of server.
-pub(crate) const WRONG_SERVER: u16 = 264;
+pub const WRONG_SERVER: u16 = 264;
 
 /// The kinds of server. None receives datagrams, so each announces its kind in the handshake, as the
 /// largest datagram that it accepts (`docs/TUNNEL.md`).
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Server {
+pub enum Server {
     Tunnel = 2,
     Receive = 64,
     Perf = 65,
@@ -46,12 +46,12 @@ pub(crate) enum Server {
 
 impl Server {
     #[allow(dead_code, reason = "the examples do not use it")]
-    pub(crate) fn announce(self, config: Config) -> Config {
+    pub fn announce(self, config: Config) -> Config {
         config.with_datagram_max(self as u16)
     }
 
     /// Fails if the peer has announced another kind. An earlier release may announce none.
-    pub(crate) fn check(self, stream: &Stream) -> io::Result<()> {
+    pub fn check(self, stream: &Stream) -> io::Result<()> {
         let (found, name) = match stream.datagram_len_max() {
             Some(2..=63) => (Server::Tunnel, "tunnel serve"),
             Some(64) => (Server::Receive, "receive"),
@@ -75,7 +75,7 @@ impl Server {
 static CONFIG: OnceLock<Config> = OnceLock::new();
 
 /// Sets the configuration of all connections. Has no effect after the first `listen` or `connect`.
-pub(crate) fn configure(config: Config) {
+pub fn configure(config: Config) {
     if CONFIG.get_or_init(|| config).tcp() != TcpMode::Off {
         crate::logging::show_events();
     }
@@ -83,7 +83,7 @@ pub(crate) fn configure(config: Config) {
 
 /// Binds a listener, and prints a warning if other hosts can connect without a key.
 #[allow(dead_code, reason = "only the examples use it")]
-pub(crate) fn listen(address: SocketAddr) -> io::Result<Listener> {
+pub fn listen(address: SocketAddr) -> io::Result<Listener> {
     let config = CONFIG.get_or_init(Config::new);
     let listener = Listener::bind_with(address, config)?;
     if config.is_secure() {
@@ -98,7 +98,7 @@ pub(crate) fn listen(address: SocketAddr) -> io::Result<Listener> {
 
 /// Connects to the first of `addresses` that responds, and sets the stream's user timeout and
 /// keep-alive with [`watch`].
-pub(crate) fn connect(addresses: &[SocketAddr]) -> io::Result<Stream> {
+pub fn connect(addresses: &[SocketAddr]) -> io::Result<Stream> {
     let config = CONFIG.get_or_init(Config::new);
     let stream = Stream::connect_with(addresses, config);
     let stream = stream.map_err(|error| explain_connect(config, error))?;
@@ -107,7 +107,7 @@ pub(crate) fn connect(addresses: &[SocketAddr]) -> io::Result<Stream> {
 }
 
 /// Rewords the error of a connect that has tried TCP, because the server may lack `--tcp`.
-pub(crate) fn explain_connect(config: &Config, error: io::Error) -> io::Error {
+pub fn explain_connect(config: &Config, error: io::Error) -> io::Error {
     let Some(StreamError::Failed { reason, .. }) = error.get_ref().and_then(|it| it.downcast_ref())
     else {
         return error;
@@ -136,7 +136,7 @@ pub(crate) fn explain_connect(config: &Config, error: io::Error) -> io::Error {
 
 /// Sets the user timeout and keep-alive, so that even an idle stream fails if its peer disappears.
 /// Does nothing if the configuration has its own keep-alive.
-pub(crate) fn watch(stream: &Stream) -> io::Result<()> {
+pub fn watch(stream: &Stream) -> io::Result<()> {
     if CONFIG.get_or_init(Config::new).keepalive().is_some() {
         return Ok(());
     }
@@ -145,7 +145,7 @@ pub(crate) fn watch(stream: &Stream) -> io::Result<()> {
 }
 
 /// Returns the retransmission counters of `stream`.
-pub(crate) fn repairs(stream: &Stream) -> Repairs {
+pub fn repairs(stream: &Stream) -> Repairs {
     let info = stream.info();
     Repairs {
         packets: info.packets_retransmitted,
@@ -154,14 +154,14 @@ pub(crate) fn repairs(stream: &Stream) -> Repairs {
 }
 
 /// Closes `stream`, and waits up to `timeout` for the peer to acknowledge all data.
-pub(crate) fn close(stream: Stream, timeout: Duration) {
+pub fn close(stream: Stream, timeout: Duration) {
     // Ignore errors: callers that need confirmation have already received it from the peer.
     let _ = stream.close(timeout);
 }
 
 /// Waits up to `timeout` for written data to be acknowledged. Call it before exiting, because,
 /// unlike with TCP, the kernel does not send the remaining data afterwards.
-pub(crate) fn drain(timeout: Duration) {
+pub fn drain(timeout: Duration) {
     if !aqueduct::drain(timeout) {
         eprintln!("the peer did not acknowledge the last bytes within {timeout:?}");
         skip_exit_drain();
@@ -169,6 +169,6 @@ pub(crate) fn drain(timeout: Duration) {
 }
 
 /// Lets the process exit without waiting for unacknowledged data.
-pub(crate) fn skip_exit_drain() {
+pub fn skip_exit_drain() {
     aqueduct::set_exit_drain(Duration::ZERO);
 }

@@ -25,7 +25,7 @@ const CLOSE: Duration = Duration::from_secs(5);
 /// # Errors
 ///
 /// Returns `NotResolved` if the lookup fails or `name` is not of the form `HOST:PORT`.
-pub(crate) fn resolve(name: &str) -> Result<Vec<SocketAddr>, Failure> {
+pub fn resolve(name: &str) -> Result<Vec<SocketAddr>, Failure> {
     let not_resolved = |source| Failure::NotResolved {
         name: name.to_owned(),
         source,
@@ -38,9 +38,9 @@ pub(crate) fn resolve(name: &str) -> Result<Vec<SocketAddr>, Failure> {
 }
 
 /// Sends files to one receiver.
-pub(crate) struct Sender {
-    pub(crate) interrupt: Interrupt,
-    pub(crate) terminal: Terminal,
+pub struct Sender {
+    pub interrupt: Interrupt,
+    pub terminal: Terminal,
 }
 
 impl Sender {
@@ -50,7 +50,7 @@ impl Sender {
     /// # Errors
     ///
     /// Returns the failure that ended the transfer, or `Incomplete` if only entries have failed.
-    pub(crate) fn send(
+    pub fn send(
         &self,
         sources: &Sources,
         to: (&str, &[SocketAddr]),

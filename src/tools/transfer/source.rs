@@ -15,20 +15,20 @@ use super::report::Stopwatch;
 use super::status::Status;
 
 /// The path that stands for standard input.
-pub(crate) const STDIN: &str = "-";
+pub const STDIN: &str = "-";
 
 /// How to send the entries.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Options {
-    pub(crate) resume: bool,
+pub struct Options {
+    pub resume: bool,
     /// An identical file at the receiver counts as sent.
-    pub(crate) may_exist: bool,
+    pub may_exist: bool,
     /// Keep modes, times, links and holes.
-    pub(crate) archive: bool,
+    pub archive: bool,
 }
 
 /// Selects an entry by its path at the receiver, and by whether it is a directory.
-pub(crate) type Filter = Box<dyn Fn(&[u8], bool) -> bool>;
+pub type Filter = Box<dyn Fn(&[u8], bool) -> bool>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Type {
@@ -88,7 +88,7 @@ impl Source {
 }
 
 /// The paths to send.
-pub(crate) struct Sources {
+pub struct Sources {
     /// Files come first, because version 1 cannot return to the top directory.
     roots: Vec<Source>,
     /// The paths whose name an earlier one has.
@@ -105,7 +105,7 @@ impl Sources {
     ///
     /// Returns `SourceName` if two paths have the same name.
     #[allow(dead_code, reason = "only the `file_transfer` example uses it")]
-    pub(crate) fn files(paths: &[PathBuf], resume: bool) -> Result<Self, Failure> {
+    pub fn files(paths: &[PathBuf], resume: bool) -> Result<Self, Failure> {
         let roots = paths.iter().map(|it| root(Type::File, it, it.file_name()));
         let options = Options {
             resume,
@@ -119,7 +119,7 @@ impl Sources {
     }
 
     /// Selects regular files, directories with their contents, and [`STDIN`] as `stdin_name`.
-    pub(crate) fn trees(
+    pub fn trees(
         paths: &[PathBuf],
         stdin_name: &OsStr,
         options: Options,
@@ -157,7 +157,7 @@ impl Sources {
     }
 
     /// Selects the files, and the directories of files, of which a prefix is wanted if they grow.
-    pub(crate) fn with_growing(self, is_growing: Filter) -> Self {
+    pub fn with_growing(self, is_growing: Filter) -> Self {
         Sources { is_growing, ..self }
     }
 

@@ -33,7 +33,7 @@ use crate::transport::Stream;
 const PROBE: &str = ".file_transfer.probe.";
 
 /// A directory that receives files from any number of senders at once.
-pub(crate) struct Inbox {
+pub struct Inbox {
     directory: Place,
     overwrite: bool,
     /// The claimed paths, each with the stream of its sender.
@@ -46,7 +46,7 @@ impl Inbox {
     /// # Errors
     ///
     /// Returns `Directory` if the path is missing, not a directory, or not writable.
-    pub(crate) fn open(directory: PathBuf, overwrite: bool) -> Result<Arc<Inbox>, Failure> {
+    pub fn open(directory: PathBuf, overwrite: bool) -> Result<Arc<Inbox>, Failure> {
         // `tempfile` picks a random name and never opens an existing file.
         let probe = tempfile::NamedTempFile::with_prefix_in(PROBE, &directory);
         match probe.and_then(tempfile::NamedTempFile::close) {
@@ -64,7 +64,7 @@ impl Inbox {
 
     /// Like [`Inbox::open`], but creates missing directories, and makes their names durable.
     #[allow(dead_code, reason = "the `file_transfer` example does not use it")]
-    pub(crate) fn create(path: PathBuf, overwrite: bool) -> Result<Arc<Inbox>, Failure> {
+    pub fn create(path: PathBuf, overwrite: bool) -> Result<Arc<Inbox>, Failure> {
         let create = || {
             let path = std::path::absolute(&path)?;
             let missing = path.ancestors().take_while(|it| !it.exists()).count();
@@ -193,7 +193,7 @@ pub(super) fn bad_name(name: &[u8], problem: &str) -> Failure {
 }
 
 /// An exclusive reservation of one file name, which is released on drop.
-pub(crate) struct Claim {
+pub struct Claim {
     inbox: Arc<Inbox>,
     shown: String,
     properties: Properties,

@@ -7,7 +7,7 @@ use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
 use super::digest::Digest;
 use crate::logging;
-pub(crate) use crate::logging::escaped;
+pub use crate::logging::escaped;
 use crate::transport::Repairs;
 use crate::units;
 
@@ -18,7 +18,7 @@ const BAR_BYTES_MIN: u64 = 256 << 10;
 
 /// The terminal, shared by all transfers of the process.
 #[derive(Clone, Default)]
-pub(crate) struct Terminal {
+pub struct Terminal {
     bars: MultiProgress,
     quiet: bool,
 }
@@ -26,7 +26,7 @@ pub(crate) struct Terminal {
 impl Terminal {
     /// Creates a terminal that prints only errors, for use when the other side reports progress.
     #[allow(dead_code, reason = "only the `file_transfer` example uses it")]
-    pub(crate) fn quiet() -> Terminal {
+    pub fn quiet() -> Terminal {
         Terminal {
             quiet: true,
             ..Terminal::default()
@@ -34,7 +34,7 @@ impl Terminal {
     }
 
     /// Creates a progress bar for `size` bytes, of which `done` are already transferred.
-    pub(crate) fn bar(&self, name: &str, size: u64, done: u64) -> ProgressBar {
+    pub fn bar(&self, name: &str, size: u64, done: u64) -> ProgressBar {
         if self.quiet || size <= BAR_BYTES_MIN {
             return ProgressBar::hidden();
         }
@@ -49,7 +49,7 @@ impl Terminal {
     }
 
     /// Prints a line above the bars.
-    pub(crate) fn line(&self, line: &str) {
+    pub fn line(&self, line: &str) {
         if !self.quiet {
             // A closed pipe must not interrupt the transfer.
             let _ = self
@@ -59,7 +59,7 @@ impl Terminal {
     }
 
     /// Prints a line that `sha256sum -c` accepts. On a terminal, the name is escaped as usual.
-    pub(crate) fn list(&self, arrival: &Arrival) {
+    pub fn list(&self, arrival: &Arrival) {
         if io::stdout().is_terminal() {
             return self.line(&format!("{}  {}", arrival.digest, arrival.name()));
         }
@@ -78,7 +78,7 @@ impl Terminal {
     }
 
     /// Prints an error line to stderr, above the bars.
-    pub(crate) fn problem(&self, line: &str) {
+    pub fn problem(&self, line: &str) {
         let _ = self
             .bars
             .suspend(|| io::stderr().write_all(logging::line(escaped(line)).as_bytes()));
@@ -87,28 +87,28 @@ impl Terminal {
 
 /// A file that was transferred completely and verified.
 #[derive(Clone, Debug)]
-pub(crate) struct Arrival {
+pub struct Arrival {
     /// The file's path at the receiver.
-    pub(crate) path: Vec<u8>,
+    pub path: Vec<u8>,
     /// The file's size in bytes.
-    pub(crate) size: u64,
+    pub size: u64,
     /// The number of bytes transferred, which is less than `size` if the transfer was resumed.
-    pub(crate) moved: u64,
+    pub moved: u64,
     /// The digest that both sides computed.
-    pub(crate) digest: Digest,
+    pub digest: Digest,
     /// The time from the offer until the digest was verified.
-    pub(crate) elapsed: Duration,
+    pub elapsed: Duration,
 }
 
 #[allow(dead_code, reason = "only the `file_transfer` example uses it")]
 impl Arrival {
     /// Returns the path, escaped for printing.
-    pub(crate) fn name(&self) -> String {
+    pub fn name(&self) -> String {
         escaped(&self.path)
     }
 
     /// Formats the machine-readable `verified:` line.
-    pub(crate) fn verified(&self, repairs: Option<Repairs>) -> String {
+    pub fn verified(&self, repairs: Option<Repairs>) -> String {
         let seconds = self.elapsed.as_secs_f64();
         let rate = units::rate(self.moved, self.elapsed);
         let line = format!(
@@ -123,7 +123,7 @@ impl Arrival {
 
     /// Formats a summary for the user, such as `sent NAME to HOST: SIZE`, where `verb` is `sent`
     /// and `place` is `to HOST`.
-    pub(crate) fn sentence(&self, verb: &str, place: &str) -> String {
+    pub fn sentence(&self, verb: &str, place: &str) -> String {
         let size = units::size(self.size);
         let resumed = match self.size - self.moved {
             0 => String::new(),
@@ -134,8 +134,8 @@ impl Arrival {
 }
 
 /// The totals over all files of one transfer.
-pub(crate) struct Total {
-    pub(crate) files: u64,
+pub struct Total {
+    pub files: u64,
     size: u64,
     moved: u64,
     watch: Stopwatch,
@@ -144,7 +144,7 @@ pub(crate) struct Total {
 }
 
 impl Total {
-    pub(crate) fn start() -> Self {
+    pub fn start() -> Self {
         Total {
             files: 0,
             size: 0,
@@ -154,7 +154,7 @@ impl Total {
         }
     }
 
-    pub(crate) fn add(&mut self, arrival: &Arrival) {
+    pub fn add(&mut self, arrival: &Arrival) {
         self.files += 1;
         self.size += arrival.size;
         self.moved += arrival.moved;
@@ -184,19 +184,19 @@ impl std::fmt::Display for Total {
 }
 
 /// Measures the duration of a transfer.
-pub(crate) struct Stopwatch(Instant);
+pub struct Stopwatch(Instant);
 
 impl Stopwatch {
     #[allow(
         clippy::disallowed_methods,
         reason = "a program that reports its speed needs a clock"
     )]
-    pub(crate) fn start() -> Stopwatch {
+    pub fn start() -> Stopwatch {
         Stopwatch(Instant::now())
     }
 
     /// Returns the time since the start.
-    pub(crate) fn elapsed(&self) -> Duration {
+    pub fn elapsed(&self) -> Duration {
         self.0.elapsed()
     }
 }

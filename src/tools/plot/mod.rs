@@ -17,7 +17,7 @@ use history::History;
 
 /// Plot a connection's qlog trace as an SVG
 #[derive(Parser, Debug)]
-pub(crate) struct Options {
+pub struct Options {
     /// A trace written by aqueduct (qlog 0.3, JSON-SEQ)
     trace: PathBuf,
     /// The SVG file to write
@@ -48,7 +48,7 @@ enum Failure {
     Output { path: PathBuf, what: String },
 }
 
-pub(crate) fn run(options: &Options) -> ExitCode {
+pub fn run(options: &Options) -> ExitCode {
     match plot(options) {
         Ok(said) => {
             println!("{said}");

@@ -7,7 +7,7 @@ use crate::sha256::Sha256;
 
 /// A SHA-256 digest.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Digest(pub(crate) [u8; 32]);
+pub struct Digest(pub [u8; 32]);
 
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -23,16 +23,16 @@ impl fmt::Debug for Digest {
 
 /// An incremental SHA-256 hasher.
 #[derive(Clone, Default)]
-pub(crate) struct Hasher(Sha256);
+pub struct Hasher(Sha256);
 
 impl Hasher {
     /// Adds `bytes` to the hash.
-    pub(crate) fn update(&mut self, bytes: &[u8]) {
+    pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
 
     /// Returns the digest of the input so far, without resetting the hasher.
-    pub(crate) fn digest(&self) -> Digest {
+    pub fn digest(&self) -> Digest {
         Digest(self.0.clone().finish())
     }
 
@@ -41,7 +41,7 @@ impl Hasher {
     /// # Errors
     ///
     /// Returns the reader's error, or `UnexpectedEof` if it has fewer than `length` bytes.
-    pub(crate) fn update_from(&mut self, reader: &mut impl Read, length: u64) -> io::Result<()> {
+    pub fn update_from(&mut self, reader: &mut impl Read, length: u64) -> io::Result<()> {
         let mut buffer = vec![0; length.min(256 << 10) as usize];
         let mut left = length;
         while left > 0 {

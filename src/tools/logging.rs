@@ -15,13 +15,12 @@ use tracing_subscriber::prelude::*;
 static HAS_TIME: AtomicBool = AtomicBool::new(false);
 
 /// Starts each later line with the time.
-#[allow(dead_code, reason = "the examples do not use it")]
-pub(crate) fn add_time() {
+pub fn add_time() {
     HAS_TIME.store(true, Relaxed);
 }
 
 /// Returns the line for `text`, which must be escaped.
-pub(crate) fn line(text: impl Display) -> String {
+pub fn line(text: impl Display) -> String {
     let mut time = String::new();
     if HAS_TIME.load(Relaxed) && SystemTime.format_time(&mut Writer::new(&mut time)).is_ok() {
         time.push(' ');
@@ -30,12 +29,12 @@ pub(crate) fn line(text: impl Display) -> String {
 }
 
 /// Prints a line to stderr for each refused client, and for each change of transport.
-pub(crate) fn show_events() {
+pub fn show_events() {
     show_events_on(std::io::stderr);
 }
 
 /// Like [`show_events`], with another writer. Only the first call of either has an effect.
-pub(crate) fn show_events_on<W: Write + 'static>(writer: fn() -> W) {
+pub fn show_events_on<W: Write + 'static>(writer: fn() -> W) {
     let targets = ["aqueduct::transport", "aqueduct::secure"].map(|it| (it, LevelFilter::INFO));
     // Fails only if a subscriber is already installed.
     let _ = tracing_subscriber::registry()
@@ -62,7 +61,7 @@ impl<S: Subscriber, W: Write + 'static> Layer<S> for Events<W> {
 
 /// Returns `text` with escapes in place of invalid UTF-8 and of characters that could control a
 /// terminal, start a new line or change the text direction.
-pub(crate) fn escaped(text: impl AsRef<[u8]>) -> String {
+pub fn escaped(text: impl AsRef<[u8]>) -> String {
     let mut shown = String::new();
     for chunk in text.as_ref().utf8_chunks() {
         for char in chunk.valid().chars() {

@@ -5,14 +5,14 @@ use std::time::Duration;
 const MIB: u128 = 1 << 20;
 
 /// Formats the rate of `bytes` per `elapsed`, such as `421.3 MiB/s`.
-pub(crate) fn rate(bytes: u64, elapsed: Duration) -> String {
+pub fn rate(bytes: u64, elapsed: Duration) -> String {
     let nanos = elapsed.as_nanos().max(1);
     let tenths = u128::from(bytes) * 10_000_000_000 / (nanos * MIB);
     format!("{}.{} MiB/s", tenths / 10, tenths % 10)
 }
 
 /// Formats a size, such as `1023 B` or `256.0 MiB`.
-pub(crate) fn size(bytes: u64) -> String {
+pub fn size(bytes: u64) -> String {
     let (unit, name) = match bytes {
         0..0x400 => return format!("{bytes} B"),
         0x400..0x10_0000 => (1 << 10, "KiB"),
@@ -28,7 +28,7 @@ pub(crate) fn size(bytes: u64) -> String {
 /// # Errors
 ///
 /// Returns a message that describes the accepted forms.
-pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
+pub fn parse_size(text: &str) -> Result<u64, String> {
     const UNITS: [(&str, u64); 4] = [
         ("KiB", 1 << 10),
         ("MiB", 1 << 20),
@@ -53,7 +53,7 @@ pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
 /// # Errors
 ///
 /// Returns a message that describes the accepted forms.
-pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
     const UNITS: [(&str, f64); 6] = [
         ("us", 1e-6),
         ("ms", 1e-3),

@@ -82,34 +82,34 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use super::digest::Digest;
 
 /// The first bytes that a sender writes: the protocol's name and version.
-pub(crate) const PREFACE: [u8; 8] = *b"aqfile\x00\x01";
+pub const PREFACE: [u8; 8] = *b"aqfile\x00\x01";
 /// The maximum payload of a `Data` frame in bytes.
-pub(crate) const DATA_MAX: usize = 256 << 10;
+pub const DATA_MAX: usize = 256 << 10;
 /// The longest file name in bytes, as on common file systems.
-pub(crate) const NAME_MAX: usize = 255;
+pub const NAME_MAX: usize = 255;
 /// The longest file name in bytes that the first release can decode.
 const LEGACY_NAME_MAX: usize = 250;
 /// The longest message in a `Failed` frame, in bytes.
-pub(crate) const TEXT_MAX: usize = 512;
+pub const TEXT_MAX: usize = 512;
 /// The longest body of a frame other than `Data`, in bytes. It is that of a `Batch`.
-pub(crate) const BODY_MAX: usize = 3 + 3 * DIGEST + PATH_MAX + 1 + NAME_MAX;
+pub const BODY_MAX: usize = 3 + 3 * DIGEST + PATH_MAX + 1 + NAME_MAX;
 /// The most entries in a `Batch`. One that differs costs an offer for each.
-pub(crate) const BATCH_MAX: usize = 512;
+pub const BATCH_MAX: usize = 512;
 /// The longest path of a directory in bytes.
-pub(crate) const PATH_MAX: usize = 4_096;
+pub const PATH_MAX: usize = 4_096;
 /// The size of a frame header, which holds the kind and the length.
-pub(crate) const HEADER: usize = 5;
+pub const HEADER: usize = 5;
 /// The version in a `Hello` frame.
-pub(crate) const VERSION: u8 = 2;
+pub const VERSION: u8 = 2;
 /// The most files that may be offered ahead of their content.
-pub(crate) const OPEN_MAX: usize = 4_096;
+pub const OPEN_MAX: usize = 4_096;
 
 const DIGEST: usize = 32;
 const NANOS_PER_SECOND: u128 = 1_000_000_000;
 
 /// A frame. `Data` represents only the header; its payload follows on the stream.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Frame {
+pub enum Frame {
     Offer {
         size: u64,
         resume: bool,
@@ -164,20 +164,20 @@ pub(crate) enum Frame {
 /// The body holds flags (8 bits: 1 is `is_directory`, 2 `is_archive`), `count` (16 bits), `digests`
 /// and `last`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Batch {
+pub struct Batch {
     /// The path of the entry with which the run ends.
-    pub(crate) last: Vec<u8>,
+    pub last: Vec<u8>,
     /// Whether that entry is a directory.
-    pub(crate) is_directory: bool,
-    pub(crate) is_archive: bool,
+    pub is_directory: bool,
+    pub is_archive: bool,
     /// The number of entries in the digests, at most [`BATCH_MAX`].
-    pub(crate) count: u16,
+    pub count: u16,
     /// The receiver's own digest must be one of these.
-    pub(crate) digests: [Digest; 3],
+    pub digests: [Digest; 3],
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Verdict {
+pub enum Verdict {
     Different,
     /// The entries in the digest count as received.
     Same,
@@ -220,18 +220,18 @@ impl Batch {
 /// of the name (8 bits), name, and the fields of the kind. Flags 1 and 2 are `resume` and
 /// `may_exist`.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub(crate) struct Entry {
-    pub(crate) kind: Kind,
-    pub(crate) name: Vec<u8>,
-    pub(crate) size: u64,
-    pub(crate) properties: Properties,
-    pub(crate) resume: bool,
+pub struct Entry {
+    pub kind: Kind,
+    pub name: Vec<u8>,
+    pub size: u64,
+    pub properties: Properties,
+    pub resume: bool,
     /// An identical existing entry counts as received.
-    pub(crate) may_exist: bool,
+    pub may_exist: bool,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub(crate) enum Kind {
+pub enum Kind {
     #[default]
     File,
     /// A file whose size is unknown until its end.
@@ -251,12 +251,12 @@ pub(crate) enum Kind {
 
 /// The mode and time of an entry.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub(crate) struct Properties {
+pub struct Properties {
     /// The nine permission bits of the source, and a directory's sticky bit.
-    pub(crate) mode: u16,
+    pub mode: u16,
     /// If present, the copy gets this time and exactly `mode`. Otherwise `mode` is an upper limit
     /// for users other than the owner.
-    pub(crate) modified: Option<SystemTime>,
+    pub modified: Option<SystemTime>,
 }
 
 impl Entry {
@@ -318,7 +318,7 @@ impl Entry {
 }
 
 /// Returns the nanoseconds since 1970, which are negative for an earlier time.
-pub(crate) fn unix_nanos(time: SystemTime) -> i128 {
+pub fn unix_nanos(time: SystemTime) -> i128 {
     match time.duration_since(UNIX_EPOCH) {
         Ok(after) => after.as_nanos() as i128,
         Err(before) => -(before.duration().as_nanos() as i128),
@@ -333,19 +333,19 @@ fn to_bits<const N: usize>(flags: [bool; N]) -> u8 {
 
 /// How an offered file is to be stored.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub(crate) struct Attributes {
-    pub(crate) is_executable: bool,
+pub struct Attributes {
+    pub is_executable: bool,
     /// Only the file's owner has access.
-    pub(crate) is_private: bool,
+    pub is_private: bool,
     /// An existing file with the same content counts as received.
-    pub(crate) may_exist: bool,
+    pub may_exist: bool,
     /// The sender supports version 2.
-    pub(crate) may_upgrade: bool,
+    pub may_upgrade: bool,
 }
 
 /// The error code in a `Failed` frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Problem {
+pub enum Problem {
     /// Any failure without a code of its own.
     Other,
     /// The file exists already, and may not be overwritten.
@@ -394,7 +394,7 @@ impl Problem {
 
 /// Why no frame could be read.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum FrameError {
+pub enum FrameError {
     /// The stream ended between two frames.
     #[error("the stream ended")]
     Ended,
@@ -408,7 +408,7 @@ pub(crate) enum FrameError {
 
 impl Frame {
     /// Writes the frame. For `Data`, writes only the header.
-    pub(crate) fn write(&self, stream: &mut impl Write) -> io::Result<()> {
+    pub fn write(&self, stream: &mut impl Write) -> io::Result<()> {
         let (kind, body) = self.encode();
         let length = match self {
             Frame::Data { length } => *length,
@@ -478,7 +478,7 @@ impl Frame {
     /// # Errors
     ///
     /// Fails if the stream fails or ends, or if the frame is malformed.
-    pub(crate) fn read(stream: &mut impl Read) -> Result<Frame, FrameError> {
+    pub fn read(stream: &mut impl Read) -> Result<Frame, FrameError> {
         let mut header = [0; HEADER];
         if !read_or_end(stream, &mut header)? {
             return Err(FrameError::Ended);
@@ -583,7 +583,7 @@ impl Frame {
 }
 
 /// Returns whether a receiver of the first release can decode an offer of `name`.
-pub(crate) fn is_legacy_name(name: &[u8]) -> bool {
+pub fn is_legacy_name(name: &[u8]) -> bool {
     name.len() <= LEGACY_NAME_MAX && std::str::from_utf8(name).is_ok()
 }
 
@@ -654,5 +654,4 @@ fn shortened(text: &str) -> &str {
 }
 
 #[cfg(test)]
-#[path = "protocol/tests.rs"]
 mod tests;

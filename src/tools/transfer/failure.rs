@@ -11,7 +11,7 @@ use crate::interrupt;
 
 /// The reason why a transfer failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Failure {
+pub enum Failure {
     /// A file to send cannot be read.
     #[error("cannot read {}: {source}", .path.display())]
     Source { path: PathBuf, source: io::Error },
@@ -108,7 +108,7 @@ pub(crate) enum Failure {
 
 impl Failure {
     /// Returns the process exit code for this failure. `--help` lists the codes.
-    pub(crate) fn exit_code(&self) -> u8 {
+    pub fn exit_code(&self) -> u8 {
         match self {
             Failure::Other { .. } | Failure::Listen { .. } => 1,
             Failure::Source { .. }
@@ -138,7 +138,7 @@ impl Failure {
     }
 
     /// Returns whether the receiver may have kept a partial file from which a sender can resume.
-    pub(crate) fn may_resume(&self) -> bool {
+    pub fn may_resume(&self) -> bool {
         match self {
             Failure::AtPeer { problem, .. } => *problem == Problem::DiskFull,
             Failure::Interrupted | Failure::PeerGone { .. } => true,
@@ -148,7 +148,7 @@ impl Failure {
     }
 
     /// Returns whether the receiver has refused to overwrite something.
-    pub(crate) fn is_existing_file(&self) -> bool {
+    pub fn is_existing_file(&self) -> bool {
         match self {
             Failure::AtPeer { problem, .. } => *problem == Problem::Exists,
             Failure::Incomplete { cause, .. } => cause.is_existing_file(),
@@ -157,12 +157,12 @@ impl Failure {
     }
 
     /// Returns whether this failure at the receiver concerns one entry, and not the connection.
-    pub(crate) fn is_about_entry(&self) -> bool {
+    pub fn is_about_entry(&self) -> bool {
         !matches!(self.problem(), Problem::Other | Problem::Protocol)
     }
 
     /// Returns the code that reports this failure to the peer in a `Failed` frame.
-    pub(crate) fn problem(&self) -> Problem {
+    pub fn problem(&self) -> Problem {
         match self {
             Failure::Refused { problem, .. } => *problem,
             Failure::Target { .. } | Failure::Directory { .. } | Failure::Update { .. } => {
@@ -181,7 +181,7 @@ impl Failure {
     }
 
     /// Converts an error from reading or writing the stream. `doing` names the interrupted step.
-    pub(crate) fn stream(doing: &str, error: &io::Error) -> Failure {
+    pub fn stream(doing: &str, error: &io::Error) -> Failure {
         if error.kind() == io::ErrorKind::PermissionDenied {
             return Failure::NotAllowed(error.to_string());
         }
@@ -195,7 +195,7 @@ impl Failure {
     }
 
     /// Converts an error from reading a frame. `doing` names the interrupted step.
-    pub(crate) fn frame(doing: &str, error: FrameError) -> Failure {
+    pub fn frame(doing: &str, error: FrameError) -> Failure {
         match error {
             FrameError::Stream(error) => Failure::stream(doing, &error),
             FrameError::Malformed(problem) => Failure::Protocol(problem),
@@ -207,7 +207,7 @@ impl Failure {
     }
 
     /// Converts a frame that is not allowed at this point.
-    pub(crate) fn unexpected(frame: Frame) -> Failure {
+    pub fn unexpected(frame: Frame) -> Failure {
         match frame {
             Frame::Failed { problem, text } => Failure::AtPeer { problem, text },
             _ => Failure::Protocol("it sent an unexpected frame"),
@@ -215,7 +215,7 @@ impl Failure {
     }
 
     /// Converts an error from creating a directory or link, or from setting a mode or time.
-    pub(crate) fn updating(path: &std::path::Path, source: io::Error) -> Failure {
+    pub fn updating(path: &std::path::Path, source: io::Error) -> Failure {
         match Failure::writing(path, source) {
             Failure::Target { path, source } => Failure::Update { path, source },
             failure => failure,
@@ -223,7 +223,7 @@ impl Failure {
     }
 
     /// Converts an error from writing a received file.
-    pub(crate) fn writing(path: &std::path::Path, source: io::Error) -> Failure {
+    pub fn writing(path: &std::path::Path, source: io::Error) -> Failure {
         use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
         let path = path.to_owned();
         match source.kind() {
@@ -235,26 +235,26 @@ impl Failure {
 
 /// Counts the entries that have failed.
 #[derive(Default)]
-pub(crate) struct Tally {
+pub struct Tally {
     count: u64,
     /// The first failure at the receiver, or else the latest one at the sender.
     cause: Option<Failure>,
 }
 
 impl Tally {
-    pub(crate) fn add(&mut self, failure: Failure) {
+    pub fn add(&mut self, failure: Failure) {
         self.count += 1;
         if self.cause.as_ref().is_none_or(|it| it.exit_code() == 3) {
             self.cause = Some(failure);
         }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
     /// Returns `Incomplete` if any entry has failed.
-    pub(crate) fn into_result(self) -> Result<(), Failure> {
+    pub fn into_result(self) -> Result<(), Failure> {
         let (count, cause) = (self.count, self.cause.map(Box::new));
         cause.map_or(Ok(()), |cause| Err(Failure::Incomplete { count, cause }))
     }

@@ -11,7 +11,7 @@ use aqueduct::Delivered;
 
 use super::failure::Failure;
 use super::idle::IdleReader;
-pub(crate) use super::incoming::Destination;
+pub use super::incoming::Destination;
 use super::incoming::Incoming;
 use super::protocol::{Frame, PREFACE, Problem};
 use super::report::{Arrival, Terminal, Total};
@@ -35,17 +35,17 @@ const FAREWELL_BYTES: u64 = 64 << 20;
 
 /// The state shared by the threads that serve senders.
 #[derive(Clone)]
-pub(crate) struct Receiver {
-    pub(crate) destination: Destination,
-    pub(crate) interrupt: Interrupt,
-    pub(crate) terminal: Terminal,
+pub struct Receiver {
+    pub destination: Destination,
+    pub interrupt: Interrupt,
+    pub terminal: Terminal,
 }
 
 /// Callbacks that print a report after each file and after each sender.
 #[derive(Clone, Copy)]
-pub(crate) struct Report {
-    pub(crate) file: fn(&Terminal, SocketAddr, &Arrival),
-    pub(crate) sender: fn(&Terminal, SocketAddr, &Total),
+pub struct Report {
+    pub file: fn(&Terminal, SocketAddr, &Arrival),
+    pub sender: fn(&Terminal, SocketAddr, &Total),
 }
 
 /// A message to the main thread.
@@ -64,7 +64,7 @@ impl Receiver {
     ///
     /// Returns `Interrupted` after Ctrl-C, and `Other` if accepting fails. With `once`, also
     /// returns the failure of the transfer.
-    pub(crate) fn serve(
+    pub fn serve(
         &self,
         listeners: Vec<Listener>,
         clients: &Arc<Clients>,
@@ -225,7 +225,7 @@ impl Receiver {
     /// # Errors
     ///
     /// Returns the failure that ended the transfer, after trying to report it to the sender.
-    pub(crate) fn session(
+    pub fn session(
         &self,
         stream: Stream,
         admitted: Option<Admitted>,

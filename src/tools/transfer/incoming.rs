@@ -33,7 +33,7 @@ const BETWEEN_FILES: &str = "a pause between files";
 
 /// Where received files go.
 #[derive(Clone)]
-pub(crate) enum Destination {
+pub enum Destination {
     Inbox(Arc<Inbox>),
     /// Standard output takes one file, from whichever connection offers it first.
     Stdout {
@@ -42,7 +42,7 @@ pub(crate) enum Destination {
 }
 
 impl Destination {
-    pub(crate) fn stdout() -> Self {
+    pub fn stdout() -> Self {
         Destination::Stdout {
             is_taken: Arc::default(),
         }

@@ -13,11 +13,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use crate::transport::Stream;
 
 /// The exit code after Ctrl-C: 128 + SIGINT, by shell convention.
-pub(crate) const EXIT_CODE: u8 = 130;
+pub const EXIT_CODE: u8 = 130;
 
 /// A shared handle to the Ctrl-C flag, and to the streams and callbacks that Ctrl-C wakes.
 #[derive(Clone, Default)]
-pub(crate) struct Interrupt(Arc<Shared>);
+pub struct Interrupt(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
@@ -33,7 +33,7 @@ impl Interrupt {
     /// # Errors
     ///
     /// Fails on a system error, or if a handler is already installed.
-    pub(crate) fn install() -> Result<Interrupt, ctrlc::Error> {
+    pub fn install() -> Result<Interrupt, ctrlc::Error> {
         let interrupt = Interrupt::default();
         let handler = interrupt.clone();
         ctrlc::set_handler(move || handler.raise())?;
@@ -41,7 +41,7 @@ impl Interrupt {
     }
 
     /// Returns whether Ctrl-C was pressed.
-    pub(crate) fn is_requested(&self) -> bool {
+    pub fn is_requested(&self) -> bool {
         self.0.requested.load(Ordering::SeqCst)
     }
 
@@ -50,7 +50,7 @@ impl Interrupt {
     /// # Errors
     ///
     /// Fails if the stream cannot be cloned.
-    pub(crate) fn watch(&self, stream: &Stream) -> std::io::Result<Watched> {
+    pub fn watch(&self, stream: &Stream) -> std::io::Result<Watched> {
         let key = self.0.next_key.fetch_add(1, Ordering::Relaxed);
         lock(&self.0.streams).insert(key, stream.try_clone()?);
         // If Ctrl-C came before the stream was registered, the handler did not shut it down.
@@ -64,7 +64,7 @@ impl Interrupt {
     }
 
     /// Calls `wake` on Ctrl-C, at least once.
-    pub(crate) fn subscribe(&self, wake: impl Fn() + Send + 'static) {
+    pub fn subscribe(&self, wake: impl Fn() + Send + 'static) {
         let mut subscribers = lock(&self.0.subscribers);
         // If Ctrl-C came before the lock was taken, the handler has missed this callback.
         if self.is_requested() {
@@ -84,7 +84,7 @@ impl Interrupt {
 }
 
 /// A guard that keeps a stream registered with the handler until it is dropped.
-pub(crate) struct Watched {
+pub struct Watched {
     interrupt: Interrupt,
     key: usize,
 }
