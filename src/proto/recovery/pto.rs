@@ -15,8 +15,9 @@ const INITIAL_PTO: Duration = Duration::from_secs(1);
 const MARGIN: Nanos = Nanos::of(Duration::from_millis(200));
 
 /// The backoff doubles at least this. On a short path, an unanswered probe more often means a busy
-/// peer than a second loss, and each of its clients would send five more before TCP sends one.
-const BACKOFF_BASE_MIN: Nanos = Nanos::of(Duration::from_millis(32));
+/// peer than a second loss, and each of its clients would send five more before TCP sends one. The
+/// second timeout thus outlasts the 100 ms for which a container's CPU quota can stop a server.
+const BACKOFF_BASE_MIN: Nanos = Nanos::of(Duration::from_millis(64));
 /// The longest time for which a peer holds the ACK of a steady transfer.
 pub(crate) const STEADY_ACK_DELAY: Nanos = Nanos::of(Duration::from_millis(50));
 
@@ -319,23 +320,23 @@ mod tests {
 
     #[test]
     fn ack_resets_backoff_and_restarts_timer() {
-        let rtt = rtt_of(40);
+        let rtt = rtt_of(80);
         let mut timer = ProbeTimer::default();
         timer.on_sent(Time::from_millis(0), AckTiming::Immediate);
-        timer.on_fired(Time::from_millis(41));
+        timer.on_fired(Time::from_millis(81));
         assert_eq!(
             timer.deadline(&rtt, DELAY, LATEST),
-            Time::from_millis(41 + 82)
+            Time::from_millis(81 + 162)
         );
-        timer.on_fired(Time::from_millis(123));
+        timer.on_fired(Time::from_millis(243));
         assert_eq!(
             timer.deadline(&rtt, DELAY, LATEST),
-            Time::from_millis(123 + 164)
+            Time::from_millis(243 + 324)
         );
-        timer.on_newly_acked(Time::from_millis(130), Nanos::ZERO);
+        timer.on_newly_acked(Time::from_millis(250), Nanos::ZERO);
         assert_eq!(
             timer.deadline(&rtt, DELAY, LATEST),
-            Time::from_millis(130 + 41)
+            Time::from_millis(250 + 81)
         );
     }
 
@@ -374,7 +375,7 @@ mod tests {
                 timer.on_sent(now, AckTiming::Immediate);
                 sent += 1;
             }
-            assert_eq!(now - began, Duration::from_millis(60 << count));
+            assert_eq!(now - began, Duration::from_millis(64 << count));
             small_probes.push(sent);
         }
         assert_eq!(small_probes, [15, 15, 15, 15, 15, 15, 0, 0, 0]);
