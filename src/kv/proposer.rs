@@ -22,7 +22,7 @@ use openraft::error::ChangeMembershipError;
 
 /// How long further commands queue up while a batch is in flight. Each batch costs a disk sync, so
 /// it pays to wait for a fast commit, but not for a round trip on a long path.
-const BATCH_WAIT: Duration = Duration::from_millis(2);
+const BATCH_WAIT: Duration = Duration::from_millis(5);
 /// The bytes in flight at which the proposer waits for the oldest batch.
 const WINDOW_BYTES: usize = 8 << 20;
 /// A command counts as at least this many bytes, so the window holds 4,096 commands.

@@ -36,7 +36,7 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// On a shorter path the disk is the limit, and further appends would only cause further syncs.
 const RTT_MIN: Duration = Duration::from_millis(5);
 /// Appends are spaced so that there are at most this many in one RTT.
-const APPENDS_PER_RTT: u32 = 16;
+const APPENDS_PER_RTT: u32 = 8;
 /// The limit on appends in flight, which leaves one RTT for a retransmission.
 const APPENDS_MAX: usize = 32;
 /// Nothing is sent ahead while this multiple of the byte limit of one append is in flight.
