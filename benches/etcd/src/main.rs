@@ -151,6 +151,8 @@ impl Arguments {
                 (nodes, workload.writes_per_second(clients, duration).await)
             }
         };
+        // The clients' last bytes could not be delivered later, and would delay the exit.
+        tokio::task::spawn_blocking(|| aqueduct::drain(Duration::from_secs(2))).await?;
         for mut node in nodes {
             node.kill().await?;
         }
