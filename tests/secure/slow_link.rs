@@ -110,10 +110,11 @@ fn random_loss_does_not_slow_many_connections() {
 }
 
 /// Fifty CUBIC flows of other hosts keep the queue full, so the loss stays however little the
-/// uploads send. An equal share per flow would take 8 s.
+/// uploads send. An equal share per flow would take 8 s. Single seeds differ by over a factor of
+/// two, so both tiers need many.
 #[test]
 fn other_traffic_cannot_starve_many_connections() {
-    let seconds = mean(tier(6, 40), time_beside_other_traffic);
+    let seconds = mean(40, time_beside_other_traffic);
     assert!(seconds < 16.0, "{seconds}");
 }
 
