@@ -9,6 +9,9 @@ pub mod clock;
 mod deprecated;
 pub mod detect;
 pub mod discovery;
+#[cfg(feature = "tokio")]
+#[doc(hidden)]
+pub mod internal;
 pub mod msg;
 #[cfg(feature = "tokio")]
 #[doc(hidden)]

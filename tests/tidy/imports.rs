@@ -107,7 +107,10 @@ fn rpc_modules_import_only_lower_layers() {
     assert_layers("src/rpc", "", |from, to| {
         matches!(
             (from, to),
-            ("deprecated", "msg" | "detect") | ("msg", _) | ("detect", "task_clock" | "clock")
+            ("deprecated", "msg" | "detect")
+                | ("internal", "msg")
+                | ("msg", _)
+                | ("detect", "task_clock" | "clock")
         )
     });
 }

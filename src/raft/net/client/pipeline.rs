@@ -22,6 +22,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
+use aqueduct_rpc::internal::has_queued_body;
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{LogId, RaftLogId, RaftTypeConfig, Vote};
@@ -239,7 +240,7 @@ impl<C: RaftTypeConfig> End<C> {
             tokio::time::sleep(left).await;
         }
         // Large bodies share the connection, so a further one would delay the one before it.
-        while client.has_queued_body() {
+        while has_queued_body(&client) {
             tokio::time::sleep(interval).await;
         }
         let budget = lock(&peer.budget).bytes();

@@ -288,8 +288,7 @@ impl RpcClient {
     }
 
     /// Returns whether part of a large request has yet to be written to the stream.
-    #[doc(hidden)]
-    pub fn has_queued_body(&self) -> bool {
+    pub(crate) fn has_queued_body(&self) -> bool {
         self.link().lock().core.session.queued() > 0
     }
 
