@@ -105,7 +105,7 @@ fn download_does_not_yield_to_the_queue_of_an_upload() {
 #[test]
 fn deep_queue_is_shared_with_linux_bbr() {
     let mean = means(beside(path(6, 40, 300_000), 1, linux_bbr()));
-    assert!(mean(|it| it.goodput) > 0.8 && mean(|it| it.neighbors) > 0.8);
+    assert!(mean(|it| it.goodput) > 0.9 && mean(|it| it.neighbors) > 0.8);
 }
 
 #[test]

@@ -31,8 +31,8 @@ const TARGET_MIN: Duration = Duration::from_millis(50);
 /// A queue that outlasts this many round trips of draining is not the flow's own.
 const DRAIN_ROUNDS: usize = 5;
 /// The other flows are gone once the queue has been short for this many round trips. ProbeRTT, in
-/// this flow or in theirs, empties it only briefly.
-const SHORT_ROUNDS: usize = 3;
+/// this flow or in theirs, empties it for several, and it takes more to fill again.
+const SHORT_ROUNDS: usize = 20;
 /// The capacity counts as varying for this many round trips after a drain.
 const REGAIN_ROUNDS: usize = 24;
 /// Beside other flows, the minimum RTT comes to include their queue. For this time, a queue is
