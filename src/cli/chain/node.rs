@@ -29,8 +29,9 @@ const KEYS_SHOWN_MAX: usize = 10;
 
 const LEASE_LOST: &str = "this replica lost its lease, and will join again. If that repeats on a \
     long path, start it with --rtt or a longer --lease-ms";
-const RECOVERY: &str = ". If the last member's directory cannot be restored, start all replicas, and \
-    use --recover on the one with the highest epoch and, among equals, the highest write";
+const RECOVERY: &str = ". If the last member's directory cannot be restored, start the replicas \
+    that have data, and compare what each prints. For one start, use --recover on the one with the \
+    highest epoch and, among equals, the highest write. The writes that it lacks are then lost";
 
 pub(crate) async fn control(arguments: ControlArguments, out: Output) -> Done {
     let ControlArguments {
