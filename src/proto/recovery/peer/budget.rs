@@ -4,6 +4,7 @@
 //! again once the peer has acknowledged a later packet on any connection.
 
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use portable_atomic::AtomicU64;
 
@@ -14,6 +15,8 @@ use crate::time::Time;
 const SLOTS: usize = 4;
 /// So many overlapping handshakes get copies. In a series, each overlaps the end of the one before.
 const HANDSHAKES: usize = 2;
+/// Half of the least time from a timeout to a trial.
+const OUTAGE_MIN: Duration = Duration::from_millis(500);
 
 /// The times are in nanoseconds. A race between threads costs at most one probe or one wait.
 #[derive(Debug, Default)]
@@ -51,9 +54,10 @@ impl ProbeBudget {
         self.moved_at.fetch_max(now.as_nanos(), Relaxed);
     }
 
-    /// Handles the end of a silence. One that `began` after the last move says nothing about its cause.
+    /// Handles the end of a silence. Only one that `began` well before the last move was part of the
+    /// same outage.
     pub(super) fn on_recovered(&self, began: Time) {
-        if began < self.moved_at() {
+        if began + OUTAGE_MIN < self.moved_at() {
             self.moved_at.store(0, Relaxed);
         }
     }

@@ -16,10 +16,11 @@ fn timed_out() -> [Script; 6] {
 
 #[test]
 fn later_timeout_of_a_moved_connection_does_not_delay_the_trials_of_others() {
-    let [mut moved, .., mut waiting] = timed_out();
+    let [mut moved, mut next, .., mut waiting] = timed_out();
     moved.ack(at(1_140), &[0..=0]);
     moved.recovery.share_move(at(1_140));
     moved.send(at(1_141), 1);
+    next.recovery.share_move(at(1_150));
     moved.recovery.ask_to_probe(at(1_180));
     moved.ack(at(1_190), &[1..=1]);
     let wait = waiting.recovery.ask_to_probe(at(1_200));
