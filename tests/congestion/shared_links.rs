@@ -104,7 +104,14 @@ fn download_does_not_yield_to_the_queue_of_an_upload() {
 
 #[test]
 fn deep_queue_is_shared_with_linux_bbr() {
-    let mean = means(beside(path(6, 40, 300_000), 1, linux_bbr()));
+    let mut scenario = beside(path(6, 40, 300_000), 1, linux_bbr());
+    // The competitor enters ProbeRTT only every 10 s.
+    scenario.load = Load::Bulk {
+        count: 1,
+        warm_up: secs(5),
+        measured: secs(50),
+    };
+    let mean = means(scenario);
     assert!(mean(|it| it.goodput) > 0.9 && mean(|it| it.neighbors) > 0.8);
 }
 
