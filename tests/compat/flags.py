@@ -51,6 +51,9 @@ def command_lines(old: str, path: list[str], known: dict[str, list[str]]) -> Ite
         short, long, placeholder, description = ARGUMENT.match(entry).groups()
         aliases = "".join(re.findall(r"\[alias(?:es)?: ([^\]]*)", description)).split(", ")
         flags = [flag for flag in (long, short, *aliases) if flag]
+        if path == ["ssh"] and not flags:
+            # ssh would get these and the `--help` after them. `.ci/full ssh_table` covers them.
+            continue
         if not placeholder:
             yield from ([*path, flag] for flag in flags)
             continue
