@@ -13,7 +13,6 @@ use crate::plan::{Task, Work};
 use crate::published;
 use crate::results::{Result, Results};
 use crate::serve::Progress;
-use crate::stack::Stack;
 
 /// Measurements up to this rate in Mbit/s leave the CPUs mostly idle, so several can run at once.
 const LIGHT: f64 = 100.0;
