@@ -1,4 +1,5 @@
-//! The parsers of recordings, and of lists of paths to replay.
+//! The model of a link, and the parsers of recordings and of lists of paths to replay.
 
+pub mod link;
 pub mod list;
 pub mod recording;

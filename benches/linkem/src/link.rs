@@ -5,7 +5,7 @@
 //! reordering and duplication. A lost packet still consumes link time, like one corrupted on a real
 //! wire.
 
-use linkem::recording::{Capacity, Delays, Queue};
+use crate::recording::{Capacity, Delays, Queue};
 use std::collections::BinaryHeap;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -71,7 +71,7 @@ impl Rng {
         z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
         Rng((z ^ (z >> 31)) | 1)
     }
-    pub fn next(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
         self.0 ^= self.0 >> 27;
@@ -79,7 +79,7 @@ impl Rng {
     }
     /// Returns a uniformly random number in `0.0..1.0`.
     pub fn unit(&mut self) -> f64 {
-        (self.next() >> 11) as f64 / (1u64 << 53) as f64
+        (self.next_u64() >> 11) as f64 / (1u64 << 53) as f64
     }
 }
 
@@ -248,7 +248,7 @@ impl Link {
                 self.rng.unit(),
                 self.rng.unit(),
             );
-            w = self.rng.next();
+            w = self.rng.next_u64();
         }
 
         let t = now - self.start;
@@ -568,7 +568,7 @@ mod tests {
         let mut r = Rng::new(1);
         for _ in 0..1000 {
             let mut b = a.clone();
-            assert!(swap_words(&mut b, r.next()));
+            assert!(swap_words(&mut b, r.next_u64()));
             assert_ne!(a, b);
             assert_eq!(a[..28], b[..28]);
             assert_eq!(sum(&a), sum(&b));

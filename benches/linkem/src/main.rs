@@ -1,10 +1,9 @@
 //! Runs two commands in two network namespaces joined by an emulated link. See README.md.
 
-mod link;
 mod ns;
 mod tool;
 
-use link::{Config, Link};
+use linkem::link::{Config, Link};
 use ns::Ns;
 use std::collections::HashMap;
 use std::fs::File;

@@ -127,7 +127,9 @@ mod tests {
     fn queue_agrees_with_a_model_that_visits_every_opportunity() {
         for seed in 0..200 {
             let mut rng = Rng::new(seed);
-            let mut times: Vec<_> = (0..rng.next() % 8).map(|_| rng.next() % 21 * MS).collect();
+            let mut times: Vec<_> = (0..rng.next_u64() % 8)
+                .map(|_| rng.next_u64() % 21 * MS)
+                .collect();
             times.push(20 * MS);
             times.sort_unstable();
             let mut opportunities =
@@ -135,8 +137,8 @@ mod tests {
             let (capacity, mut queue) = (Capacity(times.clone()), Queue::default());
             let (mut now, mut at, mut left, mut sent) = (0, 0, 0, Vec::<(u64, u64)>::new());
             for _ in 0..200 {
-                now += rng.next() % 10 * MS;
-                let len = 1 + rng.next() % 3_000;
+                now += rng.next_u64() % 10 * MS;
+                let len = 1 + rng.next_u64() % 3_000;
                 let queued: u64 = sent.iter().filter(|it| it.0 > now).map(|it| it.1).sum();
                 let expected = (queued + len <= 6_000).then(|| {
                     while at < now || left < len {
