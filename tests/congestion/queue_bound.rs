@@ -57,6 +57,18 @@ fn radio_links_have_less_delay_at_the_same_goodput() {
     assert!(ratio(&scores, |it| it.goodput) > 0.92);
 }
 
+/// On these links, the rate keeps falling during a drain. If that lifts the bound, they queue for
+/// over half a second.
+#[test]
+fn falling_rate_is_not_taken_for_a_competitor() {
+    let delays = [10_006, 10_018, 10_019, 10_027, 10_036].map(|seed| {
+        let score = Kind::Radio.draw(seed).run(&Congestion::Auto);
+        println!("seed {seed}: {score:.3?}");
+        score.delay.as_secs_f64()
+    });
+    assert!(Summary::of_gain(delays.into_iter()).mean < 0.4);
+}
+
 /// Single runs vary widely, so it takes many seeds to tell a lifted bound from a permanent one.
 #[test]
 fn bound_is_lifted_while_cubic_holds_the_queue() {

@@ -30,6 +30,10 @@ use crate::time::Time;
 const TARGET_MIN: Duration = Duration::from_millis(50);
 /// A queue that outlasts this many round trips of draining is not the flow's own.
 const DRAIN_ROUNDS: usize = 5;
+/// The same while the RTT varies by half. Other flows would keep it steady, so the link's rate is
+/// probably still falling. A wrong verdict lasts, because an unbounded flow keeps its own queue long.
+const UNSTEADY_DRAIN_ROUNDS: usize = 8;
+
 /// The other flows are gone once the queue has been short for this many round trips. ProbeRTT, in
 /// this flow or in theirs, empties it for several, and it takes more to fill again.
 const SHORT_ROUNDS: usize = 20;
@@ -128,7 +132,7 @@ impl QueueBound {
             }
             Phase::Draining {
                 lowest, highest, ..
-            } if self.rounds >= DRAIN_ROUNDS => {
+            } if self.rounds >= drain_rounds(lowest, highest) => {
                 self.enter(Phase::Shared {
                     since: rs.now,
                     short_rtt: short,
@@ -181,6 +185,14 @@ impl QueueBound {
             lowest: seen[0].min(rtt),
             highest: seen[1].max(rtt),
         }
+    }
+}
+
+/// Returns how many round trips a drain may take, from the range of its RTTs.
+fn drain_rounds(lowest: Duration, highest: Duration) -> usize {
+    match highest.saturating_sub(lowest) > lowest / 2 {
+        true => UNSTEADY_DRAIN_ROUNDS,
+        false => DRAIN_ROUNDS,
     }
 }
 
