@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::outage::{pause, start_endless};
 use crate::process::{CLIENT, SERVER, Sandbox, content};
+use crate::store::free_addresses;
 use crate::tunnel::{open_through, pass};
 
 #[test]
@@ -46,7 +47,9 @@ fn tcp_only_needs_a_receiver_with_tcp() {
 
 #[test]
 fn taken_tcp_port_is_named_in_the_error() {
-    let (sandbox, taken) = (Sandbox::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+        let sandbox = Sandbox::new();
+    let taken = free_addresses(7_000).find_map(|it| TcpListener::bind(it).ok()).unwrap();
+
     let at = taken.local_addr().unwrap();
     let server = sandbox.start(&format!("tunnel serve {at} --to {at} --tcp {SERVER}"));
     server
