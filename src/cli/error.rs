@@ -5,12 +5,13 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use aqueduct::error::ResetCode;
-use aqueduct::{CloseReason, StreamError};
+use aqueduct::CloseReason;
 
 use crate::clients::{KEY_REMOVED, KEY_REMOVED_TEXT};
 use crate::logging::{self, escaped};
 use crate::stderr::Stderr;
 use crate::transfer::failure::Failure;
+use crate::transport::reason;
 
 pub(crate) const EXIT_CODES: &str = "\
 Exit codes:
@@ -120,14 +121,7 @@ fn describe(error: &io::Error) -> String {
     }
 }
 
-/// Returns why an aqueduct connection has failed.
-pub(crate) fn reason(error: &io::Error) -> Option<&CloseReason> {
-    let inner = error.get_ref()?;
-    match inner.downcast_ref() {
-        Some(StreamError::Failed { reason, .. }) => Some(reason),
-        _ => inner.downcast_ref(),
-    }
-}
+
 
 /// Prints a line to stderr, with control characters escaped. Ignores write errors.
 pub(crate) fn log(line: impl Display) {

@@ -106,9 +106,18 @@ pub fn connect(addresses: &[SocketAddr]) -> io::Result<Stream> {
     Ok(stream)
 }
 
+/// Returns why an aqueduct connection has failed.
+pub fn reason(error: &io::Error) -> Option<&CloseReason> {
+    let inner = error.get_ref()?;
+    match inner.downcast_ref() {
+        Some(StreamError::Failed { reason, .. }) => Some(reason),
+        _ => inner.downcast_ref(),
+    }
+}
+
 /// Rewords the error of a connect that has tried TCP, because the server may lack `--tcp`.
 pub fn explain_connect(config: &Config, error: io::Error) -> io::Error {
-    let Some(StreamError::Failed { reason, .. }) = error.get_ref().and_then(|it| it.downcast_ref())
+    let Some(reason) = reason(&error)
     else {
         return error;
     };

@@ -14,11 +14,11 @@ use super::protocol::{
 };
 use super::report::{Ping, Report, Test, Transport};
 use crate::dial::{race, wildcard};
-use crate::error::{Code, Error, log, reason};
+use crate::error::{Code, Error, log};
 use crate::threads;
 use crate::transfer::report::escaped;
 use crate::transfer::send::resolve;
-use crate::transport::Server;
+use crate::transport::{Server, reason};
 
 const IDLE_PINGS: usize = 10;
 const PING_PAUSE: Duration = Duration::from_millis(20);

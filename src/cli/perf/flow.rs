@@ -197,7 +197,7 @@ mod tests {
     use aqueduct::{CloseReason, Listener};
 
     use super::*;
-    use crate::error::reason;
+    use crate::transport::reason;
 
     #[test]
     fn write_reports_a_reset_that_a_read_has_already_reported() {

@@ -14,8 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::loopback::Throttle;
 use crate::clients::{KEY_REMOVED, KEY_REMOVED_TEXT};
-use crate::error::reason;
-use crate::transport::WRONG_SERVER;
+use crate::transport::{WRONG_SERVER, reason};
 
 /// The code with which a tunnel server resets a stream when it has too many connections.
 pub(super) const AT_LIMIT: u16 = 257;

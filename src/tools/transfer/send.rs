@@ -6,6 +6,8 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
+use aqueduct::CloseReason;
+
 use super::failure::Failure;
 use super::outgoing::{Outgoing, Stop};
 use super::queue::Queue;
@@ -77,10 +79,7 @@ impl Sender {
         (name, addresses): (&str, &[SocketAddr]),
         arrived: &mut dyn FnMut(&Arrival, Repairs),
     ) -> Result<(), Stop> {
-        let stream = transport::connect(addresses).map_err(|source| Failure::NobodyListens {
-            name: name.to_owned(),
-            source,
-        })?;
+        let stream = transport::connect(addresses).map_err(|it| connect_failure(name, it))?;
         Server::Receive
             .check(&stream)
             .map_err(Failure::OtherServer)?;
@@ -96,13 +95,7 @@ impl Sender {
             result
         });
         drop(watched);
-        let refusal = match stream.info().reset_code {
-            Some(KEY_REMOVED) => Some(Failure::Revoked(KEY_REMOVED_TEXT)),
-            Some(NO_PLACE) => Some(Failure::NotAllowed(
-                "the receiver is busy with other senders, or at its limit of threads".into(),
-            )),
-            _ => None,
-        };
+        let refusal = stream.info().reset_code.and_then(refusal);
         let is_lost = matches!(result, Err(Stop::Failed(Failure::PeerGone { .. })));
         if is_lost && !self.interrupt.is_requested() {
             stream.abort(ABANDONED);
@@ -112,6 +105,47 @@ impl Sender {
             Err(_) if self.interrupt.is_requested() => Err(Failure::Interrupted.into()),
             Err(stop) => Err(refusal.map_or(stop, Stop::Failed)),
             Ok(()) => Ok(()),
+        }
+    }
+}
+
+/// Returns why the receiver has reset the stream with `code`, if that code is a refusal.
+fn refusal(code: u16) -> Option<Failure> {
+    match code {
+        KEY_REMOVED => Some(Failure::Revoked(KEY_REMOVED_TEXT)),
+        NO_PLACE => Some(Failure::NotAllowed(
+            "the receiver is busy with other senders, or at its limit of threads".into(),
+        )),
+        _ => None,
+    }
+}
+
+/// Describes a failed connect. The receiver's refusal can arrive before the connect has returned.
+fn connect_failure(name: &str, source: io::Error) -> Failure {
+    let refusal = match transport::reason(&source) {
+        Some(CloseReason::Reset(code)) => refusal(code.get()),
+        _ => None,
+    };
+    let name = name.to_owned();
+    refusal.unwrap_or(Failure::NobodyListens { name, source })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+
+    use super::*;
+    use crate::transport::{Listener, Stream};
+
+    #[test]
+    fn refusal_during_the_connect_keeps_its_reason() {
+        let listener = Listener::bind("127.0.0.1:0").unwrap();
+        for (code, text) in [(NO_PLACE, "busy"), (KEY_REMOVED, KEY_REMOVED_TEXT), (999, "code 999")] {
+            let mut stream = Stream::connect(listener.local_addr().unwrap()).unwrap();
+            listener.accept().unwrap().0.abort(code);
+            let failure = connect_failure("host", stream.read(&mut [0]).unwrap_err());
+            assert!(failure.to_string().contains(text), "{failure}");
+            assert_eq!(failure.exit_code(), 7);
         }
     }
 }
