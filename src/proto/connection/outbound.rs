@@ -304,6 +304,7 @@ impl Connection {
         }
     }
 
+    #[inline(always)]
     fn build(&mut self, now: Time, plan: Plan, batch: &mut Batch) -> bool {
         match plan {
             Plan::TimeoutProbe => self.build_timeout_probe(now, batch),

@@ -292,8 +292,8 @@ impl Recovery {
             rate,
             cwnd_limited,
         });
-        if let (true, Some((_, sent))) = (cwnd_limited, &newly.newest) {
-            self.reconsider_on_ack(now, sent);
+        if let (true, Some((_, sent))) = (cwnd_limited, newly.newest) {
+            self.reconsider_on_ack(now, &sent);
         }
         // This ACK may have switched `Auto` to BBR, just after CUBIC started PRR for a loss.
         if !self.controller.uses_prr() {

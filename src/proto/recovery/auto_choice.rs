@@ -45,6 +45,7 @@ impl Recovery {
     }
 
     /// Handles an ACK for a packet that was sent with a full window.
+    #[inline(always)]
     pub(super) fn reconsider_on_ack(&mut self, now: Time, sent: &Snapshot) {
         let Some(srtt) = self.rtt.smoothed_nanos() else {
             return;

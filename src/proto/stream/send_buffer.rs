@@ -262,7 +262,7 @@ impl SendBuffer {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn ack_in_flight(&mut self, range: Range<Offset>) -> usize {
         let is_all = range == (self.snd_una..self.end) && self.acked.is_empty() && !self.has_lost();
         if !is_all {

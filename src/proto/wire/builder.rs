@@ -198,6 +198,7 @@ impl<'b> PacketBuilder<'b> {
     }
 
     /// Ends the ACK block with the arrival time of its largest packet, if `reserve` bytes stay free.
+    #[inline(always)]
     pub(crate) fn ack_arrival(&mut self, Clock(micros): Clock, reserve: usize) {
         let bytes = micros.to_be_bytes();
         if self.room() >= reserve + bytes.len() {

@@ -189,7 +189,7 @@ impl Base {
     }
 
     /// Checks the version, type and destination ID. `len` is the length of the datagram.
-    #[inline]
+    #[inline(always)]
     fn glance(&self, len: usize) -> Result<Glance, DecodeError> {
         if self.version != VERSION {
             return Err(self.foreign(len));

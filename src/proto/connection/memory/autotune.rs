@@ -106,10 +106,12 @@ fn send_conditions(
     }
 }
 
+#[inline(always)]
 fn is_local(recovery: &Recovery, reach: &Reach) -> bool {
     reach.routing.is_loopback() || is_near(recovery)
 }
 
+#[inline(always)]
 fn is_near(recovery: &Recovery) -> bool {
     let min_rtt = recovery.rtt().min_nanos();
     recovery.is_low_rtt() || min_rtt.is_some_and(|rtt| rtt < LOCAL_RTT)

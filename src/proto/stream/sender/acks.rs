@@ -39,7 +39,7 @@ impl Sender {
     }
 
     /// Frees acknowledged data. [`Sender::poll_writer`] must follow the last range of an ACK.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn on_acked(&mut self, range: Range<Offset>) -> Wake {
         let before = self.snd_una();
         self.buffer.on_acked(range);
