@@ -4,8 +4,8 @@ use std::fmt::Display;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use aqueduct::error::ResetCode;
 use aqueduct::CloseReason;
+use aqueduct::error::ResetCode;
 
 use crate::clients::{KEY_REMOVED, KEY_REMOVED_TEXT};
 use crate::logging::{self, escaped};
@@ -120,8 +120,6 @@ fn describe(error: &io::Error) -> String {
         None => error.to_string(),
     }
 }
-
-
 
 /// Prints a line to stderr, with control characters escaped. Ignores write errors.
 pub(crate) fn log(line: impl Display) {

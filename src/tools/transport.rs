@@ -117,8 +117,7 @@ pub fn reason(error: &io::Error) -> Option<&CloseReason> {
 
 /// Rewords the error of a connect that has tried TCP, because the server may lack `--tcp`.
 pub fn explain_connect(config: &Config, error: io::Error) -> io::Error {
-    let Some(reason) = reason(&error)
-    else {
+    let Some(reason) = reason(&error) else {
         return error;
     };
     let check = "check the address, and that the server has --tcp";

@@ -167,3 +167,26 @@ fn neither_a_slow_handshake_nor_a_pause_keeps_cubic_from_a_data_center() {
     sim.hold(server, client, ms(300));
     assert_eq!(name_after(&mut sim, ms(400)), "CUBIC");
 }
+
+/// Packets that wait for an ACK, or for a window update, leave a part of the window unused.
+#[test]
+fn sparse_acks_do_not_waste_a_small_receive_window() {
+    for (window, least) in [(4_096, 0.6), (6_000, 0.8), (16_384, 0.85), (65_536, 0.88)] {
+        let mut sim = Sim::new(seed(1));
+        let (client, server) = (sim.add_host("client"), sim.add_host("server"));
+        let link = Link::new().delay(ms(50)).rate_bits(mbit(32));
+        sim.link(client, server, link.queue_bytes(100_000));
+        sim.listen(
+            server,
+            Config::new().with_receive_window(window),
+            Transfer::sink,
+        );
+        let upload = sim.connect(client, server, Config::new(), Transfer::send(1 << 40));
+        sim.run_for(secs(20));
+        let per_rtt = sim.report(sim.peer(upload).unwrap()).read / 200;
+        assert!(
+            per_rtt as f64 > least * f64::from(window),
+            "{per_rtt} of {window} bytes"
+        );
+    }
+}

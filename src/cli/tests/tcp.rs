@@ -47,8 +47,10 @@ fn tcp_only_needs_a_receiver_with_tcp() {
 
 #[test]
 fn taken_tcp_port_is_named_in_the_error() {
-        let sandbox = Sandbox::new();
-    let taken = free_addresses(7_000).find_map(|it| TcpListener::bind(it).ok()).unwrap();
+    let sandbox = Sandbox::new();
+    let taken = free_addresses(7_000)
+        .find_map(|it| TcpListener::bind(it).ok())
+        .unwrap();
 
     let at = taken.local_addr().unwrap();
     let server = sandbox.start(&format!("tunnel serve {at} --to {at} --tcp {SERVER}"));

@@ -35,6 +35,8 @@ const EAGER_PACKETS: u64 = 16;
 /// may wait briefly, so that the application's response can carry it. More data suggests a bulk
 /// sender that is blocked until the ACK arrives.
 const HELD_BYTES_MAX: u64 = 1_200;
+/// In a smaller receive window, a steady sender would miss the room that a held update offers.
+const HELD_UPDATE_WINDOW_MIN: u64 = 32 << 10;
 /// The peer's maximum ACK delay if its SYN or SYNACK has no MAX_ACK_DELAY option.
 pub(super) const DEFAULT_ACK_DELAY: Duration = Duration::from_millis(8);
 /// The minimum delay of a delayed ACK.
@@ -232,9 +234,10 @@ impl Acks {
         }
     }
 
-    /// Schedules an ACK that tells the peer what the application has read.
-    pub(super) fn schedule_update(&mut self, now: Time) {
-        match self.holding() {
+    /// Schedules an ACK that tells the peer what the application has read. `window` is this side's
+    /// receive window in bytes.
+    pub(super) fn schedule_update(&mut self, now: Time, window: u64) {
+        match self.holding().filter(|_| window >= HELD_UPDATE_WINDOW_MIN) {
             Some(_) if self.is_pending() => {}
             Some(steady) => {
                 self.schedule_unless_more(now.plus(steady.pause_max().max(self.max_delay)))

@@ -300,7 +300,7 @@ impl Connection {
         }
         let peer_has_more = |highest| self.reach.peer_has_more(highest);
         if self.receiver.take_read_report(peer_has_more) {
-            self.acks.schedule_update(now);
+            self.acks.schedule_update(now, self.receiver.window());
         }
     }
 

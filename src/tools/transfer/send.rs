@@ -140,7 +140,11 @@ mod tests {
     #[test]
     fn refusal_during_the_connect_keeps_its_reason() {
         let listener = Listener::bind("127.0.0.1:0").unwrap();
-        for (code, text) in [(NO_PLACE, "busy"), (KEY_REMOVED, KEY_REMOVED_TEXT), (999, "code 999")] {
+        for (code, text) in [
+            (NO_PLACE, "busy"),
+            (KEY_REMOVED, KEY_REMOVED_TEXT),
+            (999, "code 999"),
+        ] {
             let mut stream = Stream::connect(listener.local_addr().unwrap()).unwrap();
             listener.accept().unwrap().0.abort(code);
             let failure = connect_failure("host", stream.read(&mut [0]).unwrap_err());

@@ -43,14 +43,18 @@ impl Connection {
 
     /// Describes a packet in the middle of a flight, with more data queued after it.
     pub(in crate::connection) fn mid_flight_packet(&self) -> OutgoingPacket {
+        let cwnd = self.recovery.cwnd();
+        let peer_window = self.sender.limit().since(self.sender.snd_una());
+
         OutgoingPacket {
             is_forced: false,
             sent: self.recovery.next_number().since(self.local_first),
             is_first: false,
             has_more: true,
             is_blocked: false,
-            needs_more: self.recovery.needs_more_acks(),
-            window: self.recovery.cwnd(),
+            // Unlike cwnd, the peer's window has no room to spare for packets that wait for an ACK.
+            needs_more: self.recovery.needs_more_acks() || peer_window < cwnd,
+            window: cwnd.min(peer_window),
             rate: self.recovery.pacing_rate(),
             mtu: self.datagram_size().into(),
         }
