@@ -1,8 +1,10 @@
 //! The default controller bounds its own queue, and does not yield to the queue of others. Named
 //! BBR has no such bound, so it is the control.
 
+use aqueduct::Config;
 use aqueduct::congestion::Congestion;
-use aqueduct::sim::{Bottleneck, Link, seeds};
+use aqueduct::sim::apps::Transfer;
+use aqueduct::sim::{Bottleneck, Link, Sim, seeds};
 use aqueduct_judge::{Capacity, Flow, Kind, Load, Scenario, Score, Summary};
 use aqueduct_testkit::tier;
 
@@ -67,6 +69,24 @@ fn falling_rate_is_not_taken_for_a_competitor() {
         score.delay.as_secs_f64()
     });
     assert!(Summary::of_gain(delays.into_iter()).mean < 0.4);
+}
+
+/// Startup overflows these queues of a little over one BDP, and the flow then drains them.
+#[test]
+fn drain_on_a_constant_link_causes_no_second_overflow() {
+    for queue in [90_000, 96_000, 103_000] {
+        let mut sim = Sim::new(aqueduct::sim::seed(65));
+        let (client, server) = (sim.add_host("client"), sim.add_host("server"));
+        let link = Link::new().delay(ms(175)).rate_bits(mbit(2));
+        sim.link(client, server, link.queue_bytes(queue));
+        sim.listen(server, Config::new(), Transfer::sink);
+        let upload = sim.connect(client, server, Config::new(), Transfer::send(1 << 40));
+        let [early, all] = [9, 22].map(|rounds| {
+            sim.run_for(ms(350) * rounds);
+            sim.info(upload).unwrap().packets_lost
+        });
+        assert!(early > 0 && all < early + 20, "{early}, then {all} lost");
+    }
 }
 
 /// Single runs vary widely, so it takes many seeds to tell a lifted bound from a permanent one.

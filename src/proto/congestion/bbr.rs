@@ -429,6 +429,7 @@ impl Bbr {
             min_rtt,
             base_rtt: delay.base_rtt(min_rtt),
             reverse_delay,
+            max_bw: self.max_bw.max_bw(),
             mtu: self.mtu,
             min_cwnd,
         };

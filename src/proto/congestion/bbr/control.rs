@@ -79,10 +79,10 @@ impl Bbr {
     /// would not reduce the bytes in flight, which the window bounds. It would only delay each
     /// round's last packets by a quarter of an RTT.
     fn pacing_gain(&self) -> u64 {
-        let has_room = self.queue_bound.as_ref().is_some_and(|it| it.has_room());
+        let expects_more = (self.queue_bound.as_ref()).is_some_and(|it| it.expects_more_capacity());
         match self.state {
             // The whole window may be sent in one RTT, without waiting for the next probe.
-            state if has_room && state.is_probe_bw() => state.cwnd_gain(),
+            state if expects_more && state.is_probe_bw() => state.cwnd_gain(),
             State::Startup if !self.by_the_draft => STARTUP_PACING_GAIN,
             State::ProbeBwCruise if self.cycle.is_draining_queue() => {
                 State::ProbeBwDown.pacing_gain()

@@ -37,6 +37,8 @@ const UNSTEADY_DRAIN_ROUNDS: usize = 8;
 /// The other flows are gone once the queue has been short for this many round trips. ProbeRTT, in
 /// this flow or in theirs, empties it for several, and it takes more to fill again.
 const SHORT_ROUNDS: usize = 20;
+/// The capacity has fallen if the delivery rate is below this percentage of its recent maximum.
+const FALLEN_RATE: u64 = 75;
 /// The capacity counts as varying for this many round trips after a drain.
 const REGAIN_ROUNDS: usize = 24;
 /// Beside other flows, the minimum RTT comes to include their queue. For this time, a queue is
@@ -51,6 +53,7 @@ pub(super) struct Model {
     pub(super) base_rtt: Duration,
     /// The time that ACKs spend in a queue, which the RTTs exclude.
     pub(super) reverse_delay: Duration,
+    pub(super) max_bw: u64,
     pub(super) mtu: u64,
     pub(super) min_cwnd: u64,
 }
@@ -60,6 +63,9 @@ pub(super) struct QueueBound {
     phase: Phase,
     /// The round trips that have begun in this phase, or in `Shared` since the queue was last long.
     rounds: usize,
+    /// Whether a long queue has come with a low delivery rate, since the flow was last `Free`.
+    has_rate_fallen: bool,
+
     /// The longest time between two RTT samples, in this round trip and in the ones before.
     gaps: [Duration; DRAIN_ROUNDS],
     sampled_at: Option<Time>,
@@ -98,7 +104,14 @@ impl QueueBound {
     }
 
     /// Returns whether the capacity has recently fallen, and the queue is nearly empty now. The
-    /// capacity has then probably risen again.
+    /// capacity has then probably risen again. On a constant link, a faster pace would only
+    /// overflow the queue.
+    pub(super) fn expects_more_capacity(&self) -> bool {
+        self.has_rate_fallen && self.has_room()
+    }
+
+    /// Returns whether a recent drain has left the queue nearly empty.
+
     pub(super) fn has_room(&self) -> bool {
         matches!(self.phase, Phase::Regaining { has_room: true, .. })
     }
@@ -117,6 +130,11 @@ impl QueueBound {
         self.gaps[0] = self.gaps[0].max(gap);
         let (queue, target) = (rtt.saturating_sub(model.min_rtt), self.target(model));
         let short = model.min_rtt.saturating_add(target - target / 4);
+        let is_slow = rs
+            .rate
+            .is_some_and(|it| it < percent(model.max_bw, FALLEN_RATE));
+        self.has_rate_fallen &= !matches!(self.phase, Phase::Free);
+        self.has_rate_fallen |= is_slow && queue > target;
         match self.phase {
             Phase::Shared { since, short_rtt } => {
                 let is_short = rtt < short_rtt || rtt < short && rs.now > since + SHARED_TIME;
