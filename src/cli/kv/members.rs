@@ -129,7 +129,10 @@ impl Cluster {
                 Ok(it) if it.applied_index >= wanted && self.is_same_cluster(address).await => {
                     return Ok(());
                 }
-                Ok(it) => format!("node {id} has {} of {wanted} entries", it.applied_index),
+                Ok(it) => format!(
+                    "node {id} is at revision {}, and must reach {wanted}",
+                    it.applied_index
+                ),
                 Err(_) => format!("node {id} is added; it does not answer at {address} yet"),
             };
             if news != said {
