@@ -14,6 +14,9 @@ const EAGER_PACKETS: u64 = 40;
 /// A sender without more data asks after this many packets. A lone request does not set IMM, so that
 /// the response can carry its ACK.
 const FLIGHT: u64 = 4;
+/// A sender that needs more ACKs asks for this many per window, or for every second packet as in TCP.
+/// Each ACK releases a burst, and longer bursts lose more packets at a full queue.
+const DENSE_PER_WINDOW: u64 = 32;
 /// A paced sender asks at least this often, because the peer's timer would otherwise send an ACK
 /// whose RTT sample includes a wait.
 const ACKS_PER_SECOND_MIN: u64 = 28;
@@ -39,7 +42,7 @@ pub(in crate::connection) struct OutgoingPacket {
     /// The next packet is blocked by the receive window, cwnd, the driver or write coalescing. A
     /// pacing delay does not count as blocked, because the sender needs no ACK to continue.
     pub is_blocked: bool,
-    /// The sender needs twice as many ACKs.
+    /// The sender needs at least twice as many ACKs.
     pub needs_more: bool,
     /// The bytes that may be in flight, which for a blocked sender are those that are.
     pub window: u64,
@@ -111,7 +114,7 @@ impl Imm {
         }
         let (window, pace) = (packet.window / packet.mtu, packet.rate / packet.mtu);
         let mut interval = match packet.needs_more {
-            true => window.saturating_sub(1).isqrt() / 2,
+            true => (window.saturating_sub(1).isqrt() / 2).min((window / DENSE_PER_WINDOW).max(2)),
             // With two ACKs per window, the loss of one does not stop the sender.
             false => (window.saturating_sub(1).isqrt() + 1).min(window / 2),
         };
