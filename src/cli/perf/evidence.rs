@@ -15,6 +15,9 @@ const OUTAGE_PACKETS_UNSEEN: f64 = 100.0;
 const PACKETS_MIN: u64 = 100;
 /// The rate is unsteady if one third of the measurement has less than this share of another.
 const STEADY: f64 = 0.7;
+/// It is unsteady too if the first third exceeds each other by this factor. A loss has then probably
+/// held back data of the warm-up, which overstates the rate.
+const CATCH_UP: f64 = 1.2;
 /// Slow start can take this many round trips on a fast path.
 const RAMP_RTTS: f64 = 20.0;
 
@@ -48,7 +51,7 @@ pub(super) fn doubt(test: &Test) -> Option<String> {
     let (sent, time) = (test.sender?, test.interval_s * counted.len() as f64);
     if sent.packets_sent < PACKETS_MIN {
         Some(format!("only {} packets were counted", sent.packets_sent))
-    } else if low < high * STEADY {
+    } else if low < high * STEADY || thirds[1..].iter().all(|it| it * CATCH_UP < thirds[0]) {
         let (low, high) = (bit_rate(low), bit_rate(high));
         Some(format!("the rate varied between {low} and {high}"))
     } else {
