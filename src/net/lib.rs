@@ -3,6 +3,8 @@
 //! Applications depend on the `aqueduct` crate, which re-exports these types.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
+// `cargo test --lib` also selects the concurrency model's build, which lacks the sockets of these tests.
+#![cfg(not(all(model, test)))]
 
 mod binding;
 mod close;
