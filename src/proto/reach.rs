@@ -457,6 +457,11 @@ impl Reach {
         self.failure.unshared.take()
     }
 
+    /// Keeps the latest report from the other connections, unless it quotes a recent packet.
+    pub(crate) fn withhold_late_report(&mut self, now: Time, sent_at: Option<Time>) {
+        self.failure.withhold_late_report(now, sent_at);
+    }
+
     /// Fails the connection on a report that needs no confirmation.
     pub(crate) fn on_certain_absence(&mut self, absence: Absence, cx: &mut Context<'_>) {
         self.failure.on_heard(cx.timers);

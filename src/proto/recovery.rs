@@ -397,6 +397,11 @@ impl Recovery {
         (self.is_outstanding(number) || was_dropped).then_some(number)
     }
 
+    /// Returns when a packet was sent, if loss detection still tracks it.
+    pub(crate) fn sent_at(&self, number: PacketNumber) -> Option<Time> {
+        self.sent.sent_at(number)
+    }
+
     /// Returns when the oldest packet in flight was sent.
     pub fn oldest_in_flight(&self) -> Option<Time> {
         self.sent.oldest_in_flight().map(|packet| packet.sent_at)

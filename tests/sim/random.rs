@@ -417,6 +417,18 @@ fn rare_failover_scenarios_pass() {
     }
 }
 
+/// Other connections get UNKNOWN, while the probes of a healthy one wait in a queue of over ten seconds.
+#[test]
+fn late_reports_about_other_connections_end_no_stream() {
+    let key = PrivateKey::generate().expect("random numbers");
+    for seed in [1_159, 1_332] {
+        run(&Scenario {
+            security: Some(Security::new(&key, [key.public_key()]).with_packets_per_key(256)),
+            ..Scenario::random(seed)
+        });
+    }
+}
+
 fn run_all(security: Option<&Security>) {
     let all: Vec<u64> = seeds(1, scenario_count()).collect();
     let threads = std::thread::available_parallelism().map_or(1, |count| count.get() as u64);

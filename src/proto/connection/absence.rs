@@ -27,7 +27,9 @@ impl Connection {
                 self.with_reach(now, |reach, cx| reach.on_syn_error(Absence::Refused, cx))
             }
             (Phase::Open, Some(Some(number))) => {
-                self.with_reach(now, |reach, cx| reach.on_icmp(None, number, cx))
+                let sent_at = self.recovery.sent_at(number);
+                self.with_reach(now, |reach, cx| reach.on_icmp(None, number, cx));
+                self.reach.withhold_late_report(now, sent_at);
             }
             _ => {}
         }

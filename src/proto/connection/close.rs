@@ -59,9 +59,13 @@ impl Connection {
     pub(super) fn on_unknown(&mut self, from: SocketAddr, pn: TruncatedNumber) {
         if self.phase == Phase::Open {
             let (via, quoted) = (self.arrival, self.recovery.outstanding(pn));
+            let sent_at = quoted.map(|it| self.recovery.sent_at(it));
             self.with_reach(self.latest, |reach, cx| {
                 reach.on_unknown(via, from, quoted, cx)
             });
+            if let Some(sent_at) = sent_at {
+                self.reach.withhold_late_report(self.latest, sent_at);
+            }
         }
     }
 

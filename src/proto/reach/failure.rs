@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::absence::{Absence, PeerId};
 pub(super) use self::suspicion::Source;
-use self::suspicion::Suspicion;
+use self::suspicion::{SHARED_DELAY_MAX, Suspicion};
 use self::timeouts::{Timeouts, TimerAction};
 use super::carrier::LinkError;
 use super::context::{Action, Context, Situation, Stage};
@@ -222,6 +222,12 @@ impl Failure {
             absence.fail(cx);
         }
         true
+    }
+
+    pub(super) fn withhold_late_report(&mut self, now: Time, sent_at: Option<Time>) {
+        if sent_at.is_none_or(|it| now > it + SHARED_DELAY_MAX) {
+            self.unshared = None;
+        }
     }
 
     /// Returns how long ICMP errors must persist, or `None` if they prove nothing yet.

@@ -182,10 +182,15 @@ impl SentPackets {
 
     /// Returns whether the packet was sent and is neither acknowledged nor forgotten.
     pub fn is_outstanding(&self, number: PacketNumber) -> bool {
-        let Some(index) = self.index_of(number) else {
-            return false;
-        };
-        matches!(self.slots.get(index), Some(Slot::Tracked(_)))
+        self.sent_at(number).is_some()
+    }
+
+    /// Returns the send time of an outstanding packet.
+    pub(super) fn sent_at(&self, number: PacketNumber) -> Option<Time> {
+        match self.slots.get(self.index_of(number)?)? {
+            Slot::Tracked(record) => Some(self.batches.get(record.batch).sent_at),
+            Slot::Acked { .. } => None,
+        }
     }
 
     /// Adds a sent packet with its delivery state. Send times must not decrease.

@@ -22,6 +22,11 @@ const SHARED_REPORTS_MIN: u8 = 3;
 /// The shortest suspicion that a report about another connection can confirm. This connection sends
 /// about six probes in that time, so random loss does not make a live peer look silent.
 const SHARED_SUSPICION_MIN: Duration = Duration::from_millis(1_750);
+/// A report is shared only if it follows its packet within this time. Behind a longer queue, the
+/// first probe of a healthy connection could not be answered before its suspicion is confirmed.
+pub(super) const SHARED_DELAY_MAX: Duration =
+    SHARED_SUSPICION_MIN.saturating_sub(SLOW_PROBE_INTERVAL);
+
 /// The minimum time between probes. A report may only mean that the peer's NAT port has changed. In
 /// that case the peer sends a probe from its new port after this long without data, and the
 /// interval lets that probe arrive before repeated reports end the connection.
