@@ -339,8 +339,8 @@ impl Reach {
 
     /// Handles a PROBE that leaves overdue data unacknowledged, or has no ACK block. The peer is
     /// missing that data or its ACKs are lost, so the answer asks for an ACK in turn.
-    pub(crate) fn on_probe_without_ack(&mut self, cx: &mut Context<'_>) {
-        self.probes.on_probe_without_ack(cx);
+    pub(crate) fn on_probe_without_ack(&mut self, is_bare: bool, cx: &mut Context<'_>) {
+        self.probes.on_probe_without_ack(is_bare, cx);
     }
 
     /// Precedes [`Reach::on_heard`] after repeated probe timeouts.

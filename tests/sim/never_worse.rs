@@ -18,8 +18,9 @@ use crate::{Pair, ms, secs};
 const ENDLESS: u64 = 1 << 40;
 /// Longer than any backoff.
 const RESUME_MAX: Duration = secs(200);
-/// Rare scenarios that fail if trials or stall reports shift the timers of the route in use.
-const TIMER_SEEDS: [u64; 6] = [3_652, 5_898, 11_708, 25_631, 40_213, 46_757];
+/// Rare scenarios that fail if trials or stall reports shift the timers of the route in use, or if
+/// the probe that ends an outage gets only an ACK.
+const TIMER_SEEDS: [u64; 7] = [3_652, 4_346, 5_898, 11_708, 25_631, 40_213, 46_757];
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Traffic {

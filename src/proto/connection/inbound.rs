@@ -173,7 +173,7 @@ impl Connection {
             let is_waiting = || self.is_in_flight() && self.has_data_outstanding();
             let lacks_ack = is_bare || (is_probe && self.recovery.pto_count() > 0);
             if lacks_ack && is_waiting() && !self.reach.wants_probe() {
-                self.with_reach(now, Reach::on_probe_without_ack);
+                self.with_reach(now, |reach, cx| reach.on_probe_without_ack(is_bare, cx));
             }
         }
         self.check_path(
