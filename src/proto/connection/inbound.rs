@@ -27,7 +27,7 @@ use crate::connection::lifecycle::FinOrder;
 use crate::error::{CloseReason, PeerFault, ResetCode};
 use crate::fec::Repair;
 use crate::limits::{UNSENT_ACKS_MAX, heap_total};
-use crate::reach::{Acked, PacketInfo, Reach};
+use crate::reach::{Acked, PacketInfo};
 use crate::stream::{Receiver, Refusal};
 use crate::time::{Time, Timer};
 use crate::wire::{

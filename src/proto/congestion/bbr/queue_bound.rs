@@ -111,7 +111,6 @@ impl QueueBound {
     }
 
     /// Returns whether a recent drain has left the queue nearly empty.
-
     pub(super) fn has_room(&self) -> bool {
         matches!(self.phase, Phase::Regaining { has_room: true, .. })
     }
