@@ -55,14 +55,20 @@ enum Change {
     Len(usize),
 }
 
+/// Without optimization, `Vec::resize` would stall a large log for longer than an election timeout.
+fn resize(bytes: &mut Vec<u8>, len: usize) {
+    bytes.truncate(len);
+    bytes.extend_from_slice(&vec![0; len - bytes.len()]);
+}
+
 impl Change {
     fn apply(&self, bytes: &mut Vec<u8>) {
         match self {
-            Change::Len(len) => bytes.resize(*len, 0),
+            Change::Len(len) => resize(bytes, *len),
             Change::Write(at, data) => {
                 let end = at + data.len();
                 if bytes.len() < end {
-                    bytes.resize(end, 0);
+                    resize(bytes, end);
                 }
                 bytes[*at..end].copy_from_slice(data);
             }
