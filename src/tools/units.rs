@@ -4,11 +4,13 @@ use std::time::Duration;
 
 const MIB: u128 = 1 << 20;
 
-/// Formats the rate of `bytes` per `elapsed`, such as `421.3 MiB/s`.
+/// Formats the rate of `bytes` per `elapsed`, such as `421.3 MiB/s` or `0.050 MiB/s`.
 pub fn rate(bytes: u64, elapsed: Duration) -> String {
     let nanos = elapsed.as_nanos().max(1);
-    let tenths = u128::from(bytes) * 10_000_000_000 / (nanos * MIB);
-    format!("{}.{} MiB/s", tenths / 10, tenths % 10)
+    match u128::from(bytes) * 1_000_000_000_000 / (nanos * MIB) {
+        thousandths @ 1..1_000 => format!("0.{thousandths:03} MiB/s"),
+        thousandths => format!("{}.{} MiB/s", thousandths / 1_000, thousandths / 100 % 10),
+    }
 }
 
 /// Formats a size, such as `1023 B` or `256.0 MiB`.
@@ -105,7 +107,8 @@ mod tests {
     }
 
     #[test]
-    fn rate_has_one_decimal_and_handles_zero_duration() {
+    fn rate_handles_slow_links_and_zero_duration() {
+        assert_eq!(rate(1_000_000, Duration::from_secs(19)), "0.050 MiB/s");
         assert_eq!(rate(268_435_456, Duration::from_millis(610)), "419.6 MiB/s");
         assert!(rate(1 << 40, Duration::ZERO).ends_with("MiB/s"));
     }
