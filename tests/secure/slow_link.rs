@@ -115,7 +115,7 @@ fn random_loss_does_not_slow_many_connections() {
 #[test]
 fn other_traffic_cannot_starve_many_connections() {
     let seconds = mean(40, time_beside_other_traffic);
-    assert!(seconds < 16.0, "{seconds}");
+    assert!(seconds < 15.0, "{seconds}");
 }
 
 fn time_beside_other_traffic(seed: u64) -> f64 {

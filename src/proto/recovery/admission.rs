@@ -81,6 +81,7 @@ impl Recovery {
         let spreading = self.rtt.spreading().filter(|_| is_paced && !is_exempt);
         let rate = spreading.map_or(0, |rtt| match self.controller.pacing_rate(rtt) {
             rate if self.is_in_first_flights() => rate.saturating_mul(FIRST_GAIN),
+            rate if self.is_sharing_pacer() => rate.max(self.shared_rate_min(rtt)),
             rate => rate,
         });
         self.pacer.set_rate(now, rate);

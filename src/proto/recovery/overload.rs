@@ -12,7 +12,7 @@
 //! of the goodput on LTE.
 //!
 //! Invariant: the shared pacer only delays packets. Each connection's own window and pacer still
-//! apply, and its probes and ACKs never wait.
+//! apply, though the latter allows at least two packets per RTT. Its probes and ACKs never wait.
 
 mod pacer;
 mod search;

@@ -1,6 +1,8 @@
 //! One connection's use of the shared pacer.
 
-use crate::congestion::initial_window;
+use std::time::Duration;
+
+use crate::congestion::{float, initial_window, minimum_window, whole};
 use crate::recovery::Recovery;
 use crate::recovery::overload::{SharedPacer, Ticket};
 use crate::time::Time;
@@ -112,6 +114,15 @@ impl Recovery {
     /// Returns whether the shared pacer is on.
     pub(crate) fn is_sharing_pacer(&self) -> bool {
         self.sharing.member.as_ref().is_some_and(|it| it.is_paced)
+    }
+
+    /// Returns the least pacing rate while the shared pacer is on, which is the minimum window per
+    /// `rtt`. BBR can take a wait for a ticket for a slow path, and would then leave its turns unused.
+    pub(in crate::recovery) fn shared_rate_min(&self, rtt: Duration) -> u64 {
+        match self.has_chosen_bbr() {
+            true => whole(float(minimum_window(self.mtu)) / rtt.as_secs_f64()),
+            false => 0,
+        }
     }
 
     /// Returns whether many connections to this peer fill the path. Every packet that is not needed
