@@ -422,8 +422,7 @@ impl Reach {
         info: PacketInfo,
         cx: &mut Context<'_>,
     ) {
-        // Even a trial shows that the peer is there.
-        self.failure.on_heard(cx.timers);
+        self.failure.on_heard_elsewhere();
         // After a move, a PROBE shows the peer the new route.
         self.probes.is_due |= self.routing.is_candidate(via);
         let action = self.routing.on_source(via, meta, info, cx);

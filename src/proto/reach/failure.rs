@@ -147,6 +147,15 @@ impl Failure {
         }
     }
 
+    /// Handles a packet on any route, because even a trial shows that the peer is there. It says
+    /// nothing about the route in use, so a probe that is scheduled there is still sent.
+    pub(super) fn on_heard_elsewhere(&mut self) {
+        self.timeouts.on_heard();
+        if let Some(record) = &mut self.record {
+            **record = Record::default();
+        }
+    }
+
     // --- silence ---
 
     pub(super) fn on_soft_error(&mut self, error: Unreachable) {
@@ -248,8 +257,8 @@ impl Failure {
     /// Handles the timer of a suspicion. Returns true if a probe is due.
     pub(super) fn on_suspicion_timer(&mut self, cx: &mut Context<'_>) -> bool {
         let suspicion = &mut self.record().suspicion;
-        suspicion.take_if(|it| !it.on_timer(cx));
-        suspicion.is_some()
+        let has_lapsed = suspicion.take_if(|it| !it.on_timer(cx)).is_some();
+        !has_lapsed
     }
 
     // --- connects ---
