@@ -114,7 +114,7 @@ fn refusal(code: u16) -> Option<Failure> {
     match code {
         KEY_REMOVED => Some(Failure::Revoked(KEY_REMOVED_TEXT)),
         NO_PLACE => Some(Failure::NotAllowed(
-            "the receiver is busy with other senders, or at its limit of threads".into(),
+            "the receiver is busy with other senders. It takes only one with --once or --stdout, or it is at its limit of senders or threads".into(),
         )),
         _ => None,
     }
