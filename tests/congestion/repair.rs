@@ -60,6 +60,8 @@ struct Run {
     interval: Duration,
     count: u32,
     configs: [Config; 2],
+    /// How long the path drops all packets, from the third second on.
+    outage: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -79,6 +81,7 @@ impl Run {
             interval: ms(interval),
             count: if size < 3_000 { 2_000 } else { 400 },
             configs: [Config::new(), Config::new()],
+            outage: None,
         }
     }
 
@@ -109,6 +112,12 @@ impl Run {
         };
         sim.listen(server, self.configs[1].clone(), Echo::default);
         let key = sim.connect(client, server, self.configs[0].clone(), messages);
+        if let Some(outage) = self.outage {
+            sim.run_for(secs(3));
+            sim.partition(client, server);
+            sim.run_for(outage);
+            sim.heal(client, server);
+        }
         let count = self.count as usize;
         assert!(sim.run_until(secs(3_600), |_| latencies.borrow().len() == count));
         let mut sorted = latencies.take();
@@ -238,4 +247,26 @@ fn fec_rests_while_more_packets_are_late_than_lost() {
         pausing.overhead() < steady.overhead() / 2.0,
         "{pausing:?}, {steady:?}"
     );
+}
+
+#[test]
+fn outage_starts_no_fec_but_random_loss_after_it_does() {
+    for (interval, outage) in [(20, 1_500), (500, 2_500), (1_000, 6_600), (1_000, 30_000)] {
+        let [clean, lossy] = [0.0, 0.05].map(|loss| {
+            let run = Run {
+                count: 1_000,
+                outage: Some(ms(outage)),
+                ..Run::new(200, interval, loss)
+            };
+            run.run()
+        });
+        println!(
+            "every {interval} ms, outage of {outage} ms: {:.2}, with loss {:.2}",
+            clean.overhead(),
+            lossy.overhead()
+        );
+        assert!(clean.retransmitted() > 0.0, "{clean:?}");
+        assert_eq!(clean.client.repair_bytes_sent, 0);
+        assert!(lossy.overhead() > 0.5, "{lossy:?}");
+    }
 }

@@ -1,5 +1,7 @@
 //! Loss detection and the probe timeout: declares packets lost and informs congestion control.
 
+use std::time::Duration;
+
 use super::Recovery;
 use super::loss::{self, LossStatus};
 use super::period::RecoveryPeriod;
@@ -18,6 +20,10 @@ const PROBES_MAX: usize = 2;
 const PERSISTENT_TIMEOUTS: u32 = 3;
 /// Without evidence of random loss, small probes start after this many probe timeouts in a row.
 const STALLED_TIMEOUTS: u32 = 3;
+/// A loss that takes this many PTOs to show, and at least [`OUTAGE_MIN`], is due to an outage. Two
+/// random losses in a row show sooner.
+const OUTAGE_TIMEOUTS: u32 = 4;
+const OUTAGE_MIN: Duration = Duration::from_secs(1);
 
 /// The result of one pass of loss detection.
 #[derive(Debug, Default)]
@@ -181,6 +187,7 @@ impl Recovery {
         let threshold = self.reordering.threshold(&self.rtt);
         let mut newly = NewlyLost::default();
         let (mut tally, mut persistent) = (LossTally::default(), false);
+        let mut is_outage = false;
         while let Some(packet) = self.sent.oldest_in_flight() {
             let overtaken_by = self.overtaken_by(packet);
             if loss::check(now, packet, overtaken_by, threshold) != LossStatus::Lost {
@@ -197,7 +204,9 @@ impl Recovery {
                 self.ecn.on_marked_lost(packet.number, self.next_number());
             }
             let is_current_path = packet.number >= self.path_from;
+            is_outage |= now - packet.sent_at > OUTAGE_MIN.max(self.pto() * OUTAGE_TIMEOUTS);
             if is_current_path && !lost.contents.is_probe() {
+                self.update_loss_rate(&lost.contents, is_outage);
                 let size = usize::from(lost.size);
                 if size > DATAGRAM_MIN {
                     out.lost_large += 1;
@@ -236,6 +245,15 @@ impl Recovery {
         newly
     }
 
+    /// Counts a loss for FEC, which helps against neither a full queue nor an outage.
+    fn update_loss_rate(&mut self, contents: &Contents, is_outage: bool) {
+        if self.rtt.has_standing_queue() {
+            self.loss_rate.on_congestion();
+        } else if !is_outage {
+            self.loss_rate.on_lost(contents);
+        }
+    }
+
     /// Updates the counters and the controller for a lost packet. Returns its size, or 0 if it was
     /// a probe or was sent on an earlier path.
     fn count_loss(&mut self, now: Time, number: PacketNumber, packet: &Resolved) -> u64 {
@@ -251,10 +269,6 @@ impl Recovery {
         }
         let sent = &packet.sent;
         self.delivery.on_lost(size);
-        match self.rtt.has_standing_queue() {
-            true => self.loss_rate.on_congestion(),
-            false => self.loss_rate.on_lost(&packet.contents),
-        }
         self.controller.on_lost(&LostPacket {
             now,
             number,
