@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use aqueduct::Config;
 use aqueduct::sim::apps::{Echo, Requests};
-use aqueduct::sim::{Link, seed};
+use aqueduct::sim::{Io, Link, Sim, seed};
 use aqueduct_testkit::tier;
 
 use crate::crowd::{Clients, Crowd, Outcome, Shape};
@@ -112,4 +112,33 @@ fn loss_after_a_pause_costs_little_more_than_the_pause() {
     sim.heal(client, server);
     let read = sim.report(key).read;
     assert!(sim.run_until(ms(2_200), |sim| sim.report(key).read > read));
+}
+
+/// Linux frees the space of a socket in large steps, so a server that has resumed still drops the
+/// responses to its first ACKs.
+#[test]
+fn data_that_a_paused_server_dropped_is_soon_retransmitted() {
+    for config in [Config::new(), secure()] {
+        let Pair {
+            mut sim,
+            client,
+            server,
+        } = Pair::new(seed(1), Link::new().delay(ms(1)));
+        sim.listen(server, config.clone(), Echo::default);
+        let key = sim.connect(client, server, config, |_: &mut Io<'_>| {});
+        let write = |sim: &mut Sim| {
+            sim.with(key, |io| io.write(&[7; 100]).expect("an open stream"));
+            sim.run_for(ms(2));
+        };
+        sim.run_for(secs(1));
+        sim.pause(server, secs(5));
+        write(&mut sim);
+        sim.partition_one_way(client, server);
+        write(&mut sim);
+        sim.run_for(ms(5_050));
+        sim.heal(client, server);
+        let is_acked = |sim: &Sim| sim.connection(key).is_some_and(|it| it.is_all_acked());
+        assert!(!is_acked(&sim));
+        assert!(sim.run_until(ms(500), |sim| is_acked(sim)));
+    }
 }

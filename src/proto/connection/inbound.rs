@@ -292,6 +292,9 @@ impl Connection {
             if timeouts > 0 && self.recovery.has_measured_pause() {
                 // Only a new RTT sample can show that the pause is over.
                 self.reach.request_probe();
+                if block.fields.ack_offset < self.sender.sent_end() {
+                    self.recovery.repeat_pause_probe();
+                }
             }
         }
         let snd_una = self.sender.snd_una();

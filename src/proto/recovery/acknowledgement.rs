@@ -178,6 +178,12 @@ impl Recovery {
         self.pto_before_pause.is_some()
     }
 
+    /// Sends small probes until the next ACK. The first probe after a pause often finds the peer's
+    /// socket still full, and the next timeout is as long as the pause.
+    pub(crate) fn repeat_pause_probe(&mut self) {
+        self.probe_timer.divide();
+    }
+
     /// Removes the packets in `ranges` from flight and returns their totals.
     fn remove_acked(
         &mut self,

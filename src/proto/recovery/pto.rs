@@ -21,7 +21,7 @@ const BACKOFF_BASE_MIN: Nanos = Nanos::of(Duration::from_millis(64));
 /// The longest time for which a peer holds the ACK of a steady transfer.
 pub(crate) const STEADY_ACK_DELAY: Nanos = Nanos::of(Duration::from_millis(50));
 
-/// On a lossy path, small probes divide a backed-off timeout into this many steps.
+/// On a lossy path or after a pause, small probes divide a long timeout into this many steps.
 ///
 /// A burst of loss that takes the whole window is noticed only once a probe and its ACK get
 /// through. With backoff alone, the sender would wait up to as long again as the burst lasted, and
