@@ -249,7 +249,9 @@ impl Recovery {
     fn update_loss_rate(&mut self, contents: &Contents, is_outage: bool) {
         if self.rtt.has_standing_queue() {
             self.loss_rate.on_congestion();
-        } else if !is_outage {
+        } else if is_outage {
+            self.loss_rate.on_outage();
+        } else {
             self.loss_rate.on_lost(contents);
         }
     }

@@ -121,6 +121,15 @@ impl LossRate {
         self.count(contents, 1);
     }
 
+    /// Handles the losses of an outage. They count as recent loss, so that the sender gets more ACKs
+    /// while it finds its rate again. A late ACK offsets that loss, so that FEC stays idle.
+    pub(super) fn on_outage(&mut self) {
+        if self.all.lost == 0 {
+            (self.all.lost, self.since_loss) = (1, 0);
+            self.late = self.late.max(1);
+        }
+    }
+
     /// Halves the estimate after a loss that came with a standing queue, because FEC packets would
     /// only lengthen the queue.
     pub(super) fn on_congestion(&mut self) {
