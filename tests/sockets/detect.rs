@@ -114,6 +114,7 @@ impl MonitoredChild {
         }
     }
 
+    #[cfg(unix)]
     fn signal(&self, name: &str) {
         let pid = self.child.id().to_string();
         let status = Command::new("kill")

@@ -27,7 +27,9 @@ use crate::runtime::shard::connection_ref::{ConnectionRef, OwnedConnection};
 use crate::runtime::shard::loop_state::LoopState;
 use crate::runtime::shard::{Backlog, Shard};
 use crate::runtime::sys::clock;
-use crate::runtime::sys::socket::{Receiver, SocketOptions};
+#[cfg(all(feature = "tokio", target_os = "linux"))]
+use crate::runtime::sys::socket::Receiver;
+use crate::runtime::sys::socket::SocketOptions;
 use crate::runtime::waiters::{Blocked, Limit};
 
 /// Returns options for an iteration that does not block.

@@ -97,7 +97,7 @@ impl LoopState {
 
     /// Whether another iteration must run without waiting for an event, because the last one left
     /// work undone or did not collect all events.
-    #[cfg(any(test, all(feature = "tokio", target_os = "linux")))]
+    #[cfg(all(feature = "tokio", target_os = "linux"))]
     pub(crate) fn has_more(&self) -> bool {
         let is_done =
             self.with_errors.is_empty() && self.touched.is_empty() && self.overdue.is_empty();
