@@ -101,6 +101,9 @@ class Api:
             return f"aqueduct::{modules[0]}::{name}"
         crate = CRATES.get(crate, crate)
         defined = "::".join([crate, *modules, ""])
+        if defined.startswith("tokio::net::tcp::split"):
+            # Unlike the streams, their halves are not in `tokio::net`.
+            return f"tokio::net::tcp::{name}"
         default = f"std::{modules[0]}" if crate == "std" else crate
         module = next((m for m in FOREIGN_MODULES if defined.startswith(m + "::")), default)
         return f"{module}::{name}"
