@@ -19,7 +19,9 @@ step_sweeps() {
     AQUEDUCT_FULL=1 timeout 3600 cargo test --no-fail-fast
 }
 
-step_model() { AQUEDUCT_MODEL=3000 timeout 1800 cargo test --test interleavings; }
+step_model() {
+    AQUEDUCT_MODEL=3000 timeout 1800 cargo test --config profile.dev.opt-level=2 -p aqueduct-interleavings
+}
 
 step_non_root() {
     local variable
