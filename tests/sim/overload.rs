@@ -118,24 +118,26 @@ fn loss_after_a_pause_costs_little_more_than_the_pause() {
 /// responses to its first ACKs.
 #[test]
 fn data_that_a_paused_server_dropped_is_soon_retransmitted() {
-    for config in [Config::new(), secure()] {
+    let configs = [Config::new(), secure()].into_iter();
+    for (config, backlog) in configs.flat_map(|it| [(it.clone(), 1), (it, 6)]) {
         let Pair {
             mut sim,
             client,
             server,
-        } = Pair::new(seed(1), Link::new().delay(ms(1)));
-        sim.listen(server, config.clone(), Echo::default);
+        } = Pair::new(seed(1), Link::new().delay(ms(1)).rate_bits(1_000_000));
+        sim.listen(server, config.clone(), || |_: &mut Io<'_>| {});
         let key = sim.connect(client, server, config, |_: &mut Io<'_>| {});
         let write = |sim: &mut Sim| {
-            sim.with(key, |io| io.write(&[7; 100]).expect("an open stream"));
-            sim.run_for(ms(2));
+            sim.with(key, |io| io.write(&[7; 1_000]).expect("an open stream"));
+            sim.run_for(ms(5));
         };
         sim.run_for(secs(1));
-        sim.pause(server, secs(5));
-        write(&mut sim);
+        // The slow link stands for the socket, whose backlog is acknowledged in several parts.
+        sim.hold(client, server, secs(5));
+        (0..backlog).for_each(|_| write(&mut sim));
         sim.partition_one_way(client, server);
         write(&mut sim);
-        sim.run_for(ms(5_050));
+        sim.run_for(ms(5_150));
         sim.heal(client, server);
         let is_acked = |sim: &Sim| sim.connection(key).is_some_and(|it| it.is_all_acked());
         assert!(!is_acked(&sim));

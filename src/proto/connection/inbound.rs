@@ -277,6 +277,7 @@ impl Connection {
         let AckFields { delay, ecn, .. } = block.fields;
         self.recovery.set_arrival(block.arrival);
         let timeouts = self.recovery.pto_count();
+        let is_in_first_step = self.recovery.is_in_first_step();
         let (recovery, out) = (&mut self.recovery, &mut self.outcome);
         let result = match ranges.single().filter(|_| self.config.fast_paths) {
             Some(range) => recovery.on_ack(now, std::iter::once(range), delay, ecn, out),
@@ -289,10 +290,14 @@ impl Connection {
         if packets > 0 {
             self.receiver.on_rtt_sample(now);
             self.sender.tune(&self.account, self.send_conditions());
-            if timeouts > 0 && self.recovery.has_measured_pause() {
-                // Only a new RTT sample can show that the pause is over.
-                self.reach.request_probe();
-                if block.fields.ack_offset < self.sender.sent_end() {
+            if self.recovery.has_measured_pause() {
+                if timeouts > 0 {
+                    // Only a new RTT sample can show that the pause is over.
+                    self.reach.request_probe();
+                }
+                // The peer may acknowledge its backlog in several parts.
+                let is_backlog = timeouts > 0 || is_in_first_step;
+                if is_backlog && block.fields.ack_offset < self.sender.sent_end() {
                     self.recovery.repeat_pause_probe();
                 }
             }

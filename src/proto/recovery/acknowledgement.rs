@@ -178,6 +178,11 @@ impl Recovery {
         self.pto_before_pause.is_some()
     }
 
+    /// Returns whether small probes are scheduled, but none has been sent yet.
+    pub(crate) fn is_in_first_step(&self) -> bool {
+        self.probe_timer.is_in_first_step()
+    }
+
     /// Sends small probes until the next ACK. The first probe after a pause often finds the peer's
     /// socket still full, and the next timeout is as long as the pause.
     pub(crate) fn repeat_pause_probe(&mut self) {

@@ -163,6 +163,10 @@ impl ProbeTimer {
         self.steps > 1
     }
 
+    pub(super) fn is_in_first_step(&self) -> bool {
+        self.steps == STEPS
+    }
+
     /// Starts the next step of a divided timeout.
     pub(super) fn on_small_probe(&mut self, now: Time) {
         self.rearm(now);
