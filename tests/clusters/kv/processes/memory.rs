@@ -20,7 +20,7 @@ fn resident(process: &Child) -> u64 {
     resident_kib(process.id()).expect("/proc lists the node")
 }
 
-/// Overwrites a thousand records again and again.
+/// Overwrites a thousand records in a loop, until `stop` is set.
 async fn overwrite(client: KvClient, stop: Arc<AtomicBool>) -> usize {
     let mut written = 0;
     while !stop.load(Ordering::Relaxed) {
