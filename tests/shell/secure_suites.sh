@@ -27,6 +27,9 @@ fn secured(config: &aqueduct_proto::Config) -> std::sync::Arc<aqueduct_proto::Co
         let key = PrivateKey::generate().unwrap();
         Security::new(&key, [key.public_key()])
     });
+    if config.is_secure() {
+        return config.clone().into();
+    }
     config.clone().with_security(SECURITY.clone()).into()
 }
 END
