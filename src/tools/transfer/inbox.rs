@@ -1,6 +1,6 @@
 //! The receiving directory. Stores each received file without damaging existing files.
 //!
-//! Data is written to a partial file with a reserved name (see [`FileName::partial`]). Once its
+//! Data is written to a partial file with a reserved name (see `FileName::partial`). Once its
 //! digest is verified, it becomes `NAME` atomically. The content of only two other files is
 //! ever changed:
 //!
