@@ -18,7 +18,8 @@ fn exchange(mut from: &Stream, mut to: &Stream) {
 #[test]
 fn totals_outlive_their_connections_and_never_decrease() {
     with_watchdog(|| {
-        let shards = if cfg!(target_os = "linux") { 3 } else { 1 };
+        let is_linux = cfg!(target_os = "linux") && std::env::var_os("AQUEDUCT_EMULATE").is_none();
+        let shards = if is_linux { 3 } else { 1 };
         let endpoint = Endpoint::builder().shards(shards).bind("127.0.0.1:0");
         let listener = endpoint.unwrap().listen().unwrap();
         let (monitor, to) = (listener.monitor(), listener.local_addr().unwrap());
