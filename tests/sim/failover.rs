@@ -641,7 +641,8 @@ fn random_outages(seed: u64, config: &Config) {
 #[test]
 fn random_scenarios_resume_within_ten_seconds() {
     let configs = configs();
-    for seed in seeds(1, scenario_count()) {
+    // In the last, an outage follows a long pause and a single timely RTT sample.
+    for seed in seeds(1, scenario_count()).chain([4_955]) {
         random_outages(seed, &configs[usize::from(seed % 2 == 0)]);
     }
 }

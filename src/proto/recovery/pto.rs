@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::rtt::RttEstimator;
-use crate::backoff::Backoff;
+use crate::backoff::{Backoff, DOUBLED_MAX};
 use crate::time::{Nanos, Time};
 
 /// The timeout before the first RTT sample (RFC 6298 s2.1).
@@ -42,7 +42,9 @@ pub(super) fn timeout(rtt: &RttEstimator, delay: Nanos) -> Nanos {
 /// Returns the wait for the first probe, which is the timeout unless a pause has inflated that.
 ///
 /// A few samples from a pause raise `srtt + 4 * rttvar` to over twice its length. A loss is most
-/// likely just then, and would stall the stream for longer than the pause did.
+/// likely just then, and would stall the stream for longer than the pause did. The samples
+/// that follow may be few, so the latest counts too: the wait exceeds it by little more than the
+/// interval at which a silent peer is probed.
 #[inline]
 fn first_wait(rtt: &RttEstimator, delay: Nanos) -> Nanos {
     let timeout = timeout(rtt, delay);
@@ -50,8 +52,9 @@ fn first_wait(rtt: &RttEstimator, delay: Nanos) -> Nanos {
         return timeout;
     }
     let margin = MARGIN.max(rtt.min_nanos().unwrap_or(timeout) * 4);
-    rtt.peak()
-        .map_or(timeout, |peak| timeout.min(peak + margin + delay))
+    let limit = rtt.latest().map(|it| Nanos::of(it + DOUBLED_MAX));
+    let peak = rtt.peak().min(limit);
+    peak.map_or(timeout, |peak| timeout.min(peak + margin + delay))
 }
 
 /// When a packet is acknowledged.
