@@ -296,7 +296,7 @@ fn add_sockets(
     options: &mut SocketOptions,
     count: usize,
 ) -> io::Result<()> {
-    if sockets.len() == count {
+    if sockets.len() >= count {
         return Ok(());
     }
     options.reuse_port = true;
@@ -316,7 +316,7 @@ fn add_sockets(
     Ok(())
 }
 
-/// Starts one shard for each socket.
+/// Starts the shards. There are more sockets than shards only if they are inherited.
 fn start_shards(
     mut sockets: Vec<Socket>,
     options: &SocketOptions,
@@ -324,6 +324,7 @@ fn start_shards(
     endpoint: &Arc<EndpointConfig>,
     start: Start,
 ) -> io::Result<Vec<BoundShard>> {
+    let further = sockets.split_off(endpoint.shards());
     if let Some(handover) = &handover {
         sockets.iter_mut().for_each(|socket| handover.add(socket));
     }
@@ -336,7 +337,7 @@ fn start_shards(
         Shard::form_group(&parts(&shards));
     }
     if let Some(handover) = handover {
-        handover.attach(&parts(&shards));
+        handover.attach(&parts(&shards), further);
     }
     Ok(shards)
 }

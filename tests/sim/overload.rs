@@ -31,7 +31,11 @@ fn check_crowds(scene: impl Fn(&mut Crowd), is_right: impl Fn(Shape, &Outcome) -
             };
             let mut crowd = Crowd::connect(seed(1), &config, shape);
             crowd.sim.set_packet_cost(crowd.server, PACKET_COST);
-            crowd.sim.set_socket_buffer(crowd.server, USUAL_BUFFER);
+            // On Linux, a busy listener spreads its sources over 16 sockets. The other crowds must
+            // also do with one, as on other systems.
+            let is_spread = clients == Clients::Separate && count > 1_000;
+            let buffer = USUAL_BUFFER * if is_spread { 16 } else { 1 };
+            crowd.sim.set_socket_buffer(crowd.server, buffer);
             scene(&mut crowd);
             let outcome = crowd.finish();
             println!("seed {}, {count} of {clients:?}: {outcome:.2?}", seed(1));

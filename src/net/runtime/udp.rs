@@ -186,6 +186,16 @@ impl<W> UdpIo<W> {
         })
     }
 
+    /// Also receives from `further`, which are registered with this socket's token.
+    #[cfg(all(target_os = "linux", not(feature = "_portable"), not(model)))]
+    pub(crate) fn pool_with(&self, registry: &Registry, further: &[Socket]) {
+        if let Some(socket) = self.write_socket().as_mut() {
+            socket.pool_with(further);
+        }
+        // This repeats the events for what they have received already.
+        self.watch_writable(registry);
+    }
+
     pub(crate) fn set_owner(&self, handle: Handle) {
         *lock(&self.owner) = Some(handle);
     }

@@ -138,6 +138,8 @@ impl EndpointConfig {
 
     /// Sets the kernel socket buffer size to request, in bytes. The kernel may grant less.
     ///
+    /// On Linux, a listener with many connections and a small buffer opens up to 16 such sockets.
+    ///
     /// The send buffer is capped at 512 KiB to limit queuing delay. The default is 8 MiB, and the
     /// range is 2,400 bytes to 1 GiB.
     #[must_use]

@@ -2,6 +2,7 @@
 //!
 //! Those with several processes run the servers and the clients in two network namespaces.
 
+mod busy_listener;
 mod in_process;
 mod server;
 

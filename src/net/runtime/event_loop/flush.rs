@@ -56,6 +56,7 @@ impl EventLoop<'_> {
         }
         let backlog = self.shard.lock().backlog.clone();
         if let Some(backlog) = backlog {
+            self.shard.fit_sockets_to_connections();
             backlog.wake_acceptors(admitted);
         }
     }

@@ -1,10 +1,12 @@
 //! Lets another process bind an address while this one finishes its connections.
 //!
 //! [`SharedPort`] shares the sockets. This module answers requests for them, and passes the packets
-//! that a successor relays to their shards.
+//! that a successor relays to their shards. It also deals out the further sockets of a busy
+//! listener, which a successor inherits like the first.
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -17,10 +19,12 @@ use crate::runtime::connection::{SharedConnection, Udp};
 use crate::runtime::context::mailbox::ForwardedPacket;
 use crate::runtime::sys::socket::sharing::{Channel, MESSAGE_MAX, Message, Offer, SharedPort};
 use crate::runtime::sys::socket::{Socket, SocketOptions};
-use crate::runtime::sys::spawn;
+use crate::runtime::sys::{Interest, spawn};
 
 /// The most closed connections of a shard whose late packets a successor relays.
 const CLOSED_MAX: usize = 4_096;
+/// What the kernel charges to a receive buffer for a datagram from a typical network card.
+const DATAGRAM_CHARGE: usize = 2_304;
 /// The pause after `accept` has failed, usually for lack of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -29,6 +33,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) struct Handover {
     port: Arc<SharedPort>,
     shards: Vec<(Weak<Shard>, Weak<Udp>)>,
+    has_tried_further: AtomicBool,
 }
 
 impl Handover {
@@ -38,8 +43,11 @@ impl Handover {
     }
 
     fn of(port: Arc<SharedPort>) -> Self {
-        let shards = Vec::new();
-        Handover { port, shards }
+        Handover {
+            port,
+            shards: Vec::new(),
+            has_tried_further: AtomicBool::new(false),
+        }
     }
 
     /// Whether `local` is used only by earlier listeners that offer their sockets.
@@ -48,7 +56,7 @@ impl Handover {
         SharedPort::is_offered(local)
     }
 
-    /// Receives at most `count` sockets from earlier listeners, if they offer `options.bind`.
+    /// Receives the sockets of earlier listeners for `count` shards, if they offer `options.bind`.
     pub(crate) fn take_over(
         options: &SocketOptions,
         count: usize,
@@ -62,13 +70,51 @@ impl Handover {
         self.port.add(socket);
     }
 
-    /// Completes the setup, once every socket is in its shard.
-    pub(crate) fn attach(mut self, parts: &[(Arc<Shard>, Arc<Udp>)]) {
+    /// Completes the setup, once each shard has one socket. `further` are the other inherited ones.
+    pub(crate) fn attach(mut self, parts: &[(Arc<Shard>, Arc<Udp>)], further: Vec<Socket>) {
         let downgrade = |(shard, udp): &(_, _)| (Arc::downgrade(shard), Arc::downgrade(udp));
         self.shards = parts.iter().map(downgrade).collect();
+        if !further.is_empty() {
+            self.add_further(further);
+        }
         let handover = Arc::new(self);
-        for (shard, _) in parts {
-            shard.lock().sharing.handover = Some(handover.clone());
+        for (shard, udp) in parts {
+            let sharing = &mut shard.lock().sharing;
+            sharing.handover = Some(handover.clone());
+            sharing.datagrams_max = udp.receive_buffer / DATAGRAM_CHARGE;
+        }
+    }
+
+    /// Multiplies a small receive buffer with further sockets. Only the first call has an effect.
+    fn add_further(&self, inherited: Vec<Socket>) {
+        if self.has_tried_further.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let parts = self.parts();
+        if parts.len() < self.shards.len() {
+            return;
+        }
+        let register = |index: usize, socket: &mut Socket| {
+            let (shard, udp) = &parts[index];
+            shard
+                .context
+                .registry
+                .register(socket, udp.token, Interest::READABLE)
+        };
+        match self
+            .port
+            .add_further(&parts[0].1.options, inherited, register)
+        {
+            Ok(further) => parts
+                .iter()
+                .zip(further)
+                .for_each(|((shard, udp), sockets)| {
+                    udp.pool_with(&shard.context.registry, &sockets);
+                }),
+            Err(error) => tracing::warn!(
+                %error,
+                "cannot add sockets to a busy listener; raise sysctl net.core.rmem_max"
+            ),
         }
     }
 
@@ -163,6 +209,17 @@ impl Handover {
 }
 
 impl Shard {
+    /// Adds sockets to the listener, once its buffer cannot hold one request of each connection.
+    pub(crate) fn fit_sockets_to_connections(&self) {
+        let state = self.lock();
+        let is_busy = state.live > state.sharing.datagrams_max;
+        let handover = state.sharing.handover.as_ref().filter(|_| is_busy).cloned();
+        drop(state);
+        if let Some(handover) = handover {
+            handover.add_further(Vec::new());
+        }
+    }
+
     /// Lets another process bind the shard's address. No shard of that address may be listening.
     pub(crate) fn offer_port(&self) {
         let Some(handover) = self.lock().sharing.handover.clone() else {
@@ -203,6 +260,8 @@ fn local_id(conn: &SharedConnection) -> ConnectionId {
 #[derive(Debug, Default)]
 pub(super) struct Sharing {
     handover: Option<Arc<Handover>>,
+    /// How many datagrams the shard's first socket holds.
+    datagrams_max: usize,
     /// The connections in TIME_WAIT, each with the time until which its peer may need a reply.
     closed: VecDeque<(Time, ConnectionId)>,
 }

@@ -32,10 +32,12 @@ impl Handover {
 
     pub(crate) fn add(&self, _: &mut Socket) {}
 
-    pub(crate) fn attach(self, _: &[(Arc<Shard>, Arc<Udp>)]) {}
+    pub(crate) fn attach(self, _: &[(Arc<Shard>, Arc<Udp>)], _: Vec<Socket>) {}
 }
 
 impl Shard {
+    pub(crate) fn fit_sockets_to_connections(&self) {}
+
     pub(crate) fn offer_port(&self) {}
 
     pub(crate) fn withdraw_port(&self) -> bool {

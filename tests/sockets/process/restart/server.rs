@@ -12,7 +12,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
-use aqueduct::{Config, Endpoint, Listener, TcpMode};
+use aqueduct::{Config, Endpoint, EndpointConfig, Listener, TcpMode};
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::wait::bytes;
 use nix::sys::signal::{Signal, kill};
@@ -212,7 +212,10 @@ fn bind(
             return Ok(accept_tasks(socket.listen(128)?, tag, runtime.clone()));
         }
         shards => {
-            let builder = Endpoint::builder().shards(shards.parse().expect("a number"));
+            let (shards, buffer) = shards.split_once('x').unwrap_or((shards, "8388608"));
+            let endpoint = EndpointConfig::new().with_socket_buffer(buffer.parse().expect("bytes"));
+            let builder = Endpoint::builder().endpoint_config(endpoint);
+            let builder = builder.shards(shards.parse().expect("a number"));
             builder.config(config).bind(at)?.listen()?
         }
     };

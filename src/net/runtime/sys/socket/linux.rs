@@ -12,16 +12,18 @@
 mod headers;
 mod marking;
 mod mmsg;
+pub(super) mod pooled;
 mod receive;
 mod send;
 
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::AsRawFd;
 use std::sync::{Arc, OnceLock};
 
 use aqueduct_proto::wire::Ecn;
 use mio::event::Source;
+use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
 use nix::errno::Errno;
 use nix::libc;
@@ -38,6 +40,7 @@ use rustix::net::sockopt::{
 use socket2::SockRef;
 
 use self::marking::Marking;
+use self::pooled::Pooled;
 use super::ports::PortUse;
 use super::{Icmp, IcmpReport, SocketOptions, adopt_plain, open_plain};
 
@@ -52,7 +55,9 @@ pub(crate) struct Socket {
     /// Dropped first, so that the port's last use is recorded before another socket can bind it.
     _port: PortUse,
     pub(super) io: Arc<std::net::UdpSocket>,
-    /// Set if other processes may take over the socket. Dropped after `io`.
+    /// Set if further sockets receive on this address. Only `io` sends.
+    pooled: Option<Box<Pooled>>,
+    /// Set if other processes may take over the socket. Dropped after `io` and `pooled`.
     #[cfg(not(feature = "_portable"))]
     pub(super) share: Option<super::sharing::Share>,
     v4: bool,
@@ -114,6 +119,7 @@ impl Socket {
             _port: PortUse::new(&io, options.peer),
             has_gso: *HAS_GSO.get_or_init(|| getsockopt(&io, UdpGsoSegment).is_ok()),
             io: Arc::new(io),
+            pooled: None,
             #[cfg(not(feature = "_portable"))]
             share: None,
             v4,
@@ -122,6 +128,13 @@ impl Socket {
             marking: Marking::default(),
             dscp: 0,
         }
+    }
+
+    /// Also receives from `further`, which must be registered with this socket's token.
+    pub(crate) fn pool_with(&mut self, further: &[Socket]) {
+        let sockets = std::iter::once(&*self).chain(further);
+        let sockets = sockets.map(|it| it.io.clone()).collect();
+        self.pooled = Some(Box::new(Pooled::new(sockets)));
     }
 
     pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -150,10 +163,19 @@ impl Socket {
 
     /// Takes one entry from the error queue, and stores the packet that it quotes in `into`.
     pub(crate) fn receive_error(&self, into: &mut Receiver) -> Option<IcmpReport> {
+        match &self.pooled {
+            Some(pooled) => pooled
+                .with_errors()
+                .find_map(|io| Self::take_error(io, into)),
+            None => Self::take_error(&self.io, into),
+        }
+    }
+
+    fn take_error(io: &std::net::UdpSocket, into: &mut Receiver) -> Option<IcmpReport> {
         let mut slices = [IoSliceMut::new(into.slabs.space())];
         let mut control = vec![0; ERROR_CONTROL_BYTES];
         let message = recvmsg::<SockaddrStorage>(
-            self.io.as_raw_fd(),
+            io.as_raw_fd(),
             &mut slices,
             Some(&mut control),
             MsgFlags::MSG_ERRQUEUE | MsgFlags::MSG_DONTWAIT,
@@ -222,22 +244,25 @@ impl Socket {
 
 impl Source for Socket {
     fn register(&mut self, registry: &Registry, token: Token, what: Interest) -> io::Result<()> {
-        mio::unix::SourceFd(&self.io.as_fd().as_raw_fd()).register(registry, token, what)
+        SourceFd(&self.io.as_raw_fd()).register(registry, token, what)
     }
 
     fn reregister(&mut self, registry: &Registry, token: Token, what: Interest) -> io::Result<()> {
         // An interest cannot be empty, and a UDP socket never has priority data.
+        let without = |all: Interest, one| all.remove(one).unwrap_or(Interest::PRIORITY);
         let what = match self.has_successors() {
-            true => what
-                .remove(Interest::READABLE)
-                .unwrap_or(Interest::PRIORITY),
+            true => without(what, Interest::READABLE),
             false => what,
         };
-        mio::unix::SourceFd(&self.io.as_fd().as_raw_fd()).reregister(registry, token, what)
+        for further in self.pooled.iter().flat_map(|it| &it.sockets[1..]) {
+            let what = without(what, Interest::WRITABLE);
+            SourceFd(&further.as_raw_fd()).reregister(registry, token, what)?;
+        }
+        SourceFd(&self.io.as_raw_fd()).reregister(registry, token, what)
     }
 
     fn deregister(&mut self, registry: &Registry) -> io::Result<()> {
-        mio::unix::SourceFd(&self.io.as_fd().as_raw_fd()).deregister(registry)
+        SourceFd(&self.io.as_raw_fd()).deregister(registry)
     }
 }
 

@@ -23,11 +23,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 
 use aqueduct_proto::wire::ConnectionId;
+use socket2::SockRef;
 
 pub(crate) use self::channel::{Channel, MESSAGE_MAX, Offer};
 use self::channel::{Lock, OFFERS_MAX};
 pub(crate) use self::message::Message;
 use self::predecessor::Predecessor;
+use super::linux::pooled::sockets_per_shard;
 use super::steering::steer;
 use super::{IcmpReport, Receiver, RecvBatch, Socket, SocketOptions};
 use crate::runtime::sys::{Namespace, Process, lock, spawn};
@@ -49,8 +51,10 @@ pub(crate) struct SharedPort {
 
 #[derive(Debug, Default)]
 struct PortState {
-    /// The socket of each shard. It is empty once all of them have closed.
+    /// The sockets in the order of their binding, starting with one for each shard. It is empty once
+    /// all shards have closed theirs.
     sockets: Vec<Arc<UdpSocket>>,
+    shards: usize,
     open: usize,
     lock: Option<Lock>,
     offer: Option<Arc<Offer>>,
@@ -79,8 +83,8 @@ impl SharedPort {
         (0..OFFERS_MAX).any(is_offer) && Lock::take(local).is_ok()
     }
 
-    /// Receives at most `count` sockets from the processes that offer `options.bind`. Returns
-    /// `None` if there is no offer, or if another successor is listening.
+    /// Receives the sockets of the processes that offer `options.bind`, and steers all packets to the
+    /// first `count`. Returns `None` if there is no offer, or if another successor is listening.
     pub(crate) fn take_over(
         options: &SocketOptions,
         count: usize,
@@ -100,13 +104,13 @@ impl SharedPort {
             }
         }
         let adopt = |socket| Socket::inherit(UdpSocket::from(socket), options);
-        let sockets = longest.into_iter().take(count).map(adopt);
+        let sockets = longest.into_iter().map(adopt);
         let sockets = sockets.collect::<io::Result<Vec<_>>>()?;
         let Some(first) = sockets.first() else {
             return Ok(None);
         };
         // This fails for a socket that is in no group, and so needs no steering.
-        let _ = first.steer(sockets.len());
+        let _ = first.steer(sockets.len().min(count));
         let port = SharedPort::new(options)?;
         lock(&port.state).lock = Some(held);
         port.change_predecessors(|all| all.clone_from(&predecessors));
@@ -147,8 +151,59 @@ impl SharedPort {
     pub(crate) fn add(self: &Arc<Self>, socket: &mut Socket) {
         let mut state = lock(&self.state);
         state.sockets.push(socket.io.clone());
+        state.shards += 1;
         state.open += 1;
         socket.share = Some(Share(self.clone()));
+    }
+
+    /// Gives each shard further sockets if its buffer is small, and returns them by shard. The first
+    /// ones are `inherited`. Packets are steered to them only after `register` has succeeded for each,
+    /// so an error changes nothing.
+    pub(crate) fn add_further(
+        &self,
+        options: &SocketOptions,
+        inherited: Vec<Socket>,
+        register: impl Fn(usize, &mut Socket) -> io::Result<()>,
+    ) -> io::Result<Vec<Vec<Socket>>> {
+        let mut state = lock(&self.state);
+        let shards = state.shards;
+        if state.sockets.len() != shards || state.offer.is_some() {
+            return Ok(Vec::new());
+        }
+        let first = state.sockets[0].clone();
+        let settings = SockRef::from(&*first);
+        let count = shards * sockets_per_shard(shards, settings.recv_buffer_size()?);
+        if count == shards {
+            return Ok(Vec::new());
+        }
+        if !self.namespace.is_current() {
+            return Err(io::Error::other(
+                "this thread is in another network namespace",
+            ));
+        }
+        let options = SocketOptions {
+            reuse_port: true,
+            ..*options
+        };
+        let was_shared = settings.reuse_port()?;
+        settings.set_reuse_port(true)?;
+        let mut inherited = inherited.into_iter();
+        let open = |position| {
+            let mut socket = inherited
+                .next()
+                .map_or_else(|| Socket::open(&options), Ok)?;
+            steer(&first, shards, shards)?;
+            register(position % shards, &mut socket).map(|()| socket)
+        };
+        let further = io::Result::<Vec<_>>::from_iter((shards..count).map(open))
+            .and_then(|further| steer(&first, shards, count).map(|()| further))
+            .or_else(|error| settings.set_reuse_port(was_shared).and(Err(error)))?;
+        let mut by_shard = Vec::from_iter((0..shards).map(|_| Vec::new()));
+        for (index, socket) in further.into_iter().enumerate() {
+            state.sockets.push(socket.io.clone());
+            by_shard[index % shards].push(socket);
+        }
+        Ok(by_shard)
     }
 
     /// Offers the sockets, unless they are closed or offered already. `serve` must arrange for the
@@ -200,7 +255,7 @@ impl SharedPort {
         state.successors.retain(|it| !Arc::ptr_eq(it, channel));
         if let ([], Some(first)) = (&state.successors[..], state.sockets.first()) {
             // This fails for a socket that is in no group, and so needs no steering.
-            let _ = steer(first, state.sockets.len());
+            let _ = steer(first, state.shards, state.sockets.len());
             self.has_successors.store(false, Ordering::Relaxed);
         }
     }

@@ -1,7 +1,7 @@
 //! Receives on Linux, several datagrams or GRO batches in one system call.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, SocketAddrV6};
+use std::net::{IpAddr, SocketAddr, SocketAddrV6, UdpSocket};
 use std::os::fd::AsFd;
 
 use aqueduct_proto::internal::Buffer;
@@ -89,8 +89,24 @@ impl Socket {
         if self.has_successors() {
             return Err(io::ErrorKind::WouldBlock.into());
         }
+        match &self.pooled {
+            Some(pooled) => {
+                pooled.receive(batches, |io, batches| self.read(io, into, most, batches))
+            }
+            None => self.read(&self.io, into, most, batches),
+        }
+    }
+
+    #[inline(always)]
+    fn read(
+        &self,
+        io: &UdpSocket,
+        into: &mut Receiver,
+        most: usize,
+        batches: &mut Vec<RecvBatch>,
+    ) -> io::Result<Remaining> {
         let asked = into.wanted.min(most);
-        let received = recvmmsg(self.io.as_fd(), into.slabs.spaces(asked), &mut into.headers);
+        let received = recvmmsg(io.as_fd(), into.slabs.spaces(asked), &mut into.headers);
         into.adapt(*received.as_ref().unwrap_or(&0));
         let count = received?;
         for header in &into.headers[..count] {
@@ -196,7 +212,7 @@ fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
 
 #[cfg(test)]
 mod tests {
-    use std::net::{Ipv4Addr, UdpSocket};
+    use std::net::Ipv4Addr;
 
     use aqueduct_proto::wire::{Ecn, Transmit};
     use aqueduct_testkit::random::Random;

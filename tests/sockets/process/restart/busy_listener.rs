@@ -1,0 +1,88 @@
+//! A listener that has more connections than its socket buffer holds datagrams.
+
+use std::io::{Read, Write};
+
+use aqueduct::Stream;
+use aqueduct_testkit::wait::{assert_bytes, bytes};
+
+use super::server::Key;
+use super::{Hosts, V4, V6, assert_echo, served_by, under_load, with_hosts};
+
+/// One shard with Linux's usual buffer.
+const USUAL: &str = "1x212992";
+
+/// Returns the kernel's count of drops for each UDP socket of the servers.
+fn drops(hosts: &Hosts) -> Vec<u64> {
+    let read =
+        |name| std::fs::read_to_string(format!("/proc/thread-self/net/{name}")).expect("procfs");
+    let tables = hosts.inside(1, || ["udp", "udp6"].map(read));
+    let rows = tables.iter().flat_map(|table| table.lines().skip(1));
+    let last = rows.filter_map(|row| row.split_whitespace().last());
+    last.map(|count| count.parse().expect("a number")).collect()
+}
+
+fn connect(count: usize, to: &str, tag: u8, key: &Key) -> Vec<Stream> {
+    let config = key.config();
+    Vec::from_iter((0..count).map(|_| served_by(tag, Stream::connect_with(to, &config))))
+}
+
+#[test]
+fn paused_server_drops_no_request() {
+    with_hosts(|hosts| {
+        for (key, to) in Key::both_modes().iter().zip([V4, V6]) {
+            let server = hosts.listening(USUAL, "[::]:700", 1, key);
+            let mut streams = connect(100, to, 1, key);
+            assert_eq!(drops(hosts), [0], "few clients need one socket");
+            streams.extend(connect(200, to, 1, key));
+            server.pause();
+            for (seed, mut stream) in (0..).zip(&streams) {
+                stream.write_all(&bytes(seed, 1_000)).unwrap();
+            }
+            server.resume();
+            for (seed, mut stream) in (0..).zip(&streams) {
+                let mut echo = [0; 1_000];
+                stream.read_exact(&mut echo).unwrap();
+                assert_bytes(seed, &echo);
+            }
+            assert_eq!(drops(hosts), [0; 16]);
+        }
+    });
+}
+
+#[test]
+fn further_sockets_survive_restarts_with_other_settings() {
+    with_hosts(|hosts| {
+        let key = &Key::default();
+        let mut first = hosts.listening("1x32768", V4, 1, key);
+        let old = connect(40, V4, 1, key);
+        assert_eq!(hosts.idle().bind(USUAL, V4, 0, key), "AddrInUse");
+        first.drop_listener();
+        for api in [USUAL, "3x212992", "blocking", "4"] {
+            let second = under_load(&old[..4], || hosts.listening(api, V4, 2, key));
+            assert_echo(&connect(40, V4, 2, key), 100);
+            assert_echo(&old, 100);
+            assert_eq!(drops(hosts).len(), 16, "{api}");
+            drop(second);
+            assert_echo(&old, 100);
+        }
+        let _last = hosts.listening("3x212992", V4, 3, key);
+        let new = connect(40, V4, 3, key);
+        drop(first);
+        assert_echo(&new, 100);
+        assert_eq!(drops(hosts).len(), 15);
+        // A new source port would have hidden a socket that is not read.
+        assert!(old.iter().chain(&new).all(|it| it.info().failovers == 0));
+    });
+}
+
+#[test]
+fn listener_without_descriptors_keeps_one_exclusive_socket() {
+    with_hosts(|hosts| {
+        let key = &Key::default();
+        let mut server = hosts.inside(1, || super::Server::with_limit(24));
+        assert_eq!(server.bind("1x32768", V4, 1, key), "ok");
+        assert_echo(&connect(40, V4, 1, key), 100);
+        assert_eq!(drops(hosts).len(), 1);
+        assert_eq!(hosts.idle().ask(&format!("share {V4}")), "AddrInUse");
+    });
+}
