@@ -634,7 +634,7 @@ impl Config {
     }
 
     /// Sets whether a blocked call busy-polls before sleeping. The default is
-    /// [`BusyPoll::Adaptive`]. The simulator ignores it.
+    /// [`BusyPoll::Adaptive`]. Async calls and the simulator ignore it.
     #[must_use]
     pub fn with_busy_poll(mut self, busy_poll: BusyPoll) -> Self {
         self.busy_poll = busy_poll;

@@ -12,8 +12,6 @@
 //! Invariant: a wait polls for at most [`BUDGET_MAX`] before it sleeps.
 
 pub(super) mod contention;
-#[cfg(all(feature = "tokio", target_os = "linux"))]
-pub(super) mod task_spin;
 
 use std::sync::OnceLock;
 use std::thread;

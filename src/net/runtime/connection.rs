@@ -249,19 +249,6 @@ impl SharedConnection {
         history.with(self.direction, |totals| totals.add_closed(&info, kind));
     }
 
-    /// Returns the connection's busy-poll mode if it is readable and a task is waiting to read it.
-    #[cfg(all(feature = "tokio", target_os = "linux"))]
-    pub(crate) fn data_for_task(&self) -> Option<aqueduct_proto::config::BusyPoll> {
-        if !self.waiters(Side::Read).tasks.any() {
-            return None;
-        }
-        let mut state = self.lock();
-        let connection = state.connection();
-        connection
-            .is_readable()
-            .then(|| connection.config().busy_poll())
-    }
-
     /// Marks the connection as needing a flush. Returns true if it was not marked before, in which
     /// case the caller must add it to the event loop's list.
     pub(crate) fn touch(state: &mut ConnectionState) -> bool {

@@ -515,7 +515,4 @@ pub(crate) enum WaitTarget {
     Packet(Handle),
     /// An incoming connection.
     Accept,
-    /// Data on any connection that a task is waiting to read.
-    #[cfg(all(feature = "tokio", target_os = "linux"))]
-    Data,
 }

@@ -19,8 +19,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-#[cfg(all(feature = "tokio", target_os = "linux"))]
-use aqueduct_proto::config::BusyPoll;
 use aqueduct_proto::connection::Eviction;
 use aqueduct_proto::internal::Datagrams;
 use aqueduct_proto::time::Time;
@@ -68,18 +66,6 @@ const SHORT_BATCH: usize = 8;
 pub(crate) enum Flow {
     Continue,
     Stop,
-}
-
-/// The result of [`EventLoop::poll_hot`].
-#[cfg(all(feature = "tokio", target_os = "linux"))]
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum HotPoll {
-    Nothing,
-    Something,
-    /// Data that a task is waiting for, and the busy-poll mode of its connection.
-    Data(BusyPoll),
-    /// A batch of a bulk transfer.
-    Bulk,
 }
 
 /// How the driving thread waits during its iterations.
@@ -147,40 +133,6 @@ impl<'a> EventLoop<'a> {
             0 => self.serve(now, options.target),
             _ => self.finish(now),
         })
-    }
-
-    /// Receives from the last active socket without polling for events, which minimizes latency.
-    ///
-    /// A full iteration must follow before the driver sleeps. If `bulk_is_data` is true, a large
-    /// batch is reported as `Data` instead of `Bulk`.
-    #[cfg(all(feature = "tokio", target_os = "linux"))]
-    pub(crate) fn poll_hot(&mut self, bulk_is_data: bool) -> (Flow, HotPoll) {
-        let Some(hot) = self.state.hot.clone() else {
-            return (Flow::Continue, HotPoll::Nothing);
-        };
-        self.mark_ready(&hot);
-        let now = clock::now();
-        let received = self.receive(now, WaitTarget::Data);
-        if received == 0 {
-            return (Flow::Continue, HotPoll::Nothing);
-        }
-        self.shard.context.timers().awake();
-        let found = match self.data_for_task() {
-            Some(_) if !bulk_is_data && received >= SHORT_BATCH => HotPoll::Bulk,
-            Some(mode) => HotPoll::Data(mode),
-            None => HotPoll::Something,
-        };
-        (self.finish(now), found)
-    }
-
-    /// Returns the busy-poll mode of a connection that received data for a waiting task in this
-    /// iteration, if there is one.
-    #[cfg(all(feature = "tokio", target_os = "linux"))]
-    fn data_for_task(&self) -> Option<BusyPoll> {
-        self.state
-            .touched
-            .iter()
-            .find_map(|conn| conn.data_for_task())
     }
 
     /// Reads the sockets whose readiness events were already consumed, since polling would not
@@ -361,8 +313,6 @@ impl<'a> EventLoop<'a> {
                 self.state.touched.iter().any(|conn| conn.handle == handle)
             }
             WaitTarget::Accept => self.state.admitted > 0,
-            #[cfg(all(feature = "tokio", target_os = "linux"))]
-            WaitTarget::Data => self.data_for_task().is_some(),
         }
     }
 

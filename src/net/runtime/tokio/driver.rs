@@ -18,7 +18,7 @@ use std::future::Future;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll, Wake, Waker, ready};
 
 use tokio::runtime::{self, Handle};
 use tokio::task::yield_now;
@@ -28,14 +28,11 @@ use aqueduct_proto::time::Time;
 
 use super::reactor::Registration;
 use super::rescue::Watch;
-use crate::runtime::busy_poll::task_spin::TaskSpin;
-use crate::runtime::event_loop::{
-    CONNECTIONS_PER_ITERATION, EventLoop, Flow, HotPoll, WaitOptions,
-};
+use crate::runtime::event_loop::{CONNECTIONS_PER_ITERATION, EventLoop, Flow, WaitOptions};
 use crate::runtime::shard::Shard;
 use crate::runtime::shard::loop_state::LoopState;
 use crate::runtime::shard::task_state::TaskState;
-use crate::runtime::sys::{Mutex, clock, lock, seed};
+use crate::runtime::sys::{Mutex, lock, seed};
 use crate::runtime::thread;
 use crate::runtime::thread::shards;
 use crate::runtime::waiters::batch;
@@ -119,42 +116,9 @@ struct Driver {
     /// worker.
     has_other_workers: bool,
     owner: ShardOwner,
-    /// The sockets to poll next, if the task must run the loop again without waiting for the
-    /// reactor.
-    due: Option<PollScope>,
-    /// Whether the last poll that woke a task woke several. The next event then probably brings
-    /// several requests too, and yielding after the first would only add a pass of the scheduler.
-    is_batching: bool,
-    /// Decides whether to busy-poll before waiting for the reactor.
-    spin: TaskSpin,
+    /// Whether the task must run the loop again without waiting for the reactor.
+    is_due: bool,
     watch: Watch,
-}
-
-/// Which sockets the driver task polls.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum PollScope {
-    /// Poll all sockets, in a full event loop iteration.
-    All,
-    /// Poll the most recently active socket first. Then run a full event loop iteration, unless
-    /// that socket had data for an application task.
-    HotFirst,
-    /// Poll only the most recently active socket. This is used while busy-polling.
-    HotOnly,
-}
-
-/// Whether the driver task yields as soon as it has woken a reading task, and postpones its
-/// remaining work until after the yield.
-///
-/// Yielding shortens the response time. But when a task yields on a worker that has nothing else to
-/// do, tokio wakes another worker.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Yielding {
-    /// Always yield, because the runtime has no other worker thread that a yield could wake.
-    Free,
-    /// Yield only while busy-polling is active. After a short message, the driver task would then
-    /// yield anyway in order to busy-poll.
-    WhileSpinning,
-    Avoided,
 }
 
 impl Driver {
@@ -167,9 +131,7 @@ impl Driver {
             shared: shard.task.get_or_init(Arc::default).clone(),
             has_other_workers: Handle::current().metrics().num_workers() > 1,
             owner,
-            due: Some(PollScope::All),
-            is_batching: false,
-            spin: TaskSpin::new(),
+            is_due: true,
             watch: Watch::new(shard, serve)?,
         })
     }
@@ -191,47 +153,29 @@ impl Future for Driver {
 impl Driver {
     fn drive(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         loop {
-            let scope = match self.due.take() {
-                Some(scope) => scope,
-                None => match self.reactor.poll_loop_event(cx) {
-                    Poll::Pending => return Poll::Pending,
-                    // The runtime is shutting down. Dropping this task hands the shard to a thread.
-                    Poll::Ready(Err(_)) => return Poll::Ready(()),
-                    Poll::Ready(Ok(())) if self.is_batching => PollScope::All,
-                    Poll::Ready(Ok(())) => PollScope::HotFirst,
-                },
-            };
-            let yielding = match self.has_other_workers {
-                false => Yielding::Free,
-                true if self.spin.is_active() => Yielding::WhileSpinning,
-                true => Yielding::Avoided,
-            };
-            let ((advance, found), woken) = batch::collect(
+            if !self.is_due && ready!(self.reactor.poll_loop_event(cx)).is_err() {
+                // The runtime is shutting down. Dropping this task hands the shard to a thread.
+                return Poll::Ready(());
+            }
+            let (advance, woken) = batch::collect(
                 self.has_other_workers,
-                || advance(&self.shard, scope, yielding),
+                || advance(&self.shard),
                 |wakers| self.shared.hold(wakers),
             );
-            let is_loaded = woken > 1 && advance != Advance::Ended;
-            if woken > 0 {
-                // Only a poll of the most recently active socket reports the busy-poll mode.
-                self.is_batching = woken > 1 && !self.has_other_workers && self.spin.knows_mode();
-            }
-            if woken > 1 && self.has_other_workers {
+            let holds_wakers = woken > 1 && self.has_other_workers;
+            if holds_wakers {
                 // Only the first of the waiting application tasks was woken directly. The worker
                 // thread wakes the others when it next polls for I/O, as it would for TCP sockets.
                 let waker = Waker::from(self.shared.clone());
                 let _ = pin!(yield_now()).poll(&mut Context::from_waker(&waker));
             }
-            self.due = match advance {
+            self.is_due = match advance {
                 Advance::Ended => return Poll::Ready(()),
                 // Polling again after the woken tasks keeps the reactor from waking another worker.
-                Advance::Idle if !(is_loaded && self.has_other_workers) => None,
-                Advance::Idle | Advance::Busy => Some(PollScope::All),
+                Advance::Idle => holds_wakers,
+                Advance::Busy => true,
             };
-            if self.keeps_spinning(found, woken > 0) {
-                self.due = Some(PollScope::HotOnly);
-            }
-            if self.due.is_some() {
+            if self.is_due {
                 if self.has_other_workers {
                     self.reactor.mute();
                 }
@@ -243,22 +187,6 @@ impl Driver {
                 return Poll::Pending;
             }
         }
-    }
-
-    /// Records what a poll of the most recently active socket found, and returns whether to
-    /// continue busy-polling.
-    fn keeps_spinning(&mut self, found: HotPoll, has_woken: bool) -> bool {
-        let now = clock::now();
-        match found {
-            HotPoll::Nothing if has_woken && self.is_batching => self.spin.on_arrival(now, None),
-            HotPoll::Nothing => {}
-            HotPoll::Data(mode) => self.spin.on_arrival(now, Some(mode)),
-            HotPoll::Something | HotPoll::Bulk => {
-                self.spin.on_arrival(now, None);
-                return false;
-            }
-        }
-        self.due.is_none() && self.spin.should_continue(now)
     }
 }
 
@@ -298,8 +226,7 @@ enum Advance {
 /// Runs the loop without blocking, if the shard has a driver task and the driver lock is free. This
 /// lets an application task read data that is still in a socket.
 pub(crate) fn poll_now(shard: &Arc<Shard>) {
-    let advance = || advance(shard, PollScope::All, Yielding::Avoided).0;
-    if shard.driver_lock.is_task_driven() && advance() == Advance::Busy {
+    if shard.driver_lock.is_task_driven() && advance(shard) == Advance::Busy {
         shard.context.mailbox.force_wake();
     }
 }
@@ -319,42 +246,13 @@ fn serve(shard: &Arc<Shard>) -> bool {
     true
 }
 
-/// Runs the event loop without blocking, and returns what the driver task should do next. The
-/// second value is what was found on the most recently active socket, if `scope` polls that socket
-/// separately.
-fn advance(shard: &Arc<Shard>, scope: PollScope, yielding: Yielding) -> (Advance, HotPoll) {
-    let Some(mut loop_state) = shard.driver_lock.take_for_task() else {
-        let is_over = shard.context.has_ended() || !shard.driver_lock.is_task_driven();
-        let advance = if is_over {
-            Advance::Ended
-        } else {
-            Advance::Idle
-        };
-        return (advance, HotPoll::Nothing);
-    };
-    let mut found = HotPoll::Nothing;
-    if scope != PollScope::All {
-        let polled = EventLoop::new(shard, &mut loop_state)
-            .guard(|it| Ok(it.poll_hot(yielding == Yielding::Free)));
-        let Some((Flow::Continue, poll_hot)) = polled else {
-            return (stop(shard, loop_state), found);
-        };
-        found = poll_hot;
-        let has_data = matches!(found, HotPoll::Data(_)) && yielding != Yielding::Avoided;
-        if has_data || (scope == PollScope::HotOnly && found == HotPoll::Nothing) {
-            // Return early, so that the application task that reads the data runs first. The event
-            // loop does its remaining work later, while that task's response is in flight.
-            let was_missed = shard.driver_lock.release_from_task(loop_state);
-            let should_continue = has_data || was_missed;
-            let advance = if should_continue {
-                Advance::Busy
-            } else {
-                Advance::Idle
-            };
-            return (advance, found);
-        }
+/// Runs the event loop without blocking, and returns what the driver task should do next.
+fn advance(shard: &Arc<Shard>) -> Advance {
+    match shard.driver_lock.take_for_task() {
+        Some(loop_state) => run_iterations(shard, loop_state),
+        None if shard.context.has_ended() || !shard.driver_lock.is_task_driven() => Advance::Ended,
+        None => Advance::Idle,
     }
-    (run_iterations(shard, loop_state), found)
 }
 
 fn run_iterations(shard: &Arc<Shard>, mut loop_state: Box<LoopState>) -> Advance {
