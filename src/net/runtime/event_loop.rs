@@ -301,7 +301,12 @@ impl<'a> EventLoop<'a> {
         if self.state.touched.len() >= touched + behind::CONNECTIONS_MIN {
             self.start_reading_ahead();
         }
-        self.state.has_consumed_event &= !self.state.ready.is_empty();
+        if self.state.ready.is_empty() {
+            self.state.has_consumed_event = false;
+            self.state.bulk_senders.clear();
+        } else if datagrams >= DATAGRAMS_PER_ITERATION {
+            self.count_bulk_senders(now);
+        }
         datagrams
     }
 

@@ -48,7 +48,7 @@ pub(crate) struct UdpIo<W> {
     pub(crate) local: SocketAddr,
     /// The receive buffer size in the kernel's accounting, or 0 if it is unknown.
     pub(crate) receive_buffer: usize,
-    /// Divides the receive buffer among connections after it has overflowed. Unused if the socket
+    /// Divides the receive buffer among connections that would overflow it. Unused if the socket
     /// carries only one stream.
     pub(crate) credit: SharedCredit<W>,
     /// Whether the socket carries only one stream, and closes when that stream ends.

@@ -1,4 +1,5 @@
-//! Receives through a [`ReadAhead`] queue, while the loop is behind with a socket.
+//! Keeps a socket from overflowing while the loop is behind with it. Requests go through a
+//! [`ReadAhead`] queue, and bulk senders get receive credit.
 
 use aqueduct_proto::internal::{Buffer, Datagrams};
 use aqueduct_proto::time::Time;
@@ -10,12 +11,33 @@ use super::{
 use crate::runtime::shard::read_ahead::ReadAhead;
 use crate::runtime::sys::clock;
 use crate::runtime::sys::socket::Remaining;
+use crate::runtime::udp::credit::needs_grants;
 
 /// Reading ahead starts after an iteration that has left datagrams unread, and has served at least
 /// this many connections. A few bulk senders get receive credit instead, which needs no copy.
 pub(super) const CONNECTIONS_MIN: usize = CONNECTIONS_PER_ITERATION / 2;
 
 impl EventLoop<'_> {
+    /// Starts a shared socket's credit once its bulk senders outnumber the grants. Fewer senders are
+    /// faster without it.
+    #[inline(never)]
+    pub(super) fn count_bulk_senders(&mut self, now: Time) {
+        let senders = &mut self.state.bulk_senders;
+        for conn in &self.state.touched {
+            let udp = conn.udp();
+            if udp.single || udp.credit.is_active() || senders.contains(&conn.handle) {
+                continue;
+            }
+            if conn.lock().connection().inflow().is_some_and(needs_grants) {
+                senders.push(conn.handle);
+            }
+            if senders.len() > udp.credit.grants() {
+                udp.credit.on_overflow(now);
+                senders.clear();
+            }
+        }
+    }
+
     /// Starts reading ahead, if the last active socket is a shared one and still readable.
     pub(super) fn start_reading_ahead(&mut self) {
         if let Some(udp) = self.state.ready.back().filter(|it| !it.single) {

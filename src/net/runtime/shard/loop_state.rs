@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use aqueduct_proto::endpoint::Handle;
 use aqueduct_proto::time::Time;
 
 use super::read_ahead::ReadAhead;
@@ -43,6 +44,8 @@ pub(crate) struct LoopState {
     pub(crate) has_consumed_event: bool,
     /// Set while the loop is behind with a socket, which stays in `ready` meanwhile.
     pub(crate) read_ahead: Option<ReadAhead>,
+    /// The bulk senders that the loop has served since it last emptied its sockets.
+    pub(crate) bulk_senders: Vec<Handle>,
     /// Sockets whose error queue may have entries.
     pub(crate) with_errors: Vec<Arc<Udp>>,
     /// Sockets that have reported space in their send buffer.
@@ -81,6 +84,7 @@ impl LoopState {
             ready: VecDeque::new(),
             has_consumed_event: false,
             read_ahead: None,
+            bulk_senders: Vec::new(),
             with_errors: Vec::new(),
             writable: Vec::new(),
             retries: Vec::new(),

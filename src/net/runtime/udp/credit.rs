@@ -4,10 +4,10 @@
 //! socket holds. On a short path all of that arrives at once, and congestion control cannot help:
 //! the minimum windows of a hundred senders already overflow a stock buffer.
 //!
-//! So once the kernel has dropped a datagram, senders with a backlog take turns to get *credit*:
-//! permission to send a number of bytes. The credit that is granted and not yet used stays within a
-//! *pool* that fits the buffer. This limit is lifted after some seconds in which no sender had to
-//! wait.
+//! So senders with a backlog take turns to get *credit*: permission to send a number of bytes. The
+//! credit that is granted and not yet used stays within a *pool* that fits the buffer. This limit
+//! starts when the event loop is behind with more such senders than the pool has grants, or when the
+//! kernel drops a datagram. It is lifted after some seconds in which no sender had to wait.
 //!
 //! Invariant: while a connection is queued for credit, another one holds a grant with a deadline.
 //! The thread that flushes the grant's holder calls [`SharedCredit::next`].
@@ -23,10 +23,10 @@ use aqueduct_proto::time::Time;
 use crate::runtime::sys::{AtomicBool, Mutex, lock};
 
 /// The bounds on one grant of receive credit while other senders wait. Within them, a grant is half
-/// of the pool. A small grant costs too many wakeups, and one above the initial receive window
-/// would be unfair.
+/// of the pool. A small grant costs too many wakeups. The largest fits into four offload batches
+/// with its headers, which is what a sender may send without waiting for an ACK.
 const GRANT_MIN: u64 = 60 << 10;
-const GRANT_MAX: u64 = 256 << 10;
+const GRANT_MAX: u64 = 240 << 10;
 /// The bytes that a sender with no further data queued may always send. They are not charged to the
 /// socket's credit pool.
 const ALLOWANCE: u64 = 32 << 10;
@@ -97,6 +97,11 @@ enum QueueState {
 #[must_use = "pass it to `Share::admit`"]
 pub(crate) struct Grant(());
 
+/// Whether a sender would certainly have to wait for grants while credit is limited.
+pub(crate) fn needs_grants(inflow: Inflow) -> bool {
+    inflow.has_more && inflow.min_rtt.is_some_and(|rtt| rtt < LOW_RTT)
+}
+
 impl Share {
     /// Accepts a grant. [`SharedCredit::update`] must follow.
     pub(crate) fn admit(&mut self, _grant: Grant) {
@@ -155,7 +160,12 @@ impl<W> SharedCredit<W> {
         }
     }
 
-    /// Records that the kernel has dropped datagrams because the buffer was full.
+    /// Returns how many senders can hold a grant at once.
+    pub(crate) fn grants(&self) -> usize {
+        usize::try_from(self.pool / self.grant_size()).unwrap_or(usize::MAX)
+    }
+
+    /// Records that the buffer has overflowed, or is about to.
     pub(crate) fn on_overflow(&self, now: Time) {
         let mut state = lock(&self.state);
         state.contended_at = now;
