@@ -71,12 +71,19 @@ const SECURE: &str = "aqueduct, secure";
 const TLS: &str = "rustls over TCP";
 const QUINN: [&str; 2] = ["quinn", "quinn, one thread"];
 
-/// Returns the variants to run in each scenario.
-pub(crate) fn scenarios() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
-    let mut scenarios = BTreeMap::<_, BTreeSet<_>>::new();
+/// The variants to run in each scenario.
+pub(crate) type Scenarios = BTreeMap<&'static str, BTreeSet<&'static str>>;
+
+pub(crate) fn plaintext_scenarios() -> Scenarios {
+    let mut scenarios = Scenarios::new();
     for (Workload(_, scenario, ..), pair) in PLAINTEXT {
         scenarios.entry(scenario).or_default().extend(pair);
     }
+    scenarios
+}
+
+pub(crate) fn encrypted_scenarios() -> Scenarios {
+    let mut scenarios = Scenarios::new();
     for Workload(_, scenario, ..) in ENCRYPTED {
         let variants = [[SECURE, TLS], QUINN].concat();
         scenarios.entry(scenario).or_default().extend(variants);
@@ -169,24 +176,16 @@ impl Local {
         Ok(table(&head, rows))
     }
 
-    /// Returns the README's rows, with the columns aqueduct, TCP, quinn and kcptun.
-    pub(crate) fn headlines(&self) -> Outcome<Vec<Row>> {
-        let short = |workload, stack| self.figure(workload, stack).map(|it| it.short());
-        let [ours, tcp] = TOKIO;
-        Ok(vec![
-            row(
-                BULK.0,
-                [
-                    &short(BULK, SECURE)?,
-                    &short(BULK, TLS)?,
-                    &self.quinn(BULK)?.short(),
-                    "",
-                ],
-            ),
-            row(
-                format!("{} (plaintext)", ECHO.0),
-                [&short(ECHO, ours)?, &short(ECHO, tcp)?, "", ""],
-            ),
-        ])
+    /// Returns a row of the README, with the columns aqueduct, TCP, quinn and kcptun.
+    pub(crate) fn plaintext_headline(&self) -> Outcome<Row> {
+        let [ours, tcp] = TOKIO.map(|variant| self.figure(ECHO, variant));
+        let label = format!("{} (plaintext)", ECHO.0);
+        Ok(row(label, [&ours?.short(), &tcp?.short(), "", ""]))
+    }
+
+    pub(crate) fn encrypted_headline(&self) -> Outcome<Row> {
+        let [ours, tls] = [SECURE, TLS].map(|variant| self.figure(BULK, variant));
+        let quinn = self.quinn(BULK)?.short();
+        Ok(row(BULK.0, [&ours?.short(), &tls?.short(), &quinn, ""]))
     }
 }

@@ -1,8 +1,9 @@
 //! Measures every figure of the README and of docs/BENCHMARKS.md, and writes it there.
 //!
-//! It builds and runs the other benchmarks, and stores their output in `target/measure/COMMIT`. An
-//! interrupted run of the same commit resumes from there. It then replaces the marked regions of
-//! both pages, and the plots. A figure that is missing is an error, and changes no page.
+//! For each table, it builds and runs the benchmark, and stores the output in
+//! `target/measure/COMMIT/TABLE`. An interrupted run of the same commit resumes from there. It then
+//! replaces the table, its plot, and what the README repeats of it. A figure that is missing is an
+//! error, and leaves its table as it is.
 
 mod figure;
 mod local;
@@ -13,31 +14,32 @@ mod printed;
 mod programs;
 mod recorded;
 mod run;
+mod tables;
 mod traces;
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::{self, PathBuf};
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 
-use local::Local;
-use paths::Paths;
 use programs::Programs;
-use recorded::Recorded;
+use run::Run;
+use tables::Table;
 
 type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
 
-/// Measures every published figure on the current commit, and rewrites the tables and plots.
+/// Measures the published figures on the current commit, and rewrites their tables and plots.
 ///
-/// Needs root, an idle machine, and Debian's etcd-server, iperf3, iproute2, jq, kcptun, nftables,
-/// openssh-server, redis-server, rsync and valgrind.
+/// Needs root and an idle machine. It names any Debian package that is missing.
 #[derive(Parser)]
 struct Arguments {
-    /// Measure nothing, and write the pages from the results of an earlier run
+    /// The tables to measure; all by default, but `recorded` only with --recordings
+    #[arg(value_enum)]
+    tables: Vec<Table>,
+    /// Measure nothing, and write the tables from an earlier run, such as target/measure/COMMIT
     #[arg(long, value_name = "DIR")]
     report: Option<PathBuf>,
-    /// Also replay the recorded links in this directory; docs/BENCHMARKS.md names their sources
+    /// The directory of the recorded links; docs/BENCHMARKS.md names their sources
     #[arg(long, value_name = "DIR", conflicts_with = "report")]
     recordings: Option<PathBuf>,
 }
@@ -51,75 +53,37 @@ fn main() -> ExitCode {
 }
 
 fn execute(arguments: Arguments) -> Outcome<()> {
-    let report = arguments.report.map(std::path::absolute).transpose()?;
-    let recordings = arguments.recordings.map(std::path::absolute).transpose()?;
+    let report = arguments.report.map(path::absolute).transpose()?;
+    let recordings = arguments.recordings.map(path::absolute).transpose()?;
     std::env::set_current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))?;
-    if let Some(results) = report {
-        return publish(&results);
+    let mut tables = arguments.tables;
+    if tables.is_empty() {
+        tables.extend(Table::value_variants());
+        tables.retain(|table| match &report {
+            Some(results) => results.join(table.name()).exists(),
+            None => *table != Table::Recorded || recordings.is_some(),
+        });
     }
-    let commit = run::clean_commit()?;
-    let results = std::path::absolute("target/measure")?.join(&commit);
-    let programs = Programs::build()?;
-    fs::create_dir_all(&results)?;
-    if let Some(recordings) = recordings {
-        run::recorded(&programs, &recordings, &results)?;
+    match report {
+        Some(results) if tables.is_empty() => Err(format!("{} has no results", results.display()).into()),
+        Some(results) => tables.iter().try_for_each(|table| table.publish(&results.join(table.name()))),
+        None => measure(&tables, recordings),
     }
-    run::all(&programs, &commit, &results)?;
-    publish(&results)?;
-    traces::draw(&programs)
 }
 
-fn publish(results: &Path) -> Outcome<()> {
-    let read = |name: &str| {
-        let file = results.join(name);
-        fs::read_to_string(&file).map_err(|error| format!("{}: {error}", file.display()))
-    };
-    let machine = ("machine", read(run::MACHINE)?);
-    let local = Local::parse(&read(run::PEERS)?)?;
-    let paths = Paths::parse(&read(run::PATHS)?)?;
-    let failover = [read(run::KV_KILLS)?, read(run::CHAIN_KILLS)?];
-    let mut benchmarks = vec![
-        machine.clone(),
-        ("loss", paths.loss_table()?),
-        ("messages", paths.message_table()?),
-        ("difficult", paths.difficult_table()?),
-        ("competition", paths.competition_table()?),
-        ("plaintext", local.plaintext_table()?),
-        ("encrypted", local.encrypted_table()?),
-        (
-            "instructions",
-            printed::instructions(&read(run::INSTRUCTIONS)?)?,
-        ),
-        (
-            "command",
-            printed::command(&(read(run::COMMAND)? + &read(run::SSH)?))?,
-        ),
-        ("overload", format!("{}\n", read(run::OVERLOAD)?.trim())),
-        ("etcd", printed::etcd(&read(run::ETCD)?)?),
-        ("chain", printed::chain(&read(run::CHAIN)?)?),
-        ("failover", printed::failover(&failover)?),
-    ];
-    let head = ["Workload", "aqueduct", "Linux TCP", "quinn", "kcptun"];
-    let headlines = page::table(&head, [paths.headlines()?, local.headlines()?].concat());
-    let readme = [machine, ("headlines", headlines)];
-    let mut files = vec![
-        (page::README, page::fill(page::README, &readme)?),
-        (plot::GOODPUT, plot::goodput(&paths)?),
-        (plot::LATENCY, plot::latency(&paths)?),
-    ];
-    if results.join(run::RECORDED).exists() {
-        let recorded = Recorded::parse(&read(run::RECORDED)?)?;
-        // This table can be older than the others, so it names its own commit.
-        let table = format!("{}\n{}", recorded.table(), read(run::MACHINE)?);
-        benchmarks.push(("recorded", table));
-        files.push((plot::RECORDED, plot::recorded(&recorded)?));
-    } else {
-        println!("without --recordings, the figures of recorded links stay as they are");
+fn measure(tables: &[Table], recordings: Option<PathBuf>) -> Outcome<()> {
+    if tables.contains(&Table::Recorded) && recordings.is_none() {
+        return Err("the table `recorded` needs --recordings".into());
     }
-    files.push((page::BENCHMARKS, page::fill(page::BENCHMARKS, &benchmarks)?));
-    for (file, text) in files {
-        fs::write(file, text)?;
-        println!("wrote {file}");
+    let commit = run::clean_commit()?;
+    let results = path::absolute("target/measure")?.join(&commit);
+    let needed: Vec<_> = tables.iter().flat_map(|table| table.programs()).copied().collect();
+    let (programs, recordings) = (Programs::build(&needed)?, recordings.unwrap_or_default());
+    for table in tables {
+        let results = results.join(table.name());
+        let run = Run { programs: &programs, recordings: &recordings, results: &results };
+        run.measure(*table, &commit)?;
+        table.publish(&results)?;
     }
     Ok(())
 }

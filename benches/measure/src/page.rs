@@ -25,14 +25,37 @@ pub(crate) fn table(head: &[&str], rows: Vec<Row>) -> String {
     text
 }
 
-/// Returns the page `file` with each region replaced. A region lies between `<!-- NAME -->` and
-/// `<!-- end -->`.
-pub(crate) fn fill(file: &str, regions: &[(&str, String)]) -> Outcome<String> {
-    let mut page = fs::read_to_string(file)?;
-    for (name, content) in regions {
-        page = replace(&page, name, content).ok_or(format!("{file} has no region {name}"))?;
+/// A page that is being edited.
+pub(crate) struct Page {
+    file: &'static str,
+    text: String,
+}
+
+impl Page {
+    pub(crate) fn read(file: &'static str) -> Outcome<Page> {
+        let text = fs::read_to_string(file)?;
+        Ok(Page { file, text })
     }
-    Ok(page)
+
+    /// Replaces what lies between `<!-- NAME -->` and `<!-- end -->`.
+    pub(crate) fn set_region(&mut self, name: &str, content: &str) -> Outcome<()> {
+        let text = replace(&self.text, name, content);
+        self.text = text.ok_or(format!("{} has no region {name}", self.file))?;
+        Ok(())
+    }
+
+    /// Replaces the row that has the same label as `row`.
+    pub(crate) fn set_row(&mut self, row: &Row) -> Outcome<()> {
+        let start = format!("| {} |", row[0]);
+        let old = self.text.lines().find(|line| line.starts_with(&start));
+        let old = old.ok_or(format!("{} has no row {start}", self.file))?;
+        self.text = self.text.replacen(old, &format!("| {} |", row.join(" | ")), 1);
+        Ok(())
+    }
+
+    pub(crate) fn write(self) -> Outcome<()> {
+        Ok(fs::write(self.file, self.text)?)
+    }
 }
 
 fn replace(page: &str, name: &str, content: &str) -> Option<String> {
@@ -46,6 +69,15 @@ fn replace(page: &str, name: &str, content: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn replaces_only_the_row_with_the_same_label() {
+        let text = "| ab | 1 |\n| a | 2 |\n".to_owned();
+        let mut page = Page { file: README, text };
+        page.set_row(&row("a", [3])).expect("the row exists");
+        assert_eq!(page.text, "| ab | 1 |\n| a | 3 |\n");
+        assert!(page.set_row(&row("b", [3])).is_err());
+    }
 
     #[test]
     fn replaces_only_the_named_region() {

@@ -225,22 +225,20 @@ impl Paths {
         Ok(table(&head, rows))
     }
 
-    /// Returns the README's rows, with the columns aqueduct, TCP, quinn and kcptun.
-    pub(crate) fn headlines(&self) -> Outcome<Vec<Row>> {
-        let cells = |figure: &dyn Fn(&str) -> Outcome<Figure>| -> Outcome<[String; 4]> {
-            let median = |index: usize| figure(ENCRYPTED[index].0).map(|it| it.short());
-            let both = |bbr, cubic| Outcome::Ok(format!("{} / {}", median(bbr)?, median(cubic)?));
-            Ok([median(0)?, both(1, 4)?, both(2, 5)?, median(3)?])
-        };
-        let mut rows = Vec::new();
-        for loss in &LOSSES[2..3] {
-            let label = format!("100 Mbit/s, 40 ms, {loss}% loss, Mbit/s");
-            rows.push(row(label, cells(&|stack| self.goodput(stack, *loss))?));
-        }
-        let p99 = cells(&|stack| self.latency(stack, MESSAGES[0].0, 99))?;
-        rows.push(row("200 B echo, 80 ms, 5% loss, p99 in ms", p99));
-        Ok(rows)
+    pub(crate) fn loss_headline(&self) -> Outcome<Row> {
+        headline("100 Mbit/s, 40 ms, 5% loss, Mbit/s", |stack| self.goodput(stack, 5.0))
     }
+
+    pub(crate) fn message_headline(&self) -> Outcome<Row> {
+        headline("200 B echo, 80 ms, 5% loss, p99 in ms", |stack| self.latency(stack, MESSAGES[0].0, 99))
+    }
+}
+
+/// Returns a row of the README, with the columns aqueduct, TCP, quinn and kcptun.
+fn headline(label: &str, figure: impl Fn(&str) -> Outcome<Figure>) -> Outcome<Row> {
+    let median = |index: usize| figure(ENCRYPTED[index].0).map(|it| it.short());
+    let both = |bbr, cubic| Outcome::Ok(format!("{} / {}", median(bbr)?, median(cubic)?));
+    Ok(row(label, [median(0)?, both(1, 4)?, both(2, 5)?, median(3)?]))
 }
 
 /// Returns the label of a workload in [`MESSAGES`].

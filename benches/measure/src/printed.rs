@@ -4,8 +4,8 @@ use crate::Outcome;
 use crate::figure::{Figure, TIE, number};
 use crate::page::{row, table};
 
-/// The seeds that `benches/cli.sh` runs.
-const COMMAND_SEEDS: usize = 3;
+/// The runs behind a figure, where `measure` chooses their number.
+pub(crate) const RUNS: usize = 3;
 /// The nodes that each demo kills.
 pub(crate) const KILLS: usize = 9;
 
@@ -70,7 +70,7 @@ pub(crate) fn instructions(text: &str) -> Outcome<String> {
 }
 
 pub(crate) fn command(text: &str) -> Outcome<String> {
-    let figure = |marker: &str| numbers_after(text, &format!("{marker}: "), COMMAND_SEEDS);
+    let figure = |marker: &str| numbers_after(text, &format!("{marker}: "), RUNS);
     let mut rows = Vec::new();
     for loss in ["1% loss", "5% loss"] {
         let rate = |client| figure(&format!("{loss}, {client}"));

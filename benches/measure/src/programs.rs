@@ -9,24 +9,37 @@ use serde::Deserialize;
 use crate::Outcome;
 
 /// Each program of another project, and its Debian package.
-const TOOLS: [(&str, &str); 10] = [
+pub(crate) const TOOLS: &[(&str, &str)] = &[
     ("etcd", "etcd-server"),
     ("ip", "iproute2"),
     ("iperf3", "iperf3"),
     ("jq", "jq"),
     ("kcptun-server", "kcptun"),
     ("nft", "nftables"),
+    ("python3", "python3"),
     ("redis-server", "redis-server"),
     ("rsync", "rsync"),
     ("sshd", "openssh-server"),
     ("valgrind", "valgrind"),
 ];
 
-const BUILDS: [&str; 4] = [
-    "build --release --workspace --manifest-path benches/measure/Cargo.toml",
-    "build --release --manifest-path benches/linkem/Cargo.toml",
-    "build --release --bin aqueduct --example sim_trace",
-    "bench --no-run --bench instructions --bench overload --bench chain_versus_raft",
+/// `--workspace` selects the same features for each program, so that they share their dependencies.
+const COMPARISON: &str = "build --release --workspace --manifest-path benches/measure/Cargo.toml --bin";
+const LINKEM: &str = "build --release --manifest-path benches/linkem/Cargo.toml --bin";
+const BENCH: &str = "bench --no-run --bench";
+
+/// Each program of this project, and the arguments before its name with which cargo builds it.
+pub(crate) const BUILDS: &[(&str, &str)] = &[
+    // With an example, cargo selects the same features as for the benchmarks.
+    ("aqueduct", "build --release --example sim_trace --bin"),
+    ("aqueduct-etcd", COMPARISON),
+    ("aqueduct-path", COMPARISON),
+    ("aqueduct-peers", COMPARISON),
+    ("chain_versus_raft", BENCH),
+    ("instructions", BENCH),
+    ("linkem", LINKEM),
+    ("overload", BENCH),
+    ("sim_trace", "build --release --example"),
 ];
 
 /// A line of cargo's output that reports a built program.
@@ -44,16 +57,18 @@ struct Target {
 pub(crate) struct Programs(Vec<Artifact>);
 
 impl Programs {
-    pub(crate) fn build() -> Outcome<Programs> {
+    /// Builds the `needed` programs of this project, after checking that the others are installed.
+    pub(crate) fn build(needed: &[&str]) -> Outcome<Programs> {
         let path = env::var_os("PATH").unwrap_or_default();
         let exists = |name| env::split_paths(&path).any(|directory| directory.join(name).is_file());
-        let missing = TOOLS.iter().filter(|(name, _)| !exists(name));
+        let missing = TOOLS.iter().filter(|(name, _)| needed.contains(name) && !exists(name));
         let packages: Vec<_> = missing.map(|(_, package)| *package).collect();
         if !packages.is_empty() {
             return Err(format!("install these packages first: {}", packages.join(" ")).into());
         }
         let mut artifacts = Vec::new();
-        for arguments in BUILDS {
+        for (name, arguments) in BUILDS.iter().filter(|(name, _)| needed.contains(name)) {
+            let arguments = format!("{arguments} {name}");
             let output = cargo()
                 .args(arguments.split(' '))
                 .args(["--locked", "--message-format=json-render-diagnostics"])

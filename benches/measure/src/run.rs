@@ -1,32 +1,21 @@
-//! Runs the benchmarks one after the other, and stores their output.
+//! Runs the benchmarks of a table, and stores their output.
 
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::programs::Programs;
-use crate::{Outcome, local, page, paths, printed, recorded};
+use crate::tables::Table;
+use crate::{Outcome, local, page, paths, printed, recorded, traces};
 
+// The files in the directory of one table.
 pub(crate) const MACHINE: &str = "machine.txt";
-pub(crate) const PEERS: &str = "peers.jsonl";
-pub(crate) const PATHS: &str = "paths.jsonl";
-pub(crate) const RECORDED: &str = "recorded.txt";
-pub(crate) const INSTRUCTIONS: &str = "instructions.txt";
-pub(crate) const OVERLOAD: &str = "overload.txt";
-pub(crate) const COMMAND: &str = "command.txt";
-pub(crate) const SSH: &str = "ssh.txt";
-pub(crate) const ETCD: &str = "etcd.txt";
-pub(crate) const CHAIN: &str = "chain.txt";
+pub(crate) const RECORDS: &str = "records.jsonl";
+pub(crate) const OUTPUT: &str = "output.txt";
+pub(crate) const RSYNC: &str = "rsync.txt";
 pub(crate) const KV_KILLS: &str = "kv-kills.txt";
 pub(crate) const CHAIN_KILLS: &str = "chain-kills.txt";
 
-/// The plans of `benches/path`, with the seconds of one measurement and how many run at once.
-const PLANS: [(&str, u32, u32); 4] = [
-    ("loss", 10, 1),
-    ("difficult", 10, 1),
-    ("messages", 25, 1),
-    ("competition", 32, 3),
-];
 const PLAN_ATTEMPTS: u32 = 4;
 /// A run is invalid if the link emulator stalls for the RTT of most paths, which empties their queue.
 const LATE_MAX: &str = "40ms";
@@ -44,90 +33,109 @@ pub(crate) fn clean_commit() -> Outcome<String> {
     Ok(commit.trim().to_owned())
 }
 
-/// Makes the measurements that the directory `results` does not hold yet.
-pub(crate) fn all(programs: &Programs, commit: &str, results: &Path) -> Outcome<()> {
-    fs::write(results.join(MACHINE), machine(commit)?)?;
-    let (aqueduct, linkem) = (programs.path("aqueduct")?, programs.path("linkem")?);
-    for (plan, seconds, jobs) in PLANS {
-        let flags = format!("--seconds={seconds} --jobs={jobs} --seeds={}", paths::SEEDS);
-        let mut command = programs.command("aqueduct-path")?;
-        command
-            .env("LINKEM", linkem)
-            .args(["run", plan])
-            .args(flags.split(' '));
-        command.arg("--out").arg(results.join(PATHS));
+/// The measurement of one table.
+pub(crate) struct Run<'r> {
+    pub(crate) programs: &'r Programs,
+    pub(crate) recordings: &'r Path,
+    pub(crate) results: &'r Path,
+}
+
+impl Run<'_> {
+    /// Makes the measurements that the directory `results` does not hold yet.
+    pub(crate) fn measure(&self, table: Table, commit: &str) -> Outcome<()> {
+        fs::create_dir_all(self.results)?;
+        self.store(MACHINE, || machine(commit))?;
+        let program = |name| self.programs.command(name);
+        match table {
+            Table::Loss | Table::Difficult => self.plan(table, &["--seconds=10"]),
+            Table::Messages => self.plan(table, &["--seconds=25"]),
+            Table::Competition => self.plan(table, &["--seconds=32", "--jobs=3"]),
+            Table::Recorded => self.replay(),
+            Table::Plaintext => self.peers(local::plaintext_scenarios()),
+            Table::Encrypted => self.peers(local::encrypted_scenarios()),
+            Table::Overload => self.save(OUTPUT, &mut program("overload")?),
+            Table::Instructions => self.save(OUTPUT, &mut program("instructions")?),
+            Table::Command => {
+                self.save(OUTPUT, &mut self.script("benches/cli.sh")?)?;
+                self.save(RSYNC, &mut self.script("benches/ssh.sh")?)
+            }
+            Table::Etcd => {
+                let mut command = program("aqueduct-etcd")?;
+                command.arg("--linkem").arg(self.programs.path("linkem")?);
+                self.save(OUTPUT, command.arg("--data").arg(self.results))
+            }
+            Table::Chain => self.save(OUTPUT, program("chain_versus_raft")?.arg("--time-ms=1000")),
+            Table::Failover => {
+                let demo = ["demo", &format!("--rounds={}", printed::KILLS)];
+                self.save(KV_KILLS, program("aqueduct")?.arg("kv").args(demo))?;
+                self.save(CHAIN_KILLS, program("aqueduct")?.arg("chain").args(demo))
+            }
+            Table::Traces => traces::draw(self.programs, self.results),
+        }
+    }
+
+    /// Runs the plan of `benches/path` that has the table's name.
+    fn plan(&self, table: Table, flags: &[&str]) -> Outcome<()> {
+        let mut command = self.programs.command("aqueduct-path")?;
+        command.env("LINKEM", self.programs.path("linkem")?);
+        command.args(["run", &table.name()]).args(flags);
+        command.arg(format!("--seeds={}", paths::SEEDS));
+        command.arg("--out").arg(self.results.join(RECORDS));
         // quinn closes a connection whose stream has more than 1,024 gaps, which its BBR can
         // cause. A further attempt repeats only the measurements that failed.
         if !(1..PLAN_ATTEMPTS).any(|_| run(&mut command).is_ok()) {
             run(&mut command)?;
         }
+        Ok(())
     }
-    for (scenario, variants) in local::scenarios() {
-        let mut command = programs.command("aqueduct-peers")?;
-        command.args(["--scenario", scenario, "--idle=2000"]);
-        command.arg(format!("--rounds={}", local::rounds(scenario)));
-        command.args(variants.iter().flat_map(|name| ["--only", name]));
-        command.arg("--out").arg(results);
-        println!("{scenario}");
-        output(command.arg("--results").arg(results.join(PEERS)))?;
-    }
-    let save = |name: &str, command: &mut Command| save(&results.join(name), command);
-    let kills = format!("--rounds={}", printed::KILLS);
-    save(
-        ETCD,
-        programs
-            .command("aqueduct-etcd")?
-            .arg("--linkem")
-            .arg(linkem)
-            .arg("--data")
-            .arg(results),
-    )?;
-    save(
-        CHAIN,
-        programs.command("chain_versus_raft")?.arg("--time-ms=1000"),
-    )?;
-    save(
-        KV_KILLS,
-        Command::new(aqueduct).args(["kv", "demo", &kills]),
-    )?;
-    save(
-        CHAIN_KILLS,
-        Command::new(aqueduct).args(["chain", "demo", &kills]),
-    )?;
-    save(
-        COMMAND,
-        Command::new("benches/cli.sh").args([aqueduct, linkem]),
-    )?;
-    save(SSH, Command::new("benches/ssh.sh").args([aqueduct, linkem]))?;
-    save(OVERLOAD, &mut programs.command("overload")?)?;
-    save(INSTRUCTIONS, &mut programs.command("instructions")?)
-}
 
-/// Replays the recorded links, unless `results` already holds their figures.
-pub(crate) fn recorded(programs: &Programs, recordings: &Path, results: &Path) -> Outcome<()> {
-    let scratch = tempfile::tempdir()?;
-    let list = scratch.path().join("paths.txt");
-    fs::write(&list, recorded::list())?;
-    std::os::unix::fs::symlink(recordings, scratch.path().join(recorded::DIRECTORY))?;
-    let mut command = programs.command("aqueduct-path")?;
-    command.env("LINKEM", programs.path("linkem")?);
-    command.arg("replay").arg(list);
-    command.args([
-        "--starts=0,40,80",
-        "--jobs=9",
-        "--also",
-        recorded::STACKS[1],
-    ]);
-    save(&results.join(RECORDED), &mut command)
-}
-
-/// Stores what a command prints in `file`, unless that exists.
-fn save(file: &Path, command: &mut Command) -> Outcome<()> {
-    if !file.exists() {
-        println!("{}", file.display());
-        fs::write(file, output(command)?)?;
+    fn replay(&self) -> Outcome<()> {
+        let scratch = tempfile::tempdir()?;
+        let list = scratch.path().join("paths.txt");
+        fs::write(&list, recorded::list())?;
+        std::os::unix::fs::symlink(self.recordings, scratch.path().join(recorded::DIRECTORY))?;
+        let mut command = self.programs.command("aqueduct-path")?;
+        command.env("LINKEM", self.programs.path("linkem")?);
+        command.arg("replay").arg(list);
+        command.args(["--starts=0,40,80", "--jobs=9"]);
+        self.save(OUTPUT, command.args(["--also", recorded::STACKS[1]]))
     }
-    Ok(())
+
+    fn peers(&self, scenarios: local::Scenarios) -> Outcome<()> {
+        for (scenario, variants) in scenarios {
+            let mut command = self.programs.command("aqueduct-peers")?;
+            command.args(["--scenario", scenario, "--idle=2000"]);
+            command.arg(format!("--rounds={}", local::rounds(scenario)));
+            command.args(variants.iter().flat_map(|name| ["--only", name]));
+            command.arg("--out").arg(self.results);
+            println!("{scenario}");
+            output(command.arg("--results").arg(self.results.join(RECORDS)))?;
+        }
+        Ok(())
+    }
+
+    /// Returns a script that runs the `aqueduct` command on an emulated path.
+    fn script(&self, file: &str) -> Outcome<Command> {
+        let mut command = Command::new(file);
+        command.arg(self.programs.path("aqueduct")?);
+        command.arg(self.programs.path("linkem")?);
+        command.arg(printed::RUNS.to_string());
+        Ok(command)
+    }
+
+    fn save(&self, name: &str, command: &mut Command) -> Outcome<()> {
+        self.store(name, || output(command))
+    }
+
+    /// Writes the file `name`, unless it exists.
+    fn store(&self, name: &str, text: impl FnOnce() -> Outcome<String>) -> Outcome<()> {
+        let file = self.results.join(name);
+        if !file.exists() {
+            println!("{}", file.display());
+            fs::write(file, text()?)?;
+        }
+        Ok(())
+    }
 }
 
 fn machine(commit: &str) -> Outcome<String> {

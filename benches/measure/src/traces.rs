@@ -1,5 +1,8 @@
 //! Redraws the plots of docs/TRACES.md from the simulator.
 
+use std::fs;
+use std::path::Path;
+
 use crate::Outcome;
 use crate::programs::Programs;
 use crate::run::output;
@@ -13,12 +16,12 @@ const PLOTS: [(&str, &str); 4] = [
     ("black-hole", "CUBIC, 20 Mbit/s, 20 ms; from 1 s on only packets of 1,280 bytes pass"),
 ];
 
-pub(crate) fn draw(programs: &Programs) -> Outcome<()> {
+pub(crate) fn draw(programs: &Programs, results: &Path) -> Outcome<()> {
     let scratch = tempfile::tempdir()?;
     for (name, title) in PLOTS {
         let (trace, file) = (
             scratch.path().join(name),
-            format!("docs/pictures/{name}.svg"),
+            results.join(format!("{name}.svg")),
         );
         output(
             programs
@@ -29,9 +32,15 @@ pub(crate) fn draw(programs: &Programs) -> Outcome<()> {
         output(
             programs
                 .command("aqueduct")?
-                .args(["plot", "--title", title, "-o", &file])
-                .arg(&trace),
-        )?;
+                .args(["plot", "--title", title, "-o"]).args([file, trace]))?;
+    }
+    Ok(())
+}
+
+pub(crate) fn publish(results: &Path) -> Outcome<()> {
+    for (name, _) in PLOTS {
+        let file = format!("docs/pictures/{name}.svg");
+        fs::copy(results.join(format!("{name}.svg")), &file)?;
         println!("wrote {file}");
     }
     Ok(())
