@@ -138,6 +138,21 @@ impl Paths {
         self.message(stack, work, |it| percentile(&it.times, percent) * 1e3)
     }
 
+    /// Returns the client's IP bytes per message in the `messages` plan.
+    fn bytes_sent(&self, stack: &str, work: &str) -> Outcome<Figure> {
+        self.message(stack, work, |it| it.link.in_bytes / it.times.len() as f64)
+    }
+
+    /// Returns the README's caption of the latency plot.
+    pub(crate) fn caption(&self) -> Outcome<String> {
+        let [ours, tcp] = [0, 1].map(|index| self.bytes_sent(ENCRYPTED[index].0, MESSAGES[0].0));
+        Ok(format!(
+            "*Echoes on an emulated path with an RTT of 80 ms and 5% loss. For messages of 200 \
+             bytes, the price is\n{:.1} times the bytes that TCP with BBR sends.*\n",
+            ours?.median() / tcp?.median()
+        ))
+    }
+
     pub(crate) fn loss_table(&self) -> Outcome<String> {
         let mut rows = Vec::new();
         for (stack, label) in ENCRYPTED {
@@ -163,8 +178,7 @@ impl Paths {
         for (work, stacks) in MESSAGES {
             rows.push(row(format!("*{}*", work_label(work)), [""; 3]));
             for (stack, label) in stacks {
-                let bytes =
-                    self.message(stack, work, |it| it.link.in_bytes / it.times.len() as f64)?;
+                let bytes = self.bytes_sent(stack, work)?;
                 let (median, p99) = (
                     self.latency(stack, work, 50)?,
                     self.latency(stack, work, 99)?,

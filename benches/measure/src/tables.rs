@@ -83,6 +83,7 @@ impl Table {
             Table::Messages => {
                 let paths = Paths::parse(&read(run::RECORDS)?)?;
                 readme.set_row(&paths.message_headline()?)?;
+                readme.set_region("caption", &paths.caption()?)?;
                 picture = Some((plot::LATENCY, plot::latency(&paths)?));
                 paths.message_table()?
             }
