@@ -36,6 +36,9 @@ typists() {
 
 if [ "${4:-}" = echo ]; then
     echo 'echo ready; cat >/dev/null' >prompt
+    version() { "$@" 2>&1 | grep -oE '[0-9]+[.][0-9]+' | sed -n 1p; }
+    echo "version, ssh: $(version ssh -V)"
+    echo "version, mosh: $(version mosh --version)"
     for seed in $(seq "$3"); do
         over "--rate 10mbit --delay 50ms --loss 5% --no-hot --seed $seed" sshd typists
     done | python3 "$typist" report

@@ -13,6 +13,16 @@ pub(crate) enum Better {
     Lower,
 }
 
+impl Better {
+    /// Returns whether this ratio of aqueduct's figure to another's is a loss.
+    pub(crate) fn is_loss(self, ratio: f64) -> bool {
+        match self {
+            Better::Higher => ratio < 1.0 - TIE,
+            Better::Lower => ratio > 1.0 + TIE,
+        }
+    }
+}
+
 /// One value per round, in the order of the rounds. Displays as the median and the range.
 #[derive(Clone)]
 pub(crate) struct Figure(Vec<f64>);
@@ -38,10 +48,7 @@ impl Figure {
     /// Formats the ratios to `other` in the same rounds, in bold if their median is a loss.
     pub(crate) fn ratio_to(&self, other: &Figure, better: Better) -> String {
         let ratios = Figure(self.0.iter().zip(&other.0).map(|(a, b)| a / b).collect());
-        let is_loss = match better {
-            Better::Higher => ratios.median() < 1.0 - TIE,
-            Better::Lower => ratios.median() > 1.0 + TIE,
-        };
+        let is_loss = better.is_loss(ratios.median());
         let mark = if is_loss { "**" } else { "" };
         format!("{mark}{ratios}{mark}")
     }

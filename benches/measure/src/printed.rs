@@ -1,6 +1,7 @@
 //! The tables of the benchmarks that print their results as text.
 
 use crate::Outcome;
+use crate::figure::Better::{self, Lower};
 use crate::figure::{Figure, TIE, number};
 use crate::page::{row, table};
 
@@ -103,6 +104,41 @@ pub(crate) fn command(text: &str) -> Outcome<String> {
     Ok(table(&["", "aqueduct", "Others"], rows))
 }
 
+pub(crate) fn ssh(text: &str) -> Outcome<String> {
+    let line = |title: &str, program: &str| {
+        let start = format!("{title}, {program}: ");
+        let rest = text.lines().find_map(|line| line.strip_prefix(&start));
+        rest.ok_or(format!("no {title} of {program}"))
+    };
+    let millis = |title, name: &str| {
+        let [ours, ssh, mosh] = ["aqueduct", "ssh", "mosh"].map(|program| {
+            numbers_after(&line(title, program)?.replace(',', ""), name, 1).map(|it| it.median())
+        });
+        Outcome::Ok([ours?, ssh?, mosh?])
+    };
+    let mut rows = Vec::new();
+    for name in ["median", "p95", "p99"] {
+        let times = millis("echo", name)?;
+        let cells = mark_loss(times.map(|it| number(it, it)), times, Lower);
+        rows.push(row(format!("Echo of a keystroke, {name}, ms"), cells));
+    }
+    let login = |name| millis("first prompt", name).map(|times| times.map(|it| it / 1e3));
+    let (median, low, high) = (login("median")?, login("range")?, login("to")?);
+    let cells = [0, 1, 2].map(|it| format!("{:.1} ({:.1}–{:.1})", median[it], low[it], high[it]));
+    rows.push(row("Time to the first prompt, s", mark_loss(cells, median, Lower)));
+    let ssh = format!("OpenSSH {} with CUBIC", line("version", "ssh")?);
+    let mosh = format!("mosh {} without prediction", line("version", "mosh")?);
+    Ok(table(&["", "`aqueduct ssh`", &ssh, &mosh], rows))
+}
+
+/// Puts the first cell in bold if its value loses to one of the others.
+fn mark_loss(mut cells: [String; 3], [ours, others @ ..]: [f64; 3], better: Better) -> [String; 3] {
+    if others.iter().any(|other| better.is_loss(ours / other)) {
+        cells[0] = format!("**{}**", cells[0]);
+    }
+    cells
+}
+
 /// The name and the label of each workload of the comparison with etcd.
 const WORKLOADS: [(&str, &str); 7] = [
     ("single", "One client"),
@@ -189,6 +225,21 @@ pub(crate) fn failover([kv, chain]: &[String; 2]) -> Outcome<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ssh_table_marks_a_loss_and_needs_every_program() {
+        let lines = [("aqueduct", 5000), ("ssh", 3000), ("mosh", 6000)].map(|(name, login)| {
+            let rest = "p95 200, p99 300, range 100 to 7000 ms, 9 samples";
+            format!(
+                "version, {name}: 1.0\necho, {name}: median 150, {rest}\n\
+                 first prompt, {name}: median {login}, {rest}\n"
+            )
+        });
+        let table = ssh(&lines.concat()).expect("all lines exist");
+        assert!(table.contains("p95, ms | 200 | 200 | 200 |"), "{table}");
+        assert!(table.contains("| **5.0 (0.1–7.0)** | 3.0 ("), "{table}");
+        assert!(ssh(&lines[..2].concat()).is_err());
+    }
 
     #[test]
     fn etcd_table_marks_a_loss_and_needs_every_row() {

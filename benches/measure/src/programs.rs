@@ -15,6 +15,7 @@ pub(crate) const TOOLS: &[(&str, &str)] = &[
     ("iperf3", "iperf3"),
     ("jq", "jq"),
     ("kcptun-server", "kcptun"),
+    ("mosh", "mosh"),
     ("nft", "nftables"),
     ("python3", "python3"),
     ("redis-server", "redis-server"),

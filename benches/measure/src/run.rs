@@ -59,6 +59,7 @@ impl Run<'_> {
                 self.save(OUTPUT, &mut self.script("benches/cli.sh")?)?;
                 self.save(RSYNC, &mut self.script("benches/ssh.sh")?)
             }
+            Table::Ssh => self.save(OUTPUT, self.script("benches/ssh.sh")?.arg("echo")),
             Table::Etcd => {
                 let mut command = program("aqueduct-etcd")?;
                 command.arg("--linkem").arg(self.programs.path("linkem")?);

@@ -34,6 +34,8 @@ pub(crate) enum Table {
     Instructions,
     /// The `aqueduct` command
     Command,
+    /// Logins and keystrokes, compared with ssh and mosh
+    Ssh,
     /// The store, compared with etcd
     Etcd,
     /// A chain, compared with the store
@@ -59,6 +61,7 @@ impl Table {
             Table::Overload => &["overload"],
             Table::Instructions => &["instructions", "valgrind"],
             Table::Command => &["aqueduct", "linkem", "ip", "iperf3", "jq", "kcptun-server", "python3", "redis-server", "rsync", "sshd"],
+            Table::Ssh => &["aqueduct", "linkem", "ip", "mosh", "python3", "sshd"],
             Table::Etcd => &["aqueduct-etcd", "linkem", "etcd", "ip", "nft"],
             Table::Chain => &["chain_versus_raft"],
             Table::Failover => &["aqueduct"],
@@ -107,6 +110,7 @@ impl Table {
             Table::Overload => format!("{}\n", read(run::OUTPUT)?.trim()),
             Table::Instructions => printed::instructions(&read(run::OUTPUT)?)?,
             Table::Command => printed::command(&(read(run::OUTPUT)? + &read(run::RSYNC)?))?,
+            Table::Ssh => printed::ssh(&read(run::OUTPUT)?)?,
             Table::Etcd => printed::etcd(&read(run::OUTPUT)?)?,
             Table::Chain => printed::chain(&read(run::OUTPUT)?)?,
             Table::Failover => printed::failover(&[read(run::KV_KILLS)?, read(run::CHAIN_KILLS)?])?,
