@@ -1,7 +1,7 @@
 //! The tables of the benchmarks that print their results as text.
 
 use crate::Outcome;
-use crate::figure::Better::{self, Lower};
+use crate::figure::Better::{self, Higher, Lower};
 use crate::figure::{Figure, TIE, number};
 use crate::page::{row, table};
 
@@ -131,6 +131,29 @@ pub(crate) fn ssh(text: &str) -> Outcome<String> {
     Ok(table(&["", "`aqueduct ssh`", &ssh, &mosh], rows))
 }
 
+/// The name and the label of each scene of `benches/shared.sh`.
+#[rustfmt::skip]
+const SCENES: [(&str, &str, Better); 6] = [
+    ("narrow_uplink", "Six downloads, 8 Mbit/s down and 448 kbit/s up; Mbit/s", Higher),
+    ("both_ways", "A download beside an upload, 8 Mbit/s down and 1 up; Mbit/s", Higher),
+    ("beside_bbr", "Beside kernel BBR, 6 Mbit/s with a queue of 0.4 s; Mbit/s", Higher),
+    ("beside_cubic", "Beside four CUBIC flows, 5 Mbit/s and 1.2 BDP; share, where 0.2 is fair", Lower),
+    ("policer", "Four flows through a policer of 1 Mbit/s; bytes sent per byte", Lower),
+    ("short_path", "Echo beside a download, 10 Mbit/s and 0.6 ms; p95 in ms", Lower),
+];
+
+pub(crate) fn shared(text: &str) -> Outcome<String> {
+    let mut rows = Vec::new();
+    for (scene, label, better) in SCENES {
+        let figure = |transport| numbers_after(text, &format!("{scene}, {transport}: "), RUNS);
+        let figures = [figure("tunnel")?, figure("cubic")?, figure("bbr")?];
+        let medians = figures.each_ref().map(Figure::median);
+        let cells = figures.map(|it| it.to_string());
+        rows.push(row(label, mark_loss(cells, medians, better)));
+    }
+    Ok(table(&["Scene", "aqueduct", "CUBIC", "BBR"], rows))
+}
+
 /// Puts the first cell in bold if its value loses to one of the others.
 fn mark_loss(mut cells: [String; 3], [ours, others @ ..]: [f64; 3], better: Better) -> [String; 3] {
     if others.iter().any(|other| better.is_loss(ours / other)) {
@@ -239,6 +262,15 @@ mod tests {
         assert!(table.contains("p95, ms | 200 | 200 | 200 |"), "{table}");
         assert!(table.contains("| **5.0 (0.1–7.0)** | 3.0 ("), "{table}");
         assert!(ssh(&lines[..2].concat()).is_err());
+    }
+
+    #[test]
+    fn shared_table_marks_a_loss_and_needs_every_run() {
+        let run = SCENES.map(|(it, ..)| format!("{it}, tunnel: 3\n{it}, cubic: 3\n{it}, bbr: 4\n"));
+        let table = shared(&run.concat().repeat(RUNS)).expect("all runs exist");
+        assert!(table.contains("Mbit/s | **3.0** | 3.0 | 4.0 |"), "{table}");
+        assert!(table.contains("in ms | 3.0 | 3.0 | 4.0 |"), "{table}");
+        assert!(shared(&run.concat()).is_err());
     }
 
     #[test]

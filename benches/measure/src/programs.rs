@@ -20,6 +20,7 @@ pub(crate) const TOOLS: &[(&str, &str)] = &[
     ("python3", "python3"),
     ("redis-server", "redis-server"),
     ("rsync", "rsync"),
+    ("ssh-keygen", "openssh-client"),
     ("sshd", "openssh-server"),
     ("valgrind", "valgrind"),
 ];

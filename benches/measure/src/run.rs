@@ -60,6 +60,7 @@ impl Run<'_> {
                 self.save(RSYNC, &mut self.script("benches/ssh.sh")?)
             }
             Table::Ssh => self.save(OUTPUT, self.script("benches/ssh.sh")?.arg("echo")),
+            Table::Shared => self.save(OUTPUT, &mut self.script("benches/shared.sh")?),
             Table::Etcd => {
                 let mut command = program("aqueduct-etcd")?;
                 command.arg("--linkem").arg(self.programs.path("linkem")?);

@@ -22,6 +22,8 @@ pub(crate) enum Table {
     Difficult,
     /// Beside a CUBIC flow
     Competition,
+    /// Shared links
+    Shared,
     /// Recorded links
     Recorded,
     /// One machine, in plaintext
@@ -62,6 +64,7 @@ impl Table {
             Table::Instructions => &["instructions", "valgrind"],
             Table::Command => &["aqueduct", "linkem", "ip", "iperf3", "jq", "kcptun-server", "python3", "redis-server", "rsync", "sshd"],
             Table::Ssh => &["aqueduct", "linkem", "ip", "mosh", "python3", "sshd"],
+            Table::Shared => &["aqueduct", "linkem", "ip", "nft", "python3", "ssh-keygen"],
             Table::Etcd => &["aqueduct-etcd", "linkem", "etcd", "ip", "nft"],
             Table::Chain => &["chain_versus_raft"],
             Table::Failover => &["aqueduct"],
@@ -111,6 +114,7 @@ impl Table {
             Table::Instructions => printed::instructions(&read(run::OUTPUT)?)?,
             Table::Command => printed::command(&(read(run::OUTPUT)? + &read(run::RSYNC)?))?,
             Table::Ssh => printed::ssh(&read(run::OUTPUT)?)?,
+            Table::Shared => printed::shared(&read(run::OUTPUT)?)?,
             Table::Etcd => printed::etcd(&read(run::OUTPUT)?)?,
             Table::Chain => printed::chain(&read(run::OUTPUT)?)?,
             Table::Failover => printed::failover(&[read(run::KV_KILLS)?, read(run::CHAIN_KILLS)?])?,
