@@ -35,7 +35,7 @@ const IDLE: Workload = Workload(
     Lower,
 );
 
-/// The variants of aqueduct and of kernel TCP that a plaintext row compares.
+/// The variants of aqueduct and of kernel TCP that a row compares.
 type Pair = [&'static str; 2];
 const BLOCKING: Pair = ["aqueduct", "kernel TCP, cubic"];
 const NO_SPIN: Pair = ["aqueduct, no spin", "kernel TCP, cubic"];
@@ -66,9 +66,18 @@ const PLAINTEXT: [(Workload, Pair); 20] = [
     (IDLE, BLOCKING),
 ];
 
-const ENCRYPTED: [Workload; 5] = [BULK, BULK_CPU, RTT, CONNECTS, IDLE];
+#[rustfmt::skip]
+const ENCRYPTED: [(Workload, Pair); 6] = [
+    (BULK, [SECURE, TLS]),
+    (BULK_CPU, [SECURE, TLS]),
+    (RTT, [SECURE, TLS]),
+    (Workload("Sequential connects/s, full handshakes", "connects", "a second", Higher), [SECURE, TLS]),
+    (Workload("Connects/s if TLS resumes its sessions", "connects", "a second", Higher), [SECURE, RESUMED]),
+    (IDLE, [SECURE, TLS]),
+];
 const SECURE: &str = "aqueduct, secure";
 const TLS: &str = "rustls over TCP";
+const RESUMED: &str = "rustls over TCP, resumed";
 const QUINN: [&str; 2] = ["quinn", "quinn, one thread"];
 
 /// The variants to run in each scenario.
@@ -84,8 +93,8 @@ pub(crate) fn plaintext_scenarios() -> Scenarios {
 
 pub(crate) fn encrypted_scenarios() -> Scenarios {
     let mut scenarios = Scenarios::new();
-    for Workload(_, scenario, ..) in ENCRYPTED {
-        let variants = [[SECURE, TLS], QUINN].concat();
+    for (Workload(_, scenario, ..), pair) in ENCRYPTED {
+        let variants = [pair, QUINN].concat();
         scenarios.entry(scenario).or_default().extend(variants);
     }
     scenarios
@@ -158,12 +167,15 @@ impl Local {
 
     pub(crate) fn encrypted_table(&self) -> Outcome<String> {
         let mut rows = Vec::new();
-        for workload @ Workload(label, .., better) in ENCRYPTED {
-            let (ours, tls) = (self.figure(workload, SECURE)?, self.figure(workload, TLS)?);
-            let quinn = self.quinn(workload)?;
-            let medians = [&ours, &tls, &quinn].map(Figure::short);
-            let ratios = [&tls, &quinn].map(|other| ours.ratio_to(other, better));
-            rows.push(row(label, medians.into_iter().chain(ratios)));
+        for (workload @ Workload(label, .., better), [ours, tls]) in ENCRYPTED {
+            let ours = self.figure(workload, ours)?;
+            let compare = |other: Figure| (other.short(), ours.ratio_to(&other, better));
+            let (quinn, to_quinn) = match tls {
+                RESUMED => Default::default(),
+                _ => compare(self.quinn(workload)?),
+            };
+            let (tls, to_tls) = compare(self.figure(workload, tls)?);
+            rows.push(row(label, [ours.short(), tls, quinn, to_tls, to_quinn]));
         }
         let head = [
             "Encrypted",

@@ -1,7 +1,8 @@
 //! The certificate and TLS settings that all encrypted transports in a comparison share.
 //!
 //! aqueduct, rustls over TCP and quinn all use ring, TLS 1.3, X25519 and AES-256-GCM. The client
-//! verifies the server's certificate, and has none of its own.
+//! verifies the server's certificate, and has none of its own. aqueduct never resumes a session, so
+//! the others make full handshakes too.
 
 use std::fs;
 use std::io;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use aqueduct::Config;
 use aqueduct::secure::{Security, default_provider};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
+use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::kx_group::X25519;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -56,6 +58,18 @@ impl Settings {
     ///
     /// Fails on an I/O or TLS error.
     pub fn load(directory: &Path) -> io::Result<Settings> {
+        let mut settings = Settings::load_resuming(directory)?;
+        Arc::make_mut(&mut settings.client).resumption = Resumption::disabled();
+        Arc::make_mut(&mut settings.server).send_tls13_tickets = 0;
+        Ok(settings)
+    }
+
+    /// Like [`Settings::load`], but resumes sessions, as rustls does by default.
+    ///
+    /// # Errors
+    ///
+    /// Fails on an I/O or TLS error.
+    pub fn load_resuming(directory: &Path) -> io::Result<Settings> {
         let certificate = CertificateDer::from(fs::read(directory.join(CERTIFICATE_DER))?);
         let key = PrivateKeyDer::try_from(fs::read(directory.join(KEY_DER))?);
         let key = key.map_err(io::Error::other)?;

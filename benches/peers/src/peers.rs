@@ -121,7 +121,8 @@ pub(crate) const VARIANTS: &[Variant] = &[
     variant("aqueduct, BBR", BULK, |_| streams(aqueduct::copying(Config::new().with_congestion(Congestion::Bbr)))),
     variant("aqueduct, one socket", SHARED, |_| streams(aqueduct::on_one_socket(Config::new())?)),
     variant("aqueduct, secure", SECURE, |at| streams(aqueduct::copying(Settings::load(at)?.for_aqueduct()))),
-    variant("rustls over TCP", SECURE, |at| streams(tls::Tls::new(at)?)),
+    variant("rustls over TCP", SECURE, |at| streams(tls::Tls::new(Settings::load(at)?))),
+    variant("rustls over TCP, resumed", &[Scenario::Connects], |at| streams(tls::Tls::new(Settings::load_resuming(at)?))),
     variant("quinn", ALL, |at| streams(quic::Quic::with_threads(at)?)).under(&[Scenario::Echo64, Scenario::Echo1000]),
     variant("quinn, one thread", IN_TURN, |at| streams(quic::Quic::on_one_thread(at)?)),
 ];

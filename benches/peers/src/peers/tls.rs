@@ -3,7 +3,6 @@
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::ops::DerefMut;
-use std::path::Path;
 
 use aqueduct_bench_tls::Settings;
 use bytes::Bytes;
@@ -18,12 +17,9 @@ pub(crate) struct Tls {
 }
 
 impl Tls {
-    /// Uses the certificate in `directory`.
-    pub(crate) fn new(directory: &Path) -> io::Result<Tls> {
-        Ok(Tls {
-            kernel: Kernel::new("cubic"),
-            settings: Settings::load(directory)?,
-        })
+    pub(crate) fn new(settings: Settings) -> Tls {
+        let kernel = Kernel::new("cubic");
+        Tls { kernel, settings }
     }
 }
 
