@@ -67,15 +67,17 @@ const PLAINTEXT: [(Workload, Pair); 20] = [
 ];
 
 #[rustfmt::skip]
-const ENCRYPTED: [(Workload, Pair); 6] = [
+const ENCRYPTED: [(Workload, Pair); 7] = [
     (BULK, [SECURE, TLS]),
     (BULK_CPU, [SECURE, TLS]),
     (RTT, [SECURE, TLS]),
     (Workload("Sequential connects/s, full handshakes", "connects", "a second", Higher), [SECURE, TLS]),
+    (Workload("The same with `Security::new`", "connects", "a second", Higher), [PINNED, TLS]),
     (Workload("Connects/s if TLS resumes its sessions", "connects", "a second", Higher), [SECURE, RESUMED]),
     (IDLE, [SECURE, TLS]),
 ];
 const SECURE: &str = "aqueduct, secure";
+const PINNED: &str = "aqueduct, pinned keys";
 const TLS: &str = "rustls over TCP";
 const RESUMED: &str = "rustls over TCP, resumed";
 const QUINN: [&str; 2] = ["quinn", "quinn, one thread"];

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use aqueduct::Config;
-use aqueduct::secure::{Security, default_provider};
+use aqueduct::secure::{PrivateKey, Security, default_provider};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
@@ -30,18 +30,32 @@ pub const SOCKET_BUFFER: usize = 4 << 20;
 
 const CERTIFICATE_DER: &str = "certificate.der";
 const KEY_DER: &str = "key.der";
+const PINNED_DER: &str = "pinned.der";
 
-/// Writes a self-signed certificate and its key into `directory`.
+/// Writes a self-signed certificate and its key into `directory`, and a key for [`pinned_keys`].
 ///
 /// # Errors
 ///
 /// Fails if the certificate cannot be generated or written.
 pub fn make_certificate(directory: &Path) -> io::Result<()> {
+    let pinned = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).map_err(io::Error::other)?;
+    fs::write(directory.join(PINNED_DER), pinned.serialize_der())?;
     let made = rcgen::generate_simple_self_signed(vec![NAME.into()]).map_err(io::Error::other)?;
     fs::write(directory.join(CERTIFICATE_DER), made.cert.der())?;
     fs::write(directory.join(KEY_DER), made.signing_key.serialize_der())?;
     fs::write(directory.join(CERTIFICATE_PEM), made.cert.pem())?;
     fs::write(directory.join(KEY_PEM), made.signing_key.serialize_pem())
+}
+
+/// Returns aqueduct's configuration with `Security::new`, in which both ends prove an Ed25519 key.
+///
+/// # Errors
+///
+/// Fails unless [`make_certificate`] has written the key into `directory`.
+pub fn pinned_keys(directory: &Path) -> io::Result<Config> {
+    let der = PrivateKeyDer::Pkcs8(fs::read(directory.join(PINNED_DER))?.into());
+    let key = PrivateKey::from_der(der).map_err(io::Error::other)?;
+    Ok(Config::new().with_security(Security::new(&key, [key.public_key()])))
 }
 
 /// The settings of both ends.

@@ -12,7 +12,7 @@ use std::path::Path;
 
 use ::aqueduct::congestion::Congestion;
 use ::aqueduct::{BusyPoll, Config};
-use aqueduct_bench_tls::Settings;
+use aqueduct_bench_tls::{Settings, pinned_keys};
 
 use crate::scenarios::{Scenario, Streams, Workloads};
 use aqueduct_benchkit::bare_udp::BareUdp;
@@ -121,6 +121,7 @@ pub(crate) const VARIANTS: &[Variant] = &[
     variant("aqueduct, BBR", BULK, |_| streams(aqueduct::copying(Config::new().with_congestion(Congestion::Bbr)))),
     variant("aqueduct, one socket", SHARED, |_| streams(aqueduct::on_one_socket(Config::new())?)),
     variant("aqueduct, secure", SECURE, |at| streams(aqueduct::copying(Settings::load(at)?.for_aqueduct()))),
+    variant("aqueduct, pinned keys", SECURE, |at| streams(aqueduct::copying(pinned_keys(at)?))),
     variant("rustls over TCP", SECURE, |at| streams(tls::Tls::new(Settings::load(at)?))),
     variant("rustls over TCP, resumed", &[Scenario::Connects], |at| streams(tls::Tls::new(Settings::load_resuming(at)?))),
     variant("quinn", ALL, |at| streams(quic::Quic::with_threads(at)?)).under(&[Scenario::Echo64, Scenario::Echo1000]),
