@@ -9,6 +9,7 @@ use crate::page::{row, table};
 pub(crate) const RUNS: usize = 3;
 /// The nodes that each demo kills.
 pub(crate) const KILLS: usize = 9;
+pub(crate) const CALLS_PER_CONNECT: &str = "system calls per connect: ";
 
 /// Returns the number after `marker` in each line that contains it. Fails unless there are `count`.
 fn numbers_after(text: &str, marker: &str, count: usize) -> Outcome<Figure> {
@@ -57,7 +58,7 @@ pub(crate) fn instructions(text: &str) -> Outcome<String> {
             "Both ends of a connect, one byte and a close",
             [&count("connect")?, "", ""],
         ),
-        row("Their system calls", [calls("connect")?, "", ""]),
+        row("Their system calls, outside valgrind", [&numbers_after(text, CALLS_PER_CONNECT, RUNS)?.to_string(), "", ""]),
         row(
             "Both ends of an echo, core only",
             [&count("core-echo")?, &count("secure-core-echo")?, ""],

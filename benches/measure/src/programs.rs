@@ -17,6 +17,7 @@ pub(crate) const TOOLS: &[(&str, &str)] = &[
     ("kcptun-server", "kcptun"),
     ("mosh", "mosh"),
     ("nft", "nftables"),
+    ("perf", "linux-perf"),
     ("python3", "python3"),
     ("redis-server", "redis-server"),
     ("rsync", "rsync"),

@@ -12,6 +12,7 @@ use crate::{Outcome, local, page, paths, printed, recorded, traces};
 pub(crate) const MACHINE: &str = "machine.txt";
 pub(crate) const RECORDS: &str = "records.jsonl";
 pub(crate) const OUTPUT: &str = "output.txt";
+pub(crate) const SYSTEM_CALLS: &str = "system-calls.txt";
 pub(crate) const RSYNC: &str = "rsync.txt";
 pub(crate) const KV_KILLS: &str = "kv-kills.txt";
 pub(crate) const CHAIN_KILLS: &str = "chain-kills.txt";
@@ -54,7 +55,10 @@ impl Run<'_> {
             Table::Plaintext => self.peers(local::plaintext_scenarios()),
             Table::Encrypted => self.peers(local::encrypted_scenarios()),
             Table::Overload => self.save(OUTPUT, &mut program("overload")?),
-            Table::Instructions => self.save(OUTPUT, &mut program("instructions")?),
+            Table::Instructions => {
+                self.repeat(SYSTEM_CALLS, || self.system_calls_per_connect())?;
+                self.save(OUTPUT, &mut program("instructions")?)
+            }
             Table::Command => {
                 self.save(OUTPUT, &mut self.script("benches/cli.sh")?)?;
                 self.save(RSYNC, &mut self.script("benches/ssh.sh")?)
@@ -116,6 +120,25 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// Counts at full speed. Under valgrind or strace, more timers would expire per connect.
+    fn system_calls_per_connect(&self) -> Outcome<String> {
+        let count = |connects: u32| {
+            let mut perf = Command::new("perf");
+            perf.args(["stat", "-x,", "--log-fd=1", "-e", "raw_syscalls:sys_enter"]);
+            perf.arg(self.programs.path("instructions")?);
+            // This case is in plaintext, and reads no key.
+            perf.args(["connect", "--key=/dev/null"]);
+            let text = output(perf.arg(format!("--measured={connects}")))?;
+            let mut counts = text.lines().filter_map(|line| line.split_once(','));
+            let count = counts.find_map(|(count, _)| count.parse::<f64>().ok());
+            Outcome::Ok(count.ok_or(format!("perf counted no system calls: {text}"))?)
+        };
+        // The difference leaves out the start and the exit of the process.
+        let (few, many) = (1_000, 6_000);
+        let calls = (count(many)? - count(few)?) / f64::from(many - few);
+        Ok(format!("{}{calls}\n", printed::CALLS_PER_CONNECT))
+    }
+
     /// Returns a script that runs the `aqueduct` command on an emulated path.
     fn script(&self, file: &str) -> Outcome<Command> {
         let mut command = Command::new(file);
@@ -127,6 +150,10 @@ impl Run<'_> {
 
     fn save(&self, name: &str, command: &mut Command) -> Outcome<()> {
         self.store(name, || output(command))
+    }
+
+    fn repeat(&self, name: &str, once: impl Fn() -> Outcome<String>) -> Outcome<()> {
+        self.store(name, || (0..printed::RUNS).map(|_| once()).collect())
     }
 
     /// Writes the file `name`, unless it exists.

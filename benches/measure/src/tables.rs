@@ -61,7 +61,7 @@ impl Table {
             Table::Difficult | Table::Competition | Table::Recorded => &["aqueduct-path", "linkem"],
             Table::Plaintext | Table::Encrypted => &["aqueduct-peers", "ip"],
             Table::Overload => &["overload"],
-            Table::Instructions => &["instructions", "valgrind"],
+            Table::Instructions => &["instructions", "perf", "valgrind"],
             Table::Command => &["aqueduct", "linkem", "ip", "iperf3", "jq", "kcptun-server", "python3", "redis-server", "rsync", "sshd"],
             Table::Ssh => &["aqueduct", "linkem", "ip", "mosh", "python3", "sshd"],
             Table::Shared => &["aqueduct", "linkem", "ip", "nft", "python3", "ssh-keygen"],
@@ -111,7 +111,7 @@ impl Table {
                 local.encrypted_table()?
             }
             Table::Overload => format!("{}\n", read(run::OUTPUT)?.trim()),
-            Table::Instructions => printed::instructions(&read(run::OUTPUT)?)?,
+            Table::Instructions => printed::instructions(&(read(run::OUTPUT)? + &read(run::SYSTEM_CALLS)?))?,
             Table::Command => printed::command(&(read(run::OUTPUT)? + &read(run::RSYNC)?))?,
             Table::Ssh => printed::ssh(&read(run::OUTPUT)?)?,
             Table::Shared => printed::shared(&read(run::OUTPUT)?)?,
