@@ -63,4 +63,6 @@ for side, pid in zip(["client", "server"], sys.argv[1:]):
     print("1,000 idle connections,", side, *next(it for it in open(f"/proc/{pid}/status") if "VmRSS" in it).split())
 ' $! "$(<server.pid)"
 }
-over "$path" idle_server idle_clients
+for _ in $(seq "${3:-3}"); do
+    over "$path" idle_server idle_clients
+done

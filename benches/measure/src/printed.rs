@@ -34,13 +34,14 @@ pub(crate) fn cells<'t, const N: usize>(text: &'t str, label: &str) -> Outcome<[
 }
 
 pub(crate) fn instructions(text: &str) -> Outcome<String> {
-    let count = |case| {
-        let [instructions, _, _] = cells(text, case)?;
-        let count = instructions.parse()?;
-        Outcome::Ok(number(count, count))
+    let figure = |case, column: usize| {
+        let runs = text.lines().flat_map(|line| cells::<3>(line, case));
+        let values = runs.map(|cells| cells[column].parse());
+        Figure::new(case, RUNS, values.collect::<Result<_, _>>()?)
     };
-    let calls = |case| cells(text, case).map(|[_, calls, _]| calls);
-    let lines = |case| cells(text, case).map(|[_, _, lines]| lines);
+    let count = |case| figure(case, 0).map(|it| it.short());
+    let calls = |case| figure(case, 1).map(|it| format!("{:.2}", it.median()));
+    let lines = |case| figure(case, 2).map(|it| format!("{:.0}", it.median()));
     let rows = vec![
         row(
             "Server of a tokio echo",
@@ -52,7 +53,7 @@ pub(crate) fn instructions(text: &str) -> Outcome<String> {
         ),
         row(
             "Its cache lines, with 200 connections",
-            [lines("cold-echo")?, "", lines("cold-tcp-echo")?],
+            [&lines("cold-echo")?, "", &lines("cold-tcp-echo")?],
         ),
         row(
             "Both ends of a connect, one byte and a close",
@@ -97,7 +98,7 @@ pub(crate) fn command(text: &str) -> Outcome<String> {
         "`send` of 10,000 files of 4 KiB, s",
         [figure("files, send")?.to_string(), rsync],
     ));
-    let mebibytes = numbers_after(text, "server VmRSS: ", 1)?.median() / 1_024.0;
+    let mebibytes = numbers_after(text, "server VmRSS: ", RUNS)?.median() / 1_024.0;
     rows.push(row(
         "Server with 1,000 idle connections, MiB",
         [&number(mebibytes, mebibytes), ""],

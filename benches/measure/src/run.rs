@@ -57,7 +57,7 @@ impl Run<'_> {
             Table::Overload => self.save(OUTPUT, &mut program("overload")?),
             Table::Instructions => {
                 self.repeat(SYSTEM_CALLS, || self.system_calls_per_connect())?;
-                self.save(OUTPUT, &mut program("instructions")?)
+                self.repeat(OUTPUT, || output(&mut program("instructions")?))
             }
             Table::Command => {
                 self.save(OUTPUT, &mut self.script("benches/cli.sh")?)?;
