@@ -39,6 +39,7 @@ pub(crate) const BUILDS: &[(&str, &str)] = &[
     ("aqueduct-path", COMPARISON),
     ("aqueduct-peers", COMPARISON),
     ("chain_versus_raft", BENCH),
+    ("fleet", COMPARISON),
     ("instructions", BENCH),
     ("linkem", LINKEM),
     ("overload", BENCH),

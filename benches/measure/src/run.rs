@@ -55,6 +55,7 @@ impl Run<'_> {
             Table::Plaintext => self.peers(local::plaintext_scenarios()),
             Table::Encrypted => self.peers(local::encrypted_scenarios()),
             Table::Overload => self.save(OUTPUT, &mut program("overload")?),
+            Table::Fleet => self.save(OUTPUT, &mut program("fleet")?),
             Table::Instructions => {
                 self.repeat(SYSTEM_CALLS, || self.system_calls_per_connect())?;
                 self.repeat(OUTPUT, || output(&mut program("instructions")?))

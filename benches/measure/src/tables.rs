@@ -32,6 +32,8 @@ pub(crate) enum Table {
     Encrypted,
     /// An overloaded server
     Overload,
+    /// An overloaded server whose clients share nothing
+    Fleet,
     /// Instruction counts
     Instructions,
     /// The `aqueduct` command
@@ -61,6 +63,7 @@ impl Table {
             Table::Difficult | Table::Competition | Table::Recorded => &["aqueduct-path", "linkem"],
             Table::Plaintext | Table::Encrypted => &["aqueduct-peers", "ip"],
             Table::Overload => &["overload"],
+            Table::Fleet => &["fleet", "ip"],
             Table::Instructions => &["instructions", "perf", "valgrind"],
             Table::Command => &["aqueduct", "linkem", "ip", "iperf3", "jq", "kcptun-server", "python3", "redis-server", "rsync", "sshd"],
             Table::Ssh => &["aqueduct", "linkem", "ip", "mosh", "python3", "sshd"],
@@ -110,7 +113,7 @@ impl Table {
                 readme.set_row(&local.encrypted_headline()?)?;
                 local.encrypted_table()?
             }
-            Table::Overload => format!("{}\n", read(run::OUTPUT)?.trim()),
+            Table::Overload | Table::Fleet => format!("{}\n", read(run::OUTPUT)?.trim()),
             Table::Instructions => printed::instructions(&(read(run::OUTPUT)? + &read(run::SYSTEM_CALLS)?))?,
             Table::Command => printed::command(&(read(run::OUTPUT)? + &read(run::RSYNC)?))?,
             Table::Ssh => printed::ssh(&read(run::OUTPUT)?)?,

@@ -1,0 +1,127 @@
+//! An encrypted echo server with a tenth of a CPU, whose clients share nothing with each other.
+//!
+//! Each client has its own address and endpoint. Each run has new processes, which are killed at its
+//! end, so that no close delays or disturbs the next. The benchmark needs Linux, root, two CPUs,
+//! 16,000 descriptors, and a `net.core.rmem_max` of 4 MiB.
+
+mod load;
+mod transports;
+
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+use std::{env, fs, io};
+
+use aqueduct_bench_tls::{SOCKET_BUFFER, Settings, make_certificate};
+use aqueduct_benchkit::peer::Running;
+use aqueduct_benchkit::statistics::{Samples, print_table};
+use clap::Parser;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use serde::{Deserialize, Serialize};
+
+use load::Figures;
+use transports::{Client, SERVER, Transport};
+
+/// The default `net.core.rmem_max` of most Linux distributions.
+const USUAL_BUFFER: usize = 212_992;
+const TRANSPORTS: [(&str, Transport); 5] = [
+    ("aqueduct, usual buffer", Transport::Aqueduct(USUAL_BUFFER)),
+    ("aqueduct, 4 MiB", Transport::Aqueduct(SOCKET_BUFFER)),
+    ("quinn, usual buffer", Transport::Quinn(USUAL_BUFFER)),
+    ("quinn, 4 MiB", Transport::Quinn(SOCKET_BUFFER)),
+    ("TLS on TCP", Transport::Tls),
+];
+/// The longest run, including its handshakes.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+#[derive(Parser)]
+struct Arguments {
+    /// The number of interleaved rounds
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// The number of clients
+    #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u16).range(1..))]
+    clients: u16,
+    /// Be the clients of this run
+    #[arg(long, hide = true)]
+    run: Option<String>,
+    /// Be its server instead
+    #[arg(long, hide = true, requires = "run")]
+    serve: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Run {
+    transport: Transport,
+    clients: u16,
+    keys: PathBuf,
+}
+
+fn main() -> io::Result<()> {
+    let arguments = Arguments::parse();
+    let Some(json) = &arguments.run else {
+        return compare(&arguments);
+    };
+    let run: Run = serde_json::from_str(json)?;
+    let settings = Settings::load(&run.keys)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    if arguments.serve {
+        return runtime.block_on(run.transport.serve(settings));
+    }
+    let mut command = Command::new(env::current_exe()?);
+    let mut server = start(command.args(["--serve", "--run", json]))?;
+    server.first_line(TIMEOUT)?;
+    let client = Client::new(run.transport, settings)?;
+    let figures = runtime.block_on(load::measure(&client, run.clients, &server.0))?;
+    println!("{}", serde_json::to_string(&figures)?);
+    // Closing thousands of endpoints is slow, so wait to be killed.
+    io::stdin().read_line(&mut String::new()).map(drop)
+}
+
+fn compare(&Arguments { rounds, clients, .. }: &Arguments) -> io::Result<()> {
+    let limit = fs::read_to_string("/proc/sys/net/core/rmem_max")?;
+    if limit.trim().parse().ok() < Some(SOCKET_BUFFER) {
+        return Err(io::Error::other("net.core.rmem_max is below 4 MiB"));
+    }
+    let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    setrlimit(Resource::RLIMIT_NOFILE, most, most)?;
+    let directory = tempfile::tempdir()?;
+    make_certificate(directory.path())?;
+    let mut results = <[[Samples; 3]; TRANSPORTS.len()]>::default();
+    for round in 1..=rounds {
+        for ((name, transport), [slowest, rate, failed]) in TRANSPORTS.into_iter().zip(&mut results) {
+            eprintln!("round {round} of {rounds}: {name}");
+            let keys = directory.path().to_owned();
+            let figures = in_namespaces(&Run { transport, clients, keys })?;
+            eprintln!("  {figures:?}");
+            slowest.add(figures.slowest_millis);
+            rate.add(figures.requests_per_second);
+            failed.add(figures.failed_clients);
+        }
+    }
+    let rows = TRANSPORTS.iter().zip(results).map(|((name, _), samples)| {
+        let [slowest, rate, failed] = samples.map(|it| it.show(|value| value.to_string()));
+        vec![name.to_string(), slowest, rate, failed]
+    });
+    let head = ["", "Slowest request, ms", "Requests/s", "Failed clients"];
+    print_table(&head, &Vec::from_iter(rows));
+    Ok(())
+}
+
+/// Makes one run. Its network namespace provides addresses outside 127.0.0.0/8, because aqueduct
+/// treats peers on loopback differently. Its PID namespace ends the server even while it is stopped.
+fn in_namespaces(run: &Run) -> io::Result<Figures> {
+    let ip = SERVER.ip();
+    let script = format!("ip link set lo up mtu 1500; ip address add {ip}/8 dev lo; exec \"$@\"");
+    let mut command = Command::new("unshare");
+    command.args(["--net", "--pid", "--mount-proc", "--kill-child"]);
+    command.args(["sh", "-ec", &script, "sh"]);
+    command.arg(env::current_exe()?);
+    let mut clients = start(command.args(["--run", &serde_json::to_string(run)?]))?;
+    Ok(serde_json::from_str(&clients.first_line(TIMEOUT)?)?)
+}
+
+fn start(command: &mut Command) -> io::Result<Running> {
+    command.stdin(Stdio::piped()).stdout(Stdio::piped());
+    command.spawn().map(Running)
+}
