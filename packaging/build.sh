@@ -29,7 +29,7 @@ completions zsh zsh/vendor-completions/_aqueduct
 
 # The program contains the code of its dependencies, so it comes with their licenses.
 documents=$usr/share/doc/aqueduct
-install -Dm 644 -t "$documents" docs/CLI.md docs/SSH.md
+install -Dm 644 -t "$documents" docs/CLI.md docs/SSH.md docs/UPGRADING.md
 cat LICENSE-MIT LICENSE-APACHE >"$documents/copyright"
 cargo tree --locked -p aqueduct-cli --no-default-features --target $target "${@:2}" \
     --edges normal,no-proc-macro --prefix none --no-dedupe --format '{p} {l}' | grep -v '^aqueduct' | sort -u |
