@@ -9,7 +9,7 @@
 //!   replicates its own record of executed calls can use [`IdemKey`] and [`DedupTable`] instead.
 //! * [`Session`] is the sans-I/O state machine beneath them.
 //!
-//! `docs/RPC.md` describes the behavior and the frame format.
+//! `docs/RPC.md` describes the behavior, and `docs/spec/RPC.md` the frame format.
 
 mod backoff;
 mod body;

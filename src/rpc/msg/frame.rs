@@ -1,4 +1,4 @@
-//! Encodes and parses frames (docs/RPC.md, "Frames"). Every length is checked before memory is
+//! Encodes and parses frames (docs/spec/RPC.md, "Frames"). Every length is checked before memory is
 //! allocated for it.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};

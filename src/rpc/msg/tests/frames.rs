@@ -11,7 +11,7 @@ fn whole(bytes: &[u8]) -> Result<Option<Frame>, FrameError> {
     parser.next()
 }
 
-/// Checks the layout in docs/RPC.md byte by byte.
+/// Checks the layout in docs/spec/RPC.md byte by byte.
 #[test]
 fn frame_encoding_matches_the_documented_layout() {
     let mut frame = Frame::new(Kind::Request, 0x0102_0304_0506_0708).with_payload("body".into());
