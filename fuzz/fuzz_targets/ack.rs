@@ -49,7 +49,7 @@ fuzz_target!(|input: Input| {
     assert_eq!(ranges, expected(&input));
 });
 
-/// Encodes an ACK packet with the input's fields (docs/WIRE.md, "The ACK block").
+/// Encodes an ACK packet with the input's fields (docs/spec/WIRE.md, "The ACK block").
 fn datagram(input: &Input) -> Vec<u8> {
     let count = u8::try_from(input.ranges.len()).expect("at most 64");
     let mut datagram = vec![0; 60];

@@ -1,4 +1,4 @@
--- A Wireshark dissector for version 1 of the aqueduct protocol (docs/WIRE.md).
+-- A Wireshark dissector for version 1 of the aqueduct protocol (docs/spec/WIRE.md).
 --
 -- Copy it to ~/.local/lib/wireshark/plugins/, or pass it with -X lua_script:aqueduct.lua. It
 -- recognizes packets on any UDP port. Of an encrypted packet it shows only the base header.

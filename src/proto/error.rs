@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// The code in a RST packet (docs/WIRE.md, "RST").
+/// The code in a RST packet (docs/spec/WIRE.md, "RST").
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ResetCode(u16);
 

@@ -1,4 +1,4 @@
-//! Protocol internals: encoding and decoding of a [`Packet`], as specified in `docs/WIRE.md`.
+//! Protocol internals: encoding and decoding of a [`Packet`], as specified in `docs/spec/WIRE.md`.
 //!
 //! Each datagram holds one packet:
 //!

@@ -1,4 +1,4 @@
-//! The encoding of Raft requests and responses as RPC bodies (`docs/WIRE.md`, section 17).
+//! The encoding of Raft requests and responses as RPC bodies (`docs/spec/WIRE.md`, section 17).
 //!
 //! ```text
 //! request:   group u64 | wire u16 | postcard(request)

@@ -37,7 +37,7 @@ pub struct Repairs {
 pub const WRONG_SERVER: u16 = 264;
 
 /// The kinds of server. None receives datagrams, so each announces its kind in the handshake, as the
-/// largest datagram that it accepts (`docs/TUNNEL.md`).
+/// largest datagram that it accepts (`docs/spec/TUNNEL.md`).
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Server {
     Tunnel = 2,

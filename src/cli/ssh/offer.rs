@@ -1,4 +1,4 @@
-//! The line with which the server answers its start (`docs/TUNNEL.md`).
+//! The line with which the server answers its start (`docs/spec/TUNNEL.md`).
 
 use std::fmt;
 

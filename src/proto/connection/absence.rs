@@ -1,5 +1,5 @@
 //! The calls that report an absent peer: ICMP errors, routing failures, and the reports of other
-//! connections (docs/WIRE.md, "ICMP").
+//! connections (docs/spec/WIRE.md, "ICMP").
 
 use std::net::SocketAddr;
 

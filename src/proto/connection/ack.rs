@@ -1,4 +1,4 @@
-//! Tracks received packet numbers, and decides when to send an ACK (docs/WIRE.md, "When to
+//! Tracks received packet numbers, and decides when to send an ACK (docs/spec/WIRE.md, "When to
 //! acknowledge"; RFC 9293 s3.8.6.3, RFC 9000 s13.2).
 //!
 //! The packet number just before the peer's first one counts as received, so the set of received
@@ -310,7 +310,7 @@ impl Acks {
     }
 
     /// Drops the received packet numbers below `oldest`, because the sender no longer tracks those
-    /// packets (docs/WIRE.md, DATA `aux`).
+    /// packets (docs/spec/WIRE.md, DATA `aux`).
     #[inline]
     pub(super) fn raise_floor(&mut self, oldest: PacketNumber) {
         let floor = oldest.min(self.largest());

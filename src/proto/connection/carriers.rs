@@ -51,7 +51,7 @@ impl Connection {
         self.recovery.pto_count()
     }
 
-    /// Handles a change of this side's address, and with it the path (docs/WIRE.md, "Address
+    /// Handles a change of this side's address, and with it the path (docs/spec/WIRE.md, "Address
     /// changes").
     ///
     /// `sent` is how many datagrams of the last [`Connection::poll_transmit`] were sent, or

@@ -1,5 +1,5 @@
 //! Closes a connection: after both FINs, by a reset from either side, when the peer no longer knows
-//! the connection, or when the application drops it (docs/WIRE.md, sections 7 to 11).
+//! the connection, or when the application drops it (docs/spec/WIRE.md, sections 7 to 11).
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -144,7 +144,7 @@ impl Connection {
     }
 
     /// Asks the peer to buffer the unsent data beyond its receive window, because this process is
-    /// exiting (`docs/WIRE.md`, section 6.1). The exit then need not wait for the peer's application.
+    /// exiting (`docs/spec/WIRE.md`, section 6.1). The exit then need not wait for the peer's application.
     ///
     /// It has no effect before [`Connection::release`]. The peer may decline.
     pub fn hand_over_remainder(&mut self) {

@@ -37,7 +37,7 @@ pub enum Event {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Farewell {
     /// This side closed first, so the endpoint acknowledges the peer's late packets for 2 MSL
-    /// (docs/WIRE.md, TIME_WAIT).
+    /// (docs/spec/WIRE.md, TIME_WAIT).
     TimeWait(LastAck),
     /// No TIME_WAIT state is needed. The endpoint only blocks reuse of the connection ID for a
     /// minute.

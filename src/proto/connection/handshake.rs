@@ -1,4 +1,4 @@
-//! The handshake state of the side that calls `connect` (docs/WIRE.md, "Opening a connection"). A
+//! The handshake state of the side that calls `connect` (docs/spec/WIRE.md, "Opening a connection"). A
 //! server has no state here.
 //!
 //! ```text

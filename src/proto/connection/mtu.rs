@@ -1,4 +1,4 @@
-//! Packetization-layer path MTU discovery (RFC 8899; docs/WIRE.md, "Sizes").
+//! Packetization-layer path MTU discovery (RFC 8899; docs/spec/WIRE.md, "Sizes").
 //!
 //! | State | Event | Next state |
 //! |---|---|---|

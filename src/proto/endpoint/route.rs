@@ -1,4 +1,4 @@
-//! Routes a datagram to its connection, or handles it statelessly, as docs/WIRE.md specifies.
+//! Routes a datagram to its connection, or handles it statelessly, as docs/spec/WIRE.md specifies.
 
 use std::time::Duration;
 

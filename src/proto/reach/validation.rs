@@ -1,4 +1,4 @@
-//! Tracks the peer's address, and validates changes to it (docs/WIRE.md, "Address changes").
+//! Tracks the peer's address, and validates changes to it (docs/spec/WIRE.md, "Address changes").
 //!
 //! A packet from a new address may be a replay by an attacker, or a trial whose socket has long been
 //! closed. So the address is used only once it has responded to a challenge. For a new IP address

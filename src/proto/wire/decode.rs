@@ -46,7 +46,7 @@ pub fn glance(datagram: &[u8]) -> Result<Glance, DecodeError> {
 /// Decodes a datagram without verifying its checksum (see [`super::integrity::is_intact`]).
 ///
 /// # Errors
-/// Fails if the packet is malformed (docs/WIRE.md, "Malformed packets").
+/// Fails if the packet is malformed (docs/spec/WIRE.md, "Malformed packets").
 pub fn decode(datagram: &[u8]) -> Result<Packet<'_>, DecodeError> {
     decode_inline(datagram)
 }

@@ -1,4 +1,4 @@
-//! Carries packets in a TCP byte stream (docs/WIRE.md, "TCP encapsulation").
+//! Carries packets in a TCP byte stream (docs/spec/WIRE.md, "TCP encapsulation").
 //!
 //! ```text
 //! | prefix, 8 bytes | length, 16 bits | packet | length, 16 bits | packet | ...

@@ -1,4 +1,4 @@
-//! The field offsets and constants shared by decoder and builder (docs/WIRE.md, "Base header").
+//! The field offsets and constants shared by decoder and builder (docs/spec/WIRE.md, "Base header").
 
 /// The size of the base header in bytes.
 pub(crate) const BASE_LEN: usize = 32;
@@ -72,7 +72,7 @@ pub(super) mod purpose {
     pub(in crate::wire) const RESPONSE: u16 = 1;
 }
 
-/// The type of a packet (docs/WIRE.md, "Types").
+/// The type of a packet (docs/spec/WIRE.md, "Types").
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum Kind {
     /// Opens a connection.

@@ -1,4 +1,4 @@
-//! The layout of an encrypted packet (docs/WIRE.md, "Secure mode").
+//! The layout of an encrypted packet (docs/spec/WIRE.md, "Secure mode").
 //!
 //! ```text
 //!   | base header, authenticated | the rest of the packet, encrypted | tag |

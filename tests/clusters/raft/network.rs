@@ -358,7 +358,7 @@ fn noncontiguous_log_entries_are_neither_sent_nor_accepted() {
 
         // The receiver also rejects the request from a sender that does not check.
         let response = send_raw_append(&node, net.hello(), &request).await.unwrap();
-        assert_eq!(response[..2], [1, 4], "malformed (docs/WIRE.md)");
+        assert_eq!(response[..2], [1, 4], "malformed (docs/spec/WIRE.md)");
     });
 }
 
@@ -401,7 +401,7 @@ fn anonymous_sender_and_vote_without_candidate_are_rejected() {
             let mut request = request;
             request.vote.leader_id.voted_for = None;
             let response = send_raw_append(&node, net.hello(), &request).await.unwrap();
-            assert_eq!(response[..2], [1, 4], "malformed (docs/WIRE.md)");
+            assert_eq!(response[..2], [1, 4], "malformed (docs/spec/WIRE.md)");
         }
         let mut peer = peer_at(&net, node.addr).await;
         assert_eq!(

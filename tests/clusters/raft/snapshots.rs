@@ -228,7 +228,7 @@ fn r2_cancelling_snapshot_returns_closed_error_and_notifies_receiver() {
     });
 }
 
-/// Encodes a snapshot request as in `docs/WIRE.md`, with the given data and trailer.
+/// Encodes a snapshot request as in `docs/spec/WIRE.md`, with the given data and trailer.
 fn encode_request(data: &[u8], sum: u32, bytes: u64) -> Vec<u8> {
     let snapshot = snapshot(0);
     let meta = postcard_of(&(Vote::<u64>::new_committed(1, 1), snapshot.meta));
@@ -272,7 +272,7 @@ fn r13_corrupt_or_truncated_snapshot_is_not_installed() {
         group[7] = 5;
         let mut wire = whole.clone();
         wire[8] = 7;
-        // Each malformed body is paired with the expected error kind from `docs/WIRE.md`.
+        // Each malformed body is paired with the expected error kind from `docs/spec/WIRE.md`.
         for (body, kind) in [
             (encode_request(&data, sum ^ 1, len), 6),
             (encode_request(&data, sum, len - 1), 6),

@@ -1,4 +1,4 @@
-//! Decides which packets set the IMM flag, which requests an immediate ACK (docs/WIRE.md, IMM; RFC
+//! Decides which packets set the IMM flag, which requests an immediate ACK (docs/spec/WIRE.md, IMM; RFC
 //! 9000 s13.2.2).
 //!
 //! There is one budget: a window of `w` packets asks for an ACK after every `sqrt(w)` of them. The

@@ -1,4 +1,4 @@
-//! Handles SYNACK, SYN and VERSIONS packets, and establishes the connection (docs/WIRE.md, "Opening
+//! Handles SYNACK, SYN and VERSIONS packets, and establishes the connection (docs/spec/WIRE.md, "Opening
 //! a connection").
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Carries a TLS handshake in numbered fragments (docs/WIRE.md, "Secure mode").
+//! Carries a TLS handshake in numbered fragments (docs/spec/WIRE.md, "Secure mode").
 //!
 //! This module passes the fragments to and from the TLS session, and `flight` decides which to send.
 //! A fragment's bytes never change, so its index can be its nonce.

@@ -1,5 +1,5 @@
 //! The fast handshake: the first SYN carries the ClientHello, which saves one round trip
-//! (docs/WIRE.md, "Fast handshake").
+//! (docs/spec/WIRE.md, "Fast handshake").
 //!
 //! ```text
 //! SYN with ClientHello  ---->

@@ -1,4 +1,4 @@
-//! The formats of a TLS handshake's packets (docs/WIRE.md, "Secure mode").
+//! The formats of a TLS handshake's packets (docs/spec/WIRE.md, "Secure mode").
 
 /// The payload of a fragment. With its headers and a cookie, it fits the smallest supported MTU.
 pub(super) const FRAGMENT_BYTES: usize = 400;

@@ -1,4 +1,4 @@
-//! Rules of docs/WIRE.md that another implementation can observe.
+//! Rules of docs/spec/WIRE.md that another implementation can observe.
 
 use super::*;
 use crate::error::Unreachable;

@@ -152,7 +152,7 @@ fn dropped_stream_times_out_if_peer_never_reads() {
 }
 
 /// After a port-unreachable error, the connection sends three probes in turn. It fails only if each
-/// probe causes another error (docs/WIRE.md, "ICMP").
+/// probe causes another error (docs/spec/WIRE.md, "ICMP").
 #[test]
 fn duplicate_icmp_errors_count_once() {
     let mut pair = Pair::open(Config::default());

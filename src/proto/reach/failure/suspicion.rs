@@ -1,4 +1,4 @@
-//! Decides when unauthenticated reports prove that the peer is gone (docs/WIRE.md, "ICMP").
+//! Decides when unauthenticated reports prove that the peer is gone (docs/spec/WIRE.md, "ICMP").
 //!
 //! A firewall's `reject` rule sends the same ICMP error as a closed port, so a report only starts a
 //! *suspicion*. The connection then probes the peer. Any authentic packet ends the suspicion, and

@@ -18,7 +18,7 @@ pub(super) struct Packet<'p> {
     header: Header,
     raw: Raw,
     frames: Frames<'p>,
-    /// The packet type as named in docs/WIRE.md.
+    /// The packet type as named in docs/spec/WIRE.md.
     kind: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     ecn: Option<&'static str>,

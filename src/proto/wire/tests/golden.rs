@@ -1,8 +1,8 @@
-//! Checks the exact bytes of one packet of each type, and that docs/WIRE.md shows the same bytes.
+//! Checks the exact bytes of one packet of each type, and that docs/spec/WIRE.md shows the same bytes.
 
 use super::samples::one_of_each;
 
-const SPECIFICATION: &str = include_str!("../../../../docs/WIRE.md");
+const SPECIFICATION: &str = include_str!("../../../../docs/spec/WIRE.md");
 
 /// For each packet type: its name, the length of its sample datagram, and that datagram's bytes in
 /// hex, without the padding.

@@ -62,7 +62,7 @@ pub(super) fn fields() -> AckFields {
     }
 }
 
-/// Returns one datagram of each type, in type order. These are the examples in docs/WIRE.md.
+/// Returns one datagram of each type, in type order. These are the examples in docs/spec/WIRE.md.
 pub(super) fn one_of_each() -> Vec<(&'static str, Vec<u8>)> {
     let mut all = handshake_examples();
     all.extend(other_examples());
