@@ -65,8 +65,12 @@ fn execute(arguments: Arguments) -> Outcome<()> {
         });
     }
     match report {
-        Some(results) if tables.is_empty() => Err(format!("{} has no results", results.display()).into()),
-        Some(results) => tables.iter().try_for_each(|table| table.publish(&results.join(table.name()))),
+        Some(results) if tables.is_empty() => {
+            Err(format!("{} has no results", results.display()).into())
+        }
+        Some(results) => tables
+            .iter()
+            .try_for_each(|table| table.publish(&results.join(table.name()))),
         None => measure(&tables, recordings),
     }
 }
@@ -77,11 +81,19 @@ fn measure(tables: &[Table], recordings: Option<PathBuf>) -> Outcome<()> {
     }
     let commit = run::clean_commit()?;
     let results = path::absolute("target/measure")?.join(&commit);
-    let needed: Vec<_> = tables.iter().flat_map(|table| table.programs()).copied().collect();
+    let needed: Vec<_> = tables
+        .iter()
+        .flat_map(|table| table.programs())
+        .copied()
+        .collect();
     let (programs, recordings) = (Programs::build(&needed)?, recordings.unwrap_or_default());
     for table in tables {
         let results = results.join(table.name());
-        let run = Run { programs: &programs, recordings: &recordings, results: &results };
+        let run = Run {
+            programs: &programs,
+            recordings: &recordings,
+            results: &results,
+        };
         run.measure(*table, &commit)?;
         table.publish(&results)?;
     }

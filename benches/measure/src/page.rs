@@ -49,7 +49,9 @@ impl Page {
         let start = format!("| {} |", row[0]);
         let old = self.text.lines().find(|line| line.starts_with(&start));
         let old = old.ok_or(format!("{} has no row {start}", self.file))?;
-        self.text = self.text.replacen(old, &format!("| {} |", row.join(" | ")), 1);
+        self.text = self
+            .text
+            .replacen(old, &format!("| {} |", row.join(" | ")), 1);
         Ok(())
     }
 

@@ -240,11 +240,15 @@ impl Paths {
     }
 
     pub(crate) fn loss_headline(&self) -> Outcome<Row> {
-        headline("100 Mbit/s, 40 ms, 5% loss, Mbit/s", |stack| self.goodput(stack, 5.0))
+        headline("100 Mbit/s, 40 ms, 5% loss, Mbit/s", |stack| {
+            self.goodput(stack, 5.0)
+        })
     }
 
     pub(crate) fn message_headline(&self) -> Outcome<Row> {
-        headline("200 B echo, 80 ms, 5% loss, p99 in ms", |stack| self.latency(stack, MESSAGES[0].0, 99))
+        headline("200 B echo, 80 ms, 5% loss, p99 in ms", |stack| {
+            self.latency(stack, MESSAGES[0].0, 99)
+        })
     }
 }
 
@@ -252,7 +256,10 @@ impl Paths {
 fn headline(label: &str, figure: impl Fn(&str) -> Outcome<Figure>) -> Outcome<Row> {
     let median = |index: usize| figure(ENCRYPTED[index].0).map(|it| it.short());
     let both = |bbr, cubic| Outcome::Ok(format!("{} / {}", median(bbr)?, median(cubic)?));
-    Ok(row(label, [median(0)?, both(1, 4)?, both(2, 5)?, median(3)?]))
+    Ok(row(
+        label,
+        [median(0)?, both(1, 4)?, both(2, 5)?, median(3)?],
+    ))
 }
 
 /// Returns the label of a workload in [`MESSAGES`].

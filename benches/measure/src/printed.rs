@@ -59,7 +59,14 @@ pub(crate) fn instructions(text: &str) -> Outcome<String> {
             "Both ends of a connect, one byte and a close",
             [&count("connect")?, "", ""],
         ),
-        row("Their system calls, outside valgrind", [&numbers_after(text, CALLS_PER_CONNECT, RUNS)?.to_string(), "", ""]),
+        row(
+            "Their system calls, outside valgrind",
+            [
+                &numbers_after(text, CALLS_PER_CONNECT, RUNS)?.to_string(),
+                "",
+                "",
+            ],
+        ),
         row(
             "Both ends of an echo, core only",
             [&count("core-echo")?, &count("secure-core-echo")?, ""],
@@ -127,7 +134,10 @@ pub(crate) fn ssh(text: &str) -> Outcome<String> {
     let login = |name| millis("first prompt", name).map(|times| times.map(|it| it / 1e3));
     let (median, low, high) = (login("median")?, login("range")?, login("to")?);
     let cells = [0, 1, 2].map(|it| format!("{:.1} ({:.1}–{:.1})", median[it], low[it], high[it]));
-    rows.push(row("Time to the first prompt, s", mark_loss(cells, median, Lower)));
+    rows.push(row(
+        "Time to the first prompt, s",
+        mark_loss(cells, median, Lower),
+    ));
     let ssh = format!("OpenSSH {} with CUBIC", line("version", "ssh")?);
     let mosh = format!("mosh {} without prediction", line("version", "mosh")?);
     Ok(table(&["", "`aqueduct ssh`", &ssh, &mosh], rows))

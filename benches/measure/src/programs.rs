@@ -27,7 +27,8 @@ pub(crate) const TOOLS: &[(&str, &str)] = &[
 ];
 
 /// `--workspace` selects the same features for each program, so that they share their dependencies.
-const COMPARISON: &str = "build --release --workspace --manifest-path benches/measure/Cargo.toml --bin";
+const COMPARISON: &str =
+    "build --release --workspace --manifest-path benches/measure/Cargo.toml --bin";
 const LINKEM: &str = "build --release --manifest-path benches/linkem/Cargo.toml --bin";
 const BENCH: &str = "bench --no-run --bench";
 
@@ -65,7 +66,9 @@ impl Programs {
     pub(crate) fn build(needed: &[&str]) -> Outcome<Programs> {
         let path = env::var_os("PATH").unwrap_or_default();
         let exists = |name| env::split_paths(&path).any(|directory| directory.join(name).is_file());
-        let missing = TOOLS.iter().filter(|(name, _)| needed.contains(name) && !exists(name));
+        let missing = TOOLS
+            .iter()
+            .filter(|(name, _)| needed.contains(name) && !exists(name));
         let packages: Vec<_> = missing.map(|(_, package)| *package).collect();
         if !packages.is_empty() {
             return Err(format!("install these packages first: {}", packages.join(" ")).into());

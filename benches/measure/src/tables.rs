@@ -65,7 +65,18 @@ impl Table {
             Table::Overload => &["overload"],
             Table::Fleet => &["fleet", "ip"],
             Table::Instructions => &["instructions", "perf", "valgrind"],
-            Table::Command => &["aqueduct", "linkem", "ip", "iperf3", "jq", "kcptun-server", "python3", "redis-server", "rsync", "sshd"],
+            Table::Command => &[
+                "aqueduct",
+                "linkem",
+                "ip",
+                "iperf3",
+                "jq",
+                "kcptun-server",
+                "python3",
+                "redis-server",
+                "rsync",
+                "sshd",
+            ],
             Table::Ssh => &["aqueduct", "linkem", "ip", "mosh", "python3", "sshd"],
             Table::Shared => &["aqueduct", "linkem", "ip", "nft", "python3", "ssh-keygen"],
             Table::Etcd => &["aqueduct-etcd", "linkem", "etcd", "ip", "nft"],
@@ -114,7 +125,9 @@ impl Table {
                 local.encrypted_table()?
             }
             Table::Overload | Table::Fleet => format!("{}\n", read(run::OUTPUT)?.trim()),
-            Table::Instructions => printed::instructions(&(read(run::OUTPUT)? + &read(run::SYSTEM_CALLS)?))?,
+            Table::Instructions => {
+                printed::instructions(&(read(run::OUTPUT)? + &read(run::SYSTEM_CALLS)?))?
+            }
             Table::Command => printed::command(&(read(run::OUTPUT)? + &read(run::RSYNC)?))?,
             Table::Ssh => printed::ssh(&read(run::OUTPUT)?)?,
             Table::Shared => printed::shared(&read(run::OUTPUT)?)?,
@@ -145,7 +158,10 @@ mod tests {
         let page = include_str!("../../../docs/BENCHMARKS.md");
         for table in Table::value_variants() {
             let region = format!("<!-- {} -->", table.name());
-            assert!(*table == Table::Traces || page.contains(&region), "{region}");
+            assert!(
+                *table == Table::Traces || page.contains(&region),
+                "{region}"
+            );
             for program in table.programs() {
                 let built = BUILDS.iter().map(|it| it.0);
                 let mut known = built.chain(TOOLS.iter().map(|it| it.0));

@@ -32,7 +32,9 @@ pub(crate) fn draw(programs: &Programs, results: &Path) -> Outcome<()> {
         output(
             programs
                 .command("aqueduct")?
-                .args(["plot", "--title", title, "-o"]).args([file, trace]))?;
+                .args(["plot", "--title", title, "-o"])
+                .args([file, trace]),
+        )?;
     }
     Ok(())
 }

@@ -48,7 +48,8 @@ pub(crate) async fn measure(client: &Client, count: u16, server: &Child) -> io::
     let (start, mut clients) = (Instant::now(), JoinSet::new());
     for (stream, index) in streams.into_iter().zip(0..) {
         let first = start + RAMP * index / u32::from(count);
-        clients.spawn(async move { timeout(TIMEOUT, keep_busy(stream, first, start + RUN)).await? });
+        clients
+            .spawn(async move { timeout(TIMEOUT, keep_busy(stream, first, start + RUN)).await? });
     }
     let (mut times, mut responses, mut errors) = (Vec::new(), 0, Vec::new());
     for result in clients.join_all().await {
@@ -74,7 +75,11 @@ pub(crate) async fn measure(client: &Client, count: u16, server: &Child) -> io::
 }
 
 /// Returns the number of responses before `end`, and the time of the slowest request.
-async fn keep_busy(stream: &mut dyn Stream, mut due: Instant, end: Instant) -> io::Result<(u64, Duration)> {
+async fn keep_busy(
+    stream: &mut dyn Stream,
+    mut due: Instant,
+    end: Instant,
+) -> io::Result<(u64, Duration)> {
     sleep_until(due.into()).await;
     let (mut count, mut slowest) = (0, Duration::ZERO);
     while due < end {

@@ -64,7 +64,9 @@ fn main() -> io::Result<()> {
     };
     let run: Run = serde_json::from_str(json)?;
     let settings = Settings::load(&run.keys)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
     if arguments.serve {
         return runtime.block_on(run.transport.serve(settings));
     }
@@ -78,7 +80,11 @@ fn main() -> io::Result<()> {
     io::stdin().read_line(&mut String::new()).map(drop)
 }
 
-fn compare(&Arguments { rounds, clients, .. }: &Arguments) -> io::Result<()> {
+fn compare(
+    &Arguments {
+        rounds, clients, ..
+    }: &Arguments,
+) -> io::Result<()> {
     let limit = fs::read_to_string("/proc/sys/net/core/rmem_max")?;
     if limit.trim().parse().ok() < Some(SOCKET_BUFFER) {
         return Err(io::Error::other("net.core.rmem_max is below 4 MiB"));
@@ -89,10 +95,15 @@ fn compare(&Arguments { rounds, clients, .. }: &Arguments) -> io::Result<()> {
     make_certificate(directory.path())?;
     let mut results = <[[Samples; 3]; TRANSPORTS.len()]>::default();
     for round in 1..=rounds {
-        for ((name, transport), [slowest, rate, failed]) in TRANSPORTS.into_iter().zip(&mut results) {
+        for ((name, transport), [slowest, rate, failed]) in TRANSPORTS.into_iter().zip(&mut results)
+        {
             eprintln!("round {round} of {rounds}: {name}");
             let keys = directory.path().to_owned();
-            let figures = in_namespaces(&Run { transport, clients, keys })?;
+            let figures = in_namespaces(&Run {
+                transport,
+                clients,
+                keys,
+            })?;
             eprintln!("  {figures:?}");
             slowest.add(figures.slowest_millis);
             rate.add(figures.requests_per_second);
