@@ -28,7 +28,7 @@ static FLUSHING: Latch = Latch::new(1);
 /// Registers the exit handler, and starts the flush thread once per process.
 pub(super) fn install() {
     static REGISTER: Once = Once::new();
-    let id = process::id();
+    let id = runtime::sys::process::id();
     let is_installed = || OWNER.load(Ordering::Acquire) == id;
     if is_installed() {
         return;

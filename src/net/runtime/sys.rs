@@ -8,7 +8,7 @@ pub(crate) mod clock;
 #[path = "../../../tests/interleavings/src/model.rs"]
 pub mod model;
 mod namespace;
-pub(super) mod process;
+pub(crate) mod process;
 #[cfg(not(model))]
 mod slabs;
 pub(super) mod socket;

@@ -26,6 +26,8 @@ use crate::runtime::udp::Sent;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long an unused shared socket stays open.
 const UNUSED_LIFE: Duration = Duration::from_secs(1);
+/// How long the descriptor limit is cached.
+const LIMIT_LIFE: Duration = Duration::from_millis(10);
 
 /// The dropped streams of a shard that had their own socket.
 #[derive(Debug, Default)]
@@ -37,6 +39,8 @@ pub(super) struct Orphans {
     probed: VecDeque<(Time, Handle)>,
     /// The sockets to migrate to, one for each namespace and address family.
     shared: Vec<SharedSocket>,
+    /// The last result of [`lingering_max`], and the time until which it is used.
+    limit: (usize, Time),
 }
 
 #[derive(Debug)]
@@ -55,6 +59,13 @@ impl SharedSocket {
 }
 
 impl Orphans {
+    fn limit(&mut self, now: Time) -> usize {
+        if self.limit.1 <= now {
+            self.limit = (lingering_max(), now + LIMIT_LIFE);
+        }
+        self.limit.0
+    }
+
     /// Removes a closed connection, whose peer may need a reply until `time_wait_end`.
     pub(super) fn remove(&mut self, handle: Handle, time_wait_end: Time) {
         self.waiting.retain(|it| *it != handle);
@@ -102,8 +113,9 @@ impl Shard {
         if state.conn(conn.handle).is_some() && !conn.udp().options.is_pinned {
             state.orphans.waiting.push_back(conn.handle);
         }
+        let max = state.orphans.limit(clock::now());
         drop(state);
-        self.limit_lingering(lingering_max());
+        self.limit_lingering(max);
     }
 
     /// Closes the sockets of dropped streams, without losing data, so that at most `max` stay open.

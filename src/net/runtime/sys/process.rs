@@ -1,6 +1,8 @@
 //! The identity of the process, and its limits.
 
 use std::io;
+#[cfg(not(model))]
+use std::{cell::RefCell, thread::LocalKey};
 
 /// Identifies the process that created a value, without a system call.
 #[derive(Debug)]
@@ -30,6 +32,39 @@ impl Process {
     pub(crate) fn is_inherited(&self) -> bool {
         false
     }
+}
+
+/// A thread's copy of a value that only a fork can change.
+#[cfg(not(model))]
+pub(super) struct UntilFork<T>(RefCell<Option<(Process, T)>>);
+
+#[cfg(not(model))]
+impl<T: Copy> UntilFork<T> {
+    pub(super) const fn new() -> Self {
+        UntilFork(RefCell::new(None))
+    }
+
+    /// Returns the value, and calls `read` only if this thread has no valid copy.
+    pub(super) fn get(key: &'static LocalKey<Self>, read: impl Fn() -> T) -> T {
+        let copy = key.try_with(|it| {
+            let mut copy = it.0.borrow_mut();
+            if copy
+                .as_ref()
+                .is_none_or(|(process, _)| process.is_inherited())
+            {
+                *copy = Process::current().ok().map(|process| (process, read()));
+            }
+            copy.as_ref().map(|(_, value)| *value)
+        });
+        copy.ok().flatten().unwrap_or_else(read)
+    }
+}
+
+/// Returns the process ID, usually without a system call.
+#[cfg(not(model))]
+pub(crate) fn id() -> u32 {
+    thread_local!(static ID: UntilFork<u32> = const { UntilFork::new() });
+    UntilFork::get(&ID, std::process::id)
 }
 
 /// Returns how many file descriptors the process may open.

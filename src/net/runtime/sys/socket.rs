@@ -232,23 +232,28 @@ pub(crate) struct SocketOptions {
 impl SocketOptions {
     /// Returns options for an unconnected socket.
     pub(crate) fn at(bind: SocketAddr, buffer: usize) -> Self {
+        Self::in_namespace(Namespace::current(), bind, buffer)
+    }
+
+    fn in_namespace(namespace: Namespace, bind: SocketAddr, buffer: usize) -> Self {
         SocketOptions {
             bind,
             peer: None,
             buffer,
             reuse_port: false,
-            namespace: Namespace::current(),
+            namespace,
             is_pinned: false,
             is_outgoing: false,
         }
     }
 
-    /// Returns options for a socket that carries one stream to `peer`.
+    /// Returns options for a socket that carries one stream to `peer`. A shard must exist.
     pub(crate) fn toward(peer: SocketAddr, buffer: usize) -> Self {
+        let any = SocketAddr::new(unspecified_like(peer.ip()), 0);
         SocketOptions {
             peer: Some(peer),
             is_outgoing: true,
-            ..Self::at(SocketAddr::new(unspecified_like(peer.ip()), 0), buffer)
+            ..Self::in_namespace(Namespace::current_among_threads(), any, buffer)
         }
     }
 }

@@ -60,6 +60,7 @@ pub(crate) struct Socket {
     /// Set if other processes may take over the socket. Dropped after `io` and `pooled`.
     #[cfg(not(feature = "_portable"))]
     pub(super) share: Option<super::sharing::Share>,
+    local: SocketAddr,
     v4: bool,
     connected: bool,
     /// The bound IP address of an unconnected socket, unless it is a wildcard. This saves
@@ -75,7 +76,7 @@ pub(crate) struct Socket {
 
 impl Socket {
     pub(crate) fn open(options: &SocketOptions) -> io::Result<Self> {
-        Ok(Self::new(open_plain(options)?, options))
+        Self::new(open_plain(options)?, options)
     }
 
     /// Takes over a socket that is bound to `options.bind`.
@@ -90,11 +91,11 @@ impl Socket {
         let dscp = tos.unwrap_or(0).to_le_bytes()[0] & !0b11;
         Ok(Socket {
             dscp,
-            ..Self::new(io, options)
+            ..Self::new(io, options)?
         })
     }
 
-    fn new(io: std::net::UdpSocket, options: &SocketOptions) -> Self {
+    fn new(io: std::net::UdpSocket, options: &SocketOptions) -> io::Result<Self> {
         static HAS_GSO: OnceLock<bool> = OnceLock::new();
         let v4 = options.bind.is_ipv4();
         let connected = options.peer.is_some();
@@ -115,8 +116,10 @@ impl Socket {
         {
             tracing::debug!(%errno, "a socket option is not supported");
         }
-        Socket {
-            _port: PortUse::new(&io, options.peer),
+        let local = io.local_addr()?;
+        Ok(Socket {
+            _port: PortUse::new(local.port(), options.peer),
+            local,
             has_gso: *HAS_GSO.get_or_init(|| getsockopt(&io, UdpGsoSegment).is_ok()),
             io: Arc::new(io),
             pooled: None,
@@ -127,7 +130,7 @@ impl Socket {
             sole_ip,
             marking: Marking::default(),
             dscp: 0,
-        }
+        })
     }
 
     /// Also receives from `further`, which must be registered with this socket's token.
@@ -138,7 +141,7 @@ impl Socket {
     }
 
     pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.io.local_addr()
+        Ok(self.local)
     }
 
     /// Returns the socket, for reading its options.

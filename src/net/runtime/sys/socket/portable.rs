@@ -88,7 +88,7 @@ impl Socket {
         let state = UdpSocketState::new((&io).into())
             .inspect_err(|error| tracing::debug!(%error, "using UDP without ECN or offload"));
         Socket {
-            _port: PortUse::new(&io, peer),
+            _port: PortUse::new(io.local_addr().map_or(0, |it| it.port()), peer),
             io: mio::net::UdpSocket::from_std(io),
             state: state.ok(),
             v4: bind.is_ipv4(),

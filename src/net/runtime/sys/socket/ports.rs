@@ -14,7 +14,7 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::Read;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::sync::atomic::AtomicU16;
 use std::sync::atomic::Ordering::Relaxed;
@@ -25,7 +25,7 @@ use aqueduct_proto::endpoint::is_reflector;
 use aqueduct_proto::time::Time;
 
 use super::SocketOptions;
-use crate::runtime::sys::{Namespace, clock};
+use crate::runtime::sys::{Namespace, clock, process};
 
 /// How long a NAT may remember a flow. RFC 4787 REQ-5 recommends five minutes.
 const MEMORY_SECONDS: u16 = 300;
@@ -90,8 +90,7 @@ pub(super) struct PortUse {
 }
 
 impl PortUse {
-    pub(super) fn new(socket: &UdpSocket, peer: Option<SocketAddr>) -> Self {
-        let port = socket.local_addr().map_or(0, |local| local.port());
+    pub(super) fn new(port: u16, peer: Option<SocketAddr>) -> Self {
         PortUse { port, peer }
     }
 }
@@ -225,7 +224,7 @@ impl History {
     ) -> Option<Candidate> {
         let len = Some(range.len(parity)).filter(|it| *it > 0)?;
         // Include the process ID, so that a forked child does not repeat its parent's order.
-        let walk = range.walk(parity, HASHER.hash_one((peer, parity, std::process::id())));
+        let walk = range.walk(parity, HASHER.hash_one((peer, parity, process::id())));
         let cursor = &self.cursors(peer)[parity];
         let (start, run) = (cursor.position.load(Relaxed), cursor.run.load(Relaxed));
         let ports = (0..len).map(|ahead| (ahead, walk(start + ahead)));
