@@ -19,7 +19,8 @@ use aqueduct::wire::{self, Body, integrity};
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 
 const NAME: &str = "service.test";
-/// The ID of the packet that acknowledges fragments (docs/spec/WIRE.md, "Retransmitting fragments").
+/// The ID of the packet that acknowledges fragments (docs/spec/WIRE.md, "Retransmitting
+/// fragments").
 const STATUS_ID: u64 = 0x200;
 
 /// Raw keys, and large certificates at the client, the server or both. A flight of over three

@@ -1,4 +1,5 @@
-//! Protocol internals: forward error correction of stream data (`docs/spec/WIRE.md`, "Repair packets").
+//! Protocol internals: forward error correction of stream data (`docs/spec/WIRE.md`, "Repair
+//! packets").
 //!
 //! A *block* is a range of the stream. A block that fits in one packet is protected by sending
 //! copies of it. A longer block is split into symbols for a Reed-Solomon code. Symbols are much

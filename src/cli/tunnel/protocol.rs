@@ -1,4 +1,5 @@
-//! The request that starts a connection in version 2 of the tunnel protocol (`docs/spec/TUNNEL.md`).
+//! The request that starts a connection in version 2 of the tunnel protocol
+//! (`docs/spec/TUNNEL.md`).
 //!
 //! Version 1 carries only the program's bytes, so nothing in the stream can announce a later one.
 //! A tunnel sends no datagrams, and announces its version as the largest datagram that it accepts.

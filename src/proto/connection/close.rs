@@ -144,7 +144,8 @@ impl Connection {
     }
 
     /// Asks the peer to buffer the unsent data beyond its receive window, because this process is
-    /// exiting (`docs/spec/WIRE.md`, section 6.1). The exit then need not wait for the peer's application.
+    /// exiting (`docs/spec/WIRE.md`, section 6.1). The exit then need not wait for the peer's
+    /// application.
     ///
     /// It has no effect before [`Connection::release`]. The peer may decline.
     pub fn hand_over_remainder(&mut self) {

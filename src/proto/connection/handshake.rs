@@ -1,5 +1,5 @@
-//! The handshake state of the side that calls `connect` (docs/spec/WIRE.md, "Opening a connection"). A
-//! server has no state here.
+//! The handshake state of the side that calls `connect` (docs/spec/WIRE.md, "Opening a
+//! connection"). A server has no state here.
 //!
 //! ```text
 //! SynSent --SYNACK--> Confirming --any other packet from the peer--> Done

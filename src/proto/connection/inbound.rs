@@ -221,8 +221,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Stops listing in ACKs the packet numbers that the sender no longer tracks (docs/spec/WIRE.md,
-    /// DATA `aux`).
+    /// Stops listing in ACKs the packet numbers that the sender no longer tracks
+    /// (docs/spec/WIRE.md, DATA `aux`).
     fn forget_untracked(&mut self, number: PacketNumber, tracked: u16) {
         if tracked < u16::MAX {
             self.acks.raise_floor(number.minus(u64::from(tracked)));

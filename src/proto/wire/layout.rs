@@ -1,4 +1,5 @@
-//! The field offsets and constants shared by decoder and builder (docs/spec/WIRE.md, "Base header").
+//! The field offsets and constants shared by decoder and builder (docs/spec/WIRE.md, "Base
+//! header").
 
 /// The size of the base header in bytes.
 pub(crate) const BASE_LEN: usize = 32;

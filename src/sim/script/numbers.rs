@@ -1,7 +1,8 @@
 //! Maps the endpoint's packet numbers to the consecutive indexes that scripts use.
 //!
-//! An endpoint occasionally skips a packet number (docs/spec/WIRE.md section 2.3). Scripts count only
-//! the packets actually sent, from 0, so a skipped number has no index and is not acknowledged.
+//! An endpoint occasionally skips a packet number (docs/spec/WIRE.md section 2.3). Scripts count
+//! only the packets actually sent, from 0, so a skipped number has no index and is not
+//! acknowledged.
 
 /// The sent packets in ascending order, each stored as its distance from the first packet number.
 #[derive(Clone, Debug, Default)]

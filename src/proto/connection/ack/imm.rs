@@ -1,5 +1,5 @@
-//! Decides which packets set the IMM flag, which requests an immediate ACK (docs/spec/WIRE.md, IMM; RFC
-//! 9000 s13.2.2).
+//! Decides which packets set the IMM flag, which requests an immediate ACK (docs/spec/WIRE.md, IMM;
+//! RFC 9000 s13.2.2).
 //!
 //! There is one budget: a window of `w` packets asks for an ACK after every `sqrt(w)` of them. The
 //! share of ACKs in the traffic and the share of the window that waits for one then both fall as the

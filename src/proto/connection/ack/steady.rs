@@ -1,4 +1,5 @@
-//! Holds back the ACK timer while a transfer keeps arriving (docs/spec/WIRE.md, "Steady transfers").
+//! Holds back the ACK timer while a transfer keeps arriving (docs/spec/WIRE.md, "Steady
+//! transfers").
 //!
 //! On a slow link, packets are further apart than the usual ACK delay, so the timer would
 //! acknowledge every one. A sender with more data asks for the ACKs that it needs instead.

@@ -1,5 +1,5 @@
-//! Handles SYNACK, SYN and VERSIONS packets, and establishes the connection (docs/spec/WIRE.md, "Opening
-//! a connection").
+//! Handles SYNACK, SYN and VERSIONS packets, and establishes the connection (docs/spec/WIRE.md,
+//! "Opening a connection").
 
 use std::time::Duration;
 

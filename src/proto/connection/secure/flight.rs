@@ -1,4 +1,5 @@
-//! Decides which of this side's TLS fragments to send (docs/spec/WIRE.md, "Retransmitting fragments").
+//! Decides which of this side's TLS fragments to send (docs/spec/WIRE.md, "Retransmitting
+//! fragments").
 //!
 //! Only the client has a timer. A few fragments are simply repeated. More are repeated only once
 //! they are known to be lost, because on a narrow link they may still be in a queue:

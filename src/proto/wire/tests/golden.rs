@@ -1,4 +1,5 @@
-//! Checks the exact bytes of one packet of each type, and that docs/spec/WIRE.md shows the same bytes.
+//! Checks the exact bytes of one packet of each type, and that docs/spec/WIRE.md shows the same
+//! bytes.
 
 use super::samples::one_of_each;
 
