@@ -118,12 +118,19 @@ impl fmt::Debug for PrivateKey {
 }
 
 /// Returns rustls's ring provider, which [`Security::new`](crate::Security::new) uses.
+///
+/// It prefers AES-128-GCM, which is the fastest cipher, and as strong as X25519 and Ed25519.
 #[expect(
     deprecated,
     reason = "it lacks post-quantum key exchange; `Security::with_provider` can add it"
 )]
 pub fn default_provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    let mut provider = rustls::crypto::ring::default_provider();
+    let preferred = rustls::CipherSuite::TLS13_AES_128_GCM_SHA256;
+    provider
+        .cipher_suites
+        .sort_by_key(|it| it.suite() != preferred);
+    Arc::new(provider)
 }
 
 fn signer(
