@@ -1,6 +1,6 @@
 //! The certificate and TLS settings that all encrypted transports in a comparison share.
 //!
-//! aqueduct, rustls over TCP and quinn all use ring, TLS 1.3, X25519 and AES-256-GCM. The client
+//! aqueduct, rustls over TCP and quinn all use ring, TLS 1.3, X25519 and AES-128-GCM. The client
 //! verifies the server's certificate, and has none of its own. aqueduct never resumes a session, so
 //! the others make full handshakes too.
 
