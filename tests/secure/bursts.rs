@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aqueduct::limits::{FAST_HANDSHAKES_MAX, TLS_HANDSHAKES_MAX};
 use aqueduct::tokio::{Endpoint, Listener};
 use aqueduct_testkit::cases;
 use aqueduct_testkit::relay::{Impairments, Relay};
@@ -15,10 +14,9 @@ use crate::keys::Keys;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_connect_of_a_burst_succeeds() {
-    let beyond_table = u32::try_from(TLS_HANDSHAKES_MAX + FAST_HANDSHAKES_MAX + 100).unwrap();
     // In the third case, a long RTT stands in for a busy CPU: clients keep arriving while earlier
     // handshakes are over a second old.
-    for (count, millis) in cases([(1_188, 25), (3_500, 25), (1_188, 700), (beyond_table, 700)]) {
+    for (count, millis) in cases([(1_188, 25), (3_500, 25), (1_188, 700)]) {
         burst(count, Duration::from_millis(millis)).await;
     }
 }

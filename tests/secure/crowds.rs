@@ -4,6 +4,7 @@ mod scene;
 
 use std::time::Duration;
 
+use aqueduct::limits::{FAST_HANDSHAKES_MAX, TLS_HANDSHAKES_MAX};
 use aqueduct::sim::{HostId, Rng, seed, seeds};
 use aqueduct_secure::rustls::NamedGroup::{X25519, secp384r1};
 use aqueduct_testkit::{cases, tier};
@@ -51,6 +52,22 @@ fn crowd_sends_its_certificates_over_a_narrow_uplink() {
         let outcome = crowd(seed, 100, &Identities::certificates(0, 3_000), conditions);
         assert!(outcome.failed == 0 && outcome.slowest < least_time(100, 3_000, 500_000) * 2);
     }
+}
+
+#[test]
+fn burst_beyond_the_table_of_handshakes_is_served() {
+    let table = FAST_HANDSHAKES_MAX + tier(0, TLS_HANDSHAKES_MAX);
+    let conditions = Conditions {
+        rtt: ms(1_400),
+        ..Conditions::AMPLE
+    };
+    let mut scene = Scene::new(seed(1), &Identities::keys(), conditions);
+    // All clients arrive within one RTT, so no handshake ends before the last begins.
+    for _ in 0..table / 10 + 10 {
+        scene.start_crowd(10);
+        scene.sim.run_for(ms(1));
+    }
+    assert_eq!(scene.finish().failed, 0);
 }
 
 /// The server needs a minute for all signatures, and the connect timeout is a third of that.
