@@ -1,4 +1,4 @@
-//! The choice of the key exchange group, as seen on the wire.
+//! The choice of the key exchange group and the cipher, as seen on the wire.
 
 use std::sync::Arc;
 
@@ -69,6 +69,25 @@ fn a_client_generates_no_p384_key() {
     let [client, _] = handshake(0, true);
     assert!(has_share(&client, X25519, 32));
     assert!(!has_share(&client, secp384r1, 97));
+}
+
+#[test]
+fn aes_128_is_preferred_unless_the_provider_has_another_order() {
+    let (keys, mut reversed) = (Keys::new(), Arc::unwrap_or_clone(default_provider()));
+    reversed.cipher_suites.reverse();
+    let own = Security::with_provider(&keys.client, [keys.server.public_key()], reversed.into());
+    let [client, server] = keys.configs();
+    let own = Config::new().with_security(own.unwrap());
+    // AES-128-GCM is 0x1301, and ChaCha20-Poly1305 is 0x1303 (RFC 8446 B.4).
+    for (client, suite) in [(client, 1), (own, 3)] {
+        let mut path = Path::new(1);
+        let capture = path.capture(path.server, path.client);
+        let key = path.start([client, server.clone()], 100);
+        path.assert_delivers(key, 100);
+        // In a ServerHello, it follows the empty session ID.
+        let bytes = capture.borrow().concat();
+        assert!(bytes.windows(5).any(|it| it == [0, 0x13, suite, 0, 0]));
+    }
 }
 
 /// Servers before 0.1.2 also answer with a HelloRetryRequest for P-384.
