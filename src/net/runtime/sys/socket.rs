@@ -11,6 +11,9 @@
 mod linux;
 #[cfg(not(model))]
 mod open;
+#[cfg(all(target_os = "linux", not(model)))]
+#[cfg_attr(feature = "_portable", allow(dead_code, reason = "as for `linux`"))]
+mod pooled;
 #[cfg(all(any(not(target_os = "linux"), test, feature = "_portable"), not(model)))]
 #[cfg_attr(
     all(target_os = "linux", not(feature = "_portable")),

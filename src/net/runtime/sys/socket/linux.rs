@@ -12,7 +12,6 @@
 mod headers;
 mod marking;
 mod mmsg;
-pub(super) mod pooled;
 mod receive;
 mod send;
 
@@ -40,7 +39,7 @@ use rustix::net::sockopt::{
 use socket2::SockRef;
 
 use self::marking::Marking;
-use self::pooled::Pooled;
+use super::pooled::Pooled;
 use super::ports::PortUse;
 use super::{Icmp, IcmpReport, SocketOptions, adopt_plain, open_plain};
 

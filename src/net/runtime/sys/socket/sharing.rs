@@ -29,7 +29,7 @@ pub(crate) use self::channel::{Channel, MESSAGE_MAX, Offer};
 use self::channel::{Lock, OFFERS_MAX};
 pub(crate) use self::message::Message;
 use self::predecessor::Predecessor;
-use super::linux::pooled::sockets_per_shard;
+use super::pooled::sockets_per_shard;
 use super::steering::steer;
 use super::{IcmpReport, Receiver, RecvBatch, Socket, SocketOptions};
 use crate::runtime::sys::{Namespace, Process, lock, spawn};

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use super::super::{RecvBatch, Remaining};
+use super::{RecvBatch, Remaining};
 
 /// The most sockets of an address, unless it has more shards.
 const SOCKETS_MAX: usize = 16;
@@ -18,7 +18,7 @@ const SOCKETS_MAX: usize = 16;
 const BYTES_MAX: usize = 8 << 20;
 
 /// Returns how many sockets with this receive buffer each shard of a busy listener reads.
-pub(in super::super) fn sockets_per_shard(shards: usize, buffer: usize) -> usize {
+pub(super) fn sockets_per_shard(shards: usize, buffer: usize) -> usize {
     let wanted = BYTES_MAX.checked_div(buffer).unwrap_or(0);
     wanted.min(SOCKETS_MAX / shards).max(1)
 }
