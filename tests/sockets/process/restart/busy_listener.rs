@@ -52,27 +52,34 @@ fn paused_server_drops_no_request() {
 #[test]
 fn further_sockets_survive_restarts_with_other_settings() {
     with_hosts(|hosts| {
-        let key = &Key::default();
-        let mut first = hosts.listening("1x32768", V4, 1, key);
-        let old = connect(40, V4, 1, key);
-        assert_eq!(hosts.idle().bind(USUAL, V4, 0, key), "AddrInUse");
-        first.drop_listener();
-        for api in [USUAL, "3x212992", "blocking", "4"] {
-            let second = under_load(&old[..4], || hosts.listening(api, V4, 2, key));
-            assert_echo(&connect(40, V4, 2, key), 100);
-            assert_echo(&old, 100);
-            assert_eq!(drops(hosts).len(), 16, "{api}");
-            drop(second);
-            assert_echo(&old, 100);
-        }
-        let _last = hosts.listening("3x212992", V4, 3, key);
-        let new = connect(40, V4, 3, key);
-        drop(first);
-        assert_echo(&new, 100);
-        assert_eq!(drops(hosts).len(), 15);
-        // A new source port would have hidden a socket that is not read.
-        assert!(old.iter().chain(&new).all(|it| it.info().failovers == 0));
+        restart(hosts, [USUAL, "3x212992"], 15);
+        // These enlarge the buffers, so the last process needs only one socket for each shard.
+        restart(hosts, ["blocking", "4"], 3);
     });
+}
+
+/// Lets the `killed` servers succeed a busy one, and then one with three shards.
+fn restart(hosts: &Hosts, killed: [&str; 2], sockets_left: usize) {
+    let key = &Key::default();
+    let mut first = hosts.listening("1x32768", V4, 1, key);
+    let old = connect(40, V4, 1, key);
+    assert_eq!(hosts.idle().bind(USUAL, V4, 0, key), "AddrInUse");
+    first.drop_listener();
+    for api in killed {
+        let second = under_load(&old[..4], || hosts.listening(api, V4, 2, key));
+        assert_echo(&connect(40, V4, 2, key), 100);
+        assert_echo(&old, 100);
+        assert_eq!(drops(hosts).len(), 16, "{api}");
+        drop(second);
+        assert_echo(&old, 100);
+    }
+    let _last = hosts.listening("3x212992", V4, 3, key);
+    let new = connect(40, V4, 3, key);
+    drop(first);
+    assert_echo(&new, 100);
+    assert_eq!(drops(hosts).len(), sockets_left);
+    // A new source port would have hidden a socket that is not read.
+    assert!(old.iter().chain(&new).all(|it| it.info().failovers == 0));
 }
 
 #[test]
