@@ -9,7 +9,7 @@
 //!
 //! A trial is one packet, and each unanswered timeout allows one more. It does not wait for a further
 //! timeout, so that a stream with a user timeout of two seconds can still fail over. If the peer has
-//! several addresses, each `t` is a round that tries all of them, at least one step apart.
+//! several addresses, each `t` is a round that tries all of them, one step apart.
 
 use std::time::Duration;
 
@@ -83,7 +83,7 @@ impl Schedule {
         self.began
     }
 
-    /// Lets one trial follow this timeout. Returns true if the timeout must send a bare PROBE.
+    /// Lets one round follow this timeout. Returns true if the timeout must send a bare PROBE.
     ///
     /// One does so before the first trial, which is such a packet. A path that drops only large packets
     /// would otherwise make every trial look better than the carrier in use.
@@ -194,6 +194,8 @@ impl Schedule {
         }
         if self.carrier >= count {
             self.end_round();
+        } else {
+            self.trial_at = Some(self.earliest_trial);
         }
         trial
     }
@@ -274,6 +276,20 @@ mod tests {
     fn round_skips_unreachable_carriers() {
         let trials = trials(&[None, Some(TrialError::Unreachable), None], |_| ());
         assert_eq!(trials[..4], [(1, 0), (2, 2), (3, 0), (4, 2)]);
+    }
+
+    #[test]
+    fn one_timeout_allows_one_trial_of_each_address() {
+        let mut carriers = Scripted {
+            errors: vec![None; 3],
+            has_new_route: false,
+        };
+        let mut schedule = Schedule::new(Time::ZERO, STEP_MIN);
+        let tried = [1, 2, 3, 4, 20].map(|second| {
+            let trial = schedule.open_due_trial(Time::from_millis(second * 1_000), &mut carriers);
+            trial.map(|it| it.remote.port())
+        });
+        assert_eq!(tried, [Some(0), Some(1), Some(2), None, None]);
     }
 
     #[test]
