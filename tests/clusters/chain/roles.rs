@@ -21,6 +21,7 @@ use aqueduct_testkit::tier;
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
 use openraft::{BasicNode, SnapshotMeta, Vote};
+use tokio::task::JoinSet;
 
 use self::Role::{Admin, Anonymous, NamedNode, OtherNode, Reader, Unlisted, Untrusted};
 use crate::cluster::{CHAIN, CLUSTER, endpoint, run};
@@ -82,6 +83,8 @@ const REPLICA_METHODS: &[Method] = &[
     (6, "LINK", NamedNode),
     (7, "REACH", OtherNode),
 ];
+
+const CALLERS: u16 = 64;
 
 const REFUSALS: [&str; 5] = [
     "needs a client key",
@@ -189,16 +192,25 @@ impl Keys {
         assert!(wrong.is_empty(), "{wrong:#?}");
 
         let client = self.connect(NamedNode, address, wire).await.unwrap();
-        for method in 0..=tier(0x03ff, u16::MAX) {
-            let response = call(&client, method, Bytes::new()).await;
-            let is_unknown = ["unknown method", "no such method"].map(|it| response.contains(it));
-            let is_listed = methods.iter().any(|it| it.0 == method);
-            assert_ne!(
-                is_unknown.contains(&true),
-                is_listed,
-                "the table is wrong about method {method:#06x}: {response}"
-            );
+        // On a busy machine, 65,536 round trips in a row would outlast the test's timeout.
+        let mut callers = JoinSet::new();
+        for first in 0..CALLERS {
+            let client = client.clone();
+            callers.spawn(async move {
+                let mut known = Vec::new();
+                for method in (first..=tier(0x03ff, u16::MAX)).step_by(CALLERS.into()) {
+                    let response = call(&client, method, Bytes::new()).await;
+                    if !response.contains("unknown method") && !response.contains("no such method")
+                    {
+                        known.push(method);
+                    }
+                }
+                known
+            });
         }
+        let mut known = callers.join_all().await.concat();
+        known.sort_unstable();
+        assert_eq!(known, Vec::from_iter(methods.iter().map(|it| it.0)));
     }
 }
 
