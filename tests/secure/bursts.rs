@@ -1,4 +1,10 @@
 //! Thousands of simultaneous handshakes, over real sockets.
+//!
+//! Both ends must run all their handshakes within the connect timeout. That can take a whole core,
+//! so no other test runs beside this one.
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod keys;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,7 +5,6 @@ mod alerts;
 mod authority;
 #[cfg(target_os = "linux")]
 mod batches;
-mod bursts;
 mod callbacks;
 mod crowds;
 mod custom_driver;
