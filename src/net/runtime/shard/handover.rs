@@ -112,6 +112,7 @@ impl Handover {
                     udp.pool_with(&shard.context.registry, &sockets);
                 }),
             Err(error) => tracing::warn!(
+                target: "aqueduct::transport",
                 %error,
                 "cannot add sockets to a busy listener; raise sysctl net.core.rmem_max"
             ),
