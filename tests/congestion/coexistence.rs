@@ -11,8 +11,14 @@ use crate::reference::{reference_cubic, reference_reno};
 
 /// Runs `n` flows of each controller, and returns the goodput of `ours` divided by that of
 /// `reference`. Measures for two minutes after a one-minute warm-up.
-fn share(ours: &Congestion, reference: &Congestion, n: usize, (rate, rtt, bdps): Path) -> f64 {
-    let mut testbed = Testbed::new(21, drop_tail(mbit(rate), rtt, bdps));
+fn share(
+    seed: u64,
+    ours: &Congestion,
+    reference: &Congestion,
+    n: usize,
+    (rate, rtt, bdps): Path,
+) -> f64 {
+    let mut testbed = Testbed::new(seed, drop_tail(mbit(rate), rtt, bdps));
     for number in 0..2 * n {
         let congestion = if number % 2 == 0 { ours } else { reference };
         testbed.start(FlowPlan::new(congestion.clone(), rtt));
@@ -37,7 +43,7 @@ type Path = (u64, Duration, f64);
 #[test]
 fn new_reno_shares_bandwidth_equally_with_reference_implementation() {
     for (n, path) in cases([(1, (tier(10, 20), ms(40), 1.0)), (4, (40, ms(40), 1.0))]) {
-        let share = share(&Congestion::NewReno, &reference_reno(), n, path);
+        let share = share(21, &Congestion::NewReno, &reference_reno(), n, path);
         assert!((0.8..=1.25).contains(&share), "{share}");
     }
 }
@@ -45,8 +51,13 @@ fn new_reno_shares_bandwidth_equally_with_reference_implementation() {
 #[test]
 fn cubic_shares_bandwidth_equally_with_reference_implementation() {
     for (n, path) in cases([(1, (tier(10, 20), ms(40), 1.0)), (4, (40, ms(40), 1.0))]) {
-        let share = share(&Congestion::Cubic, &reference_cubic(), n, path);
-        assert!((0.8..=1.25).contains(&share), "{share}");
+        // The ratio of two single flows varies by a tenth between runs, even if both are the reference.
+        let seeds = seeds(21, if n == 1 { tier(1, 12) } else { 1 });
+        let shares = Vec::from_iter(
+            seeds.map(|it| share(it, &Congestion::Cubic, &reference_cubic(), n, path)),
+        );
+        let mean = shares.iter().sum::<f64>() / shares.len() as f64;
+        assert!((0.8..=1.25).contains(&mean), "from seed 21: {shares:?}");
     }
 }
 
