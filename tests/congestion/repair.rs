@@ -4,11 +4,11 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use aqueduct::sim::{App, Bottleneck, Io, Link, Loss, Sim, apps::Echo, content, seed};
+use aqueduct::sim::{App, Bottleneck, Io, Link, Loss, Sim, apps::Echo, content, seed, seeds};
 use aqueduct::time::Time;
 use aqueduct::{Config, Info};
 use aqueduct_secure::{PrivateKey, Security};
-use aqueduct_testkit::cases;
+use aqueduct_testkit::{cases, tier};
 
 use crate::harness::{drop_tail, mbit, ms, secs};
 
@@ -53,6 +53,7 @@ impl App for Messages {
 
 #[derive(Clone)]
 struct Run {
+    seed: u64,
     bottleneck: Bottleneck,
     rtt: Duration,
     loss: Loss,
@@ -74,6 +75,7 @@ struct Outcome {
 impl Run {
     fn new(size: usize, interval: u64, loss: f64) -> Self {
         Run {
+            seed: seed(1),
             bottleneck: drop_tail(mbit(10), ms(80), 1.0),
             rtt: ms(80),
             loss: Loss::random(loss),
@@ -92,7 +94,7 @@ impl Run {
     }
 
     fn run(&self) -> Outcome {
-        let mut sim = Sim::new(seed(1));
+        let mut sim = Sim::new(self.seed);
         sim.trace_mut().keep(0);
         let [client, server] = ["client", "server"].map(|name| sim.add_host(name));
         for (from, to) in [(client, server), (server, client)] {
@@ -222,17 +224,22 @@ fn fec_packets_do_not_overload_a_saturated_path() {
         (&shallow, 1_000, 8),
     ];
     for (bottleneck, size, interval) in cases(loads) {
-        let run = Run {
+        // Behind a policer, two runs differ by up to 0.09 even with hardly any repair packets.
+        let runs = seeds(1, tier(1, 32)).map(|seed| Run {
+            seed,
             bottleneck: bottleneck.clone(),
             ..Run::new(size, interval, 0.0)
-        };
-        let [with, without] = [run.run(), run.without_fec(0).run()];
+        });
+        let pairs = Vec::from_iter(runs.map(|run| [run.run(), run.without_fec(0).run()]));
         // `loss()` also counts lost repair packets.
-        assert!(
-            with.retransmitted() <= without.retransmitted() + 0.02
-                && with.loss() <= without.loss() + 0.04,
-            "{size} B every {interval} ms: {with:?} against {without:?}"
-        );
+        let [retransmitted, loss] = [Outcome::retransmitted, Outcome::loss].map(|share| {
+            let added = pairs
+                .iter()
+                .map(|[with, without]| share(with) - share(without));
+            added.sum::<f64>() / pairs.len() as f64
+        });
+        println!("{size} B every {interval} ms, from seed 1: {retransmitted:.4}, {loss:.4}");
+        assert!(retransmitted <= 0.02 && loss <= 0.04);
     }
 }
 
