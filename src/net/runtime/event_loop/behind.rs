@@ -25,14 +25,14 @@ impl EventLoop<'_> {
         let senders = &mut self.state.bulk_senders;
         for conn in &self.state.touched {
             let udp = conn.udp();
-            if udp.single || udp.credit.is_active() || senders.contains(&conn.handle) {
+            if udp.single || senders.contains(&conn.handle) {
                 continue;
             }
             if conn.lock().connection().inflow().is_some_and(needs_grants) {
                 senders.push(conn.handle);
             }
             if senders.len() > udp.credit.grants() {
-                udp.credit.on_overflow(now);
+                udp.credit.on_bottleneck(now);
                 senders.clear();
             }
         }

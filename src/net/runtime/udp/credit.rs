@@ -42,6 +42,8 @@ const DOUBTFUL_RTT: Duration = Duration::from_millis(30);
 /// The number of probes that measure an RTT again because load may have inflated it. They are a
 /// [`LEASE`] apart.
 const RTT_PROBES: u8 = 8;
+/// How long a socket counts as the bottleneck after the event loop was behind with many senders.
+const BOTTLENECK_FOR: Duration = Duration::from_millis(200);
 /// The time without a dropped datagram or a waiting sender after which the socket stops limiting
 /// credit.
 const LIFT_AFTER: Duration = Duration::from_secs(4);
@@ -63,6 +65,8 @@ pub(crate) struct SharedCredit<W> {
 struct State<W> {
     /// When a datagram was last dropped, or a sender last left the queue for credit.
     contended_at: Time,
+    /// Until then, every RTT includes the socket's own queue, so no probe can settle a doubt.
+    bottleneck_until: Time,
     /// The sum of [`Share::charged`], plus grants that are reserved but not yet applied.
     charged: u64,
     queue: VecDeque<Weak<W>>,
@@ -132,8 +136,9 @@ impl Share {
         self.rtt_probes < RTT_PROBES && inflow.min_rtt.is_none_or(|rtt| doubtful.contains(&rtt))
     }
 
-    fn is_limited(&self, inflow: Inflow) -> bool {
-        inflow.min_rtt.is_some_and(|rtt| rtt < LOW_RTT) || self.is_in_doubt(inflow)
+    fn is_limited(&self, inflow: Inflow, is_bottleneck: bool) -> bool {
+        let exempt = if is_bottleneck { DOUBTFUL_RTT } else { LOW_RTT };
+        inflow.min_rtt.is_some_and(|rtt| rtt < exempt) || self.is_in_doubt(inflow)
     }
 
     fn grant(&mut self, now: Time, inflow: Inflow, bytes: u64) {
@@ -154,6 +159,7 @@ impl<W> SharedCredit<W> {
             is_active: AtomicBool::new(false),
             state: Mutex::new(State {
                 contended_at: Time::ZERO,
+                bottleneck_until: Time::ZERO,
                 charged: 0,
                 queue: VecDeque::new(),
             }),
@@ -163,6 +169,13 @@ impl<W> SharedCredit<W> {
     /// Returns how many senders can hold a grant at once.
     pub(crate) fn grants(&self) -> usize {
         usize::try_from(self.pool / self.grant_size()).unwrap_or(usize::MAX)
+    }
+
+    /// Records that the event loop has served more senders than [`SharedCredit::grants`] without
+    /// emptying the socket.
+    pub(crate) fn on_bottleneck(&self, now: Time) {
+        lock(&self.state).bottleneck_until = now + BOTTLENECK_FOR;
+        self.on_overflow(now);
     }
 
     /// Records that the buffer has overflowed, or is about to.
@@ -203,8 +216,9 @@ impl<W> SharedCredit<W> {
         if state.queue.is_empty() && now - state.contended_at >= LIFT_AFTER {
             self.is_active.store(false, Ordering::Release);
         }
-        let is_active = self.is_active();
-        let Some(inflow) = inflow.filter(|it| is_active && share.is_limited(*it)) else {
+        let (is_active, is_bottleneck) = (self.is_active(), now < state.bottleneck_until);
+        let Some(inflow) = inflow.filter(|it| is_active && share.is_limited(*it, is_bottleneck))
+        else {
             (share.limit, share.charged) = (0, 0);
             return None;
         };

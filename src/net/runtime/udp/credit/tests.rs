@@ -148,3 +148,26 @@ fn credit_limit_is_lifted_once_high_rtt_is_confirmed() {
         assert!(now - DROPPED_AT <= LEASE * u32::from(probes));
     }
 }
+
+/// Such a sender would otherwise take nearly all the capacity from those that wait for their turns.
+#[test]
+fn doubtful_sender_takes_turns_while_the_socket_is_the_bottleneck() {
+    let (credit, id, mut share) = (Socket::overflowed(0).credit, Arc::new(0), Share::default());
+    let inflow = Inflow {
+        received: 0,
+        window_end: u64::MAX,
+        has_more: true,
+        min_rtt: Some(Duration::from_millis(5)),
+    };
+    let mut now = DROPPED_AT;
+    for _ in 0..4 * RTT_PROBES {
+        now += LEASE;
+        credit.on_bottleneck(now);
+        assert!(credit.update(now, &id, &mut share, Some(inflow)).is_some());
+        share.take_rtt_probe(now, inflow);
+    }
+    assert_eq!(
+        credit.update(now + BOTTLENECK_FOR, &id, &mut share, Some(inflow)),
+        None
+    );
+}
