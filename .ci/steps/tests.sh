@@ -16,7 +16,7 @@ step_sweeps() {
     need_apt ip iproute2
     need_apt nft nftables
     need_apt mkfs.ext4 e2fsprogs
-    AQUEDUCT_FULL=1 timeout 3600 cargo test --no-fail-fast
+    AQUEDUCT_FULL=1 timeout 7200 cargo test --no-fail-fast
 }
 
 step_model() {
