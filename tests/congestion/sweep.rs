@@ -165,20 +165,31 @@ fn bursts_longer_than_the_window_cause_no_stall() {
     );
 }
 
+fn jitter_and_bursts(seed: u64) -> Path {
+    Path {
+        seed,
+        rate_bits: mbit(50),
+        rtt: ms(20),
+        loss: 0.02,
+        burst: 5.0,
+        jitter: ms(10),
+        queue: 2.0,
+    }
+}
+
 #[test]
 fn jitter_and_bursts_keep_goodput_on_every_seed() {
-    for seed in cases(1_001..1_011) {
-        let path = Path {
-            seed,
-            rate_bits: mbit(50),
-            rtt: ms(20),
-            loss: 0.02,
-            burst: 5.0,
-            jitter: ms(10),
-            queue: 2.0,
-        };
+    for path in cases(1_001..1_011).map(jitter_and_bursts) {
         assert!(path.share() >= 0.9, "{path:?}");
     }
+}
+
+/// Each probe overflows this queue. The random losses after it must not lower the rate until the next.
+#[test]
+fn overflow_of_a_probe_does_not_slow_its_whole_cycle() {
+    let seeds = 3_001..3_001 + tier(6, 60);
+    let (_, mean) = summary(&Vec::from_iter(seeds.map(jitter_and_bursts)));
+    assert!(mean >= 0.96, "{mean}");
 }
 
 #[test]

@@ -74,7 +74,7 @@ pub(super) struct RandomLoss {
     pub(super) acks: AckLoss,
     round: Tally,
     previous: Tally,
-    /// The last few round trips.
+    /// The last few round trips, except those that a bandwidth probe affected after Startup.
     recent: Tally,
     /// The duration of the round trips in `recent`, in seconds.
     recent_time: f64,
@@ -146,9 +146,13 @@ impl RandomLoss {
         } else if self.probed_rounds == 0 {
             self.add_steady_round(round, time, mtu);
         }
+        // A probe's overflow has already lowered the long-term bound. If it stayed in this history,
+        // the random losses that follow would count as congestion, and lower the rate as well.
+        if end.is_startup || self.probed_rounds == 0 {
+            self.recent = self.recent.blend(KEPT, round);
+            self.recent_time = self.recent_time * KEPT + time;
+        }
         self.probed_rounds = self.probed_rounds.saturating_sub(1);
-        self.recent = self.recent.blend(KEPT, round);
-        self.recent_time = self.recent_time * KEPT + time;
         self.acks.compare(&self.steady, round.all / mtu);
         self.rate = self.estimate(&end);
         Round {
