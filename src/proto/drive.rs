@@ -10,13 +10,11 @@
 //! clock.
 
 mod flush;
-mod host_queue;
 mod news;
 mod receive;
 mod sockets;
 
 pub use self::flush::{Flushed, flush, poll_probe};
-pub use self::host_queue::HostQueue;
 pub use self::news::News;
 pub use self::receive::{Buffer, Datagrams, Delivered, Destination};
 pub use self::sockets::{OneSocket, Room, Sent, Sockets};

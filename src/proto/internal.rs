@@ -4,8 +4,8 @@ mod host;
 
 pub use self::host::config_for_host;
 pub use crate::drive::{
-    Buffer, Datagrams, Delivered, Destination, Flushed, HostQueue, News, OneSocket, Room, Sent,
-    Sockets, flush, poll_probe,
+    Buffer, Datagrams, Delivered, Destination, Flushed, News, OneSocket, Room, Sent, Sockets,
+    flush, poll_probe,
 };
 pub use crate::endpoint::handshakes::Handshakes;
 pub use crate::endpoint::peers::{Origin, Peers, Report, Sighting};

@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 
-use aqueduct_proto::internal::HostQueue;
 use aqueduct_proto::limits::SLAB_BYTES;
 use aqueduct_proto::time::Time;
 
@@ -14,94 +13,79 @@ const READ_AHEAD_MAX: usize = 10_000;
 /// A host's socket buffer, and what its process has read from there but not yet handled.
 #[derive(Debug)]
 pub(super) struct Inbox {
-    read_ahead: HostQueue<Datagram>,
-    /// The datagrams that are still in the socket, and their bytes.
-    socket: VecDeque<Datagram>,
+    datagrams: VecDeque<Datagram>,
+    /// How many of the first datagrams have left the socket, and the bytes of the others.
+    read_ahead: usize,
     bytes: usize,
     pub(super) bytes_max: usize,
     /// The bytes of the buffer that each datagram takes beyond its length.
     pub(super) overhead: usize,
-    arrived: usize,
+    taken: usize,
     overflowed_at: Option<Time>,
 }
 
 impl Inbox {
     pub(super) fn new() -> Self {
         Inbox {
-            read_ahead: HostQueue::default(),
-            socket: VecDeque::new(),
+            datagrams: VecDeque::new(),
+            read_ahead: 0,
             bytes: 0,
             bytes_max: 8 << 20,
             overhead: 0,
-            arrived: 0,
+            taken: 0,
             overflowed_at: None,
         }
     }
 
     /// Queues a datagram, or drops it if the buffer is full.
     pub(super) fn push(&mut self, now: Time, datagram: Datagram) {
-        let overhead = self.overhead * (self.socket.len() + 1);
+        let overhead = self.overhead * (self.datagrams.len() - self.read_ahead + 1);
         if self.bytes + datagram.bytes.len() + overhead > self.bytes_max {
             self.overflowed_at = Some(now);
             return;
         }
         self.bytes += datagram.bytes.len();
-        self.arrived += 1;
-        self.socket.push_back(datagram);
+        self.datagrams.push_back(datagram);
     }
 
-    /// Starts an iteration by emptying the socket, as the runtime does when it is behind.
+    /// Empties the socket, as the runtime does when it is behind.
     pub(super) fn read_ahead(&mut self) {
-        self.read_ahead.end_iteration();
-        if self.read_ahead.len() + self.socket.len() <= READ_AHEAD_MAX {
-            self.bytes = 0;
-            for datagram in self.socket.drain(..) {
-                self.read_ahead.push(datagram.from.ip(), datagram);
-            }
+        if self.datagrams.len() <= READ_AHEAD_MAX {
+            (self.read_ahead, self.bytes) = (self.datagrams.len(), 0);
         }
     }
 
     /// Takes the next datagram with those that GRO would join to it, up to `most` in all.
     pub(super) fn take_batch(&mut self, most: usize) -> Vec<Datagram> {
-        let Some(first) = self.peek() else {
+        let Some(first) = self.datagrams.front() else {
             return Vec::new();
         };
         let shape = |it: &Datagram| (it.from, it.to, it.ecn, it.bytes.len());
-        let (most, first) = (
-            most.min(SLAB_BYTES / first.bytes.len().max(1)),
-            shape(first),
-        );
-        let next = || {
-            self.peek().filter(|it| shape(it) == first)?;
-            self.pop()
-        };
-        std::iter::from_fn(next).take(most).collect()
+        let most = most.min(SLAB_BYTES / first.bytes.len().max(1));
+        let same = self
+            .datagrams
+            .iter()
+            .take(most)
+            .take_while(|it| shape(it) == shape(first));
+        let count = same.count();
+        self.bytes -= count.saturating_sub(self.read_ahead) * first.bytes.len();
+        self.read_ahead = self.read_ahead.saturating_sub(count);
+        self.taken += count;
+        self.datagrams.drain(..count).collect()
     }
 
-    fn peek(&self) -> Option<&Datagram> {
-        self.read_ahead.peek().or(self.socket.front())
-    }
-
-    fn pop(&mut self) -> Option<Datagram> {
-        self.read_ahead.pop().or_else(|| {
-            let datagram = self.socket.pop_front()?;
-            self.bytes -= datagram.bytes.len();
-            Some(datagram)
-        })
-    }
-
-    /// Returns how many datagrams arrived before the oldest waiting one.
+    /// Returns how many datagrams have been taken so far.
     pub(super) fn taken(&self) -> usize {
-        self.arrived - self.read_ahead.len() - self.socket.len()
+        self.taken
     }
 
     /// Returns what [`Inbox::taken`] will be once all waiting datagrams are taken.
     pub(super) fn end(&self) -> usize {
-        self.arrived
+        self.taken + self.datagrams.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.end() == self.taken()
+        self.end() == self.taken
     }
 
     pub(super) fn overflowed_at(&self) -> Option<Time> {

@@ -87,34 +87,6 @@ fn clients_resume_soon_after_the_server_does() {
     });
 }
 
-/// Each client sends a request and about five probes while the server is stopped. It then gets the
-/// response, one ACK for those probes, and one for the probes that end its outage.
-#[test]
-fn probes_behind_a_waiting_request_get_one_ack() {
-    for config in [Config::new(), secure()] {
-        let shape = Shape {
-            clients: Clients::Separate,
-            count: tier(200, 1_000),
-            rtt: ms(1),
-            rate_bits: 10_000_000_000,
-            has_failover: true,
-        };
-        let mut crowd = Crowd::connect(seed(1), &config, shape);
-        let responses = |crowd: &Crowd| -> u64 {
-            let sent = |host: &_| crowd.sim.link_stats(crowd.server, *host).entered;
-            crowd.hosts.iter().map(sent).sum()
-        };
-        let before = responses(&crowd);
-        crowd.sim.set_packet_cost(crowd.server, PACKET_COST);
-        crowd.sim.pause(crowd.server, ms(900));
-        crowd.start(ms(100), secs(1), ms(200));
-        crowd.finish();
-        let per_client = (responses(&crowd) - before) as f64 / f64::from(shape.count);
-        println!("seed {}: {per_client} packets per client", seed(1));
-        assert!(per_client < 3.5);
-    }
-}
-
 #[test]
 fn simultaneous_requests_are_all_served_soon() {
     let scene = |crowd: &mut Crowd| {

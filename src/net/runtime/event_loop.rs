@@ -428,7 +428,7 @@ impl<'a> EventLoop<'a> {
         let queue = self.state.read_ahead.as_ref();
         let backlog = queue
             .filter(|it| Arc::ptr_eq(&it.udp, conn.udp()))
-            .map_or(0, |it| it.len());
+            .map_or(0, |it| it.datagrams);
         self.state.overdue.push_back(Overdue {
             conn,
             since,

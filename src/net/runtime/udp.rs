@@ -276,8 +276,7 @@ impl<W> UdpIo<W> {
         Transmit { from_ip, ..*to }
     }
 
-    /// Returns the number of datagrams that the event loop has read. It wraps around. A batch that was
-    /// read ahead counts once, when it and all earlier ones have been processed.
+    /// Returns the number of datagrams that the event loop has read. It wraps around.
     pub(super) fn received(&self) -> usize {
         self.received.load(Ordering::Relaxed)
     }

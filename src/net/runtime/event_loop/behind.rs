@@ -52,7 +52,7 @@ impl EventLoop<'_> {
     #[inline(never)]
     pub(super) fn receive_ahead(&mut self, mut queue: ReadAhead, now: Time) -> usize {
         self.fill(&mut queue, now);
-        let (shard, udp, backlog) = (self.shard, queue.udp.clone(), queue.len());
+        let (shard, udp) = (self.shard, queue.udp.clone());
         let mut state = shard.lock();
         let now = state.now(clock::now().max(now));
         let (mut count, enough) = (0, self.state.touched.len() + CONNECTIONS_PER_ITERATION);
@@ -61,6 +61,7 @@ impl EventLoop<'_> {
                 break;
             };
             count += datagram_count(&batch);
+            queue.datagrams -= datagram_count(&batch);
             if batch.truncated {
                 state.endpoint.on_truncated();
                 continue;
@@ -81,9 +82,7 @@ impl EventLoop<'_> {
             ));
         }
         self.evict_stalled(&mut state, now);
-        queue.end_iteration();
-        // Postponed timers go by this count, so a batch adds to it only after all earlier ones.
-        udp.add_received(backlog - queue.len());
+        udp.add_received(count);
         // No event will report what is in the queue.
         self.state.has_consumed_event = true;
         self.state.read_ahead = Some(queue).filter(|it| !it.is_empty());
@@ -110,6 +109,7 @@ impl EventLoop<'_> {
             for (index, batch) in received.iter().enumerate() {
                 receiver.select(index);
                 queue.push(*batch, receiver.bytes(batch.len));
+                queue.datagrams += datagram_count(batch);
             }
             if remaining == Remaining::Nothing {
                 return;

@@ -23,7 +23,7 @@ pub(crate) struct Overdue {
     pub(crate) since: Time,
     /// Its socket's count of datagrams at that time.
     pub(crate) received: usize,
-    /// The length of the read-ahead queue at that time.
+    /// The datagrams that had been read ahead by then.
     pub(crate) backlog: usize,
 }
 

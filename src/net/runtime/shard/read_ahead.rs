@@ -3,11 +3,10 @@
 //! Linux's usual receive buffer holds about 300 small datagrams, however many clients a server has.
 //! If the other requests were dropped, their clients would back off and starve, while the lucky ones
 //! kept the buffer full. Reading costs little compared with processing. So a loop that is behind
-//! keeps the socket empty, and serves its clients in the order of a [`HostQueue`].
+//! keeps the socket empty, and serves its clients in the order of their arrival.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
-
-use aqueduct_proto::internal::HostQueue;
 
 use crate::runtime::connection::Udp;
 use crate::runtime::sys::socket::RecvBatch;
@@ -21,26 +20,24 @@ type Entry = (RecvBatch, Vec<u8>);
 #[derive(Debug)]
 pub(crate) struct ReadAhead {
     pub(crate) udp: Arc<Udp>,
-    batches: HostQueue<Entry>,
-    payload_bytes: usize,
+    batches: VecDeque<Entry>,
+    bytes: usize,
+    /// The queued datagrams, in the unit of the socket's count.
+    pub(crate) datagrams: usize,
 }
 
 impl ReadAhead {
     pub(crate) fn new(udp: Arc<Udp>) -> Self {
         ReadAhead {
             udp,
-            batches: HostQueue::default(),
-            payload_bytes: 0,
+            batches: VecDeque::new(),
+            bytes: 0,
+            datagrams: 0,
         }
     }
 
-    /// Returns the number of batches that have arrived since the oldest waiting one, including that.
-    pub(crate) fn len(&self) -> usize {
-        self.batches.len()
-    }
-
     pub(crate) fn is_full(&self) -> bool {
-        self.payload_bytes + self.len() * HostQueue::<Entry>::SLOT_BYTES >= BYTES_MAX
+        self.bytes >= BYTES_MAX
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -48,18 +45,13 @@ impl ReadAhead {
     }
 
     pub(crate) fn push(&mut self, batch: RecvBatch, bytes: &[u8]) {
-        self.payload_bytes += bytes.len();
-        self.batches
-            .push(batch.meta.from.ip(), (batch, bytes.to_vec()));
+        self.bytes += size_of::<Entry>() + bytes.len();
+        self.batches.push_back((batch, bytes.to_vec()));
     }
 
     pub(crate) fn pop(&mut self) -> Option<Entry> {
-        let (batch, bytes) = self.batches.pop()?;
-        self.payload_bytes -= bytes.len();
+        let (batch, bytes) = self.batches.pop_front()?;
+        self.bytes -= size_of::<Entry>() + bytes.len();
         Some((batch, bytes))
-    }
-
-    pub(crate) fn end_iteration(&mut self) {
-        self.batches.end_iteration();
     }
 }

@@ -17,9 +17,8 @@ fn crowd() -> (Host, Host, Vec<[OwnedConnection; 2]>) {
     (server, client, pairs)
 }
 
-/// Sends from another address than that of the clients.
 fn send_junk(to: &Host, count: usize) {
-    let socket = UdpSocket::bind("127.0.0.2:0").unwrap();
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     for _ in 0..count {
         socket.send_to(&[0; 64], to.udp.local).unwrap();
     }
@@ -53,27 +52,6 @@ fn more_requests_than_the_socket_holds_arrive_without_a_retransmission() {
         assert_eq!((read, request), (Ok(2), number.to_be_bytes()));
     }
     assert!(server.loop_state.read_ahead.is_none());
-}
-
-#[test]
-fn later_datagram_of_a_waiting_host_overtakes_those_of_another() {
-    let (mut server, _client, pairs) = crowd();
-    send_requests(&mut server, &pairs);
-    for _ in 0..3 {
-        send_junk(&server, DATAGRAMS_PER_ITERATION);
-        server.iterate();
-    }
-    let [ours, theirs] = &pairs[0];
-    assert_eq!(
-        ours.0.with(|state, _| state.connection().write(b"x")),
-        Ok(1)
-    );
-    while theirs.0.info().bytes_received < 3 {
-        server.iterate();
-    }
-    let left = server.loop_state.read_ahead.as_mut();
-    let left = left.map_or(0, |it| std::iter::from_fn(|| it.pop()).count());
-    assert!(left >= DATAGRAMS_PER_ITERATION, "{left}");
 }
 
 #[test]
