@@ -7,7 +7,7 @@ use crate::error::Unreachable;
 use crate::trace::Tracer;
 use crate::wire::{Batch, Transmit, Transport};
 
-/// The sockets of one connection, during one [`flush`](super::flush).
+/// The sockets of one connection, during one call of `flush`.
 ///
 /// The provided methods describe a driver with one UDP socket that is never full.
 pub trait Sockets: Sized {
