@@ -50,7 +50,8 @@ step_windows() {
     cargo check --tests --examples
     # Wine reports some TCP resets as a clean end. The two controls show that with plain sockets.
     { timeout 900 cargo test --test cli control_tcp || true; } | grep -o '0 passed; 2 failed'
-    platform_tests --skip={control_tcp,blocked_stderr_stalls,stalled_connection_blocks}
+    # Wine may keep the TCP connections of a killed process open. The exchange kills a native server.
+    platform_tests --skip={control_tcp,blocked_stderr_stalls,stalled_connection_blocks,a_killed_server}
     # Its server opens the sockets, so it must start again in the namespace of the test.
     wineserver -k && wineserver -w
     with_native wine "$root/target/$CARGO_BUILD_TARGET/debug/aqueduct.exe"

@@ -38,5 +38,26 @@ between() {
     done
     echo "files and a tunnel from the $1 command to the $2 one, over UDP and TCP"
 }
+
+notices_a_killed_server() {
+    local flag server code
+    for flag in '' --tcp-only; do
+        serve "killed$flag.log" "${native[@]}" tunnel serve --to 127.0.0.1:7000
+        server=$! code=0
+        rm -f echoed
+        {
+            echo hello
+            timeout 60 sh -c 'until grep -qs hello echoed; do sleep 0.1; done'
+            kill -KILL $server
+        } | timeout 60 "${other[@]}" tunnel connect "$address" --stdio $flag $client_keys \
+            >echoed 2>lost.log || code=$?
+        [ $code = 8 ]
+        grep -q hello echoed
+        grep -q 'connection lost' lost.log
+    done
+    echo "the other command notices a killed server, over UDP and TCP"
+}
+
 between native other
 between other native
+notices_a_killed_server
