@@ -148,15 +148,9 @@ step_benchmarks() {
     timeout 600 cargo test --locked --manifest-path benches/measure/Cargo.toml
 }
 
-# The counts of an echo depend on the machine's speed, so the commit that recorded them runs here too.
 step_instructions() {
-    local baseline
-    need_apt jq jq
     need_apt valgrind valgrind
-    baseline=$(cargo_of ea63f02a bench --bench instructions --no-run --message-format json |
-        jq -r 'select(.target.name == "instructions").executable')
-    timeout 1200 cargo bench --bench instructions -- --check --baseline "$baseline" 2>&1 |
-        sed -E 's/^(\||the baseline)/= &/'
+    timeout 1200 cargo bench --bench instructions -- --check | sed 's/^/= /'
 }
 
 step_soak() { timeout 2400 cargo bench --bench soak | sed 's/^/= /'; }

@@ -1,11 +1,10 @@
 //! Counts instructions, system calls and cache lines with callgrind. Unlike times, the counts change
-//! little with the machine, except those of an echo. On a slow or busy machine they rise by up to
-//! 7%, because more timers expire per request, and the RTT is long enough for pacing.
+//! little on a busy machine: those of an echo rise by up to 3%, because more timers expire per
+//! request.
 //!
 //! `cargo bench --bench instructions` prints the cost of one operation of each case. It runs a case
 //! twice, with different numbers of operations, so that the cost of starting cancels out.
-//! `-- --check` fails if a count is 5% above the one recorded here. `--baseline PROGRAM` takes the
-//! echoes' counts from an earlier build on the same machine instead. `-- --keep DIR` keeps the
+//! `-- --check` fails if a count is 5% above the one recorded here. `-- --keep DIR` keeps the
 //! profiles for `callgrind_annotate`.
 
 mod callgrind;
@@ -13,7 +12,7 @@ mod connect;
 mod echo;
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode, Stdio};
+use std::process::ExitCode;
 use std::time::Duration;
 
 use aqueduct::Config;
@@ -43,9 +42,6 @@ struct Arguments {
     /// Fail if a count has risen by 5%
     #[arg(long)]
     check: bool,
-    /// Check the echoes against this earlier build of the benchmark
-    #[arg(long, value_name = "PROGRAM", requires = "check")]
-    baseline: Option<PathBuf>,
     /// Keep the profiles in this directory
     #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
@@ -100,27 +96,6 @@ impl Case {
             system_calls,
             cache_lines: (self == Case::ColdEcho).then_some(225.0),
         })
-    }
-
-    /// Returns the counts that `--check` compares with.
-    fn expected(self, baseline: Option<&Path>) -> Outcome<Option<Counts>> {
-        let (Case::Echo | Case::SecureEcho, Some(program)) = (self, baseline) else {
-            return Ok(self.recorded());
-        };
-        let mut command = Command::new(program);
-        let output = command.arg(self.name()).stderr(Stdio::inherit()).output()?;
-        let table = String::from_utf8(output.stdout)?;
-        let row = table.lines().last().filter(|_| output.status.success());
-        let cells: Vec<&str> = row.unwrap_or_default().split('|').map(str::trim).collect();
-        let [_, _, instructions, system_calls, ..] = cells[..] else {
-            return Err(format!("the baseline did not measure {}", self.name()).into());
-        };
-        eprintln!("the baseline takes {instructions} instructions and {system_calls} system calls");
-        Ok(Some(Counts {
-            instructions: instructions.parse()?,
-            system_calls: system_calls.parse()?,
-            cache_lines: None,
-        }))
     }
 
     /// Returns the operations of the shorter and of the longer run.
@@ -255,10 +230,9 @@ fn main() -> Outcome<ExitCode> {
             .cache_lines
             .map_or("-".into(), |it| format!("{it:.0}"));
         println!("| {name} | {instructions:.0} | {system_calls:.2} | {lines} |");
-        let expected = case.expected(arguments.baseline.as_deref())?;
-        let expected = expected.filter(|_| arguments.check);
-        if let Some(expected) = expected.filter(|it| counts.exceed(*it, TOLERANCE)) {
-            eprintln!("error: {name} has risen from {expected:?}");
+        let recorded = case.recorded().filter(|_| arguments.check);
+        if let Some(recorded) = recorded.filter(|it| counts.exceed(*it, TOLERANCE)) {
+            eprintln!("error: {name} has risen from {recorded:?}");
             code = ExitCode::FAILURE;
         }
     }
