@@ -1,5 +1,5 @@
 //! Counts instructions, system calls and cache lines with callgrind. Unlike times, the counts change
-//! little on a busy machine: those of an echo rise by up to 3%, because more timers expire per
+//! little on a slow, busy machine: those of an echo rise by up to 7%, because more timers expire per
 //! request.
 //!
 //! `cargo bench --bench instructions` prints the cost of one operation of each case. It runs a case
