@@ -54,10 +54,59 @@ pub fn is_intact(datagram: &[u8]) -> bool {
 #[inline(always)]
 fn split(datagram: &[u8]) -> Option<(u32, u32)> {
     let mut reader = Reader(datagram);
-    let [a, b, c, d]: [u8; at::CHECKSUM] = *reader.take()?;
+    let first: [u8; at::CHECKSUM] = *reader.take()?;
     let carried = reader.u32()?;
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&[a, b, c, d, 0, 0, 0, 0]);
+    let mut hasher = crc32fast::Hasher::new_with_initial(checksum_of_start(first));
     hasher.update(reader.take_rest());
     Some((carried, hasher.finalize()))
+}
+
+/// Computes the CRC of a datagram's `first` bytes and a zero checksum field. The hasher would spend
+/// most of its time on choosing an algorithm for these eight bytes.
+#[inline(always)]
+fn checksum_of_start(first: [u8; at::CHECKSUM]) -> u32 {
+    // CRC-32 inverts its first four bytes and its result.
+    let terms =
+        (START_TABLES.iter().zip(first)).filter_map(|(it, byte)| it.get(usize::from(!byte)));
+    terms.fold(u32::MAX, |sum, term| sum ^ term)
+}
+
+/// The CRC's remainder of eight bytes that are zero except for one, by its position and value.
+#[expect(
+    clippy::indexing_slicing,
+    clippy::as_conversions,
+    reason = "the compiler evaluates this"
+)]
+static START_TABLES: [[u32; 256]; at::CHECKSUM] = {
+    const POLYNOMIAL: u32 = 0xedb8_8320;
+    let mut tables = [[0; 256]; at::CHECKSUM];
+    let mut entry = 0_u32;
+    while entry < 4 * 256 {
+        let (position, value) = (entry / 256, entry % 256);
+        let (mut remainder, mut bit) = (value, 8 * position);
+        while bit < 64 {
+            remainder = (remainder >> 1) ^ ((remainder & 1) * POLYNOMIAL);
+            bit += 1;
+        }
+        tables[position as usize][value as usize] = remainder;
+        entry += 1;
+    }
+    tables
+};
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checksum_is_the_crc_of_the_datagram_with_a_zero_field() {
+        for (position, value) in (0..8).flat_map(|at| (0..=255).map(move |value| (at, value))) {
+            let mut datagram = *b"a datagram that is longer than a header";
+            datagram[position] = value;
+            let computed = checksum(&datagram);
+            datagram[at::CHECKSUM..at::DCID].fill(0);
+            let expected = crc32fast::hash(&datagram);
+            assert_eq!(computed, expected, "byte {position} is {value}");
+        }
+    }
 }
