@@ -16,27 +16,27 @@ use crate::time::Time;
 
 /// The token bucket holds the bytes sent in this time at the pacing rate, so a sender that wakes up
 /// this late loses no sending credit.
-const BURST_NANOS: u64 = 2_000_000;
+const BURST_MILLIS: u64 = 2;
 /// The largest token bucket size, unless a quantum (the bytes released at a time) plus one datagram
 /// is larger.
 const BURST_BYTES_MAX: u64 = 256 << 10;
 /// From this rate on (1 Gbit/s), the bucket and the quantum have their largest sizes.
-const CAPPED_RATE: u64 = BURST_BYTES_MAX * 1_000_000_000 / BURST_NANOS;
+const CAPPED_RATE: u64 = BURST_BYTES_MAX * 1_000 / BURST_MILLIS;
 /// While data waits only for the pacer, sending credit keeps accruing for this long after the next
 /// batch (quantum) is due.
 ///
 /// Timers can fire this late with a coarse clock (15.6 ms) or on a busy machine. With only the 2 ms
 /// bucket, a wakeup that is 8 ms late would lose three quarters of the rate. A rate-based
 /// controller would mistake the reduced rate for the path's, and lower its estimate repeatedly.
-const LATE_NANOS: u64 = 16_000_000;
+const LATE_MILLIS: u64 = 16;
 /// The pacer releases this much time's worth of bytes at once (one quantum), which is half of the
 /// token bucket.
-const QUANTUM_NANOS: u64 = 1_000_000;
+const QUANTUM_MILLIS: u64 = 1;
 /// Below this rate (100 Mbit/s), the pacer releases only a few datagrams at a time, because
 /// rate-limiting routers drop the tail of a longer burst.
 const FAST_RATE: u64 = 12_500_000;
 /// The most datagrams that the pacer releases at a time below [`FAST_RATE`].
-const SLOW_QUANTUM_DATAGRAMS: u64 = 8;
+const SLOW_QUANTUM_DATAGRAMS: u16 = 8;
 /// The bytes that an unpaced sender may send between two ACKs, or half the congestion window if
 /// that is larger. The value equals a peer's initial receive window.
 ///
@@ -309,7 +309,9 @@ impl Pacer {
         if !self.has_backlog || self.burst_max < BURST_SEGMENTS {
             return self.capacity;
         }
-        let late = self.quantum.saturating_add(bytes_in(self.rate, LATE_NANOS));
+        let late = self
+            .quantum
+            .saturating_add(bytes_in(self.rate, LATE_MILLIS));
         late.min(BURST_BYTES_MAX).max(self.capacity)
     }
 
@@ -321,43 +323,37 @@ impl Pacer {
     /// current rate. A quantum is a whole number of datagrams that fit in one offload batch.
     fn resize(&mut self) {
         let batch = u64::try_from(BATCH_BYTES_MAX).unwrap_or(u64::MAX);
-        let burst_max = u64::from(self.burst_max);
         let is_short = self.burst_max < BURST_SEGMENTS;
         // The bucket holds a quantum plus one datagram, which must stay within the burst limit.
-        let mut datagrams = u64::MAX;
+        let mut datagrams = u16::MAX;
         if is_short {
-            datagrams = burst_max.saturating_sub(1).max(1);
+            datagrams = self.burst_max.saturating_sub(1).max(1);
         }
         if self.rate < FAST_RATE {
             datagrams = datagrams.min(SLOW_QUANTUM_DATAGRAMS);
         }
-        let most = self.mtu().saturating_mul(datagrams);
+        let most = self.mtu() * u64::from(datagrams);
         let (wanted, least) = match self.wanted {
             Some(wanted) => (wanted.get(), 1),
-            None => (bytes_in(self.rate, QUANTUM_NANOS), DATAGRAMS_MIN),
+            None => (bytes_in(self.rate, QUANTUM_MILLIS), DATAGRAMS_MIN),
         };
         let least = self.mtu().saturating_mul(least).min(most);
         self.quantum = (wanted.min(most).min(batch) / self.mtu() * self.mtu()).max(least);
         let most = if self.avoids_bursts {
             0
         } else if is_short {
-            self.mtu().saturating_mul(burst_max)
+            self.mtu() * u64::from(self.burst_max)
         } else {
             BURST_BYTES_MAX
         };
-        let burst = bytes_in(self.rate, BURST_NANOS).min(most);
+        let burst = bytes_in(self.rate, BURST_MILLIS).min(most);
         self.capacity = burst.max(self.quantum.saturating_add(self.mtu()));
     }
 }
 
-/// Returns the bytes sent in `nanos` nanoseconds at `rate`.
-fn bytes_in(rate: u64, nanos: u64) -> u64 {
-    // 128-bit division is much slower, and is needed only for unrealistic rates.
-    if let Some(product) = rate.checked_mul(nanos) {
-        return product / 1_000_000_000;
-    }
-    let bytes = u128::from(rate) * u128::from(nanos) / 1_000_000_000;
-    u64::try_from(bytes).unwrap_or(u64::MAX)
+/// Returns the bytes sent in `millis` milliseconds at `rate`. It saturates far above any bucket size.
+fn bytes_in(rate: u64, millis: u64) -> u64 {
+    rate.saturating_mul(millis) / 1_000
 }
 
 /// Converts bytes to credit. The limit of 4 GiB is far above any bucket size.
