@@ -118,10 +118,12 @@ impl<'b> PacketBuilder<'b> {
             self.kind == Kind::Data || !(flags.fin || flags.push),
             "only DATA has FIN and PSH"
         );
-        self.set_flag(flag::FIN, flags.fin);
-        self.set_flag(flag::IMM, flags.imm);
-        self.set_flag(flag::PSH, flags.push);
-        self.set_flag(flag::RETX, flags.retransmitted);
+        let others = self.flags & !(flag::FIN | flag::IMM | flag::PSH | flag::RETX);
+        self.flags = others
+            | (u8::from(flags.fin) * flag::FIN)
+            | (u8::from(flags.imm) * flag::IMM)
+            | (u8::from(flags.push) * flag::PSH)
+            | (u8::from(flags.retransmitted) * flag::RETX);
     }
 
     /// Sets the reserved bit. Senders randomize it so that receivers cannot come to depend on it.
