@@ -150,6 +150,7 @@ impl Cubic {
             Decision::Grow(sample.growth)
         };
         match decision {
+            Decision::Grow(0) => 0,
             Decision::Grow(bytes) => {
                 let room = self.current.ssthresh.saturating_sub(self.cwnd());
                 let growth = bytes.min(room);
@@ -346,6 +347,7 @@ impl Controller for Cubic {
     /// With the smoothed RTT, this flow would send more smoothly than its ACKs arrive. Its packets
     /// would slip through a full queue while unpaced flows took the losses, and it would take 60%
     /// of a link shared with the kernel's CUBIC.
+    #[inline]
     fn pacing_rate(&self, srtt: Duration) -> u64 {
         let min_rtt = self.min_rtt.filter(|_| self.has_reduced);
         let unqueued = min_rtt.map_or(srtt, |min_rtt| min_rtt.min(srtt));

@@ -306,7 +306,7 @@ impl Recovery {
             self.reconsider_on_ack(now, &sent);
         }
         // This ACK may have switched `Auto` to BBR, just after CUBIC started PRR for a loss.
-        if !self.controller.uses_prr() {
+        if self.reduction.is_some() && !self.controller.uses_prr() {
             self.reduction = None;
         }
         self.begin_marking();

@@ -223,13 +223,12 @@ impl EcnValidation {
     /// that marks everything.
     #[inline]
     fn check_all_marked(&mut self, ce: u64, saw_ect0: bool) {
-        self.saw_ect0 |= saw_ect0;
+        if saw_ect0 {
+            (self.saw_ect0, self.ce_at_min_window) = (true, 0);
+            return;
+        }
         let ce = u8::try_from(ce).unwrap_or(u8::MAX);
-        self.ce_at_min_window = if saw_ect0 {
-            0
-        } else {
-            self.ce_at_min_window.saturating_add(ce)
-        };
+        self.ce_at_min_window = self.ce_at_min_window.saturating_add(ce);
         self.congested = self.congested.saturating_add(ce);
         if !self.saw_ect0 && self.congested >= TEST_PACKETS {
             self.fail("everything is marked");
