@@ -519,6 +519,7 @@ impl Recovery {
     }
 
     /// Returns the congestion window in bytes.
+    #[inline(always)]
     pub fn cwnd(&self) -> u64 {
         self.controller.cwnd()
     }

@@ -82,16 +82,25 @@ impl Algorithm {
     pub(crate) fn is_path_lossy(&self) -> bool {
         matches!(self, Algorithm::Bbr(bbr) if bbr.is_path_lossy())
     }
-}
 
-impl Controller for Algorithm {
-    fn on_ack(&mut self, sample: &AckSample) {
+    /// Replaces `Auto` with BBR or CUBIC, if `sample` shows which suits the path.
+    #[cold]
+    fn decide(&mut self, sample: &AckSample) {
         if let Algorithm::Auto(auto) = self {
             match Auto::prefers_bbr(sample) {
                 Some(true) => *self = Algorithm::Bbr(Box::new(Bbr::adaptive(auto.setup))),
                 Some(false) => *self = Algorithm::Cubic(auto.cubic.clone()),
                 None => {}
             }
+        }
+    }
+}
+
+impl Controller for Algorithm {
+    #[inline(always)]
+    fn on_ack(&mut self, sample: &AckSample) {
+        if matches!(self, Algorithm::Auto(_)) {
+            self.decide(sample);
         }
         each!(self, controller => controller.on_ack(sample));
     }
@@ -107,11 +116,12 @@ impl Controller for Algorithm {
         each!(self, controller => controller.on_mtu(mtu));
     }
 
-    #[inline]
+    #[inline(always)]
     fn cwnd(&self) -> u64 {
         each!(self, controller => controller.cwnd())
     }
 
+    #[inline(always)]
     fn pacing_rate(&self, srtt: Duration) -> u64 {
         each!(self, controller => controller.pacing_rate(srtt))
     }

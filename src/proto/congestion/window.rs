@@ -68,6 +68,7 @@ impl Flight {
 /// Returns the pacing rate in bytes per second: two windows per RTT if `doubles` is set, as in slow
 /// start, and otherwise 1.25 windows. This spreads the window over the RTT without limiting
 /// throughput (RFC 9002 s7.7).
+#[inline]
 pub(super) fn pacing_rate(cwnd: u64, doubles: bool, srtt: Duration) -> u64 {
     let gain: u64 = if doubles {
         2_000_000_000

@@ -79,11 +79,14 @@ impl Recovery {
         let is_paced = self.rtt.smoothed_nanos() >= Some(LOCAL_RTT);
         let is_exempt = self.is_low_rtt && self.setup.max_burst_segments >= BURST_SEGMENTS;
         let spreading = self.rtt.spreading().filter(|_| is_paced && !is_exempt);
-        let rate = spreading.map_or(0, |rtt| match self.controller.pacing_rate(rtt) {
-            rate if self.is_in_first_flights() => rate.saturating_mul(FIRST_GAIN),
-            rate if self.is_sharing_pacer() => rate.max(self.shared_rate_min(rtt)),
-            rate => rate,
-        });
+        let rate = match spreading {
+            None => 0,
+            Some(rtt) => match self.controller.pacing_rate(rtt) {
+                rate if self.is_in_first_flights() => rate.saturating_mul(FIRST_GAIN),
+                rate if self.is_sharing_pacer() => rate.max(self.shared_rate_min(rtt)),
+                rate => rate,
+            },
+        };
         self.pacer.set_rate(now, rate);
         self.pacer.set_quantum(self.controller.send_quantum());
         self.pacer

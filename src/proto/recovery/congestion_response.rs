@@ -38,6 +38,7 @@ impl Recovery {
     /// Like an advance of SND.UNA in TCP, this shows that retransmissions get through (RFC 9937 s6,
     /// SafeACK). PRR ends when every packet sent before the reduction is acknowledged or lost, and
     /// PRR allows the whole new window.
+    #[inline(always)]
     pub(super) fn update_prr(&mut self, delivered: u64, largest: PacketNumber, is_clean: bool) {
         let Some(reduction) = &mut self.reduction else {
             return;

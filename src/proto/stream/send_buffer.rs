@@ -409,7 +409,7 @@ impl SendBuffer {
 
     /// Frees spare memory once all data is acknowledged. The ring buffer is kept if bursts of
     /// writes follow each other closely.
-    #[inline]
+    #[inline(always)]
     fn on_all_acked(&mut self) {
         let was_large = self.bytes.ring_capacity() > IDLE_BYTES_MAX;
         if self.bursts != Bursts::Continuing {

@@ -267,7 +267,7 @@ impl Store {
     }
 
     /// Frees the ring buffer if it is empty and its capacity in bytes exceeds the `kept` argument.
-    #[inline]
+    #[inline(always)]
     pub(super) fn shrink(&mut self, kept: usize) {
         if self.ring.is_empty() && self.ring.capacity() > kept {
             self.ring = VecDeque::new();

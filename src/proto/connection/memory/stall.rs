@@ -159,6 +159,7 @@ impl Connection {
     }
 
     /// Schedules another check of a stalled connection, after some data was read or acknowledged.
+    #[inline(always)]
     pub(in crate::connection) fn recheck_stall(&mut self, now: Time) {
         if self.stall.is_reported() {
             self.arm_housekeeping(now);

@@ -96,6 +96,7 @@ impl IdleProbe {
         is_useful.then(|| self.due(heard_at, is.has_data).max(is.now))
     }
 
+    #[inline]
     pub(in crate::reach) fn on_received(&mut self) {
         if std::mem::take(&mut self.unanswered) > 0 {
             self.update_delay();
@@ -110,6 +111,7 @@ impl IdleProbe {
         }
     }
 
+    #[inline]
     pub(in crate::reach) fn on_data_received(&mut self, now: Time) {
         if self.since_request.take().is_some() {
             self.feed.on_response(now);

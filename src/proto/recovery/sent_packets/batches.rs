@@ -84,6 +84,7 @@ impl Batches {
     }
 
     /// Returns the snapshot of a tracked packet's batch.
+    #[inline]
     pub(super) fn get(&self, batch: u32) -> &Snapshot {
         let index = usize::try_from(batch.wrapping_sub(self.first)).unwrap_or(usize::MAX);
         &self.ring[index]
@@ -129,6 +130,7 @@ impl Batches {
     }
 
     /// Drops all snapshots, keeping capacity for at most [`BATCHES_KEPT`].
+    #[inline]
     pub(super) fn clear(&mut self) {
         self.ring.clear();
         if self.ring.capacity() > BATCHES_KEPT {
