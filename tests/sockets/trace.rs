@@ -8,6 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use aqueduct::{Config, Endpoint};
+use aqueduct_secure::{PrivateKey, Security};
 use serde_json::Value;
 
 const BYTES: usize = 3_000_000;
@@ -45,10 +46,19 @@ fn last(records: &[Value], field: &str) -> Option<u64> {
 
 #[test]
 fn both_ends_write_a_complete_trace() {
+    let key = PrivateKey::generate().unwrap();
+    let secure = Config::new().with_security(Security::new(&key, [key.public_key()]));
+    let slow = secure.clone().with_fast_handshake(false);
+    for config in [Config::new(), secure, slow] {
+        check_traces(&config);
+    }
+}
+
+fn check_traces(config: &Config) {
     let dir = tempfile::tempdir().unwrap();
     let traces = dir.path().join("traces");
     let bind = || {
-        let config = Config::new().with_trace_dir(&traces);
+        let config = config.clone().with_trace_dir(&traces);
         Endpoint::builder()
             .config(config)
             .bind("127.0.0.1:0")

@@ -50,6 +50,12 @@ impl Connection {
         (self.secure.as_ref()).is_some_and(|it| it.handshaking.is_some())
     }
 
+    /// Returns the connection ID that the peer claims during a TLS handshake.
+    #[cfg(feature = "trace")]
+    pub(super) fn tls_peer_cid(&self) -> Option<crate::wire::ConnectionId> {
+        Some(self.secure.as_ref()?.handshaking.as_ref()?.params.cid)
+    }
+
     /// Returns whether a TLS handshake is in progress, and has passed its key exchange.
     pub(crate) fn has_tls_keys(&self) -> bool {
         let handshaking = self.secure.as_ref().and_then(|it| it.handshaking.as_ref());

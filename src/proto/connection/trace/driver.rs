@@ -85,7 +85,7 @@ impl Connection {
             return Tracer::default();
         };
         let is_client = matches!(self.handshake, Handshake::SynSent(_));
-        let (role, id) = match self.peer_cid() {
+        let (role, id) = match self.peer_cid().or_else(|| self.tls_peer_cid()) {
             Some(client) if !is_client => (Role::Server, client),
             _ => (Role::Client, self.local_cid),
         };
