@@ -348,6 +348,24 @@ fn udp_that_drops_only_data_is_left() {
     }
 }
 
+/// The client's small datagrams overtake the PROBE on its new link.
+#[test]
+fn stalled_stream_moves_to_a_slower_link() {
+    for config in handshakes() {
+        let mut pair = flowing(config, [10, 500]);
+        pair.udp = [Filter::DropLarge, Filter::Pass];
+        for _ in 0..40 {
+            for (tcp, millis) in [(TcpFault::Stall, 90), (TcpFault::None, 10)] {
+                pair.tcp = tcp;
+                pair.run_for(Duration::from_millis(millis));
+            }
+        }
+        assert_eq!(pair.transports(), [Transport::Tcp; 2]);
+        pair.assert_all_delivered();
+        assert_eq!((pair.links_opened(), pair.switches), (1, 1));
+    }
+}
+
 #[test]
 fn lost_check_delays_the_return_little() {
     for lost in 0..3 {

@@ -15,7 +15,7 @@ use super::validation::{PacketInfo, Path, PathAction};
 use crate::time::Time;
 use crate::wire::{Body, Meta, Packet, Transport};
 
-/// The least time between two checks of UDP that a server answers.
+/// The least time between two overtaken tests of the other transport that a server answers.
 const CHECK_GAP_MIN: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ pub(super) struct Tcp {
     logged: Transport,
     pub(super) stall: Stall,
     pub(super) wants_stall_report: bool,
-    /// When a server may next answer a check of UDP.
+    /// When a server may next answer an overtaken test of the other transport.
     next_check: Time,
 }
 
@@ -308,10 +308,13 @@ impl Routing {
         if via == Carrier::Accepted && info.is_newest && !self.path.has_tcp_route(meta.from) {
             self.path.end_pause(now);
         }
-        if let Some(tcp) = self.tcp.as_mut().filter(|_| is_over_tcp) {
-            // Newer packets over TCP may have overtaken a check of UDP.
-            let may_check = via == Carrier::Socket && tcp.next_check <= now;
-            if may_check && !info.is_newest && !self.path.is_changing() {
+        // Newer packets may have overtaken a check of UDP, or the trial of a link.
+        let tests_other = match is_over_tcp {
+            true => via == Carrier::Socket,
+            false => via == Carrier::Accepted && info.is_probing,
+        };
+        if let Some(tcp) = self.tcp.as_mut().filter(|_| tests_other) {
+            if tcp.next_check <= now && !info.is_newest && !self.path.is_changing() {
                 (tcp.next_check, info.is_newest) = (now + (pto * 2).max(CHECK_GAP_MIN), true);
             }
         }
