@@ -357,7 +357,10 @@ impl Reach {
             self.routing.path.on_ack(acked);
         }
         if let Some(routes) = &mut self.routing.routes {
-            if (acked.packets > 0 || acked.is_peer_short) && via == routes.in_use() {
+            // TCP delivers in both directions or in neither, so any ACK vouches for a link. If it
+            // came on another carrier, a new outage then waits for the peer to follow.
+            let is_proof = via == routes.in_use() || routes.in_use().transport() == Transport::Tcp;
+            if (acked.packets > 0 || acked.is_peer_short) && is_proof {
                 routes.on_ack();
                 self.routing.routes.take_if(|it| it.is_at_rest());
             }

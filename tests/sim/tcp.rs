@@ -4,7 +4,7 @@ mod firewalled;
 
 use std::time::Duration;
 
-use aqueduct::sim::TcpFault;
+use aqueduct::sim::{Link, TcpFault};
 use aqueduct::{CloseReason, Config, TcpMode, Transport};
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::random::Random;
@@ -363,6 +363,30 @@ fn stalled_stream_moves_to_a_slower_link() {
         assert_eq!(pair.transports(), [Transport::Tcp; 2]);
         pair.assert_all_delivered();
         assert_eq!((pair.links_opened(), pair.switches), (1, 1));
+    }
+}
+
+/// A server follows its client only after a probe timeout, which starts at three handshake RTTs.
+#[test]
+fn client_keeps_its_link_until_a_slow_server_follows() {
+    for millis in (100..=450).step_by(tier(350, 50)) {
+        let slow = Duration::from_millis(millis);
+        for later in [RTT / 2, slow] {
+            let mut pair = Pair::new(fallback());
+            let [client, server] = pair.hosts;
+            pair.sim.link(client, server, Link::new().delay(slow));
+            pair.run_for(seconds(3));
+            pair.sim.link(client, server, Link::new().delay(later));
+            (pair.udp, pair.rates) = ([Filter::DropLarge; 2], [500, 0]);
+            pair.run_for(seconds(40));
+            let outcome = (pair.transports(), pair.switches);
+            assert_eq!(
+                outcome,
+                ([Transport::Tcp; 2], 1),
+                "{slow:?}, then {later:?}"
+            );
+            pair.assert_all_delivered();
+        }
     }
 }
 
