@@ -121,9 +121,16 @@ fn removed_key_ends_its_transfer() {
     let relay = slow_relay(address);
     let sender = start_endless(&sandbox, "a", &format!("{} {CLIENT}", relay.local_addr()));
     receiver.wait_for(&format!("accepted key {}", key(&sandbox, "client")));
-    allow(&sandbox, &receiver, &["unknown"]);
+    fs::write(sandbox.path("allowed"), key(&sandbox, "unknown") + "\n").unwrap();
     sender.finish().expect(7, "no longer allows this key");
-    receiver.wait_for("the sender's key was removed");
+    // Two threads write these lines, so their order varies.
+    let texts = [
+        "reset, because",
+        "reloaded the",
+        "the sender's key was removed",
+    ];
+    let lines = texts.map(|_| receiver.wait_for(" key")).join("\n");
+    assert!(texts.iter().all(|it| lines.contains(it)), "{lines}");
     let sent = sandbox.run(&format!("send client.pub {address} {OTHER}"));
     sent.expect(0, "1 file");
 }
