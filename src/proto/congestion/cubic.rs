@@ -150,6 +150,7 @@ impl Cubic {
             Decision::Grow(sample.growth)
         };
         match decision {
+            // Most ACKs of an application-limited flow take this shortcut.
             Decision::Grow(0) => 0,
             Decision::Grow(bytes) => {
                 let room = self.current.ssthresh.saturating_sub(self.cwnd());

@@ -2,7 +2,8 @@
 //!
 //! An *outage* lasts from a probe timeout until an ACK arrives on the carrier in use. Meanwhile the
 //! client keeps probing there, and puts *candidates* on trial: a new port, each other address of
-//! the peer, and the other transport.
+//! the peer, and the other transport. While a link is in use, an ACK of new packets on another
+//! carrier restarts the outage.
 //!
 //! The `schedule` module has the usual times. These events change them:
 //!
@@ -247,8 +248,8 @@ impl Routes {
         )
     }
 
-    /// Handles an ACK on the carrier in use. After a lasting outage, one more probe tells the peer
-    /// that the path works, because its own next retransmission may be a minute away.
+    /// Handles an ACK that proves the carrier in use. After a lasting outage, one more probe tells the
+    /// peer that the path works, because its own next retransmission may be a minute away.
     pub(super) fn on_ack(&mut self) {
         if let Some(has_lasted) = self.outage.as_ref().map(Schedule::has_lasted) {
             self.end_outage();

@@ -28,8 +28,7 @@ pub fn checksum(datagram: &[u8]) -> u32 {
 }
 
 /// Computes the checksum of a datagram whose checksum field is still zero. The field need not be
-/// skipped, so one pass is enough. That saves a fifth of the time (107 ns instead of 135 ns for
-/// 1,472 bytes).
+/// skipped, so one pass is enough.
 #[inline(always)]
 pub(super) fn checksum_of_new(datagram: &[u8]) -> u32 {
     crc32fast::hash(datagram)
@@ -61,8 +60,8 @@ fn split(datagram: &[u8]) -> Option<(u32, u32)> {
     Some((carried, hasher.finalize()))
 }
 
-/// Computes the CRC of a datagram's `first` bytes and a zero checksum field. The hasher would spend
-/// most of its time on choosing an algorithm for these eight bytes.
+/// Computes the CRC of a datagram's `first` bytes and a zero checksum field. A separate call of the
+/// hasher for these eight bytes would take about 50 instructions more.
 #[inline(always)]
 fn checksum_of_start(first: [u8; at::CHECKSUM]) -> u32 {
     // CRC-32 inverts its first four bytes and its result.
