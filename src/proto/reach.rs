@@ -357,10 +357,13 @@ impl Reach {
             self.routing.path.on_ack(acked);
         }
         if let Some(routes) = &mut self.routing.routes {
-            // TCP delivers in both directions or in neither, so any ACK vouches for a link. If it
-            // came on another carrier, a new outage then waits for the peer to follow.
-            let is_proof = via == routes.in_use() || routes.in_use().transport() == Transport::Tcp;
-            if (acked.packets > 0 || acked.is_peer_short) && is_proof {
+            let is_proof = match via == routes.in_use() {
+                true => acked.packets > 0 || acked.is_peer_short,
+                // A link that delivers packets works in both directions, so the peer has only yet
+                // to follow. `on_source` then starts a new outage.
+                false => acked.packets > 0 && routes.in_use().transport() == Transport::Tcp,
+            };
+            if is_proof {
                 routes.on_ack();
                 self.routing.routes.take_if(|it| it.is_at_rest());
             }
