@@ -369,7 +369,7 @@ fn stalled_stream_moves_to_a_slower_link() {
 /// A server follows its client only after a probe timeout, which starts at three handshake RTTs.
 #[test]
 fn client_keeps_its_link_until_a_slow_server_follows() {
-    for millis in (100..=450).step_by(tier(350, 50)) {
+    for millis in (100..=1_500).step_by(tier(700, 50)) {
         let slow = Duration::from_millis(millis);
         for later in [RTT / 2, slow] {
             let mut pair = Pair::new(fallback());
@@ -378,7 +378,8 @@ fn client_keeps_its_link_until_a_slow_server_follows() {
             pair.run_for(seconds(3));
             pair.sim.link(client, server, Link::new().delay(later));
             (pair.udp, pair.rates) = ([Filter::DropLarge; 2], [500, 0]);
-            pair.run_for(seconds(40));
+            // The stall alone takes eight probe timeouts.
+            pair.run_for(seconds(40).max(slow * 80));
             let outcome = (pair.transports(), pair.switches);
             assert_eq!(
                 outcome,

@@ -523,7 +523,8 @@ impl Routes {
         }
         match is_new_path {
             // The trial and its answer are a round trip on the new path, as a handshake is.
-            true => Action::Moved(is_spare.then_some(waited)),
+            // An answer to a check of UDP ends no trial, so its time is unknown.
+            true => Action::Moved((via != Carrier::Socket).then_some(waited)),
             false => Action::Rebound,
         }
     }
