@@ -18,6 +18,7 @@ use aqueduct_testkit::wait::bytes;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
+use rustix::process::{Resource, Rlimit, setrlimit};
 use socket2::{Domain, SockAddr, Socket, Type};
 use tokio::io::AsyncWriteExt;
 
@@ -145,7 +146,7 @@ fn child() {
     let mut lines = BufReader::new(io::stdin()).lines();
     thread::spawn(move || lines.try_for_each(|line| sender.send(line.expect("text"))));
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let (mut acceptor, mut files) = (None::<Acceptor>, Vec::new());
+    let mut acceptor = None::<Acceptor>;
     loop {
         acceptor.iter_mut().for_each(|accept| accept());
         let command = match commands.recv_timeout(POLL) {
@@ -163,7 +164,7 @@ fn child() {
                 outcome = bound.map(|bound| acceptor = Some(bound));
             }
             ["drop"] => acceptor = None,
-            ["exhaust"] => files.extend(std::iter::from_fn(|| File::open("/dev/null").ok())),
+            ["exhaust"] => forbid_new_descriptors(),
             ["share", at] => outcome = bind_shared(at.parse().expect("an address")),
             ["request", at] => outcome = request_sockets(at),
             other => panic!("no such command: {other:?}"),
@@ -173,6 +174,13 @@ fn child() {
             Err(error) => println!("answer: {:?}", error.kind()),
         }
     }
+}
+
+/// Opening files until that fails would miss a descriptor that another thread holds for a moment.
+fn forbid_new_descriptors() {
+    let (current, maximum) = (Some(3), Some(3));
+    setrlimit(Resource::Nofile, Rlimit { current, maximum }).expect("a lower limit");
+    File::open("/dev/null").expect_err("stdin, stdout and stderr fill the limit");
 }
 
 fn bind(
