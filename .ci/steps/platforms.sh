@@ -25,6 +25,10 @@ platform_tests() {
     timeout 900 cargo test --test cli -- {files,logs,metrics,mismatch,platforms,trees,tunnel}:: "$@"
 }
 
+# Debian's Wine has no preloader. A randomized heap sometimes covers an address that Windows fixes,
+# and the process then fails to start.
+wine='setarch --addr-no-randomize wine'
+
 need_wine() {
     local library
     need_apt x86_64-w64-mingw32-gcc gcc-mingw-w64-x86-64-win32
@@ -32,7 +36,7 @@ need_wine() {
     export WINEPREFIX=$tools/wine WINEDEBUG=-all WINEDLLOVERRIDES=mscoree,mshtml= LC_ALL=C.UTF-8
     mkdir -p "$WINEPREFIX"
     wineserver -p60 || true # It may be running already.
-    timeout 300 wine wineboot
+    timeout 300 $wine wineboot
     # Rust takes random numbers from a library that Wine 8 lacks.
     library=$WINEPREFIX/drive_c/windows/system32/bcryptprimitives.dll
     [ -e "$library" ] || x86_64-w64-mingw32-gcc -shared -o "$library" -xc - -lbcrypt <<'END'
@@ -46,7 +50,7 @@ END
 
 step_windows() {
     need_wine
-    cross x86_64-pc-windows-gnu x86_64-w64-mingw32-gcc wine
+    cross x86_64-pc-windows-gnu x86_64-w64-mingw32-gcc "$wine"
     cargo check --tests --examples
     # Wine reports some TCP resets as a clean end. The two controls show that with plain sockets.
     { timeout 900 cargo test --test cli control_tcp || true; } | grep -o '0 passed; 2 failed'
@@ -54,7 +58,7 @@ step_windows() {
     platform_tests --skip={control_tcp,blocked_stderr_stalls,stalled_connection_blocks,a_killed_server}
     # Its server opens the sockets, so it must start again in the namespace of the test.
     wineserver -k && wineserver -w
-    with_native wine "$root/target/$CARGO_BUILD_TARGET/debug/aqueduct.exe"
+    with_native $wine "$root/target/$CARGO_BUILD_TARGET/debug/aqueduct.exe"
 }
 
 # Only compiles. Without Apple's SDK, ring's C code gets clang's own headers.
