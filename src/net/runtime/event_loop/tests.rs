@@ -148,11 +148,8 @@ impl Rig {
     }
 
     fn in_flight(&self) -> u64 {
-        self.conn
-            .lock()
-            .connection()
-            .info(clock::now())
-            .packets_in_flight
+        let info = self.conn.inspect(|it| it.connection().info(clock::now()));
+        info.packets_in_flight
     }
 
     /// Sends two packets, and leaves their ACK unread in the client's socket behind junk datagrams,
