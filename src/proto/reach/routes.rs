@@ -523,7 +523,7 @@ impl Routes {
         }
         match is_new_path {
             // The trial and its answer are a round trip on the new path, as a handshake is.
-            // An answer to a check of UDP ends no trial, so its time is unknown.
+            // A return to UDP gives no sample, because it may follow a check, which is not timed.
             true => Action::Moved((via != Carrier::Socket).then_some(waited)),
             false => Action::Rebound,
         }
