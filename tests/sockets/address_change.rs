@@ -16,11 +16,17 @@ use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip};
 const BYTES: usize = 32 << 20;
 const CHANGES: usize = 8;
 
+/// Returns the configuration for a server behind a relay that stands for a NAT on another host. On
+/// loopback, the closed port would be believed within 30 ms, and a client can be silent for longer.
+pub(crate) fn remote_config() -> Config {
+    Config::default().with_unreachable_timeout(Config::default().unreachable_timeout())
+}
+
 /// The client uploads, and the relay moves it to a new source port after each chunk.
 #[test]
 fn upload_survives_nat_rebinding() {
     each_ip(|addr| {
-        let listener = Listener::bind(addr).expect("a free port");
+        let listener = Listener::bind_with(addr, &remote_config()).expect("a free port");
         let relay = Relay::start(
             listener.local_addr().expect("bound"),
             Impairments::default(),
@@ -54,10 +60,7 @@ fn upload_survives_nat_rebinding() {
 #[test]
 fn server_replies_to_each_new_client_port() {
     each_ip(|addr| {
-        // The relay stands for a NAT on another host, so use the timeout for other hosts.
-        let config = Config::default();
-        let config = (config.clone()).with_unreachable_timeout(config.unreachable_timeout());
-        let listener = Listener::bind_with(addr, &config).expect("a free port");
+        let listener = Listener::bind_with(addr, &remote_config()).expect("a free port");
         let relay = Relay::start(
             listener.local_addr().expect("bound"),
             Impairments::default(),
@@ -96,11 +99,7 @@ fn download_survives_rebinding_of_a_silent_client() {
             Congestion::Cubic,
             Congestion::Bbr,
         ]) {
-            // The relay stands for a NAT on another host, so use the timeout for other hosts. On
-            // loopback, the closed port would be believed within 30 ms, before some probes are due.
-            let config = Config::default()
-                .with_congestion(congestion.clone())
-                .with_unreachable_timeout(Config::default().unreachable_timeout());
+            let config = remote_config().with_congestion(congestion.clone());
             let listener = Listener::bind_with(addr, &config).expect("a free port");
             let relay = Relay::start(
                 listener.local_addr().expect("bound"),

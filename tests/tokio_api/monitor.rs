@@ -71,7 +71,9 @@ fn refused_keys_and_failovers_are_counted() {
         let config = |peer: &PrivateKey| {
             Config::new().with_security(Security::new(&keys[0], [peer.public_key()]))
         };
-        let listener = Listener::bind_with("127.0.0.1:0", &config(&keys[0])).unwrap();
+        // The relay below stands for a NAT on another host, so use the timeout for other hosts.
+        let remote = config(&keys[0]).with_unreachable_timeout(Config::new().unreachable_timeout());
+        let listener = Listener::bind_with("127.0.0.1:0", &remote).unwrap();
         let (monitor, to) = (listener.monitor(), listener.local_addr().unwrap());
         Stream::connect_with(to, &config(&keys[1])).unwrap_err();
         eventually("a refusal", || {

@@ -11,6 +11,7 @@ use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct_testkit::wait::eventually;
 
 use super::TIMEOUT;
+use crate::address_change::remote_config;
 use crate::isolated;
 use crate::process::spawn_reader;
 
@@ -101,8 +102,10 @@ fn application_socket_is_not_handed_over() {
 #[test]
 fn draining_stream_follows_an_address_change() {
     isolated(|| {
-        let (_old, listener, at) = listening();
-        let relay = Relay::start(at, Impairments::default());
+        let old = Endpoint::builder().config(remote_config()).bind(ANY);
+        let old = old.expect("a free port");
+        let listener = old.listen().expect("the first");
+        let relay = Relay::start(old.local_addr().expect("bound"), Impairments::default());
         let client = Stream::connect(relay.local_addr()).expect("a listener");
         let (server, _) = listener.accept().expect("a connection");
         exchange(&client, &server);
