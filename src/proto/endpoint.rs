@@ -32,6 +32,7 @@ mod cookie;
 mod drop_reason;
 pub(crate) mod handshakes;
 mod memory;
+mod network;
 mod offer;
 pub(crate) mod peers;
 mod random;

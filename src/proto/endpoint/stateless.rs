@@ -8,6 +8,7 @@
 
 use std::net::IpAddr;
 
+use super::network::Network;
 use super::random::{Key, keyed_hash};
 use super::{DropReason, whole_seconds};
 use crate::error::ResetCode;
@@ -124,15 +125,7 @@ impl ReplyLimiter {
     fn slot(&self, ip: IpAddr) -> usize {
         const SLOTS: u64 = 4_096;
         const _: () = assert!(ANSWER_SLOTS == 4_096);
-        let mut network = match ip.to_canonical() {
-            IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
-            IpAddr::V6(ip) => ip.octets(),
-        };
-        match ip.to_canonical() {
-            IpAddr::V4(_) => network[15..].fill(0),
-            IpAddr::V6(_) => network[7..].fill(0),
-        }
-        let (hash, _) = keyed_hash(&self.key, &network);
+        let (hash, _) = keyed_hash(&self.key, &Network::of(ip).octets());
         usize::try_from(hash % SLOTS).unwrap_or_default()
     }
 
