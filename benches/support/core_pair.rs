@@ -9,7 +9,9 @@ use aqueduct::connection::{Carrier, Connection};
 use aqueduct::endpoint::{Endpoint, Handle, Listening};
 use aqueduct::time::Time;
 use aqueduct::wire::{Batch, Meta, Slab, Transport};
-use aqueduct_proto::internal::{Buffer, Datagrams, Destination, OneSocket, Origin, Room, flush};
+use aqueduct_proto::internal::{
+    Buffer, Datagrams, Destination, Handshakes, OneSocket, Origin, Room, flush,
+};
 
 /// The largest UDP payload over IPv4 on Ethernet.
 pub const DATAGRAM: u16 = 1_472;
@@ -154,6 +156,9 @@ impl Host {
             }
             let (_, connection) = self.connection.as_mut().expect("it was made");
             datagrams.deliver(endpoint, connection, now, Carrier::Socket);
+            if Handshakes::has_deferred(endpoint) {
+                start_handshake(Handshakes::of(endpoint), connection, now);
+            }
         }
     }
 
@@ -198,5 +203,14 @@ impl Host {
     fn write(&mut self, data: &[u8]) -> usize {
         let connection = self.connection.as_mut();
         connection.map_or(0, |(_, it)| it.write(data).unwrap_or(0))
+    }
+}
+
+#[cold]
+fn start_handshake(table: &mut Handshakes, connection: &mut Connection, now: Time) {
+    while let Some(handle) = table.poll_start(now, false) {
+        if let Some(flight) = Handshakes::start(now, connection) {
+            table.on_signed(now, handle, flight);
+        }
     }
 }

@@ -95,7 +95,7 @@ pub use path_metrics::PathMetrics;
 pub use receive_limit::Inflow;
 #[expect(deprecated, reason = "the deprecated API stays exported")]
 pub use released::Crowd;
-pub(crate) use secure::HELLO_BYTES_MAX;
+pub(crate) use secure::{FragmentSet, HELLO_BYTES_MAX};
 pub use stats::info::Info;
 #[doc(hidden)]
 pub use stats::info::Load;

@@ -52,8 +52,9 @@ pub use self::connect_error::ConnectError;
 use self::cookie::Cookies;
 pub use self::drop_reason::DropReason;
 use self::drop_reason::Drops;
-use self::handshakes::Handshakes;
+use self::handshakes::{Handshakes, Signing};
 use self::memory::Stalled;
+use self::network::Network;
 use self::offer::Offer;
 use self::peers::Peers;
 use self::random::{Random, connection_id, first_number};
@@ -62,14 +63,14 @@ use self::shard::Shard;
 #[doc(hidden)]
 pub use self::stateless::is_reflector;
 use self::stateless::{ReplyLimiter, is_unicast};
-use self::table::{Entry, KeyedHasher, Table};
+use self::table::{CreatedBy, Entry, KeyedHasher, Table};
 use self::time_wait::{Spent, TimeWait};
 use crate::config::{Config, EndpointConfig};
 use crate::connection::{ActiveOpen, Budget, Connection, Farewell, PassiveOpen};
 use crate::limits::SPENT_MAX;
 use crate::time::Time;
 use crate::wire::{
-    self, Batch, ConnectionId, Kind, Meta, Packet, Transmit, Transport, TruncatedNumber,
+    self, Batch, Body, ConnectionId, Kind, Meta, Packet, Transmit, Transport, TruncatedNumber,
 };
 
 /// Identifies a connection within one endpoint. A handle is never reused.
@@ -354,6 +355,26 @@ impl Endpoint {
         datagram: &'d [u8],
         reply: &mut Batch,
     ) -> Route<'d> {
+        let route = self.route_packet(transport, now, meta, datagram, reply);
+        // The caller cannot defer a handshake, so it gets only those that may sign at once.
+        if matches!(route, Route::Arrival(..))
+            && self.offer.is_secure()
+            && !(self.handshakes).make_room_to_sign(now, Network::of(meta.from.ip()))
+        {
+            return Route::Drop(self.on_dropped(DropReason::BacklogFull, meta, datagram));
+        }
+        route
+    }
+
+    /// Routes a packet for a driver that defers TLS handshakes.
+    pub(crate) fn route_packet<'d>(
+        &mut self,
+        transport: Transport,
+        now: Time,
+        meta: &Meta,
+        datagram: &'d [u8],
+        reply: &mut Batch,
+    ) -> Route<'d> {
         debug_assert!(reply.is_empty(), "the reply batch must be empty");
         let route = match self.addressee(datagram) {
             Some(handle) => self.verify(now, meta, datagram, |packet| {
@@ -391,12 +412,11 @@ impl Endpoint {
         let Ok(packet) = &wire::decode(datagram) else {
             return Err(self.on_dropped(DropReason::Malformed, meta, datagram));
         };
-        if let Some(handle) = packet
-            .dcid
-            .filter(|_| packet.kind() == Kind::Dgram)
-            .and_then(|it| self.find(it))
-        {
-            self.handshakes.on_heard(now, handle);
+        if let Body::Dgram { id, payload } = packet.body {
+            let to = packet.dcid.and_then(|it| self.find(it));
+            if to.is_some_and(|to| !self.handshakes.admit_fragment(now, to, id, payload)) {
+                return Err(self.on_dropped(DropReason::OutOfMemory, meta, datagram));
+            }
         }
         Ok(handle(packet))
     }
@@ -420,16 +440,28 @@ impl Endpoint {
         arrival: Arrival,
         config: Arc<Config>,
     ) -> (Handle, Connection) {
+        self.accept_with(now, arrival, config, Signing::AtOnce)
+    }
+
+    pub(crate) fn accept_with(
+        &mut self,
+        now: Time,
+        arrival: Arrival,
+        config: Arc<Config>,
+        signing: Signing,
+    ) -> (Handle, Connection) {
         let fast = arrival.fast.clone();
         let (handle, open, seed) = self.admit(arrival);
-        if fast.is_some() {
-            self.handshakes.insert_fast(handle);
-        } else if config.is_secure() {
-            self.handshakes.insert(now, open.remote.ip(), handle);
+        if config.is_secure() {
+            let network = Network::of(open.remote.ip());
+            (self.handshakes).insert(now, handle, network, signing, fast.is_some());
         }
         let cached = self.peers.hint(now, open.remote.ip(), open.incarnation);
         let mut connection = Connection::accept_cached(now, open, config, seed, cached);
         connection.set_incarnation(self.incarnation);
+        if signing == Signing::Deferred {
+            connection.defer_tls();
+        }
         if let Some(fast) = fast {
             connection.accept_hello(now, &fast.hello, fast.cookie);
         }
@@ -481,7 +513,7 @@ impl Endpoint {
     /// Records the peer's connection ID, once the handshake has revealed it.
     pub fn on_opened(&mut self, handle: Handle, peer_cid: ConnectionId) {
         self.table.set_peer(handle, peer_cid);
-        self.handshakes.remove(handle);
+        self.handshakes.on_opened(handle);
     }
 
     /// Removes a connection that has ended. Adds a TIME_WAIT entry if `farewell` asks for one.
@@ -490,14 +522,14 @@ impl Endpoint {
             return;
         };
         self.stalled.remove(handle);
-        self.handshakes.remove(handle);
+        self.handshakes.on_closed(handle);
         self.peers.leave(handle);
         // Only an accepted connection has a cookie that could be replayed to reopen it.
         if entry.is_passive {
             self.passive = self.passive.saturating_sub(1);
-            // A fast handshake that never completed has delivered nothing, and its client may still
+            // A TLS handshake that never completed has delivered nothing, and its client may still
             // return with a cookie for the same ID.
-            if !entry.is_fast {
+            if entry.unauthenticated.is_none() {
                 self.spent.insert(now, entry.cid);
             }
         }
@@ -572,7 +604,7 @@ impl Endpoint {
             remote: to,
             token,
             is_passive: false,
-            is_fast: false,
+            unauthenticated: None,
         });
         Ok((handle, open, self.random.bits()))
     }
@@ -587,7 +619,10 @@ impl Endpoint {
             remote: open.remote,
             token: 0,
             is_passive: true,
-            is_fast: arrival.fast.is_some(),
+            unauthenticated: match arrival.fast {
+                Some(_) => Some(CreatedBy::Syn),
+                None => self.offer.is_secure().then_some(CreatedBy::Cookie),
+            },
         });
         (handle, open, self.random.bits())
     }

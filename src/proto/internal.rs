@@ -7,6 +7,6 @@ pub use crate::drive::{
     Buffer, Datagrams, Delivered, Destination, Flushed, News, OneSocket, Room, Sent, Sockets,
     flush, poll_probe,
 };
-pub use crate::endpoint::handshakes::Handshakes;
+pub use crate::endpoint::handshakes::{Handshakes, SignedFlight};
 pub use crate::endpoint::peers::{Origin, Peers, Report, Sighting};
 pub use crate::endpoint::table::local_cid;

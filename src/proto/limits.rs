@@ -93,9 +93,12 @@ pub const FIN_WAIT_2_LIFE: Duration = Duration::from_secs(60);
 pub const TRACE_RECORDS_MAX: usize = 1 << 18;
 /// How long a client waits for the TLS handshake, and a server for the next packet of it.
 pub const TLS_HANDSHAKE_LIFE: Duration = Duration::from_secs(30);
-/// The most TLS handshakes in progress on one shard of a listener.
+/// The most bytes that the unfinished TLS handshakes on one shard of a listener hold.
+pub const TLS_HANDSHAKES_MEMORY: usize = 56_000_000;
+/// The most TLS handshakes in progress on one shard of a listener. They reach
+/// [`TLS_HANDSHAKES_MEMORY`] first.
 pub const TLS_HANDSHAKES_MAX: usize = 9_216;
-/// The most further TLS handshakes on one shard that began with a SYN, before the client's address
+/// The most TLS handshakes on one shard that began with a SYN, before the client's address
 /// was validated.
 pub const FAST_HANDSHAKES_MAX: usize = 64;
 /// The most peers whose RTT and loss one shard remembers for new connections, besides those to

@@ -1,5 +1,6 @@
 //! Many handshakes at once: on narrow links, at a slow server, and beside clients that fail.
 
+mod overload;
 mod scene;
 
 use std::time::Duration;
@@ -9,7 +10,8 @@ use aqueduct::sim::{HostId, Rng, seed, seeds};
 use aqueduct_secure::rustls::NamedGroup::{X25519, secp384r1};
 use aqueduct_testkit::{cases, tier};
 
-use self::scene::{Conditions, Identities, Outcome, Scene};
+use self::scene::{Conditions, Outcome, Scene};
+use crate::identities::Identities;
 
 const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
@@ -112,12 +114,15 @@ fn silent_clients_lock_out_no_other() {
     let mut identities = Identities::certificates(0, 0);
     // Spoofed SYNs can take all places for fast handshakes.
     identities.server = identities.server.with_fast_handshake(false);
-    // In the last case the table is full for 3.4 s at a time, and a client then waits for its timer.
+    // The memory for signed handshakes lasts for about 300 silent clients per second. Beyond that,
+    // a client waits until those are evicted, and then for its own timer.
     for (per_second, silent, honest, slowest) in cases([
-        (900, separate, separate, 200),
-        (900, shared, shared, 200),
+        (250, separate, separate, 200),
+        (200, shared, shared, 200),
         (2_000, shared, separate, 200),
-        (2_000, separate, separate, 6_500),
+        (900, separate, separate, 10_500),
+        (900, shared, shared, 10_500),
+        (2_000, separate, separate, 20_000),
     ]) {
         let mut scene = Scene::new(seed(1), &identities, Conditions::AMPLE);
         for count in 0..per_second * tier(2, 16) {

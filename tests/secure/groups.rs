@@ -3,29 +3,15 @@
 use std::sync::Arc;
 
 use aqueduct::Config;
-use aqueduct::crypto::{Provider, Session, Side};
-use aqueduct::error::SecureError;
+use aqueduct::crypto::{Provider, Side};
 use aqueduct::sim::Fate;
 use aqueduct_secure::rustls::NamedGroup::{self, X25519, secp384r1};
 use aqueduct_secure::{Security, default_provider};
 use aqueduct_testkit::tier;
 
+use crate::identities::Padded;
 use crate::keys::Keys;
 use crate::path::{Capture, LIMIT, Path};
-
-/// Appends this many bytes to the transport parameters, as a later version may.
-#[derive(Debug)]
-struct Padded(Security, usize);
-
-impl Provider for Padded {
-    fn start(&self, side: Side, parameters: Vec<u8>) -> Result<Box<dyn Session>, SecureError> {
-        self.0.start(side, [parameters, vec![0; self.1]].concat())
-    }
-
-    fn key_life_log2(&self) -> u8 {
-        self.0.key_life_log2()
-    }
-}
 
 /// Returns the datagrams of the client and of the server.
 fn handshake(padding: usize, is_fast: bool) -> [Capture; 2] {

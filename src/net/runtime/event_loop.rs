@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use aqueduct_proto::connection::Eviction;
-use aqueduct_proto::internal::Datagrams;
+use aqueduct_proto::internal::{Datagrams, Handshakes};
 use aqueduct_proto::time::Time;
 
 use self::routes::{Routes, Via};
@@ -351,17 +351,20 @@ impl<'a> EventLoop<'a> {
             ));
             count += datagram_count(batch);
         }
-        self.evict_stalled(&mut state, now);
+        self.serve_endpoint(&mut state, now);
         count
     }
 
-    /// Aborts stalled connections while the endpoint's memory budget is exhausted.
+    /// Aborts the connections that the endpoint has evicted, and schedules its deferred handshakes.
     #[inline]
-    fn evict_stalled(&mut self, state: &mut ShardState, now: Time) {
+    fn serve_endpoint(&mut self, state: &mut ShardState, now: Time) {
         while let Some((handle, eviction)) = state.endpoint.poll_eviction_at(now) {
             if let Some(conn) = state.conn(handle) {
                 self.evict_one(conn, eviction, now);
             }
+        }
+        if Handshakes::has_deferred(&state.endpoint) {
+            self.shard.schedule_housekeeping(state);
         }
     }
 

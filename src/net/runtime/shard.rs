@@ -312,7 +312,7 @@ impl Shard {
     pub(crate) fn schedule_housekeeping(&self, state: &ShardState) {
         let housekeeping = [
             state.endpoint.poll_timeout(),
-            Handshakes::has_deferred(&state.endpoint).then_some(Time::ZERO),
+            Handshakes::start_deadline(&state.endpoint),
             state.sockets.deadline(),
             state.orphans.deadline(),
             Peers::scan_deadline(&state.endpoint),

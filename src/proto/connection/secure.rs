@@ -12,12 +12,13 @@ mod protection;
 
 pub(crate) use self::fast::HELLO_BYTES_MAX;
 use self::fast::Hello;
+pub(crate) use self::fragment::FragmentSet;
 use self::fragment::{FragmentId, Status};
 use self::handshake::Handshaking;
 use self::protection::{Protection, Refusal};
 use super::{Connection, Phase};
 use crate::crypto::{PeerKey, TAG_BYTES, TlsInfo};
-use crate::error::{CloseReason, SecureError};
+use crate::error::{CloseReason, ResetCode, SecureError};
 use crate::time::{Time, Timer};
 use crate::wire::{self, BASE_LEN, Batch, Body, Meta, Packet, Succession};
 
@@ -56,12 +57,19 @@ impl Connection {
         Some(self.secure.as_ref()?.handshaking.as_ref()?.params.cid)
     }
 
-    /// Returns whether a TLS handshake is in progress, and has passed its key exchange.
-    pub(crate) fn has_tls_keys(&self) -> bool {
+    /// Returns this side's fragments, if a TLS handshake is in progress and has passed its key
+    /// exchange.
+    pub(crate) fn signed_flight(&self) -> Option<FragmentSet> {
+        let handshaking = self.secure.as_ref()?.handshaking.as_ref()?;
+        let exchange = handshaking.exchange.as_ref().filter(|it| it.has_keys())?;
+        Some(FragmentSet::of(exchange.flight.fragments().map(|it| it.0)))
+    }
+
+    /// Returns whether a server has evicted this handshake before it signed.
+    pub(crate) fn is_tls_displaced(&self) -> bool {
         let handshaking = self.secure.as_ref().and_then(|it| it.handshaking.as_ref());
-        handshaking
-            .and_then(|it| it.exchange.as_ref())
-            .is_some_and(|it| it.has_keys())
+        let exchange = handshaking.and_then(|it| it.exchange.as_ref());
+        self.reset_code == Some(ResetCode::RESOURCES) && exchange.is_some_and(|it| it.is_deferred())
     }
 
     /// Returns the key that the peer has authenticated with.

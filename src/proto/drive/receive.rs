@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use crate::config::Config;
 use crate::connection::{Carrier, Connection};
-use crate::endpoint::handshakes::Handshakes;
+use crate::endpoint::handshakes::Signing;
 use crate::endpoint::{Arrival, DropReason, Endpoint, Handle, Route};
 use crate::time::Time;
 use crate::wire::{self, Batch, Meta, Slab, Succession, Transmit, Transport};
@@ -144,7 +144,7 @@ impl<'a> Datagrams<'a> {
         let datagram = &self.buffer.bytes()[self.start..self.end];
         self.form = Form::Plain;
         reply.clear();
-        match endpoint.handle_packet_over(transport, now, self.meta, datagram, reply) {
+        match endpoint.route_packet(transport, now, self.meta, datagram, reply) {
             Route::Connection(handle, _) => Destination::Connection(handle),
             Route::Arrival(arrival, _) => Destination::Arrival(arrival),
             Route::Reply(transmit) => Destination::Reply(transmit),
@@ -152,8 +152,8 @@ impl<'a> Datagrams<'a> {
         }
     }
 
-    /// Creates the connection for the current datagram. Its TLS handshake may be
-    /// [deferred](Handshakes::has_deferred).
+    /// Creates the connection for the current datagram. Its TLS handshake is
+    /// [deferred](crate::internal::Handshakes::has_deferred).
     pub fn accept(
         &mut self,
         endpoint: &mut Endpoint,
@@ -162,9 +162,8 @@ impl<'a> Datagrams<'a> {
         arrival: Arrival,
         config: Arc<Config>,
     ) -> (Handle, Connection) {
-        let mut accepted = endpoint.accept(now, arrival, config);
+        let mut accepted = endpoint.accept_with(now, arrival, config, Signing::Deferred);
         accepted.1.enable_tcp(transport);
-        Handshakes::of(endpoint).defer(accepted.0, &mut accepted.1);
         self.form = Form::First;
         accepted
     }

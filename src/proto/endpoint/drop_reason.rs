@@ -30,8 +30,8 @@ pub enum DropReason {
     Unanswerable,
     /// The per-second limit on responses to unknown peers was reached.
     RateLimited,
-    /// A connection attempt arrived while the endpoint's memory budget was exhausted. The peer will
-    /// retry.
+    /// A connection attempt arrived while the endpoint's memory budget was exhausted, or a TLS
+    /// fragment while the memory for handshakes was. The peer will retry.
     OutOfMemory,
 }
 

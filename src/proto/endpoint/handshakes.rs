@@ -1,60 +1,74 @@
 //! The incoming secure connections whose peers are not authenticated yet.
 //!
-//! A client's `connect` returns before the server has read its last flight. So the server finishes
-//! what it has admitted: a handshake loses its place only if its client has fallen silent, and a
-//! client that finds no room retransmits.
+//! ```text
+//! SYN or cookie --> Waiting --- CPU time and memory are free ---> Signed --> open, or Refused
+//! ```
+//!
+//! Together they hold at most [`TLS_HANDSHAKES_MEMORY`]. A new handshake always gets in, and may
+//! displace a waiting one of the largest network. That client only loses time, because its next
+//! retransmission begins the handshake again.
+//!
+//! A client's `connect` returns before the server has read its last flight. So the server signs
+//! only what it has the memory to finish, and evicts no signed handshake within [`GRACE`].
 
+mod place;
+mod pool;
+mod slices;
 mod starts;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
-use std::time::Duration;
 
+use self::place::{CONNECTION_BYTES, GRACE, Place, Stage};
+use self::pool::Pool;
+use self::slices::Slices;
 use self::starts::Starts;
-use super::{Endpoint, Handle, since};
-use crate::connection::Connection;
-use crate::limits::{FAST_HANDSHAKES_MAX, TLS_HANDSHAKES_MAX};
+use super::network::Network;
+use super::{Endpoint, Handle, after};
+use crate::connection::{Connection, FragmentSet};
+use crate::limits::{FAST_HANDSHAKES_MAX, TLS_HANDSHAKES_MAX, TLS_HANDSHAKES_MEMORY};
 use crate::time::Time;
 
-/// A client that has been silent for this long has missed at least three retransmissions. Silent
-/// clients can keep the table full only by starting over a thousand handshakes per second.
-const SILENCE_MAX: Duration = Duration::from_secs(8);
-/// The last places of the table are for addresses that hold fewer than [`FEW`], so that one host
-/// cannot take them all.
-const RESERVED: usize = 1_024;
-const FEW: usize = 64;
+/// The server signs while the answered handshakes hold fewer bytes than this.
+const SIGNING_LIMIT: usize = TLS_HANDSHAKES_MEMORY / 8 * 6;
+/// Their clients' last flights may add to them up to here. The rest is left for waiting handshakes.
+const FINISHING_LIMIT: usize = TLS_HANDSHAKES_MEMORY / 8 * 7;
+/// A network must leave one byte below each limit free for this many that it holds. Even with its
+/// last flights, one network then stays below [`SIGNING_LIMIT`].
+const HELD_PER_FREE_BYTE: usize = 4;
 /// The most refused handshakes that are kept to repeat their alerts.
 const REFUSED_MAX: usize = 1_024;
+
+const _: () = assert!(TLS_HANDSHAKES_MEMORY / CONNECTION_BYTES <= TLS_HANDSHAKES_MAX);
 
 /// The handshakes of one endpoint.
 #[derive(Debug, Default)]
 pub struct Handshakes {
     places: BTreeMap<Handle, Place>,
-    /// The number of [`Place::Fast`].
-    fast: usize,
-    /// The validated handshakes, with the longest silence first.
-    validated: BTreeSet<(Time, Handle)>,
-    validated_by_ip: BTreeMap<IpAddr, usize>,
+    waiting: Pool,
+    /// The signed and the refused handshakes.
+    answered: Pool,
+    /// The signed handshakes, by [`Place::stalls_at`].
+    signed: BTreeSet<(Time, Handle)>,
     refused: BTreeSet<(Time, Handle)>,
+    fast: BTreeSet<Handle>,
     /// The connections that have lost their places, and that the driver has yet to abort.
     evicted: BTreeSet<Handle>,
     starts: Starts,
+    slices: Slices,
 }
 
-/// Each kind of place has its own limit.
-#[derive(Clone, Copy, Debug)]
-enum Place {
-    /// The handshake began with a SYN, whose source may be forged. It is never evicted.
-    Fast,
-    /// The handshake began with a cookie.
-    Validated {
-        ip: IpAddr,
-        heard_at: Time,
-    },
-    Refused {
-        at: Time,
-    },
+/// When a new handshake answers its ClientHello.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Signing {
+    /// As soon as the ClientHello has arrived. Other crates' drivers know no other way.
+    AtOnce,
+    /// After [`Handshakes::poll_start`].
+    Deferred,
 }
+
+/// The flight that a server has signed.
+#[derive(Debug)]
+pub struct SignedFlight(FragmentSet);
 
 impl Handshakes {
     /// Returns the table of an endpoint.
@@ -64,7 +78,13 @@ impl Handshakes {
 
     /// Returns whether a server has signed its flight, which is most of its work for a handshake.
     pub fn has_signed(connection: &Connection) -> bool {
-        connection.has_tls_keys()
+        connection.signed_flight().is_some()
+    }
+
+    /// Returns whether a connection has lost its place while it waited. Its client will retransmit,
+    /// so a driver keeps that client's TCP connection open.
+    pub fn is_displaced(connection: &Connection) -> bool {
+        connection.is_tls_displaced()
     }
 
     /// Returns every connection in the table.
@@ -72,107 +92,195 @@ impl Handshakes {
         self.places.keys().copied().collect()
     }
 
-    /// Makes a new connection's TLS session wait for [`Handshakes::poll_start`]. A fast handshake does
-    /// not wait, because there are few of them.
-    pub(crate) fn defer(&mut self, handle: Handle, connection: &mut Connection) {
-        if let Some(Place::Validated { .. }) = self.places.get(&handle) {
-            connection.defer_tls();
-            self.starts.push(handle);
-        }
+    /// Returns the memory that is charged to all handshakes.
+    pub fn bytes(&self) -> usize {
+        self.waiting.bytes().saturating_add(self.answered.bytes())
     }
 
-    /// Returns whether the driver must call [`Handshakes::poll_start`] instead of sleeping.
+    /// Returns whether any handshake waits for [`Handshakes::poll_start`].
+    #[inline]
     pub fn has_deferred(endpoint: &Endpoint) -> bool {
         !endpoint.handshakes.starts.is_empty()
     }
 
+    /// Returns when to call [`Handshakes::poll_start`]. Any packet can change that while handshakes
+    /// are [deferred](Handshakes::has_deferred).
+    pub fn start_deadline(endpoint: &Endpoint) -> Option<Time> {
+        let table = &endpoint.handshakes;
+        let (_, network) = table.starts.peek()?;
+        if table.has_room(network, SIGNING_LIMIT) {
+            return Some(Time::ZERO);
+        }
+        table.next_eviction(network).map(|(at, _)| at)
+    }
+
     /// Returns the next connection for [`Handshakes::start`]. Call it until it returns `None`, each
-    /// time with a new reading of the clock.
+    /// time with a new reading of the clock. Then poll the endpoint for evictions.
     pub fn poll_start(&mut self, now: Time, has_unread: bool) -> Option<Handle> {
-        self.starts.poll(now, has_unread)
+        if self.signed.first().is_some_and(|(at, _)| *at <= now) {
+            self.starts.on_abandoned();
+        }
+        let next = self.starts.peek().filter(|(_, network)| {
+            self.slices.has_time(now, has_unread) && self.make_room_to_sign(now, *network)
+        });
+        match next {
+            Some((handle, network)) => self.starts.remove(handle, network),
+            None => self.slices.end(now),
+        }
+        next.map(|(handle, _)| handle)
     }
 
-    /// Lets a deferred handshake answer its ClientHello.
-    pub fn start(now: Time, connection: &mut Connection) {
+    /// Lets a deferred handshake read its fragments. Pass a result to [`Handshakes::on_signed`].
+    pub fn start(now: Time, connection: &mut Connection) -> Option<SignedFlight> {
         connection.resume_tls(now);
+        connection.signed_flight().map(SignedFlight)
     }
 
-    pub(super) fn has_fast_room(&self) -> bool {
-        self.fast < FAST_HANDSHAKES_MAX
+    /// Records that a handshake has answered its ClientHello.
+    pub fn on_signed(&mut self, now: Time, handle: Handle, flight: SignedFlight) {
+        self.update(handle, |place| {
+            place.enter(now, Stage::Signed);
+            place.sent = flight.0;
+        });
     }
 
-    /// Returns whether a handshake with a cookie may begin. That may evict a silent one.
-    pub(super) fn make_room(&mut self, now: Time, ip: IpAddr) -> bool {
-        let limit = match self.validated_by_ip.get(&ip) {
-            Some(FEW..) => const { TLS_HANDSHAKES_MAX - RESERVED },
-            _ => TLS_HANDSHAKES_MAX,
+    /// Returns whether a SYN may begin a handshake.
+    pub(super) fn has_fast_room(&self, network: Network) -> bool {
+        self.fast.len() < FAST_HANDSHAKES_MAX && self.has_room(network, SIGNING_LIMIT)
+    }
+
+    /// Returns whether the server may sign for a client in `network`. That may evict others.
+    pub(super) fn make_room_to_sign(&mut self, now: Time, network: Network) -> bool {
+        self.make_room(now, network, SIGNING_LIMIT)
+    }
+
+    /// Adds a handshake. `is_fast` says that it began with a SYN.
+    pub(super) fn insert(
+        &mut self,
+        now: Time,
+        handle: Handle,
+        network: Network,
+        signing: Signing,
+        is_fast: bool,
+    ) {
+        let stage = match signing {
+            Signing::AtOnce => Stage::Signed,
+            Signing::Deferred => Stage::Waiting,
         };
-        while self.validated.len() >= limit {
-            match self.validated.first() {
-                Some(&(heard_at, handle)) if since(now, heard_at) >= SILENCE_MAX => {
-                    self.evict(handle)
+        self.put(handle, Place::new(now, stage, network, is_fast));
+        if stage == Stage::Waiting {
+            self.enqueue(handle, network);
+        }
+        self.displace_excess();
+    }
+
+    /// Records an unsealed DGRAM for a connection, which need not be in the table. Returns false if
+    /// there is no memory for it. The client then retransmits it.
+    pub(super) fn admit_fragment(
+        &mut self,
+        now: Time,
+        handle: Handle,
+        id: u64,
+        payload: &[u8],
+    ) -> bool {
+        let Some(&place) = self.places.get(&handle) else {
+            return true;
+        };
+        let received = place.received | FragmentSet::carried_by(id, payload);
+        let acked = place.acked | (place.sent & FragmentSet::acked_by(id, payload));
+        match place.stage {
+            Stage::Waiting => self.enqueue(handle, place.network),
+            Stage::Signed if received != place.received => {
+                // Each fragment raises the limit of its own handshake by more than it takes.
+                // Otherwise partial flights could fill the memory, and none could finish.
+                let limit = FINISHING_LIMIT.saturating_add(place.bytes().saturating_mul(8));
+                if !self.make_room(now, place.network, limit) {
+                    return false;
                 }
-                _ => return false,
             }
+            Stage::Signed | Stage::Refused => {}
         }
+        self.update(handle, |it| it.on_packet(now, received, acked));
         true
-    }
-
-    pub(super) fn insert_fast(&mut self, handle: Handle) {
-        self.places.insert(handle, Place::Fast);
-        self.fast = self.fast.saturating_add(1);
-    }
-
-    pub(super) fn insert(&mut self, now: Time, ip: IpAddr, handle: Handle) {
-        self.places
-            .insert(handle, Place::Validated { ip, heard_at: now });
-        self.validated.insert((now, handle));
-        let count = self.validated_by_ip.entry(ip).or_default();
-        *count = count.saturating_add(1);
-    }
-
-    /// Records a packet for a connection, which need not be in the table.
-    pub(super) fn on_heard(&mut self, now: Time, handle: Handle) {
-        if let Some(Place::Validated { heard_at, .. }) = self.places.get_mut(&handle) {
-            self.validated
-                .remove(&(std::mem::replace(heard_at, now), handle));
-            self.validated.insert((now, handle));
-        }
     }
 
     pub(super) fn contains(&self, handle: Handle) -> bool {
         self.places.contains_key(&handle)
     }
 
-    /// Frees the place of a handshake whose client was refused.
+    /// Records that the server has refused a client, and has freed its session.
     pub(super) fn on_refused(&mut self, at: Time, handle: Handle) {
-        self.remove(handle);
-        if let Some(&(_, oldest)) = self
-            .refused
-            .first()
-            .filter(|_| self.refused.len() >= REFUSED_MAX)
-        {
+        let is_full = self.refused.len() >= REFUSED_MAX;
+        if let Some(&(_, oldest)) = self.refused.first().filter(|_| is_full) {
             self.evict(oldest);
         }
-        self.places.insert(handle, Place::Refused { at });
-        self.refused.insert((at, handle));
+        if let Some(mut place) = self.remove(handle) {
+            place.enter(at, Stage::Refused);
+            place.is_fast = false;
+            self.put(handle, place);
+        }
     }
 
-    /// Forgets a connection that has opened or ended.
-    pub(super) fn remove(&mut self, handle: Handle) {
-        self.evicted.remove(&handle);
-        self.starts.remove(handle);
-        match self.places.remove(&handle) {
-            None => {}
-            Some(Place::Fast) => self.fast = self.fast.saturating_sub(1),
-            Some(Place::Refused { at }) => {
-                self.refused.remove(&(at, handle));
+    /// Forgets a connection that has opened.
+    pub(super) fn on_opened(&mut self, handle: Handle) {
+        self.remove(handle);
+    }
+
+    /// Forgets a connection that has ended.
+    pub(super) fn on_closed(&mut self, handle: Handle) {
+        if (self.remove(handle)).is_some_and(|it| it.stage != Stage::Refused) {
+            self.starts.on_abandoned();
+        }
+    }
+
+    #[inline]
+    pub(super) fn take_evicted(&mut self) -> Option<Handle> {
+        (!self.evicted.is_empty()).then(|| self.evicted.pop_first())?
+    }
+
+    fn enqueue(&mut self, handle: Handle, network: Network) {
+        (self.starts).push(handle, network, self.answered.bytes_of(network));
+    }
+
+    fn has_room(&self, network: Network, limit: usize) -> bool {
+        let left_free = self.answered.bytes_of(network) / HELD_PER_FREE_BYTE;
+        self.answered.bytes().saturating_add(left_free) < limit
+    }
+
+    fn make_room(&mut self, now: Time, network: Network, limit: usize) -> bool {
+        while !self.has_room(network, limit) {
+            match self.next_eviction(network) {
+                Some((at, handle)) if at <= now => self.evict(handle),
+                _ => return false,
             }
-            Some(Place::Validated { ip, heard_at }) => {
-                self.validated.remove(&(heard_at, handle));
-                if let Some(count @ 2..) = self.validated_by_ip.remove(&ip) {
-                    self.validated_by_ip.insert(ip, count.saturating_sub(1));
-                }
+        }
+        true
+    }
+
+    /// Returns the answered handshake that must first give way to `network`, and when. It has either
+    /// stalled, or it is the oldest of a network that stays at least as large.
+    fn next_eviction(&self, network: Network) -> Option<(Time, Handle)> {
+        let own = self.answered.count_of(network).saturating_add(1);
+        let oldest = self.answered.oldest_of_largest_network();
+        let oldest = oldest.filter(|it| it.among.0 > own);
+        let oldest = oldest.map(|it| (after(it.since, GRACE), it.handle));
+        self.signed.first().copied().into_iter().chain(oldest).min()
+    }
+
+    fn update(&mut self, handle: Handle, change: impl FnOnce(&mut Place)) {
+        if let Some(mut place) = self.take(handle) {
+            change(&mut place);
+            self.put(handle, place);
+        }
+        self.displace_excess();
+    }
+
+    /// Evicts waiting handshakes until the bound on memory holds.
+    fn displace_excess(&mut self) {
+        while self.bytes() > TLS_HANDSHAKES_MEMORY {
+            match self.waiting.oldest_of_largest_network() {
+                Some(oldest) => self.evict(oldest.handle),
+                None => break,
             }
         }
     }
@@ -182,76 +290,41 @@ impl Handshakes {
         self.evicted.insert(handle);
     }
 
-    #[inline]
-    pub(super) fn take_evicted(&mut self) -> Option<Handle> {
-        (!self.evicted.is_empty()).then(|| self.evicted.pop_first())?
+    fn remove(&mut self, handle: Handle) -> Option<Place> {
+        self.evicted.remove(&handle);
+        let place = self.take(handle)?;
+        self.starts.remove(handle, place.network);
+        Some(place)
+    }
+
+    /// Stores a place, and adds it to the indices of its stage.
+    fn put(&mut self, handle: Handle, place: Place) {
+        self.places.insert(handle, place);
+        self.fast.extend(place.is_fast.then_some(handle));
+        match place.stage {
+            Stage::Waiting => return self.waiting.insert(place.member(handle)),
+            Stage::Signed => self.signed.insert((place.stalls_at(), handle)),
+            Stage::Refused => self.refused.insert((place.since, handle)),
+        };
+        self.answered.insert(place.member(handle));
+        (self.starts).set_load(place.network, self.answered.bytes_of(place.network));
+    }
+
+    /// Undoes [`Handshakes::put`].
+    fn take(&mut self, handle: Handle) -> Option<Place> {
+        let place = self.places.remove(&handle)?;
+        self.fast.remove(&handle);
+        if place.stage == Stage::Waiting {
+            self.waiting.remove(place.member(handle));
+        } else {
+            self.signed.remove(&(place.stalls_at(), handle));
+            self.refused.remove(&(place.since, handle));
+            self.answered.remove(place.member(handle));
+            (self.starts).set_load(place.network, self.answered.bytes_of(place.network));
+        }
+        Some(place)
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn handle(index: usize) -> Handle {
-        Handle {
-            index: index as u32,
-            generation: 0,
-        }
-    }
-
-    fn host(index: usize) -> IpAddr {
-        (index as u32).to_be_bytes().into()
-    }
-
-    /// Admits handshakes at time zero until one finds no room, and returns the size of the table.
-    fn fill(table: &mut Handshakes, ip: fn(usize) -> IpAddr) -> usize {
-        loop {
-            let index = table.places.len();
-            if !table.make_room(Time::ZERO, ip(index)) {
-                return index;
-            }
-            table.insert(Time::ZERO, ip(index), handle(index));
-        }
-    }
-
-    #[test]
-    fn full_table_evicts_only_silent_handshakes() {
-        let (mut table, at) = (Handshakes::default(), Time::from_millis);
-        assert_eq!(fill(&mut table, host), TLS_HANDSHAKES_MAX);
-        assert!(!table.make_room(at(7_999), host(0)));
-        for index in (0..TLS_HANDSHAKES_MAX).filter(|it| *it != 5) {
-            table.on_heard(at(20_000), handle(index));
-        }
-        assert!(table.make_room(at(21_000), host(0)));
-        table.insert(at(21_000), host(0), handle(TLS_HANDSHAKES_MAX));
-        assert!(!table.make_room(at(27_999), host(0)));
-        assert_eq!(
-            [(); 2].map(|()| table.take_evicted()),
-            [Some(handle(5)), None]
-        );
-    }
-
-    #[test]
-    fn one_host_cannot_take_every_place() {
-        let mut table = Handshakes::default();
-        assert_eq!(fill(&mut table, |_| host(0)), 8_192);
-        assert_eq!(fill(&mut table, |_| host(1)), 8_192 + 64);
-        assert_eq!(fill(&mut table, host), TLS_HANDSHAKES_MAX);
-        table.all().into_iter().for_each(|it| table.remove(it));
-        assert!(table.validated.is_empty() && table.validated_by_ip.is_empty());
-    }
-
-    #[test]
-    fn refused_handshakes_are_bounded_and_take_no_place() {
-        let mut table = Handshakes::default();
-        for index in 0..=REFUSED_MAX {
-            table.insert_fast(handle(index));
-            table.on_refused(Time::from_millis(index as u64), handle(index));
-        }
-        assert!(table.has_fast_room());
-        assert_eq!(
-            (table.take_evicted(), table.all().len()),
-            (Some(handle(0)), REFUSED_MAX)
-        );
-    }
-}
+mod tests;

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use super::cookie::{BadCookie, SynParams, VerifiedCookie};
+use super::network::Network;
 use super::stateless::{REPLY_BYTES, StatelessReply, check_unicast, is_odd, may_reply};
+use super::table::CreatedBy;
 use super::time_wait::{ACK_BYTES, LateAction, LatePacket};
 use super::{Arrival, DropReason, Endpoint, FastOpen, Handle, Listening, Route};
 use crate::connection::{HELLO_BYTES_MAX, PassiveOpen};
@@ -186,10 +188,11 @@ impl Endpoint {
             .cookies
             .issue(incoming.now, incoming.meta.from, &params, offer.window);
         let known = self.table.find(issued.cid);
-        if let Some(handle) = known.filter(|it| self.table.get(*it).is_some_and(|it| it.is_fast)) {
+        let created_by = known.and_then(|it| self.table.get(it)?.unauthenticated);
+        if let (Some(handle), Some(CreatedBy::Syn)) = (known, created_by) {
             return Ok(Route::Connection(handle, packet));
         }
-        if let Some(hello) = self.fast_hello(incoming.datagram, issued.cid) {
+        if let Some(hello) = self.fast_hello(incoming, issued.cid) {
             let verified = VerifiedCookie {
                 params,
                 advertised: offer.window,
@@ -300,11 +303,12 @@ impl Endpoint {
 
     /// Returns the ClientHello in a SYN, if this endpoint may start a fast handshake for it under
     /// the connection ID `cid`.
-    fn fast_hello<'d>(&self, syn: &'d [u8], cid: ConnectionId) -> Option<&'d [u8]> {
+    fn fast_hello<'d>(&self, incoming: &Incoming<'_, 'd>, cid: ConnectionId) -> Option<&'d [u8]> {
+        let (syn, network) = (incoming.datagram, Network::of(incoming.meta.from.ip()));
         if !self.offer.is_fast || syn.len() < DATAGRAM_MIN {
             return None;
         }
-        let has_room = self.handshakes.has_fast_room()
+        let has_room = self.handshakes.has_fast_room(network)
             && !self.budget.is_tight()
             && self.passive.saturating_add(self.spent.len()) < self.spent_max;
         let is_new = self.table.find(cid).is_none() && !self.spent.contains(cid);
@@ -346,13 +350,6 @@ impl Endpoint {
         // that is still open.
         if self.passive.saturating_add(self.spent.len()) >= self.spent_max {
             return Err(DropReason::SpentFull);
-        }
-        if self.offer.is_secure()
-            && !self
-                .handshakes
-                .make_room(incoming.now, incoming.meta.from.ip())
-        {
-            return Err(DropReason::BacklogFull);
         }
         let mut open = passive_open(incoming.meta, dcid, &verified);
         // Take no RTT sample from a retransmission (Karn's algorithm). The client's first packet

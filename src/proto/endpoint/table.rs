@@ -64,8 +64,15 @@ pub(super) struct Entry {
     pub(super) token: u64,
     /// Whether the connection was accepted, and so has a cookie that could be replayed.
     pub(super) is_passive: bool,
-    /// Whether the connection was created by a SYN, and has not opened yet.
-    pub(super) is_fast: bool,
+    /// Set for an incoming secure connection until it opens.
+    pub(super) unauthenticated: Option<CreatedBy>,
+}
+
+/// The packet that has created an incoming connection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum CreatedBy {
+    Syn,
+    Cookie,
 }
 
 #[derive(Debug)]
@@ -191,7 +198,7 @@ impl Table {
         let Some(entry) = slot.and_then(|slot| slot.entry.as_mut()) else {
             return;
         };
-        entry.is_fast = false;
+        entry.unauthenticated = None;
         if let Some(old) = entry.peer.replace(peer).filter(|old| *old != peer) {
             remove_mapping(&mut self.by_peer, &old, handle.index);
         }

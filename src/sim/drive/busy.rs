@@ -53,10 +53,12 @@ impl Sim {
                 .map_or(clock, |it| it.busy_until.max(clock));
             let handle = Handshakes::of(&mut state.endpoint).poll_start(free_at, has_unread);
             let Some(key) = handle.and_then(|it| state.connection(it)) else {
-                return;
+                return self.evict_stalled(host);
             };
-            if let Some(connection) = &mut self.connections[key].connection {
-                Handshakes::start(clock, connection);
+            let slot = &mut self.connections[key];
+            let connection = slot.connection.as_mut();
+            if let Some(flight) = connection.and_then(|it| Handshakes::start(clock, it)) {
+                Handshakes::of(&mut state.endpoint).on_signed(clock, slot.handle, flight);
             }
             self.charge_handshake(host, key);
             self.flush(key);

@@ -179,9 +179,13 @@ impl Sim {
             .cpu
             .as_ref()
             .map_or(self.now, |it| it.busy_until.max(self.now));
-        let due = Handshakes::has_deferred(&state.endpoint)
-            .then_some(free_at)
-            .or(due);
+        let due = match Handshakes::start_deadline(&state.endpoint) {
+            Some(at) => {
+                let start = state.clock.due(self.now, at);
+                Some(due.map_or(start, |it| it.min(start)).max(free_at))
+            }
+            None => due,
+        };
         if let Some(at) = due.filter(|at| state.timer.is_none_or(|armed| *at < armed)) {
             state.timer = Some(at);
             self.network

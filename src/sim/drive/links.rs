@@ -95,6 +95,13 @@ impl Sim {
         }
     }
 
+    /// Leaves a connection's links open for another connection.
+    pub(super) fn detach_links(&mut self, key: usize) {
+        for (link, side) in std::mem::take(&mut self.connections[key].links) {
+            self.tcp[link][side].owner = None;
+        }
+    }
+
     /// Closes all links of a process that has ended.
     pub(super) fn close_host_links(&mut self, host: HostId) {
         for end in self.tcp_ends(host) {
@@ -131,6 +138,7 @@ impl Sim {
                 self.flush(key);
             }
         }
+        self.evict_stalled(self.tcp[link][side].host);
         self.arm_endpoint(self.tcp[link][side].host);
     }
 

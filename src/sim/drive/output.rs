@@ -1,7 +1,7 @@
 //! The simulated sockets behind a flush. They check each packet before it is encrypted.
 
 use aqueduct_proto::connection::{Carrier, Carriers, Connection, LinkError, LinkId, LinkState};
-use aqueduct_proto::internal::{Room, Sent, Sockets};
+use aqueduct_proto::internal::{Handshakes, Room, Sent, Sockets};
 use aqueduct_proto::limits::DATAGRAM_FLOOR;
 use aqueduct_proto::trace::Tracer;
 use aqueduct_proto::wire::{self, Batch, Body, Kind, Transmit, Transport};
@@ -152,7 +152,9 @@ impl Sockets for Output<'_> {
     }
 
     fn release_links(&mut self, connection: &Connection) {
-        if connection.is_over() {
+        if Handshakes::is_displaced(connection) {
+            self.sim.detach_links(self.key);
+        } else if connection.is_over() {
             self.sim.close_links(self.key);
         }
     }

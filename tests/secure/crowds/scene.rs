@@ -3,7 +3,6 @@
 use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct::Config;
@@ -11,90 +10,13 @@ use aqueduct::connection::ReadError;
 use aqueduct::sim::apps::Echo;
 use aqueduct::sim::{Bottleneck, ConnectionKey, Fate, HostId, Io, Link, Loss, Sim};
 use aqueduct::wire::{self, Kind};
-use aqueduct_secure::rustls::pki_types::PrivatePkcs8KeyDer;
-use aqueduct_secure::rustls::server::WebPkiClientVerifier;
-use aqueduct_secure::rustls::{ClientConfig, NamedGroup, RootCertStore, ServerConfig};
-use aqueduct_secure::{PrivateKey, Security, default_provider};
 
-use crate::keys::Keys;
+use crate::identities::Identities;
 use crate::path::LIMIT;
 
-const NAME: &str = "service.test";
 const REQUEST: [u8; 100] = [7; 100];
 /// Linux doubles the usual `net.core.rmem_max` of 212,992 bytes.
 const USUAL_BUFFER: usize = 425_984;
-
-/// The settings of a server, of a client that it accepts, and of one that it refuses.
-#[derive(Clone)]
-pub(super) struct Identities {
-    pub(super) server: Config,
-    pub(super) client: Config,
-    pub(super) refused: Config,
-}
-
-impl Identities {
-    pub(super) fn keys() -> Self {
-        let keys = Keys::new();
-        let [client, server] = keys.configs();
-        let unlisted = Security::new(&PrivateKey::generate().unwrap(), [keys.server.public_key()]);
-        Identities {
-            server,
-            client,
-            refused: Config::new().with_security(unlisted),
-        }
-    }
-
-    /// Gives each side a certificate of about this many bytes. That of the refused client has expired.
-    pub(super) fn certificates(server_bytes: u64, client_bytes: u64) -> Self {
-        Identities::with_groups([server_bytes, client_bytes], &[NamedGroup::X25519])
-    }
-
-    /// The same with these groups at the clients. The server has only X25519.
-    pub(super) fn with_groups(
-        [server_bytes, client_bytes]: [u64; 2],
-        groups: &[NamedGroup],
-    ) -> Self {
-        let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
-        let key = || PrivatePkcs8KeyDer::from(pair.serialize_der()).into();
-        let issue = |bytes: u64, year| {
-            let padding = (15..bytes / 20).map(|it| format!("name{it:06}.example"));
-            let mut params =
-                rcgen::CertificateParams::new(Vec::from_iter(padding.chain([NAME.into()])))
-                    .unwrap();
-            params.serial_number = Some(1.into());
-            params.not_after = rcgen::date_time_ymd(year, 1, 1);
-            vec![params.self_signed(&pair).unwrap().der().clone()]
-        };
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(issue(0, 4_000));
-        let with_only = |groups: &[NamedGroup]| {
-            let mut provider = Arc::unwrap_or_clone(default_provider());
-            provider.kx_groups.retain(|it| groups.contains(&it.name()));
-            Arc::new(provider)
-        };
-        let (roots, provider) = (Arc::new(roots), with_only(&[NamedGroup::X25519]));
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
-        let server = ServerConfig::builder_with_provider(provider.clone())
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_client_cert_verifier(verifier.build().unwrap())
-            .with_single_cert(issue(server_bytes, 4_000), key());
-        let [client, refused] = [4_000, 2_001].map(|year| {
-            let config = ClientConfig::builder_with_provider(with_only(groups))
-                .with_safe_default_protocol_versions()
-                .unwrap()
-                .with_root_certificates(roots.clone())
-                .with_client_auth_cert(issue(client_bytes, year), key());
-            Config::new().with_security(Security::client(config.unwrap(), NAME.try_into().unwrap()))
-        });
-        let server = Config::new().with_security(Security::server(server.unwrap()));
-        Identities {
-            server,
-            client,
-            refused,
-        }
-    }
-}
 
 /// The path that all clients share, and the server's speed.
 #[derive(Clone, Copy, Debug)]
@@ -234,6 +156,11 @@ impl Scene {
                 }
                 io.close();
             })
+    }
+
+    /// Returns how many clients have their response.
+    pub(super) fn served(&self) -> usize {
+        self.times.borrow().len()
     }
 
     /// Waits for every result, and checks that each refused client has learned of its refusal.

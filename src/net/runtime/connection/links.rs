@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use aqueduct_proto::config::TcpMode;
 use aqueduct_proto::connection::{Carrier, Connection, LinkError, LinkId, LinkState, TrialError};
 use aqueduct_proto::error::Unreachable;
+use aqueduct_proto::internal::Handshakes;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::{Batch, Transmit, Transport};
 
@@ -83,6 +84,9 @@ impl SharedConnection {
     /// new deadline.
     pub(super) fn release_links(&self, connection: &Connection, now: Time) -> bool {
         let links = &self.context.links;
+        if Handshakes::is_displaced(connection) {
+            return links.detach_unused(now, self.handle, |_| false);
+        }
         if connection.is_over() {
             links.finish(now, self.handle, connection.is_failed());
             return true;

@@ -81,7 +81,7 @@ impl EventLoop<'_> {
                 &batch.meta,
             ));
         }
-        self.evict_stalled(&mut state, now);
+        self.serve_endpoint(&mut state, now);
         udp.add_received(count);
         // No event will report what is in the queue.
         self.state.has_consumed_event = true;

@@ -30,7 +30,7 @@ impl EventLoop<'_> {
                     admitted: &mut self.state.admitted,
                 }
                 .deliver(&mut Datagrams::one(&mut bytes.to_vec(), meta));
-                self.evict_stalled(&mut state, now);
+                self.serve_endpoint(&mut state, now);
             }
             ForwardedPacket::Error { to, error, quoted } => {
                 let to_flush = route_icmp(shard, udp, now, (*to, *error, quoted));

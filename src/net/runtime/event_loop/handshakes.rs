@@ -12,9 +12,16 @@ impl EventLoop<'_> {
         let next =
             || Handshakes::of(&mut shard.lock().endpoint).poll_start(clock::now(), has_unread);
         while let Some(handle) = next() {
+            let mut signed = None;
             self.notify(Some(handle), |connection, now| {
-                Handshakes::start(now, connection)
+                signed = Handshakes::start(now, connection);
             });
+            if let Some(flight) = signed {
+                Handshakes::of(&mut shard.lock().endpoint).on_signed(clock::now(), handle, flight);
+            }
         }
+        let mut state = shard.lock();
+        let now = state.now(clock::now());
+        self.serve_endpoint(&mut state, now);
     }
 }

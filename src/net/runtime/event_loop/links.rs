@@ -187,7 +187,7 @@ impl EventLoop<'_> {
             .feed(&mut self.state.link_buffer[..len], |packet| {
                 routes.deliver(&mut Datagrams::one(packet, &meta))
             });
-        self.evict_stalled(&mut state, now);
+        self.serve_endpoint(&mut state, now);
         result
     }
 }

@@ -10,7 +10,7 @@ use aqueduct_proto::config::TcpMode;
 use aqueduct_proto::connection::{Carrier, LinkState};
 use aqueduct_proto::endpoint::{Arrival, DropReason, Listening};
 use aqueduct_proto::error::ResetCode;
-use aqueduct_proto::internal::{Datagrams, Delivered, Destination, Handshakes};
+use aqueduct_proto::internal::{Datagrams, Delivered, Destination};
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::{Meta, Transmit, Transport};
 
@@ -239,8 +239,6 @@ impl Routes<'_> {
         self.deliver_to(conn.clone(), datagrams);
         if !backlog.config.is_secure() {
             self.enqueue(conn);
-        } else if Handshakes::has_deferred(&self.state.endpoint) {
-            self.shard.schedule_housekeeping(self.state);
         }
         Some(())
     }

@@ -74,6 +74,7 @@ impl Exchange {
     pub(super) fn fail(&mut self, alert: Option<u8>) {
         if self.session.take().is_some() {
             self.incoming.clear();
+            self.application_keys = None;
             self.flight = Flight::new(self.side);
             if let Some(alert) = alert.and_then(|alert| self.fragment(ALERT, &[alert])) {
                 self.flight.push(alert);
@@ -107,7 +108,7 @@ impl Exchange {
             return Ok(None);
         }
         // Only a server sends fragments of the next level before its peer has the keys.
-        let is_possible = bytes.len() <= FRAGMENT_BYTES + TAG_BYTES
+        let is_possible = (1..=FRAGMENT_BYTES + TAG_BYTES).contains(&bytes.len())
             && (self.side == Side::Client || level == self.level());
         if is_possible && self.incoming.insert(id, bytes.into()).is_none() {
             self.flight.on_progress();
@@ -123,9 +124,15 @@ impl Exchange {
         self.is_deferred = true;
     }
 
+    pub(super) fn is_deferred(&self) -> bool {
+        self.is_deferred
+    }
+
+    /// Reads the fragments that were kept. Later ones are kept too, while they may cause a signature.
     pub(super) fn resume(&mut self) -> Result<Option<Completed>, Failure> {
-        self.is_deferred = false;
-        self.read()
+        let result = self.read();
+        self.is_deferred &= result.is_ok() && !self.has_keys();
+        result
     }
 
     /// Passes the session the fragments that are next in order.

@@ -47,6 +47,10 @@ pub(super) struct Unvalidated {
     syn_ack_due: Option<u32>,
     /// When the first SYN arrived, or `None` if the client has retransmitted it.
     syn_at: Option<Time>,
+    /// The session has yet to read the ClientHello.
+    is_queued: bool,
+    /// The timestamp and the length of a SYN whose response waits for that.
+    unanswered: Option<(u32, usize)>,
 }
 
 impl Unvalidated {
@@ -132,11 +136,15 @@ impl Connection {
         hello: &[u8],
         cookie: Box<[u8]>,
     ) -> Option<()> {
+        let exchange = self.handshaking()?.exchange.as_ref();
+        let is_queued = exchange.is_some_and(Exchange::is_deferred);
         self.handshaking()?.unvalidated = Some(Unvalidated {
             cookie,
             credit: 0,
             syn_ack_due: None,
             syn_at: Some(now),
+            is_queued,
+            unanswered: None,
         });
         for (index, bytes) in (0..).zip(hello.chunks(FRAGMENT_BYTES)) {
             self.on_fragment(now, FragmentId::clear(index).to_wire(), bytes);
@@ -152,7 +160,12 @@ impl Connection {
         unvalidated
             .syn_at
             .take_if(|first| now - *first > COPIES_SPAN_MAX);
-        unvalidated.syn_ack_due = Some(clock);
+        // A client that has retransmitted its SYN gets a SYNACK even while its signature waits.
+        if unvalidated.is_queued && unvalidated.syn_at.is_some() {
+            unvalidated.unanswered.get_or_insert((clock, len));
+            return Some(());
+        }
+        (unvalidated.syn_ack_due, unvalidated.unanswered) = (Some(clock), None);
         unvalidated.credit = len.saturating_sub(SYN_BYTES);
         // Part of a flight is of no use: the client would repeat its ClientHello anyway.
         let packets = exchange
@@ -164,6 +177,15 @@ impl Connection {
             false => unvalidated.credit = 0,
         }
         Some(())
+    }
+
+    /// Answers the SYN of a deferred handshake, now that the session has read its ClientHello.
+    pub(super) fn answer_queued_syn(&mut self, now: Time) -> Option<()> {
+        let unvalidated = self.handshaking()?.unvalidated.as_mut()?;
+        unvalidated.is_queued = false;
+        let (clock, len) = unvalidated.unanswered?;
+        unvalidated.syn_at = Some(now);
+        self.on_fast_syn(now, clock, len)
     }
 
     /// Builds the SYNACK of a fast handshake.

@@ -1,5 +1,7 @@
 //! The formats of a TLS handshake's packets (docs/spec/WIRE.md, "Secure mode").
 
+use std::ops::{BitAnd, BitOr};
+
 /// The payload of a fragment. With its headers and a cookie, it fits the smallest supported MTU.
 pub(super) const FRAGMENT_BYTES: usize = 400;
 /// The most fragments per TLS encryption level and direction. They allow 25 KB of certificates.
@@ -40,6 +42,58 @@ impl FragmentId {
             [level, index @ ..FRAGMENTS_MAX] => 1 << (level * FRAGMENTS_MAX + index),
             _ => 0,
         }
+    }
+}
+
+/// A set of one side's fragments.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(crate) struct FragmentSet(u128);
+
+impl FragmentSet {
+    pub(super) fn of(ids: impl IntoIterator<Item = FragmentId>) -> Self {
+        FragmentSet(ids.into_iter().fold(0, |set, id| set | id.bit()))
+    }
+
+    /// Returns the first fragments of a ClientHello.
+    pub(crate) fn first(count: u8) -> Self {
+        FragmentSet::of((0..count).map(FragmentId::clear))
+    }
+
+    /// Returns the fragment in a DGRAM packet, if that has handshake bytes.
+    pub(crate) fn carried_by(id: u64, payload: &[u8]) -> Self {
+        FragmentSet::of(FragmentId::from_wire(id).filter(|_| !payload.is_empty()))
+    }
+
+    /// Returns the fragments that a DGRAM packet acknowledges, if it is a status.
+    pub(crate) fn acked_by(id: u64, payload: &[u8]) -> Self {
+        let status = Status::decode(payload).filter(|_| id == Status::ID);
+        FragmentSet(status.map_or(0, |it| it.held))
+    }
+
+    pub(crate) fn len(self) -> usize {
+        self.0.count_ones() as usize
+    }
+
+    /// Returns the number of fragments that follow no gap in their level.
+    pub(crate) fn len_in_order(self) -> usize {
+        let clear = self.0.trailing_ones().min(FRAGMENTS_MAX.into());
+        (clear + (self.0 >> FRAGMENTS_MAX).trailing_ones()) as usize
+    }
+}
+
+impl BitOr for FragmentSet {
+    type Output = Self;
+
+    fn bitor(self, other: Self) -> Self {
+        FragmentSet(self.0 | other.0)
+    }
+}
+
+impl BitAnd for FragmentSet {
+    type Output = Self;
+
+    fn bitand(self, other: Self) -> Self {
+        FragmentSet(self.0 & other.0)
     }
 }
 

@@ -270,7 +270,8 @@ impl Connection {
         self.end_tls(now, completed)
     }
 
-    /// Makes a new server keep its client's fragments until [`Connection::resume_tls`].
+    /// Makes a new server keep its client's fragments for [`Connection::resume_tls`], until it has
+    /// signed.
     pub(crate) fn defer_tls(&mut self) -> Option<()> {
         self.start_exchange(Side::Server);
         self.exchange().map(Exchange::defer)
@@ -278,8 +279,10 @@ impl Connection {
 
     pub(crate) fn resume_tls(&mut self, now: Time) -> Option<()> {
         self.advance(now);
-        let completed = self.exchange()?.resume().transpose()?;
-        self.end_tls(now, completed)
+        if let Some(completed) = self.exchange()?.resume().transpose() {
+            self.end_tls(now, completed);
+        }
+        self.answer_queued_syn(now)
     }
 
     /// Opens the connection, refuses the client, or fails.
@@ -400,10 +403,12 @@ impl Connection {
         ))
     }
 
-    /// Tells the peer that this side has aborted the handshake.
+    /// Tells the peer that this side has aborted the handshake. A displaced client is not told, so
+    /// that it retransmits.
     pub(super) fn cancel_tls(&mut self) {
+        let alert = (!self.is_tls_displaced()).then_some(SecureError::CANCELED_ALERT);
         if let Some(exchange) = self.exchange() {
-            exchange.fail(Some(SecureError::CANCELED_ALERT));
+            exchange.fail(alert);
         }
     }
 

@@ -19,7 +19,7 @@ fn entry(cid: u64) -> Entry {
         remote: "192.0.2.1:1000".parse().expect("an address"),
         token: 0,
         is_passive: false,
-        is_fast: false,
+        unauthenticated: None,
     }
 }
 
