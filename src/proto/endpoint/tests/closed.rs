@@ -192,6 +192,29 @@ fn packet_for_closed_connection_gets_unknown_connection_reply() {
     }
 }
 
+/// Clients arrive at five times the rate that the table allows, for five lifetimes of its entries.
+#[test]
+fn full_closed_id_table_keeps_admitting_at_its_rate() {
+    let mut host = Host::new(Listening::Yes);
+    host.endpoint.spent_max = 60;
+    let (from, mut admitted) = (address(CLIENT), 0);
+    for client in 0..5 * 300 {
+        let now = secs(client / 5);
+        host.endpoint.handle_timeout(now);
+        let syn_ack = host.syn_ack(now, from, &Syn::new(client + 1).bytes());
+        match host.receive(now, from, &third(&syn_ack)) {
+            outcome @ Outcome::Arrival(_) => {
+                let (handle, ..) = host.endpoint.admit(outcome.arrival());
+                host.endpoint.remove(now, handle, Farewell::Spent);
+                admitted += 1;
+            }
+            refusal => assert_eq!(refusal.drop_reason(), DropReason::SpentFull),
+        }
+        assert!(host.endpoint.is_empty(), "a refusal creates no state");
+    }
+    assert_eq!(admitted, 300);
+}
+
 #[test]
 fn full_closed_id_table_blocks_new_connections() {
     let mut host = Host::new(Listening::Yes);
