@@ -4,9 +4,9 @@
 //! SYN or cookie --> Waiting --- CPU time and memory are free ---> Signed --> open, or Refused
 //! ```
 //!
-//! Together they hold at most [`TLS_HANDSHAKES_MEMORY`]. A new handshake always gets in, and may
-//! displace a waiting one of the largest network. That client only loses time, because its next
-//! retransmission begins the handshake again.
+//! Together they hold at most [`TLS_HANDSHAKES_MEMORY`]. When that is taken, a new handshake
+//! displaces a waiting one that has stalled or is in a larger network, or else is ignored. Either
+//! way a client only loses time, because its next retransmission begins the handshake again.
 //!
 //! A client's `connect` returns before the server has read its last flight. So the server signs
 //! only what it has the memory to finish, and evicts no signed handshake within [`GRACE`].
@@ -17,17 +17,20 @@ mod slices;
 mod starts;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use self::place::{CONNECTION_BYTES, GRACE, Place, Stage};
 use self::pool::Pool;
 use self::slices::Slices;
 use self::starts::Starts;
 use super::network::Network;
-use super::{Endpoint, Handle, after};
+use super::{Endpoint, Handle};
 use crate::connection::{Connection, FragmentSet};
 use crate::limits::{FAST_HANDSHAKES_MAX, TLS_HANDSHAKES_MAX, TLS_HANDSHAKES_MEMORY};
 use crate::time::Time;
 
+/// A handshake may begin while all hold fewer bytes than this. The rest is for their ClientHellos.
+const ADMISSION_LIMIT: usize = TLS_HANDSHAKES_MEMORY / 32 * 31;
 /// The server signs while the answered handshakes hold fewer bytes than this.
 const SIGNING_LIMIT: usize = TLS_HANDSHAKES_MEMORY / 8 * 6;
 /// Their clients' last flights may add to them up to here. The rest is left for waiting handshakes.
@@ -47,8 +50,6 @@ pub struct Handshakes {
     waiting: Pool,
     /// The signed and the refused handshakes.
     answered: Pool,
-    /// The signed handshakes, by [`Place::stalls_at`].
-    signed: BTreeSet<(Time, Handle)>,
     refused: BTreeSet<(Time, Handle)>,
     fast: BTreeSet<Handle>,
     /// The connections that have lost their places, and that the driver has yet to abort.
@@ -111,13 +112,13 @@ impl Handshakes {
         if table.has_room(network, SIGNING_LIMIT) {
             return Some(Time::ZERO);
         }
-        table.next_eviction(network).map(|(at, _)| at)
+        Some(table.answered.next_eviction(network, GRACE)?.0)
     }
 
     /// Returns the next connection for [`Handshakes::start`]. Call it until it returns `None`, each
     /// time with a new reading of the clock. Then poll the endpoint for evictions.
     pub fn poll_start(&mut self, now: Time, has_unread: bool) -> Option<Handle> {
-        if self.signed.first().is_some_and(|(at, _)| *at <= now) {
+        if self.answered.has_stalled(now) {
             self.starts.on_abandoned();
         }
         let next = self.starts.peek().filter(|(_, network)| {
@@ -146,7 +147,20 @@ impl Handshakes {
 
     /// Returns whether a SYN may begin a handshake.
     pub(super) fn has_fast_room(&self, network: Network) -> bool {
-        self.fast.len() < FAST_HANDSHAKES_MAX && self.has_room(network, SIGNING_LIMIT)
+        self.fast.len() < FAST_HANDSHAKES_MAX
+            && self.bytes() < ADMISSION_LIMIT
+            && self.has_room(network, SIGNING_LIMIT)
+    }
+
+    /// Returns whether a handshake with a cookie may begin. That may displace others.
+    pub(super) fn make_room_to_wait(&mut self, now: Time, network: Network) -> bool {
+        while self.bytes() >= ADMISSION_LIMIT {
+            match self.waiting.next_eviction(network, Duration::ZERO) {
+                Some((at, handle)) if at <= now => self.evict(handle),
+                _ => return false,
+            }
+        }
+        true
     }
 
     /// Returns whether the server may sign for a client in `network`. That may evict others.
@@ -171,7 +185,6 @@ impl Handshakes {
         if stage == Stage::Waiting {
             self.enqueue(handle, network);
         }
-        self.displace_excess();
     }
 
     /// Records an unsealed DGRAM for a connection, which need not be in the table. Returns false if
@@ -249,7 +262,7 @@ impl Handshakes {
 
     fn make_room(&mut self, now: Time, network: Network, limit: usize) -> bool {
         while !self.has_room(network, limit) {
-            match self.next_eviction(network) {
+            match self.answered.next_eviction(network, GRACE) {
                 Some((at, handle)) if at <= now => self.evict(handle),
                 _ => return false,
             }
@@ -257,29 +270,15 @@ impl Handshakes {
         true
     }
 
-    /// Returns the answered handshake that must first give way to `network`, and when. It has either
-    /// stalled, or it is the oldest of a network that stays at least as large.
-    fn next_eviction(&self, network: Network) -> Option<(Time, Handle)> {
-        let own = self.answered.count_of(network).saturating_add(1);
-        let oldest = self.answered.oldest_of_largest_network();
-        let oldest = oldest.filter(|it| it.among.0 > own);
-        let oldest = oldest.map(|it| (after(it.since, GRACE), it.handle));
-        self.signed.first().copied().into_iter().chain(oldest).min()
-    }
-
+    /// Changes a place. If that exceeds the bound on memory, it displaces waiting handshakes.
     fn update(&mut self, handle: Handle, change: impl FnOnce(&mut Place)) {
         if let Some(mut place) = self.take(handle) {
             change(&mut place);
             self.put(handle, place);
         }
-        self.displace_excess();
-    }
-
-    /// Evicts waiting handshakes until the bound on memory holds.
-    fn displace_excess(&mut self) {
         while self.bytes() > TLS_HANDSHAKES_MEMORY {
             match self.waiting.oldest_of_largest_network() {
-                Some(oldest) => self.evict(oldest.handle),
+                Some(oldest) => self.evict(oldest),
                 None => break,
             }
         }
@@ -303,9 +302,9 @@ impl Handshakes {
         self.fast.extend(place.is_fast.then_some(handle));
         match place.stage {
             Stage::Waiting => return self.waiting.insert(place.member(handle)),
-            Stage::Signed => self.signed.insert((place.stalls_at(), handle)),
-            Stage::Refused => self.refused.insert((place.since, handle)),
-        };
+            Stage::Signed => {}
+            Stage::Refused => self.refused.extend([(place.since, handle)]),
+        }
         self.answered.insert(place.member(handle));
         (self.starts).set_load(place.network, self.answered.bytes_of(place.network));
     }
@@ -317,7 +316,6 @@ impl Handshakes {
         if place.stage == Stage::Waiting {
             self.waiting.remove(place.member(handle));
         } else {
-            self.signed.remove(&(place.stalls_at(), handle));
             self.refused.remove(&(place.since, handle));
             self.answered.remove(place.member(handle));
             (self.starts).set_load(place.network, self.answered.bytes_of(place.network));

@@ -351,6 +351,10 @@ impl Endpoint {
         if self.passive.saturating_add(self.spent.len()) >= self.spent_max {
             return Err(DropReason::SpentFull);
         }
+        let network = Network::of(incoming.meta.from.ip());
+        if !self.handshakes.make_room_to_wait(incoming.now, network) {
+            return Err(DropReason::BacklogFull);
+        }
         let mut open = passive_open(incoming.meta, dcid, &verified);
         // Take no RTT sample from a retransmission (Karn's algorithm). The client's first packet
         // may have been lost, or dropped because the backlog was full.

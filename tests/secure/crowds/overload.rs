@@ -38,7 +38,6 @@ fn serves_at_capacity(is_fast: bool) {
         (100, 2, SEPARATE),
         (100, 2, BEHIND_NAT),
         (20, 20, SEPARATE),
-        (100, 20, SEPARATE),
     ]) {
         for load in [capacity * 3 / 2, capacity * 5] {
             let mut scene = slow_server(capacity, timeout, is_fast);
@@ -141,7 +140,8 @@ fn displaced_clients_begin_again(tcp: TcpMode) {
     };
     let mut scene = Scene::new(seed(1), &identities, conditions);
     scene.sim.set_socket_buffer(scene.server, 8 << 20);
-    start_steadily(&mut scene, BEHIND_NAT, 800, 1);
+    start_steadily(&mut scene, BEHIND_NAT, 550, 1);
+    start_steadily(&mut scene, SEPARATE, 200, 1);
     assert_eq!(scene.finish().failed, 0);
 }
 
@@ -153,4 +153,16 @@ fn displaced_clients_begin_again_over_udp() {
 #[test]
 fn displaced_clients_begin_again_over_tcp() {
     displaced_clients_begin_again(TcpMode::Only);
+}
+
+/// About 9,000 clients wait at a time. If they displaced each other, their retransmissions would
+/// take much of the CPU time.
+#[test]
+fn overload_beyond_the_memory_of_handshakes_is_served_at_capacity() {
+    for is_fast in cases([true, false]) {
+        let (mut scene, seconds) = (slow_server(100, 20, is_fast), tier(2, 100));
+        start_steadily(&mut scene, SEPARATE, 500, seconds);
+        println!("served {} in {seconds} s", scene.served());
+        assert!(scene.served() >= 90 * seconds as usize);
+    }
 }

@@ -80,12 +80,12 @@ impl Place {
         self.heard_at = now;
     }
 
-    /// Returns when a signed handshake may be evicted for any other.
+    /// Returns when the handshake may be evicted for any other.
     ///
     /// Only new bytes are progress. But on a congested link, a client may have to ask for the
     /// server's flight many times, and its `connect` returns as soon as one copy arrives. So packets
     /// without progress can add one more [`GRACE`].
-    pub(super) fn stalls_at(&self) -> Time {
+    fn stalls_at(&self) -> Time {
         after(self.heard_at.min(after(self.progress_at, GRACE)), GRACE)
     }
 
@@ -110,6 +110,7 @@ impl Place {
             handle,
             network: self.network,
             since: self.since,
+            stalls_at: (self.stage != Stage::Refused).then(|| self.stalls_at()),
             bytes: self.bytes(),
         }
     }

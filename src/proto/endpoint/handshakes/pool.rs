@@ -2,9 +2,10 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use crate::endpoint::Handle;
 use crate::endpoint::network::Network;
+use crate::endpoint::{Handle, after};
 use crate::time::Time;
 
 #[derive(Debug, Default)]
@@ -13,6 +14,7 @@ pub(super) struct Pool {
     shares: BTreeMap<Network, Share>,
     /// The oldest handshake of each network. That of the largest network is first.
     ranking: BTreeSet<Oldest>,
+    stalls: BTreeSet<(Time, Handle)>,
 }
 
 #[derive(Debug, Default)]
@@ -27,16 +29,17 @@ pub(super) struct Member {
     pub(super) handle: Handle,
     pub(super) network: Network,
     pub(super) since: Time,
+    pub(super) stalls_at: Option<Time>,
     pub(super) bytes: usize,
 }
 
 /// The oldest handshake of a network. Networks rank by their number of handshakes. Ranking them by
 /// bytes would single out each client with a post-quantum key share or a long certificate chain.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct Oldest {
-    pub(super) among: Reverse<usize>,
-    pub(super) since: Time,
-    pub(super) handle: Handle,
+struct Oldest {
+    among: Reverse<usize>,
+    since: Time,
+    handle: Handle,
 }
 
 impl Pool {
@@ -48,15 +51,28 @@ impl Pool {
         self.shares.get(&network).map_or(0, |it| it.bytes)
     }
 
-    pub(super) fn count_of(&self, network: Network) -> usize {
-        self.shares.get(&network).map_or(0, |it| it.members.len())
+    pub(super) fn has_stalled(&self, now: Time) -> bool {
+        self.stalls.first().is_some_and(|(at, _)| *at <= now)
     }
 
-    pub(super) fn oldest_of_largest_network(&self) -> Option<Oldest> {
-        self.ranking.first().copied()
+    pub(super) fn oldest_of_largest_network(&self) -> Option<Handle> {
+        self.ranking.first().map(|it| it.handle)
+    }
+
+    /// Returns the handshake that must first give way to `network`, and when. Either it has stalled,
+    /// or it has reached `age` in a network that stays at least as large.
+    pub(super) fn next_eviction(&self, network: Network, age: Duration) -> Option<(Time, Handle)> {
+        let own = self.shares.get(&network).map_or(0, |it| it.members.len());
+        let oldest = self.ranking.first();
+        let oldest = oldest.filter(|it| it.among.0 > own.saturating_add(1));
+        let oldest = oldest.map(|it| (after(it.since, age), it.handle));
+        self.stalls.first().copied().into_iter().chain(oldest).min()
     }
 
     pub(super) fn insert(&mut self, member: Member) {
+        if let Some(at) = member.stalls_at {
+            self.stalls.insert((at, member.handle));
+        }
         self.bytes = self.bytes.saturating_add(member.bytes);
         self.update(member.network, |share| {
             share.bytes = share.bytes.saturating_add(member.bytes);
@@ -65,6 +81,9 @@ impl Pool {
     }
 
     pub(super) fn remove(&mut self, member: Member) {
+        if let Some(at) = member.stalls_at {
+            self.stalls.remove(&(at, member.handle));
+        }
         self.bytes = self.bytes.saturating_sub(member.bytes);
         self.update(member.network, |share| {
             share.bytes = share.bytes.saturating_sub(member.bytes);

@@ -28,11 +28,17 @@ struct Server {
 
 impl Server {
     fn begin(&mut self, now: Time, ip: fn(u32) -> IpAddr) -> Handle {
+        self.try_begin(now, ip).expect("there is room")
+    }
+
+    fn try_begin(&mut self, now: Time, ip: fn(u32) -> IpAddr) -> Option<Handle> {
         self.count += 1;
         let (index, generation) = (self.count, 0);
         let (handle, network) = (Handle { index, generation }, Network::of(ip(index)));
-        (self.table).insert(now, handle, network, Signing::Deferred, false);
-        handle
+        self.table.make_room_to_wait(now, network).then(|| {
+            (self.table).insert(now, handle, network, Signing::Deferred, false);
+            handle
+        })
     }
 
     fn sign(&mut self, now: Time) -> Vec<Handle> {
@@ -68,20 +74,29 @@ impl Server {
 }
 
 #[test]
-fn new_handshake_displaces_the_oldest_of_the_largest_network() {
+fn new_handshake_displaces_the_oldest_of_a_larger_network() {
     let mut server = Server::default();
     let lone = server.begin(at(0), separate);
-    let flood = Vec::from_iter((1..10_000).map(|it| server.begin(at(it), same_site)));
-    let late = server.begin(at(10_000), separate);
-    let evicted = server.evicted();
-    assert!(!evicted.is_empty() && flood.starts_with(&evicted));
+    let flood = Vec::from_iter(std::iter::from_fn(|| server.try_begin(at(1), same_site)));
+    assert_eq!(server.evicted(), []);
+    let late = server.begin(at(2), separate);
+    assert_eq!(server.evicted(), flood[..1]);
+    let first = &server.sign(at(2))[..3];
     assert!(server.table.bytes() <= TLS_HANDSHAKES_MEMORY);
-    let first = &server.sign(at(10_000))[..3];
     assert!(first.contains(&lone) && first.contains(&late));
     for handle in server.table.all() {
         server.table.on_closed(handle);
     }
     assert!(server.table.bytes() == 0 && server.table.starts.peek().is_none());
+}
+
+#[test]
+fn empty_fragments_do_not_keep_the_table_full() {
+    let mut server = Server::default();
+    let flood = Vec::from_iter(std::iter::from_fn(|| server.try_begin(at(0), same_site)));
+    server.send(at(15_000), &flood, 1, b"");
+    assert_eq!(server.try_begin(at(15_999), same_site), None);
+    assert!(server.try_begin(at(16_000), same_site).is_some());
 }
 
 #[test]
@@ -131,12 +146,7 @@ fn packets_without_new_bytes_keep_a_place_for_a_limited_time() {
 fn largest_network_gives_way_to_others_despite_its_progress() {
     let mut server = Server::default();
     let [own, others] = [same_site, separate].map(|it| server.fill(it));
-    server.send(
-        at(7_000),
-        &[&own[..], &others].concat(),
-        ENCRYPTED + 1,
-        b"new",
-    );
+    server.send(at(7_000), &[&own[..], &others].concat(), STATUS, &[1; 19]);
     server.begin(at(7_000), same_site);
     let late = server.begin(at(7_000), separate);
     assert_eq!(server.sign(at(7_999)), []);
