@@ -1,5 +1,5 @@
 # The step runner behind .ci/run and .ci/full. A step is a function in .ci/steps/.
-# A step that cannot run fails; nothing is skipped.
+# A step that cannot run fails.
 set -euo pipefail
 shopt -s inherit_errexit
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -20,25 +20,36 @@ fail() {
     exit 1
 }
 
-# Runs the named steps, or all of $steps. Prints a step's lines that start with "= ", and the end
-# of its log if it fails.
-run_steps() {
-    local step start log
-    [ $# -gt 0 ] || set -- "${steps[@]}"
-    mkdir -p target/ci
+# Replaces $steps with the named steps, if there are any.
+select_steps() {
+    local step
     for step; do
         declare -F "step_$step" >/dev/null || fail "no step named $step; choose from: ${steps[*]}"
     done
-    for step; do
-        echo "--- $step"
-        start=$SECONDS log=target/ci/$step.log
-        # A new shell, because bash ignores `set -e` in a function whose status is tested.
-        if ! bash -c "source .ci/lib.sh; step_$step" >"$log" 2>&1 </dev/null; then
-            tail -n 100 "$log"
-            fail "$step failed after $((SECONDS - start)) s; see $log"
-        fi
-        sed -n -e 's/^= /    /p' -e '/^test result/p' "$log"
-        echo "--- $step: ok, $((SECONDS - start)) s"
+    [ $# -eq 0 ] || steps=("$@")
+}
+
+# Runs a step. Prints its lines that start with "= ", or the end of its log if it fails.
+run_step() {
+    local start=$SECONDS log=target/ci/$1.log
+    mkdir -p target/ci
+    echo "--- $1"
+    # A new shell, because bash ignores `set -e` in a function whose status is tested.
+    if ! bash -c "source .ci/lib.sh; step_$1" >"$log" 2>&1 </dev/null; then
+        tail -n 100 "$log"
+        echo "error: $1 failed after $((SECONDS - start)) s; see $log" >&2
+        return 1
+    fi
+    sed -n -e 's/^= /    /p' -e '/^test result/p' "$log"
+    echo "--- $1: ok, $((SECONDS - start)) s"
+}
+
+# Runs the named steps, or all of $steps, until one fails.
+run_steps() {
+    local step
+    select_steps "$@"
+    for step in "${steps[@]}"; do
+        run_step "$step"
     done
 }
 

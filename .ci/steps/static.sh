@@ -24,6 +24,8 @@ step_other_packages() {
 
 step_documentation() { RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --all-features; }
 
+step_runner() { tests/shell/ci_runner.sh; }
+
 step_tidy() { cargo test --test tidy; }
 
 # Keeps the README's first command quick to build.
