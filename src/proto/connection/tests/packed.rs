@@ -1,6 +1,8 @@
 //! Checks that packing (compacting an idle connection) does not change behavior. Connections that
 //! are packed whenever possible are compared with connections that are never packed.
 
+use aqueduct_testkit::{cases, tier};
+
 use super::*;
 use crate::congestion::{Congestion, NewReno};
 
@@ -39,12 +41,14 @@ fn exchange(
         assert_eq!(pair.client.write(&there), Ok(len));
         assert_eq!(pair.server().write(&back), Ok(len));
         let (mut requests, mut responses) = (Vec::new(), Vec::new());
-        for _ in 0..500 {
+        for step in 0..500 {
             pair.run_for(ONE_WAY);
             requests.extend(read_all(pair.server()));
             responses.extend(read_all(&mut pair.client));
-            pair.client = between(pair.client);
-            pair.server = pair.server.map(&mut between);
+            if step % tier(7, 1) == 0 {
+                pair.client = between(pair.client);
+                pair.server = pair.server.map(&mut between);
+            }
         }
         assert!(requests == there && responses == back, "{len} bytes");
         offset += crate::wire::len_u64(len);
@@ -55,7 +59,7 @@ fn exchange(
 #[test]
 fn compacting_idle_connection_does_not_change_what_it_sends() {
     for congestion in ALGORITHMS {
-        for addresses in [[CLIENT, SERVER], LINK_LOCAL] {
+        for addresses in cases([LINK_LOCAL, [CLIENT, SERVER]]) {
             // Unlike the default, this send buffer takes each message in one write.
             let config = Config::new()
                 .with_send_buffer(512 << 10)

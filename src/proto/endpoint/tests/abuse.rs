@@ -1,5 +1,7 @@
 //! Tests of forged, flooded and spoofed packets from unknown peers.
 
+use aqueduct_testkit::tier;
+
 use super::closed::capacity;
 use super::*;
 
@@ -52,14 +54,15 @@ fn no_forged_cookie_opens_a_connection() {
     host.receive(secs(100), from, &third(&syn_ack)).arrival();
 }
 
-/// A million SYNs from 100,000 addresses allocate no memory, and legitimate clients still connect.
+/// SYNs from 100,000 addresses allocate no memory, and legitimate clients still connect.
 #[test]
 fn syn_flood_neither_allocates_nor_blocks_clients() {
     let mut host = Host::new(Listening::Yes);
     let mut syn = Syn::new(1).bytes();
     let before = capacity(&host.endpoint);
     let mut legitimate = 0;
-    for count in 1..=1_000_000_u64 {
+    let syns: u64 = tier(100_000, 1_000_000);
+    for count in 1..=syns {
         let now = Time::from_micros(count * 10);
         syn[24..32].copy_from_slice(&count.to_be_bytes());
         let checksum = integrity::checksum(&syn).to_be_bytes();
@@ -71,7 +74,7 @@ fn syn_flood_neither_allocates_nor_blocks_clients() {
             .endpoint
             .handle_datagram(now, &from, &syn, &mut host.reply);
         assert!(matches!(route, Route::Reply(_)));
-        if count % 20_000 == 0 {
+        if count % (syns / 50) == 0 {
             host.open(now, address(CLIENT), count << 32);
             legitimate += 1;
         }

@@ -1,5 +1,7 @@
 //! Tests of the state kept for closed connections: TIME_WAIT entries and recently closed IDs.
 
+use aqueduct_testkit::tier;
+
 use super::*;
 
 fn wait(remote: SocketAddr) -> Farewell {
@@ -277,7 +279,7 @@ fn connection_churn_does_not_leak_memory() {
     let from = address(CLIENT);
     let mut peak = 0;
     for round in 0..3 {
-        for count in 0..20_000_u64 {
+        for count in 0..tier(3_000, 20_000_u64) {
             let now = secs(round * 200) + Duration::from_millis(count);
             let (handle, open) = host.open(now, from, round * 100_000 + count + 1);
             let farewell = if count % 2 == 0 {

@@ -1,3 +1,5 @@
+use aqueduct_testkit::tier;
+
 use super::*;
 use crate::wire::{PacketNumber, integrity};
 
@@ -86,9 +88,9 @@ fn eviction_prefers_entries_older_than_three_ptos() {
 }
 
 #[test]
-fn table_stays_bounded_after_a_million_closes() {
+fn table_stays_bounded_after_more_closes_than_it_holds() {
     let mut table = TimeWait::new(&KeyedHasher::new([1; 16]), Duration::from_secs(60));
-    for count in 1..=1_000_000 {
+    for count in 1..=tier(300_000, 1_000_000) {
         table.insert(Time::from_micros(count * 10), id(count), &last(SHORT));
     }
     assert_eq!(table.len(), TIME_WAIT_MAX);

@@ -1,5 +1,6 @@
 //! Compares the receiver with a model that keeps one flag per byte.
 
+use aqueduct_testkit::tier;
 use proptest::prelude::*;
 
 use super::*;
@@ -145,6 +146,8 @@ impl Model {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(tier(64, 256)))]
+
     #[test]
     fn lost_data_never_reads_as_a_clean_end(ops in prop::collection::vec(op(), 1..150)) {
         let config = Config::default().with_receive_window(WINDOW as u32);

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_testkit::tier;
 use proptest::prelude::*;
 
 use super::*;
@@ -157,6 +158,8 @@ impl Model {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(tier(16, 256)))]
+
     #[test]
     fn blocked_writer_is_woken_and_all_data_arrives(ops in prop::collection::vec(op(), 1..300)) {
         let mut model = Model::new(PATH.capacity_min);

@@ -1,3 +1,5 @@
+use aqueduct_testkit::tier;
+
 use super::samples::{canonical, number};
 use crate::wire::*;
 
@@ -50,10 +52,12 @@ fn single_byte_corruption_is_detected_without_panic() {
                     !integrity::is_intact(&datagram),
                     "{name}: byte {at} ^ {flip:#04x}"
                 );
-                exercise(&datagram);
-                let mut repaired = datagram.clone();
-                repair(&mut repaired);
-                exercise(&repaired);
+                if tier(flip.is_power_of_two() || flip == u8::MAX, true) {
+                    exercise(&datagram);
+                    let mut repaired = datagram.clone();
+                    repair(&mut repaired);
+                    exercise(&repaired);
+                }
                 cases += 1;
             }
             datagram[at] = original;

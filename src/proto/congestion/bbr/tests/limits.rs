@@ -1,5 +1,6 @@
 //! Tests of extreme inputs and of the deviations from the draft.
 
+use aqueduct_testkit::{cases, tier};
 use proptest::prelude::*;
 
 use super::*;
@@ -45,7 +46,7 @@ fn one_percent_random_loss_costs_little_goodput() {
         Path::new(10 * MBIT, 10 * MS, 62_500),
         Path::new(2 * MBIT, 100 * MS, 125_000),
     ] {
-        for per_mille in [1, 5, 10] {
+        for per_mille in cases([10, 5, 1]) {
             let got = goodput(losing(path.clone(), per_mille), Setup::new(1_200));
             assert!(got >= 88, "{got} of 100 at {per_mille} per mille, {path:?}");
         }
@@ -189,8 +190,9 @@ fn different_seeds_desynchronize_probes() {
             .filter(|(_, state)| *state == State::ProbeBwUp);
         probes.map(|&(at, _)| at).collect::<Vec<_>>()
     };
-    assert_eq!(probes(1), probes(1));
-    assert!(probes(1).iter().all(|at| !probes(2).contains(at)) || probes(1)[1] != probes(2)[1]);
+    let [first, again, other] = [1, 1, 2].map(probes);
+    assert_eq!(first, again);
+    assert!(first.iter().all(|at| !other.contains(at)) || first[1] != other[1]);
 }
 
 /// A controller event. The property test sends them in arbitrary order.
@@ -225,6 +227,8 @@ fn any_event() -> impl Strategy<Value = Event> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(tier(32, 256)))]
+
     #[test]
     fn arbitrary_events_keep_window_and_rate_positive(
         events in proptest::collection::vec((0..3_000u64, any_event()), 1..300),
