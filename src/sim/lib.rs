@@ -491,22 +491,28 @@ impl fmt::Debug for Sim {
 
 /// Returns `AQUEDUCT_SEED` if it is set, and otherwise `default`.
 ///
-/// # Panics
-/// If the variable is not a number.
-pub fn seed(default: u64) -> u64 {
-    seed_from_env().unwrap_or(default)
-}
-
-/// Yields only `AQUEDUCT_SEED` if it is set, and otherwise consecutive seeds from `first`.
+/// `AQUEDUCT_SEED_SET=N` puts N into the upper 32 bits of `default`. A test then runs with as many
+/// seeds as usual, but with other ones.
 ///
 /// # Panics
-/// If the variable is not a number.
+/// If a variable is not a number.
+pub fn seed(default: u64) -> u64 {
+    let set: u32 = from_env("AQUEDUCT_SEED_SET").unwrap_or(0);
+    from_env("AQUEDUCT_SEED").unwrap_or(default | u64::from(set) << 32)
+}
+
+/// Yields only `AQUEDUCT_SEED` if it is set, and otherwise consecutive seeds from [`seed`]`(first)`.
+///
+/// # Panics
+/// If a variable is not a number.
 pub fn seeds(first: u64, count: u64) -> impl Iterator<Item = u64> {
-    let (first, count) = seed_from_env().map_or((first, count), |seed| (seed, 1));
+    let count = from_env::<u64>("AQUEDUCT_SEED").map_or(count, |_| 1);
+    let first = seed(first);
     first..first.saturating_add(count)
 }
 
-fn seed_from_env() -> Option<u64> {
-    let value = std::env::var("AQUEDUCT_SEED").ok()?;
-    Some(value.trim().parse().expect("AQUEDUCT_SEED is a number"))
+fn from_env<T: std::str::FromStr>(name: &str) -> Option<T> {
+    let value = std::env::var(name).ok()?;
+    let number = value.trim().parse();
+    Some(number.unwrap_or_else(|_| panic!("{name} must be a number, not {value:?}")))
 }

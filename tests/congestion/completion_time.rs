@@ -34,7 +34,7 @@ impl Transfers {
     }
 
     fn time(&self, seed: u64) -> Duration {
-        let mut sim = Sim::new(seed);
+        let mut sim = Sim::new(aqueduct::sim::seed(seed));
         sim.trace_mut().keep(0);
         let [client, server] = ["client", "server"].map(|name| sim.add_host(name));
         let queue = sim.add_bottleneck(drop_tail(mbit(100), ms(40), 1.0));

@@ -94,7 +94,7 @@ impl Run {
     }
 
     fn run(&self) -> Outcome {
-        let mut sim = Sim::new(self.seed);
+        let mut sim = Sim::new(aqueduct::sim::seed(self.seed));
         sim.trace_mut().keep(0);
         let [client, server] = ["client", "server"].map(|name| sim.add_host(name));
         for (from, to) in [(client, server), (server, client)] {

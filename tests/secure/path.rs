@@ -25,7 +25,7 @@ impl Path {
     }
 
     pub(crate) fn over(seed: u64, link: Link) -> Self {
-        let mut sim = Sim::new(seed);
+        let mut sim = Sim::new(aqueduct::sim::seed(seed));
         let (client, server) = (sim.add_host("client"), sim.add_host("server"));
         sim.link(client, server, link.delay(RTT / 2));
         Path {

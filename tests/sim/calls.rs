@@ -193,7 +193,7 @@ struct Net {
 
 impl Net {
     fn new(seed: u64) -> Self {
-        let mut sim = Sim::new(seed);
+        let mut sim = Sim::new(aqueduct::sim::seed(seed));
         let hosts = [sim.add_host("client"), sim.add_host("server")];
         sim.link(hosts[0], hosts[1], path());
         let seen = Rc::new(RefCell::new(ServerLog::default()));

@@ -76,7 +76,7 @@ pub(crate) struct Outcome {
 impl Crowd {
     /// Opens the connections, and lets each make a few requests.
     pub(crate) fn connect(seed: u64, config: &Config, shape: Shape) -> Self {
-        let mut sim = Sim::new(seed);
+        let mut sim = Sim::new(aqueduct::sim::seed(seed));
         let server = sim.add_host("server");
         sim.listen(server, config.clone(), Echo::default);
         let hosts = add_hosts(&mut sim, server, shape);

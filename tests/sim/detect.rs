@@ -114,7 +114,7 @@ struct MonitoredPair {
 
 impl MonitoredPair {
     fn new(seed: u64, link: Link) -> Self {
-        let mut sim = Sim::new(seed);
+        let mut sim = Sim::new(aqueduct::sim::seed(seed));
         let (client, server) = (sim.add_host("client"), sim.add_host("server"));
         sim.link(client, server, link);
         let (detectors, server_incarnation) =

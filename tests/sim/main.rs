@@ -57,7 +57,7 @@ struct Pair {
 
 impl Pair {
     fn new(seed: u64, link: Link) -> Self {
-        let mut sim = Sim::new(seed);
+        let mut sim = Sim::new(aqueduct::sim::seed(seed));
         let (client, server) = (sim.add_host("client"), sim.add_host("server"));
         sim.link(client, server, link);
         Pair {

@@ -228,7 +228,7 @@ fn advertised_window_edge_never_retreats() {
 /// served.
 #[test]
 fn server_out_of_memory_evicts_unread_connections_to_serve_new_client() {
-    let mut sim = Sim::new(9);
+    let mut sim = Sim::new(aqueduct::sim::seed(9));
     let memory = EndpointConfig::default().with_memory(1 << 20);
     let (client, server) = (sim.add_host("client"), sim.add_host_with("server", memory));
     sim.link(
@@ -263,7 +263,7 @@ fn server_out_of_memory_evicts_unread_connections_to_serve_new_client() {
 /// exhaust the memory budget.
 #[test]
 fn unread_datagrams_do_not_starve_streams() {
-    let mut sim = Sim::new(10);
+    let mut sim = Sim::new(aqueduct::sim::seed(10));
     let memory = EndpointConfig::default().with_memory(1 << 20);
     let (client, server) = (sim.add_host("client"), sim.add_host_with("server", memory));
     let link = Link::new().rate_bits(50_000_000).delay(ms(10));

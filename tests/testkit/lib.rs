@@ -7,4 +7,4 @@ pub mod statistics;
 mod tiers;
 pub mod wait;
 
-pub use tiers::{cases, skip, tier};
+pub use tiers::{cases, in_seed_set, skip, tier};

@@ -23,6 +23,13 @@ pub fn cases<T>(all: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
     all.into_iter().take(tier(1, usize::MAX))
 }
 
+/// Returns the counterpart of `seed` in the set that `AQUEDUCT_SEED_SET` selects, as the simulator's
+/// `seed` does.
+pub fn in_seed_set(seed: u64) -> u64 {
+    let set = env::var("AQUEDUCT_SEED_SET").map_or(Ok(0), |it| it.parse::<u32>());
+    seed | u64::from(set.expect("AQUEDUCT_SEED_SET is a number")) << 32
+}
+
 /// Reports that this machine cannot run a check.
 ///
 /// # Panics

@@ -2,7 +2,7 @@
 //! K4, K5 and K6 in CONTRIBUTING.md).
 
 use aqueduct_proto::time::Time;
-use aqueduct_testkit::tier;
+use aqueduct_testkit::{in_seed_set, tier};
 
 use crate::fence::FencedStore;
 
@@ -14,7 +14,7 @@ const SEEDS: u64 = 200;
 #[test]
 fn k4_lease_never_expires_early() {
     let mut ended = 0;
-    for seed in 0..tier(10, SEEDS) {
+    for seed in (0..tier(10, SEEDS)).map(in_seed_set) {
         let mut sim = LeaseSim::new(seed, Mutation::Nothing);
         sim.run()
             .unwrap_or_else(|what| panic!("seed {seed}: {what}"));
@@ -47,7 +47,7 @@ fn k4_simulation_fails_if_any_lease_safeguard_is_disabled() {
 #[test]
 fn k6_each_fencing_token_has_one_holder() {
     let mut fenced = 0;
-    for seed in 0..tier(10, SEEDS) {
+    for seed in (0..tier(10, SEEDS)).map(in_seed_set) {
         let mut sim = LeaseSim::new(1_000 + seed, Mutation::Nothing);
         sim.run()
             .unwrap_or_else(|what| panic!("seed {}: {what}", 1_000 + seed));

@@ -2,7 +2,7 @@
 //! and K3 in CONTRIBUTING.md).
 
 use aqueduct_testkit::random::Random;
-use aqueduct_testkit::tier;
+use aqueduct_testkit::{in_seed_set, tier};
 
 use super::*;
 
@@ -30,7 +30,7 @@ fn value(client: u128) -> Bytes {
 
 #[test]
 fn k2_exactly_one_concurrent_cas_succeeds() {
-    for seed in 0..tier(20, 200) {
+    for seed in (0..tier(20, 200)).map(in_seed_set) {
         let mut random = Random::new(seed);
         let mut log = Log::new();
         log.answer(put("a", "before"));
@@ -94,7 +94,7 @@ impl WriteOnceRegister {
 
 #[test]
 fn k3_write_once_key_matches_reference_register() {
-    for seed in 0..tier(30, 300) {
+    for seed in (0..tier(30, 300)).map(in_seed_set) {
         let mut random = Random::new(seed);
         let mut log = Log::new();
         let mut spec = WriteOnceRegister::default();

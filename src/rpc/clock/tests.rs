@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use aqueduct_testkit::tier;
+use aqueduct_testkit::{in_seed_set, tier};
 use proptest::prelude::*;
 
 use super::*;
@@ -119,7 +119,7 @@ fn earlier_events_have_smaller_lamport_timestamps() {
         });
     }
     assert!(checked > 10_000, "{checked} executions");
-    for seed in 0..tier(10, 200) {
+    for seed in (0..tier(10, 200)).map(in_seed_set) {
         println!("seed {seed}");
         stamp(random_execution(seed, 5, 120)).check_lamport();
     }
@@ -132,7 +132,7 @@ fn vector_order_matches_happened_before() {
             stamp(execution.clone()).check_vectors()
         });
     }
-    for seed in 0..tier(3, 50) {
+    for seed in (0..tier(3, 50)).map(in_seed_set) {
         println!("seed {seed}");
         stamp(random_execution(seed, 5, 80)).check_vectors();
     }
@@ -143,7 +143,7 @@ fn vector_order_matches_happened_before() {
 #[test]
 fn timestamps_stay_causal_when_messages_are_reordered() {
     let mut overtaken = 0;
-    for seed in 0..tier(5, 100) {
+    for seed in (0..tier(5, 100)).map(in_seed_set) {
         println!("seed {seed}");
         let execution = random_execution(seed, 4, 100);
         overtaken += execution.overtaken();

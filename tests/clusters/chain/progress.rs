@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aqueduct_chain::Role;
-use aqueduct_testkit::tier;
+use aqueduct_testkit::{in_seed_set, tier};
 
 use crate::simulation::{ROUNDS_PER_LEASE, Simulation};
 use crate::world::{Action, LEASE, index_of};
@@ -13,7 +13,7 @@ const HUNG: Duration = Duration::from_secs(3_600);
 /// Runs a scenario once for each member of a chain. The scenario gets all members in order, and the
 /// member to make faulty.
 fn for_members(nodes: usize, scenario: impl Fn(&mut Simulation, &[usize], usize)) {
-    for seed in 0..tier(1, 40) {
+    for seed in (0..tier(1, 40)).map(in_seed_set) {
         for position in 0..nodes {
             println!("position {position} of {nodes}");
             let mut simulation = Simulation::new(seed * 16 + position as u64, nodes);

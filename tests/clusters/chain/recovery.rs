@@ -4,14 +4,14 @@
 //! an operator accepts the loss.
 
 use aqueduct_chain::{Overlap, Replica, Role, State, Write};
-use aqueduct_testkit::tier;
+use aqueduct_testkit::{in_seed_set, tier};
 
 use crate::journal::{Journal, Set};
 use crate::simulation::Simulation;
 use crate::world::{Action, Disk, SESSION};
 
 fn for_seeds(nodes: usize, scenario: impl Fn(&mut Simulation)) {
-    for seed in 0..tier(6, 200) {
+    for seed in (0..tier(6, 200)).map(in_seed_set) {
         let mut simulation = Simulation::new(seed, nodes);
         simulation.expect_writes(2);
         scenario(&mut simulation);

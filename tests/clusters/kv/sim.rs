@@ -33,7 +33,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use aqueduct_testkit::tier;
+use aqueduct_testkit::{in_seed_set, tier};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -226,7 +226,7 @@ pub(crate) fn seeds(count: u64) -> Range<u64> {
             init_logging();
             seed..seed + 1
         }
-        None => 0..from_environment("CLUSTER_SEEDS").unwrap_or(count),
+        None => in_seed_set(0)..in_seed_set(from_environment("CLUSTER_SEEDS").unwrap_or(count)),
     }
 }
 

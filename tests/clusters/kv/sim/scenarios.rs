@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aqueduct_kv::{Answer, Cmd, Request};
-use aqueduct_testkit::tier;
+use aqueduct_testkit::{in_seed_set, tier};
 use openraft::{BasicNode, ChangeMembers};
 use tokio::time::timeout;
 
@@ -20,7 +20,9 @@ pub(super) fn run_scenario<F: Future<Output = Done>>(
     scenario: impl Fn(World, Client) -> F,
 ) {
     let wanted = from_environment("CLUSTER_SEED");
-    for seed in wanted.map_or(0..tier(1, 3), |seed| seed..seed + 1) {
+    for seed in wanted.map_or(in_seed_set(0)..in_seed_set(tier(1, 3)), |seed| {
+        seed..seed + 1
+    }) {
         // The test harness shows this output on any kind of failure.
         println!("CLUSTER_SEED={seed}");
         let run = async {
