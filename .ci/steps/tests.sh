@@ -12,11 +12,14 @@ step_tests() {
     if grep Compiling <<<"$again"; then fail "the tests made cargo compile again"; fi
 }
 
+# The full tier. The doctests and `tidy` have none.
 step_sweeps() {
     need_apt ip iproute2
     need_apt nft nftables
     need_apt mkfs.ext4 e2fsprogs
-    AQUEDUCT_FULL=1 timeout 7200 cargo test --no-fail-fast
+    AQUEDUCT_FULL=1 timeout 7200 cargo test --no-fail-fast --tests \
+        --workspace --exclude aqueduct-tidy --features aqueduct-clusters/porcupine \
+        --config profile.dev.package.aqueduct-core-tests.opt-level=2
 }
 
 step_model() {
@@ -32,7 +35,8 @@ step_non_root() {
     ulimit -Sn 1024
     # Without $CARGO the tests use the examples as built, and write nothing to target/.
     export "$variable=setpriv --reuid 65534 --regid 65534 --clear-groups env -u CARGO"
-    env -u AQUEDUCT_REQUIRE_ALL timeout 1500 cargo test --tests --no-fail-fast
+    env -u AQUEDUCT_REQUIRE_ALL timeout 1500 cargo test --no-fail-fast --tests \
+        --workspace --exclude={aqueduct-tidy,aqueduct-core-tests}
 }
 
 api_suites() { timeout 900 cargo test --test={loopback,std_api,conformance,tokio_api,mio_api}; }

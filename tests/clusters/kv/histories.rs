@@ -244,10 +244,10 @@ fn atomic_register_histories_are_linearizable() {
     }
 }
 
-/// Alters one response in each of many linearizable histories. The two checkers must agree on every
-/// altered history, and must reject a good share of those histories.
+/// Alters one response in each of many linearizable histories. A good share of those must be
+/// rejected. With the feature `porcupine`, both checkers must agree on each.
 #[test]
-fn linearizability_checkers_agree_on_mutated_histories() {
+fn many_mutated_histories_are_not_linearizable() {
     let mut wrong = 0;
     for seed in 0..500 {
         let mut random = Random::new(seed);

@@ -4,29 +4,34 @@
 use std::collections::{BTreeSet, HashSet};
 
 use crate::history::{History, Timed};
-use crate::register::{Operation, Register};
+use crate::register::Register;
 
-/// Returns whether a history is linearizable, according to two independent checkers.
+/// Returns whether a history is linearizable. The feature `porcupine` adds an independent checker.
 ///
 /// # Panics
 /// If the checkers disagree, which means that one has a bug.
 pub fn is_linearizable(history: &History) -> bool {
     let ours = by_states(history);
-    let theirs = by_porcupine(history);
-    assert_eq!(theirs, ours, "the checkers disagree on {history:#?}");
+    #[cfg(feature = "porcupine")]
+    assert_eq!(
+        by_porcupine(history),
+        ours,
+        "the checkers disagree on {history:#?}"
+    );
     ours
 }
 
+#[cfg(feature = "porcupine")]
 impl porcupine_rs::Model for Register {
     type State = Register;
-    type Op = Operation;
+    type Op = crate::register::Operation;
     type Metadata = ();
 
     fn init() -> Register {
         Register::default()
     }
 
-    fn step(state: &Register, operation: &Operation) -> (bool, Register) {
+    fn step(state: &Register, operation: &Self::Op) -> (bool, Register) {
         let after = state.step(operation);
         (after.is_some(), after.unwrap_or(*state))
     }
@@ -34,6 +39,7 @@ impl porcupine_rs::Model for Register {
 
 /// Checks linearizability with `porcupine-rs`. Operations without a response are treated as
 /// returning at the end of the history.
+#[cfg(feature = "porcupine")]
 fn by_porcupine(history: &History) -> bool {
     let time = |at: u64| i64::try_from(at).unwrap();
     let operations = history.iter().map(|timed| porcupine_rs::Operation {
