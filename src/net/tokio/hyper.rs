@@ -15,11 +15,16 @@ use tower_service::Service;
 
 use super::Stream;
 
+/// The schemes that ask for TLS, alone or as a part of one like `grpc+tls`.
+const TLS_SCHEMES: [&str; 5] = ["https", "wss", "grpcs", "tls", "ssl"];
+
 /// A connector for `hyper_util`'s client and tonic's `Endpoint`.
 ///
-/// The port defaults to 80, or 443 for `https`. With `Security::client_per_host` in its
-/// configuration, it encrypts every connection and verifies the host of each URI. Otherwise it
-/// rejects `https` URIs, unless [`Connector::within_tls`] is set.
+/// With `Security::client_per_host` in its configuration, it encrypts every connection and verifies
+/// the host of each URI. Otherwise it rejects a URI that asks for TLS, unless
+/// [`Connector::within_tls`] is set. Those have the scheme `https`, `wss`, `grpcs`, `tls` or `ssl`,
+/// in any letter case, or a compound one like `grpc+tls`. Their port defaults to 443, and that of
+/// other URIs to 80.
 ///
 /// ```no_run
 /// # use aqueduct_net as aqueduct;
@@ -45,7 +50,11 @@ impl Connector {
         }
     }
 
-    /// Accepts `https` URIs. Use this only inside a TLS connector, such as that of `hyper-rustls`.
+    /// Accepts URIs that ask for TLS. Use this only inside a TLS connector, such as that of
+    /// `hyper-rustls`.
+    ///
+    /// **Do not pass the result directly to tonic's `Channel::connect` or `Channel::new`.** They
+    /// skip tonic's TLS, so nothing would encrypt the requests.
     #[must_use]
     pub fn within_tls(mut self) -> Self {
         self.is_within_tls = true;
@@ -73,14 +82,16 @@ impl Connector {
         Ok((destination(uri)?, self.config.clone()))
     }
 
-    /// Rejects an `https` URI if its traffic would be sent unencrypted.
+    /// Rejects a URI that asks for TLS if its traffic would be sent unencrypted.
     fn check_scheme(&self, uri: &Uri) -> io::Result<()> {
-        if uri.scheme_str() != Some("https") || self.is_within_tls {
+        if !asks_for_tls(uri) || self.is_within_tls {
             return Ok(());
         }
-        let authority = uri.authority().map_or("", |authority| authority.as_str());
+        // The URI's authority may contain a password.
+        let (scheme, host) = (uri.scheme_str().unwrap_or(""), uri.host().unwrap_or(""));
+        let (_, port) = destination(uri)?;
         let text = format!(
-            "https://{authority} needs TLS: use `Security::client_per_host`, or wrap \
+            "{scheme}://{host}:{port} needs TLS: use `Security::client_per_host`, or wrap \
              `Connector::within_tls` in a TLS connector"
         );
         Err(io::Error::new(io::ErrorKind::InvalidInput, text))
@@ -112,11 +123,13 @@ fn destination(uri: &Uri) -> io::Result<(&str, u16)> {
     })?;
     // A URI encloses an IPv6 address in brackets.
     let host = host.trim_start_matches('[').trim_end_matches(']');
-    let is_https = uri.scheme_str() == Some("https");
-    Ok((
-        host,
-        uri.port_u16().unwrap_or(if is_https { 443 } else { 80 }),
-    ))
+    let default_port = if asks_for_tls(uri) { 443 } else { 80 };
+    Ok((host, uri.port_u16().unwrap_or(default_port)))
+}
+
+fn asks_for_tls(uri: &Uri) -> bool {
+    let mut parts = uri.scheme_str().unwrap_or("").split('+');
+    parts.any(|part| TLS_SCHEMES.iter().any(|it| it.eq_ignore_ascii_case(part)))
 }
 
 impl Connection for Stream {
@@ -152,5 +165,29 @@ mod tests {
         assert_eq!(of("http://[::1]/").unwrap(), ("::1".into(), 80));
         assert_eq!(of("https://there").unwrap(), ("there".into(), 443));
         assert_eq!(of("/path").unwrap_err().kind(), io::ErrorKind::InvalidInput);
+    }
+
+    fn with_password(scheme: &str) -> Uri {
+        let uri = Uri::builder().scheme(scheme).authority("user:secret@bank");
+        uri.path_and_query("/").build().unwrap()
+    }
+
+    #[test]
+    fn only_schemes_that_ask_for_tls_are_rejected() {
+        let (plain, wrapped) = (Connector::default(), Connector::default().within_tls());
+        for uri in ["HTTPS", "wss", "WsS", "grpcs", "grpc+tls", "ssl"].map(with_password) {
+            assert!(plain.target(&uri).is_err(), "{uri}");
+            assert_eq!(wrapped.target(&uri).unwrap().0, ("bank", 443));
+        }
+        for uri in ["HTTP", "ws", "grpc", "grpc+tcp", "dns"].map(with_password) {
+            assert_eq!(plain.target(&uri).unwrap().0, ("bank", 80));
+        }
+    }
+
+    #[test]
+    fn rejection_omits_the_password() {
+        let error = Connector::default().check_scheme(&with_password("https"));
+        let text = format!("{:?}", error.unwrap_err());
+        assert!(text.contains("bank") && !text.contains("secret"), "{text}");
     }
 }

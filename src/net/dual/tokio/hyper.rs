@@ -22,7 +22,11 @@ impl Connector {
         Connector(crate::tokio::Connector::new(config))
     }
 
-    /// Accepts `https` URIs. Use this only inside a TLS connector, such as that of `hyper-rustls`.
+    /// Accepts URIs that ask for TLS. Use this only inside a TLS connector, such as that of
+    /// `hyper-rustls`.
+    ///
+    /// **Do not pass the result directly to tonic's `Channel::connect` or `Channel::new`.** They
+    /// skip tonic's TLS, so nothing would encrypt the requests.
     #[must_use]
     pub fn within_tls(self) -> Self {
         Connector(self.0.within_tls())
