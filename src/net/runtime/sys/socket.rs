@@ -26,6 +26,8 @@ mod ports;
 pub(crate) mod sharing;
 #[cfg(all(target_os = "linux", not(feature = "_portable"), not(model)))]
 mod steering;
+#[cfg(not(model))]
+mod udp_memory;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use socket2::{Domain, Protocol, SockRef, Type};
 
-use super::{SocketOptions, ports};
+use super::{SocketOptions, ports, udp_memory};
 
 /// The smallest buffer size to fall back to. Every system grants it, and less would be useless.
 const BUFFER_MIN: usize = 64 << 10;
@@ -69,7 +69,8 @@ pub(super) fn adopt_plain(socket: &std::net::UdpSocket, options: &SocketOptions)
     // request would yield.
     let sample = new_nonblocking(Domain::for_address(options.bind))?;
     enlarge_buffers(&sample, options.buffer);
-    if socket.recv_buffer_size()? < sample.recv_buffer_size()? {
+    let granted = sample.recv_buffer_size()?;
+    if socket.recv_buffer_size()? < granted && !force_receive_buffer(&socket, granted) {
         request_buffer(options.buffer, |bytes| socket.set_recv_buffer_size(bytes));
     }
     if socket.send_buffer_size()? < sample.send_buffer_size()? {
@@ -103,9 +104,7 @@ pub(crate) fn new_nonblocking(domain: Domain) -> io::Result<socket2::Socket> {
 /// Requests large kernel buffers. A refusal is not an error, since it only reduces throughput.
 fn enlarge_buffers(socket: &socket2::Socket, bytes: usize) {
     let to_send = bytes.min(SEND_BUFFER_MAX);
-    if !force_receive_buffer(socket, bytes) {
-        request_buffer(bytes, |bytes| socket.set_recv_buffer_size(bytes));
-    }
+    enlarge_receive_buffer(socket, bytes);
     request_buffer(to_send, |bytes| socket.set_send_buffer_size(bytes));
     // The kernel grants the same size for the same request, so check the result only once.
     if READ_BACK.swap(bytes, Ordering::Relaxed) != bytes {
@@ -116,8 +115,22 @@ fn enlarge_buffers(socket: &socket2::Socket, bytes: usize) {
     }
 }
 
+/// Requests a receive buffer. A privileged process exceeds `net.core.rmem_max`, but only up to its
+/// share of the host's memory for UDP.
+fn enlarge_receive_buffer(socket: &socket2::Socket, bytes: usize) {
+    let (doubled, share) = (bytes.saturating_mul(2), udp_memory::share());
+    if doubled <= share && force_receive_buffer(socket, doubled) {
+        return;
+    }
+    request_buffer(bytes, |bytes| socket.set_recv_buffer_size(bytes));
+    if doubled > share && socket.recv_buffer_size().is_ok_and(|it| it < share) {
+        force_receive_buffer(socket, share);
+    }
+}
+
 /// Sets the receive buffer regardless of `net.core.rmem_max`, which needs `CAP_NET_ADMIN`. After one
-/// refusal, the process saves itself the system call.
+/// refusal, the process saves itself the system call. `bytes` is the size that Linux then reports,
+/// which is twice that of a request.
 #[cfg(target_os = "linux")]
 fn force_receive_buffer(socket: &socket2::Socket, bytes: usize) -> bool {
     use std::sync::atomic::AtomicBool;
@@ -125,7 +138,7 @@ fn force_receive_buffer(socket: &socket2::Socket, bytes: usize) -> bool {
     use nix::sys::socket::{setsockopt, sockopt::RcvBufForce};
 
     static MAY_FORCE: AtomicBool = AtomicBool::new(true);
-    let bytes = bytes.min(i32::MAX as usize);
+    let bytes = bytes.min(i32::MAX as usize) / 2;
     let is_set =
         MAY_FORCE.load(Ordering::Relaxed) && setsockopt(socket, RcvBufForce, &bytes).is_ok();
     MAY_FORCE.store(is_set, Ordering::Relaxed);
@@ -229,5 +242,40 @@ mod tests {
             force.is_err() || granted >= 16 << 20,
             "a privileged process got {granted}"
         );
+    }
+
+    #[test]
+    fn adopted_socket_keeps_the_larger_buffer() {
+        let size = |it: &std::net::UdpSocket| SockRef::from(it).recv_buffer_size().unwrap();
+        let sizes = [64 << 10, 6 << 20, 8 << 20, 64 << 20, 1 << 30];
+        for (before, asked) in sizes.into_iter().flat_map(|a| sizes.map(|b| (a, b))) {
+            let (socket, other) = (with_buffer(before), with_buffer(asked));
+            let larger = size(&socket).max(size(&other));
+            let options = SocketOptions::at(socket.local_addr().unwrap(), asked);
+            adopt_plain(&socket, &options).unwrap();
+            assert_eq!(size(&socket), larger, "from {before} to {asked}");
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn forced_buffer_leaves_udp_memory_to_other_sockets() {
+        let sysctl = |name| -> Option<u64> {
+            let text = std::fs::read_to_string(format!("/proc/sys/net/{name}")).ok()?;
+            text.split_whitespace().next()?.parse().ok()
+        };
+        // A container does not show `udp_mem`.
+        if let Some((pages, unforced)) = sysctl("ipv4/udp_mem").zip(sysctl("core/rmem_max")) {
+            let page = nix::unistd::sysconf(nix::unistd::SysconfVar::PAGE_SIZE);
+            let most = (pages * page.unwrap().unwrap() as u64 / 8).max(2 * unforced);
+            let granted = SockRef::from(&with_buffer(1 << 30))
+                .recv_buffer_size()
+                .unwrap();
+            assert!(granted as u64 <= most, "{granted} exceeds {most}");
+        }
+    }
+
+    fn with_buffer(bytes: usize) -> std::net::UdpSocket {
+        open_plain(&SocketOptions::at("127.0.0.1:0".parse().unwrap(), bytes)).unwrap()
     }
 }

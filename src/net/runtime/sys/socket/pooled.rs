@@ -17,9 +17,10 @@ const SOCKETS_MAX: usize = 16;
 /// socket gets by default from Linux 6.18 on.
 const BYTES_MAX: usize = 8 << 20;
 
-/// Returns how many sockets with this receive buffer each shard of a busy listener reads.
-pub(super) fn sockets_per_shard(shards: usize, buffer: usize) -> usize {
-    let wanted = BYTES_MAX.checked_div(buffer).unwrap_or(0);
+/// Returns how many sockets with this receive buffer each shard of a busy listener reads. `share`
+/// is the most bytes that the host can spare for them.
+pub(super) fn sockets_per_shard(shards: usize, buffer: usize, share: usize) -> usize {
+    let wanted = BYTES_MAX.min(share).checked_div(buffer).unwrap_or(0);
     wanted.min(SOCKETS_MAX / shards).max(1)
 }
 
@@ -99,9 +100,12 @@ mod tests {
 
     #[test]
     fn sockets_and_their_buffers_are_bounded() {
-        let by_shards = [1, 3, 8, 64].map(|it| sockets_per_shard(it, 425_984));
+        let by_shards = [1, 3, 8, 64].map(|it| sockets_per_shard(it, 425_984, usize::MAX));
         assert_eq!(by_shards, [16, 5, 2, 1]);
-        let by_buffer = [0, 2 << 20, 8 << 20, 16 << 20].map(|it| sockets_per_shard(1, it));
+        let by_buffer =
+            [0, 2 << 20, 8 << 20, 16 << 20].map(|it| sockets_per_shard(1, it, usize::MAX));
         assert_eq!(by_buffer, [1, 4, 1, 1]);
+        let by_share = [0, 3 << 19].map(|it| sockets_per_shard(1, 425_984, it));
+        assert_eq!(by_share, [1, 3]);
     }
 }

@@ -31,7 +31,7 @@ pub(crate) use self::message::Message;
 use self::predecessor::Predecessor;
 use super::pooled::sockets_per_shard;
 use super::steering::steer;
-use super::{IcmpReport, Receiver, RecvBatch, Socket, SocketOptions};
+use super::{IcmpReport, Receiver, RecvBatch, Socket, SocketOptions, udp_memory};
 use crate::runtime::sys::{Namespace, Process, lock, spawn};
 
 /// One process's share of the sockets of an address.
@@ -172,7 +172,8 @@ impl SharedPort {
         }
         let first = state.sockets[0].clone();
         let settings = SockRef::from(&*first);
-        let count = shards * sockets_per_shard(shards, settings.recv_buffer_size()?);
+        let buffer = settings.recv_buffer_size()?;
+        let count = shards * sockets_per_shard(shards, buffer, udp_memory::share());
         if count == shards {
             return Ok(Vec::new());
         }
