@@ -1,6 +1,7 @@
 //! The identity of the process, and its limits.
 
 use std::io;
+use std::net::UdpSocket;
 #[cfg(not(model))]
 use std::{cell::RefCell, thread::LocalKey};
 
@@ -76,4 +77,22 @@ pub(crate) fn descriptor_limit() -> usize {
     limit.map_or(usize::MAX, |limit| {
         usize::try_from(limit).unwrap_or(usize::MAX)
     })
+}
+
+/// Estimates the free descriptors from a new socket, to which POSIX assigns the lowest free one.
+/// That overlooks higher ones in use, so also take the count that Linux reports since version 6.2.
+#[cfg(unix)]
+pub(crate) fn free_descriptors(socket: &UdpSocket) -> usize {
+    let below = usize::try_from(std::os::fd::AsRawFd::as_raw_fd(socket)).unwrap_or(0);
+    let counted = match cfg!(target_os = "linux") {
+        true => std::fs::metadata("/proc/self/fd").map_or(0, |it| it.len()),
+        false => 0,
+    };
+    let others = usize::try_from(counted.saturating_sub(1)).unwrap_or(usize::MAX);
+    descriptor_limit().saturating_sub(below.max(others))
+}
+
+#[cfg(not(unix))]
+pub(crate) fn free_descriptors(_: &UdpSocket) -> usize {
+    usize::MAX
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use aqueduct_proto::connection::TrialError;
 
-use crate::runtime::sys::process::descriptor_limit;
+use crate::runtime::sys::process::{descriptor_limit, free_descriptors};
 use crate::runtime::sys::socket::SocketOptions;
 
 /// No spare socket takes one of the last this many descriptors.
@@ -31,7 +31,7 @@ impl Permit {
         let added = OPEN.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
         added.map_err(|_| TrialError::Busy)?;
         let mut permit = Permit { free: 0 };
-        permit.free = free_from(&connected(peer).map_err(|_| TrialError::Unreachable)?);
+        permit.free = free_descriptors(&connected(peer).map_err(|_| TrialError::Unreachable)?);
         match permit.free > DESCRIPTORS_RESERVED {
             true => Ok(permit),
             false => Err(TrialError::Busy),
@@ -64,22 +64,4 @@ fn connected(peer: SocketAddr) -> io::Result<UdpSocket> {
     let socket = UdpSocket::bind(SocketOptions::toward(peer, 0).bind)?;
     socket.connect(peer)?;
     Ok(socket)
-}
-
-/// Estimates the free descriptors from a new socket, to which POSIX assigns the lowest free one.
-/// That overlooks higher ones in use, so also take the count that Linux reports since version 6.2.
-#[cfg(unix)]
-fn free_from(socket: &UdpSocket) -> usize {
-    let below = usize::try_from(std::os::fd::AsRawFd::as_raw_fd(socket)).unwrap_or(0);
-    let counted = match cfg!(target_os = "linux") {
-        true => std::fs::metadata("/proc/self/fd").map_or(0, |it| it.len()),
-        false => 0,
-    };
-    let others = usize::try_from(counted.saturating_sub(1)).unwrap_or(usize::MAX);
-    descriptor_limit().saturating_sub(below.max(others))
-}
-
-#[cfg(not(unix))]
-fn free_from(_: &UdpSocket) -> usize {
-    usize::MAX
 }

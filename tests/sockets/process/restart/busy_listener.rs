@@ -93,3 +93,17 @@ fn listener_without_descriptors_keeps_one_exclusive_socket() {
         assert_eq!(hosts.idle().ask(&format!("share {V4}")), "AddrInUse");
     });
 }
+
+#[test]
+fn further_sockets_leave_descriptors_free() {
+    with_hosts(|hosts| {
+        let key = &Key::default();
+        // All 16 sockets would fit within either limit.
+        for (limit, sockets) in [(48, 1), (80, 16)] {
+            let mut server = hosts.inside(1, || super::Server::with_limit(limit));
+            assert_eq!(server.bind("1x32768", V4, 1, key), "ok");
+            assert_echo(&connect(40, V4, 1, key), 100);
+            assert_eq!(drops(hosts).len(), sockets, "{limit} descriptors");
+        }
+    });
+}

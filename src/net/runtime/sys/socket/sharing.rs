@@ -32,7 +32,12 @@ use self::predecessor::Predecessor;
 use super::pooled::sockets_per_shard;
 use super::steering::steer;
 use super::{IcmpReport, Receiver, RecvBatch, Socket, SocketOptions, udp_memory};
+use crate::runtime::sys::process::free_descriptors;
 use crate::runtime::sys::{Namespace, Process, lock, spawn};
+
+/// Further sockets are opened only if this many descriptors stay free. They never close, and the
+/// application needs descriptors more than its listener needs a larger buffer.
+const DESCRIPTORS_RESERVED: usize = 32;
 
 /// One process's share of the sockets of an address.
 #[derive(Debug)]
@@ -181,6 +186,10 @@ impl SharedPort {
             return Err(io::Error::other(
                 "this thread is in another network namespace",
             ));
+        }
+        let new = (count - shards).saturating_sub(inherited.len());
+        if new > 0 && free_descriptors(&first.try_clone()?) < new + DESCRIPTORS_RESERVED {
+            return Err(io::Error::other("too few file descriptors are free"));
         }
         let options = SocketOptions {
             reuse_port: true,
