@@ -6,7 +6,7 @@
 //! knowing their number (dynamic thresholds, Choudhury and Hahne 1998). Queued calls are served
 //! round-robin. On overflow, the longest queue loses its newest call.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The jobs of all connections, which compete for a fixed number of handler slots.
 #[derive(Debug)]
@@ -19,6 +19,8 @@ pub(super) struct Scheduler<J> {
     queues: BTreeMap<u64, Queue<J>>,
     /// The connections that have queued jobs, in round-robin order and without duplicates.
     round_robin: VecDeque<u64>,
+    /// The same connections, each after the length of its queue, so that a refusal needs no search.
+    by_length: BTreeSet<(usize, u64)>,
 }
 
 #[derive(Debug)]
@@ -36,6 +38,7 @@ impl<J> Scheduler<J> {
             waiting: 0,
             queues: BTreeMap::new(),
             round_robin: VecDeque::new(),
+            by_length: BTreeSet::new(),
         }
     }
 
@@ -48,7 +51,9 @@ impl<J> Scheduler<J> {
         if queue.jobs.is_empty() {
             self.round_robin.push_back(connection);
         }
+        self.by_length.remove(&(queue.jobs.len(), connection));
         queue.jobs.push_back(job);
+        self.by_length.insert((queue.jobs.len(), connection));
         self.waiting += 1;
     }
 
@@ -56,6 +61,9 @@ impl<J> Scheduler<J> {
     /// [`Scheduler::end`]. Call this until it returns `None` whenever a job is added or ends.
     pub(super) fn begin(&mut self) -> Option<(u64, J)> {
         let free = self.slots - self.running;
+        if free == 0 {
+            return None;
+        }
         let may_begin = |connection: &u64| {
             self.queues
                 .get(connection)
@@ -64,9 +72,11 @@ impl<J> Scheduler<J> {
         let at = self.round_robin.iter().position(may_begin)?;
         let connection = self.round_robin.remove(at)?;
         let queue = self.queues.get_mut(&connection)?;
+        self.by_length.remove(&(queue.jobs.len(), connection));
         let job = queue.jobs.pop_front()?;
         queue.running += 1;
         if !queue.jobs.is_empty() {
+            self.by_length.insert((queue.jobs.len(), connection));
             self.round_robin.push_back(connection);
         }
         self.running += 1;
@@ -90,17 +100,19 @@ impl<J> Scheduler<J> {
         if self.waiting <= self.waiting_max {
             return None;
         }
-        let (connection, queue) = self
-            .queues
-            .iter_mut()
-            .max_by_key(|(_, queue)| queue.jobs.len())?;
-        let (connection, job) = (*connection, queue.jobs.pop_back()?);
+        let (_, connection) = self.by_length.pop_last()?;
+        let queue = self.queues.get_mut(&connection)?;
+        let job = queue.jobs.pop_back()?;
         self.waiting -= 1;
-        if queue.jobs.is_empty() {
-            self.round_robin.retain(|other| *other != connection);
-            if queue.running == 0 {
-                self.queues.remove(&connection);
-            }
+        if !queue.jobs.is_empty() {
+            self.by_length.insert((queue.jobs.len(), connection));
+            return Some(job);
+        }
+        if let Some(at) = self.round_robin.iter().rposition(|it| *it == connection) {
+            self.round_robin.remove(at);
+        }
+        if queue.running == 0 {
+            self.queues.remove(&connection);
         }
         Some(job)
     }
@@ -108,6 +120,7 @@ impl<J> Scheduler<J> {
     /// Removes and returns all queued jobs.
     pub(super) fn clear(&mut self) -> Vec<J> {
         self.round_robin.clear();
+        self.by_length.clear();
         self.waiting = 0;
         let jobs = self
             .queues
@@ -188,7 +201,20 @@ mod tests {
         assert!(
             scheduler.queues.is_empty()
                 && scheduler.round_robin.is_empty()
+                && scheduler.by_length.is_empty()
                 && scheduler.waiting == 0
         );
+    }
+
+    /// A search of the connections for each job would take billions of steps.
+    #[test]
+    fn refusal_does_not_search_the_connections() {
+        aqueduct_testkit::wait::with_watchdog(|| {
+            let mut scheduler = Scheduler::new(1, 50_000);
+            for job in 0..100_000 {
+                let (_, refused) = submit(&mut scheduler, job.into(), job);
+                assert_eq!(refused, (job > 50_000).then_some(job));
+            }
+        });
     }
 }
