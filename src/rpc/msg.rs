@@ -11,6 +11,7 @@
 //!
 //! `docs/RPC.md` describes the behavior, and `docs/spec/RPC.md` the frame format.
 
+mod backlog;
 mod backoff;
 mod body;
 mod calls;

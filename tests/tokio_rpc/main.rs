@@ -5,6 +5,7 @@
 mod both_apis;
 mod close;
 mod detect;
+mod overload;
 mod pipes;
 mod pools;
 mod retries;

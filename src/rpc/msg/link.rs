@@ -335,6 +335,10 @@ impl LinkCore for Link {
         read(&self.lock())
     }
 
+    fn now(&self) -> Time {
+        system_clock::now()
+    }
+
     fn handler(&self) -> Option<&Handler<Self>> {
         self.handler.as_ref()
     }

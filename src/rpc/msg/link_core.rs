@@ -44,6 +44,9 @@ pub(super) trait LinkCore: Sized + Send + Sync + 'static {
     /// Runs the closure `read` under the lock, without waking anything.
     fn inspect<T>(&self, read: impl FnOnce(&Calls<Self::Signal>) -> T) -> T;
 
+    /// Returns the time on the clock of the session's deadlines.
+    fn now(&self) -> Time;
+
     /// Returns the handler of incoming messages. A client has none.
     fn handler(&self) -> Option<&Handler<Self>>;
 

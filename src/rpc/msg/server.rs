@@ -12,6 +12,7 @@ use aqueduct_proto::crypto::PeerKey;
 use aqueduct_proto::time::Time;
 use bytes::Bytes;
 
+use super::backlog::Backlog;
 use super::body::{BodyReader, BodyWriter};
 use super::error::{Status, body_refused, handler_panicked};
 use super::ext::Ext;
@@ -258,11 +259,12 @@ impl Executor for Shared {
 
 impl workers::Job for Job<Shared> {
     fn run(self) {
+        let backlog = self.queued.leave();
         match self.incoming {
             Incoming::Call(request, cancelled) => {
                 let registration = self.registration.as_deref();
                 self.executor
-                    .handle_call(&self.link, registration, request, cancelled);
+                    .handle_call(&self.link, registration, request, cancelled, backlog);
             }
             Incoming::Oneway(method, ext, body) => {
                 let cx = context(&self.link, (method, ext), None, Arc::default());
@@ -297,10 +299,12 @@ impl Shared {
         registration: Option<&Registration>,
         request: Request,
         cancelled: Arc<AtomicBool>,
+        backlog: Backlog,
     ) {
         let id = request.id;
         let is_cancelled = cancelled.load(Ordering::Acquire);
-        let running = match RunningCall::start(link, registration, &request, is_cancelled) {
+        let running = match RunningCall::start(link, registration, &request, is_cancelled, backlog)
+        {
             Start::Run(running) => running,
             Start::Replay(result) => return self.reply(link, id, result.map(Reply::Whole)),
             Start::Skip => return,

@@ -3,11 +3,13 @@
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
 
 use aqueduct_proto::crypto::PeerKey;
 use aqueduct_proto::time::Time;
 use bytes::Bytes;
 
+use super::backlog::{Backlog, Queued, Timing};
 use super::calls::Signal;
 use super::error::{Status, code, expired_in_queue};
 use super::hello::Hello;
@@ -29,6 +31,7 @@ pub(super) struct Job<E: Executor> {
     pub(super) executor: Arc<E>,
     pub(super) registration: Option<Arc<Registration>>,
     pub(super) link: Arc<E::Link>,
+    pub(super) queued: Queued,
     pub(super) incoming: Incoming<<E::Link as LinkCore>::Signal>,
 }
 
@@ -49,6 +52,7 @@ pub(super) struct ServerCore<E: Executor> {
     pub(super) config: ServerConfig,
     pub(super) executor: Arc<E>,
     connections: Mutex<Connections<E::Link>>,
+    backlog: Backlog,
     pub(super) cache: Option<ReplyCache>,
 }
 
@@ -76,6 +80,7 @@ impl<E: Executor> ServerCore<E> {
                 count: 0,
                 refusal: None,
             }),
+            backlog: Backlog::default(),
             cache: None,
         }
     }
@@ -116,12 +121,13 @@ impl<E: Executor> ServerCore<E> {
 
     /// Returns a handler that submits one connection's messages to the executor.
     fn handler(&self, number: u64, registration: Option<Arc<Registration>>) -> Handler<E::Link> {
-        let executor = self.executor.clone();
+        let (executor, backlog) = (self.executor.clone(), self.backlog.clone());
         Box::new(move |link: &Arc<E::Link>, incoming| {
             let job = Job {
                 executor: executor.clone(),
                 registration: registration.clone(),
                 link: link.clone(),
+                queued: backlog.enter(),
                 incoming,
             };
             if let Some(rejected) = executor.submit(number, job) {
@@ -171,7 +177,7 @@ pub(super) enum Start {
     Run(RunningCall),
     /// Send this result without running the handler.
     Replay(Result<Bytes, Status>),
-    /// Do nothing, because the call was cancelled or timed out while it was queued.
+    /// Do nothing, because the call was cancelled or ran out of time while it was queued.
     Skip,
 }
 
@@ -179,6 +185,10 @@ pub(super) enum Start {
 pub(super) struct RunningCall {
     id: u64,
     execution: Option<Execution>,
+    backlog: Backlog,
+    started_at: Time,
+    /// `None` if the call has no deadline.
+    timing: Option<Timing>,
     pub(super) deadline: Option<Time>,
     /// Whether the call survives the loss of its connection.
     pub(super) is_detached: bool,
@@ -191,9 +201,20 @@ impl RunningCall {
         registration: Option<&Registration>,
         request: &Request,
         is_cancelled: bool,
+        backlog: Backlog,
     ) -> Start {
         let id = request.id;
-        if is_cancelled {
+        let deadline = link.inspect(|core| core.session.deadline(id));
+        let started_at = link.now();
+        let timing = deadline.zip(request.ext.deadline_ms).map(|(at, timeout)| {
+            let left = at - started_at;
+            let waited = Duration::from_millis(timeout.into()).saturating_sub(left);
+            Timing { waited, left }
+        });
+        if is_cancelled || timing.is_some_and(|it| backlog.is_too_late(it)) {
+            if let Some(timing) = timing {
+                backlog.on_end(timing, Duration::ZERO);
+            }
             link.with(|core, _| core.refuse_unread(id, &expired_in_queue()));
             return Start::Skip;
         }
@@ -204,7 +225,6 @@ impl RunningCall {
                 return Start::Replay(result);
             }
         };
-        let deadline = link.inspect(|core| core.session.deadline(id));
         let is_detached = execution.is_some() && deadline.is_some();
         if is_detached {
             link.with(|core, _| core.detached.insert(id));
@@ -212,6 +232,9 @@ impl RunningCall {
         Start::Run(RunningCall {
             id,
             execution,
+            backlog,
+            started_at,
+            timing,
             deadline,
             is_detached,
         })
@@ -224,6 +247,9 @@ impl RunningCall {
         link: &Arc<L>,
         result: Option<Result<&Bytes, &Status>>,
     ) {
+        if let Some(timing) = self.timing {
+            self.backlog.on_end(timing, link.now() - self.started_at);
+        }
         let Some(execution) = self.execution else {
             return;
         };

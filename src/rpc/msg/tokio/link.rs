@@ -246,6 +246,10 @@ impl LinkCore for Link {
         read(&self.lock().core)
     }
 
+    fn now(&self) -> Time {
+        self.clock.now()
+    }
+
     fn handler(&self) -> Option<&Handler<Self>> {
         self.handler.as_ref()
     }

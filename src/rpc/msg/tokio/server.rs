@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::body::{BodyReader, BodyWriter};
 use super::link::Link;
 use super::workers::{self, Workers};
+use crate::msg::backlog::Backlog;
 use crate::msg::error::{Status, handler_panicked};
 use crate::msg::ext::Ext;
 use crate::msg::flow::CHUNK_BYTES;
@@ -243,11 +244,12 @@ impl Executor for Shared {
 
 impl workers::Job for Job<Shared> {
     async fn run(self) {
+        let backlog = self.queued.leave();
         match self.incoming {
             Incoming::Call(request, cancelled) => {
                 let registration = self.registration.as_deref();
                 self.executor
-                    .handle_call(&self.link, registration, request, cancelled)
+                    .handle_call(&self.link, registration, request, cancelled, backlog)
                     .await;
             }
             Incoming::Oneway(method, ext, body) => {
@@ -289,10 +291,12 @@ impl Shared {
         registration: Option<&Registration>,
         request: Request,
         cancelled: CancellationToken,
+        backlog: Backlog,
     ) {
         let id = request.id;
         let is_cancelled = cancelled.is_cancelled();
-        let running = match RunningCall::start(link, registration, &request, is_cancelled) {
+        let running = match RunningCall::start(link, registration, &request, is_cancelled, backlog)
+        {
             Start::Run(running) => running,
             Start::Replay(result) => {
                 return self
