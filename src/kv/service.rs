@@ -35,15 +35,19 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(15);
 /// The same for a request over 64 KiB, which a slow link takes long to receive and to replicate.
 const LARGE_TIMEOUT_MAX: Duration = Duration::from_secs(120);
 
-/// The maximum number of concurrent handler tasks. Each waiting watch occupies one.
-pub(super) const HANDLERS_MAX: usize = 4_096;
-/// The number of handlers that clients may occupy. The rest are reserved for Raft, so that client
-/// load cannot cost the cluster its leader.
+/// The maximum number of concurrent handler tasks.
+pub(super) const HANDLERS_MAX: usize = RAFT_HANDLERS + CLIENTS_MAX + WATCHES_MAX + READERS_MAX;
+/// The handlers that are left for Raft, so that client load cannot cost the cluster its leader.
+const RAFT_HANDLERS: usize = 512;
+/// The number of handlers for the clients' requests, apart from watches.
 const CLIENTS_MAX: usize = 3_072;
+/// The number of handlers for watches, which must not keep out the writes that they wait for.
+const WATCHES_MAX: usize = 3_072;
 /// The number of client requests over 64 KiB that are processed at once. Others wait, with little
 /// more than 64 KiB buffered each.
 const LARGE_REQUESTS_MAX: usize = 64;
 /// The number of handlers for read-index requests, which followers send on behalf of their clients.
+/// Renewals may use them too, so that leases outlast an overload.
 const READERS_MAX: usize = 512;
 
 /// Serves both Raft's RPCs and the store's.
@@ -58,6 +62,7 @@ pub(super) struct KvService {
     /// A single permit that serializes backups, to bound their disk use.
     backups: Arc<Semaphore>,
     clients: Semaphore,
+    watches: Semaphore,
     large_requests: Semaphore,
     readers: Semaphore,
 }
@@ -108,6 +113,7 @@ impl KvService {
             changes: Arc::new(Semaphore::new(1)),
             backups: Arc::new(Semaphore::new(1)),
             clients: Semaphore::new(CLIENTS_MAX),
+            watches: Semaphore::new(WATCHES_MAX),
             large_requests: Semaphore::new(LARGE_REQUESTS_MAX),
             readers: Semaphore::new(READERS_MAX),
         }
@@ -115,12 +121,14 @@ impl KvService {
 
     /// Takes a concurrency permit for this method, or fails with `OVERLOADED`.
     fn try_permit(&self, method: u16) -> Result<SemaphorePermit<'_>, Status> {
-        let permits = match method {
-            READ_INDEX => &self.readers,
-            _ => &self.clients,
+        let permit = match method {
+            READ_INDEX => self.readers.try_acquire(),
+            WATCH => self.watches.try_acquire(),
+            RENEW => (self.clients.try_acquire()).or_else(|_| self.readers.try_acquire()),
+            _ => self.clients.try_acquire(),
         };
         let full = |_| Status::refused(code::OVERLOADED, "too many concurrent client requests");
-        permits.try_acquire().map_err(full)
+        permit.map_err(full)
     }
 
     async fn dispatch(&self, method: u16, body: &[u8], timeout: Duration) -> Result<Bytes, Status> {

@@ -82,7 +82,7 @@ impl Cluster {
     }
 
     /// Connects without a `KvClient`, whose retries would hide a request that gets no response.
-    async fn connect(&self, id: u64) -> RpcClient {
+    pub(crate) async fn connect(&self, id: u64) -> RpcClient {
         let stream = Stream::connect_with(self.addresses[&id], &mode::client()).await;
         let hello = Hello {
             cluster: CLUSTER,

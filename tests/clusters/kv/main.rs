@@ -16,6 +16,7 @@ mod deposed;
 mod histories;
 mod members;
 mod operations;
+mod overload;
 mod processes;
 mod recovery;
 mod scripted;
