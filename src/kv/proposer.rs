@@ -52,6 +52,14 @@ struct Proposal {
     done: oneshot::Sender<WriteOutcome>,
 }
 
+impl Proposal {
+    /// Whether the command should still enter the log. One without a session, such as an expiry,
+    /// matters even if its caller has stopped waiting.
+    fn is_wanted(&self) -> bool {
+        self.request.client == 0 || !self.done.is_closed()
+    }
+}
+
 impl Proposer {
     pub(super) fn start(raft: Raft<KvTypes>) -> Self {
         let (queue, waiting) = mpsc::channel(QUEUE_CAPACITY);
@@ -145,7 +153,8 @@ fn next_batch(first: Proposal, waiting: &mut mpsc::Receiver<Proposal>) -> Vec<Ve
     let (mut entries, mut entry) = (Vec::new(), Vec::new());
     let (mut conflicts, mut entry_bytes, mut bytes) = (ConflictSet::default(), 0, 0);
     let queued = std::iter::from_fn(|| waiting.try_recv().ok());
-    for proposal in std::iter::once(first).chain(queued).take(COMMANDS_MAX) {
+    let taken = std::iter::once(first).chain(queued).take(COMMANDS_MAX);
+    for proposal in taken.filter(Proposal::is_wanted) {
         let (cmd, size) = (&proposal.request.cmd, proposal.request.cmd.bytes());
         let fits = conflicts.add(cmd) && entry_bytes + size <= ENTRY_BYTES_MAX;
         if !fits && !entry.is_empty() {
@@ -159,7 +168,9 @@ fn next_batch(first: Proposal, waiting: &mut mpsc::Receiver<Proposal>) -> Vec<Ve
             break;
         }
     }
-    entries.push(entry);
+    if !entry.is_empty() {
+        entries.push(entry);
+    }
     entries
 }
 
@@ -181,5 +192,40 @@ pub(super) fn write_failed<T>(
             Outcome::Invalid(error.to_string())
         }
         RaftError::Fatal(error) => Outcome::Failed(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::Cmd;
+
+    #[test]
+    fn abandoned_writes_are_not_proposed_but_expiries_are() {
+        let abandoned = |request| Proposal {
+            request,
+            done: oneshot::channel().0,
+        };
+        let write = |seq| Request {
+            client: 7,
+            seq,
+            ack_below: 1,
+            cmd: Cmd::Delete { key: "a".into() },
+        };
+        let (queue, mut waiting) = mpsc::channel(QUEUE_CAPACITY);
+        assert!(next_batch(abandoned(write(1)), &mut waiting).is_empty());
+
+        let expiry = Request::without_session(Cmd::SessionExpire { client: 8, term: 1 });
+        let (request, (done, _caller)) = (write(4), oneshot::channel());
+        for proposal in [
+            abandoned(write(3)),
+            abandoned(expiry.clone()),
+            Proposal { request, done },
+        ] {
+            queue.try_send(proposal).unwrap();
+        }
+        let batch = next_batch(abandoned(write(2)), &mut waiting);
+        let proposed = Vec::from_iter(batch.into_iter().flatten().map(|it| it.request));
+        assert_eq!(proposed, [expiry, write(4)]);
     }
 }
