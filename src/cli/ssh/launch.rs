@@ -7,7 +7,7 @@ use aqueduct_secure::PeerKey;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader, Take};
 use tokio::process::ChildStdout;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::login::{Errors, Login, METHOD_TAG};
 use super::offer::Offer;
@@ -18,12 +18,9 @@ use crate::logging::escaped;
 const OUTPUT_MAX: u64 = 1 << 20;
 /// How much of that output an error quotes.
 const LINE_CHARS: usize = 200;
-/// The second login repeats the messages of this one. They are shown only before a prompt, or after
-/// this time, because one may ask the user to open a link.
+/// The second login repeats the messages of this one. They are shown only after this time, because
+/// one may ask the user to open a link.
 const QUIET_TIME: Duration = Duration::from_secs(3);
-/// How often a login's terminal is checked for prompts and answers.
-#[cfg(unix)]
-const PROMPT_CHECK: Duration = Duration::from_millis(20);
 /// How long ssh may take to exit after the end of its output.
 const EXIT_WAIT: Duration = Duration::from_secs(1);
 /// After the login, the server has this time to start, and [`START_LOGINS`] times the login's.
@@ -68,13 +65,11 @@ pub(super) async fn launch(plan: &Plan, key: &PeerKey) -> Result<Launched, Failu
     let ((mut login, errors), began) = (Login::start(plan, key)?, Instant::now());
     let mut output = Lines::of(login.ssh.stdout.take());
     let mut messages = Messages::new(errors, plan.settings.is_verbose());
-    let has_logged_in = tokio::select! {
-        biased;
-        Err(error) = talk(&mut login, &mut messages) => return Err(error.into()),
-        has_more = output.has_more() => has_more,
+    let quiet = timeout(QUIET_TIME, output.has_more());
+    let has_logged_in = match messages.during(Show::Later, quiet).await {
+        Ok(has_more) => has_more,
+        Err(_) => messages.during(Show::Now, output.has_more()).await,
     };
-    #[cfg(unix)]
-    drop(login.terminal.take());
     let login_time = began.elapsed();
     let limit = match plan.flags.no_fallback {
         true => START_MAX,
@@ -124,32 +119,6 @@ pub(super) async fn launch(plan: &Plan, key: &PeerKey) -> Result<Launched, Failu
     }))
 }
 
-/// Shows the prompts of a login, and the messages that the user needs to complete it.
-#[cfg_attr(
-    windows,
-    expect(unused_variables, reason = "ssh uses the console itself")
-)]
-async fn talk(login: &mut Login, messages: &mut Messages) -> io::Result<()> {
-    #[cfg(unix)]
-    if let Some(terminal) = &mut login.terminal {
-        let (began, mut show) = (Instant::now(), Show::Later);
-        loop {
-            let output = terminal.poll()?;
-            if !output.is_empty() || began.elapsed() > QUIET_TIME {
-                show = Show::Now;
-            }
-            messages.during(show, sleep(PROMPT_CHECK)).await;
-            if !output.is_empty() {
-                messages.end_line();
-                terminal.show(&output)?;
-            }
-        }
-    }
-    messages.during(Show::Later, sleep(QUIET_TIME)).await;
-    messages.read(Show::Now).await;
-    Ok(())
-}
-
 /// Prints a message of ssh. A banner keeps its tabs, and other control characters are escaped.
 pub(super) fn repeat(line: &str) {
     let parts = Vec::from_iter(line.split('\t').map(escaped));
@@ -192,15 +161,10 @@ impl Messages {
         }
     }
 
-    /// Shows the last line of a banner that does not end with a newline.
-    #[cfg(unix)]
-    fn end_line(&mut self) {
-        let partial = std::mem::take(&mut self.lines.partial);
-        String::from_utf8_lossy(&partial).lines().for_each(repeat);
-    }
-
     async fn read(&mut self, show: Show) {
         if show == Show::Now {
+            // A banner need not end with a newline.
+            self.held += &String::from_utf8_lossy(&std::mem::take(&mut self.lines.partial));
             std::mem::take(&mut self.held).lines().for_each(repeat);
         }
         while let Some(line) = self.lines.next().await {

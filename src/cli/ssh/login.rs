@@ -2,6 +2,8 @@
 
 use std::ffi::OsString;
 use std::io;
+#[cfg(unix)]
+use std::io::IsTerminal;
 use std::process::Stdio;
 
 use aqueduct_secure::PeerKey;
@@ -14,8 +16,6 @@ use super::arguments::quoted;
 use super::flags::REMOTE_PATH;
 use super::plan::Plan;
 use super::settings::Settings;
-#[cfg(unix)]
-use super::terminal::Terminal;
 use crate::error::log;
 
 /// The function of ssh that logs the method of authentication. Its lines have this tag.
@@ -52,8 +52,6 @@ const SHARED: [&str; 14] = [
 /// logged in, and none before.
 pub(super) struct Login {
     pub(super) ssh: Child,
-    #[cfg(unix)]
-    pub(super) terminal: Option<Terminal>,
 }
 
 /// The standard error of a [`Login`].
@@ -76,20 +74,22 @@ impl Login {
             )));
         }
         #[cfg(unix)]
-        if let Ok((terminal, command, errors)) = Terminal::open() {
-            let mut login = Login::spawn(command, &words)?;
-            login.terminal = Some(terminal);
-            return Ok((login, Box::new(errors)));
+        if io::stderr().is_terminal()
+            && let Ok((errors, stderr)) = super::terminal::open()
+        {
+            return Ok((Login::spawn(&words, stderr.into())?, Box::new(errors)));
         }
-        let mut command = Command::new("ssh");
-        command.stdin(Stdio::null()).stderr(Stdio::piped());
-        let mut login = Login::spawn(command, &words)?;
+        let mut login = Login::spawn(&words, Stdio::piped())?;
         let errors = login.ssh.stderr.take().expect("it is piped");
         Ok((login, Box::new(errors)))
     }
 
-    fn spawn(mut ssh: Command, words: &[OsString]) -> io::Result<Login> {
-        ssh.args(words).stdout(Stdio::piped()).kill_on_drop(true);
+    fn spawn(words: &[OsString], stderr: Stdio) -> io::Result<Login> {
+        let mut ssh = Command::new("ssh");
+        ssh.args(words).kill_on_drop(true);
+        ssh.stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(stderr);
         // ssh needs the terminal for its prompts, but must outlive it. The drop ends it instead.
         #[cfg(unix)]
         let signals = [Signal::SIGHUP, Signal::SIGINT].into_iter().collect();
@@ -97,11 +97,7 @@ impl Login {
         let spawned = crate::nohup::with_blocked(signals, || ssh.spawn());
         #[cfg(not(unix))]
         let spawned = ssh.spawn();
-        Ok(Login {
-            ssh: spawned?,
-            #[cfg(unix)]
-            terminal: None,
-        })
+        Ok(Login { ssh: spawned? })
     }
 }
 

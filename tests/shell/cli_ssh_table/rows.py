@@ -236,9 +236,18 @@ def endings():
 def prompts():
     password = "PubkeyAuthentication no\nUser noisy\n"
     for name, tool, config in [("", "$ssh", ""), (" with the proxy line", "ssh", PROXY_LINE)]:
-        yield Row(f"prompts follow their messages{name}",
-                  TERMINAL + rf""" '{tool} one\n' '])? ' 'yes\n' 'password: ' 'wrong\n' 'password: ' && tr -d '\r' <screen""",
+        # The first login's messages may come after its prompt.
+        yield Row(f"prompts and their messages{name}",
+                  TERMINAL + rf""" '{tool} one\n' '])? ' 'yes\n' 'password: ' 'wrong\n' 'try again' &&
+                  grep -o -e 'Permanently added' -e 'A.banner' -e wrong screen""",
                   password + "UserKnownHostsFile new\n" + config, SILENT)
+        for prompt, setting in [("host key", "UserKnownHostsFile new\n"), ("password", password)]:
+            yield Row(f"timeout at a {prompt} prompt{name}",
+                      TERMINAL + rf""" 'sh -c "timeout 3 {tool} one site; echo code \\$?"\n' 'code 124'""", setting + config, SILENT)
+    yield Row("prompt in a background job", TERMINAL + r""" 'set -b; $ssh one site &\n' Stopped 'fg\n' '])? ' 'yes\n' 'local>'""",
+              "UserKnownHostsFile new")
+    yield Row("prompt that ends with a newline", r"""echo '[ -e answer ] || { echo Choose: >/dev/tty; head -1 </dev/tty >answer; }' >ask; """ +
+              TERMINAL + r" '$ssh one site\n' Choose: '1\n' 'local>' && cat answer", "KnownHostsCommand /bin/sh ask")
     yield Row("prompt hides the password", r"""again=(); [ "$ssh" = ssh ] || again=('secret\n' password:); """ + TERMINAL +
               r""" '$ssh one site; stty\n' password: "${again[@]}" 'secret\n' 'local>' && ! grep -e secret -e -echo screen""", password)
     yield Row("prompt hides the password after Ctrl-Z", TERMINAL + r""" '$ssh one\n' password: '\x1a' 'local>' \

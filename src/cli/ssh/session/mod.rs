@@ -35,7 +35,6 @@ pub(super) enum Helper {
     Carrier,
     Attach,
     Child,
-    Login,
 }
 
 impl Helper {
@@ -44,10 +43,6 @@ impl Helper {
             Helper::Carrier => block_on(carrier::run(&Plan::inherit()?)),
             Helper::Attach => directory::attach().map_err(Error::other),
             Helper::Child => Err(child::become_ssh(words)),
-            Helper::Login => {
-                super::terminal::adopt().map_err(Error::other)?;
-                Err(child::become_ssh(words))
-            }
         }
     }
 }
