@@ -63,7 +63,9 @@ pub(super) async fn run(plan: &Plan) -> Result<(), Error> {
                 .and_then(|()| stdio::close_stdout())
                 .map_err(Error::other)?;
             tokio::select! {
-                _ = timeout(plan.outage.time(), session) => {}
+                _ = session => {}
+                // The exit resets the stream, and DISCARDS the input that the server has not received.
+                () = linger::expiry(plan.outage.time()) => {}
                 // An earlier SIGTERM counts too, so that this wait never delays a shutdown.
                 _ = terminate.recv() => {}
             }

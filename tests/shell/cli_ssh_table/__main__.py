@@ -31,7 +31,7 @@ def observe(row, tool):
     try:
         # Pipes, so that a process which keeps them open is noticed.
         result = subprocess.run(["bash", "-c", row.script], cwd=work, env={**os.environ, "ssh": tool, "TMPDIR": work / "tmp"},
-                                input="", capture_output=True, text=True, timeout=60, start_new_session=True)
+                                input="", capture_output=True, text=True, timeout=row.seconds_max, start_new_session=True)
     except subprocess.TimeoutExpired as late:
         result = subprocess.CompletedProcess([], None, str(late.stdout), str(late.stderr))
     hosts.sh(RESTORE)

@@ -28,6 +28,7 @@ class Row(NamedTuple):
     code: int = 0
     # A pattern for the errors that may differ.
     ignored: str = ""
+    seconds_max: int = 60
 
 
 def rows(version):
@@ -231,6 +232,17 @@ def endings():
             timeout 30 sh -c 'while ip netns exec server ss -Hltn | grep -q :7000; do sleep 0.2; done'""", config)
         yield Row(f"SIGTERM ends the wait for a close{name}", close + f"""sleep 2; kill $(pgrep -u 0 -x aqueduct) 2>&-
             sleep 3; pgrep -u 0 -x aqueduct; kill $(ps -o pid= -u user) 2>&-; {RESTORE}""", config)
+    # Three sessions get a command in one outage, and only the last stays open. Plain ssh is not
+    # compared, because the kernel's time depends on its settings. sshd may drop a short input that
+    # arrives together with the close.
+    yield Row("abandoned input", rf"""[ "$ssh" != ssh ] || {{ ssh one true; ssh one true; exec ssh one site >/dev/null; }}
+        mkfifo a b c; exec 3<>a 4<>b 5<>c; run='echo ready; read && site >/dev/null'
+        $ssh one "$run" <&3 >a.out 2>&1 & closed=$!
+        ssh -o '{PROXY_LINE}' one "$run" <&4 >b.out 2>&1 & closed+=" $!"
+        $ssh one "$run" <&5 >c.out & open=$!
+        until [ "$(cat ?.out | grep -c ready)" = 3 ]; do sleep 0.2; done 2>&-
+        {CUT}; seq 99999 >a; seq 99999 >b; echo >&5; sleep 1; kill -HUP $closed; sleep 112; {RESTORE}
+        wait $open; code=$?; sleep 10; kill $(ps -o pid= -u user) 2>&-; exit $code""", seconds_max=200)
 
 
 def prompts():

@@ -7,14 +7,13 @@ use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 use std::net::Shutdown;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::pin::pin;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use aqueduct::Delivered;
 use aqueduct::tokio::Stream;
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::child::Forwarder;
 use super::directory;
@@ -22,7 +21,7 @@ use super::key_exchange::KeyExchange;
 use crate::error::{Error, print};
 use crate::nohup;
 use crate::ssh::launch::{Failure, Launched};
-use crate::ssh::linger::{HANGUP_CHECK, hangup, release_caller};
+use crate::ssh::linger::{HANGUP_CHECK, expiry, hangup, release_caller};
 use crate::ssh::open::open;
 use crate::ssh::plan::Plan;
 use crate::threads::background;
@@ -181,13 +180,20 @@ async fn carry(ssh: &UnixStream, remote: &Stream, login: Launched, plan: &Plan) 
         // In an outage, `up` may be blocked in a write when ssh exits.
         () = hangup(ssh, HANGUP_CHECK) => {}
     }
-    // Only the server's own close shows that the session has ended there.
-    let mut down = pin!(down);
-    match timeout(CLOSE_TIMEOUT, &mut down).await {
-        Ok(closed) => closed?,
-        Err(_) => {
-            drop(login);
-            timeout(plan.outage.time(), down).await??;
+    let mut login = Some(login);
+    let log_out = async {
+        sleep(CLOSE_TIMEOUT).await;
+        drop(login.take());
+        std::future::pending().await
+    };
+    tokio::select! {
+        // Only the server's own close shows that the session has ended there.
+        closed = down => closed?,
+        () = log_out => {}
+        () = expiry(plan.outage.time()) => {
+            // This DISCARDS the input that the server has not received.
+            remote.abort(0);
+            return Err(ErrorKind::TimedOut.into());
         }
     }
     timeout(CLOSE_TIMEOUT, remote.wait_delivered(Delivered::Acked)).await??;
