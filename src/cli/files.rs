@@ -135,6 +135,11 @@ pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
         any_of(&options.exclude, &paths),
     )
     .with_growing(any_of(&options.growing, &paths));
+    for path in sources.excluded().map(Path::display) {
+        log(format_args!(
+            "warning: {path} is not sent, because --exclude matches it"
+        ));
+    }
     let addresses = resolve(&to)?;
     let sender = Sender {
         interrupt: interrupt()?,

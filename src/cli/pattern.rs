@@ -2,6 +2,9 @@
 //!
 //! A pattern matches the path at the receiver. If it spells out the path of a source, it also
 //! matches the local path. No other pattern sees the directories above a source.
+//!
+//! The user has not typed the name of `.` or `..`, so that name excludes neither the source nor all
+//! of its entries. As in rsync, a pattern also matches the path within such a source.
 
 use std::collections::BTreeMap;
 use std::path::{self, Path, PathBuf};
@@ -63,6 +66,18 @@ impl Glob {
         (is_match && !source.is_dir()).then(Pattern::default)
     }
 
+    fn matches(&self, destination: &str, is_source_named: bool) -> bool {
+        let matches = |path: &str| self.at_receiver.matches_with(path, OPTIONS);
+        if is_source_named {
+            return matches(destination);
+        }
+        destination.split_once('/').is_some_and(|(name, within)| {
+            // Only a wildcard matches NUL.
+            let empties = || !self.is_for_directories && matches(&format!("{name}/\0"));
+            matches(within) || matches(destination) && !empties()
+        })
+    }
+
     fn filter(self, sources: &[PathBuf]) -> Filter {
         let rests = BTreeMap::from_iter(
             sources
@@ -78,11 +93,11 @@ impl Glob {
                 })
             };
             let depth = destination.iter().filter(|it| **it == b'/').count();
+            let source = local.ancestors().nth(depth);
+            let is_named = source.and_then(Path::file_name).is_some();
             (is_directory || !self.is_for_directories)
-                && (self
-                    .at_receiver
-                    .matches_with(&String::from_utf8_lossy(destination), OPTIONS)
-                    || local.ancestors().nth(depth).and_then(is_below) == Some(true))
+                && (self.matches(&String::from_utf8_lossy(destination), is_named)
+                    || source.and_then(is_below) == Some(true))
         })
     }
 }

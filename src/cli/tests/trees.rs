@@ -297,6 +297,39 @@ fn a_pattern_that_spells_out_a_source_matches_its_local_path() {
 }
 
 #[test]
+fn no_source_is_excluded_in_silence() {
+    let sandbox = Sandbox::new();
+    fs::create_dir_all(sandbox.path("shop/shop")).unwrap();
+    for name in ["shop/.env", "shop/a", "shop/shop/.env", "odd\x1b"] {
+        fs::write(sandbox.path(name), name).unwrap();
+    }
+    let (_receiver, address) = sandbox.serve(&format!("{RECEIVE} --into inbox --force"));
+    for (directory, sources, pattern, expected, warned) in [
+        ("shop", ".", "shop", "shop/.env shop/a", None),
+        ("shop", "./", "/s*/", "shop/.env shop/a", None),
+        ("shop", ".", "shop/*", "shop/.env shop/a", None),
+        ("shop", ".", "shop/**", "shop/.env shop/a", None),
+        ("shop/shop", "..", "shop", "shop/.env shop/a", None),
+        ("shop", ".", "/.env", "shop/a shop/shop/.env", None),
+        ("shop/shop", "..", "/.env", "shop/a shop/shop/.env", None),
+        ("shop", ".", "/shop/a", "shop/.env shop/shop/.env", None),
+        ("shop", "a shop", "shop", "a", Some("shop")),
+        (".", "odd\x1b", "o*", "", Some(r"odd\u{1b}")),
+    ] {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", r#"cd "$0" && exec "$@""#, directory, PROGRAM]);
+        let line = format!("send {sources} -v --exclude {pattern} {address} --insecure");
+        let sent = sandbox.start_as(shell, &line).finish();
+        let warning = sent.stderr.split_once(" is not sent");
+        let named = warning.and_then(|it| it.0.strip_prefix("warning: "));
+        assert_eq!(named, warned, "{line:?}");
+        let listed = sent.expect(0, "");
+        let names = Vec::from_iter(listed.lines().map(|it| &it[66..]));
+        assert_eq!(names.join(" "), expected, "{line:?}");
+    }
+}
+
+#[test]
 fn unchanged_files_cost_no_data_or_round_trips() {
     let sandbox = place_with_tree();
     for number in 0..20 {

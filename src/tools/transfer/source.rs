@@ -93,6 +93,7 @@ pub struct Sources {
     roots: Vec<Source>,
     /// The paths whose name an earlier one has.
     duplicates: Vec<PathBuf>,
+    excluded: Vec<Source>,
     is_excluded: Filter,
     is_growing: Filter,
     pub(super) options: Options,
@@ -140,8 +141,8 @@ impl Sources {
         Sources::new(roots, options, is_excluded)
     }
 
-    fn new(mut roots: Vec<Source>, options: Options, is_excluded: Filter) -> Self {
-        roots.retain(|it| {
+    fn new(roots: Vec<Source>, options: Options, is_excluded: Filter) -> Self {
+        let (roots, excluded): (Vec<_>, _) = roots.into_iter().partition(|it| {
             it.kind == Type::Stdin || !is_excluded(&it.name, &it.path, it.kind == Type::Directory)
         });
         let mut names = BTreeSet::new();
@@ -150,10 +151,16 @@ impl Sources {
         Sources {
             roots,
             duplicates: others.into_iter().map(|it| it.path).collect(),
+            excluded,
             is_excluded,
             is_growing: Box::new(|_, _, _| false),
             options,
         }
+    }
+
+    /// Returns the paths that the user has both named and excluded.
+    pub fn excluded(&self) -> impl Iterator<Item = &Path> {
+        self.excluded.iter().map(|it| &*it.path)
     }
 
     /// Selects the files, and the directories of files, of which a prefix is wanted if they grow.
