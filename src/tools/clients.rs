@@ -1,10 +1,10 @@
 //! A server's open connections. It ends those of a removed key, and silent ones at its limit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use aqueduct::Stream;
 use aqueduct::crypto::PeerKey;
@@ -21,7 +21,15 @@ pub struct Clients {
     find: Box<Find>,
     log: Box<dyn Fn(&str) + Send + Sync>,
     next_id: AtomicUsize,
-    open: Mutex<BTreeMap<usize, Client>>,
+    start: Instant,
+    open: Mutex<Table>,
+}
+
+#[derive(Default)]
+struct Table {
+    by_id: BTreeMap<usize, Client>,
+    /// The `heard_at` and ID of each connection, indexed by `has_visitor`.
+    by_silence: [BTreeSet<(Duration, usize)>; 2],
 }
 
 struct Client {
@@ -29,6 +37,8 @@ struct Client {
     peer: SocketAddr,
     /// Whether the connection carries an anonymous visitor of a public port.
     has_visitor: bool,
+    /// When the peer was last known to be there. It may have been heard since.
+    heard_at: Duration,
 }
 
 /// Keeps a connection in its [`Clients`] until it is dropped.
@@ -38,6 +48,7 @@ pub struct Admitted {
 }
 
 impl Clients {
+    #[expect(clippy::disallowed_methods, reason = "a program measures real time")]
     pub fn new(
         find: impl Fn(&PeerKey) -> Option<String> + Send + Sync + 'static,
         log: impl Fn(&str) + Send + Sync + 'static,
@@ -46,6 +57,7 @@ impl Clients {
             find: Box::new(find),
             log: Box::new(log),
             next_id: AtomicUsize::new(0),
+            start: Instant::now(),
             open: Mutex::default(),
         })
     }
@@ -58,6 +70,7 @@ impl Clients {
             stream: stream.try_clone().ok()?,
             peer,
             has_visitor: false,
+            heard_at: self.start.elapsed(),
         };
         // Register before the check, so that a concurrent removal cannot miss the connection.
         self.open().insert(id, client);
@@ -74,8 +87,12 @@ impl Clients {
 
     /// Resets the connections whose keys are no longer allowed.
     pub fn end_removed(&self) {
-        self.open()
-            .retain(|_, it| !self.end_if_removed(&it.stream, it.peer));
+        let mut open = self.open();
+        let clients = open.by_id.iter();
+        let ended = clients.filter(|(_, it)| self.end_if_removed(&it.stream, it.peer));
+        for id in Vec::from_iter(ended.map(|(id, _)| *id)) {
+            open.remove(id);
+        }
     }
 
     fn end_if_removed(&self, stream: &Stream, peer: SocketAddr) -> bool {
@@ -90,22 +107,19 @@ impl Clients {
     /// Resets the connection that has been silent longest, if that is at least `silence`. Returns
     /// whether there was one.
     pub fn make_room(&self, silence: Duration) -> bool {
-        self.evict(silence, |_| true)
+        self.evict(silence, false)
     }
 
     /// Like [`Clients::make_room`], but resets only the connection of another visitor.
     pub fn make_room_for_visitor(&self, silence: Duration) -> bool {
-        self.evict(silence, |it| it.has_visitor)
+        self.evict(silence, true)
     }
 
-    fn evict(&self, silence: Duration, may_evict: fn(&Client) -> bool) -> bool {
-        let mut open = self.open();
-        let candidates = open.iter().filter(|(_, it)| may_evict(it));
-        let silences = candidates.map(|(id, it)| (it.stream.info().since_heard, *id));
-        let longest = silences.max().filter(|(time, _)| *time >= silence);
-        let Some((time, Client { stream, peer, .. })) =
-            longest.and_then(|(time, id)| Some((time, open.remove(&id)?)))
-        else {
+    fn evict(&self, silence: Duration, only_visitors: bool) -> bool {
+        let silent = self
+            .open()
+            .take_silent(self.start.elapsed(), silence, only_visitors);
+        let Some((time, Client { stream, peer, .. })) = silent else {
             return false;
         };
         stream.abort(0);
@@ -115,22 +129,63 @@ impl Clients {
         true
     }
 
-    fn open(&self) -> MutexGuard<'_, BTreeMap<usize, Client>> {
+    fn open(&self) -> MutexGuard<'_, Table> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Table {
+    fn insert(&mut self, id: usize, client: Client) {
+        self.by_silence[usize::from(client.has_visitor)].insert((client.heard_at, id));
+        self.by_id.insert(id, client);
+    }
+
+    fn remove(&mut self, id: usize) -> Option<Client> {
+        let client = self.by_id.remove(&id)?;
+        self.by_silence[usize::from(client.has_visitor)].remove(&(client.heard_at, id));
+        Some(client)
+    }
+
+    /// Removes the connection that has been silent longest, if that is at least `silence`.
+    ///
+    /// Querying an idle stream unpacks it. So a stream is queried only once it may have been silent
+    /// for long enough, however many connections are refused meanwhile.
+    fn take_silent(
+        &mut self,
+        now: Duration,
+        silence: Duration,
+        only_visitors: bool,
+    ) -> Option<(Duration, Client)> {
+        let latest = now.checked_sub(silence)?;
+        loop {
+            let sets = self.by_silence.iter().skip(usize::from(only_visitors));
+            let oldest = sets.filter_map(BTreeSet::first).min();
+            let (_, id) = *oldest.filter(|it| it.0 <= latest)?;
+            let client = self.remove(id)?;
+            let time = client.stream.info().since_heard;
+            // `now` is fixed, so a second query of a silent stream ends the loop.
+            let heard_at = now.saturating_sub(time);
+            if heard_at <= client.heard_at {
+                return Some((time, client));
+            }
+            self.insert(id, Client { heard_at, ..client });
+        }
     }
 }
 
 impl Admitted {
     /// Records that the connection carries an anonymous visitor.
     pub fn mark_visitor(&self) {
-        if let Some(client) = self.clients.open().get_mut(&self.id) {
+        let mut open = self.clients.open();
+        if let Some(mut client) = open.remove(self.id) {
             client.has_visitor = true;
+            open.insert(self.id, client);
         }
     }
 }
 
 impl Drop for Admitted {
     fn drop(&mut self) {
-        self.clients.open().remove(&self.id);
+        self.clients.open().remove(self.id);
     }
 }

@@ -27,6 +27,8 @@ mod mismatch;
 mod names;
 mod namespace;
 mod outage;
+#[cfg(target_os = "linux")]
+mod overload;
 mod perf;
 mod platforms;
 mod process;

@@ -1,0 +1,69 @@
+//! Servers whose tables are full. A refusal must cost little, and useful work must continue.
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpListener};
+
+use aqueduct::{Endpoint, Stream};
+
+use crate::process::{Process, Sandbox, TIMEOUT};
+
+/// Enough connections that a visit to each costs far more than one request.
+const FULL: usize = 400;
+
+/// Also returns the CPU time that `server` has used during `work`, in clock ticks.
+fn cost<T>(server: &Process, work: impl FnOnce() -> T) -> (T, u64) {
+    let ticks = || -> u64 {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", server.child.id())).unwrap();
+        let times = stat.split(' ').skip(13).take(2);
+        times.map(|it| it.parse::<u64>().unwrap()).sum()
+    };
+    let before = ticks();
+    (work(), ticks() - before)
+}
+
+fn address_in(line: &str) -> SocketAddr {
+    let mut words = line.split([' ', '/']);
+    words.find_map(|it| it.parse().ok()).unwrap()
+}
+
+fn endpoint() -> Endpoint {
+    Endpoint::builder().bind("127.0.0.1:0").unwrap()
+}
+
+fn assert_reset(connected: std::io::Result<Stream>) {
+    let read = connected.and_then(|mut stream| {
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.read(&mut [0])
+    });
+    assert_eq!(
+        read.unwrap_err().kind(),
+        std::io::ErrorKind::ConnectionReset
+    );
+}
+
+/// Fills a tunnel server, and asserts that a `request` to its UDP or HTTP address then costs about as
+/// much as a connection did.
+fn assert_cheap_when_full(request: impl Fn(SocketAddr, SocketAddr)) {
+    let (sandbox, target) = (Sandbox::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let (to, endpoint) = (target.local_addr().unwrap(), endpoint());
+    let server = sandbox.start(&format!(
+        "tunnel serve 127.0.0.1:0 --to {to} --max-connections {FULL} --http 127.0.0.1:0 --insecure"
+    ));
+    let [http, udp] = ["metrics", "listening on"].map(|it| address_in(&server.wait_for(it)));
+    rlimit::increase_nofile_limit(1 << 14).unwrap();
+    let open = |_| (endpoint.connect(udp).unwrap(), target.accept().unwrap().0);
+    let (mut ends, filling) = cost(&server, || Vec::from_iter((0..FULL).map(open)));
+    let ((), requests) = cost(&server, || (0..FULL).for_each(|_| request(udp, http)));
+    println!("{filling} ticks to fill the server, and {requests} for the requests");
+    assert!(requests <= 3 * filling + 10);
+    let ((near, far), mut byte) = (&mut ends[0], [0]);
+    near.write_all(b"x").unwrap();
+    far.read_exact(&mut byte).unwrap();
+    assert_eq!(&byte, b"x");
+}
+
+#[test]
+fn a_full_tunnel_server_refuses_cheaply() {
+    let endpoint = endpoint();
+    assert_cheap_when_full(|udp, _| assert_reset(endpoint.connect(udp)));
+}
