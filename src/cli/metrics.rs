@@ -1,5 +1,8 @@
 //! Serves the transport's totals to Prometheus. No label comes from a peer.
 
+use std::sync::{Mutex, PoisonError};
+use std::time::Instant;
+
 use aqueduct::monitor::{CloseKind, Monitor, Totals};
 use hyper::StatusCode;
 use prometheus_client::encoding::prometheus_text::encode;
@@ -12,6 +15,9 @@ use crate::error::{Code, Error, announce};
 use crate::{http, threads};
 
 const FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
+/// A scrape visits every connection. Its text is reused for this multiple of the time that it took,
+/// so that those visits take at most a tenth of a core.
+const REUSE_FACTOR: u32 = 9;
 
 // The flag of `tunnel` and `receive`.
 #[derive(clap::Args)]
@@ -34,9 +40,7 @@ impl Metrics {
         for (listener, local) in http::bind(address).map_err(|it| Error::new(Code::Other, it))? {
             announce(format_args!("serving metrics at http://{local}/metrics"));
             runtime.spawn(http::serve(listener, |path| match path {
-                "/metrics" => {
-                    http::response(StatusCode::OK, FORMAT, render(&Monitor::process().totals()))
-                }
+                "/metrics" => http::response(StatusCode::OK, FORMAT, scrape()),
                 _ => http::text(StatusCode::NOT_FOUND, "try /metrics"),
             }));
         }
@@ -44,6 +48,18 @@ impl Metrics {
         let serve = move || runtime.block_on(std::future::pending::<()>());
         threads::spawn(serve).map(drop).map_err(failed)
     }
+}
+
+fn scrape() -> String {
+    static LAST: Mutex<Option<(Instant, String)>> = Mutex::new(None);
+    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+    let start = Instant::now();
+    last.take_if(|(expiry, _)| *expiry <= start);
+    let (_, text) = last.get_or_insert_with(|| {
+        let text = render(&Monitor::process().totals());
+        (Instant::now() + start.elapsed() * REUSE_FACTOR, text)
+    });
+    text.clone()
 }
 
 fn render(totals: &Totals) -> String {

@@ -1,13 +1,13 @@
 //! The totals that `--http` serves. `tests/shell/cli_programs.sh` checks their format.
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{TcpStream, ToSocketAddrs};
 
 use aqueduct_testkit::wait::eventually;
 
 use crate::process::{CLIENT, SERVER, Sandbox};
 
-fn get(address: &str, path: &str) -> String {
+pub(crate) fn get(address: impl ToSocketAddrs, path: &str) -> String {
     let (mut stream, mut response) = (TcpStream::connect(address).unwrap(), String::new());
     let request = format!("GET {path} HTTP/1.0\r\n\r\n");
     stream.write_all(request.as_bytes()).unwrap();

@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 
 use aqueduct::{Endpoint, Stream};
 
+use crate::metrics::get;
 use crate::process::{Process, Sandbox, TIMEOUT};
 
 /// Enough connections that a visit to each costs far more than one request.
@@ -66,4 +67,10 @@ fn assert_cheap_when_full(request: impl Fn(SocketAddr, SocketAddr)) {
 fn a_full_tunnel_server_refuses_cheaply() {
     let endpoint = endpoint();
     assert_cheap_when_full(|udp, _| assert_reset(endpoint.connect(udp)));
+}
+
+#[test]
+fn frequent_scrapes_of_a_full_server_are_cheap() {
+    let open = format!("{{transport=\"udp\"}} {FULL}\n");
+    assert_cheap_when_full(|_, http| assert!(get(http, "/metrics").contains(&open)));
 }
