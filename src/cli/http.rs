@@ -1,5 +1,6 @@
 //! A small HTTP server for probes and metrics.
 
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -11,11 +12,15 @@ use hyper::service::service_fn;
 use hyper::{Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, timeout_at};
 
 use crate::address::ListenAddress;
 
+/// A further connection replaces the oldest, so that idle ones cannot make a health check fail.
 const CONNECTIONS_MAX: usize = 64;
+/// No connection is replaced before this age, so that a burst of requests is served whole.
+const AGE_MIN: Duration = Duration::from_millis(100);
 /// The timeout for a whole connection, which carries one request.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -31,15 +36,23 @@ pub(crate) async fn serve(
     respond: impl Fn(&str) -> Response<String> + Clone + Send + 'static,
 ) {
     let mut connections = JoinSet::new();
+    let mut by_age = VecDeque::<(Instant, AbortHandle)>::new();
     loop {
-        if connections.len() >= CONNECTIONS_MAX {
-            connections.join_next().await;
-        }
         let Ok((stream, _)) = listener.accept().await else {
             // Pause after a failed accept, because the process may be out of file descriptors.
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
+        if connections.len() >= CONNECTIONS_MAX
+            && let Some((accepted, oldest)) = by_age.front()
+            && timeout_at(*accepted + AGE_MIN, connections.join_next())
+                .await
+                .is_err()
+        {
+            oldest.abort();
+            connections.join_next().await;
+        }
+        by_age.retain(|(_, task)| !task.is_finished());
         let respond = respond.clone();
         let service = service_fn(move |request| {
             std::future::ready(Ok::<_, Infallible>(respond(request.uri().path())))
@@ -47,7 +60,8 @@ pub(crate) async fn serve(
         let connection = http1::Builder::new()
             .keep_alive(false)
             .serve_connection(TokioIo::new(stream), service);
-        connections.spawn(tokio::time::timeout(TIMEOUT, connection));
+        let task = connections.spawn(tokio::time::timeout(TIMEOUT, connection));
+        by_age.push_back((Instant::now(), task));
     }
 }
 

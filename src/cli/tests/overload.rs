@@ -1,7 +1,7 @@
 //! Servers whose tables are full. A refusal must cost little, and useful work must continue.
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 
 use aqueduct::{Endpoint, Stream};
 
@@ -73,4 +73,26 @@ fn a_full_tunnel_server_refuses_cheaply() {
 fn frequent_scrapes_of_a_full_server_are_cheap() {
     let open = format!("{{transport=\"udp\"}} {FULL}\n");
     assert_cheap_when_full(|_, http| assert!(get(http, "/metrics").contains(&open)));
+}
+
+#[test]
+fn idle_http_connections_keep_no_request_out() {
+    let sandbox = Sandbox::new();
+    let server = sandbox.start("receive 127.0.0.1:0 --into inbox --http 127.0.0.1:0 --insecure");
+    let http = address_in(&server.wait_for("metrics"));
+    rlimit::increase_nofile_limit(1 << 14).unwrap();
+    let send = |request: &str| {
+        let mut stream = TcpStream::connect(http).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream.write_all(request.as_bytes()).unwrap();
+        stream
+    };
+    server.signal("STOP");
+    // If each kept its place until it timed out, they would outlast the wait for a response.
+    let _idle = Vec::from_iter((0..14 * 64).map(|_| send("GET")));
+    let burst = Vec::from_iter((0..100).map(|_| send("GET /metrics HTTP/1.0\r\n\r\n")));
+    server.signal("CONT");
+    for stream in burst {
+        assert!(std::io::read_to_string(stream).unwrap().contains("200 OK"));
+    }
 }
