@@ -281,6 +281,50 @@ fn visitor_evicts_only_another_visitor() {
 }
 
 #[test]
+fn visitors_leave_the_last_places_to_clients() {
+    let (target, to) = target();
+    let reverse = Reverse::new(&format!(" --to {to} --max-connections 17"));
+    let owner = reverse.client(CLIENT, "serving");
+    let connect = format!(
+        "tunnel connect {} --listen 127.0.0.1:0 {OTHER}",
+        reverse.udp
+    );
+    let (_client, entrance) = reverse.sandbox.serve(&connect);
+    let _forward = [(); 13].map(|()| open_through(entrance, &target));
+    owner.signal("STOP");
+    let visitors = [(); 5].map(|()| TcpStream::connect(reverse.port));
+    reverse.server.wait_for("refused at the limit");
+    let _last = open_through(entrance, &target);
+    owner.signal("CONT");
+    let far = reverse.target.accept().unwrap().0;
+    pass(visitors[0].as_ref().unwrap(), &far, 10);
+}
+
+/// Other systems have a shorter TCP backlog.
+#[cfg(target_os = "linux")]
+#[test]
+fn refused_visitors_take_no_place() {
+    let (target, to) = target();
+    let reverse = Reverse::new(&format!(" --to {to} --max-connections 17"));
+    let _owner = reverse.client(CLIENT, "serving");
+    let connect = format!(
+        "tunnel connect {} --listen 127.0.0.1:0 {OTHER}",
+        reverse.udp
+    );
+    let (_client, entrance) = reverse.sandbox.serve(&connect);
+    let visitors = [(); 8].map(|()| reverse.open());
+    let round = |[near, far]: &[TcpStream; 2]| {
+        reverse.server.signal("STOP");
+        (0..1_000).for_each(|_| drop(TcpStream::connect(reverse.port)));
+        reverse.server.signal("CONT");
+        let forward = open_through(entrance, &target);
+        pass(near, far, 10);
+        forward
+    };
+    let _forward = Vec::from_iter(visitors[..7].iter().map(round));
+}
+
+#[test]
 fn unreachable_reverse_target_resets_at_once() {
     let reverse = Reverse::new("");
     let client = reverse.client(CLIENT, "serving");

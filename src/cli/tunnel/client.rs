@@ -125,8 +125,8 @@ impl Service for Client {
     }
 
     /// All connections lead to one server. While it is silent, a new one would not work either.
-    fn make_room(&self, _: &Self::Stream) -> bool {
-        false
+    fn admit(&self, _: &Incoming, open: usize, limit: usize) -> Result<(), String> {
+        service::require_room(open < limit, limit)
     }
 
     fn refuse(&self, incoming: Incoming) {

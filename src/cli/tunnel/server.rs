@@ -13,11 +13,15 @@ use tokio::net::TcpStream;
 use super::named::{self, Listeners, Named, Target};
 use super::ports::{self, Port};
 use super::protocol::{Action, Request, ServiceName};
-use super::service::{self, Service};
+use super::service::{self, Service, require_room};
 use super::{ServeOptions, pipe, request};
 use crate::address::accept_any;
 use crate::clients::Clients;
 use crate::error::{Code, Error, log};
+
+/// Visitors of TCP ports leave one in this many places free. Each briefly needs a second place for
+/// its client's connection, so none could be served if they took the last ones.
+const PLACES_PER_SPARE: usize = 16;
 
 pub(super) async fn run(flags: ServeOptions) -> Result<(), Error> {
     let ServeOptions { options, keys, .. } = flags;
@@ -82,12 +86,6 @@ enum Incoming {
     Port(Named<TcpStream>),
 }
 
-impl Server {
-    fn are_ports_full(&self) -> bool {
-        Arc::strong_count(&self.reversed) > self.reversed_max
-    }
-}
-
 impl Service for Server {
     type Stream = Incoming;
 
@@ -107,34 +105,31 @@ impl Service for Server {
         incoming: Incoming,
         peer: SocketAddr,
     ) -> impl Future<Output = Result<(), Error>> + Send + 'static {
-        let (services, max) = (self.services.clone(), self.reversed_max);
-        let has_place = matches!(incoming, Incoming::Port(_))
-            && (!self.are_ports_full() || services.clients.make_room_for_visitor(self.silence));
-        let place = has_place.then(|| self.reversed.clone());
+        let services = self.services.clone();
+        let place = matches!(incoming, Incoming::Port(_)).then(|| self.reversed.clone());
         async move {
             let Named { name, value } = match incoming {
                 Incoming::Client(remote) => return services.serve(remote, peer).await,
                 Incoming::Port(local) => local,
             };
-            let carried = match &place {
-                Some(_) => services.ports[&name].carry(value).await,
-                None => Err(Error::new(
-                    Code::Connect,
-                    format!("refused at the limit of {max} connections for --listen"),
-                )),
-            };
+            let carried = services.ports[&name].carry(value).await;
+            drop(place);
             carried.map_err(|error| error.prefixed(&name.prefix()))
         }
     }
 
-    fn make_room(&self, incoming: &Incoming) -> bool {
+    fn admit(&self, incoming: &Incoming, open: usize, limit: usize) -> Result<(), String> {
         let clients = &self.services.clients;
-        match incoming {
-            Incoming::Client(_) => clients.make_room(self.silence),
-            // `serve` makes room for this visitor, or refuses it.
-            Incoming::Port(_) if self.are_ports_full() => true,
-            Incoming::Port(_) => clients.make_room_for_visitor(self.silence),
-        }
+        let Incoming::Port(Named { name, .. }) = incoming else {
+            return require_room(open < limit || clients.make_room(self.silence), limit);
+        };
+        let visitors = Arc::strong_count(&self.reversed) - 1;
+        let usable = limit - limit.div_ceil(PLACES_PER_SPARE);
+        let max = self
+            .reversed_max
+            .min((usable + visitors).saturating_sub(open));
+        let has_room = visitors < max || clients.make_room_for_visitor(self.silence);
+        require_room(has_room, max).map_err(|why| format!("{}{why} for --listen", name.prefix()))
     }
 
     fn refuse(&self, incoming: Incoming) {

@@ -98,10 +98,18 @@ pub(super) trait Service {
         peer: SocketAddr,
     ) -> impl Future<Output = Result<(), Error>> + Send + 'static;
 
-    /// Tries to end a connection, because `stream` has arrived at the limit.
-    fn make_room(&self, stream: &Self::Stream) -> bool;
+    /// Decides whether `stream` may join the `open` connections, and may end one to make room.
+    fn admit(&self, stream: &Self::Stream, open: usize, limit: usize) -> Result<(), String>;
 
     fn refuse(&self, stream: Self::Stream);
+}
+
+/// Returns the reason for a refusal, unless there is room.
+pub(super) fn require_room(has_room: bool, limit: usize) -> Result<(), String> {
+    match has_room {
+        true => Ok(()),
+        false => Err(format!("refused at the limit of {limit} connections")),
+    }
 }
 
 /// Logs the library's events too, and keeps a blocked stderr from stalling the connections.
@@ -141,19 +149,18 @@ pub(super) async fn run(
             accepted = service.accept() => accepted,
         };
         match accepted.inspect(|_| backoff.reset()) {
-            Ok((stream, peer)) if tasks.len() < limit || service.make_room(&stream) => {
+            Ok((stream, peer)) => {
+                if let Err(why) = service.admit(&stream, tasks.len(), limit) {
+                    log(format_args!("{peer}: {why}"));
+                    service.refuse(stream);
+                    continue;
+                }
                 let serving = service.serve(stream, peer);
                 tasks.spawn(async move {
                     serving
                         .await
                         .map_err(|error| log(format_args!("{peer}: {error}")))
                 });
-            }
-            Ok((stream, peer)) => {
-                log(format_args!(
-                    "{peer}: refused at the limit of {limit} connections"
-                ));
-                service.refuse(stream);
             }
             Err(error) => {
                 log(format_args!("cannot accept a connection: {error}"));
