@@ -1,6 +1,6 @@
 //! The `perf serve` command, which runs a thread per connection.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -19,7 +19,8 @@ use crate::keys::ServerKeys;
 use crate::threads;
 
 /// The connection limit. It applies to each transport separately, so that unauthenticated TCP
-/// connections cannot lock out aqueduct clients.
+/// connections cannot lock out aqueduct clients. A further TCP connection replaces the oldest that
+/// has not sent its request.
 const CONNECTIONS_MAX: usize = 64;
 const KEEPALIVE: Keepalive = Keepalive {
     idle: TIMEOUT,
@@ -83,19 +84,29 @@ fn accept(
     open: &Arc<()>,
     clients: &Arc<Clients>,
 ) {
-    let mut backoff = Backoff::default();
+    let (mut backoff, mut anonymous) = (Backoff::default(), Anonymous::new());
     loop {
         match next().inspect(|_| backoff.reset()) {
-            Ok((connection, peer)) if Arc::weak_count(open) < CONNECTIONS_MAX => {
+            Ok((connection, peer))
+                if Arc::weak_count(open) < CONNECTIONS_MAX || make_room(&mut anonymous) =>
+            {
                 let admitted = connection.aqueduct().map(|it| clients.admit(it, peer));
                 if matches!(admitted, Some(None)) {
                     continue;
                 }
                 let counted = (Arc::downgrade(open), admitted);
+                let handle = match &connection {
+                    Connection::Tcp(stream) => stream.try_clone().ok().map(Arc::new),
+                    Connection::Aqueduct(_) => None,
+                };
+                let weak = handle.as_ref().map(Arc::downgrade);
                 let started = threads::spawn(move || {
                     // A client ends each connection with a reset, so log only protocol and
                     // permission errors.
-                    match connection.configured().and_then(|it| serve(&it, peer)) {
+                    match connection
+                        .configured()
+                        .and_then(|it| serve(&it, peer, handle))
+                    {
                         Err(error)
                             if matches!(
                                 error.kind(),
@@ -108,8 +119,10 @@ fn accept(
                     }
                     drop(counted);
                 });
-                if let Err(error) = started {
-                    log(format_args!("{peer}: {error}"));
+                anonymous.retain(|it| it.0.strong_count() > 0);
+                match started {
+                    Ok(thread) => anonymous.extend(weak.map(|it| (it, thread))),
+                    Err(error) => log(format_args!("{peer}: {error}")),
                 }
             }
             Ok((_, peer)) => log(format_args!(
@@ -123,9 +136,29 @@ fn accept(
     }
 }
 
-fn serve(mut connection: &Connection, peer: SocketAddr) -> io::Result<()> {
+/// The TCP connections that have not sent their request, with their threads, the oldest first.
+type Anonymous = VecDeque<(Weak<TcpStream>, thread::JoinHandle<()>)>;
+
+fn make_room(anonymous: &mut Anonymous) -> bool {
+    while let Some((stream, thread)) = anonymous.pop_front() {
+        if let Some(stream) = stream.upgrade() {
+            // This fails only if the connection has ended already.
+            let _ = stream.shutdown(Shutdown::Both);
+            return thread.join().is_ok();
+        }
+    }
+    false
+}
+
+/// Until the request is read, `handle` lets [`make_room`] end the connection.
+fn serve(
+    mut connection: &Connection,
+    peer: SocketAddr,
+    handle: Option<Arc<TcpStream>>,
+) -> io::Result<()> {
     connection.set_timeouts(CONNECT_TIMEOUT, TIMEOUT)?;
     let request = Request::read(&mut connection)?;
+    drop(handle);
     let tcp = match connection {
         Connection::Tcp(stream) => Some(redeem(&request.token, stream)?),
         Connection::Aqueduct(_) => None,

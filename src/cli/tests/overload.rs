@@ -2,10 +2,12 @@
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::time::Duration;
 
 use aqueduct::{Endpoint, Stream};
 
 use crate::metrics::get;
+use crate::outage::pause;
 use crate::process::{Process, Sandbox, TIMEOUT};
 
 /// Enough connections that a visit to each costs far more than one request.
@@ -95,4 +97,19 @@ fn idle_http_connections_keep_no_request_out() {
     for stream in burst {
         assert!(std::io::read_to_string(stream).unwrap().contains("200 OK"));
     }
+}
+
+#[test]
+fn tcp_connections_without_a_token_keep_no_measurement_out() {
+    let sandbox = Sandbox::new();
+    let (_server, address) = sandbox.serve("perf serve 127.0.0.1:0 --insecure");
+    let mut idle = Vec::from_iter((0..64).map(|_| TcpStream::connect(address)));
+    let flags = "--time 1s --rate 1 --direction up --insecure";
+    let mut client = sandbox.start(&format!("perf connect {address} {flags}"));
+    while client.child.try_wait().unwrap().is_none() && idle.len() < 500 {
+        idle.push(TcpStream::connect(address));
+        pause(Duration::from_millis(20));
+    }
+    let report = client.finish().expect(0, "");
+    assert!(report.contains("TCP up"), "{report}");
 }
