@@ -1,10 +1,13 @@
 //! Servers whose tables are full. A refusal must cost little, and useful work must continue.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use aqueduct::{Endpoint, Stream};
+use aqueduct_testkit::wait::eventually;
 
 use crate::metrics::get;
 use crate::outage::pause;
@@ -112,4 +115,29 @@ fn tcp_connections_without_a_token_keep_no_measurement_out() {
     }
     let report = client.finish().expect(0, "");
     assert!(report.contains("TCP up"), "{report}");
+}
+
+#[test]
+fn a_receiver_with_a_blocked_log_leaves_senders_in_the_backlog() {
+    let (sandbox, (log, mut stderr)) = (Sandbox::new(), UnixStream::pair().unwrap());
+    let _receiver = sandbox.start_logging_to(
+        OwnedFd::from(stderr.try_clone().unwrap()).into(),
+        "receive 127.0.0.1:0 --into inbox --http 127.0.0.1:0 --insecure",
+    );
+    let mut lines = BufReader::new(log).lines().map(Result::unwrap);
+    let [http, udp] = ["metrics", "listening on"]
+        .map(|text| address_in(&lines.find(|it| it.contains(text)).unwrap()));
+    let endpoint = endpoint();
+    let _admitted = Vec::from_iter((0..64).map(|_| endpoint.connect(udp).unwrap()));
+    assert_reset(endpoint.connect(udp));
+    lines.find(|it| it.contains("too many senders")).unwrap();
+    stderr.set_nonblocking(true).unwrap();
+    while stderr.write(b"\n").is_ok() {}
+    stderr.set_nonblocking(false).unwrap();
+    let further = Vec::from_iter((0..21).map(|_| endpoint.connect(udp)));
+    eventually("they wait", || {
+        get(http, "/metrics").contains("\naqueduct_accept_queue 20")
+    });
+    drop(lines);
+    further.into_iter().for_each(assert_reset);
 }

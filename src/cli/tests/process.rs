@@ -77,15 +77,20 @@ impl Sandbox {
         &self,
         arguments: &str,
     ) -> (Process, SocketAddr, impl BufRead + use<>) {
-        let mut command = Command::new(PROGRAM);
-        command.args(arguments.split(' ')).current_dir(&self.0);
-        let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
-        let (mut reader, mut line) = (BufReader::new(child.stderr.take().unwrap()), String::new());
-        let stderr = mpsc::channel().1;
-        let process = Process { child, stderr };
+        let mut process = self.start_logging_to(Stdio::piped(), arguments);
+        let stderr = process.child.stderr.take().unwrap();
+        let (mut reader, mut line) = (BufReader::new(stderr), String::new());
         reader.read_line(&mut line).unwrap();
         let address = line.trim().rsplit(' ').next().unwrap().parse().unwrap();
         (process, address, reader)
+    }
+
+    pub(crate) fn start_logging_to(&self, stderr: Stdio, arguments: &str) -> Process {
+        let mut command = Command::new(PROGRAM);
+        command.args(arguments.split(' ')).current_dir(&self.0);
+        let child = command.stderr(stderr).spawn().unwrap();
+        let stderr = mpsc::channel().1;
+        Process { child, stderr }
     }
 
     pub(crate) fn run(&self, arguments: &str) -> Output {

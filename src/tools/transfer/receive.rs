@@ -51,6 +51,11 @@ pub struct Report {
 /// A message to the main thread.
 enum Event {
     Accepted(Stream, SocketAddr),
+    /// An accepting thread waits until this is dropped. While the main thread is slow, senders thus
+    /// stay in the listener's backlog, which is bounded.
+    Barrier {
+        _reached: Sender<()>,
+    },
     Finished(Result<(), Failure>),
     Failed(Failure),
     Interrupted,
@@ -114,7 +119,7 @@ impl Receiver {
                 }
                 Event::Failed(failure) => return Err(failure),
                 Event::Interrupted if active == 0 => break,
-                Event::Interrupted => {}
+                Event::Interrupted | Event::Barrier { .. } => {}
             }
         }
         Err(Failure::Interrupted)
@@ -163,7 +168,7 @@ impl Receiver {
                 }
                 Ok(Event::Failed(failure)) => return Err(failure),
                 Ok(Event::Interrupted) if first.is_none() => return Err(Failure::Interrupted),
-                Ok(Event::Interrupted) => {}
+                Ok(Event::Interrupted | Event::Barrier { .. }) => {}
                 Err(_) if clients.make_room(SILENCE) => is_replaced = true,
                 Err(_) => {
                     checks += 1;
@@ -297,6 +302,10 @@ fn accept(listener: &Listener, events: &Sender<Event>) {
         };
         if events.send(event).is_err() || last {
             return;
+        }
+        let (_reached, barrier) = mpsc::channel();
+        if events.send(Event::Barrier { _reached }).is_ok() {
+            let _ = barrier.recv();
         }
     }
 }
