@@ -7,6 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use aqueduct::{Endpoint, Stream};
+use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct_testkit::wait::eventually;
 
 use crate::metrics::get;
@@ -140,4 +141,26 @@ fn a_receiver_with_a_blocked_log_leaves_senders_in_the_backlog() {
     });
     drop(lines);
     further.into_iter().for_each(assert_reset);
+}
+
+#[test]
+fn refusals_do_not_delay_the_restart_of_the_only_sender() {
+    let (sandbox, endpoint) = (Sandbox::new(), endpoint());
+    let (_receiver, udp) = sandbox.serve("receive 127.0.0.1:0 --into inbox --once --insecure");
+    let relay = Relay::start(udp, Impairments::default());
+    let mut first = endpoint.connect(relay.local_addr()).unwrap();
+    first.write_all(&[0]).unwrap();
+    first
+        .wait_delivered(aqueduct::Delivered::Acked, TIMEOUT)
+        .unwrap();
+    relay.cut(true);
+    let mut restarted = sandbox.start(&format!("send client.pub {udp} --insecure"));
+    let other = Endpoint::builder().bind("127.0.0.2:0").unwrap();
+    let has_ended = (0..600).any(|_| {
+        drop(other.connect(udp));
+        pause(Duration::from_millis(50));
+        restarted.child.try_wait().unwrap().is_some()
+    });
+    assert!(has_ended);
+    restarted.finish().expect(0, "1 file");
 }

@@ -14,7 +14,7 @@ use super::idle::IdleReader;
 pub use super::incoming::Destination;
 use super::incoming::Incoming;
 use super::protocol::{Frame, PREFACE, Problem};
-use super::report::{Arrival, Terminal, Total};
+use super::report::{Arrival, Stopwatch, Terminal, Total};
 use super::{ABANDONED, NO_PLACE, SILENCE};
 use crate::clients::{Admitted, Clients, KEY_REMOVED};
 use crate::interrupt::Interrupt;
@@ -135,9 +135,13 @@ impl Receiver {
         let identity = |stream: &Stream, peer: SocketAddr| stream.peer_key().ok_or(peer.ip());
         let (mut first, mut successor) = (None, None::<(Stream, SocketAddr)>);
         let (mut checks, mut is_replaced) = (0, false);
+        let mut since_check = Stopwatch::start();
         loop {
+            // Other senders must not postpone the check, however often they arrive.
+            let wait = CHECK_INTERVAL.saturating_sub(since_check.elapsed());
             let event = match successor.is_some() && !is_replaced {
-                true => events.recv_timeout(CHECK_INTERVAL),
+                true if wait.is_zero() => Err(RecvTimeoutError::Timeout),
+                true => events.recv_timeout(wait),
                 false => events.recv().map_err(RecvTimeoutError::from),
             };
             match event {
@@ -171,7 +175,7 @@ impl Receiver {
                 Ok(Event::Interrupted | Event::Barrier { .. }) => {}
                 Err(_) if clients.make_room(SILENCE) => is_replaced = true,
                 Err(_) => {
-                    checks += 1;
+                    (checks, since_check) = (checks + 1, Stopwatch::start());
                     if let Some((stream, peer)) = successor.take_if(|_| checks == CHECKS) {
                         self.refuse(&stream, peer);
                     }
