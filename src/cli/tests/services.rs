@@ -325,6 +325,23 @@ fn refused_visitors_take_no_place() {
 }
 
 #[test]
+fn a_burst_of_visitors_is_served_by_the_client_that_takes_over() {
+    let reverse = Reverse::new("");
+    let first = reverse.client(CLIENT, "serving");
+    first.signal("STOP");
+    let visitors = [(); 100].map(|()| TcpStream::connect(reverse.port).unwrap());
+    let _second = reverse.client(CLIENT, "serving");
+    let target = socket2::SockRef::from(&reverse.target);
+    target.set_read_timeout(Some(TIMEOUT)).unwrap();
+    for far in reverse.target.incoming().take(visitors.len()) {
+        far.unwrap().write_all(b"hello").unwrap();
+    }
+    for visitor in visitors {
+        assert_eq!(std::io::read_to_string(visitor).unwrap(), "hello");
+    }
+}
+
+#[test]
 fn unreachable_reverse_target_resets_at_once() {
     let reverse = Reverse::new("");
     let client = reverse.client(CLIENT, "serving");

@@ -18,6 +18,7 @@ mod server;
 mod service;
 pub(crate) mod single;
 pub(crate) mod stdio;
+mod waiting;
 
 use std::path::PathBuf;
 

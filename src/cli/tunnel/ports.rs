@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use aqueduct::tokio::Stream;
 use aqueduct_secure::{PeerKey, read_public_keys};
@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use super::named::{CONNECT_TIMEOUT, Named};
 use super::protocol::ServiceName;
+use super::waiting::Waiting;
 use super::{pipe, request, service};
 use crate::address::ListenAddress;
 use crate::clients::Admitted;
@@ -35,7 +36,7 @@ struct State {
     control: Option<u64>,
     is_closed: bool,
     /// The TCP connections that wait for the client, by ID.
-    waiting: BTreeMap<u64, oneshot::Sender<(Stream, Admitted)>>,
+    waiting: Waiting<oneshot::Sender<(Stream, Admitted)>>,
     last_id: u64,
 }
 
@@ -89,7 +90,7 @@ impl Port {
         let failed = |why| Error::new(Code::Connect, why);
         let id = id.ok_or_else(|| failed("no client serves this port"))?;
         let accepted = timeout(ACCEPT_TIMEOUT, receiver).await;
-        self.take(id);
+        self.remove(id);
         let (remote, _admitted) = accepted
             .map_err(|_| failed("the client did not respond"))?
             .map_err(|_| failed("the client refused the connection, or is gone"))?;
@@ -98,19 +99,18 @@ impl Port {
 
     /// Hands `remote` to the TCP connection with `id`. Drops it if that no longer waits.
     pub(super) fn accept(&self, id: u64, remote: Stream, admitted: Admitted) {
-        if let Some(waiting) = self.take(id) {
+        let mut taken = None;
+        self.state
+            .send_modify(|it| taken = it.waiting.on_answer(id, Instant::now()));
+        if let Some(waiting) = taken {
             admitted.mark_visitor();
             let _ = waiting.send((remote, admitted));
         }
     }
 
-    fn take(&self, id: u64) -> Option<oneshot::Sender<(Stream, Admitted)>> {
-        let mut taken = None;
-        self.state.send_if_modified(|state| {
-            taken = state.waiting.remove(&id);
-            false
-        });
-        taken
+    fn remove(&self, id: u64) {
+        self.state
+            .send_if_modified(|it| it.waiting.remove(id).is_some());
     }
 
     /// Announces the port's TCP connections on `control`, until it fails or another replaces it.
@@ -122,12 +122,16 @@ impl Port {
             state.last_id += 1;
             own = Some(state.last_id);
             state.control = own;
+            state.waiting.restart();
         });
         let mut changes = self.state.subscribe();
         let work = async {
             request::confirm(&mut control).await?;
             let (from_client, to_client) = control.split();
-            tokio::try_join!(self.announce(to_client), self.read_refusals(from_client))
+            tokio::try_join!(
+                self.announce(own, to_client),
+                self.read_refusals(from_client)
+            )
         };
         let result = tokio::select! {
             result = work => result.map(drop),
@@ -140,26 +144,30 @@ impl Port {
         result
     }
 
-    /// Starts with the connections that an earlier control connection has left waiting.
-    async fn announce(&self, mut to_client: impl AsyncWrite + Unpin) -> io::Result<()> {
-        let (mut changes, mut next) = (self.state.subscribe(), 0);
-        loop {
-            let first = |state: &State| state.waiting.range(next..).next().map(|it| *it.0);
-            let found = changes
-                .wait_for(|it| first(it).is_some())
-                .await
-                .map(|it| first(&it));
-            let Ok(Some(id)) = found else {
-                return Ok(());
-            };
-            next = id + 1;
-            to_client.write_u64(id).await?;
+    async fn announce(
+        &self,
+        own: Option<u64>,
+        mut to_client: impl AsyncWrite + Unpin,
+    ) -> io::Result<()> {
+        let mut changes = self.state.subscribe();
+        changes.mark_changed();
+        while changes.changed().await.is_ok() {
+            let mut ids = Vec::new();
+            self.state.send_if_modified(|state| {
+                if state.control == own {
+                    ids = state.waiting.poll(Instant::now());
+                }
+                false
+            });
+            let bytes = Vec::from_iter(ids.into_iter().flat_map(u64::to_be_bytes));
+            to_client.write_all(&bytes).await?;
         }
+        Ok(())
     }
 
     async fn read_refusals(&self, mut from_client: impl AsyncRead + Unpin) -> io::Result<()> {
         loop {
-            self.take(from_client.read_u64().await?);
+            self.remove(from_client.read_u64().await?);
         }
     }
 
