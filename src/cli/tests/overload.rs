@@ -164,3 +164,30 @@ fn refusals_do_not_delay_the_restart_of_the_only_sender() {
     assert!(has_ended);
     restarted.finish().expect(0, "1 file");
 }
+
+#[test]
+fn a_tunnel_client_starts_few_handshakes_that_get_no_answer() {
+    let (sandbox, target) = (Sandbox::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let to = target.local_addr().unwrap();
+    let (server, udp) = sandbox.serve(&format!("tunnel serve 127.0.0.1:0 --to {to} --insecure"));
+    server.signal("STOP");
+    let flags = "--listen 127.0.0.1:0 --http 127.0.0.1:0 --insecure";
+    let client = sandbox.start(&format!("tunnel connect {udp} {flags}"));
+    let [http, entrance] = ["metrics", "listening on"].map(|it| address_in(&client.wait_for(it)));
+    let programs = [(); 100].map(|()| TcpStream::connect(entrance).unwrap());
+    // One more is the check at startup.
+    let is_at_limit = || get(http, "/metrics").contains("{transport=\"udp\"} 65\n");
+    eventually("64 handshakes", is_at_limit);
+    pause(Duration::from_millis(300));
+    assert!(is_at_limit());
+    server.signal("CONT");
+    socket2::SockRef::from(&target)
+        .set_read_timeout(Some(TIMEOUT))
+        .unwrap();
+    for far in target.incoming().take(programs.len()) {
+        far.unwrap().write_all(b"hello").unwrap();
+    }
+    for program in programs {
+        assert_eq!(std::io::read_to_string(program).unwrap(), "hello");
+    }
+}

@@ -8,6 +8,7 @@ use aqueduct::Config;
 use aqueduct::tokio::{Endpoint, Stream};
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 
+use super::connects::Connects;
 use super::protocol::{Action, Request, ServiceName};
 use super::retry::Progress;
 use super::service::{self, Options};
@@ -28,6 +29,7 @@ pub(super) struct Dialer {
     own_sockets: Semaphore,
     shared: Arc<Shared>,
     progress: Progress,
+    connects: Connects,
 }
 
 struct Shared {
@@ -49,6 +51,7 @@ impl Dialer {
                 endpoints: Default::default(),
             }),
             progress: Progress::default(),
+            connects: Connects::default(),
         }
     }
 
@@ -60,14 +63,19 @@ impl Dialer {
         name: &ServiceName,
     ) -> Result<(Stream, Option<SemaphorePermit<'_>>), Error> {
         // Box the future, so that its memory is freed once the connection is open.
-        let (mut stream, permit) = Box::pin(self.connect()).await?;
+        let (mut stream, permit) =
+            Box::pin(self.connect(matches!(action, Action::Connect))).await?;
         let name = name.clone();
         let sent = request::send(&mut stream, &Request { action, name }).await;
         sent.map_err(|error| Error::lost(pipe::explain(Some(&stream), error)))?;
         Ok((stream, permit))
     }
 
-    async fn connect(&self) -> Result<(Stream, Option<SemaphorePermit<'_>>), Error> {
+    /// Only forward connections wait for each other, because the server limits the reverse ones.
+    async fn connect(
+        &self,
+        is_forward: bool,
+    ) -> Result<(Stream, Option<SemaphorePermit<'_>>), Error> {
         let addresses = self.server.resolve().await?;
         let permit = self.own_sockets.try_acquire().ok();
         let connect = || async {
@@ -76,7 +84,11 @@ impl Dialer {
                 None => race(&addresses, |it| self.shared.clone().connect(it)).await,
             }
         };
-        let connected = self.progress.run(connect).await;
+        let id = self.connects.next_id();
+        let connected = match is_forward {
+            true => self.progress.run(|| self.connects.run(id, connect())).await,
+            false => self.progress.run(connect).await,
+        };
         let explain = |error| explain::connect(&self.shared.config, pipe::explain(None, error));
         let failed = |error| Error::connect(self.server.as_str(), &explain(error));
         Ok((connected.map_err(failed)?, permit))

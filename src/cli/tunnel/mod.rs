@@ -5,6 +5,7 @@
 //! connection. A server explains a refusal by its reset code.
 
 mod client;
+mod connects;
 mod dialer;
 mod loopback;
 mod named;

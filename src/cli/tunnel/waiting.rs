@@ -1,4 +1,4 @@
-//! Chooses which of a port's waiting connections to announce to the client.
+//! Chooses which waiting TCP connections to announce to the other end of the tunnel.
 //!
 //! Each announcement starts a handshake. If visitors arrive faster than the link carries those, all
 //! handshakes slow down until none finishes in time. So their number follows the rate at which they
@@ -41,9 +41,13 @@ impl<T> Waiting<T> {
             .or_else(|| self.queued.remove(&id))
     }
 
-    /// Removes a connection that the client has accepted.
+    /// Removes a connection that the peer has accepted.
     pub(super) fn on_answer(&mut self, id: u64, now: Instant) -> Option<T> {
         self.remove(id).inspect(|_| self.answers.push_back(now))
+    }
+
+    pub(super) fn announced(&self, id: u64) -> Option<&T> {
+        self.announced.get(&id)
     }
 
     /// Has all connections announced again, to a new client.
