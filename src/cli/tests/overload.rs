@@ -174,7 +174,13 @@ fn a_tunnel_client_starts_few_handshakes_that_get_no_answer() {
     let flags = "--listen 127.0.0.1:0 --http 127.0.0.1:0 --insecure";
     let client = sandbox.start(&format!("tunnel connect {udp} {flags}"));
     let [http, entrance] = ["metrics", "listening on"].map(|it| address_in(&client.wait_for(it)));
-    let programs = [(); 100].map(|()| TcpStream::connect(entrance).unwrap());
+    let mut programs = vec![TcpStream::connect(entrance).unwrap()];
+    eventually("a handshake", || {
+        get(http, "/metrics").contains("{transport=\"udp\"} 2\n")
+    });
+    // The limit begins once that handshake is late.
+    pause(Duration::from_secs(2));
+    programs.extend([(); 99].map(|()| TcpStream::connect(entrance).unwrap()));
     // One more is the check at startup.
     let is_at_limit = || get(http, "/metrics").contains("{transport=\"udp\"} 65\n");
     eventually("64 handshakes", is_at_limit);

@@ -1,22 +1,24 @@
 //! Chooses which waiting TCP connections to announce to the other end of the tunnel.
 //!
 //! Each announcement starts a handshake. If visitors arrive faster than the link carries those, all
-//! handshakes slow down until none finishes in time. So their number follows the rate at which they
-//! finish, and the newest visitors go first, because they are the least likely to have given up.
+//! handshakes slow down until none finishes in time. So once an answer is late, their number follows
+//! the rate at which they finish, until no connection waits. The newest visitors then go first,
+//! because they are the least likely to have given up.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 /// This many announcements may always be unanswered.
 const WINDOW_MIN: usize = 64;
-/// Each answer allows one more for this long. It exceeds the two round trips of an answer, so that
-/// the window grows during a burst even on a satellite link.
-const ANSWER_MEMORY: Duration = Duration::from_secs(2);
+/// An answer is late after this time, which exceeds its two round trips even on a satellite link.
+/// Each answer also allows one more announcement for this long.
+const ANSWER_TIME: Duration = Duration::from_secs(2);
 
 /// The connections by their IDs, which rise.
 pub(super) struct Waiting<T> {
     queued: BTreeMap<u64, T>,
-    announced: BTreeMap<u64, T>,
+    announced: BTreeMap<u64, (Instant, T)>,
+    is_overloaded: bool,
     answers: VecDeque<Instant>,
 }
 
@@ -25,6 +27,7 @@ impl<T> Default for Waiting<T> {
         Waiting {
             queued: BTreeMap::new(),
             announced: BTreeMap::new(),
+            is_overloaded: false,
             answers: VecDeque::new(),
         }
     }
@@ -38,6 +41,7 @@ impl<T> Waiting<T> {
     pub(super) fn remove(&mut self, id: u64) -> Option<T> {
         self.announced
             .remove(&id)
+            .map(|(_, connection)| connection)
             .or_else(|| self.queued.remove(&id))
     }
 
@@ -47,27 +51,30 @@ impl<T> Waiting<T> {
     }
 
     pub(super) fn announced(&self, id: u64) -> Option<&T> {
-        self.announced.get(&id)
+        self.announced.get(&id).map(|(_, connection)| connection)
     }
 
     /// Has all connections announced again, to a new client.
     pub(super) fn restart(&mut self) {
-        self.queued.append(&mut self.announced);
+        let announced = std::mem::take(&mut self.announced).into_iter();
+        self.queued
+            .extend(announced.map(|(id, (_, connection))| (id, connection)));
     }
 
     /// Returns the IDs to announce now, in the order of their arrival.
     pub(super) fn poll(&mut self, now: Instant) -> Vec<u64> {
-        let old = self
-            .answers
-            .partition_point(|it| now - *it >= ANSWER_MEMORY);
+        let old = self.answers.partition_point(|it| now - *it >= ANSWER_TIME);
         self.answers.drain(..old);
         let mut ids = Vec::new();
-        while self.announced.len() < WINDOW_MIN + self.answers.len()
+        let oldest = self.announced.values().next();
+        self.is_overloaded |= oldest.is_some_and(|(at, _)| now - *at >= ANSWER_TIME);
+        while (!self.is_overloaded || self.announced.len() < WINDOW_MIN + self.answers.len())
             && let Some((id, connection)) = self.queued.pop_last()
         {
-            self.announced.insert(id, connection);
+            self.announced.insert(id, (now, connection));
             ids.push(id);
         }
+        self.is_overloaded &= !self.queued.is_empty();
         ids.reverse();
         ids
     }
@@ -95,14 +102,19 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_of_visitors_is_served_whole_over_a_satellite() {
-        let (mut waiting, mut now, mut served) = (Waiting::default(), Instant::now(), 0);
-        (0..2_047).for_each(|id| waiting.insert(id, ()));
-        for _ in 0..7 {
-            let ids = waiting.poll(now).into_iter();
-            now += Duration::from_millis(1_200);
-            served += ids.filter_map(|id| waiting.on_answer(id, now)).count();
+    fn a_burst_of_visitors_waits_only_while_answers_are_late() {
+        let (mut waiting, start) = (Waiting::default(), Instant::now());
+        let at = |millis| start + Duration::from_millis(millis);
+        for (first, millis, announced) in [(0, 0, 500), (500, 1_900, 500), (1_000, 2_000, 0)] {
+            (first..first + 500).for_each(|id| waiting.insert(id, ()));
+            assert_eq!(waiting.poll(at(millis)).len(), announced);
         }
-        assert_eq!(served, 2_047);
+        for id in 0..1_500 {
+            assert!(waiting.announced(id).is_some());
+            waiting.on_answer(id, at(3_000));
+            waiting.poll(at(3_000));
+        }
+        (2_000..3_000).for_each(|id| waiting.insert(id, ()));
+        assert_eq!(waiting.poll(at(60_000)).len(), 1_000);
     }
 }
