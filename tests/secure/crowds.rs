@@ -115,13 +115,14 @@ fn silent_clients_lock_out_no_other() {
     // Spoofed SYNs can take all places for fast handshakes.
     identities.server = identities.server.with_fast_handshake(false);
     // The memory for signed handshakes lasts for about 300 silent clients per second. Beyond that,
-    // a client waits until those are evicted, and then for its own timer.
+    // a client waits until those are evicted, and then for its own timer. In the last two cases the
+    // memory may be full again by then.
     for (per_second, silent, honest, slowest) in cases([
         (250, separate, separate, 200),
         (200, shared, shared, 200),
         (2_000, shared, separate, 200),
         (900, separate, separate, 10_500),
-        (900, shared, shared, 10_500),
+        (900, shared, shared, 20_000),
         (2_000, separate, separate, 20_000),
     ]) {
         let mut scene = Scene::new(seed(1), &identities, Conditions::AMPLE);
