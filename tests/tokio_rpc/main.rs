@@ -4,6 +4,7 @@
 
 mod both_apis;
 mod close;
+mod connections;
 mod detect;
 mod overload;
 mod pipes;

@@ -52,11 +52,14 @@ pub(super) struct ServerCore<E: Executor> {
     pub(super) config: ServerConfig,
     pub(super) executor: Arc<E>,
     connections: Mutex<Connections<E::Link>>,
+    /// Each connection holds a clone, so the reference count says how many exist.
+    counter: Arc<()>,
     backlog: Backlog,
     pub(super) cache: Option<ReplyCache>,
 }
 
 struct Connections<L> {
+    /// Those that have ended are removed once they are a fifth of the list.
     links: Vec<Weak<L>>,
     /// The number of connections admitted so far, which is used to number them.
     count: u64,
@@ -80,6 +83,7 @@ impl<E: Executor> ServerCore<E> {
                 count: 0,
                 refusal: None,
             }),
+            counter: Arc::default(),
             backlog: Backlog::default(),
             cache: None,
         }
@@ -99,9 +103,12 @@ impl<E: Executor> ServerCore<E> {
         start: impl FnOnce(&dyn Fn(Time) -> Session, Handler<E::Link>) -> io::Result<Arc<E::Link>>,
     ) -> io::Result<()> {
         let mut connections = self.lock();
-        connections.links.retain(|link| link.strong_count() > 0);
-        if connections.links.len() >= self.config.connections {
+        let existing = Arc::strong_count(&self.counter) - 1;
+        if existing >= self.config.connections {
             return Err(io::Error::other("too many connections"));
+        }
+        if connections.links.len() > existing + existing / 4 {
+            connections.links.retain(|link| link.strong_count() > 0);
         }
         connections.count += 1;
         let node = hello.expect_node.clone();
@@ -122,7 +129,9 @@ impl<E: Executor> ServerCore<E> {
     /// Returns a handler that submits one connection's messages to the executor.
     fn handler(&self, number: u64, registration: Option<Arc<Registration>>) -> Handler<E::Link> {
         let (executor, backlog) = (self.executor.clone(), self.backlog.clone());
+        let counter = self.counter.clone();
         Box::new(move |link: &Arc<E::Link>, incoming| {
+            let _owned_by_the_connection = &counter;
             let job = Job {
                 executor: executor.clone(),
                 registration: registration.clone(),
