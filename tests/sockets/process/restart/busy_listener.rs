@@ -107,3 +107,23 @@ fn further_sockets_leave_descriptors_free() {
         }
     });
 }
+
+/// The listener learns this only after it has set `SO_REUSEPORT`, which it must clear again.
+#[test]
+fn listener_that_may_not_bind_again_keeps_one_exclusive_socket() {
+    with_hosts(|hosts| {
+        let allow_ports_from = |port: &str| {
+            let setting = "/proc/sys/net/ipv4/ip_unprivileged_port_start";
+            hosts.inside(1, || std::fs::write(setting, port)).unwrap();
+        };
+        let key = &Key::default();
+        let mut server = hosts.inside(1, super::Server::of_another_user);
+        allow_ports_from("0");
+        assert_eq!(server.bind("1x32768", V4, 1, key), "ok");
+        allow_ports_from("1024");
+        assert_echo(&connect(40, V4, 1, key), 100);
+        assert_eq!(drops(hosts).len(), 1);
+        allow_ports_from("0");
+        assert_eq!(server.ask(&format!("share {V4}")), "AddrInUse");
+    });
+}
