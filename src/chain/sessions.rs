@@ -3,7 +3,8 @@
 //! Sessions are evicted by rules that need no clock, so all replicas evict the same ones. An ID is
 //! never reused, so a retry in an evicted session is refused instead of being applied again.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -20,6 +21,9 @@ pub(crate) struct Sessions {
     open: BTreeMap<u128, Session>,
     #[serde(skip)]
     bytes: usize,
+    /// Each session's latest write and ID, in the order of eviction.
+    #[serde(skip)]
+    by_use: BTreeSet<(u64, Reverse<u128>)>,
 }
 
 #[derive(Clone, Default, Hash, Debug, Serialize, Deserialize)]
@@ -39,11 +43,15 @@ pub(crate) enum Lookup {
 
 impl Sessions {
     pub(crate) fn open(&mut self, nonce: u64, index: u64) -> u128 {
-        if self.open.len() >= SESSIONS_MAX {
-            self.evict_highest(|session| u64::MAX - session.used);
+        if self.open.len() >= SESSIONS_MAX
+            && let Some(&(_, Reverse(id))) = self.by_use.first()
+        {
+            self.evict(id);
         }
         let id = u128::from(nonce) << 64 | u128::from(index);
-        self.open.entry(id).or_default().used = index;
+        let used = std::mem::replace(&mut self.open.entry(id).or_default().used, index);
+        self.by_use.remove(&(used, Reverse(id)));
+        self.by_use.insert((index, Reverse(id)));
         id
     }
 
@@ -57,6 +65,8 @@ impl Sessions {
         let Some(session) = self.open.get_mut(&id) else {
             return Lookup::Expired;
         };
+        self.by_use.remove(&(session.used, Reverse(id)));
+        self.by_use.insert((index, Reverse(id)));
         session.used = index;
         session.ack_below = session.ack_below.max(ack_below);
         while let Some(oldest) = session.responses.first_entry() {
@@ -78,8 +88,10 @@ impl Sessions {
             self.bytes += cost(&response);
             session.responses.insert(seq, response);
         }
-        while self.bytes > BYTES_MAX {
-            self.evict_highest(Session::bytes);
+        while self.bytes > BYTES_MAX
+            && let Some((&id, _)) = self.open.iter().max_by_key(|(_, it)| it.bytes())
+        {
+            self.evict(id);
         }
     }
 
@@ -93,11 +105,10 @@ impl Sessions {
         })
     }
 
-    fn evict_highest<K: Ord>(&mut self, rank: impl Fn(&Session) -> K) {
-        let highest = self.open.iter().max_by_key(|(_, session)| rank(session));
-        if let Some((&id, session)) = highest {
+    fn evict(&mut self, id: u128) {
+        if let Some(session) = self.open.remove(&id) {
             self.bytes -= session.bytes();
-            self.open.remove(&id);
+            self.by_use.remove(&(session.used, Reverse(id)));
         }
     }
 }
@@ -111,7 +122,15 @@ impl Session {
 impl From<BTreeMap<u128, Session>> for Sessions {
     fn from(open: BTreeMap<u128, Session>) -> Self {
         let bytes = open.values().map(Session::bytes).sum();
-        Sessions { open, bytes }
+        let by_use = open
+            .iter()
+            .map(|(id, it)| (it.used, Reverse(*id)))
+            .collect();
+        Sessions {
+            open,
+            bytes,
+            by_use,
+        }
     }
 }
 
@@ -145,6 +164,22 @@ mod tests {
         assert_eq!(sessions.open.len(), SESSIONS_MAX);
         assert_eq!(sessions.look_up(ids[0], 1, 1, max + 3), Lookup::New);
         assert_eq!(sessions.look_up(ids[1], 1, 1, max + 4), Lookup::Expired);
+    }
+
+    /// A search for each new session would take three billion steps.
+    #[test]
+    fn eviction_does_not_search_the_sessions_of_a_snapshot_or_later_ones() {
+        aqueduct_testkit::wait::with_watchdog(|| {
+            let mut sessions = Sessions::default();
+            for index in 1..=200_000 {
+                sessions.open(index % 7, index);
+                if index == 20_000 {
+                    sessions = Sessions::from(sessions.open);
+                }
+            }
+            let oldest = sessions.open.values().map(|it| it.used).min();
+            assert_eq!(oldest, Some(200_001 - u64::try_from(SESSIONS_MAX).unwrap()));
+        });
     }
 
     #[test]
