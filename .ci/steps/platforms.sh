@@ -18,11 +18,13 @@ with_native() {
     timeout -k 5 600 tests/shell/cli_platform.sh target/debug/aqueduct "$@" | sed 's/^/= /'
 }
 
+portable_modules=({files,logs,metrics,mismatch,platforms,trees,tunnel}::)
+
 # platform_tests [ARGUMENT...]: the blocking and tokio streams, the tunnel and file transfers.
 platform_tests() {
     cargo test --no-run --test={conformance,cli}
     timeout 600 cargo test --test conformance -- "$@"
-    timeout 900 cargo test --test cli -- {files,logs,metrics,mismatch,platforms,trees,tunnel}:: "$@"
+    timeout 900 cargo test --test cli -- "${portable_modules[@]}" "$@"
 }
 
 # Debian's Wine has no preloader. A randomized heap sometimes covers an address that Windows fixes,
@@ -154,4 +156,6 @@ step_routers() {
 step_workflow() {
     need_conda actionlint actionlint
     actionlint .github/workflows/*.yml
+    grep -F -- "--test cli -- ${portable_modules[*]}'" .github/workflows/ci.yml ||
+        fail "ci.yml and platform_tests select different tests"
 }

@@ -34,4 +34,7 @@ jobs:
     steps:
       - run: git config --global core.autocrlf false
       - uses: actions/checkout@v5
-      - run: cargo test --locked --no-fail-fast
+      # The tests of `platform_tests` in .ci/steps/platforms.sh. Other suites assume Linux.
+      - run: cargo test --locked --test conformance
+      - if: ${{ !cancelled() }}
+        run: 'cargo test --locked --test cli -- files:: logs:: metrics:: mismatch:: platforms:: trees:: tunnel::'
