@@ -59,6 +59,13 @@ step_portable() {
     done
 }
 
+# No member of the workspace enables this feature, so `cargo test` leaves out its unit tests.
+step_hyper() {
+    timeout 900 cargo test "${unoptimized[@]}" -p aqueduct-net --features hyper --lib tokio::hyper:: |
+        tee target/ci/hyper.out
+    grep -q '^test result: ok. [1-9]' target/ci/hyper.out || fail "no test ran"
+}
+
 # openraft's default mode, in which a term may have several leaders.
 step_several_leaders() {
     CLUSTER_SEEDS=2 timeout 1500 cargo test -p aqueduct-clusters --no-default-features \
