@@ -1,7 +1,7 @@
 # Compatibility with the earlier releases. The first is one crate, and has neither secure mode nor
 # the command.
 
-releases=(0fa8c88 caf9491 09db6343 05ccb487 fe9ba310)
+releases=(0fa8c88 caf9491 09db6343 05ccb487 fe9ba310 38c18224)
 # The crates that `aqueduct` re-exports.
 crates=(proto net secure sim rpc raft kv chain)
 

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 /// The cluster ID that the `aqueduct` command uses.
 pub const CLUSTER: u128 = 0x6b76_6578;
 
-pub const RELEASES: [&str; 4] = ["caf9491", "09db6343", "05ccb487", "fe9ba310"];
+pub const RELEASES: [&str; 5] = ["caf9491", "09db6343", "05ccb487", "fe9ba310", "38c18224"];
 
 pub type Records = BTreeMap<Bytes, Versioned>;
 
