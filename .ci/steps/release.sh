@@ -8,22 +8,37 @@ crates=(proto net secure sim rpc raft kv chain)
 # cargo_of VERSION ARGUMENT...: runs cargo in a copy of a release, or here for `current`.
 cargo_of() (
     [ "$1" != current ] || exec cargo "${@:2}"
-    if [ ! -e "$tools/$1/wrapper" ]; then
-        mkdir -p "$tools/$1/.cargo"
-        git archive "$1" | tar -x -C "$tools/$1"
-        # Today's debug profile overrides that of the release.
+    local copy=$tools/releases/$1/source
+    if [ ! -e "$copy/wrapper" ]; then
+        mkdir -p "$copy/.cargo"
+        git archive "$1" | tar -x -C "$copy"
+        # Dependencies get today's debug profile. The release's own crates are not optimized.
         sed -n '/^\[profile.release\]/q; /^\[profile.dev\]/,$p' Cargo.toml |
-            sed '1a opt-level = 0' >"$tools/$1/.cargo/config.toml"
-        script "$tools/$1/wrapper" 'exec "$@"'
+            sed -e '1a opt-level = 0' -e '/^aqueduct/s/opt-level = ./opt-level = 0/' \
+                >"$copy/.cargo/config.toml"
+        script "$copy/wrapper" 'exec "$@"'
     fi
-    cd "$tools/$1"
+    cd "$copy"
     # All versions share compiled dependencies. Cargo hashes the wrapper's path into the file names
     # of workspace members, which it would otherwise confuse: their names and versions are the same.
-    RUSTC_WORKSPACE_WRAPPER=$PWD/wrapper CARGO_BUILD_BUILD_DIR=$root/target \
+    RUSTC_WORKSPACE_WRAPPER=$PWD/wrapper CARGO_BUILD_BUILD_DIR=$root/target CARGO_INCREMENTAL=0 \
         CARGO_TARGET_DIR=$(target_of "$1") cargo --locked "${@:2}"
 )
 
-target_of() { if [ "$1" = current ]; then echo "$root/target"; else echo "$root/target/$1"; fi; }
+target_of() { if [ "$1" = current ]; then echo "$root/target"; else echo "$tools/releases/$1"; fi; }
+
+# cached FUNCTION VERSION INPUTS: calls the function with the version, unless that is a release for
+# which the same code has succeeded with the same inputs.
+cached() {
+    local stamp key
+    stamp=$(target_of "$2")/$1.stamp
+    key=$({ declare -f "$1" && echo "$3"; } | sha256sum)
+    if [ "$2" = current ] || ! grep -qsxF "$key" "$stamp"; then
+        rm -f "$stamp"
+        "$1" "$2"
+        echo "$key" >"$stamp"
+    fi
+}
 
 # script FILE COMMAND
 script() {
@@ -31,18 +46,23 @@ script() {
     chmod +x "$1"
 }
 
-# Builds the programs of each version, and sets ${bin[VERSION]} to their directory.
+# build_programs VERSION
 build_programs() {
-    local version targets library
+    local targets=(--bin aqueduct) library
+    [ "$1" != 0fa8c88 ] || targets=(--features kv)
+    library=$(cargo_of "$1" build "${targets[@]}" --example={echo,file_transfer,kv} \
+        --message-format json-render-diagnostics | grep -o '[^"]*/libaqueduct-[0-9a-f]*\.rlib')
+    rustc --edition 2024 tests/compat/rpc.rs --extern "aqueduct=$library" -L target/debug/deps \
+        -o "$(target_of "$1")/debug/examples/rpc"
+}
+
+# need_programs VERSION...: sets ${bin[VERSION]} to the directory of each version's programs.
+need_programs() {
+    local version
     declare -gA bin
-    for version in "${releases[@]}" current; do
+    for version; do
+        cached build_programs "$version" "$(<tests/compat/rpc.rs)"
         bin[$version]=$(target_of "$version")/debug
-        targets=(--bin aqueduct)
-        [ "$version" != 0fa8c88 ] || targets=(--features kv)
-        library=$(cargo_of "$version" build "${targets[@]}" --example={echo,file_transfer,kv} \
-            --message-format json-render-diagnostics | grep -o '[^"]*/libaqueduct-[0-9a-f]*\.rlib')
-        rustc --edition 2024 tests/compat/rpc.rs --extern "aqueduct=$library" -L target/debug/deps \
-            -o "${bin[$version]}/examples/rpc"
     done
 }
 
@@ -66,7 +86,7 @@ step_interop() {
     need_apt jq jq
     need_apt socat socat
     use_scratch
-    build_programs
+    need_programs "${releases[@]}" current
     for release in "${releases[@]}"; do
         for exchange in echo_between file_between rpc_between; do
             "$exchange" "${bin[$release]}/examples" "${bin[current]}/examples"
@@ -85,7 +105,7 @@ step_interop() {
 
 step_upgrade() {
     local release
-    build_programs
+    need_programs "${releases[@]}" current
     for release in "${releases[@]}"; do
         timeout 600 tests/shell/kv_upgrade.sh {"${bin[$release]}","${bin[current]}"}/examples/kv |
             sed "s/^/= $release: /"
