@@ -2,6 +2,15 @@
 # the command.
 
 releases=(0fa8c88 caf9491 09db6343 05ccb487 fe9ba310 38c18224)
+last_release=${releases[-1]}
+# Long sessions run with the oldest release of each format, and with the last.
+upgraded_releases=(
+    0fa8c88  # Raft log 1, snapshot 1, and state.redb without a version
+    caf9491  # state.redb 1 and chain 1
+    09db6343 # chain 2
+    05ccb487 # the digest
+    "$last_release"
+)
 # The crates that `aqueduct` re-exports.
 crates=(proto net secure sim rpc raft kv chain)
 
@@ -82,7 +91,7 @@ same_flags() {
 }
 
 step_interop() {
-    local release exchange
+    local release exchange length
     need_apt jq jq
     need_apt socat socat
     use_scratch
@@ -98,7 +107,9 @@ step_interop() {
     for release in "${releases[@]:1}"; do
         # The kv example of these releases is the command's `kv`.
         same_flags "$release" examples/{echo,file_transfer} aqueduct
-        timeout 900 tests/shell/cli_interop.sh {"${bin[$release]}","${bin[current]}"}/aqueduct |
+        length=short
+        [[ " ${upgraded_releases[*]} " != *" $release "* ]] || length=long
+        timeout 900 tests/shell/cli_interop.sh {"${bin[$release]}","${bin[current]}"}/aqueduct $length |
             sed "s/^/= $release: /"
     done
 }
