@@ -129,9 +129,9 @@ step_upgrade() {
     done
 }
 
-# released_features COMMIT...: prints the features of these commits, as cargo arguments.
+# released_features COMMIT: prints the features of a commit, as cargo arguments.
 released_features() {
-    git show "${@/%/:Cargo.toml}" |
+    git show "$1:Cargo.toml" |
         sed -n '/^\[features\]/,/^\[/s/^\([a-z_]*\) = .*/--features=\1/p' | sort -u | grep .
 }
 
@@ -148,19 +148,27 @@ rustdoc_json() {
         cargo_of "$1" doc --no-deps --lib "${packages[@]/#/--package=}" $features >&2
 }
 
-# Generates a use of every public item of each release, and compiles it against this tree.
+# need_json RELEASE: sets $released_json to the directory of that release's rustdoc JSON.
+need_json() {
+    cached rustdoc_json "$1" "$(rustdoc -vV) ${crates[*]}"
+    released_json=$(target_of "$1")/doc
+}
+
+# Generates a use of every public item of the last release, and compiles it against this tree. That
+# covers its predecessors, except for `range_set`, `recovery` and `stream`, hidden after caf9491.
 step_released_api() {
     local release features
-    for release in "${releases[@]}"; do
-        rustdoc_json "$release"
-        python3 tests/compat/generate.py "$(target_of "$release")"/doc/*.json >"target/ci/$release.rs"
+    export AQUEDUCT_RELEASED_API=$root/target/ci/released_api.rs
+    : >"$AQUEDUCT_RELEASED_API"
+    for release in caf9491 "$last_release"; do
+        need_json "$release"
+        python3 tests/compat/generate.py "$released_json"/*.json >"target/ci/$release.rs"
         grep -q aqueduct::kv:: "target/ci/$release.rs" || fail "the optional features were left out"
         echo "= $(wc -l <"target/ci/$release.rs") uses of the API of $release"
+        cat "target/ci/$release.rs" >>"$AQUEDUCT_RELEASED_API"
     done
-    export AQUEDUCT_RELEASED_API=$root/target/ci/released_api.rs
-    for release in "${releases[@]}"; do cat "target/ci/$release.rs"; done >"$AQUEDUCT_RELEASED_API"
     cp Cargo.lock tests/compat
-    features=$(released_features "${releases[@]}" | sed 's|=|=aqueduct/|')
+    features=$(released_features "$last_release" | sed 's|=|=aqueduct/|')
     cargo clippy --manifest-path tests/compat/Cargo.toml --lib --examples $features -- -D warnings
 }
 

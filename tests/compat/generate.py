@@ -73,10 +73,10 @@ class Api:
         return self.crate["index"].get(str(key[1]), {"inner": {"foreign": None}})["inner"]
 
     def public(self, keys: list[int | None]) -> list[Json]:
-        """In a release of several crates, hidden items are those that the crates share."""
+        """Leaves out hidden items, which the crates share only with each other."""
         items = [self.item(key) for key in keys if key is not None]
         hidden = {"other": "#[doc(hidden)]"}
-        return [item for item in items if len(self.crates) == 1 or hidden not in item["attrs"]]
+        return [item for item in items if hidden not in item["attrs"]]
 
     def resolve(self, key: int) -> Key:
         """Follows an ID to the crate that defines the item."""
