@@ -152,5 +152,3 @@ step_instructions() {
     need_apt valgrind valgrind
     timeout 1200 cargo bench --bench instructions -- --check | sed 's/^/= /'
 }
-
-step_soak() { timeout 2400 cargo bench --bench soak | sed 's/^/= /'; }

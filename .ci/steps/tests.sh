@@ -107,28 +107,3 @@ step_chain_kills() {
 step_std_suite() { tests/shell/std_suite.sh | sed 's/^/= /'; }
 
 step_tokio_suite() { tests/shell/tokio_suite.sh | sed 's/^/= /'; }
-
-# fuzz_one TARGET
-fuzz_one() {
-    local corpora=("fuzz/corpus/$1") log=target/ci/fuzz-$1.log seconds=${FUZZ_SECONDS:-600}
-    mkdir -p "${corpora[0]}"
-    [ ! -d "fuzz/seeds/$1" ] || corpora+=("fuzz/seeds/$1")
-    # With libFuzzer's length control, the inputs of a slow target stay at a few dozen bytes.
-    if ! timeout $((seconds + 300)) cargo fuzz run --features full "$1" "${corpora[@]}" -- -timeout=60 \
-        -len_control=0 -rss_limit_mb=2048 -max_total_time="$seconds" >"$log" 2>&1; then
-        tail -n 40 "$log"
-        fail "the fuzz target $1 failed; see $log"
-    fi
-    grep '^Done ' "$log" | sed "s/^Done /= $1: /"
-}
-
-# Runs one target per core.
-step_fuzzing() {
-    local targets
-    need_crate cargo-fuzz 0.13.2
-    # Allows the sanitizer's flags on a stable compiler.
-    export RUSTC_BOOTSTRAP=1
-    cargo fuzz build --features full
-    targets=${FUZZ_TARGETS:-$(cargo fuzz list | grep .)}
-    xargs -n 1 -P "$(nproc)" bash -c 'source .ci/lib.sh; fuzz_one "$1"' fuzz <<<"$targets"
-}

@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
-# Checks which steps .ci/full and .ci/run skip, in a small repository whose steps only log their names.
+# Checks which steps the scripts of .ci run, in a small repository whose steps only log their names.
 set -euo pipefail
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 mkdir -p "$scratch"/{.ci/steps,docs,target/bin}
-cp "$(dirname "$0")"/../../.ci/{full,run,lib.sh,resume.sh} "$scratch/.ci"
+cp "$(dirname "$0")"/../../.ci/{full,run,search,lib.sh,resume.sh} "$scratch/.ci"
 cd "$scratch"
 git init -q
 echo /target >.gitignore
 touch code.rs docs/{GUIDE,SEMANTICS}.md
-for step in demos sweeps documentation advisories; do
+for step in demos sweeps documentation advisories fuzz seeds soak; do
     echo "step_$step() { echo $step >>target/ran; eval \"\${$step-}\"; true; }"
 done >.ci/steps/logged.sh
 git add .
@@ -55,3 +55,8 @@ done
 demos='touch edited' expect 0 demos .ci/full --again demos
 rm edited
 expect 0 demos
+
+fuzz=false expect 1 'fuzz seeds soak' .ci/search 1h
+soak='test $SEARCH_SECONDS = 600' expect 0 'seeds soak' .ci/search 20m seeds soak
+expect 1 '' .ci/search 20
+expect 1 '' .ci/search 0s
