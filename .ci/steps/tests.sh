@@ -12,12 +12,13 @@ step_tests() {
     if grep Compiling <<<"$again"; then fail "the tests made cargo compile again"; fi
 }
 
-# The full tier. The doctests and `tidy` have none.
+# The full tier. The doctests and `tidy` have none. The simulator runs a quarter of its random
+# scenarios, because .ci/search draws new ones.
 step_sweeps() {
     need_apt ip iproute2
     need_apt nft nftables
     need_apt mkfs.ext4 e2fsprogs
-    AQUEDUCT_FULL=1 timeout 7200 cargo test --no-fail-fast --tests \
+    AQUEDUCT_FULL=1 AQUEDUCT_SCENARIOS=1250 timeout 7200 cargo test --no-fail-fast --tests \
         --workspace --exclude aqueduct-tidy --features aqueduct-clusters/porcupine \
         --config profile.dev.package.aqueduct-core-tests.opt-level=2
 }
