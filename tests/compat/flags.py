@@ -33,7 +33,8 @@ def accepts(binary: str, words: list[str]) -> bool:
 def entries(text: str, is_commands: bool) -> Iterator[str]:
     """Yields the help of each subcommand, or of each argument."""
     for title, body in re.findall(r"^(\w[\w ]*):\n((?: .*\n|\n)*)", text, re.MULTILINE):
-        if (title == "Commands") == is_commands:
+        # A wrapped line of an example may start with a flag.
+        if title != "Examples" and (title == "Commands") == is_commands:
             start = r"^(?=  \w)" if is_commands else r"^(?= {2,6}[-<\[])"
             yield from re.split(start, body, flags=re.MULTILINE)[1:]
 
