@@ -71,13 +71,13 @@ impl FragmentSet {
     }
 
     pub(crate) fn len(self) -> usize {
-        self.0.count_ones() as usize
+        usize::try_from(self.0.count_ones()).unwrap_or(usize::MAX)
     }
 
     /// Returns the number of fragments that follow no gap in their level.
     pub(crate) fn len_in_order(self) -> usize {
         let clear = self.0.trailing_ones().min(FRAGMENTS_MAX.into());
-        (clear + (self.0 >> FRAGMENTS_MAX).trailing_ones()) as usize
+        usize::try_from(clear + (self.0 >> FRAGMENTS_MAX).trailing_ones()).unwrap_or(usize::MAX)
     }
 }
 
