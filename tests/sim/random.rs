@@ -429,6 +429,16 @@ fn late_reports_about_other_connections_end_no_stream() {
     }
 }
 
+/// A server's first RTT sample must start at the SYN of a fast handshake, not at its signature.
+#[test]
+fn deferred_fast_handshake_gives_no_rtt_sample_below_that_of_the_path() {
+    let key = PrivateKey::generate().expect("random numbers");
+    run(&Scenario {
+        security: Some(Security::new(&key, [key.public_key()]).with_packets_per_key(256)),
+        ..Scenario::random(1_198_549_042_431_262_757)
+    });
+}
+
 fn run_all(security: Option<&Security>) {
     let all: Vec<u64> = seeds(1, scenario_count()).collect();
     let threads = std::thread::available_parallelism().map_or(1, |count| count.get() as u64);

@@ -184,7 +184,6 @@ impl Connection {
         let unvalidated = self.handshaking()?.unvalidated.as_mut()?;
         unvalidated.is_queued = false;
         let (clock, len) = unvalidated.unanswered?;
-        unvalidated.syn_at = Some(now);
         self.on_fast_syn(now, clock, len)
     }
 
