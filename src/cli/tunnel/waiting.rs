@@ -3,7 +3,7 @@
 //! Each announcement starts a handshake. If visitors arrive faster than the link carries those, all
 //! handshakes slow down until none finishes in time. So once an answer is late, their number follows
 //! the rate at which they finish, until no connection waits. The newest visitors then go first,
-//! because they are the least likely to have given up.
+//! because they are the least likely to have timed out.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
