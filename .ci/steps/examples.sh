@@ -83,9 +83,9 @@ step_ssh_table() {
         need_apt "${need%:*}" "${need#*:}"
     done
     table() { timeout 1800 python3 -B tests/shell/cli_ssh_table "$@" | sed 's/^/= /'; }
-    cargo_of 05ccb487 build --bin aqueduct
+    need_programs 05ccb487
     cargo build --bin aqueduct
-    old=$(target_of 05ccb487)/debug/aqueduct
+    old=${bin[05ccb487]}/aqueduct
     table "$old" $new "$simple"
     table $new "$old" "$simple"
     table $new $new

@@ -3,7 +3,7 @@
 
 releases=(0fa8c88 caf9491 09db6343 05ccb487 fe9ba310 38c18224)
 last_release=${releases[-1]}
-# Long sessions run with the oldest release of each format, and with the last.
+# Long sessions and rolling upgrades start from the oldest release of each format, and from the last.
 upgraded_releases=(
     0fa8c88  # Raft log 1, snapshot 1, and state.redb without a version
     caf9491  # state.redb 1 and chain 1
@@ -116,12 +116,12 @@ step_interop() {
 
 step_upgrade() {
     local release
-    need_programs "${releases[@]}" current
-    for release in "${releases[@]}"; do
+    need_programs "${upgraded_releases[@]}" current
+    for release in "${upgraded_releases[@]}"; do
         timeout 600 tests/shell/kv_upgrade.sh {"${bin[$release]}","${bin[current]}"}/examples/kv |
             sed "s/^/= $release: /"
     done
-    for release in "${releases[@]:1}"; do
+    for release in "${upgraded_releases[@]:1}"; do
         timeout 600 tests/shell/kv_upgrade.sh {"${bin[$release]}","${bin[current]}"}/examples/kv \
             "${bin[$release]}/aqueduct" | sed "s/^/= $release, secure: /"
         timeout 1800 tests/shell/chain_upgrade.sh {"${bin[$release]}","${bin[current]}"}/aqueduct |
@@ -137,8 +137,7 @@ released_features() {
 
 # rustdoc_json VERSION: writes a JSON file for each crate to doc/ in that version's target directory.
 rustdoc_json() {
-    local packages=(aqueduct) features
-    [ "$1" = 0fa8c88 ] || packages+=("${crates[@]/#/aqueduct-}")
+    local packages=(aqueduct "${crates[@]/#/aqueduct-}") features
     features=$(released_features "${1/current/HEAD}")
     rm -f "$(target_of "$1")"/doc/*.json
     # If build scripts saw this variable, cargo would compile the dependencies again.
@@ -172,26 +171,18 @@ step_released_api() {
     cargo clippy --manifest-path tests/compat/Cargo.toml --lib --examples $features -- -D warnings
 }
 
-# cargo-semver-checks does not follow re-exports into other crates, so each crate is compared with
-# the part of a release that it now holds. step_released_api covers the facade.
+# cargo-semver-checks does not follow re-exports into other crates, so each crate is compared on its
+# own. step_released_api covers the facade.
 step_semver() {
-    local release crate json
+    local crate
     need_crate cargo-semver-checks 0.51.0
     use_scratch
+    need_json "$last_release"
     rustdoc_json current
-    for release in "${releases[@]}"; do
-        rustdoc_json "$release"
-        for crate in "${crates[@]}"; do
-            json=aqueduct_$crate.json
-            case $release/$crate in
-            0fa8c88/secure | 0fa8c88/chain) continue ;;
-            0fa8c88/*) json=aqueduct.json ;;
-            esac
-            python3 tests/compat/baseline.py "$crate" <"$(target_of "$release")/doc/$json" \
-                >"$scratch/baseline.json"
-            cargo semver-checks --release-type minor --baseline-rustdoc "$scratch/baseline.json" \
-                --current-rustdoc "target/doc/aqueduct_$crate.json" 2>&1 |
-                sed "s/^ *Checked /= $release, $crate: /"
-        done
+    for crate in "${crates[@]}"; do
+        python3 tests/compat/baseline.py <"$released_json/aqueduct_$crate.json" >"$scratch/baseline.json"
+        cargo semver-checks --release-type minor --baseline-rustdoc "$scratch/baseline.json" \
+            --current-rustdoc "target/doc/aqueduct_$crate.json" 2>&1 |
+            sed "s/^ *Checked /= $last_release, $crate: /"
     done
 }
