@@ -264,15 +264,16 @@ mod tests {
             let text = std::fs::read_to_string(format!("/proc/sys/net/{name}")).ok()?;
             text.split_whitespace().next()?.parse().ok()
         };
-        // A container does not show `udp_mem`.
-        if let Some((pages, unforced)) = sysctl("ipv4/udp_mem").zip(sysctl("core/rmem_max")) {
-            let page = nix::unistd::sysconf(nix::unistd::SysconfVar::PAGE_SIZE);
-            let most = (pages * page.unwrap().unwrap() as u64 / 8).max(2 * unforced);
-            let granted = SockRef::from(&with_buffer(1 << 30))
-                .recv_buffer_size()
-                .unwrap();
-            assert!(granted as u64 <= most, "{granted} exceeds {most}");
-        }
+        let page = nix::unistd::sysconf(nix::unistd::SysconfVar::PAGE_SIZE);
+        // A container does not show `udp_mem`. Another test checks the share that is assumed there.
+        let share = sysctl("ipv4/udp_mem").map_or(udp_memory::share() as u64, |pages| {
+            pages * page.unwrap().unwrap() as u64 / 8
+        });
+        let size = |socket| SockRef::from(socket).recv_buffer_size().unwrap() as u64;
+        let (forced, plain) = (with_buffer(1 << 30), with_buffer(BUFFER_MIN));
+        SockRef::from(&plain).set_recv_buffer_size(1 << 29).unwrap();
+        let (granted, most) = (size(&forced), share.max(size(&plain)));
+        assert!(granted <= most, "{granted} exceeds {most}");
     }
 
     fn with_buffer(bytes: usize) -> std::net::UdpSocket {
