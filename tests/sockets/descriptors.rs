@@ -99,7 +99,8 @@ fn dropped_listeners_do_not_accumulate() {
 fn dropped_listener_closes_with_its_last_stream() {
     isolated_with_limit(LIMIT, || {
         let (mut clients, mut servers) = (Vec::new(), Vec::new());
-        for seed in 0..LIMIT as u64 / 10 {
+        // A pair takes ten descriptors, and a slow connect takes another for a while.
+        for seed in 0..LIMIT as u64 / 12 {
             let listener = Listener::bind("127.0.0.1:0").expect("descriptors");
             let address = listener.local_addr().expect("bound");
             clients.push((seed, Stream::connect(address).expect("a listener")));
