@@ -1,6 +1,5 @@
 //! Counts instructions, system calls and cache lines with callgrind. Unlike times, the counts change
-//! little on a slow, busy machine: those of an echo rise by up to 7%, because more timers expire per
-//! request.
+//! little on a slow, busy machine.
 //!
 //! `cargo bench --bench instructions` prints the cost of one operation of each case. It runs a case
 //! twice, with different numbers of operations, so that the cost of starting cancels out.
@@ -132,6 +131,14 @@ impl Case {
         // at which it changes to BBR, so the counts would not repeat.
         let config = Config::new().with_congestion(Congestion::Cubic);
         let config = config.with_busy_poll(BusyPoll::Off);
+        let config = match self {
+            // A round outlasts the usual ACK delay and probe timeout under valgrind, so the counts
+            // would depend on the machine. The probe timeout includes the ACK delay.
+            Case::Echo | Case::SecureEcho | Case::ColdEcho => {
+                config.with_max_ack_delay(Duration::from_millis(400))
+            }
+            _ => config,
+        };
         Ok(match self {
             Case::SecureEcho | Case::SecureCoreEcho | Case::SecureCoreBatch => {
                 let key = PrivateKey::load(key)?;
@@ -139,8 +146,6 @@ impl Case {
             }
             // A round takes seconds under valgrind, so the idle probes would outnumber the requests.
             Case::ManyEchoes => config.with_idle_probe(None),
-            // A round outlasts the usual ACK delay there, so the counts would depend on the machine.
-            Case::ColdEcho => config.with_max_ack_delay(Duration::from_millis(400)),
             _ => config,
         })
     }
