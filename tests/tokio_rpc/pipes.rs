@@ -11,6 +11,7 @@ use aqueduct::msg::{
     RpcError, ServerConfig, code,
 };
 use aqueduct_testkit::random::Random;
+use aqueduct_testkit::tier;
 use aqueduct_testkit::wait::{assert_bytes, bytes};
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
@@ -432,7 +433,7 @@ async fn queued_uploads_do_not_block_running_ones() {
     let client = fixture.piped().await;
     let options = CallOptions::default();
     let (mut slow, _response) = client.call_streaming(STREAM, &options).unwrap();
-    let uploads: Vec<_> = (0..100)
+    let uploads: Vec<_> = (0..tier(50, 100))
         .map(|seed| {
             let client = client.clone();
             tokio::spawn(async move {

@@ -17,6 +17,7 @@ use aqueduct::tokio::{Listener, Stream};
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::relay::{Impairments, Relay};
+use aqueduct_testkit::tier;
 use aqueduct_testkit::wait::{bytes, eventually};
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -426,8 +427,9 @@ fn concurrent_calls_execute_once_despite_resets() {
             }
             Ok(call.body)
         });
+        let clients = tier(40, 100);
         thread::scope(|scope| {
-            for client in 0..100 {
+            for client in 0..clients {
                 let pool = Pool::to(api, host.address, Config::default(), short_backoff());
                 let pool = pool.with_at_most_once();
                 scope.spawn(move || {
@@ -438,6 +440,6 @@ fn concurrent_calls_execute_once_despite_resets() {
             }
         });
         let counts = counts.lock().unwrap();
-        assert!(counts.len() == 500 && counts.values().all(|count| *count == 1));
+        assert!(counts.len() == 5 * clients && counts.values().all(|count| *count == 1));
     });
 }

@@ -117,23 +117,25 @@ mod tests {
 
     #[test]
     fn random_ids_are_unique_and_unbiased() {
-        const COUNT: usize = 1_000_000;
+        let count: usize = aqueduct_testkit::tier(160_000, 1_000_000);
         let mut random = Random::new(&[3; 32]);
-        let mut ids: Vec<u64> = (0..COUNT)
+        let mut ids: Vec<u64> = (0..count)
             .map(|_| connection_id(random.bits()).get())
             .collect();
         for bit in 0..64 {
             let ones = ids.iter().filter(|id| **id >> bit & 1 == 1).count();
-            // The count of set bits has a standard deviation of 500, and the tolerance is five
-            // times that.
-            assert!(ones.abs_diff(COUNT / 2) < 2_500, "bit {bit}: {ones}");
+            // The tolerance is five standard deviations.
+            assert!(
+                ones.abs_diff(count / 2) < count.isqrt() * 5 / 2,
+                "bit {bit}: {ones}"
+            );
         }
         // Chi-square test of the low bytes. With 255 degrees of freedom, the 99.99% point is 347.
         let mut counts = [0_f64; 256];
         for id in &ids {
             counts[usize::try_from(id & 0xff).unwrap()] += 1.0;
         }
-        let expected = 1_000_000.0 / 256.0;
+        let expected = count as f64 / 256.0;
         let chi: f64 = counts
             .iter()
             .map(|n| (n - expected).powi(2) / expected)
@@ -144,11 +146,11 @@ mod tests {
             .windows(2)
             .map(|w| u64::from((w[0] ^ w[1]).count_ones()))
             .sum();
-        let mean = shared as f64 / (COUNT - 1) as f64;
+        let mean = shared as f64 / (count - 1) as f64;
         assert!((mean - 32.0).abs() < 0.05, "mean distance {mean}");
         ids.sort_unstable();
         ids.dedup();
-        assert_eq!(ids.len(), COUNT);
+        assert_eq!(ids.len(), count);
     }
 
     #[test]

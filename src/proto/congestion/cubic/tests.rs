@@ -1,4 +1,4 @@
-use aqueduct_testkit::tier;
+use aqueduct_testkit::{cases, tier};
 use proptest::prelude::*;
 
 use super::*;
@@ -150,13 +150,13 @@ fn slow_start_doubles_the_window_every_round() {
 
 #[test]
 fn window_follows_cubic_curve_after_loss() {
-    for (w_max, rtt_ms) in [
+    for (w_max, rtt_ms) in cases([
         (300, 100),
         (1_000, 50),
         (1_000, 100),
         (5_000, 100),
         (1_000, 200),
-    ] {
+    ]) {
         let error = error_after_loss(w_max, Duration::from_millis(rtt_ms), DATAGRAM);
         assert!(
             error <= 1.5,

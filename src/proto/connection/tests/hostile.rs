@@ -1,4 +1,6 @@
 //! Tests the limits that protect a connection from a hostile or faulty peer.
+use aqueduct_testkit::tier;
+
 use super::*;
 use crate::wire::{AckFields, Kind, PacketBuilder};
 
@@ -25,7 +27,7 @@ fn path_challenges_with_an_acknowledgement(every: u64) {
     let mut number = 6_000;
     let mut batch = Batch::new();
     let mut next_ack = pair.server().recovery.next_number().get();
-    for n in 0..100_000u64 {
+    for n in 0..tier(20_000, 100_000u64) {
         pair.now += Duration::from_millis(1);
         let now = pair.now;
         number += 1;

@@ -187,7 +187,7 @@ proptest! {
 
 #[test]
 fn bulk_transfer_uses_the_receive_fast_path() {
-    let ops: Vec<Op> = (0..60)
+    let ops: Vec<Op> = (0..tier(20, 60))
         .flat_map(|_| {
             let pass = Op::Pass(Duration::from_millis(20));
             [Op::Write(300_000), pass, Op::Read(400_000)]

@@ -1,3 +1,5 @@
+use aqueduct_testkit::tier;
+
 use super::*;
 
 fn params() -> SynParams {
@@ -183,7 +185,9 @@ fn issued_ids_depend_on_client_address_port_and_id() {
 #[test]
 fn issued_connection_ids_are_unique_and_unbiased() {
     let cookies = cookies(3);
-    let mut ids: Vec<u64> = (1..=1_000_000)
+    let count: usize = tier(160_000, 1_000_000);
+    let mut ids: Vec<u64> = (1..)
+        .take(count)
         .map(|cid| {
             let cid = ConnectionId::new(cid).expect("not 0");
             cookies.local_cid(0, from(), cid).get()
@@ -191,11 +195,15 @@ fn issued_connection_ids_are_unique_and_unbiased() {
         .collect();
     for bit in 0..64 {
         let ones = ids.iter().filter(|id| **id >> bit & 1 == 1).count();
-        assert!(ones.abs_diff(500_000) < 2_500, "bit {bit}: {ones}");
+        // The tolerance is five standard deviations.
+        assert!(
+            ones.abs_diff(count / 2) < count.isqrt() * 5 / 2,
+            "bit {bit}: {ones}"
+        );
     }
     ids.sort_unstable();
     ids.dedup();
-    assert_eq!(ids.len(), 1_000_000);
+    assert_eq!(ids.len(), count);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use aqueduct_testkit::tier;
+use aqueduct_testkit::{cases, tier};
 
 use super::*;
 
@@ -172,7 +172,7 @@ fn mean_window_follows_the_mathis_formula() {
 
 #[test]
 fn cwnd_stays_within_twice_the_receive_window() {
-    for rtt in [Duration::from_micros(50), ms(20)] {
+    for rtt in cases([Duration::from_micros(50), ms(20)]) {
         let mut path = Path::new(rtt);
         path.credit = 128 * 1_024;
         path.run(Time::ZERO + rtt * 1_000, |_| false);

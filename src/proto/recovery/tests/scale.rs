@@ -1,25 +1,26 @@
 //! Tests at scale. Counters and estimates stay correct after ten terabytes, and the cost of an ACK
 //! does not depend on the number of packets in flight.
 
+use aqueduct_testkit::tier;
+
 use super::*;
 
 /// The datagram size in bytes, which is near the maximum to keep the test fast.
 const SIZE: u16 = 65_000;
 /// Packets per flight. Each flight is acknowledged one RTT after it is sent.
 const FLIGHT: u64 = 40;
-/// The total bytes delivered by the end of the test, including the `BEFORE` bytes that count as
-/// delivered when the test starts.
+/// The total bytes delivered by the end of the test. Most count as delivered when it starts.
 const TOTAL: u64 = 10_000_000_000_000;
-const BEFORE: u64 = 9_700_000_000_000;
 
 #[test]
 fn counters_stay_exact_after_ten_terabytes() {
+    let before = TOTAL - tier(30, 300) * 1_000_000_000;
     let mut recovery = Recovery::new(number(0), Congestion::NewReno, Setup::new(SIZE));
     recovery.skips = Skips::never();
     recovery.on_handshake_rtt(ms(2));
-    recovery.delivery.on_delivered(at(0), BEFORE);
+    recovery.delivery.on_delivered(at(0), before);
     let mut outcome = Outcome::default();
-    let (mut now, mut sent, mut next_data) = (at(0), BEFORE, BEFORE);
+    let (mut now, mut sent, mut next_data) = (at(0), before, before);
     while sent < TOTAL {
         let first = recovery.next_number();
         for _ in 0..FLIGHT {
@@ -58,7 +59,7 @@ fn counters_stay_exact_after_ten_terabytes() {
         outcome.lost.clear();
     }
     let snapshot = recovery.snapshot();
-    let flights = (sent - BEFORE) / (FLIGHT * u64::from(SIZE));
+    let flights = (sent - before) / (FLIGHT * u64::from(SIZE));
     assert!(sent >= TOTAL && recovery.delivery.delivered() == sent);
     assert_eq!(snapshot.packets_sent, flights * FLIGHT);
     // Only the first late packet is declared lost. After that, the path is known to reorder.

@@ -2,6 +2,8 @@
 //! are its section numbers. A case uses `Bbr::by_the_draft` where a deviation would matter. The
 //! last test covers the precautionary probe, for which the draft has no case.
 
+use aqueduct_testkit::cases;
+
 use super::*;
 
 #[test]
@@ -226,7 +228,7 @@ fn a16_adapts_to_tenfold_bandwidth_drop() {
 /// interrupts every ProbeBW cycle.
 #[test]
 fn a16_adapts_to_bandwidth_drop_behind_deep_queue() {
-    for (rate, slower, rtt) in [(100, 10, 40), (100, 1, 40), (20, 10, 250)] {
+    for (rate, slower, rtt) in cases([(100, 10, 40), (100, 1, 40), (20, 10, 250)]) {
         let mut flow = Flow::new(Path::new(rate * MBIT, rtt * MS, 2_500_000));
         flow.run(secs(15));
         flow.path.rate = slower * MBIT;

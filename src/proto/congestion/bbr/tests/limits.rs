@@ -55,7 +55,7 @@ fn one_percent_random_loss_costs_little_goodput() {
 
 #[test]
 fn five_percent_random_loss_keeps_most_goodput() {
-    for per_mille in [20, 50] {
+    for per_mille in cases([50, 20]) {
         let got = goodput(losing(default_path(), per_mille), Setup::new(1_200));
         assert!(got >= 60, "{got} of 100 at {per_mille} per mille");
     }
@@ -63,7 +63,7 @@ fn five_percent_random_loss_keeps_most_goodput() {
 
 #[test]
 fn loss_within_configured_tolerance_keeps_goodput() {
-    for per_mille in [30, 50] {
+    for per_mille in cases([50, 30]) {
         let got = goodput(
             losing(default_path(), u64::from(per_mille)),
             tolerating(per_mille),
@@ -183,7 +183,7 @@ fn different_seeds_desynchronize_probes() {
                 ..Setup::new(1_200)
             },
         );
-        flow.run(secs(20));
+        flow.run(secs(tier(10, 20)));
         let probes = flow
             .states
             .iter()
