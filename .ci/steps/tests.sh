@@ -20,7 +20,7 @@ step_sweeps() {
     need_apt mkfs.ext4 e2fsprogs
     AQUEDUCT_FULL=1 AQUEDUCT_SCENARIOS=1250 timeout 7200 cargo test --no-fail-fast --tests \
         --workspace --exclude aqueduct-tidy --features aqueduct-clusters/porcupine \
-        --config profile.dev.package.aqueduct-core-tests.opt-level=2
+        --config profile.dev.package.aqueduct-core-tests.opt-level=2 -- --include-ignored
 }
 
 step_model() {

@@ -8,8 +8,10 @@ use aqueduct::sim::{Bottleneck, Loss};
 use aqueduct_testkit::statistics::jain;
 use aqueduct_testkit::{cases, tier};
 
-use crate::harness::{BulkSender, FlowPlan, Testbed, config, drop_tail, mbit, ms, secs};
-use crate::reference::reference_cubic;
+use crate::congestion::harness::{
+    BulkSender, FlowPlan, Testbed, config, drop_tail, mbit, ms, secs,
+};
+use crate::congestion::reference::reference_cubic;
 
 /// Returns BBR exactly as its draft specifies it, without this crate's deviations.
 fn by_the_draft() -> Congestion {

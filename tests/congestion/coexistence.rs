@@ -6,8 +6,8 @@ use aqueduct::congestion::{Bbr, Congestion};
 use aqueduct::sim::seeds;
 use aqueduct_testkit::{cases, tier};
 
-use crate::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
-use crate::reference::{reference_cubic, reference_reno};
+use crate::congestion::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
+use crate::congestion::reference::{reference_cubic, reference_reno};
 
 /// Runs `n` flows of each controller, and returns the goodput of `ours` divided by that of
 /// `reference`. Measures for two minutes after a one-minute warm-up.

@@ -10,7 +10,7 @@ use aqueduct::sim::{Link, Loss, Sim, seeds};
 use aqueduct_testkit::cases;
 use aqueduct_testkit::statistics::percentile;
 
-use crate::harness::{drop_tail, mbit, ms, secs};
+use crate::congestion::harness::{drop_tail, mbit, ms, secs};
 
 /// Transfers over 100 Mbit/s and 40 ms, with a queue of one bandwidth-delay product.
 #[derive(Clone, Debug)]

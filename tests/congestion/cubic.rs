@@ -8,10 +8,10 @@ use aqueduct::wire::Kind;
 use aqueduct_testkit::cases;
 use aqueduct_testkit::tier;
 
-use crate::harness::{BulkSender, FlowPlan, Testbed, config, ms, secs};
-use crate::reference::reference_cubic;
-use crate::response_function::Trial;
-use crate::window_recorder::{Entry, Event, record_windows};
+use crate::congestion::harness::{BulkSender, FlowPlan, Testbed, config, ms, secs};
+use crate::congestion::reference::reference_cubic;
+use crate::congestion::response_function::Trial;
+use crate::congestion::window_recorder::{Entry, Event, record_windows};
 
 /// The allowed relative error between the mean window and the response function.
 const TOLERANCE: f64 = 0.15;

@@ -7,7 +7,7 @@ use aqueduct::congestion::Congestion;
 use aqueduct::sim::{Bottleneck, Loss};
 use aqueduct_testkit::{cases, tier};
 
-use crate::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
+use crate::congestion::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
 
 /// Returns the fraction of `rate` that one flow uses during 10 s, after a warm-up of 10 s.
 fn used(testbed: &mut Testbed, congestion: Congestion, rtt: Duration, rate: u64) -> f64 {

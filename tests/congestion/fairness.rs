@@ -4,7 +4,7 @@ use aqueduct::congestion::Congestion;
 use aqueduct_testkit::statistics::jain;
 use aqueduct_testkit::{cases, tier};
 
-use crate::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
+use crate::congestion::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
 
 /// Starts `n` staggered flows through a queue of one bandwidth-delay product, and returns Jain's
 /// index of their goodputs in the second minute.

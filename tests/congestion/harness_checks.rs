@@ -3,7 +3,7 @@
 use aqueduct::congestion::Congestion;
 use aqueduct_testkit::statistics::jain;
 
-use crate::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
+use crate::congestion::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
 
 #[test]
 fn jain_index_matches_known_values() {

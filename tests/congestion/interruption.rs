@@ -8,7 +8,7 @@ use aqueduct::congestion::Congestion;
 use aqueduct::sim::Fate;
 use aqueduct_testkit::cases;
 
-use crate::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
+use crate::congestion::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
 
 const RTT: Duration = ms(40);
 

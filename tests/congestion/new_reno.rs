@@ -5,9 +5,9 @@ use aqueduct::sim::Loss;
 use aqueduct_testkit::cases;
 use aqueduct_testkit::tier;
 
-use crate::harness::ms;
-use crate::reference::reference_reno;
-use crate::response_function::Trial;
+use crate::congestion::harness::ms;
+use crate::congestion::reference::reference_reno;
+use crate::congestion::response_function::Trial;
 
 /// The allowed relative error between the mean window and the response function.
 const TOLERANCE: f64 = 0.10;

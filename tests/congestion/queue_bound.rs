@@ -8,7 +8,7 @@ use aqueduct::sim::{Bottleneck, Link, Sim, seeds};
 use aqueduct_judge::{Capacity, Flow, Kind, Load, Scenario, Score, Summary};
 use aqueduct_testkit::tier;
 
-use crate::harness::{mbit, ms, secs};
+use crate::congestion::harness::{mbit, ms, secs};
 
 /// Runs the scenarios of a range of seeds with the default controller, and with named BBR.
 fn compare(count: u64, draw: impl Fn(u64) -> Scenario) -> [Vec<Score>; 2] {

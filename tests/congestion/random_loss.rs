@@ -4,7 +4,7 @@ use aqueduct::congestion::Congestion;
 use aqueduct::sim::{Bottleneck, Loss};
 use aqueduct_testkit::cases;
 
-use crate::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
+use crate::congestion::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
 
 fn queue(megabits: u64, bytes: u64) -> Bottleneck {
     Bottleneck::new()

@@ -5,8 +5,8 @@ use aqueduct::congestion::Congestion;
 use aqueduct::sim::Loss;
 use aqueduct_testkit::{cases, tier};
 
-use crate::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
-use crate::reference::{WindowPair, with_reference};
+use crate::congestion::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
+use crate::congestion::reference::{WindowPair, with_reference};
 
 /// The allowed difference from the reference window: the larger of an absolute limit (`segments`)
 /// and a fraction of the reference window (`share`).

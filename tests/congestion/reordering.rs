@@ -5,7 +5,7 @@ use std::time::Duration;
 use aqueduct::congestion::Congestion;
 use aqueduct_testkit::cases;
 
-use crate::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
+use crate::congestion::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
 
 /// Returns the bottleneck utilization of one flow, measured after a warm-up of `start`.
 fn used(congestion: Congestion, path: Path, reordering: Duration, start: Duration) -> f64 {
@@ -34,7 +34,7 @@ fn reordering_does_not_reduce_throughput() {
         ((mbit(50), ms(40)), ms(4)),
         ((mbit(50), ms(40)), ms(10)),
     ]) {
-        for congestion in [Congestion::NewReno, Congestion::Cubic, Congestion::Bbr] {
+        for congestion in cases([Congestion::Cubic, Congestion::NewReno, Congestion::Bbr]) {
             let used = used(congestion, path, reordering, secs(5));
             assert!(used >= 0.9, "{used}");
         }

@@ -10,7 +10,7 @@ use aqueduct::{Config, Info};
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::{cases, tier};
 
-use crate::harness::{drop_tail, mbit, ms, secs};
+use crate::congestion::harness::{drop_tail, mbit, ms, secs};
 
 /// Writes a message at each interval, and records when its echo is complete.
 struct Messages {
@@ -160,7 +160,7 @@ fn fec_recovers_large_messages_in_plaintext_and_secure_mode() {
     let secure = |own: usize| {
         Config::new().with_security(Security::new(&keys[own], [keys[1 - own].public_key()]))
     };
-    for configs in [[Config::new(), Config::new()], [secure(0), secure(1)]] {
+    for configs in cases([[secure(0), secure(1)], [Config::new(), Config::new()]]) {
         let run = Run {
             configs,
             // One stall delays several messages, and must not decide the 99th percentile alone.

@@ -6,7 +6,7 @@ use aqueduct::congestion::Congestion;
 use aqueduct::sim::{Bottleneck, Fate, Loss};
 use aqueduct::wire::Kind;
 
-use crate::harness::{BulkSender, FlowPlan, Testbed, config};
+use crate::congestion::harness::{BulkSender, FlowPlan, Testbed, config};
 
 /// The datagram size in bytes.
 const DATAGRAM: u16 = 1_200;

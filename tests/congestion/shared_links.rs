@@ -7,7 +7,7 @@ use aqueduct::sim::{Bottleneck, Link, Sim, seed, seeds};
 use aqueduct_judge::{Capacity, Flow, Load, Scenario, Score, Summary, Uplink, linux_bbr};
 use aqueduct_testkit::tier;
 
-use crate::harness::{mbit, ms, secs};
+use crate::congestion::harness::{mbit, ms, secs};
 
 fn path(rate: u64, rtt_ms: u64, queue: u64) -> Scenario {
     Scenario {

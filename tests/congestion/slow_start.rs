@@ -6,7 +6,7 @@ use aqueduct::congestion::Congestion;
 use aqueduct::sim::{Link, Sim};
 use aqueduct_testkit::cases;
 
-use crate::harness::{BulkSender, Sink, config, ms};
+use crate::congestion::harness::{BulkSender, Sink, config, ms};
 
 /// The datagram size in bytes. The initial window holds thirteen such datagrams.
 const DATAGRAM: u16 = 1_200;

@@ -8,7 +8,7 @@ use aqueduct::congestion::Congestion;
 use aqueduct::sim::{Loss, Rng, seed};
 use aqueduct_testkit::{cases, tier};
 
-use crate::harness::{BulkSender, FlowPlan, Testbed, bdp, drop_tail, mbit, ms, secs};
+use crate::congestion::harness::{BulkSender, FlowPlan, Testbed, bdp, drop_tail, mbit, ms, secs};
 
 /// The size of a full datagram in bytes, and the fraction of it that is stream data.
 const DATAGRAM: f64 = 1_472.0;

@@ -7,7 +7,7 @@ use aqueduct::sim::{Bottleneck, Fate, seeds};
 use aqueduct::wire::{self, Kind, integrity};
 use aqueduct_testkit::{cases, tier};
 
-use crate::harness::{FlowPlan, Testbed, mbit, ms, secs};
+use crate::congestion::harness::{FlowPlan, Testbed, mbit, ms, secs};
 
 /// The position of an ACK block's flags, and the flag for the `arrival` that ends the block.
 const FLAGS_AT: usize = 39;

@@ -6,7 +6,7 @@ use aqueduct::congestion::Congestion;
 use aqueduct::sim::apps::Transfer;
 use aqueduct_testkit::cases;
 
-use crate::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
+use crate::congestion::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
 
 #[test]
 fn flow_saturates_lossless_path_within_three_seconds() {

@@ -5,7 +5,7 @@ use std::net::Shutdown;
 
 use aqueduct::{Listener, Stream};
 
-use crate::process::{self, Running};
+use crate::example_programs::process::{self, Running};
 
 fn start(arguments: &[&str]) -> Running {
     let arguments: Vec<_> = arguments.iter().map(ToString::to_string).collect();

@@ -14,7 +14,7 @@ use aqueduct_testkit::wait::{bytes, eventually};
 use aqueduct_tools::transfer::digest::{Digest, Hasher};
 use aqueduct_tools::transfer::protocol::{self, Frame, PREFACE, Problem};
 
-use crate::process::{self, Running};
+use crate::example_programs::process::{self, Running};
 
 #[cfg(unix)]
 mod entries;

@@ -6,7 +6,7 @@ use std::io::Write;
 use aqueduct::{Listener, Stream};
 use aqueduct_testkit::wait::{bytes, eventually};
 
-use crate::process::{self, Running};
+use crate::example_programs::process::{self, Running};
 
 const ANY_PORT: &str = "127.0.0.1:0";
 

@@ -8,7 +8,7 @@ use aqueduct::config::Config;
 use aqueduct::sim::{Link, Loss, Sim, apps};
 use aqueduct::trace::Traces;
 
-use crate::process::{self, Output};
+use crate::example_programs::process::{self, Output};
 
 /// Simulates an upload with 1% loss, writes its trace into `dir`, and returns the file's path.
 fn trace(dir: &Path) -> String {

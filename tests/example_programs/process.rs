@@ -199,7 +199,7 @@ fn read_all(mut stderr: ChildStderr) -> String {
 
 /// Returns the path of the example's executable. Under cargo, builds it first, because `cargo test
 /// --test` does not build examples.
-fn program(example: &str) -> PathBuf {
+pub(crate) fn program(example: &str) -> PathBuf {
     static BUILT: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     // The test executable is at target/PROFILE/deps/TEST-HASH.
     let test = std::env::current_exe().unwrap();

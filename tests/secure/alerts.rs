@@ -6,7 +6,7 @@ use aqueduct::error::SecureError::{self, Alert, NotAllowed, Tampered};
 use aqueduct::{CloseReason, Config, Listener, StreamError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::authority::{Authority, NAME, VALID, first_error, listen, toward};
+use crate::secure::authority::{Authority, NAME, VALID, first_error, listen, toward};
 
 /// A client, the name of the alert that it gets, and its error.
 type Case = (Config, &'static str, SecureError);

@@ -9,7 +9,7 @@ use aqueduct::sim::content;
 use aqueduct::{Config, Listener, Stream};
 use nix::sys::socket::{setsockopt, sockopt::UdpGsoSegment};
 
-use crate::keys::Keys;
+use crate::secure::keys::Keys;
 
 /// This many full datagrams make a batch that a connection does not copy.
 const BATCH: usize = 32;

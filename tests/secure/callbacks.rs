@@ -10,7 +10,7 @@ use aqueduct_secure::rustls::sign::{CertifiedKey, Signer, SigningKey};
 use aqueduct_secure::rustls::time_provider::TimeProvider;
 use aqueduct_secure::rustls::{SignatureAlgorithm, SignatureScheme};
 
-use crate::authority::{
+use crate::secure::authority::{
     Authority, NAME, VALID, assert_carries_data, first_error, listen, open, toward,
 };
 

@@ -11,7 +11,7 @@ use aqueduct_secure::rustls::NamedGroup::{X25519, secp384r1};
 use aqueduct_testkit::{cases, tier};
 
 use self::scene::{Conditions, Outcome, Scene};
-use crate::identities::Identities;
+use crate::secure::identities::Identities;
 
 const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)

@@ -10,7 +10,7 @@ use aqueduct::sim::content;
 use aqueduct::time::Time;
 use aqueduct::wire::{Batch, Meta};
 
-use crate::keys::Keys;
+use crate::secure::keys::Keys;
 
 struct Host {
     endpoint: Endpoint,

@@ -16,8 +16,8 @@ use aqueduct_secure::rustls::NamedGroup::{X25519, secp256r1, secp384r1};
 use aqueduct_secure::{Security, default_provider};
 use aqueduct_testkit::tier;
 
-use crate::keys::Keys;
-use crate::path::{LIMIT, Path, RTT};
+use crate::secure::keys::Keys;
+use crate::secure::path::{LIMIT, Path, RTT};
 
 /// Returns the time from a new connection's start until the server has read its first byte.
 fn first_byte_after(path: &mut Path, configs: [Config; 2]) -> Duration {

@@ -9,9 +9,9 @@ use aqueduct_secure::rustls::NamedGroup::{self, X25519, secp384r1};
 use aqueduct_secure::{Security, default_provider};
 use aqueduct_testkit::tier;
 
-use crate::identities::Padded;
-use crate::keys::Keys;
-use crate::path::{Capture, LIMIT, Path};
+use crate::secure::identities::Padded;
+use crate::secure::keys::Keys;
+use crate::secure::path::{Capture, LIMIT, Path};
 
 /// Returns the datagrams of the client and of the server.
 fn handshake(padding: usize, is_fast: bool) -> [Capture; 2] {

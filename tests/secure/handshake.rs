@@ -8,8 +8,8 @@ use aqueduct::wire::{self, Body, Options, PacketBuilder, PacketNumber, integrity
 use aqueduct_secure::Security;
 use aqueduct_testkit::tier;
 
-use crate::keys::Keys;
-use crate::path::{LIMIT, Path, RTT};
+use crate::secure::keys::Keys;
+use crate::secure::path::{LIMIT, Path, RTT};
 
 /// Runs a handshake that must fail promptly, and returns the client's error.
 fn handshake_error(configs: [Config; 2]) -> CloseReason {

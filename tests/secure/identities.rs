@@ -10,7 +10,7 @@ use aqueduct_secure::rustls::server::WebPkiClientVerifier;
 use aqueduct_secure::rustls::{ClientConfig, NamedGroup, RootCertStore, ServerConfig};
 use aqueduct_secure::{PrivateKey, Security, default_provider};
 
-use crate::keys::Keys;
+use super::keys::Keys;
 
 const NAME: &str = "service.test";
 

@@ -10,8 +10,8 @@ use aqueduct::sim::apps::Transfer;
 use aqueduct::sim::{Fate, Link, seed};
 use aqueduct::wire;
 
-use crate::keys::Keys;
-use crate::path::{LIMIT, Path};
+use crate::secure::keys::Keys;
+use crate::secure::path::{LIMIT, Path};
 
 fn configs(packets_per_key: u32) -> [Config; 2] {
     let securities = Keys::new().securities();

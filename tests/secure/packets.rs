@@ -9,8 +9,8 @@ use aqueduct::sim::{ConnectionKey, Fate, Link, Loss, Reorder, Rng, content, seed
 use aqueduct::wire::{self, ConnectionId, Kind, PacketBuilder, PacketNumber};
 use aqueduct_testkit::tier;
 
-use crate::keys::Keys;
-use crate::path::{Capture, LIMIT, Path, RTT};
+use crate::secure::keys::Keys;
+use crate::secure::path::{Capture, LIMIT, Path, RTT};
 
 fn sealed(capture: &Capture) -> Vec<Vec<u8>> {
     let all = capture.borrow();

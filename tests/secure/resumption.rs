@@ -10,7 +10,7 @@ use aqueduct_secure::rustls::quic::{self, Space, Version};
 use aqueduct_secure::rustls::{ClientConfig, HandshakeKind, RootCertStore, ServerConfig};
 use aqueduct_secure::{Security, default_provider};
 
-use crate::keys::Keys;
+use crate::secure::keys::Keys;
 
 const NAME: &str = "host.example";
 /// The number of message exchanges that is enough for a TLS handshake and its session tickets.

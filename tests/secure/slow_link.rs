@@ -10,8 +10,8 @@ use aqueduct::sim::{Bottleneck, ConnectionKey, Fate, Link, Loss, Sim, seed, seed
 use aqueduct_judge::Summary;
 use aqueduct_testkit::{cases, tier};
 
-use crate::keys::Keys;
-use crate::path::{LIMIT, Path, RTT};
+use crate::secure::keys::Keys;
+use crate::secure::path::{LIMIT, Path, RTT};
 
 /// The IPv4 and UDP headers of a datagram.
 const HEADER_BYTES: u64 = 28;
@@ -111,8 +111,9 @@ fn random_loss_does_not_slow_many_connections() {
 
 /// Fifty CUBIC flows of other hosts keep the queue full, so the loss stays however little the
 /// uploads send. An equal share per flow would take 8 s. Single seeds differ by over a factor of
-/// two, so both tiers need many.
+/// two, so it needs many.
 #[test]
+#[ignore = "needs the sample of the full tier"]
 fn other_traffic_cannot_starve_many_connections() {
     let seconds = mean(40, time_beside_other_traffic);
     assert!(seconds < 15.0, "{seconds}");

@@ -14,7 +14,7 @@ use aqueduct_secure::rustls::{ClientConfig, RootCertStore, ServerConfig};
 use aqueduct_secure::{PeerKey, Security, default_provider};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::keys::Keys;
+use crate::secure::keys::Keys;
 
 const LOOPBACK: &str = "127.0.0.1:0";
 

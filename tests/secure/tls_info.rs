@@ -3,7 +3,7 @@
 use aqueduct::{Config, Listener};
 use aqueduct_secure::{PeerKey, TlsInfo};
 
-use crate::authority::{Authority, NAME, VALID, first_error, listen, open, toward};
+use crate::secure::authority::{Authority, NAME, VALID, first_error, listen, open, toward};
 
 #[test]
 fn streams_show_the_server_name_alpn_and_chain() {

@@ -2,7 +2,7 @@
 
 use aqueduct::sim::{Link, Loss};
 
-use crate::{Pair, ms, secs};
+use crate::sim::{Pair, ms, secs};
 
 fn path() -> Link {
     Link::new()

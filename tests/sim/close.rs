@@ -8,7 +8,7 @@ use aqueduct::error::{CloseReason, ResetCode};
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{Fate, Io, Link};
 
-use crate::{Pair, ms, secs};
+use crate::sim::{Pair, ms, secs};
 
 fn path() -> Link {
     Link::new()

@@ -6,7 +6,7 @@ use aqueduct::connection::Linger;
 use aqueduct::sim::{ConnectionKey, Io, Link, Rng, Sim, seed};
 use aqueduct_testkit::tier;
 
-use crate::{ms, secs};
+use crate::sim::{ms, secs};
 
 /// An API call that an application makes on its stream.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

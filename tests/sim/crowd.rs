@@ -10,7 +10,7 @@ use aqueduct::sim::apps::Echo;
 use aqueduct::sim::{App, Bottleneck, ConnectionKey, HostId, Io, Link, Sim};
 use aqueduct::time::Time;
 
-use crate::secs;
+use crate::sim::secs;
 
 const MESSAGE: [u8; 200] = [7; 200];
 

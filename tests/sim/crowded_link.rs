@@ -11,8 +11,8 @@ use aqueduct::time::Time;
 use aqueduct::{Config, TcpMode};
 use aqueduct_testkit::tier;
 
-use crate::never_worse::secure;
-use crate::{Pair, ms, secs};
+use crate::sim::never_worse::secure;
+use crate::sim::{Pair, ms, secs};
 
 const CONNECTIONS: usize = 100;
 

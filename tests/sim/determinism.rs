@@ -2,7 +2,7 @@
 
 use aqueduct::sim::{Link, Loss, apps};
 
-use crate::{Pair, ms, secs};
+use crate::sim::{Pair, ms, secs};
 
 fn run(seed: u64) -> (u64, u64) {
     let link = Link::new()

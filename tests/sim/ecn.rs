@@ -12,7 +12,7 @@ use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{Bottleneck, ConnectionKey, EcnFault, Fate, Link, Loss, Reorder, seeds};
 use aqueduct::wire::{Ecn, Kind};
 
-use crate::{Pair, ms, secs};
+use crate::sim::{Pair, ms, secs};
 
 fn path() -> Link {
     Link::new()

@@ -15,8 +15,8 @@ use aqueduct::wire::{Body, Kind, PacketBuilder, PacketNumber};
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::tier;
 
-use crate::random::{block_flow, scenario_count};
-use crate::{Pair, ms, secs};
+use crate::sim::random::{block_flow, scenario_count};
+use crate::sim::{Pair, ms, secs};
 
 const HOUR: Duration = secs(3_600);
 /// The longest time between two idle probes.

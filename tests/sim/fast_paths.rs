@@ -4,7 +4,7 @@ use aqueduct::config::Config;
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::{Link, Loss, apps, seeds};
 
-use crate::{Pair, ms, secs};
+use crate::sim::{Pair, ms, secs};
 
 #[derive(Clone, Copy, Debug)]
 enum Traffic {

@@ -4,7 +4,7 @@ use aqueduct::config::Config;
 use aqueduct::sim::apps::Transfer;
 use aqueduct::sim::{Fate, Link, Sim};
 
-use crate::{ms, secs};
+use crate::sim::{ms, secs};
 
 /// Connects, sends 1 KiB, receives 100 bytes and closes. Applies `fate(n)` to the nth datagram,
 /// counting both directions together.

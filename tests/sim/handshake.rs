@@ -6,8 +6,8 @@ use aqueduct::error::CloseReason;
 use aqueduct::sim::{Fate, Io, Link, Loss, Sim, apps, seeds};
 use aqueduct_testkit::tier;
 
-use crate::never_worse::secure;
-use crate::{Pair, ms, secs};
+use crate::sim::never_worse::secure;
+use crate::sim::{Pair, ms, secs};
 
 #[test]
 fn a_connection_opens_in_one_round_trip() {

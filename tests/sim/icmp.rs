@@ -6,7 +6,7 @@ use aqueduct::error::CloseReason;
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{Link, Rejecter};
 
-use crate::{Pair, ms, secs};
+use crate::sim::{Pair, ms, secs};
 
 /// Connecting to a closed port fails in one RTT (tests/COVERAGE.md, row 11).
 #[test]

@@ -6,7 +6,7 @@ use aqueduct::error::{CloseReason, ResetCode};
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{ConnectionKey, Link};
 
-use crate::{Pair, ms, secs};
+use crate::sim::{Pair, ms, secs};
 
 fn idle_pair(config: Config) -> (Pair, ConnectionKey) {
     let mut pair = Pair::new(1, Link::new().delay(ms(10)));

@@ -11,7 +11,7 @@ use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{ConnectionKey, Fate, Link, seeds};
 use aqueduct::time::Time;
 
-use crate::{Pair, ms, secs};
+use crate::sim::{Pair, ms, secs};
 
 /// Connects, sends a request of 100 bytes that gets no response, and runs for `time`.
 fn waiting_pair(seed: u64, config: Config, time: Duration) -> (Pair, ConnectionKey) {

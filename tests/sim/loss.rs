@@ -11,7 +11,7 @@ use aqueduct::sim::{Fate, Link, Loss, apps, script, seeds};
 use aqueduct::wire::{Body, Kind};
 use aqueduct_testkit::cases;
 
-use crate::{Pair, ms, secs};
+use crate::sim::{Pair, ms, secs};
 
 fn path() -> Link {
     Link::new()

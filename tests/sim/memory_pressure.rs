@@ -9,7 +9,7 @@ use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{App, ConnectionKey, HostId, Io, Link, Loss, Rng, Sim};
 use aqueduct_secure::{PrivateKey, Security};
 
-use crate::{ms, secs};
+use crate::sim::{ms, secs};
 
 /// The smallest memory budget that an endpoint accepts, in bytes.
 pub(crate) const BUDGET: usize = 1 << 20;

@@ -10,10 +10,11 @@ use aqueduct::sim::apps::{Echo, Ending, Requests, Responder, Transfer};
 use aqueduct::sim::{ConnectionKey, Fate, HostId, Link, Loss, Rejecter, Rng, Sim, TcpFault, seeds};
 use aqueduct::{Config, TcpMode};
 use aqueduct_secure::{PrivateKey, Security};
+use aqueduct_testkit::tier;
 
-use crate::crowd::{Clients, Crowd, Shape};
-use crate::random::scenario_count;
-use crate::{Pair, ms, secs};
+use crate::sim::crowd::{Clients, Crowd, Shape};
+use crate::sim::random::scenario_count;
+use crate::sim::{Pair, ms, secs};
 
 const ENDLESS: u64 = 1 << 40;
 /// Longer than any backoff.
@@ -332,7 +333,7 @@ fn requests_resume_sooner_than_with_the_backoff_of_tcp() {
 #[test]
 fn crowd_resumes_no_later_than_without_trials() {
     let mut worse = 0;
-    for seed in seeds(1, scenario_count() / 10) {
+    for seed in seeds(1, scenario_count() / tier(30, 10)) {
         let mut rng = Rng::new(seed, "crowd");
         let (clients, count) = (rng.pick(&Clients::ALL), rng.pick(&[100, 300]));
         let (rtt, rate_bits) = (

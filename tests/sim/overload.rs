@@ -7,9 +7,9 @@ use aqueduct::sim::apps::{Echo, Requests};
 use aqueduct::sim::{Io, Link, Sim, seed};
 use aqueduct_testkit::tier;
 
-use crate::crowd::{Clients, Crowd, Outcome, Shape};
-use crate::never_worse::secure;
-use crate::{Pair, ms, secs};
+use crate::sim::crowd::{Clients, Crowd, Outcome, Shape};
+use crate::sim::never_worse::secure;
+use crate::sim::{Pair, ms, secs};
 
 /// Linux doubles the usual `net.core.rmem_max` of 212,992 bytes.
 const USUAL_BUFFER: usize = 425_984;
@@ -17,7 +17,7 @@ const PACKET_COST: Duration = Duration::from_micros(10);
 
 /// Runs a scene with each kind of crowd, and checks its outcome.
 fn check_crowds(scene: impl Fn(&mut Crowd), is_right: impl Fn(Shape, &Outcome) -> bool) {
-    let mut sizes = vec![(100, secure()), (1_000, Config::new())];
+    let mut sizes = vec![(100, secure()), (tier(500, 1_000), Config::new())];
     sizes.extend(tier(None, Some((2_000, secure()))));
     let mut wrong = 0;
     for (count, config) in sizes {

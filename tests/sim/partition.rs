@@ -7,7 +7,7 @@ use aqueduct::sim::apps::{Requests, Responder, Transfer};
 use aqueduct::sim::{ConnectionKey, Link, Sim};
 use aqueduct_testkit::tier;
 
-use crate::{Pair, ms, secs};
+use crate::sim::{Pair, ms, secs};
 
 fn busy_pair() -> (Pair, ConnectionKey) {
     let mut pair = Pair::new(

@@ -3,7 +3,7 @@
 use aqueduct::sim::{Io, Link, Loss, apps};
 use aqueduct_testkit::tier;
 
-use crate::{Pair, ms, secs};
+use crate::sim::{Pair, ms, secs};
 
 /// Returns a link of 20 Mbit/s and 20 ms RTT that carries datagrams of up to `mtu` bytes.
 fn link(mtu: usize) -> Link {

@@ -6,10 +6,10 @@ use aqueduct::sim::apps::{Echo, Requests, Responder};
 use aqueduct::sim::{Fate, Link, Sim, seed};
 use aqueduct::{Config, TcpMode};
 
-use crate::crowd::{Clients, Crowd, Shape};
-use crate::never_worse::secure;
-use crate::random::block_flow;
-use crate::{Pair, ms, secs};
+use crate::sim::crowd::{Clients, Crowd, Shape};
+use crate::sim::never_worse::secure;
+use crate::sim::random::block_flow;
+use crate::sim::{Pair, ms, secs};
 
 fn crowd(count: u32, config: &Config) -> Crowd {
     let shape = Shape {

@@ -17,8 +17,8 @@ use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::tier;
 
 use self::scenario::{Disturbance, FAULTY, Scenario};
-use crate::memory_pressure::{BUDGET, Uploads};
-use crate::secs;
+use crate::sim::memory_pressure::{BUDGET, Uploads};
+use crate::sim::secs;
 
 /// The default number of scenarios, which is enough to reach an eviction and a failover.
 const QUICK_SCENARIOS: u64 = 120;

@@ -12,7 +12,7 @@ use aqueduct::sim::{ConnectionKey, Fate, Link};
 use aqueduct::wire::Body;
 use aqueduct_testkit::tier;
 
-use crate::{Pair, ms, secs};
+use crate::sim::{Pair, ms, secs};
 
 fn path() -> Link {
     Link::new()

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use aqueduct::sim::{Link, Reorder, apps, seeds};
 
-use crate::{Pair, ms, secs};
+use crate::sim::{Pair, ms, secs};
 
 fn path() -> Link {
     Link::new()

@@ -5,7 +5,7 @@ use aqueduct::error::CloseReason;
 use aqueduct::sim::Link;
 use aqueduct::sim::apps::{Ending, Transfer};
 
-use crate::{Pair, ms, secs};
+use crate::sim::{Pair, ms, secs};
 
 /// A restarted peer answers the next packet with UNKNOWN, which fails the stream in one RTT.
 #[test]

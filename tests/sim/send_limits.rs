@@ -8,7 +8,7 @@ use aqueduct::connection::Info;
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{Bottleneck, ConnectionKey, Link};
 
-use crate::{Pair, ms, secs};
+use crate::sim::{Pair, ms, secs};
 
 /// Returns a path of 50 Mbit/s and 20 ms RTT whose queue absorbs the overshoot of slow start.
 fn path(seed: u64) -> Pair {

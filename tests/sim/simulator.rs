@@ -3,7 +3,7 @@
 use aqueduct::sim::apps::Transfer;
 use aqueduct::sim::{Io, Link};
 
-use crate::{Pair, ms, secs};
+use crate::sim::{Pair, ms, secs};
 
 /// `run_until` advances the clock to its limit even if the condition never holds.
 #[test]

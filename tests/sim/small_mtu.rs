@@ -3,7 +3,7 @@
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{Io, Link, Loss, seeds};
 
-use crate::{Pair, ms, secs};
+use crate::sim::{Pair, ms, secs};
 
 /// The UDP payloads of IPv4 packets of 576, 700, 1,150 and 1,227 bytes.
 const PAYLOADS: [usize; 4] = [548, 672, 1_122, 1_199];

@@ -13,7 +13,7 @@ use aqueduct::sim::{Link, Loss, apps, seeds};
 use aqueduct::trace::Traces;
 use serde_json::Value;
 
-use crate::{Pair, ms, secs};
+use crate::sim::{Pair, ms, secs};
 
 /// An in-memory trace output that several traces can share.
 #[derive(Clone, Default)]

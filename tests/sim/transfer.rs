@@ -3,7 +3,7 @@
 use aqueduct::config::Config;
 use aqueduct::sim::{Link, apps};
 
-use crate::{Pair, ms, secs};
+use crate::sim::{Pair, ms, secs};
 
 #[test]
 fn bytes_arrive_over_a_perfect_link() {

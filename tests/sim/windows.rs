@@ -11,7 +11,7 @@ use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{ConnectionKey, Fate, Io, Link, Loss, Reorder, Rng, Sim, content, seeds};
 use aqueduct_testkit::tier;
 
-use crate::{Pair, ms, secs};
+use crate::sim::{Pair, ms, secs};
 
 /// Returns a path with this rate and RTT whose queue absorbs the overshoot of slow start.
 fn long_path(seed: u64, bits: u64, rtt: Duration) -> Pair {

@@ -6,7 +6,7 @@ use aqueduct::config::Config;
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{ConnectionKey, Link};
 
-use crate::{Pair, ms, secs};
+use crate::sim::{Pair, ms, secs};
 
 fn pair_with_window(
     window: u32,

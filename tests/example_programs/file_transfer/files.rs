@@ -10,7 +10,7 @@ use std::process::Command;
 
 use super::protocol::{Frame, PREFACE, Problem};
 use super::{Listener, TestDirs, content, data, offer, send, sha256};
-use crate::process::Output;
+use crate::example_programs::process::Output;
 
 const RESUMED: &str = "resumed after";
 

@@ -6,7 +6,7 @@ use aqueduct_testkit::{cases, tier};
 
 use super::ms;
 use super::scene::{Conditions, Scene};
-use crate::identities::Identities;
+use crate::secure::identities::Identities;
 
 type AddHost = fn(&mut Scene) -> HostId;
 const SEPARATE: AddHost = Scene::add_host;

@@ -11,8 +11,8 @@ use aqueduct::sim::apps::Echo;
 use aqueduct::sim::{Bottleneck, ConnectionKey, Fate, HostId, Io, Link, Loss, Sim};
 use aqueduct::wire::{self, Kind};
 
-use crate::identities::Identities;
-use crate::path::LIMIT;
+use crate::secure::identities::Identities;
+use crate::secure::path::LIMIT;
 
 const REQUEST: [u8; 100] = [7; 100];
 /// Linux doubles the usual `net.core.rmem_max` of 212,992 bytes.

@@ -8,8 +8,8 @@ use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{Bottleneck, EcnFault, Link, Loss, Rejecter, Reorder, Rng};
 use aqueduct_secure::Security;
 
-use crate::memory_pressure::Uploads;
-use crate::{ms, secs};
+use crate::sim::memory_pressure::Uploads;
+use crate::sim::{ms, secs};
 
 /// How long the faults last. The path is clean afterwards.
 pub(super) const FAULTY: Duration = Duration::from_secs(20);

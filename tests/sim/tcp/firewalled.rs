@@ -73,7 +73,7 @@ fn passive(_: &mut Io<'_>) {}
 
 impl Pair {
     pub(super) fn new(config: Config) -> Self {
-        let pair = crate::Pair::new(seed(1), Link::new().delay(RTT / 2));
+        let pair = crate::sim::Pair::new(seed(1), Link::new().delay(RTT / 2));
         let (mut sim, hosts) = (pair.sim, [pair.client, pair.server]);
         sim.listen(hosts[SERVER], config.clone(), || passive);
         let sent = [CLIENT, SERVER].map(|from| {

@@ -2,7 +2,7 @@
 //! reference implementations, each within a stated tolerance.
 //!
 //! A failing test prints its seed. Replay it with
-//! `AQUEDUCT_SEED=<seed> cargo test --test congestion <name>`.
+//! `AQUEDUCT_SEED=<seed> cargo test --test transport <name>`.
 
 mod bbr;
 mod coexistence;

@@ -1,8 +1,8 @@
 //! End-to-end tests of the protocol over simulated networks with faults. The simulator verifies
 //! every byte that is read.
 //!
-//! A failing test prints its seed. Replay it with `AQUEDUCT_SEED=<seed> cargo test --test sim
-//! <name>`. `AQUEDUCT_SCENARIOS=<count>` sets the number of random scenarios.
+//! A failing test prints its seed. Replay it with `AQUEDUCT_SEED=<seed> cargo test --test
+//! transport <name>`. `AQUEDUCT_SCENARIOS=<count>` sets the number of random scenarios.
 
 mod calls;
 mod clocks;

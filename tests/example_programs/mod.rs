@@ -6,4 +6,4 @@ mod echo;
 mod file_transfer;
 mod introductory;
 mod plot;
-mod process;
+pub(crate) mod process;

@@ -1,6 +1,9 @@
-//! The exit tests. Each starts a child process, and checks what arrives from it.
+//! Tests what happens to streams when a process exits or forks. Each test starts a child process,
+//! and checks what arrives from it.
 
-use std::env;
+#[expect(dead_code, reason = "only the child runs the roles")]
+mod children;
+
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
@@ -13,10 +16,10 @@ use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct_testkit::tier;
 use aqueduct_testkit::wait::{assert_bytes, eventually, with_watchdog};
 
-use crate::children::{self, BLOCKED, BYTES, MANY_BYTES, ROLES};
+use self::children::{BLOCKED, BYTES, MANY_BYTES, ROLES};
+use crate::example_programs::process::program;
 
-const ROLE: &str = "AQUEDUCT_TEST_ROLE";
-const PEER: &str = "AQUEDUCT_TEST_PEER";
+const CHILD: &str = "exit_child";
 /// The parent's receive window. It is small, so most data is still unsent when the child exits.
 const WINDOW: u32 = 50_000;
 
@@ -72,34 +75,29 @@ const SLOW: [(&str, fn()); 2] = [
     ("a_stalled_reader_is_reported", a_stalled_reader_is_reported),
 ];
 
-pub(crate) fn run() {
-    if let Ok(role) = env::var(ROLE) {
-        return children::run_role(&role, env::var(PEER).expect("set with the role"));
-    }
+#[test]
+fn exit_waits_within_its_limits() {
+    // The time for building the child must not count toward the watchdog's limit.
+    program(CHILD);
     let limits = LIMITS.map(|(name, test)| (name, thread::spawn(move || with_watchdog(test))));
     let slow = SLOW.into_iter().take(tier(0, SLOW.len()));
     let slow = Vec::from_iter(slow.map(|(name, test)| (name, thread::spawn(test))));
-    let (passed, ignored) = (
-        ROLES.len() + LIMITS.len() + BLOCKED.len() + slow.len(),
-        SLOW.len() - slow.len(),
-    );
     let blocked = BLOCKED.map(|(role, _)| {
-        (
-            role,
-            thread::spawn(move || with_watchdog(move || a_held_lock_blocks_only_its_shard(role))),
-        )
+        let test = move || a_held_lock_blocks_only_its_shard(role);
+        (role, thread::spawn(move || with_watchdog(test)))
     });
-    for (role, _) in ROLES {
-        with_watchdog(move || everything_arrives_from_a_child_that(role));
-        println!("test row_21_everything_arrives_from_a_process_that {role} ... ok");
-    }
     for (name, test) in limits.into_iter().chain(blocked).chain(slow) {
         test.join().expect(name);
-        println!("test {name} ... ok");
     }
-    println!(
-        "\ntest result: ok. {passed} passed; 0 failed; {ignored} ignored; 0 measured; 0 filtered out\n"
-    );
+}
+
+#[test]
+fn row_21_everything_arrives_from_a_process_that_exits() {
+    program(CHILD);
+    for (role, _) in ROLES {
+        println!("a process that {role}");
+        with_watchdog(move || everything_arrives_from_a_child_that(role));
+    }
 }
 
 fn start(role: &str) -> (Child, Stream) {
@@ -110,13 +108,12 @@ fn start(role: &str) -> (Child, Stream) {
 }
 
 fn spawn(role: &str, peer: SocketAddr) -> Child {
-    Command::new(env::current_exe().expect("this binary"))
-        .env(ROLE, role)
-        .env(PEER, peer.to_string())
+    Command::new(program(CHILD))
+        .args([role, &peer.to_string()])
         .stdin(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .expect("this binary runs")
+        .expect("the child starts")
 }
 
 fn sleep_for(time: Duration) {

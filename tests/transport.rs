@@ -1,0 +1,12 @@
+//! The simulations, which only compute, and the tests of child processes, which mostly wait. They
+//! share a binary so that they run at the same time. A module's name selects its tests, as in
+//! `cargo test --test transport sim::`.
+
+mod congestion;
+mod example_programs;
+// Only Unix has an exit handler. The command's tests cover the `ExitGuard` that Windows needs.
+#[cfg(unix)]
+mod exit;
+mod scripts;
+mod secure;
+mod sim;
