@@ -40,6 +40,7 @@ fn deep_queue(seed: u64) -> Scenario {
         label: String::new(),
         bottleneck: Bottleneck::new().rate_bits(mbit(4)).queue_bytes(500_000),
         capacity: Capacity::Rate(4e6),
+        rtt: ms(30),
         loss: 0.0,
         links: [(); 2].map(|()| Link::new().delay(ms(15))),
         uplink: None,

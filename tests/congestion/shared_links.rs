@@ -15,6 +15,7 @@ fn path(rate: u64, rtt_ms: u64, queue: u64) -> Scenario {
         label: String::new(),
         bottleneck: Bottleneck::new().rate_bits(mbit(rate)).queue_bytes(queue),
         capacity: Capacity::Rate(mbit(rate) as f64),
+        rtt: ms(rtt_ms),
         loss: 0.0,
         links: [(); 2].map(|()| Link::new().delay(ms(rtt_ms) / 2).jitter(ms(rtt_ms) / 80)),
         uplink: None,

@@ -58,6 +58,20 @@ pub enum Kind {
     SharedPolicer,
     /// A slow link with an RTT below 2 ms and a deep queue
     Near,
+    /// One to six transfers of 100 kB to 100 MB, at up to 1 Gbit/s and an RTT of 60 to 800 ms
+    Far,
+    /// The same with up to 5% random loss in both directions
+    FarLoss,
+    /// The same with jitter, or with ACKs that arrive in clumps
+    FarJitter,
+    /// The same with a very short queue
+    FarShallow,
+    /// The same through a token bucket
+    FarPolicer,
+    /// The same on a radio link
+    FarRadio,
+    /// The same beside one flow of CUBIC or Linux's BBR, which starts earlier
+    FarShared,
 }
 
 impl Kind {
@@ -84,7 +98,7 @@ impl Kind {
                 let count = draft.rng.pick(&[1, 1, 3, 7]);
                 draft.add_flows(count, None);
             }
-            Kind::Short => draft.set_transfers(1, 1e6),
+            Kind::Short => draft.set_transfers(1, [2e4, 1e6]),
             Kind::Many => draft.set_many_transfers(),
             Kind::ManyLoss => {
                 draft.add_loss(2);
@@ -120,6 +134,12 @@ impl Kind {
                 draft.add_policer();
                 draft.set_streams(2);
             }
+            Kind::Far | Kind::FarShallow => draft.set_far(|_| ()),
+            Kind::FarLoss => draft.set_far(Draft::add_light_loss),
+            Kind::FarJitter => draft.set_far(Draft::add_uneven_acks),
+            Kind::FarPolicer => draft.set_far(Draft::add_policer),
+            Kind::FarRadio => draft.set_far(Draft::add_radio),
+            Kind::FarShared => draft.set_far(Draft::add_earlier_flow),
         }
         draft.scenario
     }
@@ -129,7 +149,6 @@ impl Kind {
 struct Draft {
     rng: Rng,
     rate: f64,
-    rtt: Duration,
     scenario: Scenario,
 }
 
@@ -154,6 +173,10 @@ impl Draft {
             Short => [[2.0, 300.0], [10.0, 300.0], [0.3, 10.0]],
             Many => [[0.064, 5.0], [20.0, 200.0], [1.0, 30.0]],
             ManyLoss | ManyCubic => [[1.0, 10.0], [20.0, 100.0], [1.0, 10.0]],
+            Far | FarLoss | FarJitter => [[2.0, 1_000.0], [60.0, 800.0], [0.25, 4.0]],
+            FarShallow => [[2.0, 1_000.0], [60.0, 800.0], [0.02, 0.25]],
+            FarPolicer | FarShared => [[2.0, 50.0], [60.0, 800.0], [0.25, 4.0]],
+            FarRadio => [[2.0, 50.0], [60.0, 800.0], [1.0, 10.0]],
             _ => [[0.128, 100.0], [3.0, 400.0], [0.1, 10.0]],
         };
         let [mbit, millis, bdps] = ranges.map(|range| log_uniform(&mut rng, range));
@@ -170,6 +193,7 @@ impl Draft {
             label: format!("{mbit:.2} Mbit/s, {millis:.0} ms, queue of {bdps:.1} BDP"),
             bottleneck: Bottleneck::new().rate_bits(rate as u64).queue_bytes(queue),
             capacity: Capacity::Rate(rate),
+            rtt,
             loss: 0.0,
             links: [(); 2].map(|()| Link::new().delay(rtt / 2)),
             uplink: None,
@@ -183,7 +207,6 @@ impl Draft {
         Draft {
             rng,
             rate,
-            rtt,
             scenario,
         }
     }
@@ -207,7 +230,7 @@ impl Draft {
     }
 
     fn add_jitter(&mut self) {
-        let jitter = self.rng.duration(self.rtt);
+        let jitter = self.rng.duration(self.scenario.rtt);
         self.change_links(2, |link| link.jitter(jitter));
         self.scenario.label += &format!(", jitter {jitter:.0?}");
     }
@@ -284,13 +307,50 @@ impl Draft {
         self.scenario.label += &format!(", {count} streams");
     }
 
-    fn set_many_transfers(&mut self) {
-        let count = self.rng.between(10, 100);
-        self.set_transfers(count, (self.rate / 16.0).max(2e4));
+    fn add_light_loss(&mut self) {
+        let rate = log_uniform(&mut self.rng, [0.002, 0.05]);
+        self.change_links(2, |it| it.loss(Loss::random(rate)).lose_after_queue());
+        self.scenario.loss = rate;
+        self.scenario.label += &format!(", loss {rate:.3}");
     }
 
-    fn set_transfers(&mut self, count: u64, bytes_max: f64) {
-        let bytes = log_uniform(&mut self.rng, [2e4, bytes_max]) as u64;
+    fn add_uneven_acks(&mut self) {
+        let time = Duration::from_secs_f64(log_uniform(&mut self.rng, [0.002, 0.06]));
+        if self.rng.chance(0.5) {
+            self.change_links(2, |link| link.jitter(time));
+            self.scenario.label += &format!(", jitter {time:.0?}");
+        } else {
+            let acks = &mut self.scenario.links[1];
+            *acks = acks.clone().recorded_capacity(vec![time; 1_000]);
+            self.scenario.label += &format!(", ACKs every {time:.0?}");
+        }
+    }
+
+    fn add_earlier_flow(&mut self) {
+        let rival = match self.rng.chance(0.5) {
+            true => Congestion::Cubic,
+            false => linux_bbr(),
+        };
+        self.add_flows(1, Some(rival));
+        let it = &mut self.scenario;
+        it.flows.sort_by_key(|it| it.rival.is_none());
+        it.flows[1].after += it.rtt * 15;
+    }
+
+    /// Sets transfers that together need the link for at most eight seconds.
+    fn set_far(&mut self, impair: fn(&mut Self)) {
+        impair(self);
+        let count = self.rng.pick(&[1, 1, 1, 2, 6]);
+        self.set_transfers(count, [1e5, self.rate.min(1e8) / count as f64]);
+    }
+
+    fn set_many_transfers(&mut self) {
+        let count = self.rng.between(10, 100);
+        self.set_transfers(count, [2e4, (self.rate / 16.0).max(2e4)]);
+    }
+
+    fn set_transfers(&mut self, count: u64, sizes: [f64; 2]) {
+        let bytes = log_uniform(&mut self.rng, sizes) as u64;
         self.scenario.load = Load::Transfers { count, bytes };
         self.scenario.label += &format!(", {count} of {bytes} bytes");
     }

@@ -45,8 +45,10 @@ fn main() {
         kinds => kinds,
     };
     println!("Each cell has the mean, the value that nine paths in ten reach, and the worst.");
-    println!("| Kind | Goodput | Fairness | Neighbors | p95 queue, ms | Waste, % | ACKs, % |");
-    println!("|---|--:|--:|--:|--:|--:|--:|");
+    println!(
+        "| Kind | Goodput | Fairness | Neighbors | p95 queue, ms | Waste, % | ACKs, % | Time over floor |"
+    );
+    println!("|---|--:|--:|--:|--:|--:|--:|--:|");
     for kind in kinds {
         let scores = score_all(*kind, &arguments);
         let values = |measure: fn(&Score) -> f64| scores.iter().map(measure);
@@ -61,10 +63,13 @@ fn main() {
             (1, Summary::of_cost(values(|it| it.waste * 100.0))),
             (1, Summary::of_cost(values(|it| it.acks * 100.0))),
         ];
-        let cells = cells.map(|(digits, Summary { mean, tenth, worst })| {
+        let show = |(digits, Summary { mean, tenth, worst }): (usize, _)| {
             format!("{mean:.digits$}, {tenth:.digits$}, {worst:.digits$}")
-        });
-        println!("| {kind:?} | {} |", cells.join(" | "));
+        };
+        let times: Option<Vec<_>> = scores.iter().map(|it| it.time).collect();
+        let time = times.map(|it| show((2, Summary::of_cost(it.into_iter()))));
+        let (cells, time) = (cells.map(show).join(" | "), time.unwrap_or_default());
+        println!("| {kind:?} | {cells} | {time} |");
     }
 }
 

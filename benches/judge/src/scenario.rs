@@ -28,6 +28,8 @@ pub struct Scenario {
     pub bottleneck: Bottleneck,
     /// What the bottleneck can carry.
     pub capacity: Capacity,
+    /// The RTT without queues and jitter.
+    pub rtt: Duration,
     /// The fraction of the data that is lost at random after the bottleneck.
     pub loss: f64,
     /// The links for data and for ACKs.
@@ -87,6 +89,9 @@ pub struct Score {
     /// The goodput of the scored flows, as a fraction of their equal share of the capacity. The
     /// capacity excludes headers and random loss.
     pub goodput: f64,
+    /// The time from the connect to the last byte, as a multiple of the floor. The floor is one and a
+    /// half round trips, plus the data's time at an equal share. Endless streams have none.
+    pub time: Option<f64>,
     /// The goodput of the slowest flow, as a fraction of the mean of all flows.
     pub fairness: f64,
     /// The same measure as `goodput` for the competitors, or 1 without any. An upload's share is
@@ -240,14 +245,18 @@ impl Scenario {
         let infos = scored()
             .flat_map(|it| &it.keys)
             .filter_map(|key| sim.info(*key));
+        let goodput = scored().map(measured).sum::<f64>() / scored().count() as f64 / share;
+        let elapsed = (sim.now() - began).as_secs_f64();
+        let floor = 1.5 * self.rtt.as_secs_f64() + goodput * elapsed;
         Score {
+            time: matches!(self.load, Load::Transfers { .. }).then_some(elapsed / floor),
             neighbors: match rivals().count() {
                 0 => 1.0,
                 count => rivals().map(measured).sum::<f64>() / count as f64 / share,
             },
             acks: acks / data,
             mtu: infos.map(|it| it.path_mtu).min().unwrap_or(0),
-            goodput: scored().map(measured).sum::<f64>() / scored().count() as f64 / share,
+            goodput,
             fairness: flows.iter().map(measured).fold(mean, f64::min) / mean.max(1.0),
             delay: sim.queue_meter(queue).delay_percentile(0.95),
             waste: (1.0 - needed / scored().map(sent).sum::<u64>() as f64).max(0.0),
