@@ -485,9 +485,6 @@ impl Bbr {
         };
         let (is_startup, max_bw) = (self.state == State::Startup, self.max_bw.max_bw());
         let has_grown = self.full_pipe.is_growth(max_bw);
-        if is_startup && has_grown {
-            delay.on_growth();
-        }
         let round = random_loss.end_round(RoundEnd {
             now: rs.now,
             buffer: delay.buffer(min_rtt, max_bw, self.mtu),
@@ -513,15 +510,6 @@ impl Bbr {
             .as_ref()
             .filter(|_| self.state == State::Startup || !is_congested);
         Some(delay.map_or(min_rtt, |delay| delay.base_rtt(min_rtt)))
-    }
-
-    /// Returns the RTT with which samples are compared to detect a queue. Startup allows for their
-    /// spread, because ending it by mistake leaves the flow at a fraction of the bandwidth.
-    fn queue_free_rtt(&self) -> Option<Duration> {
-        let min_rtt = self.min_rtt.min_rtt()?;
-        let delay = self.delay.as_ref().filter(|_| self.is_tolerant_startup());
-        let spread = delay.map_or(Duration::ZERO, |delay| delay.spread(min_rtt));
-        Some(self.base_rtt()?.saturating_add(spread))
     }
 
     /// Lowers the short-term bounds on rate and bytes in flight, unless the losses of the round
@@ -590,7 +578,7 @@ impl Bbr {
             cannot_overflow: random_loss.is_some_and(RandomLoss::cannot_overflow),
             is_random: random_loss.is_some_and(RandomLoss::explains_recent),
             min_rtt: if allows_jitter {
-                self.queue_free_rtt()
+                self.base_rtt()
             } else {
                 self.min_rtt.min_rtt()
             },

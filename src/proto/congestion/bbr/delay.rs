@@ -42,8 +42,7 @@ pub(super) struct Delay {
     step: Duration,
     /// The extremes of the current period and of the previous one.
     periods: [Option<Extremes>; 2],
-    /// The latest two means.
-    last: [Option<Extremes>; 2],
+    latest_mean: Option<Duration>,
     period_start: Time,
     period_means: u32,
 }
@@ -129,15 +128,8 @@ impl Delay {
             floor: mean.saturating_add(margin),
             ceiling: mean.saturating_sub(margin),
         };
-        self.last = [Some(new), self.last[0]];
+        self.latest_mean = Some(mean);
         self.periods[0] = Some(self.periods[0].into_iter().fold(new, Extremes::widen));
-    }
-
-    /// Forgets all but the latest two means. Call it when the delivery rate has grown in Startup:
-    /// jitter adds less at the earlier, lower rates.
-    pub(super) fn on_growth(&mut self) {
-        let latest = self.last.into_iter().flatten().reduce(Extremes::widen);
-        self.periods = [latest, None];
     }
 
     fn extremes(&self) -> Option<Extremes> {
@@ -162,12 +154,7 @@ impl Delay {
 
     /// Returns whether the latest mean shows a queue, beyond the jitter.
     pub(super) fn has_queue(&self, min_rtt: Duration) -> bool {
-        self.last[0].is_some_and(|it| is_queued(it.lowest_mean, self.base_rtt(min_rtt)))
-    }
-
-    /// Returns how far single samples may lie above the base RTT while it rests on few samples.
-    pub(super) fn spread(&self, min_rtt: Duration) -> Duration {
-        self.step.saturating_mul(3).min(min_rtt)
+        (self.latest_mean).is_some_and(|it| is_queued(it, self.base_rtt(min_rtt)))
     }
 
     /// Returns the range of the bottleneck's queue, or `None` if the RTT shows no queue that fills

@@ -250,7 +250,7 @@ impl Bbr {
 
     /// Returns whether the RTT of this ACK shows a queue.
     pub(super) fn has_queue(&self, rs: &Rs) -> bool {
-        let Some(base_rtt) = self.queue_free_rtt() else {
+        let Some(base_rtt) = self.base_rtt() else {
             return false;
         };
         // An ACK that repeats a lost ACK has no RTT sample, so fall back on the smoothed RTT.

@@ -23,16 +23,14 @@ impl Bbr {
     pub(super) fn check_full_bw_reached(&mut self, rs: &Rs) {
         if self.rounds.round_start && !rs.app_limited && !self.is_startup_blocked(rs) {
             if let Some(rate) = rs.rate {
-                // A burst of loss can spoil the one sample that starts a round trip.
-                let best = self.is_tolerant_startup().then(|| self.max_bw.max_bw());
-                self.full_pipe.on_round(rate.max(best.unwrap_or(0)));
+                self.full_pipe.on_round(rate);
             }
         }
     }
 
-    /// Returns whether the flow is in Startup, and allows for jitter and heavy random loss before it
+    /// Returns whether the flow is in Startup, and allows for heavy random loss before it
     /// ends it. In a data center, that would prolong incast.
-    pub(super) fn is_tolerant_startup(&self) -> bool {
+    fn is_tolerant_startup(&self) -> bool {
         self.state == State::Startup
             && self.random_loss.is_some()
             && self.min_rtt.min_rtt() >= Some(DATA_CENTER_RTT)
