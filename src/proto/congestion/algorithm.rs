@@ -78,6 +78,11 @@ impl Algorithm {
         matches!(self, Algorithm::Bbr(bbr) if bbr.avoids_bursts())
     }
 
+    /// Returns whether the controller wants its window sent without pacing.
+    pub(crate) fn awaits_first_train(&self) -> bool {
+        matches!(self, Algorithm::Bbr(bbr) if bbr.awaits_first_train())
+    }
+
     /// Returns whether the controller has evidence that the path loses packets at random.
     pub(crate) fn is_path_lossy(&self) -> bool {
         matches!(self, Algorithm::Bbr(bbr) if bbr.is_path_lossy())

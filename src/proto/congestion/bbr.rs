@@ -50,10 +50,12 @@
 //! window outlasts a burst of loss. It paces single packets on a slow path that has lost some, and
 //! leaves more headroom while other flows fill the queue (`control`). It bounds the queue that it
 //! builds by itself (`queue_bound`), and ignores a queue that only its ACKs meet (`reverse_queue`).
-//! It backs off as Reno does while a queue drops many of its packets (`heavy_loss`).
+//! It backs off as Reno does while a queue drops many of its packets (`heavy_loss`). Its Startup
+//! grows toward the rate of its flights (`capacity`), and has no head start.
 
 mod ack_loss;
 pub(super) mod arithmetic;
+mod capacity;
 mod control;
 mod delay;
 mod extra_acked;
@@ -83,10 +85,12 @@ use super::{
     AckSample, Cause, Congested, Controller, LostPacket, RateSample, Sent, Setup, initial_window,
     minimum_window,
 };
+use crate::limits::BURST_SEGMENTS;
 use crate::time::Time;
 use crate::wire::Clock;
 
 use arithmetic::Random;
+use capacity::Capacity;
 use delay::{Delay, QueueDepth};
 use extra_acked::ExtraAcked;
 use full_pipe::FullPipe;
@@ -155,6 +159,8 @@ pub struct Bbr {
     extra_acked: ExtraAcked,
     full_pipe: FullPipe,
     head_start: HeadStart,
+    /// Measures the flights of Startup. It is `None` if the window grows by a fixed factor.
+    capacity: Option<Box<Capacity>>,
     losses: LossRound,
     short_term: ShortTerm,
     long_term: LongTerm,
@@ -305,6 +311,7 @@ impl Bbr {
             extra_acked: ExtraAcked::default(),
             full_pipe: FullPipe::default(),
             head_start: HeadStart::new(setup),
+            capacity: None,
             losses: LossRound::default(),
             short_term: ShortTerm::new(),
             long_term: LongTerm::new(),
@@ -336,6 +343,9 @@ impl Bbr {
             delay: Some(Box::default()),
             queue_bound: Some(Box::default()),
             reverse_queue: Some(Box::default()),
+            head_start: HeadStart::OVER,
+            // A burst limit implies a buffer that is too small for a train.
+            capacity: (setup.max_burst_segments >= BURST_SEGMENTS).then(Box::default),
             ..Bbr::new(setup)
         }
     }
@@ -637,6 +647,9 @@ impl Controller for Bbr {
     fn on_ack(&mut self, sample: &AckSample) {
         self.delivered = sample.delivered;
         self.head_start.on_ack(sample);
+        if let (State::Startup, Some(capacity)) = (self.state, &mut self.capacity) {
+            capacity.on_ack(sample, self.cwnd, self.mtu);
+        }
         if let Some(rate) = &sample.rate {
             self.update(sample, rate);
         }
@@ -648,6 +661,9 @@ impl Controller for Bbr {
         // application had run out of data.
         if sent.inflight == 0 && self.ran_out_of_data {
             self.handle_restart_from_idle(sent.now);
+        }
+        if let (0, Some(capacity)) = (sent.inflight, &mut self.capacity) {
+            capacity.start_train(sent.now, self.delivered);
         }
         self.ran_out_of_data = sent.app_limited;
     }
@@ -672,6 +688,7 @@ impl Controller for Bbr {
             }
             Cause::Persistent => {
                 self.save_cwnd();
+                self.capacity = None;
                 self.timed_out = true;
                 self.burst_allowance = 0;
                 self.cwnd = minimum_window(u16::try_from(self.mtu).unwrap_or(u16::MAX));

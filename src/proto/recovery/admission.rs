@@ -31,7 +31,7 @@ impl Recovery {
         if let Some(at) = self.shared_pacer_wait() {
             return Admission::At(at);
         }
-        if self.pacer.has_credit(size) {
+        if self.pacer.has_credit(size) || self.controller.awaits_first_train() {
             return Admission::Send;
         }
         if waiting.saturating_add(self.bytes_in_flight) <= SHORT_TRANSFER_BYTES
@@ -67,9 +67,10 @@ impl Recovery {
     }
 
     /// Returns whether the path has delivered fewer than `FIRST_FLIGHTS` bytes, has lost none, and
-    /// has no configured burst limit.
+    /// has no configured burst limit. The BBR of `Auto` paces by its own measurement instead.
     fn is_in_first_flights(&self) -> bool {
         self.delivery.delivered() < FIRST_FLIGHTS
+            && !self.has_chosen_bbr()
             && self.delivery.lost() == 0
             && self.setup.max_burst_segments >= BURST_SEGMENTS
     }

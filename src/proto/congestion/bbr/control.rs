@@ -66,7 +66,13 @@ impl Bbr {
         if self.pacing_rate.is_none() {
             self.pacing_rate = Some(self.initial_pacing_rate(rs.srtt));
         }
-        self.set_pacing_rate(self.pacing_gain());
+        match (self.state, &self.capacity) {
+            (State::Startup, Some(capacity)) => {
+                let rate = capacity.pacing_rate(self.bw, STARTUP_PACING_GAIN);
+                self.pacing_rate = Some(rate.max(self.initial_pacing_rate(rs.srtt)));
+            }
+            _ => self.set_pacing_rate(self.pacing_gain()),
+        }
         self.set_send_quantum(rs);
         self.set_cwnd(rs);
         self.burst_allowance =
@@ -146,7 +152,7 @@ impl Bbr {
 
     /// Grows the window for an ACK and applies its bounds (`SetCwnd`).
     fn set_cwnd(&mut self, rs: &Rs) {
-        let max_inflight = self.max_inflight();
+        let (before, max_inflight) = (self.cwnd, self.max_inflight());
         if self.full_pipe.full_bw_reached {
             self.cwnd = self.cwnd.saturating_add(rs.newly_acked).min(max_inflight);
         } else if self.state == State::Startup && self.head_start.lasts() && rs.cwnd_limited {
@@ -154,6 +160,10 @@ impl Bbr {
             self.cwnd = self.cwnd.saturating_add(growth);
         } else if self.cwnd < max_inflight || rs.total < self.initial_cwnd {
             self.cwnd = self.cwnd.saturating_add(rs.newly_acked);
+        }
+        if let (State::Startup, Some(capacity)) = (self.state, &mut self.capacity) {
+            let grown = capacity.grow(before, rs, self.rounds.round_start);
+            self.cwnd = self.cwnd.max(grown);
         }
         self.cwnd = self.cwnd.max(self.min_pipe_cwnd());
         if self.state == State::ProbeRtt {

@@ -1,4 +1,5 @@
-//! Triples the window in the first two round trips of Startup, where the draft doubles it.
+//! Triples the window in the first two round trips of Startup, where the draft doubles it. Only
+//! `Congestion::Bbr` does this.
 //!
 //! If a flight sent almost in one burst sees neither queuing nor loss, it is a small fraction of
 //! the BDP. Growing faster then saves about one round trip. On a slow path the first flight queues,
@@ -35,9 +36,8 @@ impl HeadStart {
         HeadStart { left: ALLOWANCE }
     }
 
-    /// Stops tripling the window on loss or queuing. It uses the connection's minimum RTT and loss
-    /// total instead of BBR's own, because only the connection's values include the handshake RTT
-    /// and any losses before `Auto` chose BBR.
+    /// Stops tripling the window on loss or queuing. It uses the connection's minimum RTT instead of
+    /// BBR's own, because that includes the handshake.
     pub(super) fn on_ack(&mut self, sample: &AckSample) {
         let rtt = sample.rtt.unwrap_or(sample.srtt);
         // A sender that does not fill the window requests no immediate ACK, so the RTT may be long

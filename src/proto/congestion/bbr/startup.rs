@@ -11,11 +11,21 @@ const STARTUP_FULL_LOSS_CNT: u32 = 6;
 /// Drain ends after this many rounds even if the queue remains. A queue that lasts so long means
 /// that the bandwidth was overestimated.
 const DRAIN_ROUNDS_MAX: u64 = 3;
+/// The largest window that may be sent unpaced, in initial windows. Small messages can grow the
+/// window without ever forming a train.
+const UNPACED_WINDOWS: u64 = 3;
 
 impl Bbr {
     /// Enters Startup (`EnterStartup`).
     pub(super) fn enter_startup(&mut self) {
         self.state = State::Startup;
+    }
+
+    /// Returns whether packets bypass the pacer, so that they measure the path's capacity.
+    pub(in crate::congestion) fn awaits_first_train(&self) -> bool {
+        self.state == State::Startup
+            && self.cwnd <= UNPACED_WINDOWS * self.initial_cwnd
+            && (self.capacity.as_ref()).is_some_and(|it| it.awaits_first_train())
     }
 
     /// Updates the full pipe detector once per round trip, unless the rate sample was

@@ -20,27 +20,27 @@ fn windows(mut controller: impl Controller, alter: fn(&mut AckSample)) -> [u64; 
     })
 }
 
-fn default() -> Algorithm {
-    Algorithm::new(&Congestion::Auto, Setup::new(1_200))
+fn named() -> Algorithm {
+    Algorithm::new(&Congestion::Bbr, Setup::new(1_200))
 }
 
 const DOUBLING: [u64; 3] = [32_000, 64_000, 128_000];
 
 #[test]
 fn first_two_flights_triple_the_window() {
-    assert_eq!(windows(default(), |_| ()), [48_000, 144_000, 288_000]);
+    assert_eq!(windows(named(), |_| ()), [48_000, 144_000, 288_000]);
 }
 
 #[test]
 fn rtt_increase_or_loss_makes_window_double_not_triple() {
-    assert_eq!(windows(default(), |it| it.rtt = Some(46 * MS)), DOUBLING);
-    assert_eq!(windows(default(), |it| it.lost = MTU), DOUBLING);
+    assert_eq!(windows(named(), |it| it.rtt = Some(46 * MS)), DOUBLING);
+    assert_eq!(windows(named(), |it| it.lost = MTU), DOUBLING);
 }
 
 #[test]
 fn delayed_ack_of_small_flight_preserves_window_tripling() {
     let small_flight = |it: &mut AckSample| (it.cwnd_limited, it.rtt) = (false, Some(48 * MS));
-    assert_eq!(windows(default(), small_flight)[..2], [32_000, 96_000]);
+    assert_eq!(windows(named(), small_flight)[..2], [32_000, 96_000]);
 }
 
 #[test]

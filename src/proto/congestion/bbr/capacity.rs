@@ -1,0 +1,133 @@
+//! The Startup of `Congestion::Auto`, which grows toward the capacity that its flights have shown.
+//!
+//! A *train* is a run of packets that were sent without a pause. Its last ACK would arrive one
+//! minimum RTT after its first packet left, if sending and forwarding took no time. Its bytes divided
+//! by the further time are therefore a lower bound on the rate of the path and of the receiver.
+//! Jitter, late ACKs and other flows can only lower that bound. A token bucket can raise it, and
+//! then shows itself by heavy loss.
+//!
+//! Invariant: the window grows at most [`GROWTH`] times per round trip, whenever the ACKs arrive.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::Rs;
+use super::arithmetic::{bytes_in, percent, rate_of};
+use crate::congestion::AckSample;
+use crate::time::Time;
+
+const GROWTH: u64 = 8;
+/// A shorter train says more about the jitter than about the rate. This is half an initial window.
+const TRAIN_BYTES_MIN: u64 = 8_000;
+/// The error of the clock and of the minimum RTT, which is added to the time of each train.
+const TIME_ERROR: Duration = Duration::from_micros(250);
+/// A train has met a bottleneck if queuing took more than one part in this many of its time.
+const QUEUING_PARTS: u32 = 10;
+/// The pacing rate in percent of the capacity, after a train has met a bottleneck. A fifth of the
+/// next train then waits in the queue.
+const BOTTLENECK_GAIN: u64 = 125;
+/// The pacing rate in percent of a rate that may be below the bottleneck's.
+const SEARCH_GAIN: u64 = 200;
+/// Loss is heavy above this percentage of the delivered bytes. Those count as at least the
+/// following number, so that a few early losses are not heavy.
+const HEAVY_LOSS: u64 = 10;
+const DELIVERED_MIN: u64 = 40_000;
+
+/// Measures trains, and derives the window and the pacing rate from them.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Capacity {
+    train: Option<TrainStart>,
+    estimate: Option<Estimate>,
+    /// The window to which the ACKs of this round trip may raise it.
+    window_max: u64,
+    has_heavy_loss: bool,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct TrainStart {
+    sent_at: Time,
+    /// The total bytes delivered before the train.
+    delivered: u64,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Estimate {
+    /// The capacity in bytes per second.
+    rate: u64,
+    /// The length of the train. Only one that is as long can lower the rate.
+    bytes: u64,
+    has_met_bottleneck: bool,
+}
+
+impl Capacity {
+    /// Starts a train. No packet that was sent before `sent_at` may still be in flight.
+    pub(super) fn start_train(&mut self, sent_at: Time, delivered: u64) {
+        self.train = Some(TrainStart { sent_at, delivered });
+    }
+
+    /// Measures the train up to this ACK.
+    pub(super) fn on_ack(&mut self, ack: &AckSample, cwnd: u64, mtu: u64) {
+        self.has_heavy_loss = ack.lost > percent(ack.delivered.max(DELIVERED_MIN), HEAVY_LOSS);
+        let (Some(rtt), Some(sample)) = (ack.rtt, ack.rate) else {
+            return;
+        };
+        // The first flight has left before `Auto` chooses BBR.
+        if self.train.is_none() && sample.prior_delivered == 0 {
+            self.start_train(ack.now - sample.interval, 0);
+        }
+        let sent_at = ack.now - rtt;
+        let bytes_of = |it: &TrainStart| ack.delivered.saturating_sub(it.delivered);
+        // Less than half a window per round trip means that the sender has paused.
+        let continues = |it: &TrainStart| {
+            rate_of(bytes_of(it), sent_at - it.sent_at) >= rate_of(cwnd / 2, ack.min_rtt)
+        };
+        let Some(train) = self.train.filter(continues) else {
+            return self.start_train(sent_at, ack.delivered);
+        };
+        let time = (ack.now - train.sent_at).saturating_sub(ack.min_rtt) + TIME_ERROR;
+        let bytes = bytes_of(&train);
+        // The minimum RTT already includes the time of one packet.
+        let rate = rate_of(bytes.saturating_sub(mtu), time);
+        let is_better = |it: Estimate| rate > it.rate || bytes >= it.bytes;
+        if bytes >= TRAIN_BYTES_MIN && self.estimate.is_none_or(is_better) {
+            self.estimate = Some(Estimate {
+                rate,
+                bytes,
+                has_met_bottleneck: rtt.saturating_sub(ack.min_rtt) > time / QUEUING_PARTS,
+            });
+        }
+    }
+
+    /// Returns the window that the capacity allows after this ACK, given the one before it.
+    pub(super) fn grow(&mut self, cwnd: u64, rs: &Rs, round_start: bool) -> u64 {
+        if round_start {
+            self.window_max = cwnd;
+        }
+        if !rs.cwnd_limited || self.has_heavy_loss {
+            return cwnd;
+        }
+        let growth = rs.newly_acked.saturating_mul(GROWTH - 1);
+        self.window_max = self.window_max.saturating_add(growth);
+        let bdp = (self.estimate).map_or(0, |it| bytes_in(it.rate, rs.lowest_rtt));
+        cwnd.max(bdp.min(self.window_max))
+    }
+
+    /// Returns the pacing rate, given BBR's delivery rate and its usual gain in percent.
+    pub(super) fn pacing_rate(&self, bw: u64, gain: u64) -> u64 {
+        if self.has_heavy_loss {
+            return percent(bw, SEARCH_GAIN);
+        }
+        let measured = self.estimate.map_or(0, |it| match it.has_met_bottleneck {
+            true => percent(it.rate, BOTTLENECK_GAIN),
+            false => percent(it.rate, SEARCH_GAIN),
+        });
+        measured.max(percent(bw, gain))
+    }
+
+    /// Returns whether the first train is still to be measured. It must not be paced, or it would
+    /// show only the pacing rate.
+    pub(super) fn awaits_first_train(&self) -> bool {
+        self.estimate.is_none() && !self.has_heavy_loss
+    }
+}
