@@ -115,9 +115,9 @@ impl Default for Config {
             idle_probe: Some(Duration::from_secs(15)),
             unreachable_timeout: None,
             send_buffer: DEFAULT_SEND_BUFFER,
-            send_buffer_max: 32 << 20,
+            send_buffer_max: 64 << 20,
             receive_window: 256 << 10,
-            receive_window_max: 32 << 20,
+            receive_window_max: 64 << 20,
             max_ack_delay: Duration::from_millis(8),
             udp_payload_max: 65_487,
             datagram_max: 65_455,
@@ -404,7 +404,7 @@ impl Config {
     /// Sets the size in bytes to which the send buffer may grow.
     ///
     /// The buffer grows to twice the congestion window. On loopback, or if the RTT is below 250 µs,
-    /// it stops growing at 1 MiB. Only queued data uses memory. The default is 32 MiB, and the
+    /// it stops growing at 1 MiB. Only queued data uses memory. The default is 64 MiB, and the
     /// range is [`Config::send_buffer`] to 1 GiB.
     #[must_use]
     pub fn with_send_buffer_max(mut self, bytes: usize) -> Self {
@@ -435,7 +435,7 @@ impl Config {
 
     /// Sets the size in bytes to which the receive window may grow while the application keeps up.
     ///
-    /// Only received data uses memory. The default is 32 MiB, and the range is
+    /// Only received data uses memory. The default is 64 MiB, and the range is
     /// [`Config::receive_window`] to 1 GiB.
     #[must_use]
     pub fn with_receive_window_max(mut self, bytes: u32) -> Self {

@@ -202,7 +202,7 @@ impl Connection {
             return;
         }
         self.shrink();
-        self.receiver.on_idle();
+        self.receiver.on_idle(&mut self.account);
         self.sender.on_idle(&self.account, self.send_conditions());
         if self.stall.is_watched() {
             self.timers.set(Timer::Rest, now + HOUSEKEEPING_DELAY);

@@ -10,6 +10,8 @@
 //! The advertised receive windows may add up to more than the budget. Memory is reserved when data
 //! arrives, and data that does not fit is dropped as if the network had lost it. Only an eviction
 //! discards acknowledged data to free memory.
+//!
+//! The leads of receive windows are a guess about the sender, so they are counted when they are offered.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,12 +19,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 
 use crate::limits::SLAB_BYTES;
-use crate::wire::Slab;
+use crate::wire::{Slab, len_u64};
 
 /// Connections reserve memory in steps of this size, so that few packets touch the shared counter.
 const STEP: usize = 16 << 10;
 /// A connection returns its unused reservation once that exceeds this size.
 const SLACK_MAX: usize = 2 * STEP;
+/// The leads of all receive windows add up to at most the budget divided by this.
+const LEAD_PARTS: usize = 16;
 
 /// The memory budget of one endpoint: its limit, and how much its connections have reserved.
 ///
@@ -38,6 +42,7 @@ const SLACK_MAX: usize = 2 * STEP;
 pub struct Budget {
     limit: usize,
     held: AtomicUsize,
+    leads: AtomicUsize,
 }
 
 impl Budget {
@@ -46,6 +51,7 @@ impl Budget {
         Budget {
             limit,
             held: AtomicUsize::new(0),
+            leads: AtomicUsize::new(0),
         }
     }
 
@@ -101,6 +107,7 @@ pub(crate) struct Account {
     /// unlimited.
     budget: Option<Arc<Budget>>,
     held: usize,
+    lead: usize,
 }
 
 impl Account {
@@ -109,6 +116,7 @@ impl Account {
         Account {
             budget: Some(budget),
             held: 0,
+            lead: 0,
         }
     }
 
@@ -154,6 +162,31 @@ impl Account {
         self.set(memory);
     }
 
+    /// Returns how much of the `wanted` lead the receive window may have. An earlier lead stays
+    /// reserved as far as it is `filled` with unread data.
+    pub(crate) fn reserve_lead(&mut self, wanted: u64, filled: u64) -> u64 {
+        let Some(budget) = &self.budget else {
+            return wanted;
+        };
+        let wanted = if wanted > 0 && self.is_half_free() {
+            wanted
+        } else {
+            0
+        };
+        let target = wanted.max(filled.min(len_u64(self.lead)));
+        let target = usize::try_from(target).unwrap_or(usize::MAX) / STEP * STEP;
+        let before = self.lead;
+        if target != before {
+            let update = |all: usize| {
+                let others = all - before;
+                self.lead = target.min(budget.limit / LEAD_PARTS - others);
+                Some(others + self.lead)
+            };
+            let _ = (budget.leads).fetch_update(Ordering::Relaxed, Ordering::Relaxed, update);
+        }
+        wanted.min(len_u64(self.lead))
+    }
+
     /// Wraps a receive buffer as `Bytes` for the application. The buffer counts against the budget
     /// until its last slice is dropped.
     pub(crate) fn lend(&self, slab: Arc<Slab>) -> Bytes {
@@ -183,6 +216,7 @@ impl Account {
 impl Drop for Account {
     fn drop(&mut self) {
         self.set(0);
+        self.reserve_lead(0, 0);
     }
 }
 

@@ -11,6 +11,7 @@
 //! Invariant: except after `shutdown(Read)`, no read reports the end once received data is lost.
 
 mod data;
+mod lead;
 mod limit;
 mod tuner;
 mod window;
@@ -18,6 +19,7 @@ mod window;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use self::lead::Lead;
 use self::limit::ReceiveLimit;
 use self::tuner::WindowTuner;
 use super::budget::Account;
@@ -39,6 +41,7 @@ pub(crate) struct Receiver {
     credit: RecvCredit,
     limit: ReceiveLimit,
     tuner: WindowTuner,
+    lead: Lead,
     /// The value of `rcv_nxt` at `shutdown(Read)`. Data beyond this offset is discarded.
     shut_at: Option<Offset>,
     truncation: Option<Truncation>,
@@ -84,6 +87,7 @@ impl Receiver {
             credit: RecvCredit::new(config.receive_window()),
             limit: ReceiveLimit::default(),
             tuner: WindowTuner::new(now, config),
+            lead: Lead::default(),
             shut_at: None,
             truncation: None,
             reported_unread: 0,

@@ -33,12 +33,13 @@ impl Connection {
             .set_socket_buffer(u64::try_from(bytes).unwrap_or(u64::MAX));
     }
 
-    /// Tunes the receive window, at most once per RTT.
+    /// Tunes the receive window once per RTT, and updates its lead.
     #[inline]
     pub(in crate::connection) fn tune_receive(&mut self, now: Time) {
         if self.receiver.is_tuning_due(now) {
             self.end_receive_round(now);
         }
+        self.receiver.keep_ahead(&mut self.account);
     }
 
     #[inline(never)]

@@ -13,6 +13,8 @@ const HELD_MULTIPLE: u64 = 2;
 /// The window is at most this multiple of all that the application has read. That bounds it for a
 /// peer that never fills a gap.
 const READ_MULTIPLE: u64 = 8;
+/// A lead may reach this many initial windows in any case, because the first flight can have a gap.
+const INITIAL_MULTIPLE: u64 = 4;
 
 /// What the size of the window depends on, apart from the stream.
 #[derive(Clone, Copy, Debug)]
@@ -116,6 +118,8 @@ impl Receiver {
     #[inline(always)]
     pub(crate) fn tune(&mut self, now: Time, path: ReceiveConditions, account: &Account) -> bool {
         let is_tight = account.is_tight();
+        let window = self.window() - self.lead.replace(0);
+        self.lead.on_round(self.read_offset(), path.is_far);
         let tuned = self.tuner.on_round(Round {
             now,
             rtt: path.rtt,
@@ -125,7 +129,7 @@ impl Receiver {
             received: self.rcv_nxt(),
             packets: path.packets,
             mss: path.mss,
-            window: self.window(),
+            window,
             is_tight,
         });
         let window = match self.buffer.gaps() > 0 && path.is_far && !is_tight {
@@ -147,9 +151,37 @@ impl Receiver {
             .min(self.tuner.max())
     }
 
+    /// Updates the window's lead. Call it after data has arrived or was read.
+    #[inline(always)]
+    pub(crate) fn keep_ahead(&mut self, account: &mut Account) {
+        if self.lead.is_allowed() {
+            self.update_lead(account);
+        }
+    }
+
+    #[inline(never)]
+    fn update_lead(&mut self, account: &mut Account) {
+        let (read, tuned) = (self.read_offset(), self.window() - self.lead.replace(0));
+        let earned = read.get().saturating_mul(READ_MULTIPLE);
+        let most = earned.max(INITIAL_MULTIPLE * self.tuner.initial());
+        let wanted = match self.half.final_size() {
+            None => self
+                .lead
+                .wanted_window(read, self.rcv_nxt(), self.highest()),
+            Some(_) => 0,
+        };
+        let wanted = wanted.min(most).min(self.tuner.max()).saturating_sub(tuned);
+        let lead = account.reserve_lead(wanted, self.highest().since(read.plus(tuned)));
+        self.lead.replace(lead);
+        self.credit.set_window(tuned + lead);
+    }
+
     /// Returns the window to its initial size. Credit that was already advertised stays valid.
-    pub(crate) fn on_idle(&mut self) {
+    pub(crate) fn on_idle(&mut self, account: &mut Account) {
+        self.lead.on_idle(self.read_offset());
         self.credit.set_window(self.tuner.initial());
+        let end = self.read_offset().plus(self.window());
+        account.reserve_lead(0, self.highest().since(end));
     }
 
     /// Returns the cumulative offset for an ACK block. As in TCP, the FIN counts as one byte.
