@@ -16,8 +16,8 @@ mutate() {
     sed -i.original "$3" "$file"
     ! cmp -s "$file" "$file.original" || { echo "error: '$1' no longer matches $file" && exit 1; }
     for filter in "${@:4}"; do
-        target=(--test chain)
-        [[ $filter != *tests::* ]] || target=(-p aqueduct-chain --lib)
+        target=(-p aqueduct-chain --lib)
+        [[ $filter == *tests::* ]] || target=(--test clusters) filter=chain::$filter
         cargo test --quiet "${target[@]}" --no-run 2>build.log || { cat build.log && exit 1; }
         timeout 600 cargo test "${target[@]}" "$filter" >test.log 2>&1 || true
         grep -q '^test result: FAILED' test.log || { echo "error: $filter misses: $1" && exit 1; }

@@ -19,10 +19,10 @@ use tempfile::TempDir;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::history::Recorder;
-use crate::linearizability::is_linearizable;
-use crate::mode;
-use crate::register::{Call, Reply};
+use crate::chain::history::Recorder;
+use crate::chain::linearizability::is_linearizable;
+use crate::chain::mode;
+use crate::chain::register::{Call, Reply};
 
 pub(crate) const CLUSTER: u128 = 0xC4;
 pub(crate) const CHAIN: &str = "test";
@@ -39,6 +39,7 @@ pub(crate) struct Cluster<S: StateMachine = Store> {
 }
 
 pub(crate) fn run(test: impl Future<Output = ()>) {
+    let _shared = crate::solo::share_machine();
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async { timeout(TIMEOUT, test).await.expect("the test hangs") });

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use aqueduct_chain::{ChainNode, Conflict, NodeError, StateMachine, Store, Wait};
 
-use crate::cluster::{Cluster, endpoint, run, until, value};
+use crate::chain::cluster::{Cluster, endpoint, run, until, value};
 
 fn copy(from: &Path, to: &Path) {
     let _ = fs::remove_dir_all(to);

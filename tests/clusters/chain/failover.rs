@@ -10,7 +10,7 @@ use aqueduct_testkit::relay::{Impairments, Relay};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use crate::cluster::{Cluster, Load, client_config, endpoint, run, until, value};
+use crate::chain::cluster::{Cluster, Load, client_config, endpoint, run, until, value};
 
 const LEASE: Duration = Duration::from_secs(1);
 

@@ -2,8 +2,8 @@
 
 use aqueduct_chain::{Read, Replica, StateMachine};
 
-use crate::journal::Journal;
-use crate::world::{SESSION, World};
+use crate::chain::journal::Journal;
+use crate::chain::world::{SESSION, World};
 
 /// Checks all invariants, with reads of these keys.
 pub(crate) fn check(world: &World, keys: &[u64]) {

@@ -10,7 +10,7 @@ use aqueduct_raft::{APPEND, PeerIdentity, VOTE, wire_version};
 use aqueduct_secure::{PeerKey, PrivateKey, Security};
 use bytes::Bytes;
 
-use crate::cluster::{CHAIN, CLUSTER, run};
+use crate::chain::cluster::{CHAIN, CLUSTER, run};
 
 /// Keys that all trust each other. Key 0 belongs to a client, and keys 1 and 2 to IDs 1 and 2.
 struct Keys([PrivateKey; 3]);

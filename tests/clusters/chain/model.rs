@@ -6,9 +6,9 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use aqueduct_testkit::cases;
 
-use crate::invariants::check;
-use crate::journal::Set;
-use crate::world::{Action, LEASE, SESSION, World};
+use crate::chain::invariants::check;
+use crate::chain::journal::Set;
+use crate::chain::world::{Action, LEASE, SESSION, World};
 
 const NODES: usize = 3;
 
@@ -107,6 +107,7 @@ fn every_interleaving_keeps_the_invariants_and_commits() {
 }
 
 fn explore(writes: u64, breaks: u8) {
+    let _shared = crate::solo::share_machine();
     let world = World::minimal(NODES);
     let mut open = vec![Search {
         world,

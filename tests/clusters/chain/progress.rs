@@ -5,8 +5,8 @@ use std::time::Duration;
 use aqueduct_chain::Role;
 use aqueduct_testkit::{in_seed_set, tier};
 
-use crate::simulation::{ROUNDS_PER_LEASE, Simulation};
-use crate::world::{Action, LEASE, index_of};
+use crate::chain::simulation::{ROUNDS_PER_LEASE, Simulation};
+use crate::chain::world::{Action, LEASE, index_of};
 
 const HUNG: Duration = Duration::from_secs(3_600);
 

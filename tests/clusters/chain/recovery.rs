@@ -6,11 +6,12 @@
 use aqueduct_chain::{Overlap, Replica, Role, State, Write};
 use aqueduct_testkit::{in_seed_set, tier};
 
-use crate::journal::{Journal, Set};
-use crate::simulation::Simulation;
-use crate::world::{Action, Disk, SESSION};
+use crate::chain::journal::{Journal, Set};
+use crate::chain::simulation::Simulation;
+use crate::chain::world::{Action, Disk, SESSION};
 
 fn for_seeds(nodes: usize, scenario: impl Fn(&mut Simulation)) {
+    let _shared = crate::solo::share_machine();
     for seed in (0..tier(6, 200)).map(in_seed_set) {
         let mut simulation = Simulation::new(seed, nodes);
         simulation.expect_writes(2);

@@ -10,7 +10,7 @@ use aqueduct_kv::Expect;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
-use crate::cluster::{CHAIN, CLUSTER, Cluster, run, until};
+use crate::chain::cluster::{CHAIN, CLUSTER, Cluster, run, until};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Counter(u64);

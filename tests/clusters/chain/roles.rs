@@ -24,7 +24,7 @@ use openraft::{BasicNode, SnapshotMeta, Vote};
 use tokio::task::JoinSet;
 
 use self::Role::{Admin, Anonymous, NamedNode, OtherNode, Reader, Unlisted, Untrusted};
-use crate::cluster::{CHAIN, CLUSTER, endpoint, run};
+use crate::chain::cluster::{CHAIN, CLUSTER, endpoint, run};
 
 /// The callers, from the fewest rights to the most. Each claims to be node 2 in its HELLO.
 #[derive(Clone, Copy, PartialEq, PartialOrd, Debug)]

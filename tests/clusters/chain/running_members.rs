@@ -6,7 +6,7 @@ use aqueduct_chain::internal::recovery_cancelled;
 use aqueduct_chain::{ChainNode, NodeConfig, Role, Store};
 use tokio::time::timeout;
 
-use crate::cluster::{Cluster, endpoint, run, until, value};
+use crate::chain::cluster::{Cluster, endpoint, run, until, value};
 
 const SHORT_LEASE: Duration = Duration::from_secs(2);
 

@@ -7,12 +7,12 @@ use aqueduct_chain::{Ack, Outcome, Read, Role, StateMachine};
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::{in_seed_set, tier};
 
-use crate::history::{Open, Recorder};
-use crate::invariants::check;
-use crate::journal::{Journal, Set};
-use crate::linearizability::is_linearizable;
-use crate::register::{Call, Reply};
-use crate::world::{Action, Disk, LEASE, SESSION, World, index_of};
+use crate::chain::history::{Open, Recorder};
+use crate::chain::invariants::check;
+use crate::chain::journal::{Journal, Set};
+use crate::chain::linearizability::is_linearizable;
+use crate::chain::register::{Call, Reply};
+use crate::chain::world::{Action, Disk, LEASE, SESSION, World, index_of};
 
 const CLIENTS: usize = 4;
 /// Clients move on to a new key after this many operations, so that each history stays short.
@@ -326,6 +326,7 @@ impl Simulation {
 
 /// Runs a scenario under load for many seeds, and returns the number of version reads.
 fn for_seeds(nodes: usize, scenario: impl Fn(&mut Simulation)) -> usize {
+    let _shared = crate::solo::share_machine();
     let run = |seed| {
         let mut simulation = Simulation::new(seed, nodes);
         simulation.expect_writes(2);

@@ -19,7 +19,7 @@ use aqueduct_kv::{Cmd, KvClient, KvNode};
 use aqueduct_raft::PeerIdentity;
 
 use self::archive::{Archive, CLUSTER, RELEASES, records_of};
-use crate::cluster::{endpoint, run};
+use crate::chain::cluster::{endpoint, run};
 
 const NAME: &str = "default";
 const COMMANDS: u8 = 18;

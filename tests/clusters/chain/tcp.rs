@@ -7,7 +7,7 @@ use aqueduct_clusters::tcp_only;
 use aqueduct_kv::KvNode;
 use aqueduct_raft::RaftProfile;
 
-use crate::cluster::{CHAIN, CLUSTER, client_config, run, value};
+use crate::chain::cluster::{CHAIN, CLUSTER, client_config, run, value};
 
 #[test]
 fn chain_survives_its_head_over_tcp() {

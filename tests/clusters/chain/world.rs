@@ -16,7 +16,7 @@ use aqueduct_kv::LeaseView;
 use self::links::Link;
 pub(crate) use self::node::Disk;
 use self::node::Node;
-use crate::journal::Journal;
+use crate::chain::journal::Journal;
 
 pub(crate) const LEASE: Duration = Duration::from_secs(1);
 /// The session that the first write opens.

@@ -5,8 +5,8 @@ use std::time::Duration;
 use aqueduct_kv::{ClientConfig, Cmd, Consistency, Expect, KvClient, KvError};
 use aqueduct_testkit::tier;
 
-use crate::cluster::{CLUSTER, Cluster, run};
-use crate::members::silent_socket;
+use crate::kv::cluster::{CLUSTER, Cluster, run};
+use crate::kv::members::silent_socket;
 
 /// A session caches 256 unacknowledged responses, and this test cancels more writes than that.
 #[test]
@@ -121,33 +121,6 @@ fn simultaneous_lease_expiries_share_log_entries() {
         let entries = store.applied_index() - granted;
         println!("{LEASES} leases ended with {entries} entries");
         assert!(entries < LEASES / 3);
-    });
-}
-
-/// Each waiting watch occupies a handler, but enough handlers must remain for Raft's RPCs.
-#[test]
-fn many_watches_do_not_starve_raft() {
-    run(async {
-        let cluster = Cluster::start().await;
-        let mut watching = tokio::task::JoinSet::new();
-        for _ in 0..12 {
-            let client = cluster.client().await;
-            for _ in 0..200 {
-                let client = client.clone();
-                watching.spawn(async move {
-                    loop {
-                        let _ = client.watch("nothing/", client.token()).await;
-                    }
-                });
-            }
-        }
-        let client = cluster.client().await;
-        for number in 0..50 {
-            client.put("a", number.to_string()).await.unwrap();
-        }
-        let mut terms = cluster.nodes.values().map(|node| node.status().term);
-        let first = terms.next();
-        assert!(terms.all(|term| Some(term) == first));
     });
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -20,10 +21,10 @@ use aqueduct_testkit::random::Random;
 use bytes::Bytes;
 use tempfile::TempDir;
 
-use crate::history::Recorder;
-use crate::linearizability::is_linearizable;
-use crate::mode;
-use crate::register::{Call, Reply};
+use crate::kv::history::Recorder;
+use crate::kv::linearizability::is_linearizable;
+use crate::kv::mode;
+use crate::kv::register::{Call, Reply};
 
 pub(crate) const CLUSTER: u128 = 0xA9;
 /// A generous timeout for any one step. The tests do not assert how long steps take.
@@ -200,6 +201,12 @@ async fn bind(address: Option<SocketAddr>) -> Endpoint {
 }
 
 pub(crate) fn run<F: Future<Output = ()> + Send + 'static>(test: F) {
+    let _shared = crate::solo::share_machine();
+    run_unguarded(Box::pin(test));
+}
+
+/// Like [`run`], for a caller that has the machine to itself.
+pub(crate) fn run_unguarded(test: Pin<Box<dyn Future<Output = ()> + Send>>) {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()

@@ -6,8 +6,8 @@ use openraft::StorageError;
 use openraft::testing::{StoreBuilder, Suite};
 use tempfile::TempDir;
 
-use crate::identity;
-use crate::store::open;
+use crate::kv::identity;
+use crate::kv::store::open;
 
 struct TempStoreBuilder;
 
@@ -22,5 +22,6 @@ impl StoreBuilder<KvTypes, RedbLog<KvTypes>, KvStore, TempDir> for TempStoreBuil
 
 #[test]
 fn r1_openrafts_storage_suite_passes() {
+    let _shared = crate::solo::share_machine();
     Suite::test_all(TempStoreBuilder).unwrap();
 }

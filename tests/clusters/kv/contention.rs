@@ -13,10 +13,10 @@ use bytes::Bytes;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::cluster::{Cluster, STEP_TIMEOUT, number, run, until, value};
-use crate::history::Recorder;
-use crate::linearizability::is_linearizable;
-use crate::register::{Call, Reply};
+use crate::kv::cluster::{Cluster, STEP_TIMEOUT, number, run, until, value};
+use crate::kv::history::Recorder;
+use crate::kv::linearizability::is_linearizable;
+use crate::kv::register::{Call, Reply};
 
 const GRANT: Cmd = Cmd::LeaseGrant { ttl_ms: 600_000 };
 

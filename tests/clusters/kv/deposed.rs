@@ -19,12 +19,12 @@ use openraft::{LogIdOptionExt, ServerState};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cluster::{CLUSTER, Cluster, STEP_TIMEOUT, run, until, value, work};
-use crate::history::Recorder;
-use crate::linearizability::is_linearizable;
-use crate::members::silent_socket;
-use crate::mode;
-use crate::sim::seeds;
+use crate::kv::cluster::{CLUSTER, Cluster, STEP_TIMEOUT, run, until, value, work};
+use crate::kv::history::Recorder;
+use crate::kv::linearizability::is_linearizable;
+use crate::kv::members::silent_socket;
+use crate::kv::mode;
+use crate::kv::sim::seeds;
 
 const WRITE: u16 = 0x0200;
 const MEMBERS: u16 = 0x0206;

@@ -3,9 +3,9 @@
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::tier;
 
-use crate::history::{History, Recorder, Timed};
-use crate::linearizability::is_linearizable;
-use crate::register::{Call, Operation, Register, Reply};
+use crate::kv::history::{History, Recorder, Timed};
+use crate::kv::linearizability::is_linearizable;
+use crate::kv::register::{Call, Operation, Register, Reply};
 
 /// Builds a history from tuples of call time, response time, call and reply. A response time of 0
 /// means that no response arrived.
@@ -236,6 +236,7 @@ fn random_history(random: &mut Random, clients: usize, operations: usize) -> His
 
 #[test]
 fn atomic_register_histories_are_linearizable() {
+    let _shared = crate::solo::share_machine();
     for seed in 0..tier(30, 300) {
         let mut random = Random::new(seed);
         let clients = 2 + random.below(4);
@@ -248,6 +249,7 @@ fn atomic_register_histories_are_linearizable() {
 /// rejected. With the feature `porcupine`, both checkers must agree on each.
 #[test]
 fn many_mutated_histories_are_not_linearizable() {
+    let _shared = crate::solo::share_machine();
     let mut wrong = 0;
     for seed in 0..500 {
         let mut random = Random::new(seed);

@@ -7,8 +7,8 @@ use aqueduct_kv::{ClientConfig, Consistency, KvClient, KvError, Limits};
 use aqueduct_testkit::tier;
 use openraft::{BasicNode, RaftMetrics};
 
-use crate::cluster::{CLUSTER, Cluster, STEP_TIMEOUT, run};
-use crate::mode;
+use crate::kv::cluster::{CLUSTER, Cluster, STEP_TIMEOUT, run};
+use crate::kv::mode;
 
 /// Returns a socket that never responds, and its address.
 pub(crate) fn silent_socket() -> (UdpSocket, String) {

@@ -6,7 +6,7 @@ use std::path::Path;
 use aqueduct_kv::{KvError, Op, Txn};
 use aqueduct_testkit::tier;
 
-use crate::cluster::{Cluster, run, until, value};
+use crate::kv::cluster::{Cluster, run, until, value};
 
 #[test]
 fn leader_transfers_leadership_on_shutdown() {

@@ -5,7 +5,7 @@ use aqueduct_kv::{Answer, Cmd, Consistency, Request};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
-use crate::cluster::{Cluster, run};
+use crate::kv::cluster::{Cluster, run};
 
 const WRITE: u16 = 0x0200;
 const READ: u16 = 0x0201;

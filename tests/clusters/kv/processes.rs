@@ -1,8 +1,8 @@
 //! Tests nodes in separate processes that are killed, paused, partitioned and replaced under load.
 //!
-//! * `KV_ROUNDS=100 cargo test --release --test kv r4 -- --nocapture` kills a hundred leaders and
+//! * `KV_ROUNDS=100 cargo test --release --test clusters r4 -- --nocapture` kills a hundred leaders and
 //!   prints how long the cluster was unavailable. `KV_FAST=1` selects `RaftProfile::fast`.
-//! * `KV_SOAK=3600 cargo test --release --test kv r22 -- --nocapture` runs the load for an hour.
+//! * `KV_SOAK=3600 cargo test --release --test clusters r22 -- --nocapture` runs the load for an hour.
 
 mod load;
 #[cfg(target_os = "linux")]
@@ -22,9 +22,9 @@ use tokio::time::Instant;
 
 use self::load::Load;
 use self::nodes::Processes;
-use crate::cluster::{CLUSTER, STEP_TIMEOUT, work};
-use crate::history::Recorder;
-use crate::linearizability::is_linearizable;
+use crate::kv::cluster::{CLUSTER, STEP_TIMEOUT, work};
+use crate::kv::history::Recorder;
+use crate::kv::linearizability::is_linearizable;
 
 const ROUNDS: &str = "KV_ROUNDS";
 /// The number of writes that show that the cluster works.
@@ -39,6 +39,7 @@ fn run(test: impl Future<Output = ()>) {
 
 #[test]
 fn r4_k1_killing_leaders_loses_no_acknowledged_write() {
+    let _shared = crate::solo::share_machine();
     let rounds = env::var(ROUNDS).map_or(2, |rounds| rounds.parse().unwrap());
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let mut processes = Processes::start(3);

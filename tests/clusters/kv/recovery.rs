@@ -9,8 +9,8 @@ use aqueduct_kv::{
 };
 use aqueduct_raft::RefusalCause;
 
-use crate::cluster::{Cluster, copy_directory, run, value};
-use crate::mode;
+use crate::kv::cluster::{Cluster, copy_directory, run, value};
+use crate::kv::mode;
 
 const TTL: Duration = Duration::from_secs(600);
 

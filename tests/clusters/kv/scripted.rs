@@ -17,7 +17,7 @@ use openraft::raft::AppendEntriesRequest;
 use openraft::testing::log_id;
 use openraft::{BasicNode, Entry, EntryPayload, Membership, Vote};
 
-use crate::cluster::{CLUSTER, STEP_TIMEOUT, run};
+use crate::kv::cluster::{CLUSTER, STEP_TIMEOUT, run};
 
 const WRITE: u16 = 0x0200;
 const READ: u16 = 0x0201;

@@ -13,7 +13,7 @@
 //! write and the same state on every node.
 //!
 //! A run is determined by its seed, which a failure prints. To replay one, run `CLUSTER_SEED=17
-//! cargo test --test kv r19`, and add `RUST_LOG=openraft=info` and `-- --nocapture` for openraft's
+//! cargo test --test clusters r19`, and add `RUST_LOG=openraft=info` and `-- --nocapture` for openraft's
 //! log. `CLUSTER_SEEDS=2000` sets the number of seeds.
 
 mod client;
@@ -40,9 +40,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 use self::client::{Client, ReadLevel};
 use self::faults::inject_faults;
 use self::world::{World, profile};
-use crate::history::Recorder;
-use crate::linearizability::is_linearizable;
-use crate::register::Call;
+use crate::kv::history::Recorder;
+use crate::kv::linearizability::is_linearizable;
+use crate::kv::register::Call;
 
 /// The duration of the phase with faults.
 const FAULT_PHASE: Duration = Duration::from_secs(8);
@@ -89,6 +89,7 @@ impl Drop for Replay {
 
 /// Runs a future in virtual time, which advances whenever all tasks are idle.
 fn in_virtual_time<F: Future>(future: F) -> F::Output {
+    let _shared = crate::solo::share_machine();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)

@@ -10,7 +10,7 @@ use openraft::testing::log_id;
 use openraft::{BasicNode, Entry, EntryPayload, Membership, RaftSnapshotBuilder};
 use tokio::io::AsyncWriteExt;
 
-use crate::{block_on, identity};
+use crate::kv::{block_on, identity};
 
 pub(crate) fn open(directory: &Path) -> Result<KvStore, StoreError> {
     KvStore::open(directory.join("state"), &identity(1), Limits::default())

@@ -14,7 +14,7 @@ use std::path::Path;
 use aqueduct_clusters::archive;
 use aqueduct_kv::{NodeError, StoreError};
 
-use crate::cluster::{Cluster, copy_directory, run};
+use crate::kv::cluster::{Cluster, copy_directory, run};
 
 fn with_fixture() -> Cluster {
     let cluster = Cluster::empty();
@@ -54,7 +54,8 @@ fn first_release_directory_opens_with_all_data() {
                     [(3, 3_600_000), (52, 3_600_000)]
                 );
                 assert_eq!((state.records(), state.session_count()), (47, 1));
-                crate::cluster::until(|| cluster.nodes[&1].report().founding_id.is_some()).await;
+                crate::kv::cluster::until(|| cluster.nodes[&1].report().founding_id.is_some())
+                    .await;
                 cluster.stop_all().await;
             }
         });

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use aqueduct_clusters::tcp_only;
 use aqueduct_kv::{ClientConfig, KvClient, KvNode};
 
-use crate::cluster::{CLUSTER, Cluster, STEP_TIMEOUT, run, value};
+use crate::kv::cluster::{CLUSTER, Cluster, STEP_TIMEOUT, run, value};
 
 #[test]
 fn store_survives_its_leader_over_tcp() {

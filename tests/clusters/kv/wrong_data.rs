@@ -10,9 +10,9 @@ use aqueduct_raft::RefusalCause;
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::tier;
 
-use crate::cluster::{Cluster, copy_directory, run, until, value, work};
-use crate::history::Recorder;
-use crate::linearizability::is_linearizable;
+use crate::kv::cluster::{Cluster, copy_directory, run, until, value, work};
+use crate::kv::history::Recorder;
+use crate::kv::linearizability::is_linearizable;
 
 impl Cluster {
     /// Starts a node as a service manager would: node 1 tries to create the cluster at every start.
@@ -235,7 +235,7 @@ async fn survive_wrong_data(seed: u64) {
 
 #[test]
 fn restarts_with_wrong_data_directory_preserve_linearizability() {
-    for seed in crate::sim::seeds(tier(1, 20)) {
+    for seed in crate::kv::sim::seeds(tier(1, 20)) {
         run(survive_wrong_data(seed));
     }
 }

@@ -9,9 +9,9 @@ use aqueduct_testkit::random::Random;
 use aqueduct_testkit::tier;
 use openraft::{BasicNode, RaftMetrics, ServerState};
 
-use crate::block_on;
-use crate::faulty_disk::FaultyDisk;
-use crate::node::{Cuts, Node, STEP_TIMEOUT};
+use crate::raft::block_on;
+use crate::raft::faulty_disk::FaultyDisk;
+use crate::raft::node::{Cuts, Node, STEP_TIMEOUT};
 
 /// Starts nodes 1 to `count`, and initializes them as a cluster.
 pub(crate) async fn cluster(count: u64, cuts: &Cuts) -> Vec<Node> {

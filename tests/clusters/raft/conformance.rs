@@ -5,10 +5,10 @@ use openraft::StorageError;
 use openraft::testing::{StoreBuilder, Suite};
 use tempfile::TempDir;
 
-use crate::faulty_disk::FaultyDisk;
-use crate::machine::Machine;
-use crate::store::open;
-use crate::{Types, identity};
+use crate::raft::faulty_disk::FaultyDisk;
+use crate::raft::machine::Machine;
+use crate::raft::store::open;
+use crate::raft::{Types, identity};
 
 struct OnDisk;
 
@@ -31,11 +31,13 @@ impl StoreBuilder<Types, RedbLog<Types>, Machine> for InMemory {
 
 #[test]
 fn r1_openraft_storage_suite_passes_on_file() {
+    let _shared = crate::solo::share_machine();
     Suite::test_all(OnDisk).unwrap();
 }
 
 #[test]
 fn r1_openraft_storage_suite_passes_on_custom_backend() {
+    let _shared = crate::solo::share_machine();
     // The suite mostly sleeps, so both configurations run at once.
     std::thread::scope(|scope| {
         for thread in [true, false] {

@@ -6,9 +6,9 @@ use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::testing::log_id;
 use openraft::{RaftLogReader, StorageError, Vote};
 
-use crate::faulty_disk::{Faults, FaultyDisk};
-use crate::store::{assert_entries, content, entry};
-use crate::{Types, block_on, identity};
+use crate::raft::faulty_disk::{Faults, FaultyDisk};
+use crate::raft::store::{assert_entries, content, entry};
+use crate::raft::{Types, block_on, identity};
 
 fn open(disk: &FaultyDisk) -> Result<RedbLog<Types>, OpenError> {
     let config = LogConfig { thread: false };

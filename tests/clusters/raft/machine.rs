@@ -12,7 +12,7 @@ use openraft::{
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
-use crate::Types;
+use crate::raft::Types;
 
 const MIB: usize = 1 << 20;
 

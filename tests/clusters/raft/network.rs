@@ -21,9 +21,9 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, V
 use openraft::testing::log_id;
 use openraft::{BasicNode, Entry, EntryPayload, RaftNetwork, RaftNetworkFactory, Vote};
 
-use crate::faulty_disk::FaultyDisk;
-use crate::node::{Cuts, Node};
-use crate::{Types, block_on, identity};
+use crate::raft::faulty_disk::FaultyDisk;
+use crate::raft::node::{Cuts, Node};
+use crate::raft::{Types, block_on, identity};
 
 type Failed = RPCError<u64, BasicNode, RaftError<u64>>;
 

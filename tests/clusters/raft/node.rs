@@ -26,9 +26,9 @@ use openraft::{
 };
 use tokio::task::JoinSet;
 
-use crate::faulty_disk::FaultyDisk;
-use crate::machine::Machine;
-use crate::{Types, identity};
+use crate::raft::faulty_disk::FaultyDisk;
+use crate::raft::machine::Machine;
+use crate::raft::{Types, identity};
 
 /// The timeout for any step of a test. It only detects hangs, and asserts nothing about speed.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(40);

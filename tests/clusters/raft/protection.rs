@@ -10,11 +10,11 @@ use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{BasicNode, ServerState};
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::{cluster, leader, write};
-use crate::faulty_disk::FaultyDisk;
-use crate::node::{Cuts, Node, STEP_TIMEOUT};
-use crate::store::{content, entry};
-use crate::{Types, block_on, identity};
+use crate::raft::cluster::{cluster, leader, write};
+use crate::raft::faulty_disk::FaultyDisk;
+use crate::raft::node::{Cuts, Node, STEP_TIMEOUT};
+use crate::raft::store::{content, entry};
+use crate::raft::{Types, block_on, identity};
 
 async fn until(condition: impl Fn() -> bool) {
     let poll = async {

@@ -8,10 +8,10 @@ use aqueduct_testkit::relay::{Impairments, Relay};
 use openraft::{BasicNode, ServerState};
 use tokio::time::{sleep, timeout};
 
-use crate::block_on;
-use crate::cluster::{leader, write};
-use crate::faulty_disk::FaultyDisk;
-use crate::node::{Cuts, Node, STEP_TIMEOUT};
+use crate::raft::block_on;
+use crate::raft::cluster::{leader, write};
+use crate::raft::faulty_disk::FaultyDisk;
+use crate::raft::node::{Cuts, Node, STEP_TIMEOUT};
 
 /// A commit takes two syncs, which together are longer than openraft waits for a vote.
 const SLOW_SYNC: Duration = Duration::from_millis(80);

@@ -17,10 +17,10 @@ use openraft::testing::log_id;
 use openraft::{BasicNode, RaftNetwork, RaftNetworkFactory, SnapshotMeta, Vote};
 use tokio::sync::Notify;
 
-use crate::cluster::{cluster, leader, write};
-use crate::faulty_disk::FaultyDisk;
-use crate::node::{Cuts, Node, STEP_TIMEOUT};
-use crate::{Types, block_on, identity};
+use crate::raft::cluster::{cluster, leader, write};
+use crate::raft::faulty_disk::FaultyDisk;
+use crate::raft::node::{Cuts, Node, STEP_TIMEOUT};
+use crate::raft::{Types, block_on, identity};
 
 #[test]
 fn r13_follower_behind_purged_log_gets_snapshot() {

@@ -7,8 +7,8 @@ use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::testing::{blank_ent, log_id};
 use openraft::{Entry, EntryPayload, RaftLogReader, Vote};
 
-use crate::faulty_disk::FaultyDisk;
-use crate::{Types, block_on, identity};
+use crate::raft::faulty_disk::FaultyDisk;
+use crate::raft::{Types, block_on, identity};
 
 /// Returns an entry whose content includes its index.
 pub(crate) fn entry(index: u64) -> Entry<Types> {

@@ -9,10 +9,10 @@ use aqueduct_raft::{LogConfig, RaftNet, RedbLog, elections};
 use openraft::{BasicNode, Raft};
 use tokio::time::{sleep, timeout};
 
-use crate::faulty_disk::FaultyDisk;
-use crate::machine::Machine;
-use crate::node::{STEP_TIMEOUT, profile};
-use crate::{Types, block_on, identity};
+use crate::raft::faulty_disk::FaultyDisk;
+use crate::raft::machine::Machine;
+use crate::raft::node::{STEP_TIMEOUT, profile};
+use crate::raft::{Types, block_on, identity};
 
 async fn replicate_and_lose_the_leader() {
     let (mut nodes, mut members) = (BTreeMap::new(), BTreeMap::new());

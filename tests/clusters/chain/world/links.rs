@@ -6,7 +6,7 @@ use aqueduct::time::Time;
 use aqueduct_chain::{Ack, Append, Conflict, Offer, Plan, Stamp, State};
 
 use super::{Disk, Dropped, LEASE, World, index_of};
-use crate::journal::Journal;
+use crate::chain::journal::Journal;
 
 #[derive(Clone, Hash, Debug)]
 pub(crate) struct Link {

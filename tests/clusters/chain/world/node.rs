@@ -8,7 +8,7 @@ use aqueduct_chain::{
 };
 
 use super::LEASE;
-use crate::journal::Journal;
+use crate::chain::journal::Journal;
 
 /// Holds a few dozen writes, so that some returning replicas catch up from the log and others need
 /// a snapshot.

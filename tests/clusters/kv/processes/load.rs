@@ -9,9 +9,9 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::nodes::Processes;
-use crate::cluster::work;
-use crate::history::Recorder;
-use crate::linearizability::is_linearizable;
+use crate::kv::cluster::work;
+use crate::kv::history::Recorder;
+use crate::kv::linearizability::is_linearizable;
 
 /// Three clients: one writes new records in sequence, and two write, swap and read a few shared
 /// keys.

@@ -35,6 +35,7 @@ async fn overwrite(client: KvClient, stop: Arc<AtomicBool>) -> usize {
 /// must be close to its peak in the first half.
 #[test]
 fn r22_memory_stays_flat_under_load() {
+    let _shared = crate::solo::share_machine();
     let seconds = env::var(SOAK).map_or(tier(4, 10), |seconds| seconds.parse().unwrap());
     tokio::runtime::Runtime::new()
         .unwrap()

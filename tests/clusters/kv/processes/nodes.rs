@@ -13,7 +13,7 @@ use aqueduct_raft::RaftProfile;
 use aqueduct_testkit::relay::{Cuts, Impairments, Relay};
 use tempfile::TempDir;
 
-use crate::cluster::{CLUSTER, STEP_TIMEOUT};
+use crate::kv::cluster::{CLUSTER, STEP_TIMEOUT};
 
 /// The environment variable with a child's node ID, directory and listen address, followed by the
 /// addresses of all members.
@@ -133,7 +133,7 @@ impl Processes {
         Command::new(env::current_exe().unwrap())
             .args([
                 "--exact",
-                "processes::nodes::child",
+                "kv::processes::nodes::child",
                 "--nocapture",
                 "--test-threads=1",
             ])

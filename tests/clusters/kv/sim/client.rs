@@ -12,8 +12,8 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::world::{Node, World};
-use crate::history::Recorder;
-use crate::register::{Call, Reply};
+use crate::kv::history::Recorder;
+use crate::kv::register::{Call, Reply};
 
 /// The timeout of one attempt.
 const ATTEMPT: Duration = Duration::from_millis(400);

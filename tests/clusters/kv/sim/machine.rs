@@ -15,8 +15,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::Mutation;
 use super::invariants::Invariants;
 use super::process::{SimRuntime, block_on};
-use crate::faulty_disk::FaultyDisk;
-use crate::identity;
+use crate::kv::faulty_disk::FaultyDisk;
+use crate::kv::identity;
 
 openraft::declare_raft_types!(
     /// The store's openraft type configuration, with the simulated runtime.

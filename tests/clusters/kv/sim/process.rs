@@ -16,7 +16,7 @@ use openraft::{AsyncRuntime, TokioRuntime};
 use rand::RngCore;
 use tokio::task::unconstrained;
 
-use crate::faulty_disk::FaultyDisk;
+use crate::kv::faulty_disk::FaultyDisk;
 
 thread_local! {
     /// The process whose task is being polled.

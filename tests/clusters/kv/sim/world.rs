@@ -17,8 +17,8 @@ use super::invariants::Invariants;
 use super::machine::{Machine, Types, copy_directory};
 use super::net::{Impairments, Links, Net, may_send};
 use super::process::{Process, SeededRng};
-use crate::faulty_disk::{Faults, FaultyDisk};
-use crate::identity;
+use crate::kv::faulty_disk::{Faults, FaultyDisk};
+use crate::kv::identity;
 
 /// The number of entries between snapshots.
 const SNAPSHOT_AFTER: u64 = 60;

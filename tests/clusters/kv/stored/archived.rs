@@ -12,7 +12,7 @@ use aqueduct_kv::{
 use aqueduct_raft::{OpenError, RefusalCause};
 
 use super::archive::{Archive, CLUSTER, RELEASES, records_of};
-use crate::cluster::{STEP_TIMEOUT, run};
+use crate::kv::cluster::{STEP_TIMEOUT, run};
 
 fn for_each_release<F: Future<Output = ()> + Send + 'static>(name: &str, test: fn(Archive) -> F) {
     for release in RELEASES {

@@ -7,9 +7,9 @@ use aqueduct_raft::RaftNet;
 use openraft::Vote;
 
 use super::{heartbeat, peer_at};
-use crate::faulty_disk::FaultyDisk;
-use crate::node::{Cuts, Node};
-use crate::{Types, block_on, identity};
+use crate::raft::faulty_disk::FaultyDisk;
+use crate::raft::node::{Cuts, Node};
+use crate::raft::{Types, block_on, identity};
 
 #[test]
 fn group_is_served_only_between_its_addition_and_removal() {

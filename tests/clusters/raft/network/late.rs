@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 use super::{
     TTL, append, fake, heartbeat, hello_of, is_heartbeat, large, net, peer_at, success, unreachable,
 };
-use crate::{block_on, identity};
+use crate::raft::{block_on, identity};
 
 /// A heartbeat and its append both conflict. openraft then sends a snapshot through another client,
 /// and repeats the request. The old conflict would now mean that the peer has lost entries.

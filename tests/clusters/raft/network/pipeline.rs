@@ -16,9 +16,9 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::{decode_append, encode_response, fake, hello_of, success};
-use crate::faulty_disk::FaultyDisk;
-use crate::node::{Cuts, Node, STEP_TIMEOUT};
-use crate::{Types, block_on};
+use crate::raft::faulty_disk::FaultyDisk;
+use crate::raft::node::{Cuts, Node, STEP_TIMEOUT};
+use crate::raft::{Types, block_on};
 
 const APPEND_AHEAD: u16 = 0x010b;
 /// How long a test waits to see that nothing happens.

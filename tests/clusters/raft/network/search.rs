@@ -11,8 +11,8 @@ use openraft::testing::log_id;
 use openraft::{Entry, EntryPayload, RaftNetwork, Vote};
 
 use super::{TTL, decode_append, encode_response, fake, hello_of, net, peer_at};
-use crate::node::STEP_TIMEOUT;
-use crate::{Types, block_on, identity};
+use crate::raft::node::STEP_TIMEOUT;
+use crate::raft::{Types, block_on, identity};
 
 /// The first entry of the new leader.
 const LAST: u64 = 20;

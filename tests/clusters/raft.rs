@@ -1,7 +1,6 @@
 //! Raft tests: openraft's storage suite, disk faults, and clusters on loopback.
 //!
 //! `CONTRIBUTING.md` defines the prefixes `r1_` to `r22_`. Randomized tests print their seed.
-#![expect(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 #![expect(
     clippy::result_large_err,
     reason = "the error types are defined by openraft"
@@ -26,22 +25,10 @@ mod tcp;
 use std::io::Cursor;
 
 use aqueduct_clusters::faulty_disk;
-use aqueduct_raft::PeerIdentity;
+
+use crate::{block_on, identity};
 
 openraft::declare_raft_types!(
     /// A command is a string, and its response is the number of strings applied so far.
     pub(crate) Types: D = String, R = u64, NodeId = u64, Node = openraft::BasicNode
 );
-
-fn identity(node: u64) -> PeerIdentity {
-    PeerIdentity::of(0xA9_u128 << 100, &node).unwrap()
-}
-
-/// Runs a future on a new single-threaded runtime.
-fn block_on<F: Future>(future: F) -> F::Output {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    runtime.block_on(future)
-}

@@ -1,5 +1,4 @@
 //! Chain replication: a model check and a simulation of the protocol, and clusters on loopback.
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod cluster;
 mod directories;

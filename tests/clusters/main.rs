@@ -1,0 +1,20 @@
+//! Cluster tests. They share one binary, so that openraft is instantiated once and their waits overlap.
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod chain;
+mod kv;
+mod raft;
+mod solo;
+
+use aqueduct_raft::PeerIdentity;
+
+fn identity(node: u64) -> PeerIdentity {
+    PeerIdentity::of(0xA9_u128 << 100, &node).unwrap()
+}
+
+/// Runs a future on a new single-threaded runtime.
+fn block_on<F: Future>(future: F) -> F::Output {
+    let _shared = solo::share_machine();
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.enable_all().build().unwrap().block_on(future)
+}
