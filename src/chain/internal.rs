@@ -1,9 +1,14 @@
 //! Items for the other crates of this project. They are not part of the public API.
 
-use crate::{ChainNode, StateMachine};
+use crate::{ChainNode, NodeConfig, StateMachine};
 
 /// Returns the proof of a running member that has cancelled
-/// [`NodeConfig::recover`](crate::NodeConfig::recover), if there was one.
+/// [`NodeConfig::recover`], if there was one.
 pub fn recovery_cancelled<S: StateMachine>(node: &ChainNode<S>) -> Option<String> {
     node.recovery_cancelled()
+}
+
+/// Sets the number of connections at which the node refuses clients, for tests.
+pub fn limit_connections(config: &mut NodeConfig, connections: usize) {
+    config.connections = connections;
 }

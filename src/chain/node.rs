@@ -111,7 +111,8 @@ impl<S: StateMachine> ChainNode<S> {
             name.clone(),
             endpoint.config().clone(),
             config.replica_keys.clone(),
-        );
+        )
+        .of_replica(config.id);
         let shared = Arc::new(Shared::new(config, (name, peers), replica, &storage, jobs));
         let (links, link_queue) = mpsc::channel(1);
         let (stop, stopping) = watch::channel(Stop::No);

@@ -22,6 +22,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug)]
 pub(crate) struct Peers {
     name: ChainName,
+    /// This side's name in HELLO, which is empty for a client.
+    node: Bytes,
     transport: Config,
     /// Replica IDs and their keys. Unless this is empty, a replica must present a key of its ID.
     keys: Vec<(u64, PeerKey)>,
@@ -34,10 +36,17 @@ impl Peers {
         let pools = Mutex::default();
         Peers {
             name,
+            node: Bytes::new(),
             transport,
             keys,
             pools,
         }
+    }
+
+    /// Connects as this replica, so that one that is full of clients still accepts the connection.
+    pub(crate) fn of_replica(mut self, id: u64) -> Self {
+        self.node = self.name.identity(id).node;
+        self
     }
 
     /// Closes the connections to replicas that have left.
@@ -111,6 +120,7 @@ impl Peers {
 
     fn new_pool(&self, member: &Member) -> Pool {
         let hello = Hello {
+            node: self.node.clone(),
             expect_node: self.name.identity(member.id).node,
             ..self.name.hello()
         };

@@ -11,6 +11,10 @@ use super::access::Access;
 use super::disk::StoreError;
 use super::limits::Limits;
 
+/// The connections at which a node refuses clients. It allows 4,096 clients with a session (the
+/// default session limit), 4,096 clients without one, and 1,024 connections from other nodes.
+const CONNECTIONS_MAX: usize = 8_192 + 1_024;
+
 /// Settings for a [`KvNode`](crate::KvNode).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -40,6 +44,7 @@ pub struct NodeConfig {
     /// The roles of peer keys. A secure endpoint requires at least the nodes' keys, and a plaintext
     /// endpoint allows none.
     pub access: Access,
+    pub(crate) connections: usize,
 }
 
 impl NodeConfig {
@@ -55,6 +60,7 @@ impl NodeConfig {
             snapshot_after_bytes: 16 << 20,
             moved: BTreeMap::new(),
             access: Access::default(),
+            connections: CONNECTIONS_MAX,
         }
     }
 }

@@ -1,9 +1,14 @@
 //! Items for the other crates of this project. They are not part of the public API.
 
-use crate::KvClient;
+use crate::{KvClient, NodeConfig};
 
 /// Returns a node's reason for not serving the client's latest call that ended in
 /// [`KvError::Unknown`](crate::KvError::Unknown), if a node gave one.
 pub fn last_refusal(client: &KvClient) -> Option<String> {
     client.last_refusal()
+}
+
+/// Sets the number of connections at which the node refuses clients, for tests.
+pub fn limit_connections(config: &mut NodeConfig, connections: usize) {
+    config.connections = connections;
 }

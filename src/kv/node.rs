@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use aqueduct_net::tokio::{Endpoint, Listener};
 use aqueduct_raft::{DiskFailure, PeerHealth, PeerIdentity, RaftNet, RaftService, elections};
+use aqueduct_rpc::internal::reserve_for_nodes;
 use aqueduct_rpc::msg::tokio::RpcServer;
 use aqueduct_rpc::msg::{Codec, CodecError, Postcard, ServerConfig};
 use openraft::{BasicNode, Raft, ServerState, SnapshotPolicy};
@@ -28,9 +29,6 @@ use super::{address_change, directory, partition, purge};
 const INITIALIZE_WAIT: Duration = Duration::from_secs(1);
 /// How long `shutdown` waits for the last tasks to release the files.
 const CLOSE_WAIT: Duration = Duration::from_secs(5);
-/// The connection limit. It allows 4,096 clients with a session (the default session limit), 4,096
-/// clients without one, and 1,024 connections from other nodes.
-const CONNECTIONS_MAX: usize = 8_192 + 1_024;
 
 /// How long to wait for proposed expiries to be applied before checking the deadlines again.
 const EXPIRY_PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -273,7 +271,12 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
     });
     let mut tasks = JoinSet::new();
     let service = shared.net.service(shared.raft.clone());
-    tasks.spawn(serve(Arc::clone(&shared), service, listener));
+    tasks.spawn(serve(
+        Arc::clone(&shared),
+        service,
+        listener,
+        config.connections,
+    ));
     tasks.spawn(stop_on_store_failure(Arc::clone(&shared)));
     tasks.spawn(expire_leases(Arc::clone(&shared)));
     tasks.spawn(partition::run(
@@ -303,15 +306,21 @@ fn limits_fingerprint(limits: &Limits) -> Result<String, CodecError> {
     Ok(format!("limits {:08x}", crc32c::crc32c(&bytes)))
 }
 
-async fn serve(shared: Arc<NodeShared>, raft: RaftService<KvTypes>, listener: Listener) {
+async fn serve(
+    shared: Arc<NodeShared>,
+    raft: RaftService<KvTypes>,
+    listener: Listener,
+    connections: usize,
+) {
     let hello = shared.net.hello();
     let config = ServerConfig {
         threads: HANDLERS_MAX,
-        connections: CONNECTIONS_MAX,
+        connections,
         request_max: REQUEST_BYTES_MAX,
         ..ServerConfig::default()
     };
-    let server = RpcServer::with_service(hello, config, KvService::new(shared, raft));
+    let mut server = RpcServer::with_service(hello, config, KvService::new(shared, raft));
+    reserve_for_nodes(&mut server);
     if let Err(error) = server.serve(&listener).await {
         tracing::warn!(%error, "the node stopped accepting connections");
     }

@@ -7,6 +7,7 @@ mod invariants;
 mod journal;
 mod keys;
 mod model;
+mod overload;
 mod progress;
 mod recovery;
 mod requests;

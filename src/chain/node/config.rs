@@ -12,6 +12,8 @@ use aqueduct_proto::crypto::PeerKey;
 use crate::error::NodeError;
 use crate::wire::ChainName;
 
+/// The connections at which a replica refuses clients.
+const CONNECTIONS_MAX: usize = 8_192;
 const LEASES: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(3_600);
 
 /// Settings for a [`ChainNode`](crate::ChainNode).
@@ -58,6 +60,7 @@ pub struct NodeConfig {
     /// The settings of the connections to the control plane. In secure mode, they should trust only
     /// its nodes' keys.
     pub control_transport: Config,
+    pub(crate) connections: usize,
 }
 
 impl NodeConfig {
@@ -83,6 +86,7 @@ impl NodeConfig {
             accept_loss: false,
             replica_keys: Vec::new(),
             control_transport: Config::default(),
+            connections: CONNECTIONS_MAX,
         }
     }
 

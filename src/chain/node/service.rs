@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use aqueduct_net::tokio::Listener;
+use aqueduct_rpc::internal::reserve_for_nodes;
 use aqueduct_rpc::msg::tokio::{BodyReader, CallCx, Reply, RpcServer, Service};
 use aqueduct_rpc::msg::{Codec, Hello, Postcard, ServerConfig, Status, code};
 use serde::Serialize;
@@ -21,7 +22,6 @@ use crate::replica::{Ack, Read, Rejection};
 use crate::wire::{BODY_BYTES_MAX, Frame, LINK, LINK_V1, REACH, READ, STATUS, VERSION, WRITE};
 
 const HANDLERS_MAX: usize = 4_096;
-const CONNECTIONS_MAX: usize = 8_192;
 /// Requests above 64 KiB that are held in memory at once. Others wait under flow control.
 const LARGE_REQUESTS_MAX: usize = 32;
 /// Acknowledgements are cumulative, so few need to be queued.
@@ -48,7 +48,7 @@ pub(super) async fn serve<S: StateMachine>(
     };
     let config = ServerConfig {
         threads: HANDLERS_MAX,
-        connections: CONNECTIONS_MAX,
+        connections: shared.config.connections,
         ..ServerConfig::default()
     };
     let large_requests = Semaphore::new(LARGE_REQUESTS_MAX);
@@ -58,9 +58,9 @@ pub(super) async fn serve<S: StateMachine>(
         large_requests,
         probes: Semaphore::new(PROBES_MAX),
     };
-    Ok(RpcServer::with_service(hello, config, service)
-        .serve(&listener)
-        .await?)
+    let mut server = RpcServer::with_service(hello, config, service);
+    reserve_for_nodes(&mut server);
+    Ok(server.serve(&listener).await?)
 }
 
 impl<S: StateMachine> Service for ReplicaService<S> {

@@ -56,6 +56,8 @@ pub(super) struct ServerCore<E: Executor> {
     counter: Arc<()>,
     backlog: Backlog,
     pub(super) cache: Option<ReplyCache>,
+    /// The connections beyond the configured limit, for peers whose HELLO has a node name.
+    pub(super) reserved: usize,
 }
 
 struct Connections<L> {
@@ -86,6 +88,7 @@ impl<E: Executor> ServerCore<E> {
             counter: Arc::default(),
             backlog: Backlog::default(),
             cache: None,
+            reserved: 0,
         }
     }
 
@@ -104,7 +107,7 @@ impl<E: Executor> ServerCore<E> {
     ) -> io::Result<()> {
         let mut connections = self.lock();
         let existing = Arc::strong_count(&self.counter) - 1;
-        if existing >= self.config.connections {
+        if existing >= self.config.connections + self.reserved {
             return Err(io::Error::other("too many connections"));
         }
         if connections.links.len() > existing + existing / 4 {
@@ -119,6 +122,7 @@ impl<E: Executor> ServerCore<E> {
         let new_session = |now: Time| {
             let mut session = self.config.session(now, hello, refusal);
             session.offer = offer;
+            session.is_reserved = existing >= self.config.connections;
             session
         };
         let link = start(&new_session, self.handler(connections.count, registration))?;

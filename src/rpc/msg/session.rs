@@ -160,6 +160,8 @@ pub struct Session {
     hello_deadline: Option<Time>,
     /// If set, the session refuses the peer with this reason as soon as its HELLO arrives.
     refusal: Option<String>,
+    /// Whether a peer without a node name is refused, because the server is full.
+    pub(super) is_reserved: bool,
     /// The session ID for at-most-once execution that this side offers in its HELLO.
     pub(super) offer: Option<SessionId>,
     /// The session ID for at-most-once execution that the peer offered in its HELLO.
@@ -199,6 +201,7 @@ impl Session {
             clock: None,
             hello_deadline: None,
             refusal: None,
+            is_reserved: false,
             offer: None,
             peer_offer: None,
         }

@@ -1,11 +1,15 @@
-//! A node whose clients have used up its handlers.
+//! A node whose clients have used up its handlers or connections.
+
+use std::time::Duration;
 
 use aqueduct::msg::{Codec, Postcard, RpcError, code};
-use aqueduct_kv::{Answer, Cmd, Consistency, Request};
+use aqueduct_clusters::mode;
+use aqueduct_kv::internal::limit_connections;
+use aqueduct_kv::{Answer, ClientConfig, Cmd, Consistency, KvClient, KvError, Request};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
-use crate::kv::cluster::{Cluster, run};
+use crate::kv::cluster::{CLUSTER, Cluster, run};
 
 const WRITE: u16 = 0x0200;
 const READ: u16 = 0x0201;
@@ -60,5 +64,27 @@ fn calls_at_their_limit_block_no_renewal() {
         let _reads = fill(&cluster, READ, (Consistency::Sequential(u64::MAX), key)).await;
         let renewed = client.call(RENEW, Postcard.encode(&lease).unwrap()).await;
         assert_eq!(renewed.unwrap()[..], [DONE, true.into()]);
+    });
+}
+
+#[test]
+fn node_full_of_clients_admits_its_leader() {
+    run(async {
+        let mut cluster = Cluster::of(1).await;
+        let (client, mut config) = (cluster.client().await, cluster.config(2));
+        limit_connections(&mut config, 2);
+        cluster.try_start(config).await.unwrap();
+        let _clients = [cluster.connect(2).await, cluster.connect(2).await];
+        let address = cluster.addresses[&2].to_string();
+        client.add_learner(2, &address).await.unwrap();
+        cluster.catch_up(&client).await;
+
+        let mut config = ClientConfig::new(CLUSTER);
+        (config.timeout, config.transport) = (Duration::from_millis(500), mode::client());
+        let refused = KvClient::connect(vec![address], config).await.err();
+        assert!(
+            matches!(refused, Some(KvError::Unavailable { .. })),
+            "{refused:?}"
+        );
     });
 }

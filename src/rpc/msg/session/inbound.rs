@@ -128,7 +128,9 @@ impl Session {
             let text = format!("refused: {mismatch}");
             return self.end(&RpcError::WrongPeer(mismatch), &text);
         }
-        if let Some(why) = self.refusal.take() {
+        let is_full = self.is_reserved && theirs.node.is_empty();
+        let full = is_full.then(|| "too many connections".to_owned());
+        if let Some(why) = self.refusal.take().or(full) {
             return self.end(&RpcError::Closed(why.clone()), &why);
         }
         self.phase = Phase::Open;

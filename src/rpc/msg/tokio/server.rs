@@ -112,6 +112,10 @@ impl RpcServer {
         self
     }
 
+    pub(crate) fn reserve_for_nodes(&mut self, connections: usize) {
+        self.core.reserved = connections;
+    }
+
     /// Accepts and serves connections until the listener fails.
     ///
     /// # Errors
