@@ -6,12 +6,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aqueduct_kv::KvClient;
+use aqueduct_rpc::internal::CallWindow;
 use aqueduct_rpc::msg::{Codec, IdemKey, Postcard, RpcError, Sequencer, code};
 use aqueduct_rpc::task_clock::TaskClock;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -28,7 +29,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// The limit on reads in flight, and separately on writes in flight. Both together stay within what
 /// one connection allows.
-const CALLS_MAX: usize = 120;
+const CALLS_MAX: u32 = 120;
 
 /// Settings for a [`ChainClient`].
 #[derive(Clone, Debug)]
@@ -85,8 +86,10 @@ struct Shared {
     timeout: Duration,
     clock: TaskClock,
     session: tokio::sync::Mutex<Option<Arc<Session>>>,
-    reads: Semaphore,
-    writes: Semaphore,
+    reads: CallWindow,
+    writes: CallWindow,
+    /// The duration of the last read attempt that succeeded, or the timeout if a read has failed since.
+    read_latency: Mutex<Duration>,
     rotation: AtomicUsize,
     _follower: JoinSet<()>,
 }
@@ -166,12 +169,16 @@ impl<S: StateMachine> ChainClient<S> {
             start.wrapping_add(attempt) % chain.members.len()
         };
         let mut attempts = Attempts::default();
+        let mut slot = shared.reads.enter();
         let reading = async {
-            let _permit = shared.reads.acquire().await;
+            slot.ready().await;
             shared.call(READ, body, choose, &mut attempts).await
         };
         let answer = timeout(shared.timeout, reading).await;
-        answer.unwrap_or_else(|_| Err(ChainError::Unavailable(attempts.why())))
+        answer.unwrap_or_else(|_| {
+            *shared.read_latency() = shared.timeout;
+            Err(ChainError::Unavailable(attempts.why()))
+        })
     }
 
     /// Returns the latest membership that this client has seen.
@@ -222,8 +229,9 @@ impl Shared {
             timeout: config.timeout,
             clock: TaskClock::start(),
             session: tokio::sync::Mutex::default(),
-            reads: Semaphore::new(CALLS_MAX),
-            writes: Semaphore::new(CALLS_MAX),
+            reads: CallWindow::new(CALLS_MAX, config.timeout),
+            writes: CallWindow::new(CALLS_MAX, config.timeout),
+            read_latency: Mutex::default(),
             rotation: AtomicUsize::new(getrandom::u32().unwrap_or(0) as usize),
             _follower: follower,
         })
@@ -231,8 +239,9 @@ impl Shared {
 
     async fn execute(&self, command: Bytes) -> Result<Bytes, ChainError> {
         let (mut opening, mut attempts) = (Attempts::default(), Attempts::default());
+        let mut slot = self.writes.enter();
         let executing = async {
-            let _permit = self.writes.acquire().await;
+            slot.ready().await;
             loop {
                 let session = self.session(&mut opening).await?;
                 let key = session.sequencer().next_key();
@@ -265,6 +274,12 @@ impl Shared {
         }
     }
 
+    fn read_latency(&self) -> MutexGuard<'_, Duration> {
+        self.read_latency
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
     async fn session(&self, attempts: &mut Attempts) -> Result<Arc<Session>, ChainError> {
         let mut current = self.session.lock().await;
         if let Some(session) = &*current {
@@ -295,7 +310,7 @@ impl Shared {
     ) -> Result<A, ChainError> {
         let (mut chains, mut pause) = (self.chain.clone(), PAUSE_MIN);
         // Another member can serve a read, but only the head can serve a write.
-        let stall = (method == READ).then_some(self.timeout / 3);
+        let stall = (method == READ).then(|| read_stall(*self.read_latency(), self.timeout));
         for attempt in 0.. {
             let chain = chains.borrow_and_update().clone();
             let member = &chain.members[choose(&chain, attempt)];
@@ -310,7 +325,12 @@ impl Shared {
             };
             attempts.maybe_applied = before || result.as_ref().is_err_and(RpcError::maybe_executed);
             let why = match result {
-                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Ok(answer)) => {
+                    if method == READ {
+                        *self.read_latency() = self.clock.now() - began;
+                    }
+                    return Ok(answer);
+                }
                 Ok(Err(Rejection::Invalid(why))) => return Err(ChainError::Invalid(why)),
                 Ok(Err(rejection)) => rejection.to_string(),
                 Err(RpcError::Remote(it))
@@ -330,6 +350,14 @@ impl Shared {
         }
         Err(ChainError::Unavailable(attempts.why()))
     }
+}
+
+/// Returns how long a read may stall before it is repeated at the next member. Repeating reads that
+/// are only slow would multiply an overload.
+fn read_stall(latency: Duration, timeout: Duration) -> Duration {
+    latency
+        .saturating_mul(2)
+        .clamp(timeout / 3, timeout - timeout / 4)
 }
 
 /// Publishes each new membership.
@@ -386,4 +414,15 @@ fn encode(request: &impl Serialize) -> Result<Bytes, ChainError> {
 
 fn invalid(why: impl ToString) -> ChainError {
     ChainError::Invalid(why.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_reads_are_repeated_later_but_within_the_timeout() {
+        let stall = |it| read_stall(Duration::from_secs(it), Duration::from_secs(12)).as_secs();
+        assert_eq!([0, 3, 12].map(stall), [4, 6, 9]);
+    }
 }

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use aqueduct_raft::wire_version;
+use aqueduct_rpc::internal::CallWindow;
 use aqueduct_rpc::msg::RpcError;
 use bytes::Bytes;
 use portable_atomic::AtomicU64;
@@ -27,7 +28,7 @@ use super::protocol::{
 pub use lease::{Lease, LockGuard};
 pub use probe::Probe;
 use router::{Router, Target};
-use sequence::SequenceWindow;
+use sequence::{SequenceWindow, WINDOW};
 
 /// The interval between session renewals. A session that is not renewed expires after
 /// [`SESSION_TTL`](super::SESSION_TTL).
@@ -39,7 +40,8 @@ const SESSION_RENEWAL_INTERVAL: Duration = Duration::from_secs(15);
 pub struct ClientConfig {
     /// The cluster ID.
     pub cluster: u128,
-    /// The total timeout of a call, including retries. Default 10 s.
+    /// The total timeout of a call, including retries. Default 10 s. A client runs 200 writes at
+    /// once, and the timeout of a further one starts when it is among them.
     pub timeout: Duration,
     /// How long one attempt may make no progress. Default 1 s. It doubles within a call whenever an
     /// attempt times out. A read can be served by any node, so its first attempts are shorter,
@@ -130,6 +132,10 @@ pub struct KvClient {
 struct ClientShared {
     router: Router,
     client: u128,
+    /// The writes whose timeout is running. Others wait here without one, so a bulk load succeeds.
+    started: CallWindow,
+    /// The started writes that are in flight, which is all of them until one times out.
+    sent: CallWindow,
     window: Arc<SequenceWindow>,
     /// The timeout of one attempt.
     attempt: Duration,
@@ -179,6 +185,8 @@ impl KvClient {
         let client = random().ok_or(KvError::Nonsense)?;
         let attempt = config.attempt;
         let shared = Arc::new(ClientShared {
+            started: CallWindow::fixed(WINDOW, config.timeout),
+            sent: CallWindow::new(WINDOW, config.timeout),
             router: Router::new(seeds, config, wire_version::<u64>()),
             client,
             attempt,
@@ -283,14 +291,25 @@ impl KvClient {
     /// # Cancel safety
     /// As [`KvClient::put`].
     pub async fn execute(&self, cmd: Cmd) -> Result<Answer, KvError> {
+        let mut place = self.shared.started.enter();
+        place.ready().await;
+        let (mut slot, timeout) = (self.shared.sent.enter(), self.shared.router.timeout());
+        let left = match tokio::time::timeout(timeout, slot.ready()).await {
+            Ok(waited) if waited < timeout => timeout - waited,
+            _ => {
+                let why = "earlier writes have timed out, and this one was not sent".into();
+                return Err(KvError::Unavailable { tried: 0, why });
+            }
+        };
         let ticket = self.shared.window.take().await;
+        slot.on_sent();
         let request = Request {
             client: self.shared.client,
             seq: ticket.key.seq,
             ack_below: ticket.key.ack_below,
             cmd,
         };
-        match self.shared.write(&request).await? {
+        match self.shared.write_within(&request, left).await? {
             Answer::Refused(Refusal::SessionExpired | Refusal::Stale) => {
                 Err(KvError::SessionExpired)
             }
@@ -464,9 +483,13 @@ impl ClientShared {
     /// Sends a request to the leader, with retries. Records the response's log index as seen by
     /// this session, so that later sequential reads return a state that is at least as new.
     async fn write(&self, request: &Request) -> Result<Answer, KvError> {
-        let pending = self
-            .router
-            .request(WRITE, request, Target::Leader, self.attempt);
+        self.write_within(request, self.router.timeout()).await
+    }
+
+    async fn write_within(&self, request: &Request, timeout: Duration) -> Result<Answer, KvError> {
+        let pending =
+            self.router
+                .request_within(WRITE, request, Target::Leader, self.attempt, timeout);
         let Written { index, answer } = pending.await?;
         self.advance_token(index);
         Ok(answer)

@@ -3,6 +3,7 @@
 mod cluster;
 mod directories;
 mod failover;
+mod goodput;
 mod invariants;
 mod journal;
 mod keys;

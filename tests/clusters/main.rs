@@ -3,6 +3,7 @@
 
 mod chain;
 mod kv;
+mod open_loop;
 mod raft;
 mod solo;
 

@@ -12,7 +12,7 @@ pub(crate) fn share_machine() -> RwLockReadGuard<'static, ()> {
     MACHINE.read().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn run_alone(test: impl Future<Output = ()> + Send + 'static) {
+pub(crate) fn run_alone(test: impl Future<Output = ()> + Send + 'static) {
     // A blocking `write` would deadlock with a test that shares the machine twice.
     let _alone = loop {
         match MACHINE.try_write() {

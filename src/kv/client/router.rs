@@ -191,7 +191,20 @@ impl Router {
         method: u16,
         request: &Q,
         target: Target,
+        attempt: Duration,
+    ) -> Result<A, KvError> {
+        self.request_within(method, request, target, attempt, self.timeout())
+            .await
+    }
+
+    /// Like [`Router::request`], for a call that has only this much of its timeout left.
+    pub(super) async fn request_within<Q: Serialize, A: DeserializeOwned>(
+        &self,
+        method: u16,
+        request: &Q,
+        target: Target,
         mut attempt: Duration,
+        timeout: Duration,
     ) -> Result<A, KvError> {
         let body = Postcard.encode(request).map_err(|_| KvError::Nonsense)?;
         if body.len() > REQUEST_BYTES_MAX {
@@ -201,7 +214,7 @@ impl Router {
             );
             return Err(KvError::Invalid(what));
         }
-        let end = self.shared.clock.now() + self.timeout();
+        let end = self.shared.clock.now() + timeout;
         let (mut is_unknown, mut refusal) = (false, None);
         let (mut tried, mut why) = (0, NO_ADDRESS.to_owned());
         let (mut cause, mut untrusted) = (Cause::NoResponse, BTreeSet::new());

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 /// The maximum span of sequence numbers from the oldest outstanding command to the newest. It is
 /// below the number of responses that a session caches by default.
-const WINDOW: u64 = 200;
+pub(super) const WINDOW: u32 = 200;
 
 /// A session's [`Sequencer`], with a limit on the span of outstanding sequence numbers.
 #[derive(Debug)]
@@ -63,7 +63,7 @@ impl SequenceWindow {
             // The `ack_below` of a retry key is the sequence number of the oldest outstanding
             // command.
             let oldest = state.sequencer.retry_key(newest).ack_below;
-            if newest.seq + 1 >= oldest + WINDOW {
+            if newest.seq + 1 >= oldest + u64::from(WINDOW) {
                 return None;
             }
         }
@@ -109,7 +109,7 @@ mod tests {
         let window = Arc::new(SequenceWindow::new(7));
         let oldest = window.try_take().expect("the window is not full");
         while window.try_take().is_some() {}
-        assert_eq!(window.lock().newest.map(|key| key.seq), Some(WINDOW));
+        assert_eq!(window.lock().newest.map(|key| key.seq), Some(WINDOW.into()));
         drop(oldest);
         assert!(window.try_take().is_some());
     }

@@ -34,6 +34,7 @@ mod driver;
 mod link;
 mod pool;
 mod server;
+pub(crate) mod window;
 mod workers;
 
 pub use body::{BodyReader, BodyWriter};

@@ -1,0 +1,205 @@
+//! Limits a client's calls in flight, so that they keep succeeding under a lasting overload.
+//!
+//! The server's backlog rule cannot do this, because the queue is in a replicated log or on a link,
+//! where nothing can be skipped. It must form in the client instead.
+//!
+//! A [`CallWindow`] never fails a call, and is a fair semaphore until one has outlasted its timeout.
+//! From then on, until the overload ends:
+//!
+//! * Calls that have time to finish go first, as in the server.
+//! * The limit follows the latency, so that the cluster's queue takes about half of the timeout.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use aqueduct_proto::time::Time;
+use tokio::sync::oneshot;
+
+use crate::task_clock::TaskClock;
+
+/// Calls that keep waiting beyond their timeout get one slot in this many, so that none starves.
+const OVERDUE_INTERVAL: u64 = 16;
+
+/// When a call arrived, and its number.
+type Arrival = (Time, u64);
+
+/// The calls of one client that are in flight or waiting.
+#[derive(Debug)]
+pub struct CallWindow {
+    clock: TaskClock,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    timeout: Duration,
+    /// It changes by fractions of a call.
+    limit: f64,
+    limit_min: f64,
+    limit_max: f64,
+    in_flight: u32,
+    waiting: BTreeMap<Arrival, oneshot::Sender<()>>,
+    arrivals: u64,
+    admissions: u64,
+    is_overloaded: bool,
+    /// The time in flight of the last call that ended in time.
+    latency: Duration,
+    /// The least such time since the limit was halved, which estimates that of an idle cluster.
+    latency_min: Duration,
+}
+
+/// One call's place in a [`CallWindow`]. Dropping it after the timeout counts as timing out.
+#[derive(Debug)]
+pub struct CallSlot<'a> {
+    window: &'a CallWindow,
+    arrival: Arrival,
+    admitted: Option<oneshot::Receiver<()>>,
+    /// How long it waited for the window, and when it was sent.
+    sent: Option<(Duration, Time)>,
+}
+
+impl CallWindow {
+    /// Creates a window of at most `limit` calls, which all have this timeout.
+    pub fn new(limit: u32, timeout: Duration) -> Self {
+        let state = State {
+            timeout,
+            limit_min: 1.0,
+            limit_max: limit.into(),
+            ..State::default()
+        };
+        CallWindow {
+            clock: TaskClock::start(),
+            state: Mutex::new(state),
+        }
+    }
+
+    /// Creates a window whose limit never falls, so that an overload changes only the order.
+    pub fn fixed(limit: u32, timeout: Duration) -> Self {
+        let window = CallWindow::new(limit, timeout);
+        window.lock().limit_min = limit.into();
+        window
+    }
+
+    /// Adds a call. Start its timer after this, so that the slot sees when it has timed out.
+    pub fn enter(&self) -> CallSlot<'_> {
+        let mut state = self.lock();
+        if state.in_flight == 0 {
+            (state.limit, state.is_overloaded) = (state.limit_max, false);
+        }
+        state.arrivals += 1;
+        let arrival = (self.clock.now(), state.arrivals);
+        let admitted = if state.has_room() {
+            state.in_flight += 1;
+            None
+        } else {
+            let (admit, admitted) = oneshot::channel();
+            state.waiting.insert(arrival, admit);
+            Some(admitted)
+        };
+        CallSlot {
+            window: self,
+            arrival,
+            admitted,
+            sent: None,
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl CallSlot<'_> {
+    /// Waits until the call may be sent, and returns how long that took.
+    ///
+    /// # Cancel safety
+    /// The call keeps its place.
+    pub async fn ready(&mut self) -> Duration {
+        if let Some(admitted) = &mut self.admitted {
+            let _ = admitted.await;
+        }
+        let now = self.window.clock.now();
+        let waited = now - self.arrival.0;
+        (self.admitted, self.sent) = (None, Some((waited, now)));
+        waited
+    }
+
+    /// Leaves the time since [`CallSlot::ready`] out of the call's duration.
+    pub fn on_sent(&mut self) {
+        self.sent = self
+            .sent
+            .map(|(waited, _)| (waited, self.window.clock.now()));
+    }
+}
+
+impl Drop for CallSlot<'_> {
+    fn drop(&mut self) {
+        let (mut state, now) = (self.window.lock(), self.window.clock.now());
+        match self.sent.map(|(waited, at)| (waited, now - at)) {
+            Some((waited, took)) if waited + took < state.timeout => state.on_response(took),
+            Some((_, took)) => state.on_timeout(took),
+            None => state.is_overloaded |= now - self.arrival.0 >= state.timeout,
+        }
+        if state.waiting.remove(&self.arrival).is_none() {
+            state.in_flight -= 1;
+        }
+        state.admit(now);
+    }
+}
+
+impl State {
+    fn has_room(&self) -> bool {
+        f64::from(self.in_flight + 1) <= self.limit
+    }
+
+    fn on_response(&mut self, took: Duration) {
+        (self.latency, self.latency_min) = (took, self.latency_min.min(took));
+        if self.is_overloaded {
+            // The limit changes by at most half in each round trip.
+            let target = self.timeout - (self.timeout - self.latency_min) / 2;
+            let step = (1.0 - took.div_duration_f64(target)) / 2.0;
+            self.limit = (self.limit + step).clamp(self.limit_min, self.limit_max);
+        }
+    }
+
+    fn on_timeout(&mut self, took: Duration) {
+        self.is_overloaded = true;
+        // A call that was sent late says nothing about the cluster.
+        if took > self.timeout / 2 {
+            self.limit = (self.limit.min(self.in_flight.into()) / 2.0).max(self.limit_min);
+            self.latency_min = self.timeout;
+        }
+    }
+
+    fn admit(&mut self, now: Time) {
+        while self.has_room() {
+            let Some(admit) = self.next(now).and_then(|it| self.waiting.remove(&it)) else {
+                self.is_overloaded &= self.limit < self.limit_max;
+                return;
+            };
+            self.in_flight += 1;
+            self.admissions += 1;
+            let _ = admit.send(());
+        }
+    }
+
+    /// Chooses a waiting call. Under overload, that is the oldest that has used at most half of the
+    /// time that it can spare, or else the newest. Overdue calls keep their order.
+    fn next(&self, now: Time) -> Option<Arrival> {
+        let oldest = *self.waiting.first_key_value()?.0;
+        let newest = *self.waiting.last_key_value()?.0;
+        let is_overdue = |(at, _): Arrival| now - at >= self.timeout;
+        let is_owed = is_overdue(oldest) && self.admissions % OVERDUE_INTERVAL == 0;
+        if !self.is_overloaded || is_owed || is_overdue(newest) {
+            return Some(oldest);
+        }
+        let wait_max = (self.timeout - self.latency) / 2;
+        let earliest = Time::ZERO + (now - Time::ZERO).saturating_sub(wait_max);
+        let timely = self.waiting.range((earliest, 0)..).next();
+        Some(timely.map_or(newest, |(arrival, _)| *arrival))
+    }
+}
+
+#[cfg(test)]
+mod tests;
