@@ -3,7 +3,7 @@
 # tests notice.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-export CARGO_TARGET_DIR=$PWD/target/mutations
+export CLUSTER_SEEDS=10 CARGO_TARGET_DIR=$PWD/target/mutations
 copy=$CARGO_TARGET_DIR/tree
 rm -rf "$copy"
 mkdir -p "$copy"
@@ -12,14 +12,17 @@ cd "$copy"
 
 # mutate NAME FILE SED_SCRIPT TEST_FILTER... A filter with `tests::` selects a unit test.
 mutate() {
-    local file=src/chain/$2 filter target
+    local file=src/chain/$2 filter target tier
     sed -i.original "$3" "$file"
     ! cmp -s "$file" "$file.original" || { echo "error: '$1' no longer matches $file" && exit 1; }
     for filter in "${@:4}"; do
         target=(-p aqueduct-chain --lib)
         [[ $filter == *tests::* ]] || target=(--test clusters) filter=chain::$filter
         cargo test --quiet "${target[@]}" --no-run 2>build.log || { cat build.log && exit 1; }
-        timeout 600 cargo test "${target[@]}" "$filter" >test.log 2>&1 || true
+        # Only the full tier's model has a middle replica.
+        tier=()
+        [[ $filter != chain::model:: ]] || tier=(AQUEDUCT_FULL=1)
+        timeout 600 env "${tier[@]}" cargo test "${target[@]}" "$filter" >test.log 2>&1 || true
         grep -q '^test result: FAILED' test.log || { echo "error: $filter misses: $1" && exit 1; }
         echo "without $1, $filter fails: $(grep -m1 -A1 'panicked at' test.log | tail -n 1 | cut -c1-70)"
     done

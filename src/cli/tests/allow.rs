@@ -5,6 +5,7 @@ use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::process::Command;
 
 use aqueduct_secure::read_public_keys;
+use aqueduct_testkit::tier;
 
 use crate::outage::{slow_relay, start_endless};
 use crate::process::{CLIENT, Process, Sandbox, TIMEOUT};
@@ -38,7 +39,7 @@ fn tunnel_resets_only_the_removed_keys_connections() {
     let (server, udp) = sandbox.serve(&format!("tunnel serve 127.0.0.1:0 --to {to} {SERVER}"));
     let [old, new] = [CLIENT, OTHER]
         .map(|keys| sandbox.serve(&format!("tunnel connect {udp} --listen 127.0.0.1:0 {keys}")));
-    let removed = Vec::from_iter((0..100).map(|_| open_through(old.1, &target)));
+    let removed = Vec::from_iter((0..tier(10, 100)).map(|_| open_through(old.1, &target)));
     server.wait_for(&format!("accepted key {}", key(&sandbox, "client")));
     until_reset(&TcpStream::connect(new.1).unwrap());
 

@@ -74,10 +74,11 @@ fn sleeping_client_survives_a_rejecting_nat() {
     let sandbox = Sandbox::new();
     let (_server, udp, target) = serve(&sandbox, "");
     let (client, entrance) = connect(&sandbox, udp, "");
-    let sessions = Vec::from_iter((0..100).map(|_| open_through(entrance, &target)));
+    let half = tier(10, 50);
+    let sessions = Vec::from_iter((0..2 * half).map(|_| open_through(entrance, &target)));
     client.signal("STOP");
     set_firewall(&format!("udp sport {} reject", udp.port()));
-    for [_, far] in &sessions[..50] {
+    for [_, far] in &sessions[..half] {
         (&mut &*far).write_all(b"news").unwrap();
     }
     assert_quiet(&sessions[0][1], tier(2, 40));
@@ -85,7 +86,7 @@ fn sleeping_client_survives_a_rejecting_nat() {
     client.signal("CONT");
     for (index, [near, far]) in sessions.iter().enumerate() {
         pass(near, far, 100);
-        let mut news = vec![0; if index < 50 { 4 } else { 0 }];
+        let mut news = vec![0; if index < half { 4 } else { 0 }];
         (&mut &*near).read_exact(&mut news).unwrap();
         assert!(b"news".starts_with(&news));
     }

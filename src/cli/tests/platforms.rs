@@ -94,7 +94,7 @@ fn wildcards_and_backslashes_work_on_the_command_line() {
 
 #[test]
 fn a_killed_server_is_noticed_over_either_transport() {
-    for flag in ["", " --tcp-only"] {
+    let check = |flag: &str| {
         let (sandbox, target) = (Sandbox::new(), TcpListener::bind("127.0.0.1:0").unwrap());
         let flags = format!("--tcp --to {} {SERVER}", target.local_addr().unwrap());
         let (server, to) = sandbox.serve(&format!("tunnel serve 127.0.0.1:0 {flags}"));
@@ -110,5 +110,9 @@ fn a_killed_server_is_noticed_over_either_transport() {
             .unwrap();
         drop(server);
         client.finish().expect(8, "connection lost");
-    }
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| check(" --tcp-only"));
+        check("");
+    });
 }

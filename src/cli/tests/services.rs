@@ -6,6 +6,7 @@ use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
 use aqueduct::{Config, Listener, Stream};
+use aqueduct_testkit::tier;
 
 use crate::outage::pause;
 use crate::process::{CLIENT, Process, SERVER, Sandbox, TIMEOUT};
@@ -210,7 +211,7 @@ fn only_an_allowed_owner_serves_a_port() {
     reverse.client(OTHER, "with this key as its --owner");
     assert_refused(reverse.port);
     let client = reverse.client(CLIENT, "serving");
-    let ends = Vec::from_iter((0..100).map(|_| reverse.open()));
+    let ends = Vec::from_iter((0..tier(20, 100)).map(|_| reverse.open()));
     ends.iter().for_each(|[near, far]| pass(near, far, 1_000));
     let [near, far] = reverse.open();
     near.shutdown(Shutdown::Write).unwrap();

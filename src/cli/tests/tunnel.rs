@@ -230,13 +230,17 @@ fn a_stalled_connection_blocks_no_others_and_forwards_reset() {
     let mut received = vec![0; written];
     far.read_exact(&mut received).unwrap();
     assert!(received.iter().all(|byte| *byte == 7));
-    fill(&near);
-    reset(far);
-    until_reset(&near);
-    fill(&other_near);
-    reset(other_near);
-    wait_for_error(&other_far);
-    until_reset(&other_far);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            fill(&near);
+            reset(far);
+            until_reset(&near);
+        });
+        fill(&other_near);
+        reset(other_near);
+        wait_for_error(&other_far);
+        until_reset(&other_far);
+    });
 }
 
 #[test]

@@ -7,6 +7,7 @@ use aqueduct_chain::{
     ChainClient, ChainError, ChainNode, Fault, ReadFrom, Role, StateMachine, Store, VALUE_BYTES_MAX,
 };
 use aqueduct_testkit::relay::{Impairments, Relay};
+use aqueduct_testkit::tier;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -31,10 +32,10 @@ fn histories_are_linearizable_while_replicas_crash_and_return() {
             &[Head],
             &[Middle],
             &[Tail],
-            &[Head, Tail],
             &[Head, Middle, Tail],
+            &[Head, Tail],
         ];
-        for roles in cases {
+        for roles in cases.into_iter().take(tier(4, 5)) {
             until(|| cluster.nodes.values().all(|it| it.status().is_serving)).await;
             let mut crashed = Vec::new();
             for role in roles {

@@ -1,16 +1,14 @@
 //! Checks every interleaving of three replicas and one failure. A run has either two writes, or one
-//! write and a broken link.
+//! write and a broken link. The quick tier has two replicas and one write.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
-use aqueduct_testkit::cases;
+use aqueduct_testkit::{cases, tier};
 
 use crate::chain::invariants::check;
 use crate::chain::journal::Set;
 use crate::chain::world::{Action, LEASE, SESSION, World};
-
-const NODES: usize = 3;
 
 #[derive(Clone, Hash)]
 struct Search {
@@ -40,7 +38,7 @@ impl Search {
                 branch(&|it| it.act(action));
             }
         }
-        for at in 0..NODES {
+        for at in 0..self.world.nodes.len() {
             if self.writes > 0 {
                 branch(&|it| it.write(at));
             }
@@ -93,7 +91,7 @@ impl Search {
         }
         for _ in 0..2 {
             self.world.pass(LEASE / 2);
-            (0..NODES)
+            (0..self.world.nodes.len())
                 .filter(|it| *it != at)
                 .for_each(|it| self.world.act(Action::Renew(it)));
         }
@@ -108,7 +106,7 @@ fn every_interleaving_keeps_the_invariants_and_commits() {
 
 fn explore(writes: u64, breaks: u8) {
     let _shared = crate::solo::share_machine();
-    let world = World::minimal(NODES);
+    let world = World::minimal(tier(2, 3));
     let mut open = vec![Search {
         world,
         writes,

@@ -7,6 +7,7 @@ use aqueduct_chain::{
     VALUE_BYTES_MAX,
 };
 use aqueduct_kv::Expect;
+use aqueduct_testkit::tier;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
@@ -93,6 +94,7 @@ fn every_command_works_and_bad_requests_get_clear_errors() {
 #[test]
 fn concurrent_commands_apply_exactly_once_although_the_head_crashes() {
     const TASKS: u64 = 300;
+    let rounds = tier(3, 10);
     run(async {
         let mut cluster = Cluster::<Counter>::new(1).await;
         cluster.lease = Duration::from_secs(1);
@@ -102,7 +104,7 @@ fn concurrent_commands_apply_exactly_once_although_the_head_crashes() {
             let client = client.clone();
             tasks.spawn(async move {
                 let mut counts = Vec::new();
-                for _ in 0..10 {
+                for _ in 0..rounds {
                     counts.push(client.execute(&1).await.unwrap());
                 }
                 counts
@@ -113,8 +115,8 @@ fn concurrent_commands_apply_exactly_once_although_the_head_crashes() {
         cluster.nodes.remove(&head);
         let mut counts = tasks.join_all().await.concat();
         counts.sort_unstable();
-        assert!(counts.into_iter().eq(1..=TASKS * 10));
-        assert_eq!(client.query(&(), ReadFrom::Any).await, Ok(TASKS * 10));
+        assert!(counts.into_iter().eq(1..=TASKS * rounds));
+        assert_eq!(client.query(&(), ReadFrom::Any).await, Ok(TASKS * rounds));
     });
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use aqueduct::msg::{Codec, Postcard};
 use aqueduct_chain::{Ack, Outcome, Read, Role, StateMachine};
 use aqueduct_testkit::random::Random;
-use aqueduct_testkit::{in_seed_set, tier};
+use aqueduct_testkit::tier;
 
 use crate::chain::history::{Open, Recorder};
 use crate::chain::invariants::check;
@@ -333,7 +333,7 @@ fn for_seeds(nodes: usize, scenario: impl Fn(&mut Simulation)) -> usize {
         scenario(&mut simulation);
         simulation.finish()
     };
-    (0..tier(10, 300)).map(in_seed_set).map(run).sum()
+    crate::kv::sim::seeds(tier(3, 300)).map(run).sum()
 }
 
 #[test]

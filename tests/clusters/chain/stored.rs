@@ -17,6 +17,7 @@ use aqueduct_chain::{
 use aqueduct_clusters::archive;
 use aqueduct_kv::{Cmd, KvClient, KvNode};
 use aqueduct_raft::PeerIdentity;
+use aqueduct_testkit::cases;
 
 use self::archive::{Archive, CLUSTER, RELEASES, records_of};
 use crate::chain::cluster::{endpoint, run};
@@ -34,7 +35,7 @@ fn chain_from_previous_release_restarts_from_its_head() {
 
 #[test]
 fn chain_from_previous_release_restarts_from_its_tail() {
-    for release in RELEASES {
+    for release in cases(RELEASES) {
         run(restart(release, [2, 1]));
     }
 }

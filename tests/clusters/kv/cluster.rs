@@ -18,6 +18,7 @@ use aqueduct_kv::{
 };
 use aqueduct_raft::RaftProfile;
 use aqueduct_testkit::random::Random;
+use aqueduct_testkit::tier;
 use bytes::Bytes;
 use tempfile::TempDir;
 
@@ -403,7 +404,7 @@ fn k7_minority_serves_only_eventual_reads() {
         }
         let mut config = ClientConfig::new(CLUSTER);
         config.transport = mode::client();
-        config.timeout = Duration::from_secs(3);
+        config.timeout = Duration::from_secs(tier(1, 3));
         let address = cluster.addresses[&last].to_string();
         let alone = KvClient::connect(vec![address.clone()], config.clone()).await;
         assert!(matches!(
@@ -411,7 +412,7 @@ fn k7_minority_serves_only_eventual_reads() {
             Err(KvError::Unavailable { .. } | KvError::Unknown)
         ));
         let later = config.timeout + Duration::from_secs(1);
-        let alone = KvClient::without_session(vec![address], config).unwrap();
+        let alone = KvClient::without_session(vec![address.clone()], config.clone()).unwrap();
         // Timers of one runtime fire in order, so the client's own timeout fires before this longer
         // one, even on a slow machine.
         let strict = tokio::time::timeout(later, alone.find("a", Consistency::Linearizable));
@@ -420,6 +421,8 @@ fn k7_minority_serves_only_eventual_reads() {
             matches!(strict, Err(KvError::Unavailable { .. })),
             "{strict:?}"
         );
+        config.timeout = Duration::from_secs(3);
+        let alone = KvClient::without_session(vec![address], config).unwrap();
         let old = alone.find("a", Consistency::Eventual).await.unwrap();
         assert_eq!(old.records[0].1.value, "1");
         assert!(old.applied_index >= rev);

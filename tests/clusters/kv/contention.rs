@@ -227,7 +227,7 @@ async fn fail_over_under_contention(seed: u64) {
         writers.spawn(load.clone().write(client.clone(), seed * 6 + n));
         contenders.spawn(load.clone().contend(client));
     }
-    for _ in 0..tier(2, 4) {
+    for _ in 0..tier(1, 4) {
         load.progress().await;
         let leader = cluster.leader().await;
         cluster.stop_node(leader).await;

@@ -237,7 +237,7 @@ fn random_history(random: &mut Random, clients: usize, operations: usize) -> His
 #[test]
 fn atomic_register_histories_are_linearizable() {
     let _shared = crate::solo::share_machine();
-    for seed in 0..tier(30, 300) {
+    for seed in 0..tier(10, 300) {
         let mut random = Random::new(seed);
         let clients = 2 + random.below(4);
         let history = random_history(&mut random, clients, 30);
@@ -250,8 +250,8 @@ fn atomic_register_histories_are_linearizable() {
 #[test]
 fn many_mutated_histories_are_not_linearizable() {
     let _shared = crate::solo::share_machine();
-    let mut wrong = 0;
-    for seed in 0..500 {
+    let (mut wrong, count) = (0, tier(150, 500));
+    for seed in 0..count {
         let mut random = Random::new(seed);
         let mut history = random_history(&mut random, 4, 16);
         let at = random.below(history.len());
@@ -266,10 +266,10 @@ fn many_mutated_histories_are_not_linearizable() {
             };
         }
         println!("seed {seed}");
-        wrong += usize::from(!is_linearizable(&history));
+        wrong += u64::from(!is_linearizable(&history));
     }
     assert!(
-        (100..450).contains(&wrong),
-        "{wrong} of 500 are not linearizable"
+        (count / 5..count * 9 / 10).contains(&wrong),
+        "{wrong} of {count} are not linearizable"
     );
 }

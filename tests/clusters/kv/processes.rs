@@ -28,7 +28,9 @@ use crate::kv::linearizability::is_linearizable;
 
 const ROUNDS: &str = "KV_ROUNDS";
 /// The number of writes that show that the cluster works.
-const FEW_WRITES: usize = 20;
+fn few_writes() -> usize {
+    tier(8, 20)
+}
 
 /// Runs a test with a timeout, because it would hang if the cluster did not recover.
 fn run(test: impl Future<Output = ()>) {
@@ -40,17 +42,17 @@ fn run(test: impl Future<Output = ()>) {
 #[test]
 fn r4_k1_killing_leaders_loses_no_acknowledged_write() {
     let _shared = crate::solo::share_machine();
-    let rounds = env::var(ROUNDS).map_or(2, |rounds| rounds.parse().unwrap());
+    let rounds = env::var(ROUNDS).map_or(tier(1, 2), |rounds| rounds.parse().unwrap());
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let mut processes = Processes::start(3);
         let mut load = Load::begin(&processes).await;
         let mut gaps = Vec::new();
         for _ in 0..rounds {
-            load.wait_for_writes(tier(FEW_WRITES, 200)).await;
+            load.wait_for_writes(tier(few_writes(), 200)).await;
             let leads = processes.leader(&load.client).await;
             let killed = Instant::now();
             processes.kill(leads);
-            load.wait_for_writes(FEW_WRITES).await;
+            load.wait_for_writes(few_writes()).await;
             gaps.push(load.gap(killed));
             processes.restart(leads);
         }
@@ -67,13 +69,13 @@ fn r5_r6_cluster_survives_full_and_rolling_restarts() {
         run(async {
             let mut processes = Processes::start(count);
             let mut load = Load::begin(&processes).await;
-            load.wait_for_writes(FEW_WRITES).await;
+            load.wait_for_writes(few_writes()).await;
             (0..count).for_each(|at| processes.kill(at));
             (0..count).for_each(|at| processes.restart(at));
-            load.wait_for_writes(FEW_WRITES).await;
+            load.wait_for_writes(few_writes()).await;
             for at in 0..count {
                 processes.kill(at);
-                load.wait_for_writes(FEW_WRITES).await;
+                load.wait_for_writes(few_writes()).await;
                 processes.restart(at);
                 processes.wait_caught_up(at, &load.client).await;
             }
@@ -99,7 +101,7 @@ fn r8_r10_r20_cluster_survives_leader_link_failures() {
                 "deaf" => cuts.one_way(&others, &leader),
                 _ => cuts.between(&leader, &others[1..]),
             }
-            load.wait_for_writes(FEW_WRITES).await;
+            load.wait_for_writes(few_writes()).await;
             cuts.heal();
             processes.wait_caught_up(leads, &load.client).await;
         }
@@ -123,7 +125,7 @@ fn r12_replacing_every_node_under_load_loses_no_write() {
             let voters = (new - 2..=new).collect();
             client.change_membership(voters).await.unwrap();
             processes.kill(old);
-            load.wait_for_writes(FEW_WRITES).await;
+            load.wait_for_writes(few_writes()).await;
         }
         load.stop_and_verify().await;
     });

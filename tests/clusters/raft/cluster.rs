@@ -87,7 +87,7 @@ fn three_nodes_replicate_and_survive_leader_loss() {
         let mut random = Random::new(3);
         let mut nodes = cluster(3, &cuts).await;
         let mut written = Vec::new();
-        for round in 0..3 {
+        for round in 0..tier(1, 3) {
             write(&nodes, 40, &mut written).await;
             let at = leader(&nodes).await;
             let lost = nodes.remove(at);

@@ -30,16 +30,11 @@ impl StoreBuilder<Types, RedbLog<Types>, Machine> for InMemory {
 }
 
 #[test]
-fn r1_openraft_storage_suite_passes_on_file() {
+fn r1_openraft_storage_suite_passes_on_file_and_custom_backend() {
     let _shared = crate::solo::share_machine();
-    Suite::test_all(OnDisk).unwrap();
-}
-
-#[test]
-fn r1_openraft_storage_suite_passes_on_custom_backend() {
-    let _shared = crate::solo::share_machine();
-    // The suite mostly sleeps, so both configurations run at once.
+    // The suite mostly sleeps, so all configurations run at once.
     std::thread::scope(|scope| {
+        scope.spawn(|| Suite::test_all(OnDisk).unwrap());
         for thread in [true, false] {
             scope.spawn(move || Suite::test_all(InMemory(LogConfig { thread })).unwrap());
         }

@@ -2,6 +2,7 @@
 
 use aqueduct_raft::{CorruptionLocation, LogConfig, OpenError, RedbLog};
 use aqueduct_testkit::random::Random;
+use aqueduct_testkit::tier;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::testing::log_id;
 use openraft::{RaftLogReader, StorageError, Vote};
@@ -63,7 +64,7 @@ impl Model {
 
 #[test]
 fn r14_torn_writes_lose_no_acknowledged_data() {
-    for seed in 0..60 {
+    for seed in 0..tier(15, 60) {
         println!("seed {seed}");
         block_on(async {
             let mut random = Random::new(seed);

@@ -9,6 +9,7 @@ use aqueduct::msg::tokio::{BodyReader, CallCx, Reply, RpcClient, RpcServer, Serv
 use aqueduct::msg::{CallOptions, ClientConfig, ServerConfig, Status};
 use aqueduct::tokio::{Endpoint, Listener};
 use aqueduct_raft::{RaftNet, SNAPSHOT, wire_version};
+use aqueduct_testkit::tier;
 use bytes::Bytes;
 use openraft::error::{Fatal, ReplicationClosed, StreamingError};
 use openraft::network::RPCOption;
@@ -61,7 +62,7 @@ fn r13_follower_behind_purged_log_gets_snapshot() {
 /// The snapshot size is 32 MiB, unless `RAFT_SNAPSHOT_MIB` overrides it.
 #[test]
 fn r17_large_entries_during_snapshot_cause_no_election() {
-    let mib = std::env::var("RAFT_SNAPSHOT_MIB").map_or(32, |mib| mib.parse().unwrap());
+    let mib = std::env::var("RAFT_SNAPSHOT_MIB").map_or(tier(16, 32), |mib| mib.parse().unwrap());
     block_on(async move {
         let cuts = Cuts::default();
         let mut nodes = cluster(3, &cuts).await;
@@ -93,7 +94,7 @@ fn r17_large_entries_during_snapshot_cause_no_election() {
         };
         let before = terms(&nodes);
         let node = Node::start(id, Some(addr), disk, &cuts).await;
-        for _ in 0..4 + mib / 256 {
+        for _ in 0..tier(1, 4) + mib / 256 {
             let string = format!("{}{}", written.len(), "z".repeat(8 << 20));
             let at = leader(&nodes).await;
             nodes[at].raft.client_write(string.clone()).await.unwrap();

@@ -36,7 +36,7 @@ async fn overwrite(client: KvClient, stop: Arc<AtomicBool>) -> usize {
 #[test]
 fn r22_memory_stays_flat_under_load() {
     let _shared = crate::solo::share_machine();
-    let seconds = env::var(SOAK).map_or(tier(4, 10), |seconds| seconds.parse().unwrap());
+    let seconds = env::var(SOAK).map_or(tier(2, 10), |seconds| seconds.parse().unwrap());
     tokio::runtime::Runtime::new()
         .unwrap()
         .block_on(async move {

@@ -86,7 +86,7 @@ async fn fail_and_shuffle(world: &World, changes: &mut usize) -> Result<usize, S
 #[test]
 fn r12_membership_changes_under_faults_stay_linearizable() {
     let mut changes = 0;
-    for seed in seeds(tier(2, 8)) {
+    for seed in seeds(tier(1, 8)) {
         let faults = async |world: &World| fail_and_shuffle(world, &mut changes).await;
         match in_virtual_time(run_under(faults, seed, NODES, Mutation::Nothing)) {
             Ok(report) => println!("{report:?}, {changes} changes so far"),

@@ -15,9 +15,14 @@ use super::archive::{Archive, CLUSTER, RELEASES, records_of};
 use crate::kv::cluster::{STEP_TIMEOUT, run};
 
 fn for_each_release<F: Future<Output = ()> + Send + 'static>(name: &str, test: fn(Archive) -> F) {
-    for release in RELEASES {
-        run(test(Archive::unpack(release, name)));
-    }
+    // Each mostly waits for elections, so they run at once. A panic names its thread.
+    std::thread::scope(|scope| {
+        for release in RELEASES {
+            let thread = std::thread::Builder::new().name(release.into());
+            let test = move || run(test(Archive::unpack(release, name)));
+            thread.spawn_scoped(scope, test).unwrap();
+        }
+    });
 }
 
 async fn endpoint() -> Endpoint {
