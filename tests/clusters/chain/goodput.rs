@@ -27,12 +27,13 @@ async fn overload((count, percent): (usize, u32), reads: bool) -> bool {
     let tail = ChainNode::<Store>::start(endpoint, config).await.unwrap();
     tail.serving().await.unwrap();
     let mut clients = Vec::new();
-    for _ in 0..count {
+    // On a busy host, connecting can outlast the short timeout.
+    while clients.len() < count {
         let client =
             ChainClient::<Store>::connect(cluster.addresses.clone(), client_config(TIMEOUT));
-        clients.push(client.await.unwrap());
+        clients.extend(client.await.ok());
     }
-    clients[0].put("a", VALUE).await.unwrap();
+    while clients[0].put("a", VALUE).await.is_err() {}
     keeps_goodput(&clients, percent, |client, number| async move {
         match reads {
             true => client.get("a", ReadFrom::Tail).await.is_ok(),

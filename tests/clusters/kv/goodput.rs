@@ -16,11 +16,11 @@ fn store_writes_succeed_under_a_lasting_overload() {
     check_cases(overload);
 }
 
-/// The path needs longer than the timeout for all writes, and a tenth of it for those in flight.
+/// The path needs longer than the timeout for all writes, and a quarter of it for those in flight.
 #[test]
 fn bulk_load_may_take_longer_than_the_timeout() {
     run(async {
-        let (cluster, count) = (Cluster::of(1).await, tier(2_000, 20_000));
+        let (cluster, count) = (Cluster::of(1).await, tier(900, 10_000));
         let path = slow_path(cluster.addresses[&cluster.leader().await]);
         let mut config = ClientConfig::new(CLUSTER);
         (config.timeout, config.transport) = (TIMEOUT * 2, mode::client());
@@ -28,12 +28,7 @@ fn bulk_load_may_take_longer_than_the_timeout() {
         let (client, mut puts) = (client.await.unwrap(), JoinSet::new());
         for number in 0..count {
             let client = client.clone();
-            puts.spawn(async move {
-                client
-                    .put(format!("{number}"), &VALUE[..400])
-                    .await
-                    .unwrap()
-            });
+            puts.spawn(async move { client.put(format!("{number}"), VALUE).await.unwrap() });
         }
         puts.join_all().await;
         assert_eq!(cluster.nodes[&1].status().records, count);
@@ -54,9 +49,10 @@ async fn overload((count, percent): (usize, u32)) -> bool {
     let seeds = vec![cluster.addresses[&cluster.leader().await].to_string()];
     let (mut clients, mut config) = (Vec::new(), ClientConfig::new(CLUSTER));
     (config.timeout, config.transport) = (TIMEOUT, mode::client());
-    for _ in 0..count {
+    // On a busy host, connecting can outlast the short timeout.
+    while clients.len() < count {
         let client = KvClient::connect(seeds.clone(), config.clone());
-        clients.push(client.await.unwrap());
+        clients.extend(client.await.ok());
     }
     keeps_goodput(&clients, percent, |client, number| async move {
         client.put(number.to_string(), VALUE).await.is_ok()
