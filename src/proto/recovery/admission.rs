@@ -67,10 +67,10 @@ impl Recovery {
     }
 
     /// Returns whether the path has delivered fewer than `FIRST_FLIGHTS` bytes, has lost none, and
-    /// has no configured burst limit. The BBR of `Auto` paces by its own measurement instead.
+    /// has no configured burst limit. The BBR of `Auto` ends them with its first measurement.
     fn is_in_first_flights(&self) -> bool {
         self.delivery.delivered() < FIRST_FLIGHTS
-            && !self.has_chosen_bbr()
+            && (!self.has_chosen_bbr() || self.controller.awaits_first_train())
             && self.delivery.lost() == 0
             && self.setup.max_burst_segments >= BURST_SEGMENTS
     }

@@ -21,6 +21,8 @@ const SHORT_QUEUE_QUANTA: u32 = 32;
 const QUANTUM_TIME_MIN: Duration = Duration::from_micros(250);
 /// The largest send quantum in bytes.
 const QUANTUM_MAX: u64 = 64 << 10;
+/// The largest send quantum at a rate that only a train has shown. It is half an initial window.
+const TRAIN_QUANTUM: u64 = 8_000;
 const QUANTUM_DATAGRAMS_MIN: u64 = 2;
 /// The number of send quanta held inside the two hosts: one is queued, one is being segmented, and
 /// one is waiting to be acknowledged.
@@ -122,18 +124,40 @@ impl Bbr {
     /// Sets the send quantum from the pacing rate (`SetSendQuantum`).
     fn set_send_quantum(&mut self, rs: &Rs) {
         let rate = self.pacing_rate.unwrap_or(0);
-        let time = match self.min_rtt.min_rtt().filter(|_| self.avoids_bursts()) {
+        let time = match self
+            .min_rtt
+            .min_rtt()
+            .filter(|_| self.has_overflowed_short_queue())
+        {
             Some(rtt) => (rtt / SHORT_QUEUE_QUANTA).clamp(QUANTUM_TIME_MIN, QUANTUM_TIME),
             None => QUANTUM_TIME,
         };
+        let most = match self.paces_above_delivery() {
+            true => bytes_in(percent(self.bw, STARTUP_PACING_GAIN), time)
+                .clamp(TRAIN_QUANTUM, QUANTUM_MAX),
+            false => QUANTUM_MAX,
+        };
         self.send_quantum = bytes_in(rate, time)
-            .min(QUANTUM_MAX)
+            .min(most)
             .max(self.quantum_datagrams_min(rs) * self.mtu);
+    }
+
+    /// Returns whether a pause should earn the sender only one quantum.
+    pub(in crate::congestion) fn avoids_bursts(&self) -> bool {
+        self.has_overflowed_short_queue() || self.paces_above_delivery()
+    }
+
+    /// Returns whether Startup paces faster than the delivery rate calls for. A train shows the path's
+    /// rate, but not what burst its buffers hold.
+    fn paces_above_delivery(&self) -> bool {
+        self.state == State::Startup
+            && self.capacity.is_some()
+            && self.pacing_rate > Some(percent(self.bw, STARTUP_PACING_GAIN))
     }
 
     /// Returns whether a probe has overflowed a queue that is not deep. Jitter releases ACKs in
     /// clumps, and the bursts that follow them would overflow it far below the path's rate.
-    pub(in crate::congestion) fn avoids_bursts(&self) -> bool {
+    fn has_overflowed_short_queue(&self) -> bool {
         self.long_term.is_bounded()
             && self.queue_depth != QueueDepth::Deep
             && self.random_loss.is_some()

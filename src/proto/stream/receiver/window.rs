@@ -13,7 +13,7 @@ const HELD_MULTIPLE: u64 = 2;
 /// The window is at most this multiple of all that the application has read. That bounds it for a
 /// peer that never fills a gap.
 const READ_MULTIPLE: u64 = 8;
-/// A lead may reach this many initial windows in any case, because the first flight can have a gap.
+/// A lead may reach this many initial windows after any read, because an early gap stops reading.
 const INITIAL_MULTIPLE: u64 = 4;
 
 /// What the size of the window depends on, apart from the stream.
@@ -154,7 +154,7 @@ impl Receiver {
     /// Updates the window's lead. Call it after data has arrived or was read.
     #[inline(always)]
     pub(crate) fn keep_ahead(&mut self, account: &mut Account) {
-        if self.lead.is_allowed() {
+        if self.lead.is_allowed() && self.read_offset() > Offset::ZERO {
             self.update_lead(account);
         }
     }
