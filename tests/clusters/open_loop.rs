@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use aqueduct_testkit::relay::{Impairments, Relay};
-use aqueduct_testkit::tier;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -27,14 +26,12 @@ pub(crate) fn slow_path(to: SocketAddr) -> Relay {
     Relay::start(to, path)
 }
 
-/// Runs all cases at once, and no other test beside them. Only the full tier has the time.
+/// Runs all cases at once, and no other test beside them.
 pub(crate) fn check_cases<F: Future<Output = bool> + Send + 'static>(case: fn((usize, u32)) -> F) {
-    if tier(false, true) {
-        crate::solo::run_alone(async move {
-            let results = JoinSet::from_iter(CASES.map(case)).join_all().await;
-            assert!(!results.contains(&false));
-        });
-    }
+    crate::solo::run_alone(async move {
+        let results = JoinSet::from_iter(CASES.map(case)).join_all().await;
+        assert!(!results.contains(&false));
+    });
 }
 
 /// Returns whether calls that succeed in time use at least half of the capacity, which allows for a
