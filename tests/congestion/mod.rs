@@ -13,6 +13,7 @@ mod fairness;
 mod harness;
 mod harness_checks;
 mod interruption;
+mod long_paths;
 mod new_reno;
 mod queue_bound;
 mod random_loss;

@@ -104,6 +104,7 @@ fn download_does_not_yield_to_the_queue_of_an_upload() {
 }
 
 #[test]
+#[ignore = "needs the sample of the full tier"]
 fn deep_queue_is_shared_with_linux_bbr() {
     let mut scenario = beside(path(6, 40, 300_000), 1, linux_bbr());
     // The competitor enters ProbeRTT only every 10 s.

@@ -11,7 +11,7 @@ mod custom_driver;
 mod fast_handshake;
 mod groups;
 mod handshake;
-mod identities;
+pub(crate) mod identities;
 mod key_updates;
 mod keys;
 mod packets;

@@ -252,7 +252,7 @@ fn transfers_survive_a_blocked_flow() {
         for (direction, end) in DIRECTIONS.into_iter().flat_map(|it| [(it, 0), (it, 1)]) {
             let mut session = Session::new(seed(2), path(), &config);
             session.write(end, 400_000);
-            session.sim.run_for(ms(300));
+            session.sim.run_for(ms(200));
             session.block_flow(direction);
             session.deliver_within(secs(3));
         }
@@ -292,12 +292,18 @@ fn feed_is_probed_no_more_often_than_an_idle_stream() {
     let probes = |run: Duration, pause: Duration| {
         let mut session = Session::new(seed(13), path(), &config);
         let count = Rc::new(Cell::new(0));
-        let counter = count.clone();
-        (session.sim).filter(session.client, session.server, move |it| {
-            let is_probe = matches!(it.packet().unwrap().body, Body::Probe(_));
-            counter.set(counter.get() + u32::from(is_probe));
-            Fate::Pass
-        });
+        // Either end of an idle stream may probe first.
+        for (from, to) in [
+            (session.client, session.server),
+            (session.server, session.client),
+        ] {
+            let counter = count.clone();
+            session.sim.filter(from, to, move |it| {
+                let is_probe = matches!(it.packet().unwrap().body, Body::Probe(_));
+                counter.set(counter.get() + u32::from(is_probe));
+                Fate::Pass
+            });
+        }
         for _ in 0..secs(300).as_millis() / (run + pause).as_millis() {
             session.feed(ms(100), 100, run);
             session.sim.run_for(pause);

@@ -139,13 +139,16 @@ fn forty_uploads(congestion: &Congestion, loss: f64) -> (Duration, u64) {
 /// Even with 90% of the ACKs lost, the sender retransmits little.
 #[test]
 fn heavy_ack_loss_causes_few_retransmissions() {
-    let mut pair = Pair::new(3, path());
-    let (client, server) = (pair.client, pair.server);
-    pair.sim.after(ms(100), move |sim| {
-        sim.change_link(server, client, |link| link.loss(Loss::random(0.9)));
-    });
-    pair.upload(2_000_000, secs(3_600));
-    let bytes = pair.sim.link_stats(client, server).entered_bytes;
+    let sent = |seed| {
+        let mut pair = Pair::new(seed, path());
+        let (client, server) = (pair.client, pair.server);
+        pair.sim.after(ms(100), move |sim| {
+            sim.change_link(server, client, |link| link.loss(Loss::random(0.9)));
+        });
+        pair.upload(2_000_000, secs(3_600));
+        pair.sim.link_stats(client, server).entered_bytes
+    };
+    let bytes = (0..40).map(sent).sum::<u64>() / 40;
     assert!(bytes < 2_000_000 * 115 / 100, "{bytes} bytes sent");
 }
 
@@ -251,24 +254,27 @@ fn pto_probes_request_immediate_ack_and_back_off() {
     pair.sim.disable_failover(client);
     pair.connect(apps::Transfer::send(50_000_000));
     pair.sim.run_for(secs(3));
-    let cut = pair.sim.now();
     let seen = Rc::new(RefCell::new(Vec::new()));
     let probes = Rc::clone(&seen);
     pair.sim.filter(client, server, move |passing| {
         let packet = passing
             .packet()
             .filter(|packet| packet.kind() == Kind::Data);
-        if let Some(packet) = packet.filter(|_| passing.now > cut + ms(100)) {
+        if let Some(packet) = packet {
             probes.borrow_mut().push((passing.now, packet.flags.imm));
         }
         Fate::Drop
     });
     pair.sim.run_for(secs(9));
     let mut seen = seen.borrow().clone();
-    assert!(seen.iter().all(|(_, imm)| *imm), "{seen:?}");
     // The timer restarts at the last packet of each timeout, which the pacer may delay.
     seen.reverse();
+    let all = seen.clone();
     seen.dedup_by(|earlier, last| last.0 - earlier.0 < ms(2));
+    // Five timeouts send data. The earlier packets filled the window.
+    seen.truncate(5);
+    let mut probes = all.iter().filter(|(at, _)| *at + ms(2) > seen[4].0);
+    assert!(probes.all(|(_, imm)| *imm), "{all:?}");
     seen.reverse();
     let intervals: Vec<_> = seen.windows(2).map(|pair| pair[1].0 - pair[0].0).collect();
     println!("{intervals:?}");

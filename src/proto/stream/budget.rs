@@ -303,4 +303,23 @@ mod tests {
         assert!(account.admits(usize::MAX) && !account.is_tight());
         account.settle(usize::MAX - STEP);
     }
+
+    #[test]
+    fn leads_share_a_sixteenth_until_their_data_is_read() {
+        const MIB: u64 = 1 << 20;
+        let budget = Arc::new(Budget::new(64 << 20));
+        let [mut first, mut second] = [(); 2].map(|()| Account::with(budget.clone()));
+        assert_eq!(first.reserve_lead(3 * MIB, 0), 3 * MIB);
+        assert_eq!(second.reserve_lead(9 * MIB, 0), MIB);
+        assert_eq!(first.reserve_lead(0, 2 * MIB), 0);
+        assert_eq!(second.reserve_lead(9 * MIB, 0), 2 * MIB);
+        drop(first);
+        assert_eq!(second.reserve_lead(9 * MIB, 0), 4 * MIB);
+        second.settle(33 << 20);
+        assert_eq!(
+            second.reserve_lead(9 * MIB, 0),
+            0,
+            "half of the budget is in use"
+        );
+    }
 }

@@ -1,3 +1,4 @@
+mod capacity;
 mod draft;
 mod head_start;
 mod limits;

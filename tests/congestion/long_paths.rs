@@ -1,0 +1,176 @@
+//! Whole transfers on long paths, where most of the time is Startup, and the memory that it takes.
+
+use std::time::Duration;
+
+use aqueduct::config::{Config, EndpointConfig};
+use aqueduct::congestion::Congestion;
+use aqueduct::sim::apps::Transfer;
+use aqueduct::sim::{App, ConnectionKey, HostId, Io, Link, Loss, Sim, seed, seeds};
+use aqueduct_judge::{Kind, Score};
+use aqueduct_testkit::{cases, tier};
+
+use crate::congestion::harness::{bdp, mbit, ms, secs};
+use crate::secure::identities::Identities;
+
+const INITIAL_WINDOW: u64 = 256 << 10;
+
+fn link(rate: u64, rtt: Duration) -> Link {
+    let link = Link::new().rate_bits(mbit(rate)).delay(rtt / 2);
+    link.queue_bytes(bdp(mbit(rate), rtt))
+}
+
+struct Path {
+    sim: Sim,
+    client: HostId,
+    server: HostId,
+}
+
+impl Path {
+    fn new(seed: u64, link: Link) -> Self {
+        let mut sim = Sim::new(seed);
+        sim.trace_mut().keep(0);
+        let [client, server] = ["client", "server"].map(|name| sim.add_host(name));
+        sim.link(client, server, link);
+        Path {
+            sim,
+            client,
+            server,
+        }
+    }
+
+    fn start(&mut self, config: Config, app: impl App + 'static) -> ConnectionKey {
+        self.sim.connect(self.client, self.server, config, app)
+    }
+
+    /// Returns the time from the connect to the last byte.
+    fn download(&mut self, [client, server]: [Config; 2], bytes: u64) -> Duration {
+        self.sim
+            .listen(self.server, server, move || Transfer::send(bytes));
+        let (began, key) = (self.sim.now(), self.start(client, Transfer::sink()));
+        assert!(
+            self.sim
+                .run_until(secs(60), |sim| sim.report(key).read == bytes)
+        );
+        self.sim.now() - began
+    }
+}
+
+fn plaintext() -> [Config; 2] {
+    [Config::new(), Config::new()]
+}
+
+/// Returns an application that reads this many bytes, and then no more.
+fn stops_after(mut bytes: usize) -> impl App {
+    move |io: &mut Io<'_>| {
+        let mut buffer = [0; 4_096];
+        while let Ok(read @ 1..) = io.read(&mut buffer[..bytes.min(4_096)]) {
+            bytes -= read;
+        }
+    }
+}
+
+/// Doubling takes seven flights. A TLS handshake must not spoil the first measurement.
+#[test]
+fn megabyte_takes_at_most_four_flights_in_every_mode() {
+    let secure = [Identities::keys(), Identities::certificates(3_000, 3_000)];
+    let secure = secure.map(|it| [it.client, it.server]);
+    for configs in secure.into_iter().chain([plaintext()]) {
+        let time = |bytes| Path::new(seed(1), link(100, ms(600))).download(configs.clone(), bytes);
+        let further = time(1_000_000) - time(1);
+        assert!(further < ms(3 * 600 + 150), "{further:?}");
+    }
+}
+
+#[test]
+fn random_loss_does_not_end_the_fast_growth() {
+    let lossy = link(200, ms(200)).loss(Loss::random(0.02));
+    let time = |seed| Path::new(seed, lossy.clone()).download(plaintext(), 10_000_000);
+    let mut times = Vec::from_iter(seeds(1, tier(9, 45)).map(time));
+    times.sort();
+    assert!(times[times.len() / 2] < ms(2_400), "{times:?}");
+}
+
+/// The link is several times as fast as the receiver.
+#[test]
+fn flights_fit_a_slow_receiver_with_the_usual_socket_buffer() {
+    let mut path = Path::new(seed(1), link(1_000, ms(300)));
+    path.sim.set_socket_buffer(path.client, 425_984);
+    path.sim
+        .set_packet_cost(path.client, Duration::from_micros(50));
+    let time = path.download(plaintext(), 5_000_000);
+    let sent = path.sim.link_stats(path.server, path.client).entered_bytes;
+    assert!(time < ms(2_400) && sent < 6_000_000, "{time:?}, {sent}");
+}
+
+/// The named BBR grows by a fixed factor, so nothing can mislead it.
+#[test]
+#[ignore = "needs the sample of the full tier"]
+fn misleading_paths_cost_no_time_and_few_bytes() {
+    for kind in [Kind::FarJitter, Kind::FarShallow, Kind::FarPolicer] {
+        let scores = [Congestion::Auto, Congestion::Bbr]
+            .map(|it| Vec::from_iter(seeds(1, 80).map(|seed| kind.draw(seed).run(&it))));
+        let ratio = |measure: fn(&Score) -> f64| {
+            let [ours, named] = scores
+                .each_ref()
+                .map(|it| it.iter().map(measure).sum::<f64>());
+            ours / named
+        };
+        let time = ratio(|it| it.time.expect("a transfer"));
+        let bytes = ratio(|it| 1.0 / (1.0 - it.waste));
+        println!("{kind:?} from seed {}: time {time}, bytes {bytes}", seed(1));
+        assert!(time < 1.0 && bytes < 1.2);
+    }
+}
+
+#[test]
+fn reader_that_stops_holds_a_multiple_of_what_it_has_read() {
+    for loss in [0.0, 0.03] {
+        for read in [0, 50_000, 256_000, 1_000_000] {
+            let mut path = Path::new(seed(1), link(250, ms(600)).loss(Loss::random(loss)));
+            path.sim
+                .listen(path.server, Config::new(), || Transfer::send(1 << 30));
+            let key = path.start(Config::new(), stops_after(read as usize));
+            path.sim.run_for(secs(20));
+            let held = path.sim.info(key).expect("open").bytes_received - read;
+            assert!(held <= (8 * read).max(4 * INITIAL_WINDOW), "{read}: {held}");
+        }
+    }
+}
+
+#[test]
+fn slow_reader_keeps_the_initial_window() {
+    let mut path = Path::new(seed(1), link(250, ms(200)));
+    path.sim
+        .listen(path.server, Config::new(), || Transfer::send(1 << 30));
+    let reader = Transfer::sink().reads_of(10_000).reads_every(ms(100));
+    let key = path.start(Config::new(), reader);
+    path.sim.run_for(secs(30));
+    let held = path.sim.info(key).expect("open").bytes_received - path.sim.report(key).read;
+    assert!(held <= INITIAL_WINDOW, "{held}");
+}
+
+/// With a lead for each, the readers would hold twice the budget.
+#[test]
+fn many_readers_that_stop_are_not_aborted() {
+    let count = tier(50, 1_000);
+    for interval in cases([ms(0), ms(20)]) {
+        let mut sim = Sim::new(seed(1));
+        sim.trace_mut().keep(0);
+        let config = EndpointConfig::default().with_memory(count << 20);
+        let server = sim.add_host_with("server", config);
+        sim.listen(server, Config::new(), || stops_after(256_000));
+        for _ in 0..count {
+            let client = sim.add_host("client");
+            sim.link(client, server, link(100, ms(200)));
+            sim.connect(client, server, Config::new(), Transfer::send(3_000_000));
+            sim.run_for(interval);
+        }
+        sim.run_for(secs(30));
+        let is_open = |key: &_| sim.report(*key).read == 256_000 && !sim.is_closed(*key);
+        assert_eq!(
+            sim.accepted(server).into_iter().filter(is_open).count(),
+            count
+        );
+        assert!(sim.connections().all(|it| sim.report(it).failure.is_none()));
+    }
+}
