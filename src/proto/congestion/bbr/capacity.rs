@@ -13,7 +13,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::Rs;
-use super::arithmetic::{bytes_in, percent, rate_of};
+use super::arithmetic::{bytes_in, part, percent, rate_of};
 use crate::congestion::AckSample;
 use crate::time::Time;
 
@@ -33,6 +33,10 @@ const SEARCH_GAIN: u64 = 200;
 /// following number, so that a few early losses are not heavy.
 const HEAVY_LOSS: u64 = 10;
 const DELIVERED_MIN: u64 = 40_000;
+/// Under heavy loss, the pacing gain falls until it is 1 at this percentage, which is more than
+/// counts as random. That ends Startup, so it needs more evidence than a few bursts of loss give.
+const FULL_LOSS: u64 = 60;
+const FULL_DELIVERED_MIN: u64 = 400_000;
 
 /// Measures trains, and derives the window and the pacing rate from them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -41,7 +45,9 @@ pub(super) struct Capacity {
     estimate: Option<Estimate>,
     /// The window to which the ACKs of this round trip may raise it.
     window_max: u64,
-    has_heavy_loss: bool,
+    /// The total bytes delivered and lost.
+    delivered: u64,
+    lost: u64,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -68,7 +74,7 @@ impl Capacity {
 
     /// Measures the train up to this ACK.
     pub(super) fn on_ack(&mut self, ack: &AckSample, cwnd: u64, mtu: u64) {
-        self.has_heavy_loss = ack.lost > percent(ack.delivered.max(DELIVERED_MIN), HEAVY_LOSS);
+        (self.delivered, self.lost) = (ack.delivered, ack.lost);
         let (Some(rtt), Some(sample)) = (ack.rtt, ack.rate) else {
             return;
         };
@@ -104,7 +110,7 @@ impl Capacity {
         if round_start {
             self.window_max = cwnd;
         }
-        if !rs.cwnd_limited || self.has_heavy_loss {
+        if !rs.cwnd_limited || self.has_heavy_loss() {
             return cwnd;
         }
         let growth = rs.newly_acked.saturating_mul(GROWTH - 1);
@@ -115,8 +121,9 @@ impl Capacity {
 
     /// Returns the pacing rate, given BBR's delivery rate and its usual gain in percent.
     pub(super) fn pacing_rate(&self, bw: u64, gain: u64) -> u64 {
-        if self.has_heavy_loss {
-            return percent(bw, SEARCH_GAIN);
+        if self.has_heavy_loss() {
+            let gain = part(self.delivered.max(FULL_DELIVERED_MIN), FULL_LOSS, self.lost);
+            return percent(bw, gain.clamp(100, SEARCH_GAIN));
         }
         let measured = self.estimate.map_or(0, |it| match it.has_met_bottleneck {
             true => percent(it.rate, BOTTLENECK_GAIN),
@@ -125,9 +132,13 @@ impl Capacity {
         measured.max(percent(bw, gain))
     }
 
+    fn has_heavy_loss(&self) -> bool {
+        self.lost > percent(self.delivered.max(DELIVERED_MIN), HEAVY_LOSS)
+    }
+
     /// Returns whether the first train is still to be measured. It must not be paced, or it would
     /// show only the pacing rate.
     pub(super) fn awaits_first_train(&self) -> bool {
-        self.estimate.is_none() && !self.has_heavy_loss
+        self.estimate.is_none() && !self.has_heavy_loss()
     }
 }

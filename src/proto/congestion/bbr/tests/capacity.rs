@@ -65,3 +65,23 @@ fn heavy_loss_an_unused_window_or_a_burst_limit_leave_only_doubling() {
     setup.max_burst_segments = 8;
     assert_eq!(windows(setup, AT_ONCE, |_| ()), DOUBLING);
 }
+
+#[test]
+fn pacing_gain_falls_with_the_loss_of_a_policer() {
+    let gain = |(delivered, lost)| {
+        let mut capacity = Capacity::default();
+        capacity.on_ack(
+            &AckSample {
+                delivered,
+                lost,
+                ..AckSample::default()
+            },
+            16_000,
+            MTU,
+        );
+        capacity.pacing_rate(100, 400)
+    };
+    let losses = [50_000, 250_000, 400_000, 900_000].map(|it| (1_000_000, it));
+    assert_eq!(losses.map(gain), [400, 200, 150, 100]);
+    assert_eq!(gain((30_000, 30_000)), 200, "one early burst");
+}
