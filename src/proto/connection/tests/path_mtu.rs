@@ -9,6 +9,11 @@ fn longest_since(pair: &Pair, from: usize) -> usize {
     sent.map(|(_, _, bytes)| bytes.len()).max().unwrap_or(0)
 }
 
+/// Returns a configuration whose transfers take enough round trips for the MTU to change in them.
+fn gradual() -> Config {
+    Config::default().with_congestion(crate::congestion::Congestion::Bbr)
+}
+
 /// Reads at the server until at least `len` bytes have arrived, and returns them.
 fn receive(pair: &mut Pair, len: usize) -> Vec<u8> {
     let mut received = Vec::new();
@@ -77,7 +82,7 @@ fn window_smaller_than_mtu_does_not_block_sending() {
 fn emsgsize_resends_data_in_smaller_datagrams() {
     // The MTU search sends one probe per RTT. A small window slows the transfer, so that the search
     // ends before the transfer does.
-    let mut pair = Pair::open(Config::default().with_receive_window(64 << 10));
+    let mut pair = Pair::open(gradual().with_receive_window(64 << 10));
     let data = bytes_of(3, 0, 1_000_000);
     pair.client.write(&data).expect("buffer space");
     let mut received = receive(&mut pair, 100_000);
@@ -145,7 +150,7 @@ fn emsgsize_mid_batch_counts_only_transmitted_datagrams_as_sent() {
 /// If only MTU probes are lost, the MTU and cwnd stay unchanged, and no data is retransmitted.
 #[test]
 fn lost_mtu_probes_cause_no_backoff_or_retransmission() {
-    let mut pair = Pair::open(Config::default());
+    let mut pair = Pair::open(gradual());
     pair.interface = usize::MAX;
     pair.filter = Box::new(|_, up, packet| !(up && matches!(packet.body, Body::Probe(_))));
     pair.client
@@ -163,9 +168,9 @@ fn lost_mtu_probes_cause_no_backoff_or_retransmission() {
 #[test]
 fn black_hole_stalls_transfer_at_most_three_ptos() {
     for most in [1_200, 1_280, 1_400] {
-        let mut pair = Pair::open(Config::default());
+        let mut pair = Pair::open(gradual());
         let data = bytes_of(5, 0, 800_000);
-        pair.client.write(&data).expect("buffer space");
+        assert_eq!(pair.client.write(&data), Ok(data.len()));
         let mut received = receive(&mut pair, 200_000);
         let timeout = pair.client.recovery.pto();
         pair.path_max = most;
