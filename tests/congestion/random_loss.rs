@@ -71,11 +71,11 @@ fn lost(
     flows: usize,
 ) -> f64 {
     let plan = FlowPlan::new(congestion.clone(), ms(rtt));
-    lost_by(&plan, bottleneck, jitter, flows)
+    lost_by(1, &plan, bottleneck, jitter, flows)
 }
 
-fn lost_by(plan: &FlowPlan, bottleneck: &Bottleneck, jitter: u64, flows: usize) -> f64 {
-    let mut testbed = Testbed::new(1, bottleneck.clone());
+fn lost_by(seed: u64, plan: &FlowPlan, bottleneck: &Bottleneck, jitter: u64, flows: usize) -> f64 {
+    let mut testbed = Testbed::new(seed, bottleneck.clone());
     for _ in 0..flows {
         let flow = testbed.start(plan.clone());
         testbed.change_links(flow, |link| link.jitter(ms(jitter)));
@@ -133,15 +133,19 @@ fn jitter_does_not_excuse_congestion_loss() {
 
 /// The ACKs are lost for another reason than the data, which a policer or a full queue drops.
 #[test]
+#[ignore = "needs the sample of the full tier"]
 fn lost_acks_do_not_excuse_congestion_loss() {
     let paths = [
         queue(100, 500_000).policer(mbit(10), 100_000),
         drop_tail(mbit(15), ms(40), 0.1),
     ];
-    for bottleneck in cases(paths) {
+    for bottleneck in paths {
         let [fixed, auto] = [Congestion::Bbr, Congestion::Auto].map(|congestion| {
             let plan = FlowPlan::new(congestion, ms(40)).loss_back(Loss::random(0.1));
-            lost_by(&plan, &bottleneck, 0, 4)
+            (0..40)
+                .map(|seed| lost_by(seed, &plan, &bottleneck, 0, 4))
+                .sum::<f64>()
+                / 40.0
         });
         println!("{bottleneck:?}: {auto:.1} against {fixed:.1}");
         assert!(auto <= fixed + 6.0, "{bottleneck:?}");

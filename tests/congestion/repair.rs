@@ -223,9 +223,9 @@ fn fec_packets_do_not_overload_a_saturated_path() {
         (&shallow, 20_000, 150),
         (&shallow, 1_000, 8),
     ];
-    for (bottleneck, size, interval) in cases(loads) {
+    for (bottleneck, size, interval) in cases(loads.into_iter().rev()) {
         // Behind a policer, two runs differ by up to 0.09 even with hardly any repair packets.
-        let runs = seeds(1, tier(1, 32)).map(|seed| Run {
+        let runs = seeds(1, tier(4, 32)).map(|seed| Run {
             seed,
             bottleneck: bottleneck.clone(),
             ..Run::new(size, interval, 0.0)

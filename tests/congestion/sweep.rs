@@ -132,7 +132,7 @@ fn assert_reached(is_in_class: fn(&Path) -> bool, least: f64) {
     let paths: Vec<_> = (seed(10_000)..)
         .map(Path::draw)
         .filter(|path| path.rate_bits <= tier(mbit(10), mbit(100)) && is_in_class(path))
-        .take(tier(12, 60))
+        .take(tier(80, 160))
         .collect();
     let (_, mean) = summary(&paths);
     assert!(mean >= least, "{mean}");
@@ -153,6 +153,7 @@ fn pacing_does_not_overflow_two_packet_queue() {
 }
 
 #[test]
+#[ignore = "needs the sample of the full tier"]
 fn clumps_of_acks_do_not_overflow_short_queue() {
     assert_reached(|it| it.jitter > it.rtt / 2 && it.queue < 0.3, 0.85);
 }
@@ -186,8 +187,9 @@ fn jitter_and_bursts_keep_goodput_on_every_seed() {
 
 /// Each probe overflows this queue. The random losses after it must not lower the rate until the next.
 #[test]
+#[ignore = "needs the sample of the full tier"]
 fn overflow_of_a_probe_does_not_slow_its_whole_cycle() {
-    let seeds = 3_001..3_001 + tier(6, 60);
+    let seeds = 3_001..3_001 + 60;
     let (_, mean) = summary(&Vec::from_iter(seeds.map(jitter_and_bursts)));
     assert!(mean >= 0.96, "{mean}");
 }

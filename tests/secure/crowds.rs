@@ -198,10 +198,14 @@ fn lone_client_is_served_soon_under_random_loss() {
     let (keys, certificates) = (Identities::keys(), Identities::certificates(5_000, 3_000));
     for (identities, loss, mean_max) in [
         (&keys, 0.05, 170),
-        (&keys, 0.3, 1600),
         (&certificates, 0.05, 250),
+        // Only the full tier has enough clients for the long tail of these.
+        (&keys, 0.3, 1600),
         (&certificates, 0.3, 3000),
-    ] {
+    ]
+    .into_iter()
+    .take(tier(2, 4))
+    {
         let mut scene = Scene::new(
             seed(1),
             identities,

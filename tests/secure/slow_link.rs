@@ -106,7 +106,8 @@ fn random_loss_does_not_slow_many_connections() {
         )
         .1
     };
-    assert!(mean(tier(5, 40), run) < 1.0);
+    let seconds = mean(tier(40, 160), run);
+    assert!(seconds < 1.0, "{seconds}");
 }
 
 /// Fifty CUBIC flows of other hosts keep the queue full, so the loss stays however little the

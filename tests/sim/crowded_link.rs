@@ -147,7 +147,8 @@ fn handshakes_on_a_lossy_link_do_not_fill_its_queue() {
         let (_pair, echo_times) = start(seed, &secure(), load);
         let times = echo_times.take();
         assert!(times.len() >= 8 * CONNECTIONS, "{times:?}");
-        assert!(times.iter().all(|it| *it < secs(2)), "{times:?}");
+        let slow = Vec::from_iter(times.iter().filter(|it| **it >= secs(2)));
+        assert!(slow.is_empty(), "{slow:?}");
     }
 }
 

@@ -252,7 +252,7 @@ fn pto_probes_request_immediate_ack_and_back_off() {
     pair.listen(apps::Transfer::sink);
     // With failover, one of the timeouts would send no data.
     pair.sim.disable_failover(client);
-    pair.connect(apps::Transfer::send(50_000_000));
+    let key = pair.connect(apps::Transfer::send(50_000_000));
     pair.sim.run_for(secs(3));
     let seen = Rc::new(RefCell::new(Vec::new()));
     let probes = Rc::clone(&seen);
@@ -279,9 +279,13 @@ fn pto_probes_request_immediate_ack_and_back_off() {
     let intervals: Vec<_> = seen.windows(2).map(|pair| pair[1].0 - pair[0].0).collect();
     println!("{intervals:?}");
     assert!(intervals.len() >= 4, "{intervals:?}");
-    for (interval, millis) in intervals.iter().zip([128, 256, 512, 1_024]) {
+    let info = pair.sim.info(key).expect("the connection is open");
+    let pto = info.srtt.expect("measured") + (4 * info.rttvar).max(ms(1));
+    // The timeout may include the ACK delay.
+    let [least, most] = [pto, pto + Config::default().max_ack_delay()].map(|it| it.max(ms(64)));
+    for (interval, factor) in intervals.iter().zip([2, 4, 8, 16]) {
         assert!(
-            (ms(millis * 3 / 4)..=ms(millis * 5 / 4)).contains(interval),
+            (least * factor * 3 / 4..=most * factor * 5 / 4).contains(interval),
             "{intervals:?}"
         );
     }

@@ -14,7 +14,8 @@ fn busy_pair() -> (Pair, ConnectionKey) {
         1,
         Link::new()
             .rate_bits(4_000_000)
-            .queue_bytes(40_000)
+            // A full queue only doubles the RTT.
+            .queue_bytes(20_000)
             .delay(ms(20)),
     );
     let no_user_timeout = || Config::default().with_user_timeout(None);
