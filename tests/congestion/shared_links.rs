@@ -46,6 +46,10 @@ fn beside(mut scenario: Scenario, count: usize, rival: Congestion) -> Scenario {
 
 /// Runs several seeds, and returns a function that gives the mean of a measure.
 fn means(scenario: Scenario) -> impl Fn(fn(&Score) -> f64) -> f64 {
+    means_of(tier(12, 32), scenario)
+}
+
+fn means_of(count: u64, scenario: Scenario) -> impl Fn(fn(&Score) -> f64) -> f64 {
     let run = |seed| {
         let score = Scenario {
             seed,
@@ -55,7 +59,7 @@ fn means(scenario: Scenario) -> impl Fn(fn(&Score) -> f64) -> f64 {
         println!("seed {seed}: {score:.3?}");
         score
     };
-    let scores: Vec<_> = seeds(10_000, tier(12, 32)).map(run).collect();
+    let scores: Vec<_> = seeds(10_000, count).map(run).collect();
     move |measure| Summary::of_gain(scores.iter().map(measure)).mean
 }
 
@@ -135,7 +139,9 @@ fn policer_is_taken_neither_for_random_loss_nor_for_a_small_mtu() {
     let bottleneck = Bottleneck::new()
         .rate_bits(mbit(20))
         .policer(mbit(1), 155_000);
-    let mean = means(
+    // About one run in a hundred ends with a small MTU.
+    let mean = means_of(
+        tier(27, 80),
         Scenario {
             bottleneck,
             ..path(1, 50, 0)

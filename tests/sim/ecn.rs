@@ -36,7 +36,8 @@ fn begin(pair: &mut Pair, bytes: u64, config: Config) -> ConnectionKey {
 fn upload(pair: &mut Pair, bytes: u64, config: Config) -> Info {
     let key = begin(pair, bytes, config);
     let done = pair.sim.run_until(secs(600), |sim| {
-        sim.bytes_delivered() == bytes && sim.is_delivered(key)
+        let is_acked = sim.connection(key).is_some_and(|it| it.is_all_acked());
+        sim.bytes_delivered() == bytes && sim.is_delivered(key) && is_acked
     });
     assert!(done, "{} bytes arrived", pair.sim.bytes_delivered());
     pair.sim.info(key).expect("the connection is open")

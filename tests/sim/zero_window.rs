@@ -145,7 +145,8 @@ fn two_zero_windows_cause_no_ack_loop() {
     let before = sent(&pair);
     pair.sim.run_for(secs(590));
     for (before, after) in before.into_iter().zip(sent(&pair)) {
-        assert!(after - before < 60, "{} datagrams", after - before);
+        // Each side sends about 30 probes with jitter, and acknowledges as many.
+        assert!(after - before < 70, "{} datagrams", after - before);
     }
     pair.run_to_close(key, secs(120));
     assert!(pair.sim.is_delivered(key) && pair.sim.is_delivered(pair.peer(key)));
