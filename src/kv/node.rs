@@ -271,12 +271,8 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
     });
     let mut tasks = JoinSet::new();
     let service = shared.net.service(shared.raft.clone());
-    tasks.spawn(serve(
-        Arc::clone(&shared),
-        service,
-        listener,
-        config.connections,
-    ));
+    let serving = serve(Arc::clone(&shared), service, listener, config.connections);
+    tasks.spawn(serving);
     tasks.spawn(stop_on_store_failure(Arc::clone(&shared)));
     tasks.spawn(expire_leases(Arc::clone(&shared)));
     tasks.spawn(partition::run(
