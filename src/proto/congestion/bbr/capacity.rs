@@ -13,7 +13,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::Rs;
-use super::arithmetic::{bytes_in, part, percent, rate_of};
+use super::arithmetic::{bytes_in, percent, rate_of};
 use crate::congestion::AckSample;
 use crate::time::Time;
 
@@ -33,10 +33,10 @@ const SEARCH_GAIN: u64 = 200;
 /// following number, so that a few early losses are not heavy.
 const HEAVY_LOSS: u64 = 10;
 const DELIVERED_MIN: u64 = 40_000;
-/// Under heavy loss, the pacing gain falls until it is 1 at this percentage, which is more than
-/// counts as random. That ends Startup, so it needs more evidence than a few bursts of loss give.
-const FULL_LOSS: u64 = 60;
-const FULL_DELIVERED_MIN: u64 = 400_000;
+/// The path is overrun above this percentage, which is more than counts as random. That ends
+/// Startup, so it needs more evidence than a few bursts of loss give.
+const OVERRUN_LOSS: u64 = 50;
+const OVERRUN_DELIVERED_MIN: u64 = 250_000;
 
 /// Measures trains, and derives the window and the pacing rate from them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -119,17 +119,18 @@ impl Capacity {
         cwnd.max(bdp.min(self.window_max))
     }
 
-    /// Returns the pacing rate, given BBR's delivery rate and its usual gain in percent.
-    pub(super) fn pacing_rate(&self, bw: u64, gain: u64) -> u64 {
-        if self.has_heavy_loss() {
-            let gain = part(self.delivered.max(FULL_DELIVERED_MIN), FULL_LOSS, self.lost);
-            return percent(bw, gain.clamp(100, SEARCH_GAIN));
-        }
-        let measured = self.estimate.map_or(0, |it| match it.has_met_bottleneck {
+    /// Returns the pacing rate that the capacity allows, or 0 if it is unknown.
+    pub(super) fn pacing_rate(&self) -> u64 {
+        let estimate = self.estimate.filter(|_| !self.has_heavy_loss());
+        estimate.map_or(0, |it| match it.has_met_bottleneck {
             true => percent(it.rate, BOTTLENECK_GAIN),
             false => percent(it.rate, SEARCH_GAIN),
-        });
-        measured.max(percent(bw, gain))
+        })
+    }
+
+    /// Returns whether Startup has lost a third of its packets, as it does behind a policer.
+    pub(super) fn is_overrun(&self) -> bool {
+        self.lost > percent(self.delivered.max(OVERRUN_DELIVERED_MIN), OVERRUN_LOSS)
     }
 
     fn has_heavy_loss(&self) -> bool {

@@ -70,7 +70,7 @@ impl Bbr {
         }
         match (self.state, &self.capacity) {
             (State::Startup, Some(capacity)) => {
-                let rate = capacity.pacing_rate(self.bw, STARTUP_PACING_GAIN);
+                let rate = percent(self.bw, STARTUP_PACING_GAIN).max(capacity.pacing_rate());
                 self.pacing_rate = Some(rate.max(self.initial_pacing_rate(rs.srtt)));
             }
             _ => self.set_pacing_rate(self.pacing_gain()),

@@ -85,12 +85,13 @@ impl Bbr {
     }
 
     /// Ends Startup on high loss, even if the flow is application-limited (`CheckStartupHighLoss`).
-    /// It checks at the end of a loss round, after a whole round trip of recovery.
+    /// It checks at the end of a loss round, after a whole round trip of recovery, unless the path is overrun.
     fn check_startup_high_loss(&mut self, rs: &Rs) {
         let is_high = self.losses.loss_round_start
-            && self.losses.ranges() >= STARTUP_FULL_LOSS_CNT
-            && self.is_inflight_too_high(rs.lost, rs.tx_in_flight);
-        if !is_high || self.is_startup_loss_random(rs) {
+            && self.is_inflight_too_high(rs.lost, rs.tx_in_flight)
+            && !self.is_startup_loss_random(rs);
+        let is_overrun = self.capacity.as_ref().is_some_and(|it| it.is_overrun());
+        if self.losses.ranges() < STARTUP_FULL_LOSS_CNT || !(is_high || is_overrun) {
             return;
         }
         self.interrupt(Interrupted::Startup);

@@ -67,21 +67,20 @@ fn heavy_loss_an_unused_window_or_a_burst_limit_leave_only_doubling() {
 }
 
 #[test]
-fn pacing_gain_falls_with_the_loss_of_a_policer() {
-    let gain = |(delivered, lost)| {
-        let mut capacity = Capacity::default();
-        capacity.on_ack(
-            &AckSample {
-                delivered,
-                lost,
-                ..AckSample::default()
-            },
-            16_000,
-            MTU,
-        );
-        capacity.pacing_rate(100, 400)
+fn loss_of_a_policer_ends_startup_at_once_but_an_outage_does_not() {
+    let state_after = |packets: u64, step: u64| {
+        let mut flow = Flow::new(default_path());
+        flow.bbr = Bbr::adaptive(Setup::new(1_200));
+        for number in 1..=packets {
+            let lost = lost_packet(&flow, number * step, 400 * MTU, number * MTU);
+            flow.bbr.on_lost(&lost);
+        }
+        let mut sample = ack(Time::from_millis(40), 0, 100_000, 1_000_000);
+        sample.lost = packets * MTU;
+        flow.bbr.on_ack(&sample);
+        flow.bbr.state
     };
-    let losses = [50_000, 250_000, 400_000, 900_000].map(|it| (1_000_000, it));
-    assert_eq!(losses.map(gain), [400, 200, 150, 100]);
-    assert_eq!(gain((30_000, 30_000)), 200, "one early burst");
+    assert_ne!(state_after(200, 2), State::Startup);
+    assert_eq!(state_after(200, 1), State::Startup);
+    assert_eq!(state_after(50, 2), State::Startup);
 }
