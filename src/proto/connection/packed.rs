@@ -17,7 +17,7 @@ use super::secure::Secure;
 use super::{Connection, Phase};
 use crate::config::Config;
 use crate::recovery::SharedPeer;
-use crate::stream::budget::Account;
+use crate::stream::budget::IdleAccount;
 use crate::time::Time;
 
 /// The size of the stack buffer that a connection is serialized into. It is large enough for a
@@ -47,7 +47,7 @@ const USUAL_BYTES_MAX: usize = 1_024;
 pub struct Packed {
     serialized: Box<[u8]>,
     config: Arc<Config>,
-    account: Account,
+    account: IdleAccount,
     shared_peer: Option<SharedPeer>,
     rendezvous: Option<Box<Rendezvous>>,
     secure: Option<AssertUnwindSafe<Box<Secure>>>,
@@ -103,7 +103,7 @@ impl Connection {
         Packed {
             serialized,
             config: self.config.clone(),
-            account: std::mem::take(&mut self.account),
+            account: IdleAccount::new(std::mem::take(&mut self.account)),
             shared_peer: self.recovery.shared_peer().take(),
             rendezvous: self.rendezvous.take(),
             secure: self.secure.take(),
@@ -114,13 +114,13 @@ impl Connection {
 impl Packed {
     /// Restores the connection.
     #[inline]
-    pub fn unpack(self) -> Connection {
+    pub fn unpack(mut self) -> Connection {
         let mut connection: Connection =
             postcard::from_bytes(&self.serialized).expect("`pack` wrote these bytes");
         let choice = self.config.congestion().clone();
         connection.recovery.on_unpacked(choice);
         connection.config = self.config;
-        connection.account = self.account;
+        connection.account = self.account.take();
         *connection.recovery.shared_peer() = self.shared_peer;
         connection.rendezvous = self.rendezvous;
         connection.secure = self.secure;

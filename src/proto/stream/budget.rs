@@ -213,6 +213,37 @@ impl Account {
     }
 }
 
+/// The account of a packed connection, which has no lead and so takes less memory.
+#[derive(Debug)]
+pub(crate) struct IdleAccount {
+    budget: Option<Arc<Budget>>,
+    held: usize,
+}
+
+impl IdleAccount {
+    pub(crate) fn new(mut account: Account) -> Self {
+        account.reserve_lead(0, 0);
+        IdleAccount {
+            budget: account.budget.take(),
+            held: account.held,
+        }
+    }
+
+    pub(crate) fn take(&mut self) -> Account {
+        Account {
+            budget: self.budget.take(),
+            held: self.held,
+            lead: 0,
+        }
+    }
+}
+
+impl Drop for IdleAccount {
+    fn drop(&mut self) {
+        drop(self.take());
+    }
+}
+
 impl Drop for Account {
     fn drop(&mut self) {
         self.set(0);

@@ -13,9 +13,9 @@ const GROWTH: u64 = 8;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Lead {
-    /// The read offsets at the starts of the last three tuning rounds, newest first.
-    read_at: [Offset; 3],
-    is_allowed: bool,
+    /// The read offsets at the starts of the last three tuning rounds, newest first. A path that
+    /// allows no lead has none.
+    read_at: Option<[Offset; 3]>,
     /// The part of the window that is beyond the tuned one.
     bytes: u64,
 }
@@ -23,24 +23,24 @@ pub(super) struct Lead {
 impl Lead {
     /// Starts a tuning round.
     pub(super) fn on_round(&mut self, read: Offset, is_allowed: bool) {
-        self.read_at = [read, self.read_at[0], self.read_at[1]];
-        self.is_allowed = is_allowed;
+        let [newest, previous, _] = self.read_at.unwrap_or_default();
+        self.read_at = is_allowed.then_some([read, newest, previous]);
     }
 
     /// Forgets the recent arrivals.
     pub(super) fn on_idle(&mut self, read: Offset) {
-        (self.read_at, self.bytes) = ([read; 3], 0);
+        (self.read_at, self.bytes) = (self.read_at.and(Some([read; 3])), 0);
     }
 
     pub(super) fn is_allowed(&self) -> bool {
-        self.is_allowed
+        self.read_at.is_some()
     }
 
     /// Returns the window for the next flight. Data behind a gap counts as read, because the
     /// application is waiting for it. Data that it leaves unread counts against the window.
     pub(super) fn wanted_window(&self, read: Offset, rcv_nxt: Offset, highest: Offset) -> u64 {
         // A flight can span the end of a tuning round, so two rounds count as recent.
-        let [_, previous, earlier] = self.read_at;
+        let [_, previous, earlier] = self.read_at.unwrap_or_default();
         let recent = read.since(previous) + highest.since(rcv_nxt);
         let steady = 2 * previous.since(earlier);
         let growth = recent.saturating_sub(steady + rcv_nxt.since(read));
