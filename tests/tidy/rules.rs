@@ -80,7 +80,13 @@ fn r15_only_allowlisted_files_read_the_clock_or_sleep() {
 fn no_code_is_unsafe_unfinished_or_ignored() {
     let mut found = Vec::new();
     for source in files("", ".rs") {
-        let mut patterns = vec!["#[ignore]", "todo!", "unimplemented!", "dbg!"];
+        let mut patterns = vec!["todo!", "unimplemented!", "dbg!"];
+        // `.ci/full sweeps` runs the tests that are ignored for this reason.
+        let full_tier = "#[ignore = \"needs the sample of the full tier\"]";
+        let ignored = source.find_code(&["#[ignore]"]);
+        if ignored.len() > source.text.matches(full_tier).count() {
+            found.extend(ignored);
+        }
         if !UNSAFE.iter().any(|prefix| source.name.starts_with(prefix)) {
             patterns.push("unsafe");
         }
