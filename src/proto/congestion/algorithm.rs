@@ -79,8 +79,8 @@ impl Algorithm {
     }
 
     /// Returns whether the controller wants its window sent without pacing.
-    pub(crate) fn awaits_first_train(&self) -> bool {
-        matches!(self, Algorithm::Bbr(bbr) if bbr.awaits_first_train())
+    pub(crate) fn awaits_first_flight(&self) -> bool {
+        matches!(self, Algorithm::Bbr(bbr) if bbr.awaits_first_flight())
     }
 
     /// Returns whether the controller has evidence that the path loses packets at random.

@@ -344,7 +344,7 @@ impl Bbr {
             queue_bound: Some(Box::default()),
             reverse_queue: Some(Box::default()),
             head_start: HeadStart::OVER,
-            // A burst limit implies a buffer that is too small for a train.
+            // A burst limit implies a buffer that is too small for a flight.
             capacity: (setup.max_burst_segments >= BURST_SEGMENTS).then(Box::default),
             ..Bbr::new(setup)
         }
@@ -663,7 +663,7 @@ impl Controller for Bbr {
             self.handle_restart_from_idle(sent.now);
         }
         if let (0, Some(capacity)) = (sent.inflight, &mut self.capacity) {
-            capacity.start_train(sent.now, self.delivered);
+            capacity.start_flight(sent.now, self.delivered);
         }
         self.ran_out_of_data = sent.app_limited;
     }

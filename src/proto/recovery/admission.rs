@@ -31,7 +31,7 @@ impl Recovery {
         if let Some(at) = self.shared_pacer_wait() {
             return Admission::At(at);
         }
-        if self.pacer.has_credit(size) || self.controller.awaits_first_train() {
+        if self.pacer.has_credit(size) || self.controller.awaits_first_flight() {
             return Admission::Send;
         }
         if waiting.saturating_add(self.bytes_in_flight) <= SHORT_TRANSFER_BYTES
@@ -70,7 +70,7 @@ impl Recovery {
     /// has no configured burst limit. The BBR of `Auto` ends them with its first measurement.
     fn is_in_first_flights(&self) -> bool {
         self.delivery.delivered() < FIRST_FLIGHTS
-            && (!self.has_chosen_bbr() || self.controller.awaits_first_train())
+            && (!self.has_chosen_bbr() || self.controller.awaits_first_flight())
             && self.delivery.lost() == 0
             && self.setup.max_burst_segments >= BURST_SEGMENTS
     }

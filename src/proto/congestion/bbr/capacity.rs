@@ -1,6 +1,6 @@
 //! The Startup of `Congestion::Auto`, which grows toward the capacity that its flights have shown.
 //!
-//! A *train* is a run of packets that were sent without a pause. Its last ACK would arrive one
+//! A *flight* is a run of packets that were sent without a pause. Its last ACK would arrive one
 //! minimum RTT after its first packet left, if sending and forwarding took no time. Its bytes divided
 //! by the further time are therefore a lower bound on the rate of the path and of the receiver.
 //! Jitter, late ACKs and other flows can only lower that bound. A token bucket can raise it, and
@@ -18,14 +18,14 @@ use crate::congestion::AckSample;
 use crate::time::Time;
 
 const GROWTH: u64 = 8;
-/// A shorter train says more about the jitter than about the rate. This is half an initial window.
-const TRAIN_BYTES_MIN: u64 = 8_000;
-/// The error of the clock and of the minimum RTT, which is added to the time of each train.
+/// A shorter flight says more about the jitter than about the rate. This is half an initial window.
+const FLIGHT_BYTES_MIN: u64 = 8_000;
+/// The error of the clock and of the minimum RTT, which is added to the time of each flight.
 const TIME_ERROR: Duration = Duration::from_micros(250);
-/// A train has met a bottleneck if queuing took more than one part in this many of its time.
+/// A flight has met a bottleneck if queuing took more than one part in this many of its time.
 const QUEUING_PARTS: u32 = 10;
-/// The pacing rate in percent of the capacity, after a train has met a bottleneck. A fifth of the
-/// next train then waits in the queue.
+/// The pacing rate in percent of the capacity, after a flight has met a bottleneck. A fifth of the
+/// next flight then waits in the queue.
 const BOTTLENECK_GAIN: u64 = 125;
 /// The pacing rate in percent of a rate that may be below the bottleneck's.
 const SEARCH_GAIN: u64 = 200;
@@ -38,10 +38,10 @@ const DELIVERED_MIN: u64 = 40_000;
 const OVERRUN_LOSS: u64 = 50;
 const OVERRUN_DELIVERED_MIN: u64 = 250_000;
 
-/// Measures trains, and derives the window and the pacing rate from them.
+/// Measures flights, and derives the window and the pacing rate from them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Capacity {
-    train: Option<TrainStart>,
+    flight: Option<FlightStart>,
     estimate: Option<Estimate>,
     /// The window to which the ACKs of this round trip may raise it.
     window_max: u64,
@@ -51,9 +51,9 @@ pub(super) struct Capacity {
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct TrainStart {
+struct FlightStart {
     sent_at: Time,
-    /// The total bytes delivered before the train.
+    /// The total bytes delivered before the flight.
     delivered: u64,
 }
 
@@ -61,42 +61,42 @@ struct TrainStart {
 struct Estimate {
     /// The capacity in bytes per second.
     rate: u64,
-    /// The length of the train. Only one that is as long can lower the rate.
+    /// The length of the flight. Only one that is as long can lower the rate.
     bytes: u64,
     has_met_bottleneck: bool,
 }
 
 impl Capacity {
-    /// Starts a train. No packet that was sent before `sent_at` may still be in flight.
-    pub(super) fn start_train(&mut self, sent_at: Time, delivered: u64) {
-        self.train = Some(TrainStart { sent_at, delivered });
+    /// Starts a flight. No packet that was sent before `sent_at` may still be in flight.
+    pub(super) fn start_flight(&mut self, sent_at: Time, delivered: u64) {
+        self.flight = Some(FlightStart { sent_at, delivered });
     }
 
-    /// Measures the train up to this ACK.
+    /// Measures the flight up to this ACK.
     pub(super) fn on_ack(&mut self, ack: &AckSample, cwnd: u64, mtu: u64) {
         (self.delivered, self.lost) = (ack.delivered, ack.lost);
         let (Some(rtt), Some(sample)) = (ack.rtt, ack.rate) else {
             return;
         };
         // The first flight has left before `Auto` chooses BBR.
-        if self.train.is_none() && sample.prior_delivered == 0 {
-            self.start_train(ack.now - sample.interval, 0);
+        if self.flight.is_none() && sample.prior_delivered == 0 {
+            self.start_flight(ack.now - sample.interval, 0);
         }
         let sent_at = ack.now - rtt;
-        let bytes_of = |it: &TrainStart| ack.delivered.saturating_sub(it.delivered);
+        let bytes_of = |it: &FlightStart| ack.delivered.saturating_sub(it.delivered);
         // Less than half a window per round trip means that the sender has paused.
-        let continues = |it: &TrainStart| {
+        let continues = |it: &FlightStart| {
             rate_of(bytes_of(it), sent_at - it.sent_at) >= rate_of(cwnd / 2, ack.min_rtt)
         };
-        let Some(train) = self.train.filter(continues) else {
-            return self.start_train(sent_at, ack.delivered);
+        let Some(flight) = self.flight.filter(continues) else {
+            return self.start_flight(sent_at, ack.delivered);
         };
-        let time = (ack.now - train.sent_at).saturating_sub(ack.min_rtt) + TIME_ERROR;
-        let bytes = bytes_of(&train);
+        let time = (ack.now - flight.sent_at).saturating_sub(ack.min_rtt) + TIME_ERROR;
+        let bytes = bytes_of(&flight);
         // The minimum RTT already includes the time of one packet.
         let rate = rate_of(bytes.saturating_sub(mtu), time);
         let is_better = |it: Estimate| rate > it.rate || bytes >= it.bytes;
-        if bytes >= TRAIN_BYTES_MIN && self.estimate.is_none_or(is_better) {
+        if bytes >= FLIGHT_BYTES_MIN && self.estimate.is_none_or(is_better) {
             self.estimate = Some(Estimate {
                 rate,
                 bytes,
@@ -137,9 +137,9 @@ impl Capacity {
         self.lost > percent(self.delivered.max(DELIVERED_MIN), HEAVY_LOSS)
     }
 
-    /// Returns whether the first train is still to be measured. It must not be paced, or it would
+    /// Returns whether the first flight is still to be measured. It must not be paced, or it would
     /// show only the pacing rate.
-    pub(super) fn awaits_first_train(&self) -> bool {
+    pub(super) fn awaits_first_flight(&self) -> bool {
         self.estimate.is_none() && !self.has_heavy_loss()
     }
 }

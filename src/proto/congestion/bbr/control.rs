@@ -21,8 +21,8 @@ const SHORT_QUEUE_QUANTA: u32 = 32;
 const QUANTUM_TIME_MIN: Duration = Duration::from_micros(250);
 /// The largest send quantum in bytes.
 const QUANTUM_MAX: u64 = 64 << 10;
-/// The largest send quantum at a rate that only a train has shown. It is half an initial window.
-const TRAIN_QUANTUM: u64 = 8_000;
+/// The largest send quantum at a rate that only a flight has shown. It is half an initial window.
+const FLIGHT_QUANTUM: u64 = 8_000;
 const QUANTUM_DATAGRAMS_MIN: u64 = 2;
 /// The number of send quanta held inside the two hosts: one is queued, one is being segmented, and
 /// one is waiting to be acknowledged.
@@ -134,7 +134,7 @@ impl Bbr {
         };
         let most = match self.paces_above_delivery() {
             true => bytes_in(percent(self.bw, STARTUP_PACING_GAIN), time)
-                .clamp(TRAIN_QUANTUM, QUANTUM_MAX),
+                .clamp(FLIGHT_QUANTUM, QUANTUM_MAX),
             false => QUANTUM_MAX,
         };
         self.send_quantum = bytes_in(rate, time)
@@ -147,7 +147,7 @@ impl Bbr {
         self.has_overflowed_short_queue() || self.paces_above_delivery()
     }
 
-    /// Returns whether Startup paces faster than the delivery rate calls for. A train shows the path's
+    /// Returns whether Startup paces faster than the delivery rate calls for. A flight shows the path's
     /// rate, but not what burst its buffers hold.
     fn paces_above_delivery(&self) -> bool {
         self.state == State::Startup

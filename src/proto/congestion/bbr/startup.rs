@@ -12,7 +12,7 @@ const STARTUP_FULL_LOSS_CNT: u32 = 6;
 /// that the bandwidth was overestimated.
 const DRAIN_ROUNDS_MAX: u64 = 3;
 /// The largest window that may be sent unpaced, in initial windows. Small messages can grow the
-/// window without ever forming a train.
+/// window without ever forming a flight.
 const UNPACED_WINDOWS: u64 = 3;
 
 impl Bbr {
@@ -22,10 +22,10 @@ impl Bbr {
     }
 
     /// Returns whether packets bypass the pacer, so that they measure the path's capacity.
-    pub(in crate::congestion) fn awaits_first_train(&self) -> bool {
+    pub(in crate::congestion) fn awaits_first_flight(&self) -> bool {
         self.state == State::Startup
             && self.cwnd <= UNPACED_WINDOWS * self.initial_cwnd
-            && (self.capacity.as_ref()).is_some_and(|it| it.awaits_first_train())
+            && (self.capacity.as_ref()).is_some_and(|it| it.awaits_first_flight())
     }
 
     /// Updates the full pipe detector once per round trip, unless the rate sample was
