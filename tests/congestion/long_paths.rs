@@ -5,7 +5,7 @@ use std::time::Duration;
 use aqueduct::config::{Config, EndpointConfig};
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::apps::Transfer;
-use aqueduct::sim::{App, ConnectionKey, HostId, Io, Link, Loss, Sim, seed, seeds};
+use aqueduct::sim::{App, Bottleneck, ConnectionKey, HostId, Io, Link, Loss, Sim, seed, seeds};
 use aqueduct_judge::{Kind, Score};
 use aqueduct_testkit::{cases, tier};
 
@@ -120,6 +120,27 @@ fn misleading_paths_cost_no_time_and_few_bytes() {
         println!("{kind:?} from seed {}: time {time}, bytes {bytes}", seed(1));
         assert!(time < 1.0 && bytes < 1.2);
     }
+}
+
+#[test]
+fn empty_token_bucket_wastes_little_more_than_with_fixed_growth() {
+    let [ours, named] = [Congestion::Auto, Congestion::Bbr].map(|congestion| {
+        let sent = [300_000, 500_000, 700_000].map(|bucket| {
+            let mut path = Path::new(seed(1), link(50, ms(200)));
+            let policer = Bottleneck::new()
+                .rate_bits(mbit(50))
+                .policer(mbit(4), bucket);
+            let policed = Link::new()
+                .delay(ms(100))
+                .through(path.sim.add_bottleneck(policer));
+            path.sim.link_one_way(path.server, path.client, policed);
+            let config = Config::new().with_congestion(congestion.clone());
+            path.download([Config::new(), config], 2_000_000);
+            path.sim.link_stats(path.server, path.client).entered_bytes
+        });
+        sent.iter().sum::<u64>()
+    });
+    assert!(ours <= named + named / 20, "{ours}, {named}");
 }
 
 #[test]

@@ -17,7 +17,7 @@ use super::arithmetic::{bytes_in, percent, rate_of};
 use crate::congestion::AckSample;
 use crate::time::Time;
 
-const GROWTH: u64 = 8;
+pub(super) const GROWTH: u64 = 8;
 /// A shorter flight says more about the jitter than about the rate. This is half an initial window.
 const FLIGHT_BYTES_MIN: u64 = 8_000;
 /// The error of the clock and of the minimum RTT, which is added to the time of each flight.

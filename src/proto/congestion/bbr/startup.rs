@@ -1,6 +1,7 @@
 //! Startup doubles the rate in each round trip until the pipe is full or loss is too high. Drain
 //! then removes the resulting queue (sections 5.3.1 and 5.3.2).
 
+use super::capacity::GROWTH;
 use super::undo::Interrupted;
 use super::{Bbr, Rs, State};
 use crate::congestion::DATA_CENTER_RTT;
@@ -97,6 +98,10 @@ impl Bbr {
         self.interrupt(Interrupted::Startup);
         self.full_pipe.fill();
         self.long_term.inflight_longterm = self.bdp().max(self.short_term.inflight_latest());
+        if is_overrun {
+            // The retransmissions would overrun the path again, so undo a round trip of growth.
+            self.cwnd /= GROWTH;
+        }
     }
 
     /// Returns whether the round's losses came without a queue and could be random.
