@@ -102,6 +102,20 @@ fn flights_fit_a_slow_receiver_with_the_usual_socket_buffer() {
     assert!(time < ms(2_400) && sent < 6_000_000, "{time:?}, {sent}");
 }
 
+/// Startup overflows the queue, and ACKs that repeated all of those gaps would fill the uplink.
+#[test]
+fn download_keeps_its_rate_with_a_hundredth_of_it_for_acks() {
+    let link = Link::new().delay(ms(2)).mtu(1_472);
+    let mut path = Path::new(
+        seed(1),
+        link.clone().rate_bits(mbit(10)).queue_bytes(100_000),
+    );
+    let uplink = link.rate_bits(100_000).queue_bytes(30_000);
+    path.sim.link_one_way(path.client, path.server, uplink);
+    let time = path.download(plaintext(), 10_000_000);
+    assert!(time < secs(11), "{time:?}");
+}
+
 /// The named BBR grows by a fixed factor, so nothing can mislead it.
 #[test]
 #[ignore = "needs the sample of the full tier"]

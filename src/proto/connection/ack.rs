@@ -7,10 +7,11 @@
 
 pub(super) mod imm;
 mod ping_pong;
+mod recent;
 pub(super) mod request;
 mod steady;
 
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -18,8 +19,9 @@ use serde::{Deserialize, Serialize};
 use crate::limits::RECEIVED_RANGES_MAX;
 use crate::range_set::RangeSet;
 use crate::time::{Nanos, Time};
-use crate::wire::{Clock, Ecn, EcnCounts, PacketNumber, TruncatedNumber, len_u64};
+use crate::wire::{Clock, Ecn, EcnCounts, PacketNumber, Transport, TruncatedNumber, len_u64};
 use ping_pong::PingPong;
+use recent::RecentRanges;
 use steady::Steady;
 
 /// An ACK is sent immediately once more than this many packets are unacknowledged.
@@ -75,6 +77,7 @@ pub(super) struct ReceivedPackets {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Acks {
     received: RangeSet,
+    recent: RecentRanges,
     floor: PacketNumber,
     largest: PacketNumber,
     largest_at: Time,
@@ -114,6 +117,7 @@ impl Acks {
         received.insert(first.prev().get()..first.get());
         Acks {
             received,
+            recent: RecentRanges::default(),
             floor: first.prev(),
             largest: first.prev(),
             largest_at: Time::ZERO,
@@ -195,7 +199,7 @@ impl Acks {
         self.received.insert(received.number.get()..end);
         self.largest = largest.max(PacketNumber::new(end - 1));
         if !in_order {
-            self.forget_oldest_range();
+            self.on_out_of_order(received.number.get()..end);
         }
         self.packets += count;
         self.unacked_packets += received.count;
@@ -299,6 +303,19 @@ impl Acks {
         first
     }
 
+    /// Handles numbers that were just inserted, and did not directly follow the largest one.
+    #[inline(never)]
+    fn on_out_of_order(&mut self, numbers: Range<u64>) {
+        let is_own = |(_, it): &(usize, Range<u64>)| it.start <= numbers.start;
+        if let Some((depth, range)) = self.received.iter().rev().enumerate().find(is_own) {
+            if range == numbers {
+                self.recent.on_new_range();
+            }
+            self.recent.on_reordered(depth);
+        }
+        self.forget_oldest_range();
+    }
+
     /// Drops the oldest ranges of received numbers if there are too many. The replay floor rises
     /// past them, so that a dropped number never counts as new.
     fn forget_oldest_range(&mut self) {
@@ -394,9 +411,13 @@ impl Acks {
             .map(|it| PacketNumber::new(it.start)..=PacketNumber::new(it.end - 1).min(self.largest))
     }
 
-    /// Returns how many ranges can have changed since the last ACK, if packets arrive in order.
-    pub(super) fn recent_ranges(&self) -> usize {
-        usize::try_from(self.unacked_packets).map_or(usize::MAX, |it| it.saturating_add(1))
+    /// Returns how many of the highest ranges the next block reports.
+    pub(super) fn recent_ranges(&self, transport: Transport) -> usize {
+        match transport {
+            Transport::Udp => self.recent.repeated(),
+            // TCP loses no ACK.
+            Transport::Tcp => self.recent.unreported(),
+        }
     }
 
     /// Returns the range to report if there is only one, as there is while no packet is missing.
@@ -422,7 +443,9 @@ impl Acks {
     /// Clears the pending ACK after an ACK block was sent.
     pub(super) fn on_reported(&mut self) {
         self.pending = PendingAck::Nothing;
-        self.unacked_packets = 0;
+        if std::mem::take(&mut self.unacked_packets) > 0 {
+            self.recent.on_reported();
+        }
         self.unacked_data = 0;
         self.unacked_bytes = 0;
         self.dropped = false;

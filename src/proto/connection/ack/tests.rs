@@ -290,3 +290,40 @@ fn request_response_traffic_detection_restarts_periodically() {
     let cycle = [&[1; 16][..], &[6; 240]].concat();
     assert_eq!(delays(&[Some(2); 512]), cycle.repeat(2));
 }
+
+/// Receives a packet, and returns the ranges of the ACK that follows.
+fn report(acks: &mut Acks, number: u64, transport: Transport) -> Vec<RangeInclusive<PacketNumber>> {
+    acks.on_received(Time::ZERO, packet(number), None, WINDOW);
+    let ranges = Vec::from_iter(acks.ranges().take(acks.recent_ranges(transport)));
+    acks.on_reported();
+    ranges
+}
+
+#[test]
+fn old_ranges_are_not_repeated() {
+    let mut acks = acks();
+    for number in (0..100).step_by(2) {
+        assert!(report(&mut acks, number, Transport::Udp).len() <= 9);
+    }
+    let later = Vec::from_iter((99..107).map(|it| report(&mut acks, it, Transport::Udp).len()));
+    assert_eq!(later, [8, 7, 6, 5, 4, 4, 4, 4]);
+}
+
+proptest::proptest! {
+    #[test]
+    fn each_packet_is_reported_eight_times_in_any_order(
+        numbers in proptest::collection::vec(0..90_u64, 1..60),
+    ) {
+        for (transport, times) in [(Transport::Udp, 8), (Transport::Tcp, 1)] {
+            let (mut acks, mut arrived) = (acks(), Vec::new());
+            for &number in &numbers {
+                if acks.status(packet(number).number) == PacketStatus::New {
+                    arrived.push(packet(number).number);
+                    let ranges = report(&mut acks, number, transport);
+                    let mut recent = arrived.iter().rev().take(times);
+                    assert!(recent.all(|it| ranges.iter().any(|range| range.contains(it))));
+                }
+            }
+        }
+    }
+}

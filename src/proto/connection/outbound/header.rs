@@ -84,11 +84,9 @@ impl Connection {
         match self.acks.only_range() {
             Some(range) => packet.ack(&fields, std::iter::once(range), reserve),
             None => {
-                // TCP loses no ACK, so the older ranges need no repetition.
-                let count = match self.reach.routing.is_over_tcp() {
-                    true => self.acks.recent_ranges(),
-                    false => usize::MAX,
-                };
+                let count = self
+                    .acks
+                    .recent_ranges(self.reach.routing.route().transport);
                 packet.ack(&fields, self.acks.ranges().take(count), reserve)
             }
         }
