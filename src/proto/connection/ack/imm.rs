@@ -8,8 +8,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Each of this many first packets asks, because the window is small and the rate is unknown. They
-/// span two round trips of slow start.
+/// Every second of this many first packets asks, because the window is small and the rate is
+/// unknown. They span two round trips of slow start.
 const EAGER_PACKETS: u64 = 40;
 /// A sender without more data asks after this many packets. A lone request does not set IMM, so that
 /// the response can carry its ACK.
@@ -104,7 +104,7 @@ impl Imm {
     /// Returns the number of packets per requested ACK.
     fn interval(&self, packet: &OutgoingPacket) -> u64 {
         if packet.sent < EAGER_PACKETS && (packet.has_more || !packet.is_first) {
-            return 1;
+            return if packet.is_blocked { 1 } else { 2 };
         }
         if !packet.has_more {
             return self.acks.scale_interval(FLIGHT).max(2);
