@@ -255,7 +255,10 @@ impl Recovery {
     /// Returns whether ACKs wait in a queue. Their loss is then no sign of a lossy link, and asking for
     /// more would make it worse.
     pub(crate) fn are_acks_queued(&self) -> bool {
-        matches!(&self.controller, Algorithm::Bbr(bbr) if Some(bbr.reverse_delay() ) > self.rtt.min_rtt())
+        match (&self.controller, self.rtt.min_rtt()) {
+            (Algorithm::Bbr(bbr), Some(min_rtt)) => bbr.reverse_delay() > min_rtt,
+            _ => false,
+        }
     }
 
     /// Returns whether to request ACKs twice as often. The named controllers were designed for the

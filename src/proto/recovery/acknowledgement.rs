@@ -104,7 +104,8 @@ impl Recovery {
         let delay = Nanos::of(delay);
         let allowed_delay = delay.min(self.probe_timer.ack_delay_max(self.ack_delay_limit()));
         self.probe_timer.on_newly_acked(now, allowed_delay);
-        let is_late = |at| Some((now.since(at) - delay) / 2) > self.rtt.min_nanos();
+        let is_late =
+            |at| (self.rtt.min_nanos()).is_some_and(|it| (now.since(at) - delay) / 2 > it);
         if self.has_recent_loss() && sent_at.is_some_and(is_late) {
             self.loss_rate.on_late();
         }

@@ -109,7 +109,7 @@ impl Recovery {
     /// probe timeout in a row. Without evidence of such loss, the first timeouts are left to show
     /// congestion.
     fn may_be_in_burst(&self, count: u32) -> bool {
-        let is_far = self.rtt.min_rtt() >= Some(DATA_CENTER_RTT);
+        let is_far = self.rtt.min_rtt().is_none_or(|it| it >= DATA_CENTER_RTT);
         let is_auto = matches!(self.choice, Congestion::Auto) && is_far;
         let is_likely = self.controller.is_path_lossy() || is_auto && count >= STALLED_TIMEOUTS;
         is_likely && self.is_window_full()

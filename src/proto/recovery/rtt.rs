@@ -55,6 +55,8 @@ struct WindowedMin {
     ends: Time,
     current: Option<Rtt>,
     previous: Option<Rtt>,
+    /// Whether the next sample replaces both minima.
+    is_stale: bool,
 }
 
 /// An RTT in nanoseconds. With or without an `Option`, it is half the size of a `Duration`.
@@ -200,14 +202,18 @@ impl RttEstimator {
     }
 
     /// Makes the next sample the minimum RTT, because the path may have changed (RFC 9002 s5.2).
+    /// Until then, the old minimum stays in use.
     pub fn forget_min_rtt(&mut self) {
-        self.min_filter.forget();
+        self.min_filter.is_stale = true;
     }
 }
 
 impl WindowedMin {
     /// Adds a sample and returns the new minimum.
     fn take(&mut self, rtt: Nanos) -> Nanos {
+        if self.is_stale {
+            (self.current, self.previous, self.is_stale) = (None, None, false);
+        }
         let rtt = Rtt::new(rtt);
         let current = self.current.map_or(rtt, |least| least.min(rtt));
         self.current = Some(current);
@@ -232,10 +238,6 @@ impl WindowedMin {
             }
             self.ends = now.plus(half);
         }
-    }
-
-    fn forget(&mut self) {
-        (self.current, self.previous) = (None, None);
     }
 }
 
@@ -380,6 +382,7 @@ mod tests {
         let mut rtt = RttEstimator::default();
         rtt.sample(ms(10), ms(0));
         rtt.forget_min_rtt();
+        assert_eq!(rtt.min_rtt(), Some(ms(10)), "a long path stays one");
         rtt.sample(ms(90), ms(0));
         assert_eq!(rtt.min_rtt(), Some(ms(90)));
         assert_eq!(rtt.srtt(), Some(ms(20)));
