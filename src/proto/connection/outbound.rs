@@ -1,8 +1,8 @@
 //! Builds outgoing packets. The kinds of packet are tried in this order:
 //!
 //! ```text
-//! one per batch:   SYN, SYNACK, TLS handshake, RST, PATH, test of a route, MTU probe
-//! share a batch:   timeout probe, datagram, lost data, new data, FIN, FEC, PROBE, ACK
+//! one per batch:   SYN, SYNACK, TLS handshake, RST, PATH, test of a route, MTU probe, timeout probe
+//! share a batch:   datagram, lost data, new data, FIN, FEC, PROBE, ACK
 //! ```
 //! The first kind that is pending and allowed is added to the batch, with any pending ACK block.
 //! Each numbered packet is recorded once for loss detection.
@@ -211,6 +211,10 @@ impl Connection {
             if !self.build(now, plan, batch) {
                 break;
             }
+            // A probe leaves alone, because a device or a router may be dropping whole batches.
+            if plan == Plan::TimeoutProbe {
+                break;
+            }
             if plan == Plan::New && self.unsent() > 0 && !self.recovery.is_sharing_pacer() {
                 self.build_packet_run(now, batch);
             }
@@ -311,11 +315,6 @@ impl Connection {
             .filter(|_| self.wants.probes == 1)
             .unwrap_or(self.mtu.timeout_probe_size(timeouts));
         let size = usize::from(size.min(self.datagram_size()));
-        // Keep a small probe out of a batch of larger packets. A router that forwards a GSO batch
-        // whole drops the entire batch if its segments are too large.
-        if !batch.is_empty() && size < batch.segment_size() {
-            return false;
-        }
         let in_flight = self.sender.snd_una() < self.sender.snd_nxt();
         let unsent = self.sender.end().min(self.sender.limit()) > self.sender.snd_nxt();
         let built = if self.reach.routing.is_over_tcp() {
