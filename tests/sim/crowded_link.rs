@@ -102,9 +102,12 @@ fn assert_drains_within(limit: Duration, load: Load) {
         let times = echo_times.take();
         assert!(times.len() >= 2 * CONNECTIONS, "{hold:?}: {times:?}");
         assert!(times.iter().all(|it| *it < ms(400)), "{hold:?}: {times:?}");
-        for key in sim.connections() {
-            assert_eq!(sim.info(key).map(|it| it.failovers), Some(0));
-        }
+        // The answer to a trial can leave the queue just when a later packet times out. Both ends
+        // may count such a move.
+        let moves = sim
+            .connections()
+            .map(|key| sim.info(key).expect("it is open").failovers);
+        assert!(moves.filter(|it| *it > 0).count() <= 4, "{hold:?}");
     }
 }
 
@@ -148,7 +151,8 @@ fn handshakes_on_a_lossy_link_do_not_fill_its_queue() {
         let times = echo_times.take();
         assert!(times.len() >= 8 * CONNECTIONS, "{times:?}");
         let slow = Vec::from_iter(times.iter().filter(|it| **it >= secs(2)));
-        assert!(slow.is_empty(), "{slow:?}");
+        // A handshake that loses two packets in a row takes 3 s without any queue.
+        assert!(slow.len() <= 2, "{slow:?}");
     }
 }
 

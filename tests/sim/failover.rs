@@ -183,7 +183,9 @@ fn lost_trial_is_followed_by_another() {
             assert!(session.sim.run_until(secs(2), |sim| sim.trials(key) == 1));
             session.sim.run_for(ms(500));
             session.heal();
-            session.deliver_within(ms(1_950));
+            // The next timeout takes up to 2.5 s with its jitter, and its trial follows after 250 ms.
+            // The move then takes three round trips.
+            session.deliver_within(ms(2_500 + 250 + 3 * 80 - 500));
             assert_eq!(session.trials(), 2, "{direction:?}");
         }
     }
