@@ -187,10 +187,11 @@ impl Recovery {
         let threshold = self.reordering.threshold(&self.rtt);
         let mut newly = NewlyLost::default();
         let (mut tally, mut persistent) = (LossTally::default(), false);
-        let mut is_outage = false;
+        let mut is_outage = std::mem::take(&mut self.loss_rate.has_outage_gap);
         while let Some(packet) = self.sent.oldest_in_flight() {
             let overtaken_by = self.overtaken_by(packet);
             if loss::check(now, packet, overtaken_by, threshold) != LossStatus::Lost {
+                self.loss_rate.has_outage_gap = is_outage && overtaken_by > 0;
                 break;
             }
             let Some(lost) = self.sent.lose_oldest(now) else {

@@ -33,6 +33,8 @@ pub(super) struct LossRate {
     since_loss: u16,
     /// The ACKs that took longer than a retransmission would on a steady path.
     late: u16,
+    /// Whether the last packets of an outage have yet to be declared lost.
+    pub(super) has_outage_gap: bool,
     /// The packets that the path cache has not been told about.
     unshared: Counts,
     shares_at: Time,
@@ -154,7 +156,7 @@ impl LossRate {
     fn count(&mut self, contents: &Contents, lost: u16) {
         (self.all.lost, self.all.packets) = (self.all.lost + lost, self.all.packets + 1);
         self.unshared = self.unshared.merged(Counts { lost, packets: 1 });
-        if contents.data.is_empty() && !contents.dgram {
+        if contents.is_empty() {
             (self.repairs.lost, self.repairs.packets) =
                 (self.repairs.lost + lost, self.repairs.packets + 1);
         }

@@ -32,6 +32,11 @@ pub struct Contents {
 }
 
 impl Contents {
+    /// Returns whether the packet has no data. On a lossy path, nearly all such are repair packets.
+    pub(super) fn is_empty(&self) -> bool {
+        self.data.is_empty() && !self.dgram
+    }
+
     /// Returns whether this is an MTU or path probe, whose loss does not indicate congestion.
     pub(super) fn is_probe(&self) -> bool {
         self.mtu_probe.is_some() || self.path_probe
