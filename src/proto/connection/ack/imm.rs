@@ -242,10 +242,10 @@ mod tests {
     }
 
     #[test]
-    fn first_forty_packets_request_immediate_ack() {
+    fn every_second_of_the_first_forty_packets_requests_immediate_ack() {
         let mut imm = Imm::default();
         let with_imm = (0..50).filter(|&sent| imm.wants(OutgoingPacket { sent, ..MID_FLIGHT }));
-        assert_eq!(with_imm.filter(|&sent| sent < 40).count(), 40);
+        assert_eq!(with_imm.filter(|&sent| sent < 40).count(), 20);
         let lone = OutgoingPacket {
             sent: 0,
             is_first: true,

@@ -271,3 +271,19 @@ fn send_buffer_memory_is_kept_only_across_short_pauses() {
     pair.run_for(Duration::from_secs(2));
     assert_eq!(pair.client.sender.memory(), 0);
 }
+
+#[test]
+fn probes_of_a_timeout_leave_in_separate_batches() {
+    let mut pair = Pair::open(Config::default());
+    pair.filter = Box::new(|_, _, _| false);
+    pair.client.write(&[1; 50_000]).unwrap();
+    pair.run_for(ONE_WAY * 2);
+    let now = pair.client.recovery.deadline().unwrap().at;
+    pair.client.handle_timeout(now);
+    let batches = std::iter::from_fn(|| {
+        let mut batch = Batch::new();
+        pair.client.poll_transmit(now, &mut batch)?;
+        Some(batch.datagrams().count())
+    });
+    assert_eq!(Vec::from_iter(batches), [1, 1]);
+}
