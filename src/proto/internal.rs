@@ -10,3 +10,4 @@ pub use crate::drive::{
 pub use crate::endpoint::handshakes::{Handshakes, SignedFlight};
 pub use crate::endpoint::peers::{Origin, Peers, Report, Sighting};
 pub use crate::endpoint::table::local_cid;
+pub use crate::fec::sliding::{SlidingDecoder, SlidingRepair};

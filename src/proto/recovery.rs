@@ -244,6 +244,11 @@ impl Recovery {
         self.probe_timer.peer_holds_acks = true;
     }
 
+    /// Records that the peer may hold the ACK of a repair packet.
+    pub(crate) fn allow_late_repair_acks(&mut self) {
+        self.probe_timer.peer_holds_repair_acks = true;
+    }
+
     /// Sets the peer's timestamp for the next [`Recovery::on_ack`].
     #[inline]
     pub(crate) fn set_arrival(&mut self, arrival: Option<Clock>) {

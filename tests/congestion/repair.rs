@@ -11,6 +11,7 @@ use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::{cases, tier};
 
 use crate::congestion::harness::{drop_tail, mbit, ms, secs};
+use crate::secure::identities::Identities;
 
 /// Writes a message at each interval, and records when its echo is complete.
 struct Messages {
@@ -63,12 +64,19 @@ struct Run {
     configs: [Config; 2],
     /// How long the path drops all packets, from the third second on.
     outage: Option<Duration>,
+    /// How long the path drops all packets after every 1.26 s.
+    dropouts: Option<Duration>,
+    /// Adds further faults to both links.
+    faults: fn(Link) -> Link,
 }
 
 #[derive(Debug)]
 struct Outcome {
     median: Duration,
+    p95: Duration,
     p99: Duration,
+    /// The client's IP bytes per message.
+    cost: u64,
     client: Info,
 }
 
@@ -84,6 +92,8 @@ impl Run {
             count: if size < 3_000 { 2_000 } else { 400 },
             configs: [Config::new(), Config::new()],
             outage: None,
+            dropouts: None,
+            faults: |link| link,
         }
     }
 
@@ -99,7 +109,7 @@ impl Run {
         let [client, server] = ["client", "server"].map(|name| sim.add_host(name));
         for (from, to) in [(client, server), (server, client)] {
             let queue = sim.add_bottleneck(self.bottleneck.clone());
-            let link = Link::new().delay(self.rtt / 2).mtu(1_472);
+            let link = (self.faults)(Link::new().delay(self.rtt / 2).mtu(1_472));
             sim.link_one_way(from, to, link.loss(self.loss.clone()).through(queue));
         }
         let latencies = Rc::<RefCell<Vec<Duration>>>::default();
@@ -120,13 +130,23 @@ impl Run {
             sim.run_for(outage);
             sim.heal(client, server);
         }
+        let end = Time::ZERO + self.interval * self.count;
+        while let Some(dropout) = self.dropouts.filter(|_| sim.now() < end) {
+            sim.run_for(ms(1_260));
+            sim.partition(client, server);
+            sim.run_for(dropout);
+            sim.heal(client, server);
+        }
         let count = self.count as usize;
         assert!(sim.run_until(secs(3_600), |_| latencies.borrow().len() == count));
         let mut sorted = latencies.take();
         sorted.sort();
+        let sent = sim.link_stats(client, server);
         Outcome {
             median: sorted[count / 2],
+            p95: sorted[count * 95 / 100],
             p99: sorted[count * 99 / 100],
+            cost: (sent.entered_bytes + 28 * sent.entered) / u64::from(self.count),
             client: sim.info(key).expect("it is open"),
         }
     }
@@ -152,6 +172,49 @@ fn fec_cuts_tail_latency_of_small_messages() {
     let [with, without] = [run.run(), run.without_fec(0).run()];
     assert!(with.p99 <= ms(140) && with.overhead() < 2.6, "{with:?}");
     assert!(without.p99 >= ms(200), "{without:?}");
+}
+
+#[test]
+fn frequent_messages_share_their_repair_in_every_mode() {
+    let secure = [Identities::keys(), Identities::certificates(3_000, 3_000)];
+    let secure = secure.map(|it| [it.client, it.server]);
+    for configs in secure.into_iter().chain([[Config::new(), Config::new()]]) {
+        let outcome = Run {
+            configs,
+            ..Run::new(200, 20, 0.05)
+        }
+        .run();
+        assert!(outcome.cost <= 670 && outcome.p95 <= ms(100), "{outcome:?}");
+    }
+}
+
+/// A retransmission would add a whole RTT to a quarter of the messages.
+#[test]
+fn short_outages_are_repaired_by_later_messages() {
+    let outcome = Run {
+        rtt: ms(300),
+        dropouts: Some(ms(45)),
+        count: 4_000,
+        ..Run::new(200, 20, 0.01)
+    }
+    .run();
+    assert!(outcome.p95 <= ms(480) && outcome.cost <= 670, "{outcome:?}");
+}
+
+/// The client checks every byte of each echo.
+#[test]
+fn repair_restores_the_right_bytes_despite_reordering_and_duplicates() {
+    let recovered = seeds(1, tier(8, 200)).map(|seed| {
+        let run = Run {
+            seed,
+            count: 500,
+            loss: Loss::bursts(0.06, 2.0),
+            faults: |link| link.reordering_jitter(ms(12)).duplicate(0.1, 2),
+            ..Run::new(1 + (seed % 600 * 83 % 600) as usize, 3 + seed % 20, 0.0)
+        };
+        run.run().client.losses_recovered
+    });
+    assert!(recovered.sum::<u64>() > 10);
 }
 
 #[test]

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::RECEIVED_RANGES_MAX;
 use crate::range_set::RangeSet;
+use crate::recovery::STEADY_ACK_DELAY;
 use crate::time::{Nanos, Time};
 use crate::wire::{Clock, Ecn, EcnCounts, PacketNumber, Transport, TruncatedNumber, len_u64};
 use ping_pong::PingPong;
@@ -69,6 +70,8 @@ pub(super) struct ReceivedPackets {
     /// An immediate ACK is needed. That is the case for the IMM (immediate ACK) and FIN flags, for
     /// PROBE and PATH packets, and for data that opens or fills a gap in the stream.
     pub ack_immediately: bool,
+    /// It is a repair packet that restored nothing, whose ACK can wait for an outgoing packet.
+    pub may_wait: bool,
     /// The ECN codepoint that all of the packets carry.
     pub ecn: Option<Ecn>,
 }
@@ -219,6 +222,10 @@ impl Acks {
             self.schedule_by(now.plus(self.longest_delay().max(self.delay(srtt))));
         } else if let Some(steady) = self.holding().filter(|_| received.is_data) {
             self.schedule_unless_more(steady.deadline(now, self.delay(srtt)));
+        } else if received.may_wait && self.max_delay == Nanos::of(DEFAULT_ACK_DELAY) {
+            // The ACK of the data restarts the sender's probe timer, which leaves this much time.
+            let third = srtt.map_or(Nanos::ZERO, |it| it / 3).min(STEADY_ACK_DELAY);
+            self.schedule_by(now.plus(third.max(self.delay(srtt))));
         } else {
             self.schedule_by(now.plus(self.delay(srtt)));
         }

@@ -213,7 +213,7 @@ impl Connection {
     pub(in crate::connection) fn shrink(&mut self) {
         self.sender.shrink();
         self.receiver.shrink();
-        self.fec.active = None;
+        (self.fec.schedule, self.fec.restorer) = (None, None);
         self.recovery.rest();
         self.outcome = Outcome::default();
         self.account.trim(self.memory());

@@ -43,10 +43,13 @@ const NUMBER_MAX: u64 = 1 << 62;
 struct Rejected;
 
 /// The result of accepting the body of a numbered packet.
-#[derive(Default)]
-struct Accepted {
-    /// The packet needs an immediate ACK.
-    ack_immediately: bool,
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Accepted {
+    AckNow,
+    /// The usual ACK delay applies.
+    AckSoon,
+    /// The sender does not wait for the ACK.
+    AckLate,
 }
 
 impl Connection {
@@ -196,15 +199,16 @@ impl Connection {
         len: usize,
     ) -> Result<(), Rejected> {
         self.process_ack(now, packet)?;
-        let mut accepted = self.process_body(now, meta, packet)?;
-        accepted.ack_immediately |= packet.flags.imm || packet.options.cookie.is_some();
+        let accepted = self.process_body(now, meta, packet)?;
+        let is_requested = packet.flags.imm || packet.options.cookie.is_some();
         let received = ReceivedPackets {
             number,
             count: 1,
             size: len,
             is_data: matches!(packet.body, Body::Data(_)),
             is_pushed: packet.flags.push,
-            ack_immediately: accepted.ack_immediately,
+            ack_immediately: is_requested || accepted == Accepted::AckNow,
+            may_wait: accepted == Accepted::AckLate,
             ecn: meta.ecn,
         };
         let srtt = self.recovery.rtt().smoothed_nanos();
@@ -237,24 +241,18 @@ impl Connection {
     ) -> Result<Accepted, Rejected> {
         match &packet.body {
             Body::Data(data) => self.process_data(data, packet.flags.fin),
-            Body::Probe(_) => Ok(Accepted {
-                ack_immediately: true,
-            }),
+            Body::Probe(_) => Ok(Accepted::AckNow),
             Body::Path(message) => {
                 let via = self.arrival;
                 self.with_reach(now, |reach, cx| {
                     reach.on_path_message(via, meta, *message, cx)
                 });
-                Ok(Accepted {
-                    ack_immediately: true,
-                })
+                Ok(Accepted::AckNow)
             }
-            Body::Dgram { id, payload } if self.fec.is_negotiated && Repair::is_marked(*id) => {
+            Body::Dgram { id, payload } if self.fec.codes.is_some() && Repair::is_marked(*id) => {
                 self.process_repair(now, *id, payload)
             }
-            Body::Dgram { payload, .. } if self.process_datagram(payload) => {
-                Ok(Accepted::default())
-            }
+            Body::Dgram { payload, .. } if self.process_datagram(payload) => Ok(Accepted::AckSoon),
             // The datagram exceeds the DGRAM_MAX that this side announced.
             _ => Err(Rejected),
         }
@@ -461,11 +459,13 @@ impl Connection {
             self.reset_at_end = true;
             self.pending.wake(self.receiver.abandon());
         }
-        Ok(Accepted {
-            // A steady sender requests enough ACKs to follow the gaps in between.
-            ack_immediately: received.is_urgent
-                || (received.is_among_gaps
-                    && (!self.acks.is_steady() || self.acks.next_proves_loss())),
+        // A steady sender requests enough ACKs to follow the gaps in between.
+        let is_urgent = received.is_urgent
+            || (received.is_among_gaps && (!self.acks.is_steady() || self.acks.next_proves_loss()));
+        Ok(if is_urgent {
+            Accepted::AckNow
+        } else {
+            Accepted::AckSoon
         })
     }
 

@@ -59,7 +59,8 @@ impl Connection {
     ///
     /// A connection can be packed if it is open and has nothing outstanding: no buffered data, no
     /// ACK to send, no packet in flight and no pending event. A connection that is being traced or
-    /// has a custom congestion controller can never be packed.
+    /// has a custom congestion controller can never be packed. One that receives coded repair
+    /// packets keeps its recent data for them, until its peer has been silent for a second.
     #[inline(always)]
     pub fn idle_since(&self) -> Option<Time> {
         let is_idle = self.sender.snd_una() == self.sender.end()
@@ -70,6 +71,7 @@ impl Connection {
             && self.phase == Phase::Open
             && matches!(self.handshake, Handshake::Done)
             && self.pending.is_empty()
+            && self.fec.restorer.is_none()
             && self.recovery.may_pack();
         is_idle.then_some(self.reach.progress().active_at())
     }

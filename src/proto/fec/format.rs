@@ -8,7 +8,7 @@ use crate::wire::Offset;
 pub(super) const SYMBOL_BYTES: usize = 64;
 pub(super) const HEADER_BYTES: usize = 6;
 /// The bit in the `offset` field of a DGRAM that marks it as a repair packet.
-const MARK: u64 = 1 << 63;
+pub(super) const MARK: u64 = 1 << 63;
 
 pub(super) type Symbol = [u8; SYMBOL_BYTES];
 
@@ -39,6 +39,12 @@ impl Block {
 
     pub(super) fn source_symbols(self) -> usize {
         usize::from(self.len).div_ceil(SYMBOL_BYTES)
+    }
+
+    /// Returns the payload that carries `data` uncoded.
+    pub(super) fn copy_payload(data: &[u8]) -> Option<Vec<u8>> {
+        let header = [u16::try_from(data.len()).ok()?, 0, 0].map(u16::to_be_bytes);
+        Some([header.as_flattened(), data].concat())
     }
 
     pub(super) fn header(self, first: u16) -> [u8; HEADER_BYTES] {

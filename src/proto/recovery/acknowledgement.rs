@@ -14,7 +14,7 @@ use super::ecn::EcnReport;
 use super::rtt::INITIAL_RTT;
 use super::sent_packets::{Resolved, Snapshot};
 use super::types::{AckOfUnsent, Outcome};
-use super::{Recovery, detection::NewlyLost};
+use super::{Recovery, STEADY_ACK_DELAY, detection::NewlyLost};
 use crate::congestion::{AckSample, Controller, minimum_window};
 use crate::time::{Nanos, Time};
 use crate::wire::{AckFields, EcnCounts, PacketNumber, low_u32};
@@ -27,6 +27,8 @@ const PAUSE_MIN: Nanos = Nanos::of(Duration::from_millis(500));
 struct NewlyAcked {
     /// The largest packet number, with its send time if it can give an RTT sample.
     largest: Option<(PacketNumber, Option<Time>)>,
+    /// Whether that packet had no data.
+    is_largest_empty: bool,
     /// The newest packet that was still in flight on the current path, and its delivery state.
     newest: Option<(PacketNumber, Snapshot)>,
     /// The latest send time of the packets that were still in flight.
@@ -101,7 +103,10 @@ impl Recovery {
         self.largest_acked = self.largest_acked.max(Some(largest));
         self.has_ack_clock = self.probe_timer.count() == 0;
         self.sharing.on_acked(newly.sent_at);
-        let delay = Nanos::of(delay);
+        let (sent_at, delay) = match newly.is_largest_empty {
+            true => self.without_repair_wait(now, sent_at, Nanos::of(delay)),
+            false => (sent_at, Nanos::of(delay)),
+        };
         let allowed_delay = delay.min(self.probe_timer.ack_delay_max(self.ack_delay_limit()));
         self.probe_timer.on_newly_acked(now, allowed_delay);
         let is_late =
@@ -137,6 +142,24 @@ impl Recovery {
         }
         self.after_event(now);
         Ok(())
+    }
+
+    /// Returns the send time and the ACK delay of a repair packet as if the peer had not held its ACK.
+    /// BBR would take that wait for a queue. The peer cannot lower the minimum RTT this way.
+    #[inline(never)]
+    fn without_repair_wait(
+        &self,
+        now: Time,
+        sent_at: Option<Time>,
+        delay: Nanos,
+    ) -> (Option<Time>, Nanos) {
+        match (sent_at, self.rtt.min_nanos()) {
+            (Some(at), Some(min_rtt)) if self.probe_timer.peer_holds_repair_acks => {
+                let wait = delay.min(STEADY_ACK_DELAY).min(now.since(at) - min_rtt);
+                (Some(at.plus(wait)), delay - wait)
+            }
+            _ => (sent_at, delay),
+        }
     }
 
     /// Returns whether the event loop has missed the recovery deadline by more than a PTO. The
@@ -213,6 +236,7 @@ impl Recovery {
                     self.log.record_acked(now, number, packet.was_lost);
                     if newly.largest.is_none_or(|(largest, _)| number > largest) {
                         newly.largest = Some((number, sent_at));
+                        newly.is_largest_empty = packet.contents.is_empty();
                     }
                     if in_flight {
                         self.counts.acked += 1;

@@ -18,7 +18,7 @@ const MARGIN: Nanos = Nanos::of(Duration::from_millis(200));
 /// peer than a second loss, and each of its clients would send five more before TCP sends one. The
 /// second timeout thus outlasts the 100 ms for which a container's CPU quota can stop a server.
 const BACKOFF_BASE_MIN: Nanos = Nanos::of(Duration::from_millis(64));
-/// The longest time for which a peer holds the ACK of a steady transfer.
+/// The longest time for which a peer holds the ACK of a steady transfer or a repair packet.
 pub(crate) const STEADY_ACK_DELAY: Nanos = Nanos::of(Duration::from_millis(50));
 
 /// On a lossy path or after a pause, small probes divide a long timeout into this many steps.
@@ -97,6 +97,7 @@ pub(super) struct ProbeTimer {
     newest: AckTiming,
     /// Whether the peer holds the ACKs of a steady transfer.
     pub(super) peer_holds_acks: bool,
+    pub(super) peer_holds_repair_acks: bool,
     flight: Flight,
     /// The steps that are left of the current timeout, or 0 if it is not divided.
     steps: u8,

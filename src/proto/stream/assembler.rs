@@ -322,6 +322,16 @@ impl Assembler {
         range.start >= self.held_from() && self.has_received(range)
     }
 
+    /// Returns the parts of `range` that were not received or are no longer in memory, in order.
+    pub(crate) fn not_held(&self, range: Range<Offset>) -> impl Iterator<Item = Range<Offset>> {
+        let released = range.start..range.end.min(self.held_from());
+        let beyond = self.rcv_nxt.clamp(range.start, range.end).get()..range.end.get();
+        let missing = self.out_of_order.missing(beyond);
+        std::iter::once(released)
+            .chain(missing.map(|it| Offset::new(it.start)..Offset::new(it.end)))
+            .filter(|it| !it.is_empty())
+    }
+
     fn held_from(&self) -> Offset {
         Offset::new(self.read_offset.get() - len_u64(self.history))
     }

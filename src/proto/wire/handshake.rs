@@ -86,6 +86,8 @@ impl Options<'_> {
     pub(crate) const STEADY: u32 = 16;
     /// The FEATURES bit for a sender that acknowledges the fragments of a TLS handshake.
     pub(crate) const FRAGMENT_STATUS: u32 = 32;
+    /// The FEATURES bit for repair packets with the sliding code.
+    pub(crate) const SLIDING: u32 = 64;
 
     /// Returns the FEATURES to announce.
     pub(crate) fn features(is_secure: bool, has_fec: bool, has_tcp: bool) -> u32 {
@@ -93,7 +95,7 @@ impl Options<'_> {
         Self::ECN_FEEDBACK
             | Self::STEADY
             | bit(is_secure, Self::SECURE | Self::FRAGMENT_STATUS)
-            | bit(has_fec, Self::REPAIR)
+            | bit(has_fec, Self::REPAIR | Self::SLIDING)
             | bit(has_tcp, Self::TCP)
     }
 }

@@ -15,6 +15,7 @@ fn packet(number: u64) -> ReceivedPackets {
         is_data: true,
         is_pushed: true,
         ack_immediately: false,
+        may_wait: false,
         ecn: None,
     }
 }

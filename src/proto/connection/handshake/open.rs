@@ -9,6 +9,7 @@ use crate::connection::handshake::{CONFIRM_TIMEOUT, Handshake, SynSent};
 use crate::connection::mtu::Mtu;
 use crate::connection::{ActiveOpen, Connection, Peer, Phase};
 use crate::error::{CloseReason, ResetCode};
+use crate::fec::Codes;
 use crate::limits::DATAGRAM_MIN;
 use crate::reach::Reach;
 use crate::time::{Time, Timer};
@@ -232,8 +233,13 @@ impl Connection {
         if self.reach.routing.is_over_tcp() {
             self.apply_transport();
         }
-        self.fec.is_negotiated =
-            self.config.fec() && params.features.unwrap_or(0) & Options::REPAIR != 0;
+        let has = |feature| self.config.fec() && params.features.unwrap_or(0) & feature != 0;
+        if has(Options::REPAIR) && has(Options::SLIDING) {
+            self.fec.codes = Some(Codes::Sliding);
+            self.recovery.allow_late_repair_acks();
+        } else if has(Options::REPAIR) {
+            self.fec.codes = Some(Codes::Block);
+        }
         let peer_idle_timeout = params.idle_timeout.filter(|timeout| !timeout.is_zero());
         let idle_timeout = shorter(self.config.idle_timeout(), peer_idle_timeout);
         self.with_reach(now, |reach, cx| reach.on_established(idle_timeout, cx));

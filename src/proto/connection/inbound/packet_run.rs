@@ -50,6 +50,7 @@ impl Connection {
             size: packets.bytes().len(),
             is_data: true,
             is_pushed: false,
+            may_wait: false,
             ack_immediately: false,
             ecn: meta.ecn,
         };

@@ -1,18 +1,11 @@
 //! Recovers lost stream data from repair packets.
 
-use std::time::Duration;
-
 use super::{Accepted, Rejected};
 use crate::connection::Connection;
-use crate::fec::{Decoder, Repair};
-use crate::limits::REPAIR_DECODES_PER_SECOND;
+use crate::fec::{Codes, Incoming, Repair, SlidingRepair};
 use crate::time::Time;
 use crate::trace::Event;
-use crate::wire::Data;
-
-/// FEC decoding is rate-limited. A single burst may do as much decoding as the limit allows in this
-/// much time.
-const DECODE_BURST: Duration = Duration::from_millis(100);
+use crate::wire::{Data, Offset};
 
 impl Connection {
     pub(super) fn process_repair(
@@ -21,66 +14,54 @@ impl Connection {
         id: u64,
         payload: &[u8],
     ) -> Result<Accepted, Rejected> {
-        let repair = Repair::parse(id, payload).ok_or(Rejected)?;
-        let block = repair.block();
-        let range = block.start()..block.end();
-        self.receiver.keep_history(!self.account.is_tight());
-        self.arm_housekeeping(now);
-        if self.receiver.buffer().has_received(range.clone()) || range.end > self.receiver.edge() {
-            return Ok(Accepted::default());
-        }
-        let decoded = repair
-            .copy()
-            .is_none()
-            .then(|| self.decode(now, &repair))
-            .flatten();
-        let Some(payload) = repair.copy().or(decoded.as_deref()) else {
-            return Ok(Accepted::default());
+        let repair = match Repair::parse(id, payload) {
+            Some(repair) => Incoming::Block(repair),
+            None => Incoming::Sliding(SlidingRepair::parse(id, payload).ok_or(Rejected)?),
         };
+        let (range, has_memory) = (repair.range(), !self.account.is_tight());
+        self.receiver.keep_history(has_memory);
+        self.arm_housekeeping(now);
+        let stream = self.receiver.buffer();
+        let is_needed = !stream.has_received(range.clone()) && range.end <= self.receiver.edge();
+        match repair.copy() {
+            Some(copy) if is_needed => return self.on_restored(now, range.start, copy),
+            None if has_memory => {
+                // Even symbols that are not needed show that the next ones will need the history.
+                let restorer = self.fec.restorer.get_or_insert_default();
+                if let Some(Some((start, bytes))) =
+                    is_needed.then(|| restorer.add(now, repair, stream))
+                {
+                    return self.on_restored(now, start, &bytes);
+                }
+            }
+            Some(_) | None => {}
+        }
+        Ok(match self.fec.codes {
+            Some(Codes::Sliding) => Accepted::AckLate,
+            Some(Codes::Block) | None => Accepted::AckSoon,
+        })
+    }
+
+    fn on_restored(
+        &mut self,
+        now: Time,
+        offset: Offset,
+        payload: &[u8],
+    ) -> Result<Accepted, Rejected> {
         let data = Data {
-            offset: range.start,
+            offset,
             payload,
             tracked: u16::MAX,
         };
         self.process_data(&data, false)?;
-        // The sender ends a FEC block only where it has no more data, as if it had set PSH.
-        self.reach
-            .on_data(now, 1, Some(range.end), &mut self.timers);
+        // The sender repairs only when it has no more data, as if it had set PSH.
+        let end = offset.plus_len(payload.len());
+        self.reach.on_data(now, 1, Some(end), &mut self.timers);
         self.expect_data(now);
         self.fec.recovered = self.fec.recovered.saturating_add(1);
-        self.recovery.log().record(now, || Event::Recovered(range));
-        Ok(Accepted {
-            ack_immediately: true,
-        })
-    }
-
-    /// Adds a repair packet's symbols to those collected for its block. Returns the block's bytes
-    /// once there are enough symbols to decode it.
-    #[expect(
-        clippy::arithmetic_side_effects,
-        reason = "arithmetic on `Time` saturates"
-    )]
-    fn decode(&mut self, now: Time, repair: &Repair<'_>) -> Option<Vec<u8>> {
-        if self.account.is_tight() {
-            return None;
-        }
-        let fec = self.fec.activate();
-        // The repair packets of one FEC block are sent close together, so only those of the newest
-        // block are kept.
-        fec.decoder
-            .take_if(|it| it.block().start() < repair.block().start());
-        let decoder = fec
-            .decoder
-            .get_or_insert_with(|| Decoder::new(repair.block()));
-        decoder.add(repair);
-        if fec.decode_clock - now > DECODE_BURST || !decoder.is_ready(self.receiver.buffer()) {
-            return None;
-        }
-        fec.decode_clock =
-            fec.decode_clock.max(now) + Duration::from_secs(1) / REPAIR_DECODES_PER_SECOND;
-        fec.decoder
-            .take()
-            .filter(|it| it.block() == repair.block())?
-            .decode(self.receiver.buffer())
+        self.recovery
+            .log()
+            .record(now, || Event::Recovered(offset..end));
+        Ok(Accepted::AckNow)
     }
 }

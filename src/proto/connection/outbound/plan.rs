@@ -7,7 +7,7 @@ use crate::time::{Time, Timer};
 use crate::wire::{Batch, len_u64};
 
 /// The size in bytes of the longest ACK block, which has 32 additional ranges and ECN counts.
-const ACK_BLOCK_MAX: u64 = 28 + 8 * 32 + 12;
+pub(super) const ACK_BLOCK_MAX: u64 = 28 + 8 * 32 + 12;
 
 /// The purpose of the next packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

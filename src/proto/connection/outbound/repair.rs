@@ -1,149 +1,109 @@
-//! Sends repair packets when the application has nothing more to send.
+//! Sends the repair packets that `fec/schedule.rs` asks for, if the path has room for them.
 
-use std::time::Duration;
-
-use super::plan::Plan;
+use super::header::WithAck;
+use super::plan::{ACK_BLOCK_MAX, Plan};
 use crate::connection::Connection;
-use crate::fec::{Encoder, repair_packets};
-use crate::limits::REPAIR_BLOCK_BYTES_MAX;
+use crate::fec::{Codes, Due, Flight};
 use crate::recovery::{Admission, Contents};
-use crate::stream::SendHalf;
 use crate::time::{Time, Timer};
 use crate::trace::Event;
-use crate::wire::{Batch, Kind, Offset, len_u64};
-
-/// Repair packets are delayed by the RTT divided by this number. The delay lets several small
-/// writes share one FEC block, and keeps a short burst of loss from dropping both the data and its
-/// repair packets.
-const DELAY_PARTS: u32 = 8;
-const DELAY_MAX: Duration = Duration::from_millis(10);
+use crate::wire::{Batch, Kind, len_u64};
 
 impl Connection {
     /// Plans a FEC repair packet or a copy of the FIN. Either is sent only if `is_drained` is true,
     /// which means that no other data is queued.
     pub(super) fn repair_plan(&mut self, now: Time, is_drained: bool) -> Option<Plan> {
-        let loss = self.recovery.loss_rate().filter(|_| self.is_fec_useful())?;
-        let (rtt, sent_end) = (self.recovery.rtt().expected(), self.sender.sent_end());
-        let acked = match self.is_all_acked() {
-            true if self.fec.active.is_none() => return None,
-            true => sent_end,
-            false => self.sender.snd_una(),
-        };
-        let fec = self.fec.activate();
-        fec.protected = fec.protected.max(acked);
-        fec.due = (fec.protected < sent_end)
-            .then(|| fec.due.unwrap_or(now + (rtt / DELAY_PARTS).min(DELAY_MAX)));
-        if now > fec.expires || acked == sent_end {
-            (fec.encoder, fec.fins) = (None, 0);
-        }
-        fec.encoder.take_if(|it| it.block().end() <= acked);
-        let due = fec.due;
-        if !is_drained || !self.has_spare_capacity() {
+        let flight = self.flight_to_repair(now)?;
+        let schedule = self.fec.schedule();
+        schedule.update(&flight);
+        let expected = schedule.expected_len(&flight);
+        if !is_drained || !self.has_spare_capacity(expected) {
             return None;
         }
-        if !self.has_repair() {
-            let due = due?;
-            if now < due {
-                self.timers.set(Timer::Pacing, due);
+        let read = |range| self.sender.buffer().slices(range).concat();
+        let (plan, len) = match self.fec.schedule().poll(&flight, read) {
+            Due::Repair(len) => (Plan::Repair, len),
+            Due::FinCopy => (Plan::FinCopy, 0),
+            Due::At(at) => {
+                self.timers.set(Timer::Pacing, at);
                 return None;
             }
-            self.start_block(loss, now + rtt);
-        }
-        let len = self.next_repair_len().or(self.has_repair().then_some(0))?;
+            Due::Nothing => return None,
+        };
         match self.admission(now, u16::try_from(self.header_len() + len).ok()?) {
-            Admission::Send if len > 0 => return Some(Plan::Repair),
-            Admission::Send => return Some(Plan::FinCopy),
+            Admission::Send => return Some(plan),
             Admission::At(at) => self.timers.set(Timer::Pacing, at),
             Admission::AwaitAck => {}
         }
         None
     }
 
-    /// Returns whether repair packets would neither delay application data nor add to a queue.
-    fn has_spare_capacity(&self) -> bool {
-        let protected = self
-            .fec
-            .active
-            .as_ref()
-            .map_or(Offset::ZERO, |it| it.protected);
-        let unprotected = self.sender.sent_end().since(protected);
-        let next = self.next_repair_len().map_or(unprotected, len_u64);
-        let next = (next + len_u64(self.header_len())).min(self.mss());
+    fn flight_to_repair(&self, now: Time) -> Option<Flight> {
+        Some(Flight {
+            now,
+            loss: self.recovery.loss_rate().filter(|_| self.is_fec_useful())?,
+            acked: match self.is_all_acked() {
+                true if self.fec.schedule.is_none() => return None,
+                true => self.sender.sent_end(),
+                false => self.sender.snd_una(),
+            },
+            data_end: self.sender.snd_nxt(),
+            sent: self.sender.sent_end(),
+            rtt: self.recovery.rtt().expected(),
+            timeouts: self.recovery.pto_count(),
+            is_ack_due: self.acks.is_due(now),
+            codes: self.fec.codes?,
+            room: usize::from(self.datagram_size()) - self.header_len(),
+        })
+    }
+
+    /// Returns whether this much repair would neither delay application data nor add to a queue.
+    fn has_spare_capacity(&self, payload: usize) -> bool {
         !self.recovery.rtt().has_standing_queue()
-            && self.recovery.cwnd_room() >= next + self.mss()
-            && self.recovery.pto_count() == 0
+            && self.recovery.cwnd_room() >= len_u64(self.header_len() + payload) + self.mss()
             && !self.recovery.is_path_full()
             && !self.reach.path().is_changing()
             && !self.account.is_tight()
     }
 
-    fn start_block(&mut self, loss: f64, expires: Time) {
-        let (end, sent_end, room) = (
-            self.sender.snd_nxt(),
-            self.sender.sent_end(),
-            self.repair_room(),
-        );
-        let earliest = Offset::new(end.get().saturating_sub(len_u64(REPAIR_BLOCK_BYTES_MAX)));
-        let fec = self.fec.activate();
-        let start = fec.protected.clamp(earliest, end);
-        fec.encoder = Encoder::new(
-            start,
-            self.sender.buffer().slices(start..end).concat(),
-            room,
-            loss,
-        );
-        if self.sender.half() == SendHalf::FinSent {
-            fec.fins = repair_packets(1, loss);
-        }
-        (fec.protected, fec.due, fec.expires) = (sent_end, None, expires);
-    }
-
-    fn repair_room(&self) -> usize {
-        usize::from(self.datagram_size()) - self.header_len()
-    }
-
-    fn next_repair_len(&self) -> Option<usize> {
-        let encoder = self.fec.active.as_ref()?.encoder.as_ref()?;
-        encoder.next_len(self.repair_room())
-    }
-
-    fn has_repair(&self) -> bool {
-        self.next_repair_len().is_some() || self.fec.active.as_ref().is_some_and(|it| it.fins > 0)
-    }
-
     pub(super) fn build_fin_copy(&mut self, now: Time, batch: &mut Batch) -> bool {
         let is_built = self.build_data(now, Plan::Fin, self.datagram_size().into(), batch);
-        self.fec.activate().fins -= u16::from(is_built);
+        if is_built {
+            self.fec.schedule().on_fin_copy_sent();
+        }
         is_built
     }
 
     pub(super) fn build_repair(&mut self, now: Time, batch: &mut Batch) -> bool {
-        let Some(payload) = self.next_repair_len() else {
+        let Some(reserve) = self.fec.schedule().next_len() else {
             return false;
         };
-        let size = self.header_len() + payload;
+        let (bare, full) = (self.header_len() + reserve, self.datagram_size());
+        let with_ack = self.fec.codes == Some(Codes::Sliding)
+            && self.acks.is_pending()
+            && len_u64(bare) + ACK_BLOCK_MAX <= full.into();
+        let size = if with_ack { full.into() } else { bare };
         let Some(room) = batch.room(size).filter(|room| room.len() >= size) else {
             return false;
         };
-        let mut packet = self.start_packet(room, Kind::Dgram, None);
-        let Some(encoder) = &mut self.fec.activate().encoder else {
+        let Some(repair) = self.fec.schedule().take() else {
             return false;
         };
-        let block = encoder.block();
-        let Some((header, data)) = encoder.take(payload) else {
-            return false;
-        };
-        packet.offset(block.id());
-        packet.payload(&header);
-        packet.payload(data);
+        let ack = with_ack.then_some(WithAck { now, reserve });
+        let mut packet = self.start_packet(room, Kind::Dgram, ack);
+        packet.offset(repair.id());
+        packet.payload(&repair.payload);
         let len = packet.finish();
         batch.push(len);
         self.fec.bytes_sent += len_u64(len);
         self.recovery.log().record(now, || Event::RepairSent {
-            block: block.start()..block.end(),
+            block: repair.range,
             bytes: len,
         });
         self.on_numbered_sent(now, len, false, Contents::default());
+        if with_ack {
+            self.acks.on_reported();
+        }
         true
     }
 }

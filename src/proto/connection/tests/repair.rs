@@ -1,15 +1,15 @@
 //! Tests forward error correction. The integration tests measure its effect.
 
 use super::*;
-use crate::fec::Encoder;
+use crate::fec::{Codes, Encoder, SlidingRepair};
 use crate::limits::REPAIR_DECODES_PER_SECOND;
 use crate::wire::{Kind, PacketBuilder};
 
 /// Returns a pair whose client has lost one of its twenty packets.
 fn lossy_pair() -> Pair {
     let mut pair = Pair::open(Config::default());
-    pair.client.fec.is_negotiated = true;
-    pair.server().fec.is_negotiated = true;
+    pair.client.fec.codes = Some(Codes::Sliding);
+    pair.server().fec.codes = Some(Codes::Sliding);
     for number in 0..20 {
         if number == 10 {
             lose_data(&mut pair, 1);
@@ -46,17 +46,29 @@ fn fec_recovers_lost_tail_within_one_rtt() {
 
 #[test]
 fn fec_packet_flood_costs_bounded_memory_and_cpu() {
+    assert_flood_is_bounded(|start| {
+        let mut encoder = Encoder::new(start, vec![1; 128], 128, 0.1).unwrap();
+        let (header, symbols) = encoder.take(140).unwrap();
+        [&header, symbols].concat()
+    });
+    assert_flood_is_bounded(|start| {
+        SlidingRepair::encode(start, &[1; 16], 48, 0)
+            .unwrap()
+            .payload()
+    });
+}
+
+/// Sends 2,000 packets in a second, each of which could restore the next bytes.
+fn assert_flood_is_bounded(payload: fn(Offset) -> Vec<u8>) {
     let mut pair = lossy_pair();
     let mut number = pair.client.recovery.next_number();
     for _ in 0..2_000 {
         pair.now += Duration::from_micros(500);
         let start = pair.server().receiver.rcv_nxt();
-        let mut encoder = Encoder::new(start, vec![1; 128], 128, 0.1).unwrap();
         let mut buffer = [0; 256];
         let mut packet = PacketBuilder::new(&mut buffer, Kind::Dgram, Some(cid(22)), number);
-        packet.offset(encoder.block().id());
-        let (header, symbols) = encoder.take(140).unwrap();
-        packet.payload(&[&header, symbols].concat());
+        packet.offset(start.get() | 1 << 63);
+        packet.payload(&payload(start));
         let len = packet.finish();
         pair.deliver(true, &buffer[..len]);
         number = number.next();
@@ -68,4 +80,19 @@ fn fec_packet_flood_costs_bounded_memory_and_cpu() {
         u64::from(REPAIR_DECODES_PER_SECOND),
     );
     assert!((limit..=limit + 11).contains(&decoded), "{decoded}");
+}
+
+#[test]
+fn receiver_of_symbols_is_packed_only_after_a_pause() {
+    let mut pair = lossy_pair();
+    for _ in 0..3 {
+        pair.client.write(&[1; 100]).unwrap();
+        pair.run_for(ONE_WAY / 2);
+    }
+    pair.run_for(ONE_WAY * 10);
+    assert_eq!(pair.server().read(&mut [0; 400]), Ok(300));
+    pair.run_for(ONE_WAY * 10);
+    assert_eq!(pair.server().idle_since(), None);
+    pair.run_for(Duration::from_secs(5));
+    assert!(pair.server().idle_since().is_some());
 }

@@ -1,0 +1,223 @@
+//! Decides when and how much to repair, for both codes.
+//!
+//! New data needs as many repair packets as `redundancy.rs` says. A large block gets them at once.
+//! A small message gets them in *rounds*, one packet each. A round covers all recent data that is
+//! unacknowledged, so the first round of one message is also the second of the message before it.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::time::Duration;
+
+use super::format::{Block, MARK};
+use super::{Codes, Encoder, SlidingRepair, repair_packets};
+use crate::limits::REPAIR_BLOCK_BYTES_MAX;
+use crate::time::Time;
+use crate::wire::{Offset, len_u64};
+
+/// Repair packets are delayed by the RTT divided by this number. The delay lets several small
+/// writes share them, and keeps a short burst of loss from dropping them with the data.
+const DELAY_PARTS: u32 = 8;
+const DELAY_MAX: Duration = Duration::from_millis(10);
+/// Without new data, the next round follows after the RTT divided by this number.
+const SPACING_PARTS: u32 = 4;
+const SPACING_MIN: Duration = Duration::from_millis(20);
+/// A round covers at most this much data. That holds the longest gap that a receiver restores, and
+/// the messages whose rounds it needs for that. The CPU time grows with it.
+const WINDOW_BYTES: usize = 3_072;
+/// A small flight is protected again after each of this many probe timeouts in a row.
+const TIMEOUTS_MAX: u32 = 3;
+
+/// What the schedule needs to know of the stream and the path. Offsets count the FIN as one byte.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Flight {
+    pub(crate) now: Time,
+    pub(crate) acked: Offset,
+    /// The end of the sent data, which is before `sent` once the FIN has been sent.
+    pub(crate) data_end: Offset,
+    pub(crate) sent: Offset,
+    pub(crate) rtt: Duration,
+    pub(crate) loss: f64,
+    /// The number of probe timeouts in a row.
+    pub(crate) timeouts: u32,
+    pub(crate) is_ack_due: bool,
+    pub(crate) codes: Codes,
+    /// The largest payload of a packet.
+    pub(crate) room: usize,
+}
+
+impl Flight {
+    /// Returns whether one round could restore all data from `start` on.
+    fn is_small_from(&self, start: Offset) -> bool {
+        self.data_end.len_since(start) <= SlidingRepair::gap_max(self.room)
+    }
+
+    /// Returns the last `bytes` of the data, as far as they are unacknowledged.
+    fn tail(&self, bytes: usize) -> Range<Offset> {
+        let start = Offset::new(self.data_end.get().saturating_sub(len_u64(bytes)));
+        self.acked.clamp(start, self.data_end)..self.data_end
+    }
+}
+
+/// What to send next.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Due {
+    Nothing,
+    At(Time),
+    /// A repair packet with a payload of this size.
+    Repair(usize),
+    FinCopy,
+}
+
+/// A repair packet that is ready to be sent.
+#[derive(Debug)]
+pub(crate) struct Outgoing {
+    pub(crate) range: Range<Offset>,
+    pub(crate) payload: Vec<u8>,
+}
+
+impl Outgoing {
+    /// Returns the value of the `offset` field.
+    pub(crate) fn id(&self) -> u64 {
+        self.range.start.get() | MARK
+    }
+}
+
+/// The repair that the sent data still needs.
+#[derive(Debug, Default)]
+pub(crate) struct Schedule {
+    /// The offset up to which repair has begun.
+    protected: Offset,
+    /// When the repair of later data begins, if there is any.
+    starts_at: Option<Time>,
+    /// For each coming round, the longest gap that it must restore.
+    rounds: VecDeque<usize>,
+    /// When the latest packets were encoded.
+    encoded_at: Time,
+    ready: VecDeque<Outgoing>,
+    fin_copies: u16,
+    key: u16,
+    timeouts: u32,
+}
+
+impl Schedule {
+    /// Notes new data, and drops the repair that can no longer help.
+    pub(crate) fn update(&mut self, flight: &Flight) {
+        let has_timed_out =
+            std::mem::replace(&mut self.timeouts, flight.timeouts) < flight.timeouts;
+        if self.protected < flight.acked || has_timed_out && flight.is_small_from(flight.acked) {
+            self.protected = flight.acked;
+        }
+        let delay = (flight.rtt / DELAY_PARTS).min(DELAY_MAX);
+        self.starts_at =
+            (self.protected < flight.sent).then(|| self.starts_at.unwrap_or(flight.now + delay));
+        // After a round trip, a retransmission would arrive just as soon.
+        if flight.now > self.encoded_at + flight.rtt || flight.acked >= self.protected {
+            self.rounds.clear();
+            self.ready.clear();
+            self.fin_copies = 0;
+        }
+        self.ready
+            .retain(|it| it.range.end > flight.acked && it.payload.len() <= flight.room);
+    }
+
+    /// Returns roughly the size of the next payload, without encoding it.
+    pub(crate) fn expected_len(&self, flight: &Flight) -> usize {
+        let round = self.rounds.front().copied().unwrap_or(0);
+        let gap = flight.sent.len_since(self.protected).max(round);
+        self.next_len().unwrap_or(gap.min(flight.room))
+    }
+
+    /// Encodes what is due, and returns what to send. `read` returns unacknowledged stream data.
+    pub(crate) fn poll(&mut self, flight: &Flight, read: impl Fn(Range<Offset>) -> Vec<u8>) -> Due {
+        let is_small = flight.is_small_from(self.protected);
+        if flight.timeouts > if is_small { TIMEOUTS_MAX } else { 0 } {
+            return Due::Nothing;
+        }
+        if self.ready.is_empty() && self.fin_copies == 0 {
+            let in_rounds = is_small && flight.codes == Codes::Sliding;
+            let at = match self.starts_at {
+                // The ACK would need a packet of its own.
+                Some(_) if in_rounds && flight.is_ack_due => flight.now,
+                Some(at) => at,
+                None if self.rounds.is_empty() => return Due::Nothing,
+                None => self.encoded_at + (flight.rtt / SPACING_PARTS).max(SPACING_MIN),
+            };
+            if flight.now < at {
+                return Due::At(at);
+            }
+            match in_rounds {
+                true => self.encode_round(flight, read),
+                false => self.encode_block(flight, read),
+            }
+            if self.protected.max(flight.data_end) < flight.sent {
+                self.fin_copies = repair_packets(1, flight.loss);
+            }
+            (self.protected, self.starts_at, self.encoded_at) = (flight.sent, None, flight.now);
+        }
+        match self.next_len() {
+            Some(len) => Due::Repair(len),
+            None if self.fin_copies > 0 => Due::FinCopy,
+            None => Due::Nothing,
+        }
+    }
+
+    fn encode_round(&mut self, flight: &Flight, read: impl Fn(Range<Offset>) -> Vec<u8>) {
+        if let new @ 1.. = flight.data_end.len_since(self.protected) {
+            self.rounds.resize(repair_packets(1, flight.loss).into(), 0);
+            self.rounds.iter_mut().for_each(|it| *it = new.max(*it));
+        }
+        let range = flight.tail(WINDOW_BYTES);
+        let Some(gap) = self.rounds.pop_front().filter(|_| !range.is_empty()) else {
+            return;
+        };
+        let (data, gap) = (
+            read(range.clone()),
+            gap.min(SlidingRepair::gap_max(flight.room)),
+        );
+        self.key = self.key.wrapping_add(1);
+        let payload = match data.len() <= gap {
+            true => Block::copy_payload(&data),
+            false => {
+                SlidingRepair::encode(range.start, &data, gap, self.key).map(|it| it.payload())
+            }
+        };
+        self.ready
+            .extend(payload.map(|payload| Outgoing { range, payload }));
+    }
+
+    fn encode_block(&mut self, flight: &Flight, read: impl Fn(Range<Offset>) -> Vec<u8>) {
+        // A message that still lacks rounds gets the protection of this block instead.
+        let earlier = self.rounds.drain(..).sum::<usize>();
+        let bytes = flight
+            .data_end
+            .len_since(self.protected)
+            .saturating_add(earlier);
+        let range = flight.tail(bytes.min(REPAIR_BLOCK_BYTES_MAX));
+        let mut encoder = Encoder::new(range.start, read(range.clone()), flight.room, flight.loss);
+        while let Some((header, data)) = encoder.as_mut().and_then(|it| it.take(flight.room)) {
+            let (range, payload) = (range.clone(), [&header, data].concat());
+            self.ready.push_back(Outgoing { range, payload });
+        }
+    }
+
+    /// Returns the size of the payload that [`Self::take`] returns.
+    pub(crate) fn next_len(&self) -> Option<usize> {
+        self.ready.front().map(|it| it.payload.len())
+    }
+
+    pub(crate) fn take(&mut self) -> Option<Outgoing> {
+        self.ready.pop_front()
+    }
+
+    pub(crate) fn on_fin_copy_sent(&mut self) {
+        self.fin_copies -= 1;
+    }
+
+    /// Returns the bytes of memory held.
+    pub(crate) fn memory(&self) -> usize {
+        self.ready.iter().map(|it| it.payload.capacity()).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests;
