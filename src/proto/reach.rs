@@ -212,11 +212,11 @@ impl Reach {
         &mut self,
         now: Time,
         has_data: bool,
-        has_flight: bool,
+        awaits_ack: bool,
         timers: &mut Timers,
     ) -> bool {
         let had_data = std::mem::replace(&mut self.progress.had_data, has_data);
-        let restarts = has_data && !had_data && (has_flight || self.routing.is_in_outage());
+        let restarts = has_data && !had_data && (awaits_ack || self.routing.is_in_outage());
         if restarts {
             self.progress.waiting_since = now;
             self.set_user_timeout(self.user_timeout(), Some(now), timers);

@@ -225,3 +225,18 @@ fn the_simulation_ends_although_idle_probes_would_continue() {
     assert!(pair.sim.run_to_end(secs(120)));
     assert_eq!(pair.sim.report(key).failure, None);
 }
+
+/// The server drops its unanswered probes from the flight about twice an hour.
+#[test]
+fn data_is_retransmitted_at_any_point_of_a_long_silence() {
+    for half_minutes in 40..80 {
+        let (mut pair, client) = waiting_pair(4, Config::default(), secs(60));
+        let key = pair.peer(client);
+        pair.sim.partition(pair.client, pair.server);
+        pair.sim.run_for(secs(30 * half_minutes));
+        assert_eq!(pair.sim.with(key, |io| io.write(&[1; 10])), Some(Ok(10)));
+        pair.sim.run_for(secs(1));
+        let info = pair.sim.info(key).expect("it is open");
+        assert!(info.packets_retransmitted > 0, "{half_minutes}: {info:?}");
+    }
+}

@@ -69,10 +69,12 @@ impl Connection {
     #[inline(always)]
     fn begin_batch(&mut self, now: Time) {
         self.advance(now);
-        let (has_data, has_flight) = (self.has_data_outstanding(), self.is_in_flight());
+        let has_data = self.has_data_outstanding();
+        // A long silence drops its probes from the flight, but keeps their backoff.
+        let awaits_ack = self.is_in_flight() || self.recovery.pto_count() > 0;
         let follows_probes = self
             .reach
-            .on_poll(now, has_data, has_flight, &mut self.timers);
+            .on_poll(now, has_data, awaits_ack, &mut self.timers);
         if follows_probes && self.recovery.pto_count() > 0 && self.is_confirmed() {
             // New data does not inherit the backoff of unanswered probes.
             self.apply(now, Action::ForgetFlight);
