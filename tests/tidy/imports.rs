@@ -69,7 +69,7 @@ const PROTO: &[(&str, &[&str])] = &[
         "drive",
         &["wire", "trace", "reach", "connection", "endpoint"],
     ),
-    ("internal", &["endpoint", "drive"]),
+    ("internal", &["endpoint", "drive", "fec"]),
 ];
 
 #[test]
