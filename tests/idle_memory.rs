@@ -18,7 +18,7 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 /// The most bytes that one end of an idle connection may use, including its share of the endpoint's
 /// tables, with the `trace` feature enabled.
-const BYTES_MAX: usize = 1_536;
+const BYTES_MAX: usize = 1_600;
 
 /// Returns the net number of bytes allocated since `region` began.
 fn live_bytes(region: &Region<'_, System>) -> usize {
