@@ -15,6 +15,9 @@ use super::tally::{MEMORY_PACKETS, Tally};
 const GAP_MAX: u64 = 32;
 /// Fewer gaps than this are no evidence.
 const GAPS_MIN: f64 = 3.0;
+/// The memory grows with the length of the gaps, up to this factor. At the same rate of loss, longer
+/// gaps are rarer, and a fixed memory would often hold too few of them.
+const MEMORY_FACTOR_MAX: f64 = 4.0;
 /// Lost ACKs are evidence for random loss of data at up to this multiple of their rate.
 const TOLERANCE: f64 = 1.2;
 /// Lost ACKs are no evidence for this many packets after the loss of data exceeded them.
@@ -48,7 +51,8 @@ impl AckLoss {
             squares: lost * lost,
             bursts: lost.min(1.0),
         };
-        self.tally.add(gap, MEMORY_PACKETS);
+        let factor = self.tally.burst().clamp(1.0, MEMORY_FACTOR_MAX);
+        self.tally.add(gap, MEMORY_PACKETS * factor);
     }
 
     /// Returns the fraction of ACKs that were lost, or 0 if too few were lost to tell.
@@ -112,6 +116,14 @@ mod tests {
             acks.on_packet(Some(0));
         }
         assert!(acks.rate() < 0.001);
+    }
+
+    #[test]
+    fn rare_bursts_remain_evidence_between_them() {
+        let mut pattern = vec![Some(0); 400];
+        pattern[0] = Some(8);
+        let rate = after(&pattern, 20).rate();
+        assert!((rate - 0.02).abs() < 0.003, "{rate}");
     }
 
     #[test]
