@@ -62,6 +62,9 @@ struct Queue {
 #[derive(Debug, Default)]
 struct Round {
     began: Time,
+    /// The time before the round began, and the bytes that were acknowledged in it.
+    wait: Duration,
+    acked_in_wait: u64,
     sent: u64,
     acked: u64,
     has_loss: bool,
@@ -141,7 +144,10 @@ impl SharedPacer {
         }
         self.latest_rtt = rtt;
         self.heard_at = self.heard_at.max(now);
-        if bytes == 0 || now <= self.round.began {
+        if now <= self.round.began {
+            return self.on_acked_in_wait(now, bytes);
+        }
+        if bytes == 0 {
             return;
         }
         let (is_on, round) = (self.is_on(), &mut self.round);
@@ -151,6 +157,18 @@ impl SharedPacer {
         let (elapsed, bytes) = (now - round.began, round.acked);
         if elapsed >= length && (bytes >= ROUND_BYTES[usize::from(is_on)] || elapsed >= ROUND_MAX) {
             self.end_round(now, min_rtt);
+        }
+    }
+
+    /// Restarts a search whose rate is under half of what the path delivers. A round whose ACKs were
+    /// held up gives such a rate, and the rounds that follow would take seconds each.
+    fn on_acked_in_wait(&mut self, now: Time, bytes: u64) {
+        let round = &mut self.round;
+        round.acked_in_wait += bytes;
+        let least = float(round.acked_in_wait) / round.wait.max(ROUND_MIN).as_secs_f64() / 2.0;
+        if let Some(queue) = self.queue.as_mut().filter(|it| it.search.rate() < least) {
+            queue.advance(now);
+            queue.search = Search::new(least);
         }
     }
 
@@ -180,7 +198,8 @@ impl SharedPacer {
         };
         if self.is_on() {
             // The new rate shows in the ACKs only after a round trip.
-            (self.round.began, self.due) = (now + round.min_rtt.unwrap_or(min_rtt), 0);
+            self.round.wait = round.min_rtt.unwrap_or(min_rtt);
+            (self.round.began, self.due) = (now + self.round.wait, 0);
         }
     }
 
@@ -268,6 +287,22 @@ mod tests {
     fn only_many_senders_turn_the_pacer_on() {
         assert!(!after_burst(SENDERS_MIN - 1).0.is_on());
         assert!(after_burst(SENDERS_MIN).0.is_on());
+    }
+
+    /// The ACKs of a path of 300 kB/s wait behind handshakes on a narrow uplink.
+    #[test]
+    fn late_acks_correct_the_first_rate() {
+        let (mut pacer, mut rtt) = (SharedPacer::default(), RttEstimator::default());
+        (0..20).for_each(|_| pacer.count_sender(Time::ZERO, &mut 0));
+        pacer.on_sent(Time::ZERO, 130_000, 130_000);
+        rtt.sample(Duration::from_millis(50), Duration::ZERO);
+        rtt.sample(Duration::from_millis(500), Duration::ZERO);
+        for millis in [100].into_iter().chain((700..=1_100).step_by(20)) {
+            pacer.on_loss();
+            pacer.on_acked(Time::from_millis(millis), 6_000, &rtt);
+        }
+        let rate = pacer.queue.unwrap().search.rate();
+        assert!(rate > 100_000.0, "{rate}");
     }
 
     #[test]
