@@ -148,6 +148,7 @@ impl Node {
         };
         self.incarnation = Some(incarnation);
         self.is_gone = false;
+        self.transport.skip_stall(now);
         self.transport.heard(now);
         self.beats.heard(now);
         relation

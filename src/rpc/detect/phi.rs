@@ -89,7 +89,8 @@ pub struct PhiAccrual {
     beat_at: Option<Time>,
     /// The time of the latest sign of life.
     heard_at: Option<Time>,
-    /// This process was paused, so the current interval must not be used as a sample.
+    /// The current interval includes an outage or a pause of this process. As a sample, it would
+    /// delay the detection of the next outage.
     skips_sample: bool,
 }
 
@@ -138,6 +139,13 @@ impl PhiAccrual {
         }
     }
 
+    /// Keeps the current interval out of the samples if heartbeats have stopped for so long that only
+    /// other traffic has kept the peer alive.
+    pub(super) fn skip_stall(&mut self, now: Time) {
+        let limit = self.silence_of(self.config.threshold);
+        self.skips_sample |= self.beat_at.is_some_and(|at| now - at >= limit);
+    }
+
     fn add_sample(&mut self, interval: Duration) {
         let interval = u64::try_from(interval.as_nanos()).unwrap_or(u64::MAX);
         let wide = u128::from(interval);
@@ -160,18 +168,16 @@ impl PhiAccrual {
 
 impl Detector for PhiAccrual {
     fn heard(&mut self, now: Time) {
-        // Do not record an outage as a heartbeat interval, because that would delay the detection
-        // of the next outage.
-        let was_dead = matches!(self.liveness(now), Liveness::Dead { .. });
-        let skip = std::mem::take(&mut self.skips_sample) || was_dead;
+        self.evidence(now);
+        let skip = std::mem::take(&mut self.skips_sample);
         if let Some(before) = self.beat_at.filter(|_| !skip) {
             self.add_sample(now - before);
         }
         self.beat_at = Some(now);
-        self.evidence(now);
     }
 
     fn evidence(&mut self, at: Time) {
+        self.skips_sample |= self.level(at) >= self.config.threshold;
         self.heard_at = self.heard_at.max(Some(at));
     }
 

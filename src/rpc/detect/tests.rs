@@ -420,3 +420,37 @@ fn malformed_heartbeats_are_rejected() {
         Some(Duration::from_millis(65_535))
     );
 }
+
+#[test]
+fn an_outage_that_ends_with_other_traffic_is_no_sample() {
+    let mut peer = steady(PhiConfig::for_interval(BEAT), 5_000);
+    let before = peer.silence_of(8.0);
+    peer.evidence(at(25_000));
+    peer.heard(at(25_050));
+    assert_eq!(peer.silence_of(8.0), before);
+}
+
+#[test]
+fn neither_an_outage_nor_a_stall_delays_the_next_detection() {
+    let heard = Evidence {
+        since_heard: Some(Duration::ZERO),
+        ..Evidence::default()
+    };
+    for acknowledges_from in [0, 100, 199] {
+        let mut harness = Harness::new();
+        harness.advance(5_000, Some(1));
+        for step in 0..200 {
+            if step >= acknowledges_from {
+                harness.nodes.observe(harness.now, &'b', &heard);
+            }
+            harness.advance(100, None);
+        }
+        harness.advance(1_000, Some(1));
+        let down = PeerEvent::Down('b', Verdict::PathDead);
+        assert_eq!(
+            harness.advance(700, None).last(),
+            Some(&down),
+            "{acknowledges_from}"
+        );
+    }
+}
