@@ -16,7 +16,7 @@ mod backoff;
 mod body;
 mod calls;
 mod client;
-mod codec;
+pub(crate) mod codec;
 mod dedup;
 mod error;
 mod ext;

@@ -1,9 +1,16 @@
 //! Serialization of bodies with postcard or JSON.
 
+#[cfg_attr(
+    not(feature = "tokio"),
+    allow(unreachable_pub, reason = "only `internal` exports it")
+)]
+pub(crate) mod fingerprint;
+
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use self::fingerprint::Fingerprint;
 use super::error::{RpcError, Status, code};
 
 /// An encoding or decoding error.
@@ -59,12 +66,52 @@ pub trait Codec {
 }
 
 /// The compact postcard format. Both sides must use the same types.
+///
+/// It stores neither field names nor type tags. It therefore writes, but cannot read, a
+/// `serde_json::Value` or a type with serde's `skip_serializing_if`, `untagged` or `tag`.
+/// [`Postcard::encode_checked`] refuses such values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Postcard;
 
 /// The JSON format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Json;
+
+impl Postcard {
+    /// Encodes a value, and checks that decoding gives the same value. The order within a collection
+    /// may differ, as that of a `HashMap` does.
+    ///
+    /// ```
+    /// # use aqueduct_rpc as aqueduct;
+    /// use aqueduct::msg::Postcard;
+    ///
+    /// assert!(Postcard.encode_checked(&vec![1, 2]).is_ok());
+    /// assert!(Postcard.encode_checked(&serde_json::json!([1, 2])).is_err());
+    /// ```
+    ///
+    /// # Errors
+    /// [`CodecError::Encode`], which names the likely cause.
+    pub fn encode_checked<T: Serialize + DeserializeOwned>(
+        &self,
+        value: &T,
+    ) -> Result<Bytes, CodecError> {
+        let (fingerprint, bytes) = (Fingerprint::of(value)?, self.encode(value)?);
+        fingerprint.verify(self.decode::<T>(&bytes))?;
+        Ok(bytes)
+    }
+}
+
+/// Adds the likely cause to an error of postcard's decoder.
+fn explain(error: postcard::Error) -> CodecError {
+    CodecError::Decode(match error {
+        postcard::Error::WontImplement => {
+            "postcard cannot decode a `serde_json::Value`, or an enum with `untagged` or `tag`"
+                .into()
+        }
+        postcard::Error::SerdeDeCustom => error.to_string(),
+        _ => format!("{error} (the types may differ, or use `skip_serializing_if`)"),
+    })
+}
 
 impl Codec for Postcard {
     fn encode<T: Serialize>(&self, value: &T) -> Result<Bytes, CodecError> {
@@ -73,7 +120,7 @@ impl Codec for Postcard {
     }
 
     fn decode<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, CodecError> {
-        let (value, rest) = postcard::take_from_bytes(body).map_err(CodecError::decode)?;
+        let (value, rest) = postcard::take_from_bytes(body).map_err(explain)?;
         if rest.is_empty() {
             Ok(value)
         } else {
@@ -130,3 +177,6 @@ impl From<CodecError> for RpcError {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,82 @@
+//! Tests of the check that a value can be read back.
+
+use std::collections::{BinaryHeap, HashMap, HashSet};
+use std::net::IpAddr;
+
+use serde::Deserialize;
+
+use super::*;
+
+#[derive(PartialEq, Debug, Serialize, Deserialize)]
+struct Put {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    ttl: Option<u8>,
+    key: u8,
+    value: Vec<u8>,
+}
+
+fn put(ttl: Option<u8>, key: u8, value: &[u8]) -> Put {
+    let value = value.to_vec();
+    Put { ttl, key, value }
+}
+
+#[track_caller]
+fn assert_refused<T: Serialize + DeserializeOwned>(value: T, cause: &str) {
+    let result = Postcard.encode_checked(&value);
+    assert!(
+        matches!(&result, Err(CodecError::Encode(why)) if why.contains(cause)),
+        "{result:?}"
+    );
+}
+
+#[test]
+fn a_value_that_shares_its_encoding_with_another_is_refused() {
+    let (sent, other) = (put(None, 1, &[7, 0]), put(Some(2), 7, &[]));
+    assert_eq!(Postcard.encode(&sent), Postcard.encode_checked(&other));
+    assert_refused(sent, "`ttl`; remove its `skip_serializing_if`");
+
+    // serde does not report the omission of a field that has no name.
+    #[derive(Serialize, Deserialize)]
+    struct Unnamed(
+        #[serde(skip_serializing_if = "Option::is_none")] Option<u8>,
+        u8,
+        Vec<u8>,
+    );
+    assert_refused(Unnamed(None, 1, vec![7, 0]), "another value");
+}
+
+#[test]
+fn errors_name_what_postcard_cannot_read() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Untagged {
+        Number(u8),
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Flat {
+        #[serde(flatten)]
+        rest: HashMap<String, u8>,
+    }
+    assert_refused(
+        serde_json::json!({ "a": 1 }),
+        "cannot decode a `serde_json::Value`",
+    );
+    assert_refused(Untagged::Number(1), "`untagged`");
+    assert_refused(Flat { rest: [].into() }, "flatten");
+    let unchecked = Postcard.encode(&put(None, 9, &[])).unwrap();
+    let error = Postcard.decode::<Put>(&unchecked).unwrap_err();
+    assert!(error.to_string().contains("skip_serializing_if"), "{error}");
+}
+
+#[test]
+fn unordered_collections_and_skipped_caches_are_accepted() {
+    #[derive(Serialize, Deserialize)]
+    struct Cached(u8, #[serde(skip)] u8);
+    let sets = (0..50).map(|it| (it.to_string(), (0..it).collect()));
+    let sets: HashMap<String, HashSet<i128>> = sets.collect();
+    let (heap, address) = (BinaryHeap::from_iter(0..50), IpAddr::from([127, 0, 0, 1]));
+    let value = (Cached(1, 2), sets, heap, address, f64::NAN);
+    let bytes = Postcard.encode_checked(&value).unwrap();
+    assert_eq!(bytes, Postcard.encode(&value).unwrap());
+    assert_eq!(postcard::from_bytes::<Cached>(&bytes).unwrap().1, 0);
+}
